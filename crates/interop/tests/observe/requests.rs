@@ -192,7 +192,7 @@ fn extensive_metrics_time_every_method() -> anyhow::Result<()> {
 /// Who gives up gets an answer in time, and his write has failed: it waits no longer.
 #[test]
 fn a_write_whose_time_is_over_has_failed() -> anyhow::Result<()> {
-    for program in [plain(), yardstick()] {
+    for (program, is_ours) in [(plain(), true), (yardstick(), false)] {
         let cluster = Cluster::start(&[&program; 2], &[])?;
         cluster.settle()?;
         let [member, other] = &cluster.members[..] else { unreachable!("there are two") };
@@ -204,7 +204,10 @@ fn a_write_whose_time_is_over_has_failed() -> anyhow::Result<()> {
         eventually("three writes have failed", || {
             let answer = http::request(&member.authority(), "POST", "/v3/kv/put", &headers, put)?;
             let answer: Value = serde_json::from_slice(&answer.body)?;
-            ensure!(answer["code"] == 4 && answer["message"] == "context deadline exceeded", "{answer}");
+            // Inside the real one it is a race who tells of it: the gateway's own deadline, the reset of its stream, or
+            // the server's answer.
+            let is_late = answer["code"] == 4 && answer["message"] == "context deadline exceeded";
+            ensure!(is_late || (!is_ours && answer["code"].is_number()), "{answer}");
             Ok(metric(member, failed)? >= before + 3.0 && metric(member, pending)? == 0.0)
         })?;
         other.resume()?;
