@@ -63,6 +63,7 @@ impl WriteSet {
 
 #[derive(Debug, Default)]
 pub(crate) struct SegmentData {
+    /// Only ever appended to: [`Segment::lend`] relies on it.
     pub(crate) records: Vec<(RecordKey, Bytes)>,
     pub(crate) changes: BTreeMap<(BucketId, Bytes), Option<Bytes>>,
     pub(crate) record_deletes: Vec<RecordKey>,
@@ -145,6 +146,25 @@ impl Segment {
         let data = self.data.read();
         let (found, value) = data.records.get(data.position_of(key.revision))?;
         (*found == key).then(|| value.clone())
+    }
+
+    /// Puts the records that it has of `keys` in their places. They are lent: to share each would be a write to memory that
+    /// other cores use.
+    pub(crate) fn lend<'a>(&'a self, keys: &[RecordKey], places: &mut [Option<&'a [u8]>]) {
+        let mut data = None;
+        for (key, place) in keys.iter().zip(places) {
+            if place.is_some() || !self.may_hold(key.revision) {
+                continue;
+            }
+            let data = data.get_or_insert_with(|| self.data.read());
+            if let Some((_, value)) =
+                data.records.get(data.position_of(key.revision)).filter(|(found, _)| found == key)
+            {
+                // SAFETY: no record leaves a segment or is replaced before that is dropped, and what a `Bytes` points to
+                // neither moves nor changes when the row around it grows.
+                *place = Some(unsafe { std::slice::from_raw_parts(value.as_ptr(), value.len()) });
+            }
+        }
     }
 
     /// Up to `limit` records of `from..=to`.

@@ -52,15 +52,17 @@ impl<'a> RecordReader<'a> {
 
     /// Several records, each in the place of its key, in less time than one by one: see [`bolt::Bucket::get_all`].
     pub fn records(&self, keys: &[RecordKey]) -> Result<Vec<Option<RecordValue<'a>>>, Error> {
-        let mut values: Vec<_> = keys.iter().map(|key| self.pending(*key)).collect();
+        let mut values = vec![None; keys.len()];
+        self.view.segments_newest_first().for_each(|segment| segment.lend(keys, &mut values));
         if let Some(bucket) = self.bucket {
-            let missing: Vec<usize> = (0..keys.len()).filter(|index| values[*index].is_none()).collect();
-            let encoded: Vec<_> = missing.iter().map(|index| keys[*index].encode()).collect();
-            for (index, value) in missing.into_iter().zip(bucket.get_all(&encoded)?) {
-                values[index] = value.map(RecordValue::Mapped);
-            }
+            let mut missing = Vec::with_capacity(keys.len());
+            missing.extend(
+                keys.iter().zip(&values).filter(|(_, value)| value.is_none()).map(|(key, _)| key.encode()),
+            );
+            let places = values.iter_mut().filter(|value| value.is_none());
+            places.zip(bucket.get_all(&missing)?).for_each(|(place, value)| *place = value);
         }
-        Ok(values)
+        Ok(values.into_iter().map(|value| value.map(RecordValue::Mapped)).collect())
     }
 
     /// A record that is not yet in the file.
@@ -69,16 +71,17 @@ impl<'a> RecordReader<'a> {
     }
 }
 
-/// The bytes of a record, borrowed from the file or shared with a segment.
+/// The bytes of a record, borrowed from the view or shared with a segment.
 #[derive(Clone, Debug)]
 pub enum RecordValue<'a> {
+    /// In the file; of several that were read together, wherever they are.
     Mapped(&'a [u8]),
     /// Not yet in the file.
     Pending(Bytes),
 }
 
 impl RecordValue<'_> {
-    /// The bytes as a value of its own; copies only from the file.
+    /// The bytes as a value of its own; copies what is borrowed.
     pub fn into_bytes(self) -> Bytes {
         match self {
             Self::Mapped(bytes) => Bytes::copy_from_slice(bytes),

@@ -20,7 +20,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use env::Mapping;
+use env::{Mapping, cache};
 
 use crate::db::{Db, Writer, map_len};
 use crate::error::Error;
@@ -61,6 +61,8 @@ const WRITE_BYTES: usize = 256 << 10;
 /// So much may wait in the system's cache for the disk. All that waits when the sync comes holds up the syncs
 /// of every other file, the log's above all: 11 MB took 12 ms, in which nobody's write was acknowledged.
 const UNSENT_BYTES: usize = 256 << 10;
+/// While a page is put together, the values of so many behind it are on their way to the processor.
+const PAGES_AHEAD: usize = 2;
 
 /// A page to be written: entries of a node, and its place.
 struct Output {
@@ -452,7 +454,10 @@ impl Write<'_> {
         // Gathered so far: `used` bytes of the buffer, to be written at page `start`.
         let mut buffer = std::mem::take(&mut self.writer.buffer);
         let (mut start, mut end, mut used) = (0, 0, 0);
-        for output in outputs {
+        let nodes = &self.trees.nodes;
+        for output in
+            cache::ahead(&outputs, PAGES_AHEAD, |next| nodes.prefetch(next.node, next.entries.clone()))
+        {
             let bytes = output.pages as usize * page_size;
             if output.id != end || used + bytes > WRITE_BYTES {
                 write(&buffer[..used], start)?;
@@ -463,13 +468,7 @@ impl Write<'_> {
                 buffer.resize(used + bytes, 0);
             }
             let page = &mut buffer[used..used + bytes];
-            self.trees.nodes.write_page(
-                output.node,
-                output.entries,
-                output.id,
-                output.pages as u32 - 1,
-                page,
-            );
+            nodes.write_page(output.node, output.entries.clone(), output.id, output.pages as u32 - 1, page);
             used += bytes;
         }
         write(&buffer[..used], start)?;

@@ -280,6 +280,14 @@ impl Nodes {
         self.search(id, key).unwrap_or_else(|index| index.saturating_sub(1))
     }
 
+    /// Asks the processor for the shared values of entries `range` of a node.
+    pub(crate) fn prefetch(&self, node: NodeId, range: std::ops::Range<usize>) {
+        if let Body::Leaf(entries) = &self[node].body {
+            let shared = entries[range].iter().filter(|entry| entry.is_shared);
+            shared.for_each(|entry| env::cache::prefetch(self.value(entry)));
+        }
+    }
+
     /// Writes entries `range` of a node as page `id`, `page.len()` bytes long with its overflow.
     pub(crate) fn write_page(
         &self,

@@ -155,12 +155,15 @@ impl<'tx> Bucket<'tx> {
         if keys.is_empty() {
             return Ok(Vec::new());
         }
-        let mut places = vec![self.top()?; keys.len()];
+        let page = self.first_page()?;
+        let mut places = vec![Place { page, bounds: page.bounds()? }; keys.len()];
         let mut children = Vec::with_capacity(keys.len());
         for _ in 0..MAX_DEPTH {
             for (index, (place, key)) in places.iter().zip(keys).enumerate() {
                 if !place.page.is_leaf() {
-                    children.push((index, place.child(key.as_ref())?));
+                    let (child, bounds) = place.child(key.as_ref())?;
+                    self.snapshot.prefetch(child);
+                    children.push((index, child, bounds));
                 }
             }
             if children.is_empty() {
@@ -170,8 +173,10 @@ impl<'tx> Bucket<'tx> {
                 });
                 return found.collect();
             }
-            for (index, (child, bounds)) in children.drain(..) {
-                places[index] = Place { page: self.snapshot.page(child)?, bounds };
+            for (index, child, bounds) in children.drain(..) {
+                let page = self.snapshot.page(child)?;
+                page.prefetch(keys[index].as_ref(), bounds);
+                places[index] = Place { page, bounds };
             }
         }
         Err(PageFault::TooDeep.on(self.header.root).into())
@@ -203,12 +208,14 @@ struct Place<'tx> {
 
 impl<'tx> Place<'tx> {
     /// Where to go on below a branch page.
+    #[inline(always)]
     fn child(&self, key: &[u8]) -> Result<(PageId, Option<Bounds>), PageError> {
         let index = self.page.child_index_within(key, self.bounds)?;
         Ok((self.page.branch(index)?.child, self.page.bounds_below(index)?))
     }
 
     /// What a leaf page has.
+    #[inline(always)]
     fn found(&self, key: &[u8]) -> Result<Option<Found<'tx>>, PageError> {
         let Ok(index) = self.page.search_within(key, self.bounds)? else { return Ok(None) };
         let element = self.page.leaf(index)?;

@@ -16,7 +16,7 @@ use std::sync::Arc;
 
 use env::{File, Mapping};
 
-use crate::format::{Meta, Page, PageError, PageFault, PageHeader, PageId};
+use crate::format::{Meta, PAGE_HEADER_BYTES, Page, PageError, PageFault, PageHeader, PageId};
 
 /// Pages that are so near to each other are read together: what lies between belongs to the first one, or costs little.
 const NEAR: PageId = 16;
@@ -66,7 +66,7 @@ impl Snapshot {
     }
 
     /// The complete bytes of page `id`, overflow pages included, and its header.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn raw(&self, id: PageId) -> Result<(PageHeader, &[u8]), PageError> {
         let high_water = self.meta.high_water;
         if id < 2 || id >= high_water {
@@ -111,8 +111,16 @@ impl Snapshot {
         }
     }
 
-    /// Page `id` of a tree.
+    /// Asks the processor for the beginning of page `id`, if there is such a page.
     #[inline]
+    pub(crate) fn prefetch(&self, id: PageId) {
+        if (2..self.meta.high_water).contains(&id) {
+            env::cache::prefetch(self.bytes(id as usize * self.page_size, PAGE_HEADER_BYTES));
+        }
+    }
+
+    /// Page `id` of a tree.
+    #[inline(always)]
     pub(crate) fn page(&self, id: PageId) -> Result<Page<'_>, PageError> {
         let (header, bytes) = self.raw(id)?;
         Page::of(bytes, header, id)

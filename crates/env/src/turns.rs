@@ -79,6 +79,15 @@ impl Breath {
     }
 }
 
+/// How often this thread has touched memory that had to be read from a disk first.
+pub fn disk_waits() -> u64 {
+    // SAFETY: a structure of numbers, of which all may be zero.
+    let mut usage: libc::rusage = unsafe { zeroed() };
+    // SAFETY: the kernel writes that structure, or nothing.
+    let _ = unsafe { libc::getrusage(libc::RUSAGE_THREAD, &raw mut usage) };
+    usage.ru_majflt as u64
+}
+
 fn ask(slice: Duration) {
     let Some(mut own) = attributes() else { return };
     // Somebody chose a class for the whole process: that says more than we know.

@@ -110,6 +110,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Driver<IO> {
             return Poll::Pending;
         }
         self.core_mut().begin_turn(cx);
+        self.core.borrow().prefetch();
         if !self.puts_off(cx) {
             self.put_off = PutOff::No;
             self.blocked = self.poll_write(cx).is_pending();

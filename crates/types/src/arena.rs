@@ -1,5 +1,7 @@
 //! Many small byte strings out of few allocations.
 
+use std::mem::MaybeUninit;
+
 use bytes::{Bytes, BytesMut};
 
 /// Memory taken at a time. A string that lives on keeps that much alive: small enough that what a
@@ -29,6 +31,12 @@ impl BytesArena {
         }
         write(&mut self.piece);
         self.piece.split().freeze()
+    }
+
+    /// Where the next `len` bytes will lie, as far as that is known.
+    pub fn next_place(&mut self, len: usize) -> &[MaybeUninit<u8>] {
+        let room = self.piece.spare_capacity_mut();
+        &room[..len.min(room.len())]
     }
 }
 

@@ -19,7 +19,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use env::{Disk, File, LockKind, OpenMode};
+use env::{Disk, File, LockKind, OpenMode, cache};
 use types::LogPosition;
 use types::raft::{Entry, HardState};
 
@@ -35,6 +35,8 @@ use crate::spare::{Preparer, Space};
 pub const SEGMENT_BYTES: u64 = 64_000_000;
 /// Memory that the encoder keeps between appends.
 const KEPT_BUFFER: usize = 4 << 20;
+/// While an entry is encoded, so many behind it are on their way to the processor.
+const ENTRIES_AHEAD: usize = 6;
 
 /// How to open a log.
 #[derive(Clone, Copy, Debug)]
@@ -249,7 +251,7 @@ impl Wal {
         let vote = |state: &HardState| (state.term, state.vote);
         let voted = hard_state.is_some_and(|state| vote(&state) != vote(&self.hard_state));
         let needs_sync = voted || !batch.entries.is_empty();
-        for entry in batch.entries {
+        for entry in cache::ahead(batch.entries, ENTRIES_AHEAD, |entry| cache::prefetch(&entry.data[..])) {
             self.encoder.entry(entry);
             self.last_index = entry.index;
         }

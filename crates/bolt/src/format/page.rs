@@ -81,6 +81,7 @@ pub struct PageHeader {
 
 impl PageHeader {
     /// Reads a header; `None` if there are fewer than 16 bytes.
+    #[inline]
     pub fn parse(bytes: &[u8]) -> Option<Self> {
         let bytes = bytes.get(..PAGE_HEADER_BYTES)?;
         let word = u32_at(bytes, 8);
@@ -157,6 +158,7 @@ pub fn parse_page(bytes: &[u8], id: PageId) -> Result<Page<'_>, PageError> {
 
 impl<'a> Page<'a> {
     /// The page with this (already read) header; errors are reported on page `id`.
+    #[inline]
     pub(crate) fn of(bytes: &'a [u8], header: PageHeader, id: PageId) -> Result<Self, PageError> {
         let kind = match header.flags {
             FLAG_BRANCH => PageKind::Branch,
@@ -214,7 +216,7 @@ impl<'a> Page<'a> {
     }
 
     /// The key of element `index` of either kind.
-    #[inline]
+    #[inline(always)]
     pub fn key(&self, index: usize) -> Result<&'a [u8], PageError> {
         let at = self.element(index)?;
         let sizes_at = match self.kind {
@@ -227,7 +229,7 @@ impl<'a> Page<'a> {
     }
 
     /// Element `index` of a leaf page.
-    #[inline]
+    #[inline(always)]
     pub fn leaf(&self, index: usize) -> Result<LeafElement<'a>, PageError> {
         let at = self.element(index)?;
         if self.kind != PageKind::Leaf {
@@ -246,7 +248,7 @@ impl<'a> Page<'a> {
     }
 
     /// Element `index` of a branch page.
-    #[inline]
+    #[inline(always)]
     pub fn branch(&self, index: usize) -> Result<BranchElement<'a>, PageError> {
         let at = self.element(index)?;
         if self.kind != PageKind::Branch {
@@ -272,7 +274,7 @@ impl<'a> Page<'a> {
     }
 
     /// [`Page::search`] of a page whose keys are known to lie between two, which saves the look at both ends of it.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn search_within(
         &self,
         key: &[u8],
@@ -284,7 +286,17 @@ impl<'a> Page<'a> {
         }
     }
 
+    /// Asks the processor for the key at which [`Page::search_within`] begins.
     #[inline]
+    pub(crate) fn prefetch(&self, key: &[u8], bounds: Option<Bounds>) {
+        if let Some(Ok(first)) =
+            bounds.and_then(|bounds| bounds.guess(key, self.count())).map(|at| self.key(at))
+        {
+            env::cache::prefetch(first);
+        }
+    }
+
+    #[inline(always)]
     fn search_from(&self, key: &[u8], mut probe: Option<usize>) -> Result<Result<usize, usize>, PageError> {
         let (mut low, mut high) = (0, self.count());
         let mut step = 1;
@@ -324,13 +336,18 @@ impl<'a> Page<'a> {
     /// Where `key` would be if keys were evenly spaced between the first and the last.
     #[inline]
     fn guess(&self, key: &[u8]) -> Result<Option<usize>, PageError> {
+        Ok(self.bounds()?.and_then(|bounds| bounds.guess(key, self.count())))
+    }
+
+    /// Its first and its last key, if there are enough between them for a guess.
+    #[inline]
+    pub(crate) fn bounds(&self) -> Result<Option<Bounds>, PageError> {
         const LEAST_COUNT: usize = 8;
         if self.count() < LEAST_COUNT {
             return Ok(None);
         }
         let last = self.count() - 1;
-        let bounds = Bounds { low: leading_number(self.key(0)?), high: leading_number(self.key(last)?) };
-        Ok(bounds.guess(key, self.count()))
+        Ok(Some(Bounds { low: leading_number(self.key(0)?), high: leading_number(self.key(last)?) }))
     }
 
     /// Index of the child of a branch page under which `key` belongs.
@@ -340,7 +357,7 @@ impl<'a> Page<'a> {
     }
 
     /// [`Page::child_index`] of a page whose keys are known to lie between two.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn child_index_within(&self, key: &[u8], bounds: Option<Bounds>) -> Result<usize, PageError> {
         if self.count == 0 {
             return Err(PageFault::Empty.on(self.id));
@@ -352,7 +369,7 @@ impl<'a> Page<'a> {
     }
 
     /// Between which keys those below child `index` of a branch page lie; `None` for the last child.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn bounds_below(&self, index: usize) -> Result<Option<Bounds>, PageError> {
         if index + 1 == self.count() {
             return Ok(None);
@@ -386,14 +403,19 @@ impl Bounds {
     }
 }
 
-/// The order of two keys. Most differ in their first eight bytes, and then no function for any length is called.
-#[inline]
-fn compare(left: &[u8], right: &[u8]) -> Ordering {
-    match (left.split_first_chunk::<8>(), right.split_first_chunk::<8>()) {
-        (Some((left, left_rest)), Some((right, right_rest))) if left == right => left_rest.cmp(right_rest),
-        (Some((left, _)), Some((right, _))) => u64::from_be_bytes(*left).cmp(&u64::from_be_bytes(*right)),
-        _ => left.cmp(right),
+/// The order of two keys. They are short, and most differ in their first eight bytes: a function for any length costs more
+/// than the comparison.
+#[inline(always)]
+fn compare(mut left: &[u8], mut right: &[u8]) -> Ordering {
+    while let (Some((one, left_rest)), Some((other, right_rest))) =
+        (left.split_first_chunk::<8>(), right.split_first_chunk::<8>())
+    {
+        if one != other {
+            return u64::from_be_bytes(*one).cmp(&u64::from_be_bytes(*other));
+        }
+        (left, right) = (left_rest, right_rest);
     }
+    left.iter().cmp(right)
 }
 
 #[inline]

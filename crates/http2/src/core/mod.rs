@@ -258,6 +258,13 @@ impl Core {
         self.accepted.pop_front()
     }
 
+    /// Asks the processor for what incoming frames will touch: it comes while the kernel is asked for them.
+    pub fn prefetch(&self) {
+        env::cache::prefetch(self);
+        self.streams.prefetch();
+        self.decoder.prefetch();
+    }
+
     /// Whether the driver should read on.
     pub fn wants_input(&self) -> bool {
         self.over.is_none() && self.output.len() < OUTPUT_FULL_BYTES

@@ -141,6 +141,7 @@ impl Hasher for IdHasher {
 
 /// More free slots than this are given back once all are free.
 const KEPT_SLOTS: usize = 64;
+const PREFETCHED_SLOTS: usize = 16;
 
 #[derive(Default)]
 pub(super) struct Streams {
@@ -153,6 +154,12 @@ impl Streams {
     /// Streams on which frames may still come or go.
     pub(super) fn open(&self) -> usize {
         self.by_id.len()
+    }
+
+    /// Asks the processor for the first slots: a busy connection has few more, an idle one hardly any.
+    pub(super) fn prefetch(&self) {
+        self.slots.iter().take(PREFETCHED_SLOTS).for_each(env::cache::prefetch);
+        env::cache::prefetch(&self.free[..]);
     }
 
     pub(super) fn find(&self, id: u32) -> Option<Key> {

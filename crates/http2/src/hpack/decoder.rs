@@ -56,6 +56,14 @@ impl Decoder {
         Self { table: Table::new(), max_list_bytes, remembered: Vec::new(), next: 0, text: Vec::new() }
     }
 
+    /// Asks the processor for the blocks that are remembered.
+    pub(crate) fn prefetch(&self) {
+        for memory in &self.remembered {
+            env::cache::prefetch(&*memory.block);
+            env::cache::prefetch(&*memory.head);
+        }
+    }
+
     /// Decodes one whole block.
     ///
     /// # Errors
