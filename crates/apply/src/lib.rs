@@ -19,6 +19,7 @@
 //! **Source**: etcd `server/etcdserver/apply`, `server/etcdserver/txn`.
 
 pub mod access;
+mod ahead;
 mod alarms;
 mod auth_requests;
 mod kind;
@@ -41,6 +42,7 @@ use mvcc::Store;
 use proto::etcdserverpb as pb;
 use types::{CompatVersion, Entry, EntryKind, LogPosition, MemberId, RequestId};
 
+pub use ahead::write_of;
 pub use alarms::Alarms;
 pub use auth_requests::to_change as auth_change;
 pub use kind::RequestKind;

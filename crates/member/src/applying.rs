@@ -32,6 +32,8 @@ use crate::{Bug, Leadership, Standing};
 /// Entries applied before their answers are delivered: bounds how long the first one waits for
 /// the last.
 const ENTRIES_PER_BATCH: usize = 256;
+/// Entries whose memory the processor is asked for together.
+const ENTRIES_PER_GROUP: usize = 32;
 
 /// Time between two disk snapshots if they are due all the time.
 const SNAPSHOT_INTERVAL: Duration = Duration::from_secs(2);
@@ -151,12 +153,15 @@ impl Applying {
         if self.planted == Some(Bug::ApplyTwiceAfterSnapshot) && batch[0].index == self.last_snapshot + 1 {
             self.applier.apply(&batch[0], begun)?;
         }
-        for entry in batch {
-            let applied = self.applier.apply(entry, begun)?;
-            self.unsaved_bytes += entry.data.len();
-            around.applied(entry, &applied);
-            self.follow(applied, around, &mut events);
-            around.followed();
+        for group in batch.chunks(ENTRIES_PER_GROUP) {
+            self.applier.prefetch(group);
+            for entry in group {
+                let applied = self.applier.apply(entry, begun)?;
+                self.unsaved_bytes += entry.data.len();
+                around.applied(entry, &applied);
+                self.follow(applied, around, &mut events);
+                around.followed();
+            }
         }
         let position = LogPosition { index: last.index, term: last.term };
         Self::reach(position, around);

@@ -45,6 +45,13 @@ impl EncodedKvs {
         self.range_response_field().map(Bytes::len).sum()
     }
 
+    /// Puts other messages behind these, without a copy.
+    pub fn append(&mut self, other: Self) {
+        self.full.push(std::mem::replace(&mut self.last, other.last));
+        self.full.extend(other.full);
+        self.len += other.len;
+    }
+
     fn messages(&self) -> impl Iterator<Item = (&Bytes, &[u8])> {
         self.range_response_field().flat_map(|piece| {
             let mut rest: &[u8] = piece;
@@ -116,6 +123,11 @@ const PIECE_LEN: usize = 256 << 10;
 impl KvsBuilder {
     pub(crate) fn new(expected: usize) -> Self {
         Self { expected, ..Self::default() }
+    }
+
+    /// For messages whose bytes are known, as [`entry_len`] counts.
+    pub(crate) fn with_bytes(bytes: usize) -> Self {
+        Self { last: BytesMut::with_capacity(bytes), ..Self::default() }
     }
 
     pub(crate) fn len(&self) -> usize {

@@ -29,6 +29,6 @@ pub use compact::{CompactionJob, CompactionTicket, Step};
 pub use event::{Event, EventKind, RevisionEvents};
 pub use hash::HashKv;
 pub use kvs::EncodedKvs;
-pub use range::{RangeQuery, RangeResult, SortOrder, SortTarget, UnreadRange};
+pub use range::{Portion, RangeQuery, RangeResult, SortOrder, SortTarget, UnreadRange};
 pub use store::{Counters, KeyMeta, ReadError, Received, Restored, Store};
 pub use txn::{DeletedKey, Put, TxnOutcome, WriteTxn};

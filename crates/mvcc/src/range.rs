@@ -22,6 +22,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use backend::{RecordReader, RecordValue, View};
 use bytes::Bytes;
+use env::cache;
 use env::turns::Breath;
 use parking_lot::RwLock;
 use types::{KeyRange, RecordKey, Revision};
@@ -32,12 +33,14 @@ use crate::record::{self, RecordFields};
 use crate::store::{ReadError, State, Store};
 
 pub(crate) use parts::Unread;
-pub use parts::UnreadRange;
+pub use parts::{Portion, UnreadRange};
 
 /// Keys visited under one lock.
 const CHUNK_KEYS: usize = 256;
 /// Records looked up together.
-const GROUP_RECORDS: usize = 16;
+const GROUP_RECORDS: usize = 64;
+/// While one is copied, so many behind it are on their way to the processor.
+const RECORDS_AHEAD: usize = 8;
 /// Records of so many bytes are fetched by [`Store::range_within`].
 const MOST_BYTES_WITHIN: usize = 1 << 20;
 /// Chunked tries of a read at the latest revision before it keeps the lock.
@@ -157,6 +160,12 @@ impl RangeQuery {
             true => self.limit().saturating_add(1),
             false => usize::MAX,
         }
+    }
+
+    /// Whether it is known without a walk that it takes more than so many keys, or as many to count them.
+    fn is_beyond(&self, keys: usize, state: &State, at: i64) -> bool {
+        let is_long = || state.count_now(&self.range, at).is_some_and(|total| total > keys);
+        state.uncommitted.len() > keys || (!self.count_only && self.take() > keys && is_long())
     }
 
     fn needs_keys(&self) -> bool {
@@ -285,11 +294,7 @@ impl Store {
         let at = state.resolve(query.revision).inspect_err(|_| {
             self.counters.ranges.fetch_add(1, Relaxed);
         })?;
-        let is_long = || {
-            let total = || state.count_now(&query.range, at);
-            !query.count_only && query.take() > keys && total().is_some_and(|total| total > keys)
-        };
-        if state.uncommitted.len() > keys || is_long() {
+        if query.is_beyond(keys, &state, at) {
             return Ok(None);
         }
         let mut selection = Selection::default();
@@ -435,17 +440,17 @@ fn select(
             selection.count += 1;
             if selection.taken < take {
                 if !filters || query.passes(&found) {
-                    let key = if query.needs_keys() { key.into() } else { Box::default() };
+                    let key = if query.needs_keys() { key.to_vec().into() } else { Box::default() };
                     selection.records.push(Selected { found, key });
                     selection.taken += 1;
                 }
                 if selection.taken == take {
-                    return ControlFlow::Break(if ends_early { None } else { Some([key, b"\0"].concat()) });
+                    return ControlFlow::Break(if ends_early { None } else { Some(key.successor()) });
                 }
             }
         }
         match selection.visited >= bound {
-            true => ControlFlow::Break(Some([key, b"\0"].concat())),
+            true => ControlFlow::Break(Some(key.successor())),
             false => ControlFlow::Continue(()),
         }
     });
@@ -562,11 +567,19 @@ fn push_all(
             group.iter().try_for_each(|one| push(query, &one.key, &one.found, source, builder))?;
         } else {
             let revisions = group.iter().map(|selected| selected.found.modified);
-            source.records(revisions)?.iter().for_each(|record| builder.push_record(record));
+            for record in for_copying(&source.records(revisions)?) {
+                builder.push_record(record);
+                check_length(query, builder)?;
+            }
         }
         check_length(query, builder)?;
     }
     Ok(())
+}
+
+/// Records in their order, for who reads each from its beginning to its end.
+fn for_copying<'a>(records: &'a [RecordValue<'a>]) -> impl Iterator<Item = &'a RecordValue<'a>> {
+    cache::ahead(records, RECORDS_AHEAD, |record| cache::prefetch::<[u8]>(record))
 }
 
 fn check_length(query: &RangeQuery, builder: &KvsBuilder) -> Result<(), ReadError> {

@@ -251,6 +251,11 @@ impl Store {
         self.state.read().index.get(key, revision).map(KeyMeta::from)
     }
 
+    /// Says that these keys are about to be written. A hint: see [`env::cache`].
+    pub fn prefetch(&self, keys: &[&[u8]]) {
+        self.state.read().index.prefetch(keys);
+    }
+
     pub fn backend(&self) -> &Backend {
         &self.backend
     }

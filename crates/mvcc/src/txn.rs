@@ -152,6 +152,11 @@ impl WriteTxn<'_> {
         self.done.puts += 1;
         self.done.put_bytes += (key.len() + value.len()) as u64;
         let record = record::encode_in(&mut self.arena, &fields(&indexed));
+        env::cache::prefetch(self.arena.next_place(record.len()));
+        if self.events.is_empty() {
+            // Mostly the only one.
+            self.events.reserve_exact(1);
+        }
         self.records.push((RecordKey::put(revision), record.clone()));
         self.events.push(Event::put(revision, key, record, created));
         Ok(Put { revision: revision.main, previous_lease, created })
@@ -187,7 +192,7 @@ impl WriteTxn<'_> {
             }
             keys.push(key.to_vec());
             match keys.len() {
-                DELETE_CHUNK => ControlFlow::Break([key, b"\0"].concat()),
+                DELETE_CHUNK => ControlFlow::Break(key.successor()),
                 _ => ControlFlow::Continue(()),
             }
         });

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use backend::WriteSet;
 use env::sim::SimDisk;
-use mvcc::{EncodedKvs, RangeQuery, ReadError, SortOrder, SortTarget, Store, UnreadRange};
+use mvcc::{EncodedKvs, Portion, RangeQuery, ReadError, SortOrder, SortTarget, Store, UnreadRange};
 use types::{KeyRange, LeaseId};
 
 use common::{everything, open, read_all};
@@ -116,6 +116,63 @@ fn a_long_range_stays_as_it_was_begun() {
     store.backend().commit().unwrap();
     assert_eq!(job.deleted(), MANY);
     begun.for_each(read_on);
+}
+
+/// Portions keep their bounds, also where the index is asked again, and make up the range together with what did not fit.
+#[test]
+fn portions_make_up_a_range() {
+    const MANY: usize = 18_000;
+    let portion = Portion { records: 100, bytes: 5_000, lone_bytes: 8_000 };
+    let store = Arc::new(open(&SimDisk::new()).0);
+    // Most are in the file, some wait for it.
+    for step in [1, 7] {
+        store.backend().commit().unwrap();
+        let mut txn = store.write();
+        for number in (0..MANY).step_by(step) {
+            let len = match number {
+                300 => 6_000,
+                400 | 17_000 => 9_000,
+                _ => number % 60 + step,
+            };
+            txn.put(format!("k{number:05}").into(), vec![b'v'; len].into(), LeaseId(0)).unwrap();
+        }
+        txn.commit(WriteSet::default());
+    }
+    let all = RangeQuery::new(everything());
+    let (first, rest) = store.begin_range_within(&all, usize::MAX, portion).unwrap().unwrap();
+    let (mut read, mut rest, mut too_long) = (bytes_of(&first.kvs), rest.unwrap(), Vec::new());
+    while rest.count() > 0 {
+        let kvs = match rest.next_within(portion).unwrap() {
+            Some(kvs) => {
+                let most_bytes = if kvs.len() == 1 { portion.lone_bytes } else { portion.bytes };
+                assert!(kvs.len() <= portion.records && kvs.range_response_len() <= most_bytes);
+                kvs
+            }
+            None => {
+                let kvs = rest.next().unwrap();
+                too_long.push(kvs.decode().unwrap()[0].key.clone());
+                kvs
+            }
+        };
+        read.extend(bytes_of(&kvs));
+    }
+    assert_eq!((rest.bytes(), too_long), (0, vec!["k00400".into(), bytes::Bytes::from("k17000")]));
+    let one_by_one = (0..MANY).map(|number| store.range(&RangeQuery::key(format!("k{number:05}"))).unwrap());
+    assert!(read == one_by_one.flat_map(|result| bytes_of(&result.kvs)).collect::<Vec<_>>());
+
+    let begins = |query: RangeQuery| {
+        let ranges = || store.counters().ranges.load(std::sync::atomic::Ordering::Relaxed);
+        let (before, begun) = (ranges(), store.begin_range_within(&query, 1024, portion).unwrap());
+        assert_eq!(ranges() - before, u64::from(begun.is_some()), "who is sent away is counted later");
+        begun.map(|(first, _)| (first.count, first.more))
+    };
+    let page = RangeQuery { limit: 500, ..all.clone() };
+    assert_eq!(begins(page.clone()), Some((MANY as i64, true)));
+    assert_eq!(begins(RangeQuery::new(KeyRange::From("z".into()))), Some((0, false)));
+    assert_eq!(begins(all), None, "too many keys");
+    assert_eq!(begins(RangeQuery { revision: 2, ..page.clone() }), None, "they would have to be counted");
+    assert_eq!(begins(RangeQuery { range: KeyRange::From("k00400".into()), ..page.clone() }), None);
+    assert_eq!(begins(RangeQuery { sort_order: SortOrder::Descend, ..page }), None);
 }
 
 fn bytes_of(kvs: &EncodedKvs) -> Vec<u8> {

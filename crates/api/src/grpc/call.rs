@@ -322,7 +322,7 @@ pub(super) fn send_headers_only(respond: Sink, http_status: u16, status: &Status
 pub(super) const TURN_BYTES: usize = 256 << 10;
 /// The same of bulk data (snapshots, answers above [`LARGE_BYTES`]), which would hold up everybody else for long. With
 /// the headers of its frames it leaves in one call: see the driver of `http2`.
-const LARGE_TURN_BYTES: usize = 62 << 10;
+pub(crate) const BULK_TURN_BYTES: usize = 62 << 10;
 const LARGE_BYTES: usize = 1 << 20;
 /// How long a caller may take nothing of an answer whose rest is made meanwhile.
 const PATIENCE: Duration = Duration::from_secs(120);
@@ -409,7 +409,7 @@ impl Responses {
 
     /// From here on the other calls of the worker get their turns more often.
     pub fn send_as_bulk(&mut self) {
-        (self.turn_bytes, self.handed_over) = (LARGE_TURN_BYTES, 0);
+        (self.turn_bytes, self.handed_over) = (BULK_TURN_BYTES, 0);
     }
 
     /// Sends one message, waiting until the caller's windows have room for it.
@@ -439,7 +439,8 @@ impl Responses {
                 return Err(Status::canceled());
             }
             self.handed_over += bytes;
-            if self.handed_over >= turn {
+            // Pieces of whole records fill a turn only nearly.
+            if self.handed_over >= turn - turn / 8 {
                 // Goes on after the runtime has looked at its sockets: a fast reader of much data must not
                 // keep this thread from everybody else.
                 self.handed_over = 0;

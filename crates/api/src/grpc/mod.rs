@@ -39,6 +39,7 @@ use http::{Request, Response};
 use http_body_util::combinators::UnsyncBoxBody;
 
 pub use answering::{Answering, Ending, Eventually};
+pub(crate) use call::BULK_TURN_BYTES;
 pub use call::{Call, Requests, Responses};
 pub use caller::Caller;
 #[cfg(test)]

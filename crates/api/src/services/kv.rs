@@ -2,7 +2,7 @@
 //!
 //! Reads run where they are asked for if they are small; a read that may visit many keys moves to
 //! a blocking thread, so that it does not hold up the other connections of its worker. Of a long range no more is in
-//! memory than is about to be sent.
+//! memory than is about to be sent: see [`parts`].
 //!
 //! **Source**: etcd `server/etcdserver/api/v3rpc/{key,quota}.go`, `server/etcdserver/v3_server.go`.
 
@@ -12,8 +12,7 @@ use std::time::{Duration, Instant};
 use apply::range::MOST_BYTES;
 use apply::{Reply, quota};
 use bytes::{BufMut, Bytes, BytesMut};
-use futures_util::future::LocalBoxFuture;
-use futures_util::{Stream, StreamExt, TryStreamExt, stream};
+use futures_util::{StreamExt, TryStreamExt, stream};
 use mvcc::{EncodedKvs, RangeQuery, RangeResult, ReadError, SortOrder, SortTarget, Store, UnreadRange};
 use prost::Message;
 use prost::encoding::{encode_varint, encoded_len_varint};
@@ -21,7 +20,7 @@ use proto::etcdserverpb as pb;
 use proto::mvccpb::KeyValue;
 use types::{CompatVersion, KeyRange};
 
-use super::{access, validate};
+use super::{access, parts, validate};
 use crate::error::Error;
 use crate::grpc::{
     self, CallContext, Code, Found, Pieces, Responses, Rest, Stages, Status, note_found, note_stages,
@@ -29,8 +28,8 @@ use crate::grpc::{
 };
 use crate::member::{Headers, Member, ReadKind, ReadOutcome, ReadRequest, ReadTimes, SlowRead};
 
-/// Keys that a read may look at on the thread of its connection.
-const INLINE_KEYS: usize = 128;
+/// Keys whose records are fetched at once on the thread of a connection.
+pub(super) const INLINE_KEYS: usize = 128;
 /// Encoded key-values from this length on are sent as they are instead of being copied.
 const PIECE_BYTES: usize = 16 << 10;
 /// Keys of the first part of a streamed range.
@@ -121,35 +120,9 @@ impl grpc::Answer for RangeAnswer {
         let several = self.begun.kvs.len() > 1;
         let (pieces, back) = self.begun.cut(unread.bytes());
         let bytes = unread.bytes() + back.len();
-        let rest = fetch(unread, several).chain(stream::iter([Ok(back)])).map_err(|error| error.status());
+        let rest =
+            parts::rest(unread, several).chain(stream::iter([Ok(back)])).map_err(|error| error.status());
         (Pieces::Several(pieces), Some(Rest { bytes, pieces: rest.boxed_local() }))
-    }
-}
-
-/// The rest of a range, part by part. The next one is fetched while one is sent if that has several values; large ones
-/// are in memory one by one.
-fn fetch(unread: UnreadRange, several: bool) -> impl Stream<Item = Result<Bytes, Error>> {
-    let parts = stream::try_unfold(Some(fetch_part(unread, several)), |part| async move {
-        let Some(part) = part else { return Ok(None) };
-        let (kvs, unread) = part.await?;
-        let pieces: Vec<_> = kvs.range_response_field().cloned().map(Ok).collect();
-        let next = (unread.count() > 0).then(|| fetch_part(unread, kvs.len() > 1));
-        Ok::<_, Error>(Some((stream::iter(pieces), next)))
-    });
-    parts.try_flatten()
-}
-
-type Part = LocalBoxFuture<'static, Result<(EncodedKvs, UnreadRange), Error>>;
-
-/// Fetches the next part: from now on, or when it is awaited.
-fn fetch_part(mut unread: UnreadRange, now: bool) -> Part {
-    let fetch = move || unread.next().map(|kvs| (kvs, unread));
-    match now {
-        true => {
-            let part = tokio::task::spawn_blocking(fetch);
-            Box::pin(async { Ok(part.await.map_err(|_| Error::Stopped)??) })
-        }
-        false => Box::pin(async { Ok(off_thread(fetch).await??) }),
     }
 }
 
@@ -290,13 +263,14 @@ async fn read_extent(
     if let Some(result) = store.range_within(&query, INLINE_KEYS)? {
         return Ok((result, None));
     }
-    let store = store.clone();
-    let read = move || match extent {
-        Extent::Whole => Ok((store.range(&query)?, None)),
-        Extent::Begin => store.begin_range(&query),
-    };
-    // In a box: short reads hold none of it.
-    Box::pin(off_thread(read)).await?.map_err(|error: ReadError| error.into())
+    // In boxes: short reads hold none of it.
+    match extent {
+        Extent::Begin => Box::pin(parts::begin(store, query)).await,
+        Extent::Whole => {
+            let store = store.clone();
+            Ok((Box::pin(off_thread(move || store.range(&query))).await??, None))
+        }
+    }
 }
 
 /// Runs work that takes long on a blocking thread. Dropping the future does not stop it.

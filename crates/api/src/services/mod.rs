@@ -15,6 +15,7 @@ pub mod kv;
 pub mod lease;
 pub mod maintenance;
 pub mod methods;
+mod parts;
 pub mod passwords;
 pub mod reflection;
 mod signal;

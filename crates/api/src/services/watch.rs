@@ -32,6 +32,8 @@ const FRAGMENT_OVERHEAD_BYTES: usize = 512 * 1024;
 const SEND_BYTES: usize = 256 * 1024;
 /// What stands in a response before its events, at most while watch ids are short.
 const HEAD_BYTES: usize = 64;
+/// While a response is encoded, the events of so many behind it are on their way to the processor.
+const RESPONSES_AHEAD: usize = 4;
 /// Requests handled before their answers go out.
 const REQUESTS_PER_ROUND: usize = 256;
 /// Id in the answer to a request that created nothing.
@@ -198,8 +200,11 @@ impl<'a, M: Member> Session<'a, M> {
         let mut waiting = taken.drain(..);
         loop {
             let next = self.out.make_room(waiting.as_slice());
-            for outgoing in waiting.by_ref().take(next) {
-                self.out.push_outgoing(self.member, outgoing);
+            for _ in 0..next {
+                if let Some(Outgoing::Events { batch, .. }) = waiting.as_slice().get(RESPONSES_AHEAD) {
+                    env::cache::prefetch(&batch.encoded()[..]);
+                }
+                waiting.next().into_iter().for_each(|outgoing| self.out.push_outgoing(self.member, outgoing));
             }
             let Some((frames, count)) = self.out.take() else { break };
             let (sent, start) = (std::mem::take(&mut self.out.sent), Instant::now());

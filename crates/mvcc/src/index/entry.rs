@@ -190,6 +190,20 @@ impl Entry {
         }
     }
 
+    /// Asks the processor for what lies elsewhere of this key.
+    pub fn prefetch(&self) {
+        if let Self::Many(history) = self {
+            env::cache::prefetch::<History>(history);
+        }
+    }
+
+    /// Asks it for the place of the next record, best a while after [`Entry::prefetch`].
+    pub fn prefetch_end(&self) {
+        if let Self::Many(history) = self {
+            history.stamps.last().into_iter().for_each(env::cache::prefetch);
+        }
+    }
+
     /// Whether the key exists after its newest record.
     pub fn is_live(&self) -> bool {
         !self.last().is_tombstone()

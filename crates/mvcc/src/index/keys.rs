@@ -24,9 +24,37 @@ pub(super) struct PackedKeys {
     prefix_len: usize,
 }
 
+/// A key as it lies in a row: most who walk by never need it in one piece.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Key<'a> {
+    prefix: &'a [u8],
+    rest: &'a [u8],
+}
+
+impl<'a> Key<'a> {
+    pub(super) fn whole(key: &'a [u8]) -> Self {
+        Self { prefix: key, rest: &[] }
+    }
+
+    pub(crate) fn to_vec(self) -> Vec<u8> {
+        [self.prefix, self.rest].concat()
+    }
+
+    /// The smallest key above it.
+    pub(crate) fn successor(self) -> Vec<u8> {
+        [self.prefix, self.rest, b"\0"].concat()
+    }
+}
+
 impl PackedKeys {
     pub(super) fn len(&self) -> usize {
         self.slots.len()
+    }
+
+    /// Asks the processor for the row.
+    pub(super) fn prefetch(&self) {
+        env::cache::prefetch(&self.slots[..]);
+        env::cache::prefetch(&self.bytes[..]);
     }
 
     pub(super) fn prefix(&self) -> &[u8] {
@@ -39,7 +67,11 @@ impl PackedKeys {
     }
 
     pub(super) fn key(&self, position: usize) -> Vec<u8> {
-        [self.prefix(), self.rest(position)].concat()
+        self.at(position).to_vec()
+    }
+
+    pub(super) fn at(&self, position: usize) -> Key<'_> {
+        Key { prefix: self.prefix(), rest: self.rest(position) }
     }
 
     fn start(&self, position: usize) -> usize {

@@ -14,6 +14,7 @@ use std::ops::ControlFlow;
 use types::{KeyRange, Revision};
 
 pub(crate) use entry::{Entry, Found, MAX_SUB, Stamp};
+use keys::Key;
 use tree::{Keep, Tree};
 
 /// The smallest key a client can name. The empty key may be in the index (see [`crate::record`]) but
@@ -79,6 +80,11 @@ impl Index {
         self.tree.get(key)?.at(at)
     }
 
+    /// Asks the processor for what writes of these keys will touch.
+    pub(crate) fn prefetch(&self, keys: &[&[u8]]) {
+        self.tree.prefetch(keys);
+    }
+
     /// Adds a put at `revision`, whose record is as long as `record_len` says.
     pub(crate) fn put(
         &mut self,
@@ -140,26 +146,17 @@ impl Index {
         range: &KeyRange,
         from: Option<&[u8]>,
         at: i64,
-        mut visit: impl FnMut(&[u8], Option<Found>) -> ControlFlow<B>,
+        mut visit: impl FnMut(Key<'_>, Option<Found>) -> ControlFlow<B>,
     ) -> ControlFlow<B> {
         if let KeyRange::Single(key) = range {
-            return visit(key, self.get(key, at).filter(|_| !key.is_empty()));
+            return visit(Key::whole(key), self.get(key, at).filter(|_| !key.is_empty()));
         }
         let end: Option<&[u8]> = match range {
             KeyRange::Span(_, end) => Some(end),
             _ => None,
         };
         let start = from.unwrap_or(range.start()).max(FIRST_KEY);
-        let result = self.tree.walk(start, |key, entry| {
-            if end.is_some_and(|end| key >= end) {
-                return ControlFlow::Break(None);
-            }
-            visit(key, entry.at(at)).map_break(Some)
-        });
-        match result {
-            ControlFlow::Break(Some(result)) => ControlFlow::Break(result),
-            _ => ControlFlow::Continue(()),
-        }
+        self.tree.walk(start, end, |key, entry| visit(key, entry.at(at)))
     }
 
     /// Drops what a compaction at `at` drops, for the next leaf. Returns whether that was the last.
@@ -188,11 +185,11 @@ impl Index {
         limit: usize,
     ) -> ControlFlow<bool, Vec<u8>> {
         let mut seen = 0;
-        let end = self.tree.walk(from, |key, entry| {
+        let end = self.tree.walk(from, None, |key, entry| {
             seen += 1;
             match entry.kept_for_hash(at) {
                 Some(_) => ControlFlow::Break(None),
-                None if seen == limit => ControlFlow::Break(Some([key, b"\0"].concat())),
+                None if seen == limit => ControlFlow::Break(Some(key.successor())),
                 None => ControlFlow::Continue(()),
             }
         });

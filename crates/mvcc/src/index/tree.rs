@@ -8,10 +8,10 @@
 //! at the end of a leaf leave full leaves behind; nodes that deletions have left mostly empty join
 //! a neighbour.
 
-use std::ops::ControlFlow;
+use std::ops::{ControlFlow, Range};
 
 use super::entry::Entry;
-use super::keys::{PackedKeys, common_prefix};
+use super::keys::{Key, PackedKeys, common_prefix};
 
 const LEAF_KEYS: usize = 64;
 const INNER_KEYS: usize = 64;
@@ -99,15 +99,29 @@ impl Tree {
     }
 
     pub(super) fn get(&self, key: &[u8]) -> Option<&Entry> {
+        self.leaf_of(key).get(key)
+    }
+
+    fn leaf_of(&self, key: &[u8]) -> &Leaf {
         let mut node = &self.root;
         loop {
             match node {
-                Node::Leaf(leaf) => {
-                    return leaf.keys.search(key).ok().map(|position| &leaf.entries[position]);
-                }
+                Node::Leaf(leaf) => return leaf,
                 Node::Inner(inner) => node = &inner.children[inner.child_of(key)],
             }
         }
+    }
+
+    /// Asks the processor for all that writes of these keys will touch. Each step needs what the one before has asked
+    /// for, so all keys take it before any takes the next.
+    pub(super) fn prefetch(&self, keys: &[&[u8]]) {
+        let leaves: Vec<&Leaf> =
+            keys.iter().map(|key| self.leaf_of(key)).inspect(|leaf| leaf.keys.prefetch()).collect();
+        let mut entries = Vec::with_capacity(keys.len());
+        let found = leaves.iter().zip(keys).filter_map(|(leaf, key)| leaf.get(key));
+        entries.extend(found.inspect(|entry| env::cache::prefetch(*entry)));
+        entries.iter().for_each(|entry| entry.prefetch());
+        entries.iter().for_each(|entry| entry.prefetch_end());
     }
 
     /// Changes the entry of `key`, or inserts what `update` returns if there is none.
@@ -142,13 +156,17 @@ impl Tree {
         Some(result)
     }
 
-    /// Visits keys from `from` on, ascending, until `visit` breaks.
+    /// Visits the keys of `from..end`, ascending, until `visit` breaks.
     pub(super) fn walk<B>(
         &self,
         from: &[u8],
-        mut visit: impl FnMut(&[u8], &Entry) -> ControlFlow<B>,
+        end: Option<&[u8]>,
+        mut visit: impl FnMut(Key<'_>, &Entry) -> ControlFlow<B>,
     ) -> ControlFlow<B> {
-        self.root.walk(Some(from), &mut Vec::new(), &mut visit)
+        if end.is_some_and(|end| end <= from) {
+            return ControlFlow::Continue(());
+        }
+        self.root.walk(Some(from), end, &mut visit)
     }
 
     /// Visits the entries of one leaf from key `from` on and drops those that `visit` does not
@@ -200,6 +218,12 @@ impl Inner {
             Ok(position) => position + 1,
             Err(position) => position,
         }
+    }
+
+    /// The first and the last child that may have keys of `from..end`.
+    fn children_between(&self, from: Option<&[u8]>, end: Option<&[u8]>) -> (usize, usize) {
+        let first = from.map_or(0, |from| self.child_of(from));
+        (first, end.map_or(self.children.len() - 1, |end| self.child_of(end)))
     }
 
     fn split(&mut self) -> Split {
@@ -256,13 +280,10 @@ impl Node {
         match self {
             node if from.is_none() && end.is_none() => node.live(),
             Self::Leaf(leaf) => {
-                let position = |key| leaf.keys.search(key).unwrap_or_else(|position| position);
-                let range = from.map_or(0, position)..end.map_or(leaf.entries.len(), position);
-                leaf.entries[range].iter().filter(|entry| entry.is_live()).count()
+                leaf.entries[leaf.positions(from, end)].iter().filter(|entry| entry.is_live()).count()
             }
             Self::Inner(inner) => {
-                let first = from.map_or(0, |from| inner.child_of(from));
-                let last = end.map_or(inner.children.len() - 1, |end| inner.child_of(end));
+                let (first, last) = inner.children_between(from, end);
                 let bounded = |position: usize| {
                     let from = from.filter(|_| position == first);
                     inner.children[position].count_live(from, end.filter(|_| position == last))
@@ -330,28 +351,29 @@ impl Node {
         }
     }
 
+    /// Bounds as for [`Node::count_live`].
     fn walk<B>(
         &self,
         from: Option<&[u8]>,
-        key: &mut Vec<u8>,
-        visit: &mut impl FnMut(&[u8], &Entry) -> ControlFlow<B>,
+        end: Option<&[u8]>,
+        visit: &mut impl FnMut(Key<'_>, &Entry) -> ControlFlow<B>,
     ) -> ControlFlow<B> {
         match self {
             Self::Leaf(leaf) => {
-                let start = from.map_or(0, |from| leaf.keys.search(from).unwrap_or_else(|position| position));
-                key.clear();
-                key.extend_from_slice(leaf.keys.prefix());
-                let prefix_len = key.len();
-                for (position, entry) in leaf.entries.iter().enumerate().skip(start) {
-                    key.truncate(prefix_len);
-                    key.extend_from_slice(leaf.keys.rest(position));
-                    visit(key, entry)?;
+                let positions = leaf.positions(from, end);
+                leaf.entries[positions.clone()].iter().for_each(Entry::prefetch);
+                for position in positions {
+                    visit(leaf.keys.at(position), &leaf.entries[position])?;
                 }
             }
             Self::Inner(inner) => {
-                let start = from.map_or(0, |from| inner.child_of(from));
-                for (position, child) in inner.children.iter().enumerate().skip(start) {
-                    child.walk(from.filter(|_| position == start), key, visit)?;
+                let (first, last) = inner.children_between(from, end);
+                for position in first..=last {
+                    if let Some(Self::Leaf(next)) = inner.children[..=last].get(position + 1) {
+                        next.prefetch();
+                    }
+                    let (from, end) = (from.filter(|_| position == first), end.filter(|_| position == last));
+                    inner.children[position].walk(from, end, visit)?;
                 }
             }
         }
@@ -424,6 +446,22 @@ impl Node {
 }
 
 impl Leaf {
+    fn get(&self, key: &[u8]) -> Option<&Entry> {
+        self.keys.search(key).ok().map(|position| &self.entries[position])
+    }
+
+    /// Where the keys of `from..end` are.
+    fn positions(&self, from: Option<&[u8]>, end: Option<&[u8]>) -> Range<usize> {
+        let position = |key| self.keys.search(key).unwrap_or_else(|position| position);
+        from.map_or(0, position)..end.map_or(self.entries.len(), position)
+    }
+
+    /// Asks the processor for keys and entries.
+    fn prefetch(&self) {
+        self.keys.prefetch();
+        env::cache::prefetch(&self.entries[..]);
+    }
+
     /// Changes an entry. Also returns by how much the number of live entries changed.
     fn change<R>(&mut self, position: usize, change: impl FnOnce(&mut Entry) -> R) -> (R, isize) {
         let entry = &mut self.entries[position];
@@ -491,7 +529,7 @@ mod tests {
 
     fn content(tree: &Tree, from: &[u8]) -> Vec<(Vec<u8>, i64)> {
         let mut all = Vec::new();
-        let end: ControlFlow<()> = tree.walk(from, |key, entry| {
+        let end: ControlFlow<()> = tree.walk(from, None, |key, entry| {
             all.push((key.to_vec(), entry.last().revision().main));
             ControlFlow::Continue(())
         });

@@ -18,15 +18,14 @@ use env::turns::Breath;
 use parking_lot::Mutex;
 
 use super::{
-    CHUNK_KEYS, GROUP_RECORDS, MAX_RESTARTS, RangeQuery, RangeResult, Selection, SortTarget, Source, select,
+    CHUNK_KEYS, GROUP_RECORDS, MAX_RESTARTS, RangeQuery, RangeResult, Selection, SortTarget, Source,
+    for_copying, select,
 };
 use crate::index::Stamp;
 use crate::kvs::{EncodedKvs, KvsBuilder, entry_len};
 use crate::record::MalformedRecord;
 use crate::store::{ReadError, Store};
 
-/// About as many bytes are fetched at once: a little less than fills two pieces of memory.
-const PART_BYTES: usize = 500 << 10;
 /// Records that are listed when the range is measured. Only what lies behind them is looked for again.
 const LISTED: usize = 16 << 10;
 
@@ -39,6 +38,26 @@ pub struct UnreadRange {
     plan: Arc<Plan>,
     /// Over all parts: one alone is too short for others to get their turn.
     breath: Breath,
+}
+
+/// How much is fetched at once by who must not be held up.
+#[derive(Clone, Copy, Debug)]
+pub struct Portion {
+    pub records: usize,
+    /// Their bytes, as [`EncodedKvs::range_response_len`] counts.
+    pub bytes: usize,
+    /// The same of a record that comes alone.
+    pub lone_bytes: usize,
+}
+
+/// How the walk that measures a range holds the lock.
+#[derive(Clone, Copy)]
+enum Hold {
+    InChunks,
+    /// Throughout, and it gives up behind so many keys.
+    Throughout {
+        keys: usize,
+    },
 }
 
 /// Where the rest of a range is.
@@ -86,22 +105,55 @@ impl Store {
         }
         self.counters.ranges.fetch_add(1, Relaxed);
         for attempt in 0.. {
-            if let Some((result, mut unread)) = self.measure(query, attempt >= MAX_RESTARTS)? {
+            let hold =
+                if attempt < MAX_RESTARTS { Hold::InChunks } else { Hold::Throughout { keys: usize::MAX } };
+            if let Some((result, mut unread)) = self.measure(query, hold)? {
                 let kvs = unread.next()?;
-                return Ok((RangeResult { kvs, ..result }, Some(unread).filter(|unread| unread.len > 0)));
+                return Ok(unread.behind(RangeResult { kvs, ..result }));
             }
         }
         unreachable!("a read that keeps the lock is not disturbed")
     }
 
-    /// Looks what belongs to a range. `None`: the revision was compacted meanwhile or the store replaced.
+    /// The same if `keys` keys of the index are all it takes to measure the range, and its beginning fits `portion`;
+    /// otherwise nothing was fetched.
+    pub fn begin_range_within(
+        self: &Arc<Self>,
+        query: &RangeQuery,
+        keys: usize,
+        portion: Portion,
+    ) -> Result<Option<(RangeResult, Option<UnreadRange>)>, ReadError> {
+        let begin = || {
+            let Some((result, mut unread)) = self.measure(query, Hold::Throughout { keys })? else {
+                return Ok(None);
+            };
+            Ok(unread.next_within(portion)?.map(|kvs| unread.behind(RangeResult { kvs, ..result })))
+        };
+        let begun = if query.comes_in_parts() { begin() } else { Ok(None) };
+        if !matches!(begun, Ok(None)) {
+            self.counters.ranges.fetch_add(1, Relaxed);
+        }
+        begun
+    }
+
+    /// Looks what belongs to a range. `None`: it takes more keys than that; or, where the lock was let go, the revision
+    /// was compacted meanwhile or the store replaced.
     fn measure(
         self: &Arc<Self>,
         query: &RangeQuery,
-        keep_lock: bool,
+        hold: Hold,
     ) -> Result<Option<(RangeResult, UnreadRange)>, ReadError> {
         let mut state = self.state.read();
         let at = state.resolve(query.revision)?;
+        if let Hold::Throughout { keys } = hold {
+            // Keys of an older revision are counted one by one, and those that exist now are among them.
+            let is_counted = at < state.current && !query.without_total;
+            if query.is_beyond(keys, &state, at)
+                || (is_counted && state.index.count_live(&query.range) > keys)
+            {
+                return Ok(None);
+            }
+        }
         let (epoch, revision, view) = (state.epoch, state.current, self.backend.view());
         let mut rest = Rest { at, epoch, listed: VecDeque::new(), unlisted: 0, from: None };
         let (mut len, mut bytes) = (0, 0);
@@ -128,13 +180,17 @@ impl Store {
                 break;
             }
             from = next;
-            if !keep_lock {
-                drop(state);
-                breath.take();
-                state = self.state.read();
-                if state.epoch != epoch || state.compacted > at {
-                    return Ok(None);
+            let gives_up = match hold {
+                Hold::Throughout { keys } => selection.visited >= keys,
+                Hold::InChunks => {
+                    drop(state);
+                    breath.take();
+                    state = self.state.read();
+                    state.epoch != epoch || state.compacted > at
                 }
+            };
+            if gives_up {
+                return Ok(None);
             }
         }
         let needs_index = rest.unlisted > 0;
@@ -173,6 +229,9 @@ impl Store {
 }
 
 impl UnreadRange {
+    /// About as many bytes are fetched at once: a little less than fills two pieces of memory.
+    pub const PART_BYTES: usize = 500 << 10;
+
     /// Key-values to come.
     pub fn count(&self) -> usize {
         self.len
@@ -188,30 +247,65 @@ impl UnreadRange {
     pub fn next(&mut self) -> Result<EncodedKvs, ReadError> {
         let source = Source::new(&self.view, &[])?;
         let mut builder = KvsBuilder::new(self.len);
-        while builder.len() < self.len && builder.bytes() < PART_BYTES {
-            let mut rest = self.plan.rest.lock();
-            if rest.listed.is_empty() {
-                rest.list_more(&self.store, &self.plan.query)?;
-            }
-            let group: Vec<Stamp> = rest.listed.iter().take(GROUP_RECORDS).copied().collect();
-            let records = source.records(group.iter().map(|stamp| stamp.revision()))?;
-            for (stamp, record) in group.iter().zip(&records) {
-                check_len(*stamp, record)?;
-                builder.push_record(record);
-                rest.listed.pop_front();
-                if builder.bytes() >= PART_BYTES {
-                    break;
-                }
-            }
-            drop(rest);
+        while builder.len() < self.len && builder.bytes() < Self::PART_BYTES {
+            let bytes = Self::PART_BYTES - builder.bytes();
+            let group =
+                self.take_listed(Portion { records: GROUP_RECORDS, bytes, lone_bytes: usize::MAX })?;
+            fetch(&source, &group, &mut builder)?;
             if builder.len() < self.len {
                 self.breath.take();
             }
         }
+        Ok(self.hand_out(builder))
+    }
+
+    /// Fetches as many of the next ones as fit `portion`. `None`, and [`UnreadRange::next`] has to do it, if not even one
+    /// does, or none is found soon.
+    pub fn next_within(&mut self, portion: Portion) -> Result<Option<EncodedKvs>, ReadError> {
+        let group = self.take_listed(portion)?;
+        if group.is_empty() && self.len > 0 {
+            return Ok(None);
+        }
+        let bytes = group.iter().map(|stamp| entry_len(stamp.record_len())).sum();
+        let mut builder = KvsBuilder::with_bytes(bytes);
+        fetch(&Source::new(&self.view, &[])?, &group, &mut builder)?;
+        Ok(Some(self.hand_out(builder)))
+    }
+
+    /// Takes the next records that fit off the list. Looks at one chunk of keys at most to fill that.
+    fn take_listed(&self, portion: Portion) -> Result<Vec<Stamp>, ReadError> {
+        let mut rest = self.plan.rest.lock();
+        if rest.listed.len() < portion.records && rest.unlisted > 0 {
+            rest.list_more(&self.store, &self.plan.query)?;
+        }
+        let mut bytes = 0;
+        let fits = |(before, stamp): &(usize, &Stamp)| {
+            bytes += entry_len(stamp.record_len());
+            bytes <= if *before == 0 { portion.lone_bytes } else { portion.bytes }
+        };
+        let count = rest.listed.iter().take(portion.records).enumerate().take_while(fits).count();
+        Ok(rest.listed.drain(..count).collect())
+    }
+
+    fn hand_out(&mut self, builder: KvsBuilder) -> EncodedKvs {
         self.len -= builder.len();
         self.bytes -= builder.bytes();
-        Ok(builder.finish())
+        builder.finish()
     }
+
+    /// The beginning of a range, and this if anything is left.
+    fn behind(self, begun: RangeResult) -> (RangeResult, Option<Self>) {
+        (begun, Some(self).filter(|unread| unread.len > 0))
+    }
+}
+
+fn fetch(source: &Source<'_>, group: &[Stamp], builder: &mut KvsBuilder) -> Result<(), ReadError> {
+    let records = source.records(group.iter().map(|stamp| stamp.revision()))?;
+    for (stamp, record) in group.iter().zip(for_copying(&records)) {
+        check_len(*stamp, record)?;
+        builder.push_record(record);
+    }
+    Ok(())
 }
 
 /// The length of the answer has been told already.
@@ -236,7 +330,7 @@ impl Rest {
                 self.unlisted -= 1;
             }
             match self.unlisted == 0 || visited == CHUNK_KEYS {
-                true => ControlFlow::Break([key, b"\0"].concat()),
+                true => ControlFlow::Break(key.successor()),
                 false => ControlFlow::Continue(()),
             }
         });

@@ -32,6 +32,7 @@ use std::time::{Duration, Instant};
 use api::grpc::Workers;
 use apply::{ApplyError, Reply};
 use bytes::{Bytes, BytesMut};
+use env::cache;
 use member::Proposal;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
@@ -50,6 +51,9 @@ const SWEEP_INTERVAL: Duration = Duration::from_millis(250);
 /// Shortest time between two looks for those whose clients want no answer any more.
 const LEAVE_INTERVAL: Duration = Duration::from_millis(10);
 
+/// Answers whose waiters are looked up together: they have all left the processor's cache.
+const GROUP_ANSWERS: usize = 16;
+
 /// What became of a proposal.
 #[derive(Debug)]
 pub struct Answer {
@@ -59,6 +63,15 @@ pub struct Answer {
     pub result: Result<Reply, ApplyError>,
     /// When it began to be applied, and when it was, by the member's clock.
     pub applied: (Duration, Duration),
+}
+
+impl Answer {
+    /// Asks the processor for what the apply thread has put elsewhere.
+    fn prefetch(&self) {
+        if let Ok(Reply::Txn(response)) = &self.result {
+            cache::prefetch(&response.responses[..]);
+        }
+    }
 }
 
 /// Why a proposal has no answer from the state machine.
@@ -252,7 +265,12 @@ pub fn next_id() -> RequestId {
 /// # Panics
 /// If the thread serves no lane.
 pub fn build_payload(len: usize, write: impl FnOnce(&mut BytesMut)) -> Bytes {
-    LANE.with(|lane| lane.get().expect("called on a worker thread").arena.borrow_mut().build(len, write))
+    LANE.with(|lane| {
+        let mut arena = lane.get().expect("called on a worker thread").arena.borrow_mut();
+        let payload = arena.build(len, write);
+        cache::prefetch(arena.next_place(len));
+        payload
+    })
 }
 
 /// The lane of this thread, for those who count by worker; 0 on threads without one.
@@ -421,13 +439,21 @@ impl Lane {
     }
 
     async fn deliver(&self, port: &Port) {
+        let mut waiters = Vec::with_capacity(GROUP_ANSWERS);
         loop {
             port.ready.notified().await;
             let answers = std::mem::take(&mut *port.answers.lock());
             let now = Instant::now();
-            for answer in answers {
-                if let Some(waiter) = self.remove(answer.id.0) {
-                    (waiter.then)(Some(Ok((answer, now.saturating_duration_since(waiter.started)))));
+            let mut answers = answers.into_iter();
+            while answers.len() > 0 {
+                let group = answers.as_slice().iter().take(GROUP_ANSWERS);
+                waiters
+                    .extend(group.inspect(|answer| answer.prefetch()).map(|answer| self.remove(answer.id.0)));
+                waiters.iter().flatten().for_each(|waiter| cache::prefetch(&*waiter.then));
+                for (waiter, answer) in waiters.drain(..).zip(&mut answers) {
+                    if let Some(waiter) = waiter {
+                        (waiter.then)(Some(Ok((answer, now.saturating_duration_since(waiter.started)))));
+                    }
                 }
             }
         }

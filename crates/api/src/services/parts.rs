@@ -1,0 +1,228 @@
+//! Long ranges: on which thread their parts are fetched.
+//!
+//! The worker that sends a part fetches it as well: it leaves while it is in the processor's cache, and no other thread has
+//! to wake up. A part has no more records than a small read, and others get their turn in between. But where records
+//! come from the disk, all connections of the worker would wait with it, part after part. So a worker that has met the
+//! disk leaves long ranges to its blocking threads for a while, as it always does with long values and long walks.
+
+use std::cell::Cell;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use futures_util::future::LocalBoxFuture;
+use futures_util::{Stream, TryStreamExt, stream};
+use mvcc::{EncodedKvs, Portion, RangeQuery, RangeResult, ReadError, Store, UnreadRange};
+
+use super::kv::{INLINE_KEYS, off_thread};
+use crate::error::Error;
+use crate::grpc::BULK_TURN_BYTES;
+
+/// What a worker fetches at once.
+const PORTION: Portion = Portion { records: INLINE_KEYS, bytes: BULK_TURN_BYTES, lone_bytes: 256 << 10 };
+/// The same while it has to expect the disk.
+const WARY_PORTION: Portion = Portion { records: 8, lone_bytes: BULK_TURN_BYTES, ..PORTION };
+/// Keys of the index that it looks at to measure a range, which needs no disk: two pages as Kubernetes asks for them.
+const MEASURED_KEYS: usize = 1024;
+/// When parts have taken this long together, it looks whether it has met the disk, and lets others go first.
+const STRETCH: Duration = Duration::from_micros(200);
+/// If it has, it fetches none for so many times as long as they took,
+const REST_FACTOR: u32 = 100;
+/// and for this long at most.
+const LONGEST_REST: Duration = Duration::from_secs(60);
+
+/// What a worker knows of its own fetching.
+#[derive(Clone, Copy, Debug, Default)]
+struct Effort {
+    /// What the parts of this stretch took.
+    spent: Duration,
+    /// A stretch has ended, and nobody has let others go first since.
+    owes_turn: bool,
+    /// Waits for the disk at the end of the last stretch.
+    disk_waits: u64,
+    /// Set if there were some in it.
+    rests_until: Option<Instant>,
+}
+
+thread_local!(static EFFORT: Cell<Effort> = Cell::default());
+
+impl Effort {
+    /// How much it fetches at once; `None` while it rests.
+    fn portion(self, now: Instant) -> Option<Portion> {
+        match self.rests_until {
+            None => Some(PORTION),
+            Some(until) => (until <= now).then_some(WARY_PORTION),
+        }
+    }
+
+    /// What is known behind a part. Its time alone does not tell of the disk: it may have lost its core to others.
+    fn after(self, begun: Instant, took: Duration, disk_waits: impl FnOnce() -> u64) -> Self {
+        let spent = self.spent + took;
+        if spent < STRETCH {
+            return Self { spent, ..self };
+        }
+        let disk_waits = disk_waits().max(self.disk_waits);
+        let rest = (spent * REST_FACTOR).min(LONGEST_REST);
+        let rests_until = (disk_waits > self.disk_waits).then(|| begun + took + rest);
+        Self { spent: Duration::ZERO, owes_turn: true, disk_waits, rests_until }
+    }
+}
+
+/// Fetches on this thread, unless it rests from that.
+fn on_worker<T>(fetch: impl FnOnce(Portion) -> Result<Option<T>, ReadError>) -> Result<Option<T>, ReadError> {
+    let (effort, begun) = (EFFORT.get(), Instant::now());
+    let Some(portion) = effort.portion(begun) else { return Ok(None) };
+    let fetched = fetch(portion);
+    EFFORT.set(effort.after(begun, begun.elapsed(), env::turns::disk_waits));
+    fetched
+}
+
+/// [`Store::begin_range`] without holding up the worker. As much is fetched whoever does it: all of a usual answer is
+/// counted as part of the read, and holds on to no state of the store while its client takes its time.
+pub(super) async fn begin(
+    store: &Arc<Store>,
+    query: RangeQuery,
+) -> Result<(RangeResult, Option<UnreadRange>), Error> {
+    let Some((mut begun, mut rest)) =
+        on_worker(|portion| store.begin_range_within(&query, MEASURED_KEYS, portion))?
+    else {
+        let store = store.clone();
+        return Ok(off_thread(move || store.begin_range(&query)).await??);
+    };
+    while let Some(unread) = rest.take_if(|_| begun.kvs.range_response_len() < UnreadRange::PART_BYTES) {
+        let (kvs, unread) = next_part(unread, false).await?;
+        begun.kvs.append(kvs);
+        rest = Some(unread).filter(|unread| unread.count() > 0);
+    }
+    Ok((begun, rest))
+}
+
+/// The rest of a range, part by part. `several`: the part before it had more than one value.
+pub(super) fn rest(unread: UnreadRange, several: bool) -> impl Stream<Item = Result<Bytes, Error>> {
+    let parts = stream::try_unfold(Some(next_part(unread, several)), |part| async move {
+        let Some(part) = part else { return Ok(None) };
+        let (kvs, unread) = part.await?;
+        let pieces: Vec<_> = kvs.range_response_field().cloned().map(Ok).collect();
+        let next = (unread.count() > 0).then(|| next_part(unread, kvs.len() > 1));
+        Ok::<_, Error>(Some((stream::iter(pieces), next)))
+    });
+    parts.try_flatten()
+}
+
+type Part = LocalBoxFuture<'static, Result<(EncodedKvs, UnreadRange), Error>>;
+
+/// Fetches the next part when it is awaited. From the disk it comes while the one before is sent, if that has several
+/// values: large ones are in memory one by one.
+fn next_part(mut unread: UnreadRange, several: bool) -> Part {
+    let fetch = |mut unread: UnreadRange| move || unread.next().map(|kvs| (kvs, unread));
+    if several && EFFORT.get().portion(Instant::now()).is_none() {
+        let part = tokio::task::spawn_blocking(fetch(unread));
+        return Box::pin(async { Ok(part.await.map_err(|_| Error::Stopped)??) });
+    }
+    Box::pin(async move {
+        if EFFORT.replace(Effort { owes_turn: false, ..EFFORT.get() }).owes_turn {
+            tokio::task::yield_now().await;
+        }
+        match on_worker(|portion| unread.next_within(portion))? {
+            Some(kvs) => Ok((kvs, unread)),
+            None => Ok(off_thread(fetch(unread)).await??),
+        }
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+
+    use super::*;
+
+    #[test]
+    fn only_the_disk_makes_a_worker_rest() {
+        let begun = Instant::now();
+        let records = |effort: Effort, later| effort.portion(begun + later).map(|portion| portion.records);
+        let half =
+            Effort { disk_waits: 3, ..Effort::default() }.after(begun, STRETCH / 2, || panic!("nobody asks"));
+        assert!(!half.owes_turn);
+        let whole = half.after(begun, STRETCH / 2, || 3);
+        assert!(whole.owes_turn);
+        assert_eq!(records(whole, STRETCH), Some(PORTION.records));
+
+        let waited = half.after(begun, STRETCH / 2, || 4);
+        assert_eq!(records(waited, STRETCH * REST_FACTOR), None);
+        let later = STRETCH * (REST_FACTOR + 1);
+        assert_eq!(records(waited, later), Some(WARY_PORTION.records));
+        let again = waited.after(begun + later, STRETCH, || 4);
+        assert_eq!(records(again, later + STRETCH), Some(PORTION.records), "a wait counts once");
+        let hour = Duration::from_secs(3600);
+        assert!(records(half.after(begun, hour, || 4), hour + LONGEST_REST).is_some());
+    }
+
+    /// A store with 2 MB, and the query for all of it.
+    fn filled() -> (Arc<Store>, RangeQuery) {
+        let disk = Arc::new(env::sim::SimDisk::new());
+        let backend = backend::Backend::open(disk, "db".as_ref(), backend::Options::default()).unwrap();
+        let store = Arc::new(Store::open(backend).unwrap().0);
+        let mut txn = store.write();
+        for number in 0..1000_u32 {
+            txn.put(format!("{number:04}").into(), vec![number as u8; 2000].into(), types::LeaseId(0))
+                .unwrap();
+        }
+        txn.commit(backend::WriteSet::default());
+        (store, RangeQuery::new(types::KeyRange::From("0".into())))
+    }
+
+    /// No real wait of this thread for a disk counts from here on.
+    fn set_effort(rests: bool, owes_turn: bool) {
+        let rests_until = rests.then(|| Instant::now() + Duration::from_secs(3600));
+        EFFORT.set(Effort { spent: Duration::ZERO, owes_turn, disk_waits: u64::MAX, rests_until });
+    }
+
+    fn bytes_of(kvs: &EncodedKvs) -> Vec<u8> {
+        kvs.range_response_field().flatten().copied().collect()
+    }
+
+    /// Whether the worker fetches or rests, and whenever that changes, the answer is the same.
+    #[tokio::test]
+    async fn a_worker_that_rests_leaves_the_parts_to_others() {
+        let (store, query) = filled();
+        let is_portion = |len: &usize| *len <= PORTION.bytes;
+        for rests in [false, true] {
+            set_effort(rests, false);
+            let (begun, unread) = begin(&store, query.clone()).await.unwrap();
+            assert_eq!(begun.kvs.range_response_field().all(|piece| is_portion(&piece.len())), !rests);
+            let (mut read, mut lens) = (bytes_of(&begun.kvs), Vec::new());
+            set_effort(false, false);
+            let mut pieces = std::pin::pin!(rest(unread.unwrap(), true));
+            loop {
+                set_effort((3..5).contains(&lens.len()), false);
+                let Some(piece) = pieces.try_next().await.unwrap() else { break };
+                lens.push(piece.len());
+                read.extend(piece);
+            }
+            assert!(read == bytes_of(&store.range(&query).unwrap().kvs));
+            assert!(lens[..3].iter().all(is_portion) && !is_portion(&lens[3]), "{lens:?}");
+            assert!(lens[lens.len() - 3..].iter().all(is_portion), "{lens:?}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_usual_answer_is_whole_before_it_is_sent() {
+        let (store, query) = filled();
+        let query = RangeQuery { limit: 200, ..query };
+        set_effort(false, false);
+        let (begun, unread) = begin(&store, query.clone()).await.unwrap();
+        assert!(unread.is_none());
+        assert_eq!(begun.kvs.decode(), store.range(&query).unwrap().kvs.decode());
+        assert_eq!((begun.kvs.len(), begun.count, begun.more), (200, 1000, true));
+    }
+
+    #[tokio::test]
+    async fn behind_a_stretch_others_go_first() {
+        let (store, query) = filled();
+        for owes_turn in [false, true] {
+            let unread = store.begin_range(&query).unwrap().1.unwrap();
+            set_effort(false, owes_turn);
+            assert_eq!(next_part(unread, true).now_or_never().is_none(), owes_turn);
+        }
+    }
+}
