@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use apply::{Quota, Reply, Shared};
 use backend::Backend;
+use bytes::Bytes;
 use mvcc::Store;
 use mvcc::watch::Hub;
 
@@ -36,14 +37,13 @@ pub trait Member: Send + Sync + 'static {
     /// applied: waiting for its physical part is [`Member::compaction_finished`].
     fn propose(&self, request: InternalRaftRequest) -> impl Future<Output = Result<Reply, Error>>;
 
-    /// As [`Member::propose`], for who waits without a task of his own: `then` gets the answer, on this thread, and what
-    /// the request went through. It must not wait for anything. At the `deadline`, or a moment later, there is an error
-    /// instead.
+    /// As [`Member::propose`], for who waits without a task of his own. At the `deadline`, or a moment later, he gets an
+    /// error instead of the answer.
     fn propose_then(
         self: &Arc<Self>,
         request: InternalRaftRequest,
         deadline: Option<Instant>,
-        then: impl FnOnce(Result<Reply, Error>, Stages) + 'static,
+        waiter: impl Waiter,
     ) where
         Self: Sized,
     {
@@ -56,7 +56,7 @@ pub trait Member: Send + Sync + 'static {
                     .await
                     .unwrap_or_else(|_| Err(Status::deadline_exceeded().into())),
             };
-            then(outcome, Stages::default());
+            waiter.answer(outcome, Stages::default());
         });
     }
 
@@ -174,6 +174,15 @@ pub trait Member: Send + Sync + 'static {
     fn slow_read(&self, read: &SlowRead<'_>) {
         let _ = read;
     }
+}
+
+/// Who waits for the answer to a proposal without a task. Called on the thread that proposed; must not wait for anything.
+pub trait Waiter: 'static {
+    /// The request goes to the log as an entry with these data.
+    fn proposed(&mut self, entry: &Bytes);
+
+    /// The answer, and what the request went through.
+    fn answer(self, outcome: Result<Reply, Error>, stages: Stages);
 }
 
 /// The way to who looks after backups.

@@ -6,6 +6,8 @@
 
 use std::rc::Rc;
 
+use bytes::Bytes;
+
 use super::call::{Responses, TURN_BYTES, begin, send_headers_only};
 use super::connection::Shared;
 use super::inner::Sink;
@@ -49,6 +51,13 @@ pub struct Answering {
 }
 
 impl Answering {
+    /// Who looks on is to be shown this as the request: the same message, in memory that is held anyway.
+    pub fn keep_instead(&mut self, request: Bytes) {
+        if let Some(watched) = &mut self.watched {
+            watched.keep_instead(request);
+        }
+    }
+
     /// Answers the call, which went through this.
     pub fn answer(self, outcome: Result<impl Answer, Status>, stages: Stages) {
         self.finish(outcome, Notes { stages, found: None });

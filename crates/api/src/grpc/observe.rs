@@ -241,6 +241,13 @@ impl Watched {
         let _ = self.request.set(message.clone());
     }
 
+    pub(crate) fn keep_instead(&mut self, message: Bytes) {
+        // Records tell its size as it came.
+        if let Some(request) = self.request.get_mut().filter(|request| request.len() == message.len()) {
+            *request = message;
+        }
+    }
+
     pub(crate) fn end_unary(
         self,
         observation: Option<&Observation>,

@@ -5,6 +5,7 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use http::{Request, Response};
 use prost::Message;
 use proto::etcdserverpb as pb;
@@ -16,11 +17,11 @@ use super::{auth, backup, cluster, concurrency, health, kv, lease, maintenance, 
 use crate::error::Error;
 use crate::grpc::{
     Answer, Answering, Call, CallContext, Caller, Eventually, HttpBody, MethodId, MethodInfo, Reply,
-    Requests, Responses, Service,
+    Requests, Responses, Service, Stages,
 };
 use crate::http::HttpSide;
 use crate::json;
-use crate::member::{ClientCall, Member};
+use crate::member::{ClientCall, Member, Waiter};
 
 /// All services of a member on one port: gRPC and HTTP/1.
 pub struct EtcdService<M> {
@@ -117,12 +118,8 @@ impl<M: Member> EtcdService<M> {
                 Begun::Entry(request) => request,
             };
             Ok(Eventually::Later(move |call: Answering| {
-                let service = this.clone();
-                service.member.propose_then(request, context.deadline, move |outcome, stages| {
-                    let member = &*this.member;
-                    let outcome = outcome.and_then(|reply| respond(member, reply));
-                    call.answer(outcome.map_err(|error| error.status_for(member.config().compat)), stages);
-                });
+                let waiter = Write { call, service: this.clone(), respond };
+                this.member.propose_then(request, context.deadline, waiter);
             }))
         });
     }
@@ -176,6 +173,28 @@ impl<M: Member> EtcdService<M> {
             let outcome = with_leader(member, &context, work).await;
             outcome.map_err(|error| error.status_for(member.config().compat))
         });
+    }
+}
+
+/// A write in the log.
+struct Write<M, Res> {
+    call: Answering,
+    service: Rc<EtcdService<M>>,
+    respond: fn(&M, apply::Reply) -> Result<Res, Error>,
+}
+
+impl<M: Member, Res: Answer + 'static> Waiter for Write<M, Res> {
+    /// The entry is in memory anyway and has the request in it: the memory in which that came serves the next one.
+    fn proposed(&mut self, entry: &Bytes) {
+        if let Some(request) = apply::write_of(entry) {
+            self.call.keep_instead(entry.slice_ref(request));
+        }
+    }
+
+    fn answer(self, outcome: Result<apply::Reply, Error>, stages: Stages) {
+        let member = &*self.service.member;
+        let outcome = outcome.and_then(|reply| (self.respond)(member, reply));
+        self.call.answer(outcome.map_err(|error| error.status_for(member.config().compat)), stages);
     }
 }
 

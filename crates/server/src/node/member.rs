@@ -5,9 +5,9 @@ use std::sync::atomic::Ordering::{Acquire, Relaxed};
 use std::time::Duration;
 
 use api::error::Error;
-use api::grpc::{Stages, Status};
+use api::grpc::Status;
 use api::member::{
-    Backups, ClientCall, Config, LeaseTimes, Member, RaftStatus, ReadTimes, SlowRead, WatchSent, Work,
+    Backups, ClientCall, Config, LeaseTimes, Member, RaftStatus, ReadTimes, SlowRead, Waiter, WatchSent, Work,
 };
 use api::services::Passwords;
 use apply::{ApplyError, Reply, Shared};
@@ -69,11 +69,12 @@ impl Member for Node {
         self: &Arc<Self>,
         request: InternalRaftRequest,
         deadline: Option<Instant>,
-        then: impl FnOnce(Result<Reply, Error>, Stages) + 'static,
+        mut waiter: impl Waiter,
     ) {
-        Self::propose_then(self, request, deadline.map(Instant::into_std), |result, stages| {
+        let encoded = self.admit(request).inspect(|encoded| waiter.proposed(&encoded.payload));
+        self.wait_then(encoded, deadline.map(Instant::into_std), |result, stages| {
             let too_late = || Err(Status::deadline_exceeded().into());
-            then(result.map_or_else(too_late, |result| result.map_err(Error::from)), stages);
+            waiter.answer(result.map_or_else(too_late, |result| result.map_err(Error::from)), stages);
         });
     }
 

@@ -260,15 +260,15 @@ impl Node {
         self.wait_for_answer(self.admit(request), Proposer::Client)
     }
 
-    /// As [`Node::propose`], for who waits without a task: `then` gets the answer on this thread, and what the request
+    /// Proposes a client's request for who waits without a task: `then` gets the answer on this thread, and what the request
     /// went through. When nobody wants the answer any more it gets nothing.
-    fn propose_then(
+    fn wait_then(
         &self,
-        request: pb::InternalRaftRequest,
+        encoded: Result<Encoded, Error>,
         wanted_until: Option<Instant>,
         then: impl FnOnce(Option<Result<Reply, Error>>, Stages) + 'static,
     ) {
-        let Encoded { id, payload, kind } = match self.admit(request) {
+        let Encoded { id, payload, kind } = match encoded {
             Ok(encoded) => encoded,
             Err(error) => return then(Some(Err(error)), Stages::default()),
         };
