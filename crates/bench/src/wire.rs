@@ -235,7 +235,7 @@ impl Channel {
     /// Opens a stream in both directions.
     pub async fn open(&self, method: &Method) -> Result<Duplex, Status> {
         let (incoming, outgoing) = self.requests.open(&method.0, false).await.map_err(Status::transport)?;
-        Ok(Duplex { outgoing, incoming, at: At::Head, buffer: BytesMut::new() })
+        Ok(Duplex { outgoing, incoming, at: At::Head, pieces: Pieces::default() })
     }
 }
 
@@ -252,7 +252,36 @@ pub struct Duplex {
     outgoing: Sender,
     incoming: Body,
     at: At,
-    buffer: BytesMut,
+    pieces: Pieces,
+}
+
+/// What has come of a body and was not handed out yet.
+#[derive(Default)]
+struct Pieces {
+    /// The beginning of a message that lies in several pieces.
+    begun: BytesMut,
+    /// The rest of the piece that came last.
+    chunk: Bytes,
+}
+
+impl Pieces {
+    /// The next message with its prefix. `None`: it takes another piece.
+    fn next_message(&mut self) -> Option<Bytes> {
+        if self.begun.is_empty()
+            && let Some(bytes) = announced_bytes(&self.chunk).filter(|bytes| *bytes <= self.chunk.len())
+        {
+            return Some(self.chunk.split_to(bytes));
+        }
+        while !self.chunk.is_empty() {
+            let missing = announced_bytes(&self.begun).unwrap_or(PREFIX_BYTES) - self.begun.len();
+            self.begun.reserve(missing.min(MOST_RESERVED_BYTES));
+            self.begun.extend_from_slice(&self.chunk.split_to(missing.min(self.chunk.len())));
+            if announced_bytes(&self.begun) == Some(self.begun.len()) {
+                return Some(std::mem::take(&mut self.begun).freeze());
+            }
+        }
+        None
+    }
 }
 
 impl Duplex {
@@ -293,36 +322,19 @@ impl Duplex {
         poll_fn(|cx| self.poll_message(cx)).await
     }
 
+    /// A message that lies in one piece of the body is not copied.
     fn poll_message(&mut self, cx: &Context<'_>) -> Poll<Result<Option<Bytes>, Status>> {
         loop {
-            if let Some(message) = self.take_buffered()? {
+            if let Some(mut message) = self.pieces.next_message() {
+                if message.get_u8() != 0 {
+                    return Poll::Ready(Err(Status { code: 13, message: "compressed answer".into() }));
+                }
+                message.advance(PREFIX_BYTES - 1);
                 return Poll::Ready(Ok(Some(message)));
             }
-            let Some(mut chunk) = ready!(self.poll_chunk(cx))? else { return Poll::Ready(Ok(None)) };
-            if self.buffer.is_empty() && is_one_message(&chunk) {
-                chunk.advance(PREFIX_BYTES);
-                return Poll::Ready(Ok(Some(chunk)));
-            }
-            if let Some(announced) = self.buffer.is_empty().then(|| announced_bytes(&chunk)).flatten() {
-                self.buffer.reserve(announced.min(MOST_RESERVED_BYTES));
-            }
-            self.buffer.extend_from_slice(&chunk);
+            let Some(chunk) = ready!(self.poll_chunk(cx))? else { return Poll::Ready(Ok(None)) };
+            self.pieces.chunk = chunk;
         }
-    }
-
-    fn take_buffered(&mut self) -> Result<Option<Bytes>, Status> {
-        if self.buffer.len() < PREFIX_BYTES {
-            return Ok(None);
-        }
-        if self.buffer[0] != 0 {
-            return Err(Status { code: 13, message: "compressed answer".into() });
-        }
-        let length = (&self.buffer[1..PREFIX_BYTES]).get_u32() as usize;
-        if self.buffer.len() < PREFIX_BYTES + length {
-            return Ok(None);
-        }
-        self.buffer.advance(PREFIX_BYTES);
-        Ok(Some(self.buffer.split_to(length).freeze()))
     }
 
     /// The next piece of the body as it came, frames not put together; `None` at the end.
@@ -407,6 +419,20 @@ mod tests {
         assert_eq!(authority_of("localhost:1").unwrap(), "localhost:1");
         assert!(authority_of("https://127.0.0.1:2379").is_err());
         assert!(authority_of("localhost").is_err());
+    }
+
+    #[test]
+    fn messages_come_whole_however_the_body_is_cut() {
+        let frames = [&b"first"[..], b"", b"the third one", b"", b"x"].map(frame_raw);
+        let body = frames.concat();
+        for step in 1..=body.len() {
+            let (mut pieces, mut found) = (Pieces::default(), Vec::new());
+            for chunk in body.chunks(step) {
+                pieces.chunk = Bytes::copy_from_slice(chunk);
+                found.extend(std::iter::from_fn(|| pieces.next_message()));
+            }
+            assert_eq!(found, frames, "in pieces of {step}");
+        }
     }
 
     #[test]

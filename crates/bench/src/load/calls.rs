@@ -131,6 +131,13 @@ impl Calls {
         &mut self.output
     }
 
+    /// Asks the processor for what answers will touch.
+    pub fn prefetch(&self) {
+        let (front, back) = self.calls.as_slices();
+        [front, back].into_iter().for_each(env::cache::prefetch);
+        env::cache::prefetch(&self.spare[..]);
+    }
+
     /// Calls that have no answer yet.
     pub fn unanswered(&self) -> usize {
         self.open + self.held.len()

@@ -81,6 +81,9 @@ impl Line {
     }
 
     fn poll_turn(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Status>> {
+        // It comes while the kernel is asked.
+        env::cache::prefetch(&self.seats[..]);
+        self.calls.prefetch();
         loop {
             if let Some(rest) = &mut self.rest
                 && rest.as_mut().poll(cx).is_ready()

@@ -98,8 +98,10 @@ async fn read_stream(
     timed: bool,
     epoch: Instant,
 ) -> anyhow::Result<()> {
+    let mut response = Changes::default();
     loop {
-        let response: Changes = stream.receive().await?.context("the watch stream ended")?;
+        response.clear();
+        response.merge(stream.receive_raw().await?.context("the watch stream ended")?)?;
         let now = Instant::now();
         ensure!(!response.canceled, "a watcher was cancelled: {}", response.cancel_reason);
         if !window.covers(now) {
@@ -107,7 +109,7 @@ async fn read_stream(
         }
         let arrived = now - epoch;
         let mut samples = samples.borrow_mut();
-        for event in response.events {
+        for event in response.events.drain(..) {
             let latency = match timed.then(|| sent_at(event)).transpose()?.flatten() {
                 Some(sent) => arrived.saturating_sub(sent),
                 None => Duration::ZERO,
