@@ -1,6 +1,6 @@
 //! A look into entries without decoding them: above all, so that the processor has what they will touch.
 //!
-//! Nothing that is applied depends on it: an entry that is misread here is only applied a little later.
+//! Nothing that is applied depends on it: it serves hints, and the records of slow calls.
 
 use env::cache;
 use prost::encoding::{WireType, decode_key, decode_varint};

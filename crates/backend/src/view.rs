@@ -52,6 +52,12 @@ impl<'a> RecordReader<'a> {
 
     /// Several records, each in the place of its key, in less time than one by one: see [`bolt::Bucket::get_all`].
     pub fn records(&self, keys: &[RecordKey]) -> Result<Vec<Option<RecordValue<'a>>>, Error> {
+        let lent = self.lend(keys)?.into_iter().zip(keys);
+        Ok(lent.map(|(value, key)| self.pending(*key).or(value.map(RecordValue::Mapped))).collect())
+    }
+
+    /// The same for who only reads them: borrowed from the view wherever they are, which costs less.
+    pub fn lend(&self, keys: &[RecordKey]) -> Result<Vec<Option<&'a [u8]>>, Error> {
         let mut values = vec![None; keys.len()];
         self.view.segments_newest_first().for_each(|segment| segment.lend(keys, &mut values));
         if let Some(bucket) = self.bucket {
@@ -62,7 +68,7 @@ impl<'a> RecordReader<'a> {
             let places = values.iter_mut().filter(|value| value.is_none());
             places.zip(bucket.get_all(&missing)?).for_each(|(place, value)| *place = value);
         }
-        Ok(values.into_iter().map(|value| value.map(RecordValue::Mapped)).collect())
+        Ok(values)
     }
 
     /// A record that is not yet in the file.
@@ -71,17 +77,16 @@ impl<'a> RecordReader<'a> {
     }
 }
 
-/// The bytes of a record, borrowed from the view or shared with a segment.
+/// The bytes of a record, borrowed from the file or shared with a segment.
 #[derive(Clone, Debug)]
 pub enum RecordValue<'a> {
-    /// In the file; of several that were read together, wherever they are.
     Mapped(&'a [u8]),
     /// Not yet in the file.
     Pending(Bytes),
 }
 
 impl RecordValue<'_> {
-    /// The bytes as a value of its own; copies what is borrowed.
+    /// The bytes as a value of its own; copies only from the file.
     pub fn into_bytes(self) -> Bytes {
         match self {
             Self::Mapped(bytes) => Bytes::copy_from_slice(bytes),

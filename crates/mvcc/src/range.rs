@@ -219,25 +219,28 @@ impl<'a> Source<'a> {
 
     /// The record of a put.
     pub(crate) fn record(&self, revision: Revision) -> Result<RecordValue<'_>, ReadError> {
-        if let Some((first, _)) = self.own.first()
-            && revision.main == first.revision.main
-        {
-            // Sub-revisions count the records of the transaction from 0.
-            return Ok(RecordValue::Pending(self.own[revision.sub as usize].1.clone()));
+        if let Some(own) = self.own(revision) {
+            return Ok(RecordValue::Pending(own.clone()));
         }
         self.reader.record(RecordKey::put(revision))?.ok_or(ReadError::MissingRecord { revision })
     }
 
     /// The records of several puts.
-    fn records(&self, revisions: impl Iterator<Item = Revision>) -> Result<Vec<RecordValue<'_>>, ReadError> {
-        if !self.own.is_empty() {
-            return revisions.map(|revision| self.record(revision)).collect();
-        }
+    fn records(&self, revisions: impl Iterator<Item = Revision>) -> Result<Vec<&[u8]>, ReadError> {
         let keys: Vec<RecordKey> = revisions.map(RecordKey::put).collect();
-        let records = self.reader.records(&keys)?.into_iter().zip(&keys);
+        let records = self.reader.lend(&keys)?.into_iter().zip(&keys);
         records
-            .map(|(record, key)| record.ok_or(ReadError::MissingRecord { revision: key.revision }))
+            .map(|(record, RecordKey { revision, .. })| {
+                let own = self.own(*revision).map(|own| &own[..]);
+                own.or(record).ok_or(ReadError::MissingRecord { revision: *revision })
+            })
             .collect()
+    }
+
+    fn own(&self, revision: Revision) -> Option<&Bytes> {
+        let (first, _) = self.own.first()?;
+        // Sub-revisions count the records of the transaction from 0.
+        (revision.main == first.revision.main).then(|| &self.own[revision.sub as usize].1)
     }
 
     /// The lease in the record of a put.
@@ -578,8 +581,8 @@ fn push_all(
 }
 
 /// Records in their order, for who reads each from its beginning to its end.
-fn for_copying<'a>(records: &'a [RecordValue<'a>]) -> impl Iterator<Item = &'a RecordValue<'a>> {
-    cache::ahead(records, RECORDS_AHEAD, |record| cache::prefetch::<[u8]>(record))
+fn for_copying<'a>(records: &'a [&'a [u8]]) -> impl Iterator<Item = &'a [u8]> {
+    cache::ahead(records, RECORDS_AHEAD, |record| cache::prefetch(*record)).copied()
 }
 
 fn check_length(query: &RangeQuery, builder: &KvsBuilder) -> Result<(), ReadError> {
