@@ -30,7 +30,7 @@ mod meta;
 mod page;
 
 pub use meta::{FREELIST_NOT_PERSISTED, META_BYTES, Meta, MetaError, VERSION};
-pub(crate) use page::{Bounds, write_branch_element, write_leaf_element};
+pub(crate) use page::{Bounds, leading_number, write_branch_element, write_leaf_element};
 pub use page::{
     BranchElement, BucketHeader, LeafElement, Page, PageError, PageFault, PageHeader, PageKind,
     freelist_image, freelist_pages, parse_freelist, parse_page,

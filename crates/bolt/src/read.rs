@@ -5,9 +5,13 @@ use std::sync::Arc;
 use crate::cursor::{Cursor, Value};
 use crate::error::Error;
 use crate::format::{
-    BUCKET_HEADER_BYTES, Bounds, BucketHeader, MAX_DEPTH, Meta, MetaError, Page, PageError, PageFault, PageId,
+    BUCKET_HEADER_BYTES, Bounds, BucketHeader, MAX_DEPTH, Meta, MetaError, Page, PageError, PageFault,
+    PageId, leading_number,
 };
 use crate::snapshot::{Image, Snapshot};
+
+/// For so many keys on one page the processor is asked ahead: by then it has most of the page.
+const PREFETCHED_KEYS: usize = 4;
 
 /// A read transaction: one committed state that stays as it is until the last clone is dropped.
 ///
@@ -151,35 +155,60 @@ impl<'tx> Bucket<'tx> {
 
     /// The values of several keys, each as [`Bucket::get`] has it. All go down the tree together, level by level: most
     /// pages are in no cache of the processor, which then waits for several at a time instead of one after the other.
+    /// Keys that are known by their first bytes to have the same way search a branch page once; if that is damaged, some
+    /// may be found that `get` misses.
     pub fn get_all<K: AsRef<[u8]>>(&self, keys: &[K]) -> Result<Vec<Option<&'tx [u8]>>, Error> {
+        let mut values = vec![None; keys.len()];
         if keys.is_empty() {
-            return Ok(Vec::new());
+            return Ok(values);
         }
+        let wanted = |(index, key): (usize, &K)| Wanted { number: leading_number(key.as_ref()), index };
+        let mut all: Vec<Wanted> = keys.iter().enumerate().map(wanted).collect();
+        all.sort_unstable_by_key(|wanted| wanted.number);
+        let key = |wanted: &Wanted| keys[wanted.index].as_ref();
         let page = self.first_page()?;
-        let mut places = vec![Place { page, bounds: page.bounds()? }; keys.len()];
-        let mut children = Vec::with_capacity(keys.len());
+        let (mut groups, mut children) = (Vec::with_capacity(keys.len()), Vec::with_capacity(keys.len()));
+        groups.push((Place { page, bounds: page.bounds()? }, &all[..]));
         for _ in 0..MAX_DEPTH {
-            for (index, (place, key)) in places.iter().zip(keys).enumerate() {
-                if !place.page.is_leaf() {
-                    let (child, bounds) = place.child(key.as_ref())?;
+            for (place, mut group) in groups.drain(..) {
+                if place.page.is_leaf() {
+                    for wanted in group {
+                        values[wanted.index] = self.value_on(&place, key(wanted))?;
+                    }
+                    continue;
+                }
+                while let Some((first, others)) = group.split_first() {
+                    let (child, bounds) = place.child(key(first))?;
                     self.snapshot.prefetch(child);
-                    children.push((index, child, bounds));
+                    // The last child has no bounds, and all that is greater.
+                    let follows = |other: &&Wanted| {
+                        bounds.map_or(other.number > first.number, |bounds| bounds.surround(other.number))
+                    };
+                    let (together, rest) = group.split_at(1 + others.iter().take_while(follows).count());
+                    children.push((child, bounds, together));
+                    group = rest;
                 }
             }
             if children.is_empty() {
-                let found = places.iter().zip(keys).map(|(place, key)| {
-                    let found = place.found(key.as_ref())?;
-                    Ok(found.filter(|found| !found.is_bucket).map(|found| found.value))
-                });
-                return found.collect();
+                return Ok(values);
             }
-            for (index, child, bounds) in children.drain(..) {
+            for (child, bounds, group) in children.drain(..) {
                 let page = self.snapshot.page(child)?;
-                page.prefetch(keys[index].as_ref(), bounds);
-                places[index] = Place { page, bounds };
+                group.iter().take(PREFETCHED_KEYS).for_each(|wanted| page.prefetch(key(wanted), bounds));
+                groups.push((Place { page, bounds }, group));
             }
         }
         Err(PageFault::TooDeep.on(self.header.root).into())
+    }
+
+    /// The value of a key that has come to this leaf with others. If it is not there it looks for its own way: below a
+    /// damaged branch page that may be another.
+    #[inline(always)]
+    fn value_on(&self, leaf: &Place<'tx>, key: &[u8]) -> Result<Option<&'tx [u8]>, Error> {
+        match leaf.found(key)? {
+            Some(found) => Ok(Some(found.value).filter(|_| !found.is_bucket)),
+            None => self.get(key),
+        }
     }
 
     fn find(&self, key: &[u8]) -> Result<Option<Found<'tx>>, PageError> {
@@ -197,6 +226,13 @@ impl<'tx> Bucket<'tx> {
     fn top(&self) -> Result<Place<'tx>, PageError> {
         Ok(Place { page: self.first_page()?, bounds: None })
     }
+}
+
+/// One of several keys that are looked for.
+struct Wanted {
+    /// Its [`leading_number`].
+    number: u64,
+    index: usize,
 }
 
 /// Where the search for a key has come to.

@@ -388,6 +388,35 @@ fn deep_step() -> impl Strategy<Value = DeepStep> {
     ]
 }
 
+/// Keys as etcd's: a number, and behind it another in which alone the changes of one transaction differ, over several pages.
+#[test]
+fn neighbours_and_strangers_are_found_together() {
+    let key = |main: u64, sub: u64| [main.to_be_bytes(), sub.to_be_bytes()].concat();
+    let changes = |main: u64| [0, 1, 1, 2, 1, 1, 40][main as usize % 7];
+    let options = Options { page_size: 1024, ..Options::default() };
+    let db = Db::open(Arc::new(SimDisk::new()), Path::new("db"), options).unwrap();
+    let mut tx = db.write().unwrap();
+    let mut bucket = tx.create_bucket_if_missing(b"key").unwrap();
+    let mut model = BTreeMap::new();
+    for key in (1..400).flat_map(|main| (0..changes(main)).map(move |sub| key(main, sub))) {
+        bucket.put(&key, &key.repeat(3)).unwrap();
+        model.insert(key.clone(), key.repeat(3));
+    }
+    tx.commit().unwrap();
+    let read = db.read();
+    let bucket = read.bucket(b"key").unwrap().unwrap();
+    for step in [1, 3, 17, 401] {
+        // Out of order, some twice, some absent.
+        let keys: Vec<_> = (0..2000).map(|at| key(at * step % 402, at % 3 * (at % 22))).collect();
+        let values: Vec<_> = keys.iter().map(|key| model.get(key).map(Vec::as_slice)).collect();
+        for together in [1, 7, 128, 2000] {
+            let found: Vec<_> =
+                keys.chunks(together).flat_map(|keys| bucket.get_all(keys).unwrap()).collect();
+            assert!(found == values, "{step}, {together}");
+        }
+    }
+}
+
 fn long_key(key: u16) -> Vec<u8> {
     let padding = 150 + usize::from(key % 11) * 40;
     [format!("{key:05}").into_bytes(), vec![b'x'; padding]].concat()

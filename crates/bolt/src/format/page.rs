@@ -379,7 +379,7 @@ impl<'a> Page<'a> {
     }
 }
 
-/// Between which numbers the first eight bytes of keys lie. Only for guessing.
+/// Between which numbers the first eight bytes of keys lie.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Bounds {
     low: u64,
@@ -387,6 +387,12 @@ pub(crate) struct Bounds {
 }
 
 impl Bounds {
+    /// Whether a key with this [`leading_number`] lies between the two keys, whatever its other bytes are.
+    #[inline]
+    pub(crate) fn surround(self, number: u64) -> bool {
+        self.low < number && number < self.high
+    }
+
     /// Where `key` would be if `count` keys were evenly spaced between the bounds; `None` if there is no saying.
     #[inline]
     fn guess(self, key: &[u8], count: usize) -> Option<usize> {
@@ -418,8 +424,9 @@ fn compare(mut left: &[u8], mut right: &[u8]) -> Ordering {
     left.iter().cmp(right)
 }
 
+/// The first eight bytes of a key. Of two keys, that with the greater number is the greater.
 #[inline]
-fn leading_number(key: &[u8]) -> u64 {
+pub(crate) fn leading_number(key: &[u8]) -> u64 {
     match key.first_chunk() {
         Some(bytes) => u64::from_be_bytes(*bytes),
         None => {
