@@ -26,15 +26,17 @@ const READ_BYTES: usize = 64 << 10;
 /// About as many as one connection writes before others have their turn: a reader as fast as we are takes
 /// whatever there is.
 const WRITE_BYTES: usize = 256 << 10;
-/// As many are given to the kernel at once. A thread that has woken up meanwhile waits for the call to come back,
-/// and a quarter of a megabyte takes milliseconds on a virtual machine. A little less than 64 KiB, which is more than
-/// one packet of the system has room for: the rest would leave, and wake the other side, as one of its own.
-const CALL_BYTES: usize = 63 << 10;
+/// A little less than 64 KiB, which is more than one packet of the system has room for: the rest would leave, and wake the
+/// other side, as one of its own. A socket that did not take everything gets as many in a call: a thread that has woken up
+/// meanwhile waits for the call to come back, and filling a deep socket takes milliseconds on a virtual machine.
+const PACKET_BYTES: usize = 63 << 10;
+/// Otherwise the first call of a turn has up to as many, and wakes the other side once.
+const CALL_BYTES: usize = 4 * PACKET_BYTES;
 /// Behind calls that write as many the core is offered to who waits for it now and then: the scheduler by itself may take
 /// it at the next tick of the clock only, many calls later. Less is little, and does not leave at once.
 const LONG_CALL_BYTES: usize = 32 << 10;
-/// Slices given to one write.
-const SLICES: usize = 32;
+/// Slices given to one write: enough for [`CALL_BYTES`] in frames of the usual size.
+const SLICES: usize = 40;
 
 thread_local! {
     static READ_BUFFER: RefCell<Box<[u8]>> = RefCell::new(vec![0; READ_BYTES].into_boxed_slice());
@@ -191,7 +193,8 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Driver<IO> {
         let mut core = self.core.borrow_mut();
         while core.output_len() > 0 && left > 0 {
             let mut slices = [IoSlice::new(&[]); SLICES];
-            let count = core.output_slices(&mut slices, CALL_BYTES);
+            let most = if left == WRITE_BYTES && !self.blocked { CALL_BYTES } else { PACKET_BYTES };
+            let count = core.output_slices(&mut slices, most);
             let io = Pin::new(&mut self.io);
             let written = match count {
                 1 => io.poll_write(cx, &slices[0]),

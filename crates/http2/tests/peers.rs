@@ -1,15 +1,19 @@
 //! Both sides against the crate `h2`, an implementation that shares nothing with ours, and against
 //! each other: over pipes in memory, small ones as well.
 
+use std::cell::RefCell;
 use std::future::poll_fn;
+use std::io::{self, IoSlice};
+use std::pin::Pin;
 use std::rc::Rc;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use http2::client::{Requests, connect};
 use http2::server::{Connection, Request};
 use http2::{Broken, Config, Field, Head, Reason};
-use tokio::io::DuplexStream;
+use tokio::io::{AsyncWrite, DuplexStream, WriteHalf};
 use tokio::runtime::{Builder, LocalOptions};
 
 /// Longer than any of this takes.
@@ -266,4 +270,52 @@ fn a_lost_connection_breaks_its_streams() {
         connection.await.unwrap();
         assert_eq!(requests.open(&head, false).await.err(), Some(Broken::Lost));
     });
+}
+
+/// Notes how many bytes each write offers.
+struct Noting(WriteHalf<DuplexStream>, Rc<RefCell<Vec<usize>>>);
+
+impl AsyncWrite for Noting {
+    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        self.poll_write_vectored(cx, &[IoSlice::new(bytes)])
+    }
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        slices: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        self.1.borrow_mut().push(slices.iter().map(|slice| slice.len()).sum());
+        Pin::new(&mut self.0).poll_write_vectored(cx, slices)
+    }
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.0).poll_flush(cx)
+    }
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.0).poll_shutdown(cx)
+    }
+}
+
+#[test]
+fn what_is_sent_at_once_is_one_write_unless_it_has_piled_up() {
+    const BYTES: usize = 248 << 10;
+    for pipe in [1 << 20, 4096] {
+        run(async {
+            let (near, far) = tokio::io::duplex(pipe);
+            let ((reading, writing), writes) = (tokio::io::split(far), Rc::default());
+            let io = tokio::io::join(reading, Noting(writing, Rc::clone(&writes)));
+            tokio::task::spawn_local(async move {
+                let mut connection = Connection::new(io, b"", Config::default());
+                while let Some(mut request) = poll_fn(|cx| connection.poll_accept(cx)).await {
+                    let head = Head::response(200).with(Field::new("content-type", "application/grpc"));
+                    let trailers = Rc::new(Head::trailers());
+                    request.respond.send_all(&Rc::new(head), body(0, BYTES), &trailers).unwrap();
+                }
+            });
+            let (requests, connection) = connect(near, Config::default());
+            tokio::task::spawn_local(connection);
+            assert!(our_call(&requests, "/", Bytes::new()).await.unwrap().0 == body(0, BYTES));
+            let long: Vec<_> = writes.take().into_iter().filter(|bytes| *bytes > 64 << 10).collect();
+            assert!(long.len() == 1 && long[0] > BYTES, "{long:?}");
+        });
+    }
 }
