@@ -10,12 +10,13 @@ use std::sync::atomic::Ordering;
 
 use api::Member;
 use bytes::Bytes;
+use futures_util::future::join_all;
 use mvcc::RangeQuery;
 use pb::request_op::Request;
 use pb::response_op::Response;
 use proto::etcdserverpb as pb;
 use support::member::{CLUSTER, Fixture, MEMBER, TERM, start, start_as, text};
-use support::{Answer, Client, request};
+use support::{Answer, Client, collect, frame, request, within};
 use types::{CompatVersion, KeyRange};
 
 fn put(key: impl Into<Bytes>, value: impl Into<Bytes>) -> pb::PutRequest {
@@ -130,6 +131,34 @@ async fn large_ranges_are_whole_and_limited_ones_exact() {
     let prefix = pb::RangeRequest { key: "k0001".into(), range_end: "k0002".into(), ..Default::default() };
     let prefix = range(&client, &prefix).await;
     assert_eq!((prefix.kvs.len(), prefix.count, prefix.more), (10, 10, false));
+}
+
+/// They take turns on the worker: who does not read, or leaves, keeps nobody from the next one.
+#[tokio::test]
+async fn long_ranges_at_once_wait_for_nobody_who_stalls_or_leaves() {
+    let fixture = start();
+    fill(&fixture, 1500, 2000).await;
+    let stored = fixture.member.store().range(&RangeQuery::new(KeyRange::From("\0".into()))).unwrap();
+    let stored = stored.kvs.decode().unwrap();
+    let mut windows = h2::client::Builder::new();
+    windows.initial_window_size(1 << 20).initial_connection_window_size(1 << 30);
+    let client = Client::connect_with(fixture.serving.local_addr().unwrap(), &mut windows).await;
+    let unread = async || {
+        let mut send = client.send.clone().ready().await.unwrap();
+        let head = request("/etcdserverpb.KV/Range").body(()).unwrap();
+        let (response, mut body) = send.send_request(head, false).unwrap();
+        body.send_data(frame(&all()), true).unwrap();
+        within(response).await.unwrap()
+    };
+    let stalled = join_all((0..5).map(|_| unread())).await;
+    let whole = join_all((0..9).map(async |_| range(&client, &all()).await));
+    let leaving = join_all((0..5).map(async |_| drop(unread().await)));
+    for answer in tokio::join!(whole, leaving).0 {
+        assert!(answer.kvs == stored);
+    }
+    for response in stalled {
+        assert!(within(collect(response)).await.unwrap().only::<pb::RangeResponse>().kvs == stored);
+    }
 }
 
 /// Without an order another target sorts, as it does for Range, so no part stands alone; etcd goes on at wrong keys then.

@@ -29,6 +29,7 @@ use prost::Message;
 use tokio::time::{Instant, Sleep, sleep_until, timeout};
 
 use super::answering::{Answering, Ending, Running};
+use super::bulk::{self, BULK_TURN_BYTES};
 use super::connection::Shared;
 use super::inner::{InnerCall, Sink, Source};
 use super::message::{Accept, Answer, MessageReader, Pieces, Reply, Rest, decode};
@@ -320,9 +321,7 @@ pub(super) fn send_headers_only(respond: Sink, http_status: u16, status: &Status
 /// Bytes of a stream, or of a usual answer, that are handed to the connection at once. Less would let
 /// streams of events fall behind on a busy worker, whose turns are long.
 pub(super) const TURN_BYTES: usize = 256 << 10;
-/// The same of bulk data (snapshots, answers above [`LARGE_BYTES`]), which would hold up everybody else for long. With
-/// the headers of its frames it leaves in one call: see the driver of `http2`.
-pub(crate) const BULK_TURN_BYTES: usize = 62 << 10;
+/// Longer answers are [`bulk`] data, which would hold up everybody else for long.
 const LARGE_BYTES: usize = 1 << 20;
 /// How long a caller may take nothing of an answer whose rest is made meanwhile.
 const PATIENCE: Duration = Duration::from_secs(120);
@@ -393,7 +392,8 @@ pub struct Responses {
     state: State,
     method: MethodId,
     shared: Rc<Shared>,
-    /// Bytes that are handed to the connection in one turn of the worker.
+    is_bulk: bool,
+    /// Bytes that are handed to the connection in this turn of the worker.
     turn_bytes: usize,
     /// Those since the last turn ended.
     handed_over: usize,
@@ -404,12 +404,12 @@ pub struct Responses {
 impl Responses {
     pub(super) fn new(respond: Sink, method: MethodId, shared: Rc<Shared>) -> Self {
         let (state, turn_bytes) = (State::Fresh(respond), TURN_BYTES);
-        Self { state, method, shared, turn_bytes, handed_over: 0, patience: None }
+        Self { state, method, shared, is_bulk: false, turn_bytes, handed_over: 0, patience: None }
     }
 
     /// From here on the other calls of the worker get their turns more often.
     pub fn send_as_bulk(&mut self) {
-        (self.turn_bytes, self.handed_over) = (BULK_TURN_BYTES, 0);
+        (self.is_bulk, self.turn_bytes, self.handed_over) = (true, BULK_TURN_BYTES, 0);
     }
 
     /// Sends one message, waiting until the caller's windows have room for it.
@@ -431,8 +431,8 @@ impl Responses {
     /// Hands bytes to the connection as there is room, turn by turn of the worker.
     async fn send_in_turns(&mut self, mut frames: Bytes) -> Result<(), Status> {
         while !frames.is_empty() {
-            let (turn, room) = (self.turn_bytes, self.room().await?);
-            let part = frames.split_to(room.min(frames.len()).min(turn));
+            let most = if self.is_bulk { self.turn_bytes - self.handed_over } else { TURN_BYTES };
+            let part = frames.split_to(self.room().await?.min(frames.len()).min(most));
             let bytes = part.len();
             if self.stream()?.send_data(part).is_err() {
                 self.state = State::Gone;
@@ -440,14 +440,21 @@ impl Responses {
             }
             self.handed_over += bytes;
             // Pieces of whole records fill a turn only nearly.
-            if self.handed_over >= turn - turn / 8 {
-                // Goes on after the runtime has looked at its sockets: a fast reader of much data must not
-                // keep this thread from everybody else.
-                self.handed_over = 0;
-                tokio::task::yield_now().await;
+            if self.handed_over >= self.turn_bytes - self.turn_bytes / 8 {
+                self.end_turn().await;
             }
         }
         Ok(())
+    }
+
+    /// Goes on after the runtime has looked at its sockets: a fast reader of much data must not keep this thread from
+    /// everybody else.
+    async fn end_turn(&mut self) {
+        self.handed_over = 0;
+        match self.is_bulk {
+            true => self.turn_bytes = bulk::next_turn().await,
+            false => tokio::task::yield_now().await,
+        }
     }
 
     /// How much the stream takes now; waits until that is more than nothing.

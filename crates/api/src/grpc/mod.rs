@@ -14,6 +14,7 @@
 //! ```
 
 mod answering;
+mod bulk;
 mod call;
 mod caller;
 mod connection;
@@ -39,7 +40,7 @@ use http::{Request, Response};
 use http_body_util::combinators::UnsyncBoxBody;
 
 pub use answering::{Answering, Ending, Eventually};
-pub(crate) use call::BULK_TURN_BYTES;
+pub(crate) use bulk::BULK_TURN_BYTES;
 pub use call::{Call, Requests, Responses};
 pub use caller::Caller;
 #[cfg(test)]

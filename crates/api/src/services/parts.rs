@@ -18,10 +18,10 @@ use super::kv::{INLINE_KEYS, off_thread};
 use crate::error::Error;
 use crate::grpc::BULK_TURN_BYTES;
 
-/// What a worker fetches at once.
-const PORTION: Portion = Portion { records: INLINE_KEYS, bytes: BULK_TURN_BYTES, lone_bytes: 256 << 10 };
+/// What a worker fetches at once. Two shares, since each part has to get the processor's fetching going anew.
+const PORTION: Portion = Portion { records: INLINE_KEYS, bytes: 2 * BULK_TURN_BYTES, lone_bytes: 256 << 10 };
 /// The same while it has to expect the disk.
-const WARY_PORTION: Portion = Portion { records: 8, lone_bytes: BULK_TURN_BYTES, ..PORTION };
+const WARY_PORTION: Portion = Portion { records: 8, bytes: BULK_TURN_BYTES, lone_bytes: BULK_TURN_BYTES };
 /// Keys of the index that it looks at to measure a range, which needs no disk: two pages as Kubernetes asks for them.
 const MEASURED_KEYS: usize = 1024;
 /// When parts have taken this long together, it looks whether it has met the disk, and lets others go first.
@@ -157,13 +157,13 @@ mod tests {
         assert!(records(half.after(begun, hour, || 4), hour + LONGEST_REST).is_some());
     }
 
-    /// A store with 2 MB, and the query for all of it.
+    /// A store with 4 MB, and the query for all of it.
     fn filled() -> (Arc<Store>, RangeQuery) {
         let disk = Arc::new(env::sim::SimDisk::new());
         let backend = backend::Backend::open(disk, "db".as_ref(), backend::Options::default()).unwrap();
         let store = Arc::new(Store::open(backend).unwrap().0);
         let mut txn = store.write();
-        for number in 0..1000_u32 {
+        for number in 0..2000_u32 {
             txn.put(format!("{number:04}").into(), vec![number as u8; 2000].into(), types::LeaseId(0))
                 .unwrap();
         }
@@ -213,7 +213,7 @@ mod tests {
         let (begun, unread) = begin(&store, query.clone()).await.unwrap();
         assert!(unread.is_none());
         assert_eq!(begun.kvs.decode(), store.range(&query).unwrap().kvs.decode());
-        assert_eq!((begun.kvs.len(), begun.count, begun.more), (200, 1000, true));
+        assert_eq!((begun.kvs.len(), begun.count, begun.more), (200, 2000, true));
     }
 
     #[tokio::test]
