@@ -155,8 +155,8 @@ impl<'tx> Bucket<'tx> {
 
     /// The values of several keys, each as [`Bucket::get`] has it. All go down the tree together, level by level: most
     /// pages are in no cache of the processor, which then waits for several at a time instead of one after the other.
-    /// Keys that are known by their first bytes to have the same way search a branch page once; if that is damaged, some
-    /// may be found that `get` misses.
+    /// Keys that are known by their first bytes to have the same way search a branch page once. So in a damaged
+    /// tree, whose pages contradict each other, a key may be found elsewhere than by `get`.
     pub fn get_all<K: AsRef<[u8]>>(&self, keys: &[K]) -> Result<Vec<Option<&'tx [u8]>>, Error> {
         let mut values = vec![None; keys.len()];
         if keys.is_empty() {

@@ -163,8 +163,8 @@ mod tests {
         let backend = backend::Backend::open(disk, "db".as_ref(), backend::Options::default()).unwrap();
         let store = Arc::new(Store::open(backend).unwrap().0);
         let mut txn = store.write();
-        for number in 0..2000_u32 {
-            txn.put(format!("{number:04}").into(), vec![number as u8; 2000].into(), types::LeaseId(0))
+        for number in 0..1000_u32 {
+            txn.put(format!("{number:04}").into(), vec![number as u8; 4000].into(), types::LeaseId(0))
                 .unwrap();
         }
         txn.commit(backend::WriteSet::default());
@@ -208,12 +208,12 @@ mod tests {
     #[tokio::test]
     async fn a_usual_answer_is_whole_before_it_is_sent() {
         let (store, query) = filled();
-        let query = RangeQuery { limit: 200, ..query };
+        let query = RangeQuery { limit: 100, ..query };
         set_effort(false, false);
         let (begun, unread) = begin(&store, query.clone()).await.unwrap();
         assert!(unread.is_none());
         assert_eq!(begun.kvs.decode(), store.range(&query).unwrap().kvs.decode());
-        assert_eq!((begun.kvs.len(), begun.count, begun.more), (200, 2000, true));
+        assert_eq!((begun.kvs.len(), begun.count, begun.more), (100, 1000, true));
     }
 
     #[tokio::test]
