@@ -70,7 +70,7 @@ pub static CAUSES: &[Cause] = &[
         title: "writes are refused: the quota is reached",
         depth: Depth::Port,
         about: "When the database of one member reaches --quota-backend-bytes, the alarm NOSPACE is set and the cluster \
-                takes nothing but reads and deletions until somebody disarms it.",
+                takes nothing but reads and deletions until it ends.",
         remedy: "Delete keys: clusters of retcd alone do the rest, others in this order: compact to the current revision and wait for it (--physical), defragment each member, disarm the alarm. Then find out \
                  what filled it (--big-keys, --hot-keys), and raise the quota only then; 8 GiB is the advised top.",
         brings: &["quota-near", "failed-calls", "refused-writes", "holes"],
@@ -79,7 +79,8 @@ pub static CAUSES: &[Cause] = &[
         code: "alarm-left",
         title: "writes are refused though there is room again",
         depth: Depth::Port,
-        about: "The alarm NOSPACE stays until somebody disarms it, also when the space has long been freed.",
+        about: "The alarm NOSPACE stays until somebody disarms it, also when the space has long been freed: beside \
+                members of etcd, with --space-recovery=off, or if it was raised by hand.",
         remedy: "Disarm it.",
         brings: &["failed-calls", "refused-writes", "holes"],
     },
@@ -88,8 +89,8 @@ pub static CAUSES: &[Cause] = &[
         title: "the database has nearly reached its quota",
         depth: Depth::Port,
         about: "A warning at 80 %, an error at 95 %. At 100 % the cluster refuses writes.",
-        remedy: "Compact, then defragment one member after the other, the leader last. If the data themselves are so \
-                 large, raise --quota-backend-bytes on all members.",
+        remedy: "Compact, then defragment the members of etcd, one after the other, the leader last. If the data \
+                 themselves are so large, raise --quota-backend-bytes on all members.",
         brings: &[],
     },
     Cause {

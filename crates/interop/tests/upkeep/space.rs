@@ -2,8 +2,8 @@
 //! `--space-recovery=off`, or beside members of etcd, after the drill that operators know: deletes, compaction,
 //! defragmentation, disarmed alarm. Nobody is started anew.
 
-use anyhow::ensure;
-use interop::cluster::{Cluster, ask, ctl, eventually};
+use anyhow::{Context, ensure};
+use interop::cluster::{Cluster, ask, ctl, eventually, status};
 use interop::http;
 use interop::member::Member;
 use interop::programs::{Program, real, subject, yardstick};
@@ -15,6 +15,12 @@ use proto::etcdserverpb::PutResponse;
 use crate::said;
 
 const QUOTA: u64 = 6 << 20;
+
+fn with_recovery(setting: &str) -> Program {
+    let mut program = subject();
+    program.args.extend(["--space-recovery".to_owned(), setting.to_owned()]);
+    program
+}
 
 /// Text with `#` for each number: ids, counts, times and revisions differ from run to run.
 fn without_numbers(text: &str) -> String {
@@ -52,25 +58,23 @@ fn health(member: &Member) -> anyhow::Result<String> {
     Ok(format!("/health -> {} {}", answer.status, String::from_utf8_lossy(&answer.body)))
 }
 
-/// Writes until that is refused, and waits for the alarm.
-fn fill(cluster: &Cluster) -> anyhow::Result<usize> {
-    let value = "v".repeat(100_000);
-    let mut written = 0;
-    while ask::<PutResponse>(
-        &cluster.members[written % 3],
-        "/etcdserverpb.KV/Put",
-        &put(&format!("fill/{written:03}"), &value),
-    )
-    .is_ok()
-    {
-        written += 1;
-        ensure!(written < 500, "the quota is never reached");
-    }
+/// Whether a put is refused for want of space. One that is lost, as in a change of leaders, says nothing.
+fn is_refused(member: &Member, key: &str, bytes: usize) -> bool {
+    let answer = ask::<PutResponse>(member, "/etcdserverpb.KV/Put", &put(key, &"v".repeat(bytes)));
+    answer.is_err_and(|error| format!("{error:#}").contains("database space exceeded"))
+}
+
+/// Writes through all in turn until that is refused, and waits for the alarm.
+fn fill(members: &[Member]) -> anyhow::Result<()> {
+    let mut turns = members.iter().cycle().take(500).enumerate();
+    let refused =
+        turns.position(|(number, member)| is_refused(member, &format!("fill/{number:03}"), 100_000));
+    let written = refused.context("the quota is never reached")?;
     eventually("the alarm is raised", || {
-        Ok(ctl(&cluster.members[0]).run(&["alarm", "list"])?.stdout.contains("NOSPACE"))
+        Ok(ctl(&members[0]).run(&["alarm", "list"])?.stdout.contains("NOSPACE"))
     })?;
     ensure!(written > 30, "only {written} were written");
-    Ok(written)
+    Ok(())
 }
 
 /// What operators do, and see.
@@ -81,7 +85,7 @@ fn drill(program: &Program) -> anyhow::Result<(Vec<String>, Cluster)> {
     let pids: Vec<_> = cluster.members.iter().map(Member::pid).collect();
     let mut seen = Vec::new();
 
-    fill(&cluster)?;
+    fill(&cluster.members)?;
     for member in &cluster.members {
         ensure!(value_of(member, "etcd_server_quota_backend_bytes ")? == QUOTA as f64, "the quota's metric");
         for words in ["put a b", "lease grant 60", "get fill/000 --keys-only", "del fill/000", "alarm list"] {
@@ -132,9 +136,7 @@ fn drill(program: &Program) -> anyhow::Result<(Vec<String>, Cluster)> {
 
 #[test]
 fn a_full_cluster_is_made_to_work_again() -> anyhow::Result<()> {
-    let mut patient = subject();
-    patient.args.extend(["--space-recovery".to_owned(), "off".to_owned()]);
-    let (ours, cluster) = drill(&patient)?;
+    let (ours, cluster) = drill(&with_recovery("off"))?;
     for member in &cluster.members {
         for message in
             ["alarm raised", "alarm disarmed", "starting defragment", "defragmenting", "finished defragment"]
@@ -168,7 +170,7 @@ fn a_full_cluster_takes_writes_again_once_something_is_deleted() -> anyhow::Resu
     let program = subject();
     let cluster = Cluster::start(&[&program; 3], &["--quota-backend-bytes", &quota])?;
     for _ in 0..2 {
-        fill(&cluster)?;
+        fill(&cluster.members)?;
         let warning = "the database has nearly reached its quota; at 100% writes are refused";
         eventually("it is warned of", || Ok(!said(&cluster.members[0], warning).is_empty()))?;
         ctl(&cluster.members[1]).run(&["del", "--prefix", "fill/"])?.success()?;
@@ -180,6 +182,134 @@ fn a_full_cluster_takes_writes_again_once_something_is_deleted() -> anyhow::Resu
         })?;
     }
     cluster.settle()
+}
+
+/// Has a member of a full cluster raise an alarm of its own.
+fn raise_alarm(member: &Member) -> anyhow::Result<()> {
+    let id = status(member)?.header.context("a header")?.member_id;
+    eventually("it has an alarm", || {
+        let is_refused = is_refused(member, "fill/more", 1_000_000);
+        Ok(is_refused && ctl(member).run(&["alarm", "list"])?.stdout.contains(&format!("memberID:{id} ")))
+    })
+}
+
+/// To the current revision, unless a member did that.
+fn compact(member: &Member) -> anyhow::Result<()> {
+    eventually("it is compacted", || {
+        let revision = status(member)?.header.context("a header")?.revision;
+        let ran = ctl(member).run(&["compact", "--physical", &revision.to_string()])?;
+        Ok(ran.code == 0 || ran.messages().contains("has been compacted"))
+    })
+}
+
+fn all_take_writes(cluster: &Cluster) -> anyhow::Result<bool> {
+    cluster.members.iter().try_fold(true, |taken, member| Ok(takes_writes(member)? && taken))
+}
+
+#[test]
+fn the_alarm_of_a_member_that_is_down_ends_as_well() -> anyhow::Result<()> {
+    let mut cluster = Cluster::start(&[&subject(); 3], &["--quota-backend-bytes", &QUOTA.to_string()])?;
+    cluster.move_leader(0)?;
+    fill(&cluster.members)?;
+    // Who compacts has seen that it is full, and has heard from the others that they are no members of etcd.
+    let compacting = "compacting history, as the database has nearly reached its quota";
+    for member in &cluster.members {
+        raise_alarm(member)?;
+        eventually("it compacts", || Ok(!said(member, compacting).is_empty()))?;
+    }
+    cluster.members[2].kill()?;
+    eventually("it is deleted", || {
+        Ok(ctl(&cluster.members[0]).run(&["del", "--prefix", "fill/"])?.code == 0)
+    })?;
+    eventually("writes are taken", || takes_writes(&cluster.members[1]))?;
+    cluster.members[2].run()?;
+    eventually("all take writes", || all_take_writes(&cluster))?;
+    cluster.settle()
+}
+
+/// With room for its free pages the member of etcd raises no alarm. It needs more than the manual advises: this quota is
+/// no larger than a few of its commits.
+#[test]
+fn a_mixed_cluster_recovers_by_itself_if_it_is_told_to() -> anyhow::Result<()> {
+    let (ours, theirs) = (with_recovery("on"), yardstick());
+    let cluster = Cluster::start_with(&[&ours, &ours, &theirs], &[], |number, member| {
+        let quota = if number == 2 { 4 * QUOTA } else { QUOTA };
+        member.add_args(&["--quota-backend-bytes", &quota.to_string()]);
+        Ok(())
+    })?;
+    for leader in [2, 0] {
+        cluster.move_leader(leader)?;
+        fill(&cluster.members)?;
+        ctl(&cluster.members[2]).run(&["del", "--prefix", "fill/"])?.success()?;
+        eventually("all take writes", || all_take_writes(&cluster))?;
+        cluster.settle()?;
+    }
+    Ok(())
+}
+
+/// With one quota for all the file of etcd is full too. Nobody has to disarm, even if etcd leads.
+#[test]
+fn the_alarm_of_etcd_ends_once_it_is_defragmented() -> anyhow::Result<()> {
+    let (ours, theirs) = (with_recovery("on"), yardstick());
+    let cluster = Cluster::start(&[&ours, &ours, &theirs], &["--quota-backend-bytes", &QUOTA.to_string()])?;
+    cluster.move_leader(2)?;
+    fill(&cluster.members)?;
+    let etcd = &cluster.members[2];
+    raise_alarm(etcd)?;
+    eventually("it is deleted", || Ok(ctl(etcd).run(&["del", "--prefix", "fill/"])?.code == 0))?;
+    compact(etcd)?;
+    let advice = "a member of etcd counts its whole file against the quota; if its alarm comes back, compact, then defragment it";
+    eventually("the log says what to do", || {
+        Ok(cluster.members.iter().any(|member| !said(member, advice).is_empty()))
+    })?;
+    eventually("its file is small", || {
+        Ok(ctl(etcd).run(&["defrag"])?.code == 0
+            && value_of(etcd, "etcd_mvcc_db_total_size_in_bytes ")? < QUOTA as f64 / 4.0)
+    })?;
+    eventually("all take writes", || all_take_writes(&cluster))?;
+    cluster.settle()
+}
+
+#[test]
+fn history_that_is_to_be_kept_stays_and_the_log_says_so() -> anyhow::Result<()> {
+    let args = ["--quota-backend-bytes", &QUOTA.to_string(), "--auto-compaction-retention", "1h"];
+    let member = Member::start(&subject(), &args)?;
+    fill(std::slice::from_ref(&member))?;
+    ctl(&member).run(&["del", "--prefix", "fill/"])?.success()?;
+    let advice = "writes are refused, and what is deleted keeps its room for as long as --auto-compaction-retention \
+                  says; to have it sooner, compact to the current revision";
+    eventually("the log says what to do", || Ok(!said(&member, advice).is_empty()))?;
+    for _ in 0..30 {
+        ensure!(!takes_writes(&member)?, "the alarm is on");
+    }
+    ctl(&member).run(&["get", "fill/000", "--rev", "2", "--keys-only"])?.success()?;
+    compact(&member)?;
+    eventually("writes are taken", || takes_writes(&member))
+}
+
+#[test]
+fn a_quota_that_is_raised_in_the_file_counts_at_once() -> anyhow::Result<()> {
+    let dir = tempfile::Builder::new().prefix("retcd-quota-").tempdir()?;
+    let mut member = Member::prepare(&subject(), &[], dir.path())?;
+    let (client, peer) = (member.client_url(), format!("http://{}", member.peer_authority()));
+    let settings = format!(
+        "data-dir: {}\nlisten-client-urls: {client}\nadvertise-client-urls: {client}\nlisten-peer-urls: {peer}\n\
+         initial-advertise-peer-urls: {peer}\ninitial-cluster: default={peer}\n",
+        member.data_dir().display()
+    );
+    let file = dir.path().join("etcd.yml");
+    let set = |quota: u64| std::fs::write(&file, format!("{settings}quota-backend-bytes: {quota}\n"));
+    set(QUOTA)?;
+    member.add_args(&["--config-file", &file.to_string_lossy()]);
+    member.run()?;
+    fill(std::slice::from_ref(&member))?;
+    set(2 * QUOTA)?;
+    eventually("writes are taken", || takes_writes(&member))?;
+    ensure!(
+        value_of(&member, "etcd_server_quota_backend_bytes ")? == 2.0 * QUOTA as f64,
+        "the quota's metric"
+    );
+    Ok(())
 }
 
 /// The alarm of a member that ended before its next commit is in the log alone, and is no one that somebody raised by hand.
@@ -210,7 +340,7 @@ fn a_mixed_cluster_waits_for_its_operator() -> anyhow::Result<()> {
     let quota = QUOTA.to_string();
     let (ours, theirs) = (subject(), yardstick());
     let cluster = Cluster::start(&[&ours, &ours, &theirs], &["--quota-backend-bytes", &quota])?;
-    fill(&cluster)?;
+    fill(&cluster.members)?;
     ctl(&cluster.members[1]).run(&["del", "--prefix", "fill/"])?.success()?;
     for _ in 0..30 {
         for member in &cluster.members {
@@ -227,7 +357,7 @@ fn a_mixed_cluster_waits_for_its_operator() -> anyhow::Result<()> {
     // The other members remove what was compacted in their own time: who writes before they have is refused again.
     eventually("the alarm stays off", || {
         ctl(&cluster.members[0]).run(&["alarm", "disarm"])?.success()?;
-        cluster.members.iter().try_fold(true, |taken, member| Ok(takes_writes(member)? && taken))
+        all_take_writes(&cluster)
     })?;
     cluster.settle()
 }

@@ -4,23 +4,30 @@
 //! |---|---|
 //! | 80 % | it warns |
 //! | 90 % | the leader compacts what is older than five minutes, unless `--auto-compaction-retention` says what to keep |
-//! | 100 % | writes are refused: the alarm NOSPACE. Who raised it for that compacts all history, the leader for members gone |
-//! | below 95 % again, with what was refused | each member takes back its own alarm, the leader those of members gone |
+//! | 100 % | writes are refused: the alarm NOSPACE. Who raised it for that compacts all history, the leader for members gone or away |
+//! | below 95 % again, with what was refused | each member takes back its own alarm, the leader those of members gone or away |
 //!
 //! What is refused follows from the alarm alone, and that is raised and taken back by entries of the log: so all members
 //! agree, also those of etcd. With one of these in the cluster an operator may expect what he knows: there only
 //! `--space-recovery=on` compacts and takes back. A member that has not answered yet may be one, for five minutes.
+//!
+//! With `on` our members also stand in for those of etcd: for its leader, and for who raised an alarm. That one counts
+//! its file, and raises the alarm again until it is defragmented, which takes a client's rights: the log asks for it.
 
-use std::collections::{BTreeMap, VecDeque};
+mod others;
+mod stand_in;
+
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use apply::{ApplyError, Quota};
 use backend::schema;
-use futures_util::future::join_all;
 use pb::{AlarmType, alarm_request::AlarmAction};
 use proto::etcdserverpb as pb;
 use types::MemberId;
 
+use self::others::Others;
+use self::stand_in::{Raiser, StandIn};
 use crate::log;
 use crate::node::{Error, Node};
 
@@ -42,11 +49,6 @@ const NOTE_EVERY: Duration = Duration::from_secs(30);
 /// A compaction looks at all records, however few it removes. For so many times as long as it took there is no other one,
 /// unless writes are refused.
 const REST: u32 = 4;
-/// A member that has not said for so long who it is does not count: it may be gone for good, and the others would refuse
-/// writes until somebody disarms the alarm.
-const SILENCE: Duration = Duration::from_secs(5 * 60);
-/// How long another member may take to say who it is.
-const ANSWER_LIMIT: Duration = Duration::from_secs(1);
 
 /// `--space-recovery`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -139,7 +141,7 @@ impl Upkeep {
     }
 
     /// Whether writes are refused, for want of space here, until something is removed. An alarm that somebody raised by
-    /// hand, or a member of etcd for the size of its file, is no reason to take their history from those who watch it.
+    /// hand is no reason to take their history from those who watch it.
     fn is_stuck(&self, used: f64) -> bool {
         self.is_full && !self.has_room(used)
     }
@@ -160,7 +162,9 @@ pub async fn watch(node: Node, recovery: Recovery, is_history_kept: bool) {
     // An alarm from before the start is taken for one that was raised for want of space.
     let at_start = alarms();
     let mut upkeep = Upkeep { is_full: has_alarm(&at_start), ..Upkeep::default() };
+    let mut stand_in = StandIn::new(at_start.iter().map(raised_by));
     let mut others = Others::default();
+    let mut was_stuck = false;
     loop {
         tokio::time::sleep(INTERVAL).await;
         let (in_use, quota) = (node.backend().size_of_data_bytes(), node.quota());
@@ -182,26 +186,31 @@ pub async fn watch(node: Node, recovery: Recovery, is_history_kept: bool) {
         let (now, revision) = (node.clock().now(), node.parts().store.current_revision());
         let alarms = alarms();
         let lifts = upkeep.lifts(now, used, part(node.shared().take_refused_bytes()), has_alarm(&alarms));
-        let (is_leader, cluster) = (node.progress().is_leader(), node.shared().cluster());
-        // A restored cluster has the alarms of the old one's members.
-        let is_gone = |alarm: &pb::AlarmMember| {
-            let id = MemberId(alarm.member_id);
-            cluster.is_removed(id) || (at_start.contains(alarm) && cluster.member(id).is_none())
-        };
-        let takes_over = is_leader && !upkeep.has_room(used) && alarms.iter().any(is_gone);
-        let is_stuck = upkeep.is_stuck(used) || takes_over;
-        let may_lift = |alarm: &pb::AlarmMember| match alarm.member_id == node.id().0 {
+        let stands_in_for = |id: MemberId| recovery == Recovery::On && others.is_of_etcd(id);
+        let raised: Vec<_> =
+            alarms.iter().map(raised_by).map(|id| (id, raiser(&node, id, stands_in_for(id)))).collect();
+        let mut taken_over = stand_in.look(&raised, used >= CALM_BELOW, now);
+        let is_in_charge = node.progress().is_leader() || stands_in_for(node.progress().leader());
+        taken_over.retain(|_| is_in_charge);
+        let is_stuck = upkeep.is_stuck(used) || (!taken_over.is_empty() && !upkeep.has_room(used));
+        if is_stuck && !was_stuck && is_history_kept {
+            log::warn!(
+                "writes are refused, and what is deleted keeps its room for as long as \
+                --auto-compaction-retention says; to have it sooner, compact to the current revision"
+            );
+        }
+        was_stuck = is_stuck;
+        let may_lift = |alarm: &pb::AlarmMember| match raised_by(alarm) == node.id() {
             true => lifts,
-            false => is_leader && upkeep.has_room(used) && is_gone(alarm),
+            false => upkeep.has_room(used) && taken_over.contains(&raised_by(alarm)),
         };
-        let lifted: Vec<_> = alarms.into_iter().filter(may_lift).collect();
+        let lifted: Vec<_> = alarms.iter().copied().filter(may_lift).collect();
         let is_at_rest = upkeep.is_at_rest(now, is_compacting(&node), is_stuck);
         let compaction = upkeep.compacts(now, revision, used, is_stuck);
-        let compaction = compaction.filter(|_| (is_leader || is_stuck) && is_at_rest && !is_history_kept);
+        let compaction = compaction.filter(|_| (is_in_charge || is_stuck) && is_at_rest && !is_history_kept);
         let is_due = !lifted.is_empty() || compaction.is_some();
-        if recovery == Recovery::Auto {
-            others.get_to_know(&node, now, is_due).await;
-        }
+        let may_stand_in = recovery == Recovery::On && !alarms.is_empty();
+        others.get_to_know(&node, now, is_due || may_stand_in).await;
         // Where data differ somebody looks at them first. And members of 3.5 would forget that with NOSPACE.
         let is_corrupt = node.shared().alarms().is_active(AlarmType::Corrupt);
         if !is_due || is_corrupt || (recovery == Recovery::Auto && !others.are_like(&node, now)) {
@@ -213,75 +222,33 @@ pub async fn watch(node: Node, recovery: Recovery, is_history_kept: bool) {
             upkeep.compacted = revision;
         }
         for alarm in lifted {
-            take_back(&node, alarm).await;
-        }
-    }
-}
-
-/// What is known of the other members.
-#[derive(Default)]
-struct Others {
-    known: BTreeMap<MemberId, Other>,
-    asked_at: Option<Duration>,
-}
-
-/// What a member said last.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Other {
-    /// That it is no member of etcd. One that is down now still counts.
-    LikeUs,
-    /// Official members do not tell their applied index.
-    OfEtcd,
-    /// Nothing, since this time.
-    Silent(Duration),
-}
-
-impl Others {
-    fn are_like(&self, node: &Node, now: Duration) -> bool {
-        let cluster = node.shared().cluster();
-        cluster.members().all(|member| member.id == node.id() || self.is_like_us(member.id, now))
-    }
-
-    fn is_like_us(&self, id: MemberId, now: Duration) -> bool {
-        match self.known.get(&id) {
-            Some(Other::LikeUs) => true,
-            Some(Other::Silent(since)) => now >= *since + SILENCE,
-            Some(Other::OfEtcd) | None => false,
-        }
-    }
-
-    /// Takes note of an answer: whether it named an applied index, or `None` if there was none.
-    fn hear(&mut self, id: MemberId, answer: Option<bool>, now: Duration) {
-        match answer {
-            Some(true) => _ = self.known.insert(id, Other::LikeUs),
-            Some(false) => _ = self.known.insert(id, Other::OfEtcd),
-            None => _ = self.known.entry(id).or_insert(Other::Silent(now)),
-        }
-    }
-
-    /// Asks all if something depends on it, now and then if one is not known.
-    async fn get_to_know(&mut self, node: &Node, now: Duration, is_due: bool) {
-        let is_time = self.asked_at.is_none_or(|at| at + NOTE_EVERY <= now);
-        if !is_due && (!is_time || self.are_like(node, now)) {
-            return;
-        }
-        self.asked_at = Some(now);
-        let cluster = node.shared().cluster();
-        let client = node.parts().client.quiet();
-        let others = cluster.members().filter(|member| member.id != node.id());
-        let answers = others.filter_map(|member| {
-            let (client, url) = (&client, member.peer_urls.first()?);
-            Some(async move { (member.id, client.applied_index(url, ANSWER_LIMIT).await) })
-        });
-        for (id, answer) in join_all(answers).await {
-            let answer = answer.ok().map(|index| index.is_some());
-            // Who is connected is not gone: it may be far away, or have another URL that works.
-            if answer.is_none() && node.parts().transport.active_since(id).is_some() {
-                self.known.retain(|known, other| *known != id || !matches!(other, Other::Silent(_)));
-                continue;
+            let id = raised_by(&alarm);
+            if others.is_of_etcd(id) {
+                log::warn!("a member of etcd counts its whole file against the quota; \
+                            if its alarm comes back, compact, then defragment it", "member-id" => id);
             }
-            self.hear(id, answer, now);
+            take_back(&node, alarm).await;
+            stand_in.forget(id);
         }
+    }
+}
+
+fn raised_by(alarm: &pb::AlarmMember) -> MemberId {
+    MemberId(alarm.member_id)
+}
+
+fn raiser(node: &Node, id: MemberId, is_stood_in_for: bool) -> Raiser {
+    let cluster = node.shared().cluster();
+    if cluster.is_removed(id) {
+        Raiser::Removed
+    } else if cluster.member(id).is_none() {
+        Raiser::Unknown
+    } else if is_stood_in_for {
+        Raiser::OfEtcd
+    } else if id != node.id() && node.parts().transport.active_since(id).is_none() {
+        Raiser::Away
+    } else {
+        Raiser::There
     }
 }
 
@@ -363,25 +330,6 @@ mod tests {
         assert!(!full.lifts(second(1), 0.99, 0.02, false) && !full.is_stuck(0.99), "nothing is refused yet");
         assert!(!full.lifts(second(2), 0.99, 0.0, true) && full.is_stuck(0.99));
         assert!(full.lifts(second(3), 0.8, 0.0, true) && !full.is_stuck(0.8), "there is room");
-    }
-
-    #[test]
-    fn who_is_gone_for_good_is_not_waited_for() {
-        let (mut others, [etcd, gone, ours]) = (Others::default(), [1, 2, 3].map(MemberId));
-        assert!(!others.is_like_us(gone, second(0)), "nobody has asked it");
-        for (id, answer) in [(etcd, Some(false)), (gone, None), (ours, Some(true))] {
-            others.hear(id, answer, second(10));
-        }
-        for now in [20, 400] {
-            // All are down.
-            for id in [etcd, gone, ours] {
-                others.hear(id, None, second(now));
-            }
-            let are_like = [etcd, gone, ours].map(|id| others.is_like_us(id, second(now)));
-            assert_eq!(are_like, [false, now == 400, true], "after {now} seconds");
-        }
-        others.hear(gone, Some(false), second(500));
-        assert!(!others.is_like_us(gone, second(1000)), "it has come, and is one of etcd");
     }
 
     /// Where a single value is a large part of the quota the alarm came and went each second.
