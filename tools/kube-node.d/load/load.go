@@ -139,6 +139,10 @@ func (s *steady) run(ctx context.Context, samples *samples) error {
 		watches.Go(func() {
 			began := time.Now()
 			for event := range stream.ResultChan() {
+				// The client tells of the end that was asked for as of a failure.
+				if watching.Err() != nil {
+					break
+				}
 				pod, isPod := event.Object.(*core.Pod)
 				if !isPod {
 					samples.add("watch", time.Now(), fmt.Errorf("%v", event.Object))
