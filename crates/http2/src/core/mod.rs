@@ -20,6 +20,7 @@
 //! **Source**: RFC 9113.
 
 pub mod frame;
+mod measuring;
 mod output;
 mod receive;
 mod send;
@@ -34,6 +35,7 @@ use std::task::{Context, Poll, Waker};
 use bytes::{Bytes, BytesMut};
 
 use self::frame::*;
+use self::measuring::Measuring;
 use self::output::Output;
 use self::streams::{End, Streams, register};
 use crate::Config;
@@ -157,6 +159,7 @@ pub struct Core {
     pings: Pings,
     /// A head or data were sent since the last ping came.
     sent_since_ping: bool,
+    measuring: Measuring,
     /// Set when nothing more is read or sent except what is in the output.
     over: Option<Broken>,
     /// The task that drives the connection, and whether it runs, or has been woken since it ran.
@@ -211,6 +214,7 @@ impl Core {
             pong: false,
             pings: Pings::default(),
             sent_since_ping: false,
+            measuring: Measuring::default(),
             over: None,
             task: None,
             woken: false,

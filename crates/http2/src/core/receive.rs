@@ -487,8 +487,7 @@ impl Core {
             }
             self.pings.count = self.pings.count.saturating_add(1);
             self.sent_since_ping = false;
-            self.output.frame(PING, ACK, 0, payload);
-            self.wake_task();
+            self.answer_ping(payload);
         } else if payload == KEEPALIVE_PING {
             self.pong = true;
         } else if payload == GOING_PING && self.going == Going::Announced {

@@ -74,6 +74,7 @@ impl Core {
             if len > 0 || end {
                 self.sent_since_ping = true;
                 self.output.frame_with_body(DATA, if end { END_STREAM } else { 0 }, id, data);
+                self.measure(len);
                 self.wake_task();
             }
             if end {
@@ -167,9 +168,11 @@ impl Core {
             let room = stream.send_window.min(self.send_window).max(0) as usize;
             let part = next.min(room).min(self.peer.frame_bytes).min(DATA_BYTES);
             if next > 0 && part == 0 {
-                if stream.send_window > 0 {
+                let has_window = stream.send_window > 0;
+                stream.queued = has_window;
+                self.note_full_window();
+                if has_window {
                     // The connection's window is what is missing: nobody can go on.
-                    stream.queued = true;
                     self.queue.push_front(id);
                     return;
                 }
@@ -206,6 +209,7 @@ impl Core {
         if part > 0 || ends {
             self.sent_since_ping = true;
             self.output.frame_with_body(DATA, if ends { END_STREAM } else { 0 }, id, data);
+            self.measure(part);
         }
         if let End::Trailers(trailers) = &end {
             self.headers_frame(id, trailers, true);

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use proptest::prelude::*;
 
 use super::frame::*;
+use super::measuring::{FIRST_MEASURES, MEASURE_BYTES, MEASURING_PING};
 use super::*;
 use crate::hpack::Field;
 
@@ -291,6 +292,84 @@ fn going_away_lets_streams_finish() {
         respond(&mut core, key, b"");
     }
     assert!(core.is_over());
+}
+
+/// A server with one open stream, whose client has these windows and has begun to measure the line.
+fn measured_server(stream_window: u32, more_for_connection: u32) -> (Core, Key) {
+    let mut core = server();
+    let setting = [&INITIAL_WINDOW_SIZE.to_be_bytes()[..], &stream_window.to_be_bytes()].concat();
+    core.receive(&frame(SETTINGS, 0, 0, &setting));
+    core.receive(&frame(WINDOW_UPDATE, 0, 0, &more_for_connection.to_be_bytes()));
+    core.receive(&request(1, END_STREAM));
+    let key = core.accept().unwrap();
+    core.send_head(key, &Rc::new(Head::response(200)), false).unwrap();
+    take(&mut core);
+    for _ in 0..FIRST_MEASURES {
+        check(&mut core, &frame(PING, 0, 0, &MEASURING_PING), &["PING 1"]);
+    }
+    check(&mut core, &frame(PING, 0, 0, &MEASURING_PING), &[]);
+    (core, key)
+}
+
+/// The bytes of data that leave before each answer to a ping.
+fn data_before_pongs(core: &mut Core) -> Vec<usize> {
+    let (mut sent, mut found) = (0, Vec::new());
+    for line in show(&take(core)) {
+        match line.strip_prefix("DATA 1 0 ") {
+            Some(len) => sent += len.parse::<usize>().unwrap(),
+            None if line == "PING 1" => found.push(sent),
+            None => panic!("{line}"),
+        }
+    }
+    found
+}
+
+#[test]
+fn a_ping_that_measures_is_answered_when_enough_was_sent() {
+    let (mut core, key) = measured_server(1 << 24, 1 << 24);
+    for _ in 1..MEASURE_BYTES / 1024 {
+        core.send_data(key, vec![0; 1024].into(), false).unwrap();
+        assert_eq!(data_before_pongs(&mut core), [0; 0]);
+    }
+    core.send_data(key, vec![0; 1024].into(), false).unwrap();
+    assert_eq!(data_before_pongs(&mut core), [1024]);
+    // Once for each ping, and in the midst of what is long.
+    core.send_data(key, vec![0; 3 * MEASURE_BYTES].into(), false).unwrap();
+    assert_eq!(data_before_pongs(&mut core), [0; 0]);
+    core.receive(&frame(PING, 0, 0, &MEASURING_PING));
+    core.send_data(key, vec![0; 3 * MEASURE_BYTES].into(), false).unwrap();
+    assert_eq!(data_before_pongs(&mut core), [MEASURE_BYTES]);
+}
+
+/// The client widens its windows on the answer only.
+#[test]
+fn a_ping_that_measures_is_answered_when_a_window_is_full() {
+    for (stream_window, more_for_connection, room) in [(1_000, 1 << 24, 1_000), (1 << 24, 1, 65_536)] {
+        let (mut core, key) = measured_server(stream_window, more_for_connection);
+        core.send_data(key, vec![0; 100_000].into(), false).unwrap();
+        assert_eq!(data_before_pongs(&mut core), [room]);
+        // On a long line the ping comes when the window is full already.
+        check(&mut core, &frame(PING, 0, 0, &MEASURING_PING), &["PING 1"]);
+        check(&mut core, &frame(PING, 0, 0, &MEASURING_PING), &[]);
+    }
+}
+
+#[test]
+fn other_pings_are_answered_at_once_and_none_is_left_out() {
+    let (mut core, _) = measured_server(1 << 24, 1 << 24);
+    check(&mut core, &frame(PING, 0, 0, &MEASURING_PING), &["PING 1"]);
+    core.receive(&frame(PING, 0, 0, &[0; 8]));
+    assert_eq!(
+        take(&mut core),
+        [frame(PING, ACK, 0, &MEASURING_PING), frame(PING, ACK, 0, &[0; 8])].concat()
+    );
+    // What a server measures is the way of requests, which nothing that we send tells about.
+    let mut client = Core::client(Config::default());
+    client.receive(&frame(SETTINGS, 0, 0, &[]));
+    take(&mut client);
+    for _ in 0..=FIRST_MEASURES {
+        check(&mut client, &frame(PING, 0, 0, &MEASURING_PING), &["PING 1"]);
+    }
 }
 
 #[test]
