@@ -29,6 +29,7 @@ mod metrics;
 mod observe;
 mod secure;
 mod server;
+mod signal;
 mod status;
 mod web;
 
@@ -57,6 +58,7 @@ pub use observe::{
 };
 pub use secure::Security;
 pub use server::{Listener, Serving, Workers, serve, serve_counted, serve_io};
+pub use signal::{Signal, together};
 pub use status::{Code, Status};
 pub use telemetry::otlp::Span;
 pub use web::RequestBody;

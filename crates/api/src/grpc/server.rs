@@ -24,6 +24,7 @@ use super::lifecycle::{Lifecycle, Phase, Reminder};
 use super::metadata::Peer;
 use super::metrics::Metrics;
 use super::secure::{AnySocket, serve_secure};
+use super::signal::answer_bell;
 use super::{Options, Service};
 
 /// Added to the niceness of threads for large reads: half of a worker's share when there is not enough
@@ -128,6 +129,7 @@ impl Worker {
             };
             let _ = report.send(Ok(()));
             runtime.block_on(async move {
+                tokio::task::spawn_local(answer_bell());
                 while let Some(job) = incoming.recv().await {
                     job();
                 }

@@ -18,7 +18,6 @@ pub mod methods;
 mod parts;
 pub mod passwords;
 pub mod reflection;
-mod signal;
 mod validate;
 pub mod watch;
 

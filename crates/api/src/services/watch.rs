@@ -21,9 +21,8 @@ use proto::{etcdserverpb as pb, mvccpb};
 use types::KeyRange;
 
 use super::access;
-use super::signal::Signal;
 use crate::error::Error;
-use crate::grpc::{CallContext, PREFIX_LEN, Requests, Responses, write_prefix};
+use crate::grpc::{CallContext, PREFIX_LEN, Requests, Responses, Signal, write_prefix};
 use crate::member::{Headers, Member, WatchSent};
 
 /// A response of at least this much more than the largest request is sent in fragments.

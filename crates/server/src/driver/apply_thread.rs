@@ -9,6 +9,7 @@ use std::sync::atomic::Ordering::Release;
 use std::sync::mpsc::SyncSender;
 use std::time::Duration;
 
+use api::grpc::together;
 use apply::{Applied, ApplyError, FatalApplyError, FollowUp, Reply, RequestKind};
 use member::applying::{Applying, DueSnapshot, Surroundings};
 use member::{Leadership, Standing};
@@ -86,6 +87,8 @@ pub struct Around {
     pub answers: Answers,
     /// To publish events.
     pub(crate) watching: Watching,
+    /// Those of the batch at hand: they leave with its answers.
+    pub(crate) events: Vec<Arc<RevisionEvents>>,
     /// To say that there is something to commit.
     pub backend: BackendSignal,
     /// To start compactions.
@@ -290,11 +293,16 @@ impl Surroundings for Around {
     }
 
     fn publish(&mut self, events: Vec<Arc<RevisionEvents>>) {
-        self.watching.publish(events);
+        self.events = events;
     }
 
     fn deliver(&mut self, entries: &[Entry], begun: Duration) {
-        self.answers.flush();
+        together(|| {
+            if !self.events.is_empty() {
+                self.watching.publish(std::mem::take(&mut self.events));
+            }
+            self.answers.flush();
+        });
         self.backend.add_bytes(entries.iter().map(|entry| entry.data.len()).sum());
         if let Some(tap) = &self.tap {
             tap.hand_over(entries);
@@ -344,6 +352,7 @@ impl Around {
             shared,
             answers: Answers::new(common.lanes.clone()),
             watching,
+            events: Vec::new(),
             backend,
             compactions,
             snapshots,

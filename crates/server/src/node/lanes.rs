@@ -23,16 +23,20 @@
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::HashMap;
+use std::future::poll_fn;
 use std::hash::{BuildHasherDefault, Hasher};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Acquire;
 use std::time::{Duration, Instant};
 
-use api::grpc::Workers;
+use api::grpc::{Signal, Workers};
 use apply::{ApplyError, Reply};
 use bytes::{Bytes, BytesMut};
 use env::cache;
+use futures_util::StreamExt;
+use futures_util::future::{join, join3};
+use futures_util::stream::FuturesUnordered;
 use member::Proposal;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
@@ -90,7 +94,7 @@ pub enum Unanswered {
 #[derive(Default)]
 struct Port {
     answers: Mutex<Vec<Answer>>,
-    ready: Notify,
+    ready: Signal,
 }
 
 /// The ports of all lanes, shared by the apply thread and the workers.
@@ -111,7 +115,7 @@ impl Lanes {
     pub fn answer(&self, answer: Answer) {
         let port = &self.ports[Self::index_of(answer.id)];
         port.answers.lock().push(answer);
-        port.ready.notify_one();
+        port.ready.raise();
     }
 
     fn index_of(id: RequestId) -> usize {
@@ -144,7 +148,7 @@ impl Answers {
         for (port, answers) in self.lanes.ports.iter().zip(&mut self.collected) {
             if !answers.is_empty() {
                 port.answers.lock().append(answers);
-                port.ready.notify_one();
+                port.ready.raise();
             }
         }
     }
@@ -195,6 +199,9 @@ struct Lane {
     arena: RefCell<BytesArena>,
     outbox: RefCell<Vec<Proposal>>,
     outbox_ready: Notify,
+    /// Nobody waited at the last sweep, and there is no other before somebody does.
+    is_sweep_resting: Cell<bool>,
+    first_waiter: Notify,
     /// When to look for waiters whose clients want no answer any more.
     next_leave: Cell<Option<Instant>>,
     next_leave_changed: Notify,
@@ -236,6 +243,8 @@ pub fn enter(
         arena: RefCell::default(),
         outbox: RefCell::default(),
         outbox_ready: Notify::new(),
+        is_sweep_resting: Cell::new(false),
+        first_waiter: Notify::new(),
         next_leave: Cell::new(None),
         next_leave_changed: Notify::new(),
         to_raft,
@@ -248,7 +257,9 @@ pub fn enter(
         let _last = ForgetWaiters(&lane);
         // The raft thread gets its work before the answers are made.
         let (flush, deliver) = (lane.flush_outbox(), lane.deliver(&lanes.ports[usize::from(index)]));
-        futures_util::future::join4(flush, deliver, lane.sweep(), lane.dismiss()).await;
+        // A set polls only what was woken, so these two cost proposals and answers nothing.
+        let timed = FuturesUnordered::from_iter([join(lane.sweep(), lane.dismiss())]);
+        join3(flush, deliver, timed.count()).await;
     }
 }
 
@@ -397,6 +408,9 @@ impl Lane {
         self.bytes_under_way.set(self.bytes_under_way.get() + bytes);
         let waiter = Waiter { then, started, deadline, wanted_until, last_chance: None, bytes };
         self.waiters.borrow_mut().insert(id.0, waiter);
+        if self.is_sweep_resting.take() {
+            self.first_waiter.notify_one();
+        }
         if let Some(until) = wanted_until {
             let look = until.max(started + LEAVE_INTERVAL);
             if self.next_leave.get().is_none_or(|next| look < next) {
@@ -441,7 +455,7 @@ impl Lane {
     async fn deliver(&self, port: &Port) {
         let mut waiters = Vec::with_capacity(GROUP_ANSWERS);
         loop {
-            port.ready.notified().await;
+            poll_fn(|cx| port.ready.poll_lower(cx)).await;
             let answers = std::mem::take(&mut *port.answers.lock());
             let now = Instant::now();
             let mut answers = answers.into_iter();
@@ -475,11 +489,14 @@ impl Lane {
     }
 
     async fn sweep(&self) {
-        let mut interval = tokio::time::interval(SWEEP_INTERVAL);
-        // At the last sweep: answers follow a little later.
-        let mut answered = 0;
         loop {
-            interval.tick().await;
+            if self.waiters.borrow().is_empty() {
+                self.is_sweep_resting.set(true);
+                self.first_waiter.notified().await;
+            }
+            // Read before the pause: by its end the answers to these entries have arrived.
+            let answered = self.progress.applied.load(Acquire);
+            tokio::time::sleep(SWEEP_INTERVAL).await;
             let now = Instant::now();
             let lost_before = self.progress.lost_before(now);
             let handed_out = self.progress.handed_out.load(Acquire);
@@ -499,7 +516,6 @@ impl Lane {
             for (id, reason) in overdue {
                 self.disappoint(id, Some(reason));
             }
-            answered = self.progress.applied.load(Acquire);
         }
     }
 
@@ -601,6 +617,18 @@ mod tests {
             assert!(matches!(next(&mut raft), Input::Withdraw(withdrawn) if withdrawn == id));
             assert!(later.await.unwrap().is_none());
             assert_eq!(patient.try_recv().unwrap_err(), TryRecvError::Empty);
+        });
+    }
+
+    #[test]
+    fn time_runs_out_for_who_comes_after_the_lane_has_rested() {
+        on_a_lane(async |_lanes, _raft| {
+            for _ in 0..2 {
+                assert!(LANE.with(|lane| lane.get().unwrap().is_sweep_resting.get()));
+                let outcome = propose(next_id(), Bytes::new(), Instant::now(), Duration::from_millis(1));
+                let outcome = tokio::time::timeout(Duration::from_secs(60), outcome).await;
+                assert_eq!(outcome.unwrap().unwrap_err(), Unanswered::Timeout);
+            }
         });
     }
 

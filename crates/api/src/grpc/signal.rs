@@ -1,0 +1,188 @@
+//! Tells a task, from any thread, that there is something to take.
+//!
+//! A worker that is woken takes the core at once, often from the thread that woke it. If that has news for two of its tasks, say
+//! the answer to a write and its event, the worker would get up twice and send twice. So what is raised within [`together`]
+//! wakes each worker once, at the end.
+
+use std::cell::{OnceCell, RefCell};
+use std::future::poll_fn;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::task::{Context, Poll, Waker};
+
+use futures_util::task::AtomicWaker;
+
+thread_local! {
+    /// Of this thread, if it is a worker.
+    static OWN_BELL: OnceCell<Arc<Bell>> = const { OnceCell::new() };
+    /// Within [`together`]: the bells that are to ring at its end.
+    static DUE: RefCell<Option<Vec<Arc<Bell>>>> = const { RefCell::new(None) };
+}
+
+/// A flag that one task waits for.
+#[derive(Clone, Debug, Default)]
+pub struct Signal(Arc<Inner>);
+
+#[derive(Debug, Default)]
+struct Inner {
+    raised: AtomicBool,
+    waiter: AtomicWaker,
+    /// Of the worker on which it is waited for.
+    bell: OnceLock<Option<Arc<Bell>>>,
+}
+
+impl Signal {
+    pub fn raise(&self) {
+        self.0.raised.store(true, Ordering::Release);
+        let Some(waiter) = self.0.waiter.take() else { return };
+        let left = match self.0.bell.get() {
+            Some(Some(bell)) => bell.keep(waiter),
+            _ => Some(waiter),
+        };
+        left.into_iter().for_each(Waker::wake);
+    }
+
+    /// Ready once per raise, or per several of them.
+    pub fn poll_lower(&self, cx: &Context<'_>) -> Poll<()> {
+        if self.0.raised.swap(false, Ordering::Acquire) {
+            return Poll::Ready(());
+        }
+        self.0.bell.get_or_init(|| OWN_BELL.with(|own| own.get().cloned()));
+        self.0.waiter.register(cx.waker());
+        match self.0.raised.swap(false, Ordering::Acquire) {
+            true => Poll::Ready(()),
+            false => Poll::Pending,
+        }
+    }
+}
+
+/// Does `work`, and wakes whom it has raised signals for afterwards. It must be short, and wait for none of them.
+pub fn together(work: impl FnOnce()) {
+    let outer = DUE.replace(Some(Vec::new()));
+    work();
+    DUE.replace(outer).into_iter().flatten().for_each(|bell| bell.answerer.wake());
+}
+
+/// Wakes tasks of a worker from within, where that takes no call of the kernel.
+#[derive(Debug, Default)]
+struct Bell {
+    tasks: Mutex<Vec<Waker>>,
+    answerer: AtomicWaker,
+}
+
+impl Bell {
+    /// Takes a task for the end of [`together`]. Outside of that it gives it back.
+    fn keep(self: &Arc<Self>, task: Waker) -> Option<Waker> {
+        DUE.with_borrow_mut(|due| {
+            let Some(due) = due else { return Some(task) };
+            self.tasks.lock().unwrap_or_else(PoisonError::into_inner).push(task);
+            if !due.iter().any(|bell| Arc::ptr_eq(bell, self)) {
+                due.push(self.clone());
+            }
+            None
+        })
+    }
+}
+
+/// Gives this thread a bell. The future answers it, and has to run as long as any task of the thread does.
+pub(super) fn answer_bell() -> impl Future<Output = ()> {
+    let bell = OWN_BELL.with(|own| own.get_or_init(Arc::default).clone());
+    let mut tasks = Vec::new();
+    poll_fn(move |cx| {
+        bell.answerer.register(cx.waker());
+        std::mem::swap(&mut tasks, &mut bell.tasks.lock().unwrap_or_else(PoisonError::into_inner));
+        tasks.drain(..).for_each(Waker::wake);
+        Poll::Pending
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::pin::pin;
+    use std::sync::atomic::AtomicUsize;
+    use std::task::Wake;
+
+    use super::*;
+
+    #[derive(Default)]
+    struct Task(AtomicUsize);
+
+    impl Wake for Task {
+        fn wake(self: Arc<Self>) {
+            self.0.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+
+    impl Task {
+        fn poll(self: &Arc<Self>, poll: impl FnOnce(&mut Context<'_>) -> Poll<()>) -> Poll<()> {
+            poll(&mut Context::from_waker(&self.clone().into()))
+        }
+
+        fn wake_ups(&self) -> usize {
+            self.0.swap(0, Ordering::Relaxed)
+        }
+    }
+
+    fn waited_for() -> (Signal, Arc<Task>) {
+        let (signal, task) = (Signal::default(), Arc::<Task>::default());
+        assert!(task.poll(|cx| signal.poll_lower(cx)).is_pending());
+        (signal, task)
+    }
+
+    #[test]
+    fn what_is_raised_together_wakes_a_worker_once() {
+        let (mut bell, worker) = (pin!(answer_bell()), Arc::<Task>::default());
+        let waiting = [waited_for(), waited_for()];
+        for _ in 0..2 {
+            assert!(worker.poll(|cx| bell.as_mut().poll(cx)).is_pending());
+            let raise = || {
+                together(|| {
+                    waiting.iter().for_each(|(signal, _)| signal.raise());
+                    assert_eq!(worker.wake_ups(), 0);
+                });
+            };
+            std::thread::scope(|scope| scope.spawn(raise).join().unwrap());
+            assert_eq!(worker.wake_ups(), 1);
+            assert!(waiting.iter().all(|(_, task)| task.wake_ups() == 0), "not from outside");
+            assert!(worker.poll(|cx| bell.as_mut().poll(cx)).is_pending());
+            for (signal, task) in &waiting {
+                assert_eq!(task.wake_ups(), 1);
+                assert!(task.poll(|cx| signal.poll_lower(cx)).is_ready());
+                assert!(task.poll(|cx| signal.poll_lower(cx)).is_pending());
+            }
+        }
+        together(|| {});
+        waiting[0].0.raise();
+        assert_eq!((waiting[0].1.wake_ups(), worker.wake_ups()), (1, 0), "alone it needs no bell");
+    }
+
+    #[test]
+    fn a_task_that_is_on_no_worker_is_woken_at_once() {
+        let (signal, task) = std::thread::spawn(waited_for).join().unwrap();
+        together(|| {
+            signal.raise();
+            assert_eq!(task.wake_ups(), 1);
+        });
+    }
+
+    #[test]
+    fn every_worker_answers_its_bell() {
+        let workers = crate::grpc::Workers::start(2, "test").unwrap();
+        let (tell, told) = std::sync::mpsc::channel();
+        let signals = [Signal::default(), Signal::default()];
+        for signal in signals.clone() {
+            let tell = tell.clone();
+            workers.spawn(move || {
+                poll_fn(move |cx| {
+                    let lowered = signal.poll_lower(cx);
+                    tell.send(lowered).unwrap();
+                    lowered
+                })
+            });
+        }
+        let next = || told.recv_timeout(std::time::Duration::from_secs(60)).unwrap();
+        assert_eq!([next(), next()], [Poll::Pending; 2]);
+        together(|| signals.iter().for_each(Signal::raise));
+        assert_eq!([next(), next()], [Poll::Ready(()); 2]);
+    }
+}
