@@ -139,7 +139,8 @@ mod tests {
         let of_its_own = std::thread::spawn(move || {
             let before = stops();
             let begun = Instant::now();
-            while begun.elapsed() < 20 * PAUSE_EVERY {
+            // Where setting a timer takes about as long as the pause, most pauses are over before the thread has left the core.
+            while stops() == before && begun.elapsed() < Duration::from_secs(30) {
                 give_way();
             }
             stops() - before

@@ -344,12 +344,15 @@ fn a_ping_that_measures_is_answered_when_enough_was_sent() {
 /// The client widens its windows on the answer only.
 #[test]
 fn a_ping_that_measures_is_answered_when_a_window_is_full() {
-    for (stream_window, more_for_connection, room) in [(1_000, 1 << 24, 1_000), (1 << 24, 1, 65_536)] {
+    let cases = [(1_000, 1 << 24, 1, 1_000), (1 << 24, 1, 0, 65_536)];
+    for (stream_window, more_for_connection, narrow, room) in cases {
         let (mut core, key) = measured_server(stream_window, more_for_connection);
         core.send_data(key, vec![0; 100_000].into(), false).unwrap();
         assert_eq!(data_before_pongs(&mut core), [room]);
         // On a long line the ping comes when the window is full already.
-        check(&mut core, &frame(PING, 0, 0, &MEASURING_PING), &["PING 1"]);
+        core.receive(&frame(PING, 0, 0, &MEASURING_PING));
+        core.receive(&frame(WINDOW_UPDATE, 0, narrow, &100_000_u32.to_be_bytes()));
+        assert_eq!(data_before_pongs(&mut core), [0]);
         check(&mut core, &frame(PING, 0, 0, &MEASURING_PING), &[]);
     }
 }
