@@ -139,7 +139,7 @@ mod tests {
         let of_its_own = std::thread::spawn(move || {
             let before = stops();
             let begun = Instant::now();
-            // Where setting a timer takes about as long as the pause, most pauses are over before the thread has left the core.
+            // A pause this short may be over before the thread has left the core.
             while stops() == before && begun.elapsed() < Duration::from_secs(30) {
                 give_way();
             }
