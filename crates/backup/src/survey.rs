@@ -240,7 +240,8 @@ impl<'a> Scan<'a> {
     }
 }
 
-/// For each timeline, the ranges of entries that the log objects found so far hold, in ascending order.
+/// Records which Raft entries are in the archive. It maps each timeline to its ranges of entries, in ascending order.
+/// Only the log objects that have been listed so far count.
 struct Coverage(BTreeMap<u64, Vec<Span>>);
 
 struct Span {

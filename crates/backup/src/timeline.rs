@@ -44,8 +44,8 @@ pub struct Timelines {
 pub struct Unaccepted {
     /// The timeline.
     pub line: u64,
-    /// The timeline in which the history restarted without the archive's older data. It is `line` itself or one of its
-    /// ancestors.
+    /// The first timeline that did not continue the archive's older data, for example because the cluster started again
+    /// with an empty data directory. It is `line` itself or one of its ancestors.
     pub root: u64,
     /// When `root` began, if its record can be read.
     pub began: Option<Moment>,

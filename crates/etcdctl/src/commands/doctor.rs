@@ -18,7 +18,7 @@ pub static FLAGS: &[FlagSpec] = &[
     FlagSpec::new(
         "explain",
         Kind::Text,
-        "explain the problem with this code, or all problems of this section, and exit",
+        "print the explanation of a problem code, or of all codes in a section, and exit",
     ),
     FlagSpec::new(
         "only",
