@@ -95,6 +95,7 @@ rpcs! {
     "/retcdpb.Backup/Status": retcd::BackupStatusRequest => retcd::BackupStatusResponse, true;
     "/retcdpb.Backup/Now": retcd::BackupNowRequest => retcd::BackupNowResponse, false;
     "/retcdpb.Backup/Mark": retcd::BackupMarkRequest => retcd::BackupMarkResponse, false;
+    "/retcdpb.Quota/List": retcd::QuotaListRequest => retcd::QuotaListResponse, true;
 }
 
 const MAX_ATTEMPTS: usize = 100;

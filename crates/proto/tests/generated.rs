@@ -24,6 +24,7 @@ const FILES: &[&str] = &[
     "reflection.proto",
     "reflection_v1alpha.proto",
     "backup.proto",
+    "quota.proto",
 ];
 
 /// The fields of `InternalRaftRequest` that are boxed. The message is moved several times for each write, and these

@@ -144,3 +144,64 @@ pub struct BackupReadResponse {
     #[prost(uint64, tag = "7")]
     pub mark_index: u64,
 }
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct QuotaListRequest {
+    #[prost(uint32, tag = "1")]
+    pub max_children: u32,
+    #[prost(bool, tag = "2")]
+    pub serializable: bool,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct QuotaListResponse {
+    #[prost(uint64, tag = "1")]
+    pub member_id: u64,
+    #[prost(int64, tag = "2")]
+    pub revision: i64,
+    #[prost(message, repeated, tag = "3")]
+    pub rules: ::prost::alloc::vec::Vec<QuotaRule>,
+    #[prost(message, repeated, tag = "4")]
+    pub unreadable: ::prost::alloc::vec::Vec<QuotaUnreadableRule>,
+    #[prost(uint64, tag = "5")]
+    pub excess_rules: u64,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct QuotaRule {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub prefix: ::prost::bytes::Bytes,
+    #[prost(uint64, optional, tag = "2")]
+    pub max_keys: ::core::option::Option<u64>,
+    #[prost(uint64, optional, tag = "3")]
+    pub max_bytes: ::core::option::Option<u64>,
+    #[prost(bool, tag = "4")]
+    pub each_child: bool,
+    #[prost(bool, tag = "5")]
+    pub warn_only: bool,
+    #[prost(uint64, tag = "6")]
+    pub keys: u64,
+    #[prost(uint64, tag = "7")]
+    pub bytes: u64,
+    #[prost(bool, tag = "8")]
+    pub counting: bool,
+    #[prost(message, repeated, tag = "9")]
+    pub children: ::prost::alloc::vec::Vec<QuotaChild>,
+    #[prost(uint64, tag = "10")]
+    pub refused: u64,
+    #[prost(uint64, tag = "11")]
+    pub warned: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct QuotaChild {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub prefix: ::prost::bytes::Bytes,
+    #[prost(uint64, tag = "2")]
+    pub keys: u64,
+    #[prost(uint64, tag = "3")]
+    pub bytes: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct QuotaUnreadableRule {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub key: ::prost::bytes::Bytes,
+    #[prost(string, tag = "2")]
+    pub reason: ::prost::alloc::string::String,
+}
