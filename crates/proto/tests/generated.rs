@@ -23,6 +23,7 @@ const FILES: &[&str] = &[
     "health.proto",
     "reflection.proto",
     "reflection_v1alpha.proto",
+    "top.proto",
     "backup.proto",
 ];
 

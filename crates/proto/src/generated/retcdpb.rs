@@ -144,3 +144,125 @@ pub struct BackupReadResponse {
     #[prost(uint64, tag = "7")]
     pub mark_index: u64,
 }
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct TopTrafficRequest {
+    #[prost(enumeration = "top_traffic_request::Grouping", tag = "1")]
+    pub by: i32,
+    /// The length of the window that ends now. 0 means 5 seconds. A member keeps 300 seconds.
+    #[prost(uint32, tag = "2")]
+    pub seconds: u32,
+    /// Whether to fill in `load_history`.
+    #[prost(bool, tag = "3")]
+    pub history: bool,
+}
+pub mod top_traffic_request {
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+    #[repr(i32)]
+    pub enum Grouping {
+        Prefix = 0,
+        Namespace = 1,
+        User = 2,
+        Client = 3,
+        Call = 4,
+    }
+}
+/// The traffic of one prefix, user, client or call within the window. Every request is in exactly one row.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct TopTrafficRow {
+    #[prost(enumeration = "top_traffic_row::Kind", tag = "1")]
+    pub kind: i32,
+    /// Arbitrary bytes that a client chose. Escape them before displaying them.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub name: ::prost::bytes::Bytes,
+    #[prost(uint64, tag = "3")]
+    pub requests: u64,
+    /// The puts, deletes and writing transactions among the requests.
+    #[prost(uint64, tag = "4")]
+    pub writes: u64,
+    #[prost(uint64, tag = "5")]
+    pub bytes_in: u64,
+    #[prost(uint64, tag = "6")]
+    pub bytes_out: u64,
+    #[prost(uint64, tag = "7")]
+    pub keys_visited: u64,
+    /// The watch events sent.
+    #[prost(uint64, tag = "8")]
+    pub events: u64,
+    /// The watches that are open now.
+    #[prost(uint64, tag = "9")]
+    pub watches: u64,
+    /// The weighted sum of the counters, by which rows are ranked. A minimal read weighs 10,000.
+    #[prost(uint64, tag = "10")]
+    pub load: u64,
+    /// The load per second in each 10-second step of the last 300 seconds, newest first.
+    #[prost(uint64, repeated, tag = "11")]
+    pub load_history: ::prost::alloc::vec::Vec<u64>,
+}
+pub mod top_traffic_row {
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+    #[repr(i32)]
+    pub enum Kind {
+        Named = 0,
+        Unnamed = 1,
+        Other = 2,
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct TopTrafficResponse {
+    #[prost(uint64, tag = "1")]
+    pub member_id: u64,
+    /// The seconds that the rows cover. This differs from the request shortly after a start, and for long windows.
+    #[prost(uint32, tag = "2")]
+    pub seconds: u32,
+    /// Heaviest first.
+    #[prost(message, repeated, tag = "3")]
+    pub rows: ::prost::alloc::vec::Vec<TopTrafficRow>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct TopSpaceRequest {
+    /// How long to wait for a new scan if the last one is out of date. After that time the member answers with the last
+    /// scan, and the new one continues.
+    #[prost(uint32, tag = "1")]
+    pub wait_ms: u32,
+}
+/// The space of all keys that start with a prefix. Sizes are those of the stored records: key, value and about 20 bytes.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct TopSpaceRow {
+    /// Arbitrary bytes that a client chose. Escape them before displaying them.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub prefix: ::prost::bytes::Bytes,
+    /// Whether the prefix belongs to the grouping NAMESPACE only.
+    #[prost(bool, tag = "2")]
+    pub is_namespace: bool,
+    #[prost(uint64, tag = "3")]
+    pub live_keys: u64,
+    #[prost(uint64, tag = "4")]
+    pub live_bytes: u64,
+    /// The size of the older revisions and tombstones, which a compaction removes.
+    #[prost(uint64, tag = "5")]
+    pub history_bytes: u64,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct TopSpaceResponse {
+    #[prost(uint64, tag = "1")]
+    pub member_id: u64,
+    /// False if no scan has finished yet. `total` and `rows` are then empty; ask again.
+    #[prost(bool, tag = "2")]
+    pub scanned: bool,
+    /// The time since the scan began.
+    #[prost(uint64, tag = "3")]
+    pub age_ms: u64,
+    /// The member's revision when the scan began.
+    #[prost(int64, tag = "4")]
+    pub revision: i64,
+    /// The member's --quota-backend-bytes, or 0 if it has no quota.
+    #[prost(uint64, tag = "5")]
+    pub quota_bytes: u64,
+    /// The whole store.
+    #[prost(message, optional, tag = "6")]
+    pub total: ::core::option::Option<TopSpaceRow>,
+    /// The largest prefixes by live plus history bytes, largest first. Rows are nested: `/registry/` includes
+    /// `/registry/pods/`, which includes `/registry/pods/default/`.
+    #[prost(message, repeated, tag = "7")]
+    pub rows: ::prost::alloc::vec::Vec<TopSpaceRow>,
+}
