@@ -132,6 +132,27 @@ groups:
         annotations:
           summary: "{{ $labels.instance }}: {{ $value | humanizePercentage }} of the file descriptor limit is in use"
 
+  # These alerts apply only to retcd members. See docs/quotas.md.
+  - name: etcd-prefix-quotas
+    rules:
+      - alert: EtcdPrefixQuotaNearlyUsed
+        expr: max by (job, prefix, resource) (retcd_prefix_quota_used{job=~".*etcd.*"} / (retcd_prefix_quota_limit{job=~".*etcd.*"} > 0)) > 0.8
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.job }}: the prefix '{{ $labels.prefix }}' uses {{ $value | humanizePercentage }} of its limit on {{ $labels.resource }}; run etcdctl quota list"
+      - alert: EtcdPrefixQuotaRefusing
+        expr: sum by (job, prefix) (increase(retcd_prefix_quota_refused_total{job=~".*etcd.*"}[10m])) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.job }}: the quota rule for '{{ $labels.prefix }}' refused {{ $value | humanize }} writes in 10 minutes; run etcdctl quota list"
+      - alert: EtcdPrefixQuotaUnreadable
+        expr: max by (job) (retcd_prefix_quota_unreadable_rules{job=~".*etcd.*"}) > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.job }}: members ignore {{ $value }} quota rules; run etcdctl quota list"
+
   - name: etcd-consistency
     rules:
       - alert: EtcdVersionsDiffer

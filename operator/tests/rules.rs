@@ -28,6 +28,8 @@ fn good_clusters_pass() {
         json!({"program": "etcd", "version": "3.6.14", "flags": {"quota-backend-bytes": "1"}}),
         json!({"restore": {"url": "s3://b/p", "toTime": "2026-12-20T09:42:07Z"}}),
         json!({"adopt": {"statefulSet": "etcd"}}),
+        json!({"quotas": [{"prefix": "", "maxKeys": 0}, {"prefix": "/t/", "maxBytes": "1.5Gi", "eachChild": true, "mode": "warn"}]}),
+        json!({"program": "etcd", "quotas": []}),
         json!({"backup": {"url": "s3://b/p"}, "restore": {"ifArchiveHasData": true}}),
         json!({"pod": {
             "env": [{"name": "HTTPS_PROXY", "value": "http://proxy:3128"}, {"name": "ETCDCTL_USER", "value": "u"}],
@@ -60,6 +62,13 @@ fn invalid_specs_are_refused_with_advice() {
     );
     check(json!({"tls": {"secret": "s", "issuer": {"name": "i"}}}), "choose one of secret and issuer");
     check(json!({"adopt": {"statefulSet": "demo"}}), "different names");
+    check(json!({"quotas": [{"prefix": "/a/"}]}), "set maxKeys, maxBytes or both");
+    check(json!({"quotas": [{"prefix": "__retcd/quota/a", "maxKeys": 1}]}), "cannot be limited");
+    // In Kubernetes, 500m is half a byte.
+    for size in ["500m", "20%", "1.5", "-1"] {
+        check(json!({"quotas": [{"prefix": "/a/", "maxBytes": size}]}), "such as 500Mi");
+    }
+    check(json!({"program": "etcd", "quotas": [{"prefix": "/a/", "maxKeys": 1}]}), "only retcd enforces");
     check(json!({"version": "v3.6.4"}), "without a leading v");
     check(json!({"storage": {"size": "1.5Gi"}}), "write 1536Mi");
     check(json!({"restore": {"url": "s3://b/p", "toMark": "m", "ifArchiveHasData": true}}), "newest state");

@@ -4,9 +4,9 @@
 //! may be abbreviated to a unique prefix, and the error messages are the same. This crate does not run commands. The
 //! table stores a value of the tool's own type `R` for each command.
 //!
-//! The crate also has helpers that all tools share: splitting input lines ([`text`]), parsing times ([`time`]), output
-//! formats and tables ([`mod@print`]), password prompts ([`terminal`]), progress bars ([`progress`]) and signal
-//! handling ([`signals`]).
+//! The crate also has helpers that all tools share: splitting input lines ([`text`]), parsing times ([`time`]) and
+//! sizes ([`size`]), output formats and tables ([`mod@print`]), password prompts ([`terminal`]), progress bars
+//! ([`progress`]) and signal handling ([`signals`]).
 //!
 //! Environment variables, exit codes and the content of each output format are left to the tools.
 //!
@@ -21,6 +21,7 @@ pub mod parse;
 pub mod print;
 pub mod progress;
 pub mod signals;
+pub mod size;
 pub mod spec;
 pub mod stderr;
 pub mod terminal;

@@ -47,6 +47,13 @@ impl Metrics {
         Some(series.iter().map(|series| series.value).sum())
     }
 
+    /// Returns the value of the series that has all of these labels.
+    pub(crate) fn labelled(&self, name: &str, labels: &[(&str, &str)]) -> Option<f64> {
+        let mut all = self.series.get(name)?.iter();
+        let found = all.find(|series| labels.iter().all(|(label, value)| series.label(label) == *value));
+        found.map(|series| series.value)
+    }
+
     /// Returns the sums grouped by one label.
     pub fn by(&self, name: &str, label: &str) -> BTreeMap<&str, f64> {
         let mut sums = BTreeMap::new();

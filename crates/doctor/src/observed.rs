@@ -1,10 +1,11 @@
 //! All observations, as plain data. The checks read them, and `--bundle` saves them.
 //!
-//! They contain no values, passwords or tokens. Key names are included only with `--big-keys` or `--hot-keys`.
+//! They contain no values, passwords or tokens. Key names are included only with `--big-keys` or `--hot-keys`. Without
+//! these flags, the only parts of keys are the prefixes of quota rules and a prefix that takes most of the quota.
 
 use serde::Serialize;
 
-use crate::keys::{Sizes, Writes};
+use crate::keys::{Key, Sizes, Writes};
 use crate::metrics::Samples;
 
 /// The reason stored in `Seen::Unseen` if the doctor did not try to observe a value. This text appears in the output of
@@ -78,6 +79,10 @@ pub struct Observed {
     pub sizes: Seen<Sizes>,
     /// The result of `--hot-keys`.
     pub writes: Seen<Writes>,
+    /// The number of keys that hold quota rules.
+    pub quota_rules: Seen<u64>,
+    /// The prefix that takes more than half of the database quota, if there is one.
+    pub large_prefix: Seen<Option<LargePrefix>>,
     /// The files of stopped members.
     pub files: Vec<Files>,
     /// The target version of a planned upgrade, such as `3.6`.
@@ -252,6 +257,26 @@ pub struct BackupStatus {
     /// The earliest time that can be restored.
     pub window_start: u64,
     pub errors: Vec<String>,
+}
+
+/// A prefix that takes more than half of one member's database quota. Sizes of keys include their values.
+#[derive(Clone, Debug, Default, PartialEq, Serialize)]
+pub struct LargePrefix {
+    pub prefix: Key,
+    /// The number of live keys under the prefix.
+    pub keys: u64,
+    /// The size of those keys.
+    pub bytes: u64,
+    /// Whether a quota rule stops the prefix before it fills the database.
+    pub is_capped: bool,
+    /// The member's database quota.
+    pub quota_bytes: u64,
+    /// The space in use in the member's database.
+    pub in_use_bytes: u64,
+    /// The size of all live keys in the database.
+    pub all_live_bytes: u64,
+    /// The size of all history in the database.
+    pub all_history_bytes: u64,
 }
 
 /// A member's Status response.

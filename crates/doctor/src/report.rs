@@ -5,6 +5,7 @@ use serde::Serialize;
 use crate::cause::{Cause, Depth, Section, cause, causes};
 use crate::finding::{Finding, Level};
 use crate::judge::judge;
+use crate::judge::prefixes::is_filling;
 use crate::keys::{Sizes, Writes};
 use crate::observed::{Endpoint, HASH_ON_REQUEST, NOT_REQUESTED, Observed};
 use crate::rank::rank;
@@ -162,5 +163,7 @@ fn unseen(observed: &Observed, findings: &[Finding]) -> Vec<Unseen> {
     add("this machine".to_owned(), observed.host.unseen());
     add("key sizes".to_owned(), observed.sizes.unseen());
     add("write rates".to_owned(), observed.writes.unseen());
+    // The largest prefix matters only while the database is filling up.
+    add("the largest prefixes".to_owned(), observed.large_prefix.unseen().filter(|_| is_filling(observed)));
     found
 }

@@ -11,6 +11,11 @@ const PREFIX: &str = "hint: ";
 
 /// Substrings of error messages, each with the hint to print. The first matching row is used.
 static ADVICE: &[(&[&str], &str)] = &[
+    // This row is first, because the message quotes a prefix, which could match another row.
+    (
+        &[prefix_quota::REFUSAL],
+        "The write was not applied, and other prefixes are not affected. To see the rule and its use, run: etcdctl quota list",
+    ),
     (
         &["proxy "],
         "The proxy in HTTPS_PROXY cannot connect to this endpoint: add the member's host to NO_PROXY.",
@@ -233,5 +238,7 @@ mod tests {
             &["Authentication is enabled: pass --user NAME:PASSWORD."],
         );
         check("etcdserver: key is not provided", &[], &[]);
+        let refusal = format!("{}: the rule for \"proxy \" allows at most 1 key", prefix_quota::REFUSAL);
+        assert!(about(&refusal).is_some_and(|hint| hint.ends_with("etcdctl quota list")));
     }
 }

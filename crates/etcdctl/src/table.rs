@@ -443,6 +443,28 @@ pub static ROOT: Command = group(
              as ETCDCTL_API=2 did in etcd 3.5. `etcdutl backup --help` lists the flags.\n",
         )
         .moved(&[("list", "etcdutl backup list"), ("restore", "etcdutl backup restore")]),
+        group(
+            "quota",
+            MAINTENANCE,
+            "Limits the keys and bytes under a prefix",
+            &[
+                command("set", " <prefix> [options]", Run::QuotaSet, "Creates or replaces the quota rule for a prefix")
+                    .flags(crate::commands::quota::SET_FLAGS)
+                    .exactly(1)
+                    .long(
+                        "Creates or replaces the quota rule for a prefix. Give --max-keys, --max-bytes or both. At a limit, members\n\
+                         refuse new keys under the prefix. Reads, deletes, lease renewals and small updates still work, and no\n\
+                         key is deleted. History is not counted.\n\n\
+                         kB, MB, GB and TB are powers of 1000, and KiB, MiB, GiB and TiB are powers of 1024.\n\n\
+                         Upstream etcd members store rules but do not enforce them. The command names such members, and exits\n\
+                         with status 1 if no member enforces the rule.\n",
+                    ),
+                command("list", "", Run::QuotaList, "Lists the quota rules with their current use").exactly(0),
+                command("delete", " <prefix>", Run::QuotaDelete, "Deletes the quota rule for a prefix, and keeps the keys under it")
+                    .exactly(1),
+            ],
+        )
+        .in_full(),
         command("make-mirror", " [options] <destination>", Run::MakeMirror, "Continuously copies keys to another cluster")
             .under(UTILITY)
             .flags(&[

@@ -1,8 +1,8 @@
 //! Checks that members export every series and label that a dashboard or alert rule uses. This covers etcd's mixin,
 //! listed in `data/mixin.tsv`, and the files in `contrib/`.
 //!
-//! Some series appear only after their first event, so the test causes an unreachable peer, an alarm, a watch and a
-//! backup. RPC latency histograms need `--metrics extensive`.
+//! Some series appear only after their first event, so the test causes an unreachable peer, an alarm, a watch, a
+//! backup and a quota rule. RPC latency histograms need `--metrics extensive`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -142,6 +142,8 @@ fn every_series_of_the_mixin_and_of_ours_is_there() -> anyhow::Result<()> {
     let mut cluster = Cluster::start(&[&program, &program, &program], &args)?;
     ctl(&cluster.members[0]).run(&["put", "k", "v"])?.success()?;
     ctl(&cluster.members[0]).run_until(&["watch", "k", "--rev", "1"], "", Until::Lines(3))?;
+    let rule = r#"{"version":1,"max_keys":10}"#;
+    ctl(&cluster.members[0]).run(&["put", "__retcd/quota/k", rule])?.success()?;
     let alarm = AlarmRequest { action: 1, member_id: 0, alarm: 1 };
     ask::<AlarmResponse>(&cluster.members[0], "/etcdserverpb.Maintenance/Alarm", &alarm)?;
     let leader = cluster.leader()?;

@@ -11,6 +11,8 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::{CustomResource, KubeSchema};
 use serde::{Deserialize, Serialize};
 
+use super::Quota;
+
 /// Flags that users may not set, because the operator sets them or they would take a member out of its cluster.
 const RESERVED_FLAGS: &str = "['name','data-dir','wal-dir','config-file','listen-peer-urls','listen-client-urls',\
     'listen-client-http-urls','listen-metrics-urls','initial-advertise-peer-urls','advertise-client-urls','initial-cluster',\
@@ -69,6 +71,8 @@ const SIZES: &str = r"^[1-9][0-9]*(Mi|Gi|Ti|M|G|T)?$";
     validation = Rule::new("!has(self.restore) || !has(self.program) || self.program != 'etcd'")
         .message("spec.program is etcd, but restore needs program: retcd. To switch to upstream etcd after the restore, \
             remove spec.restore"),
+    validation = Rule::new("!has(self.quotas) || size(self.quotas) == 0 || !has(self.program) || self.program != 'etcd'")
+        .message("spec.program is etcd, but only retcd enforces quotas. Change spec.program, or remove spec.quotas"),
     validation = Rule::new("!has(self.restore) || has(self.restore.url) || has(self.backup)")
         .message("restore needs a url: set restore.url or backup.url"),
     validation = Rule::new("!(has(self.restore) && has(self.adopt))")
@@ -111,6 +115,11 @@ pub struct EtcdClusterSpec {
     /// Enables etcd authentication, and declares users and roles. Clients must then log in.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub auth: Option<Auth>,
+    /// Limits the keys and bytes under prefixes. A rule that you remove from this list is deleted, and `[]` deletes all
+    /// rules that came from it. If the field is absent, no rule is changed. Rules that were set with etcdctl are kept.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 100), extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["prefix"]))]
+    pub quotas: Option<Vec<Quota>>,
     /// Additional member flags by name, without the leading `--`: `quota-backend-bytes: "8589934592"`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     #[schemars(extend("maxProperties" = 64))]
@@ -544,6 +553,9 @@ pub struct EtcdClusterStatus {
     /// The users and roles that the operator last applied.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub accounts: Option<Accounts>,
+    /// The prefixes whose quota rules the operator manages.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub quotas: Vec<String>,
     /// The conditions of the cluster, each with a reason and a message that names the next step.
     /// `Available` is true if a quorum is serving. If it is false, the reason is `Starting`, `Restoring`, `Recovering`,
     /// `Hibernated`, `NoQuorum` (the quorum may return), `QuorumLost` (too many members lost their data) or `DataLost`.
@@ -556,6 +568,8 @@ pub struct EtcdClusterStatus {
     /// `BackedUp` is present if spec.backup is set. It is true with the reason `Continuous` if the archive has a full
     /// backup and receives every change. If it is false, the reason is `Starting`, `Failing`, `SecretMissing`,
     /// `SecretInvalid` or `Unknown`.
+    /// `QuotasEnforced` is present if spec.quotas is set. It is true with the reason `Enforced`. If it is false, the
+    /// reason is `Pending`, `QuotaRuleFailed`, `QuotaRuleConflict` or `QuotaRulesIgnored`.
     /// `Ready` is true if at least spec.size members are serving.
     /// Present only while true: `Reconciling` (a change is in progress), `Stalled` (the change needs user action), and
     /// `SharedNode` (the failure of one node would cost the quorum).

@@ -10,11 +10,13 @@ mod backup;
 mod cluster;
 mod member;
 pub mod names;
+mod quota;
 mod restore;
 
 pub use backup::{BackupKind, EtcdBackup, EtcdBackupSpec, EtcdBackupStatus};
 pub use cluster::*;
 pub use member::{EtcdMember, EtcdMemberSpec, EtcdMemberStatus, Start};
+pub use quota::{Quota, QuotaMode};
 pub use restore::{EtcdRestore, EtcdRestoreSpec, EtcdRestoreStatus, NoQuorumPeriod};
 
 #[doc(hidden)]

@@ -10,9 +10,9 @@ use super::act::{self, Outcome, StepContext};
 use super::context::Operator;
 use super::observe::{self, Objects, Seen};
 use super::secrets::{self, Material, Missing};
-use super::{Failed, accounts, backup, log, placement, restore, services, status};
+use super::{Failed, accounts, backup, log, placement, quotas, restore, services, status};
 use crate::api::EtcdCluster;
-use crate::plan::report::{self, Problem};
+use crate::plan::report::{self, Finding, Problem};
 use crate::plan::{
     Doing, Next, Note, Pod, PodState, Run, Step, Trouble, TroubleKind, Volume, Why, World, kstatus,
 };
@@ -149,7 +149,9 @@ struct Reconcile<'a> {
     next: Next,
     problems: Vec<Problem>,
     before: Carried,
-    /// Whether `BackedUp` is false.
+    /// The condition `QuotasEnforced`, if this pass has applied the quota rules.
+    quotas: Option<Finding>,
+    /// Whether `BackedUp` or `QuotasEnforced` is false.
     is_behind: bool,
 }
 
@@ -204,7 +206,18 @@ impl<'a> Reconcile<'a> {
                 &format!(". etcd keeps refusing: {reason}. Next: run `kubectl etcd doctor {cluster}`");
         }
         problems.extend(before.problems().cloned());
-        Ok(Self { operator, cluster, objects, material, seen, next, problems, before, is_behind: false })
+        Ok(Self {
+            operator,
+            cluster,
+            objects,
+            material,
+            seen,
+            next,
+            problems,
+            before,
+            quotas: None,
+            is_behind: false,
+        })
     }
 
     /// Observes the cluster again, reading its spec and objects from the API server.
@@ -274,8 +287,8 @@ impl<'a> Reconcile<'a> {
         Ok(Err(problem))
     }
 
-    /// Applies users and roles, then advances a CA rotation if the cluster is settled. Returns whether anything
-    /// changed.
+    /// Applies users, roles and quota rules, then advances a CA rotation if the cluster is settled. Returns whether the
+    /// cluster must be observed again.
     async fn finish(&mut self) -> Result<bool, Failed> {
         let (operator, cluster) = (self.operator, &self.cluster);
         let Some(link) = self.seen.link.clone().filter(|_| self.seen.world.roster.is_some()) else {
@@ -293,6 +306,7 @@ impl<'a> Reconcile<'a> {
                 self.problems.push(Problem { reason: "AccountsFailed", message: failed.to_string() });
             }
         }
+        self.quotas = quotas::settle(operator, cluster, &link).await;
         if self.next != Next::Settled || !self.seen.world.is_complete() {
             return Ok(false);
         }
@@ -319,8 +333,10 @@ impl<'a> Reconcile<'a> {
         if let Some(failure) = failure.filter(|_| status::reason(cluster, "BackedUp") != Some("Failing")) {
             operator.publish_event(cluster, true, "BackupFailing", &failure.message).await;
         }
-        self.is_behind = backed_up.as_ref().is_some_and(|finding| !finding.holds);
+        let enforced = self.quotas.clone().or_else(|| quotas::last(cluster));
+        self.is_behind = backed_up.iter().chain(&enforced).any(|finding| !finding.holds);
         findings.extend(backed_up);
+        findings.extend(enforced);
         findings.extend(kstatus::condition(&findings));
         findings.extend(placement::shared_node(cluster.spec.size, &self.objects.pods));
         operator.counters.cluster(&cluster.namespace().unwrap_or_default(), &cluster.name_any(), &findings);

@@ -23,6 +23,7 @@ mod observe;
 mod ownership;
 mod placement;
 mod pod_status;
+mod quotas;
 mod restore;
 mod secrets;
 mod services;

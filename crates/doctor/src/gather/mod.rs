@@ -10,6 +10,7 @@ mod host;
 mod http;
 mod keys;
 mod peers;
+mod prefixes;
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -162,13 +163,28 @@ async fn cluster(access: &Arc<Access>, plan: &Plan, window: Duration) -> Observe
             false => Seen::default(),
         }
     };
-    let (peer_ports, hashes, samples, cuts, sizes, writes) = tokio::join!(
+    let wants = |code| crate::cause::cause(code).is_some_and(|cause| plan.choice.wants(cause));
+    let quota_rules = async {
+        match wants("prefix-quota-ignored") {
+            true => prefixes::count_rules(access, &url).await.into(),
+            false => Seen::default(),
+        }
+    };
+    let large_prefix = async {
+        match wants("large-prefix") {
+            true => prefixes::large(access, &observed).await,
+            false => Seen::default(),
+        }
+    };
+    let (peer_ports, hashes, samples, cuts, sizes, writes, quota_rules, large_prefix) = tokio::join!(
         peer_ports(access, plan, &observed),
         hashes(access, plan, &observed, revision),
         second_samples(access, plan, &observed, start + window),
         idle_watches(access, plan, &observed),
         sizes,
         writes,
+        quota_rules,
+        large_prefix,
     );
     for (index, hash) in hashes {
         observed.endpoints[index].hash = hash;
@@ -179,7 +195,7 @@ async fn cluster(access: &Arc<Access>, plan: &Plan, window: Duration) -> Observe
     for (index, cut) in cuts {
         observed.endpoints[index].watch_cut_after_seconds = cut;
     }
-    Observed { peer_ports, sizes, writes, ..observed }
+    Observed { peer_ports, sizes, writes, quota_rules, large_prefix, ..observed }
 }
 
 async fn peer_ports(access: &Arc<Access>, plan: &Plan, observed: &Observed) -> Vec<PeerPort> {

@@ -225,6 +225,37 @@ fn applied(o: &mut Observed, counts: [u64; 3]) {
     }
 }
 
+/// One resource takes 1,500 MiB of the quota of 2 GiB, and this much is in use.
+fn runaway(o: &mut Observed, in_use_bytes: u64, all_history_bytes: u64) {
+    o.statuses(|status| (status.size_bytes, status.in_use_bytes) = (in_use_bytes, in_use_bytes));
+    o.large_prefix = Seen::Known(Some(LargePrefix {
+        prefix: Key(b"/registry/my reports/".to_vec()),
+        keys: 1_000_000,
+        bytes: 1500 << 20,
+        is_capped: false,
+        quota_bytes: 2 << 30,
+        in_use_bytes,
+        all_live_bytes: 1600 << 20,
+        all_history_bytes,
+    }));
+}
+
+fn no_space(o: &mut Observed) {
+    o.statuses(|status| status.alarms = vec![Alarm { member_id: 1, kind: "NOSPACE".to_owned() }]);
+}
+
+/// Returns the metrics of a member with a rule of 100 keys.
+fn rule(keys: u32, refused: u32) -> String {
+    format!(
+        "etcd_server_has_leader 1\n\
+         retcd_prefix_quota_unreadable_rules 0\n\
+         retcd_prefix_quota_limit{{prefix=\"/a/\",resource=\"keys\"}} 100\n\
+         retcd_prefix_quota_used{{prefix=\"/a/\",resource=\"keys\"}} {keys}\n\
+         retcd_prefix_quota_used{{prefix=\"/a/\",resource=\"bytes\"}} 5000\n\
+         retcd_prefix_quota_refused_total{{prefix=\"/a/\"}} {refused}\n"
+    )
+}
+
 type Change = fn(&mut Observed);
 
 /// The connections that are missing when m3 is isolated.
@@ -458,6 +489,28 @@ const EXAMPLES: &[(&str, Change)] = &[
     ("growth", |o| {
         let page = |bytes: u64| format!("etcd_mvcc_db_total_size_in_use_in_bytes {bytes}\n");
         o.counts(0, &page(50_000_000), &page(150_000_000));
+    }),
+    ("large-prefix", |o| runaway(o, 1800 << 20, 0)),
+    ("large-prefix", |o| {
+        runaway(o, 1600 << 20, 0);
+        let page = |bytes: u64| format!("etcd_mvcc_db_total_size_in_use_in_bytes {bytes}\n");
+        o.counts(0, &page(1590 << 20), &page(1600 << 20));
+    }),
+    ("large-prefix", |o| {
+        runaway(o, 2 << 30, 0);
+        no_space(o);
+    }),
+    ("prefix-quota-reached", |o| o.counts(0, &rule(50, 3), &rule(50, 4))),
+    ("prefix-quota-reached", |o| o.counts(0, &rule(100, 3), &rule(100, 3))),
+    ("prefix-quota-invalid", |o| o.counts(0, "", "retcd_prefix_quota_unreadable_rules 1\n")),
+    ("prefix-quota-ignored", |o| {
+        o.quota_rules = Seen::Known(1);
+        o.counts(1, "", "etcd_server_has_leader 1\n");
+    }),
+    // The user may not read the rule keys.
+    ("prefix-quota-ignored", |o| {
+        o.counts(0, "", &rule(0, 0));
+        o.counts(1, "", "etcd_server_has_leader 1\n");
     }),
     ("holes", |o| {
         o.status(2).size_bytes = 500 << 20;
@@ -902,6 +955,40 @@ fn free_pages_count_against_the_quota_only_in_upstream_etcd() {
         let is_near = judge(&observed).iter().any(|finding| finding.cause.code == "quota-near");
         assert_eq!(is_near, expected, "{page}");
     }
+}
+
+#[test]
+fn a_steady_prefix_and_a_rule_with_free_space_are_not_reported() {
+    let changes: [Change; 4] = [
+        |o| runaway(o, 1600 << 20, 0),
+        |o| o.counts(0, &rule(50, 3), &rule(50, 3)),
+        |o| o.counts(0, &rule(100, 0), &rule(100, 0)),
+        |o| o.large_prefix = Seen::Unseen("etcdserver: permission denied".to_owned()),
+    ];
+    for change in changes {
+        let mut observed = healthy();
+        change(&mut observed);
+        let report = Report::new(&observed, &Choice::default());
+        assert!(report.well, "{report:?}");
+    }
+}
+
+#[test]
+fn keys_are_deleted_for_a_rule_only_if_compaction_cannot_free_the_space() {
+    let cap = "--max-bytes 1073741824 '/registry/my reports/' #";
+    let filling = first(|o| runaway(o, 1800 << 20, 0)).next;
+    assert!(filling.contains(&format!("\netcdctl quota set {cap}")), "{filling}");
+    let live = first(|o| {
+        runaway(o, 2 << 30, 0);
+        no_space(o);
+    });
+    assert!(live.next.starts_with(&format!("etcdctl quota set --wait {cap}")), "{}", live.next);
+    assert!(live.next.contains("free at least 336 MB"), "{}", live.next);
+    let history = first(|o| {
+        runaway(o, 2 << 30, 400 << 20);
+        no_space(o);
+    });
+    assert!(history.next.contains("quota set --wait") && !history.next.contains(" del "), "{}", history.next);
 }
 
 #[test]

@@ -12,6 +12,7 @@ mod machine;
 pub mod members;
 pub mod network;
 mod peers;
+pub(crate) mod prefixes;
 pub mod reach;
 pub mod space;
 pub mod versions;

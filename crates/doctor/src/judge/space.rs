@@ -3,14 +3,14 @@
 use cli::text::shell_word;
 use gotext::size;
 
-use super::percent;
+use super::{percent, prefixes};
 use crate::cause::{Cause, Depth};
 use crate::finding::{Finding, Level};
 use crate::keys::{KeySize, KeyWrites, PrefixSize};
 use crate::metrics::Samples;
 use crate::observed::{Observed, Server};
 
-const QUOTA_WARNING: f64 = 0.8;
+pub(super) const QUOTA_WARNING: f64 = 0.8;
 const QUOTA_ERROR: f64 = 0.95;
 /// The default of `--max-request-bytes`. With less free space than this, a valid request may exceed the quota.
 const LARGEST_REQUEST: u64 = 3 << 19;
@@ -23,7 +23,7 @@ const DENSE: f64 = 0.9;
 /// that Kubernetes or `--auto-compaction-retention` compacts keeps far fewer revisions.
 const HISTORY: f64 = 100_000.0;
 /// Growth is reported if it would reach the quota within this many hours.
-const HOURS: f64 = 4.0;
+pub(super) const HOURS: f64 = 4.0;
 /// The minimum time between the samples for an estimate of growth.
 const GROWTH_SECONDS: f64 = 30.0;
 /// A key is reported if key and value together exceed this many bytes. Large values delay other requests.
@@ -125,6 +125,52 @@ pub static CAUSES: &[Cause] = &[
                  requests while it is being defragmented.",
         brings: &["quota-near"],
     },
+    Cause {
+        code: "large-prefix",
+        title: "one prefix takes more than half of the database quota, and no rule caps it",
+        depth: Depth::Metrics,
+        about: "The current keys and values under one prefix take more than half of `--quota-backend-bytes`, and the \
+                database is filling up: 80 % of the quota is in use, or the database grew fast enough during the check \
+                to reach the quota within four hours. Compaction does not remove current keys. At the quota, the NOSPACE \
+                alarm blocks the writes of all clients. The check needs a retcd member and, with authentication, the \
+                root role. It never reports `/registry/` as a whole.",
+        remedy: "Cap the prefix with the printed `etcdctl quota set` command, so that only new keys under that prefix \
+                 are refused. Then fix the client, which `etcdctl top --by client` helps to find, and delete the keys \
+                 that you do not need. If the data is all needed, raise `--quota-backend-bytes` instead. During a \
+                 NOSPACE alarm a rule cannot be stored, so the doctor prints the steps that free space for it.",
+        brings: &["no-space", "quota-near", "growth"],
+    },
+    Cause {
+        code: "prefix-quota-reached",
+        title: "a prefix has reached the limit of its quota rule",
+        depth: Depth::Metrics,
+        about: "A quota rule refused writes during the check, or refused writes earlier and is still at 90 % of a limit \
+                or more. Clients get the error `prefix quota exceeded`. Other prefixes are not affected. A rule in warn \
+                mode is reported in the same way, although it refuses nothing.",
+        remedy: "Run `etcdctl quota list`. Delete keys under the prefix and fix the client that creates them, or raise \
+                 the limit with `etcdctl quota set`.",
+        brings: &["failed-calls"],
+    },
+    Cause {
+        code: "prefix-quota-invalid",
+        title: "members ignore a quota rule that they cannot read",
+        depth: Depth::Metrics,
+        about: "A key under `__retcd/quota/` does not hold a valid rule, or there are more than 1,024 such keys. The \
+                prefix of an ignored rule is not limited.",
+        remedy: "Run `etcdctl quota list`, which prints the reason. Replace the rule with `etcdctl quota set`, or remove \
+                 it with `etcdctl quota delete`.",
+        brings: &[],
+    },
+    Cause {
+        code: "prefix-quota-ignored",
+        title: "a member does not enforce the quota rules",
+        depth: Depth::Metrics,
+        about: "The cluster has quota rules, but this member runs upstream etcd or a retcd release without prefix \
+                quotas. Writes that clients send to this member count towards the limits, but are never refused.",
+        remedy: "Run the current retcd release on the member, or have clients write only through retcd members. If you \
+                 have returned to etcd for good, remove the rules with `etcdctl quota delete`.",
+        brings: &[],
+    },
 ];
 
 /// Runs all checks of this section.
@@ -143,12 +189,13 @@ pub fn judge(observed: &Observed) -> Vec<Finding> {
     found.extend(history(observed));
     found.extend(large(observed));
     found.extend(hot(observed));
+    found.extend(prefixes::judge(observed));
     found
 }
 
 /// Returns a member's database quota in bytes, from its Status response or else from its metrics. A reported quota of 0
 /// stands for the default quota. Returns `None` if the quota is unknown or disabled.
-fn quota_of(server: &Server<'_>) -> Option<u64> {
+pub(super) fn quota_of(server: &Server<'_>) -> Option<u64> {
     let counted = || counted_quota(server.endpoint.metrics.known()?);
     match server.status.quota_bytes.or_else(counted) {
         Some(0) => Some(DEFAULT_QUOTA),
@@ -158,7 +205,7 @@ fn quota_of(server: &Server<'_>) -> Option<u64> {
 
 /// Returns the number of bytes that count against a member's quota. Upstream etcd counts the size of the database file,
 /// whereas retcd counts only the bytes in use. A member is recognised as retcd by a metric that only retcd exports.
-fn filled(server: &Server<'_>) -> u64 {
+pub(super) fn filled(server: &Server<'_>) -> u64 {
     let samples = server.endpoint.metrics.known();
     match samples.and_then(|samples| samples.value("retcd_apply_batch_entries_total")) {
         Some(_) => server.status.in_use_bytes,
@@ -170,6 +217,11 @@ fn filled(server: &Server<'_>) -> u64 {
 pub(super) fn counted_quota(samples: &Samples) -> Option<u64> {
     let bytes = samples.value("etcd_server_quota_backend_bytes")?;
     Some(if bytes < 0.0 { u64::MAX } else { bytes as u64 })
+}
+
+/// Returns whether the NOSPACE alarm is active and the database has no free space.
+pub(super) fn is_full(observed: &Observed) -> bool {
+    alarm(observed).is_some_and(|finding| finding.cause.code == "no-space")
 }
 
 fn alarm(observed: &Observed) -> Option<Finding> {
@@ -251,15 +303,18 @@ fn quota(server: &Server<'_>, observed: &Observed) -> Option<Finding> {
     )
 }
 
-fn growth(server: &Server<'_>) -> Option<Finding> {
+/// Returns the hours until a growing database reaches its quota, and its growth between the samples in bytes per second.
+pub(super) fn hours_until_full(server: &Server<'_>) -> Option<(f64, f64)> {
     let (samples, quota) = (server.endpoint.metrics.known()?, quota_of(server)?);
-    if samples.seconds < GROWTH_SECONDS {
-        return None;
-    }
     let name = "etcd_mvcc_db_total_size_in_use_in_bytes";
     let rate = samples.grown(name)? / samples.seconds;
     let hours = (quota as f64 - samples.value(name)?) / rate / 3600.0;
-    (rate > 0.0 && (0.0..HOURS).contains(&hours)).then(|| {
+    (samples.seconds > 0.0 && rate > 0.0 && hours >= 0.0).then_some((hours, rate))
+}
+
+fn growth(server: &Server<'_>) -> Option<Finding> {
+    let (hours, rate) = hours_until_full(server)?;
+    (server.endpoint.metrics.known()?.seconds >= GROWTH_SECONDS && hours < HOURS).then(|| {
         let measured = format!("{} per minute, quota reached in {hours:.1} h", size((rate * 60.0) as u64));
         Finding::warning("growth", "the database is growing fast", "etcdctl doctor --hot-keys --big-keys")
             .measured(measured, format!("{HOURS:.0} h"))

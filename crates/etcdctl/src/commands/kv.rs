@@ -76,7 +76,13 @@ pub async fn del(session: &mut Session) -> Result<(), Failure> {
         }
         tokio::time::sleep(RANGE_DELETE_DELAY).await;
     }
+    let rules = super::quota::rules_within(&settings.limited(&client), &request).await?;
     let response = settings.limited(&client).call(request).await?;
+    if rules > 0 {
+        eprintln!(
+            "Warning: the range included all quota rules ({rules}). Set them again with `etcdctl quota set`"
+        );
+    }
     session.print(&settings, Answer::Del(&response))
 }
 

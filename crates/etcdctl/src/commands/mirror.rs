@@ -1,4 +1,6 @@
 //! `make-mirror`: copies a prefix to another cluster, then replicates its changes until it is stopped.
+//!
+//! Quota rules are not mirrored. They are settings of a cluster, like its users, and the destination has its own.
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -8,6 +10,7 @@ use client::proto::etcdserverpb as pb;
 use client::proto::etcdserverpb::request_op::Request as Op;
 use client::proto::mvccpb::event::EventType;
 use client::{Client, Code, Options, cancel_error, delete, put, with_prefix};
+use prefix_quota::is_rule_key;
 
 use crate::advice;
 use crate::failure::{BAD_CONNECTION, ERROR, Failure};
@@ -91,12 +94,13 @@ impl Mirror {
         with_prefix(self.prefix.clone())
     }
 
-    /// Returns the destination key for a source key.
-    fn renamed(&self, key: &Bytes) -> Bytes {
-        match key.strip_prefix(&self.prefix[..]) {
+    /// Returns the destination key for a source key, or `None` if either key is reserved for a quota rule.
+    fn renamed(&self, key: &Bytes) -> Option<Bytes> {
+        let renamed = match key.strip_prefix(&self.prefix[..]) {
             Some(rest) => [&self.destination_prefix, rest].concat().into(),
             None => key.clone(),
-        }
+        };
+        (!is_rule_key(key) && !is_rule_key(&renamed)).then_some(renamed)
     }
 
     fn count(&self) {
@@ -120,7 +124,8 @@ impl Mirror {
                 revision = response.header.unwrap_or_default().revision;
             }
             for kv in &response.kvs {
-                self.write(put(self.renamed(&kv.key), kv.value.clone())).await?;
+                let Some(key) = self.renamed(&kv.key) else { continue };
+                self.write(put(key, kv.value.clone())).await?;
                 self.count();
             }
             match response.kvs.last() {
@@ -158,12 +163,12 @@ impl Mirror {
         let mut last_revision = 0;
         for event in &response.events {
             let kv = event.kv.clone().unwrap_or_default();
+            let Some(key) = self.renamed(&kv.key) else { continue };
             let next_revision = last_revision != 0 && kv.mod_revision > last_revision;
             if next_revision || operations.len() == self.max_operations {
                 self.commit(&mut operations).await?;
             }
             last_revision = kv.mod_revision;
-            let key = self.renamed(&kv.key);
             operations.push(match event.r#type() {
                 EventType::Put => Op::RequestPut(put(key, kv.value)),
                 EventType::Delete => Op::RequestDeleteRange(delete(key)),

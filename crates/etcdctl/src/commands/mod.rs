@@ -14,6 +14,7 @@ mod member;
 mod mirror;
 pub mod offline;
 mod program;
+pub mod quota;
 mod replace;
 mod revert;
 mod signals;
@@ -88,6 +89,9 @@ pub enum Run {
     BackupNow,
     BackupMark,
     BackupRevert,
+    QuotaSet,
+    QuotaList,
+    QuotaDelete,
     Version,
     Options,
     Completion,
@@ -154,6 +158,9 @@ pub async fn run(run: Run, invocation: Invocation) -> Result<(), Failure> {
         Run::BackupNow => backup::now(session).await,
         Run::BackupMark => backup::mark(session).await,
         Run::BackupRevert => revert::revert(session).await,
+        Run::QuotaSet => quota::set(session).await,
+        Run::QuotaList => quota::list(session).await,
+        Run::QuotaDelete => quota::delete(session).await,
         // These commands need no cluster, and are handled in `lib.rs`.
         Run::Version
         | Run::Options

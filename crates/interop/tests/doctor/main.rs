@@ -10,6 +10,7 @@ mod clients;
 mod files;
 mod members;
 mod peers;
+mod prefixes;
 mod reach;
 mod space;
 

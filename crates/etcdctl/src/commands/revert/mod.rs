@@ -1,7 +1,8 @@
 //! `backup revert`: resets the keys under a prefix to their earlier values, on a running cluster.
 //!
 //! The old values come from the cluster's history or, after a compaction, from its archive. The changes are shown
-//! first. A key is written only if it has not changed since it was read, so that no newer write is lost.
+//! first. A key is written only if it has not changed since it was read, so that no newer write is lost. Quota
+//! rules are never reverted: like users and roles, they are settings of the cluster.
 
 mod decrypt;
 mod past;
@@ -19,9 +20,11 @@ use client::proto::etcdserverpb::request_op::Request as Op;
 use client::proto::mvccpb::KeyValue;
 use client::proto::retcdpb::BackupReadRequest;
 use client::{Client, Compare, Txn, delete, with_prefix};
+use prefix_quota::is_rule_key;
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 
 use super::backup::is_json;
+use crate::advice;
 use crate::failure::{ERROR, Failure};
 use crate::print::say;
 use crate::session::{Session, Settings};
@@ -59,7 +62,13 @@ pub async fn revert(session: &mut Session) -> Result<(), Failure> {
     let now = without_timeout.call(range(&wanted)).await?.kvs;
     let leases = settings.limited(&client).call(pb::LeaseLeasesRequest {}).await?.leases;
     let leases: BTreeSet<i64> = leases.into_iter().map(|lease| lease.id).collect();
-    let changes = changes(then.kvs, now, &leases);
+    let (rules, changes): (Vec<_>, Vec<_>) =
+        changes(then.kvs, now, &leases).into_iter().partition(|change| is_rule_key(&change.key));
+    if !rules.is_empty() {
+        advice::say(
+            "Quota rules have changed since that point, and are not reverted. See: etcdctl quota list",
+        );
+    }
     let must_ask = !is_dry && !is_confirmed && !changes.is_empty();
     for change in &changes {
         let line = format!("{} {}", change.sign(), lossy(&change.key));
@@ -77,9 +86,11 @@ pub async fn revert(session: &mut Session) -> Result<(), Failure> {
     if is_json {
         say(json(then.revision, is_dry, &changes, done));
     } else if changes.is_empty() {
-        say("Nothing changed since that point.");
+        say(if rules.is_empty() { "Nothing changed since that point." } else { "No other key changed." });
     } else if done == changes.len() {
         say(format!("Reverted {done} {}", if done == 1 { "key" } else { "keys" }));
+    } else if done > 0 {
+        say(format!("Reverted only the first {done} of {} keys", changes.len()));
     }
     result
 }

@@ -1,0 +1,342 @@
+//! `quota set`, `quota list` and `quota delete`: the rules that limit the keys and bytes under a prefix.
+//!
+//! A rule is an ordinary key (see the crate `prefix-quota`), so any server stores it, but only retcd members enforce
+//! it. A successful write therefore proves little. `set` and `list` ask every member whether it enforces rules
+//! ([`members`]), and say so if one does not. [`rules`] holds the listing and its output formats.
+
+mod members;
+mod rules;
+
+use std::time::{Duration, Instant};
+
+use cli::size::Size;
+use cli::text::shell_word;
+use cli::{FlagSpec, Flags, Kind};
+use client::proto::etcdserverpb as pb;
+use client::proto::mvccpb::KeyValue;
+use client::{Client, Error};
+use gotext::{quote, size};
+use prefix_quota::{MAX_RULES, Mode, RULE_PREFIX, RULE_RANGE_END, Rule, RuleError, is_rule_key, rule_key};
+use serde_json::json;
+
+use self::members::Members;
+use self::rules::{Listed, Listing, limits, subject};
+use crate::advice;
+use crate::failure::{BAD_FEATURE, ERROR, Failure};
+use crate::print::{Format, say};
+use crate::session::{Session, Settings};
+
+pub const SET_FLAGS: &[FlagSpec] = &[
+    FlagSpec::new("max-keys", Kind::Text, "maximum number of keys; 0 allows none (default: no limit)"),
+    FlagSpec::new(
+        "max-bytes",
+        Kind::Text,
+        "maximum size of the current keys and values, such as 500MB, 8GiB, or 20% of the database quota (default: no limit)",
+    ),
+    FlagSpec::new(
+        "each-child",
+        Kind::Bool,
+        "apply the limits to each child of the prefix separately, such as /tenants/a/ under /tenants/",
+    ),
+    FlagSpec::new(
+        "mode",
+        Kind::Text,
+        "enforce refuses writes over the limit; warn only logs and counts them",
+    )
+    .default("enforce")
+    .choices(&["enforce", "warn"]),
+    FlagSpec::new("wait", Kind::Bool, "during a NOSPACE alarm, keep trying until the rule is stored"),
+];
+
+/// The interval between attempts to store a rule during a NOSPACE alarm, and between checks whether a member has
+/// counted the keys. It is short, because the client that filled the database competes for the space that is freed.
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+
+const NO_SPACE: &str = "the rule was not stored, because the NOSPACE alarm blocks all writes. Run this command again with --wait, \
+    and meanwhile delete keys or raise --quota-backend-bytes. `etcdctl doctor` prints the steps";
+
+pub async fn set(session: &mut Session) -> Result<(), Failure> {
+    let (mut rule, max_bytes) = requested(session.flags(), &session.invocation.args[0])?;
+    let waits = session.flags().bool("wait");
+    let (settings, client) = session.open().await?;
+    let format = format(&settings)?;
+    if let Some(share @ Size::Share { .. }) = max_bytes {
+        let quota = members::database_quota(&settings, &client).await?;
+        rule.max_bytes = Some(share.of(quota));
+        advice::say(&format!(
+            "The database quota is {}, so the limit is {}. The limit does not follow later changes of the quota.",
+            size(quota),
+            size(share.of(quota))
+        ));
+    }
+    refuse_excess(&settings, &client, &rule).await?;
+    let previous = store(&settings, &client, &rule, waits).await?;
+    let previous = previous.and_then(|kv| Rule::decode(&kv.key, &kv.value).ok()).filter(|old| *old != rule);
+    if format != Format::Json {
+        say(format!("Stored the rule for {}: {}", subject(&rule), limits(&rule)));
+        if let Some(old) = previous {
+            say(format!("It replaces the rule for {}: {}", subject(&old), limits(&old)));
+        }
+    }
+    let members = counted(&settings, &client, &rule).await.map_err(|failure| {
+        let reason = failure.text.unwrap_or_default();
+        Failure::new(
+            ERROR,
+            format!("the rule is stored, but checking whether members enforce it failed: {reason}"),
+        )
+    })?;
+    let listing = members.listing();
+    let listed = listing.as_ref().and_then(|listing| listing.find(&rule));
+    match (format, listed) {
+        (Format::Json, _) => {
+            let shown = listed.map_or_else(|| Listed::uncounted(rule.clone()).json(), Listed::json);
+            say(json!({"rule": shown, "members": members.json()}).to_string());
+        }
+        (_, Some(listed)) => say(format!("Current use: {}", listed.usage())),
+        (_, None) => {}
+    }
+    if members.none_enforces() {
+        return Err(Failure::new(
+            ERROR,
+            "the rule is stored, but has no effect: every member runs etcd or a retcd release without prefix quotas",
+        ));
+    }
+    listed.and_then(Listed::warning).into_iter().chain(members.warnings()).for_each(warn);
+    if listing.is_some() && listed.is_none() {
+        return Err(Failure::new(
+            ERROR,
+            "the rule was stored, but is not in effect: another client may have changed it. See `etcdctl quota list`",
+        ));
+    }
+    Ok(())
+}
+
+pub async fn list(session: &mut Session) -> Result<(), Failure> {
+    let (settings, client) = session.open().await?;
+    let format = format(&settings)?;
+    let members = Members::ask(&settings, &client).await?;
+    let listing = match members.listing() {
+        Some(listing) => listing,
+        None => Listing::from_keys(&settings.limited(&client).call(all_rules()).await?.kvs),
+    };
+    match format {
+        Format::Json => {
+            let mut shown = listing.json();
+            shown["members"] = members.json();
+            say(shown.to_string());
+        }
+        _ if listing.is_empty() => say("There are no quota rules."),
+        Format::Table => say(listing.table().trim_end()),
+        _ => say(listing.lines().join("\n")),
+    }
+    if !listing.is_empty() {
+        listing.warnings().into_iter().chain(members.warnings()).for_each(warn);
+    }
+    Ok(())
+}
+
+pub async fn delete(session: &mut Session) -> Result<(), Failure> {
+    let prefix = session.invocation.args[0].clone();
+    let (settings, client) = session.open().await?;
+    let format = format(&settings)?;
+    let deleted = settings.limited(&client).delete(rule_key(&prefix)).await?.deleted;
+    if deleted == 0 {
+        let text =
+            format!("there is no rule for {}: `etcdctl quota list` shows the exact prefixes", quote(&prefix));
+        return Err(Failure::new(ERROR, text));
+    }
+    say(match format {
+        Format::Json => json!({"deleted": deleted}).to_string(),
+        _ => format!("Deleted the rule for {}", quote(&prefix)),
+    });
+    Ok(())
+}
+
+/// Returns the number of rules that a deletion would remove as a side effect, because its range includes the reserved
+/// prefix. Returns 0 if the user may not read the rules.
+pub async fn rules_within(client: &Client, deletion: &pb::DeleteRangeRequest) -> Result<i64, Error> {
+    let end = &deletion.range_end[..];
+    if &deletion.key[..] >= RULE_PREFIX || (end != b"\0" && end < RULE_RANGE_END) {
+        return Ok(0);
+    }
+    match client.call(pb::RangeRequest { count_only: true, ..all_rules() }).await {
+        Err(error @ Error::DeadlineExceeded) => Err(error),
+        found => Ok(found.map_or(0, |found| found.count)),
+    }
+}
+
+/// Builds the rule from the command line. A share of the database quota is returned for the caller to resolve.
+fn requested(flags: &Flags, prefix: &[u8]) -> Result<(Rule, Option<Size>), Failure> {
+    let given = |name: &str| flags.is_given(name).then(|| flags.text(name));
+    // Parse in decimal. An integer flag would read `010` as octal.
+    let max_keys = given("max-keys").map(|text| {
+        let refusal =
+            format!("--max-keys {} is not a number of keys: write digits only, such as 50000", quote(&text));
+        text.trim().parse().map_err(|_| Failure::arguments(refusal))
+    });
+    let max_bytes = given("max-bytes").map(|text| Size::parse(&text)).transpose();
+    let max_bytes = max_bytes.map_err(|reason| Failure::arguments(format!("--max-bytes {reason}")))?;
+    let mode = flags.text("mode");
+    let rule = Rule {
+        prefix: prefix.to_vec(),
+        max_keys: max_keys.transpose()?,
+        max_bytes: max_bytes.map(|size| size.of(0)),
+        each_child: flags.bool("each-child"),
+        mode: Mode::parse(&mode).ok_or_else(|| {
+            Failure::arguments(format!("--mode {} is neither enforce nor warn", quote(&mode)))
+        })?,
+    };
+    match rule.validate() {
+        Ok(()) => Ok((rule, max_bytes)),
+        Err(RuleError::NoLimit) => Err(Failure::arguments("pass --max-keys, --max-bytes or both")),
+        Err(error) => Err(Failure::arguments(error)),
+    }
+}
+
+fn format(settings: &Settings) -> Result<Format, Failure> {
+    match settings.printer.format {
+        Format::Fields | Format::Protobuf => Err(Failure::new(
+            BAD_FEATURE,
+            "quota does not support this output format: use simple, table or json",
+        )),
+        format => Ok(format),
+    }
+}
+
+fn all_rules() -> pb::RangeRequest {
+    pb::RangeRequest { range_end: RULE_RANGE_END.into(), ..client::get(RULE_PREFIX) }
+}
+
+/// Refuses a new rule if members already read as many as they can. It could displace a rule that sorts after it.
+async fn refuse_excess(settings: &Settings, client: &Client, rule: &Rule) -> Result<(), Failure> {
+    let client = settings.limited(client);
+    let count = client.call(pb::RangeRequest { count_only: true, ..all_rules() }).await?.count;
+    if count >= MAX_RULES as i64 && client.get(rule.key()).await?.kvs.is_empty() {
+        let text = format!(
+            "there are {count} rules, and members read at most {MAX_RULES}: delete a rule first, or cover many prefixes with --each-child"
+        );
+        return Err(Failure::new(ERROR, text));
+    }
+    Ok(())
+}
+
+/// Writes the rule, and returns the key that it replaced, if that is known.
+async fn store(
+    settings: &Settings,
+    client: &Client,
+    rule: &Rule,
+    waits: bool,
+) -> Result<Option<KeyValue>, Failure> {
+    let request = pb::PutRequest { prev_kv: true, ..client::put(rule.key(), rule.value()) };
+    let mut is_reported = false;
+    loop {
+        match settings.limited(client).call(request.clone()).await {
+            Err(error) if error.is_server("mvcc: database space exceeded") => {}
+            answer => return Ok(answer?.prev_kv),
+        }
+        // The write that raises the alarm can be applied although it gets this error.
+        let stored = settings.limited(client).get(rule.key()).await?.kvs;
+        if stored.first().is_some_and(|kv| kv.value == request.value && kv.lease == 0) {
+            warn("the NOSPACE alarm is active. A rule frees no space: run `etcdctl doctor`".to_owned());
+            return Ok(None);
+        }
+        if !waits {
+            return Err(Failure::new(ERROR, NO_SPACE));
+        }
+        if !std::mem::replace(&mut is_reported, true) {
+            advice::say("The NOSPACE alarm is active. Waiting until the cluster accepts writes again.");
+        }
+        tokio::time::sleep(RETRY_INTERVAL).await;
+    }
+}
+
+/// Asks the members until the keys under the rule are counted, for at most the command timeout.
+async fn counted(settings: &Settings, client: &Client, rule: &Rule) -> Result<Members, Failure> {
+    let start = Instant::now();
+    loop {
+        let members = Members::ask(settings, client).await?;
+        let is_pending =
+            members.listing().is_some_and(|listing| listing.find(rule).is_none_or(Listed::is_counting));
+        if !is_pending || start.elapsed() >= settings.command_timeout {
+            return Ok(members);
+        }
+        tokio::time::sleep(RETRY_INTERVAL).await;
+    }
+}
+
+/// Returns the shell command that deletes a rule key, as a member reports it.
+fn delete_command(key: &[u8]) -> String {
+    let prefix = if is_rule_key(key) { &key[RULE_PREFIX.len()..] } else { key };
+    // Members truncate a key that is too long for a rule. All keys that start with the truncated key are unreadable.
+    let is_cut = prefix.len() > prefix_quota::MAX_PREFIX_BYTES;
+    if key.contains(&0) {
+        // A command-line argument cannot hold a NUL byte, but the input of `txn` can spell one.
+        let request = format!("del {}{}", if is_cut { "--prefix " } else { "" }, quote(key));
+        format!(r"printf '\n%s\n\n\n' {} | etcdctl txn", shell_word(request))
+    } else if is_cut {
+        format!("etcdctl del --prefix {}", shell_word(key))
+    } else {
+        format!(
+            "etcdctl quota delete {}{}",
+            if prefix.starts_with(b"-") { "-- " } else { "" },
+            shell_word(prefix)
+        )
+    }
+}
+
+fn warn(text: String) {
+    eprintln!("Warning: {text}");
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parsed(line: &[&'static str]) -> Result<Rule, String> {
+        let mut flags = Flags::new(SET_FLAGS);
+        let (args, _) = flags.parse(&line.iter().map(|word| (*word).into()).collect::<Vec<_>>())?;
+        requested(&flags, &args[0]).map(|(rule, _)| rule).map_err(|failure| failure.text.unwrap_or_default())
+    }
+
+    #[test]
+    fn an_absent_limit_differs_from_zero() {
+        let rule = Rule { prefix: b"/a/".to_vec(), ..Rule::default() };
+        assert_eq!(parsed(&["/a/", "--max-keys=0"]), Ok(Rule { max_keys: Some(0), ..rule.clone() }));
+        assert_eq!(
+            parsed(&["/a/", "--max-keys=010", "--max-bytes=1KiB", "--each-child", "--mode=WARN"]),
+            Ok(Rule {
+                max_keys: Some(10),
+                max_bytes: Some(1024),
+                each_child: true,
+                mode: Mode::Warn,
+                ..rule
+            })
+        );
+    }
+
+    #[test]
+    fn mistakes_name_the_flag() {
+        for (line, expected) in [
+            (&["/a/"][..], "pass --max-keys, --max-bytes or both"),
+            (&["/a/", "--max-keys=-1"], "--max-keys \"-1\" is not a number"),
+            (&["/a/", "--max-keys="], "--max-keys \"\" is not a number"),
+            (&["/a/", "--max-bytes=lots"], "--max-bytes \"lots\" is not a size"),
+            (&["/a/", "--max-keys=1", "--mode=off"], "--mode \"off\" is neither"),
+            (&["__retcd/quota/a", "--max-keys=1"], "cannot be limited"),
+        ] {
+            let error = parsed(line).unwrap_err();
+            assert!(error.contains(expected), "{line:?}: {error}");
+        }
+    }
+
+    #[test]
+    fn printed_commands_quote_the_prefix() {
+        let command = |prefix: &[u8]| delete_command(&rule_key(prefix));
+        assert_eq!(command(b"/a/"), "etcdctl quota delete /a/");
+        assert_eq!(command(b""), "etcdctl quota delete ''");
+        assert_eq!(command(b"-$(x)"), "etcdctl quota delete -- '-$(x)'");
+        assert_eq!(command(b"\x1b"), r"etcdctl quota delete $'\x1b'");
+        assert_eq!(command(b"a\0"), r#"printf '\n%s\n\n\n' 'del "__retcd/quota/a\x00"' | etcdctl txn"#);
+        assert!(command(&[b'a'; 1025]).starts_with("etcdctl del --prefix __retcd/quota/aaa"));
+    }
+}

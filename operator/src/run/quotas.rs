@@ -1,0 +1,396 @@
+//! Applies the rules of `spec.quotas`, and derives the condition `QuotasEnforced`.
+//!
+//! Rules are keys in the cluster, which users can also write with etcdctl. `status.quotas` lists the prefixes whose
+//! rules the operator manages, and it changes or deletes no other rule. A prefix is added to that list before its rule
+//! is written and removed after its rule is deleted, so a crash never leaves a rule without an owner. A declared rule
+//! that already exists unchanged is adopted, because a re-created EtcdCluster has no status.
+//!
+//! The stored rules are read in every reconcile, so a rule that a restore or a user removed comes back. A failure is
+//! reported only in the condition and in an event. It affects neither `Degraded` nor any other step.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use cli::size::Size;
+use cli::text::{quote, shell_word};
+use client::proto::etcdserverpb as pb;
+use client::proto::etcdserverpb::compare::CompareResult;
+use client::proto::etcdserverpb::request_op::Request as Op;
+use client::proto::mvccpb::KeyValue;
+use client::proto::retcdpb::{QuotaListRequest, QuotaListResponse};
+use client::{Client, Code, Compare, Error, Txn};
+use kube::api::{Patch, PatchParams};
+use kube::{Api, ResourceExt as _};
+use prefix_quota::{MAX_RULES, Mode, RULE_PREFIX, RULE_RANGE_END, Rule, rule_key};
+use serde_json::json;
+
+use super::context::Operator;
+use super::members::Link;
+use crate::api::{EtcdCluster, Quota, QuotaMode};
+use crate::plan::report::{Finding, Problem};
+
+const KIND: &str = "QuotasEnforced";
+const ENFORCED: &str = "Enforced";
+const PENDING: &str = "Pending";
+const FAILED: &str = "QuotaRuleFailed";
+const CONFLICT: &str = "QuotaRuleConflict";
+const IGNORED: &str = "QuotaRulesIgnored";
+
+/// The writes that make the stored rules match the declared ones.
+#[derive(Debug, Default, PartialEq)]
+struct Changes {
+    /// The prefixes whose rules are to be deleted.
+    deletes: Vec<String>,
+    /// The rules to write, each with the current modification revision of its key.
+    puts: Vec<(Rule, i64)>,
+    /// The prefixes that the operator manages afterwards.
+    managed: BTreeSet<String>,
+    /// The declared rules that cannot be written.
+    problems: Vec<Problem>,
+}
+
+/// Applies the declared rules and returns the condition. Does nothing if `spec.quotas` is absent.
+pub async fn settle(operator: &Operator, cluster: &EtcdCluster, link: &Link) -> Option<Finding> {
+    let declared = cluster.spec.quotas.as_ref()?;
+    // Wait until the status has the cluster ID. That write would conflict with the one in `record`.
+    cluster.status.as_ref()?.cluster_id.as_ref()?;
+    let mut result = apply(operator, cluster, declared, &link.client()).await;
+    if result.is_ok() && !declared.is_empty() {
+        result = enforcement(&link.ask_all(QuotaListRequest { max_children: 1, serializable: true }).await);
+    }
+    let finding = match result {
+        Ok(()) => finding(ENFORCED, "The members enforce the rules of spec.quotas".to_owned()),
+        Err(Problem { reason, message }) => finding(reason, message),
+    };
+    let is_new = last(cluster).is_none_or(|last| last.message != finding.message);
+    if is_new && ![ENFORCED, PENDING].contains(&finding.reason) {
+        operator.publish_event(cluster, true, finding.reason, &finding.message).await;
+    }
+    Some(finding)
+}
+
+/// Returns the condition as it was last written, for a reconcile that has not applied the rules. It is `Pending` if
+/// the spec has changed since.
+pub fn last(cluster: &EtcdCluster) -> Option<Finding> {
+    cluster.spec.quotas.as_ref()?;
+    let mut conditions = cluster.status.iter().flat_map(|status| &status.conditions);
+    let old =
+        conditions.find(|old| old.type_ == KIND && old.observed_generation == cluster.metadata.generation);
+    let known = old.and_then(|old| {
+        let reason = [ENFORCED, PENDING, FAILED, CONFLICT, IGNORED]
+            .into_iter()
+            .find(|reason| *reason == old.reason)?;
+        Some(finding(reason, old.message.clone()))
+    });
+    let waiting = "The rules of spec.quotas are applied when the cluster serves and is not paused";
+    known.or_else(|| Some(finding(PENDING, waiting.to_owned())))
+}
+
+fn finding(reason: &'static str, message: String) -> Finding {
+    Finding { kind: KIND, holds: reason == ENFORCED, reason, message }
+}
+
+async fn apply(
+    operator: &Operator,
+    cluster: &EtcdCluster,
+    declared: &[Quota],
+    client: &Client,
+) -> Result<(), Problem> {
+    let all = pb::RangeRequest { range_end: RULE_RANGE_END.into(), ..client::get(RULE_PREFIX) };
+    let stored = client.call(all).await.map_err(failed)?.kvs;
+    let before: BTreeSet<String> = cluster.status.iter().flat_map(|status| status.quotas.clone()).collect();
+    let Changes { deletes, puts, managed, problems } = changes(declared, &before, &stored);
+    // Delete first, because deleting works during a NOSPACE alarm and writing does not.
+    for prefix in &deletes {
+        client.delete(rule_key(prefix.as_bytes())).await.map_err(failed)?;
+        let text = format!("the quota rule for {} was deleted", quote(prefix));
+        operator.publish_event(cluster, false, "QuotaRule", &text).await;
+    }
+    if managed != before {
+        record(operator, cluster, &managed).await?;
+    }
+    for (rule, revision) in &puts {
+        let txn = Txn::new()
+            .when(Compare::mod_revision(rule.key(), CompareResult::Equal, *revision))
+            .and_then(Op::RequestPut(client::put(rule.key(), rule.value())));
+        let name = quote(&rule.prefix);
+        if !client.txn(txn).await.map_err(failed)?.succeeded {
+            return Err(Problem {
+                reason: PENDING,
+                message: format!("Another client changed the rule for {name}"),
+            });
+        }
+        operator
+            .publish_event(cluster, false, "QuotaRule", &format!("the quota rule for {name} was stored"))
+            .await;
+    }
+    let message = problems.iter().map(|problem| problem.message.as_str()).collect::<Vec<_>>().join(". ");
+    problems.first().map_or(Ok(()), |first| Err(Problem { reason: first.reason, message }))
+}
+
+fn changes(declared: &[Quota], before: &BTreeSet<String>, stored: &[KeyValue]) -> Changes {
+    let stored: BTreeMap<&[u8], &KeyValue> = stored.iter().map(|kv| (&kv.key[..], kv)).collect();
+    let find = |prefix: &str| stored.get(&rule_key(prefix.as_bytes())[..]).copied();
+    let is_declared = |prefix: &String| declared.iter().any(|quota| quota.prefix == *prefix);
+    let mut changes = Changes {
+        deletes: before
+            .iter()
+            .filter(|prefix| !is_declared(prefix) && find(prefix).is_some())
+            .cloned()
+            .collect(),
+        managed: before.iter().filter(|prefix| is_declared(prefix)).cloned().collect(),
+        ..Changes::default()
+    };
+    let mut count = stored.len() - changes.deletes.len();
+    for quota in declared {
+        let name = quote(&quota.prefix);
+        let mut refuse = |reason, message| changes.problems.push(Problem { reason, message });
+        let rule = match rule(quota) {
+            Ok(rule) => rule,
+            Err(reason) => {
+                refuse(
+                    FAILED,
+                    format!("The rule for {name} is invalid: {reason}. Next: correct spec.quotas"),
+                );
+                continue;
+            }
+        };
+        match find(&quota.prefix) {
+            Some(kv) if kv.lease == 0 && Rule::decode(&kv.key, &kv.value).as_ref() == Ok(&rule) => {}
+            Some(kv) if before.contains(&quota.prefix) => changes.puts.push((rule, kv.mod_revision)),
+            Some(_) => {
+                let text = format!(
+                    "A different rule for {name} exists, which the operator did not create. Next: run `etcdctl quota \
+                     delete -- {}`, or remove the prefix from spec.quotas",
+                    shell_word(&quota.prefix)
+                );
+                refuse(CONFLICT, text);
+                continue;
+            }
+            None if count >= MAX_RULES => {
+                refuse(
+                    FAILED,
+                    format!("The rule for {name} would exceed {MAX_RULES} rules. Next: delete a rule"),
+                );
+                continue;
+            }
+            None => {
+                count += 1;
+                changes.puts.push((rule, 0));
+            }
+        }
+        changes.managed.insert(quota.prefix.clone());
+    }
+    changes
+}
+
+/// Converts a declared rule. The CRD's validation normally prevents every error.
+fn rule(quota: &Quota) -> Result<Rule, String> {
+    let max_bytes = quota.max_bytes.as_deref().map(|text| match Size::parse(text)? {
+        Size::Bytes(bytes) => Ok(bytes),
+        Size::Share { .. } => Err("maxBytes must be a size, not a share".to_owned()),
+    });
+    let rule = Rule {
+        prefix: quota.prefix.clone().into_bytes(),
+        max_keys: quota.max_keys.map(u64::try_from).transpose().map_err(|_| "maxKeys is negative")?,
+        max_bytes: max_bytes.transpose()?,
+        each_child: quota.each_child,
+        mode: match quota.mode {
+            QuotaMode::Enforce => Mode::Enforce,
+            QuotaMode::Warn => Mode::Warn,
+        },
+    };
+    rule.validate().map_err(|error| error.to_string())?;
+    Ok(rule)
+}
+
+async fn record(
+    operator: &Operator,
+    cluster: &EtcdCluster,
+    managed: &BTreeSet<String>,
+) -> Result<(), Problem> {
+    let clusters: Api<EtcdCluster> =
+        Api::namespaced(operator.client.clone(), &cluster.namespace().unwrap_or_default());
+    // The cluster may come from an outdated cache. The precondition keeps this write from dropping a newer prefix.
+    let metadata = json!({"resourceVersion": cluster.resource_version()});
+    let patch = Patch::Merge(json!({"metadata": metadata, "status": {"quotas": managed}}));
+    match clusters.patch_status(&cluster.name_any(), &PatchParams::default(), &patch).await {
+        Ok(_) => Ok(()),
+        Err(kube::Error::Api(status)) if status.code == 409 => {
+            Err(Problem { reason: PENDING, message: "The rules of spec.quotas are being applied".to_owned() })
+        }
+        Err(error) => {
+            let message =
+                format!("Cannot record the managed rules in the status: {}", super::explain(&error));
+            Err(Problem { reason: FAILED, message })
+        }
+    }
+}
+
+/// Checks the members' answers to a request that only members with prefix quotas know. A member that is down takes no
+/// writes, and `Degraded` reports it.
+fn enforcement(answers: &[Result<QuotaListResponse, Error>]) -> Result<(), Problem> {
+    let errors = answers.iter().filter_map(|answer| answer.as_ref().err());
+    let ignoring = errors.clone().filter(|error| error.code() == Some(Code::Unimplemented)).count();
+    if ignoring > 0 {
+        let message = format!(
+            "The rules are stored, but {ignoring} of {} members run etcd or an older retcd release, and do not limit the \
+             writes that they receive. Next: wait for a running upgrade, or correct spec.image",
+            answers.len()
+        );
+        return Err(Problem { reason: IGNORED, message });
+    }
+    if errors.count() == answers.len() {
+        return Err(Problem {
+            reason: PENDING,
+            message: "The rules are stored, but no member confirms them".to_owned(),
+        });
+    }
+    match answers.iter().flatten().map(|answer| answer.excess_rules).max() {
+        Some(excess @ 1..) => {
+            let message = format!(
+                "Members read only {MAX_RULES} rules, and ignore {excess} more. Next: delete some rules"
+            );
+            Err(Problem { reason: IGNORED, message })
+        }
+        _ => Ok(()),
+    }
+}
+
+fn failed(error: Error) -> Problem {
+    let message = match error.is_server("mvcc: database space exceeded") {
+        true => "The NOSPACE alarm blocks storing the rules. Next: delete keys, or raise quota-backend-bytes in spec.flags"
+            .to_owned(),
+        false => format!("Cannot apply the quota rules: {error}"),
+    };
+    Problem { reason: FAILED, message }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use client::Options;
+    use prost::Message as _;
+    use serde_json::Value;
+
+    use super::super::fake_member::{FakeMember, REFUSED};
+    use super::super::tests::{condition, reconcile_once, server, settings};
+    use super::*;
+
+    fn declared(prefix: &str, max_keys: i64) -> Quota {
+        serde_json::from_value(json!({"prefix": prefix, "maxKeys": max_keys})).expect("a quota")
+    }
+
+    fn stored(prefix: &str, max_keys: i64) -> KeyValue {
+        let rule = rule(&declared(prefix, max_keys)).expect("a rule");
+        KeyValue {
+            key: rule.key().into(),
+            value: rule.value().into(),
+            mod_revision: 7,
+            ..KeyValue::default()
+        }
+    }
+
+    fn prefixes(names: &[&str]) -> BTreeSet<String> {
+        names.iter().map(|name| (*name).to_owned()).collect()
+    }
+
+    #[test]
+    fn only_managed_rules_are_changed_or_deleted() {
+        let spec = ["/new/", "/changed/", "/adopted/", "/conflict/"].map(|prefix| declared(prefix, 5));
+        let before = prefixes(&["/changed/", "/removed/", "/gone/"]);
+        let keys =
+            [("/changed/", 1), ("/adopted/", 5), ("/conflict/", 1), ("/removed/", 1), ("/by hand/", 1)];
+        let found = changes(&spec, &before, &keys.map(|(prefix, max)| stored(prefix, max)));
+        assert_eq!(found.deletes, ["/removed/"]);
+        let puts: Vec<_> = found.puts.iter().map(|(rule, revision)| (&rule.prefix[..], *revision)).collect();
+        assert_eq!(puts, [(&b"/new/"[..], 0), (&b"/changed/"[..], 7)]);
+        assert_eq!(found.managed, prefixes(&["/new/", "/changed/", "/adopted/"]));
+        let [Problem { reason: CONFLICT, message }] = &found.problems[..] else { panic!("{found:?}") };
+        assert!(message.contains("etcdctl quota delete -- /conflict/"), "{message}");
+    }
+
+    #[test]
+    fn an_invalid_entry_keeps_its_stored_rule_and_blocks_no_other() {
+        let found =
+            changes(&[declared("/a/", -1), declared("/b/", 1)], &prefixes(&["/a/"]), &[stored("/a/", 1)]);
+        assert_eq!((found.deletes.len(), found.puts.len(), found.problems.len()), (0, 1, 1));
+        assert_eq!(found.managed, prefixes(&["/a/", "/b/"]));
+    }
+
+    #[test]
+    fn no_rule_is_added_beyond_what_members_read() {
+        let full: Vec<_> = (0..MAX_RULES).map(|number| stored(&number.to_string(), 1)).collect();
+        let found = changes(&[declared("/a/", 1)], &BTreeSet::new(), &full);
+        assert_eq!((found.puts.len(), found.problems.len()), (0, 1));
+    }
+
+    #[test]
+    fn all_fields_reach_the_rule() {
+        let quota = json!({"prefix": "/t/", "maxBytes": "1.5Mi", "eachChild": true, "mode": "warn"});
+        let expected = Rule {
+            prefix: b"/t/".to_vec(),
+            max_keys: None,
+            max_bytes: Some(3 << 19),
+            each_child: true,
+            mode: Mode::Warn,
+        };
+        assert_eq!(rule(&serde_json::from_value(quota).expect("a quota")), Ok(expected));
+    }
+
+    #[test]
+    fn a_member_without_the_rpc_is_reported_and_one_that_is_down_is_not() {
+        let reason = |answers: &[_]| enforcement(answers).err().map(|problem| problem.reason);
+        let (good, down) = (Ok(QuotaListResponse::default()), Err(Error::DeadlineExceeded));
+        let etcd = Err(Error::Rpc { code: Code::Unimplemented, message: String::new() });
+        assert_eq!(reason(&[good.clone(), down.clone()]), None);
+        assert_eq!(reason(&[good, etcd]), Some(IGNORED));
+        assert_eq!(reason(&[down]), Some(PENDING));
+    }
+
+    #[tokio::test]
+    async fn during_an_alarm_rules_are_deleted_and_ownership_is_recorded() {
+        let member = FakeMember::new(|method, _| match method {
+            "Range" => {
+                Ok(pb::RangeResponse { kvs: vec![stored("/old/", 1)], ..Default::default() }.encode_to_vec())
+            }
+            "Txn" => Err((REFUSED, "etcdserver: mvcc: database space exceeded")),
+            _ => Ok(Vec::new()),
+        })
+        .await;
+        let client = Client::connect(Options::new([&member.url])).await.expect("a client");
+        let server = server(json!({}));
+        let operator = Operator::new(server.client(), settings(), Arc::default());
+        let mut object: Value = server.all("etcdclusters")["demo"].clone();
+        object["status"] = json!({"quotas": ["/old/"]});
+        let cluster: EtcdCluster = serde_json::from_value(object).expect("a cluster");
+        let problem =
+            apply(&operator, &cluster, &[declared("/new/", 1)], &client).await.expect_err("the put fails");
+        assert!(problem.message.contains("NOSPACE"), "{problem:?}");
+        assert_eq!(member.calls(), ["Range", "DeleteRange", "Txn"]);
+        assert_eq!(member.last::<pb::DeleteRangeRequest>("DeleteRange").key, "__retcd/quota//old/");
+        assert_eq!(server.all("etcdclusters")["demo"]["status"]["quotas"], json!(["/new/"]));
+    }
+
+    #[tokio::test]
+    async fn the_field_adds_a_condition_and_does_not_change_the_pods() {
+        let (with, without) =
+            (server(json!({"quotas": [{"prefix": "/a/", "maxKeys": 1}]})), server(json!({})));
+        assert!(reconcile_once(&with).await && reconcile_once(&without).await);
+        assert_eq!((condition(&with, KIND).0.as_str(), condition(&without, KIND).0.as_str()), (PENDING, ""));
+        assert_eq!(with.all("pods")["demo-1"]["spec"], without.all("pods")["demo-1"]["spec"]);
+    }
+
+    #[test]
+    fn the_condition_is_pending_again_after_the_spec_changes() {
+        let reason = |generation: i64| {
+            let mut cluster =
+                EtcdCluster::new("demo", serde_json::from_value(json!({"quotas": []})).expect("a spec"));
+            let conditions = super::super::status::dated(&[], &[finding(ENFORCED, String::new())], Some(1));
+            cluster.status = Some(crate::api::EtcdClusterStatus { conditions, ..Default::default() });
+            cluster.metadata.generation = Some(generation);
+            last(&cluster).map(|finding| finding.reason)
+        };
+        assert_eq!((reason(1), reason(2)), (Some(ENFORCED), Some(PENDING)));
+    }
+}
