@@ -1,6 +1,7 @@
 //! Tests authentication over gRPC on a member without Raft. They cover cases that the comparison with etcd in
 //! `crates/interop/tests/auth` cannot reach.
 
+mod prefix_quotas;
 mod support {
     pub mod client;
     pub mod member;

@@ -24,7 +24,7 @@ pub fn to_change(record: Record) -> Change {
     Change { bucket, key: record.key, value: record.value }
 }
 
-fn identity(request: &pb::InternalRaftRequest) -> Identity {
+pub(crate) fn identity(request: &pb::InternalRaftRequest) -> Identity {
     let header = request.header.as_ref();
     Identity {
         username: header.map(|header| header.username.clone()).unwrap_or_default(),

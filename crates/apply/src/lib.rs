@@ -29,6 +29,7 @@ mod kv;
 pub mod members;
 mod outcome;
 mod peek;
+pub mod prefix_quotas;
 pub mod quota;
 pub mod range;
 mod requests;
@@ -101,6 +102,7 @@ impl Applier {
     pub fn new(options: Options, backend: Backend, store: Arc<Store>, shared: Arc<Shared>) -> Self {
         let restored = backend.consistent_position();
         shared.set_quota(options.quota);
+        shared.prefix_quotas().reset(&store);
         Self { options, backend, store, shared, position: restored, restored }
     }
 
@@ -168,6 +170,9 @@ impl Applier {
         context.wanted = self.is_own(id);
         let kind = RequestKind::of(&request);
         let mut applied = self.dispatch(request, context)?;
+        if let Some(events) = &applied.events {
+            self.shared.prefix_quotas().observe(&self.store, events);
+        }
         applied.kind = Some(kind);
         applied.request = (id != RequestId::default()).then_some(id);
         Ok(applied)

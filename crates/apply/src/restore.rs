@@ -166,6 +166,7 @@ impl Applier {
             return Err(RestoreError::WrongDatabase { snapshot, index });
         }
         let restored = self.store.replace_by(received)?;
+        self.shared.prefix_quotas().reset(&self.store);
         let lost_leases = self.replace_shared(snapshot, restored.attachments)?;
         (self.position, self.restored) = (position, position);
         Ok(Installed { resume_compaction: restored.resume_compaction, lost_leases })

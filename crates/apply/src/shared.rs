@@ -11,6 +11,7 @@ use parking_lot::{Mutex, RwLock};
 
 use crate::Quota;
 use crate::alarms::Alarms;
+use crate::prefix_quotas::PrefixQuotas;
 
 /// The replicated state other than keys: membership, alarms, auth data and leases.
 ///
@@ -27,6 +28,7 @@ pub struct Shared {
     /// The cost in bytes of the largest request that was rejected for exceeding the quota.
     refused_bytes: AtomicU64,
     has_manual_alarm: AtomicBool,
+    prefix_quotas: Arc<PrefixQuotas>,
 }
 
 impl Shared {
@@ -40,6 +42,7 @@ impl Shared {
             quota: AtomicI64::new(0),
             refused_bytes: AtomicU64::new(0),
             has_manual_alarm: AtomicBool::new(false),
+            prefix_quotas: Arc::default(),
         }
     }
 
@@ -91,6 +94,11 @@ impl Shared {
     /// none. Each call resets the value to 0.
     pub fn take_refused_bytes(&self) -> u64 {
         self.refused_bytes.swap(0, Relaxed)
+    }
+
+    /// Returns the quota rules for key prefixes, with their counts.
+    pub fn prefix_quotas(&self) -> &Arc<PrefixQuotas> {
+        &self.prefix_quotas
     }
 
     /// Records that a client has asked this member to raise an alarm. Call it before the request is proposed.

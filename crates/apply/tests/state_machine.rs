@@ -1,5 +1,7 @@
 //! Runs the applier on a simulated disk, and checks its responses and the stored state.
 
+mod prefix_quotas;
+
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;

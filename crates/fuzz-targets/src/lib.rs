@@ -25,6 +25,7 @@ pub mod jwt;
 pub mod kube_object;
 pub mod member_json;
 pub mod peer_stream;
+pub mod quota_rule;
 pub mod raft_message;
 mod read_only_member;
 pub mod request;
@@ -73,6 +74,7 @@ pub const TARGETS: &[Target] = targets![
     dns_reply 20_000,
     websocket_frames 10_000,
     jwt 10_000,
+    quota_rule 10_000,
     peer_stream 10_000,
     member_json 10_000,
 ];

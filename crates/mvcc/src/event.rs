@@ -11,6 +11,7 @@ use std::sync::OnceLock;
 use bytes::{BufMut, Bytes, BytesMut};
 use types::{BytesArena, Revision};
 
+use crate::index::Stamp;
 use crate::record::{self, RecordFields, varint_len};
 
 /// The type of an event.
@@ -34,6 +35,9 @@ pub struct Event {
     pub record: Bytes,
     /// Whether this is a put that created the key, and therefore has no previous value.
     pub created: bool,
+    /// The length of the record that this event replaced or deleted. It is 0 if the key did not exist, and in events
+    /// that were rebuilt from history.
+    pub previous_len: u32,
     wire: OnceLock<Bytes>,
     wire_with_previous: OnceLock<Bytes>,
 }
@@ -59,7 +63,13 @@ impl Event {
 
     fn new(kind: EventKind, revision: Revision, key: Bytes, record: Bytes, created: bool) -> Self {
         let (wire, wire_with_previous) = (OnceLock::new(), OnceLock::new());
-        Self { kind, revision, key, record, created, wire, wire_with_previous }
+        Self { kind, revision, key, record, created, previous_len: 0, wire, wire_with_previous }
+    }
+
+    /// Records the length of the key's previous record.
+    pub(crate) fn replacing(mut self, previous: Option<Stamp>) -> Self {
+        self.previous_len = previous.map_or(0, |stamp| stamp.record_len() as u32);
+        self
     }
 
     /// Returns the encoded `mvccpb.Event` without `prev_kv`. The result is cached.

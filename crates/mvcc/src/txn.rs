@@ -160,7 +160,7 @@ impl WriteTxn<'_> {
             self.events.reserve_exact(1);
         }
         self.records.push((RecordKey::put(revision), record.clone()));
-        self.events.push(Event::put(revision, key, record, created));
+        self.events.push(Event::put(revision, key, record, created).replacing(indexed.previous));
         Ok(Put { revision: revision.main, previous_lease, created })
     }
 
@@ -214,7 +214,7 @@ impl WriteTxn<'_> {
             let key = record.slice(record.len() - key.len()..);
             state.uncommitted.push((key.clone(), -1));
             self.records.push((RecordKey::tombstone(revision), record));
-            self.events.push(Event::delete_in(&mut self.arena, revision, key.clone()));
+            self.events.push(Event::delete_in(&mut self.arena, revision, key.clone()).replacing(Some(stamp)));
             ended.push((key, stamp));
         }
         drop(state);

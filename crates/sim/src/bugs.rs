@@ -38,11 +38,13 @@ pub enum Bug {
     AdmitRestored,
     /// Space recovery (automatic compaction near the quota) ignores the settings of the other members.
     SpaceRecoveryIgnoresOthers,
+    /// Prefix quotas subtract the keys of a revoked or expired lease twice.
+    CountRevokedKeysTwice,
 }
 
 impl Bug {
     /// The bugs that are injected into the simulator's driver.
-    const DRIVER: [Self; 16] = [
+    const DRIVER: [Self; 17] = [
         Self::ForgetVote,
         Self::ApplyTwiceAfterCrash,
         Self::IndexBeforeData,
@@ -59,6 +61,7 @@ impl Bug {
         Self::CommitByMinority,
         Self::AdmitRestored,
         Self::SpaceRecoveryIgnoresOthers,
+        Self::CountRevokedKeysTwice,
     ];
 
     pub fn all() -> impl Iterator<Item = Self> {

@@ -21,6 +21,7 @@ use types::{KeyRange, LeaseId};
 use crate::context::{Context, Event};
 use crate::node::{Answer, Body, Request};
 use crate::oracle::CheckResult;
+use crate::prefix_quotas;
 use crate::profile::{MS, SECOND};
 use crate::random::Draw;
 
@@ -135,6 +136,9 @@ impl Client {
     }
 
     fn draw_op(&mut self, ctx: &mut Context) -> Op {
+        if ctx.profile.prefix_quotas && ctx.random.percent(30) {
+            return self.draw_quota_op(ctx);
+        }
         let keys = ctx.profile.keys;
         let some_key = key(ctx.random.below(keys));
         let observed = ctx.oracle.observed;
@@ -167,6 +171,27 @@ impl Client {
                 Op::Delete { range }
             }
             _ => Op::Compact { revision: (observed - ctx.random.below(30) as i64).max(1) },
+        }
+    }
+
+    /// Changes a prefix quota rule, or keys that per-child rules group.
+    fn draw_quota_op(&self, ctx: &mut Context) -> Op {
+        let random = &mut ctx.random;
+        let (key, other) = (prefix_quotas::draw_key(random), prefix_quotas::draw_key(random));
+        match random.weighted(&[6, 1, 2, 1, 20, 6, 4]) {
+            0 => {
+                let value = prefix_quotas::draw_rule_value(random, self.ops * 100 + self.number as u64);
+                Op::Put { key: prefix_quotas::draw_rule_key(random), value, lease: 0 }
+            }
+            1 => Op::Put { key: prefix_quotas::draw_rule_key(random), value: self.value(), lease: 0 },
+            2 => Op::Delete { range: KeyRange::Single(prefix_quotas::draw_rule_key(random)) },
+            3 => Op::Delete { range: KeyRange::Span(prefix_quotas::draw_rule_key(random), "k01".into()) },
+            5 if key != other => Op::MultiPut { puts: vec![(key, self.value())], deleted_key: other },
+            6 => Op::Delete { range: KeyRange::Span(key.clone().min(other.clone()), key.max(other)) },
+            _ => {
+                let padding = vec![b' '; random.below(200) as usize];
+                Op::Put { key, value: [&self.value()[..], &padding].concat().into(), lease: 0 }
+            }
         }
     }
 

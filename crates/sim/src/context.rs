@@ -150,6 +150,8 @@ pub struct Stats {
     pub kept_out: u64,
     /// The number of times that a member was restarted to emulate a different etcd release.
     pub releases: u64,
+    /// Comparisons of a prefix quota's counts with a full scan.
+    pub quota_checks: u64,
 }
 
 impl Stats {
@@ -168,6 +170,7 @@ impl Stats {
         self.restores += other.restores;
         self.kept_out += other.kept_out;
         self.releases += other.releases;
+        self.quota_checks += other.quota_checks;
     }
 }
 
@@ -216,6 +219,7 @@ impl Context {
     pub(crate) fn new(seed: u64, trace: Trace, options: Options) -> Self {
         let mut random = SeededRandom::new(seed);
         let mut profile = Profile::draw(&mut random);
+        profile.prefix_quotas = crate::prefix_quotas::is_enabled(seed);
         if options.reconfigure {
             profile.reconfigure_every = random.between(200, 600) * MS * profile.stretch;
         }

@@ -38,6 +38,7 @@ mod idle;
 mod node;
 mod operator;
 mod oracle;
+mod prefix_quotas;
 mod profile;
 mod random;
 mod releases;

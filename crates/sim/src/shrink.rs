@@ -12,7 +12,7 @@ use crate::run::{Options, run};
 type Part = (&'static str, fn(&mut Profile));
 
 /// The parts that can be disabled in addition to the kinds of faults.
-const OTHERS: [Part; 12] = [
+const OTHERS: [Part; 13] = [
     ("watchers", |profile| profile.watchers = 0),
     ("leases", |profile| profile.lease_clients = 0),
     ("other-clients", |profile| profile.clients = 1),
@@ -22,6 +22,7 @@ const OTHERS: [Part; 12] = [
     ("compactions", |profile| profile.compaction_weight = 0),
     ("compactions-by-time", |profile| profile.space.iter_mut().for_each(|space| space.retention = None)),
     ("quotas", |profile| profile.space.iter_mut().for_each(|space| space.quota = apply::Quota::Off)),
+    ("prefix-quotas", |profile| profile.prefix_quotas = false),
     ("lost-messages", |profile| profile.loss = 0),
     ("doubled-messages", |profile| profile.duplication = 0),
     ("power-cuts-after-votes", |profile| profile.cuts_after_votes = 0),

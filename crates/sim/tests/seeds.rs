@@ -65,6 +65,7 @@ fn five_hundred_seeds_find_nothing() {
         ("restored clusters", total.restores, 100),
         ("restored members that were refused", total.kept_out, 50),
         ("version changes", total.releases, 50),
+        ("comparisons of prefix quota counts", total.quota_checks, 50_000),
     ];
     for (what, count, least) in met {
         assert!(count >= least, "{count} {what}, at least {least} were expected: {total:?}");

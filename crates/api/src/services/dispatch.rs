@@ -5,6 +5,7 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
+use apply::prefix_quotas::Reservation;
 use bytes::Bytes;
 use http::{Request, Response};
 use prost::Message;
@@ -13,7 +14,9 @@ use proto::retcdpb;
 
 use super::kv::Begun;
 use super::methods::{METHODS, id, path};
-use super::{auth, backup, cluster, concurrency, health, kv, lease, maintenance, reflection, watch};
+use super::{
+    auth, backup, cluster, concurrency, health, kv, lease, maintenance, prefix_quotas, reflection, watch,
+};
 use crate::error::Error;
 use crate::grpc::{
     Answer, Answering, Call, CallContext, Caller, Eventually, HttpBody, MethodId, MethodInfo, Reply,
@@ -118,8 +121,10 @@ impl<M: Member> EtcdService<M> {
                 Begun::Answered(response) => return Ok(Eventually::Now(response)),
                 Begun::Entry(request) => request,
             };
+            let reservation = prefix_quotas::admit(member, &context, &request).await;
+            let _reservation = reservation.map_err(|error| error.status_for(member.config().compat))?;
             Ok(Eventually::Later(move |call: Answering| {
-                let waiter = Write { call, service: this.clone(), respond };
+                let waiter = Write { call, service: this.clone(), respond, _reservation };
                 this.member.propose_then(request, context.deadline, waiter);
             }))
         });
@@ -182,6 +187,8 @@ struct Write<M, Res> {
     call: Answering,
     service: Rc<EtcdService<M>>,
     respond: fn(&M, apply::Reply) -> Result<Res, Error>,
+    /// Released when the write is answered or dropped.
+    _reservation: Reservation,
 }
 
 impl<M: Member, Res: Answer + 'static> Waiter for Write<M, Res> {
@@ -295,6 +302,12 @@ impl<M: Member> Service for EtcdService<M> {
                 self.unary_on(call, id::BACKUP_MARK, |_: &retcdpb::BackupMarkRequest| true, backup::mark)
             }
             path::BACKUP_READ => self.server_stream(call, id::BACKUP_READ, true, backup::read),
+            path::QUOTA_LIST => self.unary_on(
+                call,
+                id::QUOTA_LIST,
+                |request: &retcdpb::QuotaListRequest| request.serializable,
+                prefix_quotas::list,
+            ),
             _ => call.refuse_unknown(|name| METHODS.iter().any(|known| known.service == name)),
         }
     }

@@ -20,7 +20,7 @@ use proto::etcdserverpb as pb;
 use proto::mvccpb::KeyValue;
 use types::{CompatVersion, KeyRange};
 
-use super::{access, parts, validate};
+use super::{access, parts, prefix_quotas, validate};
 use crate::error::Error;
 use crate::grpc::{
     self, CallContext, Code, Found, Pieces, Responses, Rest, Stages, Status, note_found, note_stages,
@@ -408,13 +408,24 @@ impl<Res> Begun<Res> {
     async fn end<M: Member>(
         self,
         member: &M,
+        context: &CallContext,
         respond: fn(&M, Reply) -> Result<Res, Error>,
     ) -> Result<Res, Error> {
         match self {
             Self::Answered(response) => Ok(response),
-            Self::Entry(request) => respond(member, member.propose(request).await?),
+            Self::Entry(request) => respond(member, propose(member, context, request).await?),
         }
     }
+}
+
+/// Proposes a write whose header names its user, unless a prefix quota refuses it.
+async fn propose<M: Member>(
+    member: &M,
+    context: &CallContext,
+    request: pb::InternalRaftRequest,
+) -> Result<Reply, Error> {
+    let _reservation = prefix_quotas::admit(member, context, &request).await?;
+    member.propose(request).await
 }
 
 /// Handles `KV.Put`.
@@ -423,7 +434,7 @@ pub async fn put<M: Member>(
     context: &CallContext,
     request: pb::PutRequest,
 ) -> Result<pb::PutResponse, Error> {
-    begin_put(member, context, request).await?.end(member, put_response).await
+    begin_put(member, context, request).await?.end(member, context, put_response).await
 }
 
 /// Validates a put and builds its Raft request.
@@ -453,7 +464,8 @@ pub async fn delete_range<M: Member>(
 ) -> Result<pb::DeleteRangeResponse, Error> {
     validate::delete_range(&request)?;
     let request = pb::InternalRaftRequest { delete_range: Some(request), ..Default::default() };
-    match access::propose(member, context, request).await? {
+    let request = access::sign(member, context, request).await?;
+    match propose(member, context, request).await? {
         Reply::DeleteRange(mut response) => {
             member.complete(&mut response.header);
             check_len(&response)?;
@@ -469,7 +481,7 @@ pub async fn txn<M: Member>(
     context: &CallContext,
     request: pb::TxnRequest,
 ) -> Result<pb::TxnResponse, Error> {
-    begin_txn(member, context, request).await?.end(member, txn_response).await
+    begin_txn(member, context, request).await?.end(member, context, txn_response).await
 }
 
 /// Validates a transaction and builds its Raft request. A read-only transaction is executed immediately instead.

@@ -87,6 +87,7 @@ methods! {
     BACKUP_NOW = "retcdpb.Backup" "Now" Unary;
     BACKUP_MARK = "retcdpb.Backup" "Mark" Unary;
     BACKUP_READ = "retcdpb.Backup" "Read" ServerStream;
+    QUOTA_LIST = "retcdpb.Quota" "List" Unary;
 }
 
 /// The methods of etcd's client API, which a proxy forwards.
@@ -99,7 +100,7 @@ mod tests {
     #[test]
     fn only_members_have_the_services_of_grpc_and_our_own() {
         let of_etcd =
-            |info: &MethodInfo| !info.service.starts_with("grpc.") && info.service != "retcdpb.Backup";
+            |info: &MethodInfo| !info.service.starts_with("grpc.") && !info.service.starts_with("retcdpb.");
         assert!(CLIENT_METHODS.iter().all(of_etcd));
         assert!(!METHODS[CLIENT_METHODS.len()..].iter().any(of_etcd));
     }

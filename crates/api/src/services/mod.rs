@@ -17,6 +17,7 @@ pub mod maintenance;
 pub mod methods;
 mod parts;
 pub mod passwords;
+pub mod prefix_quotas;
 pub mod reflection;
 mod validate;
 pub mod watch;

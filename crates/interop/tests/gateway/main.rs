@@ -459,6 +459,7 @@ fn reflection_tells_tools_what_there_is() -> anyhow::Result<()> {
                         "grpc.reflection.v1.ServerReflection",
                         "grpc.reflection.v1alpha.ServerReflection",
                         "retcdpb.Backup",
+                        "retcdpb.Quota",
                         "v3electionpb.Election",
                         "v3lockpb.Lock",
                     ],

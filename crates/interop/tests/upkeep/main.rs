@@ -9,6 +9,7 @@ mod images;
 mod left_overs;
 mod memory;
 mod names;
+mod prefix_quotas;
 mod sockets;
 mod space;
 mod space_settings;

@@ -43,6 +43,13 @@ impl<'a> Key<'a> {
         [self.prefix, self.rest].concat()
     }
 
+    /// Replaces the contents of `buffer` with this key.
+    pub(crate) fn overwrite(self, buffer: &mut Vec<u8>) {
+        buffer.clear();
+        buffer.extend_from_slice(self.prefix);
+        buffer.extend_from_slice(self.rest);
+    }
+
     /// Returns the smallest key that is greater than this one.
     pub(crate) fn successor(self) -> Vec<u8> {
         [self.prefix, self.rest, b"\0"].concat()

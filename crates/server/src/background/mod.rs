@@ -12,6 +12,7 @@ pub(crate) mod consistency;
 pub(crate) mod corruption;
 pub(crate) mod defragment;
 pub(crate) mod deleted_files;
+mod prefix_quotas;
 pub(crate) mod quota_file;
 pub mod space;
 pub mod versions;
@@ -111,6 +112,8 @@ pub(crate) fn start(
     let (own, recovery, is_history_kept) =
         (node.clone(), options.space_recovery, options.auto_compaction.is_some());
     workers.spawn_on(0, move || space::watch(own, recovery, is_history_kept));
+    let own = node.clone();
+    workers.spawn_on(0, move || prefix_quotas::run(own));
     if let Some(path) = options.config_file.clone() {
         let own = node.clone();
         workers.spawn_on(0, move || quota_file::watch(own, path));

@@ -9,6 +9,7 @@
 //! Counters start at 0 at each start. Of the v2 store's counters, only the three that are always 0 are exported.
 
 mod operations;
+mod prefix_quotas;
 mod reads;
 pub(crate) mod scrape;
 

@@ -62,6 +62,7 @@ fn refresh(node: &Node, metrics: &Metrics) {
     metrics.mvcc_txn.set(done.txns.load(Relaxed));
     metrics.put_size_bytes.set_count(done.put_bytes.load(Relaxed));
     refresh_cluster(node, metrics);
+    super::prefix_quotas::refresh(node, metrics);
 }
 
 fn refresh_cluster(node: &Node, metrics: &Metrics) {

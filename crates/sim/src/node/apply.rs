@@ -19,6 +19,7 @@ use types::{Entry, EntryKind, LogPosition, MemberId, RequestId, Snapshot};
 use super::{Action, Node, Running, StopReason};
 use crate::bugs::Bug;
 use crate::context::{Context, Packet};
+use crate::prefix_quotas;
 use crate::profile::{MS, SECOND};
 use crate::random::Draw;
 
@@ -85,11 +86,26 @@ impl Node {
         let ApplyContext { inputs, .. } = apply_ctx;
         running.rules = Some(rules);
         result?;
+        if ctx.profile.prefix_quotas {
+            self.check_prefix_quotas(running, ctx);
+        }
         if !inputs.is_empty() {
             let delay = ctx.draw((1, 100));
             self.send_to_raft(running, ctx, delay, inputs);
         }
         self.answer_reads(running, ctx)
+    }
+
+    /// Lets the member count some keys, as its background task would, and compares its counts with its records.
+    fn check_prefix_quotas(&self, running: &Running, ctx: &mut Context) {
+        let quotas = running.shared.prefix_quotas();
+        for _ in 0..ctx.random.pick(&[0, 1, 3, 20]) {
+            quotas.count_step(&running.store);
+        }
+        match prefix_quotas::check(quotas, &running.store) {
+            Ok(checked) => ctx.stats.quota_checks += checked,
+            Err(finding) => ctx.fail(format!("{}: {finding}", self.name)),
+        }
     }
 
     fn install(
@@ -194,6 +210,11 @@ impl ApplyHooks for ApplyContext<'_> {
             let (name, kind) = (&self.node.name, applied.kind);
             format!("{name} {}/{} {kind:?} -> revision {revision}", entry.index, entry.term)
         });
+        if ctx.has(Bug::CountRevokedKeysTwice)
+            && let (Ok(Reply::LeaseRevoke(_)), Some(events)) = (&applied.result, &applied.events)
+        {
+            running.shared.prefix_quotas().observe(&running.store, events);
+        }
         let when = (ctx.now, running.leadership.term);
         let result = ctx.oracle.applied(entry, ok, revision, applied.events.as_deref(), replayed, when);
         ctx.check(result);

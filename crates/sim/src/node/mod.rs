@@ -358,6 +358,7 @@ impl Node {
             member.plant(bug);
             rules.plant(bug);
         }
+        parts.shared.prefix_quotas().set_bounds(crate::prefix_quotas::BOUNDS);
         let standing = RaftStatus::default();
         standing.applied.store(applied, Release);
         standing.applied_term.store(stored.term, Release);

@@ -93,6 +93,7 @@ families! {
     }
     gauges {
         space_recovery_blocked "retcd_space_recovery_blocked" "1 while the data in use is close to the backend quota and automatic compaction is blocked, otherwise 0. Compaction is blocked if, for example, a member has --space-recovery=off or the members have different quotas. The server log gives the cause.";
+        prefix_quota_unreadable "retcd_prefix_quota_unreadable_rules" "Number of prefix quota rules that this member ignores because it cannot read them or because there are too many. Run etcdctl quota list to see the reasons.";
         has_leader "etcd_server_has_leader" "1 if this member knows of a leader, otherwise 0.";
         is_leader "etcd_server_is_leader" "1 if this member is the leader, otherwise 0.";
         is_learner "etcd_server_is_learner" "1 if this member is a learner, otherwise 0.";
@@ -166,6 +167,10 @@ families! {
         stream_failures: Labelled<Counter, 2>, ["API", "Type"] "etcd_network_server_stream_failures_total" "Number of client streams on which sending or receiving failed.";
         differing_members: Labelled<Gauge, 1>, ["server_id"] "retcd_member_data_differs" "Result of this member's last comparison of the key-value data of all members. There is one series, with the value 1, for each member whose data differs from the data that a quorum agrees on. The server_id label is that member's ID in hexadecimal. If no quorum agrees on the data, the label is 0. There are no series if no difference was found.";
         data_checks: Labelled<Counter, 1>, ["result"] "retcd_data_checks_total" "Number of times that this member has compared the hashes of the members' key-value data. The result label is same (all members agree), different (at least one member differs) or incomplete (no difference was found, but not every member could be compared).";
+        prefix_quota_used: Labelled<Gauge, 2>, ["prefix", "resource"] "retcd_prefix_quota_used" "Live keys or bytes under the prefix of a quota rule. The resource label is keys or bytes. For a rule that limits each child, the value is that of the largest child.";
+        prefix_quota_limit: Labelled<Gauge, 2>, ["prefix", "resource"] "retcd_prefix_quota_limit" "Limit of a prefix quota rule. The resource label is keys or bytes. There is no series for a limit that the rule does not set.";
+        prefix_quota_refused: Labelled<Counter, 1>, ["prefix"] "retcd_prefix_quota_refused_total" "Number of writes that this member refused because they exceeded a prefix quota rule.";
+        prefix_quota_warned: Labelled<Counter, 1>, ["prefix"] "retcd_prefix_quota_warned_total" "Number of writes that this member accepted although they exceeded a prefix quota rule, because the rule is in warn mode.";
         backup_ships: Labelled<Gauge, 0>, [] "retcd_backup_ships" "1 if this member currently uploads to the backup archive, 0 if it is on standby.";
         backup_last_log: Labelled<Gauge, 0>, [] "retcd_backup_last_log_timestamp_seconds" "Latest point in time that can be restored from the backup archive, as Unix time in seconds. The archive contains every change up to this time. The value is 0 until this member learns the time. On a standby member, the value can lag up to 45 seconds behind the value on the uploading member.";
         backup_last_revision: Labelled<Gauge, 0>, [] "retcd_backup_last_revision" "Latest key-value revision that this member has uploaded to the backup archive. It is updated only on the uploading member.";

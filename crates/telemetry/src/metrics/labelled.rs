@@ -74,6 +74,15 @@ impl<const COUNT: usize> Labelled<Gauge, COUNT> {
 }
 
 impl<const COUNT: usize> Labelled<Counter, COUNT> {
+    /// Replaces all series atomically, for counters that mirror totals kept elsewhere.
+    pub fn replace_counts(&self, series: impl IntoIterator<Item = ([String; COUNT], u64)>) {
+        let new = Self::default();
+        for (labels, count) in series {
+            new.with(labels.each_ref().map(String::as_str)).set(count);
+        }
+        *self.series.write() = new.series.into_inner();
+    }
+
     /// Increments the series with these labels. This is cheaper than calling `with`, because it does not clone the
     /// series' `Arc`. The difference matters for counters that all worker threads increment on every request.
     pub fn inc(&self, labels: [&str; COUNT]) {

@@ -1,0 +1,340 @@
+//! Decides whether a write may be proposed, and reserves its space until it is answered.
+//!
+//! A request is charged to every *scope* that it may enlarge: a rule, or one child of a per-child rule. It is first
+//! priced as if every put created its key, which needs no index lookup. Only if that takes a scope above half of a limit
+//! are the keys looked up, to tell creations from updates.
+//!
+//! A request is refused only because of keys that exist. If it fits those but not the reservations of other requests,
+//! the caller waits, because those requests may fail, may cost less than was reserved, or may be counted already.
+//!
+//! Members do not know each other's reservations, so each may fill the same free space. With M members that each have
+//! at most W in flight, a limit is exceeded by at most (M - 1) * min(W, limit). Three cases are outside this bound: a
+//! write that commits after its client has stopped waiting, an update whose key is deleted or shrunk while it is in
+//! flight, and writes that arrive while existing keys are still being counted.
+
+use std::collections::hash_map::Entry;
+use std::fmt;
+use std::sync::Arc;
+
+use gotext::quote;
+use mvcc::Store;
+use mvcc::record::{self, RecordFields};
+use pb::compare::{CompareResult, CompareTarget, TargetUnion};
+use pb::request_op::Request;
+use prefix_quota::{Mode, REFUSAL, Rule, child_of};
+use proto::etcdserverpb as pb;
+
+use super::PrefixQuotas;
+use super::counts::{At, Tally, Usage};
+use super::ledger::Ledger;
+use super::report::Summary;
+
+/// Updates may exceed a limit on bytes by this fraction of it, and by at least [`MIN_SLACK_BYTES`].
+const SLACK_DIVISOR: u64 = 10;
+const MIN_SLACK_BYTES: u64 = 16 << 10;
+/// Only requests that add at most this much may use the second half of the slack. Kubernetes can then still mark
+/// objects for deletion after a client has enlarged them as far as it could.
+const SMALL_GROWTH_BYTES: u64 = 1 << 10;
+/// Stands for a lease whose ID is not known. No ID has a longer encoding.
+const LONGEST_LEASE_ID: i64 = -1;
+
+/// The decision about a write.
+#[must_use]
+pub enum Verdict {
+    /// Propose the write, and keep the reservation until it is answered or abandoned.
+    Admitted(Reservation),
+    /// The write fits unless other writes in flight take the space. Ask again soon.
+    Contended,
+    /// The write exceeds a rule in enforce mode. Call [`PrefixQuotas::record_refusal`] if the client is told so.
+    Refused(Refusal),
+}
+
+/// The limit that a write exceeds. Its text is the error message for the client.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Refusal {
+    prefix: Vec<u8>,
+    child: Option<Vec<u8>>,
+    limit: Limit,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Limit {
+    Keys(u64),
+    Bytes(u64),
+}
+
+impl Refusal {
+    /// Returns the prefix of the rule.
+    pub fn prefix(&self) -> &[u8] {
+        &self.prefix
+    }
+}
+
+impl fmt::Display for Refusal {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (count, unit) = match self.limit {
+            Limit::Keys(count) => (count, "key"),
+            Limit::Bytes(count) => (count, "byte"),
+        };
+        let (each, within) = match &self.child {
+            Some(child) => ("each child of ", format!(" in {}", quote(child))),
+            None => ("", String::new()),
+        };
+        let (prefix, plural) = (quote(&self.prefix), if count == 1 { "" } else { "s" });
+        write!(
+            f,
+            "{REFUSAL}: the rule for {each}{prefix} allows at most {count} {unit}{plural}{within}; \
+             delete keys or raise the limit with etcdctl quota set"
+        )
+    }
+}
+
+/// The space that an admitted write may take. Dropping this value releases it.
+#[derive(Default)]
+#[must_use]
+pub struct Reservation {
+    _held: Option<Box<Held>>,
+}
+
+struct Held {
+    quotas: Arc<PrefixQuotas>,
+    scopes: Vec<(u64, Usage)>,
+}
+
+impl Drop for Held {
+    fn drop(&mut self) {
+        let mut ledger = self.quotas.ledger.lock();
+        for (scope, usage) in &self.scopes {
+            if let Entry::Occupied(mut reserved) = ledger.reserved.entry(*scope) {
+                reserved.get_mut().subtract(*usage);
+                if *reserved.get() == Usage::default() {
+                    reserved.remove();
+                }
+            }
+        }
+    }
+}
+
+/// What a request may add to one scope.
+struct Charge<'r> {
+    scope: u64,
+    /// The position of the rule.
+    rule: usize,
+    /// One of the request's keys in the scope.
+    key: &'r [u8],
+    /// The number of keys that it creates, and their size plus the growth of existing keys.
+    cost: Usage,
+}
+
+impl PrefixQuotas {
+    /// Decides whether `request` may be proposed.
+    pub fn admit(self: &Arc<Self>, store: &Store, request: &pb::InternalRaftRequest) -> Verdict {
+        if !self.has_rules() {
+            return Verdict::Admitted(Reservation::default());
+        }
+        let mut ledger = self.ledger.lock();
+        let at = At { store, revision: ledger.revision };
+        let mut charges = Pricing { ledger: &ledger, at, looks_up: false }.request(request);
+        if !charges.iter().all(|charge| ledger.is_far_from_limits(at, charge)) {
+            charges = Pricing { ledger: &ledger, at, looks_up: true }.request(request);
+            match ledger.judge(at, &charges) {
+                Ok(warnings) => warnings.into_iter().for_each(|warning| ledger.record(warning, Mode::Warn)),
+                Err(verdict) => return verdict,
+            }
+        }
+        let scopes: Vec<_> = charges.iter().map(|charge| (charge.scope, charge.cost)).collect();
+        for (scope, usage) in &scopes {
+            ledger.reserved.entry(*scope).or_default().add(*usage);
+        }
+        drop(ledger);
+        let held = (!scopes.is_empty()).then(|| Box::new(Held { quotas: self.clone(), scopes }));
+        Verdict::Admitted(Reservation { _held: held })
+    }
+
+    /// Counts a refusal for the metrics and the server log.
+    pub fn record_refusal(&self, refusal: Refusal) {
+        self.ledger.lock().record(refusal, Mode::Enforce);
+    }
+}
+
+impl Ledger {
+    fn reserved_in(&self, scope: u64) -> Usage {
+        self.reserved.get(&scope).copied().unwrap_or_default()
+    }
+
+    fn is_far_from_limits(&self, at: At<'_>, charge: &Charge<'_>) -> bool {
+        let account = &self.accounts[charge.rule];
+        let mut usage = account.counts.tally(&account.rule, at, charge.key).usage;
+        usage.add(self.reserved_in(charge.scope));
+        usage.add(charge.cost);
+        account.rule.max_keys.is_none_or(|max| usage.keys <= max / 2)
+            && account.rule.max_bytes.is_none_or(|max| usage.bytes <= max / 2)
+    }
+
+    /// Returns the limits in warn mode that the charges exceed, or the reason why they are not admitted. If several
+    /// rules refuse, the innermost one is named.
+    fn judge(&self, at: At<'_>, charges: &[Charge<'_>]) -> Result<Vec<Refusal>, Verdict> {
+        let (mut exceeded, mut is_contended) = (Vec::new(), false);
+        for charge in charges {
+            let (rule, counts) = (&self.accounts[charge.rule].rule, &self.accounts[charge.rule].counts);
+            let tally = counts.tally(rule, at, charge.key);
+            if let Some(limit) = exceeded_limit(rule, tally, Usage::default(), charge.cost) {
+                exceeded.push((rule, charge.key, limit));
+            } else if rule.mode == Mode::Enforce {
+                let reserved = self.reserved_in(charge.scope);
+                is_contended |= exceeded_limit(rule, tally, reserved, charge.cost).is_some();
+            }
+        }
+        exceeded.sort_by(|(one, ..), (other, ..)| other.prefix.cmp(&one.prefix));
+        exceeded.dedup_by(|(one, ..), (other, ..)| one.prefix == other.prefix);
+        let refusal = |(rule, key, limit): &(&Rule, &[u8], Limit)| Refusal {
+            prefix: rule.prefix.clone(),
+            child: rule.each_child.then(|| child_of(rule.prefix.len(), key).to_vec()),
+            limit: *limit,
+        };
+        match exceeded.iter().find(|(rule, ..)| rule.mode == Mode::Enforce) {
+            Some(enforced) => Err(Verdict::Refused(refusal(enforced))),
+            None if is_contended => Err(Verdict::Contended),
+            None => Ok(exceeded.iter().map(refusal).collect()),
+        }
+    }
+
+    fn record(&mut self, refusal: Refusal, mode: Mode) {
+        let Some(position) = self.position(&refusal.prefix) else { return };
+        let account = &mut self.accounts[position];
+        match mode {
+            Mode::Enforce => account.refused += 1,
+            Mode::Warn => account.warned += 1,
+        }
+        let unlogged = &mut account.unlogged[usize::from(mode == Mode::Warn)];
+        let count = unlogged.as_ref().map_or(1, |summary| summary.count + 1);
+        *unlogged = Some(Summary { mode, count, last: refusal });
+    }
+}
+
+/// Returns the limit that `cost` exceeds when it is added to the counts and to `reserved`.
+fn exceeded_limit(rule: &Rule, tally: Tally, reserved: Usage, cost: Usage) -> Option<Limit> {
+    let Tally { usage, slack_used } = tally;
+    if let Some(max) = rule.max_keys
+        && cost.keys > 0
+        && reserved.keys.saturating_add(cost.keys) > max.saturating_sub(usage.keys)
+    {
+        return Some(Limit::Keys(max));
+    }
+    let max = rule.max_bytes?;
+    // A rule is often set below the current use. The slack is then based on that use, and is added to it.
+    let slack = (max.max(usage.bytes.saturating_sub(slack_used)) / SLACK_DIVISOR).max(MIN_SLACK_BYTES);
+    let slack = match cost {
+        Usage { keys: 1.., .. } => 0,
+        Usage { bytes: ..=SMALL_GROWTH_BYTES, .. } => slack,
+        _ => slack / 2,
+    };
+    let room = max.saturating_sub(usage.bytes).saturating_add(slack.saturating_sub(slack_used));
+    (reserved.bytes.saturating_add(cost.bytes) > room).then_some(Limit::Bytes(max))
+}
+
+/// Computes the charges of a request. It has at most one charge per scope, and none that costs nothing.
+struct Pricing<'a> {
+    ledger: &'a Ledger,
+    at: At<'a>,
+    /// Whether to look keys up in the index. Otherwise every put is priced as a creation.
+    looks_up: bool,
+}
+
+impl Pricing<'_> {
+    fn request<'r>(&self, request: &'r pb::InternalRaftRequest) -> Vec<Charge<'r>> {
+        let mut charges = Vec::new();
+        if let Some(put) = &request.put {
+            self.put(put, &mut charges);
+        } else if let Some(txn) = &request.txn {
+            charges = self.txn(txn);
+        }
+        charges
+    }
+
+    /// Charges each scope for the more expensive branch, because the compares may change before the entry is applied.
+    fn txn<'r>(&self, txn: &'r pb::TxnRequest) -> Vec<Charge<'r>> {
+        let mut charges = match self.looks_up && txn.compare.iter().any(|compare| self.is_outdated(compare)) {
+            true => Vec::new(),
+            false => self.branch(&txn.success),
+        };
+        charges.append(&mut self.branch(&txn.failure));
+        merge(&mut charges, u64::max);
+        charges
+    }
+
+    fn branch<'r>(&self, ops: &'r [pb::RequestOp]) -> Vec<Charge<'r>> {
+        let mut charges = Vec::new();
+        for op in ops {
+            match &op.request {
+                Some(Request::RequestPut(put)) => self.put(put, &mut charges),
+                Some(Request::RequestTxn(nested)) => charges.append(&mut self.txn(nested)),
+                _ => {}
+            }
+        }
+        merge(&mut charges, u64::saturating_add);
+        charges
+    }
+
+    /// Returns whether a compare requires a past mod revision that its key no longer has. It can never be true again.
+    fn is_outdated(&self, compare: &pb::Compare) -> bool {
+        let At { store, revision } = self.at;
+        let Some(TargetUnion::ModRevision(expected)) = compare.target_union else { return false };
+        compare.target == CompareTarget::Mod as i32
+            && compare.result == CompareResult::Equal as i32
+            && compare.range_end.is_empty()
+            && (1..=revision).contains(&expected)
+            && store.meta(&compare.key, revision).is_none_or(|meta| meta.mod_revision != expected)
+    }
+
+    fn put<'r>(&self, put: &'r pb::PutRequest, charges: &mut Vec<Charge<'r>>) {
+        let mut rules = self.ledger.covering(&put.key).peekable();
+        if rules.peek().is_none() {
+            return;
+        }
+        let (key, cost) = (&put.key[..], self.cost(put));
+        if cost != Usage::default() {
+            charges.extend(rules.map(|rule| Charge { scope: self.ledger.scope(rule, key), rule, key, cost }));
+        }
+    }
+
+    fn cost(&self, put: &pb::PutRequest) -> Usage {
+        let At { store, revision } = self.at;
+        // Such a put keeps the value, and fails if the key does not exist.
+        if put.ignore_value {
+            return Usage::default();
+        }
+        let record_len = |create_revision, mod_revision, version, lease| {
+            let (key, value) = (&put.key[..], &put.value[..]);
+            record::encoded_len(&RecordFields { key, create_revision, mod_revision, version, value, lease })
+                as u64
+        };
+        match self.looks_up.then(|| store.key_size(&put.key, revision)).flatten() {
+            // Use the old revisions and version, so that only a longer value or a new lease counts as growth.
+            Some(old) => {
+                let lease = if put.ignore_lease && old.leased { LONGEST_LEASE_ID } else { put.lease };
+                let len =
+                    record_len(old.meta.create_revision, old.meta.mod_revision, old.meta.version, lease);
+                Usage { keys: 0, bytes: len.saturating_sub(old.record_len) }
+            }
+            None if self.looks_up && put.ignore_lease => Usage::default(),
+            None => {
+                let next = revision.saturating_add(1);
+                Usage { keys: 1, bytes: record_len(next, next, 1, put.lease) }
+            }
+        }
+    }
+}
+
+/// Combines the charges for the same scope.
+fn merge(charges: &mut Vec<Charge<'_>>, combine: fn(u64, u64) -> u64) {
+    charges.sort_unstable_by_key(|charge| charge.scope);
+    charges.dedup_by(|next, kept| {
+        let is_same = next.scope == kept.scope;
+        if is_same {
+            kept.cost.keys = combine(kept.cost.keys, next.cost.keys);
+            kept.cost.bytes = combine(kept.cost.bytes, next.cost.bytes);
+        }
+        is_same
+    });
+}
