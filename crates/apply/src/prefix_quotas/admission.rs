@@ -93,7 +93,7 @@ impl fmt::Display for Refusal {
 #[derive(Default)]
 #[must_use]
 pub struct Reservation {
-    _held: Option<Box<Held>>,
+    _held: Option<Held>,
 }
 
 struct Held {
@@ -142,12 +142,12 @@ impl PrefixQuotas {
                 Err(verdict) => return verdict,
             }
         }
-        let scopes: Vec<_> = charges.iter().map(|charge| (charge.scope, charge.cost)).collect();
+        let scopes: Vec<_> = charges.into_iter().map(|charge| (charge.scope, charge.cost)).collect();
         for (scope, usage) in &scopes {
             ledger.reserved.entry(*scope).or_default().add(*usage);
         }
         drop(ledger);
-        let held = (!scopes.is_empty()).then(|| Box::new(Held { quotas: self.clone(), scopes }));
+        let held = (!scopes.is_empty()).then(|| Held { quotas: self.clone(), scopes });
         Verdict::Admitted(Reservation { _held: held })
     }
 

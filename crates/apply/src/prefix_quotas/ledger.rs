@@ -1,10 +1,10 @@
 //! The rules in force, with their counts, and the reservations of the writes in flight.
 //!
-//! Rules are sorted by prefix, and each knows the rule with the next shorter prefix that contains it. One binary search
-//! and a walk along those links find all rules that cover a key.
+//! Rules are sorted by prefix, and each knows the rule with the next shorter prefix that contains it. One search in the
+//! trie and a walk along those links find all rules that cover a key.
 
 use std::collections::HashMap;
-use std::hash::{BuildHasher, RandomState};
+use std::hash::{BuildHasher, BuildHasherDefault, Hasher, RandomState};
 
 use mvcc::{Event, Store};
 use prefix_quota::{MAX_RULES, Rule, is_rule_key};
@@ -13,6 +13,7 @@ use super::Bounds;
 use super::counts::{At, Counts, Usage, name_of};
 use super::loading::Ignored;
 use super::report::Summary;
+use super::trie::Trie;
 
 /// A rule in force.
 pub(super) struct Account {
@@ -34,14 +35,33 @@ pub(super) struct Ledger {
     /// The revision that the counts describe. It is not updated while there are no rules.
     pub(super) revision: i64,
     pub(super) accounts: Vec<Account>,
+    trie: Trie,
     pub(super) ignored: Ignored,
     /// The space that this member's unanswered writes may still take, by [`Ledger::scope`].
-    pub(super) reserved: HashMap<u64, Usage>,
+    pub(super) reserved: HashMap<u64, Usage, BuildHasherDefault<ScopeHasher>>,
     /// The number of tracked children of all rules.
     tracked: usize,
     /// The position at which the next step of counting starts. It rotates, so that a large rule does not delay others.
     next_to_count: usize,
     hasher: RandomState,
+}
+
+/// Uses a scope's ID as its hash, because the ID is a hash already.
+#[derive(Default)]
+pub(super) struct ScopeHasher(u64);
+
+impl Hasher for ScopeHasher {
+    fn finish(&self) -> u64 {
+        self.0
+    }
+
+    fn write(&mut self, bytes: &[u8]) {
+        self.0 = bytes.iter().fold(self.0, |hash, byte| hash.rotate_left(8) ^ u64::from(*byte));
+    }
+
+    fn write_u64(&mut self, id: u64) {
+        self.0 = id;
+    }
 }
 
 impl Ledger {
@@ -50,7 +70,7 @@ impl Ledger {
         let mut old = std::mem::take(&mut self.accounts).into_iter().peekable();
         for rule in rules {
             while old.next_if(|account| account.rule.prefix < rule.prefix).is_some() {}
-            let parent = self.innermost(&rule.prefix);
+            let parent = self.enclosing(self.accounts.len().checked_sub(1), &rule.prefix);
             let account = match old.next_if(|account| account.rule.prefix == rule.prefix) {
                 Some(mut account) => {
                     if account.rule.each_child != rule.each_child {
@@ -67,6 +87,8 @@ impl Ledger {
             };
             self.accounts.push(account);
         }
+        let prefixes: Vec<_> = self.accounts.iter().map(|account| &account.rule.prefix[..]).collect();
+        self.trie = Trie::new(&prefixes);
         self.tracked = self.accounts.iter().map(|account| account.counts.children.len()).sum();
     }
 
@@ -89,9 +111,12 @@ impl Ledger {
         if is_rule_key(key) {
             return None;
         }
-        // Every prefix of `key` is also a prefix of the last rule that sorts at or before `key`.
-        let last = self.accounts.partition_point(|account| account.rule.prefix[..] <= *key).checked_sub(1);
-        std::iter::successors(last, |position| self.accounts[*position].parent)
+        self.enclosing(self.trie.candidate(key), key)
+    }
+
+    /// Returns the first rule that covers `key`, among the one at `inner` and those that contain it.
+    fn enclosing(&self, inner: Option<usize>, key: &[u8]) -> Option<usize> {
+        std::iter::successors(inner, |position| self.accounts[*position].parent)
             .find(|position| key.starts_with(&self.accounts[*position].rule.prefix))
     }
 

@@ -6,7 +6,7 @@
 //! No function here returns an error to the applier: a rule that cannot be read is reported and ignored.
 //!
 //! - `loading` reads the rule keys at startup, after a snapshot, and after each revision that changes one of them.
-//! - `ledger` holds the rules in force, finds those that cover a key, and bounds the memory for children.
+//! - `ledger` holds the rules in force, finds those that cover a key (`trie`), and bounds the memory for children.
 //! - `counts` keeps one rule's counts exact while existing keys are counted in steps and new events arrive.
 //! - `admission` compares the cost of a request with the counts, and reserves space until the request is answered.
 //! - [`protection`] restricts changes of rule keys to root.
@@ -23,6 +23,7 @@ mod ledger;
 mod loading;
 pub mod protection;
 mod report;
+mod trie;
 
 use std::sync::OnceLock;
 use std::sync::atomic::AtomicBool;
