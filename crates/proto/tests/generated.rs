@@ -25,6 +25,7 @@ const FILES: &[&str] = &[
     "reflection_v1alpha.proto",
     "top.proto",
     "backup.proto",
+    "quota.proto",
 ];
 
 /// The fields of `InternalRaftRequest` that are boxed. The message is moved several times for each write, and these
