@@ -4,6 +4,7 @@
 //! - [`services`]: KV, Lease, Maintenance and the other services, as plain async functions.
 //! - [`http`](mod@http): the health, version and metrics endpoints on the same port.
 //! - `json`: the JSON gateway, which turns HTTP requests into gRPC calls.
+//! - [`top`]: counts traffic and space by prefix, user, client and call.
 //! - [`listen`]: resolves listen addresses and binds sockets.
 //! - [`error`]: etcd's table of errors.
 //! - [`member`]: the interface through which the services use the member.
@@ -18,6 +19,7 @@ mod json;
 pub mod listen;
 pub mod member;
 pub mod services;
+pub mod top;
 
 pub use error::Error;
 pub use member::Member;

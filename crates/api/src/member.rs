@@ -24,6 +24,7 @@ use types::{ClusterId, CompatVersion, LeaseId, MemberId, Version};
 use crate::error::Error;
 use crate::grpc::{Stages, Status};
 use crate::services::Passwords;
+use crate::top::Accounting;
 
 /// The interface through which the services use the local cluster member. The services share the member through an
 /// [`Arc`].
@@ -141,6 +142,11 @@ pub trait Member: Send + Sync + 'static {
 
     /// Returns the channel to the backup task, if backups are enabled.
     fn backups(&self) -> Option<&Backups> {
+        None
+    }
+
+    /// Returns the accounting state behind `etcdctl top`. Without it, calls are not counted.
+    fn accounting(&self) -> Option<&Arc<Accounting>> {
         None
     }
 

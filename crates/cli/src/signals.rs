@@ -1,8 +1,8 @@
 //! Signal handling for the cases in which the default action is not enough.
 //!
 //! There are two such cases. First, a binary runs as PID 1 in a container without an init process, and the kernel
-//! delivers a signal to PID 1 only if a handler is installed. Second, if a process is killed during a password prompt,
-//! the terminal's echo stays disabled.
+//! delivers a signal to PID 1 only if a handler is installed. Second, if a process is killed during a password prompt
+//! or in full-screen mode, the terminal keeps those settings.
 //!
 //! The handler restores the terminal and then lets the signal terminate the process. Child processes do not inherit it.
 
@@ -97,6 +97,7 @@ fn change(signal: c_int, action: &libc::sigaction) -> libc::sigaction {
 
 /// The signal handler. It must not allocate or take a lock.
 extern "C" fn end(signal: c_int) {
+    terminal::leave_full_screen();
     terminal::restore_echo();
     // SAFETY: all of these functions are async-signal-safe.
     unsafe {

@@ -142,6 +142,24 @@ test("unsaved input is kept until the user discards it", () =>
     assert.equal(String(await get("made/here")), "new");
   }));
 
+test("Top shows the heaviest prefix first, with its history and with odd names as text", async () => {
+  await put(`${MARKUP}\n/key`, "v");
+  await visitUrl(browser, `${server.line}#top`, async (page) => {
+    await page.getByRole("button", { name: "Live keys" }).click();
+    await page.locator("th[aria-sort]", { hasText: "Live keys" }).waitFor();
+    const first = page.locator("tbody tr").first();
+    await first.getByText("many/", { exact: true }).waitFor();
+    await page.getByRole("cell", { name: `${MARKUP}\\n/`, exact: true }).waitFor();
+    assert.equal(await page.locator("main img").count(), 0);
+    await page.getByRole("button", { name: "5 min" }).click();
+    await page.getByRole("button", { name: "Call", exact: true }).click();
+    await page.getByRole("row", { name: /KV\.Put/ }).getByRole("img", { name: /Peak load/ }).waitFor();
+    assert.equal(await page.getByRole("button", { name: "Live keys" }).count(), 0);
+    assert.match(await shownCommand(page), /top --by=call --sort=weight --window=300s$/);
+  });
+  await member.call("kv/deleterange", { key: base64(`${MARKUP}\n/key`) });
+});
+
 test("closing a dialog does not cancel its request", () =>
   visit(browser, server.line, async (page) => {
     await put("begun", "x");

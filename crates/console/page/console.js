@@ -14,6 +14,7 @@ import { search } from "./search.js";
 import { Refusal } from "./calls.js";
 import { facts, follow, loginForm, loadFacts, onFacts, problem } from "./session.js";
 import { space } from "./space.js";
+import { top } from "./top.js";
 
 /** @typedef {import("./frame.js").View["show"]} Show */
 
@@ -66,6 +67,7 @@ const views = [
   { id: "search", title: "Search", key: "2", show: forReaders(search) },
   { id: "changes", title: "Changes", key: "3", show: forReaders(changes) },
   { id: "space", title: "Sizes", key: "4", show: forReaders(space) },
+  { id: "top", title: "Top", key: "t", show: forUsers(top) },
   { id: "leases", title: "Leases", key: "5", show: forUsers(leases) },
   { id: "users", title: "Users", key: "6", show: forUsers(access) },
   { id: "members", title: "Members", key: "7", show: cluster },

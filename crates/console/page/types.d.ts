@@ -118,3 +118,32 @@ export type Finding = {
   consequences: Finding[];
 };
 export type Report = { well: boolean; members: string[]; findings: Finding[]; unseen: { what: string; why: string }[] };
+
+/** One row of `etcdctl top -w json`. The name is already escaped. */
+export interface TopRow {
+  name: string;
+  kind: "named" | "unnamed" | "other" | "total";
+  weight_percent: number;
+  requests_per_second: number;
+  writes_per_second: number;
+  bytes_in_per_second: number;
+  bytes_out_per_second: number;
+  keys_visited_per_second: number;
+  watches: number;
+  events_per_second: number;
+  live_keys: number | null;
+  live_bytes: number | null;
+  history_bytes: number | null;
+  load_history?: number[];
+}
+
+export interface TopReport {
+  by: "prefix" | "namespace" | "user" | "client" | "call";
+  seconds: number;
+  members: string[];
+  missing: { member: string; reason: string }[];
+  warnings: string[];
+  space: { member: string; age_ms: number; quota_bytes: number } | null;
+  total: TopRow;
+  rows: TopRow[];
+}

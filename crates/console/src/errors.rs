@@ -19,6 +19,12 @@ const CODES: &[(&str, &str)] = &[
     ("not leader", "no-leader"),
 ];
 
+/// Returns the code for the text of a server's error, if the page treats that error specially.
+pub fn code_of(message: &str) -> Option<&'static str> {
+    let message = message.strip_prefix("etcdserver: ")?;
+    CODES.iter().find(|(text, _)| *text == message).map(|(_, code)| *code)
+}
+
 /// If an error's message is itself a formatted gRPC error (`rpc error: … desc = X`), returns an error with just the
 /// message X. The server reports a rejected watch in this nested form.
 pub fn innermost(error: &Error) -> Error {

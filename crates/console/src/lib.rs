@@ -4,8 +4,8 @@
 //! browser ── web (authentication) ── Console (dispatch) ── calls/* (handlers) ── client ── cluster
 //! ```
 //!
-//! - The console connects to the endpoints from the command line. The overview and the doctor also use the member list.
-//!   It never connects to an address that the page sends.
+//! - The console connects to the endpoints from the command line. The overview, the doctor and top also use the member
+//!   list. It never connects to an address that the page sends.
 //! - After a login, requests use that user's credentials, so etcd's own roles decide what the user can see.
 //! - All modifying calls are in [`calls::change`], which `--read-only` disables as a whole.
 //! - Reads are pinned to a revision and paginated, with limits on count, size and time. A cluster of any size therefore
@@ -99,6 +99,7 @@ static FILES: &[File] = web::files![
     "search.js",
     "session.js",
     "space.js",
+    "top.js",
     "tree.js",
     "verdict.js",
 ];

@@ -36,6 +36,8 @@ pub struct Connection {
     pub options: Options,
     /// The user's connections to individual members, opened on demand. Each logs in separately.
     members: Arc<Mutex<HashMap<String, Connection>>>,
+    /// The user's connections for the view "Top", also opened on demand.
+    pub top: Arc<top::Cluster>,
 }
 
 pub struct Sessions {
@@ -144,8 +146,10 @@ async fn connect(
 
 impl Connection {
     async fn open(settings: &Arc<Settings>, options: Options) -> Result<Self, Refusal> {
-        let connection =
-            |client, options| Self { settings: settings.clone(), client, options, members: Arc::default() };
+        let connection = |client, options: Options| {
+            let top = Arc::new(top::Cluster::new(options.clone(), settings.patience));
+            Self { settings: settings.clone(), client, options, members: Arc::default(), top }
+        };
         let failed = |error: client::Error| Refusal::new("failed", error.to_string());
         match Client::connect(options.clone()).await {
             Ok(client) => Ok(connection(client, options)),

@@ -346,6 +346,10 @@ pub static ROOT: Command = group(
             "Transfers leadership to another member",
         )
         .under(MAINTENANCE),
+        command("top", " [options]", Run::Top, "Shows which prefix, user or client causes the load or takes the space")
+            .under(MAINTENANCE)
+            .in_full()
+            .flags(crate::commands::top::FLAGS),
         command(
             "watch",
             " [options] [key or prefix] [range_end] [--] [exec-command arg1 arg2 ...]",

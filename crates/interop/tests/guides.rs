@@ -35,7 +35,7 @@ use interop::programs::ours;
 use rustix::process::{Pid, Signal, kill_process_group};
 
 /// The pages that are run, each with the least number of commands that the parser must find in it.
-const PAGES: [(&str, usize); 26] = [
+const PAGES: [(&str, usize); 27] = [
     ("docs/authentication.md", 11),
     ("docs/backup.md", 5),
     ("docs/backup-directory.md", 2),
@@ -59,6 +59,7 @@ const PAGES: [(&str, usize); 26] = [
     ("docs/snapshots.md", 11),
     ("docs/space.md", 8),
     ("docs/tls.md", 7),
+    ("docs/top.md", 8),
     ("docs/troubleshooting.md", 16),
     ("docs/upgrades.md", 4),
     ("README.md", 2),

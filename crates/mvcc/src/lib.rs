@@ -28,6 +28,7 @@ pub mod record;
 mod released_names;
 mod store;
 mod txn;
+mod usage;
 pub mod watch;
 
 pub use compact::{CompactionJob, CompactionTicket, Step};
@@ -38,3 +39,4 @@ pub use kvs::EncodedKvs;
 pub use range::{Portion, RangeQuery, RangeResult, SortOrder, SortTarget, UnreadRange};
 pub use store::{Counters, KeyMeta, ReadError, Received, Restored, Store};
 pub use txn::{DeletedKey, Put, TxnOutcome, WriteTxn};
+pub use usage::KeyUsage;

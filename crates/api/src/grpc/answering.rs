@@ -9,7 +9,7 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 
-use super::message::{Answer, Pieces};
+use super::message::{Answer, PREFIX_LEN, Pieces};
 use super::metrics::{MethodId, Shard};
 use super::observe::{Notes, Observation, ObservedCall, Stages};
 use super::responses::{Responses, TURN_BYTES};
@@ -17,6 +17,7 @@ use super::shared::Shared;
 use super::status::{Code, Status};
 use super::stream::{Sink, send_headers_only};
 use super::task::begin;
+use crate::top::{Labels, Tab};
 
 /// The return value of a unary handler.
 pub trait Ending {
@@ -62,6 +63,11 @@ impl Answering {
         }
     }
 
+    /// Sets the number of keys that the request has visited, which is counted with the response.
+    pub(crate) fn set_keys_visited(&mut self, keys: u64) {
+        self.running.keys_visited = u32::try_from(keys).unwrap_or(u32::MAX);
+    }
+
     /// Sends the response. `stages` has the timings to report to the observer.
     pub fn answer(self, outcome: Result<impl Answer, Status>, stages: Stages) {
         self.finish(outcome, Notes { stages, found: None });
@@ -79,6 +85,10 @@ impl Answering {
         running.metrics().sent(running.method);
         let bytes = pieces.len() + rest.as_ref().map_or(0, |rest| rest.bytes);
         running.metrics().frames_sent(bytes, 1);
+        if let Some(account) = &running.shared.account {
+            let (bytes, keys) = (bytes.saturating_sub(PREFIX_LEN), running.keys_visited.into());
+            account.count_response(running.method.0, running.labels, bytes, keys);
+        }
         match pieces {
             // Send a small, complete response at once, without waiting for flow control. It is already in memory, so
             // letting the stream buffer it costs nothing extra.
@@ -123,6 +133,9 @@ pub(super) struct Running {
     code: Code,
     /// The start time, if call durations are recorded.
     started: Option<std::time::Instant>,
+    /// The rows of `etcdctl top` in which the response to a unary call is counted.
+    labels: Labels,
+    keys_visited: u32,
 }
 
 impl Running {
@@ -132,7 +145,15 @@ impl Running {
             shared.in_flight.set(shared.in_flight.get() + 1);
         }
         let started = shared.metrics.times_calls().then(std::time::Instant::now);
-        Self { shared, method, unary, code: Code::Canceled, started }
+        Self { shared, method, unary, code: Code::Canceled, started, labels: Labels::NEW, keys_visited: 0 }
+    }
+
+    /// Counts what the handler has noted so far for `etcdctl top`.
+    pub(super) fn settle(&mut self, tab: &mut Tab) {
+        if let Some(account) = &self.shared.account {
+            account.settle(self.method.0, tab);
+            self.labels = tab.labels;
+        }
     }
 
     pub(super) fn observation(&self) -> Option<&Observation> {

@@ -36,6 +36,7 @@ use super::shared::Shared;
 use super::status::{Code, Status};
 use super::stream::{Sink, Source, send_headers_only};
 use super::task::begin;
+use crate::top::{self, Tab};
 
 /// A call whose headers are valid and that has not been given to a handler yet.
 pub struct Call {
@@ -132,7 +133,8 @@ impl Call {
     {
         let Self { context, body, mut respond, gzip, shared } = self;
         let accept = Accept { max_bytes: shared.max_receive_bytes, gzip };
-        let running = Running::start(shared, method, true);
+        let mut running = Running::start(shared, method, true);
+        let mut tab = Tab::NEW;
         let observed = ObservedCall::begin(running.observation(), &context);
         let mut timer = Timer::new(context.deadline);
         let outcome = if timer.has_expired() {
@@ -143,6 +145,7 @@ impl Call {
                 let message = read_only_message(body, accept).await?;
                 running.metrics().received(method);
                 running.metrics().bytes_received(message.len());
+                top::note_received(message.len());
                 if let Some(observed) = &observed {
                     observed.keep(&message);
                 }
@@ -150,7 +153,7 @@ impl Call {
             });
             poll_fn(|cx| {
                 Notes::forget();
-                if let Poll::Ready(outcome) = work.as_mut().poll(cx) {
+                if let Poll::Ready(outcome) = tab.during(|| work.as_mut().poll(cx)) {
                     return Poll::Ready(Some(outcome));
                 }
                 if timer.poll_expired(cx) {
@@ -163,6 +166,7 @@ impl Call {
             })
             .await
         };
+        running.settle(&mut tab);
         let call = Answering { running, observed, respond };
         match outcome {
             Some(Ok(ending)) => ending.end(call),
@@ -186,6 +190,7 @@ impl Call {
                 };
                 requests.shared.metrics.received(method);
                 requests.shared.metrics.bytes_received(message.len());
+                top::note_received(message.len());
                 drop(requests);
                 handler(decode(message)?, context, responses).await
             },
@@ -210,7 +215,7 @@ impl Call {
     {
         let Self { context, body, respond, gzip, shared } = self;
         tokio::task::spawn_local(async move {
-            let running = Running::start(shared.clone(), method, false);
+            let mut running = Running::start(shared.clone(), method, false);
             let observed = ObservedCall::begin(running.observation(), &context);
             let accept = Accept { max_bytes: shared.max_receive_bytes, gzip };
             let requests = RawRequests { reader: MessageReader::new(body, accept), shared: shared.clone() };
@@ -220,9 +225,16 @@ impl Call {
                 Err(Status::deadline_exceeded())
             } else {
                 let mut handler = pin!(handler(requests, context, &mut responses));
-                poll_fn(|cx| match handler.as_mut().poll(cx) {
-                    Poll::Pending if timer.poll_expired(cx) => Poll::Ready(Err(Status::deadline_exceeded())),
-                    poll => poll,
+                let mut tab = Tab::NEW;
+                poll_fn(|cx| {
+                    let polled = tab.during(|| handler.as_mut().poll(cx));
+                    running.settle(&mut tab);
+                    match polled {
+                        Poll::Pending if timer.poll_expired(cx) => {
+                            Poll::Ready(Err(Status::deadline_exceeded()))
+                        }
+                        poll => poll,
+                    }
                 })
                 .await
             };
@@ -344,6 +356,7 @@ impl<Req: Message + Default> Requests<Req> {
         self.raw.shared.metrics.received(self.method);
         if let Some(Ok(message)) = &message {
             self.raw.shared.metrics.bytes_received(message.len());
+            top::note_received(message.len());
         }
         Poll::Ready(message.map(|message| decode(message?)))
     }

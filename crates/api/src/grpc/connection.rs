@@ -45,6 +45,7 @@ use super::service::Service;
 use super::shared::{InFlight, Shared, Stopping};
 use super::stream::Heads;
 use super::web;
+use crate::top::Account;
 
 const PREFACE: &[u8; 24] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 const STREAM_WINDOW_BYTES: u32 = 1 << 20;
@@ -81,6 +82,9 @@ pub(crate) async fn serve_connection<IO, S>(
     let Some(Ok(Ok((protocol, first_bytes)))) = sniffed else { return };
     let shared = Rc::new(Shared {
         max_receive_bytes: options.max_receive_bytes,
+        account: service
+            .accounting()
+            .map(|all| Account::open(all, peer.address, peer.common_name.as_deref())),
         peer: Rc::new(peer),
         metrics,
         heads: Heads::new(),

@@ -10,7 +10,7 @@ use futures_util::StreamExt;
 use tokio::time::timeout;
 
 use super::bulk::{self, BULK_TURN_BYTES};
-use super::message::{Pieces, Reply, Rest};
+use super::message::{PREFIX_LEN, Pieces, Reply, Rest};
 use super::metrics::MethodId;
 use super::shared::Shared;
 use super::status::{Code, Status};
@@ -73,6 +73,7 @@ impl Responses {
         self.send_in_turns(frames).await?;
         self.shared.metrics.sent_many(self.method, count);
         self.shared.metrics.frames_sent(whole, count);
+        crate::top::note_sent(whole.saturating_sub(count as usize * PREFIX_LEN));
         Ok(())
     }
 

@@ -1,6 +1,7 @@
 //! The interface between the server and the code that handles its requests.
 
 use std::rc::Rc;
+use std::sync::Arc;
 
 use http::{Request, Response};
 
@@ -8,6 +9,7 @@ use super::body::{HttpBody, RequestBody};
 use super::call::Call;
 use super::caller::Caller;
 use super::metrics::MethodInfo;
+use crate::top::Accounting;
 
 /// Handles the requests of a listener.
 pub trait Service: 'static {
@@ -17,6 +19,11 @@ pub trait Service: 'static {
     /// Dispatches a call to its handler, usually with a `match` on [`Call::path`]. Runs on the connection's thread and
     /// must not block.
     fn grpc(self: &Rc<Self>, call: Call);
+
+    /// Returns the accounting state in which the calls of this service are counted, if there is one.
+    fn accounting(&self) -> Option<&Arc<Accounting>> {
+        None
+    }
 
     /// Handles a request that is not gRPC.
     fn http(

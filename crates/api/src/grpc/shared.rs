@@ -9,6 +9,7 @@ use super::metadata::Peer;
 use super::metrics::Shard;
 use super::observe::Observation;
 use super::stream::Heads;
+use crate::top::Account;
 
 /// The state that all calls of a connection share.
 #[derive(Debug)]
@@ -16,6 +17,7 @@ pub(crate) struct Shared {
     pub(crate) max_receive_bytes: usize,
     pub(crate) peer: Rc<Peer>,
     pub(crate) metrics: Arc<Shard>,
+    pub(crate) account: Option<Account>,
     pub(crate) heads: Heads,
     pub(crate) observation: Option<Observation>,
     /// The number of unfinished unary calls and plain HTTP responses. A graceful shutdown waits for these.

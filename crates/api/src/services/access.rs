@@ -32,7 +32,9 @@ pub async fn identity<M: Member>(member: &M, context: &CallContext) -> Result<Op
         return Ok(None);
     }
     let Some(token) = context.token() else { return Ok(certified(member, context)) };
-    identify(member, token).await.map(Some)
+    let who = identify(member, token).await?;
+    crate::top::note_user(who.username.as_bytes());
+    Ok(Some(who))
 }
 
 /// Returns the user that a token belongs to.

@@ -15,7 +15,7 @@ use proto::retcdpb;
 use super::kv::Begun;
 use super::methods::{METHODS, id, path};
 use super::{
-    auth, backup, cluster, concurrency, health, kv, lease, maintenance, prefix_quotas, reflection, watch,
+    auth, backup, cluster, concurrency, health, kv, lease, maintenance, prefix_quotas, reflection, top, watch,
 };
 use crate::error::Error;
 use crate::grpc::{
@@ -25,6 +25,7 @@ use crate::grpc::{
 use crate::http::HttpSide;
 use crate::json;
 use crate::member::{ClientCall, Member, Waiter};
+use crate::top::{Accounting, keys_in_reply};
 
 /// All gRPC services and HTTP endpoints of a member's client port.
 pub struct EtcdService<M> {
@@ -200,7 +201,8 @@ impl<M: Member, Res: Answer + 'static> Waiter for Write<M, Res> {
         }
     }
 
-    fn answer(self, outcome: Result<apply::Reply, Error>, stages: Stages) {
+    fn answer(mut self, outcome: Result<apply::Reply, Error>, stages: Stages) {
+        self.call.set_keys_visited(outcome.as_ref().map_or(0, keys_in_reply));
         let member = &*self.service.member;
         let outcome = outcome.and_then(|reply| (self.respond)(member, reply));
         self.call.answer(outcome.map_err(|error| error.status_for(member.config().compat)), stages);
@@ -289,6 +291,12 @@ impl<M: Member> Service for EtcdService<M> {
             }
             path::REFLECTION => self.bidi(call, id::REFLECTION, reflection::info::<M>),
             path::REFLECTION_V1ALPHA => self.bidi(call, id::REFLECTION_V1ALPHA, reflection::info::<M>),
+            path::TOP_TRAFFIC => {
+                self.unary_on(call, id::TOP_TRAFFIC, |_: &retcdpb::TopTrafficRequest| true, top::traffic)
+            }
+            path::TOP_SPACE => {
+                self.unary_on(call, id::TOP_SPACE, |_: &retcdpb::TopSpaceRequest| true, top::space)
+            }
             path::BACKUP_STATUS => self.unary_on(
                 call,
                 id::BACKUP_STATUS,
@@ -310,6 +318,10 @@ impl<M: Member> Service for EtcdService<M> {
             ),
             _ => call.refuse_unknown(|name| METHODS.iter().any(|known| known.service == name)),
         }
+    }
+
+    fn accounting(&self) -> Option<&Arc<Accounting>> {
+        self.member.accounting()
     }
 
     async fn http(

@@ -27,6 +27,7 @@ use crate::grpc::{
     wants_stages, write_prefix,
 };
 use crate::member::{Headers, Member, ReadKind, ReadOutcome, ReadRequest, ReadTimes, SlowRead};
+use crate::top;
 
 /// The maximum number of keys that are read at once on the connection's worker.
 pub(super) const INLINE_KEYS: usize = 128;
@@ -177,6 +178,7 @@ async fn look_up<M: Member>(
     extent: Extent,
 ) -> Result<RangeAnswer, Error> {
     let compat = member.config().compat;
+    top::note_key(&request.key);
     validate::range(&request, compat)?;
     let query = RangeQuery { most_bytes: MOST_BYTES, ..apply::range::query(&request, compat) };
     let mut timer = ReadTimer::begin(ReadKind::Range, request.serializable);
@@ -208,9 +210,26 @@ async fn look_up<M: Member>(
     let (result, rest) = outcome?;
     let returned = result.kvs.len() + unread(&rest).0;
     note_found(Found { returned, total: result.count, revision: result.revision });
+    note_range(&request, &result, returned);
     let header = Some(member.header_at(result.revision));
     let begun = RangeReply { header, kvs: result.kvs, more: result.more, count: result.count };
     Ok(RangeAnswer { begun, unread: rest })
+}
+
+/// Counts the keys that a range has visited. The index counts the keys of the current revision without visiting them,
+/// so a limit normally bounds the work. With an older revision, a filter or a sort, the whole range is visited.
+fn note_range(request: &pb::RangeRequest, result: &RangeResult, returned: usize) {
+    let filters = request.min_mod_revision
+        | request.max_mod_revision
+        | request.min_create_revision
+        | request.max_create_revision;
+    let is_sorted = request.sort_target != 0 || request.sort_order() == pb::range_request::SortOrder::Descend;
+    let visits_all = (1..result.revision).contains(&request.revision) || filters != 0 || is_sorted;
+    let visited = if visits_all { result.count as u64 } else { returned as u64 };
+    if visited > INLINE_KEYS as u64 {
+        top::note_key(&request.key);
+    }
+    top::note_visited(visited);
 }
 
 /// Times a read and records its metrics. Callers invoke `begin` before the read and `end` after it. An `async fn`
@@ -293,6 +312,7 @@ pub async fn range_stream<M: Member>(
     responses: &mut Responses,
 ) -> Result<(), Error> {
     let compat = member.config().compat;
+    top::note_key(&request.key);
     validate::range(&request, compat)?;
     let query = RangeQuery { most_bytes: MOST_BYTES, ..apply::range::query(&request, compat) };
     if query.sort_order != SortOrder::None
@@ -321,6 +341,7 @@ pub async fn range_stream<M: Member>(
             return stream_parts(member, query, responses).await;
         }
         let result = read(member.store(), query).await?;
+        note_range(&request, &result, result.kvs.len());
         let header = Some(member.header_at(result.revision));
         let reply = RangeReply { header, kvs: result.kvs, more: result.more, count: result.count };
         Ok(responses.send(&StreamedRange(reply)).await?)
@@ -346,6 +367,7 @@ async fn stream_parts<M: Member>(
             query.revision = header_revision;
         }
         let (keys, bytes) = (result.kvs.len() as i64, result.kvs.range_response_len());
+        top::note_visited(keys as u64);
         sent += keys;
         left -= keys;
         if let Some(last) = result.kvs.last_key().filter(|_| result.more) {
@@ -443,6 +465,7 @@ pub async fn begin_put<M: Member>(
     context: &CallContext,
     request: pb::PutRequest,
 ) -> Result<Begun<pb::PutResponse>, Error> {
+    top::note_write(&request.key);
     check_quota(member, quota::put_cost(&request)).await?;
     validate::put(&request)?;
     let request = pb::InternalRaftRequest { put: Some(request), ..Default::default() };
@@ -462,11 +485,13 @@ pub async fn delete_range<M: Member>(
     context: &CallContext,
     request: pb::DeleteRangeRequest,
 ) -> Result<pb::DeleteRangeResponse, Error> {
+    top::note_write(&request.key);
     validate::delete_range(&request)?;
     let request = pb::InternalRaftRequest { delete_range: Some(request), ..Default::default() };
     let request = access::sign(member, context, request).await?;
     match propose(member, context, request).await? {
         Reply::DeleteRange(mut response) => {
+            top::note_visited(response.deleted as u64);
             member.complete(&mut response.header);
             check_len(&response)?;
             Ok(response)
@@ -490,11 +515,13 @@ pub async fn begin_txn<M: Member>(
     context: &CallContext,
     request: pb::TxnRequest,
 ) -> Result<Begun<pb::TxnResponse>, Error> {
+    top::note_txn(&request);
     check_quota(member, quota::txn_cost(&request)).await?;
     let config = member.config();
     validate::txn(&request, config.max_txn_ops, config.compat)?;
     if apply::is_read_only(&request) {
         let response = Box::pin(read_txn(member, context, request)).await?;
+        top::note_visited(top::keys_in_txn(&response));
         return Ok(Begun::Answered(txn_response(member, Reply::Txn(response))?));
     }
     let request = pb::InternalRaftRequest { txn: Some(request), ..Default::default() };

@@ -83,6 +83,8 @@ methods! {
     HEALTH_WATCH = "grpc.health.v1.Health" "Watch" ServerStream;
     REFLECTION = "grpc.reflection.v1.ServerReflection" "ServerReflectionInfo" Bidi;
     REFLECTION_V1ALPHA = "grpc.reflection.v1alpha.ServerReflection" "ServerReflectionInfo" Bidi;
+    TOP_TRAFFIC = "retcdpb.Top" "Traffic" Unary;
+    TOP_SPACE = "retcdpb.Top" "Space" Unary;
     BACKUP_STATUS = "retcdpb.Backup" "Status" Unary;
     BACKUP_NOW = "retcdpb.Backup" "Now" Unary;
     BACKUP_MARK = "retcdpb.Backup" "Mark" Unary;

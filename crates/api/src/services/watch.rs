@@ -25,6 +25,7 @@ use super::access;
 use crate::error::Error;
 use crate::grpc::{CallContext, PREFIX_LEN, Requests, Responses, Signal, write_prefix};
 use crate::member::{Headers, Member, WatchSent};
+use crate::top::{self, WatchOwner};
 
 /// A watch response is split into fragments, if the watcher allows that, once its size reaches `--max-request-bytes`
 /// plus this many bytes.
@@ -48,12 +49,21 @@ pub async fn watch<M: Member>(
     requests: Requests<pb::WatchRequest>,
     responses: &mut Responses,
 ) -> Result<(), Error> {
+    top::note_watch_stream();
     let signal = Signal::default();
     let notified = signal.clone();
     let stream = member.hub().stream(move || notified.raise());
     let out = Outbox::new(member.config().max_request_bytes + FRAGMENT_OVERHEAD_BYTES);
-    let mut session =
-        Session { member, context, stream, signal, requests: Some(requests), checking: None, out };
+    let mut session = Session {
+        member,
+        context,
+        stream,
+        signal,
+        requests: Some(requests),
+        checking: None,
+        out,
+        owner: None,
+    };
     loop {
         session.next_work(responses).await?;
         session.send_ready(responses).await?;
@@ -70,6 +80,8 @@ struct Session<'a, M> {
     /// The create request that is being authorized. Later requests wait for it.
     checking: Option<Checking<'a>>,
     out: Outbox,
+    /// The client and the user, once a watch has been created.
+    owner: Option<WatchOwner>,
 }
 
 /// A create request and its pending permission check.
@@ -168,6 +180,12 @@ impl<'a, M: Member> Session<'a, M> {
     }
 
     fn create(&mut self, request: pb::WatchCreateRequest) {
+        top::note_watch_created(&request.key);
+        if self.owner.is_none() {
+            let peer = &self.context.peer;
+            let owner = WatchOwner::of_current_call(peer.address, peer.common_name.as_deref());
+            self.stream.set_label(self.owner.insert(owner).0.clone());
+        }
         if let Err(error) = self.stream.create(hub_request(request)) {
             self.refuse(error.to_string());
         }
@@ -190,6 +208,7 @@ impl<'a, M: Member> Session<'a, M> {
     fn encode_ready(&mut self) {
         let mut taken = std::mem::take(&mut self.out.taken);
         self.stream.take_into(&mut taken);
+        top::note_events(&taken);
         for outgoing in taken.drain(..) {
             self.out.push_outgoing(self.member, outgoing);
         }
@@ -201,6 +220,8 @@ impl<'a, M: Member> Session<'a, M> {
     async fn send_ready(&mut self, responses: &mut Responses) -> Result<(), Error> {
         let mut taken = std::mem::take(&mut self.out.taken);
         self.stream.take_into(&mut taken);
+        self.owner.iter().for_each(WatchOwner::note);
+        top::note_events(&taken);
         let mut waiting = taken.drain(..);
         loop {
             let next = self.out.reserve_batch(waiting.as_slice());

@@ -8,6 +8,7 @@ mod leases;
 mod overview;
 mod recent_changes;
 mod scan;
+mod top;
 mod users;
 mod value;
 
@@ -67,6 +68,7 @@ pub async fn call(console: &Console, caller: &Caller, name: &str, input: Value) 
         "overview" => overview::overview(&connection, console.name.as_deref()).await,
         "members" => cluster::members(&connection).await,
         "metrics" => cluster::metrics(&connection).await,
+        "top" => top::top(&connection, read(input)?).await,
         "backups" => cluster::backups(&connection).await,
         "doctor" => cluster::doctor(&connection).await,
         _ => Err(Refusal::unknown(name)),

@@ -18,6 +18,7 @@ mod replace;
 mod revert;
 mod signals;
 mod snapshot;
+pub mod top;
 mod txn;
 mod watch;
 
@@ -46,6 +47,7 @@ pub enum Run {
     Console,
     Defrag,
     Doctor,
+    Top,
     DowngradeValidate,
     DowngradeEnable,
     DowngradeCancel,
@@ -125,6 +127,7 @@ pub async fn run(run: Run, invocation: Invocation) -> Result<(), Failure> {
         Run::Defrag => endpoint::defrag(session).await,
         Run::Console => console::console(session).await,
         Run::Doctor => doctor::doctor(session).await,
+        Run::Top => top::top(session).await,
         Run::EndpointHealth => endpoint::health(session).await,
         Run::EndpointStatus => endpoint::status(session).await,
         Run::EndpointHashKv => endpoint::hashkv(session).await,

@@ -13,6 +13,7 @@ mod prefix_quotas;
 mod sockets;
 mod space;
 mod space_settings;
+mod top;
 
 use interop::member::Member;
 

@@ -190,6 +190,14 @@ impl Entry {
         }
     }
 
+    /// Visits the index references to all records, oldest first.
+    pub fn for_each_stamp(&self, mut visit: impl FnMut(Stamp)) {
+        match self {
+            Self::One(single) => visit(single.stamp()),
+            Self::Many(history) => history.stamps.iter().copied().for_each(visit),
+        }
+    }
+
     /// Prefetches the heap-allocated history, if there is one, into the CPU cache.
     pub fn prefetch(&self) {
         if let Self::Many(history) = self {

@@ -50,6 +50,17 @@ impl<'a> Key<'a> {
         buffer.extend_from_slice(self.rest);
     }
 
+    pub(crate) fn len(self) -> usize {
+        self.prefix.len() + self.rest.len()
+    }
+
+    /// Appends the first `most` bytes of this key to `buffer`.
+    pub(crate) fn append_head(self, most: usize, buffer: &mut Vec<u8>) {
+        let of_prefix = self.prefix.len().min(most);
+        buffer.extend_from_slice(&self.prefix[..of_prefix]);
+        buffer.extend_from_slice(&self.rest[..self.rest.len().min(most - of_prefix)]);
+    }
+
     /// Returns the smallest key that is greater than this one.
     pub(crate) fn successor(self) -> Vec<u8> {
         [self.prefix, self.rest, b"\0"].concat()

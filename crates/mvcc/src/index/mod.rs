@@ -158,6 +158,15 @@ impl Index {
         self.tree.walk(start, end, |key, entry| visit(key, entry.at(at)))
     }
 
+    /// Visits the entries of all keys from `from` on, including deleted keys that are not compacted yet.
+    pub(crate) fn walk_entries<B>(
+        &self,
+        from: &[u8],
+        visit: impl FnMut(Key<'_>, &Entry) -> ControlFlow<B>,
+    ) -> ControlFlow<B> {
+        self.tree.walk(from.max(FIRST_KEY), None, visit)
+    }
+
     /// Removes the records that a compaction at revision `at` discards from the next leaf of the index. Returns whether
     /// that was the last leaf.
     pub(crate) fn prune(&mut self, at: i64, pruning: &mut Pruning) -> bool {

@@ -36,6 +36,22 @@ impl Batch {
         self.ends.len().max(1)
     }
 
+    /// Returns the key of the first event, or an empty slice if its record is malformed.
+    pub fn first_key(&self) -> &[u8] {
+        /// Skips the tag and the length of a length-delimited field.
+        fn contents(field: &[u8]) -> Option<&[u8]> {
+            Some(types::varint::decode(field.get(1..)?).ok()?.1)
+        }
+        // The type is encoded only for a deletion. The key is the first field of the record that follows it.
+        let key = || {
+            let event = contents(&self.encoded)?;
+            let record = contents(event.strip_prefix(&[0x08, 1]).unwrap_or(event))?;
+            let (len, key) = types::varint::decode(record.strip_prefix(&[0x0a])?).ok()?;
+            key.get(..usize::try_from(len).ok()?)
+        };
+        key().unwrap_or_default()
+    }
+
     /// Always returns `false`, because a batch has at least one event.
     pub fn is_empty(&self) -> bool {
         false

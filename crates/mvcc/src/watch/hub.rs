@@ -33,6 +33,17 @@ pub(crate) enum Command {
         revision: i64,
     },
     Unregister(u64),
+    /// Pass a sample of at most this many watchers to the function.
+    Sample(usize, Box<dyn FnOnce(WatcherSample) + Send>),
+}
+
+/// A random sample of the hub's watchers.
+#[derive(Clone, Debug, Default)]
+pub struct WatcherSample {
+    /// The number of all watchers.
+    pub total: usize,
+    /// For each sampled watcher, the [label](Stream::set_label) of its stream and the first key of its range.
+    pub sampled: Vec<(bytes::Bytes, bytes::Bytes)>,
 }
 
 /// The events and commands that wait for the worker.
@@ -171,6 +182,12 @@ impl Hub {
             counters: Counters::default(),
         });
         (Self { shared: shared.clone() }, HubWorker::new(shared, revision))
+    }
+
+    /// Asks the worker for a sample of at most `most` watchers. `done` runs in the worker's next step, and must not
+    /// block.
+    pub fn sample_watchers(&self, most: usize, done: impl FnOnce(WatcherSample) + Send + 'static) {
+        self.shared.send(Command::Sample(most, Box::new(done)), 0);
     }
 
     /// Publishes committed revisions, oldest first. The apply thread calls this once per batch, ideally before it

@@ -43,7 +43,7 @@ mod worker;
 
 pub use batch::Batch;
 pub use history::{History, HistoryError};
-pub use hub::{Hub, HubStats};
+pub use hub::{Hub, HubStats, WatcherSample};
 pub use stream::Stream;
 pub use worker::{HubWorker, Step};
 

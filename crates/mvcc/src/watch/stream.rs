@@ -5,7 +5,7 @@
 
 use std::collections::HashMap;
 use std::fmt;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -45,6 +45,7 @@ pub(crate) enum Offer {
 /// The part of a stream that is shared with the worker.
 pub(crate) struct StreamShared {
     pub(crate) number: u64,
+    pub(crate) label: OnceLock<Bytes>,
     notify: Box<dyn Fn() + Send + Sync>,
     state: Mutex<StreamState>,
 }
@@ -165,9 +166,16 @@ impl Stream {
             queue_byte_bound: options.queue_bytes,
             ..StreamState::default()
         };
-        let shared = Arc::new(StreamShared { number, notify, state: Mutex::new(state) });
+        let shared =
+            Arc::new(StreamShared { number, label: OnceLock::new(), notify, state: Mutex::new(state) });
         hub.send(Command::Register(shared.clone()), 0);
         Self { hub, shared }
+    }
+
+    /// Sets the bytes that identify this stream in a [`WatcherSample`](super::WatcherSample), unless they are set
+    /// already.
+    pub fn set_label(&self, label: Bytes) {
+        self.shared.label.get_or_init(|| label);
     }
 
     /// Creates a watcher. Its [`Outgoing::Created`] is queued before this returns.

@@ -17,7 +17,7 @@ use types::KeyRange;
 
 use super::batch::{self, BatchMaker, EventPosition};
 use super::catch_up::CatchUp;
-use super::hub::{Command, HubShared};
+use super::hub::{Command, HubShared, WatcherSample};
 use super::matcher::Matcher;
 use super::stream::{Offer, Slot, StreamShared, Uid};
 use super::{Batch, Filters, HistoryError, Outgoing, WatchId, WatchRequest, scatter};
@@ -296,6 +296,15 @@ impl HubWorker {
                     entry.progress_requested = entry.progress_requested.max(Some(revision));
                     self.progress_requested.insert(stream);
                 }
+            }
+            Command::Sample(most, done) => {
+                // The order of a hash map is unrelated to the watchers' keys and streams.
+                let watchers =
+                    self.by_uid.values().filter_map(|at| self.watchers.get(*at as usize)?.as_ref());
+                let sampled = watchers.take(most).map(|watcher| {
+                    (watcher.stream.label.get().cloned().unwrap_or_default(), watcher.range.start().clone())
+                });
+                done(WatcherSample { total: self.by_uid.len(), sampled: sampled.collect() });
             }
             Command::Unregister(stream) => {
                 let Some(entry) = self.streams.remove(&stream) else { return };

@@ -168,6 +168,10 @@ impl Member for Node {
         &self.parts().api
     }
 
+    fn accounting(&self) -> Option<&Arc<api::top::Accounting>> {
+        Some(&self.parts().accounting)
+    }
+
     fn count_client(&self, kind: ClientCall, version: &str) {
         let kind = match kind {
             ClientCall::Unary => "unary",

@@ -59,6 +59,8 @@ pub struct Node {
 pub(crate) struct Inner {
     /// The IDs, limits and timeouts that the services need.
     pub api: api::member::Config,
+    /// The traffic and space by prefix, user, client and call.
+    pub accounting: Arc<api::top::Accounting>,
     /// The name and client URLs that the member publishes.
     pub attributes: Attributes,
     pub store: Arc<Store>,
@@ -248,6 +250,7 @@ impl Node {
         };
         let inner = Inner {
             api,
+            accounting: Arc::default(),
             attributes: Attributes { name: setup.name.clone(), client_urls },
             store: parts.store.clone(),
             backend: parts.backend.clone(),
