@@ -60,6 +60,7 @@ const PAGES: [(&str, usize); 27] = [
     ("docs/snapshots.md", 11),
     ("docs/space.md", 8),
     ("docs/tls.md", 7),
+    ("docs/top.md", 8),
     ("docs/troubleshooting.md", 16),
     ("docs/upgrades.md", 4),
     ("README.md", 2),

@@ -14,6 +14,7 @@ mod quota_tools;
 mod sockets;
 mod space;
 mod space_settings;
+mod top;
 
 use interop::member::Member;
 
