@@ -146,21 +146,28 @@ pub struct BackupReadResponse {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct QuotaListRequest {
+    /// The number of children to report for each per-child rule. 0 means 5, and the maximum is 100.
     #[prost(uint32, tag = "1")]
     pub max_children: u32,
+    /// Whether to answer from this member's current state, which needs no quorum.
     #[prost(bool, tag = "2")]
     pub serializable: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct QuotaListResponse {
+    /// The ID of the member that answered.
     #[prost(uint64, tag = "1")]
     pub member_id: u64,
+    /// The revision that the counts describe.
     #[prost(int64, tag = "2")]
     pub revision: i64,
+    /// The valid rules, ordered by prefix.
     #[prost(message, repeated, tag = "3")]
     pub rules: ::prost::alloc::vec::Vec<QuotaRule>,
+    /// The rule keys that the member ignores because it cannot read them.
     #[prost(message, repeated, tag = "4")]
     pub unreadable: ::prost::alloc::vec::Vec<QuotaUnreadableRule>,
+    /// The number of rule keys that the member ignores because there are too many.
     #[prost(uint64, tag = "5")]
     pub excess_rules: u64,
 }
@@ -172,25 +179,34 @@ pub struct QuotaRule {
     pub max_keys: ::core::option::Option<u64>,
     #[prost(uint64, optional, tag = "3")]
     pub max_bytes: ::core::option::Option<u64>,
+    /// Whether the limits apply to each child of the prefix separately.
     #[prost(bool, tag = "4")]
     pub each_child: bool,
+    /// Whether writes over the limits are only logged and counted.
     #[prost(bool, tag = "5")]
     pub warn_only: bool,
+    /// The number of live keys under the whole prefix.
     #[prost(uint64, tag = "6")]
     pub keys: u64,
+    /// The size of the live keys' records under the whole prefix.
     #[prost(uint64, tag = "7")]
     pub bytes: u64,
+    /// Whether the member is still counting the existing keys. The counts are lower bounds until it has finished.
     #[prost(bool, tag = "8")]
     pub counting: bool,
+    /// For a per-child rule: the children that are closest to a limit, or furthest over it.
     #[prost(message, repeated, tag = "9")]
     pub children: ::prost::alloc::vec::Vec<QuotaChild>,
+    /// The number of writes that this member refused under this rule since the member started.
     #[prost(uint64, tag = "10")]
     pub refused: u64,
+    /// The number of writes that this member accepted only because the rule was in warn mode.
     #[prost(uint64, tag = "11")]
     pub warned: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct QuotaChild {
+    /// The child's full prefix, including the prefix of the rule.
     #[prost(bytes = "bytes", tag = "1")]
     pub prefix: ::prost::bytes::Bytes,
     #[prost(uint64, tag = "2")]
@@ -200,6 +216,7 @@ pub struct QuotaChild {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct QuotaUnreadableRule {
+    /// The rule's key, truncated if it is longer than any valid rule key.
     #[prost(bytes = "bytes", tag = "1")]
     pub key: ::prost::bytes::Bytes,
     #[prost(string, tag = "2")]
