@@ -23,7 +23,9 @@ const FILES: &[&str] = &[
     "health.proto",
     "reflection.proto",
     "reflection_v1alpha.proto",
+    "top.proto",
     "backup.proto",
+    "quota.proto",
 ];
 
 /// The fields of `InternalRaftRequest` that are boxed. The message is moved several times for each write, and these

@@ -9,9 +9,12 @@ mod images;
 mod left_overs;
 mod memory;
 mod names;
+mod prefix_quotas;
+mod quota_tools;
 mod sockets;
 mod space;
 mod space_settings;
+mod top;
 
 use interop::member::Member;
 
