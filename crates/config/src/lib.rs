@@ -250,6 +250,8 @@ pub struct Config {
     pub strict_reconfig_check: bool,
     /// Whether Raft uses the pre-vote phase.
     pub pre_vote: bool,
+    /// Whether an election starts at once when the leader's process is gone. It requires `pre_vote`.
+    pub fast_failover: bool,
     /// How `auto_compaction_retention` is interpreted: `periodic` or `revision`.
     pub auto_compaction_mode: String,
     /// How much history automatic compaction keeps; see [`Config::compaction_retention`].
@@ -395,6 +397,7 @@ impl Default for Config {
             peer_server_name: String::new(),
             strict_reconfig_check: true,
             pre_vote: true,
+            fast_failover: true,
             auto_compaction_mode: "periodic".to_owned(),
             auto_compaction_retention: "0".to_owned(),
             v2_deprecation: Vec::new(),

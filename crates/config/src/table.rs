@@ -165,7 +165,7 @@ const fn row(
 }
 
 /// The flags outside [`Section::Backup`] that etcd does not have.
-const RETCD_ONLY: [&str; 4] = ["auth-recovery", "compat-version", "join", "space-recovery"];
+const RETCD_ONLY: [&str; 5] = ["auth-recovery", "compat-version", "fast-failover", "join", "space-recovery"];
 
 /// The sentence that marks a retcd extension in the help text and the manual page.
 pub const RETCD_ONLY_NOTE: &str = "This flag is a retcd extension; etcd does not have it.";
@@ -396,6 +396,10 @@ pub static SETTINGS: &[Setting] = &[
     row(Section::Clustering, "discovery-srv-name", File::Same, Slot::Text(at!(discovery_srv_name)), None, "Suffix of the service names that DNS discovery queries."),
     row(Section::Clustering, "strict-reconfig-check", File::Same, Slot::Bool(at!(strict_reconfig_check)), None, "Reject membership changes that would cause a loss of quorum."),
     row(Section::Clustering, "pre-vote", File::Same, Slot::Bool(at!(pre_vote)), None, "Enable the Raft pre-vote phase, so that a member that reconnects does not force an election."),
+    row(Section::Clustering, "fast-failover", File::Same, Slot::Bool(at!(fast_failover)), None,
+        "Start an election without waiting for --election-timeout when the leader's connections close and new ones are \
+         refused. The leader is replaced only if a quorum of members observes this. Has no effect with \
+         --pre-vote=false."),
     row(Section::Clustering, "auto-compaction-retention", File::Same, Slot::Text(at!(auto_compaction_retention)), None, "How much history automatic compaction keeps; see --auto-compaction-mode for the unit. 0 disables automatic compaction."),
     row(Section::Clustering, "auto-compaction-mode", File::Same, Slot::Text(at!(auto_compaction_mode)), None, "Unit of --auto-compaction-retention: periodic (a duration; a number without a unit means hours) or revision (a number of revisions)."),
     row(Section::Clustering, "v2-deprecation", File::Same, Slot::Choices(at!(v2_deprecation), &["write-only", "write-only-skip-check", "write-only-drop-data", "gone"]), Some("write-only"), "Deprecation stage of the v2 store. The value is ignored, and the flag is scheduled for removal in etcd 3.8."),

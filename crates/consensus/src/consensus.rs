@@ -27,6 +27,7 @@ use crate::convert::{
     conf_change_to_crate, conf_state_from_crate, entry_from_crate, entry_to_crate, hard_state_from_crate,
     message_from_crate, message_to_crate, role_from_crate, snapshot_from_crate,
 };
+use crate::failover::{EarlyElection, Verdict};
 use crate::log_lines::{LogLine, logger};
 use crate::read_tags::{self, ReadTags};
 use crate::ready::{Follower, PeerProgress, ProgressState, ReadState, Ready, Role, SoftState, Status};
@@ -154,6 +155,11 @@ pub struct Consensus {
     /// timeouts. The transfer is considered recent until the countdown reaches 0.
     last_transfer: (u64, usize),
     stall: Stall,
+    /// Whether [`Consensus::report_down`] has any effect.
+    fast_failover: bool,
+    early_election: Option<EarlyElection>,
+    /// See [`Consensus::early_term`].
+    early_term: u64,
 }
 
 /// A committed configuration change that removes this member while it is the leader. The change is withheld from the
@@ -221,6 +227,9 @@ impl Consensus {
             pending_removal: None,
             last_transfer: (0, 0),
             stall: Stall::default(),
+            fast_failover: false,
+            early_election: None,
+            early_term: 0,
         };
         consensus.draw_timeout();
         Ok(consensus)
@@ -233,6 +242,10 @@ impl Consensus {
             && raft.election_elapsed + 1 >= raft.randomized_election_timeout();
         if !(would_campaign && self.has_unpersisted_entries()) {
             self.raw.tick();
+            self.after_input();
+        }
+        if let Some(election) = &mut self.early_election {
+            election.tick(&mut self.raw);
             self.after_input();
         }
         self.last_transfer.1 = self.last_transfer.1.saturating_sub(1);
@@ -259,6 +272,14 @@ impl Consensus {
         if message.msg_type == MessageType::MsgReadIndex && self.must_hold_reads() {
             self.hold_read(message);
             return Ok(());
+        }
+        match self.early_election.as_mut().map(|election| election.receive(&mut self.raw, &message)) {
+            None | Some(Verdict::Step) => {}
+            Some(Verdict::Yield) => self.early_election = None,
+            Some(Verdict::Consumed) => {
+                self.after_input();
+                return Ok(());
+            }
         }
         let result = match message.msg_type {
             MessageType::MsgPropose => self.step_proposal(message),
@@ -506,6 +527,29 @@ impl Consensus {
     pub fn report_unreachable(&mut self, id: u64) {
         self.raw.report_unreachable(id);
         self.after_input();
+    }
+
+    /// Sets whether [`Consensus::report_down`] starts an early election. The default is `false`. Without pre-vote the
+    /// setting is ignored, because one false report would then depose the leader.
+    pub fn set_fast_failover(&mut self, is_enabled: bool) {
+        self.fast_failover = is_enabled && self.raw.raft.pre_vote;
+    }
+
+    /// Reports that a peer's process appears to be gone. If fast failover is enabled and that peer is the leader, this
+    /// member forgets the leader and starts a pre-vote. A false report is safe.
+    pub fn report_down(&mut self, id: u64) {
+        let raft = &self.raw.raft;
+        if self.fast_failover && raft.state == StateRole::Follower && id != 0 && raft.leader_id == id {
+            self.early_term = raft.term + 1;
+            self.early_election = Some(EarlyElection::start(&mut self.raw));
+            self.after_input();
+        }
+    }
+
+    /// Returns the term that follows the term of the last leader that was reported down, or 0 if there was none. The
+    /// leader of that term may have been elected before an election timeout had passed.
+    pub fn early_term(&self) -> u64 {
+        self.early_term
     }
 
     /// Reports whether a snapshot was delivered to a peer.
@@ -766,10 +810,12 @@ impl Consensus {
         log.persisted != log.last_index()
     }
 
-    /// Runs after every input and does the following where needed: chooses a new election timeout, completes this
-    /// member's pending removal, and processes the ReadIndex requests that waited for the first commit of the term.
+    /// Runs after every input and does the following where needed: advances an early election, chooses a new election
+    /// timeout, completes this member's pending removal, and processes the ReadIndex requests that waited for the first
+    /// commit of the term.
     #[inline]
     fn after_input(&mut self) {
+        self.early_election.take_if(|election| !election.advance(&mut self.raw));
         let now = (self.raw.raft.term, self.raw.raft.state);
         if now != self.timeout_of {
             // Keep the current election timeout if this member has only become a pre-candidate in the same term,

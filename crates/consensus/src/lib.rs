@@ -18,6 +18,7 @@ mod bootstrap;
 mod check;
 mod consensus;
 mod convert;
+mod failover;
 mod log_lines;
 mod read_tags;
 mod ready;

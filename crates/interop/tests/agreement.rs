@@ -586,7 +586,9 @@ mod members {
     /// without waiting for the request timeout.
     #[test]
     fn puts_that_went_to_a_dead_leader_are_answered_soon() -> anyhow::Result<()> {
-        let mut cluster = Cluster::start(&[&subject(), &subject(), &subject()], &[])?;
+        // With fast failover, the follower would stop forwarding before the puts arrive. `failover::early` tests that
+        // case.
+        let mut cluster = Cluster::start(&[&subject(), &subject(), &subject()], &["--fast-failover=false"])?;
         // Retry, because the puts may be late enough to reach the next leader instead.
         for _ in 0..5 {
             let leader = cluster.leader()?;

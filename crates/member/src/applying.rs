@@ -21,7 +21,7 @@
 
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Release;
+use std::sync::atomic::Ordering::{Acquire, Release};
 use std::time::Duration;
 
 use apply::restore::RestoreError;
@@ -100,7 +100,8 @@ pub trait ApplyHooks {
 
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
-    /// The time added to the TTL of every lease when this member becomes the leader.
+    /// The time added to the TTL of every lease when this member becomes the leader. It is added twice after a fast
+    /// failover.
     pub lease_extension: Duration,
     /// The number of applied entries between two disk snapshots.
     pub snapshot_count: u64,
@@ -219,8 +220,12 @@ impl Applying {
             return;
         }
         if self.leadership.is_leader {
+            // Fast failover skips one election timeout. Give that time back to the leases, so that their holders have
+            // as long to reconnect as after a regular election.
+            let is_early = hooks.standing().early_term.load(Acquire) == term;
+            let extension = self.options.lease_extension * if is_early { 2 } else { 1 };
             let mut lessor = self.shared.lessor.lock();
-            lessor.promote(hooks.now(), self.options.lease_extension);
+            lessor.promote(hooks.now(), extension);
             hooks.standing().primary_term.store(term, Release);
             drop(lessor);
             hooks.standing().leads_and_caught_up.store(true, Release);
@@ -329,8 +334,6 @@ impl DueSnapshot {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::atomic::Ordering::Acquire;
-
     use apply::{Alarms, Quota};
     use bytes::Bytes;
     use env::sim::SimDisk;
@@ -446,6 +449,21 @@ mod tests {
         assert!(
             !recorder.status.leads_and_caught_up.load(Acquire) && !applying.shared.lessor.lock().is_primary()
         );
+    }
+
+    #[test]
+    fn a_fast_failover_gives_the_skipped_election_timeout_to_the_leases() {
+        for (early_term, remaining_seconds) in [(0, 13), (1, 13), (2, 16)] {
+            let (mut applying, mut recorder) = (new(100), Recorder::default());
+            applying.options.lease_extension = Duration::from_secs(3);
+            applying.shared.lessor.lock().grant(types::LeaseId(7), 10, Duration::ZERO).unwrap();
+            recorder.status.early_term.store(early_term, Release);
+            applying.lead(Leadership { term: 2, leader: ID, is_leader: true }, &mut recorder);
+            applying.apply(&[entry(1, None)], &mut recorder).unwrap();
+            let times =
+                applying.shared.lessor.lock().time_to_live(types::LeaseId(7), Duration::ZERO).unwrap();
+            assert_eq!(times.remaining_seconds, Some(remaining_seconds), "early term {early_term}");
+        }
     }
 
     /// Startup reads all entries since the last snapshot into memory, so their total size must be bounded.

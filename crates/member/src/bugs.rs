@@ -21,10 +21,12 @@ pub enum Bug {
     ReadBeforeCaughtUp,
     /// The leader counts ReadIndex acknowledgements by the sender's context, without making it unique.
     RepeatReadContext,
+    /// A voter takes another member's pre-vote request as evidence that the leader is down.
+    TrustPeerEvidence,
 }
 
 impl Bug {
-    pub const ALL: [Self; 9] = [
+    pub const ALL: [Self; 10] = [
         Self::AckBeforeSync,
         Self::SnapshotWithoutLogRecord,
         Self::InstallBeforeSave,
@@ -34,5 +36,6 @@ impl Bug {
         Self::DeposedLeaderEndsLeases,
         Self::ReadBeforeCaughtUp,
         Self::RepeatReadContext,
+        Self::TrustPeerEvidence,
     ];
 }

@@ -94,6 +94,9 @@ pub enum Input {
     TransferLeader(MemberId),
     /// Messages to this peer cannot be delivered.
     PeerUnreachable(MemberId),
+    /// This peer's process appears to be gone: its connections have closed, and new ones are refused. If it is the
+    /// leader and fast failover is enabled, an election starts without waiting for the election timeout.
+    PeerDown(MemberId),
     /// The outcome of sending a snapshot to a peer.
     SnapshotReport {
         to: MemberId,
@@ -235,6 +238,12 @@ impl Member {
         }
     }
 
+    /// Sets whether [`Input::PeerDown`] can start an election. The default is `false`. It has no effect without
+    /// pre-vote.
+    pub fn set_fast_failover(&mut self, is_enabled: bool) {
+        self.consensus.set_fast_failover(is_enabled);
+    }
+
     /// Sets the current time. After sleeping, call this before passing any input, because proposals may have expired.
     pub fn set_time(&mut self, now: Instant) {
         self.now = Some(now);
@@ -299,6 +308,7 @@ impl Member {
             Input::Campaign => self.consensus.campaign(),
             Input::TransferLeader(to) => self.consensus.transfer_leader(to.0),
             Input::PeerUnreachable(peer) => self.consensus.report_unreachable(peer.0),
+            Input::PeerDown(peer) => self.consensus.report_down(peer.0),
             Input::SnapshotReport { to, delivered } => self.consensus.report_snapshot(to.0, delivered),
         }
         self.restore_invariants();
@@ -331,6 +341,9 @@ impl Member {
     /// they may have waited in a socket while this member was paused or partitioned, and their clients may have been
     /// told that they failed.
     fn step(&mut self, mut message: Message) -> Result<(), StepError> {
+        if self.planted == Some(Bug::TrustPeerEvidence) && message.r#type() == MessageType::MsgPreVote {
+            self.consensus.report_down(self.consensus.soft_state().leader);
+        }
         if message.r#type() != MessageType::MsgProp || self.consensus.is_leader() {
             return self.consensus.step(message);
         }
@@ -454,6 +467,16 @@ impl Member {
 
     pub fn leadership(&self) -> Leadership {
         self.leadership
+    }
+
+    /// Returns the current term. It can be ahead of [`Member::leadership`], which only [`Member::effects`] updates.
+    pub fn term(&self) -> u64 {
+        self.consensus.hard_state().term
+    }
+
+    /// Returns the value for [`RaftStatus::early_term`].
+    pub fn early_term(&self) -> u64 {
+        self.consensus.early_term()
     }
 
     /// Returns the Raft configuration.
@@ -653,6 +676,19 @@ mod tests {
         // Proposal 6 expired while it waited in a queue of the server.
         member.handle(Input::Propose(vec![proposal(6, after(6)), proposal(7, after(8))])).unwrap();
         assert_eq!(forwarded(&mut member), [(PEER, "write 7".into(), after(8))]);
+    }
+
+    #[test]
+    fn proposals_wait_for_the_successor_of_a_leader_that_is_down() {
+        let mut member = member_of(&[MEMBER, PEER, THIRD]);
+        member.set_fast_failover(true);
+        member.handle(heartbeat(PEER, 2)).unwrap();
+        member.handle(Input::PeerDown(MemberId(PEER))).unwrap();
+        let later = Instant::now() + Duration::from_secs(7);
+        member.handle(Input::Propose(vec![proposal(1, later)])).unwrap();
+        assert_eq!((forwarded(&mut member), member.early_term()), (vec![], 3));
+        member.handle(heartbeat(THIRD, 3)).unwrap();
+        assert_eq!(forwarded(&mut member), [(THIRD, "write 1".into(), later)]);
     }
 
     /// The queue limit applies only to proposals that wait for a leader.

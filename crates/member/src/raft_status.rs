@@ -15,6 +15,9 @@ pub struct RaftStatus {
     pub applied_term: AtomicU64,
     /// The term in which this member last became the leader and took over lease expiry. Written by the apply thread.
     pub primary_term: AtomicU64,
+    /// The latest term whose leader may have been elected by fast failover, or 0. The Raft thread copies it from
+    /// [`crate::Member::early_term`] when it handles [`crate::Effect::Leadership`].
+    pub early_term: AtomicU64,
     /// Whether this member is the leader and has applied the first entry of its term, and thus all entries of earlier
     /// terms. The apply thread sets this flag. Both the apply thread and the Raft thread can clear it.
     pub leads_and_caught_up: AtomicBool,

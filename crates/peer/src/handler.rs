@@ -28,6 +28,11 @@ pub trait Handler: Send + Sync + 'static {
     /// Reports that a message to member `id` was lost.
     fn report_unreachable(&self, id: MemberId);
 
+    /// Reports that the process of member `id` appears to be gone: all streams with it have ended, and all of its URLs
+    /// refuse connections. Called once per outage, after the last message of those streams was passed to
+    /// [`Handler::step`]. A firewall can cause a false report.
+    fn report_down(&self, _id: MemberId) {}
+
     /// Reports whether a snapshot reached member `id`. Called once for each `MsgSnap`.
     ///
     /// The implementation must not drop this report, even if the Raft thread's queue is full: Raft sends the member no

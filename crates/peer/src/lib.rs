@@ -33,6 +33,7 @@
 mod client;
 pub mod codec;
 mod context;
+mod down;
 mod endpoints;
 mod handler;
 mod identity;

@@ -156,6 +156,11 @@ impl Dialer {
         self.proxies.describe(&PeerUrl::parse(url).ok()?)
     }
 
+    /// Returns whether `url` is dialed without an HTTP proxy.
+    pub(crate) fn is_direct(&self, url: &PeerUrl) -> bool {
+        self.proxies.describe(url).is_none()
+    }
+
     /// Adapts a request to the connection returned by [`Dialer::dial`], which may lead to an HTTP proxy.
     pub(crate) fn address<B>(&self, url: &PeerUrl, request: Request<B>) -> Request<B> {
         self.proxies.address(url, request)

@@ -31,6 +31,7 @@ use types::MemberId;
 
 use crate::codec::{AppendEncoder, Batch, encode_message, link_heartbeat};
 use crate::context::Shared;
+use crate::down::OpenStream;
 use crate::metrics::PeerMetrics;
 use crate::outgoing::Outgoing;
 use crate::status::{Failure, PeerStatus};
@@ -131,7 +132,7 @@ impl Outbox {
     }
 
     /// Returns the response body for a stream that the peer has requested. Any previous stream is closed.
-    pub(crate) fn attach(self: &Arc<Self>) -> StreamBody {
+    pub(crate) fn attach(self: &Arc<Self>, open: OpenStream) -> StreamBody {
         let (stream, replaced, lost) = {
             let mut state = self.state.lock();
             state.last += 1;
@@ -165,6 +166,7 @@ impl Outbox {
             heartbeat: link_ticks(self.shared.config.read_timeout),
             batch: Batch::new(),
             ready: VecDeque::new(),
+            _open: open,
         }
     }
 
@@ -246,6 +248,7 @@ pub(crate) struct StreamBody {
     heartbeat: Interval,
     batch: Batch,
     ready: VecDeque<Bytes>,
+    _open: OpenStream,
 }
 
 impl StreamBody {

@@ -24,6 +24,7 @@ use tokio::time::Instant;
 use types::MemberId;
 
 use crate::context::Shared;
+use crate::down::DownDetector;
 use crate::log::Limiter;
 use crate::metrics::PeerMetrics;
 use crate::outbox::{Offer, Outbox, StreamBody, StreamKind};
@@ -124,6 +125,7 @@ pub(crate) struct Peer {
     base: Base,
     append: Arc<Outbox>,
     message: Arc<Outbox>,
+    down: Arc<DownDetector>,
     paused: Arc<AtomicBool>,
     /// Whether a snapshot is currently being sent to this peer.
     sends_snapshot: Arc<AtomicBool>,
@@ -138,6 +140,7 @@ impl Peer {
         let peer = Self {
             append: outbox(StreamKind::Append),
             message: outbox(StreamKind::Message),
+            down: DownDetector::new(id, shared.clone(), base.picker.clone()),
             paused: Arc::default(),
             sends_snapshot: Arc::default(),
             base,
@@ -160,6 +163,7 @@ impl Peer {
             picker: self.base.picker.clone(),
             status: self.base.status.clone(),
             metrics: self.base.metrics.clone(),
+            down: self.down.clone(),
             paused: self.paused.clone(),
         };
         self.base.spawn(reader.run());
@@ -225,9 +229,10 @@ impl Peer {
 
     /// Returns the response body for a stream that the peer has requested.
     pub(crate) fn attach(&self, kind: StreamKind) -> StreamBody {
+        let open = self.down.stream_opened();
         match kind {
-            StreamKind::Append => self.append.attach(),
-            StreamKind::Message => self.message.attach(),
+            StreamKind::Append => self.append.attach(open),
+            StreamKind::Message => self.message.attach(open),
         }
     }
 

@@ -1,11 +1,12 @@
 //! The reader for an incoming stream. It connects to the peer, decodes and delivers messages, and reconnects when the
 //! stream ends.
 //!
-//! Like etcd, it dials at most once every 100 ms. It closes a stream on which nothing arrives within the read timeout,
-//! because a healthy peer sends three link heartbeats in that time.
+//! Like etcd, it dials once every 100 ms, except for a few quicker attempts after a stream has ended. It closes a stream
+//! on which nothing arrives within the read timeout, because a healthy peer sends three link heartbeats in that time.
 //!
 //! **Source**: etcd `server/etcdserver/api/rafthttp/stream.go` (streamReader).
 
+use std::io::ErrorKind;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -20,6 +21,7 @@ use types::MemberId;
 
 use crate::codec::{AppendDecoder, DecodeError, Decoder, MessageDecoder, is_link_heartbeat};
 use crate::context::Shared;
+use crate::down::DownDetector;
 use crate::identity::{CLUSTER_ID, PreconditionFailed, RAFT_TO, has_streams, text};
 use crate::link::{Link, LinkError, full, read_body};
 use crate::log::Fields;
@@ -28,8 +30,12 @@ use crate::outbox::StreamKind;
 use crate::status::{Failure, PeerStatus};
 use crate::url::{PeerUrl, UrlPicker};
 
-/// The minimum interval between two connection attempts.
+/// The usual interval between two connection attempts.
 const REDIAL_INTERVAL: Duration = Duration::from_millis(100);
+/// The number and the interval of the attempts that follow the end of a stream. A dying process may close its listener
+/// last, so the first attempt can be accepted and then reset. Only a later one shows that the peer is down.
+const QUICK_REDIALS: usize = 5;
+const QUICK_REDIAL_INTERVAL: Duration = Duration::from_millis(10);
 /// The size limit for the body of an error response.
 const MAX_REFUSAL_BYTES: usize = 4096;
 
@@ -75,6 +81,7 @@ pub(crate) struct StreamReader {
     pub(crate) picker: Arc<UrlPicker>,
     pub(crate) status: Arc<PeerStatus>,
     pub(crate) metrics: Arc<PeerMetrics>,
+    pub(crate) down: Arc<DownDetector>,
     /// While this is set, received messages are discarded.
     pub(crate) paused: Arc<AtomicBool>,
 }
@@ -83,22 +90,35 @@ impl StreamReader {
     pub(crate) async fn run(self) {
         self.shared.log().info("started stream reader with remote peer", &self.fields());
         let mut link = Link::new(self.shared.config.dialer.clone(), self.shared.stream_limits());
+        let mut quick_redials = 0;
         loop {
-            let next_dial = Instant::now() + REDIAL_INTERVAL;
+            let dialed = Instant::now();
+            let mut interval = REDIAL_INTERVAL;
             match self.dial(&mut link).await {
-                Ok(body) => self.read(body).await,
+                Ok(body) => {
+                    self.read(body).await;
+                    quick_redials = QUICK_REDIALS;
+                }
                 Err(DialError::Unsupported) => {}
-                Err(error) => self.status.deactivate(self.failure("dial"), error),
+                Err(error) => {
+                    self.status.deactivate(self.failure("dial"), error);
+                    if quick_redials > 0 {
+                        quick_redials -= 1;
+                        interval = QUICK_REDIAL_INTERVAL;
+                    }
+                }
             }
             link.close();
-            sleep_until(next_dial).await;
+            sleep_until(dialed + interval).await;
         }
     }
 
     async fn dial(&self, link: &mut Link) -> Result<Incoming, DialError> {
         let url = self.picker.pick();
         let result = self.dial_url(link, &url).await;
-        if result.is_err() {
+        if let Err(error) = &result {
+            let is_refused = matches!(error, DialError::Link(LinkError::Dial(error)) if error.kind() == ErrorKind::ConnectionRefused);
+            self.down.dial_failed(&url, is_refused);
             self.picker.unreachable(&url);
         }
         result
@@ -167,6 +187,7 @@ impl StreamReader {
 
     /// Reads a stream until it ends.
     async fn read(&self, body: Incoming) {
+        let _open = self.down.stream_opened();
         let incoming = self.status.incoming_stream_opened();
         self.shared.log().info("established TCP streaming connection with remote peer", &self.fields());
         let end = match self.kind {

@@ -128,6 +128,10 @@ impl UrlPicker {
         state.0[state.1].clone()
     }
 
+    pub(crate) fn all(&self) -> Vec<PeerUrl> {
+        self.0.lock().0.clone()
+    }
+
     /// Records that `url` failed and moves to the next URL, unless another task has already done so.
     pub(crate) fn unreachable(&self, url: &PeerUrl) {
         let mut state = self.0.lock();

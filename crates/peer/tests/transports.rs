@@ -46,6 +46,21 @@ fn messages_arrive_in_order_on_both_streams() {
 }
 
 #[test]
+fn a_peer_is_reported_down_only_when_it_also_refuses_connections() {
+    let (one, two) = (node(1, Setting::default()), node(2, Setting::default()));
+    introduce(&one, &two);
+    wait_for_streams(&one, &two);
+    // This closes all streams, but the listener stays open.
+    two.transport.remove_peer(one.id);
+    eventually("the peer is inactive", || one.transport.active_peers() == 0);
+    introduce(&one, &two);
+    eventually("the streams are back", || streams_established(&one) >= 4 && streams_established(&two) >= 4);
+    assert_eq!(*one.member.down.lock(), []);
+    two.transport.stop();
+    eventually("the peer is reported down", || *one.member.down.lock() == [two.id]);
+}
+
+#[test]
 fn large_entries_pass_whole() {
     let (one, two) = (node(1, Setting::default()), node(2, Setting::default()));
     introduce(&one, &two);

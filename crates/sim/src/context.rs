@@ -13,6 +13,7 @@ use env::{Random, SeededRandom};
 use types::{ClusterId, CompatVersion, MemberId};
 
 use crate::bugs::Bug;
+use crate::failover::Failover;
 use crate::node::{Action, Answer, Request};
 use crate::oracle::{CheckResult, Oracle};
 use crate::profile::{MS, Profile, SECOND};
@@ -61,6 +62,13 @@ pub(crate) enum Event {
     Start(usize),
     Fault,
     Repair(crate::faults::Repair),
+    /// The transport of the node in `slot` reports that a peer is down.
+    PeerDown {
+        slot: usize,
+        peer: MemberId,
+    },
+    /// Some followers are told that their leader is down.
+    FalseReports,
     /// The operator takes a backup, or restores one.
     Backup,
     /// The operator restarts a member so that it emulates a different etcd release.
@@ -137,6 +145,10 @@ pub struct Stats {
     /// Membership changes that were applied.
     pub reconfigurations: u64,
     pub elections: u64,
+    /// Elections that a member won after it was told that the previous leader was down.
+    pub early_elections: u64,
+    /// Reports that a leader is down, made without regard to whether it is.
+    pub false_reports: u64,
     /// Events delivered to watchers.
     pub watched: u64,
     /// Leases that expired.
@@ -161,6 +173,8 @@ impl Stats {
         self.snapshots += other.snapshots;
         self.reconfigurations += other.reconfigurations;
         self.elections += other.elections;
+        self.early_elections += other.early_elections;
+        self.false_reports += other.false_reports;
         self.watched += other.watched;
         self.expiries += other.expiries;
         self.compactions += other.compactions;
@@ -186,6 +200,7 @@ pub(crate) struct Context {
     pub(crate) failure: Option<String>,
     pub(crate) stats: Stats,
     pub(crate) network: Network,
+    pub(crate) failover: Failover,
     /// Maps each member ID to the slot of its node, which is an index into the list of nodes.
     pub(crate) slots: BTreeMap<u64, usize>,
     /// The running members, by ID.
@@ -227,6 +242,7 @@ impl Context {
             numbers: 0,
             random,
             trace,
+            failover: Failover::draw(seed, profile.fast_failover),
             profile,
             bug: options.bug,
             oracle: Oracle::new(),

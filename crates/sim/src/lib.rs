@@ -33,6 +33,7 @@ mod backup;
 mod bugs;
 mod client;
 mod context;
+mod failover;
 mod faults;
 mod idle;
 mod node;

@@ -47,6 +47,8 @@ pub(crate) struct Profile {
     pub(crate) end: u64,
     pub(crate) election_ticks: u32,
     pub(crate) pre_vote: bool,
+    /// Whether the run uses fast failover; see [`crate::failover`].
+    pub(crate) fast_failover: bool,
     pub(crate) segment_bytes: u64,
     pub(crate) snapshot_count: u64,
     pub(crate) catch_up_entries: u64,
@@ -131,6 +133,7 @@ impl Profile {
             end: clients_until + SECOND + 13 * second,
             election_ticks: random.pick(&[10, 10, 5]),
             pre_vote,
+            fast_failover: true,
             segment_bytes: random.pick(&[8 << 10, 16 << 10, 64 << 10]),
             snapshot_count: random.pick(&[20, 50, 150, 1000]),
             catch_up_entries: random.pick(&[5, 20, 100, 1000]),

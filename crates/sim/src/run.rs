@@ -9,6 +9,7 @@ use crate::backup::{self, Backup};
 use crate::bugs::Bug;
 use crate::client::Client;
 use crate::context::{Context, Event, Stats};
+use crate::failover;
 use crate::faults;
 use crate::idle::IdleDetector;
 use crate::node::{Answer, Node, name, url};
@@ -121,6 +122,7 @@ impl World {
         ctx.after(SECOND, Event::Compare);
         ctx.after(SECOND, Event::IdleCheck);
         faults::schedule(ctx);
+        failover::schedule(ctx);
         operator::schedule(ctx);
         backup::schedule(ctx);
         releases::schedule(ctx);
@@ -204,6 +206,8 @@ impl World {
             Event::Start(slot) => self.nodes[slot].start(ctx),
             Event::Fault => faults::inject(ctx, &mut self.nodes),
             Event::Repair(repair) => faults::repair(ctx, repair),
+            Event::PeerDown { slot, peer } => failover::deliver(ctx, &mut self.nodes[slot], peer),
+            Event::FalseReports => failover::report_falsely(ctx, &self.nodes),
             Event::Compare => {
                 ctx.after(2 * SECOND, Event::Compare);
                 let result = self.compare(ctx);
@@ -220,7 +224,7 @@ impl World {
     /// connections in random order. Messages on the same connection keep their order.
     fn time_until_resumed(&self, ctx: &Context, event: &Event) -> Option<u64> {
         let (slot, connection) = match event {
-            Event::Node { slot, .. } => (slot, None),
+            Event::Node { slot, .. } | Event::PeerDown { slot, .. } => (slot, None),
             Event::Deliver { from, to, .. } => (to, Some(2 * from)),
             Event::Request { slot, request } => (slot, Some(request.client.wrapping_mul(2) + 1)),
             _ => return None,

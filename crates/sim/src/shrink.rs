@@ -12,7 +12,7 @@ use crate::run::{Options, run};
 type Part = (&'static str, fn(&mut Profile));
 
 /// The parts that can be disabled in addition to the kinds of faults.
-const OTHERS: [Part; 12] = [
+const OTHERS: [Part; 13] = [
     ("watchers", |profile| profile.watchers = 0),
     ("leases", |profile| profile.lease_clients = 0),
     ("other-clients", |profile| profile.clients = 1),
@@ -25,6 +25,7 @@ const OTHERS: [Part; 12] = [
     ("lost-messages", |profile| profile.loss = 0),
     ("doubled-messages", |profile| profile.duplication = 0),
     ("power-cuts-after-votes", |profile| profile.cuts_after_votes = 0),
+    ("fast-failover", |profile| profile.fast_failover = false),
 ];
 
 /// A set of disabled parts of a run. Its text form is a comma-separated list of their names.

@@ -58,6 +58,8 @@ fn five_hundred_seeds_find_nothing() {
         ("snapshots installed", total.snapshots, 200),
         ("membership changes", total.reconfigurations, 100),
         ("elections", total.elections, 800),
+        ("early elections", total.early_elections, 100),
+        ("false reports that the leader is down", total.false_reports, 1000),
         ("watched events", total.watched, 100_000),
         ("expired leases", total.expiries, 500),
         ("compactions", total.compactions, 5000),
@@ -81,7 +83,9 @@ fn five_hundred_seeds_find_nothing() {
 #[test]
 fn a_mistaken_restore_waits_until_every_peer_knows_the_member() {
     let seed = 1_798_296_003_702;
-    assert_eq!(findings(&run_all(seed..seed + 1, Options::default()), ""), "");
+    // Early elections would change the course of this run.
+    let options = Options { without: "fast-failover".parse().unwrap(), ..Options::default() };
+    assert_eq!(findings(&run_all(seed..seed + 1, options), " --without fast-failover"), "");
 }
 
 #[test]

@@ -7,10 +7,10 @@ use proto::etcdserverpb::{StatusRequest, StatusResponse};
 use tokio::task::LocalSet;
 
 use super::small::{checked, figures_of, plan_of};
-use super::{Bench, Figures, STOP_TIMEOUT, Scenario};
+use super::{Bench, Figures, STOP_TIMEOUT, Scenario, failover};
 use crate::load;
 use crate::process::{Server, ServerPlan, wait_serving, warm_memory};
-use crate::wire::{Channel, Method, scheme};
+use crate::wire::{Channel, Method, local_runtime, scheme};
 
 const MEMBERS: u16 = 3;
 const START_TIMEOUT: Duration = Duration::from_secs(120);
@@ -25,10 +25,17 @@ pub(super) fn round(bench: &Bench<'_>, which: usize, scenario: Scenario) -> anyh
         let (authority, started) = (server.authority.clone(), server.started);
         wait_serving(&authority, started, START_TIMEOUT, || server.check_alive())?;
     }
+    if scenario == Scenario::Failover {
+        let (leader, follower) = (find_member(&servers, true)?, find_member(&servers, false)?);
+        let figures = local_runtime()?.block_on(failover::measure(leader.pid(), &follower.authority))?;
+        drop(servers);
+        std::fs::remove_dir_all(&dir)?;
+        return Ok(figures);
+    }
     let mut plan = plan_of(scenario, bench.plan.window);
     plan.pids = servers.iter().map(Server::pid).collect();
     plan.endpoints = match scenario {
-        Scenario::ClusterGet => vec![format!("{}://{}", scheme(), find_follower(&servers)?)],
+        Scenario::ClusterGet => vec![format!("{}://{}", scheme(), find_member(&servers, false)?.authority)],
         _ => servers.iter().map(|server| format!("{}://{}", scheme(), server.authority)).collect(),
     };
     let figures = figures_of(scenario, &checked(load::run(&plan)?)?)?;
@@ -57,19 +64,19 @@ fn plans(bench: &Bench<'_>, which: usize, dir: &std::path::Path) -> Vec<ServerPl
     (0..MEMBERS).map(member).collect()
 }
 
-/// Returns the `host:port` of a follower.
-fn find_follower(servers: &[Server]) -> anyhow::Result<String> {
+/// Returns the leader or a follower.
+fn find_member(servers: &[Server], is_leader: bool) -> anyhow::Result<&Server> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let deadline = Instant::now() + START_TIMEOUT;
     loop {
         for server in servers {
             let status = LocalSet::new().block_on(&runtime, status(&server.authority))?;
             let own = status.header.as_ref().context("the status response has no header")?.member_id;
-            if status.leader != 0 && status.leader != own {
-                return Ok(server.authority.clone());
+            if status.leader != 0 && (status.leader == own) == is_leader {
+                return Ok(server);
             }
         }
-        ensure!(Instant::now() < deadline, "no member became a follower in time");
+        ensure!(Instant::now() < deadline, "the members did not elect a leader in time");
     }
 }
 

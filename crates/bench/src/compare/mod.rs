@@ -6,6 +6,7 @@
 //! core 0, and with `both` it may use both cores.
 
 mod cluster;
+mod failover;
 mod large;
 mod small;
 pub mod table;
@@ -70,13 +71,15 @@ pub enum Scenario {
     ClusterPut,
     /// Three members, with linearizable reads from 64 clients on a follower.
     ClusterGet,
+    /// Three members, whose leader is killed: the time until writes resume.
+    Failover,
     /// Many keys: startup time, memory, and put latency during heavy background operations.
     Large,
 }
 
 impl Scenario {
     fn uses_cluster(self) -> bool {
-        matches!(self, Self::ClusterPut | Self::ClusterGet)
+        matches!(self, Self::ClusterPut | Self::ClusterGet | Self::Failover)
     }
 }
 

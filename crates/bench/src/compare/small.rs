@@ -39,7 +39,7 @@ pub(super) fn plan_of(scenario: Scenario, window: Duration) -> LoadPlan {
     let mut plan = LoadPlan { duration: window, ..Default::default() };
     let (workload, connections, clients) = match scenario {
         Scenario::Put | Scenario::ClusterPut | Scenario::Large => (Workload::Put, 100, 1000),
-        Scenario::Latency => (Workload::Put, 1, 1),
+        Scenario::Latency | Scenario::Failover => (Workload::Put, 1, 1),
         Scenario::Get | Scenario::ClusterGet => (Workload::Get, 16, 64),
         Scenario::Serializable => (Workload::Serializable, 16, 64),
         Scenario::Txn => (Workload::Txn, 100, 1000),
@@ -105,7 +105,7 @@ pub(super) fn figures_of(scenario: Scenario, report: &Report) -> anyhow::Result<
             ("cluster.get_per_second", class("get")?.per_second),
             ("cluster.get_p99_us", class("get")?.p99_us),
         ],
-        Scenario::Latency => {
+        Scenario::Latency | Scenario::Failover => {
             let put = class("put")?;
             vec![("latency.p50_us", put.p50_us), ("latency.p99_us", put.p99_us)]
         }

@@ -68,6 +68,7 @@ fn rows(sync_us: f64) -> Vec<Row> {
     let half = [AtMost(0.5), AtMost(0.25)];
     let four = [AtLeast(4.0), AtLeast(7.0)];
     let quarter = [AtMost(0.25), AtMost(0.25)];
+    let failover = [Absolute(300.0), Absolute(100.0)];
     let latency = [AtMost(0.75), Absolute((sync_us + 100.0).round())];
     vec![
         row(
@@ -119,6 +120,14 @@ fn rows(sync_us: f64) -> Vec<Row> {
             "three members: linearizable get on a follower, p99",
             "cluster.get_p99_us",
             "µs",
+            no_goals,
+            no_goals,
+        ),
+        row("leader's process killed: writes resume after", "failover.resume_ms", "ms", failover, failover),
+        row(
+            "leader's process killed: a waiting client resumes after",
+            "failover.client_ms",
+            "ms",
             no_goals,
             no_goals,
         ),

@@ -41,6 +41,8 @@ pub struct Recorder {
     pub removed: Mutex<BTreeSet<MemberId>>,
     pub told_to_stop: AtomicBool,
     pub unreachable: AtomicU64,
+    /// The peers that were reported down, in order.
+    pub down: Mutex<Vec<MemberId>>,
     pub snapshots_sent: Mutex<Vec<bool>>,
     pub snapshot_bytes: AtomicUsize,
     /// Reading a snapshot fails after this many bytes.
@@ -64,6 +66,7 @@ impl Recorder {
             removed: Mutex::default(),
             told_to_stop: AtomicBool::default(),
             unreachable: AtomicU64::default(),
+            down: Mutex::default(),
             snapshots_sent: Mutex::default(),
             snapshot_bytes: AtomicUsize::default(),
             snapshot_breaks_at: AtomicUsize::new(usize::MAX),
@@ -95,6 +98,10 @@ impl Handler for Recorder {
 
     fn report_unreachable(&self, _: MemberId) {
         self.unreachable.fetch_add(1, Ordering::SeqCst);
+    }
+
+    fn report_down(&self, id: MemberId) {
+        self.down.lock().push(id);
     }
 
     fn report_snapshot(&self, _: MemberId, arrived: bool) {

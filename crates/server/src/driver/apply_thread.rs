@@ -103,6 +103,8 @@ pub struct ServerHooks {
     /// After a leader change, how long requests that were sent to the previous leader may still wait for their
     /// results. The time starts when the first entry of the new leader is applied.
     pub lost_leader_grace: Duration,
+    /// Whether the current batch contains the first entry of a new leader.
+    has_term_begun: bool,
     /// Entries that take longer than this to apply are logged.
     pub slow_apply: Duration,
     /// The alarms as last seen, used to detect changes.
@@ -282,7 +284,7 @@ impl ApplyHooks for ServerHooks {
     }
 
     fn term_began(&mut self, leadership: Leadership) {
-        self.common.progress.settle_lost_leader(self.lost_leader_grace);
+        self.has_term_begun = true;
         if leadership.is_leader {
             let _ = self.duties.send(TaskEvent::BecameLeader);
         }
@@ -315,6 +317,10 @@ impl ApplyHooks for ServerHooks {
             }
             self.answers.flush();
         });
+        // Do this after the flush, so that a request that the previous leader committed gets its real result.
+        if std::mem::take(&mut self.has_term_begun) {
+            self.common.progress.settle_lost_leader(self.lost_leader_grace);
+        }
         self.backend.add_bytes(entries.iter().map(|entry| entry.data.len()).sum());
         if let Some(tap) = &self.tap {
             tap.hand_over(entries);
@@ -371,6 +377,7 @@ impl ServerHooks {
             snapshots,
             duties,
             lost_leader_grace: options.bootstrap.election_timeout(),
+            has_term_begun: false,
             slow_apply: options.slow_apply,
             transport: transport.clone(),
             peers: BTreeMap::new(),

@@ -145,6 +145,8 @@ pub enum Input {
     TransferLeader(MemberId),
     /// Messages to this peer cannot be delivered.
     PeerUnreachable(MemberId),
+    /// This peer's connections have closed, and new ones are refused.
+    PeerDown(MemberId),
     /// Reports the outcome of sending a snapshot to a peer.
     SnapshotReport {
         /// The peer that the snapshot was sent to.

@@ -11,7 +11,7 @@ use backend::Backend;
 use consensus::StepError;
 use member::{Effect, Member};
 use parking_lot::Mutex;
-use types::Entry;
+use types::{Entry, MemberId};
 
 use super::apply_thread::{ApplyWork, Machine};
 use super::log_thread::{LogWork, LogWriter};
@@ -120,7 +120,7 @@ impl RaftThread {
     }
 
     /// Handles one input. Returns `false` if the thread must stop.
-    fn take(&mut self, input: Input) -> Result<bool, consensus::Error> {
+    fn take(&mut self, input: Input) -> Result<bool, RaftError> {
         let input = match input {
             Input::Propose(proposals) => member::Input::Propose(proposals),
             Input::ProposeConfChange(change) => member::Input::ProposeConfChange(change),
@@ -135,6 +135,7 @@ impl RaftThread {
             Input::ReadIndex(round) => member::Input::ReadIndex(round),
             Input::TransferLeader(to) => member::Input::TransferLeader(to),
             Input::PeerUnreachable(peer) => member::Input::PeerUnreachable(peer),
+            Input::PeerDown(peer) => return self.peer_down(peer).map(|()| true),
             Input::SnapshotReport { to, delivered } => member::Input::SnapshotReport { to, delivered },
             Input::Status(answer) => {
                 // The requester may have stopped waiting.
@@ -158,6 +159,22 @@ impl RaftThread {
         };
         self.member.handle(input)?;
         Ok(true)
+    }
+
+    /// Tells the member that a peer is down, and reports the early election if one starts.
+    fn peer_down(&mut self, peer: MemberId) -> Result<(), RaftError> {
+        // Dispatch the effects before and after the input, so that a change of leader can only be its result.
+        self.route()?;
+        let before = self.member.leadership();
+        self.member.handle(member::Input::PeerDown(peer))?;
+        self.route()?;
+        if self.member.leadership().leader != before.leader {
+            self.common.progress.lost_leader_is_down(self.heartbeat);
+            self.common.metrics.early_elections.inc();
+            log::warn!("the leader closed its connections and refuses new ones; not waiting for the election timeout",
+                "local-member-id" => self.member.id(), "leader-member-id" => peer, "term" => before.term);
+        }
+        Ok(())
     }
 
     /// Dispatches the member's effects until none are left.
@@ -188,6 +205,7 @@ impl RaftThread {
                         }
                     }
                     Effect::Leadership(leadership) => {
+                        self.common.progress.early_term.store(self.member.early_term(), Release);
                         self.common.progress.set_leadership(leadership);
                         let _ = self.common.to_apply.send(ApplyWork::Leadership(leadership));
                         if leadership.leader.0 != 0 {

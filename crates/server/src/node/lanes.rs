@@ -36,7 +36,7 @@ use apply::{ApplyError, Reply};
 use bytes::{Bytes, BytesMut};
 use env::cpu_cache;
 use futures_util::StreamExt;
-use futures_util::future::{join, join3};
+use futures_util::future::join3;
 use futures_util::stream::FuturesUnordered;
 use member::Proposal;
 use parking_lot::Mutex;
@@ -268,9 +268,11 @@ pub fn enter(
         let _last = ForgetWaiters(&lane);
         // Poll `flush` first, so that the Raft thread gets new work before this thread builds responses.
         let (flush, deliver) = (lane.flush_outbox(), lane.deliver(&lanes.ports[usize::from(index)]));
-        // Put the two timer loops into a `FuturesUnordered`, which polls a future only after that future was woken.
-        // Otherwise `join3` would poll both timers for every proposal and every answer.
-        let timed = FuturesUnordered::from_iter([join(lane.sweep(), lane.expire_client_deadlines())]);
+        // Put the timer loops into a `FuturesUnordered`, which polls a future only after that future was woken.
+        // Otherwise `join3` would poll all timers for every proposal and every answer.
+        let timers =
+            join3(lane.sweep(), lane.expire_client_deadlines(), lane.fail_requests_to_lost_leaders());
+        let timed = FuturesUnordered::from_iter([timers]);
         join3(flush, deliver, timed.count()).await;
     }
 }
@@ -521,25 +523,33 @@ impl Lane {
             let answered = self.progress.applied.load(Acquire);
             tokio::time::sleep(SWEEP_INTERVAL).await;
             let now = Instant::now();
-            let lost_before = self.progress.lost_before(now);
             let handed_out = self.progress.handed_out.load(Acquire);
-            let verdict = |waiter: &mut Waiter| match waiter.deadline <= now {
-                true => {
-                    let last = *waiter.timeout_after_index.get_or_insert(handed_out);
-                    (answered >= last).then_some(Unanswered::Timeout)
-                }
-                false => lost_before.filter(|lost| waiter.started < *lost).map(|_| Unanswered::LeaderLost),
-            };
-            let overdue: Vec<(u64, Unanswered)> = self
-                .waiters
-                .borrow_mut()
-                .iter_mut()
-                .filter_map(|(id, waiter)| Some((*id, verdict(waiter)?)))
-                .collect();
-            for (id, reason) in overdue {
-                self.fail(id, Some(reason));
+            self.fail_all(Unanswered::Timeout, |waiter| {
+                waiter.deadline <= now && answered >= *waiter.timeout_after_index.get_or_insert(handed_out)
+            });
+        }
+    }
+
+    /// At the end of the grace period after each leader change, fails the requests that began under the old leader.
+    async fn fail_requests_to_lost_leaders(&self) {
+        let mut grace_ends = self.progress.grace_ends();
+        while grace_ends.changed().await.is_ok() {
+            let Some(end) = *grace_ends.borrow_and_update() else { continue };
+            tokio::time::sleep_until(end.into()).await;
+            if let Some(lost) = self.progress.lost_before(end) {
+                self.fail_all(Unanswered::LeaderLost, |waiter| waiter.started < lost);
             }
         }
+    }
+
+    fn fail_all(&self, reason: Unanswered, mut is_due: impl FnMut(&mut Waiter) -> bool) {
+        let due: Vec<u64> = self
+            .waiters
+            .borrow_mut()
+            .iter_mut()
+            .filter_map(|(id, waiter)| is_due(waiter).then_some(*id))
+            .collect();
+        due.into_iter().for_each(|id| self.fail(id, Some(reason)));
     }
 
     /// Removes waiters whose client deadline has passed.

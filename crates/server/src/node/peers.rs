@@ -189,6 +189,10 @@ impl Handler for PeerSide {
         let _ = self.common.to_raft.send(Input::PeerUnreachable(id));
     }
 
+    fn report_down(&self, id: MemberId) {
+        let _ = self.common.to_raft.send(Input::PeerDown(id));
+    }
+
     fn report_snapshot(&self, id: MemberId, arrived: bool) {
         let _ = self.common.to_raft.send(Input::SnapshotReport { to: id, delivered: arrived });
     }

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use member::{Leadership, RaftStatus};
 use parking_lot::Mutex;
+use tokio::sync::watch;
 use types::MemberId;
 
 /// The member's [`RaftStatus`], plus the commit index and the history of leadership. Each field has a single writer.
@@ -26,6 +27,8 @@ pub struct Progress {
     /// Whether this member is a learner. Written by the apply thread.
     pub is_learner: AtomicBool,
     changes: Mutex<Changes>,
+    /// Announces the end of each grace period that [`Progress::settle_lost_leader`] starts.
+    grace_ends: watch::Sender<Option<Instant>>,
     /// This member does not run the data consistency check before this time, because another member is running it.
     checks_suspended_until: Mutex<Option<Instant>>,
 }
@@ -35,6 +38,8 @@ pub struct Progress {
 struct Changes {
     /// The time at which the previous leader was lost.
     lost: Option<Instant>,
+    /// The shorter grace period that applies if the previous leader was reported down.
+    short_grace: Option<Duration>,
     /// The time at which the latest leader became known.
     elected: Option<Instant>,
     /// The time at which the previous leader was lost, and the end of the grace period that follows. After the grace
@@ -68,7 +73,7 @@ impl Progress {
         if before != now {
             let mut changes = self.changes.lock();
             if before != 0 {
-                changes.lost = Some(Instant::now());
+                (changes.lost, changes.short_grace) = (Some(Instant::now()), None);
             }
             if now != 0 {
                 changes.elected = Some(Instant::now());
@@ -79,6 +84,18 @@ impl Progress {
         self.is_leader.store(leadership.is_leader, Release);
     }
 
+    /// Records that the leader that was just lost is down, and limits the grace period to `grace`. A process that is
+    /// gone forwards nothing, so the period only has to cover a request that began just before the loss and was then
+    /// sent to the new leader.
+    pub fn lost_leader_is_down(&self, grace: Duration) {
+        self.changes.lock().short_grace = Some(grace);
+    }
+
+    /// Returns a receiver of the time at which each grace period ends.
+    pub(crate) fn grace_ends(&self) -> watch::Receiver<Option<Instant>> {
+        self.grace_ends.subscribe()
+    }
+
     /// Starts the grace period for requests that were sent to the previous leader. The apply thread calls this when
     /// it has applied the first entry of a new leader.
     ///
@@ -87,7 +104,9 @@ impl Progress {
     pub fn settle_lost_leader(&self, grace: Duration) {
         let mut changes = self.changes.lock();
         if let Some(lost) = changes.lost {
-            changes.settled = Some((lost, Instant::now() + grace));
+            let end = Instant::now() + changes.short_grace.unwrap_or(grace);
+            changes.settled = Some((lost, end));
+            self.grace_ends.send_replace(Some(end));
         }
     }
 
@@ -138,6 +157,21 @@ mod tests {
 
     fn led_by(leader: u64, term: u64) -> Leadership {
         Leadership { term, leader: MemberId(leader), is_leader: false }
+    }
+
+    #[test]
+    fn the_grace_period_is_short_only_for_a_leader_that_is_down() {
+        let (progress, grace) = (Progress::default(), Duration::from_secs(3600));
+        progress.set_leadership(led_by(1, 2));
+        for (term, is_down) in [(3, true), (4, false)] {
+            progress.set_leadership(led_by(0, term - 1));
+            if is_down {
+                progress.lost_leader_is_down(Duration::ZERO);
+            }
+            progress.set_leadership(led_by(2, term));
+            progress.settle_lost_leader(grace);
+            assert_eq!(progress.lost_before(Instant::now()).is_some(), is_down);
+        }
     }
 
     #[test]

@@ -311,8 +311,10 @@ fn assemble(
     let rules = Applying::new(applying(options), parts.applier, parts.shared, parts.snapshot_index);
     let machine = Arc::new(Mutex::new(Machine { rules, around, snap_dir: setup.snap_dir() }));
     let apply_thread = ApplyThread { machine: machine.clone(), work: work.apply };
+    let mut member = parts.member;
+    member.set_fast_failover(options.fast_failover);
     let raft_thread = RaftThread {
-        member: parts.member,
+        member,
         inputs: work.raft,
         log,
         machine,

@@ -37,6 +37,8 @@ pub struct Options {
     pub discovery: Option<crate::config::Discovery>,
     /// Whether to shorten the first election timeout after startup (`--initial-election-tick-advance`).
     pub initial_election_tick_advance: bool,
+    /// Whether an election starts at once when the leader's process is gone (`--fast-failover`).
+    pub fast_failover: bool,
     /// The source address of peer connections, if one was chosen.
     pub local_address: Option<std::net::IpAddr>,
     /// The read timeout of peer connections (`--raft-read-timeout`).
@@ -147,6 +149,7 @@ impl Options {
                 bcrypt_cost: bcrypt_cost(config.bcrypt_cost),
             },
             initial_election_tick_advance: config.initial_election_tick_advance,
+            fast_failover: config.fast_failover,
             local_address: local_address(config),
             raft_read_timeout: config.raft_read_timeout.to_std(),
             raft_write_timeout: config.raft_write_timeout.to_std(),

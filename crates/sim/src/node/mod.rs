@@ -38,6 +38,7 @@ use wal::Wal;
 
 use crate::bugs::Bug;
 use crate::context::{Contact, Context, Event, Packet};
+use crate::failover::{self, VoterCheck};
 use crate::profile::{MS, SECOND};
 use crate::random::Draw;
 use background::AdmissionRefused;
@@ -161,6 +162,7 @@ pub(crate) struct Running {
     pub(crate) shared: Arc<Shared>,
     pub(crate) hub: Hub,
     pub(crate) leadership: Leadership,
+    voter_check: VoterCheck,
     /// The effects (such as sends and WAL writes) that `member` has requested and that the node has not performed yet.
     effects: VecDeque<Effect>,
     /// Inputs that arrived while the Raft loop was blocked on its own WAL write.
@@ -353,6 +355,7 @@ impl Node {
             compaction_batch: ctx.profile.compaction_batch,
         };
         let (mut member, stored) = (parts.member, parts.applier.position());
+        member.set_fast_failover(ctx.failover.is_enabled(self.slot));
         let mut rules = Applying::new(options, parts.applier, parts.shared.clone(), snapshot);
         if let Some(Bug::Member(bug)) = ctx.bug {
             member.plant(bug);
@@ -374,6 +377,7 @@ impl Node {
             shared: parts.shared,
             hub,
             leadership: Leadership::default(),
+            voter_check: VoterCheck::new(ctx, self.slot),
             effects: VecDeque::new(),
             deferred_inputs: Vec::new(),
             worker,
@@ -433,6 +437,7 @@ impl Node {
         self.epoch += 1;
         if let Some(running) = self.running.take() {
             ctx.contacts.remove(&running.id);
+            failover::process_ended(ctx, self.slot, running.id);
         }
     }
 
@@ -664,6 +669,7 @@ impl Node {
         }
         running.member.set_time(ctx.instant(ctx.now));
         for input in inputs {
+            running.voter_check.input(&running.member, &input);
             running.member.handle(input)?;
         }
         self.drive(running, ctx)
@@ -724,6 +730,7 @@ impl Node {
         });
         if leadership.is_leader && !running.leadership.is_leader {
             ctx.stats.elections += 1;
+            ctx.stats.early_elections += u64::from(running.member.early_term() == leadership.term);
             let member = &running.member;
             let term_of = |index| member.position_of(index).map(|position| position.term);
             let (id, last) = (running.id.0, member.progress().log.1);
@@ -731,6 +738,7 @@ impl Node {
             ctx.check(result);
         }
         running.leadership = leadership;
+        running.standing.early_term.store(running.member.early_term(), Release);
         running.standing.follow(leadership);
         running.work.push_back(apply::Work::Leadership(leadership));
         self.wake_apply(running, ctx);
@@ -740,6 +748,7 @@ impl Node {
         use raftpb::MessageType as Kind;
         let kind = message.r#type();
         let (id, term) = (running.id.0, message.term());
+        ctx.check(running.voter_check.sent(&message));
         let vote = match kind {
             Kind::MsgVote => Some(id),
             Kind::MsgVoteResp if !message.reject() => Some(message.to()),

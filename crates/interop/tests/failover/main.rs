@@ -5,8 +5,10 @@
 //! | `RETCD_FAILOVER_ROUNDS` | The number of kills | 3 |
 //! | `RETCD_FAILOVER_LIMIT_MS` | The longest allowed outage | 15000 |
 //!
-//! The goal is two election timeouts, or 2000 ms. Measure that on an idle machine, because disk latency and noise
+//! The goal is 300 ms. Measure that on an idle machine, because disk latency and noise
 //! dominate on a busy one. To measure upstream etcd, set `RETCD_SUBJECT=.cache/etcd/3.5/etcd`.
+
+mod early;
 
 use std::time::{Duration, Instant};
 
