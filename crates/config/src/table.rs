@@ -398,7 +398,7 @@ pub static SETTINGS: &[Setting] = &[
     row(Section::Clustering, "pre-vote", File::Same, Slot::Bool(at!(pre_vote)), None, "Enable the Raft pre-vote phase, so that a member that reconnects does not force an election."),
     row(Section::Clustering, "fast-failover", File::Same, Slot::Bool(at!(fast_failover)), None,
         "Start an election without waiting for --election-timeout when the leader's connections close and new ones are \
-         refused. The leader is replaced only if a quorum of members observes this. Has no effect with \
+         refused. The leader is replaced only if a quorum of members observes this. It has no effect with \
          --pre-vote=false."),
     row(Section::Clustering, "auto-compaction-retention", File::Same, Slot::Text(at!(auto_compaction_retention)), None, "How much history automatic compaction keeps; see --auto-compaction-mode for the unit. 0 disables automatic compaction."),
     row(Section::Clustering, "auto-compaction-mode", File::Same, Slot::Text(at!(auto_compaction_mode)), None, "Unit of --auto-compaction-retention: periodic (a duration; a number without a unit means hours) or revision (a number of revisions)."),

@@ -10,6 +10,8 @@
 //! messages ([`StepError`]), translates configuration change types, delays reads until the term has a committed entry,
 //! and removes the crate's extra fields from outgoing messages.
 //!
+//! It adds one thing to Raft: [`Consensus::report_down`] starts an election without waiting for the election timeout.
+//!
 //! **Source**: etcd raft v3.5 to v3.7 for behaviour on the wire; the `raft` crate 0.7.0.
 
 #![forbid(unsafe_code)]

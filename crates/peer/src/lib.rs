@@ -13,6 +13,7 @@
 //!   snapshot is sent in a POST request together with its database.
 //! * The member implements [`Handler`] to receive Raft messages and to serve the non-Raft requests of its peers. It
 //!   uses [`Client`] to make such requests itself.
+//! * When a peer's streams end and its URLs refuse connections, the transport calls [`Handler::report_down`].
 //! * The caller provides TLS by implementing [`net::Security`].
 //!
 //! # Invariants

@@ -71,7 +71,7 @@ pub enum Scenario {
     ClusterPut,
     /// Three members, with linearizable reads from 64 clients on a follower.
     ClusterGet,
-    /// Three members, whose leader is killed: the time until writes resume.
+    /// Three members, whose leader is killed with SIGKILL: the time until writes resume.
     Failover,
     /// Many keys: startup time, memory, and put latency during heavy background operations.
     Large,

@@ -88,7 +88,7 @@ families! {
         store_watch_requests "etcd_debugging_store_watch_requests_total" "Number of watch requests to the v2 store. Always 0, because there is no v2 store.";
         proxy_events_coalescing "etcd_grpc_proxy_events_coalescing_total" "Number of events that the gRPC proxy has delivered to watchers that share one upstream watch.";
         apply_batch_entries "retcd_apply_batch_entries_total" "Number of Raft log entries that this member has applied since it started. Divide by retcd_apply_batch_duration_seconds_count for the average number of entries per batch.";
-        early_elections "retcd_early_elections_total" "Number of times that this member stopped following the leader without waiting for the election timeout, because the leader's connections closed and new ones were refused (see --fast-failover).";
+        early_elections "retcd_early_elections_total" "Number of times that this member stopped following the leader without waiting for the election timeout, because the leader's connections closed and new ones were refused (see --fast-failover). It also counts cases in which the other members kept the leader.";
         space_recovery_compactions "retcd_space_recovery_compactions_total" "Number of automatic compactions that this member has started because the data in use was close to the backend quota (see --space-recovery).";
         quota_changes_refused "retcd_quota_changes_refused_total" "Number of times that this member refused to lower its backend quota after quota-backend-bytes was changed in its configuration file. A lower quota is refused if the data in use would exceed it.";
     }
