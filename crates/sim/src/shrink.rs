@@ -26,6 +26,7 @@ const OTHERS: [Part; 13] = [
     ("lost-messages", |profile| profile.loss = 0),
     ("doubled-messages", |profile| profile.duplication = 0),
     ("power-cuts-after-votes", |profile| profile.cuts_after_votes = 0),
+    ("fast-failover", |profile| profile.fast_failover = false),
 ];
 
 /// A set of disabled parts of a run. Its text form is a comma-separated list of their names.
