@@ -5,12 +5,14 @@
 //! - [`http`](mod@http): the health, version and metrics endpoints on the same port.
 //! - `json`: the JSON gateway, which turns HTTP requests into gRPC calls.
 //! - [`listen`]: resolves listen addresses and binds sockets.
+//! - [`cores`]: the number of cores that thread pools use.
 //! - [`error`]: etcd's table of errors.
 //! - [`member`]: the interface through which the services use the member.
 //!
 //! This crate deliberately contains no Raft, storage or member timers. The services reach the member only through the
 //! [`Member`] trait.
 
+pub mod cores;
 pub mod error;
 pub mod grpc;
 pub mod http;

@@ -137,6 +137,14 @@ impl View {
         })
     }
 
+    /// Returns revisions that divide the committed records into ranges of `pages` leaf pages each. The revisions are in
+    /// ascending order unless the file is corrupt.
+    pub fn record_bounds(&self, pages: usize) -> Result<Vec<Revision>, Error> {
+        let Some(bucket) = self.base.bucket(BucketId::Key.name())? else { return Ok(Vec::new()) };
+        let keys = bucket.dividing_keys(pages)?.into_iter();
+        Ok(keys.filter_map(|key| RecordKey::decode(key).ok()).map(|key| key.revision).collect())
+    }
+
     /// Returns the newest revision that is committed to the file, if there is one.
     pub fn last_committed(&self) -> Result<Option<Revision>, Error> {
         let Some(bucket) = self.base.bucket(BucketId::Key.name())? else { return Ok(None) };

@@ -195,7 +195,7 @@ struct CompareArgs {
     /// Length of each measurement in seconds.
     #[arg(long, default_value_t = 8.0)]
     seconds: f64,
-    /// Number of keys in the large scenario.
+    /// Number of keys in the large and start scenarios.
     #[arg(long, default_value_t = 1_000_000)]
     large_keys: u64,
     /// First of six consecutive ports to use, or of nine with --separate-http-port.

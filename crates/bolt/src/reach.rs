@@ -94,6 +94,8 @@ pub(crate) fn for_each_span(
             for index in (0..page.count()).rev() {
                 waiting.push(page.branch(index)?.child);
             }
+            // Without readahead, a file that is not in the page cache would be read one page at a time.
+            snapshot.will_need(waiting.iter().rev().take(page.count()).copied());
         }
     }
     Ok(())

@@ -155,6 +155,31 @@ impl<'tx> Bucket<'tx> {
         Iter { cursor: self.cursor(), failed: false }
     }
 
+    /// Returns keys that divide the bucket into ranges of `leaves` leaf pages each. The keys need not exist. Only
+    /// branch pages and the first leaf are read. In a corrupt file, the keys may be out of order.
+    pub fn dividing_keys(&self, leaves: usize) -> Result<Vec<&'tx [u8]>, Error> {
+        let mut level = vec![self.first_page()?];
+        if level[0].is_leaf() {
+            return Ok(Vec::new());
+        }
+        for _ in 0..MAX_DEPTH {
+            let is_last = self.snapshot.page(level[0].branch(0)?.child)?.is_leaf();
+            let children = level.iter().flat_map(|page| (0..page.count()).map(move |index| (page, index)));
+            let children = children.take(self.snapshot.meta.high_water as usize);
+            if is_last {
+                let firsts = children.step_by(leaves.max(1)).skip(1);
+                return Ok(firsts.map(|(page, index)| page.key(index)).collect::<Result<_, _>>()?);
+            }
+            let below = children.map(|(page, index)| self.snapshot.page(page.branch(index)?.child));
+            level = below.collect::<Result<_, _>>()?;
+            if level.is_empty() || level.iter().any(|page| page.is_leaf()) {
+                // The leaves are at different depths, which happens only in a corrupt file.
+                return Ok(Vec::new());
+            }
+        }
+        Err(PageFault::TooDeep.on(self.header.root).into())
+    }
+
     /// Looks up several keys at once, returning for each what [`Bucket::get`] would.
     ///
     /// All keys descend the tree together, one level at a time. Most pages are not in the CPU cache, and this lets

@@ -1,22 +1,24 @@
-//! The store's state (the index and the revisions), and how it is rebuilt at startup.
+//! The store's state (the index and the revisions). [`crate::restore`] rebuilds it at startup.
 //!
 //! A read-write lock guards the state. It is held for one index operation or one chunk of a walk, and never during disk
 //! I/O. There is at most one write transaction at a time. Its index entries are newer than the current revision, so
 //! readers ignore them until that revision is published.
 
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
-use backend::{Backend, Error as BackendError, schema};
+use backend::{Backend, Error as BackendError};
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
-use types::{BytesArena, KeyRange, LeaseId, LogPosition, RecordKey, Revision};
+use types::{BytesArena, KeyRange, LeaseId, LogPosition, Revision};
 
 use crate::compact::CompactionJob;
 use crate::hash::HashKv;
-use crate::index::{Found, Index, MAX_SUB, Stamp};
+use crate::index::{Found, Index};
 use crate::range::Unread;
-use crate::record::{self, MalformedRecord};
+use crate::record::MalformedRecord;
+use crate::restore::{CallingThread, Threads, restore};
 
 /// After a transaction, the memory of `State::uncommitted` is reused for the next transaction if its capacity is at
 /// most this many keys.
@@ -112,6 +114,8 @@ impl Received {
 #[derive(Debug)]
 pub struct Store {
     pub(crate) backend: Backend,
+    /// The threads that build the index of a received database.
+    threads: Arc<dyn Threads>,
     pub(crate) state: RwLock<State>,
     /// The lock that a write transaction holds while it is open. The arena inside provides the memory for the
     /// transaction's records.
@@ -201,10 +205,19 @@ impl Store {
         backend: Backend,
         report_progress: &mut dyn FnMut(f64),
     ) -> Result<(Self, Restored), ReadError> {
-        let (state, restored) = restore(&backend, report_progress)?;
+        Self::open_in_parallel(backend, Arc::new(CallingThread), report_progress)
+    }
+
+    /// Like [`Store::open_with_progress`], but builds the index on `threads`, now and in [`Store::read_received`].
+    pub fn open_in_parallel(
+        backend: Backend,
+        threads: Arc<dyn Threads>,
+        report_progress: &mut dyn FnMut(f64),
+    ) -> Result<(Self, Restored), ReadError> {
+        let (state, restored) = restore(&backend, &*threads, report_progress)?;
         let (writer, hashes) = (Mutex::default(), Mutex::new(Vec::new()));
         let (state, counters, unread) = (RwLock::new(state), Counters::default(), Unread::default());
-        Ok((Self { backend, state, writer, hashes, unread, counters }, restored))
+        Ok((Self { backend, threads, state, writer, hashes, unread, counters }, restored))
     }
 
     /// Replaces the database with a received one. Combines [`Store::read_received`] and [`Store::replace_by`].
@@ -219,7 +232,7 @@ impl Store {
     /// Fails if the received database is unusable.
     pub fn read_received(&self, new_db: &Path) -> Result<Received, ReadError> {
         let backend = self.backend.open_other(new_db)?;
-        let (state, restored) = restore(&backend, &mut |_| {})?;
+        let (state, restored) = restore(&backend, &*self.threads, &mut |_| {})?;
         // Building the index loaded every page of the database into memory. Release the pages, because few of them will
         // be needed soon.
         backend.release_resident();
@@ -294,52 +307,4 @@ impl Store {
     pub fn index_memory(&self) -> usize {
         self.state.read().index.memory()
     }
-}
-
-/// The number of records read between two progress reports.
-const RECORDS_PER_PROGRESS_REPORT: usize = 1 << 16;
-
-/// Builds the state by reading all records once, in revision order.
-fn restore(backend: &Backend, report_progress: &mut dyn FnMut(f64)) -> Result<(State, Restored), ReadError> {
-    let view = backend.view();
-    let compacted = schema::finished_compact_revision(&view)?.unwrap_or(-1);
-    let scheduled = schema::scheduled_compact_revision(&view)?.unwrap_or(0);
-    let mut index = Index::default();
-    let mut attached: Vec<(Bytes, LeaseId, Revision)> = Vec::new();
-    let mut last = 1;
-    let newest = view.last_committed()?.map_or(1, |revision| revision.main.max(1));
-    for (count, item) in view.records(Revision::default(), Revision::new(i64::MAX, i64::MAX))?.enumerate() {
-        let (RecordKey { revision, tombstone }, value) = item?;
-        if count % RECORDS_PER_PROGRESS_REPORT == RECORDS_PER_PROGRESS_REPORT - 1 {
-            report_progress((revision.main as f64 / newest as f64).min(1.0));
-        }
-        if revision.main <= 0 || !(0..=MAX_SUB).contains(&revision.sub) {
-            return Err(ReadError::ImpossibleRevision { revision });
-        }
-        let fields = record::parse(&value).map_err(|source| ReadError::Malformed { revision, source })?;
-        let stamp = match tombstone {
-            true => Stamp::tombstone(revision),
-            false => Stamp::put(revision, fields.lease != 0).with_record_len(value.len()),
-        };
-        index.restore(fields.key, stamp, fields.create_revision, fields.version);
-        if !tombstone && fields.lease != 0 {
-            attached.push((Bytes::copy_from_slice(fields.key), LeaseId(fields.lease), revision));
-        }
-        last = revision.main;
-    }
-    // Only the newest record of a key determines its lease.
-    attached.retain(|(key, _, revision)| {
-        index.entry(key).is_some_and(|entry| entry.last().revision() == *revision)
-    });
-    let current = last.max(compacted).max(scheduled);
-    // A compaction is unfinished if it was scheduled but not completed. As in etcd, a compaction at revision 0 is not
-    // resumed, because it would delete nothing.
-    let unfinished = scheduled > compacted.max(0);
-    let resume_compaction = unfinished.then(|| CompactionJob::new(scheduled, compacted, false, 0));
-    let compacted = if unfinished { scheduled } else { compacted };
-    let attachments = attached.into_iter().map(|(key, lease, _)| (key, lease)).collect();
-    Ok((
-        State { index, current, compacted, epoch: 0, uncommitted: Vec::new() },
-        Restored { attachments, resume_compaction },
-    ))
 }

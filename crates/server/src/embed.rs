@@ -294,7 +294,7 @@ fn announce(config: &Config) -> Result<(), RunError> {
     let initial_cluster = if member_initialized { String::new() } else { config.initial_cluster.clone() };
     let facts = startup::StartFacts {
         member_initialized,
-        cpus: std::thread::available_parallelism().map_or(1, usize::from),
+        cpus: api::cores::usable(),
         initial_cluster,
         compaction_retention: config.compaction_retention().map_err(RunError::Fatal)?,
     };

@@ -285,7 +285,7 @@ impl State {
 }
 
 fn thread_limit() -> usize {
-    (std::thread::available_parallelism().map_or(1, usize::from) / 2).max(1)
+    (crate::cores::usable() / 2).max(1)
 }
 
 /// Fills `bytes` with random data from the operating system.

@@ -40,7 +40,7 @@ pub(super) struct Filled {
     pub(super) figures: Figures,
 }
 
-fn space(keys: u64) -> KeySpace {
+pub(super) fn space(keys: u64) -> KeySpace {
     KeySpace { prefix: "large/".into(), keys, key_bytes: 24, value_bytes: 100, sequential: true }
 }
 

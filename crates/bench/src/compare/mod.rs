@@ -8,6 +8,7 @@
 mod cluster;
 mod large;
 mod small;
+mod start;
 pub mod table;
 
 use std::collections::BTreeMap;
@@ -72,6 +73,8 @@ pub enum Scenario {
     ClusterGet,
     /// Many keys: startup time, memory, and put latency during heavy background operations.
     Large,
+    /// Startup time with many keys, and with ten times as many.
+    Start,
 }
 
 impl Scenario {
@@ -219,6 +222,7 @@ impl Bench<'_> {
     fn scenario(&self, scenario: Scenario, results: &mut Results) -> anyhow::Result<()> {
         let name = scenario.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default();
         let filled = match scenario {
+            Scenario::Start => return start::run(self, results),
             Scenario::Large => Some([large::fill(self, 0)?, large::fill(self, 1)?]),
             _ => None,
         };

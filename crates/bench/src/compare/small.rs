@@ -38,7 +38,9 @@ pub(super) fn round(bench: &Bench<'_>, which: usize, scenario: Scenario) -> anyh
 pub(super) fn plan_of(scenario: Scenario, window: Duration) -> LoadPlan {
     let mut plan = LoadPlan { duration: window, ..Default::default() };
     let (workload, connections, clients) = match scenario {
-        Scenario::Put | Scenario::ClusterPut | Scenario::Large => (Workload::Put, 100, 1000),
+        Scenario::Put | Scenario::ClusterPut | Scenario::Large | Scenario::Start => {
+            (Workload::Put, 100, 1000)
+        }
         Scenario::Latency => (Workload::Put, 1, 1),
         Scenario::Get | Scenario::ClusterGet => (Workload::Get, 16, 64),
         Scenario::Serializable => (Workload::Serializable, 16, 64),
@@ -84,7 +86,7 @@ pub(super) fn figures_of(scenario: Scenario, report: &Report) -> anyhow::Result<
     let used = report.server.as_ref().context("the server's resource use was not measured")?;
     let class = |name| report.class(name).with_context(|| format!("no {name} was measured"));
     Ok(match scenario {
-        Scenario::Put | Scenario::Large => {
+        Scenario::Put | Scenario::Large | Scenario::Start => {
             let put = class("put")?;
             vec![
                 ("put.per_second", put.per_second),

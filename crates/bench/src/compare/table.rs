@@ -66,6 +66,7 @@ fn rows(sync_us: f64) -> Vec<Row> {
     let lists = [AtLeast(2.0), AtLeast(5.0)];
     let no_goals = [None, None];
     let half = [AtMost(0.5), AtMost(0.25)];
+    let tenth = [AtMost(0.5), AtMost(0.1)];
     let four = [AtLeast(4.0), AtLeast(7.0)];
     let quarter = [AtMost(0.25), AtMost(0.25)];
     let latency = [AtMost(0.75), Absolute((sync_us + 100.0).round())];
@@ -138,6 +139,8 @@ fn rows(sync_us: f64) -> Vec<Row> {
             [AtMost(0.5), AtMost(0.1)],
             [AtMost(0.5), AtMost(0.1)],
         ),
+        row("start with many keys", "start.small_ms", "ms", tenth, tenth),
+        row("start with ten times as many keys", "start.large_ms", "ms", tenth, tenth),
         row("many keys: put p99.9, idle", "large.idle_p999_us", "µs", no_goals, no_goals),
         row("many keys: longest put during defragmentation", "large.defrag_max_us", "µs", no_goals, no_goals),
     ]

@@ -152,16 +152,20 @@ pub struct History {
 impl Entry {
     /// Creates an entry from the first stored record of a key. `created` and `version` come from that record and are
     /// ignored for a tombstone.
+    #[inline]
     pub fn restored(stamp: Stamp, created: i64, version: i64) -> Self {
+        if let Some(single) = Single::new(stamp, created, version) {
+            return Self::One(single);
+        }
         let (created, version) = if stamp.is_tombstone() { (0, 1) } else { (created, version) };
         let newest = usize::from(stamp.is_tombstone());
-        Self::from_history(History {
+        Self::Many(Box::new(History {
             created,
             first_version: version,
             stamps: vec![stamp],
             last: stamp,
             newest,
-        })
+        }))
     }
 
     /// Creates the entry of a new key.
@@ -171,13 +175,9 @@ impl Entry {
 
     fn from_history(history: History) -> Self {
         if let [stamp] = history.stamps[..]
-            && !stamp.is_tombstone()
-            && let Some(Ok(age)) = stamp.main.checked_sub(history.created).map(u32::try_from)
-            && let (Ok(version), Some(main)) =
-                (u32::try_from(history.first_version), NonZeroI64::new(stamp.main))
+            && let Some(single) = Single::new(stamp, history.created, history.first_version)
         {
-            let Stamp { packed, record_len, .. } = stamp;
-            return Self::One(Single { main, packed, version, age, record_len });
+            return Self::One(single);
         }
         Self::Many(Box::new(history))
     }
@@ -252,6 +252,19 @@ impl Entry {
             self.push(stamp);
         }
         live
+    }
+
+    /// Adds the records of `newer`, an entry that was restored from later records of the same key.
+    pub fn append(&mut self, newer: &Entry) {
+        let stamps = match newer {
+            Self::One(single) => &[single.stamp()][..],
+            Self::Many(history) => &history.stamps,
+        };
+        for stamp in stamps {
+            if !stamp.is_tombstone() || self.is_live() {
+                self.push(*stamp);
+            }
+        }
     }
 
     fn push(&mut self, stamp: Stamp) {
@@ -353,6 +366,15 @@ impl Entry {
 
 impl Single {
     const PLACEHOLDER: Self = Self { main: NonZeroI64::MAX, packed: 0, version: 0, age: 0, record_len: 0 };
+
+    /// Returns `None` if the record does not fit the compact form.
+    #[inline]
+    fn new(stamp: Stamp, created: i64, version: i64) -> Option<Self> {
+        let Stamp { main, packed, record_len } = stamp;
+        let age = u32::try_from(main.checked_sub(created)?).ok()?;
+        let (main, version) = (NonZeroI64::new(main)?, u32::try_from(version).ok()?);
+        (!stamp.is_tombstone()).then_some(Self { main, packed, version, age, record_len })
+    }
 
     fn stamp(&self) -> Stamp {
         Stamp { main: self.main.get(), packed: self.packed, record_len: self.record_len }

@@ -43,6 +43,13 @@ impl<'a> Key<'a> {
         [self.prefix, self.rest].concat()
     }
 
+    pub(super) fn is_less_than(self, other: &[u8]) -> bool {
+        match other.strip_prefix(self.prefix) {
+            Some(rest) => self.rest < rest,
+            None => self.prefix < other,
+        }
+    }
+
     /// Returns the smallest key that is greater than this one.
     pub(crate) fn successor(self) -> Vec<u8> {
         [self.prefix, self.rest, b"\0"].concat()
@@ -50,6 +57,25 @@ impl<'a> Key<'a> {
 }
 
 impl PackedKeys {
+    /// Packs keys that are in ascending order, without spare capacity.
+    pub(super) fn from_sorted<'a>(
+        keys: impl DoubleEndedIterator<Item = &'a [u8]> + ExactSizeIterator + Clone,
+    ) -> Self {
+        let (Some(first), Some(last)) = (keys.clone().next(), keys.clone().next_back()) else {
+            return Self::default();
+        };
+        let prefix_len = common_prefix(first, last);
+        let total = prefix_len + keys.clone().map(|key| key.len() - prefix_len).sum::<usize>();
+        assert!(total <= u32::MAX as usize, "the keys of one node must stay below 4 GiB");
+        let (mut slots, mut bytes) = (Vec::with_capacity(keys.len()), Vec::with_capacity(total));
+        bytes.extend_from_slice(&first[..prefix_len]);
+        for key in keys {
+            bytes.extend_from_slice(&key[prefix_len..]);
+            slots.push(slot(head_of(&key[prefix_len..]), bytes.len()));
+        }
+        Self { slots, bytes, prefix_len }
+    }
+
     pub(super) fn len(&self) -> usize {
         self.slots.len()
     }
@@ -75,6 +101,11 @@ impl PackedKeys {
 
     pub(super) fn at(&self, position: usize) -> Key<'_> {
         Key { prefix: self.prefix(), rest: self.rest(position) }
+    }
+
+    /// Returns the greatest key. The list must not be empty.
+    pub(super) fn last(&self) -> Key<'_> {
+        self.at(self.len() - 1)
     }
 
     fn start(&self, position: usize) -> usize {

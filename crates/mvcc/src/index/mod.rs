@@ -5,6 +5,7 @@
 //!
 //! [`crate::Store`] owns the index and guards it with its lock.
 
+pub(crate) mod bulk;
 mod entry;
 mod keys;
 mod tree;
@@ -122,8 +123,9 @@ impl Index {
         self.tree.update(key, |entry| ((), if entry.undo(revision) { Keep::No } else { Keep::Yes }));
     }
 
-    /// Adds a stored record at startup. Records must be added in revision order. `created` and `version` are used only
-    /// for the first record of a key.
+    /// Adds a stored record. Records must be added in revision order. `created` and `version` are used only for the
+    /// first record of a key. Tests compare [`bulk`] with this simple way to build the index.
+    #[cfg(test)]
     pub(crate) fn restore(&mut self, key: &[u8], stamp: Stamp, created: i64, version: i64) {
         self.tree.upsert(key, |entry| match entry {
             None => ((), Some(Entry::restored(stamp, created, version))),

@@ -12,7 +12,7 @@ use std::ops::{ControlFlow, Range};
 use super::entry::Entry;
 use super::keys::{Key, PackedKeys, common_prefix};
 
-const LEAF_KEYS: usize = 64;
+pub(super) const LEAF_KEYS: usize = 64;
 const INNER_KEYS: usize = 64;
 /// A node with fewer keys than this is merged with a neighbour if both together fit in three quarters of a node.
 const SMALL: usize = 16;
@@ -27,9 +27,9 @@ enum Node {
 }
 
 #[derive(Debug, Default)]
-struct Leaf {
-    keys: PackedKeys,
-    entries: Vec<Entry>,
+pub(super) struct Leaf {
+    pub(super) keys: PackedKeys,
+    pub(super) entries: Vec<Entry>,
     /// The number of entries whose key currently exists.
     live: u32,
 }
@@ -78,6 +78,28 @@ impl Default for Tree {
 }
 
 impl Tree {
+    /// Builds a tree from leaves that are in key order. No leaf may be empty.
+    pub(super) fn from_leaves(leaves: Vec<Leaf>) -> Self {
+        let len = leaves.iter().map(|leaf| leaf.entries.len()).sum();
+        // `separators[n]` lies between `nodes[n]` and `nodes[n + 1]`.
+        let mut separators: Vec<Vec<u8>> =
+            leaves.windows(2).map(|pair| pair[0].separator(&pair[1])).collect();
+        let mut nodes: Vec<Node> = leaves.into_iter().map(Node::Leaf).collect();
+        while nodes.len() > 1 {
+            let mut below = std::mem::take(&mut nodes).into_iter();
+            let mut between = std::mem::take(&mut separators).into_iter();
+            while below.len() > 0 {
+                let children: Vec<Node> = below.by_ref().take(INNER_KEYS).collect();
+                let own: Vec<Vec<u8>> = between.by_ref().take(children.len() - 1).collect();
+                let own = PackedKeys::from_sorted(own.iter().map(Vec::as_slice));
+                let live = children.iter().map(Node::live).sum();
+                nodes.push(Node::Inner(Box::new(Inner { separators: own, children, live })));
+                separators.extend(between.next());
+            }
+        }
+        nodes.pop().map_or_else(Self::default, |root| Self { root, len })
+    }
+
     /// Returns the number of keys, including deleted ones.
     pub(super) fn len(&self) -> usize {
         self.len
@@ -450,6 +472,26 @@ impl Node {
 }
 
 impl Leaf {
+    pub(super) fn new(keys: PackedKeys, entries: Vec<Entry>) -> Self {
+        let live = entries.iter().filter(|entry| entry.is_live()).count() as u32;
+        Self { keys, entries, live }
+    }
+
+    /// Removes the keys from `position` on, and returns them. Both leaves must have at least one key afterwards.
+    pub(super) fn split_off(&mut self, position: usize) -> Leaf {
+        let right = Self::new(self.keys.split_off(position), self.entries.split_off(position));
+        self.live -= right.live;
+        self.entries.shrink_to(self.entries.len() + GROW_ENTRIES / 2);
+        right
+    }
+
+    /// Returns the shortest string that is greater than this leaf's keys, and not greater than those of `right`.
+    fn separator(&self, right: &Leaf) -> Vec<u8> {
+        let mut first = right.keys.key(0);
+        first.truncate(common_prefix(&self.keys.last().to_vec(), &first) + 1);
+        first
+    }
+
     fn get(&self, key: &[u8]) -> Option<&Entry> {
         self.keys.search(key).ok().map(|position| &self.entries[position])
     }
@@ -499,15 +541,8 @@ impl Leaf {
         // If the new key is the last one in the leaf, move only that key to the new leaf. Inserting keys in ascending
         // order then produces full leaves instead of half-full ones.
         let cut = if appended { self.entries.len() - 1 } else { self.entries.len() / 2 };
-        let (last, first) = (self.keys.key(cut - 1), self.keys.key(cut));
-        // The separator is the shortest string that is greater than `last` and not greater than `first`.
-        let separator = first[..common_prefix(&last, &first) + 1].to_vec();
-        let (keys, entries) = (self.keys.split_off(cut), self.entries.split_off(cut));
-        let live = entries.iter().filter(|entry| entry.is_live()).count() as u32;
-        self.live -= live;
-        let right = Leaf { keys, entries, live };
-        self.entries.shrink_to(self.entries.len() + GROW_ENTRIES / 2);
-        Some(Split { separator, right: Node::Leaf(right) })
+        let right = self.split_off(cut);
+        Some(Split { separator: self.separator(&right), right: Node::Leaf(right) })
     }
 }
 

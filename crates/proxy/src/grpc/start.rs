@@ -150,7 +150,7 @@ impl RunningProxy {
             settings.endpoints = found.into_iter().map(|found| found.url).collect();
         }
         let cluster = cluster_client(&settings)?;
-        let cores = std::thread::available_parallelism().map_or(1, usize::from);
+        let cores = api::cores::usable();
         let workers = Arc::new(Workers::start(cores, "worker")?);
         let clients = connect_all(&workers, &cluster)?;
         let methods = api::grpc::Metrics::new(CLIENT_METHODS);

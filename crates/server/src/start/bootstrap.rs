@@ -31,6 +31,7 @@ use thiserror::Error;
 use types::{ClusterId, CompatVersion, ConfState, Entry, EntryKind, HardState, MemberId, Snapshot, Version};
 use wal::Wal;
 
+use super::index_threads::IndexThreads;
 use super::resolve::same_urls;
 use super::{force_new, load_progress};
 use crate::background::defragment::defragment_at_start;
@@ -530,6 +531,11 @@ fn adopt_received_db(
     backend_options: &backend::Options,
 ) -> Result<(), Error> {
     let (snap_dir, wal_dir) = (options.snap_dir(), options.wal_dir());
+    // Finding the newest snapshot reads at least one WAL segment, so skip it if there is no received database.
+    let files = disk.list(&snap_dir).map_err(io_error("list", &snap_dir))?;
+    if !files.iter().any(|file| file.name.ends_with(".snap.db")) {
+        return Ok(());
+    }
     let newest = wal::newest_valid_snapshot(&**disk, &wal_dir, |_| true)?.unwrap_or_default();
     let received = snap_dir.join(wal::snap::db_file_name(newest.position.index));
     if !disk.exists(&received).map_err(io_error("look for", &received))? {
@@ -768,7 +774,8 @@ fn assemble(options: &Options, backend: Backend, log: OpenLog) -> Result<Parts, 
     if matches!(options.tokens, auth::tokens::TokenOptions::Simple { .. }) {
         log::warn!("simple token is not cryptographically signed");
     }
-    let (store, restored) = Store::open_with_progress(backend.clone(), &mut load_progress::logger())?;
+    let (store, restored) =
+        Store::open_in_parallel(backend.clone(), Arc::new(IndexThreads), &mut load_progress::logger())?;
     // Loading the store has read every page of the memory-mapped database. Release those pages to reduce resident
     // memory, because few of them are needed again soon.
     backend.release_resident();

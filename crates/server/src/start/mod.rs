@@ -9,6 +9,7 @@
 pub mod bootstrap;
 pub mod ending;
 mod force_new;
+mod index_threads;
 mod load_progress;
 mod lock_holder;
 mod options;
@@ -173,7 +174,7 @@ pub fn start(
     if is_restart && options.initial_corrupt_check {
         compare_data(options, &parts, &client)?;
     }
-    let cores = std::thread::available_parallelism().map_or(1, usize::from);
+    let cores = api::cores::usable();
     let count = if options.workers == 0 { cores } else { options.workers };
     // Each worker needs its own request queue (lane), so there can be at most `LANE_COUNT` workers.
     let workers = Arc::new(Workers::start(count.min(usize::from(LANE_COUNT)), "worker")?);
