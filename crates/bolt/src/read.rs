@@ -315,3 +315,36 @@ impl<'tx> Iterator for Iter<'tx> {
         item
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use env::sim::SimDisk;
+
+    use super::*;
+    use crate::{Db, Options};
+
+    #[test]
+    fn dividing_keys_give_ranges_of_similar_size() {
+        // With small pages, the larger bucket has several levels of branch pages.
+        for (count, min_ranges) in [(3, 1), (20_000, 50)] {
+            let options = Options { page_size: 1024, ..Options::default() };
+            let db = Db::open(Arc::new(SimDisk::new()), Path::new("db"), options).unwrap();
+            let mut tx = db.write().unwrap();
+            let mut bucket = tx.create_bucket_if_missing(b"b").unwrap();
+            (0..count).for_each(|key: u32| bucket.put(&key.to_be_bytes()[..], &b"value"[..]).unwrap());
+            tx.commit().unwrap();
+            let tx = db.read();
+            let keys = tx.bucket(b"b").unwrap().unwrap().dividing_keys(8).unwrap();
+            let inner = keys.iter().map(|key| u32::from_be_bytes((*key).try_into().unwrap()));
+            let bounds: Vec<u32> = [0].into_iter().chain(inner).chain([count]).collect();
+            assert!(bounds.len() > min_ranges, "{bounds:?}");
+            // A page holds at most 40 of these keys.
+            assert!(
+                bounds.windows(2).all(|pair| pair[0] < pair[1] && pair[1] - pair[0] <= 8 * 40),
+                "{bounds:?}"
+            );
+        }
+    }
+}
