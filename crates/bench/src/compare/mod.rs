@@ -9,6 +9,7 @@ mod cluster;
 mod failover;
 mod large;
 mod small;
+mod start;
 pub mod table;
 
 use std::collections::BTreeMap;
@@ -75,6 +76,8 @@ pub enum Scenario {
     Failover,
     /// Many keys: startup time, memory, and put latency during heavy background operations.
     Large,
+    /// Startup time with many keys, and with ten times as many.
+    Start,
 }
 
 impl Scenario {
@@ -222,6 +225,7 @@ impl Bench<'_> {
     fn scenario(&self, scenario: Scenario, results: &mut Results) -> anyhow::Result<()> {
         let name = scenario.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default();
         let filled = match scenario {
+            Scenario::Start => return start::run(self, results),
             Scenario::Large => Some([large::fill(self, 0)?, large::fill(self, 1)?]),
             _ => None,
         };
