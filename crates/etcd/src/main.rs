@@ -26,7 +26,7 @@ use etcd::proxies;
 use server::config::startup::{self, DataDirError, DirKind};
 use server::config::{self, Config, Failure, Loaded, Outcome};
 use server::embed::{self, RunError};
-use server::start::ending;
+use server::start::{damage, ending};
 use server::{log, systemd};
 
 use signals::Signals;
@@ -261,6 +261,7 @@ fn start(mut config: Config, events: mpsc::Sender<Event>) -> (Box<dyn FnOnce()>,
 /// Logs why startup failed, and exits.
 fn exit_after_failed_start(config: &Config, error: &RunError) -> ! {
     let reason = server::error_chain(error);
+    damage::advise(config, error);
     match error.record() {
         record if !ending::etcd_refuses_too(error) => log::exit_with_error(record, &reason),
         embed::TOKEN_USED => {

@@ -4,6 +4,8 @@ use types::error_chain;
 
 /// The operation failed.
 pub const ERROR: i32 = 1;
+/// `salvage` has written a new member, but data is missing or doubtful.
+pub const INCOMPLETE: i32 = 2;
 /// A flag has an unsupported value.
 pub const BAD_FEATURE: i32 = 4;
 pub const BAD_ARGUMENTS: i32 = 128;
@@ -49,6 +51,7 @@ from_errors!(
     membership::BootstrapError,
     membership::UrlError,
     mvcc::ReadError,
+    salvage::Error,
     wal::Error,
     wal::snap::Error
 );

@@ -62,6 +62,23 @@ pub static RESTORE_FLAGS: &[FlagSpec] = &[
     ),
 ];
 
+static SALVAGE_FLAGS: &[FlagSpec] = &[
+    FlagSpec::path("data-dir", "data directory to create (required)").required(),
+    FlagSpec::path("wal-dir", "WAL directory to create (default: inside the data directory)"),
+    FlagSpec::path("source-wal-dir", "WAL directory of the damaged member (default: inside its data directory)"),
+    FlagSpec::new("name", Kind::Text, "name of the new member").default("default"),
+    FlagSpec::new("initial-advertise-peer-urls", Kind::Text, "comma-separated peer URLs of the new member")
+        .default("http://localhost:2380"),
+    FlagSpec::new("initial-cluster-token", Kind::Text, "token that distinguishes the new cluster from other clusters")
+        .default("etcd-salvaged"),
+    FlagSpec::new(
+        "bump-revision",
+        Kind::Uint,
+        "number to add to the highest revision found; the result must exceed every revision that clients have seen",
+    )
+    .default("1000000000"),
+];
+
 static MIGRATE_FLAGS: &[FlagSpec] = &[
     DATA_DIR,
     FlagSpec::new(
@@ -272,6 +289,23 @@ pub static ROOT: Command = Command::group(
                  It changes nothing, and waits 2s for the lock of a database unless --timeout is given. The exit code is 1\n\
                  if it finds an error. Formats: simple, json.\n",
             ),
+        command(
+            "salvage",
+            " <damaged directory or file> --data-dir {output dir} [options]",
+            Run::Salvage,
+            "Creates a new member from whatever is readable in a damaged one",
+        )
+        .flags(SALVAGE_FLAGS)
+        .offers(Arguments::Files)
+        .exactly(1)
+        .long(
+            "Creates the data directory of a new one-member cluster from all readable pages and WAL records of a\n\
+             stopped member, or from a damaged database or snapshot file. It never changes the source. Use it only\n\
+             if no healthy member and no recent backup is left.\n\n\
+             It lists what is missing or doubtful, raises the revision, and marks older revisions as compacted.\n\
+             The exit code is 0 if it found no loss, 2 if the new member lacks data or holds doubtful data, and 1\n\
+             if it created nothing. Formats: simple, json.\n",
+        ),
         Command::group(
             "dump",
             "Prints a database or a WAL as JSON, one record per line",

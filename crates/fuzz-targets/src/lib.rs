@@ -28,6 +28,7 @@ pub mod peer_stream;
 pub mod raft_message;
 mod read_only_member;
 pub mod request;
+pub mod salvage_files;
 pub mod snap_file;
 pub mod wal_records;
 pub mod websocket_frames;
@@ -75,4 +76,5 @@ pub const TARGETS: &[Target] = targets![
     jwt 10_000,
     peer_stream 10_000,
     member_json 10_000,
+    salvage_files 300,
 ];

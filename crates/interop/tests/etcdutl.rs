@@ -4,6 +4,8 @@
 //! retcd's etcdutl follows 3.7.1, so changes since Debian's 3.5 are known differences. The feature `newest` compares
 //! with 3.7 instead.
 
+mod salvage;
+
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 

@@ -48,7 +48,7 @@ const PAGES: [(&str, usize); 26] = [
     ("docs/clusters.md", 5),
     ("docs/configuration.md", 3),
     ("docs/console.md", 3),
-    ("docs/disaster-recovery.md", 7),
+    ("docs/disaster-recovery.md", 13),
     ("docs/doctor.md", 6),
     ("docs/install.md", 1),
     ("docs/membership.md", 10),

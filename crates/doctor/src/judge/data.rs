@@ -66,7 +66,8 @@ pub static CAUSES: &[Cause] = &[
                 to start or would lose data.",
         remedy: "Do not start the member. If the other members have a quorum, remove the damaged member, empty its \
                  data directory and add it again. Otherwise, recover from the member with the newest intact files, \
-                 or restore from a snapshot.",
+                 or restore a backup. If neither exists, `etcdutl salvage` creates a new member from what is still \
+                 readable.",
         brings: &[],
     },
     Cause {
@@ -244,7 +245,10 @@ fn files(files: &Files) -> Vec<Finding> {
     if let Some(fault) = content.faults.first() {
         let more = content.faults.len() - 1;
         let more = if more > 0 { format!(" (and {more} more)") } else { String::new() };
-        found.push(Finding::error("files-damaged", format!("{fault}{more}"), &*check).of(path));
+        let next = format!(
+            "{check} # then replace the member or restore a backup; as a last resort, run `etcdutl salvage`"
+        );
+        found.push(Finding::error("files-damaged", format!("{fault}{more}"), next).of(path));
     }
     if content.is_removed {
         let text = format!("belongs to member {:x}, which was removed from its cluster", content.member_id);

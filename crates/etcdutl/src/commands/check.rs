@@ -127,7 +127,7 @@ impl Report {
             Severity::Note => "The member is sound and can be started; see the notes above.",
             Severity::Fault => {
                 "The member is damaged: do not start it. Restore it from a snapshot, or remove it from its cluster and \
-                 add it again."
+                 add it again. If no healthy member and no backup is left, run `etcdutl salvage`."
             }
         }
     }

@@ -24,7 +24,7 @@ fn check_fault(disk: &SimDisk, expected: &str) {
     assert!(faults.iter().any(|fault| fault.contains(expected)), "{expected:?} is not among {faults:?}");
     assert!(report.to_text().ends_with(
         "\nThe member is damaged: do not start it. Restore it from a snapshot, or remove it from its cluster and add it \
-         again.\n"
+         again. If no healthy member and no backup is left, run `etcdutl salvage`.\n"
     ));
 }
 

@@ -10,6 +10,7 @@ mod dump;
 pub mod hash_kv;
 mod migrate;
 pub mod restore;
+mod salvage;
 pub mod status;
 mod v2store;
 
@@ -45,6 +46,7 @@ pub enum Run {
     HashKv,
     Help,
     Migrate,
+    Salvage,
     SnapshotRestore,
     SnapshotStatus,
     Version,
@@ -71,6 +73,7 @@ pub fn run(run: Run, invocation: &Invocation) -> Result<(), Failure> {
         Run::DumpWal => dump::run_wal(invocation),
         Run::HashKv => hash_kv::run(invocation),
         Run::Migrate => migrate::run(invocation),
+        Run::Salvage => salvage::run(invocation),
         Run::SnapshotRestore => restore::run(invocation),
         Run::SnapshotStatus => status::run(invocation),
         Run::Completion | Run::Help | Run::Version => unreachable!("these commands are handled in lib.rs"),

@@ -151,15 +151,24 @@ impl Restore {
 
     /// Returns a restore of the database `file` as a single-member cluster with the default name and peer URL.
     pub fn single_member(file: PathBuf, files: MemberFiles, token: &str) -> Result<Self, Failure> {
-        Ok(Self {
-            file,
-            name: "default".to_owned(),
-            files,
-            members: InitialCluster::parse("default=http://localhost:2380")?.members(token)?,
-            skip_hash_check: true,
-            map_bytes: 0,
-            bump_revision: 0,
-        })
+        Self::only_member(file, files, "default", "http://localhost:2380", token)
+    }
+
+    /// Returns a restore from `file` as the only member of a new cluster, with this name and these peer URLs.
+    pub fn only_member(
+        file: PathBuf,
+        files: MemberFiles,
+        name: &str,
+        peer_urls: &str,
+        token: &str,
+    ) -> Result<Self, Failure> {
+        let pairs: Vec<_> = peer_urls.split(',').map(|url| format!("{name}={url}")).collect();
+        let members = InitialCluster::parse(&pairs.join(","))?.members(token)?;
+        if !matches!(&members[..], [member] if member.attributes.name == name) {
+            return Err(Failure::arguments("--name must not contain a comma or an equals sign"));
+        }
+        let name = name.to_owned();
+        Ok(Self { file, name, files, members, skip_hash_check: true, map_bytes: 0, bump_revision: 0 })
     }
 
     fn run(&self, disk: Arc<dyn Disk>) -> Result<(), Failure> {
@@ -249,7 +258,8 @@ impl Restore {
         )
     }
 
-    fn own_id(&self) -> MemberId {
+    /// Returns the ID of the new member.
+    pub fn own_id(&self) -> MemberId {
         let own = self.members.iter().find(|member| member.attributes.name == self.name);
         own.map(|member| member.id).unwrap_or_default()
     }

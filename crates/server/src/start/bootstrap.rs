@@ -228,8 +228,8 @@ pub enum Error {
     #[error(
         "failed to find database snapshot file (snap: snapshot file doesn't exist): database file ({path} \
          index {index}) does not match with snapshot (index {snapshot}); restore the member from a snapshot or \
-         from its peers. For a single member without a backup, recover the older data in this file with: etcdutl snapshot \
-         restore {path} --skip-hash-check --data-dir NEW"
+         from its peers. For a single member without a backup, recover the data in this file and in the WAL with: \
+         etcdutl salvage DATA-DIR --data-dir NEW"
     )]
     BackendBehind {
         /// The path of the database.

@@ -7,6 +7,7 @@
 //! backend with a final commit, watch, purge.
 
 pub mod bootstrap;
+pub mod damage;
 pub mod ending;
 mod force_new;
 mod load_progress;

@@ -1,0 +1,319 @@
+//! `salvage`: creates a new one-member cluster from whatever is readable in a damaged data directory or database file.
+//!
+//! The `salvage` crate builds the database. It is then turned into a member in the same way as a snapshot file, so the
+//! new directory appears complete or not at all. The report is printed, and saved in the new `member` directory.
+
+use std::cell::RefCell;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use cli::text::shell_word;
+use env::{Disk, OpenMode};
+use gotext::json_string;
+use salvage::{Auth, Code, Finding, Report, Severity, Source, Span};
+use types::MemberId;
+
+use super::Invocation;
+use super::restore::{Material, Restore};
+use crate::compressed::Compressed;
+use crate::failure::{BAD_FEATURE, Failure, INCOMPLETE};
+use crate::files::{self, MemberFiles, refused};
+use crate::json::{Object, array};
+use crate::print::{self, Format, write_stdout};
+
+/// The name of the saved report in the new `member` directory.
+const REPORT_FILE: &str = "salvage-report.json";
+/// The number of keys or leases that the text report shows per finding. The JSON report has all.
+const SHOWN: usize = 10;
+
+/// Runs the command.
+pub fn run(invocation: &Invocation) -> Result<(), Failure> {
+    let flags = &invocation.flags;
+    let format = print::format(&flags.text("write-out"))?;
+    if !matches!(format, Format::Simple | Format::Json) {
+        return Err(Failure::new(BAD_FEATURE, "salvage supports only the output formats simple and json"));
+    }
+    let bump = flags.uint("bump-revision");
+    if !(1..1 << 60).contains(&bump) {
+        return Err(Failure::arguments("--bump-revision must be at least 1 and less than 2^60"));
+    }
+    if flags.text("data-dir").is_empty() {
+        return Err(Failure::arguments("--data-dir must name the directory to create"));
+    }
+    let path = PathBuf::from(invocation.arg_text(0));
+    let damaged = Damaged::locate(&path, &flags.text("source-wal-dir"))?;
+    let target = MemberFiles::new(&flags.text("data-dir"), &flags.text("wal-dir"));
+    damaged.must_not_contain(&target)?;
+    let (name, peer_urls) = (flags.text("name"), flags.text("initial-advertise-peer-urls"));
+    let token = flags.text("initial-cluster-token");
+    let restore = Restore::only_member(path, target.clone(), &name, &peer_urls, &token)?.bumped_by(bump);
+    let (member, wal_dir) = (restore.own_id(), flags.text("wal-dir"));
+    let job = Job { damaged, member, target, name, peer_urls, wal_dir, bump, report: RefCell::default() };
+    // The restore's log records speak of a snapshot, and the report says all that matters.
+    crate::log::silence();
+    restore.run_with(files::disk(), || Ok(&job))?;
+    let report = job.report.borrow();
+    write_stdout(&if format == Format::Json { job.json(&report) } else { job.text(&report) });
+    match report.severity() {
+        Severity::Note => Ok(()),
+        Severity::Doubt | Severity::Loss => Err(Failure { code: INCOMPLETE, text: None }),
+    }
+}
+
+/// The files to salvage.
+enum Damaged {
+    File(PathBuf),
+    Member { dir: PathBuf, snap_dir: PathBuf, wal_dir: PathBuf },
+}
+
+impl Damaged {
+    /// Accepts a file, a data directory, or its `member` directory.
+    fn locate(path: &Path, wal_dir: &str) -> Result<Self, Failure> {
+        if !std::fs::metadata(path).map_err(refused("stat", path))?.is_dir() {
+            return match wal_dir {
+                "" => Ok(Self::File(path.to_owned())),
+                _ => Err(Failure::arguments(
+                    "--source-wal-dir needs a data directory as the source, not a file",
+                )),
+            };
+        }
+        let is_member_dir = ["snap", "wal"].iter().any(|name| path.join(name).is_dir());
+        let member = if is_member_dir && !path.join("member").is_dir() {
+            path.to_owned()
+        } else {
+            path.join("member")
+        };
+        let wal_dir = match Path::new(wal_dir) {
+            _ if wal_dir.is_empty() => member.join("wal"),
+            given => files::must_exist(given).map(|()| given.to_owned())?,
+        };
+        Ok(Self::Member { dir: path.to_owned(), snap_dir: member.join("snap"), wal_dir })
+    }
+
+    /// Refuses a target inside the source, which must stay as it is.
+    fn must_not_contain(&self, target: &MemberFiles) -> Result<(), Failure> {
+        let Self::Member { dir, wal_dir, .. } = self else { return Ok(()) };
+        let sources: Vec<_> = [dir, wal_dir].into_iter().filter_map(|dir| dir.canonicalize().ok()).collect();
+        for new in [&target.data_dir, &target.wal_dir] {
+            let absolute = std::path::absolute(new).map_err(refused("stat", new))?;
+            let existing = absolute.ancestors().find_map(|ancestor| ancestor.canonicalize().ok());
+            if existing.is_some_and(|existing| sources.iter().any(|source| existing.starts_with(source))) {
+                return Err(Failure::error(format!(
+                    "{} is part of the damaged member, which salvage never changes: choose a new directory outside it",
+                    new.display()
+                )));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The damaged files as the source of a member's database.
+struct Job {
+    damaged: Damaged,
+    member: MemberId,
+    target: MemberFiles,
+    name: String,
+    peer_urls: String,
+    /// The value of `--wal-dir`.
+    wal_dir: String,
+    bump: u64,
+    report: RefCell<Report>,
+}
+
+impl Material for &Job {
+    fn place(&self, disk: &Arc<dyn Disk>, db: &Path) -> Result<(), Failure> {
+        let mut unpacking_failure = None;
+        let source = match &self.damaged {
+            Damaged::Member { snap_dir, wal_dir, .. } => Source::member(&**disk, snap_dir, wal_dir)?,
+            Damaged::File(path) => {
+                let file = disk.open(path, OpenMode::Read).map_err(refused("open", path))?;
+                match Compressed::detect(path, &file)? {
+                    None => Source::file(&**disk, path)?,
+                    Some(archive) => {
+                        let copy = db.with_extension("unpacked");
+                        let target =
+                            disk.open(&copy, OpenMode::CreateNew(0o600)).map_err(refused("open", &copy))?;
+                        unpacking_failure = archive.decompress(&*target, &disk.parent_of(db)).err();
+                        let source = Source::file(&**disk, &copy)?;
+                        disk.remove_file(&copy).map_err(refused("remove", &copy))?;
+                        source
+                    }
+                }
+            }
+        };
+        let mut report = match salvage::salvage(source, disk, db, self.member) {
+            Ok(report) => report,
+            Err(error) => return Err(unpacking_failure.unwrap_or_else(|| error.into())),
+        };
+        if let Some(failure) = unpacking_failure {
+            let text = format!("the file was only partly decompressed: {}", failure.text.unwrap_or_default());
+            report.add(Finding::new(Severity::Doubt, Code::ChecksumMismatch, text));
+        }
+        self.report.replace(report);
+        Ok(())
+    }
+
+    fn add_files(&self, disk: &dyn Disk, member_dir: &Path) -> Result<(), Failure> {
+        let path = member_dir.join(REPORT_FILE);
+        let file = disk.open(&path, OpenMode::CreateNew(0o600)).map_err(refused("open", &path))?;
+        file.write_at(self.json(&self.report.borrow()).as_bytes(), 0).map_err(refused("write", &path))?;
+        file.sync_all().map_err(refused("sync", &path))
+    }
+}
+
+fn severity_name(severity: Severity) -> &'static str {
+    match severity {
+        Severity::Note => "note",
+        Severity::Doubt => "doubt",
+        Severity::Loss => "loss",
+    }
+}
+
+fn word(path: &Path) -> String {
+    shell_word(path.as_os_str().as_encoded_bytes())
+}
+
+impl Job {
+    /// Returns the revision of the new member.
+    fn revision(&self, report: &Report) -> u64 {
+        // A restore counts a database without records as revision 0.
+        let found = if report.revision > 1 { report.revision.unsigned_abs() } else { 0 };
+        found + self.bump
+    }
+
+    fn summary(&self, report: &Report) -> String {
+        let verdict = match report.severity() {
+            Severity::Note => "No loss was found.",
+            Severity::Doubt => "DATA MAY BE MISSING OR WRONG.",
+            Severity::Loss => "DATA IS MISSING.",
+        };
+        let auth = match report.auth {
+            Auth::Disabled => "disabled",
+            Auth::Enabled | Auth::Locked => "enabled",
+        };
+        format!(
+            "Salvaged {} {} into {}. {verdict}\nThe revision is now {}, and all older revisions are compacted. \
+             Authentication is {auth}.",
+            report.keys,
+            if report.keys == 1 { "key" } else { "keys" },
+            word(&self.target.data_dir),
+            self.revision(report)
+        )
+    }
+
+    fn next_steps(&self, report: &Report) -> Vec<String> {
+        let dir = word(&self.target.data_dir);
+        let has = |code| report.findings.iter().any(|finding| finding.code == code);
+        let mut steps = Vec::new();
+        if report.severity() > Severity::Note {
+            steps.push(format!(
+                "Review the findings; {} has the complete lists. A healthy member or a recent backup is a better source, \
+                 if one exists.",
+                word(&self.target.data_dir.join("member").join(REPORT_FILE))
+            ));
+        }
+        match &self.damaged {
+            Damaged::File(_) if has(Code::WalEnd) => steps.push(
+                "If the member's WAL still exists, run salvage again on the whole data directory.".to_owned(),
+            ),
+            Damaged::Member { wal_dir, .. } if !wal_dir.exists() => steps.push(
+                "If the member's WAL is in another directory, run salvage again with --source-wal-dir."
+                    .to_owned(),
+            ),
+            _ => {}
+        }
+        if report.auth == Auth::Locked {
+            steps.push(format!(
+                "Set the root password with `etcdutl auth reset-root --data-dir {dir}`. If the cluster did not use \
+                 authentication, run `etcdutl auth disable --data-dir {dir}` instead."
+            ));
+        }
+        let wal_dir = if self.wal_dir.is_empty() {
+            String::new()
+        } else {
+            format!(" --wal-dir {}", shell_word(&self.wal_dir))
+        };
+        steps.push(format!(
+            "Make sure that no member of the old cluster runs. Then start the new member with its usual flags and \
+             --data-dir {dir}{wal_dir} --name {} --initial-advertise-peer-urls {}",
+            shell_word(&self.name),
+            shell_word(&self.peer_urls)
+        ));
+        steps.push(
+            "Check the data, take a backup, and add any other members with empty data directories."
+                .to_owned(),
+        );
+        steps.push("Keep the damaged files until the cluster is healthy.".to_owned());
+        steps
+    }
+
+    fn text(&self, report: &Report) -> String {
+        let mut text = String::new();
+        for finding in &report.findings {
+            let severity = severity_name(finding.severity);
+            let severity =
+                if finding.severity > Severity::Note { severity.to_uppercase() } else { severity.to_owned() };
+            text += &format!("{severity:<6} {}: {}\n", finding.code.name(), finding.text);
+            let span = |span: &Span| match span.last {
+                Some(last) if last == span.first => last.to_string(),
+                Some(last) => format!("{}-{last}", span.first),
+                None => format!("{} and later", span.first),
+            };
+            let mut list = |name: &str, items: Vec<String>, total: usize| {
+                let more = if total > items.len() {
+                    format!(", and {} more", total - items.len())
+                } else {
+                    String::new()
+                };
+                if total > 0 {
+                    text += &format!("       {name}: {}{more}\n", items.join(", "));
+                }
+            };
+            let Finding { revisions, entries, keys, leases, .. } = finding;
+            list("revisions", revisions.iter().map(span).collect(), revisions.len());
+            list("entries", entries.iter().map(span).collect(), entries.len());
+            list("keys", keys.iter().take(SHOWN).map(gotext::quote).collect(), keys.len());
+            list("leases", leases.iter().take(SHOWN).map(|id| format!("{id:016x}")).collect(), leases.len());
+        }
+        let gap = if text.is_empty() { "" } else { "\n" };
+        let steps =
+            self.next_steps(report).into_iter().zip(1..).map(|(step, number)| format!("{number}. {step}\n"));
+        format!("{text}{gap}{}\n\nNext steps:\n{}", self.summary(report), steps.collect::<String>())
+    }
+
+    fn json(&self, report: &Report) -> String {
+        let span = |span: &Span| {
+            let last = span.last.map_or("null".to_owned(), |last| last.to_string());
+            Object::new().raw("first", span.first).raw("last", last).end()
+        };
+        let finding = |finding: &Finding| {
+            Object::new()
+                .text("severity", severity_name(finding.severity))
+                .text("code", finding.code.name())
+                .text("text", &finding.text)
+                .raw("revisions", array(finding.revisions.iter().map(span)))
+                .raw("entries", array(finding.entries.iter().map(span)))
+                .raw("keys", array(finding.keys.iter().map(|key| Object::new().bytes("key", key).end())))
+                .raw("leases", array(finding.leases.iter().map(|id| json_string(format!("{id:016x}")))))
+                .end()
+        };
+        let auth = match report.auth {
+            Auth::Disabled => "disabled",
+            Auth::Enabled => "enabled",
+            Auth::Locked => "locked",
+        };
+        Object::new()
+            .raw("version", 1)
+            .raw("lossless", report.severity() == Severity::Note)
+            .text("dataDir", self.target.data_dir.display().to_string())
+            .raw("keys", report.keys)
+            .raw("foundRevision", report.revision)
+            .raw("revision", self.revision(report))
+            .text("auth", auth)
+            .raw("findings", array(report.findings.iter().map(finding)))
+            .raw("nextSteps", array(self.next_steps(report).iter().map(json_string)))
+            .end()
+            + "\n"
+    }
+}

@@ -1,0 +1,247 @@
+//! Finds the newest usable root of a damaged database, and reads its buckets.
+//!
+//! The root comes from the newer meta page, or else from the older one. If neither leads to a readable `meta` bucket,
+//! every page that looks like a root is tried, and the one with the highest consistent index is used.
+//!
+//! Each record of the small buckets is validated, because etcd panics on many that are malformed. Members are only
+//! counted: the new cluster has its own.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use backend::{BucketId, schema};
+use bolt::format::PageId;
+use bytes::Bytes;
+use sha2::{Digest as _, Sha256};
+use types::{LogPosition, RecordKey, Version};
+
+use crate::pages::{Pages, Tree};
+use crate::reader::Reader;
+use crate::records::{History, MAX_REVISION, Trees};
+
+/// The readable part of a small bucket.
+#[derive(Clone, Debug, Default)]
+pub struct Table {
+    pub rows: BTreeMap<Bytes, Bytes>,
+    pub is_complete: bool,
+}
+
+/// How the root was found.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum RootSource {
+    /// Through the newer of two valid meta pages.
+    NewestMeta,
+    /// Through a meta page that may not be the newest.
+    OtherMeta,
+    /// By searching all pages.
+    Search,
+    #[default]
+    Lost,
+}
+
+/// The readable part of a database.
+#[derive(Default)]
+pub struct Database {
+    pub reader: Option<Reader>,
+    pub root: RootSource,
+    /// The last applied entry, according to the root.
+    pub position: Option<LogPosition>,
+    /// The revision of the last compaction that was started.
+    pub compacted: i64,
+    /// The revision of the last compaction that was completed.
+    pub finished_compaction: i64,
+    pub history: History,
+    pub tables: BTreeMap<BucketId, Table>,
+    pub damaged_pages: BTreeSet<PageId>,
+    /// For a snapshot file, whether it matches the checksum at its end.
+    pub matches_checksum: Option<bool>,
+    /// Whether pages were left unread, because they claim to overlap each other.
+    pub is_partly_unread: bool,
+}
+
+/// The buckets of one root.
+struct Root {
+    buckets: BTreeMap<BucketId, Tree>,
+    meta: Table,
+    damaged_pages: BTreeSet<PageId>,
+}
+
+impl Root {
+    fn read(pages: &Pages<'_>, id: PageId) -> Self {
+        let (mut buckets, mut damaged_pages) = (BTreeMap::new(), BTreeSet::new());
+        pages.walk(&Tree::Page(id), |leaf| {
+            for element in &leaf.elements {
+                match element.and_then(|element| Some((element.key, leaf.bucket(&element)?))) {
+                    Some((name, tree)) => {
+                        buckets.extend(
+                            BucketId::ALL.into_iter().find(|id| id.name() == name).map(|id| (id, tree)),
+                        );
+                    }
+                    None => drop(damaged_pages.insert(leaf.id)),
+                }
+            }
+        });
+        let meta = read_table(pages, BucketId::Meta, buckets.get(&BucketId::Meta), &mut damaged_pages);
+        Self { buckets, meta, damaged_pages }
+    }
+
+    fn position(&self) -> Option<LogPosition> {
+        let number = |key| Some(u64::from_be_bytes(self.meta.rows.get(key)?[..].try_into().ok()?));
+        Some(LogPosition {
+            index: number(schema::CONSISTENT_INDEX)?,
+            term: number(schema::TERM).unwrap_or(0),
+        })
+    }
+
+    /// Returns the revisions of the last started and the last completed compaction.
+    fn compactions(&self) -> (i64, i64) {
+        let revision =
+            |key| self.meta.rows.get(key).and_then(|value| compaction_revision(value)).unwrap_or(0);
+        let finished = revision(schema::FINISHED_COMPACT_REVISION);
+        (revision(schema::SCHEDULED_COMPACT_REVISION).max(finished), finished)
+    }
+}
+
+impl Database {
+    pub fn read(reader: Reader) -> Self {
+        let pages = Pages::new(&reader);
+        let mut database = Self { matches_checksum: matches_checksum(&reader), ..Self::default() };
+        let mut roots: Vec<Root> = pages.metas.iter().map(|meta| Root::read(&pages, meta.root)).collect();
+        let mut damaged: BTreeSet<_> =
+            roots.iter().take(1).flat_map(|root| root.damaged_pages.clone()).collect();
+        let mut trees = Trees::default();
+        let root = match roots.iter().position(|root| root.position().is_some()) {
+            Some(0) if roots.len() == 2 => {
+                let root = roots.remove(0);
+                let (started, finished) = root.compactions();
+                if started == finished && roots[0].compactions() == (started, finished) {
+                    trees.previous = roots[0].buckets.remove(&BucketId::Key);
+                }
+                trees.is_newest = true;
+                Some((root, RootSource::NewestMeta))
+            }
+            Some(usable) => Some((roots.remove(usable), RootSource::OtherMeta)),
+            None => search_root(&pages).map(|root| (root, RootSource::Search)),
+        };
+        if let Some((mut root, source)) = root {
+            (database.root, database.position) = (source, root.position());
+            (database.compacted, database.finished_compaction) = root.compactions();
+            damaged.append(&mut root.damaged_pages);
+            for id in BucketId::ALL.into_iter().filter(|id| *id != BucketId::Key) {
+                database.tables.insert(id, read_table(&pages, id, root.buckets.get(&id), &mut damaged));
+            }
+            (trees.current, trees.compacted) = (root.buckets.remove(&BucketId::Key), database.compacted);
+        }
+        database.history = History::read(&pages, &trees, &mut damaged);
+        if database.matches_checksum == Some(true) {
+            database.history.records.iter_mut().for_each(|record| record.may_be_damaged = false);
+        }
+        (database.damaged_pages, database.is_partly_unread) = (damaged, pages.is_exhausted());
+        Self { reader: Some(reader), ..database }
+    }
+
+    /// Returns a database of which nothing is left.
+    pub fn missing() -> Self {
+        let gaps = vec![crate::records::Gap { first: 2, last: crate::records::OPEN_END }];
+        Self { history: History { gaps, ..History::default() }, ..Self::default() }
+    }
+
+    /// Returns the index of the last applied entry, or 0 if it is unknown.
+    pub fn applied(&self) -> u64 {
+        self.position.map_or(0, |position| position.index)
+    }
+
+    pub fn rows(&self, bucket: BucketId) -> impl Iterator<Item = (&Bytes, &Bytes)> {
+        self.tables.get(&bucket).into_iter().flat_map(|table| &table.rows)
+    }
+
+    pub fn is_complete(&self, bucket: BucketId) -> bool {
+        self.tables.get(&bucket).is_some_and(|table| table.is_complete)
+    }
+
+    pub fn has_complete_auth(&self) -> bool {
+        AUTH_BUCKETS.iter().all(|bucket| self.is_complete(*bucket))
+    }
+
+    pub fn cluster_version(&self) -> Option<Version> {
+        version(self.tables.get(&BucketId::Cluster)?.rows.get(schema::CLUSTER_VERSION)?)
+    }
+}
+
+pub const AUTH_BUCKETS: [BucketId; 3] = [BucketId::Auth, BucketId::AuthUsers, BucketId::AuthRoles];
+
+fn search_root(pages: &Pages<'_>) -> Option<Root> {
+    let names = BucketId::ALL.map(BucketId::name);
+    let roots =
+        pages.all().filter(|id| pages.starts_with_one_of(*id, &names)).map(|id| Root::read(pages, id));
+    let usable = roots.filter_map(|root| Some((root.position()?.index, root)));
+    usable.max_by_key(|(index, root)| (*index, root.buckets.len(), root.compactions())).map(|(_, root)| root)
+}
+
+fn read_table(pages: &Pages<'_>, id: BucketId, tree: Option<&Tree>, damaged: &mut BTreeSet<PageId>) -> Table {
+    // etcd creates every bucket at its first start, so a missing bucket is a lost bucket.
+    let Some(tree) = tree else { return Table::default() };
+    let mut table = Table { rows: BTreeMap::new(), is_complete: true };
+    pages.walk(tree, |leaf| {
+        for element in &leaf.elements {
+            match element.filter(|row| {
+                !row.is_bucket && !leaf.has_zeroed_block(row) && is_valid(id, row.key, row.value)
+            }) {
+                Some(row) => {
+                    table.rows.insert(Bytes::copy_from_slice(row.key), Bytes::copy_from_slice(row.value));
+                }
+                None => {
+                    table.is_complete = false;
+                    damaged.insert(leaf.id);
+                }
+            }
+        }
+    });
+    table
+}
+
+fn is_valid(bucket: BucketId, key: &[u8], value: &[u8]) -> bool {
+    let owned = || Bytes::copy_from_slice(value);
+    match (bucket, key) {
+        (BucketId::Auth, schema::AUTH_ENABLED) => matches!(value, [0 | 1]),
+        (BucketId::Auth, schema::AUTH_REVISION) => value.len() == 8 && value[0] == 0,
+        (BucketId::Auth, _) => false,
+        (BucketId::AuthUsers, _) => auth::User::decode(owned()).is_ok_and(|user| user.name.as_bytes() == key),
+        (BucketId::AuthRoles, _) => auth::Role::decode(owned()).is_ok_and(|role| role.name.as_bytes() == key),
+        (BucketId::Lease, _) => lease::decode_record(key, value).is_ok_and(|lease| {
+            let ttls = [lease.ttl_seconds, lease.remaining_ttl_seconds];
+            lease::record_key(lease.id) == key
+                && lease.id.0 != 0
+                && ttls.iter().all(|ttl| (0..=lease::MAX_TTL_SECONDS).contains(ttl))
+        }),
+        (BucketId::Meta, schema::CONSISTENT_INDEX | schema::TERM) => value.len() == 8,
+        (BucketId::Meta, schema::SCHEDULED_COMPACT_REVISION | schema::FINISHED_COMPACT_REVISION) => {
+            compaction_revision(value).is_some()
+        }
+        (BucketId::Meta, schema::STORAGE_VERSION) | (BucketId::Cluster, schema::CLUSTER_VERSION) => {
+            version(value).is_some()
+        }
+        _ => true,
+    }
+}
+
+fn compaction_revision(value: &[u8]) -> Option<i64> {
+    Some(RecordKey::decode(value).ok()?.revision.main).filter(|main| (0..=MAX_REVISION).contains(main))
+}
+
+fn version(value: &[u8]) -> Option<Version> {
+    std::str::from_utf8(value).ok()?.parse::<Version>().ok().filter(|version| version.major == 3)
+}
+
+/// Compares a snapshot file with the SHA-256 checksum at its end. Returns `None` if the file has none.
+fn matches_checksum(reader: &Reader) -> Option<bool> {
+    const DIGEST_BYTES: u64 = 32;
+    const CHUNK_BYTES: u64 = 1 << 20;
+    if reader.len % 512 != DIGEST_BYTES {
+        return None;
+    }
+    let (len, mut hasher) = (reader.len - DIGEST_BYTES, Sha256::new());
+    for offset in (0..len).step_by(CHUNK_BYTES as usize) {
+        hasher.update(reader.read(offset, CHUNK_BYTES.min(len - offset)));
+    }
+    Some(hasher.finalize()[..] == reader.read(len, DIGEST_BYTES))
+}

@@ -1,0 +1,109 @@
+//! Opens and locks the files to salvage.
+
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use env::{Disk, File, LockKind, OpenMode};
+use wal::SegmentName;
+
+use crate::Error;
+use crate::database::Database;
+use crate::log::Log;
+use crate::reader::Reader;
+use crate::report::{Code, Finding, Report};
+
+/// The open files of a member, or a single database file. A member cannot start on them while they are open.
+#[derive(Default)]
+pub struct Source {
+    database: Option<Reader>,
+    /// The newest database that the leader has sent and the member has not installed.
+    received: Option<(PathBuf, Reader)>,
+    segments: Vec<(SegmentName, Reader)>,
+    locks: Vec<Arc<dyn File>>,
+}
+
+fn failed<'a>(action: &'static str, path: &'a Path) -> impl FnOnce(std::io::Error) -> Error + 'a {
+    move |source| Error::Io { action, path: path.to_owned(), source }
+}
+
+impl Source {
+    /// Opens a database or snapshot file.
+    ///
+    /// # Errors
+    /// The file cannot be opened, or a running member holds it.
+    pub fn file(disk: &dyn Disk, path: &Path) -> Result<Self, Error> {
+        let mut source = Self::default();
+        source.database = Some(source.open_database(disk, path)?);
+        Ok(source)
+    }
+
+    /// Opens the files of a member. Either directory, and any file in them, may be missing.
+    ///
+    /// # Errors
+    /// A file exists but cannot be opened, or a running member holds it.
+    pub fn member(disk: &dyn Disk, snap_dir: &Path, wal_dir: &Path) -> Result<Self, Error> {
+        let list = |dir: &Path| -> Result<Vec<String>, Error> {
+            match disk.list(dir) {
+                Err(error) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),
+                listed => {
+                    let files =
+                        listed.map_err(failed("list", dir))?.into_iter().filter(|entry| !entry.is_dir);
+                    Ok(files.map(|entry| entry.name).collect())
+                }
+            }
+        };
+        let mut source = Self::default();
+        let names = list(snap_dir)?;
+        if names.iter().any(|name| name == "db") {
+            source.database = Some(source.open_database(disk, &snap_dir.join("db"))?);
+        }
+        if let Some(name) = names.iter().rfind(|name| wal::snap::parse_db_file_name(name).is_some()) {
+            let path = snap_dir.join(name);
+            source.received = Some((path.clone(), source.open_database(disk, &path)?));
+        }
+        for name in list(wal_dir)?.iter().filter_map(|name| SegmentName::parse(name)) {
+            let path = wal_dir.join(name.file_name());
+            let file = disk.open(&path, OpenMode::Read).map_err(failed("open", &path))?;
+            source.segments.push((name, Reader::new(file).map_err(failed("stat", &path))?));
+        }
+        // A member whose database file was deleted keeps running, and still holds its last segment. That lock needs a
+        // descriptor for writing, which a read-only file system refuses. Nothing is written through it.
+        if let Some((name, _)) = source.segments.last() {
+            let path = wal_dir.join(name.file_name());
+            if let Ok(file) = disk.open(&path, OpenMode::ReadWrite) {
+                source.lock(file, &path, LockKind::OfdExclusive)?;
+            }
+        }
+        Ok(source)
+    }
+
+    fn open_database(&mut self, disk: &dyn Disk, path: &Path) -> Result<Reader, Error> {
+        let file = disk.open(path, OpenMode::Read).map_err(failed("open", path))?;
+        self.lock(file.clone(), path, LockKind::FlockShared)?;
+        Reader::new(file).map_err(failed("stat", path))
+    }
+
+    fn lock(&mut self, file: Arc<dyn File>, path: &Path, kind: LockKind) -> Result<(), Error> {
+        if !file.try_lock(kind).map_err(failed("lock", path))? {
+            return Err(Error::InUse(path.to_owned()));
+        }
+        self.locks.push(file);
+        Ok(())
+    }
+
+    /// Reads all files. They stay locked until the third result is dropped.
+    pub(crate) fn read(self, report: &mut Report) -> (Database, Log, Vec<Arc<dyn File>>) {
+        let mut database = self.database.map_or_else(Database::missing, Database::read);
+        if let Some((path, reader)) = self.received {
+            let received = Database::read(reader);
+            if received.applied() > database.applied() {
+                let text =
+                    format!("{} is newer than the member's database, and was used instead", path.display());
+                report.add(Finding::note(Code::ReceivedDatabase, text));
+                database = received;
+            }
+        }
+        (database, Log::read(self.segments, report), self.locks)
+    }
+}

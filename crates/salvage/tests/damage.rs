@@ -1,0 +1,324 @@
+//! Damages generated members, and compares what is salvaged with what they held. `RETCD_SALVAGE_SEEDS` runs more seeds.
+
+mod support;
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use bolt::format::{FLAG_BRANCH, PageHeader};
+use bytes::Bytes;
+use env::Random;
+use salvage::{Auth, Code, Error, Severity, Source};
+use support::{Files, PAGE, Salvaged, Workload};
+
+fn seeds(default: u64) -> std::ops::Range<u64> {
+    0..std::env::var("RETCD_SALVAGE_SEEDS").map_or(default, |seeds| seeds.parse().unwrap())
+}
+
+fn wrong_keys<'a>(workload: &'a Workload, salvaged: &'a Salvaged) -> BTreeSet<&'a Bytes> {
+    let all = workload.keys.keys().chain(salvaged.keys.keys());
+    all.filter(|key| workload.keys.get(*key) != salvaged.keys.get(*key)).collect()
+}
+
+#[track_caller]
+fn assert_all_keys(workload: &Workload, salvaged: &Salvaged, case: &str) {
+    assert_eq!(wrong_keys(workload, salvaged), BTreeSet::new(), "{case}: {:?}", salvaged.report);
+}
+
+#[track_caller]
+fn assert_lossless(workload: &Workload, salvaged: &Salvaged, case: &str) {
+    assert_all_keys(workload, salvaged, case);
+    let report = &salvaged.report;
+    assert_eq!(
+        (report.severity(), report.revision),
+        (Severity::Note, workload.revision),
+        "{case}: {report:?}"
+    );
+}
+
+/// Every wrong key must be named. A key that is missing cannot be named, so its revision must be in a reported gap.
+#[track_caller]
+fn assert_reported(workload: &Workload, salvaged: &Salvaged, case: &str) {
+    let doubts = || salvaged.report.findings.iter().filter(|finding| finding.severity > Severity::Note);
+    for key in wrong_keys(workload, salvaged) {
+        let revision = workload.changed[key] as u64;
+        let is_named = doubts().any(|finding| finding.keys.contains(key));
+        let mut gaps = doubts().flat_map(|finding| &finding.revisions);
+        let is_in_gap = gaps.any(|gap| (gap.first..=gap.last.unwrap_or(u64::MAX)).contains(&revision));
+        let is_missing = !salvaged.keys.contains_key(key);
+        let lacks_entries = salvaged.finding(Code::MissingEntries).is_some();
+        assert!(
+            is_named || is_missing && (is_in_gap || lacks_entries),
+            "{case}: {key:?}, last changed at {revision}, missing: {is_missing}: {:?}",
+            salvaged.report
+        );
+    }
+}
+
+fn without_wal(files: &Files) -> Files {
+    Files { segments: Vec::new(), ..files.clone() }
+}
+
+/// Removes the first segment, as a member does in time, so that the database cannot simply be built again.
+fn purged(files: &Files) -> Files {
+    Files { segments: files.segments[1..].to_vec(), ..files.clone() }
+}
+
+fn branch_pages(files: &Files) -> Vec<usize> {
+    let pages = files.db.as_ref().unwrap().chunks(PAGE).enumerate();
+    let is_branch = |id: usize, header: PageHeader| header.id == id as u64 && header.flags == FLAG_BRANCH;
+    pages.filter(|(id, page)| is_branch(*id, PageHeader::parse(page).unwrap())).map(|(id, _)| id).collect()
+}
+
+#[test]
+fn a_sound_member_loses_nothing() {
+    let workload = Workload::mixed(1, 700, true);
+    let files = workload.files(25);
+    assert_lossless(&workload, &files.salvage(), "whole WAL");
+    assert_lossless(&workload, &purged(&files).salvage(), "purged WAL");
+    let bare = without_wal(&workload.files(0)).salvage();
+    assert_all_keys(&workload, &bare, "no WAL");
+    assert_eq!(bare.report.findings[0].code, Code::WalEnd);
+}
+
+#[test]
+fn a_complete_wal_makes_up_for_any_database() {
+    let workload = Workload::mixed(2, 700, true);
+    let sound = workload.files(10);
+    let mut truncated = sound.clone();
+    truncated.db().truncate(sound.pages() / 2 * PAGE + 100);
+    let mut zeroed = sound.clone();
+    (0..sound.pages()).step_by(3).for_each(|page| zeroed.zero(page));
+    let deleted = Files { db: None, ..sound.clone() };
+    let old = Files { db: workload.files(500).db, ..sound };
+    for (case, files) in [("truncated", truncated), ("zeroed", zeroed), ("deleted", deleted), ("old", old)] {
+        let salvaged = files.salvage();
+        assert_lossless(&workload, &salvaged, case);
+        assert_eq!(salvaged.report.auth, Auth::Disabled, "{case}");
+    }
+}
+
+#[test]
+fn lost_meta_and_branch_pages_cost_no_key() {
+    let workload = Workload::mixed(3, 700, false);
+    let sound = without_wal(&workload.files(0));
+    for (case, pages) in
+        [("metas", vec![0, 1]), ("meta 0", vec![0]), ("meta 1", vec![1]), ("branches", branch_pages(&sound))]
+    {
+        let mut files = sound.clone();
+        pages.into_iter().for_each(|page| files.zero(page));
+        let salvaged = files.salvage();
+        assert_all_keys(&workload, &salvaged, case);
+        assert!(salvaged.finding(Code::DatabaseDamaged).is_some(), "{case}");
+        assert_eq!(salvaged.report.auth, Auth::Disabled, "{case}");
+    }
+}
+
+#[test]
+fn any_page_that_the_wal_covers_is_rebuilt() {
+    for compacts in [false, true] {
+        let mut workload = Workload::new(4);
+        // Fill the segment that is purged with requests that write no key.
+        for _ in 0..support::ENTRIES_PER_SEGMENT {
+            workload.grant();
+        }
+        workload.put("first", 10, 0);
+        workload.extend(400, compacts);
+        let sound = purged(&workload.files(5));
+        for page in 0..sound.pages() {
+            let mut files = sound.clone();
+            files.zero(page);
+            assert_all_keys(&workload, &files.salvage(), &format!("page {page}, compacts: {compacts}"));
+        }
+    }
+}
+
+#[test]
+fn a_damaged_long_value_is_rebuilt_or_named() {
+    let mut workload = Workload::mixed(5, 150, false);
+    workload.put("long", 5 * PAGE, 0);
+    workload.extend(150, false);
+    let sound = purged(&workload.files(0));
+    let (mut zeroed, mut flipped) = (sound.clone(), sound.clone());
+    for offset in sound.find(&workload.keys[&b"long"[..]].0[..30]) {
+        zeroed.zero(offset / PAGE + 2);
+        flipped.db()[offset + PAGE] ^= 4;
+    }
+    assert_lossless(&workload, &zeroed.salvage(), "zeroed");
+    assert_lossless(&workload, &flipped.salvage(), "flipped");
+    let salvaged = without_wal(&zeroed).salvage();
+    assert_eq!(salvaged.finding(Code::ValuesMayBeDamaged).unwrap().keys, ["long"]);
+}
+
+#[test]
+fn a_flipped_bit_in_the_wal_costs_nothing() {
+    let mut workload = Workload::mixed(6, 300, false);
+    let sound = purged(&workload.files(190));
+    for _ in 0..30 {
+        let mut files = sound.clone();
+        let segment = &mut files.segments[1].1;
+        let offset = workload.random.below(segment.len() as u64) as usize;
+        segment[offset] ^= 1 << workload.random.below(8);
+        assert_lossless(&workload, &files.salvage(), &format!("byte {offset}"));
+    }
+}
+
+#[test]
+fn missing_entries_are_named_and_later_ones_applied() {
+    let mut workload = Workload::mixed(7, 450, false);
+    workload.put("last", 10, 0);
+    let mut files = workload.files(300);
+    files.segments.remove(2);
+    let salvaged = files.salvage();
+    let missing = salvaged.finding(Code::MissingEntries).unwrap();
+    assert_eq!(
+        (missing.severity, missing.entries[0].first, missing.entries[0].last),
+        (Severity::Loss, 201, Some(300))
+    );
+    assert_eq!(salvaged.keys[&b"last"[..]], workload.keys[&b"last"[..]]);
+    assert_reported(&workload, &salvaged, "missing segment");
+
+    // A segment that the database has applied is not needed.
+    let mut files = workload.files(10);
+    files.segments.remove(2);
+    assert_lossless(&workload, &files.salvage(), "applied segment");
+
+    files.segments.pop();
+    assert_eq!(files.salvage().report.findings[0].code, Code::WalEnd);
+}
+
+#[test]
+fn one_percent_of_zeroed_pages_leave_95_percent_of_the_keys() {
+    let mut workload = Workload::new(8);
+    for number in 0..6000 {
+        workload.put(&format!("key/{number}"), 200, 0);
+    }
+    let sound = without_wal(&workload.files(0));
+    for round in seeds(10) {
+        let mut files = sound.clone();
+        for _ in 0..sound.pages().div_ceil(100) {
+            files.zero(workload.random.below(sound.pages() as u64) as usize);
+        }
+        let salvaged = files.salvage();
+        assert!(wrong_keys(&workload, &salvaged).len() <= 300, "round {round}");
+        assert_reported(&workload, &salvaged, &format!("round {round}"));
+    }
+}
+
+#[test]
+fn authentication_is_never_lost_silently() {
+    let mut workload = Workload::new(9);
+    workload.enable_auth();
+    workload.extend(250, false);
+    let sound = workload.files(0);
+    let rebuilt = Files { db: None, ..sound.clone() }.salvage();
+    assert_lossless(&workload, &rebuilt, "deleted database");
+    assert!(rebuilt.auth.is_enabled() && rebuilt.report.auth == Auth::Enabled);
+
+    let mut no_root = purged(&sound);
+    sound.find(b"authUsers").into_iter().for_each(|offset| no_root.zero(offset / PAGE));
+    let mut renamed = purged(&sound);
+    sound.find(b"authEnabled").into_iter().for_each(|offset| renamed.db()[offset + 5] ^= 1);
+    for files in [no_root, renamed, Files { db: None, ..purged(&sound) }] {
+        let salvaged = files.salvage();
+        assert!(salvaged.auth.is_enabled() && salvaged.auth.user("root").is_some());
+        assert!(salvaged.report.auth == Auth::Locked && salvaged.finding(Code::AuthLost).is_some());
+    }
+}
+
+#[test]
+fn an_auth_enable_after_missing_entries_locks_the_member() {
+    let mut workload = Workload::mixed(10, 197, false);
+    workload.enable_auth();
+    let mut files = workload.files(150);
+    files.segments.remove(1);
+    assert_eq!(files.salvage().report.auth, Auth::Locked);
+}
+
+#[test]
+fn keys_of_a_lost_lease_still_expire() {
+    let mut workload = Workload::new(11);
+    let lease = workload.grant();
+    workload.put("leased", 10, lease);
+    for number in 0..100 {
+        workload.put(&format!("key/{number}"), 100, 0);
+    }
+    let mut files = without_wal(&workload.files(0));
+    files.find(b"authUsers").into_iter().for_each(|offset| files.zero(offset / PAGE));
+    let salvaged = files.salvage();
+    let lost = salvaged.finding(Code::LeasesLost).unwrap();
+    assert_eq!(
+        (&lost.leases, &lost.keys, &salvaged.leases),
+        (&vec![lease], &vec!["leased".into()], &vec![lease])
+    );
+}
+
+#[test]
+fn whatever_is_wrong_is_reported() {
+    for seed in seeds(12) {
+        let mut workload = Workload::mixed(seed, 950, seed % 3 != 0);
+        let unapplied = [0, 0, 7, 350][seed as usize % 4];
+        let sound = workload.files(unapplied);
+        for round in 0..12 {
+            let mut below = |bound: usize| workload.random.below(bound as u64) as usize;
+            let mut files = sound.clone();
+            for _ in 0..below(6) {
+                files.zero(below(sound.pages()));
+            }
+            match below(6) {
+                0 => branch_pages(&sound).into_iter().for_each(|page| files.zero(page)),
+                1 => (0..2).for_each(|page| files.zero(page)),
+                2 => files.db().truncate((sound.pages() / 2 + below(sound.pages() / 2)) * PAGE),
+                _ => {}
+            }
+            // Keep the end of the WAL, because nothing can say which keys were changed after it.
+            let last = files.segments.len() - 1;
+            files.segments.drain(..below(last + usize::from(unapplied == 0) + 1));
+            if files.segments.len() > 2 && below(3) == 0 {
+                let number = below(files.segments.len() - 1);
+                let segment = &mut files.segments[number].1;
+                let sector = below(segment.len() / 512);
+                segment[512 * sector..][..512].fill(0);
+            }
+            assert_reported(&workload, &files.salvage(), &format!("seed {seed}, round {round}"));
+        }
+    }
+}
+
+#[test]
+fn garbage_causes_no_panic() {
+    let mut workload = Workload::mixed(12, 320, true);
+    let sound = workload.files(30);
+    for _ in seeds(150) {
+        let random = &mut workload.random;
+        let mut files =
+            Files { segments: sound.segments[random.below(3) as usize..].to_vec(), ..sound.clone() };
+        for _ in 0..1 << random.below(9) {
+            let file = match random.below(4) {
+                0 => &mut files.segments[0].1,
+                _ => files.db.as_mut().unwrap(),
+            };
+            // Prefer the start of a page, where the header and the elements are.
+            let within = if random.below(2) == 0 { 64 } else { PAGE as u64 };
+            let offset =
+                random.below((file.len() / PAGE) as u64) as usize * PAGE + random.below(within) as usize;
+            file[offset] = random.next_u64() as u8;
+        }
+        files.salvage();
+    }
+    let noise: Vec<u8> = (0..20 * PAGE).map(|_| workload.random.next_u64() as u8).collect();
+    let files = Files { db: Some(noise.clone()), segments: vec![(sound.segments[0].0, noise)] };
+    assert!(matches!(files.try_salvage(), Err(Error::NothingReadable)));
+}
+
+#[test]
+fn a_running_member_is_refused() {
+    let files = Workload::mixed(13, 10, false).files(0);
+    let segment = files.segments[0].0.file_name();
+    for (name, kind) in [("db", env::LockKind::FlockExclusive), (&segment, env::LockKind::OfdExclusive)] {
+        let (disk, dir) = (files.disk(), Path::new("d"));
+        let held = disk.open(&dir.join(name), env::OpenMode::ReadWrite).unwrap();
+        assert!(held.try_lock(kind).unwrap());
+        assert!(matches!(Source::member(&*disk, dir, dir), Err(Error::InUse(path)) if path.ends_with(name)));
+    }
+}
