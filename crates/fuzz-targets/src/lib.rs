@@ -29,6 +29,7 @@ pub mod quota_rule;
 pub mod raft_message;
 mod read_only_member;
 pub mod request;
+pub mod salvage_files;
 pub mod snap_file;
 pub mod wal_records;
 pub mod websocket_frames;
@@ -77,4 +78,5 @@ pub const TARGETS: &[Target] = targets![
     quota_rule 10_000,
     peer_stream 10_000,
     member_json 10_000,
+    salvage_files 300,
 ];
