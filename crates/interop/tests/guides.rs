@@ -35,7 +35,7 @@ use interop::programs::ours;
 use rustix::process::{Pid, Signal, kill_process_group};
 
 /// The pages that are run, each with the least number of commands that the parser must find in it.
-const PAGES: [(&str, usize); 27] = [
+const PAGES: [(&str, usize); 28] = [
     ("docs/authentication.md", 11),
     ("docs/backup.md", 5),
     ("docs/backup-directory.md", 2),
