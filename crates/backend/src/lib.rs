@@ -266,6 +266,11 @@ impl Backend {
         self.commit_locked(&mut self.shared.db.lock())
     }
 
+    /// Returns whether an earlier disk error makes every further commit fail. Waits for a commit that is in progress.
+    pub fn has_failed(&self) -> bool {
+        self.shared.failed.load(Ordering::Relaxed) || self.shared.db.lock().db.is_poisoned()
+    }
+
     fn commit_locked(&self, file: &mut OpenFile) -> Result<CommitStats, Error> {
         if self.shared.failed.load(Ordering::Relaxed) {
             return Err(Error::Failed);

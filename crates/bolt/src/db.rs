@@ -248,13 +248,18 @@ impl Db {
         ReadTx { snapshot: self.shared.versions.lock().current.clone() }
     }
 
+    /// Returns whether a write or fsync has failed, after which [`Db::write`] always fails.
+    pub fn is_poisoned(&self) -> bool {
+        self.shared.poisoned.load(Ordering::Acquire)
+    }
+
     /// Starts a write transaction. Blocks until the previous one has ended.
     pub fn write(&self) -> Result<WriteTx<'_>, Error> {
         if self.shared.read_only {
             return Err(Error::ReadOnly);
         }
         let mut writer = self.shared.writer.lock();
-        if self.shared.poisoned.load(Ordering::Acquire) {
+        if self.is_poisoned() {
             return Err(Error::Poisoned);
         }
         let base = self.release_unread(&mut writer.freelist);

@@ -170,6 +170,12 @@ pub(crate) fn clear_all(ctx: &mut Context, nodes: &mut [Node]) {
         node.paused_until = node.paused_until.min(ctx.now);
         if std::mem::take(&mut node.disk_fault) {
             node.disk.clear_fault();
+            // A background task may have met the fault. The member would then stop at its next commit, when the checks no
+            // longer expect that.
+            if node.running.as_ref().is_some_and(|running| running.backend.has_failed()) {
+                node.crash(ctx, Survival::Everything);
+                ctx.after(10 * MS, Event::Start(node.slot));
+            }
         }
     }
 }

@@ -89,6 +89,17 @@ fn a_mistaken_restore_waits_until_every_peer_knows_the_member() {
     assert_eq!(findings(&run_all(seed..seed + 1, options), " --without fast-failover"), "");
 }
 
+/// A disk error hit a schema migration, and the member was paused until the faults had ended. It then stopped at its next
+/// commit, as it must, and the simulator reported that as a finding.
+#[test]
+fn a_member_whose_database_has_failed_is_restarted_when_the_faults_end() {
+    let seed = 1_798_331_243_620;
+    // These parts would change the course of this run.
+    let without = "fast-failover,prefix-quotas";
+    let options = Options { without: without.parse().unwrap(), ..Options::default() };
+    assert_eq!(findings(&run_all(seed..seed + 1, options), &format!(" --without {without}")), "");
+}
+
 #[test]
 fn a_thousand_membership_changes_under_load() {
     let outcomes = run_all(0..160, Options { reconfigure: true, ..Options::default() });
