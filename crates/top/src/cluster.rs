@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use client::proto::etcdserverpb::MemberListRequest;
 use client::proto::retcdpb::{TopSpaceRequest, TopSpaceResponse, TopTrafficRequest, TopTrafficResponse};
-use client::{Client, Code, Error, Options, Rpc};
+use client::{Client, Code, Credentials, Error, Options, Rpc};
 use futures_util::StreamExt as _;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
@@ -75,6 +75,12 @@ enum Problem {
 }
 
 impl Problem {
+    /// Returns whether the member has rejected the credentials, as it would at each of its URLs.
+    fn is_rejection(&self) -> bool {
+        let Self::Failed(error) = self else { return false };
+        matches!(error.code(), Some(Code::InvalidArgument | Code::PermissionDenied | Code::Unauthenticated))
+    }
+
     fn describe(&self, url: &str) -> String {
         escape(match self {
             Self::Unreachable(reason) => {
@@ -153,6 +159,9 @@ impl Cluster {
                     return Ok(Answer { member, url, traffic });
                 }
                 Ok(_) => format!("{} leads to another member; add this member to --endpoints", escape(url)),
+                Err(problem) if problem.is_rejection() => {
+                    return Err(first_problem.unwrap_or_else(|| problem.describe(url)));
+                }
                 Err(problem) => problem.describe(url),
             };
             first_problem.get_or_insert(problem);
@@ -226,34 +235,47 @@ impl Cluster {
         Some(members)
     }
 
-    /// Sends a request to one URL. Fails early if the connection is refused, instead of waiting for it to come back.
+    /// Sends a request to one URL.
     async fn ask<R: Rpc>(&self, url: &str, request: R, wait: Duration) -> Result<R::Response, Problem> {
-        let client =
-            self.client(url).await.map_err(Problem::Failed)?.with_timeout(self.timeout.saturating_add(wait));
-        let unreachable = async {
-            loop {
-                sleep(CONNECTION_CHECK_INTERVAL).await;
-                if let Some((_, reason)) = client.unreachable() {
-                    return reason;
-                }
-            }
-        };
-        tokio::select! {
-            response = client.call(request) => response.map_err(Problem::Failed),
-            reason = unreachable => Err(Problem::Unreachable(reason)),
-        }
+        let client = self.client(url).await?.with_timeout(self.timeout.saturating_add(wait));
+        while_reachable(&client, client.call(request)).await
     }
 
-    async fn client(&self, url: &str) -> Result<Client, Error> {
+    async fn client(&self, url: &str) -> Result<Client, Problem> {
         if let Some(client) = lock(&self.clients).get(url) {
             return Ok(client.clone());
         }
         // The dial timeout also limits the login.
         let dial_timeout = self.options.dial_timeout.max(self.timeout);
         let options = Options { endpoints: vec![url.to_owned()], dial_timeout, ..self.options.clone() };
-        let client = Client::connect(options).await?;
+        let client = if matches!(options.credentials, Credentials::Password { .. }) {
+            // A client that is still logging in cannot be asked about its connection, so a second client checks that.
+            let probe = Client::connect(Options { credentials: Credentials::None, ..options.clone() }).await;
+            while_reachable(&probe.map_err(Problem::Failed)?, Client::connect(options)).await?
+        } else {
+            Client::connect(options).await.map_err(Problem::Failed)?
+        };
         lock(&self.clients).insert(url.to_owned(), client.clone());
         Ok(client)
+    }
+}
+
+/// Runs `work`, but fails as soon as `client` cannot connect, instead of waiting for the member to come back.
+async fn while_reachable<T>(
+    client: &Client,
+    work: impl Future<Output = Result<T, Error>>,
+) -> Result<T, Problem> {
+    let unreachable = async {
+        loop {
+            sleep(CONNECTION_CHECK_INTERVAL).await;
+            if let Some((_, reason)) = client.unreachable() {
+                return reason;
+            }
+        }
+    };
+    tokio::select! {
+        outcome = work => outcome.map_err(Problem::Failed),
+        reason = unreachable => Err(Problem::Unreachable(reason)),
     }
 }
 

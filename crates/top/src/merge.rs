@@ -18,7 +18,9 @@ const REQUEST_LOAD: f64 = 10_000.0;
 const FULL_STORE_LOAD: f64 = 1_000.0;
 /// The quota that is assumed for a member without one. It is etcd's default.
 const ASSUMED_QUOTA_BYTES: u64 = 2 << 30;
-/// A top-level directory is shown as one row if each of its subdirectories has less than this share of it.
+/// A top-level directory is shown as one row if it has more than this many subdirectories, and none of them has more
+/// than [`NOTABLE_SHARE`] of it.
+const FEW_SUBDIRECTORIES: usize = 10;
 const NOTABLE_SHARE: f64 = 0.1;
 
 type Rows<'a> = BTreeMap<(Kind, &'a [u8]), Row>;
@@ -54,7 +56,8 @@ pub(crate) fn merge(
     let weight_per_byte = FULL_STORE_LOAD * (stored / quota as f64).sqrt() / stored;
     let weight = |row: &Row| row.load + stored_bytes(row) * weight_per_byte;
     let percent = |row: &Row| 100.0 * weight(row) / weight(&total).max(f64::MIN_POSITIVE);
-    let rows = rows.into_iter().filter(|(_, row)| weight(row) > 0.0);
+    let was_active = |row: &Row| row.load_history.iter().any(|load| *load > 0.0);
+    let rows = rows.into_iter().filter(|(_, row)| weight(row) > 0.0 || was_active(row));
     let rows = rows.map(|((kind, key), row)| Row {
         name: name(by, kind, key),
         kind,
@@ -148,7 +151,7 @@ fn add_space<'a>(rows: &mut Rows<'a>, by: Grouping, space: &'a TopSpaceResponse)
 /// them. Otherwise an application that has one subdirectory per job would rank below every other prefix.
 fn combine_even_directories(rows: &mut Rows<'_>) {
     let mut children: BTreeMap<&[u8], Vec<&[u8]>> = BTreeMap::new();
-    for (_, prefix) in rows.keys() {
+    for (_, prefix) in rows.keys().filter(|(kind, _)| *kind == Kind::Named) {
         if let Some(root) = directories_above(prefix).next().filter(|root| *root != b"/registry/") {
             children.entry(root).or_default().push(prefix);
         }
@@ -160,7 +163,7 @@ fn combine_even_directories(rows: &mut Rows<'_>) {
         let is_notable = |row: &Row| {
             row.load > NOTABLE_SHARE * sum.load || stored_bytes(row) > NOTABLE_SHARE * stored_bytes(&sum)
         };
-        if !child_rows().any(is_notable) {
+        if children.len() > FEW_SUBDIRECTORIES && !child_rows().any(is_notable) {
             children.iter().for_each(|child| drop(rows.remove(&(Kind::Named, *child))));
             rows.insert((Kind::Named, root), sum);
         }
@@ -232,6 +235,22 @@ mod tests {
         let first =
             |requests| ranked(Grouping::Prefix, &[&traffic(1, &[("/busy/", requests)])], &space).remove(0);
         assert!(first(50).starts_with("/large/") && first(1_000).starts_with("/busy/"));
+    }
+
+    #[test]
+    fn a_light_subdirectory_keeps_its_row() {
+        let traffic = traffic(1, &[("/app/", 100), ("/app/jobs/", 1)]);
+        let expected = ["/app/ 100 Some(0)", "/app/jobs/ 1 Some(0)"];
+        assert_eq!(ranked(Grouping::Prefix, &[&traffic], &space(0, &[])), expected);
+    }
+
+    #[test]
+    fn a_row_that_is_idle_now_keeps_its_history() {
+        let mut traffic = traffic(5, &[("alice", 0), ("bob", 0)]);
+        traffic.rows[0].load_history = vec![0, 70_000];
+        let (rows, total) = merge(Grouping::User, &[&traffic, &traffic], None);
+        assert_eq!(rows.iter().map(|row| &row.name).collect::<Vec<_>>(), ["alice"]);
+        assert_eq!(total.load_history, [0.0, 14.0]);
     }
 
     #[test]

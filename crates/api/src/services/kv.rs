@@ -190,6 +190,7 @@ async fn look_up<M: Member>(
         Err(error) => Err(error),
     };
     let took = timer.end(member, outcome.is_ok());
+    top::renew_key(&request.key);
     let unread = |unread: &Option<UnreadRange>| {
         unread.as_ref().map_or((0, 0), |unread| (unread.count(), unread.bytes()))
     };
@@ -225,11 +226,7 @@ fn note_range(request: &pb::RangeRequest, result: &RangeResult, returned: usize)
         | request.max_create_revision;
     let is_sorted = request.sort_target != 0 || request.sort_order() == pb::range_request::SortOrder::Descend;
     let visits_all = (1..result.revision).contains(&request.revision) || filters != 0 || is_sorted;
-    let visited = if visits_all { result.count as u64 } else { returned as u64 };
-    if visited > INLINE_KEYS as u64 {
-        top::note_key(&request.key);
-    }
-    top::note_visited(visited);
+    top::note_visited(if visits_all { result.count as u64 } else { returned as u64 });
 }
 
 /// Times a read and records its metrics. Callers invoke `begin` before the read and `end` after it. An `async fn`
@@ -341,6 +338,7 @@ pub async fn range_stream<M: Member>(
             return stream_parts(member, query, responses).await;
         }
         let result = read(member.store(), query).await?;
+        top::renew_key(&request.key);
         note_range(&request, &result, result.kvs.len());
         let header = Some(member.header_at(result.revision));
         let reply = RangeReply { header, kvs: result.kvs, more: result.more, count: result.count };
@@ -367,6 +365,7 @@ async fn stream_parts<M: Member>(
             query.revision = header_revision;
         }
         let (keys, bytes) = (result.kvs.len() as i64, result.kvs.range_response_len());
+        top::renew_key(query.range.start());
         top::note_visited(keys as u64);
         sent += keys;
         left -= keys;
@@ -487,9 +486,12 @@ pub async fn delete_range<M: Member>(
 ) -> Result<pb::DeleteRangeResponse, Error> {
     top::note_write(&request.key);
     validate::delete_range(&request)?;
+    let key = request.key.clone();
     let request = pb::InternalRaftRequest { delete_range: Some(request), ..Default::default() };
     let request = access::sign(member, context, request).await?;
-    match propose(member, context, request).await? {
+    let reply = propose(member, context, request).await;
+    top::renew_key(&key);
+    match reply? {
         Reply::DeleteRange(mut response) => {
             top::note_visited(response.deleted as u64);
             member.complete(&mut response.header);
@@ -560,6 +562,8 @@ async fn read_txn<M: Member>(
         Err(error) => Err(error),
     };
     let took = timer.end(member, outcome.is_ok());
+    // The row of the prefix may have been removed while the transaction waited.
+    top::note_txn(&request);
     if took > member.config().slow_apply {
         let outcome = outcome.as_ref().map(ReadOutcome::Txn);
         member.slow_read(&SlowRead { request: ReadRequest::Txn(&request), took, outcome });

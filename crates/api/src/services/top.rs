@@ -11,7 +11,6 @@ use proto::retcdpb::top_traffic_request::Grouping;
 use tokio::sync::oneshot;
 
 use super::access;
-use super::kv::off_thread;
 use crate::error::Error;
 use crate::grpc::{CallContext, Code, Status};
 use crate::member::Member;
@@ -30,21 +29,22 @@ pub async fn traffic<M: Member>(
     context: &CallContext,
     request: pb::TopTrafficRequest,
 ) -> Result<pb::TopTrafficResponse, Error> {
-    let accounting = authorize(member, context).await?.clone();
+    let accounting = authorize(member, context).await?;
     if Grouping::try_from(request.by).is_err() {
         return Err(Status::new(Code::InvalidArgument, format!("unknown grouping {}", request.by)).into());
     }
     if request.wait {
         accounting.wait_for_flush().await;
     }
-    let (sender, sample) = oneshot::channel();
-    member.hub().sample_watchers(SAMPLED_WATCHERS, move |sample| drop(sender.send(sample)));
-    let watchers = tokio::time::timeout(SAMPLE_TIMEOUT, sample).await.ok().and_then(Result::ok);
+    let watchers = async {
+        let (sender, sample) = oneshot::channel();
+        member.hub().sample_watchers(SAMPLED_WATCHERS, move |sample| drop(sender.send(sample)));
+        tokio::time::timeout(SAMPLE_TIMEOUT, sample).await.ok()?.ok()
+    };
     Ok(pb::TopTrafficResponse {
         member_id: member.config().member_id.0,
         has_leader: member.raft().leader.is_some(),
-        watches_missing: watchers.is_none(),
-        ..off_thread(move || accounting.traffic(&request, &watchers.unwrap_or_default())).await?
+        ..accounting.traffic(request, watchers).await?
     })
 }
 
@@ -59,7 +59,7 @@ pub async fn space<M: Member>(
     Ok(pb::TopSpaceResponse {
         member_id: member.config().member_id.0,
         quota_bytes: u64::try_from(member.config().quota.reported_bytes()).unwrap_or(0),
-        ..accounting.space(member.store(), wait).await
+        ..accounting.space(member.store(), wait).await?
     })
 }
 

@@ -140,6 +140,7 @@ impl<'a, M: Member> Session<'a, M> {
 
     fn handle(&mut self, request: pb::WatchRequest) {
         use pb::watch_request::RequestUnion;
+        top::note_watch_request(&request);
         match request.request_union {
             Some(RequestUnion::CreateRequest(request)) => self.check(request),
             Some(RequestUnion::CancelRequest(request)) => {
@@ -180,7 +181,6 @@ impl<'a, M: Member> Session<'a, M> {
     }
 
     fn create(&mut self, request: pb::WatchCreateRequest) {
-        top::note_watch_created(&request.key);
         if self.owner.is_none() {
             let peer = &self.context.peer;
             let owner = WatchOwner::of_current_call(peer.address, peer.common_name.as_deref());

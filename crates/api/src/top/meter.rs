@@ -19,6 +19,8 @@ use bytes::Bytes;
 use mvcc::watch::Outgoing;
 use pb::request_op::Request;
 use pb::response_op::Response;
+use pb::watch_request::RequestUnion;
+use prost::Message;
 use proto::etcdserverpb as pb;
 
 use super::Accounting;
@@ -219,11 +221,19 @@ pub(crate) fn note_visited(keys: u64) {
     note(|tab| tab.counts.add(&Counts { keys_visited: keys, ..Counts::ZERO }));
 }
 
-/// Counts the call under the prefix of `key`. A handler that has waited for long calls this again, because the row may
-/// have been removed in the meantime.
+/// Counts the call under the prefix of `key`.
 pub(crate) fn note_key(key: &[u8]) {
     if let Some(row) = with_meter(|meter| meter.tables.prefixes.row(prefixes(key).full)) {
         note(|tab| tab.labels.prefix = row);
+    }
+}
+
+/// Repeats [`note_key`] if the call's row was removed while the handler waited. That is likely in a full table, because
+/// a new row has no counts until its first call ends.
+pub(crate) fn renew_key(key: &[u8]) {
+    let row = CURRENT.with_borrow(|tab| tab.labels.prefix);
+    if with_meter(|meter| meter.tables.prefixes.name(row).is_none()) == Some(true) {
+        note_key(key);
     }
 }
 
@@ -288,9 +298,13 @@ pub(crate) fn note_watch_stream() {
     note(|tab| tab.labels.prefix = RowId::NONE);
 }
 
-/// Counts the request that creates a watch under the prefix of its first key.
-pub(crate) fn note_watch_created(key: &[u8]) {
-    add_to_prefix(key, &Counts { requests: 1, bytes_in: key.len() as u64, ..Counts::ZERO });
+/// Counts a request on a watch stream under the prefix of its first key. Only a create request has a key.
+pub(crate) fn note_watch_request(request: &pb::WatchRequest) {
+    let key = match &request.request_union {
+        Some(RequestUnion::CreateRequest(create)) => &create.key[..],
+        _ => &[],
+    };
+    add_to_prefix(key, &Counts { requests: 1, bytes_in: request.encoded_len() as u64, ..Counts::ZERO });
 }
 
 /// Counts the events in the responses that a watch stream is about to send. Each response is counted under the prefix

@@ -15,6 +15,9 @@
 //! Memory does not depend on the traffic: there is one set of tables per worker and one per interval of the history.
 //! The only other state is a few bytes per connection, and the owner's name for each watch stream. Names come from
 //! clients, so they never become metric labels.
+//!
+//! Reports and scans run on threads of their own, at most one of each at a time. On a worker's blocking threads they
+//! would queue behind the large reads that they are meant to reveal.
 
 mod history;
 mod meter;
@@ -32,13 +35,15 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use crate::grpc::{Code, Status};
+
 pub(crate) use meter::{
     Account, Labels, Tab, WatchOwner, keys_in_reply, keys_in_txn, note_events, note_exempt, note_key,
-    note_received, note_sent, note_txn, note_user, note_visited, note_watch_created, note_watch_stream,
-    note_write,
+    note_received, note_sent, note_txn, note_user, note_visited, note_watch_request, note_watch_stream,
+    note_write, renew_key,
 };
 
-/// How long after the end of a second the workers are expected to have handed in its counts.
+/// How long after the end of a second the workers are expected to have flushed its counts.
 const FLUSH_GRACE: Duration = Duration::from_millis(100);
 /// How often, and for how long at most, [`Accounting::wait_for_flush`] checks on a worker that is late.
 const LATE_WORKER_POLL: Duration = Duration::from_millis(20);
@@ -52,13 +57,15 @@ pub struct Accounting {
     history: Mutex<history::History>,
     /// For each worker, the first second whose counts are not in the history yet.
     open_seconds: Mutex<Vec<Arc<AtomicU64>>>,
+    /// Locked while a traffic report is built, so that concurrent callers need no additional memory or threads.
+    reporting: Arc<tokio::sync::Mutex<()>>,
     space: space::Scanner,
 }
 
 impl Default for Accounting {
     fn default() -> Self {
-        let (history, open_seconds, space) = Default::default();
-        Self { started: Instant::now(), history, open_seconds, space }
+        let (history, open_seconds, reporting, space) = Default::default();
+        Self { started: Instant::now(), history, open_seconds, reporting, space }
     }
 }
 
@@ -86,4 +93,13 @@ impl Accounting {
             tokio::time::sleep(LATE_WORKER_POLL).await;
         }
     }
+}
+
+/// Runs a report or a scan on a new thread.
+fn spawn_thread(work: impl FnOnce() + Send + 'static) -> Result<(), Status> {
+    let spawned = std::thread::Builder::new().name("top".to_owned()).spawn(|| {
+        env::scheduler::restore_default_slices();
+        work();
+    });
+    spawned.map(drop).map_err(|error| Status::new(Code::Internal, format!("cannot start a thread: {error}")))
 }

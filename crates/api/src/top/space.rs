@@ -1,8 +1,8 @@
 //! Finds the prefixes that take the most space, by scanning the key index on request.
 //!
 //! The index has the length of every record, so a scan reads nothing from disk and holds no view of the database. It
-//! runs on a low-priority thread, and takes the store's read lock for one small chunk at a time. Concurrent callers
-//! share one scan, and its result is reused for so long that scans take at most a twentieth of one core.
+//! takes the store's read lock for one small chunk at a time. Concurrent callers share one scan, and its result is
+//! reused for long enough that scans take at most 5 % of one core.
 //!
 //! Keys arrive in order, so the keys of a directory are adjacent. Only the directories of the current key are open. When
 //! the scan leaves one, its total is final and competes for a place among the largest.
@@ -18,8 +18,9 @@ use rustix::time::{ClockId, clock_gettime};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::Accounting;
 use super::prefix::{MAX_NAME_BYTES, directory_ends, prefixes};
+use super::{Accounting, spawn_thread};
+use crate::grpc::Status;
 
 /// The maximum number of prefixes in a result.
 pub(super) const MAX_ROWS: usize = 1024;
@@ -48,25 +49,26 @@ struct Scan {
 impl Accounting {
     /// Returns the newest scan, without the fields that describe the member. If it is out of date, starts a new scan
     /// and waits up to `wait` for it.
-    pub(crate) async fn space(&self, store: &Arc<Store>, wait: Duration) -> TopSpaceResponse {
+    pub(crate) async fn space(&self, store: &Arc<Store>, wait: Duration) -> Result<TopSpaceResponse, Status> {
         let state = &self.space.0;
         let must_scan = state.send_if_modified(|state| {
             let is_current = state.last.as_ref().is_some_and(|last| Instant::now() < last.reused_until);
             !is_current && !std::mem::replace(&mut state.is_scanning, true)
         });
         if must_scan {
-            let (state, store) = (state.clone(), store.clone());
-            tokio::task::spawn_blocking(move || {
-                state.send_replace(State { is_scanning: false, last: Some(scan(&store)) });
+            let (result, store) = (state.clone(), store.clone());
+            let spawned = spawn_thread(move || {
+                result.send_replace(State { is_scanning: false, last: Some(scan(&store)) });
             });
+            spawned.inspect_err(|_| state.send_modify(|state| state.is_scanning = false))?;
         }
         let mut changes = state.subscribe();
         // After a timeout, the caller gets the previous scan with its age.
         drop(tokio::time::timeout(wait, changes.wait_for(|state| !state.is_scanning)).await);
-        state.borrow().last.as_ref().map_or_else(TopSpaceResponse::default, |last| TopSpaceResponse {
+        Ok(state.borrow().last.as_ref().map_or_else(TopSpaceResponse::default, |last| TopSpaceResponse {
             age_ms: last.started.elapsed().as_millis() as u64,
             ..last.response.clone()
-        })
+        }))
     }
 }
 
@@ -117,7 +119,7 @@ impl Totals {
             if let Some((_, parent)) = self.open.last_mut() {
                 *parent += usage;
             }
-            if self.cutoff.is_none_or(|cutoff| size(&usage) >= cutoff) {
+            if self.cutoff.is_none_or(|cutoff| size(&usage) > cutoff) {
                 self.closed.push((name.to_vec(), usage));
             }
             if self.closed.len() == 2 * MAX_ROWS {

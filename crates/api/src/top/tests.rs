@@ -105,7 +105,7 @@ fn windows_cover_whole_seconds_and_whole_steps() {
     for second in 0..400 {
         count(&mut history.tables_of(second).prefixes, "/registry/pods/dev/a");
     }
-    // A worker hands in two old seconds late.
+    // A worker flushes two old seconds late.
     count(&mut history.tables_of(397).prefixes, "/registry/pods/prod/a");
     count(&mut history.tables_of(205).prefixes, "/old/a");
     let ask = |now, by, seconds| report(&history, now, &request(by, seconds), &WatcherSample::default());
@@ -113,16 +113,29 @@ fn windows_cover_whole_seconds_and_whole_steps() {
     let recent = ask(399, Grouping::Namespace, 0);
     assert_eq!(
         (recent.seconds, rows(&recent)),
-        (5, vec![("/registry/pods/dev/", 5), ("/registry/pods/prod/", 1)])
+        (5, vec![("/registry/pods/dev/", 5), ("/registry/pods/prod/", 1), ("/old/", 0)])
     );
     let minute = ask(399, Grouping::Prefix, 60);
-    assert_eq!((minute.seconds, rows(&minute)), (69, vec![("/registry/pods/", 70)]));
+    assert_eq!((minute.seconds, rows(&minute)), (69, vec![("/registry/pods/", 70), ("/old/", 0)]));
     let all = ask(400, Grouping::Prefix, u32::MAX);
     assert_eq!((all.seconds, rows(&all)), (300, vec![("/registry/pods/", 301), ("/old/", 1)]));
     assert_eq!(all.rows[0].load_history, [vec![11_000], vec![10_000; 29]].concat());
     assert_eq!(all.rows[1].load_history.iter().position(|load| *load > 0), Some(19));
     assert_eq!(rows(&ask(1_000, Grouping::Prefix, 300)), []);
     assert_eq!(ask(0, Grouping::Prefix, 5).seconds, 0);
+}
+
+#[test]
+fn the_history_shows_an_earlier_spike_in_full() {
+    let mut history = History::default();
+    for job in 0..2_000 {
+        count(&mut history.tables_of(100 + job / 200).prefixes, &format!("/jobs/{job}/state"));
+    }
+    count(&mut history.tables_of(198).prefixes, "/now/a");
+    let response = report(&history, 200, &request(Grouping::Prefix, 5), &WatcherSample::default());
+    assert_eq!(rows(&response)[..2], [("/now/", 1), ("/jobs/", 0)]);
+    let spike: u64 = response.rows.iter().map(|row| row.load_history[9]).sum();
+    assert_eq!(spike, 2_000 * ONE.load() / 10);
 }
 
 #[test]
@@ -159,13 +172,35 @@ async fn ten_thousand_connections_are_counted_once_each() {
         accounting.wait_for_flush().await;
     };
     tokio::task::LocalSet::new().run_until(work).await;
-    let ask = |by| accounting.traffic(&request(by, 60), &WatcherSample::default());
-    let clients = ask(Grouping::Client);
+    let ask = async |by| accounting.traffic(request(by, 60), async { None }).await.unwrap();
+    let clients = ask(Grouping::Client).await;
     assert_eq!((clients.rows[0].kind(), rows(&clients)[1]), (Kind::Other, ("0.0.0.1", 500)));
     assert_eq!(clients.rows.iter().map(|row| row.requests).sum::<u64>(), 10_500);
-    let calls = ask(Grouping::Call);
+    let calls = ask(Grouping::Call).await;
     assert_eq!(rows(&calls), [("KV.Put", 10_500)]);
     assert_eq!((calls.rows[0].bytes_in, calls.rows[0].bytes_out), (105_000, 210_000));
+}
+
+#[tokio::test(start_paused = true)]
+async fn calls_that_wait_stay_in_their_directory_while_rows_are_removed() {
+    let accounting = Arc::<Accounting>::default();
+    let work = async {
+        let account = Account::open(&accounting, None, None);
+        let keys = (0..2_000).map(|number| format!("/registry/pods/ns-{number}/a"));
+        let mut calls: Vec<_> = keys.map(|key| (key, Tab::NEW)).collect();
+        for (key, tab) in &mut calls {
+            tab.during(|| note_received(1));
+            tab.during(|| note_key(key.as_bytes()));
+        }
+        for (key, tab) in &mut calls {
+            tab.during(|| renew_key(key.as_bytes()));
+            account.settle(0, tab);
+        }
+        accounting.wait_for_flush().await;
+    };
+    tokio::task::LocalSet::new().run_until(work).await;
+    let response = accounting.traffic(request(Grouping::Prefix, 5), async { None }).await.unwrap();
+    assert_eq!(rows(&response), [("/registry/pods/", 2_000)]);
 }
 
 #[test]

@@ -2,22 +2,25 @@
 
 use std::collections::BTreeMap;
 use std::net::Ipv6Addr;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use mvcc::watch::WatcherSample;
 use proto::retcdpb::top_traffic_request::Grouping;
 use proto::retcdpb::top_traffic_row::Kind;
 use proto::retcdpb::{TopTrafficRequest, TopTrafficResponse, TopTrafficRow};
+use tokio::sync::oneshot;
 
-use super::Accounting;
 use super::history::{History, KEPT_SECONDS, STEP_SECONDS};
 use super::meter::WatchOwner;
-use super::prefix::prefixes;
+use super::prefix::{parent, prefixes};
 use super::table::{Counts, Names, Table, Tables};
+use super::{Accounting, spawn_thread};
+use crate::grpc::Status;
 use crate::services::methods::{METHODS, id};
 
 const DEFAULT_SECONDS: u64 = 5;
-/// The maximum number of rows with traffic in a response, and of rows with watches.
+/// The maximum number of rows with traffic in a response, of rows with watches, and of rows with only a history.
 const MAX_ROWS: u16 = 512;
 /// The load per second of an open watch, in the unit of [`Counts::load`].
 const WATCH_LOAD: u64 = 100;
@@ -26,14 +29,21 @@ const WATCH_LOAD: u64 = 100;
 type Rows<'a> = BTreeMap<Option<&'a [u8]>, TopTrafficRow>;
 
 impl Accounting {
-    /// Answers a request, except for the fields that describe the member. This takes up to a few milliseconds, so
-    /// call it on a blocking thread.
-    pub(crate) fn traffic(
-        &self,
-        request: &TopTrafficRequest,
-        watchers: &WatcherSample,
-    ) -> TopTrafficResponse {
-        report(&self.history.lock(), self.completed_seconds(), request, watchers)
+    /// Answers a request, except for the fields that describe the member. `watchers` returns `None` if there is no sample.
+    pub(crate) async fn traffic(
+        self: &Arc<Self>,
+        request: TopTrafficRequest,
+        watchers: impl Future<Output = Option<WatcherSample>>,
+    ) -> Result<TopTrafficResponse, Status> {
+        let reporting = self.reporting.clone().lock_owned().await;
+        let watchers = watchers.await;
+        let (this, now, watches_missing) = (self.clone(), self.completed_seconds(), watchers.is_none());
+        let (sender, response) = oneshot::channel();
+        spawn_thread(move || {
+            let response = report(&this.history.lock(), now, &request, &watchers.unwrap_or_default());
+            drop((sender.send(response), reporting));
+        })?;
+        Ok(TopTrafficResponse { watches_missing, ..response.await.map_err(|_| Status::canceled())? })
     }
 }
 
@@ -48,10 +58,7 @@ pub(super) fn report(
     let wanted =
         if request.seconds == 0 { DEFAULT_SECONDS } else { KEPT_SECONDS.min(request.seconds.into()) };
     let from = history.window_start(now.saturating_sub(wanted));
-    let mut sum = new_table(by);
-    for (_, tables) in history.between(from, now) {
-        rows_of(tables, by).for_each(|(name, counts)| sum.add_named(name, counts));
-    }
+    let sum = sum_of(history, from, now, by);
     let mut rows: Rows<'_> = sum.iter().map(|(name, counts)| (name, row(counts))).collect();
     let watches = count_watches(watchers, by);
     for (name, counts) in watches.iter() {
@@ -59,7 +66,12 @@ pub(super) fn report(
         row.watches = counts.requests * watchers.total as u64 / watchers.sampled.len().max(1) as u64;
         row.load = row.load.saturating_add(row.watches * WATCH_LOAD * (now - from).max(1));
     }
-    if request.history {
+    // A row that is idle now may have caused an earlier spike, so the history has rows that the window lacks.
+    let earlier = request.history.then(|| sum_of(history, now.saturating_sub(KEPT_SECONDS), from, by));
+    if let Some(earlier) = &earlier {
+        for (name, _) in earlier.iter() {
+            rows.entry(name).or_default();
+        }
         add_history(&mut rows, history, now, by);
     }
     let mut rows: Vec<_> = rows.into_iter().map(|(name, row)| named(row, name, by)).collect();
@@ -67,9 +79,21 @@ pub(super) fn report(
     TopTrafficResponse { seconds: (now - from) as u32, rows, ..Default::default() }
 }
 
+fn is_by_key(by: Grouping) -> bool {
+    matches!(by, Grouping::Prefix | Grouping::Namespace)
+}
+
 fn new_table(by: Grouping) -> Table {
-    let is_by_key = matches!(by, Grouping::Prefix | Grouping::Namespace);
-    Table::new(if is_by_key { Names::Prefixes } else { Names::Flat }, MAX_ROWS)
+    Table::new(if is_by_key(by) { Names::Prefixes } else { Names::Flat }, MAX_ROWS)
+}
+
+/// Returns the sum of the seconds `from..to`.
+fn sum_of(history: &History, from: u64, to: u64, by: Grouping) -> Table {
+    let mut sum = new_table(by);
+    for (_, tables) in history.between(from, to) {
+        rows_of(tables, by).for_each(|(name, counts)| sum.add_named(name, counts));
+    }
+    sum
 }
 
 fn rows_of(tables: &Tables, by: Grouping) -> impl Iterator<Item = (Option<&[u8]>, &Counts)> {
@@ -102,17 +126,22 @@ fn count_watches(watchers: &WatcherSample, by: Grouping) -> Table {
     table
 }
 
-/// Fills in each row's load per second for each step. The newest step may be shorter than the others.
+/// Fills in each row's load per second for each step. The newest step may be shorter than the others. The load of a name
+/// without a row is added to its nearest directory that has one, or else to the sum of the rows that were not kept.
 fn add_history<'a>(rows: &mut Rows<'a>, history: &'a History, now: u64, by: Grouping) {
     let steps = now.div_ceil(STEP_SECONDS);
     let kept = steps.min(KEPT_SECONDS / STEP_SECONDS);
-    rows.values_mut().for_each(|row| row.load_history = vec![0; kept as usize]);
     for (start, tables) in history.between((steps - kept) * STEP_SECONDS, now) {
         let step = start / STEP_SECONDS;
         let seconds = STEP_SECONDS.min(now - step * STEP_SECONDS);
         let age = (steps - 1 - step) as usize;
-        for (name, counts) in rows_of(tables, by) {
-            if let Some(load) = rows.get_mut(&name).and_then(|row| row.load_history.get_mut(age)) {
+        for (mut name, counts) in rows_of(tables, by) {
+            while name.is_some() && !rows.contains_key(&name) {
+                name = name.map(parent).filter(|parent| is_by_key(by) && !parent.is_empty());
+            }
+            let loads = &mut rows.entry(name).or_default().load_history;
+            loads.resize(kept as usize, 0);
+            if let Some(load) = loads.get_mut(age) {
                 *load = load.saturating_add(counts.load() / seconds);
             }
         }

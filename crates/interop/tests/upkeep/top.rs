@@ -16,6 +16,7 @@ use interop::programs::{ours, subject, yardstick};
 use interop::{block_on, http};
 use proto::etcdserverpb as pb;
 use proto::etcdserverpb::request_op::Request;
+use rustix::fs::{Mode, OFlags, open};
 use rustix::process::{Pid, Signal, kill_process};
 use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
 use rustix::termios::tcgetattr;
@@ -25,9 +26,16 @@ fn etcdctl(member: &Member) -> Ctl {
     Ctl { program: ours("etcdctl"), endpoint: member.client_url() }
 }
 
+/// Returns a report without warnings. On a loaded machine, a member may be too busy to count its watches.
 fn top(ctl: &Ctl, args: &[&str]) -> anyhow::Result<Value> {
     let args = [&["top", "--once", "-w", "json", "--command-timeout=60s"], args].concat();
-    Ok(serde_json::from_str(&ctl.run(&args)?.success()?)?)
+    let mut report = Value::Null;
+    let complete = eventually("a report has no warnings", || {
+        report = serde_json::from_str(&ctl.run(&args)?.success()?)?;
+        Ok(report["warnings"].as_array().is_some_and(Vec::is_empty))
+    });
+    complete.with_context(|| format!("last report: {report}"))?;
+    Ok(report)
 }
 
 /// Returns the report of everything since the member started.
@@ -138,8 +146,13 @@ fn watch_fan_out_is_first() -> anyhow::Result<()> {
         let request = pb::WatchCreateRequest { key, range_end, start_revision: 1, ..Default::default() };
         let watcher: Watcher = client.watcher(false);
         let mut watches: Vec<_> = (0..200).map(|_| watcher.watch(request.clone())).collect();
+        let mut changes = 0;
         first_row_becomes(&member, "/config/", "events_per_second", async || {
-            client.put("/config/flag", "on").await?;
+            changes += 1;
+            match changes % 2 {
+                1 => drop(client.put("/config/flag", "on").await?),
+                _ => drop(client.call(client::delete("/config/flag")).await?),
+            }
             for watch in &mut watches {
                 while watch.next().await.context("the watch ended")??.events.is_empty() {}
             }
@@ -151,8 +164,7 @@ fn watch_fan_out_is_first() -> anyhow::Result<()> {
             let ctl = ctl.clone();
             let report = tokio::task::spawn_blocking(move || totals(&ctl, &["--by", by])).await??;
             ensure!(row(&report, name)?["watches"] == 200, "{report}");
-            let [events] = counts(&report, name, ["events"])?;
-            ensure!(events > 0 && events % 200 == 0, "{report}");
+            ensure!(counts(&report, name, ["events"])? == [200 * changes], "{changes} changes: {report}");
         }
         Ok(())
     })
@@ -255,7 +267,7 @@ fn traffic_is_summed_and_members_that_cannot_report_are_named() -> anyhow::Resul
 
 #[test]
 fn only_root_may_look_and_sees_the_users() -> anyhow::Result<()> {
-    let member = Member::start(&subject(), &["--bcrypt-cost=4"])?;
+    let mut member = Member::start(&subject(), &["--bcrypt-cost=4"])?;
     let ctl = etcdctl(&member);
     for command in [
         "user add root:secret",
@@ -271,7 +283,9 @@ fn only_root_may_look_and_sees_the_users() -> anyhow::Result<()> {
     }
     let report = totals(&ctl, &["--by=user", "--user=root:secret"])?;
     ensure!(counts(&report, "alice", ["requests", "writes"])? == [2, 1], "{report}");
-    for (user, error) in [("--user=alice:secret", "permission denied"), ("--user=", "user name is empty")] {
+    for (user, error) in
+        [("--user=alice:secret", "permission denied: top needs"), ("--user=", "user name is empty")]
+    {
         let ran = ctl.run(&["top", user, "--command-timeout=60s"])?;
         ensure!(ran.code == 1 && ran.stdout.is_empty() && ran.stderr.contains(error), "{ran:?}");
     }
@@ -281,6 +295,10 @@ fn only_root_may_look_and_sees_the_users() -> anyhow::Result<()> {
         &proto::retcdpb::TopSpaceRequest::default(),
     );
     ensure!(space.is_err_and(|error| format!("{error:#}").contains("user name is empty")));
+    // A login does not wait for a member that is down.
+    member.kill()?;
+    let down = ctl.run(&["top", "--user=root:secret", "--command-timeout=60s"])?;
+    ensure!(down.code == 1 && down.stderr.contains("cannot connect to"), "{down:?}");
     Ok(())
 }
 
@@ -293,8 +311,8 @@ fn the_live_table_reacts_to_keys_and_restores_the_terminal() -> anyhow::Result<(
             File::from(openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC)?);
         grantpt(&terminal)?;
         unlockpt(&terminal)?;
-        let device =
-            File::options().read(true).write(true).open(ptsname(&terminal, Vec::new())?.to_str()?)?;
+        let flags = OFlags::RDWR | OFlags::NOCTTY | OFlags::CLOEXEC;
+        let device = File::from(open(ptsname(&terminal, Vec::new())?, flags, Mode::empty())?);
         let modes = tcgetattr(&device)?.local_modes;
         let mut child = Command::new(ours("etcdctl"))
             .env_clear()

@@ -2,7 +2,7 @@
 //!
 //! Keys are handled while a report is being collected, so the user can always quit, even if a member hangs.
 
-use std::io::{IsTerminal as _, Read as _};
+use std::io::{IsTerminal as _, Read as _, Write as _};
 use std::pin::pin;
 use std::time::Duration;
 
@@ -15,7 +15,6 @@ use super::View;
 use super::table::{Layout, leading, summary};
 use crate::commands::signals::catch;
 use crate::failure::{ERROR, Failure};
-use crate::print::write_stdout;
 
 const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 /// The lengths of the window, in seconds, that the key `w` steps through.
@@ -41,7 +40,7 @@ pub async fn run(cluster: &Cluster, mut view: View, mut report: Report) -> Resul
             report.sort_by(view.sort);
             let size =
                 (terminal::columns().unwrap_or(DEFAULT_SIZE.0), terminal::rows().unwrap_or(DEFAULT_SIZE.1));
-            write_stdout(frame(&report, view, size).as_bytes());
+            draw(&frame(&report, view, size))?;
             tokio::select! {
                 collected = &mut next => {
                     report = collected;
@@ -58,6 +57,13 @@ pub async fn run(cluster: &Cluster, mut view: View, mut report: Report) -> Resul
             }
         };
     }
+}
+
+/// Writes a frame. Unlike other output, a failure does not exit at once, because the terminal must be restored first.
+fn draw(frame: &str) -> Result<(), Failure> {
+    let mut stdout = std::io::stdout().lock();
+    let written = stdout.write_all(frame.as_bytes()).and_then(|()| stdout.flush());
+    written.map_err(|error| Failure::new(ERROR, format!("write stdout: {}", types::os_reason(&error))))
 }
 
 /// Returns a channel with what the user types. Each message is one read, so an escape sequence stays together.

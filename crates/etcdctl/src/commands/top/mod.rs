@@ -121,7 +121,9 @@ fn require_a_member(report: &Report) -> Result<(), Failure> {
             if first.reason.starts_with("etcdserver: ")
                 && rest.iter().all(|other| other.reason == first.reason) =>
         {
-            Err(Failure::new(ERROR, &first.reason))
+            let is_denied = first.reason == "etcdserver: permission denied";
+            let advice = if is_denied { ": top needs a user with the root role" } else { "" };
+            Err(Failure::new(ERROR, format!("{}{advice}", first.reason)))
         }
         missing => {
             let lines = missing.iter().map(|missing| format!("\n  {}: {}", missing.member, missing.reason));

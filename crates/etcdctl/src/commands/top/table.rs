@@ -186,7 +186,7 @@ fn fitted(name: &str, width: usize) -> String {
 
 #[cfg(test)]
 mod tests {
-    use top::{Missing, Space};
+    use top::{Kind, Missing, Space};
 
     use super::*;
 
@@ -207,7 +207,7 @@ mod tests {
             members: vec!["a".to_owned()],
             missing: vec![Missing { member: "b".to_owned(), reason: "it has not started yet".to_owned() }],
             space: Some(Space { member: "a".to_owned(), revision: 9, age_ms: 2_100, quota_bytes: 2 << 30 }),
-            total: Row { name: "(total)".to_owned(), ..row.clone() },
+            total: Row { name: "(total)".to_owned(), kind: Kind::Total, ..row.clone() },
             rows: vec![row, Row { name: "/名前/".to_owned(), ..Row::default() }],
             ..Report::default()
         }
@@ -226,6 +226,21 @@ mod tests {
             "Showing 1 of 2 rows. Pass --limit 0 to see all.",
         ];
         assert_eq!(printed(&report(), Column::Weight, 1, None), expected);
+    }
+
+    #[test]
+    fn the_json_format_is_stable() {
+        let report = Report { rows: Vec::new(), ..report() };
+        let expected = concat!(
+            r#"{"by":"prefix","seconds":5,"members":["a"],"#,
+            r#""missing":[{"member":"b","reason":"it has not started yet"}],"warnings":[],"#,
+            r#""space":{"member":"a","revision":9,"age_ms":2100,"quota_bytes":2147483648},"#,
+            r#""total":{"name":"(total)","kind":"total","weight_percent":100.0,"load":0.0,"#,
+            r#""requests_per_second":12345.0,"writes_per_second":0.4,"bytes_in_per_second":2500000.0,"#,
+            r#""bytes_out_per_second":0.0,"keys_visited_per_second":0.0,"watches":3,"events_per_second":0.0,"#,
+            r#""live_keys":1600000,"live_bytes":999999999,"history_bytes":null},"rows":[]}"#,
+        );
+        assert_eq!(serde_json::to_string(&report).unwrap(), expected);
     }
 
     #[test]
