@@ -151,6 +151,8 @@ test("Top shows the heaviest prefix first, with its history and with odd names a
     await first.getByText("many/", { exact: true }).waitFor();
     await page.getByRole("cell", { name: `${MARKUP}\\n/`, exact: true }).waitFor();
     assert.equal(await page.locator("main img").count(), 0);
+    const [titleEdge, cellEdge] = await page.evaluate(() => ["thead th", "tbody td"].map((cell) => document.querySelector(`${cell}:last-child`)?.getBoundingClientRect().left));
+    assert.equal(cellEdge, titleEdge, "the values are under their headings");
     await page.getByRole("button", { name: "5 min" }).click();
     await page.getByRole("button", { name: "Call", exact: true }).click();
     await page.getByRole("row", { name: /KV\.Put/ }).getByRole("img", { name: /Peak load/ }).waitFor();

@@ -27,7 +27,7 @@ const bytes = (value) => (value === 0 ? "0" : size(Math.ceil(value)));
 /** `name` is the value of `--sort`. @type {{ name: string, title: string, of: (row: TopRow) => number | null, write: (value: number) => string, isSpace?: true }[]} */
 const COLUMNS = [
   { name: "weight", title: "Weight", of: (row) => row.weight_percent, write: (percent) => `${percent.toFixed(1)} %` },
-  { name: "requests", title: "Requests/s", of: (row) => row.requests_per_second, write: number },
+  { name: "requests", title: "Req/s", of: (row) => row.requests_per_second, write: number },
   { name: "writes", title: "Writes/s", of: (row) => row.writes_per_second, write: number },
   { name: "in", title: "In/s", of: (row) => row.bytes_in_per_second, write: bytes },
   { name: "out", title: "Out/s", of: (row) => row.bytes_out_per_second, write: bytes },
@@ -45,9 +45,9 @@ const columnsOf = (by) => COLUMNS.filter(({ isSpace }) => !isSpace || by === "pr
 /** @param {HTMLElement} main */
 export function top(main) {
   const view = { by: "prefix", sort: "weight", seconds: 5 };
-  const [choices, notes, graph, equivalent] = [h("div", { class: "row" }), h("div", { class: "stack" }), h("div"), h("div")];
+  const [choices, notes, graph, equivalent] = [h("div", { class: "row choices" }), h("div", { class: "stack" }), h("div"), h("div")];
   const [heading, body] = [h("tr"), h("tbody")];
-  const results = h("div", { class: "stack", hidden: true }, h("div", { class: "card" }, graph), h("div", { class: "card table" }, h("table", { class: "top" }, h("thead", {}, heading), body)));
+  const results = h("div", { class: "stack", hidden: true }, h("div", { class: "card" }, graph), h("div", { class: "card table" }, h("table", { class: "ranking" }, h("thead", {}, heading), body)));
   /** Identifies the newest request. The responses to older ones are dropped. */
   let latest = 0;
   let timer = 0;
@@ -59,6 +59,7 @@ export function top(main) {
     Object.assign(view, change);
     if (!columnsOf(view.by).some(({ name }) => name === view.sort)) view.sort = "weight";
     for (const [button, isChosen] of buttons) button.ariaPressed = String(isChosen());
+    getSelection()?.removeAllRanges();
     fill(equivalent, command("top", `--by=${view.by}`, `--sort=${view.sort}`, `--window=${view.seconds}s`));
     void refresh();
   }
@@ -69,7 +70,10 @@ export function top(main) {
     try {
       const found = document.hidden ? null : await call("top", view);
       if (request !== latest) return;
-      if (found) draw(found.report, found.count);
+      // Redrawing would clear a selection, such as a prefix that the user is about to copy.
+      const selection = getSelection();
+      const isSelecting = selection?.type === "Range" && body.contains(selection.anchorNode);
+      if (found && !isSelecting) draw(found.report, found.count);
     } catch (error) {
       if (request !== latest) return;
       results.hidden = true;
@@ -98,11 +102,13 @@ export function top(main) {
         const value = of(row);
         return h("td", { class: value ? "number" : "number soft" }, value === null ? "–" : write(value));
       });
-      return h("tr", { class: row.kind }, h("td", { class: row.kind === "named" ? "mono" : "soft" }, row.name), h("td", {}, sparkline(row.load_history ?? [])), cells);
+      // A long prefix wraps after a slash.
+      const name = row.name.split(/(?<=.\/)/).map((part) => [part, h("wbr")]);
+      return h("tr", { class: row.kind }, h("td", { class: row.kind === "named" ? "mono" : "soft" }, name), h("td", {}, sparkline(row.load_history ?? [])), cells);
     };
     fill(body, [...report.rows, report.total].map(line));
     const points = (report.total.load_history ?? []).map((value, age) => ({ at: -age * STEP, value })).reverse();
-    fill(graph, chart({ label: "Load of all rows, in minimal requests per second", points, minutes: (STEPS * STEP) / 60_000, write: number }));
+    fill(graph, chart({ label: "Total load, in small reads per second", points, minutes: (STEPS * STEP) / 60_000, write: number }));
     fill(notes, describe(report, count));
     results.hidden = report.members.length === 0;
   }
@@ -139,7 +145,7 @@ function describe({ seconds, members, missing, warnings, space, rows }, count) {
   const all = members.length + missing.length;
   const sentences = [
     members.length === 0 ? "No member can report." : `Traffic of the last ${seconds} s, from ${members.length} of ${all} ${all === 1 ? "member" : "members"}.`,
-    space && `Space on ${space.member}, ${Math.floor(space.age_ms / 1_000)} s ago${space.quota_bytes ? `; its quota is ${size(space.quota_bytes)}` : ""}.`,
+    space && `Space measured ${Math.floor(space.age_ms / 1_000)} s ago on ${space.member}.${space.quota_bytes ? ` The quota is ${size(space.quota_bytes)}.` : ""}`,
     count > rows.length && `Showing ${rows.length} of ${count} rows.`,
   ];
   const problems = [...missing.map(({ member, reason }) => `Not included: ${member}: ${reason}`), ...warnings];
@@ -154,6 +160,6 @@ function sparkline(loads) {
   const peak = Math.max(0, ...loads);
   if (peak === 0) return null;
   const bars = loads.map((load, age) => (load > 0 ? `M${STEPS - age - 0.5} 10v${-Math.max(0.5, (10 * load) / peak).toFixed(1)}` : ""));
-  const label = `Peak load: ${number(peak)} minimal requests per second`;
+  const label = `Peak load: ${number(peak)} small reads per second`;
   return svg("svg", { class: "sparkline", viewBox: `0 0 ${STEPS} 10`, preserveAspectRatio: "none", role: "img" }, svg("title", {}, label), svg("path", { d: bars.join("") }));
 }

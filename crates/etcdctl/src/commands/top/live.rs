@@ -12,7 +12,7 @@ use tokio::sync::mpsc;
 use top::{Cluster, Column, Grouping, Report};
 
 use super::View;
-use super::table::{Layout, leading, summary};
+use super::table::{Layout, cells, leading, summary};
 use crate::commands::signals::catch;
 use crate::failure::{ERROR, Failure};
 
@@ -118,11 +118,24 @@ fn after_input(mut view: View, mut input: &[u8]) -> Option<View> {
     Some(view)
 }
 
+/// Breaks a line between words, so that the end of a message stays visible. A word that does not fit is cut.
+fn wrapped(line: &str, width: usize) -> Vec<String> {
+    let mut lines: Vec<String> = Vec::new();
+    for word in line.split(' ') {
+        match lines.last_mut() {
+            Some(last) if cells(last) + 1 + cells(word) <= width => last.extend([" ", word]),
+            Some(_) => lines.push(leading(format!("  {word}").chars(), width)),
+            None => lines.push(leading(word.chars(), width)),
+        }
+    }
+    lines
+}
+
 /// Returns the escape sequences and the text that redraw a terminal of this size.
 fn frame(report: &Report, view: View, (width, height): (usize, usize)) -> String {
-    const HELP: &str = "p prefix  n namespace  u user  a address  c call  < > sort  w window  q quit";
+    const HELP: &str = "q quit  p prefix  n namespace  u user  a address  c call  < > sort  w window";
     let styled = |style: &str, text: &str| format!("\x1b[{style}m{text}\x1b[m");
-    let mut lines: Vec<_> = summary(report).iter().map(|line| leading(line.chars(), width)).collect();
+    let mut lines: Vec<_> = summary(report).iter().flat_map(|line| wrapped(line, width)).collect();
     // The other lines are an empty line, the heading, the total and the help.
     let shown = &report.rows[..report.rows.len().min(height.saturating_sub(lines.len() + 4))];
     let layout = Layout::new(report, shown, view.sort, Some(width));
@@ -153,6 +166,13 @@ mod tests {
         // The up arrow and F2 end in the letters A and Q.
         assert_eq!(after_input(VIEW, b"\x1b[A\x1bOQ\x1b"), Some(VIEW));
         assert_eq!((after_input(VIEW, b"q"), after_input(VIEW, b"u\x03")), (None, None));
+    }
+
+    #[test]
+    fn long_messages_are_wrapped() {
+        let message = "Not included: b: connection refused";
+        assert_eq!(wrapped(message, 80), [message]);
+        assert_eq!(wrapped(message, 20), ["Not included: b:", "  connection refused"]);
     }
 
     #[test]

@@ -18,8 +18,9 @@ const DISPENSABLE: [Column; 10] = [
     Column::LiveBytes,
     Column::Requests,
 ];
-/// The width that names get before any dispensable column is shown, if they need it.
-const NAME_WIDTH: usize = 30;
+/// The width that names get before any dispensable column is shown, if they need it. They get at most two thirds of the
+/// terminal in this way.
+const NAME_WIDTH: usize = 42;
 /// The width of the widest value, such as `1000 MB`.
 const VALUE_WIDTH: usize = 7;
 
@@ -85,8 +86,9 @@ impl Layout {
             let used: usize = columns.iter().map(|column| 1 + column_width(*column)).sum();
             width.map_or(usize::MAX, |width| width.saturating_sub(used))
         };
+        let wanted = longest.min(NAME_WIDTH).min(width.map_or(usize::MAX, |width| width * 2 / 3));
         for dispensable in DISPENSABLE {
-            if dispensable != sort && room(&columns) < longest.min(NAME_WIDTH) {
+            if dispensable != sort && room(&columns) < wanted {
                 columns.retain(|column| *column != dispensable);
             }
         }
@@ -159,7 +161,8 @@ fn char_cells(character: char) -> usize {
     }
 }
 
-fn cells(text: &str) -> usize {
+/// Returns the width of a text in terminal cells.
+pub fn cells(text: &str) -> usize {
     text.chars().map(char_cells).sum()
 }
 
