@@ -12,7 +12,7 @@ use crate::run::{Options, run};
 type Part = (&'static str, fn(&mut Profile));
 
 /// The parts that can be disabled in addition to the kinds of faults.
-const OTHERS: [Part; 13] = [
+const OTHERS: [Part; 14] = [
     ("watchers", |profile| profile.watchers = 0),
     ("leases", |profile| profile.lease_clients = 0),
     ("other-clients", |profile| profile.clients = 1),
