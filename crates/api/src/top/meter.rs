@@ -145,6 +145,8 @@ impl Account {
         with_meter(|meter| self.add(meter, method, labels, &counts));
     }
 
+    // Inlining removes the additions of the counters that a response leaves at zero.
+    #[inline(always)]
     fn add(&self, meter: &mut Meter, method: u8, labels: Labels, counts: &Counts) {
         if labels.is_exempt {
             return;

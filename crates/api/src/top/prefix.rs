@@ -25,6 +25,7 @@ pub(super) struct Prefixes<'a> {
     pub full: &'a [u8],
 }
 
+#[inline]
 pub(super) fn prefixes(key: &[u8]) -> Prefixes<'_> {
     let key = &key[..key.len().min(MAX_NAME_BYTES)];
     let mut ends = directory_ends(key);
@@ -40,7 +41,7 @@ pub(super) fn prefixes(key: &[u8]) -> Prefixes<'_> {
             (has_root, has_group, has_resource) = (true, false, false);
         } else if has_resource {
             return Prefixes { resource: &key[..resource_end], full: &key[..end] };
-        } else if !has_group && (directory == b"services" || directory.contains(&b'.')) {
+        } else if !has_group && (directory == b"services" || find(b'.', directory).is_some()) {
             has_group = true;
         } else {
             has_resource = true;
@@ -51,8 +52,30 @@ pub(super) fn prefixes(key: &[u8]) -> Prefixes<'_> {
 }
 
 /// Returns the position after each slash that ends a directory. A leading slash ends none.
+#[inline]
 pub(super) fn directory_ends(key: &[u8]) -> impl Iterator<Item = usize> {
-    memchr::memchr_iter(b'/', key).filter(|at| *at > 0).map(|at| at + 1)
+    let mut end = 1;
+    std::iter::from_fn(move || {
+        end += find(b'/', key.get(end..)?)? + 1;
+        Some(end)
+    })
+}
+
+/// Returns the first position of `byte`. This runs several times per request, on texts so short that a call of `memchr`
+/// would cost more than the search. It examines eight bytes at a time.
+#[inline(always)]
+fn find(byte: u8, text: &[u8]) -> Option<usize> {
+    const ONES: u64 = u64::from_le_bytes([1; 8]);
+    let (words, rest) = text.as_chunks::<8>();
+    for (at, word) in words.iter().enumerate() {
+        // Matching bytes become zero. The subtraction then sets the highest bit of the first of them, and of no earlier byte.
+        let word = u64::from_le_bytes(*word) ^ (ONES * u64::from(byte));
+        let found = word.wrapping_sub(ONES) & !word & (ONES << 7);
+        if found != 0 {
+            return Some(8 * at + found.trailing_zeros() as usize / 8);
+        }
+    }
+    Some(8 * words.len() + rest.iter().position(|other| *other == byte)?)
 }
 
 /// Returns the directory that contains `prefix`, or an empty slice if there is none.
@@ -123,6 +146,16 @@ mod tests {
         let long = "x".repeat(1 << 20);
         assert_eq!(prefixes(format!("/app/{long}/a").as_bytes()).full, b"/app/");
         assert_eq!(prefixes(long.as_bytes()).full.len(), MAX_NAME_BYTES);
+    }
+
+    #[test]
+    fn a_byte_is_found_among_any_others() {
+        for other in (0..=u8::MAX).filter(|other| *other != b'/') {
+            for len in 0..20 {
+                let text = [vec![other; len], vec![b'/', other, b'/']].concat();
+                assert_eq!((find(b'/', &text), find(b'/', &text[..len])), (Some(len), None));
+            }
+        }
     }
 
     #[test]
