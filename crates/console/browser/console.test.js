@@ -616,6 +616,8 @@ test("a changed password, and a user without roles", async () => {
   };
   await visit(browser, server.line, async (page) => {
     await login(page, "alice", "secret");
+    await go(page, "top");
+    await page.getByText("This view needs a user with the root role.").waitFor();
     await go(page, "search");
     await page.getByLabel("Search text").waitFor();
     inShell(`echo other | ${asRoot} passwd --interactive=false alice`);
