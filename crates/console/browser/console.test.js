@@ -340,7 +340,8 @@ test("refreshing the statistics keeps the focus", () =>
     await button.focus();
     await page.clock.runFor(3_100);
     await page.waitForFunction((first) => !first?.isConnected, first);
-    assert(await button.evaluate((button) => button === document.activeElement));
+    // Check in one step, because the next refresh may replace the button at any time.
+    assert.equal(await page.evaluate(() => document.activeElement?.textContent), "Compact …");
   }));
 
 test("the Backups view appears only if backup is configured", async () => {

@@ -347,8 +347,18 @@ fn completion_offers_what_the_real_tool_offers() -> anyhow::Result<()> {
         &["nosuch", ""],
     ];
     // Exclude the commands and flags that only one of the tools has.
-    let newer =
-        ["top", "downgrade", "options", "--consistency", "help", "doctor", "console", "replace", "backup"];
+    let newer = [
+        "top",
+        "quota",
+        "downgrade",
+        "options",
+        "--consistency",
+        "help",
+        "doctor",
+        "console",
+        "replace",
+        "backup",
+    ];
     for line in lines {
         let offered = |tool: std::path::PathBuf| -> anyhow::Result<BTreeSet<String>> {
             let output = Command::new(tool).arg("__completeNoDesc").args(*line).output()?;
