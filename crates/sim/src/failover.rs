@@ -127,7 +127,12 @@ impl VoterCheck {
                 MessageType::MsgApp | MessageType::MsgHeartbeat if message.term() >= member.term() => {
                     self.protected = Some((message.from(), message.term(), self.election_ticks));
                 }
-                MessageType::MsgPreVote if self.protected.is_none_or(|(_, term, _)| term < member.term()) => {
+                // Raft grants a delayed request from the member that it has voted for in this term. That grant cannot
+                // lead to a higher term, so it does not endanger the leader.
+                MessageType::MsgPreVote
+                    if message.term() == member.term()
+                        || self.protected.is_none_or(|(_, term, _)| term < member.term()) =>
+                {
                     self.grantable.insert((message.from(), message.term()));
                 }
                 _ => {}
