@@ -164,6 +164,16 @@ pub struct Stats {
     pub releases: u64,
     /// Comparisons of a prefix quota's counts with a full scan.
     pub quota_checks: u64,
+    /// Transactions that changed a key under a prefix quota. This counter and the next four add up all members.
+    pub quota_txns: u64,
+    /// Deletions of several keys, of which at least one was under a prefix quota.
+    pub quota_range_deletes: u64,
+    /// Expired leases that had a key under a prefix quota.
+    pub quota_expiries: u64,
+    /// Starts of a member whose database held prefix quota rules.
+    pub quota_restarts: u64,
+    /// Installed snapshots that held prefix quota rules.
+    pub quota_snapshots: u64,
 }
 
 impl Stats {
@@ -185,6 +195,11 @@ impl Stats {
         self.kept_out += other.kept_out;
         self.releases += other.releases;
         self.quota_checks += other.quota_checks;
+        self.quota_txns += other.quota_txns;
+        self.quota_range_deletes += other.quota_range_deletes;
+        self.quota_expiries += other.quota_expiries;
+        self.quota_restarts += other.quota_restarts;
+        self.quota_snapshots += other.quota_snapshots;
     }
 }
 

@@ -8,6 +8,7 @@
 use std::collections::BTreeMap;
 
 use apply::prefix_quotas::{Bounds, PrefixQuotas, Usage};
+use apply::{Applied, RequestKind};
 use bytes::Bytes;
 use env::{Random, SeededRandom};
 use mvcc::{RangeQuery, Store};
@@ -15,6 +16,7 @@ use prefix_quota::{Mode, Rule, child_of, is_rule_key, rule_key};
 use prost::Message;
 use types::KeyRange;
 
+use crate::context::Context;
 use crate::oracle::CheckResult;
 use crate::random::Draw;
 
@@ -43,6 +45,21 @@ pub(crate) fn draw_rule_value(random: &mut SeededRandom, unique: u64) -> Bytes {
     let (max_keys, each_child) = (Some(random.below(10)), random.percent(60));
     let mode = random.pick(&[Mode::Enforce, Mode::Warn]);
     Rule { prefix: Vec::new(), max_keys, max_bytes: Some(unique), each_child, mode }.value().into()
+}
+
+/// Counts an entry that changed keys under a rule, so that a test can require that the runs reach each kind of change.
+pub(crate) fn record_coverage(quotas: &PrefixQuotas, store: &Store, applied: &Applied, ctx: &mut Context) {
+    let Some(revision) = applied.events.as_ref().filter(|_| quotas.has_rules()) else { return };
+    if revision.events.iter().all(|event| quotas.usage_for(store, &event.key).is_empty()) {
+        return;
+    }
+    let is_expiry = applied.request.is_some_and(|id| ctx.oracle.expiries.contains(&id.0));
+    match applied.kind {
+        Some(RequestKind::Txn) => ctx.stats.quota_txns += 1,
+        Some(RequestKind::DeleteRange) if revision.events.len() > 1 => ctx.stats.quota_range_deletes += 1,
+        Some(RequestKind::LeaseRevoke) if is_expiry => ctx.stats.quota_expiries += 1,
+        _ => {}
+    }
 }
 
 /// Compares a member's rules and counts with its records. Returns the number of rules that were fully counted.

@@ -68,6 +68,11 @@ fn five_hundred_seeds_find_nothing() {
         ("restored members that were refused", total.kept_out, 50),
         ("version changes", total.releases, 50),
         ("comparisons of prefix quota counts", total.quota_checks, 50_000),
+        ("transactions under a prefix quota", total.quota_txns, 2000),
+        ("range deletions under a prefix quota", total.quota_range_deletes, 500),
+        ("expired leases under a prefix quota", total.quota_expiries, 50),
+        ("restarts with prefix quotas", total.quota_restarts, 100),
+        ("snapshots with prefix quotas", total.quota_snapshots, 20),
     ];
     for (what, count, least) in met {
         assert!(count >= least, "{count} {what}, at least {least} were expected: {total:?}");

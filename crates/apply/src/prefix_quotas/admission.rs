@@ -10,7 +10,7 @@
 //! Members do not know each other's reservations, so each may fill the same free space. With M members that each have
 //! at most W in flight, a limit is exceeded by at most (M - 1) * min(W, limit). Three cases are outside this bound: a
 //! write that commits after its client has stopped waiting, an update whose key is deleted or shrunk while it is in
-//! flight, and writes that arrive while existing keys are still being counted.
+//! flight, and a write that is admitted before the member has loaded the rule and counted the existing keys.
 
 use std::collections::hash_map::Entry;
 use std::fmt;
@@ -37,6 +37,8 @@ const MIN_SLACK_BYTES: u64 = 16 << 10;
 const SMALL_GROWTH_BYTES: u64 = 1 << 10;
 /// Stands for a lease whose ID is not known. No ID has a longer encoding.
 const LONGEST_LEASE_ID: i64 = -1;
+/// A refusal quotes at most this much of a prefix. Its text is sent as gRPC metadata, which many clients limit to 8 KiB.
+const MAX_QUOTED_BYTES: usize = 400;
 
 /// The decision about a write.
 #[must_use]
@@ -77,15 +79,22 @@ impl fmt::Display for Refusal {
             Limit::Bytes(count) => (count, "byte"),
         };
         let (each, within) = match &self.child {
-            Some(child) => ("each child of ", format!(" in {}", quote(child))),
+            Some(child) => ("each child of ", format!(" in {}", quote_start(child))),
             None => ("", String::new()),
         };
-        let (prefix, plural) = (quote(&self.prefix), if count == 1 { "" } else { "s" });
+        let (prefix, plural) = (quote_start(&self.prefix), if count == 1 { "" } else { "s" });
         write!(
             f,
             "{REFUSAL}: the rule for {each}{prefix} allows at most {count} {unit}{plural}{within}; \
              delete keys or raise the limit with etcdctl quota set"
         )
+    }
+}
+
+fn quote_start(prefix: &[u8]) -> String {
+    match prefix.len() > MAX_QUOTED_BYTES {
+        true => quote(&prefix[..MAX_QUOTED_BYTES]) + "...",
+        false => quote(prefix),
     }
 }
 
@@ -135,7 +144,12 @@ impl PrefixQuotas {
         let mut ledger = self.ledger.lock();
         let at = At { store, revision: ledger.revision };
         let mut charges = Pricing { ledger: &ledger, at, looks_up: false }.request(request);
-        if !charges.iter().all(|charge| ledger.is_far_from_limits(at, charge)) {
+        let mut is_near_limit = false;
+        for charge in &charges {
+            let usage = self.usage_of(&mut ledger, at, charge);
+            is_near_limit |= ledger.is_near_limit(usage, charge);
+        }
+        if is_near_limit {
             charges = Pricing { ledger: &ledger, at, looks_up: true }.request(request);
             match ledger.judge(at, &charges) {
                 Ok(warnings) => warnings.into_iter().for_each(|warning| ledger.record(warning, Mode::Warn)),
@@ -151,6 +165,20 @@ impl PrefixQuotas {
         Verdict::Admitted(Reservation { _held: held })
     }
 
+    /// Returns the current use of a charge's scope. A child that is slow to measure is tracked here, because a refused
+    /// write never reaches the applier, and each retry would repeat the measurement.
+    fn usage_of(&self, ledger: &mut Ledger, at: At<'_>, charge: &Charge<'_>) -> Usage {
+        let account = &ledger.accounts[charge.rule];
+        let tally = account.counts.tally(&account.rule, at, charge.key);
+        // While the applier holds `writer`, the measurement may include events that it has yet to count.
+        if tally.is_slow_to_measure
+            && let Some(_writer) = self.writer.try_lock()
+        {
+            ledger.track_child(charge.rule, charge.key, tally);
+        }
+        tally.usage
+    }
+
     /// Counts a refusal for the metrics and the server log.
     pub fn record_refusal(&self, refusal: Refusal) {
         self.ledger.lock().record(refusal, Mode::Enforce);
@@ -162,13 +190,13 @@ impl Ledger {
         self.reserved.get(&scope).copied().unwrap_or_default()
     }
 
-    fn is_far_from_limits(&self, at: At<'_>, charge: &Charge<'_>) -> bool {
-        let account = &self.accounts[charge.rule];
-        let mut usage = account.counts.tally(&account.rule, at, charge.key).usage;
+    /// Returns whether `usage`, the reservations and the charge together exceed half of a limit.
+    fn is_near_limit(&self, mut usage: Usage, charge: &Charge<'_>) -> bool {
+        let rule = &self.accounts[charge.rule].rule;
         usage.add(self.reserved_in(charge.scope));
         usage.add(charge.cost);
-        account.rule.max_keys.is_none_or(|max| usage.keys <= max / 2)
-            && account.rule.max_bytes.is_none_or(|max| usage.bytes <= max / 2)
+        rule.max_keys.is_some_and(|max| usage.keys > max / 2)
+            || rule.max_bytes.is_some_and(|max| usage.bytes > max / 2)
     }
 
     /// Returns the limits in warn mode that the charges exceed, or the reason why they are not admitted. If several
@@ -214,7 +242,7 @@ impl Ledger {
 
 /// Returns the limit that `cost` exceeds when it is added to the counts and to `reserved`.
 fn exceeded_limit(rule: &Rule, tally: Tally, reserved: Usage, cost: Usage) -> Option<Limit> {
-    let Tally { usage, slack_used } = tally;
+    let Tally { usage, slack_used, .. } = tally;
     if let Some(max) = rule.max_keys
         && cost.keys > 0
         && reserved.keys.saturating_add(cost.keys) > max.saturating_sub(usage.keys)

@@ -7,6 +7,10 @@
 //! A child is *tracked* if its counts are in memory. When there are too many, the ledger evicts the smallest. An
 //! untracked child is measured in the index when it is needed, which is quick because of this invariant: its weight is
 //! at most `untracked_weight`. A child that outgrows that weight is tracked again.
+//!
+//! Deleted keys stay in the index until a compaction, and make a measurement as slow as live keys do. A child with many
+//! of them is therefore tracked once it has been measured, even while it has no live key. Otherwise, every write to a
+//! queue that is usually empty would visit all keys that have passed through it.
 
 use std::collections::BTreeMap;
 
@@ -53,6 +57,8 @@ pub(super) struct Tally {
     pub(super) usage: Usage,
     /// The part of the bytes above the limit that updates of existing keys have added.
     pub(super) slack_used: u64,
+    /// Whether the last measurement of this child visited more index entries than an untracked child should have.
+    pub(super) is_slow_to_measure: bool,
 }
 
 impl Tally {
@@ -112,7 +118,7 @@ impl Counts {
         match self.children.get_mut(name) {
             Some(tally) => {
                 tally.count(rule, event);
-                if tally.usage.keys == 0 {
+                if tally.usage.keys == 0 && !tally.is_slow_to_measure {
                     self.children.remove(name);
                 }
             }
@@ -161,10 +167,10 @@ impl Counts {
         if self.children.contains_key(name) {
             return;
         }
-        let (usage, visited) = self.measure(rule, at, key);
-        // Deleted keys stay in the index until a compaction, and make a measurement as slow as live keys do.
-        if usage.keys > 0 && (has_room || usage.weight().max(visited) > self.untracked_weight) {
-            self.track(name, usage);
+        let tally = self.measure(rule, at, key);
+        let is_large = tally.usage.weight() > self.untracked_weight;
+        if is_large || tally.is_slow_to_measure || (has_room && tally.usage.keys > 0) {
+            self.children.insert(name.into(), tally);
         }
     }
 
@@ -176,7 +182,7 @@ impl Counts {
         match self.children.get(name_of(rule, key)) {
             Some(tally) => *tally,
             None if self.untracked_weight == 0 => Tally::default(),
-            None => Tally { usage: self.measure(rule, at, key).0, slack_used: 0 },
+            None => self.measure(rule, at, key),
         }
     }
 
@@ -195,16 +201,16 @@ impl Counts {
     }
 
     fn track(&mut self, name: &[u8], usage: Usage) {
-        self.children.insert(name.into(), Tally { usage, slack_used: 0 });
+        self.children.insert(name.into(), Tally { usage, ..Tally::default() });
     }
 
-    /// Sums the keys below the cursor in the child that contains `key`. Also returns the number of index entries visited.
-    fn measure(&self, rule: &Rule, at: At<'_>, key: &[u8]) -> (Usage, u64) {
+    /// Sums the keys below the cursor in the child that contains `key`.
+    fn measure(&self, rule: &Rule, at: At<'_>, key: &[u8]) -> Tally {
         let (child, cursor) = (child_of(rule.prefix.len(), key), self.cursor.as_deref());
         let mut usage = Usage::default();
         let range = match child_is_prefix(rule.prefix.len(), child) {
             true => range_of(child, cursor),
-            false if cursor.is_some_and(|cursor| child >= cursor) => return (usage, 0),
+            false if cursor.is_some_and(|cursor| child >= cursor) => return Tally::default(),
             false => KeyRange::Single(Bytes::copy_from_slice(child)),
         };
         let visited = visit_all(at.store, &range, at.revision, |key, size| {
@@ -213,7 +219,8 @@ impl Counts {
             }
             true
         });
-        (usage, visited)
+        let is_slow_to_measure = visited > self.untracked_weight.max(usage.weight());
+        Tally { usage, slack_used: 0, is_slow_to_measure }
     }
 }
 

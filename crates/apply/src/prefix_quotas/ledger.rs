@@ -10,7 +10,7 @@ use mvcc::{Event, Store};
 use prefix_quota::{MAX_RULES, Rule, is_rule_key};
 
 use super::Bounds;
-use super::counts::{At, Counts, Usage, name_of};
+use super::counts::{At, Counts, Tally, Usage, name_of};
 use super::loading::Ignored;
 use super::report::Summary;
 use super::trie::Trie;
@@ -140,6 +140,17 @@ impl Ledger {
     pub(super) fn measure_child(&mut self, store: &Store, position: usize, key: &[u8]) {
         let at = At { store, revision: self.revision };
         self.change(position, |counts, rule, has_room| counts.measure_child(rule, at, key, has_room));
+    }
+
+    /// Tracks the child that contains `key`, unless it is tracked already. `tally` must be its current measurement.
+    pub(super) fn track_child(&mut self, position: usize, key: &[u8], tally: Tally) {
+        self.change(position, |counts, rule, _| {
+            counts.children.entry(name_of(rule, key).into()).or_insert(tally);
+        });
+    }
+
+    pub(super) fn is_counting(&self) -> bool {
+        self.accounts.iter().any(|account| account.counts.is_counting())
     }
 
     /// Runs one step of counting. Returns `false` if all rules are counted.

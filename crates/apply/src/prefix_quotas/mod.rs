@@ -14,8 +14,8 @@
 //!
 //! Without rules, a request costs one atomic load, and an event costs one comparison of its key.
 //!
-//! Locks are taken in the order `writer`, `ledger`, store. The ledger is held for one request, one chunk of events or
-//! one step of counting, and never during disk I/O.
+//! Locks are taken in the order `writer`, `ledger`, store; admission may try `writer` later, but never waits for it. The
+//! ledger is held for one request, one chunk of events or one step of counting, and never during disk I/O.
 
 mod admission;
 mod counts;
@@ -123,6 +123,10 @@ impl PrefixQuotas {
 
     /// Counts some of the keys that existed before their rule was loaded. Returns `false` if nothing was left to count.
     pub fn count_step(&self, store: &Store) -> bool {
+        // The applier holds `writer` for a whole revision, which may delete millions of keys. Do not wait needlessly.
+        if !self.ledger.lock().is_counting() {
+            return false;
+        }
         let writer = self.writer.lock();
         let has_counted = self.step(store);
         MutexGuard::unlock_fair(writer);

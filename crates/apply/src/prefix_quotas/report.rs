@@ -29,6 +29,8 @@ pub struct RuleReport {
     pub is_counting: bool,
     /// The full prefixes of the children that use the largest share of a limit, largest first.
     pub children: Vec<(Vec<u8>, Usage)>,
+    /// The number of children whose counts are in memory.
+    pub tracked_children: usize,
     /// The number of writes that this member has refused.
     pub refused: u64,
     /// The number of writes that this member has admitted only because of warn mode.
@@ -88,7 +90,7 @@ impl Account {
         let share = |used: u64, max: Option<u64>| max.map_or(0.0, |max| used as f64 / max.max(1) as f64);
         let mut highest = if rule.each_child { Usage::default() } else { counts.total.usage };
         let mut largest: Vec<(f64, &[u8], Usage)> = Vec::new();
-        for (name, tally) in &counts.children {
+        for (name, tally) in counts.children.iter().filter(|(_, tally)| tally.usage.keys > 0) {
             let usage = tally.usage;
             highest = Usage { keys: highest.keys.max(usage.keys), bytes: highest.bytes.max(usage.bytes) };
             let share = share(usage.keys, rule.max_keys).max(share(usage.bytes, rule.max_bytes));
@@ -107,6 +109,7 @@ impl Account {
                 .into_iter()
                 .map(|(_, name, usage)| ([&rule.prefix, name].concat(), usage))
                 .collect(),
+            tracked_children: counts.children.len(),
             refused: *refused,
             warned: *warned,
         }

@@ -153,8 +153,10 @@ fn counts_equal_a_scan_while_rules_and_keys_change() {
             for _ in 0..random.below(4) {
                 machine.shared.prefix_quotas().count_step(&machine.store);
             }
+            // Admission may start to track a child.
+            drop(machine.admit(&txn_of(random_txn(&mut random, 1))));
             checked += machine.check_counts();
-            let tracked: usize = machine.report().rules.iter().map(|rule| rule.children.len()).sum();
+            let tracked: usize = machine.report().rules.iter().map(|rule| rule.tracked_children).sum();
             assert!(tracked <= bounds.children, "seed {seed}: {tracked} children");
         }
         machine.backend.commit().unwrap();
@@ -297,6 +299,45 @@ fn a_heavy_child_is_capped_among_more_children_than_are_tracked() {
     let children = &machine.report().rules[0].children;
     assert!(children.len() <= 16);
     assert_eq!((&children[0].0[..], children[0].1.keys), (&heavy.as_bytes()[..257], 20));
+}
+
+/// Measuring such a child for every write would visit all of its deleted keys, and stall all other writes meanwhile.
+#[test]
+fn a_child_with_many_deleted_keys_is_measured_only_once() {
+    let mut machine = Machine::new(Quota::Off);
+    machine.shared.prefix_quotas().set_bounds(Bounds { children: 16, ..Bounds::default() });
+    machine.set_rule(&Rule { each_child: true, ..keys_rule("/", 1) });
+    let use_as_queue = |machine: &mut Machine, child: &str| {
+        for number in 0..20 {
+            machine.put(sized(format!("{child}{number}"), 1));
+            machine.delete(format!("{child}{number}"), "");
+        }
+    };
+    use_as_queue(&mut machine, "/full/");
+    machine.put(sized("/full/key", 1));
+    for number in 0..16 {
+        machine.put(sized(format!("/other{number}/key"), 1));
+    }
+    let tracked_and_listed = |machine: &Machine| {
+        let rule = machine.report().rules.remove(0);
+        (rule.tracked_children, rule.children.len())
+    };
+    assert_eq!(tracked_and_listed(&machine), (12, 12), "the first children have been evicted");
+
+    assert!(machine.offer_put("/full/more", 1).is_err());
+    assert_eq!(tracked_and_listed(&machine), (13, 13), "a refused write is enough to track the child");
+    use_as_queue(&mut machine, "/empty/");
+    assert_eq!(tracked_and_listed(&machine), (14, 13), "an empty child stays tracked, but is not listed");
+    assert_eq!(machine.check_counts(), 1);
+}
+
+#[test]
+fn the_refusal_for_the_longest_binary_prefix_fits_into_grpc_metadata() {
+    let mut machine = Machine::new(Quota::Off);
+    let prefix = vec![0xff; prefix_quota::MAX_PREFIX_BYTES];
+    machine.set_rule(&Rule { prefix, each_child: true, ..keys_rule("", 0) });
+    let refusal = machine.offer_put([0xff; 5000], 1).unwrap_err();
+    assert!(refusal.len() < 4096 && refusal.contains(r#"\xff"... allows at most 0 keys"#), "{refusal}");
 }
 
 #[test]

@@ -154,6 +154,8 @@ fn etcd_members_keep_the_same_data_and_etcd_starts_on_the_directory() -> anyhow:
     set(&members[1], &Rule { each_child: true, ..keys_rule("/t/", 50) })?;
     list(&members[0])?;
     ensure!(write_until_refused(&members[..1], "/t/a/", 10)? == 50);
+    // A member that has not applied those writes yet could admit one more.
+    list(&members[2])?;
     ensure!(is_refused(put(&members[2], "/t/a/more", "")));
     // An etcd member limits nothing, but its writes are counted.
     put(&members[1], "/t/a/through-etcd", "")?;

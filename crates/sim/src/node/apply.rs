@@ -124,6 +124,7 @@ impl Node {
         })?;
         running.stored_index = index;
         ctx.stats.snapshots += 1;
+        ctx.stats.quota_snapshots += u64::from(running.shared.prefix_quotas().has_rules());
         ctx.note("install", &[self.slot as u64, index], || format!("{} snapshot {index}", self.name));
         wal::snap::remove_db_files_below(&self.disk, &Self::snap_dir(), index)?;
         Ok(())
@@ -210,6 +211,7 @@ impl ApplyHooks for ApplyContext<'_> {
             let (name, kind) = (&self.node.name, applied.kind);
             format!("{name} {}/{} {kind:?} -> revision {revision}", entry.index, entry.term)
         });
+        prefix_quotas::record_coverage(running.shared.prefix_quotas(), &running.store, applied, ctx);
         if ctx.has(Bug::CountRevokedKeysTwice)
             && let (Ok(Reply::LeaseRevoke(_)), Some(events)) = (&applied.result, &applied.events)
         {

@@ -362,6 +362,7 @@ impl Node {
             rules.plant(bug);
         }
         parts.shared.prefix_quotas().set_bounds(crate::prefix_quotas::BOUNDS);
+        ctx.stats.quota_restarts += u64::from(parts.shared.prefix_quotas().has_rules());
         let standing = RaftStatus::default();
         standing.applied.store(applied, Release);
         standing.applied_term.store(stored.term, Release);
