@@ -79,7 +79,7 @@ pub struct Observed {
     pub sizes: Seen<Sizes>,
     /// The result of `--hot-keys`.
     pub writes: Seen<Writes>,
-    /// The number of keys that hold quota rules.
+    /// The number of keys that hold quota rules. It is not read if all members enforce rules.
     pub quota_rules: Seen<u64>,
     /// The prefix that takes more than half of the database quota, if there is one.
     pub large_prefix: Seen<Option<LargePrefix>>,

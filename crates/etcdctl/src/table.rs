@@ -461,7 +461,7 @@ pub static ROOT: Command = group(
                          key is deleted. History is not counted.\n\n\
                          kB, MB, GB and TB are powers of 1000, and KiB, MiB, GiB and TiB are powers of 1024.\n\n\
                          Upstream etcd members store rules but do not enforce them. The command names such members, and exits\n\
-                         with status 1 if no member enforces the rule.\n",
+                         with status 1 unless a member confirms that it enforces the rule.\n",
                     ),
                 command("list", "", Run::QuotaList, "Lists the quota rules with their current use").exactly(0),
                 command("delete", " <prefix>", Run::QuotaDelete, "Deletes the quota rule for a prefix, and keeps the keys under it")

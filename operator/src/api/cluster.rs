@@ -116,7 +116,8 @@ pub struct EtcdClusterSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub auth: Option<Auth>,
     /// Limits the keys and bytes under prefixes. A rule that you remove from this list is deleted, and `[]` deletes all
-    /// rules that came from it. If the field is absent, no rule is changed. Rules that were set with etcdctl are kept.
+    /// rules that came from it. If the field is absent, no rule is changed. Rules for other prefixes, which were set with
+    /// etcdctl, are kept.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 100), extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["prefix"]))]
     pub quotas: Option<Vec<Quota>>,

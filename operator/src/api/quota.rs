@@ -3,7 +3,7 @@
 use kube::KubeSchema;
 use serde::{Deserialize, Serialize};
 
-/// Nine digits of any unit fit into 64 bits only without the units T and Ti, so those are not offered.
+/// The accepted values of `maxBytes`. All of them fit into 64 bits.
 const SIZES: &str = r"^([0-9]{1,15}|[0-9]{1,9}(\.[0-9]{1,3})?(k|M|G|Ki|Mi|Gi))$";
 
 /// A quota rule for one key prefix.

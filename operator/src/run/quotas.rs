@@ -24,6 +24,7 @@ use prefix_quota::{MAX_RULES, Mode, RULE_PREFIX, RULE_RANGE_END, Rule, rule_key}
 use serde_json::json;
 
 use super::context::Operator;
+use super::log;
 use super::members::Link;
 use crate::api::{EtcdCluster, Quota, QuotaMode};
 use crate::plan::report::{Finding, Problem};
@@ -48,9 +49,12 @@ struct Changes {
     problems: Vec<Problem>,
 }
 
-/// Applies the declared rules and returns the condition. Does nothing if `spec.quotas` is absent.
+/// Applies the declared rules and returns the condition. Changes no rule if `spec.quotas` is absent.
 pub async fn settle(operator: &Operator, cluster: &EtcdCluster, link: &Link) -> Option<Finding> {
-    let declared = cluster.spec.quotas.as_ref()?;
+    let Some(declared) = &cluster.spec.quotas else {
+        release(operator, cluster).await;
+        return None;
+    };
     // Wait until the status has the cluster ID. That write would conflict with the one in `record`.
     cluster.status.as_ref()?.cluster_id.as_ref()?;
     let mut result = apply(operator, cluster, declared, &link.client()).await;
@@ -83,6 +87,15 @@ pub fn last(cluster: &EtcdCluster) -> Option<Finding> {
     });
     let waiting = "The rules of spec.quotas are applied when the cluster serves and is not paused";
     known.or_else(|| Some(finding(PENDING, waiting.to_owned())))
+}
+
+/// Stops managing all rules. Otherwise a later `spec.quotas` would delete rules that users have since set with etcdctl.
+async fn release(operator: &Operator, cluster: &EtcdCluster) {
+    if cluster.status.as_ref().is_some_and(|status| !status.quotas.is_empty())
+        && let Err(Problem { reason: FAILED, message }) = record(operator, cluster, &BTreeSet::new()).await
+    {
+        log::warn(&log::name(cluster), &message);
+    }
 }
 
 fn finding(reason: &'static str, message: String) -> Finding {
@@ -119,12 +132,17 @@ async fn apply(
                 message: format!("Another client changed the rule for {name}"),
             });
         }
-        operator
-            .publish_event(cluster, false, "QuotaRule", &format!("the quota rule for {name} was stored"))
-            .await;
+        let text = format!("the quota rule for {name} was set to match spec.quotas");
+        operator.publish_event(cluster, false, "QuotaRule", &text).await;
     }
-    let message = problems.iter().map(|problem| problem.message.as_str()).collect::<Vec<_>>().join(". ");
-    problems.first().map_or(Ok(()), |first| Err(Problem { reason: first.reason, message }))
+    match &problems[..] {
+        [] => Ok(()),
+        [only] => Err(only.clone()),
+        [first, ..] => {
+            let message = format!("{} rules are not applied. {}", problems.len(), first.message);
+            Err(Problem { reason: first.reason, message })
+        }
+    }
 }
 
 fn changes(declared: &[Quota], before: &BTreeSet<String>, stored: &[KeyValue]) -> Changes {
@@ -370,6 +388,16 @@ mod tests {
         assert_eq!(member.calls(), ["Range", "DeleteRange", "Txn"]);
         assert_eq!(member.last::<pb::DeleteRangeRequest>("DeleteRange").key, "__retcd/quota//old/");
         assert_eq!(server.all("etcdclusters")["demo"]["status"]["quotas"], json!(["/new/"]));
+    }
+
+    #[tokio::test]
+    async fn without_the_field_no_rule_stays_managed() {
+        let server = server(json!({}));
+        let operator = Operator::new(server.client(), settings(), Arc::default());
+        let mut object: Value = server.all("etcdclusters")["demo"].clone();
+        object["status"] = json!({"quotas": ["/old/"]});
+        release(&operator, &serde_json::from_value(object).expect("a cluster")).await;
+        assert_eq!(server.all("etcdclusters")["demo"]["status"]["quotas"], json!([]));
     }
 
     #[tokio::test]

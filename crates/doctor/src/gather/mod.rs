@@ -165,7 +165,7 @@ async fn cluster(access: &Arc<Access>, plan: &Plan, window: Duration) -> Observe
     };
     let wants = |code| crate::cause::cause(code).is_some_and(|cause| plan.choice.wants(cause));
     let quota_rules = async {
-        match wants("prefix-quota-ignored") {
+        match wants("prefix-quota-ignored") && !servers.iter().all(crate::judge::prefixes::enforces) {
             true => prefixes::count_rules(access, &url).await.into(),
             false => Seen::default(),
         }

@@ -6,7 +6,8 @@ use client::{Code, Error};
 use prefix_quota::{RULE_PREFIX, RULE_RANGE_END, child_of, is_rule_key};
 
 use super::Access;
-use crate::judge::prefixes::{LARGE_PART, enforces, used_part};
+use crate::judge::prefixes::{LARGE_PART, enforces, overhead, used_part};
+use crate::judge::space::quota_of;
 use crate::keys::Key;
 use crate::observed::{LargePrefix, Observed, Seen};
 
@@ -32,7 +33,9 @@ pub async fn large(access: &Access, observed: &Observed) -> Seen<Option<LargePre
     let found = servers
         .iter()
         .find(|server| enforces(server) && used_part(server).is_some_and(|part| part > LARGE_PART));
-    let Some(server) = found else { return Seen::default() };
+    let Some((server, quota_bytes)) = found.and_then(|server| Some((server, quota_of(server)?))) else {
+        return Seen::default();
+    };
     let ask = async {
         let client = access.client(&server.endpoint.url, access.options.credentials.clone()).await?;
         let wait_ms = u32::try_from(access.patience.as_millis() * 3 / 4).unwrap_or(u32::MAX);
@@ -45,15 +48,25 @@ pub async fn large(access: &Access, observed: &Observed) -> Seen<Option<LargePre
         Ok((space, _)) if !space.scanned => {
             Seen::Unseen("the member is still measuring them: run the doctor again".to_owned())
         }
-        Ok((space, list)) => Seen::Known(choose(&space, &list.rules, server.status.in_use_bytes)),
+        Ok((space, list)) => {
+            Seen::Known(choose(&space, &list.rules, quota_bytes, server.status.in_use_bytes))
+        }
         Err(error) if error.code() == Some(Code::Unimplemented) => Seen::default(),
         Err(error) => Seen::Unseen(error.to_string()),
     }
 }
 
 /// Chooses the longest prefix that takes most of the quota. The rows are nested, so all others that do contain it.
-fn choose(space: &TopSpaceResponse, rules: &[QuotaRule], in_use_bytes: u64) -> Option<LargePrefix> {
-    let is_large = |row: &&TopSpaceRow| row.live_bytes as f64 > space.quota_bytes as f64 * LARGE_PART;
+fn choose(
+    space: &TopSpaceResponse,
+    rules: &[QuotaRule],
+    quota_bytes: u64,
+    in_use_bytes: u64,
+) -> Option<LargePrefix> {
+    let total = space.total.as_ref()?;
+    // The size of the records that would fill the quota.
+    let capacity = quota_bytes as f64 / overhead(in_use_bytes, total.live_bytes + total.history_bytes);
+    let is_large = |row: &&TopSpaceRow| row.live_bytes as f64 > capacity * LARGE_PART;
     // A command-line argument cannot hold a NUL byte.
     let can_be_capped = |row: &&TopSpaceRow| {
         !row.is_namespace
@@ -61,23 +74,21 @@ fn choose(space: &TopSpaceResponse, rules: &[QuotaRule], in_use_bytes: u64) -> O
             && !row.prefix.contains(&0)
             && !is_rule_key(&row.prefix)
     };
-    let rows = space.rows.iter().filter(|_| space.quota_bytes > 0);
-    let row = rows.filter(is_large).filter(can_be_capped).max_by_key(|row| row.prefix.len())?;
-    let total = space.total.as_ref()?;
+    let row = space.rows.iter().filter(is_large).filter(can_be_capped).max_by_key(|row| row.prefix.len())?;
     Some(LargePrefix {
         prefix: Key(row.prefix.to_vec()),
         keys: row.live_keys,
         bytes: row.live_bytes,
-        is_capped: rules.iter().any(|rule| caps(rule, row, space.quota_bytes)),
-        quota_bytes: space.quota_bytes,
+        is_capped: rules.iter().any(|rule| caps(rule, row, capacity as u64)),
+        quota_bytes,
         in_use_bytes,
         all_live_bytes: total.live_bytes,
         all_history_bytes: total.history_bytes,
     })
 }
 
-/// Returns whether a rule stops the keys of a row before they fill the quota, at their current average size.
-fn caps(rule: &QuotaRule, row: &TopSpaceRow, quota_bytes: u64) -> bool {
+/// Returns whether a rule stops the keys of a row before their size reaches `capacity`, at their current average size.
+fn caps(rule: &QuotaRule, row: &TopSpaceRow, capacity: u64) -> bool {
     // A rule for each child caps the row only if all keys of the row are in one child.
     let in_one_child =
         || child_of(rule.prefix.len(), &[&row.prefix[..], b"x/"].concat()).len() <= row.prefix.len();
@@ -85,7 +96,7 @@ fn caps(rule: &QuotaRule, row: &TopSpaceRow, quota_bytes: u64) -> bool {
     !rule.warn_only
         && row.prefix.starts_with(&rule.prefix)
         && (!rule.each_child || in_one_child())
-        && rule.max_bytes.into_iter().chain(by_keys).any(|bytes| bytes < quota_bytes)
+        && rule.max_bytes.into_iter().chain(by_keys).any(|bytes| bytes < capacity)
 }
 
 #[cfg(test)]
@@ -100,8 +111,8 @@ mod tests {
     fn the_resource_is_chosen_and_never_all_of_kubernetes() {
         let chosen = |quota_bytes, rows: &[TopSpaceRow]| {
             let total = Some(row("", 900));
-            let space = TopSpaceResponse { quota_bytes, total, rows: rows.to_vec(), ..Default::default() };
-            choose(&space, &[], 950).map(|large| String::from_utf8(large.prefix.0).unwrap())
+            let space = TopSpaceResponse { total, rows: rows.to_vec(), ..Default::default() };
+            choose(&space, &[], quota_bytes, 900).map(|large| String::from_utf8(large.prefix.0).unwrap())
         };
         let namespace = TopSpaceRow { is_namespace: true, ..row("/registry/x.io/reports/dev/", 600) };
         let rows = [
@@ -112,8 +123,17 @@ mod tests {
         ];
         assert_eq!(chosen(1000, &rows).as_deref(), Some("/registry/x.io/reports/"));
         assert_eq!(chosen(1500, &rows), None);
-        assert_eq!(chosen(0, &rows), None);
         assert_eq!(chosen(1000, &[row("a/", 600), row("a/\0/", 600)]).as_deref(), Some("a/"));
+    }
+
+    #[test]
+    fn a_prefix_is_measured_by_the_space_that_it_takes_in_the_database() {
+        let space =
+            TopSpaceResponse { total: Some(row("", 450)), rows: vec![row("a/", 400)], ..Default::default() };
+        let rule = QuotaRule { prefix: "a/".into(), max_bytes: Some(600), ..Default::default() };
+        assert_eq!(choose(&space, &[], 1000, 450), None);
+        // At twice their size, records of 600 bytes exceed the quota.
+        assert!(choose(&space, &[rule], 1000, 900).is_some_and(|large| !large.is_capped));
     }
 
     #[test]

@@ -975,15 +975,17 @@ fn a_steady_prefix_and_a_rule_with_free_space_are_not_reported() {
 
 #[test]
 fn keys_are_deleted_for_a_rule_only_if_compaction_cannot_free_the_space() {
-    let cap = "--max-bytes 1073741824 '/registry/my reports/' #";
     let filling = first(|o| runaway(o, 1800 << 20, 0)).next;
-    assert!(filling.contains(&format!("\netcdctl quota set {cap}")), "{filling}");
+    assert!(filling.contains("\netcdctl quota set --max-bytes 954MB '/registry/my reports/' #"), "{filling}");
+    assert!(!filling.contains("compaction"), "{filling}");
+    let with_history = first(|o| runaway(o, 1900 << 20, 300 << 20)).next;
+    assert!(with_history.contains("quota set") && with_history.contains("compaction"), "{with_history}");
     let live = first(|o| {
         runaway(o, 2 << 30, 0);
         no_space(o);
     });
-    assert!(live.next.starts_with(&format!("etcdctl quota set --wait {cap}")), "{}", live.next);
-    assert!(live.next.contains("free at least 336 MB"), "{}", live.next);
+    let cap = "etcdctl quota set --wait --max-bytes 839MB '/registry/my reports/' & #";
+    assert!(live.next.starts_with(cap) && live.next.contains("at least 336 MB"), "{}", live.next);
     let history = first(|o| {
         runaway(o, 2 << 30, 400 << 20);
         no_space(o);

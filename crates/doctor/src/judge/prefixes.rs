@@ -21,13 +21,22 @@ pub(crate) const LARGE_PART: f64 = 0.5;
 const STILL_FULL: f64 = 0.9;
 /// Keys must be deleted if a compaction would leave more than this fraction of the quota in use.
 const AFTER_COMPACTION: f64 = 0.9;
+/// A compaction is recommended together with a rule if history takes at least this fraction of the quota.
+const MUCH_HISTORY: f64 = 0.1;
+/// The highest plausible ratio of the space in use to the size of the records. The ratio is higher only for a moment,
+/// while a compaction removes records that the index no longer lists.
+const MAX_OVERHEAD: f64 = 2.5;
 /// The number of rules that a finding names.
 const NAMED: usize = 5;
+/// The shell reads the revision when it runs the command, so that the compaction includes keys that were just deleted.
+const COMPACT: &str = "etcdctl compaction --physical \"$(etcdctl get doctor -w fields | awk '/^\"Revision\"/ { print $3 }')\" \
+    # discards all history; fails harmlessly if the cluster has already done that";
 
 pub(super) fn judge(observed: &Observed) -> Vec<Finding> {
     let mut found = Vec::from_iter(large(observed));
-    let refused = ("retcd_prefix_quota_refused_total", "writes are refused by");
-    let warned = ("retcd_prefix_quota_warned_total", "writes would be refused in enforce mode by");
+    let refused = ("retcd_prefix_quota_refused_total", "writes were refused by");
+    let warned =
+        ("retcd_prefix_quota_warned_total", "writes were accepted in warn mode although they exceeded");
     found
         .extend([refused, warned].into_iter().filter_map(|(counter, text)| reached(observed, counter, text)));
     found.extend(unreadable(observed));
@@ -45,6 +54,12 @@ pub(crate) fn used_part(server: &Server<'_>) -> Option<f64> {
     Some(filled(server) as f64 / quota_of(server)? as f64)
 }
 
+/// Returns the space that a byte of records takes in the database. Pages are not full and each record has a header, so
+/// records of some sizes take twice their size. Rules count records, whereas the database quota counts pages.
+pub(crate) fn overhead(in_use_bytes: u64, record_bytes: u64) -> f64 {
+    (in_use_bytes as f64 / record_bytes.max(1) as f64).clamp(1.0, MAX_OVERHEAD)
+}
+
 /// Returns whether a database is full, is close to its quota, or would reach it within hours at the current rate.
 pub(crate) fn is_filling(observed: &Observed) -> bool {
     let is_filling = |server: &Server<'_>| {
@@ -57,48 +72,52 @@ pub(crate) fn is_filling(observed: &Observed) -> bool {
 fn large(observed: &Observed) -> Option<Finding> {
     let large =
         observed.large_prefix.known()?.as_ref().filter(|large| !large.is_capped && is_filling(observed))?;
-    let LargePrefix { prefix, keys, bytes, quota_bytes, .. } = large;
-    let limit = (*quota_bytes as f64 * LARGE_PART) as u64;
+    let LargePrefix { prefix, keys, bytes, .. } = large;
+    let overhead = overhead(large.in_use_bytes, large.all_live_bytes + large.all_history_bytes);
+    // The size of the records that would fill the quota.
+    let capacity = large.quota_bytes as f64 / overhead;
+    let limit = size((capacity * LARGE_PART) as u64).replace(' ', "");
     let set = |flags: &str| format!("etcdctl quota set {flags}--max-bytes {limit} {}", prefix.words());
     let inspect =
         format!("etcdctl get --prefix --keys-only --limit 20 {} # see what the keys are", prefix.words());
-    let (level, next) = match is_full(observed) {
-        false => (Level::Warning, format!("{inspect}\n{} # refuses new keys under this prefix", set(""))),
+    let (level, steps) = match is_full(observed) {
+        false => {
+            let mut steps = vec![inspect, format!("{} # refuses new keys under this prefix", set(""))];
+            if large.all_history_bytes as f64 >= capacity * MUCH_HISTORY {
+                steps.push(COMPACT.to_owned());
+            }
+            (Level::Warning, steps)
+        }
         true => {
-            // A rule is a key, so the alarm refuses it too. The command waits first, because the client that filled the
+            // A rule is a key, so the alarm refuses it too. The command starts first, because the client that filled the
             // database may take the freed space faster than a person can type.
             let mut steps =
-                vec![format!("{} # in a second terminal: it waits for the steps below", set("--wait "))];
-            if let Some(bytes) = bytes_to_delete(large) {
+                vec![format!("{} & # stores the rule as soon as writes work again", set("--wait "))];
+            let live = large.all_live_bytes as f64;
+            if live > capacity * AFTER_COMPACTION {
                 steps.push(inspect);
                 steps.push(format!(
-                    "etcdctl del --prefix UNNEEDED # permanently deletes keys: free at least {}, or raise --quota-backend-bytes instead",
-                    size(bytes)
+                    "etcdctl del --prefix UNNEEDED # permanently deletes keys: replace UNNEEDED by a prefix that holds at \
+                     least {}, or raise --quota-backend-bytes instead",
+                    size((live - capacity * QUOTA_WARNING) as u64)
                 ));
             }
-            steps.push(
-                "etcdctl compaction --physical \"$(etcdctl get doctor -w fields | awk '/^\"Revision\"/ { print $3 }')\" \
-                 # discards all history; the cluster may have done that already"
-                    .to_owned(),
-            );
+            steps.push(COMPACT.to_owned());
             steps.push("etcdctl defrag --cluster && etcdctl alarm disarm".to_owned());
-            (Level::Error, steps.join("\n"))
+            (Level::Error, steps)
         }
     };
     let text = format!(
         "the keys under {prefix} take more than half of the database quota, and no quota rule caps them"
     );
-    let measured = format!("{} in {}", size(*bytes), crate::text::counted(*keys, "key"));
-    Some(Finding::new("large-prefix", level, text, next).measured(measured, size(limit)))
-}
-
-/// Returns the size of the keys and values to delete, or `None` if a compaction frees enough space.
-fn bytes_to_delete(large: &LargePrefix) -> Option<u64> {
-    // Records take more space in the database than their size, so scale by the space that all records take now.
-    let overhead = large.in_use_bytes as f64 / (large.all_live_bytes + large.all_history_bytes).max(1) as f64;
-    let live = large.all_live_bytes as f64;
-    let fits = |part: f64| large.quota_bytes as f64 * part / overhead;
-    (live > fits(AFTER_COMPACTION)).then(|| (live - fits(QUOTA_WARNING)) as u64)
+    let measured = format!(
+        "about {} of the database, for {} with a size of {}",
+        size((*bytes as f64 * overhead) as u64),
+        crate::text::counted(*keys, "key"),
+        size(*bytes)
+    );
+    let half = size((large.quota_bytes as f64 * LARGE_PART) as u64);
+    Some(Finding::new("large-prefix", level, text, steps.join("\n")).measured(measured, half))
 }
 
 /// Reports the rules whose `counter` grew between the samples, or grew earlier while the rule is still nearly full.
@@ -158,7 +177,7 @@ fn unenforced(observed: &Observed) -> Vec<Finding> {
         .samples()
         // Only a member's own metrics show what it runs. A proxy's metrics lack this one.
         .filter(|(_, _, samples)| has_rules && samples.value("etcd_server_has_leader").is_some())
-        .filter(|(_, server, _)| !enforces(server))
+        .filter(|(_, server, _)| !enforces(server) && !server.status.is_learner)
         .map(|(name, ..)| Finding::warning("prefix-quota-ignored", text, next).of(name))
         .collect()
 }

@@ -129,11 +129,11 @@ pub static CAUSES: &[Cause] = &[
         code: "large-prefix",
         title: "one prefix takes more than half of the database quota, and no rule caps it",
         depth: Depth::Metrics,
-        about: "The current keys and values under one prefix take more than half of `--quota-backend-bytes`, and the \
-                database is filling up: 80 % of the quota is in use, or the database grew fast enough during the check \
-                to reach the quota within four hours. Compaction does not remove current keys. At the quota, the NOSPACE \
-                alarm blocks the writes of all clients. The check needs a retcd member and, with authentication, the \
-                root role. It never reports `/registry/` as a whole.",
+        about: "The current keys and values under one prefix take more than half of `--quota-backend-bytes`, including \
+                their share of the unused space in pages. The database is also filling up: 80 % of the quota is in use, \
+                or it grew fast enough during the check to reach the quota within four hours. Compaction does not remove \
+                current keys. At the quota, the NOSPACE alarm blocks the writes of all clients. The check needs a retcd \
+                member and, with authentication, the root role. It never reports `/registry/` as a whole.",
         remedy: "Cap the prefix with the printed `etcdctl quota set` command, so that only new keys under that prefix \
                  are refused. Then fix the client, which `etcdctl top --by client` helps to find, and delete the keys \
                  that you do not need. If the data is all needed, raise `--quota-backend-bytes` instead. During a \
@@ -168,7 +168,7 @@ pub static CAUSES: &[Cause] = &[
         about: "The cluster has quota rules, but this member runs upstream etcd or a retcd release without prefix \
                 quotas. Writes that clients send to this member count towards the limits, but are never refused.",
         remedy: "Run the current retcd release on the member, or have clients write only through retcd members. If you \
-                 have returned to etcd for good, remove the rules with `etcdctl quota delete`.",
+                 have returned to etcd permanently, remove the rules with `etcdctl quota delete`.",
         brings: &[],
     },
 ];
@@ -195,7 +195,7 @@ pub fn judge(observed: &Observed) -> Vec<Finding> {
 
 /// Returns a member's database quota in bytes, from its Status response or else from its metrics. A reported quota of 0
 /// stands for the default quota. Returns `None` if the quota is unknown or disabled.
-pub(super) fn quota_of(server: &Server<'_>) -> Option<u64> {
+pub(crate) fn quota_of(server: &Server<'_>) -> Option<u64> {
     let counted = || counted_quota(server.endpoint.metrics.known()?);
     match server.status.quota_bytes.or_else(counted) {
         Some(0) => Some(DEFAULT_QUOTA),

@@ -1,9 +1,9 @@
 //! Diagnoses a prefix that fills the database, and quota rules that refuse writes or are ignored.
 
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Output};
 
 use anyhow::{Context as _, ensure};
-use interop::cluster::{ask, ctl, eventually, status};
+use interop::cluster::{WAIT_TIMEOUT, ask, ctl, eventually, status};
 use interop::member::Member;
 use interop::programs::{ours, subject, subject_as, yardstick};
 use proto::etcdserverpb as pb;
@@ -23,32 +23,16 @@ fn report(member: &Member, number: usize) -> anyhow::Result<pb::PutResponse> {
     put(member, format!("{PREFIX}{}/r{number}", ["dev", "prod"][number % 2]), 100_000)
 }
 
-/// A printed command that runs in a shell. It is killed if the test fails first.
-struct Typed(Child);
-
-impl Typed {
-    fn start(member: &Member, line: &str) -> anyhow::Result<Self> {
-        let programs = ours("etcdctl").parent().context("a directory")?.display().to_string();
-        let child = Command::new("bash")
-            .args(["-c", line])
-            .env("PATH", format!("{programs}:{}", std::env::var("PATH")?))
-            .envs([("ETCDCTL_ENDPOINTS", member.client_url().as_str()), ("ETCDCTL_COMMAND_TIMEOUT", "30s")])
-            .stdout(Stdio::null())
-            .spawn()?;
-        Ok(Self(child))
-    }
-
-    fn succeeds(mut self) -> anyhow::Result<bool> {
-        eventually("the command exits", || Ok(self.0.try_wait()?.is_some()))?;
-        Ok(self.0.wait()?.success())
-    }
-}
-
-impl Drop for Typed {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
+/// Runs printed commands in a shell, up to the first one that fails. No command outlives the shell.
+fn paste(member: &Member, lines: &str) -> anyhow::Result<Output> {
+    let programs = ours("etcdctl").parent().context("a directory")?.display().to_string();
+    let script = format!("trap 'kill $(jobs -p) 2> /dev/null || true' EXIT\n{lines}");
+    Ok(Command::new("timeout")
+        .args([&WAIT_TIMEOUT.as_secs().to_string(), "bash", "-ec", &script])
+        .current_dir(member.dir())
+        .env("PATH", format!("{programs}:{}", std::env::var("PATH")?))
+        .envs([("ETCDCTL_ENDPOINTS", member.client_url().as_str()), ("ETCDCTL_COMMAND_TIMEOUT", "30s")])
+        .output()?)
 }
 
 fn steps(seen: &Diagnosis) -> Vec<&str> {
@@ -66,8 +50,8 @@ fn the_printed_steps_get_a_rule_into_a_database_full_of_live_keys() -> anyhow::R
         report(&member, numbers.next().context("a number")?)?;
     }
     let seen = expect(&url, &only, "large-prefix")?;
-    let cap = format!("--max-bytes {} {PREFIX} #", QUOTA_BYTES / 2);
-    ensure!(steps(&seen)[1].contains(&cap), "{seen:?}");
+    let cap = steps(&seen)[1].to_owned();
+    ensure!(cap.starts_with("etcdctl quota set --max-bytes ") && cap.contains(PREFIX), "{seen:?}");
 
     while report(&member, numbers.next().context("a number")?).is_ok() {}
     // The member caches its scan for a moment, so the first reports may not ask for a deletion yet.
@@ -76,17 +60,16 @@ fn the_printed_steps_get_a_rule_into_a_database_full_of_live_keys() -> anyhow::R
         seen = examine(&url, &only)?;
         Ok(seen.consequences().contains(&"no-space") && steps(&seen).len() == 5)
     })?;
+    let refused = paste(&member, &cap)?;
+    let advice = String::from_utf8_lossy(&refused.stderr);
+    ensure!(!refused.status.success() && advice.contains("again with --wait"), "{refused:?}");
     let steps = steps(&seen);
-    ensure!(
-        !Typed::start(&member, &steps[0].replace("--wait ", ""))?.succeeds()?,
-        "a rule was stored during NOSPACE"
+    let (first, others) = (steps[0], steps[1..].join("\n").replace("UNNEEDED", &format!("{PREFIX}dev/")));
+    let lines = format!(
+        "{{ {first}\n}} 2> set.log\nuntil grep -q Waiting set.log; do sleep 0.05; done\n{others}\nwait $!"
     );
-    let waiting = Typed::start(&member, steps[0])?;
-    for step in &steps[1..] {
-        let step = step.replace("UNNEEDED", &format!("{PREFIX}dev/"));
-        ensure!(Typed::start(&member, &step)?.succeeds()?, "{step}");
-    }
-    ensure!(waiting.succeeds()?, "{}", steps[0]);
+    let pasted = paste(&member, &lines)?;
+    ensure!(pasted.status.success(), "{lines}: {pasted:?}");
 
     let refusal = numbers.find_map(|number| report(&member, number).err()).context("a refusal")?;
     ensure!(format!("{refusal:#}").contains("prefix quota exceeded"), "{refusal:#}");

@@ -3,11 +3,14 @@
 use std::process::{Command, Stdio};
 
 use anyhow::{Context as _, ensure};
-use interop::cluster::{Cluster, eventually};
+use interop::cluster::{Cluster, ask, eventually, status};
 use interop::ctl::{Ctl, Ran};
 use interop::member::Member;
 use interop::programs::{ours, subject, yardstick};
 use interop::utl::Utl;
+use prefix_quota::{MAX_RULES, Rule};
+use proto::etcdserverpb as pb;
+use proto::etcdserverpb::request_op::Request;
 use serde_json::{Value, json};
 
 fn try_run(member: &Member, args: &[&str]) -> anyhow::Result<Ran> {
@@ -105,15 +108,82 @@ fn the_printed_commands_delete_unreadable_rules() -> anyhow::Result<()> {
 }
 
 #[test]
-fn members_that_run_etcd_are_named() -> anyhow::Result<()> {
-    let cluster = Cluster::start(&[&subject(), &yardstick()], &[])?;
-    // The result is the same through both members, because the command finds the other one.
-    for member in &cluster.members {
+fn members_that_run_etcd_or_are_down_are_named() -> anyhow::Result<()> {
+    let mut cluster = Cluster::start(&[&subject(), &yardstick(), &yardstick()], &[])?;
+    // The result is the same through both kinds of member, because the command finds the other ones.
+    for member in &cluster.members[..2] {
         let set = try_run(member, &["quota", "set", "/a/", "--max-keys=5"])?;
-        let set = says(set, 0, &["member \"n1\" does not enforce quota rules"])?;
+        let set =
+            says(set, 0, &["member \"n1\" does not enforce quota rules", "No key starts with this prefix"])?;
         ensure!(set.stdout.contains("Current use: 0 keys") && !set.stderr.contains("\"n0\""), "{set:?}");
     }
-    Ok(())
+
+    // The command waits for the stopped member until its timeout. A short one can also expire in an earlier call.
+    cluster.move_leader(1)?;
+    cluster.members[0].kill()?;
+    eventually("the command fails because no member confirms the rule", || {
+        let set =
+            try_run(&cluster.members[1], &["quota", "set", "/a/", "--max-keys=6", "--command-timeout=1s"])?;
+        ensure!(set.code != 0, "{set:?}");
+        Ok(says(set, 1, &["cannot check whether member \"n0\"", "no member confirmed"]).is_ok())
+    })
+}
+
+#[test]
+fn a_retcd_learner_among_etcd_members_enforces_nothing() -> anyhow::Result<()> {
+    let mut cluster = Cluster::start(&[&yardstick()], &[])?;
+    let learner = cluster.join(&subject(), &["--learner"], &[])?;
+    eventually("the learner answers", || Ok(status(&cluster.members[learner]).is_ok()))?;
+    let set = try_run(&cluster.members[0], &["quota", "set", "/a/", "--max-keys=5"])?;
+    says(set, 1, &["the rule is stored, but has no effect"]).map(drop)
+}
+
+#[test]
+fn no_rule_is_added_beyond_those_that_members_read() -> anyhow::Result<()> {
+    let member = Member::start(&subject(), &["--max-txn-ops=2000"])?;
+    let put = |number| {
+        let rule = Rule { prefix: format!("/b/{number:04}/").into(), max_keys: Some(1), ..Rule::default() };
+        pb::RequestOp { request: Some(Request::RequestPut(client::put(rule.key(), rule.value()))) }
+    };
+    let store = |numbers: std::ops::Range<usize>| {
+        let request = pb::TxnRequest { success: numbers.map(put).collect(), ..Default::default() };
+        ask::<pb::TxnResponse>(&member, "/etcdserverpb.KV/Txn", &request)
+    };
+    store(0..MAX_RULES)?;
+    says(try_run(&member, &["quota", "set", "/a/", "--max-keys=1"])?, 1, &["delete a rule first"])?;
+    run(&member, &["quota", "set", "/b/1023/", "--max-keys=2"])?;
+    // A plain put is not checked, so an excess rule can exist.
+    store(MAX_RULES..MAX_RULES + 1)?;
+    says(try_run(&member, &["quota", "set", "/b/1024/", "--max-keys=2"])?, 1, &["is not in effect"])?;
+    says(try_run(&member, &["quota", "list"])?, 0, &["and ignore 1 more"]).map(drop)
+}
+
+#[test]
+fn rules_travel_with_a_backup() -> anyhow::Result<()> {
+    let archive = tempfile::tempdir()?;
+    let url = format!("file://{}/archive", archive.path().display());
+    let source = Member::start(&subject(), &["--backup-url", &url, "--backup-interval=100ms"])?;
+    run(&source, &["quota", "set", "/a/", "--max-keys=1"])?;
+    eventually("a full backup is stored", || Ok(try_run(&source, &["backup", "now"])?.code == 0))?;
+    run(&source, &["put", "/a/1", "v"])?;
+    run(&source, &["quota", "set", "/b/", "--max-keys=2"])?;
+    run(&source, &["backup", "mark", "both"])?;
+    run(&source, &["quota", "delete", "/a/"])?;
+
+    let mut member = Member::prepare(&subject(), &[], &source.dir().join("restored"))?;
+    let peer = format!("http://{}", member.peer_authority());
+    let flags = [
+        format!("--initial-cluster=m1={peer}"),
+        format!("--initial-advertise-peer-urls={peer}"),
+        format!("--data-dir={}", member.data_dir().display()),
+    ];
+    let mut args = vec!["backup", "restore", &url, "--to-mark=both", "--name=m1"];
+    args.extend(flags.iter().map(String::as_str));
+    let restored = Utl { program: ours("etcdutl") }.run(source.dir(), &args)?;
+    ensure!(restored.code == 0, "{}", restored.stderr);
+    member.run()?;
+    assert_eq!(rules(&member)?, json!([["/a/", 1], ["/b/", 2]]));
+    says(try_run(&member, &["put", "/a/2", "v"])?, 1, &["prefix quota exceeded"]).map(drop)
 }
 
 #[test]

@@ -1,7 +1,8 @@
 //! Finds out which members enforce quota rules, and collects their answers.
 //!
 //! The given endpoints answer for one member. Every other member is asked at its advertised client URLs. A member is
-//! said to ignore rules only if it was identified at such a URL, because a gRPC proxy also lacks the RPC.
+//! said to ignore rules only if it was identified at such a URL, because a gRPC proxy also lacks the RPC. Learners
+//! are left out, because they accept no writes.
 
 use client::proto::etcdserverpb as pb;
 use client::proto::retcdpb::{QuotaListRequest, QuotaListResponse, TopSpaceRequest};
@@ -14,7 +15,7 @@ use super::rules::Listing;
 use crate::failure::{ERROR, Failure};
 use crate::session::Settings;
 
-/// What all members answered.
+/// What all voting members answered.
 pub struct Members {
     /// The members that answered through the given endpoints come first.
     all: Vec<Member>,
@@ -36,10 +37,10 @@ enum Answer {
 
 impl Members {
     pub async fn ask(settings: &Settings, client: &Client) -> Result<Self, Failure> {
-        let mut first = rules(&settings.limited(client), false).await?;
+        let mut first = rules(&settings.limited(client)).await?;
         let list = settings.limited(client).call(pb::MemberListRequest { linearizable: false }).await?;
         let (mut all, mut asked) = (Vec::new(), JoinSet::new());
-        for member in list.members {
+        for member in list.members.into_iter().filter(|member| !member.is_learner) {
             let (id, name) = (member.id, member.name.clone());
             if let Some(response) = first.take_if(|response| response.member_id == id) {
                 all.push(Member { id, name, answer: Answer::Enforces(response) });
@@ -63,7 +64,7 @@ impl Members {
         Listing::from_members(&responses.collect::<Vec<_>>())
     }
 
-    pub fn none_enforces(&self) -> bool {
+    pub fn all_ignore(&self) -> bool {
         self.all.iter().all(|member| matches!(member.answer, Answer::Ignores))
     }
 
@@ -100,9 +101,15 @@ impl Members {
     }
 }
 
+/// Returns whether a member is still counting the existing keys under a rule's prefix.
+pub async fn is_counting(client: &Client, prefix: &[u8]) -> Result<bool, Error> {
+    let rules = rules(client).await?.unwrap_or_default().rules;
+    Ok(rules.iter().any(|rule| rule.prefix == prefix && rule.counting))
+}
+
 /// Returns a member's rules, or `None` if the server lacks the RPC.
-async fn rules(client: &Client, serializable: bool) -> Result<Option<QuotaListResponse>, Error> {
-    match client.call(QuotaListRequest { serializable, ..Default::default() }).await {
+async fn rules(client: &Client) -> Result<Option<QuotaListResponse>, Error> {
+    match client.call(QuotaListRequest::default()).await {
         Err(error) if error.code() == Some(Code::Unimplemented) => Ok(None),
         answer => answer.map(Some),
     }
@@ -129,8 +136,7 @@ async fn ask_at(settings: &Settings, member: &pb::Member) -> Result<Answer, Fail
     if status.header.is_none_or(|header| header.member_id != member.id) {
         return Err(Failure::new(ERROR, "another member answers at this URL"));
     }
-    // A learner answers only serializable requests.
-    Ok(rules(&settings.limited(&client), member.is_learner).await?.map_or(Answer::Ignores, Answer::Enforces))
+    Ok(rules(&settings.limited(&client)).await?.map_or(Answer::Ignores, Answer::Enforces))
 }
 
 /// Returns `--quota-backend-bytes` of the member that answers at the given endpoints.

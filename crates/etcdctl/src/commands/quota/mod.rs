@@ -1,8 +1,8 @@
 //! `quota set`, `quota list` and `quota delete`: the rules that limit the keys and bytes under a prefix.
 //!
 //! A rule is an ordinary key (see the crate `prefix-quota`), so any server stores it, but only retcd members enforce
-//! it. A successful write therefore proves little. `set` and `list` ask every member whether it enforces rules
-//! ([`members`]), and say so if one does not. [`rules`] holds the listing and its output formats.
+//! it. `set` and `list` therefore ask every member whether it enforces rules ([`members`]), and warn about each one that
+//! does not. `set` fails unless a member confirms the rule. [`rules`] holds the listing and its output formats.
 
 mod members;
 mod rules;
@@ -14,7 +14,7 @@ use cli::text::shell_word;
 use cli::{FlagSpec, Flags, Kind};
 use client::proto::etcdserverpb as pb;
 use client::proto::mvccpb::KeyValue;
-use client::{Client, Error};
+use client::{Client, Code, Error};
 use gotext::{quote, size};
 use prefix_quota::{MAX_RULES, Mode, RULE_PREFIX, RULE_RANGE_END, Rule, RuleError, is_rule_key, rule_key};
 use serde_json::json;
@@ -31,7 +31,7 @@ pub const SET_FLAGS: &[FlagSpec] = &[
     FlagSpec::new(
         "max-bytes",
         Kind::Text,
-        "maximum size of the current keys and values, such as 500MB, 8GiB, or 20% of the database quota (default: no limit)",
+        "maximum size of the current keys and values, such as 500MB, 8GiB, or 20% of the database quota; 0 allows none (default: no limit)",
     ),
     FlagSpec::new(
         "each-child",
@@ -95,20 +95,33 @@ pub async fn set(session: &mut Session) -> Result<(), Failure> {
         (_, Some(listed)) => say(format!("Current use: {}", listed.usage())),
         (_, None) => {}
     }
-    if members.none_enforces() {
+    if members.all_ignore() {
         return Err(Failure::new(
             ERROR,
-            "the rule is stored, but has no effect: every member runs etcd or a retcd release without prefix quotas",
+            "the rule is stored, but has no effect: every voting member runs etcd or a retcd release without prefix quotas",
         ));
     }
     listed.and_then(Listed::warning).into_iter().chain(members.warnings()).for_each(warn);
-    if listing.is_some() && listed.is_none() {
-        return Err(Failure::new(
-            ERROR,
-            "the rule was stored, but is not in effect: another client may have changed it. See `etcdctl quota list`",
-        ));
-    }
-    Ok(())
+    let doubt = match (&listing, listed) {
+        (_, Some(listed)) => {
+            if listed.has_no_keys() {
+                advice::say(
+                    "No key starts with this prefix yet. A prefix is matched exactly, and has no wildcards.",
+                );
+            }
+            return Ok(());
+        }
+        (Some(_), None) => format!(
+            "the rule was stored, but is not in effect: another client has changed it, or there are more than {MAX_RULES} \
+             rules. See `etcdctl quota list`"
+        ),
+        (None, None) => {
+            "the rule is stored, but no member confirmed that it enforces rules: pass the client URL of a \
+             retcd member in --endpoints, and run `etcdctl quota list`"
+                .to_owned()
+        }
+    };
+    Err(Failure::new(ERROR, doubt))
 }
 
 pub async fn list(session: &mut Session) -> Result<(), Failure> {
@@ -228,40 +241,46 @@ async fn store(
     waits: bool,
 ) -> Result<Option<KeyValue>, Failure> {
     let request = pb::PutRequest { prev_kv: true, ..client::put(rule.key(), rule.value()) };
-    let mut is_reported = false;
+    let client = settings.limited(client);
+    match client.call(request.clone()).await {
+        Err(error) if is_no_space(&error) => {}
+        answer => return Ok(answer?.prev_kv),
+    }
+    // The write that raises the alarm can be applied although it gets this error.
+    let stored = client.get(rule.key()).await?.kvs;
+    if stored.first().is_some_and(|kv| kv.value == request.value && kv.lease == 0) {
+        warn("the NOSPACE alarm is active. A rule frees no space: run `etcdctl doctor`".to_owned());
+        return Ok(None);
+    }
+    if !waits {
+        return Err(Failure::new(ERROR, NO_SPACE));
+    }
+    advice::say("The NOSPACE alarm is active. Waiting until the cluster accepts writes again.");
+    settings.report_connectivity(&client);
     loop {
-        match settings.limited(client).call(request.clone()).await {
-            Err(error) if error.is_server("mvcc: database space exceeded") => {}
+        tokio::time::sleep(RETRY_INTERVAL).await;
+        match client.call(request.clone()).await {
+            Err(error) if is_no_space(&error) => {}
+            // Members do not answer while they are restarted with a larger quota, or while etcd defragments.
+            Err(error) if matches!(error.code(), Some(Code::Unavailable | Code::DeadlineExceeded)) => {}
             answer => return Ok(answer?.prev_kv),
         }
-        // The write that raises the alarm can be applied although it gets this error.
-        let stored = settings.limited(client).get(rule.key()).await?.kvs;
-        if stored.first().is_some_and(|kv| kv.value == request.value && kv.lease == 0) {
-            warn("the NOSPACE alarm is active. A rule frees no space: run `etcdctl doctor`".to_owned());
-            return Ok(None);
-        }
-        if !waits {
-            return Err(Failure::new(ERROR, NO_SPACE));
-        }
-        if !std::mem::replace(&mut is_reported, true) {
-            advice::say("The NOSPACE alarm is active. Waiting until the cluster accepts writes again.");
-        }
-        tokio::time::sleep(RETRY_INTERVAL).await;
     }
 }
 
-/// Asks the members until the keys under the rule are counted, for at most the command timeout.
+fn is_no_space(error: &Error) -> bool {
+    error.is_server("mvcc: database space exceeded")
+}
+
+/// Waits until the endpoint has counted the keys under the rule, for at most the command timeout. Then asks all members.
 async fn counted(settings: &Settings, client: &Client, rule: &Rule) -> Result<Members, Failure> {
     let start = Instant::now();
-    loop {
-        let members = Members::ask(settings, client).await?;
-        let is_pending =
-            members.listing().is_some_and(|listing| listing.find(rule).is_none_or(Listed::is_counting));
-        if !is_pending || start.elapsed() >= settings.command_timeout {
-            return Ok(members);
-        }
+    while start.elapsed() < settings.command_timeout
+        && members::is_counting(&settings.limited(client), &rule.prefix).await?
+    {
         tokio::time::sleep(RETRY_INTERVAL).await;
     }
+    Members::ask(settings, client).await
 }
 
 /// Returns the shell command that deletes a rule key, as a member reports it.

@@ -194,8 +194,12 @@ impl Listed {
         Self { rule, counts: None }
     }
 
-    pub fn is_counting(&self) -> bool {
+    fn is_counting(&self) -> bool {
         self.counts.as_ref().is_some_and(|counts| counts.counting)
+    }
+
+    pub fn has_no_keys(&self) -> bool {
+        self.counts.as_ref().is_some_and(|counts| counts.keys == 0 && !counts.counting)
     }
 
     fn children(&self) -> &[QuotaChild] {
