@@ -1660,6 +1660,59 @@ spec:
                 - retcd
                 - etcd
                 type: string
+              quotas:
+                description: |-
+                  Limits the keys and bytes under prefixes. A rule that you remove from this list is deleted, and `[]` deletes all
+                  rules that came from it. If the field is absent, no rule is changed. Rules for other prefixes, which were set with
+                  etcdctl, are kept.
+                items:
+                  description: A quota rule for one key prefix.
+                  properties:
+                    eachChild:
+                      description: If true, the limits apply to each child of the prefix separately, such as `/tenants/a/` under `/tenants/`.
+                      type: boolean
+                    maxBytes:
+                      description: |-
+                        The maximum size of the current keys and values, such as `500Mi`. History is not counted. If absent, the size is
+                        not limited.
+                      maxLength: 20
+                      nullable: true
+                      type: string
+                      x-kubernetes-validations:
+                      - message: maxBytes must be a number of bytes, or a number with the unit Ki, Mi, Gi, k, M or G, such as 500Mi
+                        rule: self.matches(r'^([0-9]{1,15}|[0-9]{1,9}(\.[0-9]{1,3})?(k|M|G|Ki|Mi|Gi))$')
+                    maxKeys:
+                      description: The maximum number of keys. 0 allows none. If absent, the number is not limited.
+                      format: int64
+                      minimum: 0.0
+                      nullable: true
+                      type: integer
+                    mode:
+                      default: enforce
+                      description: '`enforce` refuses writes over the limits. `warn` only logs and counts them.'
+                      enum:
+                      - enforce
+                      - warn
+                      type: string
+                    prefix:
+                      description: The key prefix. The empty string covers all keys.
+                      maxLength: 256
+                      type: string
+                      x-kubernetes-validations:
+                      - message: the keys under __retcd/quota/ hold the rules and cannot be limited
+                        rule: '!self.startsWith(''__retcd/quota/'')'
+                  required:
+                  - prefix
+                  type: object
+                  x-kubernetes-validations:
+                  - message: set maxKeys, maxBytes or both
+                    rule: has(self.maxKeys) || has(self.maxBytes)
+                maxItems: 100
+                nullable: true
+                type: array
+                x-kubernetes-list-map-keys:
+                - prefix
+                x-kubernetes-list-type: map
               restore:
                 description: |-
                   Bootstraps a new cluster from a backup archive. It is ignored once the cluster has served, or if PVCs of an
@@ -1808,6 +1861,8 @@ spec:
               rule: '!has(self.backup) || !has(self.program) || self.program != ''etcd'''
             - message: 'spec.program is etcd, but restore needs program: retcd. To switch to upstream etcd after the restore, remove spec.restore'
               rule: '!has(self.restore) || !has(self.program) || self.program != ''etcd'''
+            - message: spec.program is etcd, but only retcd enforces quotas. Change spec.program, or remove spec.quotas
+              rule: '!has(self.quotas) || size(self.quotas) == 0 || !has(self.program) || self.program != ''etcd'''
             - message: 'restore needs a url: set restore.url or backup.url'
               rule: '!has(self.restore) || has(self.restore.url) || has(self.backup)'
             - message: restore and adopt are mutually exclusive
@@ -1866,6 +1921,8 @@ spec:
                   `BackedUp` is present if spec.backup is set. It is true with the reason `Continuous` if the archive has a full
                   backup and receives every change. If it is false, the reason is `Starting`, `Failing`, `SecretMissing`,
                   `SecretInvalid` or `Unknown`.
+                  `QuotasEnforced` is present if spec.quotas is set. It is true with the reason `Enforced`. If it is false, the
+                  reason is `Pending`, `QuotaRuleFailed`, `QuotaRuleConflict` or `QuotaRulesIgnored`.
                   `Ready` is true if at least spec.size members are serving.
                   Present only while true: `Reconciling` (a change is in progress), `Stalled` (the change needs user action), and
                   `SharedNode` (the failure of one node would cost the quorum).
@@ -1934,6 +1991,11 @@ spec:
                 description: The operator installation that manages this cluster, identified by the namespace and name of its Lease.
                 nullable: true
                 type: string
+              quotas:
+                description: The prefixes whose quota rules the operator manages.
+                items:
+                  type: string
+                type: array
               ready:
                 default: 0
                 description: The number of members that are serving.
