@@ -5,7 +5,7 @@ use std::process::{Command, Output};
 use anyhow::{Context as _, ensure};
 use interop::cluster::{WAIT_TIMEOUT, ask, ctl, eventually, status};
 use interop::member::Member;
-use interop::programs::{ours, subject, subject_as, yardstick};
+use interop::programs::{ours, subject_as, yardstick};
 use proto::etcdserverpb as pb;
 
 use crate::{Diagnosis, examine, expect};
@@ -90,7 +90,8 @@ fn ignored_rules_are_reported_without_the_root_role() -> anyhow::Result<()> {
         tool.run(args)?.success()?;
     }
     member.stop()?;
-    member.use_program(&subject());
+    // Before etcd 3.6, the status of a member also needs the root role.
+    member.use_program(&subject_as("3.6"));
     member.run()?;
     let seen = expect(&url, &["--only", "space", "--user=alice:secret"], "prefix-quota-invalid")?;
     ensure!(seen.roots().len() == 1, "{seen:?}");
