@@ -58,7 +58,7 @@ pub async fn space<M: Member>(
     let wait = MAX_SCAN_WAIT.min(Duration::from_millis(request.wait_ms.into()));
     Ok(pb::TopSpaceResponse {
         member_id: member.config().member_id.0,
-        quota_bytes: u64::try_from(member.config().quota.reported_bytes()).unwrap_or(0),
+        quota_bytes: u64::try_from(member.shared().quota().reported_bytes()).unwrap_or(0),
         ..accounting.space(member.store(), wait).await?
     })
 }
