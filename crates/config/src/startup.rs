@@ -256,7 +256,7 @@ pub fn start_fields<'c>(config: &'c Config, facts: &StartFacts) -> Vec<Field<'c>
         ("go-os", OS.into()),
         ("go-arch", ARCH.into()),
         ("max-cpu-set", facts.cpus.into()),
-        ("max-cpu-available", facts.cpus.into()),
+        ("max-cpu-available", std::thread::available_parallelism().map_or(facts.cpus, usize::from).into()),
         ("member-initialized", facts.member_initialized.into()),
         ("name", (&config.name).into()),
         ("data-dir", (&config.data_dir).into()),

@@ -5,10 +5,17 @@
 //! 2. Merge these runs with the result of the earlier rounds, separately for each range of keys.
 //!
 //! A key occupies memory once in every run that contains it, so merging only at the end would need too much memory for
-//! keys with many revisions. Instead, each round reads half as many slices as all earlier rounds together. An entry is
-//! then merged three times on average, whatever the size of the database.
+//! keys with many revisions. Instead, a round ends when its runs take half as much memory as the leaves of the merged
+//! result. That bounds the extra memory. It also keeps the time linear, because the cost of a merge is proportional to
+//! the records that its round has read.
+//!
+//! This method requires readable records in ascending order. If a slice shows otherwise, the database is damaged, and
+//! all records are read again and inserted one by one. That finds the first damaged record.
 //!
 //! The caller provides the threads ([`Threads`]). Their number and timing do not affect the contents of the result.
+
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
 
 use backend::{Backend, View, schema};
 use bytes::Bytes;
@@ -18,11 +25,16 @@ use types::{LeaseId, RecordKey, Revision};
 use crate::compact::CompactionJob;
 use crate::index::bulk::{self, Batch, Run};
 use crate::index::{Index, MAX_SUB, Stamp};
-use crate::record;
+use crate::record::{self, RecordFields};
 use crate::store::{ReadError, Restored, State};
 
 /// The number of slices that each thread reads, on average, between two progress reports.
 const SLICES_PER_REPORT: usize = 16;
+/// The number of records between two progress reports when they are inserted one by one.
+const RECORDS_PER_REPORT: usize = 1 << 16;
+/// The most key bytes in a batch. Only a database with very long keys exceeds this. Its records are inserted one by
+/// one, because a batch holds a copy of the key for each record.
+const MAX_BATCH_KEY_BYTES: usize = 4 << 20;
 /// The number of key ranges per thread in a merge. With several ranges each, the threads finish at about the same time.
 const RANGES_PER_THREAD: usize = 4;
 const LAST_REVISION: Revision = Revision::new(i64::MAX, i64::MAX);
@@ -58,11 +70,15 @@ struct Sizes {
     slice_pages: usize,
     /// The maximum number of records that are sorted at once.
     batch_records: usize,
-    /// The minimum number of slices in a round.
-    round_slices: usize,
+    /// The memory that the runs of a round may take while the merged result is still small. Must not be 0.
+    round_bytes: usize,
+    /// One thread is used for each this many slices. A thread needs a few megabytes, which a member with a small
+    /// database and a tight memory limit may not have for every core of its machine.
+    slices_per_thread: usize,
 }
 
-const SIZES: Sizes = Sizes { slice_pages: 512, batch_records: 1 << 15, round_slices: 32 };
+const SIZES: Sizes =
+    Sizes { slice_pages: 512, batch_records: 1 << 14, round_bytes: 2 << 20, slices_per_thread: 16 };
 
 /// A key, the lease of one of its records, and the revision of that record.
 type Leased = (Bytes, LeaseId, Revision);
@@ -117,42 +133,41 @@ fn load(
     threads: &dyn Threads,
     report_progress: &mut dyn FnMut(f64),
 ) -> Result<Loaded, ReadError> {
-    let bounds = view.record_bounds(sizes.slice_pages).unwrap_or_default();
-    if let Some(loaded) = load_slices(view, &bounds, sizes, threads, report_progress)? {
-        return Ok(loaded);
+    match load_in_slices(view, sizes, threads, report_progress) {
+        Some(loaded) => Ok(loaded),
+        None => load_one_by_one(view, report_progress),
     }
-    // In a damaged database, a search for the start of a slice can arrive at the wrong record. Read all records as one
-    // slice, which needs no search.
-    let whole = read_slice(view, Revision::default(), None, sizes)?;
-    Ok(finish(merge(whole.runs, threads), vec![whole.leased], whole.last, threads))
 }
 
-/// Reads the slices between `bounds`. Returns `None` if a slice does not start where the previous one stopped.
-fn load_slices(
+/// Sorts and merges the records in parallel. Returns `None` if they must be inserted one by one instead.
+fn load_in_slices(
     view: &View,
-    bounds: &[Revision],
     sizes: Sizes,
     threads: &dyn Threads,
     report_progress: &mut dyn FnMut(f64),
-) -> Result<Option<Loaded>, ReadError> {
-    let read = |number: usize| {
-        let from = number.checked_sub(1).map_or_else(Revision::default, |before| bounds[before]);
-        read_slice(view, from, bounds.get(number).copied(), sizes)
-    };
+) -> Option<Loaded> {
+    let bounds = view.record_bounds(sizes.slice_pages).ok().filter(|bounds| bounds.is_sorted())?;
     let (count, mut done) = (bounds.len() + 1, 0);
+    let pool = Pool { threads, count: threads.count().min(count / sizes.slices_per_thread).max(1) };
     let (mut merged, mut leased, mut stop, mut last) = (Run::default(), Vec::new(), None, None);
     while done < count {
-        let round_end = count.min(done + sizes.round_slices.max(done / 2));
+        let (budget, used) = (sizes.round_bytes.max(merged.leaf_bytes() / 2), AtomicUsize::new(0));
+        let is_within_budget = || used.load(Relaxed) < budget;
+        let read = |number: usize| {
+            let from = number.checked_sub(1).map_or_else(Revision::default, |before| bounds[before]);
+            let slice = read_slice(view, from, bounds.get(number).copied(), sizes)?;
+            used.fetch_add(
+                slice.runs.iter().map(|run| run.leaf_bytes() + run.history_bytes()).sum(),
+                Relaxed,
+            );
+            Some(slice)
+        };
         let mut runs = vec![merged];
-        while done < round_end {
-            let end = round_end.min(done + SLICES_PER_REPORT * threads.count().max(1));
-            for slice in map(threads, (done..end).collect(), read) {
-                let slice = match slice {
-                    Ok(slice) if done == 0 || slice.start == stop => slice,
-                    Err(error) if count == 1 => return Err(error),
-                    // An error may hide a wrong start, so only a sequential read finds the first damaged record.
-                    _ => return Ok(None),
-                };
+        while done < count && is_within_budget() {
+            let end = count.min(done + SLICES_PER_REPORT * pool.count);
+            for slice in pool.map((done..end).take_while(|_| is_within_budget()), read) {
+                // In a damaged database, the search for the start of a slice can arrive at the wrong record.
+                let slice = slice.filter(|slice| done == 0 || slice.start == stop)?;
                 runs.extend(slice.runs);
                 leased.push(slice.leased);
                 (stop, last) = (slice.stop, slice.last.or(last));
@@ -160,39 +175,72 @@ fn load_slices(
             }
             report_progress(done as f64 / count as f64);
         }
-        merged = merge(runs, threads);
+        merged = merge(runs, pool);
     }
-    Ok(Some(finish(merged, leased, last, threads)))
+    Some(finish(merged.into_index(), leased, last, pool))
 }
 
-/// Reads the records from revision `from` up to, but excluding, revision `end`.
-fn read_slice(view: &View, from: Revision, end: Option<Revision>, sizes: Sizes) -> Result<Slice, ReadError> {
-    let (mut slice, mut batch) = (Slice::default(), Batch::default());
-    for item in view.records(from, LAST_REVISION)? {
+/// Inserts each record into the index in turn.
+fn load_one_by_one(view: &View, report_progress: &mut dyn FnMut(f64)) -> Result<Loaded, ReadError> {
+    let (mut index, mut leased, mut last) = (Index::default(), Vec::new(), None);
+    let newest = view.last_committed()?.map_or(1, |revision| revision.main.max(1));
+    for (count, item) in view.records(Revision::default(), LAST_REVISION)?.enumerate() {
         let (key, value) = item?;
-        let RecordKey { revision, tombstone } = key;
+        let revision = key.revision;
+        if (count + 1).is_multiple_of(RECORDS_PER_REPORT) {
+            report_progress((revision.main as f64 / newest as f64).min(1.0));
+        }
+        let (stamp, fields) = parse(key, &value)?;
+        if !index.restore(fields.key, stamp, fields.create_revision, fields.version) {
+            return Err(ReadError::ImpossibleRevision { revision });
+        }
+        if stamp.is_leased() {
+            leased.push((Bytes::copy_from_slice(fields.key), LeaseId(fields.lease), revision));
+        }
+        last = Some(revision);
+    }
+    Ok(finish(index, vec![leased], last, Pool { threads: &CallingThread, count: 1 }))
+}
+
+/// Validates a record, and returns its index reference and its fields.
+#[inline]
+fn parse(key: RecordKey, value: &[u8]) -> Result<(Stamp, RecordFields<'_>), ReadError> {
+    let RecordKey { revision, tombstone } = key;
+    if revision.main <= 0 || !(0..=MAX_SUB).contains(&revision.sub) {
+        return Err(ReadError::ImpossibleRevision { revision });
+    }
+    let fields = record::parse(value).map_err(|source| ReadError::Malformed { revision, source })?;
+    let stamp = match tombstone {
+        true => Stamp::tombstone(revision),
+        false => Stamp::put(revision, fields.lease != 0).with_record_len(value.len()),
+    };
+    Ok((stamp, fields))
+}
+
+/// Reads the records from revision `from` up to, but excluding, revision `end`. Returns `None` if a record is damaged
+/// or out of order, or if the keys are too long.
+fn read_slice(view: &View, from: Revision, end: Option<Revision>, sizes: Sizes) -> Option<Slice> {
+    let (mut slice, mut batch) = (Slice::default(), Batch::default());
+    for item in view.records(from, LAST_REVISION).ok()? {
+        let (key, value) = item.ok()?;
         let identity = (key, value.as_ptr().addr());
         slice.start.get_or_insert(identity);
-        if end.is_some_and(|end| revision >= end) {
+        if end.is_some_and(|end| key.revision >= end) {
             slice.stop = Some(identity);
             break;
         }
-        if revision.main <= 0 || !(0..=MAX_SUB).contains(&revision.sub) {
-            return Err(ReadError::ImpossibleRevision { revision });
+        if Some(key.revision) <= slice.last || batch.key_bytes() > MAX_BATCH_KEY_BYTES {
+            return None;
         }
-        let fields = record::parse(&value).map_err(|source| ReadError::Malformed { revision, source })?;
-        let stamp = match tombstone {
-            true => Stamp::tombstone(revision),
-            false => Stamp::put(revision, fields.lease != 0).with_record_len(value.len()),
-        };
+        let (stamp, fields) = parse(key, &value).ok()?;
         if batch.len() == sizes.batch_records {
             slice.add(&mut batch);
         }
         batch.push(stamp, &fields);
-        slice.last = Some(revision);
+        slice.last = Some(key.revision);
     }
     slice.add(&mut batch);
-    Ok(slice)
+    Some(slice)
 }
 
 impl Slice {
@@ -204,42 +252,51 @@ impl Slice {
 }
 
 /// Merges runs, which must be ordered from the oldest records to the newest.
-fn merge(runs: Vec<Run>, threads: &dyn Threads) -> Run {
-    // Two runs occur only in a small database, or at the very end of a large one.
-    if threads.count() <= 1 || runs.len() <= 2 {
+fn merge(runs: Vec<Run>, pool: Pool<'_>) -> Run {
+    if pool.count == 1 {
         return Run::merge(runs);
     }
-    Run::concat(map(threads, bulk::partition(runs, threads.count() * RANGES_PER_THREAD), Run::merge))
+    let parts = bulk::partition(runs, pool.count * RANGES_PER_THREAD);
+    Run::concat(pool.map(parts.into_iter(), Run::merge))
 }
 
-fn finish(merged: Run, leased: Vec<Vec<Leased>>, last: Option<Revision>, threads: &dyn Threads) -> Loaded {
-    let index = merged.into_index();
+fn finish(index: Index, leased: Vec<Vec<Leased>>, last: Option<Revision>, pool: Pool<'_>) -> Loaded {
     // Only the newest record of a key determines its lease.
-    let leased = map(threads, leased, |mut leased| {
+    let leased = pool.map(leased.into_iter(), |mut leased| {
         leased.retain(|(key, _, revision)| {
             index.entry(key).is_some_and(|entry| entry.last().revision() == *revision)
         });
         leased
     });
-    let attachments = leased.into_iter().flatten().map(|(key, lease, _)| (key, lease)).collect();
+    let mut attachments = Vec::with_capacity(leased.iter().map(Vec::len).sum());
+    attachments.extend(leased.into_iter().flatten().map(|(key, lease, _)| (key, lease)));
     Loaded { index, attachments, last }
 }
 
-/// Calls `work` for each job on any of the threads, and returns the results in the order of the jobs.
-fn map<J: Send, R: Send>(threads: &dyn Threads, jobs: Vec<J>, work: impl Fn(J) -> R + Sync) -> Vec<R> {
-    let count = jobs.len();
-    let (jobs, results) = (Mutex::new(jobs.into_iter().enumerate()), Mutex::new(Vec::with_capacity(count)));
-    let next = || jobs.lock().next();
-    threads.run(threads.count().min(count).max(1), &|| {
-        while let Some((number, job)) = next() {
-            let result = work(job);
-            results.lock().push((number, result));
-        }
-    });
-    let mut results = results.into_inner();
-    assert_eq!(results.len(), count, "`Threads::run` must call its argument");
-    results.sort_unstable_by_key(|(number, _)| *number);
-    results.into_iter().map(|(_, result)| result).collect()
+/// The threads of one rebuild.
+#[derive(Clone, Copy)]
+struct Pool<'a> {
+    threads: &'a dyn Threads,
+    count: usize,
+}
+
+impl Pool<'_> {
+    /// Calls `work` for each job on any of the threads, and returns the results in the order of the jobs. A job is
+    /// taken from `jobs` only when a thread is ready for it.
+    fn map<J, R: Send>(self, jobs: impl Iterator<Item = J> + Send, work: impl Fn(J) -> R + Sync) -> Vec<R> {
+        let (jobs, results) = (Mutex::new(jobs.fuse().enumerate()), Mutex::new(Vec::new()));
+        let next = || jobs.lock().next();
+        self.threads.run(self.count, &|| {
+            while let Some((number, job)) = next() {
+                let result = work(job);
+                results.lock().push((number, result));
+            }
+        });
+        assert!(next().is_none(), "`Threads::run` must call its argument");
+        let mut results = results.into_inner();
+        results.sort_unstable_by_key(|(number, _)| *number);
+        results.into_iter().map(|(_, result)| result).collect()
+    }
 }
 
 #[cfg(test)]

@@ -54,7 +54,7 @@ pub enum ReadError {
         /// The parse error.
         source: MalformedRecord,
     },
-    /// A record has a revision that is out of range.
+    /// A record has a revision that is out of range, or not greater than that of an earlier record of the same key.
     #[error(
         "mvcc: record with invalid revision {revision}: the database is damaged; restore it from a peer or a snapshot"
     )]

@@ -42,6 +42,16 @@ fn start(programs: &[&Program], net: Option<&Net>) -> anyhow::Result<Cluster> {
     Ok(cluster)
 }
 
+/// Restarts member 0 of three with the long election timeout.
+fn lengthen_first_timeout(cluster: &mut Cluster) -> anyhow::Result<()> {
+    let [first, others @ ..] = &mut cluster.members[..] else { unreachable!() };
+    first.kill()?;
+    let before = [logged(&others[0], STREAM_ESTABLISHED)?, logged(&others[1], STREAM_ESTABLISHED)?];
+    first.add_args(&[LONG_TIMEOUT_FLAG, "--initial-election-tick-advance=false"]);
+    first.run()?;
+    others.iter().zip(before).try_for_each(|(other, before)| wait_for_streams(other, before, 1))
+}
+
 /// Waits until a member that had established `before` streams has established all four with `peers` peers.
 fn wait_for_streams(member: &Member, before: usize, peers: usize) -> anyhow::Result<()> {
     eventually(
@@ -113,6 +123,8 @@ fn a_killed_leader_is_replaced_at_once_and_leases_lose_no_time() -> anyhow::Resu
 #[test]
 fn a_write_that_went_to_the_killed_leader_fails_without_a_timeout() -> anyhow::Result<()> {
     let mut cluster = start(&[&subject(); 3], None)?;
+    // Member 0 may win. With its short timeout, it could then step down on a busy machine.
+    lengthen_first_timeout(&mut cluster)?;
     let authority = cluster.members[2].authority();
     let paused = Instant::now();
     cluster.members[LEADER].pause()?;
@@ -169,14 +181,8 @@ fn one_refused_follower_causes_no_election() -> anyhow::Result<()> {
     let net = Net::start(1)?;
     let mut cluster = start(&[&subject(); 3], Some(&net))?;
     // With its short timeout, member 0 could lose the leader too on a busy machine, and the two would be a quorum.
-    cluster.members[0].kill()?;
-    let before =
-        [logged(&cluster.members[1], STREAM_ESTABLISHED)?, logged(&cluster.members[2], STREAM_ESTABLISHED)?];
-    cluster.members[0].add_args(&[LONG_TIMEOUT_FLAG, "--initial-election-tick-advance=false"]);
-    cluster.members[0].run()?;
+    lengthen_first_timeout(&mut cluster)?;
     let [other, leader, refused] = &cluster.members[..] else { unreachable!() };
-    wait_for_streams(leader, before[0], 1)?;
-    wait_for_streams(refused, before[1], 1)?;
     let term = status(leader)?.raft_term;
 
     // Existing connections stay open when a proxy stops listening, so only the link that is cut stays down.

@@ -14,7 +14,7 @@ use std::ops::Range;
 use types::{LeaseId, Revision};
 
 use super::Index;
-use super::entry::{Entry, Stamp};
+use super::entry::{Entry, History, Stamp};
 use super::keys::{PackedKeys, common_prefix};
 use super::tree::{LEAF_KEYS, Leaf, Tree};
 use crate::record::RecordFields;
@@ -42,6 +42,10 @@ struct Record {
 impl Batch {
     pub(crate) fn len(&self) -> usize {
         self.records.len()
+    }
+
+    pub(crate) fn key_bytes(&self) -> usize {
+        self.keys.len()
     }
 
     pub(crate) fn push(&mut self, stamp: Stamp, fields: &RecordFields<'_>) {
@@ -106,6 +110,17 @@ impl Run {
         let mut leaves = Vec::with_capacity(runs.iter().map(|run| run.leaves.len()).sum());
         runs.into_iter().for_each(|run| leaves.extend(run.leaves));
         Run { leaves }
+    }
+
+    /// Returns the memory that the leaves use.
+    pub(crate) fn leaf_bytes(&self) -> usize {
+        self.leaves.iter().map(Leaf::memory).sum()
+    }
+
+    /// Returns the memory that keys with several records use outside the leaves, without their lists of revisions.
+    pub(crate) fn history_bytes(&self) -> usize {
+        let entries = self.leaves.iter().flat_map(|leaf| &leaf.entries);
+        entries.filter(|entry| matches!(entry, Entry::Many(_))).count() * size_of::<History>()
     }
 
     pub(crate) fn into_index(self) -> Index {

@@ -123,21 +123,22 @@ impl Index {
         self.tree.update(key, |entry| ((), if entry.undo(revision) { Keep::No } else { Keep::Yes }));
     }
 
-    /// Adds a stored record. Records must be added in revision order. `created` and `version` are used only for the
-    /// first record of a key. Tests compare [`bulk`] with this simple way to build the index.
-    #[cfg(test)]
-    pub(crate) fn restore(&mut self, key: &[u8], stamp: Stamp, created: i64, version: i64) {
+    /// Adds a stored record. `created` and `version` are used only for the first record of a key. Returns `false` and
+    /// changes nothing if the record is not newer than the key's other records. [`bulk`] is faster for many records.
+    pub(crate) fn restore(&mut self, key: &[u8], stamp: Stamp, created: i64, version: i64) -> bool {
         self.tree.upsert(key, |entry| match entry {
-            None => ((), Some(Entry::restored(stamp, created, version))),
+            None => (true, Some(Entry::restored(stamp, created, version))),
+            Some(entry) if stamp.is_tombstone() && !entry.is_live() => (true, None),
+            Some(entry) if stamp.revision() <= entry.last().revision() => (false, None),
             Some(entry) => {
                 if stamp.is_tombstone() {
                     entry.tombstone(stamp);
                 } else {
                     entry.put(stamp);
                 }
-                ((), None)
+                (true, None)
             }
-        });
+        })
     }
 
     /// Visits the keys in `range`, starting at `from` if that is given. The visitor receives each key's state at

@@ -462,7 +462,7 @@ impl Node {
 
     fn memory(&self) -> usize {
         match self {
-            Self::Leaf(leaf) => leaf.keys.memory() + leaf.entries.capacity() * size_of::<Entry>(),
+            Self::Leaf(leaf) => leaf.memory(),
             Self::Inner(inner) => {
                 let own = size_of::<Inner>() + inner.separators.memory();
                 own + inner.children.iter().map(|child| size_of::<Node>() + child.memory()).sum::<usize>()
@@ -475,6 +475,10 @@ impl Leaf {
     pub(super) fn new(keys: PackedKeys, entries: Vec<Entry>) -> Self {
         let live = entries.iter().filter(|entry| entry.is_live()).count() as u32;
         Self { keys, entries, live }
+    }
+
+    pub(super) fn memory(&self) -> usize {
+        self.keys.memory() + self.entries.capacity() * size_of::<Entry>()
     }
 
     /// Removes the keys from `position` on, and returns them. Both leaves must have at least one key afterwards.

@@ -1,4 +1,4 @@
-//! Compares the rebuild with the simplest possible one, which inserts each record into the index in turn.
+//! Compares the parallel rebuild with the simple one, which inserts each record into the index in turn.
 
 use std::ops::ControlFlow;
 use std::path::Path;
@@ -11,9 +11,9 @@ use types::KeyRange;
 
 use super::*;
 use crate::Store;
-use crate::record::RecordFields;
 
 const PATH: &str = "db";
+const ONE_PAGE: Sizes = Sizes { slice_pages: 1, slices_per_thread: 1, ..SIZES };
 
 #[derive(Debug)]
 struct Spawned(usize);
@@ -26,26 +26,6 @@ impl Threads for Spawned {
     fn run(&self, count: usize, work: &(dyn Fn() + Sync)) {
         std::thread::scope(|scope| (0..count).for_each(|_| drop(scope.spawn(work))));
     }
-}
-
-fn load_one_by_one(view: &View) -> Result<Loaded, ReadError> {
-    let (mut index, mut leases, mut last) = (Index::default(), std::collections::BTreeMap::new(), None);
-    for item in view.records(Revision::default(), LAST_REVISION)? {
-        let (RecordKey { revision, tombstone }, value) = item?;
-        if revision.main <= 0 || !(0..=MAX_SUB).contains(&revision.sub) {
-            return Err(ReadError::ImpossibleRevision { revision });
-        }
-        let fields = record::parse(&value).map_err(|source| ReadError::Malformed { revision, source })?;
-        let stamp = match tombstone {
-            true => Stamp::tombstone(revision),
-            false => Stamp::put(revision, fields.lease != 0).with_record_len(value.len()),
-        };
-        index.restore(fields.key, stamp, fields.create_revision, fields.version);
-        leases.insert(Bytes::copy_from_slice(fields.key), LeaseId(if tombstone { 0 } else { fields.lease }));
-        last = Some(revision);
-    }
-    let attachments = leases.into_iter().filter(|(_, lease)| lease.0 != 0).collect();
-    Ok(Loaded { index, attachments, last })
 }
 
 /// Lists every key with its whole entry, found by a search, and with the number of live keys from there on.
@@ -72,11 +52,19 @@ fn describe(loaded: &mut Result<Loaded, ReadError>) -> Vec<String> {
     }
 }
 
-/// Loads the database in both ways, with random sizes and threads, and checks that the results are equal.
+/// Loads the database in both ways, with random sizes and threads, and checks that the results are equal. The parallel
+/// rebuild must give up exactly if the database is unusable.
 fn compare(view: &View, random: &mut SeededRandom, seed: u64) -> [Result<Loaded, ReadError>; 2] {
     let mut draw = |bound| 1 + random.below(bound) as usize;
-    let sizes = Sizes { slice_pages: draw(12), batch_records: draw(400), round_slices: draw(8) };
-    let mut both = [load(view, sizes, &Spawned(draw(3)), &mut |_| {}), load_one_by_one(view)];
+    let sizes = Sizes {
+        slice_pages: draw(12),
+        batch_records: draw(400),
+        round_bytes: draw(40_000),
+        slices_per_thread: 1,
+    };
+    let threads = Spawned(draw(3));
+    let mut both = [load(view, sizes, &threads, &mut |_| {}), load_one_by_one(view, &mut |_| {})];
+    assert_eq!(load_in_slices(view, sizes, &threads, &mut |_| {}).is_some(), both[1].is_ok(), "seed {seed}");
     let [actual, expected] = both.each_mut().map(describe);
     for (actual, expected) in actual.iter().zip(&expected) {
         assert_eq!(actual, expected, "seed {seed}, {sizes:?}");
@@ -170,38 +158,57 @@ fn the_first_damaged_record_is_reported() {
     assert!(failures > 20, "only {failures} databases were damaged");
 }
 
+/// Stores one put for each revision in `2..2000`, and then overwrites the revision of one of them in the file.
+/// `damage` receives the revisions that divide the leaf pages, and returns that record's revision and the wrong one.
+fn with_wrong_revision(key: fn(i64) -> i64, damage: impl FnOnce(&[Revision]) -> (i64, Revision)) -> View {
+    let disk = SimDisk::new();
+    let backend = open(&disk);
+    let stored = |main| RecordKey::put(Revision::new(main, 0));
+    let record = |main| record::encode(&RecordFields { key: &key(main).to_le_bytes(), ..Default::default() });
+    let records = (2..2000).map(|main| (stored(main), record(main))).collect();
+    backend.append(WriteSet { records, ..WriteSet::default() });
+    backend.commit().unwrap();
+    let (main, wrong) = damage(&backend.view().record_bounds(1).unwrap());
+    drop(backend);
+
+    let file = disk.open(Path::new(PATH), OpenMode::ReadWrite).unwrap();
+    let mut bytes = vec![0; file.len().unwrap() as usize];
+    file.read_at(&mut bytes, 0).unwrap();
+    let wanted = [&stored(main).encode()[..], &record(main)].concat();
+    let offset = bytes.windows(wanted.len()).position(|window| window == wanted).unwrap();
+    file.write_at(&RecordKey::put(wrong).encode(), offset as u64).unwrap();
+    open(&disk).view()
+}
+
 /// A damaged revision can look like the end of a slice. The records after it must not be skipped.
 #[test]
 fn revisions_out_of_order_lose_no_records() {
     let mut loaded = 0;
     for seed in 0..40 {
-        let (mut random, disk) = (SeededRandom::new(seed), SimDisk::new());
-        let backend = open(&disk);
-        let stored = |main| RecordKey::put(Revision::new(main, 0));
-        let record =
-            |main: i64| record::encode(&RecordFields { key: &main.to_le_bytes(), ..Default::default() });
-        let records = (2..2000).map(|main| (stored(main), record(main))).collect();
-        backend.append(WriteSet { records, ..WriteSet::default() });
-        backend.commit().unwrap();
-        let bounds = backend.view().record_bounds(1).unwrap();
-        drop(backend);
-
-        let file = disk.open(Path::new(PATH), OpenMode::ReadWrite).unwrap();
-        let mut bytes = vec![0; file.len().unwrap() as usize];
-        file.read_at(&mut bytes, 0).unwrap();
-        let main = 2 + random.below(1998) as i64;
-        let wanted = [&stored(main).encode()[..], &record(main)].concat();
-        let offset = bytes.windows(wanted.len()).position(|window| window == wanted).unwrap();
-        let wrong = bounds[random.below(bounds.len() as u64) as usize];
-        file.write_at(&RecordKey::put(wrong).encode(), offset as u64).unwrap();
-
-        let view = open(&disk).view();
-        let sizes = Sizes { slice_pages: 1, ..SIZES };
-        let mut actual = load(&view, sizes, &Spawned(2), &mut |_| {});
-        assert!(describe(&mut actual) == describe(&mut load_one_by_one(&view)), "seed {seed}");
+        let mut random = SeededRandom::new(seed);
+        let view = with_wrong_revision(
+            |main| main,
+            |bounds| (2 + random.below(1998) as i64, bounds[random.below(bounds.len() as u64) as usize]),
+        );
+        let mut actual = load(&view, ONE_PAGE, &Spawned(2), &mut |_| {});
+        assert!(describe(&mut actual) == describe(&mut load_one_by_one(&view, &mut |_| {})), "seed {seed}");
         loaded += usize::from(actual.is_ok_and(|loaded| loaded.index.known_keys() == 1998));
     }
     assert!(loaded > 30, "only {loaded} databases were loaded");
+}
+
+#[test]
+fn revisions_of_one_key_out_of_order_are_an_error() {
+    for (wrong, reported) in [(5, 5), (999, 999), (1001, 1001), (1900, 1001)] {
+        let view = with_wrong_revision(|_| 7, |_| (1000, Revision::new(wrong, 0)));
+        for sizes in [ONE_PAGE, SIZES] {
+            let error = load(&view, sizes, &Spawned(2), &mut |_| {}).err();
+            assert!(
+                matches!(error, Some(ReadError::ImpossibleRevision { revision }) if revision.main == reported),
+                "{wrong}: {error:?}"
+            );
+        }
+    }
 }
 
 #[test]
@@ -239,10 +246,66 @@ fn an_interrupted_compaction_is_loaded_and_resumed() {
 fn an_intact_database_is_read_in_slices_with_progress() {
     let backend = open(&SimDisk::new());
     append_records(&backend, 2, 6000, 0, &mut SeededRandom::new(0));
-    let (view, mut reports) = (backend.view(), Vec::new());
-    let bounds = view.record_bounds(2).unwrap();
-    assert!(bounds.len() > 100 && bounds.is_sorted(), "{bounds:?}");
-    let loaded = load_slices(&view, &bounds, SIZES, &CallingThread, &mut |part| reports.push(part));
-    assert!(loaded.unwrap().is_some());
+    let mut reports = Vec::new();
+    assert!(
+        load_in_slices(&backend.view(), ONE_PAGE, &CallingThread, &mut |part| reports.push(part)).is_some()
+    );
     assert!(reports.len() > 5 && reports.is_sorted() && reports.last() == Some(&1.0), "{reports:?}");
+}
+
+/// Stores one put for each key.
+fn with_keys(keys: impl Iterator<Item = Vec<u8>>) -> Backend {
+    let backend = open(&SimDisk::new());
+    let record = |key: Vec<u8>| record::encode(&RecordFields { key: &key, ..Default::default() });
+    let records = (2..).map(|main| RecordKey::put(Revision::new(main, 0))).zip(keys.map(record)).collect();
+    backend.append(WriteSet { records, ..WriteSet::default() });
+    backend.commit().unwrap();
+    backend
+}
+
+/// Each run has its own copy of a key that is rewritten, so such runs must not accumulate. Each round ends with a
+/// progress report.
+#[test]
+fn rounds_grow_with_the_index_and_not_with_the_history() {
+    let reports_per_slice = |distinct_keys: u32| {
+        let view =
+            with_keys((0..10_000).map(|number| (number % distinct_keys).to_le_bytes().to_vec())).view();
+        let (sizes, mut reports) = (Sizes { round_bytes: 1, ..ONE_PAGE }, 0);
+        assert!(load_in_slices(&view, sizes, &CallingThread, &mut |_| reports += 1).is_some());
+        f64::from(reports) / (view.record_bounds(1).unwrap().len() + 1) as f64
+    };
+    assert!(reports_per_slice(50) > 0.9);
+    assert!(reports_per_slice(u32::MAX) < 0.3);
+}
+
+#[test]
+fn very_long_keys_are_inserted_one_by_one() {
+    let view = with_keys(std::iter::repeat_n(vec![7; MAX_BATCH_KEY_BYTES / 8], 10)).view();
+    assert!(load_in_slices(&view, SIZES, &CallingThread, &mut |_| {}).is_none());
+    let loaded = load(&view, SIZES, &CallingThread, &mut |_| {}).unwrap();
+    assert_eq!((loaded.index.known_keys(), loaded.last), (1, Some(Revision::new(11, 0))));
+}
+
+#[test]
+fn a_small_database_gets_few_threads() {
+    #[derive(Debug, Default)]
+    struct MostUsed(AtomicUsize);
+
+    impl Threads for MostUsed {
+        fn count(&self) -> usize {
+            16
+        }
+
+        fn run(&self, count: usize, work: &(dyn Fn() + Sync)) {
+            self.0.fetch_max(count, Relaxed);
+            work();
+        }
+    }
+
+    let view = with_keys((0..10_000_u32).map(|number| number.to_le_bytes().to_vec())).view();
+    for (sizes, expected) in [(SIZES, 1), (ONE_PAGE, 16)] {
+        let threads = MostUsed::default();
+        assert!(load_in_slices(&view, sizes, &threads, &mut |_| {}).is_some());
+        assert_eq!(threads.0.into_inner(), expected);
+    }
 }
