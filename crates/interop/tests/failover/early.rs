@@ -1,8 +1,8 @@
 //! Tests of fast failover (`--fast-failover`) that do not measure time.
 //!
-//! Most members have the longest possible election timeout, and refuse to vote for that long after the leader's last
-//! message. Only an early election can therefore explain a new leader. Member 0 has the default timeout, so that the
-//! cluster elects its first leader quickly. Leadership is then transferred to member 1.
+//! The members have the longest possible election timeout, and refuse to vote for that long after the leader's last
+//! message. Only an early election can therefore explain a new leader. A new cluster would also wait that long for its
+//! first leader, so it starts with the default timeout, and the members are then restarted one by one.
 
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
@@ -25,31 +25,53 @@ const LOG_RECORD: &str = "not waiting for the election timeout";
 /// Part of the record that a member logs when it ignores a vote request because it protects its leader.
 const PROTECTS_LEADER: &str = "lease is not expired";
 
+/// Starts a cluster that is led by member 1, and in which all members have the long election timeout.
 fn start(programs: &[&Program], net: Option<&Net>) -> anyhow::Result<Cluster> {
-    let cluster = Cluster::start_with(programs, &[], |number, member| {
-        if number > 0 {
-            member.add_args(&[LONG_TIMEOUT_FLAG]);
-        }
-        net.map_or(Ok(()), |net| member.go_behind(net, number))
-    })?;
-    // A transfer fails if it takes longer than the short election timeout of member 0.
-    eventually("leadership is transferred", || Ok(cluster.move_leader(LEADER).is_ok()))?;
-    for member in &cluster.members {
-        wait_for_streams(member, 0, programs.len() - 1)?;
-        write(member, "before")?;
-    }
-    cluster.settle()?;
+    let mut cluster = start_with_first_short(programs, net)?;
+    lengthen_timeout(&mut cluster, 0)?;
+    wait_until_ready(&cluster)?;
     Ok(cluster)
 }
 
-/// Restarts member 0 of three with the long election timeout.
-fn lengthen_first_timeout(cluster: &mut Cluster) -> anyhow::Result<()> {
-    let [first, others @ ..] = &mut cluster.members[..] else { unreachable!() };
-    first.kill()?;
-    let before = [logged(&others[0], STREAM_ESTABLISHED)?, logged(&others[1], STREAM_ESTABLISHED)?];
-    first.add_args(&[LONG_TIMEOUT_FLAG, "--initial-election-tick-advance=false"]);
-    first.run()?;
-    others.iter().zip(before).try_for_each(|(other, before)| wait_for_streams(other, before, 1))
+/// Like [`start`], but member 0 keeps the default election timeout.
+fn start_with_first_short(programs: &[&Program], net: Option<&Net>) -> anyhow::Result<Cluster> {
+    let mut cluster = match net {
+        Some(net) => Cluster::start_behind(net, programs, &[])?,
+        None => Cluster::start(programs, &[])?,
+    };
+    cluster.members.iter().try_for_each(|member| wait_for_streams(member, 0, programs.len() - 1))?;
+    // A leader with the short timeout can step down on a busy machine, so replace it before the others protect it.
+    for number in LEADER..programs.len() {
+        lengthen_timeout(&mut cluster, number)?;
+        transfer_leadership(&cluster)?;
+    }
+    wait_until_ready(&cluster)?;
+    Ok(cluster)
+}
+
+/// Restarts a member with the long election timeout, and waits for its streams.
+fn lengthen_timeout(cluster: &mut Cluster, number: usize) -> anyhow::Result<()> {
+    cluster.members[number].stop()?;
+    let counts = cluster.members.iter().map(|member| logged(member, STREAM_ESTABLISHED));
+    let counts = counts.collect::<anyhow::Result<Vec<_>>>()?;
+    cluster.members[number].add_args(&[LONG_TIMEOUT_FLAG, "--initial-election-tick-advance=false"]);
+    cluster.members[number].run()?;
+    for (other, member) in cluster.members.iter().enumerate() {
+        wait_for_streams(member, counts[other], if other == number { counts.len() - 1 } else { 1 })?;
+    }
+    Ok(())
+}
+
+/// Makes member 1 the leader. A transfer fails if it takes longer than the old leader's election timeout.
+fn transfer_leadership(cluster: &Cluster) -> anyhow::Result<()> {
+    eventually("leadership is transferred", || Ok(cluster.move_leader(LEADER).is_ok()))
+}
+
+/// Waits until all members follow member 1 and have the same data.
+fn wait_until_ready(cluster: &Cluster) -> anyhow::Result<()> {
+    transfer_leadership(cluster)?;
+    cluster.members.iter().try_for_each(|member| write(member, "before"))?;
+    cluster.settle()
 }
 
 /// Waits until a member that had established `before` streams has established all four with `peers` peers.
@@ -103,12 +125,13 @@ fn a_killed_leader_is_replaced_at_once_and_leases_lose_no_time() -> anyhow::Resu
     let mut cluster = start(&[&subject(); 3], None)?;
     let grant = pb::LeaseGrantRequest { id: 7, ttl: 600 };
     ask::<pb::LeaseGrantResponse>(&cluster.members[2], "/etcdserverpb.Lease/LeaseGrant", &grant)?;
-    // Member 0 misses a write, so member 2 must win, and it extends leases by its long election timeout.
+    // Member 0 misses a write, so member 2 must win.
     cluster.members[0].kill()?;
     write(&cluster.members[2], "missed")?;
     let (term, killed) = (status(&cluster.members[2])?.raft_term, Instant::now());
+    let records = logged(&cluster.members[2], LOG_RECORD)?;
     cluster.members[LEADER].kill()?;
-    eventually("member 2 notices", || Ok(logged(&cluster.members[2], LOG_RECORD)? == 1))?;
+    eventually("member 2 notices", || Ok(logged(&cluster.members[2], LOG_RECORD)? == records + 1))?;
     cluster.members[0].run()?;
     ensure!(cluster.leader()? == 2 && holds(&cluster.members[0], "missed")?);
     let winner = &cluster.members[2];
@@ -123,8 +146,6 @@ fn a_killed_leader_is_replaced_at_once_and_leases_lose_no_time() -> anyhow::Resu
 #[test]
 fn a_write_that_went_to_the_killed_leader_fails_without_a_timeout() -> anyhow::Result<()> {
     let mut cluster = start(&[&subject(); 3], None)?;
-    // Member 0 may win. With its short timeout, it could then step down on a busy machine.
-    lengthen_first_timeout(&mut cluster)?;
     let authority = cluster.members[2].authority();
     let paused = Instant::now();
     cluster.members[LEADER].pause()?;
@@ -179,9 +200,7 @@ fn connection_resets_cause_no_election() -> anyhow::Result<()> {
 #[test]
 fn one_refused_follower_causes_no_election() -> anyhow::Result<()> {
     let net = Net::start(1)?;
-    let mut cluster = start(&[&subject(); 3], Some(&net))?;
-    // With its short timeout, member 0 could lose the leader too on a busy machine, and the two would be a quorum.
-    lengthen_first_timeout(&mut cluster)?;
+    let cluster = start(&[&subject(); 3], Some(&net))?;
     let [other, leader, refused] = &cluster.members[..] else { unreachable!() };
     let term = status(leader)?.raft_term;
 
@@ -226,7 +245,7 @@ fn a_quorum_of_retcd_members_replaces_an_etcd_leader_beside_an_etcd_follower() -
 
 #[test]
 fn an_etcd_follower_votes_after_its_election_timeout() -> anyhow::Result<()> {
-    let mut cluster = start(&[&yardstick(), &subject(), &subject()], None)?;
+    let mut cluster = start_with_first_short(&[&yardstick(), &subject(), &subject()], None)?;
     replace_leader(&mut cluster)?;
     cluster.settle()
 }

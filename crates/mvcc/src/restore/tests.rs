@@ -160,7 +160,10 @@ fn the_first_damaged_record_is_reported() {
 
 /// Stores one put for each revision in `2..2000`, and then overwrites the revision of one of them in the file.
 /// `damage` receives the revisions that divide the leaf pages, and returns that record's revision and the wrong one.
-fn with_wrong_revision(key: fn(i64) -> i64, damage: impl FnOnce(&[Revision]) -> (i64, Revision)) -> View {
+fn with_wrong_revision(
+    key: fn(i64) -> i64,
+    damage: impl FnOnce(&[Revision]) -> (i64, Revision),
+) -> Arc<View> {
     let disk = SimDisk::new();
     let backend = open(&disk);
     let stored = |main| RecordKey::put(Revision::new(main, 0));
