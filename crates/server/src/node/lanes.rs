@@ -532,12 +532,17 @@ impl Lane {
 
     /// At the end of the grace period after each leader change, fails the requests that began under the old leader.
     async fn fail_requests_to_lost_leaders(&self) {
-        let mut grace_ends = self.progress.grace_ends();
-        while grace_ends.changed().await.is_ok() {
-            let Some(end) = *grace_ends.borrow_and_update() else { continue };
-            tokio::time::sleep_until(end.into()).await;
-            if let Some(lost) = self.progress.lost_before(end) {
-                self.fail_all(Unanswered::LeaderLost, |waiter| waiter.started < lost);
+        let (mut grace_ends, mut end) = (self.progress.grace_ends(), None::<Instant>);
+        loop {
+            tokio::select! {
+                // A new grace period replaces the current one. It can end sooner, and covers the same requests too.
+                Ok(()) = grace_ends.changed() => end = *grace_ends.borrow_and_update(),
+                () = tokio::time::sleep_until(end.unwrap_or_else(Instant::now).into()), if end.is_some() => {
+                    if let Some(lost) = end.take().and_then(|end| self.progress.lost_before(end)) {
+                        self.fail_all(Unanswered::LeaderLost, |waiter| waiter.started < lost);
+                    }
+                }
+                else => return,
             }
         }
     }
@@ -650,6 +655,33 @@ mod tests {
             assert!(matches!(next(&mut raft), Input::Withdraw(withdrawn) if withdrawn == id));
             assert!(later.await.unwrap().is_none());
             assert_eq!(patient.try_recv().unwrap_err(), TryRecvError::Empty);
+        });
+    }
+
+    #[test]
+    fn a_short_grace_period_does_not_wait_for_an_earlier_long_one() {
+        on_a_lane(async |_lanes, _raft| {
+            let progress = LANE.with(|lane| lane.get().unwrap().progress.clone());
+            let follow = |term, leader| {
+                progress.set_leadership(member::Leadership {
+                    term,
+                    leader: MemberId(leader),
+                    is_leader: false,
+                });
+            };
+            let long = Duration::from_secs(3600);
+            follow(2, 1);
+            follow(3, 2);
+            progress.settle_lost_leader(long);
+            let forwarded = propose_for(next_id(), None);
+            // Let the lane begin to wait for the end of the long period.
+            tokio::time::sleep(Duration::from_millis(1)).await;
+            follow(3, 0);
+            progress.lost_leader_is_down(Duration::ZERO);
+            follow(4, 3);
+            progress.settle_lost_leader(long);
+            let outcome = tokio::time::timeout(Duration::from_secs(60), forwarded).await.unwrap();
+            assert_eq!(outcome.unwrap().unwrap().unwrap_err(), Unanswered::LeaderLost);
         });
     }
 
