@@ -127,6 +127,10 @@ fn purge_memory_in_background() {
     if std::thread::Builder::new().name("memory".to_owned()).spawn(purge).is_ok() {
         // SAFETY: options may be set at any time, and an unknown option number is ignored.
         unsafe { libmimalloc_sys::mi_option_set_default(PURGE_DELAY, NEVER_MILLIS) }
+        server::eager_purge::set_switch(|is_eager| {
+            // SAFETY: as above.
+            unsafe { libmimalloc_sys::mi_option_set(PURGE_DELAY, if is_eager { 0 } else { NEVER_MILLIS }) }
+        });
     }
 }
 

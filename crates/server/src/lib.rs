@@ -5,6 +5,7 @@
 pub mod background;
 pub mod backup;
 pub mod driver;
+pub mod eager_purge;
 pub mod embed;
 mod joining;
 mod listeners;

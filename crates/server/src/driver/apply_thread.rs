@@ -195,7 +195,7 @@ impl Machine {
         let index = snapshot.position.index;
         log::info!("applying snapshot", "incoming-leader-snapshot-index" => index);
         let received = self.snap_dir.join(wal::snap::db_file_name(index));
-        self.rules.install(&received, snapshot, &mut self.around)?;
+        crate::eager_purge::during(|| self.rules.install(&received, snapshot, &mut self.around))?;
         wal::snap::remove_db_files_below(&*self.around.common.disk, &self.snap_dir, index)?;
         log::info!("applied snapshot", "incoming-leader-snapshot-index" => index);
         Ok(())

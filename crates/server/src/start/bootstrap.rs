@@ -774,8 +774,9 @@ fn assemble(options: &Options, backend: Backend, log: OpenLog) -> Result<Parts, 
     if matches!(options.tokens, auth::tokens::TokenOptions::Simple { .. }) {
         log::warn!("simple token is not cryptographically signed");
     }
-    let (store, restored) =
-        Store::open_in_parallel(backend.clone(), Arc::new(IndexThreads), &mut load_progress::logger())?;
+    let (store, restored) = crate::eager_purge::during(|| {
+        Store::open_in_parallel(backend.clone(), Arc::new(IndexThreads), &mut load_progress::logger())
+    })?;
     // Loading the store has read every page of the memory-mapped database. Release those pages to reduce resident
     // memory, because few of them are needed again soon.
     backend.release_resident();
