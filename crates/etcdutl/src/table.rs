@@ -303,8 +303,8 @@ pub static ROOT: Command = Command::group(
              stopped member, or from a damaged database or snapshot file. It never changes the source. Use it only\n\
              if no healthy member and no recent backup is left.\n\n\
              It lists what is missing or doubtful, raises the revision, and marks older revisions as compacted.\n\
-             The exit code is 0 if it found no loss, 2 if the new member lacks data or holds doubtful data, and 1\n\
-             if it created nothing. Formats: simple, json.\n",
+             The exit code is 0 if it verified the data and found no loss, and 2 if the new member lacks data or\n\
+             holds doubtful or unverified data. Any other code is an error. Formats: simple, json.\n",
         ),
         Command::group(
             "dump",

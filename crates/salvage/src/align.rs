@@ -74,7 +74,8 @@ pub fn align(database: &mut Database, log: &Log, survey: &Survey) -> Alignment {
 /// Returns at most one pair per revision, in revision order.
 fn candidates(records: &[Record], survey: &Survey) -> Vec<Anchor> {
     let matches = || {
-        records.iter().filter_map(|record| {
+        // A put with `ignore_value` stores the value of an earlier entry.
+        records.iter().filter(|record| !survey.kept_values.contains(&record.key)).filter_map(|record| {
             let put = record.put?.fingerprint;
             Some(Anchor { index: (*survey.puts.get(&put)?)?, revision: record.revision.main, put: Some(put) })
         })

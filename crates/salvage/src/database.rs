@@ -150,6 +150,11 @@ impl Database {
         self.position.map_or(0, |position| position.index)
     }
 
+    /// Returns the revision of the last readable record, or 1 if there is none.
+    pub fn last_revision(&self) -> i64 {
+        self.history.records.last().map_or(1, |record| record.revision.main)
+    }
+
     pub fn rows(&self, bucket: BucketId) -> impl Iterator<Item = (&Bytes, &Bytes)> {
         self.tables.get(&bucket).into_iter().flat_map(|table| &table.rows)
     }

@@ -2,13 +2,11 @@
 
 use std::ops::RangeInclusive;
 
-use bytes::Bytes;
-
 use crate::database::RootSource;
 use crate::infer::{Inference, Origin, State};
 use crate::records::{Gap, OPEN_END, merge};
 use crate::report::{Code, Finding, Report, Severity, Span};
-use crate::{Evidence, requests};
+use crate::{Evidence, Method, requests};
 
 /// Formats a count with a singular or plural noun.
 pub fn count(number: usize, one: &str, many: &str) -> String {
@@ -25,7 +23,7 @@ fn entries(ranges: impl IntoIterator<Item = RangeInclusive<u64>>) -> Vec<Span> {
     ranges.into_iter().map(|range| Span { first: *range.start(), last: Some(*range.end()) }).collect()
 }
 
-/// Describes the damage to the database. What it cost is reported separately.
+/// Describes the damage to the database. Any loss of data is reported separately.
 pub fn database(evidence: &Evidence, damaged_values: usize, report: &mut Report) {
     const PAGES_SHOWN: usize = 10;
     let database = &evidence.database;
@@ -70,16 +68,15 @@ pub fn database(evidence: &Evidence, damaged_values: usize, report: &mut Report)
     }
 }
 
-/// Reports what the log lacks after the entry `applied`, and which entries were applied without proof.
+/// Reports what the log lacks after the entry `applied`, and which entries were applied although they may not have been committed.
 pub fn log(evidence: &Evidence, applied: u64, report: &mut Report) -> Result<(), crate::Error> {
     let Evidence { database, log, survey, .. } = evidence;
     let last = log.last().index;
     let end = match &log.doubtful_end {
         _ if database.matches_checksum.is_some() && !log.has_segments() => None,
-        _ if !log.has_segments() => Some("there is no WAL".to_owned()),
-        Some(reason) => Some(reason.clone()),
-        None => (last < applied && log.commit < applied)
-            .then(|| "the WAL ends before the database does".to_owned()),
+        _ if !log.has_segments() => Some("there is no WAL"),
+        Some(reason) => Some(*reason),
+        None => (last < applied && log.commit < applied).then_some("the WAL ends before the database does"),
     };
     if let Some(reason) = end {
         let after = match last.max(applied) {
@@ -143,21 +140,17 @@ pub fn log(evidence: &Evidence, applied: u64, report: &mut Report) -> Result<(),
     Ok(())
 }
 
-/// Reports what the checksums of the database can and cannot vouch for.
-pub fn checksums(evidence: &Evidence, report: &mut Report) {
-    let Evidence { database, log, survey, .. } = evidence;
-    let mut puts = database.history.records.iter().filter_map(|record| record.put);
-    match database.matches_checksum {
-        Some(true) => {}
-        Some(false) => {
-            let text = "the snapshot does not match its checksum, so any key or value may be damaged";
-            report.add(Finding::doubt(Code::ChecksumMismatch, text));
-        }
-        None if puts.any(|put| !survey.puts.contains_key(&put.fingerprint)) => {
-            let text = "keys and values that are no longer in the WAL were copied unchecked: a flipped bit in one of them is not detected";
-            report.add(Finding::note(Code::ValuesUnchecked, text));
-        }
-        None => {}
+/// Reports what cannot be verified about a result that depends on the database.
+pub fn unverified(evidence: &Evidence, method: Method, report: &mut Report) {
+    let Evidence { database, log, .. } = evidence;
+    if database.matches_checksum == Some(false) {
+        let text = "the snapshot does not match its checksum, so any key or value may be damaged";
+        report.add(Finding::doubt(Code::DatabaseDamaged, text));
+    }
+    if database.matches_checksum != Some(true) || method == Method::Infer {
+        let text = "the database has no checksums, and the WAL cannot confirm all of it: a flipped bit or an outdated \
+                    page may have changed a key, value, lease, user or role unnoticed";
+        report.add(Finding::doubt(Code::UnverifiedData, text));
     }
     if let Some(position) = database.position
         && log.term_of(position.index).is_some_and(|term| position.term != 0 && term != position.term)
@@ -167,6 +160,22 @@ pub fn checksums(evidence: &Evidence, report: &mut Report) {
             position.index
         );
         report.add(Finding::doubt(Code::FilesDisagree, text));
+    }
+}
+
+/// Reports that the whole log was replayed.
+pub fn replay(evidence: &Evidence, report: &mut Report) {
+    let text = "the WAL is complete from its first entry, so the whole database was rebuilt from it";
+    report.add(Finding::note(Code::Rebuilt, text));
+    let confirmed = evidence.anchors.last().map_or(0, |anchor| anchor.index);
+    let unconfirmed = evidence.survey.anonymous_writes.iter().filter(|index| **index > confirmed).count();
+    if unconfirmed > 0 {
+        let text = format!(
+            "{} without credentials followed `auth enable` and counted as refused, which is wrong if \
+             `etcdutl auth disable` was run on this member",
+            count(unconfirmed, "write", "writes")
+        );
+        report.add(Finding::doubt(Code::UnverifiedRequests, text));
     }
 }
 
@@ -206,6 +215,10 @@ pub fn inference(evidence: &Evidence, inference: &Inference, report: &mut Report
                 database.compacted
             );
         }
+        if gaps.last().is_some_and(|gap| gap.last == OPEN_END) {
+            text += ". The last revision is unknown: if clients have seen a higher revision than the new member's, \
+                     salvage again with a larger --bump-revision";
+        }
         // Above the compacted revision, every revision had a record.
         let is_certain = gaps.iter().any(|gap| gap.last != OPEN_END && gap.last > database.compacted);
         let is_certain = is_certain && database.root == RootSource::NewestMeta;
@@ -215,41 +228,29 @@ pub fn inference(evidence: &Evidence, inference: &Inference, report: &mut Report
     }
     // A gap among compacted revisions cannot hide a change to a key that has survived the compaction.
     let hiding = gaps.iter().filter(|gap| gap.last > database.finished_compaction);
-    let newest = database.history.records.last().map_or(1, |record| record.revision.main);
+    let newest = database.last_revision();
     let hidden_until = hiding.map(|gap| if gap.last == OPEN_END { newest } else { gap.last }).max();
     let hidden_until = hidden_until.unwrap_or(0).max(inference.unapplied_until);
 
-    let [mut stale, mut revived, mut guessed] = <[Vec<Bytes>; 3]>::default();
+    let (mut stale, mut guessed) = (Vec::new(), Vec::new());
     for (name, key) in &inference.keys {
         let Some(State { revision, put, origin }) = key.result else { continue };
         let (is_guess, may_be_compacted) = match origin {
             Origin::Record(number) => (false, database.history.records[number].may_be_compacted),
             Origin::Entry(from) => (from.is_guess && !inference.stretches[from.stretch].is_verified(), true),
         };
+        let may_be_revived = may_be_compacted && revision <= inference.unlogged_until;
         if is_guess {
             guessed.push(name.clone());
-        } else if put.is_some() && may_be_compacted && revision <= inference.unlogged_until {
-            revived.push(name.clone());
-        } else if put.is_some() && revision <= hidden_until {
+        } else if put.is_some() && (may_be_revived || revision <= hidden_until) {
             stale.push(name.clone());
         }
     }
-    let mut add_keys = |code, keys: Vec<Bytes>, text: &str| {
-        if !keys.is_empty() {
-            let text = format!("{} {text}", count(keys.len(), "key", "keys"));
-            report.add(Finding { keys, ..Finding::doubt(code, text) });
-        }
-    };
-    add_keys(
-        Code::KeysMayBeStale,
-        stale,
-        "may be outdated, or revived by a lost deletion: writes after the recovered ones are missing",
-    );
-    add_keys(
-        Code::KeysMayBeDeleted,
-        revived,
-        "may have been deleted or changed later: the source is a page outside the tree, or an incomplete WAL",
-    );
+    if !stale.is_empty() {
+        let text =
+            format!("{} may have been changed or deleted by a lost write", count(stale.len(), "key", "keys"));
+        report.add(Finding { keys: stale, ..Finding::doubt(Code::KeysMayBeStale, text) });
+    }
     let unverified = inference.stretches.iter().filter(|stretch| stretch.is_used && !stretch.is_verified());
     let unverified = merge(
         unverified

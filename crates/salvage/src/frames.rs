@@ -20,6 +20,8 @@ const MAX_HEADER_BYTES: usize = FRAME_HEADER_LEN + 14;
 /// Longer records are not corrected. At this length, one in 2048 records with arbitrary damage would look as if one bit
 /// had flipped. The chance falls in proportion to the length.
 const MAX_CORRECTED_BYTES: usize = 256 << 10;
+/// Up to this length, that chance is below one in 100,000, and a correction is not reported as a doubt.
+const MAX_CERTAIN_BYTES: usize = 4096;
 /// The number of records per segment for which a correction is tried. It bounds the work.
 const MAX_CORRECTIONS: usize = 64;
 /// The end of the CRC record that starts a segment, and so the offset of the metadata record.
@@ -37,7 +39,10 @@ pub enum Found {
     State(HardState),
     Snapshot(WalSnapshot),
     /// A bit was corrected in the frame at this offset. The frame's record follows.
-    Corrected(usize),
+    Corrected {
+        offset: usize,
+        is_certain: bool,
+    },
     /// These bytes could not be read.
     Damage(Range<usize>),
 }
@@ -87,6 +92,7 @@ fn verify(segment: &[u8], offset: usize, crc: u32) -> Option<(Frame, Option<Foun
         RecordKind::Crc => return (offset == 0 && data.is_empty()).then_some((frame, None)),
         _ if data.is_empty() || crc32c::crc32c_append(crc, data) != frame.crc => return None,
         RecordKind::Metadata => return (offset <= METADATA_OFFSET).then_some((frame, None)),
+        _ if offset == METADATA_OFFSET => return None,
         RecordKind::Entry => Found::Entry {
             entry: decode_entry(data).ok()?,
             data: frame.data.clone(),
@@ -103,7 +109,7 @@ fn verify(segment: &[u8], offset: usize, crc: u32) -> Option<(Frame, Option<Foun
 fn correct(segment: &mut [u8], offset: usize, crc: u32) -> Option<(Frame, Option<Found>)> {
     let in_data = Frame::parse(segment, offset).and_then(|frame| {
         let data = &segment[frame.data.clone()];
-        // A zeroed sector is no flipped bit. Short pieces of zeros at either end of the data are common, however.
+        // A zeroed sector is not a flipped bit. Short pieces of zeros at either end of the data are common, however.
         let is_zeroed = data.len() > 1024 && is_torn(&data[512..data.len() - 512], frame.data.start as u64);
         if data.len() > MAX_CORRECTED_BYTES || is_zeroed {
             return None;
@@ -132,9 +138,17 @@ fn flipped_bit(difference: u32, len: usize) -> Option<usize> {
     })
 }
 
+/// Returns the length of a segment without the zeros at its end, which are often most of its 64 MB.
+fn end_of_data(segment: &[u8]) -> usize {
+    const ZEROS: [u8; 4096] = [0; 4096];
+    let blocks = segment.rchunks_exact(ZEROS.len()).take_while(|block| *block == ZEROS).count();
+    let rest = &segment[..segment.len() - blocks * ZEROS.len()];
+    rest.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1)
+}
+
 /// Passes the contents of a segment to `visit`, and returns the offset at which they end. Corrections change `segment`.
 pub fn scan(segment: &mut [u8], mut visit: impl FnMut(Found)) -> usize {
-    let end = segment.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
+    let end = end_of_data(segment);
     let (mut offset, mut crc, mut corrections) = (0, 0, 0);
     let mut damaged_from = None;
     while offset < end {
@@ -142,8 +156,8 @@ pub fn scan(segment: &mut [u8], mut visit: impl FnMut(Found)) -> usize {
         if verified.is_none() && damaged_from.is_none() && corrections < MAX_CORRECTIONS {
             corrections += 1;
             verified = correct(segment, offset, crc);
-            if let Some((_, found)) = &mut verified {
-                visit(Found::Corrected(offset));
+            if let Some((frame, found)) = &mut verified {
+                visit(Found::Corrected { offset, is_certain: frame.data.len() <= MAX_CERTAIN_BYTES });
                 if let Some(Found::Entry { is_corrected, .. }) = found {
                     *is_corrected = true;
                 }

@@ -8,15 +8,16 @@
 //!
 //! The keys are determined by the first of three methods that applies:
 //!
-//! 1. If the database is complete and the log continues it, a member's state machine applies the remaining entries.
-//! 2. If the log is complete from the first entry, the state machine applies all of it to an empty database. The result
-//!    must agree with the records that have survived.
+//! 1. If the log is complete from the first entry, a member's state machine applies all of it to an empty database. The
+//!    result must agree with the records that have survived.
+//! 2. If the database has no visible damage and the log continues it, the state machine applies the remaining entries.
 //! 3. Otherwise, `infer` merges the records with the entries, and the state machine applies only the entries that change
 //!    users, roles or the cluster version.
 //!
 //! Invariants:
 //! - The source is never written. It is locked while it is read.
-//! - Whatever is lost or could not be verified is a [`Finding`] above [`Severity::Note`].
+//! - Whatever is lost or could not be verified is a [`Finding`] above [`Severity::Note`]. A database has no checksums, so
+//!   only method 1, and method 2 on a snapshot that matches its checksum, can end without such a finding.
 //! - If it is unknown whether authentication was enabled, it is enabled.
 //! - No input causes a panic or an endless loop. Memory grows linearly with the number of records and entries, and
 //!   values stay on disk.
@@ -25,11 +26,13 @@
 
 #![forbid(unsafe_code)]
 
+mod access;
 mod align;
 mod database;
 mod findings;
 mod frames;
 mod infer;
+mod leases;
 mod log;
 mod output;
 mod pages;
@@ -48,8 +51,7 @@ use env::Disk;
 use types::MemberId;
 
 use align::Anchor;
-use database::{AUTH_BUCKETS, Database, RootSource};
-use findings::count;
+use database::{Database, RootSource};
 use log::Log;
 use output::Output;
 pub use report::{Auth, Code, Finding, Report, Severity, Span};
@@ -109,8 +111,8 @@ struct Evidence {
 /// How the keys were determined. The crate's documentation describes the methods.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Method {
-    Continue,
     ReplayAll,
+    Continue,
     Infer,
 }
 
@@ -127,7 +129,7 @@ pub fn salvage(source: Source, disk: &Arc<dyn Disk>, path: &Path, member: Member
     let survey = Survey::new(&mut log, &database)?;
     let alignment = align::align(&mut database, &log, &survey);
     let evidence = Evidence { database, log, survey, anchors: alignment.anchors };
-    let Evidence { database, log, survey, .. } = &evidence;
+    let Evidence { database, survey, .. } = &evidence;
     findings::database(&evidence, alignment.damaged_values, &mut report);
     if alignment.contradicts_position {
         let text = "the consistent index in the database contradicts the WAL, so leases, users and roles may be outdated";
@@ -135,40 +137,8 @@ pub fn salvage(source: Source, disk: &Arc<dyn Disk>, path: &Path, member: Member
     }
 
     let output = Output { disk, path, evidence: &evidence };
-    let applied = database.applied();
-    let auth = write_settings(&output)?;
-    let inference = infer::infer(&evidence, &auth)?;
-    let is_sound = database.root == RootSource::NewestMeta
-        && database.history.gaps.is_empty()
-        && database.history.reattached == 0
-        && database.has_complete_auth()
-        && database.is_complete(BucketId::Lease)
-        && inference.rebuilt_entries == 0;
-    let method = if is_sound && log.missing_after(applied).is_empty() && continue_database(&output)? {
-        Method::Continue
-    } else if log.starts_empty()
-        && log.missing_after(0).is_empty()
-        && log.last().index >= applied
-        && replay_all(&output)?
-    {
-        Method::ReplayAll
-    } else {
-        write_settings(&output)?;
-        output.write_leases()?;
-        output.write_inferred(&inference)?;
-        Method::Infer
-    };
-
-    findings::log(&evidence, if method == Method::ReplayAll { 0 } else { applied }, &mut report)?;
-    match method {
-        Method::ReplayAll => report_replay(&evidence, &mut report),
-        Method::Infer => findings::inference(&evidence, &inference, &mut report),
-        Method::Continue => {}
-    }
-    if method != Method::ReplayAll {
-        findings::values(&evidence, &inference, &mut report);
-        findings::checksums(&evidence, &mut report);
-    }
+    let stored_auth = write_settings(&output)?;
+    let method = write_keys(&output, &stored_auth, &mut report)?;
 
     let backend = output.open()?;
     let (store, restored) = mvcc::Store::open(backend.clone())?;
@@ -180,12 +150,48 @@ pub fn salvage(source: Source, disk: &Arc<dyn Disk>, path: &Path, member: Member
         _ => store.current_revision(),
     };
     output::raise_revision(&backend, report.revision)?;
-    if method == Method::Infer {
-        check_leases(&evidence, &backend, restored.attachments, &mut report)?;
-    }
-    report.auth = check_auth(&evidence, method, &backend, &mut report)?;
-    finish(&evidence, &backend, member, &mut report)?;
+    let has_all_leases = method == Method::ReplayAll || database.is_complete(BucketId::Lease);
+    leases::replace_lost(&backend, restored.attachments, has_all_leases, &mut report)?;
+    report.auth = access::settle(&evidence, method, &stored_auth, &backend, &mut report)?;
+    finish(&backend, database, method, member, &mut report)?;
     Ok(report)
+}
+
+/// Writes the new database by the first method that applies, and reports what is missing or doubtful about its keys.
+fn write_keys(output: &Output<'_>, auth: &auth::AuthStore, report: &mut Report) -> Result<Method, Error> {
+    let evidence = output.evidence;
+    let Evidence { database, log, .. } = evidence;
+    let applied = database.applied();
+    if log.starts_empty() && log.missing_after(0).is_empty() && log.last().index >= applied {
+        if replay_all(output)? {
+            findings::replay(evidence, report);
+            findings::log(evidence, 0, report)?;
+            return Ok(Method::ReplayAll);
+        }
+        let text = "replaying the whole WAL does not produce the records in the database: the WAL may have lost its \
+                    end, or the files may belong to different clusters";
+        report.add(Finding::doubt(Code::FilesDisagree, text));
+    }
+    findings::log(evidence, applied, report)?;
+    let inference = infer::infer(evidence, auth)?;
+    let is_sound = database.root == RootSource::NewestMeta
+        && database.history.gaps.is_empty()
+        && database.history.reattached == 0
+        && database.has_complete_auth()
+        && database.is_complete(BucketId::Lease)
+        && inference.rebuilt_entries == 0;
+    let method = if is_sound && log.missing_after(applied).is_empty() && continue_database(output)? {
+        Method::Continue
+    } else {
+        write_settings(output)?;
+        output.write_leases()?;
+        output.write_inferred(&inference)?;
+        findings::inference(evidence, &inference, report);
+        Method::Infer
+    };
+    findings::values(evidence, &inference, report);
+    findings::unverified(evidence, method, report);
+    Ok(method)
 }
 
 /// Starts a new file with the users, roles and cluster version after the last entry, and returns the users and roles.
@@ -221,118 +227,29 @@ fn replay_all(output: &Output<'_>) -> Result<bool, Error> {
         // The last pages of the database may be older than its consistent index.
         passed.all(|anchor| anchor.revision == revision || anchor.put.is_none() && anchor.revision < revision)
     })?;
-    let last_put = database.history.records.iter().rfind(|record| record.put.is_some());
-    if !agrees || last_put.is_some_and(|record| record.revision.main > reached) {
-        return Ok(false);
-    }
-    // `etcdutl auth` changes the database without an entry.
-    if database.has_complete_auth() && survey.last_auth_change <= database.applied() {
-        output.copy_tables(&AUTH_BUCKETS)?;
-    }
-    Ok(true)
+    // A few puts that no entry holds are damaged. If most are unknown, the database belongs to another cluster.
+    let puts = database.history.records.iter().filter(|record| !survey.kept_values.contains(&record.key));
+    let puts = puts.filter_map(|record| record.put);
+    let unknown = puts.clone().filter(|put| !survey.puts.contains_key(&put.fingerprint)).count();
+    Ok(agrees && database.last_revision() <= reached && 2 * unknown <= puts.count() + 1)
 }
 
-fn report_replay(evidence: &Evidence, report: &mut Report) {
-    let text = "the WAL is complete from its first entry, so the whole database was rebuilt from it";
-    report.add(Finding::note(Code::Rebuilt, text));
-    let confirmed = evidence.anchors.last().map_or(0, |anchor| anchor.index);
-    let unconfirmed = evidence.survey.anonymous_writes.iter().filter(|index| **index > confirmed).count();
-    if unconfirmed > 0 && !evidence.database.has_complete_auth() {
-        let text = format!(
-            "{} without credentials followed `auth enable` and counted as refused, which is wrong if \
-             `etcdutl auth disable` was run on this member",
-            count(unconfirmed, "write", "writes")
-        );
-        report.add(Finding::doubt(Code::UnverifiedRequests, text));
-    }
-}
-
-fn check_leases(
-    evidence: &Evidence,
-    backend: &backend::Backend,
-    attachments: Vec<(bytes::Bytes, types::LeaseId)>,
-    report: &mut Report,
-) -> Result<(), Error> {
-    let (mut keys, mut leases): (Vec<_>, Vec<_>) = output::replace_lost_leases(backend, attachments)?
-        .into_iter()
-        .map(|(key, lease)| (key, lease.0))
-        .unzip();
-    keys.sort();
-    leases.sort_unstable();
-    leases.dedup();
-    if !keys.is_empty() {
-        let text = format!(
-            "{} lost or revoked, but keys are still attached; each was granted again with a TTL of {} seconds, after \
-             which its keys are deleted unless a client renews it",
-            count(leases.len(), "lease was", "leases were"),
-            output::REPLACED_LEASE_TTL_SECONDS
-        );
-        report.add(Finding { keys, leases, ..Finding::doubt(Code::LeasesLost, text) });
-    } else if !evidence.database.is_complete(BucketId::Lease) {
-        report.add(Finding::doubt(
-            Code::LeasesLost,
-            "the list of leases is damaged; leases without keys may be lost",
-        ));
-    }
-    Ok(())
-}
-
-/// Enables authentication unless it is known to have been disabled, and reports lost users and roles.
-fn check_auth(
-    evidence: &Evidence,
-    method: Method,
-    backend: &backend::Backend,
-    report: &mut Report,
-) -> Result<Auth, Error> {
-    let Evidence { database, log, survey, .. } = evidence;
-    let is_enabled = schema::auth_enabled(&backend.view())?;
-    if method != Method::Infer {
-        return if is_enabled { output::lock(backend) } else { Ok(Auth::Disabled) };
-    }
-    // After missing entries, an `auth enable` may have been lost, or may have failed for want of a lost root user.
-    let (switched, enables) = survey.auth_switches.last().copied().unwrap_or_default();
-    let last_sign = survey.last_login.max(if enables { switched } else { 0 });
-    let first_missing = log.missing_after(database.applied()).first().map(|missing| *missing.start());
-    let was_enabled_later = last_sign >= switched && first_missing.is_some_and(|missing| last_sign > missing);
-    // A root that was found by a search may be of any age.
-    let is_outdated = database.root == RootSource::Search
-        && !database.history.gaps.is_empty()
-        && database.history.reattached > 0
-        && !log.has_segments();
-    let is_unknown = !database.is_complete(BucketId::Auth) || was_enabled_later || is_outdated;
-    let auth = if is_enabled || is_unknown { output::lock(backend)? } else { Auth::Disabled };
-    if auth == Auth::Locked {
-        let text = match is_enabled {
-            true => "the root user is lost, and was created again without a password",
-            false => {
-                "it is unknown whether authentication was enabled, so it is enabled in the new member; users and roles may be lost"
-            }
-        };
-        report.add(Finding::doubt(Code::AuthLost, text));
-    } else if !database.has_complete_auth() {
-        report.add(Finding::doubt(
-            Code::AuthLost,
-            "the list of users or roles is damaged, so some may be lost",
-        ));
-    }
-    Ok(auth)
-}
-
-/// Removes the alarms of the old members, and writes what etcd reads to detect the storage version.
+/// Removes the alarms of the old members, and writes the new member's configuration, which etcd requires in a database
+/// without a storage version.
 fn finish(
-    evidence: &Evidence,
     backend: &backend::Backend,
+    damaged: &Database,
+    method: Method,
     member: MemberId,
     report: &mut Report,
 ) -> Result<(), Error> {
     let alarms = backend.view().scan(BucketId::Alarm)?;
-    if !alarms.is_empty() || evidence.database.rows(BucketId::Alarm).next().is_some() {
+    if !alarms.is_empty() || method == Method::Infer && damaged.rows(BucketId::Alarm).next().is_some() {
         report.add(Finding::note(Code::AlarmsCleared, "alarms of the old members were not carried over"));
     }
     let mut changes: Vec<_> =
         alarms.into_iter().map(|(key, _)| Change::delete(BucketId::Alarm, key)).collect();
     let conf_state = schema::encode_conf_state(&[member.0], &[], &[], &[], false);
     changes.push(Change::put(BucketId::Meta, schema::CONF_STATE, conf_state));
-    // Without a storage version, the member derives one from the cluster version.
     output::commit(backend, changes)
 }

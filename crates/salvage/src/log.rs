@@ -12,7 +12,7 @@ use wal::{SegmentName, WalSnapshot};
 use crate::Error;
 use crate::frames::{self, Found};
 use crate::reader::Reader;
-use crate::report::{Code, Finding, Report};
+use crate::report::{Code, Finding, Report, Severity};
 
 /// The most that is read of one segment. Segments are cut at 64 MB.
 const MAX_SEGMENT_BYTES: u64 = 1 << 30;
@@ -41,7 +41,7 @@ pub struct Log {
     /// The configuration in the newest snapshot record.
     pub conf_state: Option<ConfState>,
     /// Why entries after the last readable one may have existed.
-    pub doubtful_end: Option<String>,
+    pub doubtful_end: Option<&'static str>,
     /// Uncommitted entries before a damaged region, which a new leader may have replaced in that region.
     pub maybe_replaced: Vec<RangeInclusive<u64>>,
     /// Whether the member may have started from a restored database instead of an empty one.
@@ -55,7 +55,7 @@ impl Log {
     pub fn read(segments: Vec<(SegmentName, Reader)>, report: &mut Report) -> Self {
         let mut log = Self::default();
         let (mut previous, mut is_preallocated) = (None::<SegmentName>, true);
-        let (mut damage, mut corrected) = (Vec::new(), Vec::new());
+        let (mut damage, mut corrected, mut are_corrections_certain) = (Vec::new(), Vec::new(), true);
         for (name, reader) in segments {
             let file = name.file_name();
             if previous.is_some_and(|previous| previous.sequence.wrapping_add(1) != name.sequence) {
@@ -65,6 +65,9 @@ impl Log {
             let mut bytes = reader.read(0, MAX_SEGMENT_BYTES);
             let end = frames::scan(&mut bytes, |found| match found {
                 Found::Entry { entry, .. } if !(1..MAX_INDEX).contains(&entry.index) => log.skip_damage(),
+                // A committed entry is never replaced. This one is part of a value that holds a copy of a WAL.
+                Found::Entry { entry, .. }
+                    if log.is_after_damage && entry.index <= log.commit.min(log.last().index) => {}
                 Found::Entry { entry, is_corrected: true, .. } => {
                     log.add(position(&entry), Stored::Corrected(Box::new(entry)));
                 }
@@ -74,7 +77,10 @@ impl Log {
                 }
                 Found::State(state) => log.commit = log.commit.max(state.commit.min(MAX_INDEX)),
                 Found::Snapshot(snapshot) => log.add_snapshot(snapshot),
-                Found::Corrected(offset) => corrected.push(format!("{file} at byte {offset}")),
+                Found::Corrected { offset, is_certain } => {
+                    corrected.push(format!("{file} at byte {offset}"));
+                    are_corrections_certain &= is_certain;
+                }
                 Found::Damage(bytes) => {
                     damage.push(format!("{file} is unreadable from byte {} to {}", bytes.start, bytes.end));
                     log.skip_damage();
@@ -84,21 +90,28 @@ impl Log {
                 damage.push(format!("{file} is {}", if end == 0 { "empty" } else { "too long to be read" }));
                 log.skip_damage();
             }
+            // Unreadable blocks look like the zeros after the last record.
+            if reader.has_failed() {
+                damage.push(format!("the disk failed to read parts of {file}"));
+                log.skip_damage();
+            }
             (previous, is_preallocated) = (Some(name), end < bytes.len());
             log.segments.push(reader);
         }
-        log.doubtful_end = match () {
-            () if log.is_after_damage => Some("the WAL ends in damage or in a torn write".to_owned()),
+        if log.is_after_damage {
+            log.doubtful_end = Some("the WAL ends in damage or in a torn write");
+        } else if !is_preallocated {
             // A member truncates a segment to its records only when it starts the next one.
-            () if !is_preallocated => {
-                Some("the last WAL segment is truncated, or the next one is missing".to_owned())
-            }
-            () => None,
-        };
+            log.doubtful_end = Some("the last WAL segment is truncated, or the next one is missing");
+        }
         if !corrected.is_empty() {
-            let text =
-                format!("a flipped bit was corrected with the record's checksum: {}", first_few(&corrected));
-            report.add(Finding::note(Code::WalCorrected, text));
+            let (severity, caveat) = match are_corrections_certain {
+                true => (Severity::Note, ""),
+                false => (Severity::Doubt, ", which can be wrong for a long record"),
+            };
+            let places = first_few(&corrected);
+            let text = format!("a flipped bit was corrected with the record's checksum{caveat}: {places}");
+            report.add(Finding::new(severity, Code::WalDamaged, text));
         }
         if !damage.is_empty() {
             report.add(Finding::note(Code::WalDamaged, first_few(&damage)));
@@ -133,6 +146,12 @@ impl Log {
         }
         self.commit = self.commit.max(index.min(MAX_INDEX));
         self.conf_state = snapshot.conf_state.or(self.conf_state.take());
+    }
+
+    /// Takes note of a `.snap` file, which shows that the entries up to its index were committed.
+    pub fn add_snapshot_file(&mut self, position: LogPosition) {
+        self.commit = self.commit.max(position.index.min(MAX_INDEX));
+        self.may_be_restored |= position.term == 1;
     }
 
     pub fn has_segments(&self) -> bool {
@@ -202,5 +221,103 @@ fn first_few(texts: &[String]) -> String {
     match texts.split_at_checked(SHOWN) {
         Some((shown, rest @ [_, ..])) => format!("{}; and {} more", shown.join("; "), rest.len()),
         _ => texts.join("; "),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::{ErrorKind, Result};
+    use std::sync::Arc;
+
+    use types::{EntryKind, HardState};
+    use wal::format::Encoder;
+
+    use super::*;
+
+    /// A read-only file of which all bytes from `bad_from` on are unreadable.
+    struct Failing {
+        bytes: Vec<u8>,
+        bad_from: usize,
+    }
+
+    macro_rules! unsupported {
+        ($($name:ident($($parameter:ty),*) -> $result:ty;)*) => {$(
+            fn $name(&self, $(_: $parameter),*) -> Result<$result> {
+                Err(ErrorKind::Unsupported.into())
+            }
+        )*};
+    }
+
+    impl env::File for Failing {
+        fn read_at(&self, buffer: &mut [u8], offset: u64) -> Result<usize> {
+            let readable = &self.bytes[..self.bad_from.min(self.bytes.len())];
+            let range = offset as usize..offset as usize + buffer.len();
+            buffer.copy_from_slice(readable.get(range).ok_or(ErrorKind::Other)?);
+            Ok(buffer.len())
+        }
+
+        fn len(&self) -> Result<u64> {
+            Ok(self.bytes.len() as u64)
+        }
+
+        fn avoid_cache(&self) {}
+
+        unsupported! {
+            write_at(&[u8], u64) -> ();
+            set_len(u64) -> ();
+            allocate(u64) -> ();
+            write_out() -> ();
+            sync_data() -> ();
+            sync_all() -> ();
+            try_lock(env::LockKind) -> bool;
+            map(usize) -> Arc<dyn env::Mapping>;
+        }
+    }
+
+    /// Returns a preallocated segment with one committed entry for each item of `data`.
+    fn segment(data: &[&[u8]]) -> Vec<u8> {
+        let mut encoder = Encoder::new(0);
+        encoder.crc_record();
+        encoder.metadata(b"\x08\x01\x10\x02");
+        for (data, index) in data.iter().zip(1..) {
+            encoder.entry(&Entry { index, term: 2, kind: EntryKind::Normal, data: data.to_vec().into() });
+            encoder.state(&HardState { term: 2, vote: 7, commit: index });
+        }
+        [encoder.bytes(), &[0; 8192]].concat()
+    }
+
+    fn read(bytes: Vec<u8>, bad_from: usize) -> (Log, Report) {
+        let reader = Reader::new(Arc::new(Failing { bytes, bad_from })).unwrap();
+        let mut report = Report::default();
+        (Log::read(vec![(SegmentName { sequence: 0, first_index: 0 }, reader)], &mut report), report)
+    }
+
+    #[test]
+    fn an_unreadable_block_is_not_taken_for_the_end() {
+        assert_eq!(read(segment(&[b"one"]), usize::MAX).0.doubtful_end, None);
+        let (log, _) = read(segment(&[b"one"]), 4096);
+        assert!(log.last().index == 1 && log.doubtful_end.is_some());
+    }
+
+    #[test]
+    fn a_correction_in_a_long_record_is_a_doubt() {
+        for (len, severity) in [(1000, Severity::Note), (10_000, Severity::Doubt)] {
+            let mut bytes = segment(&[&vec![1; len]]);
+            bytes[500] ^= 8;
+            let (log, report) = read(bytes, usize::MAX);
+            assert_eq!((log.entry(1).unwrap().data, report.severity()), (vec![1; len].into(), severity));
+        }
+    }
+
+    #[test]
+    fn a_wal_inside_a_value_replaces_no_committed_entry() {
+        for alignment in 0..8 {
+            let inner = [&[9; 600][alignment..], &segment(&[b"inner", b"inner"])].concat();
+            let mut bytes = segment(&[b"one", b"two", &inner, b"four"]);
+            let header = segment(&[b"one", b"two"]).len() - 8192;
+            bytes[header..][..64].fill(0);
+            let (log, _) = read(bytes, usize::MAX);
+            assert_eq!([1, 2].map(|index| log.entry(index).unwrap().data), ["one", "two"], "{alignment}");
+        }
     }
 }

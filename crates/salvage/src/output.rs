@@ -1,9 +1,9 @@
 //! Writes the new database.
 //!
-//! It holds only the last record of each key, because the caller marks all revisions as compacted. Nothing in it is
+//! Only the last record of each key is copied, because the caller marks all revisions as compacted. Nothing in it is
 //! durable until the caller commits a transaction with fsync.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -18,11 +18,8 @@ use types::{CompatVersion, Entry, EntryKind, LeaseId, RecordKey, Revision, Versi
 use crate::database::{AUTH_BUCKETS, Database};
 use crate::infer::{Inference, State};
 use crate::records::{Place, Put, fingerprint};
-use crate::report::Auth;
 use crate::{Error, Evidence, requests};
 
-/// The TTL of a lease that replaces a lost one. It leaves the lease's owner time to renew it.
-pub const REPLACED_LEASE_TTL_SECONDS: i64 = 3600;
 /// The minimum TTL of a member with the default election timeout.
 const MINIMUM_TTL_SECONDS: u32 = 2;
 /// The amount of data after which a transaction is committed.
@@ -213,44 +210,10 @@ pub fn raise_revision(backend: &Backend, revision: i64) -> Result<(), Error> {
     Ok(())
 }
 
-fn new_lease(id: i64, ttl_seconds: i64) -> lease::Record {
+pub fn new_lease(id: i64, ttl_seconds: i64) -> lease::Record {
     lease::Record { id: LeaseId(id), ttl_seconds, remaining_ttl_seconds: 0 }
 }
 
-fn lease_change(lease: &lease::Record) -> Change {
+pub fn lease_change(lease: &lease::Record) -> Change {
     Change::put(BucketId::Lease, lease::record_key(lease.id), lease::encode_record(lease))
-}
-
-/// Creates the leases that keys are attached to but that do not exist, and returns those attachments. Without a lease,
-/// such keys would never expire.
-pub fn replace_lost_leases(
-    backend: &Backend,
-    mut attachments: Vec<(Bytes, LeaseId)>,
-) -> Result<Vec<(Bytes, LeaseId)>, Error> {
-    let known: HashSet<_> = apply::restore::leases(&backend.view())?.iter().map(|lease| lease.id).collect();
-    attachments.retain(|(_, lease)| !known.contains(lease));
-    let new = attachments.iter().map(|(_, id)| lease_change(&new_lease(id.0, REPLACED_LEASE_TTL_SECONDS)));
-    commit(backend, new.collect())?;
-    Ok(attachments)
-}
-
-/// Enables authentication, and creates whatever is missing of the root user and role. A new root user has no password.
-pub fn lock(backend: &Backend) -> Result<Auth, Error> {
-    let store = apply::restore::auth(&backend.view())?;
-    let had_root = store.user(auth::ROOT).is_some();
-    let new_root =
-        || auth::User { name: auth::ROOT.to_owned(), no_password: Some(true), ..auth::User::default() };
-    let mut root = store.user(auth::ROOT).cloned().unwrap_or_else(new_root);
-    root.roles.push(auth::ROOT.to_owned());
-    root.roles.sort();
-    root.roles.dedup();
-    let role = auth::Role { name: auth::ROOT.to_owned(), permissions: Vec::new() };
-    let changes = vec![
-        Change::put(BucketId::AuthUsers, auth::ROOT, root.encode()),
-        Change::put(BucketId::AuthRoles, auth::ROOT, store.role(auth::ROOT).unwrap_or(&role).encode()),
-        Change::put(BucketId::Auth, schema::AUTH_ENABLED, auth::encode_enabled(true)),
-        Change::put(BucketId::Auth, schema::AUTH_REVISION, auth::encode_revision(store.revision().max(1))),
-    ];
-    commit(backend, changes)?;
-    Ok(if store.is_enabled() && had_root { Auth::Enabled } else { Auth::Locked })
 }

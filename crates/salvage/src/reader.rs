@@ -3,6 +3,7 @@
 //! The file is not memory-mapped, because a read error in a mapping kills the process. Unreadable blocks are returned as
 //! zeros, so the parsers treat them like any other damage.
 
+use std::cell::Cell;
 use std::io;
 use std::sync::Arc;
 
@@ -15,11 +16,17 @@ const BLOCK_BYTES: usize = 4096;
 pub struct Reader {
     file: Arc<dyn File>,
     pub len: u64,
+    has_failed: Cell<bool>,
 }
 
 impl Reader {
     pub fn new(file: Arc<dyn File>) -> io::Result<Self> {
-        Ok(Self { len: file.len()?, file })
+        Ok(Self { len: file.len()?, file, has_failed: Cell::new(false) })
+    }
+
+    /// Returns whether a block has been replaced with zeros.
+    pub fn has_failed(&self) -> bool {
+        self.has_failed.get()
     }
 
     /// Returns `len` bytes from `offset`, or fewer at the end of the file.
@@ -29,6 +36,7 @@ impl Reader {
             for (number, block) in bytes.chunks_mut(BLOCK_BYTES).enumerate() {
                 if self.file.read_at(block, offset + (number * BLOCK_BYTES) as u64).is_err() {
                     block.fill(0);
+                    self.has_failed.set(true);
                 }
             }
         }

@@ -33,21 +33,15 @@ macro_rules! codes {
 }
 
 codes! {
-    /// The database, or some of its pages, could not be read.
+    /// The database, or some of its pages, could not be read, or a snapshot file does not match its checksum.
     DatabaseDamaged "database-damaged",
-    /// A database received from the leader was newer than the member's own.
-    ReceivedDatabase "received-database",
-    /// A snapshot file does not match its checksum.
-    ChecksumMismatch "checksum-mismatch",
-    /// Parts of the WAL could not be read.
+    /// Parts of the WAL could not be read, or were corrected.
     WalDamaged "wal-damaged",
-    /// A flipped bit in the WAL was corrected.
-    WalCorrected "wal-corrected",
     /// The WAL is missing or ends early, so the last writes are unknown.
     WalEnd "wal-end",
     /// The database and the WAL contradict each other.
     FilesDisagree "files-disagree",
-    /// Lost or damaged records were rebuilt from the WAL.
+    /// Lost or damaged records were rebuilt from the WAL, or taken from a database that the leader had sent.
     Rebuilt "rebuilt",
     /// Records of some revisions are in neither file.
     RevisionGaps "revision-gaps",
@@ -59,8 +53,6 @@ codes! {
     UnverifiedRequests "unverified-requests",
     /// A lost write may have changed or deleted these keys.
     KeysMayBeStale "keys-may-be-stale",
-    /// These keys come from pages that may be outdated, and may have been deleted.
-    KeysMayBeDeleted "keys-may-be-deleted",
     /// The values of these keys may be damaged.
     ValuesMayBeDamaged "values-may-be-damaged",
     /// Leases are lost.
@@ -71,8 +63,8 @@ codes! {
     AlarmsCleared "alarms-cleared",
     /// Other members may hold newer data.
     OtherMembers "other-members",
-    /// Values could not be compared with any checksum.
-    ValuesUnchecked "values-unchecked",
+    /// Data was taken from the database, which has no checksums.
+    UnverifiedData "unverified-data",
 }
 
 /// Consecutive revisions or entries.
@@ -127,7 +119,7 @@ pub enum Auth {
     Disabled,
     /// Enabled, with the root user of the source.
     Enabled,
-    /// Enabled by the salvage, because the source may have had it enabled. The root user may have no password.
+    /// Enabled as a precaution, or with a new root user. The root user may have no password.
     Locked,
 }
 

@@ -92,6 +92,8 @@ pub struct Survey {
     pub auth_switches: Vec<(u64, bool)>,
     /// The last login, which shows that authentication was enabled at that entry.
     pub last_login: u64,
+    /// The highest auth revision with which a request was sent. It counts the changes to users and roles.
+    pub highest_auth_revision: u64,
     /// The entries that write without credentials after an entry that enabled authentication.
     pub anonymous_writes: Vec<u64>,
     /// The alarms that an entry raises, as member and type.
@@ -161,11 +163,14 @@ impl Survey {
         if changes_auth(request) {
             self.last_auth_change = index;
         }
-        if changes_auth(request) || request.cluster_version_set.is_some() {
+        if operations.is_empty() && (changes_auth(request) || request.cluster_version_set.is_some()) {
             self.settings.push(index);
         }
         if request.auth_enable.is_some() || request.auth_disable.is_some() {
             self.auth_switches.push((index, request.auth_enable.is_some()));
+        }
+        if let Some(header) = &request.header {
+            self.highest_auth_revision = self.highest_auth_revision.max(header.auth_revision);
         }
         if request.authenticate.is_some() {
             self.last_login = index;

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use env::{Disk, File, LockKind, OpenMode};
+use types::LogPosition;
 use wal::SegmentName;
 
 use crate::Error;
@@ -19,6 +20,8 @@ pub struct Source {
     database: Option<Reader>,
     /// The newest database that the leader has sent and the member has not installed.
     received: Option<(PathBuf, Reader)>,
+    /// The positions in the names of the `.snap` files.
+    snapshots: Vec<LogPosition>,
     segments: Vec<(SegmentName, Reader)>,
     locks: Vec<Arc<dyn File>>,
 }
@@ -55,6 +58,7 @@ impl Source {
         };
         let mut source = Self::default();
         let names = list(snap_dir)?;
+        source.snapshots = names.iter().filter_map(|name| wal::snap::parse_file_name(name)).collect();
         if names.iter().any(|name| name == "db") {
             source.database = Some(source.open_database(disk, &snap_dir.join("db"))?);
         }
@@ -97,13 +101,17 @@ impl Source {
         let mut database = self.database.map_or_else(Database::missing, Database::read);
         if let Some((path, reader)) = self.received {
             let received = Database::read(reader);
-            if received.applied() > database.applied() {
+            // A database whose root is lost has no index, but its records may still be newer.
+            if received.applied() > database.applied() && received.last_revision() >= database.last_revision()
+            {
                 let text =
                     format!("{} is newer than the member's database, and was used instead", path.display());
-                report.add(Finding::note(Code::ReceivedDatabase, text));
+                report.add(Finding::note(Code::Rebuilt, text));
                 database = received;
             }
         }
-        (database, Log::read(self.segments, report), self.locks)
+        let mut log = Log::read(self.segments, report);
+        self.snapshots.into_iter().for_each(|position| log.add_snapshot_file(position));
+        (database, log, self.locks)
     }
 }

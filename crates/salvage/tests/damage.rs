@@ -8,7 +8,7 @@ use std::path::Path;
 use bolt::format::{FLAG_BRANCH, PageHeader};
 use bytes::Bytes;
 use env::Random;
-use salvage::{Auth, Code, Error, Severity, Source};
+use salvage::{Auth, Code, Error, Severity, Source, Span};
 use support::{Files, PAGE, Salvaged, Workload};
 
 fn seeds(default: u64) -> std::ops::Range<u64> {
@@ -25,16 +25,26 @@ fn assert_all_keys(workload: &Workload, salvaged: &Salvaged, case: &str) {
     assert_eq!(wrong_keys(workload, salvaged), BTreeSet::new(), "{case}: {:?}", salvaged.report);
 }
 
+/// Returns the codes of the findings that are more than notes.
+fn doubts(salvaged: &Salvaged) -> Vec<Code> {
+    let findings = salvaged.report.findings.iter();
+    findings.filter(|finding| finding.severity > Severity::Note).map(|finding| finding.code).collect()
+}
+
 #[track_caller]
-fn assert_lossless(workload: &Workload, salvaged: &Salvaged, case: &str) {
+fn assert_lossless(workload: &Workload, salvaged: &Salvaged, expected_doubts: &[Code], case: &str) {
     assert_all_keys(workload, salvaged, case);
     let report = &salvaged.report;
+    assert_eq!(salvaged.leases, workload.leases, "{case}");
     assert_eq!(
-        (report.severity(), report.revision),
-        (Severity::Note, workload.revision),
+        (&doubts(salvaged)[..], report.revision),
+        (expected_doubts, workload.revision),
         "{case}: {report:?}"
     );
 }
+
+const VERIFIED: &[Code] = &[];
+const UNVERIFIED: &[Code] = &[Code::UnverifiedData];
 
 /// Every wrong key must be named. A key that is missing cannot be named, so its revision must be in a reported gap.
 #[track_caller]
@@ -74,8 +84,8 @@ fn branch_pages(files: &Files) -> Vec<usize> {
 fn a_sound_member_loses_nothing() {
     let workload = Workload::mixed(1, 700, true);
     let files = workload.files(25);
-    assert_lossless(&workload, &files.salvage(), "whole WAL");
-    assert_lossless(&workload, &purged(&files).salvage(), "purged WAL");
+    assert_lossless(&workload, &files.salvage(), VERIFIED, "whole WAL");
+    assert_lossless(&workload, &purged(&files).salvage(), UNVERIFIED, "purged WAL");
     let bare = without_wal(&workload.files(0)).salvage();
     assert_all_keys(&workload, &bare, "no WAL");
     assert_eq!(bare.report.findings[0].code, Code::WalEnd);
@@ -93,7 +103,7 @@ fn a_complete_wal_makes_up_for_any_database() {
     let old = Files { db: workload.files(500).db, ..sound };
     for (case, files) in [("truncated", truncated), ("zeroed", zeroed), ("deleted", deleted), ("old", old)] {
         let salvaged = files.salvage();
-        assert_lossless(&workload, &salvaged, case);
+        assert_lossless(&workload, &salvaged, VERIFIED, case);
         assert_eq!(salvaged.report.auth, Auth::Disabled, "{case}");
     }
 }
@@ -144,8 +154,8 @@ fn a_damaged_long_value_is_rebuilt_or_named() {
         zeroed.zero(offset / PAGE + 2);
         flipped.db()[offset + PAGE] ^= 4;
     }
-    assert_lossless(&workload, &zeroed.salvage(), "zeroed");
-    assert_lossless(&workload, &flipped.salvage(), "flipped");
+    assert_lossless(&workload, &zeroed.salvage(), UNVERIFIED, "zeroed");
+    assert_lossless(&workload, &flipped.salvage(), UNVERIFIED, "flipped");
     let salvaged = without_wal(&zeroed).salvage();
     assert_eq!(salvaged.finding(Code::ValuesMayBeDamaged).unwrap().keys, ["long"]);
 }
@@ -159,7 +169,7 @@ fn a_flipped_bit_in_the_wal_costs_nothing() {
         let segment = &mut files.segments[1].1;
         let offset = workload.random.below(segment.len() as u64) as usize;
         segment[offset] ^= 1 << workload.random.below(8);
-        assert_lossless(&workload, &files.salvage(), &format!("byte {offset}"));
+        assert_lossless(&workload, &files.salvage(), UNVERIFIED, &format!("byte {offset}"));
     }
 }
 
@@ -181,7 +191,7 @@ fn missing_entries_are_named_and_later_ones_applied() {
     // A segment that the database has applied is not needed.
     let mut files = workload.files(10);
     files.segments.remove(2);
-    assert_lossless(&workload, &files.salvage(), "applied segment");
+    assert_lossless(&workload, &files.salvage(), UNVERIFIED, "applied segment");
 
     files.segments.pop();
     assert_eq!(files.salvage().report.findings[0].code, Code::WalEnd);
@@ -212,7 +222,7 @@ fn authentication_is_never_lost_silently() {
     workload.extend(250, false);
     let sound = workload.files(0);
     let rebuilt = Files { db: None, ..sound.clone() }.salvage();
-    assert_lossless(&workload, &rebuilt, "deleted database");
+    assert_lossless(&workload, &rebuilt, VERIFIED, "deleted database");
     assert!(rebuilt.auth.is_enabled() && rebuilt.report.auth == Auth::Enabled);
 
     let mut no_root = purged(&sound);
@@ -286,6 +296,80 @@ fn whatever_is_wrong_is_reported() {
 }
 
 #[test]
+fn a_flipped_bit_in_the_database_is_never_reported_as_complete() {
+    let mut workload = Workload::mixed(14, 320, true);
+    let sound = workload.files(5);
+    let records = sound.find(b"key/");
+    let mut complete = 0;
+    for round in seeds(40) {
+        // Hit a record's revision, key, lease or the start of its value.
+        let near = records[workload.random.below(records.len() as u64) as usize];
+        let offset = near - 19 + workload.random.below(50) as usize;
+        let mut files = sound.clone();
+        files.db()[offset] ^= 1 << workload.random.below(8);
+        let salvaged = files.salvage();
+        if doubts(&salvaged).is_empty() {
+            assert_lossless(&workload, &salvaged, VERIFIED, &format!("round {round}"));
+            complete += 1;
+        }
+        assert!(doubts(&purged(&files).salvage()).contains(&Code::UnverifiedData), "round {round}");
+    }
+    assert!(complete >= seeds(40).end * 9 / 10, "a complete WAL usually makes up for the damage: {complete}");
+}
+
+#[test]
+fn a_wal_that_silently_lost_its_end_does_not_revive_a_key() {
+    let mut workload = Workload::new(15);
+    let lease = workload.grant();
+    for number in 0..60 {
+        workload.put(&format!("key/{number}"), 150, if number == 0 { lease } else { 0 });
+    }
+    let segments = workload.files(0).segments;
+    workload.revoke_oldest();
+    let mut files = Files { segments, ..workload.files(0) };
+    // Without a root page, only the last record shows that the WAL was longer.
+    files.find(b"authUsers").into_iter().for_each(|offset| files.zero(offset / PAGE));
+    let salvaged = files.salvage();
+    assert_all_keys(&workload, &salvaged, "lost deletion");
+    assert!(doubts(&salvaged).contains(&Code::FilesDisagree), "{:?}", salvaged.report);
+}
+
+#[test]
+fn a_snap_file_shows_that_the_wal_lost_its_end() {
+    let disk = Files { db: None, ..Workload::mixed(16, 49, false).files(0) }.disk();
+    let name = wal::snap::file_name(types::LogPosition { index: 60, term: 2 });
+    disk.open(&Path::new("d").join(name), env::OpenMode::CreateNew(0o600)).unwrap();
+    let salvaged = support::salvage(disk).unwrap();
+    let missing = salvaged.finding(Code::MissingEntries).unwrap();
+    assert_eq!(missing.entries, [Span { first: 51, last: Some(60) }]);
+}
+
+#[test]
+fn the_wal_of_another_cluster_is_noticed() {
+    let segments = Workload::mixed(17, 90, false).files(0).segments;
+    let salvaged = Files { segments, ..Workload::mixed(18, 40, false).files(0) }.salvage();
+    assert!(doubts(&salvaged).contains(&Code::FilesDisagree), "{:?}", salvaged.report);
+}
+
+#[test]
+fn a_flipped_bit_does_not_disable_authentication() {
+    // The purged segment holds `auth enable` in the first case, and not in the second.
+    for before in [0, 120] {
+        let mut workload = Workload::mixed(19, before, false);
+        workload.enable_auth();
+        workload.extend(120, false);
+        let mut files = workload.files(0);
+        let name = b"authEnabled";
+        files.find(name).into_iter().for_each(|offset| files.db()[offset + name.len()] = 0);
+        let replayed = files.salvage();
+        assert_lossless(&workload, &replayed, &[Code::FilesDisagree], "whole WAL");
+        let continued = purged(&files).salvage();
+        assert!(replayed.auth.is_enabled() && continued.auth.is_enabled(), "{before}");
+        assert!(doubts(&continued).contains(&Code::AuthLost), "{before}");
+    }
+}
+
+#[test]
 fn garbage_causes_no_panic() {
     let mut workload = Workload::mixed(12, 320, true);
     let sound = workload.files(30);
@@ -308,7 +392,7 @@ fn garbage_causes_no_panic() {
     }
     let noise: Vec<u8> = (0..20 * PAGE).map(|_| workload.random.next_u64() as u8).collect();
     let files = Files { db: Some(noise.clone()), segments: vec![(sound.segments[0].0, noise)] };
-    assert!(matches!(files.try_salvage(), Err(Error::NothingReadable)));
+    assert!(matches!(support::salvage(files.disk()), Err(Error::NothingReadable)));
 }
 
 #[test]

@@ -4,7 +4,7 @@
 //! new directory appears complete or not at all. The report is printed, and saved in the new `member` directory.
 
 use std::cell::RefCell;
-use std::path::{Path, PathBuf};
+use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
 
 use cli::text::shell_word;
@@ -14,7 +14,7 @@ use salvage::{Auth, Code, Finding, Report, Severity, Source, Span};
 use types::MemberId;
 
 use super::Invocation;
-use super::restore::{Material, Restore};
+use super::restore::{Material, Restore, with_suffix};
 use crate::compressed::Compressed;
 use crate::failure::{BAD_FEATURE, Failure, INCOMPLETE};
 use crate::files::{self, MemberFiles, refused};
@@ -23,7 +23,7 @@ use crate::print::{self, Format, write_stdout};
 
 /// The name of the saved report in the new `member` directory.
 const REPORT_FILE: &str = "salvage-report.json";
-/// The number of keys or leases that the text report shows per finding. The JSON report has all.
+/// The number of items that the text report shows of each list. The JSON report has all.
 const SHOWN: usize = 10;
 
 /// Runs the command.
@@ -43,13 +43,13 @@ pub fn run(invocation: &Invocation) -> Result<(), Failure> {
     let path = PathBuf::from(invocation.arg_text(0));
     let damaged = Damaged::locate(&path, &flags.text("source-wal-dir"))?;
     let target = MemberFiles::new(&flags.text("data-dir"), &flags.text("wal-dir"));
-    damaged.must_not_contain(&target)?;
+    damaged.must_be_apart_from(&target)?;
     let (name, peer_urls) = (flags.text("name"), flags.text("initial-advertise-peer-urls"));
     let token = flags.text("initial-cluster-token");
     let restore = Restore::only_member(path, target.clone(), &name, &peer_urls, &token)?.bumped_by(bump);
     let (member, wal_dir) = (restore.own_id(), flags.text("wal-dir"));
     let job = Job { damaged, member, target, name, peer_urls, wal_dir, bump, report: RefCell::default() };
-    // The restore's log records speak of a snapshot, and the report says all that matters.
+    // The log records of a restore refer to a snapshot, which would be misleading here.
     crate::log::silence();
     restore.run_with(files::disk(), || Ok(&job))?;
     let report = job.report.borrow();
@@ -90,22 +90,41 @@ impl Damaged {
         Ok(Self::Member { dir: path.to_owned(), snap_dir: member.join("snap"), wal_dir })
     }
 
-    /// Refuses a target inside the source, which must stay as it is.
-    fn must_not_contain(&self, target: &MemberFiles) -> Result<(), Failure> {
-        let Self::Member { dir, wal_dir, .. } = self else { return Ok(()) };
-        let sources: Vec<_> = [dir, wal_dir].into_iter().filter_map(|dir| dir.canonicalize().ok()).collect();
-        for new in [&target.data_dir, &target.wal_dir] {
-            let absolute = std::path::absolute(new).map_err(refused("stat", new))?;
-            let existing = absolute.ancestors().find_map(|ancestor| ancestor.canonicalize().ok());
-            if existing.is_some_and(|existing| sources.iter().any(|source| existing.starts_with(source))) {
-                return Err(Failure::error(format!(
-                    "{} is part of the damaged member, which salvage never changes: choose a new directory outside it",
-                    new.display()
-                )));
+    /// Refuses a target inside the source. Also refuses a source inside the target or its staging directories, which a
+    /// restore empties.
+    fn must_be_apart_from(&self, target: &MemberFiles) -> Result<(), Failure> {
+        let sources = match self {
+            Self::File(file) => vec![file],
+            Self::Member { dir, snap_dir, wal_dir } => vec![dir, snap_dir, wal_dir],
+        };
+        let staged_wal = with_suffix(&target.wal_dir, ".restoring");
+        for source in sources.into_iter().filter(|source| source.exists()) {
+            for new in [&target.data_dir, &target.wal_dir, &staged_wal] {
+                let (real_source, real_new) = (resolve(source)?, resolve(new)?);
+                if real_new.starts_with(&real_source) || real_source.starts_with(&real_new) {
+                    return Err(Failure::error(format!(
+                        "{} overlaps with {}, which salvage never changes: choose a new directory elsewhere",
+                        new.display(),
+                        source.display()
+                    )));
+                }
             }
         }
         Ok(())
     }
+}
+
+/// Returns the absolute path without symbolic links and `..`, even if parts of it do not exist yet.
+fn resolve(path: &Path) -> Result<PathBuf, Failure> {
+    let mut resolved = PathBuf::new();
+    for component in std::path::absolute(path).map_err(refused("stat", path))?.components() {
+        match component {
+            Component::ParentDir => drop(resolved.pop()),
+            name => resolved.push(name),
+        }
+        resolved = resolved.canonicalize().unwrap_or(resolved);
+    }
+    Ok(resolved)
 }
 
 /// The damaged files as the source of a member's database.
@@ -148,7 +167,7 @@ impl Material for &Job {
         };
         if let Some(failure) = unpacking_failure {
             let text = format!("the file was only partly decompressed: {}", failure.text.unwrap_or_default());
-            report.add(Finding::new(Severity::Doubt, Code::ChecksumMismatch, text));
+            report.add(Finding::new(Severity::Doubt, Code::DatabaseDamaged, text));
         }
         self.report.replace(report);
         Ok(())
@@ -170,6 +189,16 @@ fn severity_name(severity: Severity) -> &'static str {
     }
 }
 
+/// Formats the first items of a list as a line of the text report.
+fn list(name: &str, items: impl ExactSizeIterator<Item = String>) -> String {
+    let more = match items.len() {
+        0 => return String::new(),
+        ..=SHOWN => String::new(),
+        total => format!(", and {} more", total - SHOWN),
+    };
+    format!("       {name}: {}{more}\n", items.take(SHOWN).collect::<Vec<_>>().join(", "))
+}
+
 fn word(path: &Path) -> String {
     shell_word(path.as_os_str().as_encoded_bytes())
 }
@@ -183,8 +212,12 @@ impl Job {
     }
 
     fn summary(&self, report: &Report) -> String {
+        let mut doubts = report.findings.iter().filter(|finding| finding.severity > Severity::Note);
         let verdict = match report.severity() {
             Severity::Note => "No loss was found.",
+            _ if doubts.all(|finding| finding.code == Code::UnverifiedData) => {
+                "No loss was found, but THE DATA COULD NOT BE VERIFIED."
+            }
             Severity::Doubt => "DATA MAY BE MISSING OR WRONG.",
             Severity::Loss => "DATA IS MISSING.",
         };
@@ -260,21 +293,11 @@ impl Job {
                 Some(last) => format!("{}-{last}", span.first),
                 None => format!("{} and later", span.first),
             };
-            let mut list = |name: &str, items: Vec<String>, total: usize| {
-                let more = if total > items.len() {
-                    format!(", and {} more", total - items.len())
-                } else {
-                    String::new()
-                };
-                if total > 0 {
-                    text += &format!("       {name}: {}{more}\n", items.join(", "));
-                }
-            };
             let Finding { revisions, entries, keys, leases, .. } = finding;
-            list("revisions", revisions.iter().map(span).collect(), revisions.len());
-            list("entries", entries.iter().map(span).collect(), entries.len());
-            list("keys", keys.iter().take(SHOWN).map(gotext::quote).collect(), keys.len());
-            list("leases", leases.iter().take(SHOWN).map(|id| format!("{id:016x}")).collect(), leases.len());
+            text += &list("revisions", revisions.iter().map(span));
+            text += &list("entries", entries.iter().map(span));
+            text += &list("keys", keys.iter().map(gotext::quote));
+            text += &list("leases", leases.iter().map(|id| format!("{id:016x}")));
         }
         let gap = if text.is_empty() { "" } else { "\n" };
         let steps =
@@ -303,17 +326,76 @@ impl Job {
             Auth::Enabled => "enabled",
             Auth::Locked => "locked",
         };
+        let result = match report.severity() {
+            Severity::Note => "complete",
+            Severity::Doubt => "doubtful",
+            Severity::Loss => "incomplete",
+        };
         Object::new()
             .raw("version", 1)
-            .raw("lossless", report.severity() == Severity::Note)
-            .text("dataDir", self.target.data_dir.display().to_string())
+            .text("result", result)
             .raw("keys", report.keys)
             .raw("foundRevision", report.revision)
             .raw("revision", self.revision(report))
             .text("auth", auth)
             .raw("findings", array(report.findings.iter().map(finding)))
-            .raw("nextSteps", array(self.next_steps(report).iter().map(json_string)))
             .end()
             + "\n"
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn source_and_target_must_not_overlap() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = |name: &str| dir.path().join(name);
+        for name in ["old/member/snap", "new/member.restoring/snap", "wal.restoring"] {
+            std::fs::create_dir_all(path(name)).unwrap();
+        }
+        std::fs::write(path("wal.restoring/db"), "").unwrap();
+        std::os::unix::fs::symlink(path("old"), path("link")).unwrap();
+        let is_allowed = |source, data_dir, wal_dir| {
+            let target = MemberFiles { data_dir: path(data_dir), wal_dir: path(wal_dir) };
+            Damaged::locate(&path(source), "").unwrap().must_be_apart_from(&target).is_ok()
+        };
+        assert!(is_allowed("old", "new", "wal") && is_allowed("old", "old2", "old2/member/wal"));
+        for inside in ["old", "old/new", "link/new", "missing/../old/new", "missing/../link/new"] {
+            assert!(!is_allowed("old", inside, "wal") && !is_allowed("old", "new", inside), "{inside}");
+        }
+        assert!(!is_allowed("new/member.restoring", "new", "wal"));
+        assert!(!is_allowed("wal.restoring/db", "new", "wal"));
+    }
+
+    #[test]
+    fn the_json_report_keeps_its_format() {
+        let finding = Finding {
+            revisions: vec![Span { first: 5, last: None }],
+            entries: vec![Span { first: 7, last: Some(9) }],
+            keys: vec!["a\"".into(), vec![0xff].into()],
+            leases: vec![26],
+            ..Finding::new(Severity::Doubt, Code::LeasesLost, "why")
+        };
+        let report = Report { findings: vec![finding], keys: 2, revision: 40, auth: Auth::Locked };
+        let job = Job {
+            damaged: Damaged::File("db".into()),
+            member: MemberId(1),
+            target: MemberFiles::new("new", ""),
+            name: String::new(),
+            peer_urls: String::new(),
+            wal_dir: String::new(),
+            bump: 100,
+            report: RefCell::default(),
+        };
+        let expected = concat!(
+            r#"{"version":1,"result":"doubtful","keys":2,"foundRevision":40,"revision":140,"auth":"locked","#,
+            r#""findings":[{"severity":"doubt","code":"leases-lost","text":"why","#,
+            r#""revisions":[{"first":5,"last":null}],"entries":[{"first":7,"last":9}],"#,
+            r#""keys":[{"key":"a\""},{"key_base64":"/w=="}],"leases":["000000000000001a"]}]}"#,
+            "\n"
+        );
+        assert_eq!(job.json(&report), expected);
     }
 }

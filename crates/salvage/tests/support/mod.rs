@@ -31,7 +31,7 @@ pub struct Workload {
     pub changed: BTreeMap<Bytes, i64>,
     pub revision: i64,
     pub user: &'static str,
-    leases: Vec<i64>,
+    pub leases: Vec<i64>,
 }
 
 fn op(request: pb::request_op::Request) -> pb::RequestOp {
@@ -93,6 +93,13 @@ impl Workload {
         id
     }
 
+    pub fn revoke_oldest(&mut self) {
+        let id = self.leases.remove(0);
+        self.remove(|_, lease| lease == id);
+        let lease_revoke = Some(pb::LeaseRevokeRequest { id });
+        self.push(pb::InternalRaftRequest { lease_revoke, ..Default::default() });
+    }
+
     pub fn compact(&mut self, revision: i64) {
         let compaction = pb::CompactionRequest { revision, physical: false };
         self.push(pb::InternalRaftRequest { compaction: Some(compaction.into()), ..Default::default() });
@@ -130,12 +137,7 @@ impl Workload {
                 self.grant();
                 return;
             }
-            30..32 if !self.leases.is_empty() => {
-                let id = self.leases.remove(0);
-                self.remove(|_, lease| lease == id);
-                let lease_revoke = Some(pb::LeaseRevokeRequest { id });
-                return self.push(pb::InternalRaftRequest { lease_revoke, ..Default::default() });
-            }
+            30..32 if !self.leases.is_empty() => return self.revoke_oldest(),
             32 => {
                 let range_end = Bytes::from(format!("{}:", &name[..6]));
                 self.remove(|other, _| *other >= key && *other < range_end);
@@ -258,23 +260,21 @@ impl Files {
         disk
     }
 
-    pub fn try_salvage(&self) -> Result<Salvaged, salvage::Error> {
-        let disk = self.disk();
-        let source = Source::member(&*disk, Path::new("d"), Path::new("d"))?;
-        let report = salvage::salvage(source, &disk, Path::new("new"), MemberId(1))?;
-        let backend = backend::Backend::open(disk, Path::new("new"), backend::Options::default()).unwrap();
-        assert_eq!(backend.check(), Vec::<String>::new());
-        let (store, _) = mvcc::Store::open(backend.clone()).unwrap();
-        let all = store.range(&mvcc::RangeQuery::new(KeyRange::From(vec![0].into()))).unwrap();
-        let keys: Keys =
-            all.kvs.decode().unwrap().into_iter().map(|kv| (kv.key, (kv.value, kv.lease))).collect();
-        assert_eq!((report.keys, report.revision), (keys.len(), store.current_revision()));
-        let leases =
-            apply::restore::leases(&backend.view()).unwrap().iter().map(|lease| lease.id.0).collect();
-        Ok(Salvaged { report, keys, leases, auth: apply::restore::auth(&backend.view()).unwrap() })
-    }
-
     pub fn salvage(&self) -> Salvaged {
-        self.try_salvage().unwrap()
+        salvage(self.disk()).unwrap()
     }
+}
+
+/// Salvages the files in the directory `d`, and checks and reads the new database.
+pub fn salvage(disk: Arc<dyn Disk>) -> Result<Salvaged, salvage::Error> {
+    let source = Source::member(&*disk, Path::new("d"), Path::new("d"))?;
+    let report = salvage::salvage(source, &disk, Path::new("new"), MemberId(1))?;
+    let backend = backend::Backend::open(disk, Path::new("new"), backend::Options::default()).unwrap();
+    assert_eq!(backend.check(), Vec::<String>::new());
+    let (store, _) = mvcc::Store::open(backend.clone()).unwrap();
+    let all = store.range(&mvcc::RangeQuery::new(KeyRange::From(vec![0].into()))).unwrap();
+    let keys: Keys = all.kvs.decode().unwrap().into_iter().map(|kv| (kv.key, (kv.value, kv.lease))).collect();
+    assert_eq!((report.keys, report.revision), (keys.len(), store.current_revision()));
+    let leases = apply::restore::leases(&backend.view()).unwrap().iter().map(|lease| lease.id.0).collect();
+    Ok(Salvaged { report, keys, leases, auth: apply::restore::auth(&backend.view()).unwrap() })
 }

@@ -1,0 +1,48 @@
+//! Counts the guesses between two anchors, and decides whether the anchors confirm them.
+
+use crate::records::Gap;
+
+/// The entries between two anchors.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Stretch {
+    /// The revision before the first entry. It is an estimate unless `is_anchored`.
+    pub after: i64,
+    /// The revision of the closing anchor, or `OPEN_END`.
+    pub until: i64,
+    pub(super) is_anchored: bool,
+    pub(super) has_hole: bool,
+    /// The number of revisions that rest on a guess.
+    pub(super) guessed_writes: i64,
+    /// Whether an entry was guessed to create no revision.
+    pub(super) has_guessed_refusal: bool,
+    /// Whether an entry was guessed to take one of two branches that both write.
+    pub(super) has_guessed_branch: bool,
+    /// How many more revisions the model created than the closing anchor allows.
+    pub(super) surplus: Option<i64>,
+    /// Whether the result depends on this stretch.
+    pub is_used: bool,
+}
+
+impl Stretch {
+    pub(super) fn has_guess(&self) -> bool {
+        self.guessed_writes > 0 || self.has_guessed_refusal || self.has_guessed_branch
+    }
+
+    /// Returns whether the outcome of every entry is certain.
+    pub fn is_verified(&self) -> bool {
+        let is_counted = self.is_anchored && self.surplus == Some(0);
+        // A wrong guess in one direction can hide one in the other.
+        let is_ambiguous = self.has_guessed_branch || self.has_guessed_refusal && self.guessed_writes > 0;
+        !self.has_hole
+            && self.surplus.is_none_or(|surplus| surplus >= 0)
+            && (!self.has_guess() || is_counted && !is_ambiguous)
+    }
+
+    /// Returns the revisions for which the stretch is known to hold the entries.
+    pub fn covered(&self) -> Option<Gap> {
+        let is_located = self.is_anchored || self.surplus.is_some();
+        let first = self.after + 1 + if self.is_anchored { 0 } else { self.guessed_writes };
+        let is_complete = is_located && !self.has_hole && self.surplus.is_none_or(|surplus| surplus >= 0);
+        (is_complete && first <= self.until).then_some(Gap { first, last: self.until })
+    }
+}
