@@ -208,7 +208,7 @@ pub fn inference(evidence: &Evidence, inference: &Inference, report: &mut Report
         report.add(Finding { revisions: revisions(&rebuilt), ..Finding::note(Code::Rebuilt, text) });
     }
     if !gaps.is_empty() {
-        let mut text = "records of these revisions could not be recovered; a key that was last written in one of them is missing or has an older value".to_owned();
+        let mut text = "these revisions are lost or may be incomplete; a key that was last written in one of them may be missing or have an older value".to_owned();
         if gaps[0].first <= database.compacted {
             text += &format!(
                 ". Up to revision {}, a compaction had already removed the superseded records",
@@ -219,8 +219,9 @@ pub fn inference(evidence: &Evidence, inference: &Inference, report: &mut Report
             text += ". The last revision is unknown: if clients have seen a higher revision than the new member's, \
                      salvage again with a larger --bump-revision";
         }
-        // Above the compacted revision, every revision had a record.
-        let is_certain = gaps.iter().any(|gap| gap.last != OPEN_END && gap.last > database.compacted);
+        // Above the compacted revision, every revision had a record. The first revision of a gap may be complete.
+        let is_certain =
+            gaps.iter().any(|gap| gap.last != OPEN_END && gap.last > database.compacted.max(gap.first));
         let is_certain = is_certain && database.root == RootSource::NewestMeta;
         let severity = if is_certain { Severity::Loss } else { Severity::Doubt };
         report

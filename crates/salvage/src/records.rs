@@ -114,11 +114,11 @@ pub struct Gap {
 }
 
 impl Gap {
-    /// Returns the gap between two records. It includes their revisions if part of their transactions may be missing.
+    /// Returns the gap between two records. It includes the revision of the first, whose transaction may have had more
+    /// records, and that of the second if the start of its transaction is missing.
     fn between(before: Revision, after: Revision) -> Self {
         let last = if after.sub > 0 || after == END { after.main } else { after.main - 1 };
-        let first = if before.sub > 0 { before.main } else { before.main + 1 };
-        Self { first: first.min(last), last }
+        Self { first: before.main.max(2).min(last), last }
     }
 }
 
@@ -301,10 +301,8 @@ impl Filler {
             let found = self.candidates.range(start..end).map(|(revision, _)| *revision);
             let mut before = start;
             for after in found.chain([end]) {
-                // Two consecutive revisions hide nothing, unless the first belongs to a longer transaction, or the tree
-                // had something between exactly these two records.
-                let is_adjacent = follows(before, after)
-                    && (after.sub > 0 || before.sub == 0 && (before, after) != (start, end));
+                // Between two consecutive revisions, the rest of the first one's transaction may be missing.
+                let is_adjacent = follows(before, after) && (after.sub > 0 || before == START);
                 if !is_adjacent && !spans.one_covers(before, after) {
                     gaps.push(Gap::between(before, after));
                 }

@@ -110,9 +110,8 @@ impl Model<'_> {
             }
         };
         let gaps = &database.history.gaps;
-        // The revision before a gap may have lost the rest of its transaction.
         let overlaps =
-            gaps.get(gaps.partition_point(|gap| gap.last < first)).is_some_and(|gap| gap.first - 1 <= last);
+            gaps.get(gaps.partition_point(|gap| gap.last < first)).is_some_and(|gap| gap.first <= last);
         let is_past_end = first == last && database.history.revision.is_some_and(|revision| first > revision);
         overlaps || is_past_end || self.index > database.applied()
     }
