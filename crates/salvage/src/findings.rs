@@ -240,10 +240,10 @@ pub fn inference(evidence: &Evidence, inference: &Inference, report: &mut Report
             Origin::Record(number) => (false, database.history.records[number].may_be_compacted),
             Origin::Entry(from) => (from.is_guess && !inference.stretches[from.stretch].is_verified(), true),
         };
-        let may_be_revived = may_be_compacted && revision <= inference.unlogged_until;
+        let may_be_outdated = may_be_compacted && (revision <= inference.unlogged_until || key.is_disputed());
         if is_guess {
             guessed.push(name.clone());
-        } else if put.is_some() && (may_be_revived || revision <= hidden_until) {
+        } else if put.is_some() && (may_be_outdated || revision <= hidden_until) {
             stale.push(name.clone());
         }
     }

@@ -72,7 +72,7 @@ fn zeroed_pages_without_a_wal_cost_few_keys_and_each_gap_is_named() -> anyhow::R
 
     let (ran, mut new) = salvage(&old.data_dir(), dir.path())?;
     let report: Value = serde_json::from_str(&ran.stdout).with_context(|| format!("{ran:?}"))?;
-    assert_eq!((ran.code, report["result"].as_str()), (2, Some("incomplete")));
+    assert_eq!((ran.code, report["result"].as_str()), (2, Some("doubtful")));
     assert!(std::fs::read(db(&old))? == bytes, "the source is unchanged");
     assert_eq!(std::fs::read_to_string(new.data_dir().join("member/salvage-report.json"))?, ran.stdout);
     new.run()?;

@@ -66,6 +66,14 @@ pub struct Key {
     pub result: Option<State>,
 }
 
+impl Key {
+    /// Returns whether following all entries leads to another value than the result.
+    pub fn is_disputed(&self) -> bool {
+        let value = |state: Option<State>| Some(state?.put?.fingerprint);
+        value(self.current) != value(self.result)
+    }
+}
+
 /// What the model found.
 pub struct Inference {
     pub keys: BTreeMap<Bytes, Key>,

@@ -196,13 +196,16 @@ impl Model<'_> {
             let is_sure = self.is_sure(self.current(&name));
             let Some(key) = self.keys.get_mut(&name) else { continue };
             has_doubt |= !is_sure;
-            if key.current.as_ref().is_some_and(exists) {
+            let is_deleted = key.current.as_ref().is_some_and(exists);
+            if is_deleted {
                 (has_deleted, has_surely_deleted) = (true, has_surely_deleted || is_sure);
                 key.current = deleted;
             }
             // Outside a gap, the deletion of a stored record is stored too, or was compacted together with that record.
             let is_stored = |state: &State| matches!(state.origin, Origin::Record(number) if !records[number].may_be_compacted);
-            if key.result.is_some_and(|result| exists(&result) && (is_in_gap || !is_stored(&result))) {
+            // The result may be older than the put that attached the key to the revoked lease.
+            let is_affected = |result: &State| exists(result) || is_deleted && result.put.is_some();
+            if key.result.is_some_and(|result| is_affected(&result) && (is_in_gap || !is_stored(&result))) {
                 key.result = deleted;
             }
             let is_gone = [key.current, key.result].iter().flatten().all(|state| state.put.is_none());
