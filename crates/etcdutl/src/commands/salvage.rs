@@ -193,7 +193,7 @@ fn severity_name(severity: Severity) -> &'static str {
 fn list(name: &str, items: impl ExactSizeIterator<Item = String>) -> String {
     let more = match items.len() {
         0 => return String::new(),
-        ..=SHOWN => String::new(),
+        1..=SHOWN => String::new(),
         total => format!(", and {} more", total - SHOWN),
     };
     format!("       {name}: {}{more}\n", items.take(SHOWN).collect::<Vec<_>>().join(", "))
