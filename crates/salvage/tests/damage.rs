@@ -8,7 +8,7 @@ use std::path::Path;
 use bolt::format::{FLAG_BRANCH, PageHeader};
 use bytes::Bytes;
 use env::Random;
-use salvage::{Auth, Code, Error, Severity, Source};
+use salvage::{Auth, Code, Error, Severity, Source, Span};
 use support::{Files, PAGE, Salvaged, Workload};
 
 fn seeds(default: u64) -> std::ops::Range<u64> {
@@ -25,21 +25,32 @@ fn assert_all_keys(workload: &Workload, salvaged: &Salvaged, case: &str) {
     assert_eq!(wrong_keys(workload, salvaged), BTreeSet::new(), "{case}: {:?}", salvaged.report);
 }
 
+/// Returns the codes of the findings that are more than notes.
+fn doubts(salvaged: &Salvaged) -> Vec<Code> {
+    let findings = salvaged.report.findings.iter();
+    findings.filter(|finding| finding.severity > Severity::Note).map(|finding| finding.code).collect()
+}
+
 #[track_caller]
-fn assert_lossless(workload: &Workload, salvaged: &Salvaged, case: &str) {
+fn assert_lossless(workload: &Workload, salvaged: &Salvaged, expected_doubts: &[Code], case: &str) {
     assert_all_keys(workload, salvaged, case);
     let report = &salvaged.report;
+    assert_eq!(salvaged.leases, workload.leases, "{case}");
     assert_eq!(
-        (report.severity(), report.revision),
-        (Severity::Note, workload.revision),
+        (&doubts(salvaged)[..], report.revision),
+        (expected_doubts, workload.revision),
         "{case}: {report:?}"
     );
 }
 
-/// Every wrong key must be named. A key that is missing cannot be named, so its revision must be in a reported gap.
-#[track_caller]
-fn assert_reported(workload: &Workload, salvaged: &Salvaged, case: &str) {
+const VERIFIED: &[Code] = &[];
+const UNVERIFIED: &[Code] = &[Code::UnverifiedData];
+
+/// Describes the wrong keys that the report does not name. A key that is missing cannot be named, so its revision must be
+/// in a reported gap.
+fn unreported(workload: &Workload, salvaged: &Salvaged, case: &str) -> Option<String> {
     let doubts = || salvaged.report.findings.iter().filter(|finding| finding.severity > Severity::Note);
+    let mut wrong = Vec::new();
     for key in wrong_keys(workload, salvaged) {
         let revision = workload.changed[key] as u64;
         let is_named = doubts().any(|finding| finding.keys.contains(key));
@@ -47,12 +58,16 @@ fn assert_reported(workload: &Workload, salvaged: &Salvaged, case: &str) {
         let is_in_gap = gaps.any(|gap| (gap.first..=gap.last.unwrap_or(u64::MAX)).contains(&revision));
         let is_missing = !salvaged.keys.contains_key(key);
         let lacks_entries = salvaged.finding(Code::MissingEntries).is_some();
-        assert!(
-            is_named || is_missing && (is_in_gap || lacks_entries),
-            "{case}: {key:?}, last changed at {revision}, missing: {is_missing}: {:?}",
-            salvaged.report
-        );
+        if !(is_named || is_missing && (is_in_gap || lacks_entries)) {
+            wrong.push(format!(
+                "{key:?} changed at {revision}{}",
+                if is_missing { " is missing" } else { "" }
+            ));
+        }
     }
+    let findings =
+        salvaged.report.findings.iter().map(|finding| (finding.code, &finding.revisions, &finding.entries));
+    (!wrong.is_empty()).then(|| format!("{case}: {}: {:?}", wrong.join(", "), findings.collect::<Vec<_>>()))
 }
 
 fn without_wal(files: &Files) -> Files {
@@ -74,8 +89,8 @@ fn branch_pages(files: &Files) -> Vec<usize> {
 fn a_sound_member_loses_nothing() {
     let workload = Workload::mixed(1, 700, true);
     let files = workload.files(25);
-    assert_lossless(&workload, &files.salvage(), "whole WAL");
-    assert_lossless(&workload, &purged(&files).salvage(), "purged WAL");
+    assert_lossless(&workload, &files.salvage(), VERIFIED, "whole WAL");
+    assert_lossless(&workload, &purged(&files).salvage(), UNVERIFIED, "purged WAL");
     let bare = without_wal(&workload.files(0)).salvage();
     assert_all_keys(&workload, &bare, "no WAL");
     assert_eq!(bare.report.findings[0].code, Code::WalEnd);
@@ -93,7 +108,7 @@ fn a_complete_wal_makes_up_for_any_database() {
     let old = Files { db: workload.files(500).db, ..sound };
     for (case, files) in [("truncated", truncated), ("zeroed", zeroed), ("deleted", deleted), ("old", old)] {
         let salvaged = files.salvage();
-        assert_lossless(&workload, &salvaged, case);
+        assert_lossless(&workload, &salvaged, VERIFIED, case);
         assert_eq!(salvaged.report.auth, Auth::Disabled, "{case}");
     }
 }
@@ -144,8 +159,8 @@ fn a_damaged_long_value_is_rebuilt_or_named() {
         zeroed.zero(offset / PAGE + 2);
         flipped.db()[offset + PAGE] ^= 4;
     }
-    assert_lossless(&workload, &zeroed.salvage(), "zeroed");
-    assert_lossless(&workload, &flipped.salvage(), "flipped");
+    assert_lossless(&workload, &zeroed.salvage(), UNVERIFIED, "zeroed");
+    assert_lossless(&workload, &flipped.salvage(), UNVERIFIED, "flipped");
     let salvaged = without_wal(&zeroed).salvage();
     assert_eq!(salvaged.finding(Code::ValuesMayBeDamaged).unwrap().keys, ["long"]);
 }
@@ -159,7 +174,10 @@ fn a_flipped_bit_in_the_wal_costs_nothing() {
         let segment = &mut files.segments[1].1;
         let offset = workload.random.below(segment.len() as u64) as usize;
         segment[offset] ^= 1 << workload.random.below(8);
-        assert_lossless(&workload, &files.salvage(), &format!("byte {offset}"));
+        let mut salvaged = files.salvage();
+        // A correction in a long record is a doubt.
+        salvaged.report.findings.retain(|finding| finding.code != Code::WalDamaged);
+        assert_lossless(&workload, &salvaged, UNVERIFIED, &format!("byte {offset}"));
     }
 }
 
@@ -176,12 +194,12 @@ fn missing_entries_are_named_and_later_ones_applied() {
         (Severity::Loss, 201, Some(300))
     );
     assert_eq!(salvaged.keys[&b"last"[..]], workload.keys[&b"last"[..]]);
-    assert_reported(&workload, &salvaged, "missing segment");
+    assert_eq!(unreported(&workload, &salvaged, "missing segment"), None);
 
     // A segment that the database has applied is not needed.
     let mut files = workload.files(10);
     files.segments.remove(2);
-    assert_lossless(&workload, &files.salvage(), "applied segment");
+    assert_lossless(&workload, &files.salvage(), UNVERIFIED, "applied segment");
 
     files.segments.pop();
     assert_eq!(files.salvage().report.findings[0].code, Code::WalEnd);
@@ -201,7 +219,7 @@ fn one_percent_of_zeroed_pages_leave_95_percent_of_the_keys() {
         }
         let salvaged = files.salvage();
         assert!(wrong_keys(&workload, &salvaged).len() <= 300, "round {round}");
-        assert_reported(&workload, &salvaged, &format!("round {round}"));
+        assert_eq!(unreported(&workload, &salvaged, &format!("round {round}")), None);
     }
 }
 
@@ -212,7 +230,7 @@ fn authentication_is_never_lost_silently() {
     workload.extend(250, false);
     let sound = workload.files(0);
     let rebuilt = Files { db: None, ..sound.clone() }.salvage();
-    assert_lossless(&workload, &rebuilt, "deleted database");
+    assert_lossless(&workload, &rebuilt, VERIFIED, "deleted database");
     assert!(rebuilt.auth.is_enabled() && rebuilt.report.auth == Auth::Enabled);
 
     let mut no_root = purged(&sound);
@@ -255,7 +273,10 @@ fn keys_of_a_lost_lease_still_expire() {
 
 #[test]
 fn whatever_is_wrong_is_reported() {
-    for seed in seeds(12) {
+    let mut failures = Vec::new();
+    // Seed 25 loses only the second put of a transaction, seed 51 leads to a wrong guess, and seed 74 leaves a key on a
+    // free page after its lease was revoked.
+    for seed in seeds(9).chain([25, 51, 74]) {
         let mut workload = Workload::mixed(seed, 950, seed % 3 != 0);
         let unapplied = [0, 0, 7, 350][seed as usize % 4];
         let sound = workload.files(unapplied);
@@ -280,8 +301,83 @@ fn whatever_is_wrong_is_reported() {
                 let sector = below(segment.len() / 512);
                 segment[512 * sector..][..512].fill(0);
             }
-            assert_reported(&workload, &files.salvage(), &format!("seed {seed}, round {round}"));
+            failures.extend(unreported(&workload, &files.salvage(), &format!("seed {seed}, round {round}")));
         }
+    }
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
+}
+
+#[test]
+fn a_flipped_bit_in_the_database_is_never_reported_as_complete() {
+    let mut workload = Workload::mixed(14, 320, true);
+    let sound = workload.files(5);
+    let records = sound.find(b"key/");
+    let mut complete = 0;
+    for round in seeds(40) {
+        // Hit a record's revision, key, lease or the start of its value.
+        let near = records[workload.random.below(records.len() as u64) as usize];
+        let offset = near - 19 + workload.random.below(50) as usize;
+        let mut files = sound.clone();
+        files.db()[offset] ^= 1 << workload.random.below(8);
+        let salvaged = files.salvage();
+        if doubts(&salvaged).is_empty() {
+            assert_lossless(&workload, &salvaged, VERIFIED, &format!("round {round}"));
+            complete += 1;
+        }
+        assert!(doubts(&purged(&files).salvage()).contains(&Code::UnverifiedData), "round {round}");
+    }
+    assert!(complete >= seeds(40).end * 9 / 10, "a complete WAL usually makes up for the damage: {complete}");
+}
+
+#[test]
+fn a_wal_that_silently_lost_its_end_does_not_revive_a_key() {
+    let mut workload = Workload::new(15);
+    let lease = workload.grant();
+    for number in 0..60 {
+        workload.put(&format!("key/{number}"), 150, if number == 0 { lease } else { 0 });
+    }
+    let segments = workload.files(0).segments;
+    workload.revoke_oldest();
+    let mut files = Files { segments, ..workload.files(0) };
+    // Without a root page, only the last record shows that the WAL was longer.
+    files.find(b"authUsers").into_iter().for_each(|offset| files.zero(offset / PAGE));
+    let salvaged = files.salvage();
+    assert_all_keys(&workload, &salvaged, "lost deletion");
+    assert!(doubts(&salvaged).contains(&Code::FilesDisagree), "{:?}", salvaged.report);
+}
+
+#[test]
+fn a_snap_file_shows_that_the_wal_lost_its_end() {
+    let disk = Files { db: None, ..Workload::mixed(16, 49, false).files(0) }.disk();
+    let name = wal::snap::file_name(types::LogPosition { index: 60, term: 2 });
+    disk.open(&Path::new("d").join(name), env::OpenMode::CreateNew(0o600)).unwrap();
+    let salvaged = support::salvage(disk).unwrap();
+    let missing = salvaged.finding(Code::MissingEntries).unwrap();
+    assert_eq!(missing.entries, [Span { first: 51, last: Some(60) }]);
+}
+
+#[test]
+fn the_wal_of_another_cluster_is_noticed() {
+    let segments = Workload::mixed(17, 90, false).files(0).segments;
+    let salvaged = Files { segments, ..Workload::mixed(18, 40, false).files(0) }.salvage();
+    assert!(doubts(&salvaged).contains(&Code::FilesDisagree), "{:?}", salvaged.report);
+}
+
+#[test]
+fn a_flipped_bit_does_not_disable_authentication() {
+    // The purged segment holds `auth enable` in the first case, and not in the second.
+    for before in [0, 120] {
+        let mut workload = Workload::mixed(19, before, false);
+        workload.enable_auth();
+        workload.extend(120, false);
+        let mut files = workload.files(0);
+        let name = b"authEnabled";
+        files.find(name).into_iter().for_each(|offset| files.db()[offset + name.len()] = 0);
+        let replayed = files.salvage();
+        assert_lossless(&workload, &replayed, &[Code::FilesDisagree], "whole WAL");
+        let continued = purged(&files).salvage();
+        assert!(replayed.auth.is_enabled() && continued.auth.is_enabled(), "{before}");
+        assert!(doubts(&continued).contains(&Code::AuthLost), "{before}");
     }
 }
 
@@ -308,7 +404,7 @@ fn garbage_causes_no_panic() {
     }
     let noise: Vec<u8> = (0..20 * PAGE).map(|_| workload.random.next_u64() as u8).collect();
     let files = Files { db: Some(noise.clone()), segments: vec![(sound.segments[0].0, noise)] };
-    assert!(matches!(files.try_salvage(), Err(Error::NothingReadable)));
+    assert!(matches!(support::salvage(files.disk()), Err(Error::NothingReadable)));
 }
 
 #[test]
