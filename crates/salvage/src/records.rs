@@ -198,6 +198,11 @@ impl History {
         if let Some(tree) = &trees.current {
             pages.walk(tree, &mut visit);
         }
+        // Compacted revisions are not consecutive, so an outdated root page that leads only to them shows no hole.
+        if !is_in_hole && last.main < trees.compacted && has_put_after(pages, trees.compacted) {
+            damaged.extend(complete_pages.drain());
+            (history.records, holes, last, is_in_hole) = (Vec::new(), Vec::new(), START, true);
+        }
         history.revision = (!is_in_hole).then_some(last.main.max(trees.compacted));
         if is_in_hole || !trees.is_newest {
             holes.push((last, END));
@@ -214,6 +219,19 @@ impl History {
         }
         history
     }
+}
+
+/// Returns whether any leaf, inside the tree or not, holds a put with a higher revision.
+fn has_put_after(pages: &Pages<'_>, revision: i64) -> bool {
+    pages.all().any(|id| {
+        let mut is_found = false;
+        pages.visit_leaf(id, |leaf| {
+            is_found = parse_all(leaf)
+                .flatten()
+                .any(|record| record.put.is_some() && record.revision.main > revision);
+        });
+        is_found
+    })
 }
 
 /// A record that was found outside the tree.

@@ -130,6 +130,22 @@ fn lost_meta_and_branch_pages_cost_no_key() {
 }
 
 #[test]
+fn an_outdated_leaf_in_place_of_the_root_hides_no_key() {
+    let mut workload = Workload::new(20);
+    for number in 0..200 {
+        workload.put(&format!("key/{number:03}"), 150, 0);
+    }
+    workload.compact(150);
+    let mut files = without_wal(&workload.files(0));
+    let leaf = files.find(b"key/000")[0] / PAGE * PAGE;
+    for root in branch_pages(&files) {
+        // A page starts with its own ID.
+        files.db().copy_within(leaf + 8..leaf + PAGE, root * PAGE + 8);
+    }
+    assert_all_keys(&workload, &files.salvage(), "outdated root");
+}
+
+#[test]
 fn any_page_that_the_wal_covers_is_rebuilt() {
     for compacts in [false, true] {
         let mut workload = Workload::new(4);
