@@ -43,13 +43,14 @@ impl Tab {
     }
 
     async fn call(&self, name: &str, input: Value) -> anyhow::Result<Value> {
-        let answer = self.page.call(&self.caller, name, input.clone()).await;
+        // The future is large, and an unoptimised test has stack space for one at every call site.
+        let answer = Box::pin(self.page.call(&self.caller, name, input.clone())).await;
         answer.map_err(|refusal| anyhow::anyhow!("{name} {input}: {refusal:?}"))
     }
 
     /// Makes a call that must fail, and returns the kind of error.
     async fn refused(&self, name: &str, input: Value) -> anyhow::Result<&'static str> {
-        match self.page.call(&self.caller, name, input).await {
+        match Box::pin(self.page.call(&self.caller, name, input)).await {
             Err(refusal) => Ok(refusal.code),
             Ok(answer) => anyhow::bail!("{name} was not refused: {answer}"),
         }
