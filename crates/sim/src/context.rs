@@ -235,6 +235,9 @@ impl Context {
         let mut random = SeededRandom::new(seed);
         let mut profile = Profile::draw(&mut random);
         profile.prefix_quotas = crate::prefix_quotas::is_enabled(seed);
+        if crate::profile::is_read_race(seed) {
+            profile.focus_on_read_races();
+        }
         if options.reconfigure {
             profile.reconfigure_every = random.between(200, 600) * MS * profile.stretch;
         }

@@ -9,6 +9,7 @@ use server::compactor::Retention;
 use server::space::{Recovery, Settings};
 use types::CompatVersion;
 
+use crate::faults::Kind;
 use crate::random::Draw;
 use crate::releases;
 
@@ -93,7 +94,27 @@ pub(crate) struct Profile {
     pub(crate) apply_latency: (u64, u64),
 }
 
+/// Returns whether the run with this seed concentrates on reads at a deposed leader. This draws no random number, so that
+/// the other seeds keep reproducing the runs that they are known for.
+pub(crate) fn is_read_race(seed: u64) -> bool {
+    seed % 16 == 14
+}
+
 impl Profile {
+    /// Makes a stale read likely, if one is possible. That takes a leader that is paused during a ReadIndex round, a write
+    /// under its successor, and then a read at the old leader, which few runs have by chance. Quiet runs are unchanged.
+    pub(crate) fn focus_on_read_races(&mut self) {
+        if self.stretch > 1 {
+            return;
+        }
+        // With three members, the leader answers a follower without a round, because the two are a quorum.
+        (self.nodes, self.election_ticks) = (5, 10);
+        (self.clients, self.think) = (10, 250 * MS);
+        (self.reconfigure_every, self.backup_every, self.release_every) = (0, 0, 0);
+        self.fault_every = 3 * SECOND;
+        self.fault_weights = crate::faults::ALL.map(|kind| u64::from(matches!(kind, Kind::PauseInRead)));
+    }
+
     pub(crate) fn draw(random: &mut SeededRandom) -> Self {
         let nodes = random.pick(&[3, 3, 3, 3, 5, 5, 1]);
         let is_quiet = random.percent(QUIET_PERCENT);
