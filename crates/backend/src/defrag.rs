@@ -64,7 +64,8 @@ impl Backend {
             read_only: false,
             ..self.shared.options.bolt()
         };
-        let to = bolt::Db::open(self.shared.disk.clone(), path, options)?;
+        let to =
+            bolt::Db::open_with(self.shared.disk.clone(), path, options, self.shared.protection.checksums)?;
         to.enable_periodic_writeback();
         bolt::compact_into(from, &to)?;
         drop(to);

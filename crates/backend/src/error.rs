@@ -3,6 +3,7 @@
 use std::io;
 use std::path::PathBuf;
 
+use bolt::format::PageError;
 use types::ParseRevisionError;
 
 /// The reason why a backend operation failed.
@@ -45,4 +46,15 @@ pub enum Error {
         "backend: replacing the database file failed earlier, so its state is unknown; restart the member"
     )]
     Failed,
+}
+
+impl Error {
+    /// Returns the page and its fault if the operation failed because a page is damaged.
+    pub fn damaged_page(&self) -> Option<&PageError> {
+        match self {
+            Self::Bolt(bolt::Error::Corrupt(page))
+            | Self::Open(bolt::OpenError::Corrupt { source: page, .. }) => Some(page),
+            _ => None,
+        }
+    }
 }

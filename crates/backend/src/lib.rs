@@ -9,6 +9,7 @@
 //!   therefore contains exactly the effects of the entries up to its consistent index.
 //! - The consistent index never decreases.
 //! - A view contains everything that was appended before it was taken (see [`View`]).
+//! - A page with a wrong checksum causes an error in the operation that needs it, and is listed by [`Backend::damage`].
 //!
 //! Lock order: first `db` (held during a commit, defragmentation or replacement), then `state` (held for a few
 //! instructions), then a segment's lock.
@@ -18,6 +19,7 @@
 mod bucket;
 mod defrag;
 mod error;
+mod integrity;
 pub mod schema;
 mod segment;
 mod shrink;
@@ -37,6 +39,7 @@ use types::LogPosition;
 pub use bucket::BucketId;
 pub use defrag::Defragmented;
 pub use error::Error;
+pub use integrity::{Protection, StoredState, stored_states};
 pub use segment::{Change, WriteSet};
 pub use view::{RecordReader, RecordValue, Records, View};
 
@@ -135,6 +138,7 @@ struct Shared {
     disk: Arc<dyn Disk>,
     path: PathBuf,
     options: Options,
+    protection: Protection,
     /// The open database file. The lock is held during a commit, a defragmentation or the replacement of the file.
     db: Mutex<OpenFile>,
     state: Mutex<State>,
@@ -178,7 +182,17 @@ impl std::fmt::Debug for Backend {
 impl Backend {
     /// Opens or creates the database at `path`, and creates any missing buckets.
     pub fn open(disk: Arc<dyn Disk>, path: &Path, options: Options) -> Result<Self, Error> {
-        let db = bolt::Db::open(disk.clone(), path, options.bolt())?;
+        Self::open_with(disk, path, options, Protection::default())
+    }
+
+    /// Like [`Backend::open`], which uses page checksums and keeps no recovery points, but with other settings.
+    pub fn open_with(
+        disk: Arc<dyn Disk>,
+        path: &Path,
+        options: Options,
+        protection: Protection,
+    ) -> Result<Self, Error> {
+        let db = protection.open(disk.clone(), path, options.bolt())?;
         if !options.read_only {
             create_buckets(&db)?;
         }
@@ -193,6 +207,7 @@ impl Backend {
                 disk,
                 path: path.to_owned(),
                 options,
+                protection,
                 db: Mutex::new(OpenFile { db, shrink }),
                 state: Mutex::new(state),
                 view: ArcSwap::from_pointee(view),
@@ -213,7 +228,7 @@ impl Backend {
     /// If the file cannot be opened or is not a valid database.
     pub fn open_other(&self, path: &Path) -> Result<Self, Error> {
         let options = Options { lock_memory: false, ..self.shared.options.clone() };
-        Self::open(self.shared.disk.clone(), path, options)
+        Self::open_with(self.shared.disk.clone(), path, options, self.shared.protection)
     }
 
     /// Buffers a write set for the next commit. This does no disk I/O.
@@ -313,12 +328,17 @@ impl Backend {
             let mut tx = file.db.write()?;
             file.shrink.add_to(&mut tx, &stats);
             file.shrink.adjust_budget(&tx.commit()?);
-            let state = self.shared.state.lock();
-            let (sealed, active) = (state.sealed.clone(), state.active.clone());
-            self.shared.view.store(Arc::new(View { base: file.db.read(), sealed, active }));
+            self.publish_file(&file.db);
         }
         self.update_sizes(&file.db);
         if file.shrink.is_paused() { Ok(()) } else { self.cut(&file.db) }
+    }
+
+    /// Makes new views read the newest state of the file, after a commit that wrote none of the buffered changes.
+    fn publish_file(&self, db: &bolt::Db) {
+        let state = self.shared.state.lock();
+        let (sealed, active) = (state.sealed.clone(), state.active.clone());
+        self.shared.view.store(Arc::new(View { base: db.read(), sealed, active }));
     }
 
     fn cut(&self, db: &bolt::Db) -> Result<(), Error> {
@@ -399,11 +419,7 @@ impl Backend {
         let base = self.shared.view.load().base.clone();
         let reader = base.copy_reader();
         let view = View { base, sealed: None, active: Arc::default() };
-        let position = schema::stored_position(&view)?;
-        // Compute the revision the same way as the MVCC store does when it opens the file.
-        let marks = [schema::scheduled_compact_revision(&view)?, schema::finished_compact_revision(&view)?];
-        let newest = view.last_committed()?.map_or(1, |revision| revision.main);
-        let revision = marks.into_iter().flatten().fold(newest, i64::max);
+        let (position, revision) = (schema::stored_position(&view)?, view.stored_revision()?);
         Ok(Snapshot { size: view.base.size_bytes(), position, revision, reader })
     }
 
@@ -461,7 +477,7 @@ impl Backend {
         ready: Option<bolt::Db>,
         drop_pending: bool,
     ) -> Result<(), Error> {
-        let Shared { disk, path, options, .. } = &*self.shared;
+        let Shared { disk, path, options, protection, .. } = &*self.shared;
         let io = |action, path: &Path| {
             let path = path.to_owned();
             move |source| Error::Io { action, path, source }
@@ -474,7 +490,7 @@ impl Backend {
             let opened = match ready {
                 Some(opened) => opened,
                 None => {
-                    let opened = bolt::Db::open(disk.clone(), path, options.bolt())?;
+                    let opened = protection.open(disk.clone(), path, options.bolt())?;
                     create_buckets(&opened)?;
                     opened
                 }
@@ -498,6 +514,7 @@ impl Backend {
     }
 
     /// Advises the kernel to drop the pages of the memory-mapped database file from this process's resident memory.
+    /// Each page is verified again on its next use.
     pub fn release_resident(&self) {
         self.shared.state.lock().db.release_resident();
     }
@@ -509,7 +526,8 @@ impl Backend {
     }
 }
 
-/// A consistent copy of the database, which can be read while the backend continues to accept writes.
+/// A consistent copy of the database, which can be read while the backend continues to accept writes. Reading
+/// fails before the end of a damaged page, so a damaged copy is always incomplete.
 pub struct Snapshot {
     size: u64,
     position: LogPosition,

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use types::{LogPosition, RecordKey, Revision};
 
 use crate::segment::Segment;
-use crate::{BucketId, Error};
+use crate::{BucketId, Error, schema};
 
 /// The number of uncommitted records that an iterator fetches each time it locks an in-memory segment.
 const SEGMENT_CHUNK: usize = 256;
@@ -142,6 +142,14 @@ impl View {
         let Some(bucket) = self.base.bucket(BucketId::Key.name())? else { return Ok(None) };
         let last = bucket.cursor().last()?;
         Ok(last.and_then(|(key, _)| RecordKey::decode(key).ok()).map(|key| key.revision))
+    }
+
+    /// Returns the revision that the MVCC store would have after opening the file. The view must have no uncommitted
+    /// changes.
+    pub(crate) fn stored_revision(&self) -> Result<i64, Error> {
+        let marks = [schema::scheduled_compact_revision(self)?, schema::finished_compact_revision(self)?];
+        let newest = self.last_committed()?.map_or(1, |revision| revision.main);
+        Ok(marks.into_iter().flatten().fold(newest, i64::max))
     }
 
     /// Returns the value of a key in a bucket other than `key`.

@@ -1,4 +1,5 @@
-//! The consistency check: every page must be either used once or free once, and keys must be in order.
+//! The consistency check: every page must be either used once or free once, keys must be in order, and
+//! checksums must match.
 //!
 //! The check visits each page once and continues after a fault, so that one call reports all faults.
 //!
@@ -6,9 +7,7 @@
 
 use thiserror::Error;
 
-use crate::format::{
-    BucketHeader, FREELIST_NOT_PERSISTED, Page, PageError, PageFault, PageId, PageKind, parse_freelist,
-};
+use crate::format::{Link, Page, PageError, PageFault, PageId, PageKind, parse_freelist};
 use crate::freelist::Freelist;
 use crate::reach::PageSet;
 use crate::read::{Bucket, ReadTx};
@@ -44,7 +43,7 @@ impl ReadTx {
 
 /// A page that has yet to be checked, with the key range and page kind that its position in the tree requires.
 struct Visit<'a> {
-    id: PageId,
+    link: Link,
     parent: PageId,
     lower: Option<&'a [u8]>,
     upper: Option<&'a [u8]>,
@@ -54,8 +53,8 @@ struct Visit<'a> {
 impl Visit<'_> {
     /// Creates the `Visit` for the root page of a tree. A root has no parent page that limits its keys, so the lower
     /// and upper bounds are unset.
-    fn of_root(id: PageId) -> Self {
-        Self { id, parent: id, lower: None, upper: None, kind: None }
+    fn of_root(link: Link) -> Self {
+        Self { link, parent: link.id, lower: None, upper: None, kind: None }
     }
 }
 
@@ -79,8 +78,7 @@ impl<'a> Check<'a> {
         self.used.insert(0);
         self.used.insert(1);
         self.read_freelist();
-        let root = self.snapshot.meta.root;
-        self.waiting.push(Visit::of_root(root));
+        self.waiting.push(Visit::of_root(self.snapshot.root()));
         while let Some(visit) = self.waiting.pop() {
             if let Err(error) = self.visit(visit) {
                 self.faults.push(error.into());
@@ -98,10 +96,8 @@ impl<'a> Check<'a> {
     }
 
     fn read_freelist(&mut self) {
-        let id = self.snapshot.meta.freelist;
-        if id == FREELIST_NOT_PERSISTED {
-            return;
-        }
+        let Some(link) = self.snapshot.freelist() else { return };
+        let id = self.verify(link).id;
         let listed = self.snapshot.raw(id).and_then(|(header, bytes)| {
             let ids = parse_freelist(bytes, id)?;
             Ok((u64::from(header.overflow) + 1, ids))
@@ -124,6 +120,14 @@ impl<'a> Check<'a> {
         }
     }
 
+    /// Verifies a page's checksum. After a mismatch, returns the link without it, so that the check can still describe
+    /// what is wrong with the page.
+    fn verify(&mut self, link: Link) -> Link {
+        let Err(error) = self.snapshot.verify(link) else { return link };
+        self.faults.push(error.into());
+        Link::unchecked(link.id)
+    }
+
     /// Marks pages as used. Returns `false` if any of them was already marked.
     fn mark(&mut self, id: PageId, pages: u64) -> bool {
         let mut first_time = true;
@@ -140,17 +144,18 @@ impl<'a> Check<'a> {
     }
 
     fn visit(&mut self, visit: Visit<'a>) -> Result<(), PageError> {
-        let (header, bytes) = self.snapshot.raw(visit.id)?;
-        if !self.mark(visit.id, u64::from(header.overflow) + 1) {
+        let (link, id) = (self.verify(visit.link), visit.link.id);
+        let (header, bytes) = self.snapshot.raw(id)?;
+        if !self.mark(id, u64::from(header.overflow) + 1) {
             return Ok(());
         }
-        let page = Page::of(bytes, header, visit.id)?;
+        let page = Page::of(bytes, header, link)?;
         if visit.kind.is_some_and(|kind| kind != page.kind()) {
-            self.faults.push(PageFault::MixedSiblings.on(visit.id).into());
+            self.faults.push(PageFault::MixedSiblings.on(id).into());
         }
-        let is_root = visit.id == visit.parent;
+        let is_root = id == visit.parent;
         if page.count() == 0 && !(is_root && page.is_leaf()) {
-            return Err(PageFault::Empty.on(visit.id));
+            return Err(PageFault::Empty.on(id));
         }
         if self.strict && !is_root {
             self.shape(&page);
@@ -187,12 +192,13 @@ impl<'a> Check<'a> {
     }
 
     fn children(&mut self, page: &Page<'a>, visit: &Visit<'a>) -> Result<(), PageError> {
-        let first = self.snapshot.page(page.branch(0)?.child).ok();
+        let first = self.snapshot.page(Link::unchecked(page.branch(0)?.child)).ok();
         let kind = first.map(|page| page.kind());
         for index in (0..page.count()).rev() {
             let element = page.branch(index)?;
             let upper = if index + 1 < page.count() { Some(page.key(index + 1)?) } else { visit.upper };
-            let visit = Visit { id: element.child, parent: page.id(), lower: Some(element.key), upper, kind };
+            let visit =
+                Visit { link: page.link(index)?, parent: page.id(), lower: Some(element.key), upper, kind };
             self.waiting.push(visit);
         }
         Ok(())
@@ -200,18 +206,17 @@ impl<'a> Check<'a> {
 
     fn buckets(&mut self, page: &Page<'a>) -> Result<(), PageError> {
         for index in 0..page.count() {
-            let element = page.leaf(index)?;
-            if !element.is_bucket {
+            if !page.leaf(index)?.is_bucket {
                 continue;
             }
-            let root = BucketHeader::parse(element.value, page.id())?.root;
-            if root != 0 {
+            let root = page.bucket_link(index)?;
+            if root.id != 0 {
                 self.waiting.push(Visit::of_root(root));
                 continue;
             }
-            let inline = Bucket::parse(self.snapshot, element.value, page.id())?.first_page()?;
+            let inline = Bucket::parse(self.snapshot, page, index)?.first_page()?;
             // bbolt's check skips the pages of inline buckets. Unlike bbolt, verify the order of their keys too.
-            self.keys(&inline, &Visit::of_root(page.id()))?;
+            self.keys(&inline, &Visit::of_root(Link::unchecked(page.id())))?;
             for index in 0..inline.count() {
                 if inline.leaf(index)?.is_bucket {
                     return Err(PageFault::BucketInInline.on(page.id()));

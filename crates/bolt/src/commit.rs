@@ -5,8 +5,9 @@
 //!    so that each parent can store the new ids of its children.
 //! 3. If a sweep is emptying the end of the file, drop the free pages there. Serialise the freelist if it is persisted.
 //! 4. Grow the file and its memory map.
-//! 5. Write the pages in ascending order, combining adjacent pages and starting writeback periodically. Then fsync.
-//! 6. Write the meta page, and fsync again.
+//! 5. Write the pages, combining adjacent pages and starting writeback periodically. Then fsync. Leaves come first, in
+//!    ascending order. Pages that store checksums follow, each after its children.
+//! 6. Write the meta page with the checksum of the root, and fsync again.
 //! 7. Publish the new state to readers.
 //!
 //! Pages that are reachable from the previous state are never overwritten, so a crash before step 6 completes leaves
@@ -15,6 +16,7 @@
 //!
 //! Source: bbolt `tx.go` (`Commit`), `node.go` (`spill`, `split`), `bucket.go` (`spill`), `db.go` (`grow`).
 
+use std::collections::HashMap;
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -22,11 +24,11 @@ use std::time::Duration;
 
 use env::{Mapping, cpu_cache};
 
-use crate::db::{Db, Writer, map_len};
+use crate::db::{Checksums, Db, Writer, map_len};
 use crate::error::Error;
 use crate::format::{
-    BUCKET_HEADER_BYTES, FREELIST_NOT_PERSISTED, MAX_ELEMENTS, PAGE_HEADER_BYTES, PageId, freelist_image,
-    freelist_pages,
+    BUCKET_HEADER_BYTES, Checksum, FREELIST_NOT_PERSISTED, Link, MAX_ELEMENTS, PAGE_HEADER_BYTES, PageId,
+    Seal, Table, freelist_image, freelist_pages,
 };
 use crate::freelist::Span;
 use crate::node::{Body, BranchEntry, Location, NodeId};
@@ -71,6 +73,7 @@ struct Output {
     pages: u64,
     node: NodeId,
     entries: Range<usize>,
+    has_table: bool,
 }
 
 /// One of the pages into which a node was split: its first key and its page id.
@@ -100,13 +103,13 @@ impl WriteTx<'_> {
             let mut write = Write { db, writer: &mut self.writer, trees: &self.trees };
             let write_time = db.timer();
             let map = poison(db, write.grow())?;
-            let mut stats = poison(db, write.pages(outputs, freelist_page, stats))?;
+            let (mut stats, seal) = poison(db, write.pages(outputs, freelist_page, stats))?;
             stats.write = write_time();
-            Ok((map, stats))
+            Ok((map, seal, stats))
         });
         match finished {
-            Ok((map, stats)) => {
-                self.publish(map, &allocated);
+            Ok((map, seal, stats)) => {
+                self.publish(map, seal, &allocated);
                 Ok(stats)
             }
             Err(error) => {
@@ -123,10 +126,12 @@ impl WriteTx<'_> {
         }
     }
 
-    fn publish(&mut self, map: Arc<dyn Mapping>, allocated: &[Span]) {
+    fn publish(&mut self, map: Arc<dyn Mapping>, seal: Seal, allocated: &[Span]) {
         let shared = &self.db.shared;
         let meta = self.trees.meta;
-        let snapshot = Arc::new(Snapshot::new(map, Some(shared.file.clone()), meta));
+        let verified = self.trees.nodes.base.verified.covering(meta.high_water);
+        allocated.iter().for_each(|(id, _)| verified.remove(*id));
+        let snapshot = Arc::new(Snapshot::new(map, Some(shared.file.clone()), (meta, seal), verified));
         self.writer.older_bytes = self.trees.nodes.base.size_bytes();
         self.trees.nodes.base = snapshot.clone();
         let oldest_reader = shared.versions.lock().publish(snapshot.clone());
@@ -187,7 +192,8 @@ impl<'a> Spill<'a> {
             trees.meta.high_water = surplus.0;
         }
         self.write_freelist(db, trees);
-        self.outputs.sort_unstable_by_key(|output| output.id);
+        // The sort is stable, so the pages with tables keep the order in which they were created: children first.
+        self.outputs.sort_by_key(|output| if output.has_table { PageId::MAX } else { output.id });
         stats.spill = time();
         Ok(stats)
     }
@@ -286,7 +292,8 @@ impl<'a> Spill<'a> {
                 if count > 0 { trees.nodes.key_location(node, start) } else { (Location::in_file(0), 0) };
             let pages = size.div_ceil(page_size) as u64;
             let id = self.allocate(trees, pages);
-            self.outputs.push(Output { id, pages, node, entries: start..end });
+            let has_table = trees.nodes[node].body.has_table(start..end);
+            self.outputs.push(Output { id, pages, node, entries: start..end, has_table });
             pieces.push(Piece { key, id });
             start = end;
             if start == count {
@@ -317,7 +324,7 @@ impl<'a> Spill<'a> {
 }
 
 fn branch_entry(piece: &Piece) -> BranchEntry {
-    BranchEntry { location: piece.key.0, key_len: piece.key.1, node: None, child: piece.id }
+    BranchEntry { location: piece.key.0, key_len: piece.key.1, node: None, child: Link::unchecked(piece.id) }
 }
 
 fn store_header(trees: &mut Trees, bucket: BucketIndex, header: &[u8], image: &[u8]) -> Result<(), Error> {
@@ -444,7 +451,7 @@ impl Write<'_> {
         outputs: Vec<Output>,
         freelist_page: Option<(PageId, Vec<u8>)>,
         mut stats: CommitStats,
-    ) -> Result<CommitStats, Error> {
+    ) -> Result<(CommitStats, Seal), Error> {
         let page_size = self.trees.nodes.base.page_size();
         let file = self.db.shared.file.clone();
         let mut dirty_bytes = 0;
@@ -467,6 +474,7 @@ impl Write<'_> {
         let mut buffer = std::mem::take(&mut self.writer.buffer);
         let (mut start, mut end, mut used) = (0, 0, 0);
         let nodes = &self.trees.nodes;
+        let mut written = HashMap::with_capacity(outputs.len());
         for output in
             cpu_cache::ahead(&outputs, PAGES_AHEAD, |next| nodes.prefetch(next.node, next.entries.clone()))
         {
@@ -481,24 +489,40 @@ impl Write<'_> {
             }
             let page = &mut buffer[used..used + bytes];
             nodes.write_page(output.node, output.entries.clone(), output.id, output.pages as u32 - 1, page);
+            let table = match output.has_table {
+                true => nodes.write_table(output.node, output.entries.clone(), &written, page),
+                false => Table::None,
+            };
+            written.insert(output.id, Checksum::of(page, page_size, table));
             used += bytes;
         }
         write(&buffer[..used], start)?;
-        if let Some((id, image)) = freelist_page {
-            write(&image, id)?;
+        if let Some((id, image)) = &freelist_page {
+            write(image, *id)?;
         }
         if stats.writes > 0 {
             self.sync("sync pages")?;
         }
 
         let meta = &self.trees.meta;
+        let seal = match self.db.shared.checksums {
+            Checksums::On => Seal {
+                // The root page was either written above or is unchanged.
+                root: written.get(&meta.root).copied().or(nodes.base.seal.root),
+                freelist: freelist_page.map(|(_, image)| Checksum::of(&image, page_size, Table::None)),
+            },
+            Checksums::Off => Seal::default(),
+        };
         let id = meta.txid % 2;
-        file.write_at(&meta.page(id), id * page_size as u64).map_err(io("write the meta page"))?;
+        let mut page = meta.page(id);
+        seal.write(&mut page);
+        self.writer.freelist.points.write(&mut page);
+        file.write_at(&page, id * page_size as u64).map_err(io("write the meta page"))?;
         self.sync("sync the meta page")?;
         buffer.truncate(WRITE_BYTES);
         buffer.shrink_to(WRITE_BYTES);
         self.writer.buffer = buffer;
-        Ok(stats)
+        Ok((stats, seal))
     }
 
     fn sync(&self, action: &'static str) -> Result<(), Error> {

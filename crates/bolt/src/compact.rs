@@ -18,8 +18,10 @@ const BYTES_PER_COMMIT: usize = 16 << 20;
 
 /// Copies all buckets of `source` into `target`, which should be empty. Returns the number of keys copied.
 ///
-/// The copy commits after every 10,000 keys or 16 MiB, so a failure leaves a partial copy in `target`.
+/// The copy commits after every 10,000 keys or 16 MiB, so a failure leaves a partial copy in `target`. Every page of
+/// `source` is verified again, because the copy gets new checksums.
 pub fn compact_into(source: &ReadTx, target: &Db) -> Result<u64, Error> {
+    source.snapshot.verified.clear();
     let mut keys = 0;
     let (mut in_transaction, mut bytes) = (0, 0);
     // `cursors` has one cursor per nesting level, starting with the root. `path` has the bucket names below the root.

@@ -5,13 +5,17 @@
 //! that are free in the copied state. Reading such pages through the memory map would be a data race, so the copy uses
 //! file I/O instead. The contents of free pages do not matter.
 //!
+//! The bytes of each page with a checksum are verified as they pass through. After a mismatch every read fails, and the
+//! end of the damaged page is never returned, so a copy that has its full length has no damage that a checksum reveals.
+//!
 //! Source: bbolt `tx.go` (`WriteTo`).
 
 use std::io::{self, Read};
 use std::sync::Arc;
 
 use crate::error::Error;
-use crate::format::{META_BYTES, Meta, PAGE_HEADER_BYTES};
+use crate::format::{Link, Meta, PageError, SEALED_META_BYTES};
+use crate::reach::checked_pages;
 use crate::read::ReadTx;
 use crate::snapshot::Snapshot;
 
@@ -24,9 +28,7 @@ impl ReadTx {
         let mut reader = self.copy_reader();
         let mut buffer = vec![0; CHUNK_BYTES.min(self.size_bytes() as usize)];
         loop {
-            let count = reader
-                .read(&mut buffer)
-                .map_err(|source| Error::Io { action: "read the pages to copy", source })?;
+            let count = reader.read_verified(&mut buffer)?;
             if count == 0 {
                 return Ok(reader.position);
             }
@@ -37,14 +39,46 @@ impl ReadTx {
     /// Returns a reader for a complete copy of the database, as this transaction sees it. Like a read transaction, the
     /// reader prevents its pages from being reused.
     pub fn copy_reader(&self) -> CopyReader {
-        CopyReader { snapshot: self.snapshot.clone(), position: 0 }
+        CopyReader { snapshot: self.snapshot.clone(), position: 0, check: None }
     }
 }
 
-/// Reads a copy of the database. See [`ReadTx::copy_reader`].
+/// Reads a copy of the database. See [`ReadTx::copy_reader`]. A damaged page causes an error of the kind
+/// [`io::ErrorKind::InvalidData`].
 pub struct CopyReader {
     snapshot: Arc<Snapshot>,
     position: u64,
+    /// `None` before the first read, so that creating a reader does no I/O.
+    check: Option<Result<CopyCheck, PageError>>,
+}
+
+/// Verifies the pages of a copy, whose bytes arrive in order and in pieces of any length.
+struct CopyCheck {
+    /// The pages with a checksum, in ascending order. Those before `next` have been verified.
+    pages: Vec<Link>,
+    next: usize,
+    /// The CRC of the part of page `next` that has arrived.
+    crc: u32,
+}
+
+impl CopyCheck {
+    /// Processes the bytes at `offset` of the copy.
+    fn add(&mut self, bytes: &[u8], offset: u64, page_size: u64) -> Result<(), PageError> {
+        let end = offset + bytes.len() as u64;
+        while let Some(Link { id, checksum: Some(checksum) }) = self.pages.get(self.next).copied()
+            && id * page_size < end
+        {
+            let (first, last) = (id * page_size, (id + checksum.pages()) * page_size);
+            let part = (first.max(offset) - offset) as usize..(last.min(end) - offset) as usize;
+            self.crc = crc32c::crc32c_append(self.crc, &bytes[part]);
+            if last > end {
+                break;
+            }
+            checksum.verify_crc(std::mem::take(&mut self.crc), id)?;
+            self.next += 1;
+        }
+        Ok(())
+    }
 }
 
 impl CopyReader {
@@ -56,6 +90,34 @@ impl CopyReader {
 
 impl Read for CopyReader {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        self.read_verified(buffer).map_err(|error| match error {
+            Error::Io { source, .. } => source,
+            error => io::Error::new(io::ErrorKind::InvalidData, error.to_string()),
+        })
+    }
+}
+
+impl CopyReader {
+    fn read_verified(&mut self, buffer: &mut [u8]) -> Result<usize, Error> {
+        let count = self
+            .read_unverified(buffer)
+            .map_err(|source| Error::Io { action: "read the pages to copy", source })?;
+        let snapshot = &self.snapshot;
+        let check = self
+            .check
+            .take()
+            .unwrap_or_else(|| checked_pages(snapshot).map(|pages| CopyCheck { pages, next: 0, crc: 0 }))
+            .and_then(|mut check| {
+                check.add(&buffer[..count], self.position, snapshot.page_size() as u64).map(|()| check)
+            });
+        if let Err(error) = self.check.insert(check) {
+            return Err(snapshot.verified.report(error.clone()).into());
+        }
+        self.position += count as u64;
+        Ok(count)
+    }
+
+    fn read_unverified(&self, buffer: &mut [u8]) -> io::Result<usize> {
         let snapshot = &self.snapshot;
         let page_size = snapshot.page_size() as u64;
         let rest = snapshot.size_bytes() - self.position;
@@ -77,22 +139,20 @@ impl Read for CopyReader {
         if count == 0 {
             return Err(io::Error::from(io::ErrorKind::UnexpectedEof));
         }
-        self.position += count as u64;
         Ok(count)
     }
-}
 
-impl CopyReader {
     fn read_meta(&self, buffer: &mut [u8]) -> usize {
         let meta = self.snapshot.meta;
         let page_size = self.snapshot.page_size();
         let id = self.position as usize / page_size;
         let at = self.position as usize % page_size;
-        let page = Meta { txid: meta.txid.wrapping_sub(id as u64), ..meta }.page(id as u64);
+        let mut page = Meta { txid: meta.txid.wrapping_sub(id as u64), ..meta }.page(id as u64);
+        self.snapshot.seal.write(&mut page);
         let count = buffer.len().min(page_size - at);
         buffer[..count].copy_from_slice(&page[at..at + count]);
         count
     }
 }
 
-const _: () = assert!(PAGE_HEADER_BYTES + META_BYTES <= crate::format::MIN_PAGE_SIZE);
+const _: () = assert!(SEALED_META_BYTES <= crate::format::MIN_PAGE_SIZE);

@@ -5,7 +5,7 @@
 //! therefore never visits more pages than the file has.
 
 use crate::error::Error;
-use crate::format::{MAX_DEPTH, Page, PageError, PageFault, PageId};
+use crate::format::{Link, MAX_DEPTH, Page, PageError, PageFault, PageId};
 use crate::read::Bucket;
 
 /// The item stored under a key.
@@ -148,7 +148,7 @@ impl<'tx> Cursor<'tx> {
             if depth >= MAX_DEPTH {
                 return Err(PageFault::TooDeep.on(frame.page.id()));
             }
-            let child = frame.page.branch(frame.index)?.child;
+            let child = frame.page.link(frame.index)?;
             let page = self.enter(child)?;
             self.stack.push(Frame { page, index: 0 });
         }
@@ -156,10 +156,10 @@ impl<'tx> Cursor<'tx> {
 
     /// Loads a child of the page at the top of the stack, and checks that its keys are within the range set by its
     /// ancestors.
-    fn enter(&self, child: PageId) -> Result<Page<'tx>, PageError> {
+    fn enter(&self, child: Link) -> Result<Page<'tx>, PageError> {
         let page = self.bucket.snapshot().page(child)?;
         if page.count() == 0 {
-            return Err(PageFault::Empty.on(child));
+            return Err(PageFault::Empty.on(child.id));
         }
         let Some(parent) = self.stack.last() else { return Ok(page) };
         let above = self.stack.iter().rev().find(|frame| frame.index + 1 < frame.page.count());
@@ -169,7 +169,11 @@ impl<'tx> Cursor<'tx> {
             Some(upper) => page.key(page.count() - 1)? < upper,
             None => true,
         };
-        if starts_in_range && ends_in_range { Ok(page) } else { Err(PageFault::OutOfParentRange.on(child)) }
+        if starts_in_range && ends_in_range {
+            Ok(page)
+        } else {
+            Err(PageFault::OutOfParentRange.on(child.id))
+        }
     }
 
     /// Moves from the end of the current leaf to the first key of the next leaf.
@@ -179,7 +183,7 @@ impl<'tx> Cursor<'tx> {
                 let page = frame.page;
                 let next = frame.index + 1;
                 frame.index = next;
-                let child = page.branch(next)?.child;
+                let child = page.link(next)?;
                 self.read_ahead(page, next);
                 let page = self.enter(child)?;
                 self.push(page)?;
@@ -203,8 +207,7 @@ impl<'tx> Cursor<'tx> {
             return;
         }
         let end = (index + PAGES_AHEAD).min(branch.count());
-        let children =
-            (read_ahead_end..end).map_while(|index| branch.branch(index).ok().map(|element| element.child));
+        let children = (read_ahead_end..end).map_while(|index| branch.link(index).ok());
         self.bucket.snapshot().will_need(children);
         self.read_ahead_end = (branch.id(), end);
     }
@@ -214,7 +217,7 @@ impl<'tx> Cursor<'tx> {
             if frame.index > 0 {
                 frame.index -= 1;
                 if !frame.page.is_leaf() {
-                    let child = frame.page.branch(frame.index)?.child;
+                    let child = frame.page.link(frame.index)?;
                     let page = self.enter(child)?;
                     self.push(page)?;
                     self.descend(|page| Ok(page.count().saturating_sub(1)))?;
@@ -256,7 +259,7 @@ impl<'tx> Cursor<'tx> {
         let element = frame.page.leaf(frame.index)?;
         let value = match element.is_bucket {
             false => Value::Data(element.value),
-            true => Value::Bucket(Bucket::parse(self.bucket.snapshot(), element.value, frame.page.id())?),
+            true => Value::Bucket(Bucket::parse(self.bucket.snapshot(), &frame.page, frame.index)?),
         };
         Ok(Some((element.key, value)))
     }

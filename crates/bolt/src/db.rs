@@ -10,13 +10,14 @@ use env::{Clock, Disk, File, LockKind, OpenMode};
 use parking_lot::Mutex;
 
 use crate::error::{Error, OpenError};
-use crate::format::{FREELIST_NOT_PERSISTED, PageFault, TxId, parse_freelist, valid_page_size};
+use crate::format::{PageError, PageFault, Seal, TxId, parse_freelist, valid_page_size};
 use crate::freelist::{Freelist, Span};
 use crate::node::{Arena, Nodes};
 use crate::open::{MetaReadError, choose_meta, initialize, is_uninitialized};
 use crate::reach::pages_in_use;
 use crate::read::ReadTx;
 use crate::snapshot::Snapshot;
+use crate::verified::Verified;
 use crate::write::WriteTx;
 
 /// Options for opening a database.
@@ -60,6 +61,16 @@ impl Default for Options {
     }
 }
 
+/// Whether a database uses page checksums.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Checksums {
+    /// Pages that have a checksum are verified, and every page that is written gets one.
+    #[default]
+    On,
+    /// All pages count as unchecked, as they do for etcd. The first commit discards the existing checksums.
+    Off,
+}
+
 /// Statistics of an open database.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Stats {
@@ -96,6 +107,7 @@ pub(crate) struct Shared {
     pub(crate) lock_memory: bool,
     pub(crate) no_freelist_sync: bool,
     pub(crate) verify: bool,
+    pub(crate) checksums: Checksums,
     clock: Option<Arc<dyn Clock>>,
     free_pages: AtomicU64,
     pending_pages: AtomicU64,
@@ -159,9 +171,19 @@ impl Versions {
 impl Db {
     /// Opens a database, and creates it if it does not exist and `read_only` is not set.
     ///
-    /// Opening for writing walks all reachable pages to build the freelist. This also validates the tree, and a corrupt
-    /// database is rejected.
+    /// Opening for writing walks the trees to build the freelist, and rejects a database whose structure is corrupt.
+    /// Leaves that have a checksum are not read until they are used; [`ReadTx::verify_checksums`] reads them all.
     pub fn open(disk: Arc<dyn Disk>, path: &Path, options: Options) -> Result<Db, OpenError> {
+        Self::open_with(disk, path, options, Checksums::On)
+    }
+
+    /// Like [`Db::open`], but can turn page checksums off.
+    pub fn open_with(
+        disk: Arc<dyn Disk>,
+        path: &Path,
+        options: Options,
+        checksums: Checksums,
+    ) -> Result<Db, OpenError> {
         let error = |action| {
             let path = path.to_owned();
             move |source| OpenError::Io { path, action, source }
@@ -192,13 +214,12 @@ impl Db {
                 disk.sync_dir(&disk.parent_of(path)).map_err(error("sync the directory of the file"))?;
             }
         }
-        let meta =
-            choose_meta(&mut |buffer, offset| file.read_at(buffer, offset)).map_err(
-                |source| match source {
-                    MetaReadError::Io(source) => error("read the meta pages")(source),
-                    MetaReadError::Meta(source) => OpenError::Invalid { path: path.to_owned(), source },
-                },
-            )?;
+        let (meta, seal) = choose_meta(&mut |buffer, offset| file.read_at(buffer, offset)).map_err(
+            |source| match source {
+                MetaReadError::Io(source) => error("read the meta pages")(source),
+                MetaReadError::Meta(source) => OpenError::Invalid { path: path.to_owned(), source },
+            },
+        )?;
         let bytes = file.len().map_err(error("read the length of the file"))?;
         let needed = meta.high_water * u64::from(meta.page_size);
         if bytes < needed {
@@ -214,7 +235,9 @@ impl Db {
             map.lock(bytes as usize)
                 .map_err(|source| OpenError::LockMemory { path: path.to_owned(), source })?;
         }
-        let snapshot = Arc::new(Snapshot::new(map, Some(file.clone()), meta));
+        let seal = if checksums == Checksums::On { seal } else { Seal::default() };
+        let verified = Verified::new(meta.high_water);
+        let snapshot = Arc::new(Snapshot::new(map, Some(file.clone()), (meta, seal), verified));
         let mut writer = Writer { file_len: bytes, older_bytes: bytes, ..Writer::default() };
         if !options.read_only {
             writer.freelist = find_free(&snapshot, path)?;
@@ -232,6 +255,7 @@ impl Db {
             lock_memory: options.lock_memory,
             no_freelist_sync: options.no_freelist_sync,
             verify: options.verify,
+            checksums,
             clock: options.clock,
         };
         Ok(Db { shared: Arc::new(shared) })
@@ -258,6 +282,7 @@ impl Db {
             return Err(Error::Poisoned);
         }
         let base = self.release_unread(&mut writer.freelist);
+        writer.freelist.advance_recovery_points(&base);
         let nodes = Nodes::new(base, std::mem::take(&mut writer.arena));
         Ok(WriteTx::new(self, writer, nodes))
     }
@@ -307,6 +332,11 @@ impl Db {
         self.shared.file.is_open_elsewhere()
     }
 
+    /// Returns whether `path` still refers to the open file.
+    pub fn is_at(&self, path: &Path) -> io::Result<bool> {
+        self.shared.file.is_at(path)
+    }
+
     /// Undoes [`Options::lock_memory`]. Call this before opening a database that replaces this one, because locking
     /// both files at once may exceed the locked memory limit.
     pub fn unlock_memory(&self) {
@@ -315,10 +345,22 @@ impl Db {
         }
     }
 
-    /// Advises the kernel to drop the pages of the memory-mapped file from this process's resident memory.
+    /// Advises the kernel to drop the pages of the memory-mapped file from this process's resident memory. They may
+    /// then be read from the disk again, so each page is verified again on its next use.
     pub fn release_resident(&self) {
-        let map = self.shared.versions.lock().current.map.clone();
+        let (map, verified) = {
+            let versions = self.shared.versions.lock();
+            (versions.current.map.clone(), versions.current.verified.clone())
+        };
         map.release_resident();
+        verified.clear();
+    }
+
+    /// Returns the damaged pages that were found since the file was opened, in the order in which they were found. The
+    /// list has at most [`crate::MAX_DAMAGED_PAGES`] entries.
+    pub fn damage(&self) -> Vec<PageError> {
+        let verified = self.shared.versions.lock().current.verified.clone();
+        verified.damage()
     }
 
     pub(crate) fn count_pages(&self, freelist: &Freelist) {
@@ -335,13 +377,10 @@ impl Db {
 
     /// Returns the pages that hold the persisted freelist of `snapshot`, if it has one.
     pub(crate) fn freelist_span(&self, snapshot: &Snapshot) -> Option<Span> {
-        let id = snapshot.meta.freelist;
-        if id == FREELIST_NOT_PERSISTED {
-            return None;
-        }
+        let link = snapshot.freelist()?;
         // Reading the freelist page cannot fail: it was either validated when the database was opened, or written by
         // this process.
-        snapshot.raw(id).ok().map(|(header, _)| (id, u64::from(header.overflow) + 1))
+        snapshot.span(link).ok().map(|pages| (link.id, pages))
     }
 }
 
@@ -394,9 +433,9 @@ fn lock(file: &dyn File, path: &Path, options: &Options) -> Result<(), OpenError
 fn find_free(snapshot: &Snapshot, path: &Path) -> Result<Freelist, OpenError> {
     let corrupt = |source| OpenError::Corrupt { path: PathBuf::from(path), source };
     let used = pages_in_use(snapshot).map_err(corrupt)?;
-    let id = snapshot.meta.freelist;
-    if id != FREELIST_NOT_PERSISTED {
-        let listed = snapshot.raw(id).and_then(|(_, bytes)| parse_freelist(bytes, id)).map_err(corrupt)?;
+    if let Some(link) = snapshot.freelist() {
+        let listed =
+            snapshot.load(link).and_then(|(_, bytes)| parse_freelist(bytes, link.id)).map_err(corrupt)?;
         if let Some(page) = listed.into_iter().find(|page| used.contains(*page)) {
             return Err(corrupt(PageFault::FreeAndReachable.on(page)));
         }

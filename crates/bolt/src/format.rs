@@ -21,19 +21,24 @@
 //!
 //! `pos` is the offset of the key from the start of its element. The value directly follows the key.
 //!
+//! retcd stores checksums in bytes that bbolt does not use; `format/checksum.rs` describes them.
+//!
 //! All input is treated as untrusted. Invalid bytes cause a [`PageError`] or a [`MetaError`], never a panic or an
 //! out-of-bounds read.
 //!
 //! Source: bbolt `internal/common/{page,meta,inode,bucket}.go`.
 
+mod checksum;
 mod meta;
 mod page;
 
+pub use checksum::{CHECKSUM_BYTES, Checksum, Link, SEAL_VERSION, SEALED_META_BYTES, Seal};
+pub(crate) use checksum::{Table, table_entry_at};
 pub use meta::{FREELIST_NOT_PERSISTED, META_BYTES, Meta, MetaError, VERSION};
 pub(crate) use page::{Bounds, leading_number, write_branch_element, write_leaf_element};
 pub use page::{
     BranchElement, BucketHeader, LeafElement, Page, PageError, PageFault, PageHeader, PageKind,
-    freelist_image, freelist_pages, parse_freelist, parse_page,
+    freelist_image, freelist_pages, parse_freelist, parse_linked_page, parse_page,
 };
 
 /// The index of a page in the file (bbolt's `pgid`).

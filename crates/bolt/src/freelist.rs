@@ -12,6 +12,8 @@
 //! To shrink the file, a sweep ([`mod@crate::sweep`]) empties a region at its end. Pages in that region are only
 //! allocated if there is no space earlier in the file.
 //!
+//! Freed pages that a recovery point needs are *held* before they become pending ([`crate::recovery`]).
+//!
 //! None of this state needs to survive a crash, because every unreachable page is free after a restart.
 //!
 //! Source: bbolt `internal/freelist`, `db.go` (`freePages`).
@@ -19,6 +21,8 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use crate::format::{PageId, TxId};
+use crate::recovery::RecoveryPoints;
+use crate::snapshot::Snapshot;
 
 /// A run of contiguous pages: the first page id and the number of pages.
 pub(crate) type Span = (PageId, u64);
@@ -43,6 +47,9 @@ pub(crate) struct Freelist {
     allocated_by: HashMap<PageId, TxId>,
     /// When `allocated_by` grows beyond this size, entries that are older than every open reader are removed.
     prune_threshold: usize,
+    pub(crate) points: RecoveryPoints,
+    /// The open readers at the last call of [`Freelist::release`]. Readers that started later see no freed page.
+    readers: Vec<TxId>,
 }
 
 /// The map of page allocations (`Freelist::allocated_by`) is pruned when it grows too large. After it has been pruned
@@ -50,7 +57,7 @@ pub(crate) struct Freelist {
 const MIN_PRUNE_THRESHOLD: usize = 4096;
 
 /// The pages that one transaction freed, and that open readers may still need.
-struct Pending {
+pub(crate) struct Pending {
     freed_by: TxId,
     /// Each run of freed pages, with the id of the transaction that allocated it. The id is 0 if the pages were
     /// allocated before the oldest open reader started.
@@ -59,6 +66,18 @@ struct Pending {
     /// transaction `freed_by`. This reader can see all pages in `spans`, so they need not be checked again until it
     /// ends.
     newest_reader: Option<TxId>,
+}
+
+impl Pending {
+    pub(crate) fn page_count(&self) -> u64 {
+        self.spans.iter().map(|(_, (_, count))| count).sum()
+    }
+
+    /// Removes and returns the runs of pages for which `is_taken` returns `true`.
+    pub(crate) fn split_off(&mut self, mut is_taken: impl FnMut(Span) -> bool) -> Self {
+        let spans = self.spans.extract_if(.., |(_, span)| is_taken(*span)).collect();
+        Self { freed_by: self.freed_by, spans, newest_reader: None }
+    }
 }
 
 impl Freelist {
@@ -71,9 +90,9 @@ impl Freelist {
         list
     }
 
-    /// Number of free pages.
+    /// Number of free pages, including those that are held for recovery points.
     pub(crate) fn free_count(&self) -> u64 {
-        self.free_count
+        self.free_count + self.points.held_count()
     }
 
     /// Number of pending pages.
@@ -83,6 +102,33 @@ impl Freelist {
 
     /// Allocates `count` contiguous pages. Returns `None` if no free run is long enough.
     pub(crate) fn take(&mut self, count: u64) -> Option<PageId> {
+        loop {
+            let taken = self.take_free(count);
+            if taken.is_some() || !self.points.holds_too_much() {
+                return taken;
+            }
+            self.give_up_recovery_point();
+        }
+    }
+
+    /// Makes `state` a recovery point if one is due, and gives up the oldest one if there are then too many.
+    pub(crate) fn advance_recovery_points(&mut self, state: &Snapshot) {
+        self.points.add_if_due(state);
+        if self.points.has_too_many() {
+            self.give_up_recovery_point();
+        }
+    }
+
+    /// Releases the pages that the oldest recovery point holds. Returns `false` if there is no recovery point.
+    pub(crate) fn give_up_recovery_point(&mut self) -> bool {
+        let Some(held) = self.points.remove_oldest() else { return false };
+        self.pending_count += held.iter().map(Pending::page_count).sum::<u64>();
+        self.pending.extend(held);
+        self.release(&self.readers.clone());
+        true
+    }
+
+    fn take_free(&mut self, count: u64) -> Option<PageId> {
         if count == 1 {
             return self.take_one();
         }
@@ -237,11 +283,13 @@ impl Freelist {
         allocated: &[Span],
         oldest_reader: Option<TxId>,
     ) {
-        self.pending_count += freed.iter().map(|(_, count)| count).sum::<u64>();
         let spans: Vec<_> =
             freed.into_iter().map(|span| (self.allocated_by.remove(&span.0).unwrap_or(0), span)).collect();
-        if !spans.is_empty() {
-            self.pending.push(Pending { freed_by: txid, spans, newest_reader: None });
+        let mut freed = Pending { freed_by: txid, spans, newest_reader: None };
+        self.points.commit(&mut freed, allocated);
+        if !freed.spans.is_empty() {
+            self.pending_count += freed.page_count();
+            self.pending.push(freed);
         }
         let Some(oldest_reader) = oldest_reader else {
             self.allocated_by.clear();
@@ -258,6 +306,7 @@ impl Freelist {
     /// Makes freed pages reusable if no open reader can see them. `readers` holds the readers' transaction ids in
     /// ascending order.
     pub(crate) fn release(&mut self, readers: &[TxId]) {
+        readers.clone_into(&mut self.readers);
         for mut pending in std::mem::take(&mut self.pending) {
             let before = readers.partition_point(|reader| *reader < pending.freed_by);
             let newest_reader = readers[..before].last().copied();
@@ -279,9 +328,13 @@ impl Freelist {
         }
     }
 
-    /// Returns the contents of a persisted freelist: all free and pending pages, plus `freed`, in ascending order.
+    /// Returns the contents of a persisted freelist: all free, held and pending pages, plus `freed`, in ascending order.
     pub(crate) fn all_ids(&self, freed: &[Span]) -> Vec<PageId> {
-        let pending = self.pending.iter().flat_map(|pending| pending.spans.iter().map(|(_, span)| *span));
+        let pending = self
+            .pending
+            .iter()
+            .chain(self.points.held())
+            .flat_map(|pending| pending.spans.iter().map(|(_, span)| *span));
         let free = self.runs.iter().map(|(start, length)| (*start, *length)).chain([self.current]);
         let spans = free.chain(pending).chain(freed.iter().copied());
         let mut ids: Vec<PageId> = spans.flat_map(|(start, count)| start..start + count).collect();

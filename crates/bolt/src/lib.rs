@@ -6,11 +6,16 @@
 //! - [`ReadTx::check`] checks consistency, [`ReadTx::copy_to`] copies a database that is in use, and [`compact_into`]
 //!   defragments it into a new file.
 //! - [`Sweep`] and [`Db::cut`] shrink the file while it is in use.
+//! - [`Db::add_checksums`] adds checksums to the pages of other writers, [`Db::scrub`] verifies the pages on the disk,
+//!   and [`Db::damage`] lists the damaged pages that any operation has found.
+//! - [`Db::keep_recovery_points`] and [`stored_states`] give access to earlier states of a damaged file.
 //!
 //! Invariants:
 //! - A page that is reachable from a committed state is never overwritten while a reader or crash recovery could still
 //!   need that state.
 //! - After a crash, the file opens at the last committed transaction, or at the one whose commit was in progress.
+//! - A page with a checksum is verified before its first use, and each time it is rewritten or copied. A commit therefore
+//!   never computes a new checksum over damaged bytes that had one.
 //! - No file contents can cause a panic, an out-of-bounds read or an infinite loop.
 //! - After a failed write or fsync, nothing more is written ([`Error::Poisoned`]).
 //!
@@ -33,9 +38,13 @@ mod open;
 mod reach;
 mod read;
 mod rebalance;
+mod recovery;
 mod released_names;
+mod scrub;
+mod seal;
 mod snapshot;
 mod sweep;
+mod verified;
 mod write;
 
 pub use check::Fault;
@@ -43,8 +52,11 @@ pub use commit::CommitStats;
 pub use compact::{COMPACT_FILL_PERCENT, compact_into};
 pub use copy::CopyReader;
 pub use cursor::{Cursor, Item, Value};
-pub use db::{Db, Options, Stats};
+pub use db::{Checksums, Db, Options, Stats};
 pub use error::{Error, OpenError};
 pub use read::{Bucket, Iter, ReadTx};
+pub use recovery::stored_states;
+pub use scrub::Scrub;
 pub use sweep::Sweep;
+pub use verified::MAX_DAMAGED_PAGES;
 pub use write::{BucketMut, DEFAULT_FILL_PERCENT, Visit, WriteTx};

@@ -6,13 +6,15 @@
 //! held by reference in the arena (a *shared* value). The key is then followed by the value's index in the arena's list
 //! of shared values.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
 
 use crate::format::{
-    ELEMENT_BYTES, FLAG_BRANCH, FLAG_LEAF, PAGE_HEADER_BYTES, Page, PageError, PageFault, PageHeader, PageId,
-    u64_at, write_branch_element, write_leaf_element,
+    BucketHeader, CHECKSUM_BYTES, Checksum, ELEMENT_BYTES, FLAG_BRANCH, FLAG_LEAF, Link, PAGE_HEADER_BYTES,
+    Page, PageError, PageFault, PageHeader, PageId, Table, table_entry_at, u64_at, write_branch_element,
+    write_leaf_element,
 };
 use crate::snapshot::Snapshot;
 
@@ -134,8 +136,9 @@ pub(crate) struct BranchEntry {
     pub(crate) key_len: u16,
     /// The child's node, if it is in memory.
     pub(crate) node: Option<NodeId>,
-    /// The child's page id. Ignored if `node` is set.
-    pub(crate) child: PageId,
+    /// The child's page. Ignored if `node` is set. A page that this transaction writes has no checksum here, because it
+    /// is not known until the page is serialised.
+    pub(crate) child: Link,
 }
 
 /// The index of a node within its transaction.
@@ -173,13 +176,23 @@ impl Body {
         PAGE_HEADER_BYTES + (0..self.len()).map(|index| self.entry_size(index)).sum::<usize>()
     }
 
-    /// Returns the number of bytes that one entry occupies in a page.
+    /// Returns the number of bytes that one entry occupies in a page, including its entry in the table of checksums.
     pub(crate) fn entry_size(&self, index: usize) -> usize {
         ELEMENT_BYTES
             + match self {
-                Self::Leaf(entries) => entries[index].len(),
-                Self::Branch(entries) => usize::from(entries[index].key_len),
+                Self::Leaf(entries) => {
+                    entries[index].len() + CHECKSUM_BYTES * usize::from(entries[index].is_bucket)
+                }
+                Self::Branch(entries) => usize::from(entries[index].key_len) + CHECKSUM_BYTES,
             }
+    }
+
+    /// Returns whether a page with the entries in `range` ends in a table of checksums.
+    pub(crate) fn has_table(&self, range: std::ops::Range<usize>) -> bool {
+        match self {
+            Self::Leaf(entries) => entries[range].iter().any(|entry| entry.is_bucket),
+            Self::Branch(_) => true,
+        }
     }
 
     fn key_location(&self, index: usize) -> (Location, u16) {
@@ -195,6 +208,8 @@ pub(crate) struct Nodes {
     pub(crate) base: Arc<Snapshot>,
     pub(crate) arena: Arena,
     list: Vec<Node>,
+    /// The checksums of the root pages of the buckets in the loaded leaves. A [`LeafEntry`] has no space for them.
+    bucket_roots: HashMap<PageId, Checksum>,
 }
 
 impl std::ops::Index<NodeId> for Nodes {
@@ -213,7 +228,7 @@ impl std::ops::IndexMut<NodeId> for Nodes {
 
 impl Nodes {
     pub(crate) fn new(base: Arc<Snapshot>, arena: Arena) -> Self {
-        Self { base, arena, list: Vec::new() }
+        Self { base, arena, list: Vec::new(), bucket_roots: HashMap::new() }
     }
 
     pub(crate) fn add(&mut self, body: Body, origin: Option<(PageId, u64)>) -> NodeId {
@@ -221,12 +236,26 @@ impl Nodes {
         NodeId(self.list.len() as u32 - 1)
     }
 
-    /// Loads page `id` as a node.
-    pub(crate) fn load(&mut self, id: PageId) -> Result<NodeId, PageError> {
-        let (header, bytes) = self.base.raw(id)?;
-        let page = Page::of(bytes, header, id)?;
-        let body = entries_of(&page, Location::in_file(id as usize * self.base.page_size()))?;
-        Ok(self.add(body, Some((id, u64::from(header.overflow) + 1))))
+    /// Loads a page as a node. Its checksum is always verified, because the commit will compute a new one over these
+    /// bytes, and that would hide any damage for good.
+    pub(crate) fn load(&mut self, link: Link) -> Result<NodeId, PageError> {
+        self.base.verify(link)?;
+        let (header, bytes) = self.base.raw(link.id)?;
+        let page = Page::of(bytes, header, link)?;
+        let body = entries_of(&page, Location::in_file(link.id as usize * self.base.page_size()))?;
+        if let Body::Leaf(entries) = &body {
+            for (index, _) in entries.iter().enumerate().filter(|(_, entry)| entry.is_bucket) {
+                let root = page.bucket_link(index)?;
+                self.bucket_roots.extend(root.checksum.map(|checksum| (root.id, checksum)));
+            }
+        }
+        Ok(self.add(body, Some((link.id, u64::from(header.overflow) + 1))))
+    }
+
+    /// Returns the link to the root page of the bucket in an entry of a leaf node. Its id is 0 if the bucket is inline.
+    pub(crate) fn bucket_link(&self, entry: &LeafEntry) -> Link {
+        let id = BucketHeader::parse(self.value(entry), 0).map_or(0, |header| header.root);
+        Link { id, checksum: self.bucket_roots.get(&id).copied() }
     }
 
     /// Loads the page of an inline bucket as a node.
@@ -331,7 +360,7 @@ impl Nodes {
                 Body::Branch(entries) => {
                     let entry = &entries[at];
                     assert!(entry.node.is_none(), "children are written before their parent");
-                    write_branch_element(page, index, position, usize::from(entry.key_len), entry.child);
+                    write_branch_element(page, index, position, usize::from(entry.key_len), entry.child.id);
                     (entry.location, usize::from(entry.key_len), &[][..])
                 }
             };
@@ -349,6 +378,35 @@ impl Nodes {
         }
         flush(page, run, &[]);
         page[position..].fill(0);
+    }
+
+    /// Adds the table of checksums to a page that [`Nodes::write_page`] has serialised. `written` must hold the
+    /// checksums of the page's children that this transaction writes.
+    pub(crate) fn write_table(
+        &self,
+        node: NodeId,
+        range: std::ops::Range<usize>,
+        written: &HashMap<PageId, Checksum>,
+        page: &mut [u8],
+    ) -> Table {
+        let mut table = Table::Complete;
+        let mut add = |(index, link): (usize, Link)| {
+            let checksum = link.checksum.or_else(|| written.get(&link.id).copied());
+            Checksum::write(checksum, page, table_entry_at(page.len(), index));
+            if link.id != 0 && !checksum.is_some_and(Checksum::is_complete) {
+                table = Table::Partial;
+            }
+        };
+        match &self[node].body {
+            Body::Branch(entries) => {
+                entries[range].iter().map(|entry| entry.child).enumerate().for_each(&mut add)
+            }
+            Body::Leaf(entries) => {
+                let buckets = entries[range].iter().filter(|entry| entry.is_bucket);
+                buckets.map(|entry| self.bucket_link(entry)).enumerate().for_each(&mut add);
+            }
+        }
+        table
     }
 }
 
@@ -378,12 +436,13 @@ fn entries_of(page: &Page<'_>, start: Location) -> Result<Body, PageError> {
         return Err(PageFault::Empty.on(page.id()));
     }
     let entry = |index| {
-        page.branch(index).map(|element| BranchEntry {
+        let element = page.branch(index)?;
+        Ok(BranchEntry {
             location: start.plus(element.position),
             key_len: element.key.len() as u16,
             node: None,
-            child: element.child,
+            child: page.link(index)?,
         })
     };
-    Ok(Body::Branch((0..count).map(entry).collect::<Result<_, _>>()?))
+    Ok(Body::Branch((0..count).map(entry).collect::<Result<_, PageError>>()?))
 }

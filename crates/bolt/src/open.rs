@@ -5,7 +5,7 @@ use std::io;
 use env::File;
 use thiserror::Error;
 
-use crate::format::{FLAG_LEAF, MIN_PAGE_SIZE, Meta, MetaError, PageHeader, freelist_image};
+use crate::format::{FLAG_LEAF, MIN_PAGE_SIZE, Meta, MetaError, PageHeader, Seal, freelist_image};
 
 /// The reason why no valid meta page was found.
 #[derive(Debug, Error)]
@@ -19,43 +19,43 @@ pub(crate) enum MetaReadError {
 /// A function that fills a buffer from an offset. It may read fewer bytes only at the end of the file.
 pub(crate) type ReadAt<'a> = &'a mut dyn FnMut(&mut [u8], u64) -> io::Result<usize>;
 
-/// Returns the valid meta page with the higher transaction id.
+/// Returns the valid meta page with the higher transaction id, and its seal.
 ///
 /// The page size is read from meta page 0. If that page is corrupt, every possible page size is tried to find meta page
 /// 1.
-pub(crate) fn choose_meta(read: ReadAt<'_>) -> Result<Meta, MetaReadError> {
+pub(crate) fn choose_meta(read: ReadAt<'_>) -> Result<(Meta, Seal), MetaReadError> {
     let first = meta_at(read, 0)?;
     let second = match first {
-        Ok(first) => meta_at(read, u64::from(first.page_size))?,
+        Ok((first, _)) => meta_at(read, u64::from(first.page_size))?,
         Err(_) => search_second(read)?,
     };
     let second = second.and_then(|second| match first {
-        Ok(first) if first.page_size != second.page_size => Err(MetaError::NotADatabase),
+        Ok((first, _)) if first.page_size != second.0.page_size => Err(MetaError::NotADatabase),
         _ => Ok(second),
     });
     match (first, second) {
-        (Ok(first), Ok(second)) => Ok(if second.txid > first.txid { second } else { first }),
+        (Ok(first), Ok(second)) => Ok(if second.0.txid > first.0.txid { second } else { first }),
         (Ok(meta), Err(_)) | (Err(_), Ok(meta)) => Ok(meta),
         (Err(error), Err(_)) => Err(error.into()),
     }
 }
 
-fn search_second(read: ReadAt<'_>) -> io::Result<Result<Meta, MetaError>> {
+fn search_second(read: ReadAt<'_>) -> io::Result<Result<(Meta, Seal), MetaError>> {
     for shift in 0..=14 {
         let offset = (MIN_PAGE_SIZE as u64) << shift;
-        if let Ok(meta) = meta_at(read, offset)?
+        if let Ok((meta, seal)) = meta_at(read, offset)?
             && u64::from(meta.page_size) == offset
         {
-            return Ok(Ok(meta));
+            return Ok(Ok((meta, seal)));
         }
     }
     Ok(Err(MetaError::NotADatabase))
 }
 
-fn meta_at(read: ReadAt<'_>, offset: u64) -> io::Result<Result<Meta, MetaError>> {
+fn meta_at(read: ReadAt<'_>, offset: u64) -> io::Result<Result<(Meta, Seal), MetaError>> {
     let mut page = [0; MIN_PAGE_SIZE];
     let count = read(&mut page, offset)?;
-    Ok(Meta::parse(&page[..count]))
+    Ok(Meta::parse(&page[..count]).map(|meta| (meta, Seal::parse(&page[..count]))))
 }
 
 /// Returns whether the file has never been initialised: it is empty, or [`initialize`] was interrupted before it wrote

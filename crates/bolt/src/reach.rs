@@ -2,9 +2,10 @@
 //! to check consistency.
 //!
 //! The traversal uses an explicit stack instead of recursion, and makes no more visits than the file has pages, so it
-//! terminates on any input.
+//! terminates on any input. It does not read a leaf whose checksum shows that it contains no buckets, so in a file with
+//! checksums it reads little more than the branch pages.
 
-use crate::format::{BucketHeader, Page, PageError, PageFault, PageId};
+use crate::format::{Link, Page, PageError, PageFault, PageId};
 use crate::read::Bucket;
 use crate::snapshot::Snapshot;
 
@@ -62,53 +63,51 @@ impl PageSet {
     }
 }
 
-/// Calls `visit` with the first page id and page count of each page in the tree at `root`, including nested buckets. If
+/// Calls `visit` with the link and page count of each page in the tree at `root`, including nested buckets. If
 /// `visit` returns `false`, the page's children are skipped. Fails if there are more visits than the database has
 /// pages.
 pub(crate) fn for_each_span(
     snapshot: &Snapshot,
-    root: PageId,
-    mut visit: impl FnMut(PageId, u64) -> Result<bool, PageError>,
+    root: Link,
+    mut visit: impl FnMut(Link, u64) -> Result<bool, PageError>,
 ) -> Result<(), PageError> {
     let mut waiting = vec![root];
     let mut visits = 0;
-    while let Some(id) = waiting.pop() {
+    while let Some(link) = waiting.pop() {
         visits += 1;
         if visits > snapshot.meta.high_water {
-            return Err(PageFault::MultipleReferences.on(id));
+            return Err(PageFault::MultipleReferences.on(link.id));
         }
-        let (header, bytes) = snapshot.raw(id)?;
-        if !visit(id, u64::from(header.overflow) + 1)? {
+        if !visit(link, snapshot.span(link)?)? || link.is_plain_leaf() {
             continue;
         }
-        let page = Page::of(bytes, header, id)?;
+        let page = snapshot.page(link)?;
         if page.is_leaf() {
             for index in 0..page.count() {
-                let element = page.leaf(index)?;
-                if element.is_bucket {
-                    waiting.extend(nested_root(snapshot, element.value, id)?);
+                if page.leaf(index)?.is_bucket {
+                    waiting.extend(nested_root(snapshot, &page, index)?);
                 }
             }
         } else {
             // Push in reverse, so that the children are popped in key order and the file is read forwards.
             for index in (0..page.count()).rev() {
-                waiting.push(page.branch(index)?.child);
+                waiting.push(page.link(index)?);
             }
         }
     }
     Ok(())
 }
 
-/// Returns the root page of the bucket encoded in `value`, or `None` if the bucket is inline.
-fn nested_root(snapshot: &Snapshot, value: &[u8], holder: PageId) -> Result<Option<PageId>, PageError> {
-    let header = BucketHeader::parse(value, holder)?;
-    if header.root != 0 {
-        return Ok(Some(header.root));
+/// Returns the root page of the bucket in element `index` of `leaf`, or `None` if the bucket is inline.
+fn nested_root(snapshot: &Snapshot, leaf: &Page<'_>, index: usize) -> Result<Option<Link>, PageError> {
+    let bucket = Bucket::parse(snapshot, leaf, index)?;
+    if bucket.root_page() != 0 {
+        return Ok(Some(bucket.root_link()));
     }
-    let page = Bucket::parse(snapshot, value, holder)?.first_page()?;
+    let page = bucket.first_page()?;
     for index in 0..page.count() {
         if page.leaf(index)?.is_bucket {
-            return Err(PageFault::BucketInInline.on(holder));
+            return Err(PageFault::BucketInInline.on(leaf.id()));
         }
     }
     Ok(None)
@@ -117,24 +116,44 @@ fn nested_root(snapshot: &Snapshot, value: &[u8], holder: PageId) -> Result<Opti
 /// Returns all pages in use: the meta pages, the persisted freelist and every page reachable from the root. Fails if a
 /// page is referenced twice.
 pub(crate) fn pages_in_use(snapshot: &Snapshot) -> Result<PageSet, PageError> {
-    let meta = &snapshot.meta;
-    let mut used = PageSet::new(meta.high_water);
+    let mut used = PageSet::new(snapshot.meta.high_water);
     used.insert(0);
     used.insert(1);
-    let mut mark = |id: PageId, count: u64| {
-        for page in id..id + count {
+    let mut mark = |link: Link, count: u64| {
+        for page in link.id..link.id + count {
             if !used.insert(page) {
                 return Err(PageFault::MultipleReferences.on(page));
             }
         }
         Ok(true)
     };
-    if meta.freelist != crate::format::FREELIST_NOT_PERSISTED {
-        let (header, _) = snapshot.raw(meta.freelist)?;
-        mark(meta.freelist, u64::from(header.overflow) + 1)?;
+    if let Some(freelist) = snapshot.freelist() {
+        mark(freelist, snapshot.span(freelist)?)?;
     }
-    for_each_span(snapshot, meta.root, mark)?;
+    for_each_span(snapshot, snapshot.root(), mark)?;
     Ok(used)
+}
+
+/// Returns the links to all pages that have a checksum, in ascending order. Fails if two of them overlap.
+pub(crate) fn checked_pages(snapshot: &Snapshot) -> Result<Vec<Link>, PageError> {
+    let mut links: Vec<Link> =
+        snapshot.freelist().filter(|link| link.checksum.is_some()).into_iter().collect();
+    if snapshot.root().checksum.is_some() {
+        // No page under an unchecked page has a checksum.
+        for_each_span(snapshot, snapshot.root(), |link, _| {
+            links.extend(link.checksum.map(|_| link));
+            Ok(link.checksum.is_some())
+        })?;
+    }
+    links.sort_unstable_by_key(|link| link.id);
+    let mut end = 0;
+    for link in &links {
+        if link.id < end {
+            return Err(PageFault::MultipleReferences.on(link.id));
+        }
+        end = link.id + snapshot.span(*link)?;
+    }
+    Ok(links)
 }
 
 #[cfg(test)]

@@ -5,10 +5,11 @@ use std::sync::Arc;
 use crate::cursor::{Cursor, Value};
 use crate::error::Error;
 use crate::format::{
-    BUCKET_HEADER_BYTES, Bounds, BucketHeader, MAX_DEPTH, Meta, MetaError, Page, PageError, PageFault,
-    PageId, leading_number,
+    BUCKET_HEADER_BYTES, Bounds, BucketHeader, Checksum, Link, MAX_DEPTH, Meta, MetaError, Page, PageError,
+    PageFault, PageId, leading_number,
 };
 use crate::snapshot::{Image, Snapshot};
+use crate::verified::Verified;
 
 /// The maximum number of keys that a batch lookup prefetches per page. More would not help, because this many
 /// prefetches already load most of the page into the CPU cache.
@@ -26,7 +27,7 @@ pub struct ReadTx {
 impl ReadTx {
     /// Creates a read transaction over an in-memory database, such as the contents of a snapshot file.
     pub fn from_image(bytes: Vec<u8>) -> Result<Self, MetaError> {
-        let meta = crate::open::choose_meta(&mut |buffer, offset| {
+        let (meta, seal) = crate::open::choose_meta(&mut |buffer, offset| {
             let start = (offset as usize).min(bytes.len());
             let count = buffer.len().min(bytes.len() - start);
             buffer[..count].copy_from_slice(&bytes[start..start + count]);
@@ -43,7 +44,9 @@ impl ReadTx {
                 value: meta.high_water,
             });
         }
-        Ok(Self { snapshot: Arc::new(Snapshot::new(Arc::new(Image(bytes)), None, meta)) })
+        let snapshot =
+            Snapshot::new(Arc::new(Image(bytes)), None, (meta, seal), Verified::new(meta.high_water));
+        Ok(Self { snapshot: Arc::new(snapshot) })
     }
 
     /// Returns the id of the transaction that committed this state.
@@ -60,6 +63,22 @@ impl ReadTx {
     /// size.
     pub fn size_bytes(&self) -> u64 {
         self.snapshot.size_bytes()
+    }
+
+    /// Returns whether every page in use has a checksum.
+    pub fn has_all_checksums(&self) -> bool {
+        self.snapshot.root().is_complete()
+    }
+
+    /// Verifies every page that has a checksum, even if that was done before. Stops at the first damaged page.
+    pub fn verify_checksums(&self) -> Result<(), PageError> {
+        /// The number of pages that are read ahead together.
+        const BATCH: usize = 256;
+        for links in crate::reach::checked_pages(&self.snapshot)?.chunks(BATCH) {
+            self.snapshot.will_need(links.iter().copied());
+            links.iter().try_for_each(|link| self.snapshot.verify(*link))?;
+        }
+        Ok(())
     }
 
     /// Returns the root bucket, which contains the top-level buckets.
@@ -87,6 +106,8 @@ impl ReadTx {
 pub struct Bucket<'tx> {
     snapshot: &'tx Snapshot,
     header: BucketHeader,
+    /// The checksum of the root page.
+    checksum: Option<Checksum>,
     /// The only page of an inline bucket.
     inline: Option<Page<'tx>>,
 }
@@ -94,21 +115,22 @@ pub struct Bucket<'tx> {
 impl<'tx> Bucket<'tx> {
     pub(crate) fn root_of(snapshot: &'tx Snapshot) -> Self {
         let header = BucketHeader { root: snapshot.meta.root, sequence: snapshot.meta.root_sequence };
-        Self { snapshot, header, inline: None }
+        Self { snapshot, header, checksum: snapshot.seal.root, inline: None }
     }
 
-    /// Parses the bucket encoded in `value`. `holder` is the leaf page that contains the value.
-    pub(crate) fn parse(
-        snapshot: &'tx Snapshot,
-        value: &'tx [u8],
-        holder: PageId,
-    ) -> Result<Self, PageError> {
+    /// Parses the bucket in element `index` of `leaf`.
+    pub(crate) fn parse(snapshot: &'tx Snapshot, leaf: &Page<'tx>, index: usize) -> Result<Self, PageError> {
+        let (value, holder) = (leaf.leaf(index)?.value, leaf.id());
         let header = BucketHeader::parse(value, holder)?;
         let inline = match header.root {
             0 => Some(Page::inline(&value[BUCKET_HEADER_BYTES..], holder)?),
             _ => None,
         };
-        Ok(Self { snapshot, header, inline })
+        Ok(Self { snapshot, header, checksum: leaf.bucket_link(index)?.checksum, inline })
+    }
+
+    pub(crate) fn root_link(&self) -> Link {
+        Link { id: self.header.root, checksum: self.checksum }
     }
 
     pub(crate) fn snapshot(&self) -> &'tx Snapshot {
@@ -128,19 +150,20 @@ impl<'tx> Bucket<'tx> {
     pub(crate) fn first_page(&self) -> Result<Page<'tx>, PageError> {
         match self.inline {
             Some(page) => Ok(page),
-            None => self.snapshot.page(self.header.root),
+            None => self.snapshot.page(self.root_link()),
         }
     }
 
     /// Returns the value of `key`, or `None` if the key does not exist or holds a bucket.
     pub fn get(&self, key: &[u8]) -> Result<Option<&'tx [u8]>, Error> {
-        Ok(self.find(key)?.filter(|found| !found.is_bucket).map(|found| found.value))
+        Ok(self.leaf_for(key)?.found(key)?.filter(|found| !found.is_bucket).map(|found| found.value))
     }
 
     /// Returns the nested bucket `name`, or `None` if the key does not exist or holds a plain value.
     pub fn bucket(&self, name: &[u8]) -> Result<Option<Bucket<'tx>>, Error> {
-        Ok(match self.find(name)? {
-            Some(found) if found.is_bucket => Some(Bucket::parse(self.snapshot, found.value, found.holder)?),
+        let leaf = self.leaf_for(name)?;
+        Ok(match leaf.found(name)? {
+            Some(found) if found.is_bucket => Some(Bucket::parse(self.snapshot, &leaf.page, found.index)?),
             _ => None,
         })
     }
@@ -183,7 +206,7 @@ impl<'tx> Bucket<'tx> {
                 }
                 while let Some((first, others)) = group.split_first() {
                     let (child, bounds) = step.child(key(first))?;
-                    self.snapshot.prefetch(child);
+                    self.snapshot.prefetch(child.id);
                     // Find the following keys that lead to the same child. `bounds` is `None` for the last child of a
                     // branch, which has no upper bound, so all greater keys lead to it.
                     let follows = |other: &&Wanted| {
@@ -216,11 +239,13 @@ impl<'tx> Bucket<'tx> {
         }
     }
 
-    fn find(&self, key: &[u8]) -> Result<Option<Found<'tx>>, PageError> {
+    /// Returns the leaf that covers `key`.
+    #[inline]
+    fn leaf_for(&self, key: &[u8]) -> Result<SearchStep<'tx>, PageError> {
         let mut step = self.top()?;
         for _ in 0..MAX_DEPTH {
             if step.page.is_leaf() {
-                return step.found(key);
+                return Ok(step);
             }
             let (child, bounds) = step.child(key)?;
             step = SearchStep { page: self.snapshot.page(child)?, bounds };
@@ -250,9 +275,9 @@ struct SearchStep<'tx> {
 impl<'tx> SearchStep<'tx> {
     /// Returns the child of this branch page that covers `key`, and the bounds of that child's keys.
     #[inline(always)]
-    fn child(&self, key: &[u8]) -> Result<(PageId, Option<Bounds>), PageError> {
+    fn child(&self, key: &[u8]) -> Result<(Link, Option<Bounds>), PageError> {
         let index = self.page.child_index_within(key, self.bounds)?;
-        Ok((self.page.branch(index)?.child, self.page.bounds_below(index)?))
+        Ok((self.page.link(index)?, self.page.bounds_below(index)?))
     }
 
     /// Looks up `key` in this leaf page.
@@ -260,7 +285,7 @@ impl<'tx> SearchStep<'tx> {
     fn found(&self, key: &[u8]) -> Result<Option<Found<'tx>>, PageError> {
         let Ok(index) = self.page.search_within(key, self.bounds)? else { return Ok(None) };
         let element = self.page.leaf(index)?;
-        Ok(Some(Found { value: element.value, is_bucket: element.is_bucket, holder: self.page.id() }))
+        Ok(Some(Found { value: element.value, is_bucket: element.is_bucket, index }))
     }
 }
 
@@ -268,8 +293,8 @@ impl<'tx> SearchStep<'tx> {
 struct Found<'tx> {
     value: &'tx [u8],
     is_bucket: bool,
-    /// The leaf page that contains the value.
-    holder: PageId,
+    /// The index of the element in its leaf.
+    index: usize,
 }
 
 /// An iterator over the keys and values of a bucket, in key order.

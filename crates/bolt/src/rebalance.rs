@@ -156,7 +156,7 @@ impl Trees {
             self.nodes[child].unbalanced = false;
             return Ok(index + 1);
         }
-        let is_empty = body.len() == 0;
+        let (is_empty, is_valid) = (body.len() == 0, body.len() >= min_entries);
         self.nodes[parent].unbalanced = true;
         if is_empty {
             self.free_origin(child);
@@ -169,7 +169,11 @@ impl Trees {
             return Ok(index + 1);
         }
         let left = index.saturating_sub(1);
-        let (into, from) = (self.child_node(parent, left)?, self.child_node(parent, left + 1)?);
+        let (into, from) = match (self.child_node(parent, left), self.child_node(parent, left + 1)) {
+            // Merging only saves space, so a damaged sibling need not fail the commit.
+            (Err(_), _) | (_, Err(_)) if is_valid => return Ok(index + 1),
+            (into, from) => (into?, from?),
+        };
         self.merge(into, from)?;
         self.remove_entry(parent, left + 1);
         self.rebalance_children(into, threshold)?;

@@ -15,11 +15,20 @@ use std::sync::Arc;
 
 use env::{File, Mapping};
 
-use crate::format::{Meta, PAGE_HEADER_BYTES, Page, PageError, PageFault, PageHeader, PageId};
+use crate::format::{
+    Checksum, FREELIST_NOT_PERSISTED, Link, Meta, PAGE_HEADER_BYTES, Page, PageError, PageFault, PageHeader,
+    PageId, Seal,
+};
+use crate::verified::Verified;
 
 /// Pages at most this far apart share one readahead request. The request also reads the pages in between. That costs
 /// little: they are few, and they may be overflow pages that are needed anyway.
 const MAX_READ_AHEAD_GAP: PageId = 16;
+/// A scan reads ahead at most this many pages of one long value. The rest is requested when the page is verified.
+const MAX_READ_AHEAD_SPAN: u64 = 16;
+/// A page with its overflow pages is requested from the disk in one piece if it has at least this many pages. For fewer
+/// pages, the system call would cost too much when they are cached.
+const MIN_READ_AHEAD_SPAN: u64 = 8;
 
 /// A committed state, shared by its readers. It stays readable as long as a reference to it exists.
 pub(crate) struct Snapshot {
@@ -28,6 +37,8 @@ pub(crate) struct Snapshot {
     /// the writer may be overwriting them. `None` for an in-memory database.
     pub(crate) file: Option<Arc<dyn File>>,
     pub(crate) meta: Meta,
+    pub(crate) seal: Seal,
+    pub(crate) verified: Verified,
     page_size: usize,
     /// The byte offset of the high-water mark.
     limit: usize,
@@ -38,11 +49,27 @@ impl Snapshot {
     ///
     /// # Panics
     /// If the map is smaller than the database.
-    pub(crate) fn new(map: Arc<dyn Mapping>, file: Option<Arc<dyn File>>, meta: Meta) -> Self {
+    pub(crate) fn new(
+        map: Arc<dyn Mapping>,
+        file: Option<Arc<dyn File>>,
+        (meta, seal): (Meta, Seal),
+        verified: Verified,
+    ) -> Self {
         let page_size = meta.page_size as usize;
         let limit = meta.high_water as usize * page_size;
         assert!(limit <= map.len(), "the map must cover all pages up to the high-water mark");
-        Self { map, file, meta, page_size, limit }
+        Self { map, file, meta, seal, verified, page_size, limit }
+    }
+
+    /// Returns the link to the root page of the root bucket.
+    pub(crate) fn root(&self) -> Link {
+        Link { id: self.meta.root, checksum: self.seal.root }
+    }
+
+    /// Returns the link to the persisted freelist, if there is one.
+    pub(crate) fn freelist(&self) -> Option<Link> {
+        let id = self.meta.freelist;
+        (id != FREELIST_NOT_PERSISTED).then_some(Link { id, checksum: self.seal.freelist })
     }
 
     pub(crate) fn page_size(&self) -> usize {
@@ -66,7 +93,7 @@ impl Snapshot {
         unsafe { self.map.slice(offset, len) }
     }
 
-    /// Returns the header and the bytes of page `id`, including its overflow pages.
+    /// Returns the header and the bytes of page `id`, including its overflow pages. This verifies no checksum.
     #[inline(always)]
     pub(crate) fn raw(&self, id: PageId) -> Result<(PageHeader, &[u8]), PageError> {
         let high_water = self.meta.high_water;
@@ -89,23 +116,70 @@ impl Snapshot {
         Ok((header, bytes))
     }
 
+    /// Like [`Snapshot::raw`], but verifies the page's checksum unless that was done before.
+    #[inline(always)]
+    pub(crate) fn load(&self, link: Link) -> Result<(PageHeader, &[u8]), PageError> {
+        if !self.verified.contains(link.id) {
+            self.verify(link)?;
+        }
+        self.raw(link.id)
+    }
+
+    /// Verifies the page's checksum, if it has one, even if that was done before.
+    #[inline]
+    pub(crate) fn verify(&self, link: Link) -> Result<(), PageError> {
+        match link.checksum {
+            Some(checksum) => self.verify_checksum(link.id, checksum),
+            None => Ok(()),
+        }
+    }
+
+    #[inline(never)]
+    fn verify_checksum(&self, id: PageId, checksum: Checksum) -> Result<(), PageError> {
+        let pages = self.span(Link { id, checksum: Some(checksum) })?;
+        self.will_read(id, pages);
+        let bytes = self.bytes(id as usize * self.page_size, pages as usize * self.page_size);
+        checksum.verify(bytes, id).map_err(|error| self.verified.report(error))?;
+        self.verified.insert(id);
+        Ok(())
+    }
+
+    /// Returns the length of a page in pages, and checks that they are inside the database. The page is read only if it
+    /// has no checksum.
+    pub(crate) fn span(&self, link: Link) -> Result<u64, PageError> {
+        let Some(checksum) = link.checksum else { return Ok(u64::from(self.raw(link.id)?.0.overflow) + 1) };
+        let (id, pages, high_water) = (link.id, checksum.pages(), self.meta.high_water);
+        if id < 2 || id >= high_water || pages == 0 || pages > high_water - id {
+            return Err(self.verified.report(PageFault::OutOfBounds { high_water }.on(id)));
+        }
+        Ok(pages)
+    }
+
+    /// Announces that all of the `pages` pages at `id` are about to be read. Without this, each of them that is not
+    /// cached would cost a disk read of its own.
+    pub(crate) fn will_read(&self, id: PageId, pages: u64) {
+        if pages >= MIN_READ_AHEAD_SPAN {
+            self.map.will_need(id as usize * self.page_size, pages as usize * self.page_size);
+        }
+    }
+
     /// Asks the kernel to read these pages ahead, combining nearby pages into one request.
-    pub(crate) fn will_need(&self, pages: impl Iterator<Item = PageId>) {
+    pub(crate) fn will_need(&self, pages: impl Iterator<Item = Link>) {
         let advise = |first: PageId, last: PageId| {
             let pages = (last - first) as usize + 1;
             self.map.will_need(first as usize * self.page_size, pages * self.page_size);
         };
         let mut span: Option<(PageId, PageId)> = None;
-        for page in pages.filter(|page| *page < self.meta.high_water) {
+        for link in pages.filter(|link| link.id < self.meta.high_water) {
+            let page = link.id;
+            let end = page + link.checksum.map_or(1, Checksum::pages).clamp(1, MAX_READ_AHEAD_SPAN) - 1;
             span = match span {
-                Some((first, last)) if page > last && page - last <= MAX_READ_AHEAD_GAP => {
-                    Some((first, page))
-                }
+                Some((first, last)) if page > last && page - last <= MAX_READ_AHEAD_GAP => Some((first, end)),
                 before => {
                     if let Some((first, last)) = before {
                         advise(first, last);
                     }
-                    Some((page, page))
+                    Some((page, end))
                 }
             };
         }
@@ -122,11 +196,11 @@ impl Snapshot {
         }
     }
 
-    /// Returns the branch or leaf page `id`.
+    /// Returns a branch or leaf page, after verifying its checksum unless that was done before.
     #[inline(always)]
-    pub(crate) fn page(&self, id: PageId) -> Result<Page<'_>, PageError> {
-        let (header, bytes) = self.raw(id)?;
-        Page::of(bytes, header, id)
+    pub(crate) fn page(&self, link: Link) -> Result<Page<'_>, PageError> {
+        let (header, bytes) = self.load(link)?;
+        Page::of(bytes, header, link)
     }
 }
 
@@ -198,9 +272,9 @@ mod tests {
         tx.commit().unwrap();
         let mut image = Vec::new();
         db.read().copy_reader().read_to_end(&mut image).unwrap();
-        let meta = db.read().snapshot.meta;
+        let (meta, seal) = (db.read().snapshot.meta, db.read().snapshot.seal);
         let map = Arc::new(RecordingMap(Image(image), Mutex::default()));
-        let snapshot = Snapshot::new(map.clone(), None, meta);
+        let snapshot = Snapshot::new(map.clone(), None, (meta, seal), Verified::new(meta.high_water));
 
         let mut cursor = Bucket::root_of(&snapshot).bucket(b"b").unwrap().unwrap().cursor();
         let mut next = cursor.seek(&100_u32.to_be_bytes()).unwrap();

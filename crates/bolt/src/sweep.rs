@@ -19,7 +19,7 @@ use crate::commit::{GROWTH_BYTES, poison};
 use crate::cursor::Value;
 use crate::db::Db;
 use crate::error::Error;
-use crate::format::{MAX_DEPTH, Page, PageError, PageFault, PageId};
+use crate::format::{Link, MAX_DEPTH, Page, PageError, PageFault, PageId};
 use crate::freelist::Freelist;
 use crate::read::Bucket;
 use crate::snapshot::Snapshot;
@@ -71,6 +71,7 @@ impl WriteTx<'_> {
     /// # Errors
     /// If a page is corrupt. The sweep then counts as finished, but the transaction can still be committed.
     pub fn sweep(&mut self, sweep: &mut Sweep, pages: u64) -> Result<(), Error> {
+        while self.writer.freelist.give_up_recovery_point() {}
         self.writer.freelist.empty_from(Some(sweep.from));
         let base = self.trees.nodes.base.clone();
         let (mut pages, mut examine_budget, mut moves) = (pages, MAX_EXAMINED_PAGES, 0);
@@ -113,12 +114,12 @@ impl WriteTx<'_> {
 
 /// Returns the root page of the top-level bucket `name`, or of the root bucket if `name` is empty. Returns `None` if
 /// the bucket is inline or does not exist.
-fn root_page(base: &Snapshot, name: &[u8]) -> Result<Option<PageId>, Error> {
+fn root_page(base: &Snapshot, name: &[u8]) -> Result<Option<Link>, Error> {
     if name.is_empty() {
-        return Ok(Some(base.meta.root));
+        return Ok(Some(base.root()));
     }
     let bucket = Bucket::root_of(base).bucket(name)?;
-    Ok(bucket.map(|bucket| bucket.root_page()).filter(|root| *root != 0))
+    Ok(bucket.map(|bucket| bucket.root_link()).filter(|root| root.id != 0))
 }
 
 /// Returns the name of the first top-level bucket after `name`.
@@ -157,7 +158,7 @@ struct Search<'a> {
 impl<'a> Search<'a> {
     /// Searches a tree for pages to move, starting at `key`. If the budget for moving or examining pages runs out,
     /// returns `Break` with the key at which to resume.
-    fn tree(&mut self, root: PageId, key: &[u8]) -> Result<ControlFlow<Vec<u8>>, PageError> {
+    fn tree(&mut self, root: Link, key: &[u8]) -> Result<ControlFlow<Vec<u8>>, PageError> {
         if self.consider(root, key, false)?.is_break() {
             return Ok(ControlFlow::Break(key.to_vec()));
         }
@@ -169,15 +170,19 @@ impl<'a> Search<'a> {
     }
 
     /// Returns the number of branch levels in the tree. All leaves are at the same depth.
-    fn height(&self, root: PageId) -> Result<usize, PageError> {
+    fn height(&self, root: Link) -> Result<usize, PageError> {
         let mut page = self.base.page(root)?;
         for height in 0..MAX_DEPTH {
             if page.is_leaf() {
                 return Ok(height);
             }
-            page = self.base.page(page.branch(0)?.child)?;
+            let child = page.link(0)?;
+            if child.is_plain_leaf() {
+                return Ok(height + 1);
+            }
+            page = self.base.page(child)?;
         }
-        Err(PageFault::TooDeep.on(root))
+        Err(PageFault::TooDeep.on(root.id))
     }
 
     /// Searches the subtree of a branch page. `height` is the number of branch levels, including this page.
@@ -191,15 +196,15 @@ impl<'a> Search<'a> {
         let first = page.child_index(key)?;
         let is_last_branch = height == 1;
         for index in first..page.count() {
-            let element = page.branch(index)?;
+            let (element, child) = (page.branch(index)?, page.link(index)?);
             if index > first && (self.pages == 0 || self.examine_budget == 0) {
                 return Ok(ControlFlow::Break(element.key.to_vec()));
             }
-            if self.consider(element.child, element.key, is_last_branch)?.is_break() {
+            if self.consider(child, element.key, is_last_branch)?.is_break() {
                 return Ok(ControlFlow::Break(element.key.to_vec()));
             }
             if !is_last_branch {
-                let rest = self.below(self.base.page(element.child)?, key, height - 1)?;
+                let rest = self.below(self.base.page(child)?, key, height - 1)?;
                 if rest.is_break() {
                     return Ok(rest);
                 }
@@ -211,11 +216,11 @@ impl<'a> Search<'a> {
     /// Selects a page for moving if it is in the region being emptied and there is free space for it earlier in the
     /// file. Returns `Break` if no space is left after the moves that this transaction has already selected. The next
     /// transaction then considers this page again.
-    fn consider(&mut self, id: PageId, key: &[u8], is_leaf: bool) -> Result<ControlFlow<()>, PageError> {
-        if id < self.from {
+    fn consider(&mut self, link: Link, key: &[u8], is_leaf: bool) -> Result<ControlFlow<()>, PageError> {
+        if link.id < self.from {
             return Ok(ControlFlow::Continue(()));
         }
-        let pages = u64::from(self.base.raw(id)?.0.overflow) + 1;
+        let pages = self.base.span(link)?;
         if pages < self.too_long && self.freelist.has_space_before_end(pages, self.moves.div_ceil(pages)) {
             self.found.push(key.to_vec());
             self.moves += if is_leaf { pages } else { 0 };

@@ -14,8 +14,8 @@ use parking_lot::MutexGuard;
 use crate::db::{Db, Writer};
 use crate::error::Error;
 use crate::format::{
-    BUCKET_HEADER_BYTES, BucketHeader, FLAG_LEAF, MAX_DEPTH, MAX_KEY_BYTES, MAX_VALUE_BYTES, Meta,
-    PAGE_HEADER_BYTES, Page, PageError, PageFault, PageHeader, PageId,
+    BUCKET_HEADER_BYTES, BucketHeader, Checksum, FLAG_LEAF, Link, MAX_DEPTH, MAX_KEY_BYTES, MAX_VALUE_BYTES,
+    Meta, PAGE_HEADER_BYTES, Page, PageError, PageFault, PageHeader, PageId,
 };
 use crate::freelist::Span;
 use crate::node::{Body, BranchEntry, LeafEntry, Location, NodeId, Nodes};
@@ -62,6 +62,8 @@ pub(crate) struct BucketState {
     pub(crate) parent: BucketIndex,
     pub(crate) name: Vec<u8>,
     pub(crate) header: BucketHeader,
+    /// The checksum of the root page that the bucket had when it was opened.
+    checksum: Option<Checksum>,
     /// The location and length of the bucket's page, if the bucket was inline when it was opened.
     inline: Option<(Location, usize)>,
     /// The root node. It is loaded as soon as anything in the bucket changes.
@@ -85,12 +87,14 @@ impl BucketState {
         parent: BucketIndex,
         name: &[u8],
         header: BucketHeader,
+        checksum: Option<Checksum>,
         inline: Option<(Location, usize)>,
     ) -> Self {
         Self {
             parent,
             name: name.to_vec(),
             header,
+            checksum,
             inline,
             root: None,
             sequence_changed: false,
@@ -99,6 +103,11 @@ impl BucketState {
             hint: None,
             children: HashMap::new(),
         }
+    }
+
+    /// Returns the link to the root page in the last committed state. Must not be called during the commit.
+    pub(crate) fn root_link(&self) -> Link {
+        Link { id: self.header.root, checksum: self.checksum }
     }
 
     pub(crate) fn changed(&self) -> bool {
@@ -110,7 +119,7 @@ impl<'db> WriteTx<'db> {
     pub(crate) fn new(db: &'db Db, writer: MutexGuard<'db, Writer>, nodes: Nodes) -> Self {
         let meta = Meta { txid: nodes.base.meta.txid + 1, ..nodes.base.meta };
         let header = BucketHeader { root: meta.root, sequence: meta.root_sequence };
-        let buckets = vec![BucketState::new(ROOT, b"", header, None)];
+        let buckets = vec![BucketState::new(ROOT, b"", header, nodes.base.seal.root, None)];
         let trees = Trees { nodes, buckets, meta, freed: Vec::new(), deleted_roots: HashSet::new() };
         Self { db, writer, trees }
     }
@@ -295,9 +304,9 @@ pub(crate) enum TreeRef<'a> {
 }
 
 impl Trees {
-    fn page_ref(&self, id: PageId) -> Result<TreeRef<'_>, PageError> {
-        let location = Location::in_file((id as usize).wrapping_mul(self.nodes.base.page_size()));
-        Ok(TreeRef::Page(self.nodes.base.page(id)?, location))
+    fn page_ref(&self, link: Link) -> Result<TreeRef<'_>, PageError> {
+        let location = Location::in_file((link.id as usize).wrapping_mul(self.nodes.base.page_size()));
+        Ok(TreeRef::Page(self.nodes.base.page(link)?, location))
     }
 
     fn root_ref(&self, bucket: BucketIndex) -> Result<TreeRef<'_>, PageError> {
@@ -307,14 +316,14 @@ impl Trees {
             (None, Some((location, len))) => {
                 Ok(TreeRef::Page(Page::inline(self.nodes.bytes(location, len), 0)?, location))
             }
-            (None, None) => self.page_ref(state.header.root),
+            (None, None) => self.page_ref(state.root_link()),
         }
     }
 
     /// Returns child `index` of a branch.
     fn child_ref<'a>(&'a self, parent: TreeRef<'a>, index: usize) -> Result<TreeRef<'a>, PageError> {
         match parent {
-            TreeRef::Page(page, _) => self.page_ref(page.branch(index)?.child),
+            TreeRef::Page(page, _) => self.page_ref(page.link(index)?),
             TreeRef::Node(id) => match &self.nodes[id].body {
                 Body::Branch(entries) => match entries[index].node {
                     Some(node) => Ok(TreeRef::Node(node)),
@@ -375,15 +384,34 @@ impl Trees {
 
     /// Looks up the entry of a key without loading any nodes.
     fn lookup(&self, bucket: BucketIndex, key: &[u8]) -> Result<Option<LeafEntry>, PageError> {
+        self.locate(bucket, key)?.map(|(leaf, index)| self.leaf_entry(leaf, index)).transpose()
+    }
+
+    /// Like [`Trees::lookup`], but also returns the link to the root page if the entry is a bucket.
+    fn lookup_bucket(
+        &self,
+        parent: BucketIndex,
+        name: &[u8],
+    ) -> Result<Option<(LeafEntry, Option<Link>)>, PageError> {
+        let Some((leaf, index)) = self.locate(parent, name)? else { return Ok(None) };
+        let entry = self.leaf_entry(leaf, index)?;
+        let root = match leaf {
+            _ if !entry.is_bucket => None,
+            TreeRef::Page(page, _) => Some(page.bucket_link(index)?),
+            TreeRef::Node(_) => Some(self.nodes.bucket_link(&entry)),
+        };
+        Ok(Some((entry, root)))
+    }
+
+    /// Returns the leaf that holds a key, and the key's index in it.
+    fn locate(&self, bucket: BucketIndex, key: &[u8]) -> Result<Option<(TreeRef<'_>, usize)>, PageError> {
         if let Some(leaf) = self.hinted_leaf(bucket, key) {
-            let index = self.nodes.search(leaf, key).ok();
-            return index.map(|index| self.leaf_entry(TreeRef::Node(leaf), index)).transpose();
+            return Ok(self.nodes.search(leaf, key).ok().map(|index| (TreeRef::Node(leaf), index)));
         }
         let mut at = self.root_ref(bucket)?;
         for _ in 0..MAX_DEPTH {
             if self.is_leaf(at) {
-                let index = self.search(at, key)?.ok();
-                return index.map(|index| self.leaf_entry(at, index)).transpose();
+                return Ok(self.search(at, key)?.ok().map(|index| (at, index)));
             }
             at = self.child_ref(at, self.child_index(at, key)?)?;
         }
@@ -455,7 +483,7 @@ impl Trees {
         }
         let node = match state.inline {
             Some((location, len)) => self.nodes.load_inline(location, len)?,
-            None => self.nodes.load(state.header.root)?,
+            None => self.nodes.load(state.root_link())?,
         };
         self.buckets[bucket].root = Some(node);
         Ok(node)
@@ -532,7 +560,7 @@ impl Trees {
         self.nodes[added].unbalanced = unbalanced;
         let branch_entry = |nodes: &Nodes, node| {
             let (location, key_len) = nodes.key_location(node, 0);
-            BranchEntry { location, key_len, node: Some(node), child: 0 }
+            BranchEntry { location, key_len, node: Some(node), child: Link::unchecked(0) }
         };
         let Some(mut parent) = self.buckets[bucket].root else { return };
         if parent == leaf {
@@ -571,17 +599,17 @@ impl Trees {
         &mut self,
         parent: BucketIndex,
         name: &[u8],
-    ) -> Result<Option<BucketIndex>, Error> {
+    ) -> Result<Option<BucketIndex>, PageError> {
         if let Some(index) = self.buckets[parent].children.get(name) {
             return Ok(Some(*index));
         }
-        let Some(entry) = self.lookup(parent, name)?.filter(|entry| entry.is_bucket) else { return Ok(None) };
+        let Some((entry, Some(root))) = self.lookup_bucket(parent, name)? else { return Ok(None) };
         let value = self.nodes.value(&entry);
         let header = BucketHeader::parse(value, 0)?;
         let image = (entry.value_location().plus(BUCKET_HEADER_BYTES), value.len() - BUCKET_HEADER_BYTES);
         let inline = (header.root == 0).then_some(image);
         let index = self.buckets.len();
-        self.buckets.push(BucketState::new(parent, name, header, inline));
+        self.buckets.push(BucketState::new(parent, name, header, root.checksum, inline));
         self.buckets[parent].children.insert(name.to_vec(), index);
         Ok(Some(index))
     }
@@ -604,24 +632,21 @@ impl Trees {
     }
 
     fn delete_bucket(&mut self, parent: BucketIndex, name: &[u8]) -> Result<(), Error> {
-        let entry = self.lookup(parent, name)?.ok_or(Error::BucketNotFound)?;
-        if !entry.is_bucket {
-            return Err(Error::IncompatibleValue);
-        }
+        let (_, root) = self.lookup_bucket(parent, name)?.ok_or(Error::BucketNotFound)?;
+        let root = root.ok_or(Error::IncompatibleValue)?;
         // Free the pages that the bucket had in the last committed state. The bucket's header still points to those
         // pages, because only a commit updates it. Changes made by this transaction have no pages yet, so there is
         // nothing else to free.
-        let root = BucketHeader::parse(self.nodes.value(&entry), 0)?.root;
-        if root != 0 {
+        if root.id != 0 {
             let (freed, deleted) = (&mut self.freed, &self.deleted_roots);
-            for_each_span(&self.nodes.base, root, |id, count| {
+            for_each_span(&self.nodes.base, root, |Link { id, .. }, count| {
                 let first_visit = !deleted.contains(&id);
                 if first_visit {
                     freed.push((id, count));
                 }
                 Ok(first_visit)
             })?;
-            self.deleted_roots.insert(root);
+            self.deleted_roots.insert(root.id);
         }
         let mut forgotten: Vec<_> = self.buckets[parent].children.remove(name).into_iter().collect();
         while let Some(index) = forgotten.pop() {

@@ -48,6 +48,13 @@ fn sound(no_freelist_sync: bool) -> &'static [u8] {
     })
 }
 
+/// Returns a valid database without checksums. They would stop most damage before it reaches the parsers.
+fn unchecked(no_freelist_sync: bool) -> Vec<u8> {
+    let mut image = sound(no_freelist_sync).to_vec();
+    with_meta(&mut image, |_| {});
+    image
+}
+
 /// Visits everything in a bucket. `left` limits the number of keys, because a corrupt bucket may contain itself.
 fn walk(bucket: Bucket<'_>, depth: u32, left: &mut u32) -> Result<(), Error> {
     let mut previous: Option<Vec<u8>> = None;
@@ -105,7 +112,7 @@ fn exercise(image: &[u8]) -> bool {
         Ok(tx) => {
             noticed |= !tx.check().is_empty();
             noticed |= walk(tx.root(), 0, &mut 100_000).is_err();
-            tx.copy_to(&mut |_| Ok(())).unwrap();
+            noticed |= tx.copy_to(&mut |_| Ok(())).is_err();
         }
     }
     noticed | write(image)
@@ -118,6 +125,7 @@ fn write(image: &[u8]) -> bool {
     let target = Db::open(Arc::new(disk), Path::new("target"), options(1024, true)).unwrap();
     let mut noticed = bolt::compact_into(&db.read(), &target).is_err();
     for round in 0..3 {
+        noticed |= db.add_checksums(20).is_err();
         noticed |= change(&db, round).is_err();
         noticed |= walk(db.read().root(), 0, &mut 100_000).is_err();
     }
@@ -151,9 +159,10 @@ proptest! {
     #[test]
     fn random_bytes_anywhere(
         unsynced in any::<bool>(),
+        has_checksums in any::<bool>(),
         changes in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..12),
     ) {
-        let mut image = sound(unsynced).to_vec();
+        let mut image = if has_checksums { sound(unsynced).to_vec() } else { unchecked(unsynced) };
         for (index, byte) in changes {
             let at = index.index(image.len());
             image[at] = byte;
@@ -167,7 +176,7 @@ proptest! {
         unsynced in any::<bool>(),
         changes in prop::collection::vec((any::<prop::sample::Index>(), 0_usize..12, 0_usize..4, any::<u8>()), 1..6),
     ) {
-        let mut image = sound(unsynced).to_vec();
+        let mut image = unchecked(unsynced);
         let pages = image.len() / 1024 - 2;
         for (page, element, word, value) in changes {
             let at = (2 + page.index(pages)) * 1024 + element * 16 + word * 4;
@@ -182,7 +191,7 @@ proptest! {
         unsynced in any::<bool>(),
         swaps in prop::collection::vec((any::<prop::sample::Index>(), any::<prop::sample::Index>()), 1..6),
     ) {
-        let mut image = sound(unsynced).to_vec();
+        let mut image = unchecked(unsynced);
         let pages = image.len() / 1024 - 2;
         for (from, to) in swaps {
             let (from, to) = (2 + from.index(pages), 2 + to.index(pages));
@@ -208,7 +217,7 @@ fn valid_files_pass_the_check() {
     }
 }
 
-/// Rewrites the newest meta page.
+/// Rewrites the newest meta page. This drops the checksums of all pages.
 fn with_meta(image: &mut [u8], change: impl Fn(&mut Meta)) {
     let mut meta = Meta::parse(image).unwrap();
     change(&mut meta);
@@ -238,7 +247,7 @@ fn find_page(image: &[u8], fits: impl Fn(&PageHeader, &[u8]) -> bool) -> usize {
 #[test]
 fn check_names_each_fault() {
     let root_page = |image: &[u8]| find_page(image, |header, _| header.flags == format::FLAG_BRANCH);
-    let mut image = sound(true).to_vec();
+    let mut image = unchecked(true);
     let at = root_page(&image);
 
     // Make the root's second element point to its first child.
@@ -301,6 +310,7 @@ fn check_looks_into_inline_buckets() {
         Ok(())
     })
     .unwrap();
+    with_meta(&mut image, |_| {});
     assert_eq!(faults(image.clone()), Vec::<String>::new());
     let at = image.windows(5).rposition(|window| window == b"key-1").unwrap();
     image[at + 4] = b'3';
@@ -311,7 +321,7 @@ fn check_looks_into_inline_buckets() {
 
 #[test]
 fn check_compares_the_freelist_with_the_tree() {
-    let image = sound(false).to_vec();
+    let image = unchecked(false);
     let meta = Meta::parse(&image).unwrap();
     let list = meta.freelist as usize * 1024;
     let count = u16::from_le_bytes([image[list + 10], image[list + 11]]);

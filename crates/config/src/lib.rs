@@ -191,6 +191,12 @@ pub struct Config {
     pub quota_backend_bytes: i64,
     /// Whether the member recovers database space automatically: `auto`, `on` or `off`.
     pub space_recovery: String,
+    /// Whether the pages of the database have checksums: `on` or `off`.
+    pub backend_checksums: String,
+    /// How often the database and the WAL are read from the disk and verified. 0 disables this.
+    pub scrub_interval: GoDuration,
+    /// Whether a damaged database is repaired automatically: `on` or `off`.
+    pub self_repair: String,
     /// The maximum number of operations in one branch of a transaction.
     pub max_txn_ops: u64,
     /// The maximum size of a client request.
@@ -367,6 +373,9 @@ impl Default for Config {
             backend_freelist_type: String::new(),
             quota_backend_bytes: 0,
             space_recovery: "auto".to_owned(),
+            backend_checksums: "on".to_owned(),
+            scrub_interval: GoDuration::from_secs(24 * 3600),
+            self_repair: "on".to_owned(),
             max_txn_ops: 128,
             max_request_bytes: 1_572_864,
             max_concurrent_streams: u32::MAX,

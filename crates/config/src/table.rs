@@ -165,7 +165,15 @@ const fn row(
 }
 
 /// The flags outside [`Section::Backup`] that etcd does not have.
-const RETCD_ONLY: [&str; 4] = ["auth-recovery", "compat-version", "join", "space-recovery"];
+const RETCD_ONLY: [&str; 7] = [
+    "auth-recovery",
+    "backend-checksums",
+    "compat-version",
+    "join",
+    "scrub-interval",
+    "self-repair",
+    "space-recovery",
+];
 
 /// The sentence that marks a retcd extension in the help text and the manual page.
 pub const RETCD_ONLY_NOTE: &str = "This flag is a retcd extension; etcd does not have it.";
@@ -356,6 +364,15 @@ pub static SETTINGS: &[Setting] = &[
          space again. auto is like on, except that the member only shrinks its file while any member of the cluster \
          runs upstream etcd. off disables all three actions. If members have different values, the most restrictive \
          value decides whether history is compacted and the alarm is disarmed."),
+    row(Section::Member, "backend-checksums", File::Same, Slot::Choice(at!(backend_checksums), &["on", "off"]), None,
+        "Checksums for the pages of the database: on or off. With on, a request that needs a damaged page fails instead \
+         of returning wrong data. With off, the member discards the checksums and, like etcd, may serve damaged data. \
+         Damage that exists then cannot be detected later."),
+    row(Section::Member, "scrub-interval", File::Same, Slot::Duration(at!(scrub_interval)), None,
+        "How often the member slowly reads its database and WAL from the disk, to find damage early. 0 disables this."),
+    row(Section::Member, "self-repair", File::Same, Slot::Choice(at!(self_repair), &["on", "off"]), None,
+        "Automatic repair of a damaged database at startup: on or off. With on, the member rebuilds the database from \
+         its WAL if that loses no write, and keeps the damaged file. With off, it exits and changes nothing."),
     row(Section::Member, "backend-bbolt-freelist-type", File::Same, Slot::Text(at!(backend_freelist_type)), Some("map"), "Type of the bbolt freelist: array or map."),
     row(Section::Member, "backend-batch-interval", File::Same, Slot::Duration(at!(backend_batch_interval)), None, "Maximum time before a batch of writes is committed to the database. 0 means 100ms, or 1s while there are few writes."),
     row(Section::Member, "backend-batch-limit", File::Same, Slot::Int(at!(backend_batch_limit)), None, "Maximum number of operations in a batch before it is committed to the database; 0 means 10000."),

@@ -13,8 +13,10 @@ mod released_names;
 pub mod scheduler;
 pub mod sim;
 pub mod slow;
+mod uncached;
 
 pub use clock::{Clock, Random, SeededRandom};
 pub use disk::{DIRECT_BLOCK_LEN, DirEntry, Disk, File, LockKind, Mapping, OpenMode};
 #[doc(hidden)]
 pub use released_names::{cache, turns};
+pub use uncached::{UncachedFile, is_media_error};

@@ -79,6 +79,11 @@ impl File for RealFile {
                 Ok(0) => break,
                 Ok(count) => filled += count,
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                // Direct I/O is unsupported or needs a larger alignment, or a short read at the end of the file has
+                // left the offset unaligned. Continue through the page cache.
+                Err(error)
+                    if error.kind() == io::ErrorKind::InvalidInput
+                        && platform::disable_direct_io(&self.file)? => {}
                 Err(error) => return Err(error),
             }
         }

@@ -11,11 +11,20 @@
 //!   selects n.
 //! - A crash releases all locks.
 //!
+//! A disk can also break that contract, as failing hardware does, without returning an error:
+//! - [`SimDisk::flip_bit`] and [`SimDisk::overwrite`] damage data that is already stored.
+//! - [`SimDisk::corrupt_write`] loses a later write, or stores it at the wrong offset.
+//! - [`SimDisk::ignore_syncs`] reports fsyncs as successful without making anything durable.
+//!
+//! [`SimDisk::fail_reads`] simulates a bad sector. There is no page cache in this model: damage is visible at once, as
+//! if the kernel had evicted the file.
+//!
 //! Each file reserves [`FILE_CAPACITY`] bytes of address space so that it can be mapped. Only the pages that are
 //! accessed use memory.
 
 use std::collections::BTreeMap;
 use std::io;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::ptr::NonNull;
 use std::sync::Arc;
@@ -40,6 +49,15 @@ pub enum Fault {
     OneError,
     /// From this operation on, every operation that needs space fails with "no space left on device".
     DiskFull,
+}
+
+/// What happens to the write that [`SimDisk::corrupt_write`] selects. The write reports success.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum WriteFault {
+    /// The file keeps its old contents.
+    Lost,
+    /// The file keeps its old contents there, and the bytes are stored at this offset instead, as far as they fit.
+    Misplaced(u64),
 }
 
 /// Selects which unsynced changes survive a crash.
@@ -73,6 +91,8 @@ struct DiskState {
     /// The number of mapped bytes that are locked in memory. It cannot exceed `lock_limit`, if a limit is set.
     locked_bytes: usize,
     lock_limit: Option<usize>,
+    /// Fsyncs of the files at or under this path have no effect.
+    ignored_syncs: Option<PathBuf>,
 }
 
 #[derive(Clone)]
@@ -133,6 +153,10 @@ struct Content {
     len: u64,
     durable_len: u64,
     unsynced: Vec<ContentChange>,
+    /// A scheduled fault, and the number of writes that succeed before it.
+    write_fault: Option<(u64, WriteFault)>,
+    /// The bytes that cannot be read.
+    unreadable: Range<u64>,
 }
 
 /// A change to a file's contents that has not been synced yet. `before` holds the bytes that the change replaced. If
@@ -210,21 +234,47 @@ impl SimDisk {
     /// # Panics
     /// If the file does not exist or `offset` is past its end.
     pub fn flip_bit(&self, path: &Path, offset: u64, bit: u8) {
-        let state = self.state.lock();
-        let Some(Node::File(inode)) = state.live.get(path) else { panic!("no file {}", path.display()) };
+        self.inode(path).content.lock().damage(offset, |byte| byte ^ (1 << bit));
+    }
+
+    /// Replaces bytes of a file, in both its current and its durable contents.
+    ///
+    /// # Panics
+    /// If the file does not exist or the bytes extend past its end.
+    pub fn overwrite(&self, path: &Path, offset: u64, bytes: &[u8]) {
+        let inode = self.inode(path);
         let mut content = inode.content.lock();
-        assert!(offset < content.len, "byte {offset} is past the end of {}", path.display());
-        let byte = content.live.take(offset as usize, 1)[0];
-        content.live.write(offset as usize, &[byte ^ (1 << bit)]);
-        // Also flip the bit in the contents that would survive a crash. If unsynced changes have overwritten this byte,
-        // the oldest of those changes holds the old value in its `before` field.
-        let kept = content.unsynced.iter_mut().find_map(|change| match change {
-            ContentChange::Write { offset: start, before, .. }
-            | ContentChange::Length { len: start, before } => {
-                before.get_mut(offset.checked_sub(*start)? as usize)
-            }
-        });
-        kept.into_iter().for_each(|byte| *byte ^= 1 << bit);
+        (offset..).zip(bytes).for_each(|(at, byte)| content.damage(at, |_| *byte));
+    }
+
+    /// Schedules a fault for one write to a file, after `skipped` more writes to it have succeeded. A crash cancels it.
+    ///
+    /// # Panics
+    /// If the file does not exist.
+    pub fn corrupt_write(&self, path: &Path, skipped: u64, fault: WriteFault) {
+        self.inode(path).content.lock().write_fault = Some((skipped, fault));
+    }
+
+    /// Makes every read of a file that overlaps `range` fail with `EIO`, until the next crash. Reads through a mapping
+    /// are not affected, because a real one would end the process with `SIGBUS`.
+    ///
+    /// # Panics
+    /// If the file does not exist.
+    pub fn fail_reads(&self, path: &Path, range: Range<u64>) {
+        self.inode(path).content.lock().unreadable = range;
+    }
+
+    /// Makes fsyncs of the files at or under `path` succeed without making their contents durable, like a disk with a
+    /// volatile write cache. This lasts until the next crash, or until a call with `None`.
+    pub fn ignore_syncs(&self, path: Option<&Path>) {
+        self.state.lock().ignored_syncs = path.map(Path::to_owned);
+    }
+
+    fn inode(&self, path: &Path) -> Arc<Inode> {
+        match self.state.lock().live.get(path) {
+            Some(Node::File(inode)) => inode.clone(),
+            _ => panic!("no file {}", path.display()),
+        }
     }
 
     /// Counts a mutating operation, and injects the scheduled fault if it is due.
@@ -386,7 +436,7 @@ impl Disk for SimDisk {
 
 impl Inode {
     fn new() -> io::Result<Self> {
-        let content = Content { live: Arc::new(Area::new()?), len: 0, durable_len: 0, unsynced: Vec::new() };
+        let content = Content::new(Area::new()?, 0);
         Ok(Self { content: Mutex::new(content), lock: Mutex::new(LockState::default()) })
     }
 
@@ -439,13 +489,56 @@ impl Inode {
                 }
             }
         }
-        let content = Content { live: Arc::new(area), len, durable_len: len, unsynced: Vec::new() };
+        let content = Content::new(area, len);
         Inode { content: Mutex::new(content), lock: Mutex::new(LockState::default()) }
     }
 }
 
 impl Content {
+    fn new(area: Area, len: u64) -> Self {
+        let live = Arc::new(area);
+        Self { live, len, durable_len: len, unsynced: Vec::new(), write_fault: None, unreadable: 0..0 }
+    }
+
+    /// Changes one byte in both the current and the durable contents.
+    fn damage(&mut self, offset: u64, change: impl Fn(u8) -> u8) {
+        assert!(offset < self.len, "byte {offset} is past the end of the file");
+        let byte = self.live.take(offset as usize, 1)[0];
+        self.live.write(offset as usize, &[change(byte)]);
+        // Also change the contents that would survive a crash. If unsynced changes have overwritten this byte, the
+        // oldest of those changes holds the old value in its `before` field.
+        let kept = self.unsynced.iter_mut().find_map(|change| match change {
+            ContentChange::Write { offset: start, before, .. }
+            | ContentChange::Length { len: start, before } => {
+                before.get_mut(offset.checked_sub(*start)? as usize)
+            }
+        });
+        kept.into_iter().for_each(|byte| *byte = change(*byte));
+    }
+
+    /// Writes bytes, or injects the scheduled fault if it is due.
     fn write(&mut self, offset: u64, bytes: &[u8]) {
+        match self.write_fault.take() {
+            Some((0, fault)) => {
+                // The file system has recorded the new length, whatever the disk does with the data.
+                let end = offset + bytes.len() as u64;
+                if end > self.len {
+                    self.set_len(end);
+                }
+                if let WriteFault::Misplaced(at) = fault
+                    && at < self.len
+                {
+                    self.store(at, &bytes[..bytes.len().min((self.len - at) as usize)]);
+                }
+            }
+            later => {
+                self.write_fault = later.map(|(skipped, fault)| (skipped - 1, fault));
+                self.store(offset, bytes);
+            }
+        }
+    }
+
+    fn store(&mut self, offset: u64, bytes: &[u8]) {
         let before = self.live.written(offset as usize, bytes.len());
         self.unsynced.push(ContentChange::Write { offset, len: bytes.len(), before });
         self.live.write(offset as usize, bytes);
@@ -495,6 +588,9 @@ impl File for SimFile {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
         let content = self.inode.content.lock();
         let count = (content.len.saturating_sub(offset)).min(buffer.len() as u64) as usize;
+        if offset.max(content.unreadable.start) < (offset + count as u64).min(content.unreadable.end) {
+            return Err(rustix::io::Errno::IO.into());
+        }
         content.live.read(offset as usize, &mut buffer[..count]);
         Ok(count)
     }
@@ -533,8 +629,15 @@ impl File for SimFile {
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        self.disk.begin(false).map(drop)?;
-        self.inode.content.lock().sync();
+        let state = self.disk.begin(false)?;
+        let is_this_file = |node: &Node| matches!(node, Node::File(inode) if Arc::ptr_eq(inode, &self.inode));
+        let is_ignored = state.ignored_syncs.as_ref().is_some_and(|under| {
+            state.live.iter().any(|(path, node)| path.starts_with(under) && is_this_file(node))
+        });
+        drop(state);
+        if !is_ignored {
+            self.inode.content.lock().sync();
+        }
         Ok(())
     }
 
@@ -749,6 +852,56 @@ mod tests {
         file.write_at(b"two", 3).unwrap();
         assert_eq!(content(&disk.crash(Survival::Nothing), "d/f").unwrap(), b"one");
         assert_eq!(content(&disk.crash(Survival::Everything), "d/f").unwrap(), b"onetwo");
+    }
+
+    fn synced_file(disk: &SimDisk, path: &str, bytes: &[u8]) -> Arc<dyn File> {
+        let file = disk.open(Path::new(path), OpenMode::CreateNew(0o600)).unwrap();
+        file.write_at(bytes, 0).unwrap();
+        file.sync_data().unwrap();
+        disk.sync_dir(Path::new(".")).unwrap();
+        file
+    }
+
+    #[test]
+    fn one_write_is_lost_or_misplaced() {
+        for (fault, expected) in [(WriteFault::Lost, b"1.3...\0"), (WriteFault::Misplaced(1), b"1x3...\0")] {
+            let disk = SimDisk::new();
+            let file = synced_file(&disk, "f", b"......");
+            disk.corrupt_write(Path::new("f"), 1, fault);
+            for (bytes, offset) in [(&b"1"[..], 0), (b"xy", 5), (b"3", 2)] {
+                file.write_at(bytes, offset).unwrap();
+            }
+            assert_eq!(content(&disk, "f").unwrap(), expected);
+        }
+    }
+
+    #[test]
+    fn ignored_syncs_make_nothing_durable() {
+        let disk = SimDisk::new();
+        let files = ["f", "g"].map(|path| synced_file(&disk, path, b"old"));
+        disk.ignore_syncs(Some(Path::new("f")));
+        for file in &files {
+            file.write_at(b"new", 0).unwrap();
+            file.sync_all().unwrap();
+        }
+        let after = |path| content(&disk.crash(Survival::Nothing), path).unwrap();
+        assert_eq!((after("f"), after("g")), (b"old".to_vec(), b"new".to_vec()));
+        disk.ignore_syncs(None);
+        files[0].sync_data().unwrap();
+        assert_eq!(after("f"), b"new");
+    }
+
+    #[test]
+    fn stored_bytes_are_overwritten_or_become_unreadable() {
+        let disk = SimDisk::new();
+        let file = synced_file(&disk, "f", b"abcdef");
+        file.write_at(b"XY", 0).unwrap();
+        disk.overwrite(Path::new("f"), 1, b"--");
+        assert_eq!(content(&disk, "f").unwrap(), b"X--def");
+        assert_eq!(content(&disk.crash(Survival::Nothing), "f").unwrap(), b"a--def");
+        disk.fail_reads(Path::new("f"), 3..4);
+        assert_eq!(file.read_at(&mut [0; 3], 0).unwrap(), 3);
+        assert!(crate::is_media_error(&file.read_at(&mut [0; 3], 1).unwrap_err()));
     }
 
     #[test]

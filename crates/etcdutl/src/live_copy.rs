@@ -9,7 +9,8 @@
 //! 2. The step that reaches the end also reads all other buckets, which are small. The copy equals that step's transaction.
 //! 3. A compaction deletes records, so the copy starts again if one has run since the first step.
 //!
-//! The file is read with `pread`, not mapped, because the member may truncate it.
+//! The file is read with `pread`, not mapped, because the member may truncate it. Pages are verified if they have
+//! checksums, because the copy gets new ones.
 
 use std::cell::Cell;
 use std::path::Path;
@@ -18,7 +19,8 @@ use std::time::{Duration, Instant};
 
 use backend::{BucketId, schema};
 use bolt::format::{
-    BUCKET_HEADER_BYTES, BucketHeader, MAX_DEPTH, MIN_PAGE_SIZE, Meta, PageHeader, PageId, TxId, parse_page,
+    BUCKET_HEADER_BYTES, Link, MAX_DEPTH, MIN_PAGE_SIZE, Meta, Page, PageHeader, PageId, Seal, TxId,
+    parse_linked_page,
 };
 use env::{Disk, File, OpenMode};
 
@@ -37,8 +39,14 @@ const COMPACTION_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// A key and its value.
 type Record = (Vec<u8>, Vec<u8>);
-/// Receives the next record of a bucket, and returns whether to continue.
-type Visitor<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> bool;
+/// Receives a leaf and the index of the next record in it, and returns whether to continue.
+type Visitor<'a> = &'a mut dyn FnMut(&Page<'_>, usize) -> Result<bool, String>;
+
+/// The first page of a bucket's tree.
+enum Root {
+    Page(Link),
+    Inline(Vec<u8>),
+}
 
 /// Copies the database `source` to the new file `target`, without fsync.
 pub fn copy(disk: &Arc<dyn Disk>, source: &Path, target: &Path) -> Result<(), Failure> {
@@ -126,26 +134,26 @@ struct Step {
 fn read_step(file: &dyn File, path: &Path, after: &[u8], bytes: usize) -> Result<Step, Failure> {
     let failed = |reason| Failure::error(format!("{} cannot be read: {reason}", path.display()));
     for _ in 0..MAX_STEP_ATTEMPTS {
-        let meta = newest_meta(file).map_err(failed)?;
-        let step = Tree { file, meta, pages_read: Cell::new(0) }.step(after, bytes);
-        if newest_meta(file).map_err(failed)?.txid == meta.txid {
+        let (meta, seal) = newest_meta(file).map_err(failed)?;
+        let step = Tree { file, meta, seal, pages_read: Cell::new(0) }.step(after, bytes);
+        if newest_meta(file).map_err(failed)?.0.txid == meta.txid {
             return step.map_err(failed);
         }
     }
     Err(too_busy(path))
 }
 
-fn newest_meta(file: &dyn File) -> Result<Meta, String> {
+fn newest_meta(file: &dyn File) -> Result<(Meta, Seal), String> {
     let read = |offset: u32| {
         let mut page = [0; MIN_PAGE_SIZE];
         let count = file.read_at(&mut page, offset.into()).map_err(|error| files::reason(&error))?;
-        Meta::parse(&page[..count]).map_err(text)
+        Meta::parse(&page[..count]).map(|meta| (meta, Seal::parse(&page))).map_err(text)
     };
     // One of the two meta pages may be partly written.
     let first = read(0);
-    let second = read(first.as_ref().map_or(bolt::Options::default().page_size, |meta| meta.page_size));
+    let second = read(first.as_ref().map_or(bolt::Options::default().page_size, |(meta, _)| meta.page_size));
     match (first, second) {
-        (Ok(first), Ok(second)) => Ok(if second.txid > first.txid { second } else { first }),
+        (Ok(first), Ok(second)) => Ok(if second.0.txid > first.0.txid { second } else { first }),
         (first, second) => second.or(first),
     }
 }
@@ -155,13 +163,14 @@ fn newest_meta(file: &dyn File) -> Result<Meta, String> {
 struct Tree<'a> {
     file: &'a dyn File,
     meta: Meta,
+    seal: Seal,
     pages_read: Cell<u64>,
 }
 
 impl Tree<'_> {
     fn step(&self, after: &[u8], bytes: usize) -> Result<Step, String> {
-        let buckets = self.all(&BucketHeader { root: self.meta.root, sequence: 0 }.to_bytes())?;
-        let find = |id: BucketId| buckets.iter().find(|(name, _)| name == id.name()).map(|(_, value)| value);
+        let buckets = self.buckets()?;
+        let find = |id: BucketId| buckets.iter().find(|(name, _)| name == id.name()).map(|(_, root)| root);
         let mut compaction = Compaction::default();
         for (key, value) in find(BucketId::Meta).map_or(Ok(Vec::new()), |bucket| self.all(bucket))? {
             match &key[..] {
@@ -171,10 +180,11 @@ impl Tree<'_> {
             }
         }
         let (mut records, mut read) = (Vec::new(), 0);
-        let mut collect = |key: &[u8], value: &[u8]| {
-            records.push((key.to_vec(), value.to_vec()));
+        let mut collect = |leaf: &Page<'_>, index| {
+            let (key, value) = record(leaf, index)?;
             read += key.len() + value.len();
-            read < bytes
+            records.push((key, value));
+            Ok(read < bytes)
         };
         let is_last =
             find(BucketId::Key).map_or(Ok(true), |bucket| self.scan(bucket, after, &mut collect))?;
@@ -184,48 +194,66 @@ impl Tree<'_> {
         Ok(Step { txid: self.meta.txid, compaction, records, other_buckets })
     }
 
-    fn all(&self, bucket: &[u8]) -> Result<Vec<Record>, String> {
+    fn buckets(&self) -> Result<Vec<(Vec<u8>, Root)>, String> {
+        let mut buckets = Vec::new();
+        self.scan(
+            &Root::Page(Link { id: self.meta.root, checksum: self.seal.root }),
+            &[],
+            &mut |leaf, index| {
+                let (link, (name, value)) = (leaf.bucket_link(index).map_err(text)?, record(leaf, index)?);
+                let root = if link.id == 0 {
+                    Root::Inline(value[BUCKET_HEADER_BYTES..].to_vec())
+                } else {
+                    Root::Page(link)
+                };
+                buckets.push((name, root));
+                Ok(true)
+            },
+        )?;
+        Ok(buckets)
+    }
+
+    fn all(&self, bucket: &Root) -> Result<Vec<Record>, String> {
         let mut records = Vec::new();
-        self.scan(bucket, &[], &mut |key, value| {
-            records.push((key.to_vec(), value.to_vec()));
-            true
+        self.scan(bucket, &[], &mut |leaf, index| {
+            records.push(record(leaf, index)?);
+            Ok(true)
         })?;
         Ok(records)
     }
 
-    /// Visits the records that follow `after`. `bucket` is the bucket's value in its parent. Returns whether all were visited.
-    fn scan(&self, bucket: &[u8], after: &[u8], visit: Visitor<'_>) -> Result<bool, String> {
+    /// Visits the records that follow `after`. Returns whether all were visited.
+    fn scan(&self, bucket: &Root, after: &[u8], visit: Visitor<'_>) -> Result<bool, String> {
         self.pages_read.set(0);
-        match BucketHeader::parse(bucket, self.meta.root).map_err(text)?.root {
-            0 => self.descend(&bucket[BUCKET_HEADER_BYTES..], 0, 0, after, visit),
-            root => self.descend(&self.page(root)?, root, 0, after, visit),
+        match bucket {
+            Root::Inline(page) => self.descend(page, Link::unchecked(0), 0, after, visit),
+            Root::Page(root) => self.descend(&self.page(root.id)?, *root, 0, after, visit),
         }
     }
 
     fn descend(
         &self,
         bytes: &[u8],
-        id: PageId,
+        link: Link,
         depth: usize,
         after: &[u8],
         visit: Visitor<'_>,
     ) -> Result<bool, String> {
-        let page = parse_page(bytes, id).map_err(text)?;
+        let page = parse_linked_page(bytes, link).map_err(text)?;
         if page.is_leaf() {
             for index in 0..page.count() {
-                let record = page.leaf(index).map_err(text)?;
-                if record.key > after && !visit(record.key, record.value) {
+                if page.key(index).map_err(text)? > after && !visit(&page, index)? {
                     return Ok(false);
                 }
             }
             return Ok(true);
         }
         if depth == MAX_DEPTH {
-            return Err(format!("page {id} is part of a cycle"));
+            return Err(format!("page {} is part of a cycle", link.id));
         }
         for index in page.child_index(after).map_err(text)?..page.count() {
-            let child = page.branch(index).map_err(text)?.child;
-            if !self.descend(&self.page(child)?, child, depth + 1, after, visit)? {
+            let child = page.link(index).map_err(text)?;
+            if !self.descend(&self.page(child.id)?, child, depth + 1, after, visit)? {
                 return Ok(false);
             }
         }
@@ -254,6 +282,11 @@ impl Tree<'_> {
         let read = self.file.read_at(&mut bytes, id * page_size).map_err(|error| files::reason(&error))?;
         if read == bytes.len() { Ok(bytes) } else { Err(outside()) }
     }
+}
+
+fn record(leaf: &Page<'_>, index: usize) -> Result<Record, String> {
+    let element = leaf.leaf(index).map_err(text)?;
+    Ok((element.key.to_vec(), element.value.to_vec()))
 }
 
 fn text(error: impl ToString) -> String {

@@ -3,6 +3,7 @@
 //! ```text
 //! base, edits...       base: bit 0 set: a database written by etcd (4 KiB pages); clear: a small one written by retcd
 //!                            bit 1 set: also open it for writing, modify it and defragment it
+//!                            bit 2 set: keep the page checksums, which stop most edits before they reach the parsers
 //! edit:
 //!   0 page:u8 offset:u16 value:u8        overwrites one byte
 //!   1 page:u8 word:u16 value:u16         writes the value as a u32 at offset word * 4
@@ -23,10 +24,10 @@ use std::io::Read;
 use std::path::Path;
 use std::sync::{Arc, OnceLock};
 
-use bolt::format::{META_BYTES, PAGE_HEADER_BYTES};
-use bolt::{Bucket, Db, Error, Options, ReadTx, Value};
+use bolt::format::{META_BYTES, PAGE_HEADER_BYTES, SEALED_META_BYTES};
+use bolt::{Bucket, Db, Error, Options, ReadTx, Scrub, Value};
 use env::sim::SimDisk;
-use env::{Disk, OpenMode};
+use env::{Disk, OpenMode, UncachedFile};
 
 use crate::Seed;
 use crate::input::{Input, Output};
@@ -42,6 +43,11 @@ pub fn run(data: &[u8]) {
     let base = input.u8();
     let (image, page_size) = if base & 1 == 0 { (retcd_image(), 1024) } else { (etcd_image(), 4096) };
     let mut image = Image { bytes: image.to_vec(), page_size };
+    if base & 4 == 0 {
+        for meta in image.bytes.chunks_mut(page_size).take(2) {
+            meta[PAGE_HEADER_BYTES + META_BYTES..SEALED_META_BYTES].fill(0);
+        }
+    }
     while !input.is_empty() {
         image.edit(&mut input);
     }
@@ -127,8 +133,10 @@ fn read(image: &[u8]) -> bool {
         copied += piece.len() as u64;
         Ok(())
     });
-    assert_eq!(length.expect("copying an in-memory image cannot fail"), copied);
-    assert_eq!(copied, tx.size_bytes());
+    match length {
+        Ok(length) => assert_eq!((length, copied), (tx.size_bytes(), tx.size_bytes())),
+        Err(error) => assert!(!valid && copied < tx.size_bytes(), "{error}"),
+    }
     valid
 }
 
@@ -185,10 +193,20 @@ fn write(image: &[u8], valid: bool) {
     let disk = Arc::new(SimDisk::new());
     let file = disk.open(Path::new("db"), OpenMode::CreateNew(0o600)).expect("the disk is empty");
     file.write_at(image, 0).expect("the disk has no faults");
+    for state in bolt::stored_states(&*disk, Path::new("db")).expect("the disk has no faults") {
+        let verified = state.verify_checksums();
+        assert!(verified.is_ok() || !state.check().is_empty(), "{verified:?}");
+    }
     let Ok(db) = Db::open(disk.clone(), Path::new("db"), Options::default()) else {
         assert!(!valid, "a valid file must open");
         return;
     };
+    let sealed = db.add_checksums(8);
+    assert!(!valid || sealed.is_ok(), "{sealed:?}");
+    let (mut scrub, file) =
+        (Scrub::default(), UncachedFile::open(&*disk, Path::new("db")).expect("the file exists"));
+    db.scrub(&mut scrub, &file, 1000).expect("the disk has no faults");
+    assert!(!valid || (scrub.is_finished() && db.damage().is_empty()), "{:?}", db.damage());
     for round in 0..3 {
         let changed = change(&db, round);
         let accepted_or_refused = matches!(changed, Ok(()) | Err(Error::IncompatibleValue));
@@ -297,6 +315,7 @@ pub fn seeds() -> Vec<Seed> {
         ("theirs", vec![1]),
         ("ours-written", vec![2]),
         ("theirs-written", vec![3]),
+        ("checksums", with_base(6).u8(0).u8(root).u16(900).u8(2).0),
         ("byte", with_base(2).u8(0).u8(root).u16(8).u8(2).0),
         ("word", with_base(2).u8(1).u8(root).u16(4).u16(64).0),
         ("child", with_base(2).u8(2).u8(root).u16(6).u64(u64::from(root)).0),

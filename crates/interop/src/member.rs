@@ -53,6 +53,11 @@ fn take_block() -> Option<Block> {
     })
 }
 
+/// Removes retcd's page checksums from the contents of a database file, by clearing the seal in both meta pages.
+pub fn remove_checksums(database: &mut [u8]) {
+    database.chunks_mut(4096).take(2).for_each(|meta| meta[80..].fill(0));
+}
+
 /// Returns an unused port. No port is returned twice within a test process.
 pub fn free_port() -> anyhow::Result<u16> {
     let mut blocks = BLOCKS.lock().map_err(|_| anyhow::anyhow!("a test panicked while choosing a port"))?;

@@ -43,7 +43,8 @@ mod corruption {
     const CHECKS: [&str; 3] =
         ["--corrupt-check-time=1s", "--feature-gates=CompactHashCheck=true", "--compact-hash-check-time=1s"];
 
-    /// Modifies a value directly in a member's database file.
+    /// Modifies a value directly in a member's database file. The page checksums are removed, as a write by etcd
+    /// would remove them, so that only a comparison with the other members can reveal the change.
     fn corrupt(data_dir: &Path) -> anyhow::Result<()> {
         let path = data_dir.join("member/snap/db");
         let mut bytes = std::fs::read(&path)?;
@@ -56,6 +57,7 @@ mod corruption {
         for at in found {
             bytes[at..at + OTHER.len()].copy_from_slice(OTHER.as_bytes());
         }
+        interop::member::remove_checksums(&mut bytes);
         Ok(std::fs::write(&path, bytes)?)
     }
 

@@ -253,6 +253,7 @@ fn other_data_are_noticed_within_a_minute() -> anyhow::Result<()> {
         (0..bytes.len() - MARKER.len()).filter(|at| bytes[*at..].starts_with(MARKER)).collect();
     ensure!(!places.is_empty(), "the value is not in {}", path.display());
     places.into_iter().for_each(|at| bytes[at] = b'T');
+    interop::member::remove_checksums(&mut bytes);
     std::fs::write(&path, bytes)?;
     cluster.members[2].run()?;
     cluster.move_leader(0)?;

@@ -369,6 +369,26 @@ fn unreadable_history_is_reported_and_tried_again() {
     assert_eq!(world.take(&stream), ["0 created @2", "0 k=1#2 @2"]);
 }
 
+/// An event without its previous value would tell the client that the key did not exist.
+#[test]
+fn an_event_waits_until_its_previous_value_can_be_read() {
+    let mut world = World::new();
+    world.put("k", "1");
+    world.settle();
+    let (plain, with_previous) = (world.hub.stream(|| {}), world.hub.stream(|| {}));
+    plain.create(key("k")).unwrap();
+    with_previous.create(WatchRequest { prev_kv: true, ..key("k") }).unwrap();
+    world.settle();
+    world.past.set_previous_unreadable(true);
+    world.put("k", "2");
+    let step = world.worker.step(world.now);
+    assert!(step.error.is_some());
+    assert_eq!((world.take(&plain).len(), world.take(&with_previous).len()), (2, 1));
+    world.past.set_previous_unreadable(false);
+    world.now = step.next.unwrap();
+    assert_eq!(world.take(&with_previous), ["0 k=2<1#3 @3"]);
+}
+
 #[test]
 fn services_are_woken_once_per_take() {
     let mut world = World::new();

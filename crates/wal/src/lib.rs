@@ -16,20 +16,24 @@
 #![forbid(unsafe_code)]
 
 mod blocks;
+mod committed;
 mod error;
 pub mod format;
 mod purge;
 mod repair;
 mod replay;
+mod scrub;
 mod segment;
 pub mod snap;
 mod spare;
 mod wal;
 
+pub use committed::{HistoryError, read_committed};
 pub use error::{Damage, Error};
 pub use format::{Metadata, WalSnapshot};
 pub use purge::purge;
 pub use replay::{Replayed, newest_valid_snapshot, read, valid_snapshots};
+pub use scrub::Scrubber;
 pub use segment::{SegmentName, exists, segments};
 pub use spare::{Prepared, Preparer};
 pub use wal::{Appended, Batch, Options, SEGMENT_BYTES, Wal};

@@ -27,6 +27,7 @@ use crate::error::{Context, Error};
 use crate::format::{Encoder, WalSnapshot};
 use crate::repair;
 use crate::replay::{Replay, Replayed};
+use crate::scrub::{Scrubber, WrittenEnd};
 use crate::segment::{SegmentName, exists, path_of, select};
 use crate::spare::{Preparer, Space};
 
@@ -89,6 +90,8 @@ pub struct Wal {
     segments: VecDeque<Segment>,
     /// End of the records in the last segment.
     offset: u64,
+    /// A copy of [`Wal::position`] for other threads.
+    written: WrittenEnd,
     space: Arc<Space>,
     /// The end of the space reserved for appends, which the background [`Preparer`] does not touch. `offset <=
     /// reserved`.
@@ -178,6 +181,7 @@ impl Wal {
             last_index: 0,
             encoder,
             blocks,
+            written: WrittenEnd::new((segment.name, offset)),
             segments: VecDeque::from([segment]),
             offset,
             space,
@@ -230,6 +234,7 @@ impl Wal {
             last_index: replay.last_index,
             encoder: Encoder::new(replay.crc),
             blocks,
+            written: WrittenEnd::new((tail.name, replay.offset)),
             segments,
             offset: replay.offset,
             space,
@@ -311,6 +316,11 @@ impl Wal {
         Preparer::new(self.space.clone())
     }
 
+    /// Returns a worker that verifies the segments on another thread.
+    pub fn scrubber(&self) -> Scrubber {
+        Scrubber::new(self.disk.clone(), self.dir.clone(), self.written.clone())
+    }
+
     /// Fsyncs and closes the WAL, and removes the file that was being prepared as the next segment.
     pub fn close(mut self) -> Result<(), Error> {
         self.sync()?;
@@ -371,6 +381,7 @@ impl Wal {
         let result = written.context("write", &tail.path);
         self.guard(result)?;
         self.offset += bytes;
+        self.written.set(self.position());
         self.encoder.clear(KEPT_BUFFER);
         Ok(bytes)
     }
@@ -412,6 +423,7 @@ impl Wal {
 
         self.segments.push_back(Segment { name, path: path.clone(), file: spare.file.clone() });
         self.offset = head_len;
+        self.written.set(self.position());
         self.reserved = self.space.set_tail(path.clone(), head_len, Some(spare));
         Ok(path)
     }

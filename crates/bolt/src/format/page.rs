@@ -5,8 +5,8 @@ use std::cmp::Ordering;
 use thiserror::Error;
 
 use super::{
-    BUCKET_HEADER_BYTES, ELEMENT_BUCKET, ELEMENT_BYTES, FLAG_BRANCH, FLAG_FREELIST, FLAG_LEAF, MAX_KEY_BYTES,
-    PAGE_HEADER_BYTES, PageId, u32_at, u64_at,
+    BUCKET_HEADER_BYTES, Checksum, ELEMENT_BUCKET, ELEMENT_BYTES, FLAG_BRANCH, FLAG_FREELIST, FLAG_LEAF,
+    Link, MAX_KEY_BYTES, PAGE_HEADER_BYTES, PageId, table_entry_at, u32_at, u64_at,
 };
 
 /// A corrupt page and its fault.
@@ -58,6 +58,14 @@ pub enum PageFault {
     FreeAndReachable,
     #[error("the freelist contains page {id}, which cannot be free")]
     FreeId { id: PageId },
+    #[error("checksum mismatch (stored {stored:08x}, computed {computed:08x})")]
+    Checksum { stored: u32, computed: u32 },
+    #[error("does not have the length or type that is stored with its checksum")]
+    WrongShape,
+    #[error("cannot be read from the disk")]
+    Unreadable,
+    #[error("the meta page of transaction {txid} is not on the disk")]
+    MetaLost { txid: u64 },
 }
 
 impl PageFault {
@@ -118,6 +126,8 @@ pub struct Page<'a> {
     id: PageId,
     count: u16,
     kind: PageKind,
+    /// Whether the page ends in a table of checksums, or `None` if the page is unchecked.
+    has_table: Option<bool>,
 }
 
 /// An element of a leaf page.
@@ -149,17 +159,28 @@ pub struct BranchElement<'a> {
 /// This checks the header, and that the element array fits. Individual elements are checked on access. `id` is the
 /// expected page id: the page's index in the file, or 0 for an inline bucket.
 pub fn parse_page(bytes: &[u8], id: PageId) -> Result<Page<'_>, PageError> {
+    parse_linked_page(bytes, Link::unchecked(id))
+}
+
+/// Like [`parse_page`], but first verifies the checksum in `link`, if there is one. The links that the page returns then
+/// have checksums too.
+pub fn parse_linked_page(bytes: &[u8], link: Link) -> Result<Page<'_>, PageError> {
+    let id = link.id;
+    if let Some(checksum) = link.checksum {
+        checksum.verify(bytes, id)?;
+    }
     let header = PageHeader::parse(bytes).ok_or(PageFault::Truncated { count: 0 }.on(id))?;
     if header.id != id {
         return Err(PageFault::WrongId { found: header.id }.on(id));
     }
-    Page::of(bytes, header, id)
+    Page::of(bytes, header, link)
 }
 
 impl<'a> Page<'a> {
-    /// Builds a page from a header that has already been parsed. Errors are attributed to page `id`.
+    /// Builds a page from a header that has already been parsed. The caller must have verified the checksum in `link`.
     #[inline]
-    pub(crate) fn of(bytes: &'a [u8], header: PageHeader, id: PageId) -> Result<Self, PageError> {
+    pub(crate) fn of(bytes: &'a [u8], header: PageHeader, link: Link) -> Result<Self, PageError> {
+        let id = link.id;
         let kind = match header.flags {
             FLAG_BRANCH => PageKind::Branch,
             FLAG_LEAF => PageKind::Leaf,
@@ -168,7 +189,7 @@ impl<'a> Page<'a> {
         if bytes.len() < PAGE_HEADER_BYTES + ELEMENT_BYTES * usize::from(header.count) {
             return Err(PageFault::Truncated { count: u64::from(header.count) }.on(id));
         }
-        Ok(Self { bytes, id, count: header.count, kind })
+        Ok(Self { bytes, id, count: header.count, kind, has_table: link.checksum.map(Checksum::has_table) })
     }
 
     /// Parses the page of an inline bucket. `holder` is the leaf page that contains the bucket.
@@ -177,7 +198,7 @@ impl<'a> Page<'a> {
         if header.flags != FLAG_LEAF {
             return Err(PageFault::WrongType { flags: header.flags }.on(holder));
         }
-        Self::of(bytes, header, holder)
+        Self::of(bytes, header, Link::unchecked(holder))
     }
 
     /// Returns the page's id. For an inline bucket, this is the id of the leaf page that contains it.
@@ -261,6 +282,36 @@ impl<'a> Page<'a> {
             return Err(PageFault::KeyTooLarge { index, bytes: key_size }.on(self.id));
         }
         Ok(BranchElement { key, child: u64_at(self.bytes, at + 8), position })
+    }
+
+    /// Returns the link to child `index` of a branch page.
+    #[inline(always)]
+    pub fn link(&self, index: usize) -> Result<Link, PageError> {
+        Ok(Link { id: self.branch(index)?.child, checksum: self.table_entry(index)? })
+    }
+
+    /// Returns the link to the root page of the bucket in element `index` of a leaf page. Its id is 0 if the bucket is
+    /// inline.
+    pub fn bucket_link(&self, index: usize) -> Result<Link, PageError> {
+        let id = BucketHeader::parse(self.leaf(index)?.value, self.id)?.root;
+        if id == 0 || self.has_table.is_none() {
+            return Ok(Link::unchecked(id));
+        }
+        let is_bucket = |index: &usize| {
+            u32_at(self.bytes, PAGE_HEADER_BYTES + ELEMENT_BYTES * index) & ELEMENT_BUCKET != 0
+        };
+        Ok(Link { id, checksum: self.table_entry((0..index).filter(is_bucket).count())? })
+    }
+
+    /// Reads entry `index` of the table of checksums. It is inside the page if `index` is less than the number of
+    /// elements, because an entry is smaller than an element.
+    #[inline(always)]
+    fn table_entry(&self, index: usize) -> Result<Option<Checksum>, PageError> {
+        match self.has_table {
+            Some(true) => Ok(Checksum::read(self.bytes, table_entry_at(self.bytes.len(), index))),
+            Some(false) => Err(PageFault::WrongShape.on(self.id)),
+            None => Ok(None),
+        }
     }
 
     /// Searches for `key`. Returns `Ok` with its index, or `Err` with the index at which it would be inserted.

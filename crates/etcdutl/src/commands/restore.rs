@@ -270,6 +270,9 @@ impl Restore {
     ) -> Result<i64, Failure> {
         let options = bolt::Options { initial_map_bytes: self.map_bytes, ..bolt::Options::default() };
         let db = bolt::Db::open(disk, path, options).map_err(|error| self.unusable(error))?;
+        db.read()
+            .verify_checksums()
+            .map_err(|source| self.unusable(bolt::OpenError::Corrupt { path: path.to_owned(), source }))?;
         let mut latest = latest_revision(&db.read()).map_err(|failure| self.with_source_name(failure))?;
         warn_if_newer(&db.read())?;
         let mut tx = db.write()?;

@@ -99,7 +99,7 @@ fn files_of_stopped_members() -> anyhow::Result<()> {
         ensure!(code == 0 && text.contains(&named), "{text}");
 
         let file = std::fs::OpenOptions::new().write(true).open(place.join("member/snap/db"))?;
-        file.write_all_at(&[0xa5; 16_384], 8_192)?;
+        file.write_all_at(&vec![0xa5; file.metadata()?.len() as usize - 8_192], 8_192)?;
         let (code, text) = look(&[&place])?;
         ensure!(code == 1 && text.starts_with("ERROR files-damaged"), "{text}");
         cluster.members[0].kill()?;

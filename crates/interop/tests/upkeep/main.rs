@@ -4,6 +4,7 @@
 mod beginnings;
 mod compaction;
 mod counters;
+mod damage;
 mod edges;
 mod images;
 mod left_overs;

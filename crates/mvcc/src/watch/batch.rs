@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use super::History;
+use super::{History, HistoryError};
 use crate::event::{Event, EventKind, RevisionEvents};
 use crate::record::{put_bytes_field, put_varint, varint_len};
 
@@ -90,16 +90,18 @@ impl BatchMaker {
         revisions: &[Arc<RevisionEvents>],
         positions: &[EventPosition],
         prev_kv: bool,
-    ) -> Arc<Batch> {
+    ) -> Result<Arc<Batch>, HistoryError> {
         let known =
             |(prev, of, _): &&(bool, Vec<EventPosition>, Arc<Batch>)| *prev == prev_kv && of == positions;
         if let Some((_, _, batch)) = self.cache.iter().find(known) {
-            return batch.clone();
+            return Ok(batch.clone());
         }
         let event =
             |(revision, event): &EventPosition| &revisions[*revision as usize].events[*event as usize];
-        let wires: Vec<_> =
-            positions.iter().map(|position| wire(history, event(position), prev_kv)).collect();
+        let wires: Vec<_> = positions
+            .iter()
+            .map(|position| wire(history, event(position), prev_kv))
+            .collect::<Result<_, _>>()?;
         let batch = Arc::new(Batch::new(&wires));
         let entry = (prev_kv, positions.to_vec(), batch.clone());
         if self.cache.len() < CACHED_BATCHES {
@@ -108,15 +110,19 @@ impl BatchMaker {
             self.cache[self.next] = entry;
             self.next = (self.next + 1) % CACHED_BATCHES;
         }
-        batch
+        Ok(batch)
     }
 }
 
 /// Builds a batch that holds one event. It encodes the event straight into the batch, because going through
 /// [`Event::wire`] would copy the bytes twice.
-pub(crate) fn single(history: &dyn History, event: &Event, prev_kv: bool) -> Arc<Batch> {
+pub(crate) fn single(
+    history: &dyn History,
+    event: &Event,
+    prev_kv: bool,
+) -> Result<Arc<Batch>, HistoryError> {
     let previous = match prev_kv && !event.created {
-        true => history.record_at(&event.key, event.revision.main - 1),
+        true => history.try_record_at(&event.key, event.revision.main - 1)?,
         false => None,
     };
     let field_len = |bytes: &Bytes| 1 + varint_len(bytes.len() as u64) + bytes.len();
@@ -132,13 +138,13 @@ pub(crate) fn single(history: &dyn History, event: &Event, prev_kv: bool) -> Arc
     if let Some(previous) = previous {
         put_bytes_field(&mut encoded, 3, &previous);
     }
-    Arc::new(Batch { encoded: encoded.into(), ends: Vec::new() })
+    Ok(Arc::new(Batch { encoded: encoded.into(), ends: Vec::new() }))
 }
 
-fn wire<'a>(history: &dyn History, event: &'a Event, prev_kv: bool) -> &'a Bytes {
+fn wire<'a>(history: &dyn History, event: &'a Event, prev_kv: bool) -> Result<&'a Bytes, HistoryError> {
     match prev_kv {
-        true => event.wire_with_previous(|| history.record_at(&event.key, event.revision.main - 1)),
-        false => event.wire(),
+        true => event.try_wire_with_previous(|| history.try_record_at(&event.key, event.revision.main - 1)),
+        false => Ok(event.wire()),
     }
 }
 
@@ -158,8 +164,8 @@ mod tests {
         ] {
             let events = [Arc::new(RevisionEvents { main: 9, events: vec![event] })];
             for prev_kv in [false, true] {
-                let direct = single(&Echo, &events[0].events[0], prev_kv);
-                let general = BatchMaker::default().batch(&Echo, &events, &[(0, 0)], prev_kv);
+                let direct = single(&Echo, &events[0].events[0], prev_kv).unwrap();
+                let general = BatchMaker::default().batch(&Echo, &events, &[(0, 0)], prev_kv).unwrap();
                 assert_eq!(direct.encoded(), general.encoded());
                 assert_eq!((direct.len(), direct.entries().len()), (1, 1));
             }

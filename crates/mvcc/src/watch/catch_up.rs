@@ -142,8 +142,7 @@ impl HubWorker {
                 }
             },
         };
-        self.serve(window);
-        Ok(())
+        self.serve(window).inspect_err(|_| self.catch_up.not_before = Some(now + RETRY_INTERVAL))
     }
 
     /// Cancels the watchers that need a compacted revision.
@@ -176,7 +175,10 @@ impl HubWorker {
         Ok(Window::new(from, to, revisions))
     }
 
-    fn serve(&mut self, mut window: Window) {
+    /// Serves the watchers that wait for a revision in `window`. A watcher whose previous values cannot be read keeps
+    /// waiting, and the error is returned after the others have been served.
+    fn serve(&mut self, mut window: Window) -> Result<(), HistoryError> {
+        let mut result = Ok(());
         let due = (window.from, 0)..=(window.to, u32::MAX);
         let due: Vec<_> = self.catch_up.waiting.range(due).take(WATCHERS_PER_STEP).copied().collect();
         for (min_revision, at) in due {
@@ -186,7 +188,14 @@ impl HubWorker {
             if !positions.is_empty() {
                 let prev_kv = watcher.prev_kv;
                 let history = &*self.shared.history;
-                let batch = window.batches.batch(history, &window.revisions, &positions, prev_kv);
+                let batch = match window.batches.batch(history, &window.revisions, &positions, prev_kv) {
+                    Ok(batch) => batch,
+                    Err(error) => {
+                        self.catch_up.add(min_revision, at);
+                        result = Err(error);
+                        continue;
+                    }
+                };
                 if !self.queue_events(at, self.revision, batch) {
                     self.stall(at, min_revision);
                     continue;
@@ -201,5 +210,6 @@ impl HubWorker {
             }
         }
         self.catch_up.window = (!self.catch_up.is_empty()).then_some(window);
+        result
     }
 }

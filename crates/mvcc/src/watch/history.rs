@@ -39,6 +39,11 @@ pub trait History: Send + Sync + 'static {
     /// Returns the encoded `KeyValue` of a key at a revision, or `None` if the key did not exist or the revision is
     /// compacted.
     fn record_at(&self, key: &[u8], revision: i64) -> Option<Bytes>;
+
+    /// Like [`History::record_at`], but fails if the record exists and cannot be read.
+    fn try_record_at(&self, key: &[u8], revision: i64) -> Result<Option<Bytes>, HistoryError> {
+        Ok(self.record_at(key, revision))
+    }
 }
 
 impl History for Store {
@@ -64,6 +69,13 @@ impl History for Store {
 
     fn record_at(&self, key: &[u8], revision: i64) -> Option<Bytes> {
         Self::record_at(self, key, revision).ok().flatten()
+    }
+
+    fn try_record_at(&self, key: &[u8], revision: i64) -> Result<Option<Bytes>, HistoryError> {
+        match Self::record_at(self, key, revision) {
+            Err(error @ ReadError::Backend(_)) => Err(HistoryError::Unreadable(Box::new(error))),
+            other => Ok(other.ok().flatten()),
+        }
     }
 }
 

@@ -417,7 +417,7 @@ impl HubWorker {
     fn deliver_single(&mut self, events: &Arc<RevisionEvents>, scratch: &mut Scratch) -> usize {
         let event = &events.events[0];
         self.matcher.find(&event.key, &mut scratch.found);
-        let mut batches: [Option<Arc<Batch>>; 2] = [None, None];
+        let mut batches: [Option<Option<Arc<Batch>>>; 2] = [None, None];
         for at in &scratch.found {
             let Some(watcher) = self.live(*at, events.main) else { continue };
             if !watcher.filters.pass(event.kind) {
@@ -426,7 +426,7 @@ impl HubWorker {
             let prev_kv = watcher.prev_kv;
             let history = &*self.shared.history;
             let batch = batches[usize::from(prev_kv)]
-                .get_or_insert_with(|| batch::single(history, event, prev_kv))
+                .get_or_insert_with(|| batch::single(history, event, prev_kv).ok())
                 .clone();
             self.queue_live_events(*at, events.main, batch);
         }
@@ -462,7 +462,7 @@ impl HubWorker {
             let Some(watcher) = self.live(*at, events.main) else { continue };
             let prev_kv = watcher.prev_kv;
             let history = &*self.shared.history;
-            let batch = maker.batch(history, std::slice::from_ref(events), positions, prev_kv);
+            let batch = maker.batch(history, std::slice::from_ref(events), positions, prev_kv).ok();
             self.queue_live_events(*at, events.main, batch);
         }
         scratch.touched.len()
@@ -474,7 +474,16 @@ impl HubWorker {
         (watcher.state == State::Synced && watcher.min_revision <= revision).then_some(watcher)
     }
 
-    fn queue_live_events(&mut self, at: u32, revision: i64, batch: Arc<Batch>) {
+    /// Queues the events of `revision` for a synced watcher. `batch` is `None` if their previous values cannot be read.
+    /// The watcher then becomes unsynced, so that the read is retried and its error reported.
+    fn queue_live_events(&mut self, at: u32, revision: i64, batch: Option<Arc<Batch>>) {
+        let Some(batch) = batch else {
+            if let Some(watcher) = self.watchers[at as usize].as_mut() {
+                (watcher.state, watcher.min_revision) = (State::Unsynced, revision);
+                self.catch_up.add(revision, at);
+            }
+            return;
+        };
         if !self.queue_events(at, revision, batch) {
             self.stall(at, revision);
         }

@@ -24,11 +24,18 @@ struct Inner {
     first_revision: i64,
     compacted: i64,
     unreadable: bool,
+    previous_unreadable: bool,
 }
 
 impl Default for Inner {
     fn default() -> Self {
-        Self { revisions: Vec::new(), first_revision: 2, compacted: -1, unreadable: false }
+        Self {
+            revisions: Vec::new(),
+            first_revision: 2,
+            compacted: -1,
+            unreadable: false,
+            previous_unreadable: false,
+        }
     }
 }
 
@@ -79,6 +86,10 @@ impl Past {
 
     pub fn set_unreadable(&self, unreadable: bool) {
         self.inner.lock().unwrap().unreadable = unreadable;
+    }
+
+    pub fn set_previous_unreadable(&self, unreadable: bool) {
+        self.inner.lock().unwrap().previous_unreadable = unreadable;
     }
 
     /// Replaces the store with one whose history starts at `revision`, as installing a snapshot does.
@@ -147,6 +158,13 @@ impl History for Past {
     fn record_at(&self, key: &[u8], revision: i64) -> Option<Bytes> {
         let inner = self.inner.lock().unwrap();
         (revision >= inner.compacted).then(|| inner.record_at(key, revision))?
+    }
+
+    fn try_record_at(&self, key: &[u8], revision: i64) -> Result<Option<Bytes>, HistoryError> {
+        if self.inner.lock().unwrap().previous_unreadable {
+            return Err(HistoryError::Unreadable("a page is damaged".into()));
+        }
+        Ok(self.record_at(key, revision))
     }
 }
 

@@ -36,6 +36,7 @@ pub mod log_thread;
 pub mod mailbox;
 pub(crate) mod purge;
 pub mod raft_thread;
+pub(crate) mod scrub;
 pub mod store_threads;
 pub(crate) mod threads;
 pub(crate) mod watching;

@@ -263,6 +263,15 @@ pub struct CompactionThread {
     pub common: Common,
 }
 
+/// How a compaction ended.
+enum Ending {
+    Finished,
+    /// It cannot continue, but later compactions may be tried.
+    Abandoned,
+    /// The thread must stop.
+    Stop,
+}
+
 impl CompactionThread {
     /// Starts the thread. It exits after the apply thread, which is the only sender on its queue.
     pub(crate) fn start(self, threads: &mut Threads) -> io::Result<()> {
@@ -275,8 +284,10 @@ impl CompactionThread {
             let mut job = without_superseded(job, &mut self.work);
             let start = Instant::now();
             log::info!("compact tree index", "revision" => job.revision());
-            if !self.compact(&mut job) {
-                return;
+            match self.compact(&mut job) {
+                Ending::Finished => {}
+                Ending::Abandoned => continue,
+                Ending::Stop => return,
             }
             self.common.metrics.compaction(start.elapsed(), job.deleted() as u64);
             log::info!(
@@ -289,12 +300,12 @@ impl CompactionThread {
         }
     }
 
-    /// Runs one compaction. Returns `false` if the thread must stop.
-    fn compact(&self, job: &mut CompactionJob) -> bool {
+    /// Runs one compaction.
+    fn compact(&self, job: &mut CompactionJob) -> Ending {
         let deadline = Instant::now() + LONG_READ_TIMEOUT;
         while self.store.unread_below(job.revision()) > MAX_LISTED_RECORDS && Instant::now() < deadline {
             if !self.sleep(LONG_READ_POLL_INTERVAL) {
-                return false;
+                return Ending::Stop;
             }
         }
         let mut in_index = Duration::ZERO;
@@ -315,16 +326,22 @@ impl CompactionThread {
                         self.backend.commit_deletions(&self.common.metrics);
                     }
                     if step.finished {
-                        return true;
+                        return Ending::Finished;
                     }
+                }
+                // Only old revisions are affected, so the member can keep serving. The compaction stays unfinished.
+                Err(mvcc::ReadError::Backend(error)) if error.damaged_page().is_some() => {
+                    log::error!("stopped a compaction at a damaged page; the space of later revisions is not freed",
+                        "compact-revision" => job.revision(), "error" => error.to_string());
+                    return Ending::Abandoned;
                 }
                 Err(error) => {
                     self.common.fatal.stop(format!("compaction to revision {}: {error}", job.revision()));
-                    return false;
+                    return Ending::Stop;
                 }
             }
             if !self.sleep(self.pause) {
-                return false;
+                return Ending::Stop;
             }
         }
     }

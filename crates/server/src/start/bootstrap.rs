@@ -32,7 +32,7 @@ use types::{ClusterId, CompatVersion, ConfState, Entry, EntryKind, HardState, Me
 use wal::Wal;
 
 use super::resolve::same_urls;
-use super::{force_new, load_progress};
+use super::{force_new, load_progress, repair};
 use crate::background::defragment::defragment_at_start;
 use crate::log;
 
@@ -117,6 +117,39 @@ impl Options {
     /// Returns the request timeout: 5 seconds plus two election timeouts.
     pub fn request_timeout(&self) -> Duration {
         Duration::from_secs(5) + 2 * self.election_timeout()
+    }
+
+    pub(super) fn lease_options(&self) -> lease::Options {
+        lease::Options {
+            minimum_ttl_seconds: lease::minimum_ttl_seconds(self.election_ticks, self.heartbeat),
+            retry_interval: self.request_timeout(),
+            checkpoint_interval: self.checkpoint_interval,
+            persist_checkpoints: self.persist_checkpoints,
+        }
+    }
+}
+
+/// How a member detects and repairs damage to its database. The default value enables both.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Integrity {
+    /// `--backend-checksums`.
+    pub checksums: bolt::Checksums,
+    /// `--self-repair`.
+    pub self_repair: bool,
+}
+
+impl Default for Integrity {
+    fn default() -> Self {
+        Self { checksums: bolt::Checksums::On, self_repair: true }
+    }
+}
+
+impl Integrity {
+    pub(super) fn protection(self) -> backend::Protection {
+        let mut protection = backend::Protection::default();
+        (protection.checksums, protection.recovery_points) = (self.checksums, self.self_repair);
+        protection
     }
 }
 
@@ -354,6 +387,38 @@ pub fn bootstrap(
     existing: Option<&Existing>,
     on_lock_wait: Arc<dyn Fn() + Send + Sync>,
 ) -> Result<Parts, Error> {
+    bootstrap_with(disk, clock, (options, Integrity::default()), existing, on_lock_wait)
+}
+
+/// Like [`bootstrap`], with other settings for checksums and repair. If the database is damaged and the member's own
+/// files allow a repair that loses nothing, the member starts on the repaired database.
+///
+/// # Errors
+/// The member cannot start. The message says what to do.
+pub fn bootstrap_with(
+    disk: Arc<dyn Disk>,
+    clock: &Arc<dyn Clock>,
+    settings: (&Options, Integrity),
+    existing: Option<&Existing>,
+    on_lock_wait: Arc<dyn Fn() + Send + Sync>,
+) -> Result<Parts, Error> {
+    match load(disk.clone(), clock, settings, existing, on_lock_wait.clone()) {
+        Err(error)
+            if repair::is_database_damage(&error) && repair::repair(&disk, &**clock, settings, &error) =>
+        {
+            load(disk, clock, settings, existing, on_lock_wait)
+        }
+        result => result,
+    }
+}
+
+fn load(
+    disk: Arc<dyn Disk>,
+    clock: &Arc<dyn Clock>,
+    (options, integrity): (&Options, Integrity),
+    existing: Option<&Existing>,
+    on_lock_wait: Arc<dyn Fn() + Send + Sync>,
+) -> Result<Parts, Error> {
     let (snap_dir, wal_dir) = (options.snap_dir(), options.wal_dir());
     make_dir(&*disk, &options.data_dir)?;
     check_writable(&*disk, &options.data_dir)?;
@@ -361,6 +426,7 @@ pub fn bootstrap(
     make_dir(&*disk, &snap_dir)?;
     let restart = wal::exists(&*disk, &wal_dir)?;
     let db_path = snap_dir.join("db");
+    repair::finish_interrupted(&*disk, &snap_dir).map_err(io_error("finish the repair of", &db_path))?;
     let db_existed = disk.exists(&db_path).map_err(io_error("look for", &db_path))?;
     if restart && !db_existed {
         check_db_can_be_rebuilt(&*disk, &wal_dir, &db_path)?;
@@ -380,11 +446,13 @@ pub fn bootstrap(
         on_lock_wait: Some(on_lock_wait),
         ..backend::Options::default()
     };
+    let open =
+        |path: &Path| Backend::open_with(disk.clone(), path, backend_options.clone(), integrity.protection());
     if restart {
-        adopt_received_db(&disk, options, &db_path, &backend_options)?;
+        adopt_received_db(&disk, options, &db_path, &open)?;
     }
     let start = clock.now();
-    let backend = Backend::open(disk.clone(), &db_path, backend_options)?;
+    let backend = open(&db_path)?;
     // Delete temporary files that an earlier run left behind. This is safe now, because opening the database took its
     // lock, so no other process is using this directory.
     for path in wal::snap::remove_left_overs(&*disk, &snap_dir)? {
@@ -527,7 +595,7 @@ fn adopt_received_db(
     disk: &Arc<dyn Disk>,
     options: &Options,
     db_path: &Path,
-    backend_options: &backend::Options,
+    open: &dyn Fn(&Path) -> Result<Backend, backend::Error>,
 ) -> Result<(), Error> {
     let (snap_dir, wal_dir) = (options.snap_dir(), options.wal_dir());
     let newest = wal::newest_valid_snapshot(&**disk, &wal_dir, |_| true)?.unwrap_or_default();
@@ -535,9 +603,7 @@ fn adopt_received_db(
     if !disk.exists(&received).map_err(io_error("look for", &received))? {
         return Ok(());
     }
-    let index_of = |path: &Path| -> Result<u64, Error> {
-        Ok(Backend::open(disk.clone(), path, backend_options.clone())?.stored_consistent_position().index)
-    };
+    let index_of = |path: &Path| -> Result<u64, Error> { Ok(open(path)?.stored_consistent_position().index) };
     if index_of(db_path)? >= newest.position.index {
         return Ok(());
     }
@@ -776,12 +842,7 @@ fn assemble(options: &Options, backend: Backend, log: OpenLog) -> Result<Parts, 
     log_quota(options.quota);
     let store = Arc::new(store);
 
-    let mut lessor = Lessor::new(lease::Options {
-        minimum_ttl_seconds: lease::minimum_ttl_seconds(options.election_ticks, options.heartbeat),
-        retry_interval: options.request_timeout(),
-        checkpoint_interval: options.checkpoint_interval,
-        persist_checkpoints: options.persist_checkpoints,
-    });
+    let mut lessor = Lessor::new(options.lease_options());
     let view = backend.view();
     let lost = lessor.restore(apply::restore::leases(&view)?, restored.attachments);
     if lost > 0 {

@@ -4,7 +4,7 @@
 //! member serves clients once it has published itself.
 //!
 //! Shutdown order: client requests (stopped by the caller), Raft, transport, apply, backup, compaction, snapshots, WAL,
-//! backend with a final commit, watch, purge.
+//! backend with a final commit, watch, scrub, purge.
 
 pub mod bootstrap;
 pub mod ending;
@@ -13,6 +13,7 @@ mod load_progress;
 mod lock_holder;
 mod options;
 pub(crate) mod recovery_password;
+mod repair;
 mod resolve;
 mod stored;
 pub(crate) mod warnings;
@@ -44,7 +45,7 @@ use crate::driver::store_threads::{
 };
 use crate::driver::threads::{Threads, join};
 use crate::driver::watching::Watching;
-use crate::driver::{Common, Fatal, Work, purge};
+use crate::driver::{Common, Fatal, Work, purge, scrub};
 use crate::joining::discovery::registry::DiscoveryError;
 use crate::joining::forced::{self, ClusterNotLost};
 use crate::joining::identity_check::{self, DirectoryInUse};
@@ -71,7 +72,7 @@ pub struct Running {
     pub fatal: Fatal,
     /// Becomes `true` when the member has published its client URLs to the cluster and can serve clients.
     pub published: watch::Receiver<bool>,
-    /// Dropping this channel end tells the compaction and purge threads to stop, even in the middle of their work.
+    /// Dropping this channel end tells the compaction, scrub and purge threads to stop, even in the middle of their work.
     /// That is safe at any time, because no other thread depends on them.
     ending: Ending<()>,
     threads: Threads,
@@ -165,7 +166,13 @@ pub fn start(
         options.bootstrap.initial_cluster = found.to_string();
     }
     let options = &options;
-    let parts = bootstrap::bootstrap(disk.clone(), &clock, &options.bootstrap, existing.as_ref(), lock_wait)?;
+    let parts = bootstrap::bootstrap_with(
+        disk.clone(),
+        &clock,
+        (&options.bootstrap, options.integrity),
+        existing.as_ref(),
+        lock_wait,
+    )?;
     warn_of_proxies(&dialer, &parts);
     if is_restart {
         check_identity(&options.bootstrap, &parts, &client)?;
@@ -284,6 +291,7 @@ fn assemble(
     let shipper = backup.map(|backup| Shipper::new(backup, &common, setup, &parts, peers.transport.clone()));
     let backups = shipper.as_ref().map(Shipper::calls);
     let node = Node::new(&common, options, &parts, &hub, &peers, last_compacted, backups);
+    let scrubbed = (parts.backend.clone(), parts.wal.scrubber());
     let (log, preparer) = LogWriter::start(parts.wal, common.metrics.clone())?;
     if let Some(job) = parts.resume_compaction {
         compacted.send_replace(job.revision() - 1);
@@ -358,6 +366,7 @@ fn assemble(
     backend.start(intervals, &common, &mut threads)?;
     let watch_thread = watching.clone();
     threads.start("watch", move || watch_thread.run(), move || watching.close())?;
+    scrub::start(&common, options, scrubbed, ended.clone(), &mut threads)?;
     purge::start(&common, options, parts.backend, ended, &mut threads)?;
     threads.then(|| join(preparer));
     Ok(Running { node, workers, fatal: common.fatal, published: is_published, ending, threads })
@@ -371,6 +380,7 @@ fn initialize_state(common: &Common, options: &Options, parts: &Parts) {
     if let Some(agreed) = parts.shared.cluster().version() {
         common.metrics.agree_on_cluster_version(agreed);
     }
+    common.metrics.self_repairs.set(repair::count(&*common.disk, setup));
     common.progress.applied.store(parts.applied, Ordering::Release);
     common.progress.applied_term.store(parts.applier.position().term, Ordering::Release);
 }

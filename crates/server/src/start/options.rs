@@ -83,6 +83,10 @@ pub struct Options {
     pub config_file: Option<String>,
     /// Whether the member frees space automatically when the database reaches its quota.
     pub space_recovery: Recovery,
+    /// The settings for page checksums and automatic repair.
+    pub integrity: bootstrap::Integrity,
+    /// How often the database and the WAL are read from the disk and verified, if at all.
+    pub scrub_interval: Option<Duration>,
     /// The state of the feature gates.
     pub feature_gates: FeatureGates,
     /// Whether to compare the data with the peers' before serving.
@@ -179,6 +183,14 @@ impl Options {
                 "off" => Recovery::Off,
                 _ => Recovery::Auto,
             },
+            integrity: bootstrap::Integrity {
+                checksums: match config.backend_checksums.as_str() {
+                    "off" => bolt::Checksums::Off,
+                    _ => bolt::Checksums::On,
+                },
+                self_repair: config.self_repair != "off",
+            },
+            scrub_interval: interval(config.scrub_interval),
             feature_gates: config.feature_gates.clone(),
             initial_corrupt_check: config.feature_gates.enabled(Gate::InitialCorruptCheck),
             corrupt_check_interval: interval(config.corrupt_check_time),

@@ -1,0 +1,141 @@
+//! Page checksums as the owner of a backend uses them: finding out about damage, adding checksums to the pages of other
+//! writers, scrubbing, and reading the earlier states of a damaged file.
+//!
+//! Reads, commits, snapshots and defragmentation verify pages without any call from here, and fail with an error for
+//! which [`Error::damaged_page`] returns the page. A commit that fails in this way has written nothing: its changes stay
+//! buffered and visible, and the consistent index in the file does not advance.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use bolt::format::PageError;
+use bolt::{Checksums, ReadTx, Scrub};
+use env::{Disk, UncachedFile};
+use types::LogPosition;
+
+use crate::{Backend, Error, View, schema};
+
+/// How a backend protects its file against damage. The settings also apply to a file that replaces it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Protection {
+    /// Whether pages have checksums.
+    pub checksums: Checksums,
+    /// Whether recent states are kept intact for [`stored_states`].
+    pub recovery_points: bool,
+}
+
+impl Protection {
+    /// Opens a database with these settings.
+    pub(crate) fn open(
+        self,
+        disk: Arc<dyn Disk>,
+        path: &Path,
+        options: bolt::Options,
+    ) -> Result<bolt::Db, Error> {
+        let db = bolt::Db::open_with(disk, path, options, self.checksums)?;
+        if self.recovery_points {
+            db.keep_recovery_points();
+        }
+        Ok(db)
+    }
+}
+
+impl Backend {
+    /// Returns the damaged pages that any operation has found in the current file. The list is emptied when a
+    /// defragmentation or a snapshot replaces the file.
+    pub fn damage(&self) -> Vec<PageError> {
+        let db = self.shared.state.lock().db.clone();
+        db.damage()
+    }
+
+    /// Returns whether every page in use has a checksum.
+    pub fn has_all_checksums(&self) -> bool {
+        self.shared.view.load().base.has_all_checksums()
+    }
+
+    /// Adds checksums to about `bytes` of the pages that have none, in a commit of its own. Returns whether it added any.
+    ///
+    /// Nothing is done while another process has the file open. That process may be copying it, and a plain copy of an
+    /// idle member's file must be valid.
+    pub fn add_checksums(&self, bytes: u64) -> Result<bool, Error> {
+        let file = self.shared.db.lock();
+        if self.shared.failed.load(Ordering::Relaxed) {
+            return Err(Error::Failed);
+        }
+        if file.db.is_open_elsewhere() == Some(true) || file.db.add_checksums(pages_of(&file.db, bytes))? == 0
+        {
+            return Ok(false);
+        }
+        self.publish_file(&file.db);
+        self.update_sizes(&file.db);
+        Ok(true)
+    }
+
+    /// Continues a scrub by reading about `bytes` from the disk. Damaged pages are added to [`Backend::damage`].
+    /// Commits wait meanwhile, so `bytes` should be small.
+    ///
+    /// # Errors
+    /// If the file cannot be read for a reason that does not indicate damage. The step can then be repeated.
+    pub fn scrub(&self, scrub: &mut Scrub, bytes: u64) -> Result<(), Error> {
+        // The lock keeps this process from replacing the file during the step. It also keeps a commit from taking the
+        // second handle for another process that copies the file.
+        let file = self.shared.db.lock();
+        let path = &self.shared.path;
+        let failed = |source| Error::Io { action: "scrub", path: path.clone(), source };
+        let uncached = UncachedFile::open(&*self.shared.disk, path).map_err(failed)?;
+        if !file.db.is_at(path).map_err(failed)? {
+            return Err(failed(std::io::Error::other("another file has replaced the open database")));
+        }
+        Ok(file.db.scrub(scrub, &uncached, pages_of(&file.db, bytes))?)
+    }
+}
+
+fn pages_of(db: &bolt::Db, bytes: u64) -> u64 {
+    bytes.div_ceil(db.stats().page_size.into())
+}
+
+/// One committed state of a database file that may be damaged.
+pub struct StoredState {
+    view: View,
+}
+
+/// Returns the states that a database file still describes, newest first: those of its two meta pages, and its recovery
+/// points. The file is not modified.
+pub fn stored_states(disk: &dyn Disk, path: &Path) -> Result<Vec<StoredState>, Error> {
+    let state = |base: ReadTx| StoredState { view: View { base, sealed: None, active: Arc::default() } };
+    Ok(bolt::stored_states(disk, path)?.into_iter().map(state).collect())
+}
+
+impl StoredState {
+    /// Returns a view of the state.
+    pub fn view(&self) -> &View {
+        &self.view
+    }
+
+    /// Returns the position of the last Raft entry whose effects the state contains.
+    pub fn position(&self) -> Result<LogPosition, Error> {
+        schema::stored_position(&self.view)
+    }
+
+    /// Returns the current revision of the store.
+    pub fn revision(&self) -> Result<i64, Error> {
+        self.view.stored_revision()
+    }
+
+    /// Returns whether every page has a checksum, so that [`StoredState::verify`] covers the whole state.
+    pub fn has_all_checksums(&self) -> bool {
+        self.view.base.has_all_checksums()
+    }
+
+    /// Verifies every page that has a checksum.
+    pub fn verify(&self) -> Result<(), PageError> {
+        self.view.base.verify_checksums()
+    }
+
+    /// Passes a database file that holds this state to `write`, in chunks.
+    pub fn copy_to(&self, write: &mut dyn FnMut(&[u8]) -> std::io::Result<()>) -> Result<u64, Error> {
+        Ok(self.view.base.copy_to(write)?)
+    }
+}

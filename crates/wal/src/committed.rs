@@ -1,0 +1,181 @@
+//! Reads the committed entries between two positions, across snapshot records, to rebuild a database from an older
+//! state.
+//!
+//! An ordinary replay starts at a snapshot record and keeps all entries in memory. This one starts at any entry, and
+//! passes each entry on as soon as a hard state shows that it is committed. It fails unless the WAL demonstrably holds
+//! the history between the two positions:
+//! - Both positions must be in the WAL with the right term.
+//! - Every snapshot record between them must match the entry at its index. A snapshot from the leader replaced entries
+//!   that this member never received, and the entries before its record may never have been committed.
+
+use std::collections::VecDeque;
+use std::path::Path;
+
+use env::{Disk, OpenMode};
+use types::LogPosition;
+use types::raft::Entry;
+
+use crate::error::{Context, Error};
+use crate::format::{
+    DecodeError, Record, RecordKind, Scan, ScanError, decode_entry, decode_hard_state, decode_wal_snapshot,
+};
+use crate::segment::{path_of, select};
+
+/// The reason why the WAL cannot supply the entries between two positions.
+#[derive(Debug, thiserror::Error)]
+pub enum HistoryError {
+    /// The WAL cannot be read.
+    #[error(transparent)]
+    Wal(Error),
+    /// The segment that held the first position has been removed.
+    #[error("the WAL no longer reaches back to index {0}")]
+    Purged(u64),
+    /// The WAL has no entry at this position.
+    #[error("the WAL has no entry with index {} and term {}", .0.index, .0.term)]
+    Missing(LogPosition),
+    /// The entries after this index are not in the WAL, for example because a snapshot from the leader replaced them.
+    #[error("the WAL lacks the entries after index {0}")]
+    Gap(u64),
+}
+
+impl From<Error> for HistoryError {
+    fn from(error: Error) -> Self {
+        match error {
+            Error::NoSegmentFor { index, .. } => Self::Purged(index),
+            error => Self::Wal(error),
+        }
+    }
+}
+
+/// Calls `visit` for each entry after `from`, up to and including `to`. The caller must know that `to` is committed. The
+/// WAL is neither locked nor modified.
+///
+/// # Errors
+/// The error of `visit`, or a [`HistoryError`]. The entries that were visited before an error must be discarded.
+pub fn read_committed<E: From<HistoryError>>(
+    disk: &dyn Disk,
+    dir: &Path,
+    (from, to): (LogPosition, LogPosition),
+    mut visit: impl FnMut(Entry) -> Result<(), E>,
+) -> Result<(), E> {
+    let names = select(disk, dir, from.index).map_err(HistoryError::from)?;
+    let mut log =
+        Log { from, to, has_from: from.index == 0, last: from, waiting: VecDeque::new(), commit: 0 };
+    let mut crc = 0;
+    for (number, name) in names.iter().enumerate() {
+        let path = path_of(dir, *name);
+        let file = disk.open(&path, OpenMode::Read).context("open", &path).map_err(HistoryError::Wal)?;
+        let mut scan = Scan::new(&*file, crc).context("read", &path).map_err(HistoryError::Wal)?;
+        loop {
+            let offset = scan.offset();
+            let damaged = |source| HistoryError::Wal(Error::Damaged { path: path.clone(), offset, source });
+            match scan.next_record() {
+                Ok(Some(record)) => log.add(record).map_err(|error| damaged(error.into()))??,
+                Ok(None) => break,
+                Err(ScanError::Torn) if number + 1 == names.len() => break,
+                Err(error) => return Err(damaged(error.into()).into()),
+            }
+            log.deliver(&mut visit)?;
+            if log.commit >= to.index && log.last.index >= to.index && log.has_from {
+                return Ok(log.finish()?);
+            }
+        }
+        crc = scan.crc();
+    }
+    // The commit index is written without fsync, so the last hard state may not cover `to`.
+    log.commit = to.index;
+    log.deliver(&mut visit)?;
+    Ok(log.finish()?)
+}
+
+/// The part of the Raft log that has been read.
+struct Log {
+    from: LogPosition,
+    to: LogPosition,
+    /// Whether the log, as read so far, contains `from`.
+    has_from: bool,
+    /// The last entry that was passed on, or `from`.
+    last: LogPosition,
+    /// The entries after `last`. A later record may still overwrite them.
+    waiting: VecDeque<Entry>,
+    commit: u64,
+}
+
+impl Log {
+    /// Processes a record. The outer error means that the record is invalid.
+    fn add(&mut self, record: Record<'_>) -> Result<Result<(), HistoryError>, DecodeError> {
+        Ok(match record.kind {
+            RecordKind::Entry => self.entry(decode_entry(record.data)?),
+            RecordKind::Snapshot => self.snapshot(decode_wal_snapshot(record.data)?.position),
+            RecordKind::State => {
+                self.commit = decode_hard_state(record.data)?.commit;
+                Ok(())
+            }
+            RecordKind::Metadata | RecordKind::Crc => Ok(()),
+        })
+    }
+
+    fn entry(&mut self, entry: Entry) -> Result<(), HistoryError> {
+        if entry.index <= self.from.index {
+            self.has_from = LogPosition { index: entry.index, term: entry.term } == self.from;
+        }
+        if entry.index <= self.last.index {
+            self.waiting.clear();
+            return Ok(());
+        }
+        let kept = entry.index - self.last.index - 1;
+        if kept > self.waiting.len() as u64 {
+            return Err(HistoryError::Gap(self.last.index + self.waiting.len() as u64));
+        }
+        self.waiting.truncate(kept as usize);
+        self.waiting.push_back(entry);
+        Ok(())
+    }
+
+    fn snapshot(&mut self, position: LogPosition) -> Result<(), HistoryError> {
+        if position == self.from && !self.has_from {
+            // The leader sent this snapshot, and it replaced the whole log.
+            self.has_from = true;
+            self.waiting.clear();
+        }
+        let Some(distance) = position.index.checked_sub(self.last.index + 1) else { return Ok(()) };
+        match self.waiting.get(distance as usize) {
+            Some(entry) if entry.term == position.term => Ok(()),
+            _ => {
+                // The commit index that follows covers the leader's entries, and says nothing about those that wait
+                // here. They are still the right ones if they include `to`, by Raft's log matching property.
+                let is_to = |entry: &Entry| (entry.index, entry.term) == (self.to.index, self.to.term);
+                if self.last != self.to && !self.waiting.iter().any(is_to) {
+                    return Err(HistoryError::Gap(self.last.index));
+                }
+                self.commit = self.to.index;
+                Ok(())
+            }
+        }
+    }
+
+    /// Passes on the entries that are committed.
+    fn deliver<E: From<HistoryError>>(
+        &mut self,
+        visit: &mut impl FnMut(Entry) -> Result<(), E>,
+    ) -> Result<(), E> {
+        while self.last.index < self.commit.min(self.to.index)
+            && let Some(entry) = self.waiting.pop_front()
+        {
+            if !self.has_from {
+                return Err(HistoryError::Missing(self.from).into());
+            }
+            self.last = LogPosition { index: entry.index, term: entry.term };
+            visit(entry)?;
+        }
+        Ok(())
+    }
+
+    fn finish(&self) -> Result<(), HistoryError> {
+        match (self.has_from, self.last == self.to) {
+            (false, _) => Err(HistoryError::Missing(self.from)),
+            (true, false) => Err(HistoryError::Missing(self.to)),
+            (true, true) => Ok(()),
+        }
+    }
+}
