@@ -178,6 +178,31 @@ impl<'tx> Bucket<'tx> {
         Iter { cursor: self.cursor(), failed: false }
     }
 
+    /// Returns keys that divide the bucket into ranges of `leaves` leaf pages each. The keys need not exist. Only
+    /// branch pages and the first leaf are read. In a corrupt file, the keys may be out of order.
+    pub fn dividing_keys(&self, leaves: usize) -> Result<Vec<&'tx [u8]>, Error> {
+        let mut level = vec![self.first_page()?];
+        if level[0].is_leaf() {
+            return Ok(Vec::new());
+        }
+        for _ in 0..MAX_DEPTH {
+            let is_last = self.snapshot.page(level[0].branch(0)?.child)?.is_leaf();
+            let children = level.iter().flat_map(|page| (0..page.count()).map(move |index| (page, index)));
+            let children = children.take(self.snapshot.meta.high_water as usize);
+            if is_last {
+                let firsts = children.step_by(leaves.max(1)).skip(1);
+                return Ok(firsts.map(|(page, index)| page.key(index)).collect::<Result<_, _>>()?);
+            }
+            let below = children.map(|(page, index)| self.snapshot.page(page.branch(index)?.child));
+            level = below.collect::<Result<_, _>>()?;
+            if level.is_empty() || level.iter().any(|page| page.is_leaf()) {
+                // The leaves are at different depths, which happens only in a corrupt file.
+                return Ok(Vec::new());
+            }
+        }
+        Err(PageFault::TooDeep.on(self.header.root).into())
+    }
+
     /// Looks up several keys at once, returning for each what [`Bucket::get`] would.
     ///
     /// All keys descend the tree together, one level at a time. Most pages are not in the CPU cache, and this lets
@@ -313,5 +338,38 @@ impl<'tx> Iterator for Iter<'tx> {
         let item = self.cursor.next().transpose();
         self.failed = matches!(item, Some(Err(_)));
         item
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use env::sim::SimDisk;
+
+    use super::*;
+    use crate::{Db, Options};
+
+    #[test]
+    fn dividing_keys_give_ranges_of_similar_size() {
+        // With small pages, the larger bucket has several levels of branch pages.
+        for (count, min_ranges) in [(3, 1), (20_000, 50)] {
+            let options = Options { page_size: 1024, ..Options::default() };
+            let db = Db::open(Arc::new(SimDisk::new()), Path::new("db"), options).unwrap();
+            let mut tx = db.write().unwrap();
+            let mut bucket = tx.create_bucket_if_missing(b"b").unwrap();
+            (0..count).for_each(|key: u32| bucket.put(&key.to_be_bytes()[..], &b"value"[..]).unwrap());
+            tx.commit().unwrap();
+            let tx = db.read();
+            let keys = tx.bucket(b"b").unwrap().unwrap().dividing_keys(8).unwrap();
+            let inner = keys.iter().map(|key| u32::from_be_bytes((*key).try_into().unwrap()));
+            let bounds: Vec<u32> = [0].into_iter().chain(inner).chain([count]).collect();
+            assert!(bounds.len() > min_ranges, "{bounds:?}");
+            // A page holds at most 40 of these keys.
+            assert!(
+                bounds.windows(2).all(|pair| pair[0] < pair[1] && pair[1] - pair[0] <= 8 * 40),
+                "{bounds:?}"
+            );
+        }
     }
 }

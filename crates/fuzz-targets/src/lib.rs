@@ -25,9 +25,11 @@ pub mod jwt;
 pub mod kube_object;
 pub mod member_json;
 pub mod peer_stream;
+pub mod quota_rule;
 pub mod raft_message;
 mod read_only_member;
 pub mod request;
+pub mod salvage_files;
 pub mod snap_file;
 pub mod wal_records;
 pub mod websocket_frames;
@@ -73,6 +75,8 @@ pub const TARGETS: &[Target] = targets![
     dns_reply 20_000,
     websocket_frames 10_000,
     jwt 10_000,
+    quota_rule 10_000,
     peer_stream 10_000,
     member_json 10_000,
+    salvage_files 300,
 ];

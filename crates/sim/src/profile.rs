@@ -47,6 +47,8 @@ pub(crate) struct Profile {
     pub(crate) end: u64,
     pub(crate) election_ticks: u32,
     pub(crate) pre_vote: bool,
+    /// Whether the run uses fast failover; see [`crate::failover`].
+    pub(crate) fast_failover: bool,
     pub(crate) segment_bytes: u64,
     pub(crate) snapshot_count: u64,
     pub(crate) catch_up_entries: u64,
@@ -61,6 +63,8 @@ pub(crate) struct Profile {
     pub(crate) think: u64,
     pub(crate) watch_queue: usize,
     pub(crate) compaction_weight: u64,
+    /// Whether clients change prefix quota rules, and the members' counts are checked.
+    pub(crate) prefix_quotas: bool,
     /// Quota, retention and space recovery of each member; see [`Profile::space`].
     pub(crate) space: [Settings; DISTINCT_SETTINGS],
     /// The mean interval between membership changes, or 0 for none.
@@ -131,6 +135,7 @@ impl Profile {
             end: clients_until + SECOND + 13 * second,
             election_ticks: random.pick(&[10, 10, 5]),
             pre_vote,
+            fast_failover: true,
             segment_bytes: random.pick(&[8 << 10, 16 << 10, 64 << 10]),
             snapshot_count: random.pick(&[20, 50, 150, 1000]),
             catch_up_entries: random.pick(&[5, 20, 100, 1000]),
@@ -145,6 +150,7 @@ impl Profile {
             think: random.pick(&[10 * MS, 40 * MS, 100 * MS, 250 * MS]),
             watch_queue: random.pick(&[1, 4, 128]),
             compaction_weight: random.pick(&[0, 2, 8]),
+            prefix_quotas: false,
             space,
             reconfigure_every: if random.percent(35) { random.between(1, 4) * second } else { 0 },
             backup_every: if random.percent(20) { random.between(1, 4) * second } else { 0 },

@@ -58,6 +58,8 @@ fn five_hundred_seeds_find_nothing() {
         ("snapshots installed", total.snapshots, 200),
         ("membership changes", total.reconfigurations, 100),
         ("elections", total.elections, 800),
+        ("early elections", total.early_elections, 100),
+        ("false reports that the leader is down", total.false_reports, 1000),
         ("watched events", total.watched, 100_000),
         ("expired leases", total.expiries, 500),
         ("compactions", total.compactions, 5000),
@@ -65,6 +67,7 @@ fn five_hundred_seeds_find_nothing() {
         ("restored clusters", total.restores, 100),
         ("restored members that were refused", total.kept_out, 50),
         ("version changes", total.releases, 50),
+        ("comparisons of prefix quota counts", total.quota_checks, 50_000),
     ];
     for (what, count, least) in met {
         assert!(count >= least, "{count} {what}, at least {least} were expected: {total:?}");
@@ -81,7 +84,20 @@ fn five_hundred_seeds_find_nothing() {
 #[test]
 fn a_mistaken_restore_waits_until_every_peer_knows_the_member() {
     let seed = 1_798_296_003_702;
-    assert_eq!(findings(&run_all(seed..seed + 1, Options::default()), ""), "");
+    // Early elections would change the course of this run.
+    let options = Options { without: "fast-failover".parse().unwrap(), ..Options::default() };
+    assert_eq!(findings(&run_all(seed..seed + 1, options), " --without fast-failover"), "");
+}
+
+/// A disk error hit a schema migration, and the member was paused until the faults had ended. It then stopped at its next
+/// commit, as it must, and the simulator reported that as a finding.
+#[test]
+fn a_member_whose_database_has_failed_is_restarted_when_the_faults_end() {
+    let seed = 1_798_331_243_620;
+    // These parts would change the course of this run.
+    let without = "fast-failover,prefix-quotas";
+    let options = Options { without: without.parse().unwrap(), ..Options::default() };
+    assert_eq!(findings(&run_all(seed..seed + 1, options), &format!(" --without {without}")), "");
 }
 
 #[test]

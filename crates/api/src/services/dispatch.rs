@@ -5,6 +5,7 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
+use apply::prefix_quotas::Reservation;
 use bytes::Bytes;
 use http::{Request, Response};
 use prost::Message;
@@ -13,7 +14,9 @@ use proto::retcdpb;
 
 use super::kv::Begun;
 use super::methods::{METHODS, id, path};
-use super::{auth, backup, cluster, concurrency, health, kv, lease, maintenance, reflection, watch};
+use super::{
+    auth, backup, cluster, concurrency, health, kv, lease, maintenance, prefix_quotas, reflection, top, watch,
+};
 use crate::error::Error;
 use crate::grpc::{
     Answer, Answering, Call, CallContext, Caller, Eventually, HttpBody, MethodId, MethodInfo, Reply,
@@ -22,6 +25,7 @@ use crate::grpc::{
 use crate::http::HttpSide;
 use crate::json;
 use crate::member::{ClientCall, Member, Waiter};
+use crate::top::{Accounting, keys_in_reply};
 
 /// All gRPC services and HTTP endpoints of a member's client port.
 pub struct EtcdService<M> {
@@ -118,8 +122,10 @@ impl<M: Member> EtcdService<M> {
                 Begun::Answered(response) => return Ok(Eventually::Now(response)),
                 Begun::Entry(request) => request,
             };
+            let reservation = prefix_quotas::admit(member, &context, &request).await;
+            let _reservation = reservation.map_err(|error| error.status_for(member.config().compat))?;
             Ok(Eventually::Later(move |call: Answering| {
-                let waiter = Write { call, service: this.clone(), respond };
+                let waiter = Write { call, service: this.clone(), respond, _reservation };
                 this.member.propose_then(request, context.deadline, waiter);
             }))
         });
@@ -182,6 +188,8 @@ struct Write<M, Res> {
     call: Answering,
     service: Rc<EtcdService<M>>,
     respond: fn(&M, apply::Reply) -> Result<Res, Error>,
+    /// Released when the write is answered or dropped.
+    _reservation: Reservation,
 }
 
 impl<M: Member, Res: Answer + 'static> Waiter for Write<M, Res> {
@@ -193,7 +201,8 @@ impl<M: Member, Res: Answer + 'static> Waiter for Write<M, Res> {
         }
     }
 
-    fn answer(self, outcome: Result<apply::Reply, Error>, stages: Stages) {
+    fn answer(mut self, outcome: Result<apply::Reply, Error>, stages: Stages) {
+        self.call.set_keys_visited(outcome.as_ref().map_or(0, keys_in_reply));
         let member = &*self.service.member;
         let outcome = outcome.and_then(|reply| (self.respond)(member, reply));
         self.call.answer(outcome.map_err(|error| error.status_for(member.config().compat)), stages);
@@ -282,6 +291,12 @@ impl<M: Member> Service for EtcdService<M> {
             }
             path::REFLECTION => self.bidi(call, id::REFLECTION, reflection::info::<M>),
             path::REFLECTION_V1ALPHA => self.bidi(call, id::REFLECTION_V1ALPHA, reflection::info::<M>),
+            path::TOP_TRAFFIC => {
+                self.unary_on(call, id::TOP_TRAFFIC, |_: &retcdpb::TopTrafficRequest| true, top::traffic)
+            }
+            path::TOP_SPACE => {
+                self.unary_on(call, id::TOP_SPACE, |_: &retcdpb::TopSpaceRequest| true, top::space)
+            }
             path::BACKUP_STATUS => self.unary_on(
                 call,
                 id::BACKUP_STATUS,
@@ -295,8 +310,18 @@ impl<M: Member> Service for EtcdService<M> {
                 self.unary_on(call, id::BACKUP_MARK, |_: &retcdpb::BackupMarkRequest| true, backup::mark)
             }
             path::BACKUP_READ => self.server_stream(call, id::BACKUP_READ, true, backup::read),
+            path::QUOTA_LIST => self.unary_on(
+                call,
+                id::QUOTA_LIST,
+                |request: &retcdpb::QuotaListRequest| request.serializable,
+                prefix_quotas::list,
+            ),
             _ => call.refuse_unknown(|name| METHODS.iter().any(|known| known.service == name)),
         }
+    }
+
+    fn accounting(&self) -> Option<&Arc<Accounting>> {
+        self.member.accounting()
     }
 
     async fn http(

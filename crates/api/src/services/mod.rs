@@ -17,7 +17,9 @@ pub mod maintenance;
 pub mod methods;
 mod parts;
 pub mod passwords;
+pub mod prefix_quotas;
 pub mod reflection;
+pub mod top;
 mod validate;
 pub mod watch;
 

@@ -6,8 +6,10 @@
 //! core 0, and with `both` it may use both cores.
 
 mod cluster;
+mod failover;
 mod large;
 mod small;
+mod start;
 pub mod table;
 
 use std::collections::BTreeMap;
@@ -70,13 +72,17 @@ pub enum Scenario {
     ClusterPut,
     /// Three members, with linearizable reads from 64 clients on a follower.
     ClusterGet,
+    /// Three members, whose leader is killed with SIGKILL: the time until writes resume.
+    Failover,
     /// Many keys: startup time, memory, and put latency during heavy background operations.
     Large,
+    /// Startup time with many keys, and with ten times as many.
+    Start,
 }
 
 impl Scenario {
     fn uses_cluster(self) -> bool {
-        matches!(self, Self::ClusterPut | Self::ClusterGet)
+        matches!(self, Self::ClusterPut | Self::ClusterGet | Self::Failover)
     }
 }
 
@@ -219,6 +225,7 @@ impl Bench<'_> {
     fn scenario(&self, scenario: Scenario, results: &mut Results) -> anyhow::Result<()> {
         let name = scenario.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default();
         let filled = match scenario {
+            Scenario::Start => return start::run(self, results),
             Scenario::Large => Some([large::fill(self, 0)?, large::fill(self, 1)?]),
             _ => None,
         };

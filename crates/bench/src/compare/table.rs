@@ -66,8 +66,10 @@ fn rows(sync_us: f64) -> Vec<Row> {
     let lists = [AtLeast(2.0), AtLeast(5.0)];
     let no_goals = [None, None];
     let half = [AtMost(0.5), AtMost(0.25)];
+    let tenth = [AtMost(0.5), AtMost(0.1)];
     let four = [AtLeast(4.0), AtLeast(7.0)];
     let quarter = [AtMost(0.25), AtMost(0.25)];
+    let failover = [Absolute(300.0), Absolute(100.0)];
     let latency = [AtMost(0.75), Absolute((sync_us + 100.0).round())];
     vec![
         row(
@@ -122,6 +124,14 @@ fn rows(sync_us: f64) -> Vec<Row> {
             no_goals,
             no_goals,
         ),
+        row("leader's process killed: writes resume after", "failover.resume_ms", "ms", failover, failover),
+        row(
+            "leader's process killed: a waiting client resumes after",
+            "failover.client_ms",
+            "ms",
+            no_goals,
+            no_goals,
+        ),
         row("many keys: RSS after loading the keys", "large.rss_after_fill_mib", "MiB", half, half),
         row("many keys: RSS after a restart", "large.rss_after_start_mib", "MiB", half, half),
         row(
@@ -138,6 +148,8 @@ fn rows(sync_us: f64) -> Vec<Row> {
             [AtMost(0.5), AtMost(0.1)],
             [AtMost(0.5), AtMost(0.1)],
         ),
+        row("start with many keys", "start.small_ms", "ms", tenth, tenth),
+        row("start with ten times as many keys", "start.large_ms", "ms", tenth, tenth),
         row("many keys: put p99.9, idle", "large.idle_p999_us", "µs", no_goals, no_goals),
         row("many keys: longest put during defragmentation", "large.defrag_max_us", "µs", no_goals, no_goals),
     ]

@@ -14,10 +14,12 @@ mod member;
 mod mirror;
 pub mod offline;
 mod program;
+pub mod quota;
 mod replace;
 mod revert;
 mod signals;
 mod snapshot;
+pub mod top;
 mod txn;
 mod watch;
 
@@ -46,6 +48,7 @@ pub enum Run {
     Console,
     Defrag,
     Doctor,
+    Top,
     DowngradeValidate,
     DowngradeEnable,
     DowngradeCancel,
@@ -88,6 +91,9 @@ pub enum Run {
     BackupNow,
     BackupMark,
     BackupRevert,
+    QuotaSet,
+    QuotaList,
+    QuotaDelete,
     Version,
     Options,
     Completion,
@@ -125,6 +131,7 @@ pub async fn run(run: Run, invocation: Invocation) -> Result<(), Failure> {
         Run::Defrag => endpoint::defrag(session).await,
         Run::Console => console::console(session).await,
         Run::Doctor => doctor::doctor(session).await,
+        Run::Top => top::top(session).await,
         Run::EndpointHealth => endpoint::health(session).await,
         Run::EndpointStatus => endpoint::status(session).await,
         Run::EndpointHashKv => endpoint::hashkv(session).await,
@@ -154,6 +161,9 @@ pub async fn run(run: Run, invocation: Invocation) -> Result<(), Failure> {
         Run::BackupNow => backup::now(session).await,
         Run::BackupMark => backup::mark(session).await,
         Run::BackupRevert => revert::revert(session).await,
+        Run::QuotaSet => quota::set(session).await,
+        Run::QuotaList => quota::list(session).await,
+        Run::QuotaDelete => quota::delete(session).await,
         // These commands need no cluster, and are handled in `lib.rs`.
         Run::Version
         | Run::Options

@@ -7,8 +7,10 @@
 //! backend with a final commit, watch, scrub, purge.
 
 pub mod bootstrap;
+pub mod damage;
 pub mod ending;
 mod force_new;
+mod index_threads;
 mod load_progress;
 mod lock_holder;
 mod options;
@@ -180,7 +182,7 @@ pub fn start(
     if is_restart && options.initial_corrupt_check {
         compare_data(options, &parts, &client)?;
     }
-    let cores = std::thread::available_parallelism().map_or(1, usize::from);
+    let cores = api::cores::usable();
     let count = if options.workers == 0 { cores } else { options.workers };
     // Each worker needs its own request queue (lane), so there can be at most `LANE_COUNT` workers.
     let workers = Arc::new(Workers::start(count.min(usize::from(LANE_COUNT)), "worker")?);
@@ -319,8 +321,10 @@ fn assemble(
     let rules = Applying::new(applying(options), parts.applier, parts.shared, parts.snapshot_index);
     let machine = Arc::new(Mutex::new(Machine { rules, around, snap_dir: setup.snap_dir() }));
     let apply_thread = ApplyThread { machine: machine.clone(), work: work.apply };
+    let mut member = parts.member;
+    member.set_fast_failover(options.fast_failover);
     let raft_thread = RaftThread {
-        member: parts.member,
+        member,
         inputs: work.raft,
         log,
         machine,
