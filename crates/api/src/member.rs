@@ -150,6 +150,16 @@ pub trait Member: Send + Sync + 'static {
         None
     }
 
+    /// Returns whether the member is quarantined: its data are damaged, so it serves none of them.
+    fn is_quarantined(&self) -> bool {
+        false
+    }
+
+    /// Completes when the member is quarantined.
+    fn quarantined(&self) -> impl Future<Output = ()> {
+        std::future::pending()
+    }
+
     /// Returns a channel with the status that the gRPC health service reports: whether the server is serving.
     fn serving(&self) -> watch::Receiver<bool> {
         watch::channel(true).1

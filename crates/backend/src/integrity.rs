@@ -50,6 +50,20 @@ impl Backend {
         db.damage()
     }
 
+    /// Makes [`Backend::snapshot`] fail from now on. This is for data that are known to be wrong although their
+    /// checksums match, and keeps them out of snapshots, backups and other members.
+    pub fn withhold_snapshots(&self) {
+        self.shared.withholds_snapshots.store(true, Ordering::Relaxed);
+    }
+
+    pub(crate) fn check_not_withheld(&self) -> Result<(), Error> {
+        if !self.shared.withholds_snapshots.load(Ordering::Relaxed) {
+            return Ok(());
+        }
+        let source = std::io::Error::other("its data differ from those of the other members");
+        Err(Error::Io { action: "copy", path: self.shared.path.clone(), source })
+    }
+
     /// Returns whether every page in use has a checksum.
     pub fn has_all_checksums(&self) -> bool {
         self.shared.view.load().base.has_all_checksums()

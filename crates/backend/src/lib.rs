@@ -151,6 +151,8 @@ struct Shared {
     /// Set if replacing the database file failed. It is then unknown whether a restart would find the old or the new
     /// file.
     failed: AtomicBool,
+    /// See [`Backend::withhold_snapshots`].
+    withholds_snapshots: AtomicBool,
     is_defragmenting: AtomicBool,
     is_shrinking_paused: AtomicBool,
 }
@@ -215,6 +217,7 @@ impl Backend {
                 in_use,
                 pinned: AtomicU64::new(0),
                 failed: AtomicBool::new(false),
+                withholds_snapshots: AtomicBool::new(false),
                 is_defragmenting: AtomicBool::new(false),
                 is_shrinking_paused: AtomicBool::new(false),
             }),
@@ -420,6 +423,7 @@ impl Backend {
 
     /// Commits, then returns a consistent copy of the database that can be read while writes continue.
     pub fn snapshot(&self) -> Result<Snapshot, Error> {
+        self.check_not_withheld()?;
         self.commit()?;
         let base = self.shared.view.load().base.clone();
         let reader = base.copy_reader();

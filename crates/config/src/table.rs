@@ -372,8 +372,9 @@ pub static SETTINGS: &[Setting] = &[
     row(Section::Member, "scrub-interval", File::Same, Slot::Duration(at!(scrub_interval)), None,
         "How often the member slowly reads its database and WAL from the disk, to find damage early. 0 disables this."),
     row(Section::Member, "self-repair", File::Same, Slot::Choice(at!(self_repair), &["on", "off"]), None,
-        "Automatic repair of a damaged database at startup: on or off. With on, the member rebuilds the database from \
-         its WAL if that loses no write, and keeps the damaged file. With off, it exits and changes nothing."),
+        "Quarantine and automatic repair of a damaged member: on or off. With on, the member replaces a damaged database \
+         or WAL from its own files or from a peer if that loses no write, and keeps the damaged files. With off, it \
+         changes nothing, and sends no copy of its database to a damaged peer."),
     row(Section::Member, "backend-bbolt-freelist-type", File::Same, Slot::Text(at!(backend_freelist_type)), Some("map"), "Type of the bbolt freelist: array or map."),
     row(Section::Member, "backend-batch-interval", File::Same, Slot::Duration(at!(backend_batch_interval)), None, "Maximum time before a batch of writes is committed to the database. 0 means 100ms, or 1s while there are few writes."),
     row(Section::Member, "backend-batch-limit", File::Same, Slot::Int(at!(backend_batch_limit)), None, "Maximum number of operations in a batch before it is committed to the database; 0 means 10000."),

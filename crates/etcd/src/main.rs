@@ -40,6 +40,8 @@ pub enum Event {
     Signal(signals::Signal),
     /// The member stopped: with `Ok` because it was removed from its cluster, or with an error.
     Ended(Result<(), String>),
+    /// The member has prepared a replacement for its damaged database, which a restart installs.
+    RepairPrepared,
 }
 
 fn main() {
@@ -63,28 +65,46 @@ fn main() {
     disable_huge_pages();
     purge_memory_in_background();
     server::profile::set_allocator(allocator_statistics);
-    let (config, is_interactive) = configure(&words);
-    let (stop, greeting) = start(config, events);
+    let (mut config, is_interactive) = configure(&words);
+    apply_host_defaults(&mut config);
+    let (mut stop, greeting) = start(&config, events.clone());
     signals.member_serves();
     systemd::notify_ready();
     if is_interactive {
         log::flush();
         eprintln!("\n{greeting}");
     }
-    match next_event.recv() {
-        Ok(Event::Signal(signal)) => {
-            log::info!("received signal; shutting down", "signal" => signal.name());
-            stop();
-            signals.end_by(signal)
-        }
-        Ok(Event::Ended(Err(reason))) if ending::etcd_stops_too(&reason) => {
-            log::fatal("listener failed", &[("error", reason.into())])
-        }
-        Ok(Event::Ended(Err(reason))) => log::exit_with_error("member stopped", &reason),
-        Ok(Event::Ended(Ok(()))) | Err(_) => {
-            // Stop the member cleanly, so that its removal from the cluster is recorded in its data directory.
-            stop();
-            exit(0)
+    loop {
+        match next_event.recv() {
+            Ok(Event::Signal(signal)) => {
+                log::info!("received signal; shutting down", "signal" => signal.name());
+                stop();
+                signals.end_by(signal)
+            }
+            Ok(Event::RepairPrepared) => {
+                log::warn!("restarting the member in this process to install the repaired database");
+                stop();
+                signals.member_starts();
+                // Of the events of the stopped member, only a signal still matters.
+                for event in next_event.try_iter() {
+                    if let Event::Signal(signal) = event {
+                        signals.end_by(signal)
+                    }
+                }
+                // Forcing a new cluster again would remove the members that were added since the first start.
+                config.force_new_cluster = false;
+                (stop, _) = start(&config, events.clone());
+                signals.member_serves();
+            }
+            Ok(Event::Ended(Err(reason))) if ending::etcd_stops_too(&reason) => {
+                log::fatal("listener failed", &[("error", reason.into())])
+            }
+            Ok(Event::Ended(Err(reason))) => log::exit_with_error("member stopped", &reason),
+            Ok(Event::Ended(Ok(()))) | Err(_) => {
+                // Stop the member cleanly, so that its removal from the cluster is recorded in its data directory.
+                stop();
+                exit(0)
+            }
         }
     }
 }
@@ -232,21 +252,25 @@ fn report(words: &[String], loaded: Loaded) -> Config {
     }
 }
 
-/// Applies the host-dependent defaults and starts the member. Returns once it serves clients, with a function that
-/// stops it and the greeting for a terminal.
-fn start(mut config: Config, events: mpsc::Sender<Event>) -> (Box<dyn FnOnce()>, String) {
-    startup::use_image_data_dir(&mut config, std::env::var(startup::IMAGE_DATA_DIR).ok());
-    if let Some(notice) = startup::resolve_default_host(&mut config, startup::default_host()) {
+/// Applies the defaults that depend on the host.
+fn apply_host_defaults(config: &mut Config) {
+    startup::use_image_data_dir(config, std::env::var(startup::IMAGE_DATA_DIR).ok());
+    if let Some(notice) = startup::resolve_default_host(config, startup::default_host()) {
         notice.write();
     }
-    let removed = events.clone();
+}
+
+/// Starts the member. Returns once it serves clients, with a function that stops it and the greeting for a terminal.
+fn start(config: &Config, events: mpsc::Sender<Event>) -> (Box<dyn FnOnce()>, String) {
+    let (removed, repaired) = (events.clone(), events.clone());
     let ended = move |reason: String| {
         let end = if reason == embed::REMOVED { Ok(()) } else { Err(reason) };
         // The receiver is gone only if the process is already exiting.
         let _ = events.send(Event::Ended(end));
     };
-    match embed::start(&config, ended) {
+    match embed::start(config, ended) {
         Ok(member) => {
+            member.on_repair_prepared(move || drop(repaired.send(Event::RepairPrepared)));
             let greeting = greeting::line(member.config(), member.client_urls());
             (Box::new(move || member.stop()), greeting)
         }
@@ -254,7 +278,7 @@ fn start(mut config: Config, events: mpsc::Sender<Event>) -> (Box<dyn FnOnce()>,
             let _ = removed.send(Event::Ended(Ok(())));
             (Box::new(|| {}), reason)
         }
-        Err(error) => exit_after_failed_start(&config, &error),
+        Err(error) => exit_after_failed_start(config, &error),
     }
 }
 

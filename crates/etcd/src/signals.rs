@@ -99,6 +99,11 @@ impl Signals {
         self.serving.store(true, Ordering::SeqCst);
     }
 
+    /// Makes later signals end the process immediately again, because a restart may block.
+    pub fn member_starts(&self) {
+        self.serving.store(false, Ordering::SeqCst);
+    }
+
     /// Terminates the process as the signal's default action would.
     pub fn end_by(&self, signal: Signal) -> ! {
         end_by(signal)

@@ -276,6 +276,11 @@ impl Applying {
         hooks.reached(position);
     }
 
+    /// Saves a Raft snapshot after the next batch of entries, whether or not one is due.
+    pub fn want_snapshot(&mut self) {
+        self.snapshot_wanted = true;
+    }
+
     /// Builds the Raft snapshot of the current state. `position` must be that of the last applied entry.
     pub fn describe(&self, position: LogPosition) -> Snapshot {
         let cluster = self.shared.cluster();

@@ -20,9 +20,9 @@
 //!                                           ├▶ ReadReady, Forward, Leadership
 //! ```
 //!
-//! The server and the simulator share three more modules. [`log`] groups WAL writes per fsync and orders their steps,
-//! [`applying`] orders the side effects of entries and snapshots, and [`leases`] finds expired leases and due
-//! checkpoints.
+//! The server and the simulator share four more modules. [`log`] groups WAL writes per fsync and orders their steps,
+//! [`applying`] orders the side effects of entries and snapshots, [`leases`] finds expired leases and due checkpoints,
+//! and [`health`] decides whether a member with damaged data is quarantined.
 //!
 //! **Source**: the observable behaviour of etcd `server/etcdserver/raft.go`.
 
@@ -31,6 +31,7 @@
 pub mod applying;
 mod bugs;
 mod followers;
+pub mod health;
 pub mod leases;
 pub mod log;
 mod log_window;

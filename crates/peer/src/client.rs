@@ -21,11 +21,12 @@ use types::{ClusterId, LeaseId, MemberId, Version};
 
 use crate::handler::{HashKv, HashKvError, LeaseError, LeaseTimes, PromoteError};
 use crate::identity::{
-    APPLIED_INDEX, CLUSTER_ID, CLUSTER_MISMATCH, SPACE_SETTINGS, bare_request, text as header,
+    APPLIED_INDEX, CLUSTER_ID, CLUSTER_MISMATCH, SERVER_FROM, SPACE_SETTINGS, bare_request, text as header,
 };
 use crate::link::{Body, Link, LinkError, LinkLimits, full, read_body};
 use crate::log::Log;
 use crate::net::Dialer;
+use crate::repair::{self, CopyError, CopyRequest};
 use crate::url::{BadUrl, PeerUrl};
 
 /// The size limit for a response body. The largest expected response lists the keys of a lease.
@@ -342,6 +343,49 @@ impl Client {
         }
         let is_retcd = answer.headers.contains_key(SPACE_SETTINGS) || answer.applied_index().is_some();
         Ok(is_retcd.then(|| header(&answer.headers, &SPACE_SETTINGS).to_owned()))
+    }
+
+    /// Returns whether the member at this URL knows of damage to its data. Upstream etcd members never do.
+    ///
+    /// # Errors
+    /// Fails if the member does not respond or belongs to another cluster.
+    pub async fn is_damaged(&self, url: &str, cluster: ClusterId, limit: Duration) -> Result<bool, AskError> {
+        let answer = self.get(url, "/members", limit).await?;
+        match header(&answer.headers, &CLUSTER_ID) == cluster.to_string() {
+            true => Ok(answer.headers.contains_key(repair::DAMAGED)),
+            false => Err(answer.invalid(CLUSTER_MISMATCH)),
+        }
+    }
+
+    /// Passes a copy of the database of the member at this URL to `write`, in chunks. `limit` applies to the response's
+    /// head and to each chunk.
+    ///
+    /// # Errors
+    /// Fails unless the whole copy has arrived. Whatever was written must then be discarded.
+    pub async fn copy_database(
+        &self,
+        url: &str,
+        request: &CopyRequest,
+        limit: Duration,
+        write: &mut dyn FnMut(&[u8]) -> std::io::Result<()>,
+    ) -> Result<(), CopyError> {
+        repair::fetch(&self.dialer, url, request, limit, write).await
+    }
+
+    /// Asks the member at this URL to compare its hash with those of its peers. `own` is the member that asks.
+    ///
+    /// # Errors
+    /// Fails if the member does not respond.
+    pub async fn request_comparison(
+        &self,
+        url: &str,
+        (cluster, own): (ClusterId, MemberId),
+        limit: Duration,
+    ) -> Result<(), AskError> {
+        let identify = |request: request::Builder| {
+            request.header(CLUSTER_ID, cluster.to_string()).header(SERVER_FROM, own.to_string())
+        };
+        self.send(url, Method::POST, repair::COMPARE_PATH, limit, Bytes::new(), identify).await.map(drop)
     }
 
     /// Asks the leader at these URLs to renew a lease, and returns the lease's TTL in seconds.

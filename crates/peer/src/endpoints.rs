@@ -30,6 +30,7 @@ use types::{CompatVersion, LeaseId, MemberId, Version};
 use crate::context::Shared;
 use crate::handler::{HashKv, LeaseError, PromoteError};
 use crate::identity::{APPLIED_INDEX, CLUSTER_ID, CLUSTER_MISMATCH, SPACE_SETTINGS, text as header};
+use crate::repair::DAMAGED;
 use crate::reply::{JSON, PROTOBUF, Reply, not_found, text, typed, wrong_method};
 use crate::server::{BodyError, read_whole};
 
@@ -73,6 +74,9 @@ pub(crate) async fn handle(shared: &Arc<Shared>, request: Request<Incoming>) -> 
             }
             if let Some(settings) = shared.handler().space_settings().and_then(|text| text.try_into().ok()) {
                 response.headers_mut().insert(SPACE_SETTINGS, settings);
+            }
+            if shared.handler().is_damaged() {
+                response.headers_mut().insert(DAMAGED, HeaderValue::from_static("true"));
             }
             response
         }

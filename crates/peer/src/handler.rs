@@ -7,6 +7,8 @@ use membership::Member;
 use proto::raftpb;
 use types::{ClusterId, LeaseId, MemberId, Version};
 
+use crate::repair::{CopyError, OutgoingCopy};
+
 /// The callbacks from a transport into the local member.
 ///
 /// Unless documented otherwise, methods are called on the `peer` thread. `report_unreachable` and `report_snapshot` are
@@ -91,6 +93,19 @@ pub trait Handler: Send + Sync + 'static {
     fn space_settings(&self) -> Option<String> {
         None
     }
+
+    /// Returns whether this member knows of damage to its data.
+    fn is_damaged(&self) -> bool {
+        false
+    }
+
+    /// Opens a copy of the database for a peer that repairs itself. See [`crate::CopyRequest::after_barrier`].
+    fn open_copy(&self, _after_barrier: bool) -> BoxFuture<'static, Result<OutgoingCopy, CopyError>> {
+        Box::pin(async { Err(CopyError::Refused("this member sends no copy of its database".to_owned())) })
+    }
+
+    /// Called when a peer suspects that this member's data differ from those of the others.
+    fn compare_data(&self) {}
 
     /// Returns whether a cluster downgrade is in progress, using a linearizable read.
     ///

@@ -49,6 +49,7 @@ mod pipeline;
 mod prober;
 mod proxies;
 mod reader;
+mod repair;
 mod reply;
 mod series;
 mod server;
@@ -66,6 +67,7 @@ pub use identity::{Identity, MIN_CLUSTER};
 pub use link::LinkError;
 pub use log::{Fields, Log};
 pub use metrics::{Gauge, Metrics, PeerMetrics, SavedDatabase};
+pub use repair::{CopyError, CopyRequest, OutgoingCopy};
 pub use series::{Distribution, Series, Value};
 // These re-exports are part of the crate's released API.
 pub use telemetry::log::Level;

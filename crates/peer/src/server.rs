@@ -30,7 +30,7 @@ use crate::net::{Acceptor, BoxIo, Timed};
 use crate::outbox::StreamKind;
 use crate::reply::{Reply, empty, not_found, text, typed, wrong_method};
 use crate::transport::{Inner, UrlSource};
-use crate::{prober, snapshot};
+use crate::{prober, repair, snapshot};
 
 /// The maximum number of concurrent connections per listener. Each peer normally uses four or five.
 const MAX_CONNECTIONS: usize = 1024;
@@ -103,6 +103,7 @@ async fn handle(inner: &Arc<Inner>, request: Request<Incoming>, remote: &str) ->
         "/raft" => pipeline(inner, request, remote).await,
         prober::PATH => typed(HeaderValue::from_static("text/plain; charset=utf-8"), prober::response_body()),
         snapshot::PATH => receive_snapshot(inner, request, remote).await,
+        repair::DATABASE_PATH | repair::COMPARE_PATH => repair::handle(&inner.shared, request).await,
         _ if path.starts_with("/raft/stream/") => stream(inner, &request),
         _ if path.starts_with("/raft/") => not_found(),
         _ => endpoints::handle(&inner.shared, request).await,

@@ -318,6 +318,16 @@ impl Serving {
         &self.addresses.peer
     }
 
+    /// Calls `ready` once the member has found its database damaged and has prepared a sound one. To install it, stop the
+    /// member and start it again, without `force_new_cluster`. Until then, the member serves no damaged data.
+    pub fn on_repair_prepared(&self, ready: impl FnOnce() + Send + 'static) {
+        let node = self.running.node.clone();
+        self.running.workers.spawn_on(0, move || async move {
+            node.progress().health.repair_prepared.notified().await;
+            ready();
+        });
+    }
+
     /// Stops the member gracefully: first the requests, then the threads that write. Every acknowledged write is on
     /// disk when this returns.
     pub fn stop(self) {

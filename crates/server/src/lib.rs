@@ -26,7 +26,7 @@ pub use node::{lanes, reads};
 pub use panics::abort_on_panic;
 #[doc(hidden)]
 pub use released_names::duties;
-pub use start::bootstrap;
+pub use start::{bootstrap, repair};
 pub use telemetry::{log, otlp, profile};
 pub use types::error_chain;
 

@@ -92,6 +92,20 @@ pub enum Error {
     },
 }
 
+impl Error {
+    /// Returns whether records are invalid or missing, as opposed to a failed system call or a locked file.
+    pub fn is_damage(&self) -> bool {
+        matches!(
+            self,
+            Self::Damaged { .. }
+                | Self::MissingSegment { .. }
+                | Self::NoSegmentFor { .. }
+                | Self::SnapshotMismatch { .. }
+                | Self::SnapshotNotFound { .. }
+        )
+    }
+}
+
 /// The reason why a frame or record is invalid.
 #[derive(Debug, thiserror::Error)]
 pub enum Damage {

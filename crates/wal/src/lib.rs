@@ -9,6 +9,7 @@
 //! <dir>/<sequence:016x>-<first index:016x>.wal    segments; the last one is preallocated
 //! <dir>/{0,1}.tmp                                 the next segment, while it is being prepared
 //! <dir>/<segment>.broken                          copy of a segment from before a torn write was removed
+//! <dir>/<segment>.damaged                         a segment that a repair took out of the WAL
 //! ```
 //!
 //! **Source**: etcd `server/storage/wal`, `server/etcdserver/api/snap`.
@@ -21,6 +22,7 @@ mod error;
 pub mod format;
 mod purge;
 mod repair;
+mod replace;
 mod replay;
 mod scrub;
 mod segment;
@@ -32,6 +34,7 @@ pub use committed::{HistoryError, read_committed};
 pub use error::{Damage, Error};
 pub use format::{Metadata, WalSnapshot};
 pub use purge::purge;
+pub use replace::{find_metadata, set_aside_through, start_over};
 pub use replay::{Replayed, newest_valid_snapshot, read, valid_snapshots};
 pub use scrub::Scrubber;
 pub use segment::{SegmentName, exists, segments};

@@ -303,6 +303,14 @@ impl Wal {
         self.sync()
     }
 
+    /// Closes the open segment although it is not full, and returns the name of the new one.
+    pub fn start_segment(&mut self) -> Result<SegmentName, Error> {
+        self.check()?;
+        self.write()?;
+        self.cut()?;
+        Ok(self.tail_segment().name)
+    }
+
     /// Unlocks the segments that a replay from `index` does not need, so that they can be purged. The last segment that
     /// starts before `index` and all later segments stay locked.
     pub fn release_to(&mut self, index: u64) {

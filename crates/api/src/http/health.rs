@@ -14,6 +14,7 @@ use super::{HttpSide, NO_SNIFF, PLAIN_TEXT, error, get_only, not_found, query_pa
 use crate::error::Error;
 use crate::grpc::HttpBody;
 use crate::member::Member;
+use crate::services::quarantine;
 
 /// The results of health checks, for the metrics `etcd_server_health_*` and `etcd_server_healthcheck*`.
 #[derive(Debug, Default)]
@@ -83,6 +84,7 @@ impl Check {
 
     async fn run<M: Member>(self, member: &M) -> Result<(), String> {
         match self {
+            Self::DataCorruption if member.is_quarantined() => Err(quarantine::REASON.to_owned()),
             Self::DataCorruption => match member.shared().alarms().is_active(pb::AlarmType::Corrupt) {
                 true => Err("alarm activated: CORRUPT".to_owned()),
                 false => Ok(()),
@@ -195,6 +197,10 @@ async fn unhealthy_reason<M: Member>(
             );
             return Some(format!("ALARM {name}"));
         }
+    }
+    // Liveness probes use the serializable check. It must pass, or the member would be killed while it repairs itself.
+    if !serializable && member.is_quarantined() {
+        return Some("QUARANTINED".to_owned());
     }
     if !serializable && member.raft().leader.is_none() {
         tracing::warn!("serving /health false; no leader");

@@ -15,7 +15,8 @@ use proto::retcdpb;
 use super::kv::Begun;
 use super::methods::{METHODS, id, path};
 use super::{
-    auth, backup, cluster, concurrency, health, kv, lease, maintenance, prefix_quotas, reflection, top, watch,
+    auth, backup, cluster, concurrency, health, kv, lease, maintenance, prefix_quotas, quarantine,
+    reflection, top, watch,
 };
 use crate::error::Error;
 use crate::grpc::{
@@ -170,12 +171,16 @@ impl<M: Member> EtcdService<M> {
         Req: Message + Default + 'static,
         H: AsyncFnOnce(&M, &CallContext, Requests<Req>, &mut Responses) -> Result<(), Error> + 'static,
     {
-        let this = self.clone();
+        let (this, serves_data) = (self.clone(), quarantine::refuses(call.path()));
         call.bidi(id, async move |requests: Requests<Req>, context, responses: &mut Responses| {
             let member = &*this.member;
             let work = async {
                 admit(member, &context, ClientCall::Stream, || false)?;
-                handler(member, &context, requests, responses).await
+                tokio::select! {
+                    biased;
+                    outcome = handler(member, &context, requests, responses) => outcome,
+                    () = member.quarantined(), if serves_data => Err(quarantine::status().into()),
+                }
             };
             let outcome = with_leader(member, &context, work).await;
             outcome.map_err(|error| error.status_for(member.config().compat))
@@ -213,6 +218,9 @@ impl<M: Member> Service for EtcdService<M> {
     const METHODS: &'static [MethodInfo] = METHODS;
 
     fn grpc(self: &Rc<Self>, call: Call) {
+        if self.member.is_quarantined() && quarantine::refuses(call.path()) {
+            return call.refuse(&quarantine::status());
+        }
         match call.path() {
             path::PUT => self.write(call, id::PUT, kv::begin_put, kv::put_response),
             path::RANGE => {

@@ -71,6 +71,9 @@ pub async fn status<M: Member>(
     if raft.leader.is_none() {
         errors.push(Error::NoLeader.to_string());
     }
+    if member.is_quarantined() {
+        errors.push(super::quarantine::REASON.to_owned());
+    }
     let alarms = member.shared().alarms().list(pb::AlarmType::None as i32);
     errors.extend(alarms.iter().map(alarm_text));
     let mut response = pb::StatusResponse {

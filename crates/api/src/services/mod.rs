@@ -18,6 +18,7 @@ pub mod methods;
 mod parts;
 pub mod passwords;
 pub mod prefix_quotas;
+pub(crate) mod quarantine;
 pub mod reflection;
 pub mod top;
 mod validate;

@@ -15,8 +15,8 @@ pub(crate) mod receive;
 pub(crate) mod send;
 
 /// The size of each read from an outgoing snapshot.
-const CHUNK_BYTES: usize = 128 << 10;
+pub(crate) const CHUNK_BYTES: usize = 128 << 10;
 /// The number of chunks that can be buffered between the disk and the socket.
-const BUFFERED_CHUNKS: usize = 4;
+pub(crate) const BUFFERED_CHUNKS: usize = 4;
 /// The HTTP path to which snapshots are posted.
 pub(crate) const PATH: &str = "/raft/snapshot";

@@ -7,6 +7,8 @@
 //! 2. It asks the other members for their hash at R or, if they can no longer compute that, for their current hash.
 //! 3. Members that agree with a quorum are considered correct. The others are reported in the server log and in a
 //!    metric. This check never raises the CORRUPT alarm, because that would stop writes on the correct members too.
+//! 4. Each reported member runs the check too, because a member judges only itself. It is quarantined if a quorum of
+//!    voters has another hash, twice at the same revision and compaction revision.
 //!
 //! One member runs the check at a time. That is the leader or, because an upstream etcd leader does not run it, a
 //! member that has not been asked for its hash recently. Hashing reads the whole store, so the interval grows with the
@@ -20,10 +22,11 @@ use futures_util::future::join_all;
 use membership::Member;
 use mvcc::HashKv;
 use peer::HashKvError;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 use types::MemberId;
 
 use super::corruption::own_hash;
+use super::health;
 use crate::log;
 use crate::node::{self, Node};
 
@@ -93,10 +96,10 @@ pub async fn watch(node: Node) {
     let mut pause = INTERVAL;
     let mut suspected = Vec::new();
     loop {
-        sleep(pause).await;
+        let is_wanted = timeout(pause, node.progress().health.comparison_wanted.notified()).await.is_ok();
         pause = INTERVAL;
         let is_alone = node.shared().cluster().members().len() < 2;
-        if is_alone || !(node.progress().is_leader() || node.progress().may_check()) {
+        if is_alone || !(is_wanted || node.progress().is_leader() || node.progress().may_check()) {
             suspected.clear();
             continue;
         }
@@ -111,10 +114,52 @@ pub async fn watch(node: Node) {
         pause = pause_after(hashing);
         let Ok(holders) = compare(&node, hash, hashing).await else { continue };
         let suspects = report(&node, &hash, &holders);
+        judge_self(&node, hash, hashing, &holders).await;
+        join_all(suspects.iter().map(|suspect| request_comparison(&node, *suspect))).await;
         if !suspects.is_empty() && suspects != suspected {
             pause = CONFIRM_AFTER.max(hashing);
         }
         suspected = suspects;
+    }
+}
+
+/// Quarantines this member if a quorum of voters contradicts `hash`, and does so again when all hashes are recomputed.
+async fn judge_self(node: &Node, hash: HashKv, hashing: Duration, holders: &Holders) {
+    let outvoted = |holders: &Holders| {
+        let voters: Vec<MemberId> = node.shared().cluster().voters().map(|voter| voter.id).collect();
+        let mut hashes = Vec::new();
+        for (state, ids) in holders {
+            if let DataState::Hash(hash) = state {
+                hashes.extend(ids.iter().map(|id| (*id, *hash)));
+            }
+        }
+        member::health::outvoted_by(hash.hash, &voters, &hashes)
+    };
+    // At the compaction revision itself, a member may answer with the hash that it computed while compacting.
+    let is_comparable = hash.hash_revision > hash.compact_revision;
+    if !is_comparable || !node.progress().health.awaits_verdict() || outvoted(holders).is_none() {
+        return;
+    }
+    let store = node.parts().store.clone();
+    let again = tokio::task::spawn_blocking(move || store.hash_kv(hash.hash_revision)).await;
+    let Ok(Ok(again)) = again else { return };
+    if (again.hash, again.compact_revision) == (hash.hash, hash.compact_revision)
+        && let Ok(holders) = compare(node, hash, hashing).await
+        && let Some(agreeing) = outvoted(&holders)
+    {
+        health::convict(node, agreeing).await;
+    }
+}
+
+/// Asks another member, whose data seem to differ, to run the check itself.
+async fn request_comparison(node: &Node, suspect: MemberId) {
+    let cluster = node.shared().cluster();
+    let url =
+        cluster.member(suspect).filter(|_| suspect != node.id()).and_then(|member| member.peer_urls.first());
+    if let Some(url) = url {
+        // The next check repeats a request that fails.
+        let ids = (node.cluster_id(), node.id());
+        let _ = node.parts().client.request_comparison(url, ids, node.request_timeout()).await;
     }
 }
 
@@ -236,8 +281,8 @@ fn report(node: &Node, hash: &HashKv, holders: &Holders) -> Vec<MemberId> {
         ),
         _ => (
             suspects.iter().map(name).collect::<Vec<_>>().join(", "),
-            "replace the members that differ: for each one, run etcdctl member remove, empty its data directory, \
-             then run etcdctl member add",
+            "a retcd member repairs itself unless --self-repair is off. Otherwise replace the members that differ: for \
+             each one, run etcdctl member remove, empty its data directory, then run etcdctl member add",
         ),
     };
     log::error!("members hold different data", "members-that-differ" => who, "revision" => hash.hash_revision,

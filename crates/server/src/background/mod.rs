@@ -12,6 +12,7 @@ pub(crate) mod consistency;
 pub(crate) mod corruption;
 pub(crate) mod defragment;
 pub(crate) mod deleted_files;
+pub(crate) mod health;
 mod prefix_quotas;
 pub(crate) mod quota_file;
 pub mod space;
@@ -114,6 +115,8 @@ pub(crate) fn start(
     workers.spawn_on(0, move || space::watch(own, recovery, is_history_kept));
     let own = node.clone();
     workers.spawn_on(0, move || prefix_quotas::run(own));
+    let (own, settings) = (node.clone(), (options.bootstrap.clone(), options.integrity));
+    workers.spawn_on(0, move || health::watch(own, settings));
     if let Some(path) = options.config_file.clone() {
         let own = node.clone();
         workers.spawn_on(0, move || quota_file::watch(own, path));

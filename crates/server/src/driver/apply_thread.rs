@@ -47,6 +47,8 @@ pub enum ApplyWork {
     Install(Snapshot),
     /// Requests a consistent copy of the backend, with its Raft metadata.
     OpenSnapshot(SyncSender<Result<Image, backend::Error>>),
+    /// Requests a Raft snapshot after the next entry.
+    WantSnapshot,
     /// Finishes the queued work and stops the thread.
     Stop,
 }
@@ -175,6 +177,7 @@ impl ApplyThread {
                     // The requester may have stopped waiting.
                     let _ = answer.send(machine.open_snapshot());
                 }
+                ApplyWork::WantSnapshot => machine.rules.want_snapshot(),
                 ApplyWork::Stop => return,
             }
         }

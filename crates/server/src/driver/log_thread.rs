@@ -36,6 +36,8 @@ pub enum LogWork {
     Persist(Persist),
     /// Saves a Raft snapshot: first the `.snap` file, then its record in the WAL.
     Snapshot(Snapshot),
+    /// Closes the open segment, and reports the name of the new one.
+    StartSegment(tokio::sync::oneshot::Sender<wal::SegmentName>),
     /// Finishes the queued work and stops the thread.
     Stop,
 }
@@ -135,6 +137,11 @@ impl LogThread {
         while let Some(work) = later.take().or_else(|| self.work.recv()) {
             let mut round = match work {
                 LogWork::Stop => return Ok(self.log.lock().wal.sync()?),
+                LogWork::StartSegment(answer) => {
+                    // The requester may have stopped waiting.
+                    let _ = answer.send(self.log.lock().wal.start_segment()?);
+                    continue;
+                }
                 LogWork::Snapshot(snapshot) => self.rules.save(snapshot),
                 LogWork::Persist(first) => self.rules.write(first),
             };

@@ -222,6 +222,7 @@ impl RaftThread {
                         }
                     }
                     Effect::Dropped(error @ StepError::LostEntries { .. }) => {
+                        self.common.progress.health.record_lost_entries(&*self.common.disk);
                         return Err(RaftError::LostEntries(error));
                     }
                     Effect::Dropped(error) => {
@@ -277,7 +278,10 @@ enum RaftError {
     Consensus(#[from] consensus::Error),
     /// The member has lost entries that it acknowledged. If it kept running, it could vote for a candidate that lacks
     /// them.
-    #[error("{0} Remove this member from the cluster, empty its data directory and add it again")]
+    #[error(
+        "{0} Start this member again, so that it can repair itself from a retcd peer. If it cannot, remove it from the \
+         cluster, empty its data directory and add it again"
+    )]
     LostEntries(StepError),
     #[error(transparent)]
     Wal(#[from] wal::Error),

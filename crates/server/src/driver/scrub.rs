@@ -150,12 +150,13 @@ impl Work {
             }
             Err(wal::Error::Damaged { path, offset, source }) => {
                 log::error!(
-                    "found damage in the WAL. The member keeps running, but may be unable to restart. Save a snapshot \
-                     with etcdctl snapshot save, then replace the member and check its disk",
+                    "found damage in the WAL. The member keeps running, but may be unable to restart until the damaged \
+                     file has been taken out of use. Check its disk",
                     "path" => path.display().to_string(),
                     "offset" => offset,
                     "error" => types::error_chain(&source)
                 );
+                self.common.progress.health.report_segment(&path);
                 pass.damaged_segments.insert(path);
                 let count = metrics.wal_damaged_segments.get().max(pass.damaged_segments.len() as i64);
                 metrics.wal_damaged_segments.set(count);
@@ -174,8 +175,8 @@ impl Work {
         for error in damage.iter().filter(|error| !self.logged.contains(&error.page)) {
             log::error!(
                 "found a damaged page in the database. Requests that need it fail, and so do snapshots and full backups \
-                 of this member. In a cluster, replace the member. A single member tries to repair itself when it restarts, \
-                 and does not start if it cannot: read the manual page on damaged data first",
+                 of this member. Unless it repairs itself, it will not start again: read the manual page on damaged data \
+                 before you restart it",
                 "page" => error.page,
                 "error" => error.fault.to_string()
             );

@@ -39,6 +39,7 @@ fn refresh(node: &Node, metrics: &Metrics) {
     metrics.db_in_use_size.set_count(parts.backend.size_in_use_bytes());
     metrics.db_open_reads.set_count(parts.backend.open_readers() as u64);
     metrics.db_damaged_pages.set_count(parts.backend.damage().len() as u64);
+    metrics.quarantined.set(i64::from(parts.common.progress.health.is_quarantined()));
     metrics.db_checksums_complete.set(i64::from(parts.backend.has_all_checksums()));
     metrics.current_revision.set(parts.store.current_revision());
     metrics.compact_revision.set(parts.store.compacted_revision());

@@ -188,6 +188,14 @@ impl Member for Node {
         self.parts().backups.as_ref()
     }
 
+    fn is_quarantined(&self) -> bool {
+        self.progress().health.is_quarantined()
+    }
+
+    fn quarantined(&self) -> impl Future<Output = ()> {
+        self.progress().health.quarantined()
+    }
+
     fn serving(&self) -> tokio::sync::watch::Receiver<bool> {
         self.parts().serving.subscribe()
     }

@@ -1,5 +1,7 @@
 //! [`Node`], the handle through which services and background tasks use a running member.
 
+mod damaged_keys;
+pub(crate) mod health;
 pub mod lanes;
 mod member;
 mod members;
@@ -326,6 +328,13 @@ impl Node {
         self.wait_for_answer(encoded, Proposer::Member).await
     }
 
+    /// Commits and applies a Raft entry that changes nothing. Every release of etcd understands it.
+    pub(crate) async fn propose_barrier(&self) -> Result<(), Error> {
+        // The default action lists the alarms.
+        let request = pb::InternalRaftRequest { alarm: Some(Box::default()), ..Default::default() };
+        self.propose_internal(request).await.map(drop)
+    }
+
     /// Proposes an internal request in the legacy v2 format. Like [`Node::propose_internal`], it is exempt from the
     /// limit on unapplied entries.
     pub(crate) async fn propose_v2(
@@ -393,6 +402,9 @@ impl Node {
     }
 
     fn encode(&self, mut request: pb::InternalRaftRequest) -> Result<Encoded, Error> {
+        if self.progress().health.is_damaged() {
+            damaged_keys::check(self, &request)?;
+        }
         let id = lanes::next_id();
         request.header.get_or_insert_default().id = id.0;
         let kind = RequestKind::of(&request);

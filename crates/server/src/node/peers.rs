@@ -19,16 +19,16 @@ use membership::Member;
 use parking_lot::Mutex;
 use peer::net::{Dialer, Listener};
 use peer::{
-    Client, Handler, HashKv, HashKvError, Identity, LeaseError, LeaseTimes, OutgoingSnapshot, PromoteError,
-    StepError, Transport,
+    Client, CopyError, Handler, HashKv, HashKvError, Identity, LeaseError, LeaseTimes, OutgoingCopy,
+    OutgoingSnapshot, PromoteError, StepError, Transport,
 };
 use proto::raftpb;
 use tokio::sync::oneshot;
 use types::{ClusterId, LeaseId, MemberId, Version};
 
 use super::Node;
-use crate::background::consistency;
 use crate::background::space::Known;
+use crate::background::{consistency, health};
 use crate::driver::apply_thread::ApplyWork;
 use crate::driver::{Common, Input};
 use crate::joining::restored::StartupGate;
@@ -309,6 +309,19 @@ impl Handler for PeerSide {
     fn space_settings(&self) -> Option<String> {
         let known = self.node().map_or(Known::Unreported, |node| Known::Retcd(node.space_report()));
         Some(known.to_string())
+    }
+
+    fn is_damaged(&self) -> bool {
+        self.common.progress.health.is_damaged()
+    }
+
+    fn open_copy(&self, after_barrier: bool) -> BoxFuture<'static, Result<OutgoingCopy, CopyError>> {
+        let gone = Err(CopyError::Unavailable("the member is starting or stopping".to_owned()));
+        self.on_worker(gone, move |node| async move { health::open_copy(&node, after_barrier).await })
+    }
+
+    fn compare_data(&self) {
+        self.common.progress.health.comparison_wanted.notify_one();
     }
 
     fn downgrade_enabled(&self) -> BoxFuture<'static, Result<bool, String>> {

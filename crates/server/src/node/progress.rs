@@ -11,6 +11,8 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use types::MemberId;
 
+use super::health::Health;
+
 /// The member's [`RaftStatus`], plus the commit index and the history of leadership. Each field has a single writer.
 #[derive(Debug, Default)]
 pub struct Progress {
@@ -31,6 +33,8 @@ pub struct Progress {
     grace_ends: watch::Sender<Option<Instant>>,
     /// This member does not run the data consistency check before this time, because another member is running it.
     checks_suspended_until: Mutex<Option<Instant>>,
+    /// What the member knows about damage to its own data.
+    pub(crate) health: Health,
 }
 
 /// The times of leader changes, as this member observed them.

@@ -32,6 +32,7 @@ use types::{ClusterId, CompatVersion, ConfState, Entry, EntryKind, HardState, Me
 use wal::Wal;
 
 use super::index_threads::IndexThreads;
+use super::repair::{NoSources, Repair, Sources};
 use super::resolve::same_urls;
 use super::{force_new, load_progress, repair};
 use crate::background::defragment::defragment_at_start;
@@ -288,6 +289,16 @@ pub enum Error {
         /// The last index in the WAL.
         last: u64,
     },
+    /// A leader has shown that the WAL lacks entries that this member acknowledged, and no peer could replace it.
+    #[error(
+        "{path} records that the WAL has lost entries that this member acknowledged, and no other member could replace \
+         them. Start the other members and then this one, or replace this member. Starting once with --self-repair=off \
+         deletes the record, and may lose acknowledged writes"
+    )]
+    EntriesLost {
+        /// The file that records the loss.
+        path: PathBuf,
+    },
     /// The database has applied entries, but there is no WAL. A new WAL would start at entry 1, so new writes would be
     /// skipped as already applied until the WAL reached the database's index.
     #[error(
@@ -388,27 +399,26 @@ pub fn bootstrap(
     existing: Option<&Existing>,
     on_lock_wait: Arc<dyn Fn() + Send + Sync>,
 ) -> Result<Parts, Error> {
-    bootstrap_with(disk, clock, (options, Integrity::default()), existing, on_lock_wait)
+    bootstrap_with(disk, clock, (options, Integrity::default(), &NoSources), existing, on_lock_wait)
 }
 
-/// Like [`bootstrap`], with other settings for checksums and repair. If the database is damaged and the member's own
-/// files allow a repair that loses nothing, the member starts on the repaired database.
+/// Like [`bootstrap`], with other settings for checksums and repair, and with the sources that a repair may use. If the
+/// member's files are damaged and a repair loses nothing, the member starts on the repaired files.
 ///
 /// # Errors
 /// The member cannot start. The message says what to do.
 pub fn bootstrap_with(
     disk: Arc<dyn Disk>,
     clock: &Arc<dyn Clock>,
-    settings: (&Options, Integrity),
+    (options, integrity, sources): (&Options, Integrity, &dyn Sources),
     existing: Option<&Existing>,
     on_lock_wait: Arc<dyn Fn() + Send + Sync>,
 ) -> Result<Parts, Error> {
-    match load(disk.clone(), clock, settings, existing, on_lock_wait.clone()) {
-        Err(error)
-            if repair::is_database_damage(&error) && repair::repair(&disk, &**clock, settings, &error) =>
-        {
-            load(disk, clock, settings, existing, on_lock_wait)
-        }
+    let repair = Repair { disk: &disk, clock: &**clock, options, integrity, sources };
+    let load = || load(disk.clone(), clock, (options, integrity), existing, on_lock_wait.clone());
+    repair.before_load()?;
+    match load() {
+        Err(error) if repair::is_repairable(&error) && repair.after_failure(&error) => load(),
         result => result,
     }
 }
@@ -994,7 +1004,7 @@ fn log_raft_record(level: log::Level, text: &str) {
     log::named("raft").log(level, text, &[]);
 }
 
-fn wal_options(options: &Options) -> wal::Options {
+pub(super) fn wal_options(options: &Options) -> wal::Options {
     wal::Options { no_sync: options.no_sync, segment_bytes: options.wal_segment_bytes }
 }
 

@@ -25,14 +25,7 @@ pub fn advise(config: &Config, error: &RunError) {
 fn is_damage(error: &BootstrapError) -> bool {
     use apply::restore::RestoreError;
     match error {
-        BootstrapError::Wal(error) => matches!(
-            error,
-            wal::Error::Damaged { .. }
-                | wal::Error::MissingSegment { .. }
-                | wal::Error::NoSegmentFor { .. }
-                | wal::Error::SnapshotMismatch { .. }
-                | wal::Error::SnapshotNotFound { .. }
-        ),
+        BootstrapError::Wal(error) => error.is_damage(),
         BootstrapError::Backend(error)
         | BootstrapError::Store(mvcc::ReadError::Backend(error))
         | BootstrapError::Restore(RestoreError::Backend(error)) => is_damaged_database(error),
@@ -42,6 +35,7 @@ fn is_damage(error: &BootstrapError) -> bool {
         | BootstrapError::ConfChange { .. }
         | BootstrapError::BackendMissing { .. }
         | BootstrapError::BackendBehind { .. }
+        | BootstrapError::EntriesLost { .. }
         | BootstrapError::LogBehind { .. } => true,
         _ => false,
     }

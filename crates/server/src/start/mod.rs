@@ -15,7 +15,7 @@ mod load_progress;
 mod lock_holder;
 mod options;
 pub(crate) mod recovery_password;
-mod repair;
+pub mod repair;
 mod resolve;
 mod stored;
 pub(crate) mod warnings;
@@ -63,6 +63,9 @@ use lock_holder::warn_of_holder;
 use stored::{History, Origin, Stored};
 
 pub use options::Options;
+
+/// How long a damaged member waits at startup for a peer that can provide a copy of its database.
+const REPAIR_SOURCE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A running member.
 pub struct Running {
@@ -171,7 +174,7 @@ pub fn start(
     let parts = bootstrap::bootstrap_with(
         disk.clone(),
         &clock,
-        (&options.bootstrap, options.integrity),
+        (&options.bootstrap, options.integrity, &repair::PeerSources::new(&client, REPAIR_SOURCE_TIMEOUT)),
         existing.as_ref(),
         lock_wait,
     )?;
@@ -384,7 +387,10 @@ fn initialize_state(common: &Common, options: &Options, parts: &Parts) {
     if let Some(agreed) = parts.shared.cluster().version() {
         common.metrics.agree_on_cluster_version(agreed);
     }
-    common.metrics.self_repairs.set(repair::count(&*common.disk, setup));
+    common.metrics.self_repairs.set(repair::total(&*common.disk, setup));
+    if options.integrity.self_repair {
+        common.progress.health.enable(common, setup.member_dir(), &parts.backend);
+    }
     common.progress.applied.store(parts.applied, Ordering::Release);
     common.progress.applied_term.store(parts.applier.position().term, Ordering::Release);
 }

@@ -90,12 +90,13 @@ families! {
         apply_batch_entries "retcd_apply_batch_entries_total" "Number of Raft log entries that this member has applied since it started. Divide by retcd_apply_batch_duration_seconds_count for the average number of entries per batch.";
         early_elections "retcd_early_elections_total" "Number of times that this member stopped following the leader without waiting for the election timeout, because the leader's connections closed and new ones were refused (see --fast-failover). It also counts cases in which the other members kept the leader.";
         space_recovery_compactions "retcd_space_recovery_compactions_total" "Number of automatic compactions that this member has started because the data in use was close to the backend quota (see --space-recovery).";
-        self_repairs "retcd_self_repairs_total" "Number of times that this member has repaired its database automatically (see --self-repair). The count is stored in the data directory, so it continues across restarts.";
+        self_repairs "retcd_self_repairs_total" "Number of times that this member has repaired its database or its WAL automatically (see --self-repair). The count is stored in the data directory, so it continues across restarts.";
         quota_changes_refused "retcd_quota_changes_refused_total" "Number of times that this member refused to lower its backend quota after quota-backend-bytes was changed in its configuration file. A lower quota is refused if the data in use would exceed it.";
     }
     gauges {
         space_recovery_blocked "retcd_space_recovery_blocked" "1 while the data in use is close to the backend quota and automatic compaction is blocked, otherwise 0. Compaction is blocked if, for example, a member has --space-recovery=off or the members have different quotas. The server log gives the cause.";
         db_damaged_pages "retcd_backend_damaged_pages" "Number of damaged pages that this member has found in its current database file, up to 100. The server log lists them.";
+        quarantined "retcd_member_quarantined" "1 while this member serves no data because its database is damaged or differs from those of a quorum, otherwise 0.";
         db_checksums_complete "retcd_backend_checksums_complete" "1 if every page of the database has a checksum, otherwise 0. The value is 0 for a short time after etcd or an older retcd has written the file, and always with --backend-checksums=off.";
         wal_damaged_segments "retcd_wal_damaged_segments" "Number of WAL files in which the last or the current scrub found damage. The server log lists them.";
         scrub_last_completed "retcd_scrub_last_completed_timestamp_seconds" "Unix time in seconds at which this member last finished reading its database and WAL from the disk (see --scrub-interval). 0 until the first scrub since the member started has finished.";

@@ -31,24 +31,11 @@ impl Ledger {
     }
 
     pub fn load(disk: &dyn Disk, member_dir: &Path) -> Self {
-        let read = || {
-            let mut bytes = [0; MAX_BYTES];
-            let count =
-                disk.open(&Self::path(member_dir), OpenMode::Read).ok()?.read_at(&mut bytes, 0).ok()?;
-            Self::parse(std::str::from_utf8(&bytes[..count]).ok()?)
-        };
-        read().unwrap_or_default()
+        read_small_file(disk, &Self::path(member_dir)).and_then(|text| Self::parse(&text)).unwrap_or_default()
     }
 
-    /// Replaces the file atomically.
     pub fn save(&self, disk: &dyn Disk, member_dir: &Path) -> io::Result<()> {
-        let path = Self::path(member_dir);
-        let temporary = path.with_extension("tmp");
-        let file = disk.open(&temporary, OpenMode::Truncate(0o600))?;
-        file.write_at(self.text().as_bytes(), 0)?;
-        file.sync_data()?;
-        disk.rename(&temporary, &path)?;
-        disk.sync_dir(member_dir)
+        replace_small_file(disk, &Self::path(member_dir), &self.text())
     }
 
     pub fn total(&self) -> u64 {
@@ -79,6 +66,23 @@ impl Ledger {
         let mut numbers = lines.map(|line| line.parse().ok());
         Some(Self { total: numbers.next()??, times: numbers.collect::<Option<_>>()? })
     }
+}
+
+/// Returns the text of a file of at most `MAX_BYTES`, if it can be read.
+pub fn read_small_file(disk: &dyn Disk, path: &Path) -> Option<String> {
+    let mut bytes = [0; MAX_BYTES];
+    let count = disk.open(path, OpenMode::Read).ok()?.read_at(&mut bytes, 0).ok()?;
+    String::from_utf8(bytes[..count].to_vec()).ok()
+}
+
+/// Replaces a file atomically and durably.
+pub fn replace_small_file(disk: &dyn Disk, path: &Path, text: &str) -> io::Result<()> {
+    let temporary = path.with_extension("tmp");
+    let file = disk.open(&temporary, OpenMode::Truncate(0o600))?;
+    file.write_at(text.as_bytes(), 0)?;
+    file.sync_data()?;
+    disk.rename(&temporary, path)?;
+    disk.sync_dir(&disk.parent_of(path))
 }
 
 #[cfg(test)]

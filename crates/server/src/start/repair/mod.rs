@@ -1,72 +1,105 @@
-//! Repairs a damaged database at startup from the member's own files, if that loses nothing.
+//! Repairs a member's damaged files, if that loses nothing.
 //!
-//! The database is a function of the Raft log. Any sound earlier state, plus the committed entries after it, therefore
-//! gives exactly the data that the member had. [`rebuild`] finds such a state and builds a new file; this module decides
-//! whether to try, and puts the new file in place:
+//! The database is a function of the Raft log. Any sound state of it, plus the committed entries after that state,
+//! therefore gives exactly the data that the member had. A repair has two parts:
 //!
-//! 1. Lock the last WAL segment, which excludes a running member and a second repair. The WAL is never modified.
-//! 2. Build and fsync `db.tmp.repair`, then record the repair in the [`ledger`].
-//! 3. Rename it to `db.tmp.repaired`, rename `db` to `db.damaged.<number>`, and rename that file to `db`.
+//! 1. **Build a sound file** from the first source that works: the member's own files ([`rebuild`]), or a peer's
+//!    database ([`copy`]). A running member does this while it keeps voting ([`Repair::prepare`]), and then restarts.
+//! 2. **Install it** ([`install`]). This happens only at startup, so no other code sees the data change.
 //!
-//! After a crash before the second rename, the next start repeats the repair. After a crash between the second and the
-//! third, [`finish_interrupted`] completes it.
+//! A member whose WAL is damaged may have forgotten votes and acknowledgements, so it must not take part in Raft. It
+//! stays down, and asks a peer to commit a new entry (the *barrier*) and to send its database afterwards. That copy
+//! replaces the database and the WAL. This is safe because a quorum without this member has the barrier:
+//! - An entry that this member acknowledged precedes the barrier, and so is in the copy, or can never be committed.
+//! - A candidate that got a forgotten vote in a later term lacks the barrier, so it cannot win. In the copy's term, the
+//!   member counts as having voted.
 
+mod copy;
+mod install;
 mod ledger;
+mod marker;
+mod own_log;
 mod rebuild;
 
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use apply::restore::RestoreError;
+use backend::StoredState;
 use bolt::format::MetaError;
 use env::{Clock, Disk, File, LockKind, OpenMode};
+use member::health::Cause;
+use types::{HardState, LogPosition, MemberId};
 
 use super::bootstrap::{self, Integrity, Options};
 use crate::log;
+pub(crate) use copy::PeerSources;
+pub use copy::{CopyError, CopyRequest, NoSources, Sources};
+pub(super) use install::finish_interrupted;
 use ledger::Ledger;
+pub use marker::Marker;
+use own_log::OwnLog;
+use rebuild::Rebuild;
 
+/// The file that a starting member builds. Startup deletes every file whose name starts with `db.tmp`.
 const BUILDING_NAME: &str = "db.tmp.repair";
-const READY_NAME: &str = "db.tmp.repaired";
-const DAMAGED_PREFIX: &str = "db.damaged.";
-/// The number of damaged databases that are kept.
-const KEPT_FILES: usize = 2;
+/// A sound database that a running member has built for its next start.
+const PREPARED_NAME: &str = "db.replacement";
+const WAL_IS_DAMAGED: &str = "the WAL is damaged or incomplete";
 
-/// Why a damaged database was not repaired.
+/// Why damage was not repaired.
 #[derive(Debug, thiserror::Error)]
-enum Refusal {
+#[non_exhaustive]
+pub enum Refusal {
+    /// Repairs are disabled.
     #[error("--self-repair is off")]
     Off,
+    /// The daily limit is reached. The path is that of the file that counts the repairs.
     #[error(
-        "the database was already repaired {} times in the last 24 hours, so the disk is probably failing. Replace \
+        "this member was already repaired {} times in the last 24 hours, so the disk is probably failing. Replace \
          it, or delete {} to allow more repairs",
         ledger::MAX_PER_DAY, .0.display()
     )]
     TooOften(PathBuf),
-    #[error("no undamaged state of the database can be brought up to date from the WAL: {}", .0.join("; "))]
+    /// No source can be used, for these reasons.
+    #[error("no source can supply the data without loss: {}", .0.join("; "))]
     NoSource(Vec<String>),
-    #[error(
-        "the database had term {} and revision {} at index {index}, but the WAL gives term {} and revision {}: the two \
-         do not belong together. Check --wal-dir", stored.0, stored.1, rebuilt.0, rebuilt.1
-    )]
-    OtherHistory { index: u64, stored: (u64, i64), rebuilt: (u64, i64) },
+    /// A database does not belong to the WAL.
+    #[error("the database and the WAL differ at index {0}, so they do not belong together. Check --wal-dir")]
+    OtherHistory(u64),
+    /// The WAL cannot be used.
     #[error(transparent)]
     Wal(#[from] wal::Error),
+    /// A Raft snapshot cannot be saved.
+    #[error(transparent)]
+    Snap(#[from] wal::snap::Error),
+    /// A database cannot be read.
     #[error(transparent)]
     Backend(#[from] backend::Error),
+    /// A file operation failed.
     #[error("cannot {action} {}: {}", path.display(), types::os_reason(source))]
-    Io { action: &'static str, path: PathBuf, source: io::Error },
+    Io {
+        /// The operation that failed.
+        action: &'static str,
+        /// The file or directory.
+        path: PathBuf,
+        /// The error from the operating system.
+        source: io::Error,
+    },
 }
 
 fn failed<'a>(action: &'static str, path: &'a Path) -> impl FnOnce(io::Error) -> Refusal + 'a {
     move |source| Refusal::Io { action, path: path.to_owned(), source }
 }
 
-/// Returns whether a start failed because the database is damaged, missing or out of date.
-pub(super) fn is_database_damage(error: &bootstrap::Error) -> bool {
-    use bootstrap::Error::{Backend, BackendBehind, BackendMissing, Restore, Store};
+/// Returns whether a start failed because the database or the WAL is damaged, incomplete or out of date.
+pub(super) fn is_repairable(error: &bootstrap::Error) -> bool {
+    use bootstrap::Error::{Backend, BackendBehind, BackendMissing, LogBehind, Restore, Store, Wal};
     let error = match error {
-        BackendMissing { .. } | BackendBehind { .. } => return true,
+        BackendMissing { .. } | BackendBehind { .. } | LogBehind { .. } => return true,
+        Wal(error) => return error.is_damage(),
         Backend(error)
         | Store(mvcc::ReadError::Backend(error))
         | Restore(RestoreError::Backend(error) | RestoreError::Store(mvcc::ReadError::Backend(error))) => {
@@ -82,62 +115,287 @@ pub(super) fn is_database_damage(error: &bootstrap::Error) -> bool {
     }
 }
 
-/// Tries to repair the database after a start has failed with `damage`, and logs the outcome. Returns whether it was
-/// repaired. If not, the database and the WAL are unchanged.
-pub(super) fn repair(
-    disk: &Arc<dyn Disk>,
-    clock: &dyn Clock,
-    (options, integrity): (&Options, Integrity),
-    damage: &bootstrap::Error,
-) -> bool {
-    let repaired = match integrity.self_repair {
-        true => try_repair(disk, clock, (options, integrity), damage),
-        false => Err(Refusal::Off),
-    };
-    let Err(refusal) = repaired else { return true };
-    log::error!(
-        "the database is damaged and was not repaired. In a cluster, replace this member. For a single member, restore \
-         a backup (etcdutl backup restore, or etcdutl snapshot restore), or recover what can still be read with etcdutl salvage",
-        "path" => options.snap_dir().join("db").display().to_string(),
-        "reason" => refusal.to_string()
-    );
-    false
+/// What a repair works with.
+#[derive(Clone, Copy)]
+pub struct Repair<'a> {
+    /// The file system.
+    pub disk: &'a Arc<dyn Disk>,
+    /// The clock for the daily limit.
+    pub clock: &'a dyn Clock,
+    /// The member's settings.
+    pub options: &'a Options,
+    /// The settings for checksums and repair.
+    pub integrity: Integrity,
+    /// The sources outside this member.
+    pub sources: &'a dyn Sources,
 }
 
-fn try_repair(
-    disk: &Arc<dyn Disk>,
-    clock: &dyn Clock,
-    (options, integrity): (&Options, Integrity),
-    damage: &bootstrap::Error,
-) -> Result<(), Refusal> {
-    let (start, member_dir, snap_dir) = (clock.now(), options.member_dir(), options.snap_dir());
-    let _lock = lock_wal(&**disk, &options.wal_dir())?;
-    let mut ledger = Ledger::load(&**disk, &member_dir);
-    if !ledger.allows_repair(clock.unix()) {
-        return Err(Refusal::TooOften(Ledger::path(&member_dir)));
+/// What a running member knows when it prepares a replacement for its database.
+#[derive(Clone, Debug)]
+pub struct Need {
+    /// Why the database must be replaced.
+    pub cause: Cause,
+    /// The IDs of the member and its cluster.
+    pub ids: wal::Metadata,
+    /// The last entry that the member has applied.
+    pub applied: LogPosition,
+    /// The peer URLs of the other members that are sound.
+    pub peer_urls: Vec<String>,
+}
+
+impl Repair<'_> {
+    /// Builds the database that the next start installs, and returns its index. Call this while the member runs, and
+    /// restart it once it has applied that index.
+    ///
+    /// # Errors
+    /// No source can be used now. The member's files are unchanged.
+    pub fn prepare(&self, need: &Need) -> Result<u64, Refusal> {
+        /// Separates this call from one that is still running from before a restart in the same process.
+        static NUMBER: AtomicU64 = AtomicU64::new(0);
+        self.check_limit()?;
+        let snap_dir = self.options.snap_dir();
+        let building = snap_dir.join(format!("{BUILDING_NAME}.{}", NUMBER.fetch_add(1, Ordering::Relaxed)));
+        let (own, sources) = match &need.cause {
+            Cause::Pages => (Rebuild::new(*self, need.ids, &building, need.applied).build(&[None]), vec![]),
+            Cause::Hash { agreeing } => (Err(Refusal::NoSource(Vec::new())), agreeing.clone()),
+        };
+        let request = request(need.ids, false, sources);
+        let copy =
+            || Ok(self.copy(&need.peer_urls, &request, &building, |_| Ok(()))?.snapshot.position.index);
+        let index =
+            or_else(own.map(|_| need.applied.index), copy).inspect_err(|_| self.discard(&building))?;
+        install::rename(&**self.disk, &building, &snap_dir.join(PREPARED_NAME))?;
+        Ok(index)
     }
-    log::warn!("the database is damaged; trying to repair it from the WAL", "error" => types::error_chain(damage));
-    let building = snap_dir.join(BUILDING_NAME);
-    let is_outdated = matches!(damage, bootstrap::Error::BackendBehind { .. });
-    let (from, to) =
-        rebuild::rebuild(disk, (options, integrity), is_outdated, &building).inspect_err(|_| {
-            // Free the space at once. If this fails, the next successful start removes the file.
-            let _ = disk.remove_file(&building);
-        })?;
-    ledger.add(clock.unix());
-    ledger.save(&**disk, &member_dir).map_err(failed("write", &Ledger::path(&member_dir)))?;
-    let kept = install(&**disk, &snap_dir, &building)?;
-    log::warn!(
-        "repaired the database from the WAL; no write was lost. Check the disk of this member",
-        "from-index" => from,
-        "to-index" => to,
-        "damaged-file" => kept.map(|path| path.display().to_string()).unwrap_or_default(),
-        "took" => clock.now().saturating_sub(start)
-    );
-    Ok(())
+
+    /// Runs the repair that the previous run has asked for, if any.
+    ///
+    /// # Errors
+    /// The WAL is known to lack entries and was not repaired, so the member must not start.
+    pub(super) fn before_load(&self) -> Result<(), bootstrap::Error> {
+        let (disk, member_dir) = (&**self.disk, self.options.member_dir());
+        let (marker, prepared) = (Marker::load(disk, &member_dir), self.prepared());
+        if marker.is_none() && !disk.exists(&prepared).unwrap_or(false) {
+            return Ok(());
+        }
+        if !self.integrity.self_repair || self.options.force_new_cluster {
+            log::warn!("ignoring the damage that this member recorded earlier, because of --self-repair=off or \
+                        --force-new-cluster", "path" => Marker::path(&member_dir).display().to_string());
+            self.discard(&prepared);
+            let source = Marker::remove(disk, &member_dir).err();
+            let path = Marker::path(&member_dir);
+            return source
+                .map_or(Ok(()), |source| Err(bootstrap::Error::Io { action: "remove", path, source }));
+        }
+        if marker == Some(Marker::LostEntries) {
+            let error = bootstrap::Error::EntriesLost { path: Marker::path(&member_dir) };
+            return if self.after_failure(&error) { Ok(()) } else { Err(error) };
+        }
+        if disk.exists(&prepared).unwrap_or(false)
+            && let Err(refusal) = self.run(|_| self.adopt_prepared())
+        {
+            log::warn!("discarding the database that was prepared for a repair", "reason" => refusal.to_string());
+            self.discard(&prepared);
+        }
+        Ok(())
+    }
+
+    /// Tries a repair after a start has failed with `damage`, and logs the outcome. Returns whether it succeeded.
+    pub(super) fn after_failure(&self, damage: &bootstrap::Error) -> bool {
+        let repaired = self.run(|marker| {
+            log::warn!("found damage; trying to repair it", "error" => types::error_chain(damage));
+            self.build(damage, marker)
+        });
+        let Err(refusal) = repaired else { return true };
+        log::error!(
+            "this member is damaged and was not repaired. In a cluster, start the other members or replace this one. For \
+             a single member, restore a backup (etcdutl backup restore, or etcdutl snapshot restore), or recover what can \
+             still be read with etcdutl salvage",
+            "data-dir" => self.options.data_dir.display().to_string(),
+            "reason" => refusal.to_string()
+        );
+        false
+    }
+
+    /// Installs the database that `build` writes to [`Repair::building`].
+    fn run(&self, build: impl FnOnce(Option<Marker>) -> Result<Built, Refusal>) -> Result<(), Refusal> {
+        let (start, disk, member_dir) = (self.clock.now(), &**self.disk, self.options.member_dir());
+        self.check_limit()?;
+        let lock = lock_wal(disk, &self.options.wal_dir())?;
+        let built = build(Marker::load(disk, &member_dir)).inspect_err(|_| self.discard(&self.building()))?;
+        self.count()?;
+        let kept = self.install(&built, lock)?;
+        Marker::remove(disk, &member_dir).map_err(failed("remove", &Marker::path(&member_dir)))?;
+        self.discard(&self.prepared());
+        log::warn!(
+            "repaired this member; no acknowledged write was lost. Check its disk",
+            "source" => built.source,
+            "replaced-wal" => matches!(built.wal, WalChange::Replace(..)),
+            "damaged-file" => kept.map(|path| path.display().to_string()).unwrap_or_default(),
+            "took" => self.clock.now().saturating_sub(start)
+        );
+        Ok(())
+    }
+
+    /// Chooses the sources that the damage allows, and tries them in order.
+    fn build(&self, damage: &bootstrap::Error, marker: Option<Marker>) -> Result<Built, Refusal> {
+        let states = self.stored_states()?;
+        let applied = states.iter().find_map(|state| state.position().ok()).unwrap_or_default();
+        let log = OwnLog::read(&**self.disk, self.options)?;
+        let urls = self.peer_urls(&states, log.as_ref());
+        let (log, sources) = match (log.filter(|log| applied.index <= log.last_index()), marker) {
+            (None, _) | (_, Some(Marker::LostEntries)) => return self.build_without_wal(&urls),
+            (Some(log), Some(Marker::WrongHash(agreeing))) => (log, Some(agreeing)),
+            (Some(log), None) => (log, None),
+        };
+        let own = match sources {
+            Some(_) => Err(Refusal::NoSource(Vec::new())),
+            None => self.rebuild(&log, &states, matches!(damage, bootstrap::Error::BackendBehind { .. })),
+        };
+        or_else(own, || {
+            let request = request(log.ids, false, sources.unwrap_or_default());
+            let align = |position| self.align(&log, position, applied.index);
+            let copy = self.copy(&urls, &request, &self.building(), align)?;
+            let position = copy.snapshot.position;
+            let wal = match position.index < log.snapshot.position.index || log.has(position) {
+                true => WalChange::None,
+                false => WalChange::Extend(copy.snapshot, log.snapshot.position, log.hard_state),
+            };
+            Ok(Built { source: copy.url, wal })
+        })
+    }
+
+    /// Builds the database from a state in the damaged file, or from an empty one, and the WAL.
+    fn rebuild(&self, log: &OwnLog, states: &[StoredState], is_outdated: bool) -> Result<Built, Refusal> {
+        let known = states.iter().find_map(|state| Some((state.position().ok()?, state.revision().ok())));
+        let (applied, revision) = known.unwrap_or_default();
+        let target =
+            if applied.index > log.snapshot.position.index { applied } else { log.snapshot.position };
+        let building = self.building();
+        let mut rebuild = Rebuild::new(*self, log.ids, &building, target);
+        (rebuild.is_outdated, rebuild.known_revision) = (is_outdated, revision.map(|known| (applied, known)));
+        // A file that is merely out of date may have been copied here from elsewhere, so it is used only if the WAL
+        // alone is not enough.
+        let starts: Vec<Option<&StoredState>> = match is_outdated {
+            true => [None].into_iter().chain(states.first().map(Some)).collect(),
+            false => states.iter().map(Some).chain([None]).collect(),
+        };
+        let from = rebuild.build(&starts)?;
+        Ok(Built { source: format!("its own WAL after index {from}"), wal: WalChange::None })
+    }
+
+    /// Fetches a copy that also replaces the WAL. See the module documentation.
+    fn build_without_wal(&self, urls: &[String]) -> Result<Built, Refusal> {
+        let reason = |text: &str| Refusal::NoSource(vec![text.to_owned()]);
+        let metadata = wal::find_metadata(&**self.disk, &self.options.wal_dir())?;
+        let ids = metadata.and_then(|metadata| wal::format::decode_metadata(&metadata).ok());
+        let ids = ids.ok_or_else(|| reason("the WAL no longer shows which member it belongs to"))?;
+        let copy = || self.copy(urls, &request(ids, true, Vec::new()), &self.building(), |_| Ok(()));
+        let copy = or_else(Err(reason(WAL_IS_DAMAGED)), copy)?;
+        Ok(Built { source: copy.url, wal: WalChange::Replace(copy.snapshot, ids) })
+    }
+
+    /// Takes the database that [`Repair::prepare`] has built, if the WAL continues it.
+    fn adopt_prepared(&self) -> Result<Built, Refusal> {
+        // If the old database is ahead of the WAL, it proves that the WAL has lost entries, so it must stay.
+        let applied =
+            self.stored_states()?.iter().find_map(|state| state.position().ok()).unwrap_or_default();
+        let log = OwnLog::read(&**self.disk, self.options)?.filter(|log| applied.index <= log.last_index());
+        let log = log.ok_or_else(|| Refusal::NoSource(vec![WAL_IS_DAMAGED.to_owned()]))?;
+        install::rename(&**self.disk, &self.prepared(), &self.building())?;
+        let position = self.verify(&self.building(), log.ids)?.position;
+        self.align(&log, position, u64::MAX)?;
+        Ok(Built {
+            source: "the database that it prepared before the restart".to_owned(),
+            wal: WalChange::None,
+        })
+    }
+
+    /// Makes sure that the member can start on the new file at `position`: the file is brought up to the WAL's newest
+    /// snapshot, and must not contradict the WAL up to its commit index or `applied`.
+    fn align(&self, log: &OwnLog, position: LogPosition, applied: u64) -> Result<(), Refusal> {
+        if position.index < log.snapshot.position.index {
+            let building = self.building();
+            return Rebuild::new(*self, log.ids, &building, log.snapshot.position).continue_from(position);
+        }
+        match log.has(position) || position.index > log.hard_state.commit.max(applied) {
+            true => Ok(()),
+            false => Err(Refusal::OtherHistory(position.index)),
+        }
+    }
+
+    fn stored_states(&self) -> Result<Vec<StoredState>, Refusal> {
+        let db = self.options.snap_dir().join("db");
+        match self.disk.exists(&db).map_err(failed("look for", &db))? {
+            true => Ok(backend::stored_states(&**self.disk, &db)?),
+            false => Ok(Vec::new()),
+        }
+    }
+
+    /// Fails if repairs are disabled or the daily limit is reached.
+    pub(crate) fn check_limit(&self) -> Result<(), Refusal> {
+        let member_dir = self.options.member_dir();
+        match self.integrity.self_repair {
+            false => Err(Refusal::Off),
+            true if Ledger::load(&**self.disk, &member_dir).allows_repair(self.clock.unix()) => Ok(()),
+            true => Err(Refusal::TooOften(Ledger::path(&member_dir))),
+        }
+    }
+
+    /// Records a repair, and returns the number of repairs of this data directory.
+    pub(crate) fn count(&self) -> Result<u64, Refusal> {
+        let member_dir = self.options.member_dir();
+        let mut ledger = Ledger::load(&**self.disk, &member_dir);
+        ledger.add(self.clock.unix());
+        ledger.save(&**self.disk, &member_dir).map_err(failed("write", &Ledger::path(&member_dir)))?;
+        Ok(ledger.total())
+    }
+
+    fn building(&self) -> PathBuf {
+        self.options.snap_dir().join(BUILDING_NAME)
+    }
+
+    fn prepared(&self) -> PathBuf {
+        self.options.snap_dir().join(PREPARED_NAME)
+    }
+
+    /// Deletes a file that is no longer needed. If that fails, a later start does it.
+    fn discard(&self, path: &Path) {
+        let _ = self.disk.remove_file(path);
+    }
 }
 
-/// Locks the last segment, as a running member does. The lock is held until the result is dropped.
+/// A sound database in [`Repair::building`].
+struct Built {
+    /// Where it came from, for the server log.
+    source: String,
+    wal: WalChange,
+}
+
+/// What the WAL needs so that the member can start on a new database.
+enum WalChange {
+    None,
+    /// The database is ahead of the WAL, so it is recorded like a snapshot from the leader. The other fields are the
+    /// WAL's newest snapshot and its hard state.
+    Extend(types::Snapshot, LogPosition, HardState),
+    /// The WAL is replaced by one that starts at the database.
+    Replace(types::Snapshot, wal::Metadata),
+}
+
+fn request(ids: wal::Metadata, after_barrier: bool, sources: Vec<MemberId>) -> CopyRequest {
+    CopyRequest { cluster: ids.cluster, member: ids.member, after_barrier, sources }
+}
+
+/// Tries `next` if `first` has found no source, and keeps the reasons of both.
+fn or_else<T>(first: Result<T, Refusal>, next: impl FnOnce() -> Result<T, Refusal>) -> Result<T, Refusal> {
+    let Err(Refusal::NoSource(reasons)) = first else { return first };
+    match next() {
+        Err(Refusal::NoSource(more)) => Err(Refusal::NoSource([reasons, more].concat())),
+        result => result,
+    }
+}
+
+/// Locks the last segment, which excludes a running member and a second repair until the result is dropped.
 fn lock_wal(disk: &dyn Disk, dir: &Path) -> Result<Arc<dyn File>, Refusal> {
     let last = wal::segments(disk, dir)?.pop().ok_or(wal::Error::NoSegments { dir: dir.to_owned() })?;
     let path = dir.join(last.file_name());
@@ -148,45 +406,8 @@ fn lock_wal(disk: &dyn Disk, dir: &Path) -> Result<Arc<dyn File>, Refusal> {
     }
 }
 
-/// Replaces the database with the file `building`. Returns the new path of the damaged database, if there was one.
-fn install(disk: &dyn Disk, dir: &Path, building: &Path) -> Result<Option<PathBuf>, Refusal> {
-    let rename = |from: &Path, to: &Path| {
-        disk.rename(from, to).and_then(|()| disk.sync_dir(dir)).map_err(failed("rename", from))
-    };
-    let (ready, db) = (dir.join(READY_NAME), dir.join("db"));
-    let entries = disk.list(dir).map_err(failed("list", dir))?;
-    let numbers = entries.iter().filter_map(|entry| entry.name.strip_prefix(DAMAGED_PREFIX)?.parse().ok());
-    let mut numbers: Vec<u32> = numbers.collect();
-    numbers.sort_unstable();
-    let damaged = |number: u64| dir.join(format!("{DAMAGED_PREFIX}{number}"));
-
-    rename(building, &ready)?;
-    let next = numbers.last().map_or(1, |last| u64::from(*last) + 1);
-    let kept = entries.iter().any(|entry| entry.name == "db").then(|| damaged(next));
-    if let Some(kept) = &kept {
-        rename(&db, kept)?;
-    }
-    rename(&ready, &db)?;
-    for number in numbers.iter().rev().skip(KEPT_FILES - usize::from(kept.is_some())) {
-        // The repair is complete. A file that cannot be removed now is removed by the next repair.
-        let _ = disk.remove_file(&damaged(u64::from(*number)));
-    }
-    Ok(kept)
-}
-
-/// Completes a repair that a crash interrupted after the damaged database had been moved aside.
-pub(super) fn finish_interrupted(disk: &dyn Disk, snap_dir: &Path) -> io::Result<()> {
-    let (ready, db) = (snap_dir.join(READY_NAME), snap_dir.join("db"));
-    if disk.exists(&ready)? && !disk.exists(&db)? {
-        disk.rename(&ready, &db)?;
-        disk.sync_dir(snap_dir)?;
-        log::warn!("finished a repair of the database that was interrupted", "path" => db.display().to_string());
-    }
-    Ok(())
-}
-
 /// Returns the number of repairs of this data directory.
-pub(crate) fn count(disk: &dyn Disk, options: &Options) -> u64 {
+pub(crate) fn total(disk: &dyn Disk, options: &Options) -> u64 {
     Ledger::load(disk, &options.member_dir()).total()
 }
 

@@ -16,13 +16,12 @@ use std::time::Duration;
 use apply::restore::{self, RestoreError};
 use apply::{Applier, FatalApplyError, FollowUp, Shared};
 use backend::{Backend, BucketId, StoredState, schema};
-use env::{Disk, OpenMode};
+use env::OpenMode;
 use lease::Lessor;
 use mvcc::{CompactionJob, Store};
 use types::{Entry, LogPosition};
 
-use super::{Refusal, failed};
-use crate::start::bootstrap::{Integrity, Options};
+use super::{Refusal, Repair, failed};
 
 /// The database is committed after this many bytes of entries, to bound memory use.
 const COMMIT_BYTES: usize = 16 << 20;
@@ -53,85 +52,56 @@ enum Unusable {
     Final(#[from] Refusal),
 }
 
-/// Writes and fsyncs a sound database at `path`. Returns the indexes at which the replay started and ended.
-///
-/// `is_outdated` means that the old file opens, but is older than the newest snapshot record.
-pub(super) fn rebuild(
-    disk: &Arc<dyn Disk>,
-    (options, integrity): (&Options, Integrity),
-    is_outdated: bool,
-    path: &Path,
-) -> Result<(u64, u64), Refusal> {
-    let (wal_dir, db) = (options.wal_dir(), options.snap_dir().join("db"));
-    let snapshots: Vec<_> =
-        wal::valid_snapshots(&**disk, &wal_dir)?.iter().map(|record| record.position).collect();
-    let snapshot = snapshots.iter().copied().max_by_key(|position| position.index).unwrap_or_default();
-    let metadata = wal::read(&**disk, &wal_dir, snapshot)?.metadata;
-    let ids = wal::format::decode_metadata(&metadata)
-        .map_err(|error| Refusal::NoSource(vec![format!("the WAL's metadata is invalid: {error}")]))?;
-    let states = match disk.exists(&db).map_err(failed("look for", &db))? {
-        true => backend::stored_states(&**disk, &db)?,
-        false => Vec::new(),
-    };
-    let last_applied = states.iter().find_map(|state| Some((state.position().ok()?, state.revision().ok())));
-    let (applied, revision) = last_applied.unwrap_or_default();
-    let plan = Plan {
-        disk,
-        options,
-        integrity,
-        path,
-        ids,
-        is_outdated,
-        // Only a restore writes a snapshot of term 1, because the first elected leader has term 2.
-        is_restored: snapshots.iter().any(|position| position.term == 1),
-        target: if applied.index > snapshot.index { applied } else { snapshot },
-        known_revision: revision.map(|revision| (applied.index, (applied.term, revision))),
-    };
-
-    // `None` is the empty database. A file that is merely out of date may have been copied here from elsewhere, so it
-    // is used only if the WAL alone is not enough.
-    let sources: Vec<Option<&StoredState>> = match is_outdated {
-        true => [None].into_iter().chain(states.first().map(Some)).collect(),
-        false => states.iter().map(Some).chain([None]).collect(),
-    };
-    let mut reasons = Vec::new();
-    for source in sources {
-        let reason = match plan.build(source) {
-            Ok(from) => return Ok((from, plan.target.index)),
-            Err(Unusable::Final(refusal)) => return Err(refusal),
-            Err(reason) => reason,
-        };
-        let name = if source.is_some() { "a state in the file" } else { "an empty database" };
-        let reason = format!("{name}: {reason}");
-        if !reasons.contains(&reason) {
-            reasons.push(reason);
-        }
-    }
-    Err(Refusal::NoSource(reasons))
-}
-
 /// What is to be built, whichever earlier state it starts from.
-struct Plan<'a> {
-    disk: &'a Arc<dyn Disk>,
-    options: &'a Options,
-    integrity: Integrity,
-    path: &'a Path,
+pub(super) struct Rebuild<'a> {
+    repair: Repair<'a>,
     ids: wal::Metadata,
-    is_outdated: bool,
-    is_restored: bool,
+    path: &'a Path,
     /// The last entry to apply.
     target: LogPosition,
-    /// An index, and the term and revision that the damaged file had there.
-    known_revision: Option<(u64, (u64, i64))>,
+    /// Whether the old file opens, but is older than the newest snapshot record.
+    pub is_outdated: bool,
+    /// A position, and the revision that the damaged file had there.
+    pub known_revision: Option<(LogPosition, i64)>,
 }
 
-impl Plan<'_> {
-    /// Builds the database from `source`, or from nothing. Returns the index at which the replay started.
-    fn build(&self, source: Option<&StoredState>) -> Result<u64, Unusable> {
-        let from = self.check(source)?;
-        let file =
-            self.disk.open(self.path, OpenMode::Truncate(0o600)).map_err(failed("create", self.path))?;
-        if let Some(state) = source {
+impl<'a> Rebuild<'a> {
+    pub fn new(repair: Repair<'a>, ids: wal::Metadata, path: &'a Path, target: LogPosition) -> Self {
+        Self { repair, ids, path, target, is_outdated: false, known_revision: None }
+    }
+
+    /// Writes and fsyncs a sound database from the first of `starts` that is usable, where `None` is the empty database.
+    /// Returns the index at which the replay started.
+    pub fn build(&self, starts: &[Option<&StoredState>]) -> Result<u64, Refusal> {
+        let mut reasons = Vec::new();
+        for start in starts {
+            let reason = match self.build_from(*start) {
+                Ok(from) => return Ok(from),
+                Err(Unusable::Final(refusal)) => return Err(refusal),
+                Err(reason) => reason,
+            };
+            let name = if start.is_some() { "a state in the file" } else { "an empty database" };
+            let reason = format!("{name}: {reason}");
+            if !reasons.contains(&reason) {
+                reasons.push(reason);
+            }
+        }
+        Err(Refusal::NoSource(reasons))
+    }
+
+    /// Applies the WAL to the database that the file already holds, which is at `from`.
+    pub fn continue_from(&self, from: LogPosition) -> Result<(), Refusal> {
+        self.replay(from).map_err(|reason| match reason {
+            Unusable::Final(refusal) => refusal,
+            reason => Refusal::NoSource(vec![reason.to_string()]),
+        })
+    }
+
+    fn build_from(&self, start: Option<&StoredState>) -> Result<u64, Unusable> {
+        let from = self.check(start)?;
+        let file = self.repair.disk.open(self.path, OpenMode::Truncate(0o600));
+        let file = file.map_err(failed("create", self.path))?;
+        if let Some(state) = start {
             let mut offset = 0;
             let copied = state.copy_to(&mut |bytes| {
                 file.write_at(bytes, offset)?;
@@ -143,29 +113,34 @@ impl Plan<'_> {
                 error => Unusable::from(error),
             })?;
         }
+        self.replay(from)?;
+        Ok(from.index)
+    }
+
+    fn replay(&self, from: LogPosition) -> Result<(), Unusable> {
         let mut replay = Replay::open(self)?;
-        wal::read_committed(&**self.disk, &self.options.wal_dir(), (from, self.target), |entry| {
+        self.read_wal(from, |entry| {
             replay.apply(&entry)?;
-            match (self.known_revision, (entry.term, replay.store.current_revision())) {
-                (Some((index, stored)), rebuilt) if index == entry.index && stored != rebuilt => {
-                    Err(Unusable::Final(Refusal::OtherHistory { index, stored, rebuilt }))
+            let rebuilt =
+                (LogPosition { index: entry.index, term: entry.term }, replay.store.current_revision());
+            match self.known_revision {
+                Some(known) if known.0.index == entry.index && known != rebuilt => {
+                    Err(Refusal::OtherHistory(entry.index).into())
                 }
                 _ => Ok(()),
             }
         })?;
         replay.store.backend().commit()?;
         drop(replay);
-        file.sync_all().map_err(failed("sync", self.path))?;
-        Ok(from.index)
+        let file =
+            self.repair.disk.open(self.path, OpenMode::ReadWrite).map_err(failed("open", self.path))?;
+        Ok(file.sync_all().map_err(failed("sync", self.path))?)
     }
 
-    /// Checks that `source` is sound and that the WAL continues it, before anything is written. Returns its position.
-    fn check(&self, source: Option<&StoredState>) -> Result<LogPosition, Unusable> {
-        let from = source.map(StoredState::position).transpose()?.unwrap_or_default();
-        if from.index == 0 && self.is_restored {
-            return Err(Unusable::Restored);
-        }
-        if let Some(state) = source {
+    /// Checks that `start` is sound and that the WAL continues it, before anything is written. Returns its position.
+    fn check(&self, start: Option<&StoredState>) -> Result<LogPosition, Unusable> {
+        let from = start.map(StoredState::position).transpose()?.unwrap_or_default();
+        if let Some(state) = start {
             // A file that is merely out of date is trusted as far as an ordinary start would trust it.
             if !self.is_outdated && !state.has_all_checksums() {
                 return Err(Unusable::Unchecked);
@@ -176,10 +151,23 @@ impl Plan<'_> {
             }
             state.verify()?;
         }
-        wal::read_committed(&**self.disk, &self.options.wal_dir(), (from, self.target), |_| {
-            Ok::<_, Unusable>(())
-        })?;
+        self.read_wal(from, |_| Ok(()))?;
+        if from.index == 0 {
+            // Only a restore writes a snapshot of term 1, because the first elected leader has term 2.
+            let snapshots = wal::valid_snapshots(&**self.repair.disk, &self.repair.options.wal_dir());
+            if snapshots.map_err(wal::HistoryError::Wal)?.iter().any(|record| record.position.term == 1) {
+                return Err(Unusable::Restored);
+            }
+        }
         Ok(from)
+    }
+
+    fn read_wal(
+        &self,
+        from: LogPosition,
+        visit: impl FnMut(Entry) -> Result<(), Unusable>,
+    ) -> Result<(), Unusable> {
+        wal::read_committed(&**self.repair.disk, &self.repair.options.wal_dir(), (from, self.target), visit)
     }
 }
 
@@ -191,13 +179,12 @@ struct Replay {
 }
 
 impl Replay {
-    fn open(plan: &Plan<'_>) -> Result<Self, Unusable> {
-        let Plan { options, ids, .. } = plan;
+    fn open(rebuild: &Rebuild<'_>) -> Result<Self, Unusable> {
+        let Rebuild { repair: Repair { disk, options, integrity, .. }, ids, path, .. } = *rebuild;
         // The file is fsynced once, when it is complete.
         let settings =
             backend::Options { no_sync: true, shrink_from_bytes: u64::MAX, ..backend::Options::default() };
-        let backend =
-            Backend::open_with(plan.disk.clone(), plan.path, settings, plan.integrity.protection())?;
+        let backend = Backend::open_with(disk.clone(), path, settings, integrity.protection())?;
         let (store, restored) = Store::open(backend.clone())?;
         let store = Arc::new(store);
         let view = backend.view();

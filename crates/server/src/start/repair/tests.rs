@@ -26,7 +26,7 @@ fn start_with(disk: &SimDisk, integrity: Integrity) -> Result<Parts, bootstrap::
     (options.name, options.initial_cluster) = ("m".into(), "m=http://127.0.0.1:2380".into());
     options.wal_segment_bytes = 16 << 10;
     let clock: Arc<dyn Clock> = Arc::new(env::real::RealClock::default());
-    bootstrap_with(Arc::new(disk.clone()), &clock, (&options, integrity), None, Arc::new(|| {}))
+    bootstrap_with(Arc::new(disk.clone()), &clock, (&options, integrity, &NoSources), None, Arc::new(|| {}))
 }
 
 /// A member without Raft: each request is written to the WAL as committed, and applied.
@@ -188,7 +188,7 @@ fn with_a_purged_wal_a_member_has_all_its_data_or_changes_nothing() {
         match Member::start(&disk) {
             Ok(member) => assert_eq!(member.data(), used.data, "seed {seed}"),
             Err(error) => {
-                assert!(is_database_damage(&error) && seed % 10 != 2, "seed {seed}: {error}");
+                assert!(is_repairable(&error) && seed % 10 != 2, "seed {seed}: {error}");
                 assert!(before == disk.exists(db()).unwrap().then(|| read(&disk, db())), "seed {seed}");
                 refused += 1;
             }
@@ -273,7 +273,7 @@ fn nothing_is_repaired_from_a_wal_that_ends_too_early() {
         }
     }
     replace_db(&disk, &newer_db);
-    assert!(Member::start(&disk).is_err_and(|error| is_database_damage(&error)));
+    assert!(Member::start(&disk).is_err_and(|error| is_repairable(&error)));
     assert_eq!(repairs(&disk), 0);
 }
 

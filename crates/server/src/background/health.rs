@@ -1,0 +1,290 @@
+//! Acts on damage that a running member finds in its own files, and helps damaged peers.
+//!
+//! | Damage | What the member does |
+//! |---|---|
+//! | A page, or a hash that differs from a quorum's | [`member::health`] decides on quarantine. Meanwhile the member prepares a sound database, and then asks for a restart, which installs it ([`crate::start::repair`]) |
+//! | A WAL segment | Nothing is lost yet. The member starts a new segment, saves a Raft snapshot in it, and takes the damaged one out of the WAL |
+//!
+//! No failure here stops the member.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use member::health::{self, Cause, PeerHealth, State};
+use peer::{CopyError, OutgoingCopy};
+use tokio::sync::oneshot;
+use tokio::time::{Instant, sleep};
+use types::MemberId;
+use wal::SegmentName;
+
+use crate::driver::Input;
+use crate::driver::apply_thread::ApplyWork;
+use crate::driver::log_thread::LogWork;
+use crate::log;
+use crate::node::Node;
+use crate::start::bootstrap::{Integrity, Options};
+use crate::start::repair::{Marker, Need, PeerSources, Repair};
+
+/// How often the member looks for reported damage and, while there is some, asks its peers for their health.
+const INTERVAL: Duration = Duration::from_millis(500);
+/// The pause after a failed repair doubles from the first value to the second.
+const RETRY_DELAYS: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(300));
+/// The free disk space that preparing a database must leave for the running member.
+const MIN_FREE_BYTES: u64 = 256 << 20;
+/// How many times the member looks for a Raft snapshot that it has asked for.
+const SNAPSHOT_POLLS: u32 = 60;
+
+type Settings = (Options, Integrity);
+
+/// Runs for the life of the member.
+pub(super) async fn watch(node: Node, settings: Settings) {
+    let settings = Arc::new(settings);
+    if node.progress().health.is_enabled() {
+        tokio::join!(set_state(&node), repair_database(&node, &settings), repair_wal(&node, &settings));
+    } else {
+        set_state(&node).await;
+    }
+}
+
+/// Quarantines the member until it is repaired, because the hash of the quorum `agreeing` differs from its own.
+pub(super) async fn convict(node: &Node, agreeing: Vec<MemberId>) {
+    node.progress().health.set_outvoted(agreeing.clone(), node.backend());
+    let common = node.parts().common.clone();
+    let record = move || common.progress.health.record(&*common.disk, &Marker::WrongHash(agreeing));
+    // This fails only if the member is stopping.
+    let _ = tokio::task::spawn_blocking(record).await;
+}
+
+/// Opens a copy of this member's database for a damaged peer.
+pub(crate) async fn open_copy(node: &Node, after_barrier: bool) -> Result<OutgoingCopy, CopyError> {
+    let unavailable = |reason: &dyn std::fmt::Display| CopyError::Unavailable(reason.to_string());
+    if !node.progress().health.is_enabled() {
+        return Err(CopyError::Refused("it has --self-repair=off".to_owned()));
+    }
+    if cause(node).is_some() {
+        return Err(unavailable(&"it is damaged too"));
+    }
+    if !node.backend().has_all_checksums() {
+        return Err(unavailable(&"its database has pages without checksums"));
+    }
+    if after_barrier {
+        let failed = |error| unavailable(&format!("the other members have no quorum: {error}"));
+        node.propose_barrier().await.map_err(failed)?;
+    }
+    let backend = node.backend().clone();
+    let opened = tokio::task::spawn_blocking(move || backend.snapshot()).await;
+    let content = opened.map_err(|error| unavailable(&error))?.map_err(|error| unavailable(&error))?;
+    Ok(OutgoingCopy { bytes: content.size(), content: Box::new(content) })
+}
+
+/// Returns why the database must be replaced, if it must.
+fn cause(node: &Node) -> Option<Cause> {
+    match node.progress().health.outvoted_by() {
+        Some(agreeing) => Some(Cause::Hash { agreeing: agreeing.clone() }),
+        None => (!node.backend().damage().is_empty()).then_some(Cause::Pages),
+    }
+}
+
+/// Keeps the member's state up to date, and transfers leadership while it is quarantined.
+async fn set_state(node: &Node) {
+    let (shared, mut before) = (&node.progress().health, State::Sound);
+    for round in 0.. {
+        let state = match cause(node) {
+            None => State::Sound,
+            Some(_) if !shared.is_enabled() => State::Degraded,
+            Some(cause) => {
+                if before == State::Sound {
+                    // Asking the peers may take a while, and writes must be checked from now on.
+                    shared.set(State::Degraded);
+                }
+                let voters: Vec<MemberId> = node.shared().cluster().voters().map(|voter| voter.id).collect();
+                // Each successor gets several rounds, because a transfer can take an election timeout.
+                let decision = health::decide(&cause, &voters, &ask_peers(node).await, round / 4);
+                if let Some(successor) = decision.successor.filter(|_| node.progress().is_leader()) {
+                    // A closed queue means that the member is stopping.
+                    let _ = node.parts().common.to_raft.send(Input::TransferLeader(successor));
+                }
+                decision.state
+            }
+        };
+        shared.set(state);
+        if std::mem::replace(&mut before, state) != state {
+            log_state(state, shared.outvoted_by().is_some());
+        }
+        sleep(INTERVAL).await;
+    }
+}
+
+fn log_state(state: State, is_outvoted: bool) {
+    match state {
+        State::Sound => log::info!("the database no longer has damaged pages"),
+        State::Degraded => log::warn!(
+            "this member keeps serving its undamaged data, because the other members are not a sound quorum or \
+             --self-repair is off"
+        ),
+        State::Quarantined => log::error!(
+            "this member is quarantined: it serves no data until it is repaired, but keeps voting and replicating",
+            "reason" => if is_outvoted { "its hash differs from that of a quorum" } else { "a page is damaged" }
+        ),
+    }
+}
+
+/// Returns the health of the other members that answer.
+async fn ask_peers(node: &Node) -> Vec<(MemberId, PeerHealth)> {
+    let (cluster, timeout) = (node.shared().cluster(), node.parts().api.election_timeout);
+    let asked = cluster.members().filter(|member| member.id != node.id()).map(|member| async move {
+        for url in &member.peer_urls {
+            if let Ok(is_damaged) = node.parts().client.is_damaged(url, node.cluster_id(), timeout).await {
+                return Some((member.id, if is_damaged { PeerHealth::Damaged } else { PeerHealth::Sound }));
+            }
+        }
+        None
+    });
+    join_all(asked).await.into_iter().flatten().collect()
+}
+
+/// Waits for damage to the database, prepares a sound one, and asks for the restart that installs it.
+async fn repair_database(node: &Node, settings: &Arc<Settings>) {
+    let mut retry = Retry::default();
+    loop {
+        sleep(INTERVAL).await;
+        let Some(cause) = cause(node).filter(|_| retry.is_due()) else { continue };
+        match prepare(node, settings, cause).await {
+            Ok(index) => {
+                // The next start accepts the new database only if the WAL has its last entry.
+                while node.wait_applied(index).await.is_err() {
+                    sleep(INTERVAL).await;
+                }
+                log::warn!("prepared a sound database; the next start of this member installs it", "index" => index);
+                return node.progress().health.repair_prepared.notify_one();
+            }
+            Err(reason) => retry.failed("failed to repair the database; will retry", reason),
+        }
+    }
+}
+
+async fn prepare(node: &Node, settings: &Arc<Settings>, mut cause: Cause) -> Result<u64, String> {
+    check_free_space(node)?;
+    let (cluster, peers) = (node.shared().cluster(), ask_peers(node).await);
+    if let Cause::Hash { agreeing } = &mut cause {
+        // If all members of that quorum have been replaced since, any sound member is a source.
+        agreeing.retain(|id| cluster.member(*id).is_some());
+    }
+    // Followers come first, to spare the leader.
+    let mut sound: Vec<_> =
+        cluster.members().filter(|member| peers.contains(&(member.id, PeerHealth::Sound))).collect();
+    sound.sort_by_key(|member| member.id == node.progress().leader());
+    let need = Need {
+        cause,
+        ids: wal::Metadata { member: node.id(), cluster: node.cluster_id() },
+        applied: node.backend().consistent_position(),
+        peer_urls: sound.iter().flat_map(|member| member.peer_urls.clone()).collect(),
+    };
+    with_repair(node, settings, move |repair| repair.prepare(&need).map_err(|refusal| refusal.to_string()))
+        .await
+}
+
+/// A full disk would stop the member, which still works.
+fn check_free_space(node: &Node) -> Result<(), String> {
+    let needed = node.backend().size_bytes() + MIN_FREE_BYTES;
+    match rustix::fs::statvfs(&node.parts().db_path) {
+        Ok(stats) if stats.f_blocks > 0 && stats.f_bavail * stats.f_frsize < needed => {
+            Err(format!("the repair needs {} of free disk space", gotext::size(needed)))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Waits for damage to the WAL, and takes the damaged segments out of it.
+async fn repair_wal(node: &Node, settings: &Arc<Settings>) {
+    let (mut retry, mut damaged, mut repaired) = (Retry::default(), None, None);
+    loop {
+        sleep(INTERVAL).await;
+        damaged = damaged.max(node.progress().health.take_damaged_segment());
+        // The database must be able to stand in for the entries.
+        let is_due = damaged > repaired && retry.is_due() && cause(node).is_none();
+        let Some(segment) = damaged.filter(|_| is_due) else { continue };
+        match retire(node, settings, segment).await {
+            Ok(repairs) => {
+                (retry, repaired) = (Retry::default(), damaged);
+                node.metrics().self_repairs.set(repairs);
+                node.metrics().wal_damaged_segments.set(0);
+                log::warn!("took a damaged file out of the WAL; no write was lost. Check the disk of this member",
+                    "damaged-file" => segment.file_name() + ".damaged");
+            }
+            Err(reason) => retry.failed("failed to repair the WAL; will retry", reason),
+        }
+    }
+}
+
+/// Makes `segment` unnecessary for a start, and takes it out of the WAL. Returns the number of repairs.
+async fn retire(node: &Node, settings: &Arc<Settings>, segment: SegmentName) -> Result<u64, String> {
+    fn text(error: impl std::fmt::Display) -> String {
+        error.to_string()
+    }
+    with_repair(node, settings, |repair| repair.check_limit().map_err(text)).await?;
+    // Without a quorum, fail before the WAL gets another segment.
+    node.propose_barrier().await.map_err(text)?;
+    let (common, (answer, started)) = (&node.parts().common, oneshot::channel());
+    // A closed queue means that the member is stopping, which the next step reports.
+    let _ = common.to_log.send(LogWork::StartSegment(answer));
+    let first_index = started.await.map_err(text)?.first_index;
+    for _ in 0..SNAPSHOT_POLLS {
+        let _ = common.to_apply.send(ApplyWork::WantSnapshot);
+        node.propose_barrier().await.map_err(text)?;
+        sleep(INTERVAL).await;
+        let retired = with_repair(node, settings, move |repair| {
+            let (disk, dir) = (&**repair.disk, repair.options.wal_dir());
+            // This fails as long as the search for the newest snapshot reaches the damaged segment.
+            let newest = wal::newest_valid_snapshot(disk, &dir, |_| true).ok().flatten();
+            if newest.is_none_or(|newest| newest.position.index < first_index) {
+                return Ok(None);
+            }
+            wal::set_aside_through(disk, &dir, segment).map_err(text)?;
+            repair.count().map(Some).map_err(text)
+        });
+        if let Some(repairs) = retired.await? {
+            return Ok(repairs);
+        }
+    }
+    Err("no Raft snapshot was saved in time".to_owned())
+}
+
+/// Runs `work` on a thread of its own. A stopping member does not wait for it, because it may take minutes.
+async fn with_repair<T: Send + 'static>(
+    node: &Node,
+    settings: &Arc<Settings>,
+    work: impl FnOnce(Repair<'_>) -> Result<T, String> + Send + 'static,
+) -> Result<T, String> {
+    let (common, client, settings) = (&node.parts().common, node.parts().client.clone(), settings.clone());
+    let (disk, clock, (answer, answered)) = (common.disk.clone(), common.clock.clone(), oneshot::channel());
+    let run = move || {
+        let (sources, (options, integrity)) = (PeerSources::new(&client, Duration::ZERO), &*settings);
+        let repair =
+            Repair { disk: &disk, clock: &*clock, options, integrity: *integrity, sources: &sources };
+        // The member may have stopped.
+        let _ = answer.send(work(repair));
+    };
+    std::thread::Builder::new().name("repair".to_owned()).spawn(run).map_err(|error| error.to_string())?;
+    answered.await.map_err(|error| error.to_string())?
+}
+
+/// Spaces out the attempts of a repair.
+#[derive(Default)]
+struct Retry {
+    /// The time of the next attempt, and the pause before it.
+    next: Option<(Instant, Duration)>,
+}
+
+impl Retry {
+    fn is_due(&self) -> bool {
+        self.next.is_none_or(|(at, _)| Instant::now() >= at)
+    }
+
+    fn failed(&mut self, message: &str, reason: String) {
+        let delay = self.next.map_or(RETRY_DELAYS.0, |(_, delay)| (2 * delay).min(RETRY_DELAYS.1));
+        self.next = Some((Instant::now() + delay, delay));
+        log::error(message, &[("reason", reason.into()), ("retry-interval", delay.into())]);
+    }
+}

@@ -1,0 +1,117 @@
+//! What a running member knows about damage to its own data. Any thread may report damage here, and
+//! [`crate::background::health`] acts on it.
+
+use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::{Acquire, Release};
+
+use backend::Backend;
+use env::Disk;
+use member::health::State;
+use parking_lot::Mutex;
+use tokio::sync::{Notify, watch};
+use types::MemberId;
+use wal::SegmentName;
+
+use crate::driver::Common;
+use crate::log;
+use crate::start::repair::Marker;
+
+/// See the module documentation.
+#[derive(Debug, Default)]
+pub(crate) struct Health {
+    /// The directory of the [`Marker`]. It is set only if `--self-repair` is on.
+    member_dir: OnceLock<PathBuf>,
+    is_damaged: AtomicBool,
+    /// The same as the value of `quarantine`. Requests read this, because it needs no lock.
+    is_quarantined: AtomicBool,
+    quarantine: watch::Sender<bool>,
+    /// The quorum whose hash differs from this member's.
+    outvoted_by: OnceLock<Vec<MemberId>>,
+    /// The newest WAL segment in which the scrub has found damage.
+    damaged_segment: Mutex<Option<SegmentName>>,
+    /// Signalled when a peer asks this member to compare its hash.
+    pub comparison_wanted: Notify,
+    /// Signalled when a restart would install a sound database.
+    pub repair_prepared: Notify,
+}
+
+impl Health {
+    /// Enables quarantine and repair, and resumes a quarantine that the previous run recorded. Call this before the
+    /// member serves anything.
+    pub fn enable(&self, common: &Common, member_dir: PathBuf, backend: &Backend) {
+        let member_dir = self.member_dir.get_or_init(|| member_dir);
+        if let Some(Marker::WrongHash(agreeing)) = Marker::load(&*common.disk, member_dir) {
+            self.set_outvoted(agreeing, backend);
+        }
+    }
+
+    /// Returns whether `--self-repair` is on.
+    pub fn is_enabled(&self) -> bool {
+        self.member_dir.get().is_some()
+    }
+
+    pub fn is_damaged(&self) -> bool {
+        self.is_damaged.load(Acquire)
+    }
+
+    pub fn is_quarantined(&self) -> bool {
+        self.is_quarantined.load(Acquire)
+    }
+
+    /// Completes when the member is quarantined.
+    pub async fn quarantined(&self) {
+        // This cannot fail, because `self` holds the sender.
+        let _ = self.quarantine.subscribe().wait_for(|is_quarantined| *is_quarantined).await;
+    }
+
+    /// Sets the state. A member whose hash is wrong stays quarantined.
+    pub fn set(&self, state: State) {
+        let state = if self.outvoted_by().is_some() { State::Quarantined } else { state };
+        let is_quarantined = state == State::Quarantined;
+        self.is_damaged.store(state != State::Sound, Release);
+        if self.is_quarantined.swap(is_quarantined, Release) != is_quarantined {
+            self.quarantine.send_replace(is_quarantined);
+        }
+    }
+
+    /// Returns whether a differing hash would change the member's state.
+    pub fn awaits_verdict(&self) -> bool {
+        self.is_enabled() && self.outvoted_by().is_none()
+    }
+
+    pub fn outvoted_by(&self) -> Option<&Vec<MemberId>> {
+        self.outvoted_by.get()
+    }
+
+    /// Quarantines the member until it is repaired, because the hash of `agreeing` differs from its own.
+    pub fn set_outvoted(&self, agreeing: Vec<MemberId>, backend: &Backend) {
+        backend.withhold_snapshots();
+        self.outvoted_by.get_or_init(|| agreeing);
+        self.set(State::Quarantined);
+    }
+
+    /// Records on the disk that the WAL lacks entries that this member has acknowledged. The member must then stop.
+    pub fn record_lost_entries(&self, disk: &dyn Disk) {
+        self.record(disk, &Marker::LostEntries);
+    }
+
+    /// Saves a marker for the next start, unless `--self-repair` is off.
+    pub fn record(&self, disk: &dyn Disk, marker: &Marker) {
+        if let Some(Err(error)) = self.member_dir.get().map(|dir| marker.save(disk, dir)) {
+            log::error!("failed to record damage for the next start", "error" => error.to_string());
+        }
+    }
+
+    /// Reports damage in the WAL segment at `path`.
+    pub fn report_segment(&self, path: &Path) {
+        let name = path.file_name().and_then(|name| SegmentName::parse(name.to_str()?));
+        let mut newest = self.damaged_segment.lock();
+        *newest = name.max(*newest);
+    }
+
+    pub fn take_damaged_segment(&self) -> Option<SegmentName> {
+        self.damaged_segment.lock().take()
+    }
+}

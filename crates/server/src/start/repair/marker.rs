@@ -1,0 +1,100 @@
+//! The file `member/quarantine`, which records damage that the next start would not find again.
+//!
+//! ```text
+//! retcd-quarantine 1
+//! lost-entries | wrong-hash <member ID>...
+//! ```
+//! etcd ignores the file. A damaged page needs no record, because every start verifies the pages.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use env::Disk;
+use types::MemberId;
+
+use super::ledger::{read_small_file, replace_small_file};
+
+const FIRST_LINE: &str = "retcd-quarantine 1";
+
+/// The damage that a member has recorded.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Marker {
+    /// The WAL lacks entries that the member has acknowledged. It must not start before it is repaired.
+    LostEntries,
+    /// The member's hash differs from that of these members, which are a quorum. It starts quarantined.
+    WrongHash(Vec<MemberId>),
+}
+
+impl Marker {
+    /// Returns the path of the file.
+    pub fn path(member_dir: &Path) -> PathBuf {
+        member_dir.join("quarantine")
+    }
+
+    /// Reads the file. If it exists but cannot be understood, the worse case is assumed.
+    pub fn load(disk: &dyn Disk, member_dir: &Path) -> Option<Self> {
+        let path = Self::path(member_dir);
+        let read = || read_small_file(disk, &path).and_then(|text| Self::parse(&text));
+        disk.exists(&path).ok()?.then(|| read().unwrap_or(Self::LostEntries))
+    }
+
+    /// Replaces the file atomically.
+    ///
+    /// # Errors
+    /// The file cannot be written.
+    pub fn save(&self, disk: &dyn Disk, member_dir: &Path) -> io::Result<()> {
+        replace_small_file(disk, &Self::path(member_dir), &self.text())
+    }
+
+    pub(super) fn remove(disk: &dyn Disk, member_dir: &Path) -> io::Result<()> {
+        let path = Self::path(member_dir);
+        if disk.exists(&path)? {
+            disk.remove_file(&path)?;
+            disk.sync_dir(member_dir)?;
+        }
+        Ok(())
+    }
+
+    fn text(&self) -> String {
+        match self {
+            Self::LostEntries => format!("{FIRST_LINE}\nlost-entries\n"),
+            Self::WrongHash(ids) => {
+                let ids: String = ids.iter().map(|id| format!(" {id}")).collect();
+                format!("{FIRST_LINE}\nwrong-hash{ids}\n")
+            }
+        }
+    }
+
+    fn parse(text: &str) -> Option<Self> {
+        let mut words = text.strip_prefix(FIRST_LINE)?.strip_prefix('\n')?.split_whitespace();
+        match words.next()? {
+            "lost-entries" => Some(Self::LostEntries),
+            "wrong-hash" => words.map(|id| id.parse().ok()).collect::<Option<_>>().map(Self::WrongHash),
+            _ => None,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const VERSION_1: &str = include_str!("../../../tests/data/quarantine-1");
+
+    #[test]
+    fn version_1_is_read_and_written() {
+        let marker = Marker::parse(VERSION_1).unwrap();
+        assert_eq!(marker, Marker::WrongHash(vec![MemberId(0x8e9e_05c5_2164_694d), MemberId(0x1f)]));
+        assert_eq!(marker.text(), VERSION_1);
+        assert_eq!(Marker::parse(&Marker::LostEntries.text()), Some(Marker::LostEntries));
+    }
+
+    #[test]
+    fn a_file_that_cannot_be_understood_keeps_the_member_from_starting() {
+        let (disk, dir) = (env::sim::SimDisk::new(), Path::new("member"));
+        disk.create_dir_all(dir, 0o700).unwrap();
+        assert_eq!(Marker::load(&disk, dir), None);
+        replace_small_file(&disk, &Marker::path(dir), &VERSION_1.replacen(" 1\n", " 2\n", 1)).unwrap();
+        assert_eq!(Marker::load(&disk, dir), Some(Marker::LostEntries));
+    }
+}

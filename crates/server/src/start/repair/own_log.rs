@@ -1,0 +1,49 @@
+//! What a repair needs to know about a sound WAL.
+
+use env::Disk;
+use types::{Entry, HardState, LogPosition, Snapshot};
+
+use super::Refusal;
+use crate::start::bootstrap::Options;
+
+/// The part of the WAL that a start reads.
+pub(super) struct OwnLog {
+    pub ids: wal::Metadata,
+    /// The newest Raft snapshot. It has no data if its file cannot be read.
+    pub snapshot: Snapshot,
+    /// The entries after the snapshot.
+    pub entries: Vec<Entry>,
+    pub hard_state: HardState,
+}
+
+impl OwnLog {
+    /// Reads the WAL without changing it. Returns `None` if it is damaged.
+    pub fn read(disk: &dyn Disk, options: &Options) -> Result<Option<Self>, Refusal> {
+        let dir = options.wal_dir();
+        let read = wal::newest_valid_snapshot(disk, &dir, |_| true).and_then(|record| {
+            let position = record.unwrap_or_default().position;
+            Ok((position, wal::read(disk, &dir, position)?))
+        });
+        let (position, log) = match read {
+            Err(error) if error.is_damage() => return Ok(None),
+            read => read?,
+        };
+        let Ok(ids) = wal::format::decode_metadata(&log.metadata) else { return Ok(None) };
+        let snapshot = match wal::snap::load(disk, &options.snap_dir().join(wal::snap::file_name(position))) {
+            Ok(Ok(snapshot)) => snapshot,
+            _ => Snapshot { position, ..Snapshot::default() },
+        };
+        Ok(Some(Self { ids, snapshot, entries: log.entries, hard_state: log.hard_state }))
+    }
+
+    pub fn last_index(&self) -> u64 {
+        self.snapshot.position.index + self.entries.len() as u64
+    }
+
+    /// Returns whether `position` is that of the snapshot or of an entry after it.
+    pub fn has(&self, position: LogPosition) -> bool {
+        let offset = position.index.checked_sub(self.snapshot.position.index + 1);
+        let entry = offset.and_then(|offset| self.entries.get(usize::try_from(offset).ok()?));
+        position == self.snapshot.position || entry.is_some_and(|entry| entry.term == position.term)
+    }
+}
