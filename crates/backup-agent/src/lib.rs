@@ -38,6 +38,7 @@ mod maintenance;
 pub mod panics;
 mod rate;
 mod redact;
+mod repair_source;
 mod revision_times;
 mod rpc;
 mod scratch_restore;

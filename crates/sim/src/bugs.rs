@@ -40,11 +40,17 @@ pub enum Bug {
     SpaceRecoveryIgnoresOthers,
     /// Prefix quotas subtract the keys of a revoked or expired lease twice.
     CountRevokedKeysTwice,
+    /// A member whose WAL is damaged takes a peer's database without first having a new entry committed.
+    CopyWithoutBarrier,
+    /// A member that is quarantined sends its database to a peer that repairs itself.
+    CopyFromQuarantinedPeer,
+    /// A member whose hash differs from a quorum's serves again after a restart.
+    ForgetQuarantine,
 }
 
 impl Bug {
     /// The bugs that are injected into the simulator's driver.
-    const DRIVER: [Self; 17] = [
+    const DRIVER: [Self; 20] = [
         Self::ForgetVote,
         Self::ApplyTwiceAfterCrash,
         Self::IndexBeforeData,
@@ -62,7 +68,15 @@ impl Bug {
         Self::AdmitRestored,
         Self::SpaceRecoveryIgnoresOthers,
         Self::CountRevokedKeysTwice,
+        Self::CopyWithoutBarrier,
+        Self::CopyFromQuarantinedPeer,
+        Self::ForgetQuarantine,
     ];
+
+    /// Returns whether the bug has an effect only in runs that damage files.
+    pub fn needs_damage(self) -> bool {
+        matches!(self, Self::CopyWithoutBarrier | Self::CopyFromQuarantinedPeer | Self::ForgetQuarantine)
+    }
 
     pub fn all() -> impl Iterator<Item = Self> {
         member::Bug::ALL.into_iter().map(Self::Member).chain(Self::DRIVER)

@@ -73,6 +73,8 @@ pub(crate) enum Event {
     Backup,
     /// The operator restarts a member so that it emulates a different etcd release.
     Release,
+    /// A member's files are damaged.
+    Damage,
     Compare,
     FaultsEnd,
     /// Checks whether the cluster is idle, so that time can be skipped.
@@ -109,6 +111,9 @@ pub(crate) struct Contact {
     pub(crate) release: CompatVersion,
     pub(crate) shared: Arc<Shared>,
     pub(crate) space: server::space::Report,
+    pub(crate) backend: backend::Backend,
+    /// Whether the member knows that its hash differs from a quorum's.
+    pub(crate) is_outvoted: bool,
 }
 
 /// An entry of the event queue. The event is boxed, because the heap moves its entries.
@@ -164,6 +169,12 @@ pub struct Stats {
     pub releases: u64,
     /// Comparisons of a prefix quota's counts with a full scan.
     pub quota_checks: u64,
+    /// The number of times that a member's files were damaged. Some damage hits only unused bytes.
+    pub damages: u64,
+    /// The number of times that a running member quarantined itself.
+    pub quarantines: u64,
+    /// The number of times that a member repaired itself.
+    pub repairs: u64,
 }
 
 impl Stats {
@@ -185,6 +196,9 @@ impl Stats {
         self.kept_out += other.kept_out;
         self.releases += other.releases;
         self.quota_checks += other.quota_checks;
+        self.damages += other.damages;
+        self.quarantines += other.quarantines;
+        self.repairs += other.repairs;
     }
 }
 
@@ -204,6 +218,8 @@ pub(crate) struct Context {
     pub(crate) stats: Stats,
     pub(crate) network: Network,
     pub(crate) failover: Failover,
+    /// The random generator for damage and repair.
+    pub(crate) damage: SeededRandom,
     /// Maps each member ID to the slot of its node, which is an index into the list of nodes.
     pub(crate) slots: BTreeMap<u64, usize>,
     /// The running members, by ID.
@@ -238,6 +254,7 @@ impl Context {
         if options.reconfigure {
             profile.reconfigure_every = random.between(200, 600) * MS * profile.stretch;
         }
+        crate::damage::enable(&mut profile, seed, options.damage);
         options.without.apply(&mut profile);
         Self {
             now: 0,
@@ -247,6 +264,7 @@ impl Context {
             random,
             trace,
             failover: Failover::draw(seed, profile.fast_failover),
+            damage: crate::damage::random(seed),
             profile,
             bug: options.bug,
             oracle: Oracle::new(),

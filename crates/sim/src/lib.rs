@@ -22,7 +22,8 @@
 //!
 //! Most runs are busy. The others are quiet: they cover hours and skip the time in which the cluster is idle (`idle`).
 //! In both kinds, a simulated operator adds and removes members (`operator`), restores the cluster from backups
-//! (`backup`), and changes the members' compatibility versions (`releases`).
+//! (`backup`), and changes the members' compatibility versions (`releases`). In some busy runs, the files of a minority
+//! of the members are damaged instead, and these members must repair themselves (`damage`).
 //!
 //! Not simulated: TCP, HTTP and gRPC; threads, and therefore data races; authentication; upstream etcd members; and the
 //! startup check in which an existing member asks its peers whether the cluster was restored without it.
@@ -33,6 +34,7 @@ mod backup;
 mod bugs;
 mod client;
 mod context;
+mod damage;
 mod failover;
 mod faults;
 mod idle;

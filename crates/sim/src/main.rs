@@ -48,6 +48,9 @@ struct Arguments {
     /// Change the membership continuously.
     #[arg(long)]
     reconfigure: bool,
+    /// Damage the files of some members in every busy run, instead of changing the membership or restoring backups.
+    #[arg(long, conflicts_with = "reconfigure")]
+    damage: bool,
     /// Disable these faults and parts of the workload, for example crash,watchers.
     #[arg(long, default_value = "", hide_default_value = true, value_parser = without)]
     without: Without,
@@ -79,6 +82,7 @@ fn main() -> anyhow::Result<ExitCode> {
         trace_from_ms: arguments.trace_from,
         bug,
         reconfigure: arguments.reconfigure,
+        damage: arguments.damage,
         without: arguments.without,
     };
     if let (Some(seed), None) = (arguments.seed, arguments.time) {
@@ -263,10 +267,11 @@ fn report(outcome: &Outcome, options: Options) -> ExitCode {
 /// Returns the command-line flags that reproduce a run.
 fn flags(seed: u64, options: Options) -> String {
     let injected = options.bug.map(|bug| format!(" --bug {}", bug.name())).unwrap_or_default();
+    let damage = if options.damage { " --damage" } else { "" };
     let reconfigure = if options.reconfigure { " --reconfigure" } else { "" };
     let without = match options.without.to_string() {
         none if none.is_empty() => none,
         parts => format!(" --without {parts}"),
     };
-    format!(" --seed {seed}{injected}{reconfigure}{without}")
+    format!(" --seed {seed}{injected}{reconfigure}{damage}{without}")
 }

@@ -201,6 +201,12 @@ impl Oracle {
         Err(format!("{id:x} voted twice in term {term}: for {given:x} and {candidate:x}"))
     }
 
+    /// Forgets a member's votes in the terms after `term`, because its WAL was replaced. None of those candidates can
+    /// still win, which [`Oracle::leads`] checks.
+    pub(crate) fn forget_votes(&mut self, id: u64, term: u64) {
+        self.votes.retain(|(voter, voted_in), _| *voter != id || *voted_in <= term);
+    }
+
     /// Checks an entry that a member has made durable. `previous` is the term of the preceding entry.
     pub(crate) fn logged(&mut self, entry: &Entry, previous: u64) -> CheckResult {
         let fingerprint = (mix(digest(&entry.data), entry.kind as u64), previous);

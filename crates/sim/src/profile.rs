@@ -65,6 +65,8 @@ pub(crate) struct Profile {
     pub(crate) compaction_weight: u64,
     /// Whether clients change prefix quota rules, and the members' counts are checked.
     pub(crate) prefix_quotas: bool,
+    /// Whether the files of some members are damaged; see [`crate::damage`].
+    pub(crate) damage: bool,
     /// Quota, retention and space recovery of each member; see [`Profile::space`].
     pub(crate) space: [Settings; DISTINCT_SETTINGS],
     /// The mean interval between membership changes, or 0 for none.
@@ -151,6 +153,7 @@ impl Profile {
             watch_queue: random.pick(&[1, 4, 128]),
             compaction_weight: random.pick(&[0, 2, 8]),
             prefix_quotas: false,
+            damage: false,
             space,
             reconfigure_every: if random.percent(35) { random.between(1, 4) * second } else { 0 },
             backup_every: if random.percent(20) { random.between(1, 4) * second } else { 0 },

@@ -9,10 +9,11 @@ use crate::backup::{self, Backup};
 use crate::bugs::Bug;
 use crate::client::Client;
 use crate::context::{Context, Event, Stats};
+use crate::damage;
 use crate::failover;
 use crate::faults;
 use crate::idle::IdleDetector;
-use crate::node::{Answer, Node, name, url};
+use crate::node::{Answer, BARRIER_CLIENT, Node, name, url};
 use crate::operator::{self, MEMBERSHIP, OPERATOR};
 use crate::oracle::CheckResult;
 use crate::profile::{MS, SECOND};
@@ -34,6 +35,8 @@ pub struct Options {
     pub bug: Option<Bug>,
     /// Whether to change the membership continuously.
     pub reconfigure: bool,
+    /// Whether to damage files in every busy run.
+    pub damage: bool,
     /// The parts of the run to disable.
     pub without: Without,
 }
@@ -123,6 +126,7 @@ impl World {
         ctx.after(SECOND, Event::IdleCheck);
         faults::schedule(ctx);
         failover::schedule(ctx);
+        damage::schedule(ctx);
         operator::schedule(ctx);
         backup::schedule(ctx);
         releases::schedule(ctx);
@@ -180,6 +184,11 @@ impl World {
                 let is_change = op == MEMBERSHIP && matches!(answer, Answer::Done(_));
                 ctx.stats.reconfigurations += u64::from(is_change);
             }
+            Event::Answer { client: BARRIER_CLIENT, op, answer } => {
+                if matches!(answer, Answer::Done(_)) {
+                    Node::barrier_applied(&mut self.nodes, ctx, op);
+                }
+            }
             Event::Answer { client, op, answer } => self.clients[client].on_answer(ctx, op, answer),
             Event::Client(number) => {
                 // Prefer a paused node that is about to resume. A leader that has just resumed is the most likely to
@@ -205,6 +214,7 @@ impl World {
             Event::IdleCheck => self.idle.check(ctx, &self.nodes),
             Event::Start(slot) => self.nodes[slot].start(ctx),
             Event::Fault => faults::inject(ctx, &mut self.nodes),
+            Event::Damage => damage::inject(ctx, &mut self.nodes),
             Event::Repair(repair) => faults::repair(ctx, repair),
             Event::PeerDown { slot, peer } => failover::deliver(ctx, &mut self.nodes[slot], peer),
             Event::FalseReports => failover::report_falsely(ctx, &self.nodes),
@@ -245,6 +255,7 @@ impl World {
     /// Compares the KV hashes of all running members at the latest revision that all of them have.
     fn compare(&mut self, ctx: &mut Context) -> CheckResult {
         let running = || self.nodes.iter().filter_map(|node| Some((node.slot, node.running.as_ref()?)));
+        let running = || running().filter(|(_, running)| running.health.outvoted_by.is_none());
         let held = running().map(|(slot, running)| {
             let (store, jobs) = (&running.store, running.compactions.len() as i64);
             [self.nodes[slot].epoch as i64, store.current_revision(), store.compacted_revision(), jobs]
@@ -274,6 +285,7 @@ impl World {
                     ctx.oracle.hashed(slot, hash)?;
                 }
                 Err(mvcc::ReadError::Compacted) => {}
+                Err(_) if self.nodes[slot].is_victim(ctx) && !running.backend.damage().is_empty() => {}
                 Err(error) => return Err(format!("n{slot}: {error}")),
             }
         }
@@ -303,6 +315,9 @@ impl World {
             let (slot, Some(running)) = (node.slot, &node.running) else {
                 return Err(format!("n{} is not running at the end", node.slot));
             };
+            if running.health.state != member::health::State::Sound {
+                return Err(format!("n{slot} is still {:?} at the end", running.health.state));
+            }
             if running.applied() != newest {
                 return Err(format!("n{slot} has applied only {} of {newest} entries", running.applied()));
             }

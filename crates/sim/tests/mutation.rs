@@ -19,7 +19,8 @@ fn every_injected_bug_is_detected() {
             scope.spawn(|| {
                 loop {
                     let Some(bug) = todo.lock().unwrap().pop() else { return };
-                    let options = Options { bug: Some(bug), ..Options::default() };
+                    let options =
+                        Options { bug: Some(bug), damage: bug.needs_damage(), ..Options::default() };
                     let found = (0..MAX_SEEDS).find_map(|seed| Some((seed, run(seed, options).finding?)));
                     let is_found = found.is_some_and(|(seed, finding)| {
                         println!("{}: seed {seed}: {finding}", bug.name());

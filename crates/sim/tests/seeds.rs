@@ -68,6 +68,9 @@ fn five_hundred_seeds_find_nothing() {
         ("restored members that were refused", total.kept_out, 50),
         ("version changes", total.releases, 50),
         ("comparisons of prefix quota counts", total.quota_checks, 50_000),
+        ("damages", total.damages, 200),
+        ("quarantines", total.quarantines, 20),
+        ("repairs", total.repairs, 100),
     ];
     for (what, count, least) in met {
         assert!(count >= least, "{count} {what}, at least {least} were expected: {total:?}");

@@ -23,8 +23,8 @@ use crate::driver::apply_thread::ApplyWork;
 use crate::driver::log_thread::LogWork;
 use crate::log;
 use crate::node::Node;
-use crate::start::bootstrap::{Integrity, Options};
-use crate::start::repair::{Marker, Need, PeerSources, Repair};
+use crate::start::Options;
+use crate::start::repair::{Marker, Need, RemoteSources, Repair};
 
 /// How often the member looks for reported damage and, while there is some, asks its peers for their health.
 const INTERVAL: Duration = Duration::from_millis(500);
@@ -35,10 +35,8 @@ const MIN_FREE_BYTES: u64 = 256 << 20;
 /// How many times the member looks for a Raft snapshot that it has asked for.
 const SNAPSHOT_POLLS: u32 = 60;
 
-type Settings = (Options, Integrity);
-
 /// Runs for the life of the member.
-pub(super) async fn watch(node: Node, settings: Settings) {
+pub(super) async fn watch(node: Node, settings: Options) {
     let settings = Arc::new(settings);
     if node.progress().health.is_enabled() {
         tokio::join!(set_state(&node), repair_database(&node, &settings), repair_wal(&node, &settings));
@@ -145,7 +143,7 @@ async fn ask_peers(node: &Node) -> Vec<(MemberId, PeerHealth)> {
 }
 
 /// Waits for damage to the database, prepares a sound one, and asks for the restart that installs it.
-async fn repair_database(node: &Node, settings: &Arc<Settings>) {
+async fn repair_database(node: &Node, settings: &Arc<Options>) {
     let mut retry = Retry::default();
     loop {
         sleep(INTERVAL).await;
@@ -164,7 +162,7 @@ async fn repair_database(node: &Node, settings: &Arc<Settings>) {
     }
 }
 
-async fn prepare(node: &Node, settings: &Arc<Settings>, mut cause: Cause) -> Result<u64, String> {
+async fn prepare(node: &Node, settings: &Arc<Options>, mut cause: Cause) -> Result<u64, String> {
     check_free_space(node)?;
     let (cluster, peers) = (node.shared().cluster(), ask_peers(node).await);
     if let Cause::Hash { agreeing } = &mut cause {
@@ -197,7 +195,7 @@ fn check_free_space(node: &Node) -> Result<(), String> {
 }
 
 /// Waits for damage to the WAL, and takes the damaged segments out of it.
-async fn repair_wal(node: &Node, settings: &Arc<Settings>) {
+async fn repair_wal(node: &Node, settings: &Arc<Options>) {
     let (mut retry, mut damaged, mut repaired) = (Retry::default(), None, None);
     loop {
         sleep(INTERVAL).await;
@@ -219,7 +217,7 @@ async fn repair_wal(node: &Node, settings: &Arc<Settings>) {
 }
 
 /// Makes `segment` unnecessary for a start, and takes it out of the WAL. Returns the number of repairs.
-async fn retire(node: &Node, settings: &Arc<Settings>, segment: SegmentName) -> Result<u64, String> {
+async fn retire(node: &Node, settings: &Arc<Options>, segment: SegmentName) -> Result<u64, String> {
     fn text(error: impl std::fmt::Display) -> String {
         error.to_string()
     }
@@ -254,15 +252,15 @@ async fn retire(node: &Node, settings: &Arc<Settings>, segment: SegmentName) -> 
 /// Runs `work` on a thread of its own. A stopping member does not wait for it, because it may take minutes.
 async fn with_repair<T: Send + 'static>(
     node: &Node,
-    settings: &Arc<Settings>,
+    settings: &Arc<Options>,
     work: impl FnOnce(Repair<'_>) -> Result<T, String> + Send + 'static,
 ) -> Result<T, String> {
     let (common, client, settings) = (&node.parts().common, node.parts().client.clone(), settings.clone());
     let (disk, clock, (answer, answered)) = (common.disk.clone(), common.clock.clone(), oneshot::channel());
     let run = move || {
-        let (sources, (options, integrity)) = (PeerSources::new(&client, Duration::ZERO), &*settings);
-        let repair =
-            Repair { disk: &disk, clock: &*clock, options, integrity: *integrity, sources: &sources };
+        let sources = RemoteSources::new(&client, settings.archive(), Duration::ZERO);
+        let (options, integrity) = (&settings.bootstrap, settings.integrity);
+        let repair = Repair { disk: &disk, clock: &*clock, options, integrity, sources: &sources };
         // The member may have stopped.
         let _ = answer.send(work(repair));
     };

@@ -115,7 +115,7 @@ pub(crate) fn start(
     workers.spawn_on(0, move || space::watch(own, recovery, is_history_kept));
     let own = node.clone();
     workers.spawn_on(0, move || prefix_quotas::run(own));
-    let (own, settings) = (node.clone(), (options.bootstrap.clone(), options.integrity));
+    let (own, settings) = (node.clone(), options.clone());
     workers.spawn_on(0, move || health::watch(own, settings));
     if let Some(path) = options.config_file.clone() {
         let own = node.clone();

@@ -171,10 +171,11 @@ pub fn start(
         options.bootstrap.initial_cluster = found.to_string();
     }
     let options = &options;
+    let sources = repair::RemoteSources::new(&client, options.archive(), REPAIR_SOURCE_TIMEOUT);
     let parts = bootstrap::bootstrap_with(
         disk.clone(),
         &clock,
-        (&options.bootstrap, options.integrity, &repair::PeerSources::new(&client, REPAIR_SOURCE_TIMEOUT)),
+        (&options.bootstrap, options.integrity, &sources),
         existing.as_ref(),
         lock_wait,
     )?;
@@ -292,8 +293,8 @@ fn assemble(
         (versions == Outcome::Unverified).then(|| Guard::new(is_published.clone(), common.fatal.clone()));
     let gate = identity_check::gate(&parts, setup, guard);
     let peers = network.open(&common, options, &parts, &workers, &gate)?;
-    let backup = options.backup.clone().map(Into::into).or_else(|| options.backup_settings.clone());
-    let shipper = backup.map(|backup| Shipper::new(backup, &common, setup, &parts, peers.transport.clone()));
+    let shipper =
+        options.archive().map(|backup| Shipper::new(backup, &common, setup, &parts, peers.transport.clone()));
     let backups = shipper.as_ref().map(Shipper::calls);
     let node = Node::new(&common, options, &parts, &hub, &peers, last_compacted, backups);
     let scrubbed = (parts.backend.clone(), parts.wal.scrubber());

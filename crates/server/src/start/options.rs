@@ -107,6 +107,11 @@ pub struct Options {
 }
 
 impl Options {
+    /// Returns the settings of continuous backup, if it is configured.
+    pub(crate) fn archive(&self) -> Option<backup::Settings> {
+        self.backup.clone().map(Into::into).or_else(|| self.backup_settings.clone())
+    }
+
     /// Derives the options from the configuration.
     ///
     /// # Errors

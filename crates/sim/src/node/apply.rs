@@ -215,6 +215,10 @@ impl ApplyHooks for ApplyContext<'_> {
         {
             running.shared.prefix_quotas().observe(&running.store, events);
         }
+        // The outcomes on a member with wrong data may differ. It answers no client.
+        if running.health.outvoted_by.is_some() {
+            return;
+        }
         let when = (ctx.now, running.leadership.term);
         let result = ctx.oracle.applied(entry, ok, revision, applied.events.as_deref(), replayed, when);
         ctx.check(result);

@@ -7,11 +7,13 @@
 
 mod apply;
 mod background;
+mod health;
 mod log;
 mod restore;
 mod serve;
 mod space;
 
+use std::cell::Cell;
 use std::collections::{BTreeSet, VecDeque};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -24,13 +26,15 @@ use bytes::Bytes;
 use env::sim::{SimDisk, Survival};
 use env::{Clock, Disk, Random};
 use member::applying::{self, Applying, DueSnapshot};
+use member::health::State;
 use member::{Effect, Forwarded, Input, Leadership, Member, RaftStatus};
 use membership::InitialCluster;
 use mvcc::watch::{Hub, HubWorker, Stream};
 use mvcc::{CompactionJob, Store};
 use prost::Message;
 use proto::raftpb;
-use server::bootstrap::{self, Existing};
+use server::bootstrap::{self, Existing, Integrity};
+use server::repair::Marker;
 use server::space::Report;
 use server::versions::VERSION_INTERVAL;
 use types::{ClusterId, CompatVersion, MemberId};
@@ -38,11 +42,13 @@ use wal::Wal;
 
 use crate::bugs::Bug;
 use crate::context::{Contact, Context, Event, Packet};
+use crate::damage::{self, MEMBER_DIR};
 use crate::failover::{self, VoterCheck};
 use crate::profile::{MS, SECOND};
 use crate::random::Draw;
 use background::AdmissionRefused;
 
+pub(crate) use health::BARRIER_CLIENT;
 pub(crate) use serve::{Answer, Body, Request};
 
 /// The length of a Raft tick.
@@ -87,6 +93,8 @@ pub(crate) enum Action {
     Prepare,
     /// The backend is defragmented.
     Defragment,
+    /// The member scrubs its database, and acts on any damage.
+    Health,
     /// The node loses power, and restarts after this many microseconds.
     PowerCut(u64),
 }
@@ -101,6 +109,7 @@ impl Action {
                 | Self::Leases
                 | Self::RecoverSpace
                 | Self::Purge
+                | Self::Health
                 | Self::Prepare
                 | Self::Versions { again: true }
         )
@@ -137,6 +146,14 @@ pub(crate) struct Node {
     pub(crate) slow_disk: (u64, u64),
     /// Whether a disk fault was injected. If so, the member may stop with an error without failing the run.
     pub(crate) disk_fault: bool,
+    /// Whether the fsyncs of the WAL have no effect.
+    pub(crate) has_lying_wal: bool,
+    /// Whether the WAL may have lost acknowledged entries, and has not been replaced since.
+    pub(crate) may_lack_entries: bool,
+    /// The number of successful starts.
+    starts: u64,
+    /// See [`health::Peers::barrier`].
+    barrier: Option<u64>,
     pub(crate) running: Option<Box<Running>>,
     /// The ID of the member on this node, known after its first start.
     pub(crate) member_id: Option<MemberId>,
@@ -162,6 +179,7 @@ pub(crate) struct Running {
     pub(crate) shared: Arc<Shared>,
     pub(crate) hub: Hub,
     pub(crate) leadership: Leadership,
+    pub(crate) health: health::Health,
     voter_check: VoterCheck,
     /// The effects (such as sends and WAL writes) that `member` has requested and that the node has not performed yet.
     effects: VecDeque<Effect>,
@@ -228,6 +246,10 @@ impl Node {
             pauses_in_read: false,
             slow_disk: (0, 0),
             disk_fault: false,
+            has_lying_wal: false,
+            may_lack_entries: false,
+            starts: 0,
+            barrier: None,
             running: None,
             member_id: None,
             removed: false,
@@ -304,9 +326,10 @@ impl Node {
             return;
         }
         if let Err(reason) = self.try_start(ctx) {
-            if !self.disk_fault {
+            if !self.disk_fault && !self.is_victim(ctx) {
                 return ctx.fail(format!("{} cannot start: {reason}", self.name));
             }
+            ctx.note("no start", &[self.slot as u64], || format!("{}: {reason}", self.name));
             self.crash(ctx, Survival::Everything);
             ctx.after(SECOND, Event::Start(self.slot));
         }
@@ -325,9 +348,22 @@ impl Node {
             }
             _ => None,
         };
-        let parts = bootstrap::bootstrap(disk, &clock, &options, existing.as_ref(), Arc::new(|| {}))?;
+        let peers =
+            health::Peers { ctx, slot: self.slot, barrier: self.barrier, wants_barrier: Cell::new(false) };
+        let (settings, no_wait) = ((&options, Integrity::default(), &peers as _), Arc::new(|| {}));
+        let parts = bootstrap::bootstrap_with(disk, &clock, settings, existing.as_ref(), no_wait);
+        if peers.wants_barrier.get() {
+            self.request_barrier(ctx);
+        }
+        self.count_repairs(ctx)?;
+        let (parts, health) = (parts?, self.initial_health(ctx));
+        if self.barrier.take().is_some() {
+            ctx.oracle.forget_votes(parts.member_id.0, parts.member.term());
+            self.may_lack_entries = false;
+        }
+        self.starts += 1;
         let faults = parts.backend.check();
-        if !faults.is_empty() {
+        if !faults.is_empty() && !self.is_victim(ctx) {
             return Err(format!("the database is damaged: {faults:?}").into());
         }
         let watch = mvcc::watch::Options {
@@ -340,7 +376,12 @@ impl Node {
         let (id, revision) = (parts.member_id, parts.store.current_revision());
         ctx.slots.insert(id.0, self.slot);
         let space = Report { settings: ctx.profile.space(self.slot), lowest_bytes: u64::MAX };
-        let contact = Contact { slot: self.slot, release: self.release, shared: parts.shared.clone(), space };
+        let (shared, backend, is_outvoted) =
+            (parts.shared.clone(), parts.backend.clone(), health.outvoted_by.is_some());
+        if is_outvoted && !ctx.has(Bug::CopyFromQuarantinedPeer) {
+            backend.withhold_snapshots();
+        }
+        let contact = Contact { slot: self.slot, release: self.release, shared, space, backend, is_outvoted };
         ctx.contacts.insert(id, contact);
         self.member_id = Some(id);
         // A single-member cluster has no peers to ask.
@@ -378,6 +419,7 @@ impl Node {
             shared: parts.shared,
             hub,
             leadership: Leadership::default(),
+            health,
             voter_check: VoterCheck::new(ctx, self.slot),
             effects: VecDeque::new(),
             deferred_inputs: Vec::new(),
@@ -400,7 +442,13 @@ impl Node {
         self.after(ctx, first_tick, Action::Tick);
         let first_commit = ctx.random.below(ctx.profile.commit_interval);
         self.after(ctx, first_commit, Action::Commit);
-        self.after(ctx, 3 * SECOND, Action::Purge);
+        if self.is_victim(ctx) {
+            self.after(ctx, health::INTERVAL, Action::Health);
+        }
+        // A single member can repair any damage to its database only from a complete WAL.
+        if !self.is_victim(ctx) || ctx.profile.nodes > 1 {
+            self.after(ctx, 3 * SECOND, Action::Purge);
+        }
         self.start_background_tasks(&mut running, ctx);
         if ctx.profile.prepares_log {
             self.after(ctx, MS, Action::Prepare);
@@ -419,6 +467,10 @@ impl Node {
         ctx.note("crash", &[self.slot as u64], || format!("{} {survival:?}", self.name));
         self.applied_before = self.running.as_ref().map_or(0, |running| running.applied());
         self.exit_process(ctx);
+        let survival = match std::mem::take(&mut self.has_lying_wal) {
+            true => damage::survival_with_lying_wal(&self.disk, survival),
+            false => survival,
+        };
         self.disk = self.disk.crash(survival);
         self.disk_fault = false;
         self.paused_until = 0;
@@ -475,7 +527,7 @@ impl Node {
     }
 
     /// Runs `run` on the member, if it is running. An error stops the member, as it would stop the server process.
-    fn with(
+    pub(crate) fn with(
         &mut self,
         ctx: &mut Context,
         run: impl FnOnce(&mut Self, &mut Running, &mut Context) -> Result<(), StopReason>,
@@ -487,7 +539,7 @@ impl Node {
         if reason.is::<AdmissionRefused>() && self.original_data.is_some() {
             return self.undo_restore(ctx, &*reason);
         }
-        if !self.disk_fault {
+        if !self.disk_fault && !self.is_victim(ctx) {
             return ctx.fail(format!("{} stopped: {reason}", self.name));
         }
         ctx.note("stop", &[self.slot as u64], || format!("{}: {reason}", self.name));
@@ -577,6 +629,7 @@ impl Node {
                 wal::purge(&self.disk, &Self::snap_dir(), ".snap", 2)?;
                 Ok(())
             }
+            Action::Health => self.check_health(running, ctx),
             Action::Prepare => {
                 let pause = ctx.random.between(10 * MS, 400 * MS);
                 self.after(ctx, pause, Action::Prepare);
@@ -711,6 +764,12 @@ impl Node {
                         running.member.handle(Input::ReadIndex(round))?;
                     }
                 }
+                Effect::Dropped(error @ consensus::StepError::LostEntries { .. })
+                    if self.may_lack_entries =>
+                {
+                    Marker::LostEntries.save(&self.disk, Path::new(MEMBER_DIR))?;
+                    return Err(error.into());
+                }
                 Effect::Dropped(consensus::StepError::LostEntries { commit, last, .. }) => {
                     ctx.fail(format!(
                         "{} lost entries: its log ends at {last}, but it acknowledged {commit}",
@@ -807,7 +866,7 @@ impl Node {
 
     /// Opens a watch stream for a client.
     pub(crate) fn stream(&mut self, ctx: &mut Context) -> Option<Stream> {
-        let running = self.running.as_mut()?;
+        let running = self.running.as_mut().filter(|running| running.health.state != State::Quarantined)?;
         let stream = running.hub.stream(|| {});
         let mut running = self.running.take()?;
         self.wake_watch(&mut running, ctx);

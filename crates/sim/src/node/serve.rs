@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering::Acquire;
 use std::time::Duration;
 
 use apply::{ApplyError, Reply};
+use member::health::State;
 use member::{Input, Proposal, ReadState, leases};
 use membership::ConfChange;
 use prost::Message;
@@ -132,6 +133,10 @@ impl Node {
     ) -> Result<(), StopReason> {
         let Request { client, op, deadline, body } = request;
         match body {
+            _ if running.health.state == State::Quarantined => {
+                reply(ctx, client, op, Answer::Refused("quarantined".to_owned()));
+                Ok(())
+            }
             Body::Write(request) => self.propose(running, ctx, (client, op, deadline), *request),
             Body::Range(range) if range.serializable => {
                 let answer = read(running, &range);

@@ -1,4 +1,4 @@
-//! Fetches a peer's database and verifies it.
+//! Fetches a database from a peer or from the backup archive, and verifies it.
 //!
 //! Applied entries are committed, so one sound peer is enough, even without a leader. A copy is accepted only if every
 //! page has a checksum and matches it.
@@ -6,17 +6,18 @@
 use std::collections::BTreeSet;
 use std::io;
 use std::path::Path;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use backend::StoredState;
-use env::OpenMode;
+use env::{Disk, OpenMode};
 use membership::{Cluster, InitialCluster};
 use types::{ClusterId, LogPosition, Snapshot};
 
 pub use peer::{CopyError, CopyRequest};
 
-use super::{OwnLog, Refusal, Repair, failed};
-use crate::log;
+use super::{OwnLog, Rebuild, Refusal, Repair, failed};
+use crate::{backup, log};
 
 /// A copy is fsynced each time this many bytes have been written, so that it never stalls WAL writes for long.
 const SYNC_BYTES: u64 = 4 << 20;
@@ -40,6 +41,18 @@ pub trait Sources {
         write: &mut dyn FnMut(&[u8]) -> io::Result<()>,
     ) -> Result<(), CopyError>;
 
+    /// Restores a database from the backup archive to `file`. Its last entry is at or before `committed`, and is in the
+    /// WAL in `wal_dir`. Returns `None` if the member has no archive, and otherwise why the archive is unusable, if it is.
+    fn restore_archive(
+        &self,
+        _disk: &Arc<dyn Disk>,
+        _wal_dir: &Path,
+        _committed: LogPosition,
+        _file: &Path,
+    ) -> Option<Result<(), String>> {
+        None
+    }
+
     /// Waits before unavailable sources are tried again. Returns `false` to give up instead.
     fn wait(&self) -> bool {
         false
@@ -60,21 +73,22 @@ impl Sources for NoSources {
     }
 }
 
-/// Reaches the peers over the network. Its methods block, so they must not be called in async code.
-pub(crate) struct PeerSources {
+/// Reaches the peers and the archive over the network. Its methods block, so they must not be called in async code.
+pub(crate) struct RemoteSources {
     client: peer::Client,
+    archive: Option<backup::Settings>,
     max_wait: Duration,
     waiting_since: std::cell::OnceCell<Instant>,
 }
 
-impl PeerSources {
+impl RemoteSources {
     /// Creates sources that wait up to `max_wait` for a peer to become available.
-    pub fn new(client: &peer::Client, max_wait: Duration) -> Self {
-        Self { client: client.quiet(), max_wait, waiting_since: std::cell::OnceCell::new() }
+    pub fn new(client: &peer::Client, archive: Option<backup::Settings>, max_wait: Duration) -> Self {
+        Self { client: client.quiet(), archive, max_wait, waiting_since: std::cell::OnceCell::new() }
     }
 }
 
-impl Sources for PeerSources {
+impl Sources for RemoteSources {
     fn copy_from_peer(
         &self,
         url: &str,
@@ -87,6 +101,16 @@ impl Sources for PeerSources {
             self.client.applied_index(url, PROBE_TIMEOUT).await.map_err(|error| unavailable(&error))?;
             self.client.copy_database(url, request, TRANSFER_TIMEOUT, write).await
         })
+    }
+
+    fn restore_archive(
+        &self,
+        disk: &Arc<dyn Disk>,
+        wal_dir: &Path,
+        committed: LogPosition,
+        file: &Path,
+    ) -> Option<Result<(), String>> {
+        Some(self.archive.as_ref()?.restore_for_repair(disk, wal_dir, committed, file))
     }
 
     fn wait(&self) -> bool {
@@ -112,6 +136,14 @@ pub(super) struct Copy {
     pub snapshot: Snapshot,
 }
 
+/// Returns why one source is unusable.
+fn reason(refusal: Refusal) -> String {
+    match refusal {
+        Refusal::NoSource(reasons) => reasons.join("; "),
+        refusal => refusal.to_string(),
+    }
+}
+
 impl Repair<'_> {
     /// Stores the first usable copy from `urls` at `path`. `accept` may reject a copy, or bring it up to date.
     pub(super) fn copy(
@@ -133,8 +165,7 @@ impl Repair<'_> {
                     Ok(()) => {
                         match self.verify(path, ids).and_then(|copy| accept(copy.position).map(|()| copy)) {
                             Ok(snapshot) => return Ok(Copy { url, snapshot }),
-                            Err(Refusal::NoSource(reasons)) => reasons.join("; "),
-                            Err(refusal) => refusal.to_string(),
+                            Err(refusal) => reason(refusal),
                         }
                     }
                     Err(CopyError::Write(source)) => return Err(failed("write", path)(source)),
@@ -151,6 +182,27 @@ impl Repair<'_> {
                 return Err(Refusal::NoSource([refused, unavailable].concat()));
             }
         }
+    }
+
+    /// Stores a database from the backup archive at `path`, and brings it up to `committed` from the WAL.
+    pub(super) fn restore(
+        &self,
+        ids: wal::Metadata,
+        committed: LogPosition,
+        path: &Path,
+    ) -> Result<(), Refusal> {
+        self.discard(path);
+        let Some(restored) =
+            self.sources.restore_archive(self.disk, &self.options.wal_dir(), committed, path)
+        else {
+            return Err(Refusal::NoSource(Vec::new()));
+        };
+        let restored = restored.map_err(|reason| Refusal::NoSource(vec![reason])).and_then(|()| {
+            let position = self.verify(path, ids)?.position;
+            Rebuild::new(*self, ids, path, committed).continue_from(position)
+        });
+        restored
+            .map_err(|refusal| Refusal::NoSource(vec![format!("the backup archive: {}", reason(refusal))]))
     }
 
     fn download(&self, url: &str, request: &CopyRequest, path: &Path) -> Result<(), CopyError> {
@@ -177,6 +229,7 @@ impl Repair<'_> {
             return Err(unusable(&"the copy has pages without checksums"));
         }
         state.verify().map_err(|error| unusable(&error))?;
+        backend::schema::validate(state.view(), self.options.compat).map_err(|error| unusable(&error))?;
         let cluster = apply::restore::cluster(state.view(), ids.cluster, usize::MAX, &[]);
         let cluster = cluster.map_err(|error| unusable(&error))?;
         if cluster.member(ids.member).is_none() {

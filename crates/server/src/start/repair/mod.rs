@@ -3,9 +3,10 @@
 //! The database is a function of the Raft log. Any sound state of it, plus the committed entries after that state,
 //! therefore gives exactly the data that the member had. A repair has two parts:
 //!
-//! 1. **Build a sound file** from the first source that works: the member's own files ([`rebuild`]), or a peer's
-//!    database ([`copy`]). A running member does this while it keeps voting ([`Repair::prepare`]), and then restarts.
-//! 2. **Install it** ([`install`]). This happens only at startup, so no other code sees the data change.
+//! 1. **Build a sound file** from the first source that works: the member's own files (`rebuild`), a peer's
+//!    database, or the backup archive (`copy`). A running member does this while it keeps voting ([`Repair::prepare`]),
+//!    and then restarts.
+//! 2. **Install it** (`install`). This happens only at startup, so no other code sees the data change.
 //!
 //! A member whose WAL is damaged may have forgotten votes and acknowledgements, so it must not take part in Raft. It
 //! stays down, and asks a peer to commit a new entry (the *barrier*) and to send its database afterwards. That copy
@@ -35,7 +36,7 @@ use types::{HardState, LogPosition, MemberId};
 
 use super::bootstrap::{self, Integrity, Options};
 use crate::log;
-pub(crate) use copy::PeerSources;
+pub(crate) use copy::RemoteSources;
 pub use copy::{CopyError, CopyRequest, NoSources, Sources};
 pub(super) use install::finish_interrupted;
 use ledger::Ledger;
@@ -155,15 +156,25 @@ impl Repair<'_> {
         self.check_limit()?;
         let snap_dir = self.options.snap_dir();
         let building = snap_dir.join(format!("{BUILDING_NAME}.{}", NUMBER.fetch_add(1, Ordering::Relaxed)));
-        let (own, sources) = match &need.cause {
-            Cause::Pages => (Rebuild::new(*self, need.ids, &building, need.applied).build(&[None]), vec![]),
-            Cause::Hash { agreeing } => (Err(Refusal::NoSource(Vec::new())), agreeing.clone()),
+        let rebuild = Rebuild::new(*self, need.ids, &building, need.applied);
+        let from_peer = |sources: &[MemberId]| {
+            let catch_up = |position: LogPosition| match position.index < need.applied.index {
+                true => rebuild.continue_from(position),
+                false => Ok(()),
+            };
+            let copy = self.copy(&need.peer_urls, &request(need.ids, false, sources), &building, catch_up)?;
+            Ok(copy.snapshot.position.index.max(need.applied.index))
         };
-        let request = request(need.ids, false, sources);
-        let copy =
-            || Ok(self.copy(&need.peer_urls, &request, &building, |_| Ok(()))?.snapshot.position.index);
-        let index =
-            or_else(own.map(|_| need.applied.index), copy).inspect_err(|_| self.discard(&building))?;
+        let built = match &need.cause {
+            Cause::Hash { agreeing } => from_peer(agreeing),
+            Cause::Pages => {
+                let built = or_else(rebuild.build(&[None]).map(|_| need.applied.index), || from_peer(&[]));
+                or_else(built, || {
+                    self.restore(need.ids, need.applied, &building).map(|()| need.applied.index)
+                })
+            }
+        };
+        let index = built.inspect_err(|_| self.discard(&building))?;
         install::rename(&**self.disk, &building, &snap_dir.join(PREPARED_NAME))?;
         Ok(index)
     }
@@ -243,25 +254,29 @@ impl Repair<'_> {
         let applied = states.iter().find_map(|state| state.position().ok()).unwrap_or_default();
         let log = OwnLog::read(&**self.disk, self.options)?;
         let urls = self.peer_urls(&states, log.as_ref());
-        let (log, sources) = match (log.filter(|log| applied.index <= log.last_index()), marker) {
-            (None, _) | (_, Some(Marker::LostEntries)) => return self.build_without_wal(&urls),
-            (Some(log), Some(Marker::WrongHash(agreeing))) => (log, Some(agreeing)),
-            (Some(log), None) => (log, None),
-        };
-        let own = match sources {
-            Some(_) => Err(Refusal::NoSource(Vec::new())),
-            None => self.rebuild(&log, &states, matches!(damage, bootstrap::Error::BackendBehind { .. })),
-        };
-        or_else(own, || {
-            let request = request(log.ids, false, sources.unwrap_or_default());
+        let log = log.filter(|log| applied.index <= log.last_index() && marker != Some(Marker::LostEntries));
+        let Some(log) = log else { return self.build_without_wal(&urls) };
+        let from_peer = |sources: &[MemberId]| {
             let align = |position| self.align(&log, position, applied.index);
-            let copy = self.copy(&urls, &request, &self.building(), align)?;
+            let copy = self.copy(&urls, &request(log.ids, false, sources), &self.building(), align)?;
             let position = copy.snapshot.position;
             let wal = match position.index < log.snapshot.position.index || log.has(position) {
                 true => WalChange::None,
                 false => WalChange::Extend(copy.snapshot, log.snapshot.position, log.hard_state),
             };
             Ok(Built { source: copy.url, wal })
+        };
+        if let Some(Marker::WrongHash(agreeing)) = marker {
+            return from_peer(&agreeing);
+        }
+        let built = self.rebuild(&log, &states, matches!(damage, bootstrap::Error::BackendBehind { .. }));
+        or_else(or_else(built, || from_peer(&[])), || {
+            self.restore(
+                log.ids,
+                log.position_at(log.hard_state.commit.max(applied.index)),
+                &self.building(),
+            )?;
+            Ok(Built { source: "the backup archive and its own WAL".to_owned(), wal: WalChange::None })
         })
     }
 
@@ -290,7 +305,7 @@ impl Repair<'_> {
         let metadata = wal::find_metadata(&**self.disk, &self.options.wal_dir())?;
         let ids = metadata.and_then(|metadata| wal::format::decode_metadata(&metadata).ok());
         let ids = ids.ok_or_else(|| reason("the WAL no longer shows which member it belongs to"))?;
-        let copy = || self.copy(urls, &request(ids, true, Vec::new()), &self.building(), |_| Ok(()));
+        let copy = || self.copy(urls, &request(ids, true, &[]), &self.building(), |_| Ok(()));
         let copy = or_else(Err(reason(WAL_IS_DAMAGED)), copy)?;
         Ok(Built { source: copy.url, wal: WalChange::Replace(copy.snapshot, ids) })
     }
@@ -382,8 +397,8 @@ enum WalChange {
     Replace(types::Snapshot, wal::Metadata),
 }
 
-fn request(ids: wal::Metadata, after_barrier: bool, sources: Vec<MemberId>) -> CopyRequest {
-    CopyRequest { cluster: ids.cluster, member: ids.member, after_barrier, sources }
+fn request(ids: wal::Metadata, after_barrier: bool, sources: &[MemberId]) -> CopyRequest {
+    CopyRequest { cluster: ids.cluster, member: ids.member, after_barrier, sources: sources.to_vec() }
 }
 
 /// Tries `next` if `first` has found no source, and keeps the reasons of both.

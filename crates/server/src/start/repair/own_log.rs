@@ -40,10 +40,16 @@ impl OwnLog {
         self.snapshot.position.index + self.entries.len() as u64
     }
 
+    /// Returns the position of the entry at `index`, or of the nearest one from the snapshot to the last entry.
+    pub fn position_at(&self, index: u64) -> LogPosition {
+        let earlier = &self.entries[..self.entries.partition_point(|entry| entry.index <= index)];
+        earlier
+            .last()
+            .map_or(self.snapshot.position, |entry| LogPosition { index: entry.index, term: entry.term })
+    }
+
     /// Returns whether `position` is that of the snapshot or of an entry after it.
     pub fn has(&self, position: LogPosition) -> bool {
-        let offset = position.index.checked_sub(self.snapshot.position.index + 1);
-        let entry = offset.and_then(|offset| self.entries.get(usize::try_from(offset).ok()?));
-        position == self.snapshot.position || entry.is_some_and(|entry| entry.term == position.term)
+        self.position_at(position.index) == position
     }
 }

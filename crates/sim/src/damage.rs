@@ -1,0 +1,273 @@
+//! Damages the files of a minority of the members, or of a single member, which must then repair themselves.
+//!
+//! These members are the *victims*. They may stop and fail to start during the run, but every other check applies to
+//! them, and they must be sound at its end. No other member may ever be repaired.
+//!
+//! Only damage that can be repaired without loss is injected:
+//! - A single member keeps its whole WAL, and only its database is damaged.
+//! - A WAL loses entries only if the member's files prove the loss, or if the other members have applied them. No
+//!   protocol could notice the remaining cases in time.
+//!
+//! Runs with damage have a fixed membership and release, and no restores. The choices come from a separate random
+//! generator.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use env::sim::{SimDisk, Survival, WriteFault};
+use env::{Disk, OpenMode, Random, SeededRandom};
+use prost::Message;
+use proto::mvccpb::KeyValue;
+use server::repair::Marker;
+use types::MemberId;
+
+use crate::context::{Context, Event};
+use crate::node::{Action, Node, StopReason};
+use crate::profile::{MS, Profile, SECOND};
+use crate::random::Draw;
+use crate::trace::mix;
+
+const DB: &str = "data/member/snap/db";
+const WAL_DIR: &str = "data/member/wal";
+pub(crate) const MEMBER_DIR: &str = "data/member";
+const PAGE_BYTES: u64 = 4096;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Kind {
+    FlipBit,
+    ZeroPage,
+    /// One write of a commit is lost.
+    LostWrite,
+    /// One write of a commit lands on another page.
+    MisplacedWrite,
+    /// Fsyncs of the database have no effect until the next power cut.
+    LyingDbSync,
+    TruncateDb,
+    DeleteDb,
+    FlipWal,
+    /// The last records of the WAL become zeros.
+    CutWal,
+    LyingWalSync,
+    /// The values change, but their checksums match. The member has already been outvoted by the others' hashes.
+    Diverge,
+}
+
+/// The kinds that affect only the database come first.
+const KINDS: [Kind; 11] = [
+    Kind::FlipBit,
+    Kind::ZeroPage,
+    Kind::LostWrite,
+    Kind::MisplacedWrite,
+    Kind::LyingDbSync,
+    Kind::TruncateDb,
+    Kind::DeleteDb,
+    Kind::FlipWal,
+    Kind::CutWal,
+    Kind::LyingWalSync,
+    Kind::Diverge,
+];
+const KINDS_FOR_SINGLE_MEMBER: usize = 7;
+
+/// Decides whether a run has damage. `is_forced` makes the run suitable instead of checking that it is.
+pub(crate) fn enable(profile: &mut Profile, seed: u64, is_forced: bool) {
+    if is_forced {
+        (profile.reconfigure_every, profile.backup_every, profile.release_every) = (0, 0, 0);
+    }
+    let is_fixed = profile.reconfigure_every + profile.backup_every + profile.release_every == 0;
+    // In a quiet run, a member would retry its start for hours.
+    profile.damage = is_fixed && profile.stretch == 1 && (is_forced || mix(seed, 3).is_multiple_of(2));
+}
+
+/// Returns the random generator for the damage of a run.
+pub(crate) fn random(seed: u64) -> SeededRandom {
+    SeededRandom::new(mix(seed, 4))
+}
+
+/// Returns the number of victims, which are in the first slots.
+pub(crate) fn victims(profile: &Profile) -> usize {
+    if profile.damage { (profile.nodes / 2).max(1) } else { 0 }
+}
+
+/// Schedules the next damage.
+pub(crate) fn schedule(ctx: &mut Context) {
+    if ctx.profile.damage && ctx.in_fault_phase() {
+        let delay = ctx.damage.between(500 * MS, 3 * SECOND);
+        ctx.after(delay, Event::Damage);
+    }
+}
+
+/// Damages a running victim, and schedules the next damage.
+pub(crate) fn inject(ctx: &mut Context, nodes: &mut [Node]) {
+    schedule(ctx);
+    let count = victims(&ctx.profile);
+    let kinds = if ctx.profile.nodes == 1 { &KINDS[..KINDS_FOR_SINGLE_MEMBER] } else { &KINDS[..] };
+    let (slot, kind) = (ctx.damage.below(count as u64) as usize, ctx.damage.pick(kinds));
+    let (victims, others) = nodes.split_at_mut(count);
+    let node = &mut victims[slot];
+    // Damage to a database without checksums cannot be detected. A lying WAL needs the database to prove its loss.
+    let is_checked = node.running.as_ref().is_some_and(|running| running.backend.has_all_checksums());
+    if !ctx.in_fault_phase() || !is_checked || node.has_lying_wal || node.paused_until > ctx.now {
+        return;
+    }
+    ctx.note("damage", &[kind as u64, slot as u64], || format!("{kind:?} (n{slot})"));
+    ctx.stats.damages += 1;
+    match kind {
+        Kind::FlipBit | Kind::ZeroPage | Kind::LostWrite | Kind::MisplacedWrite => {
+            node.with(ctx, |node, running, ctx| {
+                damage_page(&node.disk, kind, &running.backend, &mut ctx.damage)?;
+                // The simulated disk has no page cache, so the member must verify each page again.
+                running.backend.release_resident();
+                Ok(())
+            });
+            if ctx.damage.percent(40) {
+                cut_power_later(ctx, node, SECOND / 10);
+            }
+        }
+        Kind::LyingDbSync | Kind::LyingWalSync => {
+            node.has_lying_wal = kind == Kind::LyingWalSync;
+            node.disk.ignore_syncs(Some(Path::new(if node.has_lying_wal { WAL_DIR } else { DB })));
+            cut_power_later(ctx, node, 2 * SECOND);
+        }
+        _ => {
+            node.stop(ctx);
+            let damaged = node.disk.crash(Survival::Everything);
+            if damage_stopped(&damaged, kind, others, &mut ctx.damage).unwrap_or(false) {
+                node.may_lack_entries |=
+                    matches!(kind, Kind::FlipWal | Kind::CutWal) && !proves_wal_damage(&damaged);
+                node.disk = damaged;
+            }
+            let delay = ctx.damage.between(10 * MS, SECOND);
+            ctx.after(delay, Event::Start(slot));
+        }
+    }
+}
+
+fn cut_power_later(ctx: &mut Context, node: &Node, within: u64) {
+    let (delay, rest) = (ctx.damage.between(1, within), ctx.damage.between(10 * MS, SECOND));
+    node.after(ctx, delay, Action::PowerCut(rest));
+}
+
+fn damage_page(
+    disk: &SimDisk,
+    kind: Kind,
+    backend: &backend::Backend,
+    random: &mut SeededRandom,
+) -> Result<(), StopReason> {
+    let path = Path::new(DB);
+    let pages = backend.size_bytes().min(disk.open(path, OpenMode::Read)?.len()?) / PAGE_BYTES;
+    // The first two pages are spared: a damaged seal there makes the file count as one without checksums.
+    let page = random.between(2, pages - 1) * PAGE_BYTES;
+    match kind {
+        Kind::FlipBit => disk.flip_bit(path, page + random.below(PAGE_BYTES), random.below(8) as u8),
+        Kind::ZeroPage => disk.overwrite(path, page, &[0; PAGE_BYTES as usize]),
+        _ if backend.pending() == 0 => {}
+        _ => {
+            let fault = if kind == Kind::LostWrite { WriteFault::Lost } else { WriteFault::Misplaced(page) };
+            disk.corrupt_write(path, random.below(2), fault);
+            backend.commit()?;
+        }
+    }
+    Ok(())
+}
+
+/// Damages the disk of a stopped member. Returns whether the result is damage that can be repaired.
+fn damage_stopped(
+    disk: &SimDisk,
+    kind: Kind,
+    others: &[Node],
+    random: &mut SeededRandom,
+) -> Result<bool, StopReason> {
+    let db = Path::new(DB);
+    match kind {
+        Kind::DeleteDb => disk.remove_file(db)?,
+        Kind::TruncateDb => {
+            let file = disk.open(db, OpenMode::ReadWrite)?;
+            file.set_len(random.below(file.len()?.min(16 * PAGE_BYTES)))?;
+            file.sync_all()?;
+        }
+        Kind::Diverge => {
+            change_values(disk)?;
+            let agreeing: Vec<MemberId> = others.iter().filter_map(|other| other.member_id).collect();
+            Marker::WrongHash(agreeing).save(disk, Path::new(MEMBER_DIR))?;
+        }
+        _ => return damage_wal(disk, kind, others, random),
+    }
+    disk.sync_dir(&disk.parent_of(db))?;
+    Ok(true)
+}
+
+fn change_values(disk: &SimDisk) -> Result<(), StopReason> {
+    let options = bolt::Options::default();
+    let db = bolt::Db::open_with(Arc::new(disk.clone()), Path::new(DB), options, bolt::Checksums::On)?;
+    let mut tx = db.write()?;
+    let (mut records, mut next) = (tx.create_bucket_if_missing(b"key")?, Vec::new());
+    while let Some((key, Some(record))) = records.seek(&next)? {
+        let record = KeyValue::decode(&record[..])?;
+        if !record.value.is_empty() {
+            records.put(&key, &KeyValue { value: "diverged".into(), ..record }.encode_to_vec())?;
+        }
+        next = [&key[..], &[0]].concat();
+    }
+    tx.commit()?;
+    Ok(())
+}
+
+fn damage_wal(
+    disk: &SimDisk,
+    kind: Kind,
+    others: &[Node],
+    random: &mut SeededRandom,
+) -> Result<bool, StopReason> {
+    let dir = Path::new(WAL_DIR);
+    let before = WalEnd::read(disk)?;
+    let segments = wal::segments(disk, dir)?;
+    let name = if kind == Kind::CutWal { segments[segments.len() - 1] } else { random.pick(&segments) };
+    let path = dir.join(name.file_name());
+    let file = disk.open(&path, OpenMode::Read)?;
+    let mut bytes = vec![0; file.len()? as usize];
+    file.read_at(&mut bytes, 0)?;
+    let end = bytes.iter().rposition(|byte| *byte != 0).ok_or("the segment is empty")? as u64 + 1;
+    if kind == Kind::CutWal {
+        let length = random.between(1, end.min(2000));
+        disk.overwrite(&path, end - length, &vec![0; length as usize]);
+    } else {
+        disk.flip_bit(&path, random.below(end), random.below(8) as u8);
+    }
+    let has_applied =
+        |other: &Node| other.running.as_ref().is_some_and(|running| running.applied() >= before.index);
+    let is_harmless = WalEnd::read(disk).is_ok_and(|after| {
+        after.vote == before.vote && (after.index == before.index || others.iter().all(has_applied))
+    });
+    Ok((is_harmless || proves_wal_damage(disk)) && wal::find_metadata(disk, dir)?.is_some())
+}
+
+/// The last index in a WAL, and its term and vote.
+struct WalEnd {
+    index: u64,
+    vote: (u64, u64),
+}
+
+impl WalEnd {
+    fn read(disk: &SimDisk) -> Result<Self, wal::Error> {
+        let dir = Path::new(WAL_DIR);
+        let snapshot = wal::newest_valid_snapshot(disk, dir, |_| true)?.unwrap_or_default().position;
+        let log = wal::read(disk, dir, snapshot)?;
+        let vote = (log.hard_state.term, log.hard_state.vote);
+        Ok(Self { index: snapshot.index + log.entries.len() as u64, vote })
+    }
+}
+
+/// Returns whether a start on this disk finds the WAL damaged, or behind the database.
+fn proves_wal_damage(disk: &SimDisk) -> bool {
+    let states = backend::stored_states(disk, Path::new(DB)).unwrap_or_default();
+    let applied = states.first().and_then(|state| state.position().ok()).unwrap_or_default();
+    WalEnd::read(disk).map_or_else(|error| error.is_damage(), |end| end.index < applied.index)
+}
+
+/// Returns which writes survive a power cut while the fsyncs of the WAL lie: `survival` if the member can prove what it
+/// has lost, and otherwise all of them.
+pub(crate) fn survival_with_lying_wal(disk: &SimDisk, survival: Survival) -> Survival {
+    let after = disk.crash(survival);
+    let has_identity = wal::find_metadata(&after, Path::new(WAL_DIR)).is_ok_and(|found| found.is_some());
+    if has_identity && proves_wal_damage(&after) { survival } else { Survival::Everything }
+}

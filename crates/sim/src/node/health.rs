@@ -1,0 +1,201 @@
+//! Quarantine and repair on a node whose files get damaged. [`member::health`] and [`server::repair`] make the decisions,
+//! as they do in the server.
+
+use std::cell::Cell;
+use std::io::{self, Read};
+use std::path::Path;
+use std::sync::Arc;
+
+use env::{Disk, Random};
+use member::Input;
+use member::health::{self, Cause, PeerHealth, State};
+use proto::etcdserverpb as pb;
+use server::bootstrap::Integrity;
+use server::repair::{CopyError, CopyRequest, Marker, Need, Repair, Sources};
+use types::MemberId;
+
+use super::{Action, Body, FixedClock, Node, Request, Running, StopReason, url};
+use crate::bugs::Bug;
+use crate::context::{Contact, Context, Event};
+use crate::damage::MEMBER_DIR;
+use crate::profile::{MS, SECOND};
+use crate::random::Draw;
+
+/// The client number under which a member that is down asks a peer for a barrier.
+pub(crate) const BARRIER_CLIENT: usize = usize::MAX - 1;
+pub(super) const INTERVAL: u64 = 500 * MS;
+
+/// What a running member knows about its own damage.
+#[derive(Debug, Default)]
+pub(crate) struct Health {
+    pub(crate) state: State,
+    /// The quorum whose hash differs from this member's.
+    pub(crate) outvoted_by: Option<Vec<MemberId>>,
+    /// The index of the database that the member has prepared for its next start.
+    prepared: Option<u64>,
+    rounds: usize,
+}
+
+/// The other nodes, as sources of a repair on the node in `slot`.
+pub(super) struct Peers<'a> {
+    pub(super) ctx: &'a Context,
+    pub(super) slot: usize,
+    /// An index at or after a barrier that was committed while the node was down.
+    pub(super) barrier: Option<u64>,
+    /// Set if the repair needs a barrier and has none. A start is one event, so it fails and is repeated later.
+    pub(super) wants_barrier: Cell<bool>,
+}
+
+impl Sources for Peers<'_> {
+    fn copy_from_peer(
+        &self,
+        peer_url: &str,
+        request: &CopyRequest,
+        write: &mut dyn FnMut(&[u8]) -> io::Result<()>,
+    ) -> Result<(), CopyError> {
+        let unavailable = |reason: &dyn std::fmt::Display| CopyError::Unavailable(reason.to_string());
+        let ctx = self.ctx;
+        let found = ctx.contacts.iter().find(|(_, contact)| url(contact.slot) == peer_url);
+        let found = found.and_then(|(id, _)| Some((*id, ctx.contact(self.slot, *id)?)));
+        let (id, peer) = found.ok_or_else(|| unavailable(&"unreachable"))?;
+        let is_accepted = request.sources.is_empty() || request.sources.contains(&id);
+        if !is_accepted || (health_of(peer) == PeerHealth::Damaged && !ctx.has(Bug::CopyFromQuarantinedPeer))
+        {
+            return Err(unavailable(&"it is damaged too"));
+        }
+        let mut copy = peer.backend.snapshot().map_err(|error| unavailable(&error))?;
+        let has_barrier = self.barrier.is_some_and(|index| copy.position().index >= index);
+        if request.after_barrier && !has_barrier && !ctx.has(Bug::CopyWithoutBarrier) {
+            self.wants_barrier.set(self.barrier.is_none());
+            return Err(unavailable(&"it has not applied a barrier"));
+        }
+        let mut bytes = Vec::new();
+        copy.read_to_end(&mut bytes).map_err(|error| unavailable(&error))?;
+        write(&bytes).map_err(CopyError::Write)
+    }
+}
+
+fn health_of(peer: &Contact) -> PeerHealth {
+    if peer.is_outvoted || !peer.backend.damage().is_empty() {
+        PeerHealth::Damaged
+    } else {
+        PeerHealth::Sound
+    }
+}
+
+impl Node {
+    /// Returns whether the files of this node get damaged in this run.
+    pub(crate) fn is_victim(&self, ctx: &Context) -> bool {
+        self.slot < crate::damage::victims(&ctx.profile)
+    }
+
+    /// Counts and resets the repairs that the data directory records, so that their daily limit is never reached.
+    pub(super) fn count_repairs(&self, ctx: &mut Context) -> Result<(), StopReason> {
+        let ledger = Path::new(MEMBER_DIR).join("repairs");
+        if !self.disk.exists(&ledger)? {
+            return Ok(());
+        }
+        ctx.stats.repairs += 1;
+        ctx.note("repaired", &[self.slot as u64], || self.name.clone());
+        if !self.is_victim(ctx) {
+            ctx.fail(format!("{} was repaired, but its files were never damaged", self.name));
+        }
+        Ok(self.disk.remove_file(&ledger)?)
+    }
+
+    /// Returns the state in which a member starts.
+    pub(super) fn initial_health(&self, ctx: &Context) -> Health {
+        match Marker::load(&self.disk, Path::new(MEMBER_DIR)) {
+            Some(Marker::WrongHash(agreeing)) if !ctx.has(Bug::ForgetQuarantine) => {
+                Health { state: State::Quarantined, outvoted_by: Some(agreeing), ..Health::default() }
+            }
+            _ => Health::default(),
+        }
+    }
+
+    /// Asks a running peer to commit an entry that changes nothing.
+    pub(super) fn request_barrier(&self, ctx: &mut Context) {
+        let peers = ctx.contacts.keys().filter_map(|id| ctx.contact(self.slot, *id));
+        let slots: Vec<usize> = peers.map(|peer| peer.slot).collect();
+        if slots.is_empty() {
+            return;
+        }
+        let request = pb::InternalRaftRequest { alarm: Some(Box::default()), ..Default::default() };
+        let (op, body) = ((self.slot as u64) << 32 | self.starts, Body::Write(Box::new(request)));
+        let request = Request { client: BARRIER_CLIENT, op, deadline: ctx.now + 7 * SECOND, body };
+        let slot = ctx.damage.pick(&slots);
+        ctx.after(MS, Event::Request { slot, request });
+    }
+
+    /// Handles the answer to [`Node::request_barrier`]. It counts only if the member has not run since it asked.
+    pub(crate) fn barrier_applied(nodes: &mut [Self], ctx: &Context, op: u64) {
+        let node = &mut nodes[(op >> 32) as usize];
+        if node.starts == op & u64::from(u32::MAX) {
+            node.barrier.get_or_insert(ctx.oracle.last_applied());
+        }
+    }
+
+    /// Does one round of the server's scrub thread and health task.
+    pub(super) fn check_health(
+        &mut self,
+        running: &mut Running,
+        ctx: &mut Context,
+    ) -> Result<(), StopReason> {
+        self.after(ctx, INTERVAL, Action::Health);
+        // During the fault phase, leave time for requests to meet the damage and for other faults to interfere.
+        let is_prompt = |ctx: &mut Context| !ctx.in_fault_phase() || ctx.damage.percent(35);
+        if is_prompt(ctx) {
+            while running.backend.add_checksums(1 << 20)? {}
+            let mut scrub = bolt::Scrub::default();
+            while !scrub.is_finished() {
+                running.backend.scrub(&mut scrub, 1 << 20)?;
+            }
+        }
+        let cause = match running.health.outvoted_by.clone() {
+            Some(agreeing) => Cause::Hash { agreeing },
+            None if !running.backend.damage().is_empty() => Cause::Pages,
+            None => {
+                running.health = Health::default();
+                return Ok(());
+            }
+        };
+        let voters: Vec<MemberId> = running.shared.cluster().voters().map(|voter| voter.id).collect();
+        let others = ctx.contacts.keys().filter(|id| **id != running.id);
+        let peers: Vec<_> =
+            others.filter_map(|id| Some((*id, health_of(ctx.contact(self.slot, *id)?)))).collect();
+        running.health.rounds += 1;
+        let decision = health::decide(&cause, &voters, &peers, running.health.rounds / 4);
+        ctx.stats.quarantines +=
+            u64::from(decision.state == State::Quarantined && running.health.rounds == 1);
+        running.health.state = decision.state;
+        if let Some(successor) = decision.successor.filter(|_| running.leadership.is_leader) {
+            self.input(running, ctx, Input::TransferLeader(successor))?;
+        }
+        match running.health.prepared {
+            Some(index) if running.applied() >= index => {
+                return Err("it restarts to install a sound database".into());
+            }
+            None if is_prompt(ctx) => running.health.prepared = self.prepare(running, ctx, cause),
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn prepare(&self, running: &Running, ctx: &mut Context, cause: Cause) -> Option<u64> {
+        let others = (0..ctx.profile.nodes).filter(|slot| *slot != self.slot);
+        let need = Need {
+            cause,
+            ids: wal::Metadata { member: running.id, cluster: running.cluster },
+            applied: running.backend.consistent_position(),
+            peer_urls: others.map(url).collect(),
+        };
+        let (options, clock) = (self.options(ctx), FixedClock(self.clock(ctx)));
+        let disk: Arc<dyn Disk> = Arc::new(self.disk.clone());
+        let sources = Peers { ctx, slot: self.slot, barrier: None, wants_barrier: Cell::new(false) };
+        let integrity = Integrity::default();
+        let repair = Repair { disk: &disk, clock: &clock, options: &options, integrity, sources: &sources };
+        let prepared = repair.prepare(&need);
+        ctx.note("prepare", &[self.slot as u64], || format!("{} {prepared:?}", self.name));
+        prepared.ok()
+    }
+}
