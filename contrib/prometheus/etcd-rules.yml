@@ -43,6 +43,17 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.job }}: member {{ $labels.server_id }} holds different data from a quorum of members; replace it"
+      - alert: EtcdMemberDamaged
+        expr: max by (job, instance) (retcd_backend_damaged_pages{job=~".*etcd.*"} + retcd_wal_damaged_segments{job=~".*etcd.*"} + retcd_member_quarantined{job=~".*etcd.*"}) > 0
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} has damaged data and has not repaired itself; read its server log before you restart it"
+      - alert: EtcdMemberRepaired
+        expr: increase(retcd_self_repairs_total{job=~".*etcd.*"}[1h]) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has repaired damage to its files; check its disk"
 
   - name: etcd-latency
     rules:

@@ -244,6 +244,8 @@ fn directories_of_others_are_not_used() -> anyhow::Result<()> {
 fn other_data_are_noticed_within_a_minute() -> anyhow::Result<()> {
     const MARKER: &[u8] = b"this text is exchanged on one disk";
     let mut cluster = Cluster::start(&[&yardstick(), &subject_as("3.5"), &subject_as("3.5")], &[])?;
+    // Otherwise the member repairs itself, and the report ends.
+    cluster.members[2].add_args(&["--self-repair=off"]);
     ctl(&cluster.members[0]).run(&["put", "marked", std::str::from_utf8(MARKER)?])?.success()?;
     cluster.settle()?;
     cluster.members[2].stop()?;

@@ -67,6 +67,7 @@ lessons! {
     two_clients_and_one_counter: "transaction",
     a_full_database: "full",
     a_member_without_its_disk: "replace",
+    a_damaged_member: "damage",
     everything_is_gone_but_a_backup: "restore",
     a_new_version: "upgrade",
 }

@@ -177,11 +177,11 @@ pub fn start_as_set(
             return Err(error);
         }
     };
-    let fatal = running.fatal.clone();
+    let (fatal, node) = (running.fatal.clone(), running.node.clone());
     running.workers.spawn_on(0, move || async move {
         let reason = fatal.stopped().await;
         log_end(&reason);
-        ended(reason);
+        ended(node.progress().health.advise(reason, node.backend()));
     });
     let config = config.clone();
     Ok(Serving { config, addresses, running, listeners, socket_files, tracer, runtime })
@@ -214,7 +214,7 @@ fn await_cluster(
     match failed {
         Some(reason) => {
             log_end(&reason);
-            Err(RunError::Fatal(reason))
+            Err(RunError::Fatal(running.node.progress().health.advise(reason, running.node.backend())))
         }
         None => Ok(()),
     }

@@ -29,11 +29,12 @@ const SLOW: &str = "the node has not started the pod yet: run `kubectl describe 
 const CONTAINERS: [&str; 4] = ["restore", "password", "verify", "etcd"];
 
 /// Parts of the errors, from retcd and upstream etcd, which mean that a member's data is damaged or missing.
-const DATA: [&str; 10] = [
+const DATA: [&str; 11] = [
     "has already been bootstrapped",
     "the database is damaged",
     "database file is damaged",
     "was the log of this member corrupted, truncated or lost",
+    "the WAL has lost entries that this member acknowledged",
     "checksum mismatch",
     "crc mismatch",
     "failed to find database snapshot file",
@@ -41,6 +42,8 @@ const DATA: [&str; 10] = [
     "is out of range [lastIndex",
     "invalid database",
 ];
+/// Part of the error of a member that has found damage while running. Its data is lost only if its next start fails too.
+const REPAIRS: &str = "it then tries to repair itself";
 /// Part of the error that a restore prints if its data directory is not empty. This happens if an earlier pod wrote the
 /// data and the operator did not see that pod complete.
 const FULL: &str = "not empty or could not be read";
@@ -184,6 +187,7 @@ fn trouble_of(end: &ContainerStateTerminated, run: Run) -> Trouble {
         () if run == Run::Restore && word.contains(FULL) => TroubleKind::Data,
         () if run == Run::Restore => TroubleKind::Crash,
         () if word.contains(NEWER) => TroubleKind::Newer,
+        () if word.contains(REPAIRS) => TroubleKind::Crash,
         () if DATA.iter().any(|text| word.contains(text)) => TroubleKind::Data,
         () if run == Run::Member && word.contains(EMPTY) => TroubleKind::Data,
         () => TroubleKind::Crash,
@@ -279,6 +283,13 @@ mod tests {
             ended("Error", &format!("{panic}\n\ngoroutine 1 [running]:\nmain.go:1\n")),
             &down(TroubleKind::Newer, panic),
         );
+    }
+
+    #[test]
+    fn a_member_that_may_repair_itself_has_not_lost_its_data() {
+        let said = "member stopped: checksum mismatch. First start it again: it then tries to repair itself";
+        let record = r#"{"level":"error","msg":"member stopped","error":"checksum mismatch. First start it again: it then tries to repair itself"}"#;
+        check(ended("Error", record), &down(TroubleKind::Crash, said));
     }
 
     /// The condition must show the error, and not the usage text that follows it.

@@ -14,7 +14,47 @@ use crate::observed::{Content, Files, Observed, Server};
 const BEHIND: u64 = 5_000;
 const FAILED_SNAPSHOTS: f64 = 3.0;
 
+/// The metrics with which a member reports damage to its own files.
+const DAMAGED_PAGES: &str = "retcd_backend_damaged_pages";
+const DAMAGED_SEGMENTS: &str = "retcd_wal_damaged_segments";
+const QUARANTINED: &str = "retcd_member_quarantined";
+const REPAIRS: &str = "retcd_self_repairs_total";
+/// A member is reported once it has repaired itself this often. A single repair may be due to a power cut.
+const MANY_REPAIRS: f64 = 2.0;
+
 pub static CAUSES: &[Cause] = &[
+    Cause {
+        code: "member-damaged",
+        title: "a running member has found damage in its files",
+        depth: Depth::Metrics,
+        about: "A page of the database or a record of the WAL fails its checksum. The member serves no damaged data, \
+                and normally repairs itself within seconds. If the finding stays, no source can supply the data, or \
+                `--self-repair` is off. The member may then be unable to start again.",
+        remedy: "Do not restart the member yet. Its server log says why the repair fails. In a cluster, start the \
+                 other members or replace this one. For a single member, copy the data directory first, and then \
+                 restore a backup or run `etcdutl salvage`.",
+        brings: &["quarantined", "failed-calls", "snapshots-fail"],
+    },
+    Cause {
+        code: "quarantined",
+        title: "a member is quarantined",
+        depth: Depth::Metrics,
+        about: "The member's database is damaged, or its hash differs from that of a quorum. It refuses requests for \
+                data until it has repaired itself, but keeps voting and replicating.",
+        remedy: "Wait for the repair. If the member stays quarantined, its server log says why. Beside upstream etcd \
+                 members it has no source for a repair, so replace it with `etcdctl member replace`.",
+        brings: &["failed-calls"],
+    },
+    Cause {
+        code: "repaired-often",
+        title: "a member has repaired itself more than once",
+        depth: Depth::Metrics,
+        about: "No write was lost, but repeated damage indicates a failing disk, faulty memory, or a disk that loses \
+                fsynced writes in a power cut. A member stops repairing itself after three repairs in 24 hours.",
+        remedy: "Check the kernel log and the disk's SMART data, and replace the disk. To reset the count, delete \
+                 `member/repairs` in the data directory and restart the member.",
+        brings: &[],
+    },
     Cause {
         code: "data-differ",
         title: "the members' data is inconsistent",
@@ -22,10 +62,11 @@ pub static CAUSES: &[Cause] = &[
         about: "The members returned different hashes for the same revision, so the result of a read depends on which \
                 member serves it. Databases above 64 MiB are hashed only with `--only data`, because hashing takes a \
                 while.",
-        remedy: "If a majority has the same hash, stop each member that differs, run `etcdctl member replace` for \
+        remedy: "A retcd member that differs from a quorum normally repairs itself within a minute. Otherwise, \
+                 if a majority has the same hash, stop each member that differs, run `etcdctl member replace` for \
                  it, and start it with an empty data directory. If no majority agrees, first save a snapshot of \
                  every member. Then decide which member has the correct data, and replace the others.",
-        brings: &["corrupt"],
+        brings: &["corrupt", "quarantined"],
     },
     Cause {
         code: "corrupt",
@@ -107,6 +148,7 @@ pub fn judge(observed: &Observed) -> Vec<Finding> {
     let mut found = Vec::new();
     found.extend(hashes(observed));
     found.extend(corrupt(observed));
+    found.extend(damage(observed));
     found.extend(behind(observed));
     found.extend(snapshots(observed));
     found.extend(observed.files.iter().flat_map(files));
@@ -195,6 +237,36 @@ fn behind(observed: &Observed) -> Vec<Finding> {
 
 /// Reports failed snapshot transfers from the leader to a member. Failures are ignored if the receiving member responds
 /// and has caught up since.
+fn damage(observed: &Observed) -> Vec<Finding> {
+    let mut found = Vec::new();
+    for (name, _, samples) in observed.samples() {
+        let value = |metric| samples.value(metric).unwrap_or_default();
+        let explain =
+            |code: &str| format!("etcdctl doctor --explain {code} # then read the member's server log");
+        for (metric, part) in [(DAMAGED_PAGES, "database"), (DAMAGED_SEGMENTS, "WAL")] {
+            if value(metric) > 0.0 {
+                let text = format!("its {part} is damaged, and has not been repaired yet");
+                found.push(Finding::error("member-damaged", text, explain("member-damaged")).of(&name));
+            }
+        }
+        if value(QUARANTINED) > 0.0 {
+            let text = "it is quarantined, and serves no data";
+            found.push(Finding::error("quarantined", text, explain("quarantined")).of(&name));
+        }
+        if value(REPAIRS) >= MANY_REPAIRS {
+            let text = "it has repeatedly repaired damage to its files, so its disk may be failing";
+            let finding = Finding::warning("repaired-often", text, explain("repaired-often")).of(&name);
+            found.push(
+                finding.measured(
+                    format!("{:.0} repairs", value(REPAIRS)),
+                    format!("fewer than {MANY_REPAIRS:.0}"),
+                ),
+            );
+        }
+    }
+    found
+}
+
 fn snapshots(observed: &Observed) -> Vec<Finding> {
     let needs = |id: u64| observed.server(id).is_none_or(|server| observed.lag(&server) > BEHIND);
     let mut found = Vec::new();

@@ -502,6 +502,10 @@ const EXAMPLES: &[(&str, Change)] = &[
     }),
     ("prefix-quota-reached", |o| o.counts(0, &rule(50, 3), &rule(50, 4))),
     ("prefix-quota-reached", |o| o.counts(0, &rule(100, 3), &rule(100, 3))),
+    ("member-damaged", |o| o.counts(0, "", "retcd_backend_damaged_pages 1\n")),
+    ("member-damaged", |o| o.counts(0, "", "retcd_wal_damaged_segments 1\n")),
+    ("quarantined", |o| o.counts(0, "", "retcd_member_quarantined 1\n")),
+    ("repaired-often", |o| o.counts(0, "", "retcd_self_repairs_total 2\n")),
     ("prefix-quota-invalid", |o| o.counts(0, "", "retcd_prefix_quota_unreadable_rules 1\n")),
     ("prefix-quota-ignored", |o| {
         o.quota_rules = Seen::Known(1);

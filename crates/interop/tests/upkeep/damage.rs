@@ -3,7 +3,7 @@
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 
-use anyhow::{Context, ensure};
+use anyhow::ensure;
 use interop::cluster::{WAIT_TIMEOUT, ask, ctl, eventually, hash};
 use interop::member::Member;
 use interop::programs::{Program, subject, yardstick};
@@ -15,13 +15,13 @@ use crate::space::value_of;
 
 const MARKER: &str = "a value that is damaged on the disk";
 
-fn with_scrub() -> Program {
+pub fn with_scrub() -> Program {
     let mut program = subject();
     program.args.push("--scrub-interval=200ms".to_owned());
     program
 }
 
-fn database(member: &Member) -> PathBuf {
+pub fn database(member: &Member) -> PathBuf {
     member.data_dir().join("member/snap/db")
 }
 
@@ -33,7 +33,7 @@ fn write(member: &Member, prefix: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn count_records(member: &Member, start: &str) -> usize {
+pub fn count_records(member: &Member, start: &str) -> usize {
     records(member)
         .iter()
         .filter(|record| record["msg"].as_str().is_some_and(|text| text.starts_with(start)))
@@ -89,8 +89,10 @@ fn writing_in_turn_with_etcd_raises_no_alarm() -> anyhow::Result<()> {
 }
 
 #[test]
-fn a_single_member_serves_no_damage_and_repairs_it_when_it_restarts() -> anyhow::Result<()> {
-    let mut member = Member::start(&with_scrub(), &["--snapshot-count=50"])?;
+fn without_repair_only_the_requests_that_need_a_damaged_page_fail() -> anyhow::Result<()> {
+    let mut without_repair = with_scrub();
+    without_repair.args.push("--self-repair=off".to_owned());
+    let mut member = Member::start(&without_repair, &["--snapshot-count=50"])?;
     write(&member, "before/")?;
     ctl(&member).run(&["put", "marked", MARKER])?.success()?;
     write(&member, "after/")?;
@@ -100,10 +102,12 @@ fn a_single_member_serves_no_damage_and_repairs_it_when_it_restarts() -> anyhow:
     std::fs::remove_file(&snapshot)?;
     damage(&database(&member))?;
 
-    eventually("the scrub finds it", || Ok(count_records(&member, "found a damaged page") == 1))?;
+    eventually("the scrub finds it", || Ok(count_records(&member, "this member keeps serving") == 1))?;
     ensure!(value_of(&member, "retcd_backend_damaged_pages ")? == 1.0);
-    let read = ctl(&member).run(&["get", "marked"])?;
-    ensure!(read.code != 0 && read.messages().contains("checksum mismatch"), "{}", read.messages());
+    for request in [&["get", "marked"][..], &["put", "marked", "new", "--prev-kv"]] {
+        let failed = ctl(&member).run(request)?;
+        ensure!(failed.code != 0 && failed.messages().contains("checksum mismatch"), "{}", failed.messages());
+    }
     ensure!(ctl(&member).run(&["snapshot", "save", &snapshot])?.code != 0 && !std::fs::exists(&snapshot)?);
     ctl(&member).run(&["compaction", "100"])?.success()?;
     eventually("the compaction stops", || Ok(count_records(&member, "stopped a compaction") == 1))?;
@@ -111,13 +115,10 @@ fn a_single_member_serves_no_damage_and_repairs_it_when_it_restarts() -> anyhow:
     ctl(&member).run(&["get", "before/1"])?.success()?;
 
     member.kill()?;
-    let mut without_repair = with_scrub();
-    without_repair.args.push("--self-repair=off".to_owned());
-    member.use_program(&without_repair);
     member.spawn()?;
     ensure!(!member.wait_end(WAIT_TIMEOUT)?.success());
     ensure!(
-        count_records(&member, "the database is damaged and was not repaired") == 1,
+        count_records(&member, "this member is damaged and was not repaired") == 1,
         "{}",
         member.log_tail()
     );
@@ -130,13 +131,5 @@ fn a_single_member_serves_no_damage_and_repairs_it_when_it_restarts() -> anyhow:
     }
     ensure!(value_of(&member, "retcd_self_repairs_total ")? == 1.0);
     ensure!(database(&member).with_extension("damaged.1").exists());
-    ctl(&member).run(&["snapshot", "save", &snapshot])?.success()?;
-
-    let mut segments =
-        std::fs::read_dir(member.data_dir().join("member/wal"))?.flatten().map(|entry| entry.path());
-    damage(&segments.find(|path| path.extension().is_some_and(|kind| kind == "wal")).context("a segment")?)?;
-    eventually("the scrub finds it in the WAL", || {
-        Ok(value_of(&member, "retcd_wal_damaged_segments ")? == 1.0)
-    })?;
-    member.check_alive()
+    ctl(&member).run(&["snapshot", "save", &snapshot])?.success().map(drop)
 }

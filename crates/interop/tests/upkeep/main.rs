@@ -12,6 +12,7 @@ mod memory;
 mod names;
 mod prefix_quotas;
 mod quota_tools;
+mod repair;
 mod sockets;
 mod space;
 mod space_settings;

@@ -2,7 +2,7 @@
 //! fixed time, and fails if the effect does not occur.
 //!
 //! - [`elections`]: leader elections and quorum.
-//! - [`operations`]: slow disks, lagging followers, replacing members, backups, upgrades.
+//! - [`operations`]: slow disks, lagging followers, damaged and lost disks, backups, upgrades.
 //! - [`clients`]: revisions, watches, leases, locks, transactions, quotas.
 
 mod clients;
@@ -73,6 +73,10 @@ pub static LESSONS: &[Lesson] = &[
         ..lesson("full", "A full database (NOSPACE)", 3, |stage| Box::pin(clients::full(stage)))
     },
     lesson("replace", "Replacing a failed member", 3, |stage| Box::pin(operations::replace(stage))),
+    Lesson {
+        own_args: &["--scrub-interval=1s"],
+        ..lesson("damage", "A damaged member repairs itself", 3, |stage| Box::pin(operations::damage(stage)))
+    },
     lesson("restore", "Restoring from a snapshot", 3, |stage| Box::pin(operations::restore(stage))),
     Lesson {
         own_args: &["--compat-version=3.6"],

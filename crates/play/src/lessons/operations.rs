@@ -1,6 +1,8 @@
-//! Lessons for operators: slow disks, lagging followers, lost disks, restores and upgrades.
+//! Lessons for operators: slow disks, lagging followers, damaged and lost disks, restores and upgrades.
 
 use std::io::Write as _;
+use std::os::unix::fs::FileExt as _;
+use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
@@ -105,6 +107,54 @@ pub async fn slow_follower(stage: &Stage) -> anyhow::Result<()> {
          the leader sends a snapshot of its whole database instead."
     ));
     Ok(())
+}
+
+pub async fn damage(stage: &Stage) -> anyhow::Result<()> {
+    const VALUE: &str = "1000 euros";
+    let play = &stage.play;
+    let damaged = stage.followers().await?[0];
+    let damaged_name = name(damaged);
+    ensure!(
+        play.runs_own_program(damaged),
+        "this lesson does not work with --program, because upstream etcd has no page checksums"
+    );
+    stage.write("balance", VALUE).await?;
+    stage.say(format!("The key \"balance\" has the value \"{VALUE}\" on all three members."));
+    stage.next(format!("Next, the disk of {damaged_name} flips one bit, which turns the 1 into a 9.")).await;
+    let member_dir = play.data_dir(damaged).join("member");
+    let kept = member_dir.join("snap/db.damaged.1");
+    // The value reaches the file with the next commit. A commit can also replace the damaged page with a sound one.
+    let is_repaired = async || {
+        let is_repaired = kept.exists();
+        if !is_repaired && !member_dir.join("snap/db.replacement").exists() {
+            flip_first_byte(&member_dir.join("snap/db"), VALUE).ok()?;
+        }
+        is_repaired.then_some(())
+    };
+    stage.say(
+        "Upstream etcd would serve the wrong value from now on. retcd has a checksum for every page, which it verifies \
+         when it reads the page and in a periodic scrub. Here, the scrub runs every second instead of once a day.",
+    );
+    play.until("the member repairs itself", is_repaired).await?;
+    stage.arrives(damaged, "balance", VALUE).await?;
+    stage.seen(format!(
+        "{damaged_name} stopped serving data, built a sound database and restarted on it. It reads \"{VALUE}\" again, \
+         and the other members served throughout."
+    ));
+    stage.say(
+        "The member keeps the damaged file as member/snap/db.damaged.1, and counts the repair in the metric \
+         retcd_self_repairs_total. After a real repair, check the disk.",
+    );
+    Ok(())
+}
+
+/// Flips one bit in each copy of `value` near the start of the database file.
+fn flip_first_byte(path: &Path, value: &str) -> std::io::Result<()> {
+    let file = std::fs::OpenOptions::new().read(true).write(true).open(path)?;
+    let mut bytes = vec![0; file.metadata()?.len().min(1 << 20) as usize];
+    file.read_exact_at(&mut bytes, 0)?;
+    let mut places = (0..bytes.len()).filter(|at| bytes[*at..].starts_with(value.as_bytes()));
+    places.try_for_each(|at| file.write_all_at(&[bytes[at] ^ 8], at as u64))
 }
 
 pub async fn replace(stage: &Stage) -> anyhow::Result<()> {

@@ -278,10 +278,7 @@ enum RaftError {
     Consensus(#[from] consensus::Error),
     /// The member has lost entries that it acknowledged. If it kept running, it could vote for a candidate that lacks
     /// them.
-    #[error(
-        "{0} Start this member again, so that it can repair itself from a retcd peer. If it cannot, remove it from the \
-         cluster, empty its data directory and add it again"
-    )]
+    #[error("{0} Remove this member from the cluster, empty its data directory and add it again")]
     LostEntries(StepError),
     #[error(transparent)]
     Wal(#[from] wal::Error),
