@@ -186,14 +186,14 @@ impl<'tx> Bucket<'tx> {
             return Ok(Vec::new());
         }
         for _ in 0..MAX_DEPTH {
-            let is_last = self.snapshot.page(level[0].branch(0)?.child)?.is_leaf();
+            let is_last = self.snapshot.page(level[0].link(0)?)?.is_leaf();
             let children = level.iter().flat_map(|page| (0..page.count()).map(move |index| (page, index)));
             let children = children.take(self.snapshot.meta.high_water as usize);
             if is_last {
                 let firsts = children.step_by(leaves.max(1)).skip(1);
                 return Ok(firsts.map(|(page, index)| page.key(index)).collect::<Result<_, _>>()?);
             }
-            let below = children.map(|(page, index)| self.snapshot.page(page.branch(index)?.child));
+            let below = children.map(|(page, index)| self.snapshot.page(page.link(index)?));
             level = below.collect::<Result<_, _>>()?;
             if level.is_empty() || level.iter().any(|page| page.is_leaf()) {
                 // The leaves are at different depths, which happens only in a corrupt file.
