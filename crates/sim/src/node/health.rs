@@ -6,7 +6,7 @@ use std::io::{self, Read};
 use std::path::Path;
 use std::sync::Arc;
 
-use env::{Disk, Random};
+use env::Disk;
 use member::Input;
 use member::health::{self, Cause, PeerHealth, State};
 use proto::etcdserverpb as pb;
