@@ -44,10 +44,14 @@ impl Settings {
             || Store::open(&self.url, Missing::Refused, &|name| std::env::var(name).ok()).map_err(text);
         let store = self.store.clone().map_or_else(open, Ok)?;
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(text)?;
+        // A chunk may begin before the WAL does.
+        let wal_start =
+            wal::segments(&**disk, wal_dir).map_err(text)?.first().map_or(0, |name| name.first_index);
         runtime.block_on(async {
             let mut catalog = store.survey().await.map_err(text)?;
             for line in catalog.restorable_lines().rev().collect::<Vec<_>>() {
-                let archived = last_entries(&store, &catalog, line, committed.index).await?;
+                let mut archived = last_entries(&store, &catalog, line, committed.index).await?;
+                archived.retain(|entry| entry.index > wal_start);
                 let Some(last) =
                     archived.last().filter(|_| are_in_wal(&archived, &**disk, wal_dir, committed))
                 else {

@@ -126,10 +126,18 @@ fn commit(member: &Member) -> anyhow::Result<()> {
 }
 
 fn inject(member: &mut Member, damage: Damage, mark: &str, old: &[u8]) -> anyhow::Result<()> {
-    let db = database(member);
     if !matches!(damage, Damage::FlipValue | Damage::ZeroPageOfLongValue) {
         member.kill()?;
+        return change_files(member, damage, mark, old);
     }
+    // Unlike a failing disk, the test also changes the cached page, which the member may have verified already.
+    let found = count_records(member, "found a damaged page");
+    change_files(member, damage, mark, old)?;
+    eventually("the scrub finds it", || Ok(count_records(member, "found a damaged page") > found))
+}
+
+fn change_files(member: &Member, damage: Damage, mark: &str, old: &[u8]) -> anyhow::Result<()> {
+    let db = database(member);
     match damage {
         Damage::FlipValue => flip(&db, mark),
         Damage::ZeroPageOfLongValue => {

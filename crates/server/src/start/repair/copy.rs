@@ -11,8 +11,8 @@ use std::time::{Duration, Instant};
 
 use backend::StoredState;
 use env::{Disk, OpenMode};
-use membership::{Cluster, InitialCluster};
-use types::{ClusterId, LogPosition, Snapshot};
+use membership::{Cluster, InitialCluster, Member};
+use types::{ClusterId, LogPosition, MemberId, Snapshot};
 
 pub use peer::{CopyError, CopyRequest};
 
@@ -241,7 +241,12 @@ impl Repair<'_> {
 
     /// Returns the peer URLs of the other members, from whichever of the member's files still lists them, or else from
     /// `--initial-cluster`. A peer checks the cluster ID and the member ID, so an outdated URL does no harm.
-    pub(super) fn peer_urls(&self, states: &[StoredState], log: Option<&OwnLog>) -> Vec<String> {
+    pub(super) fn peer_urls(
+        &self,
+        own: MemberId,
+        states: &[StoredState],
+        log: Option<&OwnLog>,
+    ) -> Vec<String> {
         if self.options.force_new_cluster {
             return Vec::new();
         }
@@ -252,13 +257,14 @@ impl Repair<'_> {
             let mut cluster = Cluster::new(id, usize::MAX);
             cluster.correct(&log.snapshot, &log.entries).ok().map(|_| cluster)
         });
-        let members = stored.iter().chain(&logged).flat_map(Cluster::members);
-        let mut urls: BTreeSet<String> = members.flat_map(|member| member.peer_urls.clone()).collect();
-        if urls.is_empty()
+        let members: Vec<&Member> = stored.iter().chain(&logged).flat_map(Cluster::members).collect();
+        let others = members.iter().filter(|member| member.id != own);
+        let mut urls: BTreeSet<String> = others.flat_map(|member| member.peer_urls.clone()).collect();
+        if members.is_empty()
             && let Ok(initial) = InitialCluster::parse(&self.options.initial_cluster)
         {
             let others = initial.iter().filter(|(name, _)| *name != self.options.name);
-            urls.extend(others.flat_map(|(_, urls)| urls.iter().map(ToString::to_string)));
+            urls.extend(others.flat_map(|(_, urls)| urls.iter().cloned()));
         }
         urls.into_iter().filter(|url| !self.options.advertise_peer_urls.contains(url)).collect()
     }

@@ -253,9 +253,9 @@ impl Repair<'_> {
         let states = self.stored_states()?;
         let applied = states.iter().find_map(|state| state.position().ok()).unwrap_or_default();
         let log = OwnLog::read(&**self.disk, self.options)?;
-        let urls = self.peer_urls(&states, log.as_ref());
         let log = log.filter(|log| applied.index <= log.last_index() && marker != Some(Marker::LostEntries));
-        let Some(log) = log else { return self.build_without_wal(&urls) };
+        let Some(log) = log else { return self.build_without_wal(&states) };
+        let urls = self.peer_urls(log.ids.member, &states, Some(&log));
         let from_peer = |sources: &[MemberId]| {
             let align = |position| self.align(&log, position, applied.index);
             let copy = self.copy(&urls, &request(log.ids, false, sources), &self.building(), align)?;
@@ -300,12 +300,13 @@ impl Repair<'_> {
     }
 
     /// Fetches a copy that also replaces the WAL. See the module documentation.
-    fn build_without_wal(&self, urls: &[String]) -> Result<Built, Refusal> {
+    fn build_without_wal(&self, states: &[StoredState]) -> Result<Built, Refusal> {
         let reason = |text: &str| Refusal::NoSource(vec![text.to_owned()]);
         let metadata = wal::find_metadata(&**self.disk, &self.options.wal_dir())?;
         let ids = metadata.and_then(|metadata| wal::format::decode_metadata(&metadata).ok());
         let ids = ids.ok_or_else(|| reason("the WAL no longer shows which member it belongs to"))?;
-        let copy = || self.copy(urls, &request(ids, true, &[]), &self.building(), |_| Ok(()));
+        let urls = self.peer_urls(ids.member, states, None);
+        let copy = || self.copy(&urls, &request(ids, true, &[]), &self.building(), |_| Ok(()));
         let copy = or_else(Err(reason(WAL_IS_DAMAGED)), copy)?;
         Ok(Built { source: copy.url, wal: WalChange::Replace(copy.snapshot, ids) })
     }
