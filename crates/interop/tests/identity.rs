@@ -244,6 +244,8 @@ fn directories_of_others_are_not_used() -> anyhow::Result<()> {
 fn other_data_are_noticed_within_a_minute() -> anyhow::Result<()> {
     const MARKER: &[u8] = b"this text is exchanged on one disk";
     let mut cluster = Cluster::start(&[&yardstick(), &subject_as("3.5"), &subject_as("3.5")], &[])?;
+    // Otherwise the member repairs itself, and the report ends.
+    cluster.members[2].add_args(&["--self-repair=off"]);
     ctl(&cluster.members[0]).run(&["put", "marked", std::str::from_utf8(MARKER)?])?.success()?;
     cluster.settle()?;
     cluster.members[2].stop()?;
@@ -253,6 +255,7 @@ fn other_data_are_noticed_within_a_minute() -> anyhow::Result<()> {
         (0..bytes.len() - MARKER.len()).filter(|at| bytes[*at..].starts_with(MARKER)).collect();
     ensure!(!places.is_empty(), "the value is not in {}", path.display());
     places.into_iter().for_each(|at| bytes[at] = b'T');
+    interop::member::remove_checksums(&mut bytes);
     std::fs::write(&path, bytes)?;
     cluster.members[2].run()?;
     cluster.move_leader(0)?;

@@ -177,11 +177,11 @@ pub fn start_as_set(
             return Err(error);
         }
     };
-    let fatal = running.fatal.clone();
+    let (fatal, node) = (running.fatal.clone(), running.node.clone());
     running.workers.spawn_on(0, move || async move {
         let reason = fatal.stopped().await;
         log_end(&reason);
-        ended(reason);
+        ended(node.progress().health.advise(reason, node.backend()));
     });
     let config = config.clone();
     Ok(Serving { config, addresses, running, listeners, socket_files, tracer, runtime })
@@ -214,7 +214,7 @@ fn await_cluster(
     match failed {
         Some(reason) => {
             log_end(&reason);
-            Err(RunError::Fatal(reason))
+            Err(RunError::Fatal(running.node.progress().health.advise(reason, running.node.backend())))
         }
         None => Ok(()),
     }
@@ -316,6 +316,16 @@ impl Serving {
     /// Returns the URLs on which the member listens for peers.
     pub fn peer_urls(&self) -> &[Url] {
         &self.addresses.peer
+    }
+
+    /// Calls `ready` once the member has found its database damaged and has prepared a sound one. To install it, stop the
+    /// member and start it again, without `force_new_cluster`. Until then, the member serves no damaged data.
+    pub fn on_repair_prepared(&self, ready: impl FnOnce() + Send + 'static) {
+        let node = self.running.node.clone();
+        self.running.workers.spawn_on(0, move || async move {
+            node.progress().health.repair_prepared.notified().await;
+            ready();
+        });
     }
 
     /// Stops the member gracefully: first the requests, then the threads that write. Every acknowledged write is on

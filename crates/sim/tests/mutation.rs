@@ -28,7 +28,7 @@ fn every_injected_bug_is_detected() {
             scope.spawn(|| {
                 loop {
                     let Some(bug) = todo.lock().unwrap().pop() else { return };
-                    let options = Options { bug: Some(bug), ..Options::default() };
+                    let options = Options { bug: Some(bug), damage: bug.needs_damage(), ..Options::default() };
                     let first = first_seed(bug);
                     let found =
                         (first..first + MAX_SEEDS).find_map(|seed| Some((seed, run(seed, options).finding?)));

@@ -73,6 +73,9 @@ fn five_hundred_seeds_find_nothing() {
         ("expired leases under a prefix quota", total.quota_expiries, 50),
         ("restarts with prefix quotas", total.quota_restarts, 100),
         ("snapshots with prefix quotas", total.quota_snapshots, 20),
+        ("damages", total.damages, 200),
+        ("quarantines", total.quarantines, 20),
+        ("repairs", total.repairs, 100),
     ];
     for (what, count, least) in met {
         assert!(count >= least, "{count} {what}, at least {least} were expected: {total:?}");

@@ -4,6 +4,7 @@
 mod beginnings;
 mod compaction;
 mod counters;
+mod damage;
 mod edges;
 mod images;
 mod left_overs;
@@ -11,6 +12,7 @@ mod memory;
 mod names;
 mod prefix_quotas;
 mod quota_tools;
+mod repair;
 mod sockets;
 mod space;
 mod space_settings;

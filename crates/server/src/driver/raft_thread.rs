@@ -222,6 +222,7 @@ impl RaftThread {
                         }
                     }
                     Effect::Dropped(error @ StepError::LostEntries { .. }) => {
+                        self.common.progress.health.record_lost_entries(&*self.common.disk);
                         return Err(RaftError::LostEntries(error));
                     }
                     Effect::Dropped(error) => {

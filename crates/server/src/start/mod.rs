@@ -4,7 +4,7 @@
 //! member serves clients once it has published itself.
 //!
 //! Shutdown order: client requests (stopped by the caller), Raft, transport, apply, backup, compaction, snapshots, WAL,
-//! backend with a final commit, watch, purge.
+//! backend with a final commit, watch, scrub, purge.
 
 pub mod bootstrap;
 pub mod damage;
@@ -15,6 +15,7 @@ mod load_progress;
 mod lock_holder;
 mod options;
 pub(crate) mod recovery_password;
+pub mod repair;
 mod resolve;
 mod stored;
 pub(crate) mod warnings;
@@ -46,7 +47,7 @@ use crate::driver::store_threads::{
 };
 use crate::driver::threads::{Threads, join};
 use crate::driver::watching::Watching;
-use crate::driver::{Common, Fatal, Work, purge};
+use crate::driver::{Common, Fatal, Work, purge, scrub};
 use crate::joining::discovery::registry::DiscoveryError;
 use crate::joining::forced::{self, ClusterNotLost};
 use crate::joining::identity_check::{self, DirectoryInUse};
@@ -63,6 +64,9 @@ use stored::{History, Origin, Stored};
 
 pub use options::Options;
 
+/// How long a damaged member waits at startup for a peer that can provide a copy of its database.
+const REPAIR_SOURCE_TIMEOUT: Duration = Duration::from_secs(30);
+
 /// A running member.
 pub struct Running {
     /// The handle for requests to the member.
@@ -73,7 +77,7 @@ pub struct Running {
     pub fatal: Fatal,
     /// Becomes `true` when the member has published its client URLs to the cluster and can serve clients.
     pub published: watch::Receiver<bool>,
-    /// Dropping this channel end tells the compaction and purge threads to stop, even in the middle of their work.
+    /// Dropping this channel end tells the compaction, scrub and purge threads to stop, even in the middle of their work.
     /// That is safe at any time, because no other thread depends on them.
     ending: Ending<()>,
     threads: Threads,
@@ -167,7 +171,14 @@ pub fn start(
         options.bootstrap.initial_cluster = found.to_string();
     }
     let options = &options;
-    let parts = bootstrap::bootstrap(disk.clone(), &clock, &options.bootstrap, existing.as_ref(), lock_wait)?;
+    let sources = repair::RemoteSources::new(&client, options.archive(), REPAIR_SOURCE_TIMEOUT);
+    let parts = bootstrap::bootstrap_with(
+        disk.clone(),
+        &clock,
+        (&options.bootstrap, options.integrity, &sources),
+        existing.as_ref(),
+        lock_wait,
+    )?;
     warn_of_proxies(&dialer, &parts);
     if is_restart {
         check_identity(&options.bootstrap, &parts, &client)?;
@@ -282,10 +293,11 @@ fn assemble(
         (versions == Outcome::Unverified).then(|| Guard::new(is_published.clone(), common.fatal.clone()));
     let gate = identity_check::gate(&parts, setup, guard);
     let peers = network.open(&common, options, &parts, &workers, &gate)?;
-    let backup = options.backup.clone().map(Into::into).or_else(|| options.backup_settings.clone());
-    let shipper = backup.map(|backup| Shipper::new(backup, &common, setup, &parts, peers.transport.clone()));
+    let shipper =
+        options.archive().map(|backup| Shipper::new(backup, &common, setup, &parts, peers.transport.clone()));
     let backups = shipper.as_ref().map(Shipper::calls);
     let node = Node::new(&common, options, &parts, &hub, &peers, last_compacted, backups);
+    let scrubbed = (parts.backend.clone(), parts.wal.scrubber());
     let (log, preparer) = LogWriter::start(parts.wal, common.metrics.clone())?;
     if let Some(job) = parts.resume_compaction {
         compacted.send_replace(job.revision() - 1);
@@ -362,6 +374,7 @@ fn assemble(
     backend.start(intervals, &common, &mut threads)?;
     let watch_thread = watching.clone();
     threads.start("watch", move || watch_thread.run(), move || watching.close())?;
+    scrub::start(&common, options, scrubbed, ended.clone(), &mut threads)?;
     purge::start(&common, options, parts.backend, ended, &mut threads)?;
     threads.then(|| join(preparer));
     Ok(Running { node, workers, fatal: common.fatal, published: is_published, ending, threads })
@@ -374,6 +387,10 @@ fn initialize_state(common: &Common, options: &Options, parts: &Parts) {
     common.metrics.identify(parts.member_id, version, &options.feature_gates, quota);
     if let Some(agreed) = parts.shared.cluster().version() {
         common.metrics.agree_on_cluster_version(agreed);
+    }
+    common.metrics.self_repairs.set(repair::total(&*common.disk, setup));
+    if options.integrity.self_repair {
+        common.progress.health.enable(common, setup.member_dir(), &parts.backend);
     }
     common.progress.applied.store(parts.applied, Ordering::Release);
     common.progress.applied_term.store(parts.applier.position().term, Ordering::Release);
