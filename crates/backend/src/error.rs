@@ -45,4 +45,10 @@ pub enum Error {
         "backend: replacing the database file failed earlier, so its state is unknown; restart the member"
     )]
     Failed,
+    /// The changes were not committed, because the WAL does not have their entries yet.
+    #[error("backend: cannot commit entry {index}, which is not durable in the WAL")]
+    AheadOfWal {
+        /// The index of the last entry in the commit.
+        index: u64,
+    },
 }

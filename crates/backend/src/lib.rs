@@ -8,6 +8,7 @@
 //! - A write set is committed atomically, in the same transaction as its Raft log position. After a crash, the file
 //!   therefore contains exactly the effects of the entries up to its consistent index.
 //! - The consistent index never decreases.
+//! - The file never contains the effects of an entry that is not durable in the WAL ([`Backend::set_durable_index`]).
 //! - A view contains everything that was appended before it was taken (see [`View`]).
 //!
 //! Lock order: first `db` (held during a commit, defragmentation or replacement), then `state` (held for a few
@@ -22,6 +23,7 @@ pub mod schema;
 mod segment;
 mod shrink;
 mod view;
+mod wal_gate;
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -42,6 +44,7 @@ pub use view::{RecordReader, RecordValue, Records, View};
 
 use segment::Segment;
 use shrink::Shrink;
+use wal_gate::WalGate;
 
 /// The fill factor for pages that are written in ascending key order.
 const SEQUENTIAL_FILL: f32 = 0.9;
@@ -149,6 +152,7 @@ struct Shared {
     failed: AtomicBool,
     is_defragmenting: AtomicBool,
     is_shrinking_paused: AtomicBool,
+    wal_gate: WalGate,
 }
 
 struct OpenFile {
@@ -202,6 +206,7 @@ impl Backend {
                 failed: AtomicBool::new(false),
                 is_defragmenting: AtomicBool::new(false),
                 is_shrinking_paused: AtomicBool::new(false),
+                wal_gate: WalGate::default(),
             }),
         })
     }
@@ -258,7 +263,7 @@ impl Backend {
 
     /// Writes all buffered changes to the file, on the caller's thread. The commit also makes pages reusable if the
     /// read transactions that needed them have ended. If the file has a lot of free space, the commit performs one step
-    /// of shrinking it.
+    /// of shrinking it. The commit first waits until its entries are durable in the WAL.
     ///
     /// After an error, the changes stay buffered and remain visible to readers. Whether a retry can succeed depends on
     /// the `bolt` error. After a failed write or fsync, every retry fails.
@@ -282,6 +287,8 @@ impl Backend {
                 self.idle_maintenance(file)?;
                 return Ok(CommitStats { is_shrinking: file.shrink.is_in_progress(), ..stats });
             };
+            let position = segment.read().applied;
+            self.shared.wal_gate.pass(position.map_or(0, |position| position.index))?;
             let data = segment.read();
             let bolt = write_segment(file, &data)?;
             self.shared.is_shrinking_paused.fetch_or(file.shrink.is_paused(), Ordering::Relaxed);

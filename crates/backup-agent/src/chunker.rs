@@ -167,6 +167,10 @@ impl Chunker {
             self.missing_since = None;
             return Ok(self.encode_from_wal(shipping, &entries, times));
         }
+        if !shipping.backend.is_durable_in_wal(last) {
+            // The entries were applied ahead of the WAL, and will appear in it.
+            return Err(Next::Later);
+        }
         let now = shipping.host.now();
         let since = *self.missing_since.get_or_insert(now);
         if now.saturating_sub(since) < WAL_READ_TIMEOUT {

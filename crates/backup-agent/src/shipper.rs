@@ -453,8 +453,11 @@ impl Shipping {
     async fn catch_up(&mut self, (index, seen): (u64, Duration), contact: &mut LeaderContact) {
         self.reporter.start_step("waiting for this member to catch up with the archive");
         while !self.is_stopping()
-            && self.backend.consistent_position().index < index
-            && !contact.has_applied_all_before(seen)
+            && match self.backend.consistent_position().index < index {
+                true => !contact.has_applied_all_before(seen),
+                // The comparison with the archive reads the entries from the WAL.
+                false => !self.backend.is_durable_in_wal(index),
+            }
         {
             self.pause(POLL_INTERVAL).await;
             contact.poll();
@@ -469,6 +472,9 @@ impl Shipping {
         let applied = self.backend.consistent_position();
         if applied.index < header.last.index {
             return if has_all { Known::Never } else { Known::NotYet };
+        }
+        if !self.backend.is_durable_in_wal(header.last.index) {
+            return Known::NotYet;
         }
         let range = header.first()..=header.last.index;
         match &wal_reader::read(&**self.host.disk(), &self.wal_dir, range, applied, usize::MAX)[..] {
@@ -487,11 +493,13 @@ impl Shipping {
 
     /// Returns the position after which a new timeline starts, given the last applied entry.
     ///
-    /// The timeline includes that entry if the WAL still has it. Members can then recognize the timeline as their own
+    /// The timeline includes that entry if the WAL still has it, or is about to get it. Members can then recognize the timeline as their own
     /// even if the cluster never commits another entry.
     fn timeline_start(&self, applied: LogPosition) -> LogPosition {
         let range = applied.index..=applied.index;
-        match wal_reader::read(&**self.host.disk(), &self.wal_dir, range, applied, 0).is_empty() {
+        let is_gone = self.backend.is_durable_in_wal(applied.index)
+            && wal_reader::read(&**self.host.disk(), &self.wal_dir, range, applied, 0).is_empty();
+        match is_gone {
             true => applied,
             false => LogPosition { index: applied.index - 1, term: 0 },
         }

@@ -3,6 +3,7 @@
 //! - [`wire`]: a gRPC client with very low overhead, which the interop tests also use.
 //! - [`load`]: workloads, closed and open loops, and latency histograms.
 //! - [`process`]: starts a server on chosen cores, and measures its CPU time and memory.
+//! - [`sync_delay`]: stalls or slows down a server's fsyncs.
 //! - [`echo`]: a server with fixed responses, so that results can be stated as a share of bare RPC throughput.
 //! - [`logins`]: the login rate, and the effect of logins on other clients.
 //! - [`compare`]: two server binaries side by side, in interleaved rounds.
@@ -21,4 +22,5 @@ pub mod echo;
 pub mod load;
 pub mod logins;
 pub mod process;
+pub mod sync_delay;
 pub mod wire;

@@ -215,6 +215,10 @@ struct CompareArgs {
     /// --tls for a fair comparison: on a TLS port that also serves HTTP, etcd handles gRPC much more slowly.
     #[arg(long)]
     separate_http_port: bool,
+    /// Use mixed clusters in place of B's. Give a or b for the leader, for the follower that clients use, and for the other
+    /// follower, as in baa.
+    #[arg(long, value_parser = parse_mix)]
+    mix: Option<[usize; 3]>,
     /// Also write all measurements to this file, as JSON.
     #[arg(long)]
     json: Option<PathBuf>,
@@ -346,6 +350,11 @@ fn run_logins(args: LoginArgs) -> anyhow::Result<()> {
     Ok(())
 }
 
+fn parse_mix(text: &str) -> Result<[usize; 3], &'static str> {
+    let programs: Option<Vec<usize>> = text.chars().map(|letter| "ab".find(letter)).collect();
+    programs.and_then(|programs| programs.try_into().ok()).ok_or("give three letters, each a or b")
+}
+
 fn run_compare(args: CompareArgs) -> anyhow::Result<()> {
     let words = |text: &str| text.split_whitespace().map(str::to_owned).collect();
     let results = compare::run(&ComparePlan {
@@ -369,6 +378,7 @@ fn run_compare(args: CompareArgs) -> anyhow::Result<()> {
         warm_bytes: args.warm_mib << 20,
         tls: args.tls,
         separate_http_port: args.separate_http_port,
+        mix: args.mix,
     })?;
     if let Some(path) = &args.json {
         std::fs::write(path, serde_json::to_string_pretty(&results)?)

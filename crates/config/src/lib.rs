@@ -252,6 +252,10 @@ pub struct Config {
     pub pre_vote: bool,
     /// Whether an election starts at once when the leader's process is gone. It requires `pre_vote`.
     pub fast_failover: bool,
+    /// The size in bytes of the committed entries that the member may apply before its own fsync. 0 disables that.
+    pub max_unsynced_bytes: u64,
+    /// The preference for this member as the leader. A leader transfers leadership to a voter with a higher value.
+    pub leader_priority: u32,
     /// How `auto_compaction_retention` is interpreted: `periodic` or `revision`.
     pub auto_compaction_mode: String,
     /// How much history automatic compaction keeps; see [`Config::compaction_retention`].
@@ -398,6 +402,8 @@ impl Default for Config {
             strict_reconfig_check: true,
             pre_vote: true,
             fast_failover: true,
+            max_unsynced_bytes: 64 << 20,
+            leader_priority: 1,
             auto_compaction_mode: "periodic".to_owned(),
             auto_compaction_retention: "0".to_owned(),
             v2_deprecation: Vec::new(),

@@ -165,7 +165,15 @@ const fn row(
 }
 
 /// The flags outside [`Section::Backup`] that etcd does not have.
-const RETCD_ONLY: [&str; 5] = ["auth-recovery", "compat-version", "fast-failover", "join", "space-recovery"];
+const RETCD_ONLY: [&str; 7] = [
+    "auth-recovery",
+    "compat-version",
+    "fast-failover",
+    "join",
+    "leader-priority",
+    "max-unsynced-bytes",
+    "space-recovery",
+];
 
 /// The sentence that marks a retcd extension in the help text and the manual page.
 pub const RETCD_ONLY_NOTE: &str = "This flag is a retcd extension; etcd does not have it.";
@@ -400,6 +408,13 @@ pub static SETTINGS: &[Setting] = &[
         "Start an election without waiting for --election-timeout when the leader's connections close and new ones are \
          refused. The leader is replaced only if a quorum of members observes this. It has no effect with \
          --pre-vote=false."),
+    row(Section::Clustering, "max-unsynced-bytes", File::Same, Slot::Uint64(at!(max_unsynced_bytes)), None,
+        "Size in bytes of the committed Raft entries that this member may apply and answer before its own WAL has made \
+         them durable. At this limit, a member with a stalled disk refuses requests. 0 makes every entry wait for the \
+         local fsync."),
+    row(Section::Clustering, "leader-priority", File::Same, Slot::Uint32(at!(leader_priority)), None,
+        "Preference for this member as the leader. A retcd leader transfers leadership to a voting member that has a \
+         higher value and keeps up with the cluster. With 0, this member leads only if no other member can."),
     row(Section::Clustering, "auto-compaction-retention", File::Same, Slot::Text(at!(auto_compaction_retention)), None, "How much history automatic compaction keeps; see --auto-compaction-mode for the unit. 0 disables automatic compaction."),
     row(Section::Clustering, "auto-compaction-mode", File::Same, Slot::Text(at!(auto_compaction_mode)), None, "Unit of --auto-compaction-retention: periodic (a duration; a number without a unit means hours) or revision (a number of revisions)."),
     row(Section::Clustering, "v2-deprecation", File::Same, Slot::Choices(at!(v2_deprecation), &["write-only", "write-only-skip-check", "write-only-drop-data", "gone"]), Some("write-only"), "Deprecation stage of the v2 store. The value is ignored, and the flag is scheduled for removal in etcd 3.8."),

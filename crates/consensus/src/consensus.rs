@@ -9,9 +9,22 @@
 //!   its own random timeout whenever the term or role changes, so this module detects these changes and overrides the
 //!   timeout.
 //!
+//! A committed entry is durable on a quorum, so this member may apply it before its own fsync completes
+//! ([`Consensus::set_max_unsynced_bytes`]). These invariants keep that safe:
+//! - Votes and acknowledgements of entries still wait for the fsync, so commitment means what it means in Raft.
+//!   [`crate::receipts`] lists the messages that do not wait.
+//! - Nothing that is derived from an entry after [`Consensus::durable_index`] may be written to disk. A crash then loses
+//!   the entry together with its effects, and the member receives it again.
+//! - A configuration change is applied only when it is durable locally. So is every entry after a snapshot from the
+//!   leader, until that snapshot is durable.
+//! - The same holds for all entries until the member has made one entry durable since it started. Otherwise a member
+//!   that was restored from a backup could become known to its peers while its WAL still looks unused.
+//! - The `raft` crate is never told an applied index above its persisted index, so unsynced entries stay in memory.
+//! - When the committed but unsynced entries reach the limit, no more entries are applied ahead, and a follower accepts
+//!   no more entries. The quorum does not depend on that follower, because it has committed those entries without it.
+//!
 //! One thread owns the state machine, and no method blocks.
 
-use std::collections::VecDeque;
 use std::convert::Infallible;
 
 use bytes::Bytes;
@@ -31,12 +44,21 @@ use crate::failover::{EarlyElection, Verdict};
 use crate::log_lines::{LogLine, logger};
 use crate::read_tags::{self, ReadTags};
 use crate::ready::{Follower, PeerProgress, ProgressState, ReadState, Ready, Role, SoftState, Status};
-use crate::stall::Stall;
+use crate::receipts;
 use crate::store::Store;
+use crate::unsynced::UnsyncedWrites;
 
 /// A new leader cannot answer ReadIndex requests until it has committed an entry of its own term. This is the maximum
 /// number of requests that it holds until then. Further requests are dropped, and their senders retry.
 const MAX_HELD_READS: usize = 4096;
+
+/// A follower sends a receipt for each append once its WAL has completed no write for this many ticks. The first tick can
+/// come at any moment, so this is the smallest number that guarantees a whole heartbeat interval.
+const RECEIPTS_AFTER_TICKS: usize = 2;
+
+/// A follower stops answering heartbeats if neither its WAL nor the commit index has advanced for this many election
+/// timeouts. It would otherwise keep a leader in office that can reach no quorum with working disks.
+const SILENT_AFTER_ELECTIONS: usize = 10;
 
 /// The Raft settings of this member.
 #[derive(Clone)]
@@ -140,9 +162,19 @@ pub struct Consensus {
     max_size_per_msg: u64,
     /// The term and role at the time the current randomized election timeout was chosen.
     timeout_of: (u64, StateRole),
-    /// The sequence numbers, in ascending order, of the `Ready` batches whose WAL write needs an fsync and has not
-    /// been reported as complete yet.
-    in_flight: VecDeque<u64>,
+    max_inflight: usize,
+    unsynced: UnsyncedWrites,
+    /// See [`Consensus::set_max_unsynced_bytes`].
+    max_unsynced_bytes: u64,
+    /// The index of the last entry that was returned for applying, or of a later snapshot.
+    handed_out: u64,
+    /// The applied index and the commit index at the previous tick.
+    at_last_tick: (u64, u64),
+    /// The number of ticks during which a write was pending, none completed and the commit index did not advance.
+    ticks_without_progress: usize,
+    is_blocked_by_wal: bool,
+    /// A bug injected by the simulator: acknowledgements do not wait for the fsync.
+    acknowledges_early: bool,
     last_ready: u64,
     /// The highest index that the caller has reported as applied. The `raft` crate is told a lower index as long as
     /// some of these entries are not yet persisted in the local WAL.
@@ -154,7 +186,6 @@ pub struct Consensus {
     /// The member to which leadership was last transferred, and a countdown in ticks that starts at two election
     /// timeouts. The transfer is considered recent until the countdown reaches 0.
     last_transfer: (u64, usize),
-    stall: Stall,
     /// Whether [`Consensus::report_down`] has any effect.
     fast_failover: bool,
     early_election: Option<EarlyElection>,
@@ -219,14 +250,20 @@ impl Consensus {
             random: SeededRandom::new(seed),
             election_ticks: config.election_ticks,
             max_size_per_msg: config.max_size_per_msg,
-            in_flight: VecDeque::new(),
+            max_inflight: config.max_inflight,
+            unsynced: UnsyncedWrites::default(),
+            max_unsynced_bytes: 0,
+            handed_out: applied,
+            at_last_tick: (applied, applied),
+            ticks_without_progress: 0,
+            is_blocked_by_wal: false,
+            acknowledges_early: false,
             last_ready: 0,
             applied,
             held_reads: Vec::new(),
             read_tags: ReadTags::default(),
             pending_removal: None,
             last_transfer: (0, 0),
-            stall: Stall::default(),
             fast_failover: false,
             early_election: None,
             early_term: 0,
@@ -250,7 +287,85 @@ impl Consensus {
         }
         self.last_transfer.1 = self.last_transfer.1.saturating_sub(1);
         self.transfer_after_removal();
-        self.transfer_if_stalled();
+        self.check_wal_progress();
+    }
+
+    /// Counts a tick for the pending WAL writes, and decides whether they block this member.
+    fn check_wal_progress(&mut self) {
+        self.unsynced.tick();
+        let commit = self.raw.raft.raft_log.committed;
+        let (applied_before, commit_before) =
+            std::mem::replace(&mut self.at_last_tick, (self.applied, commit));
+        let has_progress = self.unsynced.is_empty() || commit > commit_before;
+        self.ticks_without_progress = if has_progress { 0 } else { self.ticks_without_progress + 1 };
+        // This covers every reason to wait for the disk: a configuration change, a snapshot, or a full write buffer of
+        // the database.
+        let is_stuck = self.applied == applied_before && self.applied < commit_before;
+        self.is_blocked_by_wal = self.max_unsynced_bytes > 0
+            && self.unsynced.stalled_ticks() > self.election_ticks / 2
+            && self.durable_index() < commit
+            && (is_stuck || self.is_at_unsynced_limit());
+    }
+
+    /// Sets how far the local WAL may lag behind the quorum, in bytes of committed entries, while this member keeps
+    /// applying entries. With 0, which is the default, entries are applied and messages are sent only after the local
+    /// fsync, and a follower accepts as many entries as the leader sends.
+    pub fn set_max_unsynced_bytes(&mut self, bytes: u64) {
+        self.max_unsynced_bytes = bytes;
+    }
+
+    /// Returns the size of the committed entries that are not yet durable in the local WAL.
+    pub fn unsynced_bytes(&self) -> u64 {
+        self.unsynced.committed_bytes(self.raw.raft.raft_log.committed)
+    }
+
+    fn is_at_unsynced_limit(&self) -> bool {
+        self.max_unsynced_bytes > 0 && self.unsynced_bytes() >= self.max_unsynced_bytes
+    }
+
+    /// Returns whether the local WAL has been stalled for half an election timeout, and this member cannot apply the
+    /// entries that the quorum commits until it resumes.
+    pub fn is_blocked_by_wal(&self) -> bool {
+        self.is_blocked_by_wal
+    }
+
+    /// Returns the index up to which the entries are committed and would be in the local WAL after a crash.
+    pub fn durable_index(&self) -> u64 {
+        self.committed_in_store().min(self.unsynced.untouched_until())
+    }
+
+    /// Returns the index up to which the committed entries have been part of a [`Ready`].
+    fn committed_in_store(&self) -> u64 {
+        let log = &self.raw.raft.raft_log;
+        match log.unstable.snapshot {
+            Some(_) => self.handed_out,
+            None => log.committed.min(log.unstable.offset - 1),
+        }
+    }
+
+    /// Returns the committed entries that may be applied although they are not yet durable in the local WAL. They follow
+    /// the entries of all earlier [`Ready`]s, and later `Ready`s omit them. Call this when there is no `Ready` left.
+    pub fn take_committed_ahead(&mut self) -> Vec<Entry> {
+        let indexes = self.handed_out + 1..=self.committed_in_store();
+        if indexes.is_empty()
+            || self.max_unsynced_bytes == 0
+            || self.unsynced.synced_term() == 0
+            || self.unsynced.has_snapshot()
+            || self.is_at_unsynced_limit()
+        {
+            return Vec::new();
+        }
+        let is_normal = |entry: &&Entry| entry.kind == EntryKind::Normal;
+        let entries: Vec<_> =
+            indexes.map_while(|index| self.entry(index).filter(is_normal).cloned()).collect();
+        self.handed_out += entries.len() as u64;
+        entries
+    }
+
+    /// Makes this member acknowledge entries before they are durable. This is a deliberate bug, which the simulator
+    /// injects to verify that its checks detect it.
+    pub fn plant_early_acknowledgements(&mut self) {
+        self.acknowledges_early = true;
     }
 
     /// Processes a message from a peer.
@@ -267,6 +382,12 @@ impl Consensus {
             MessageType::MsgPropose | MessageType::MsgReadIndex => message.term = 0,
             MessageType::MsgTransferLeader if !self.is_leader() => return Ok(()),
             MessageType::MsgTimeoutNow if self.has_unpersisted_entries() => return Ok(()),
+            MessageType::MsgHeartbeatResponse if is_leader => receipts::accept(&mut self.raw, &message),
+            MessageType::MsgAppendResponse
+                if is_leader && !message.reject && receipts::is_superseded(&self.raw, &message) =>
+            {
+                return Ok(());
+            }
             _ => {}
         }
         if message.msg_type == MessageType::MsgReadIndex && self.must_hold_reads() {
@@ -284,6 +405,7 @@ impl Consensus {
         let result = match message.msg_type {
             MessageType::MsgPropose => self.step_proposal(message),
             MessageType::MsgReadIndex => self.step_read(message),
+            MessageType::MsgAppend if self.max_unsynced_bytes > 0 => self.step_append(message),
             _ => self.raw.step(message),
         };
         self.after_input();
@@ -293,6 +415,54 @@ impl Consensus {
             raft::Error::ProposalDropped => StepError::ProposalDropped,
             other => StepError::Other(other.to_string()),
         })
+    }
+
+    /// Steps an append on a member that applies ahead of its WAL, and sends a receipt if the leader may need one.
+    fn step_append(&mut self, mut message: eraftpb::Message) -> raft::Result<()> {
+        if self.is_at_unsynced_limit() {
+            // The leader sends these entries again after a later append has been rejected.
+            message.entries = Default::default();
+        }
+        receipts::skip_committed(&mut message, self.raw.raft.raft_log.committed);
+        let last_entry =
+            |raw: &RawNode<Store>| (raw.raft.raft_log.last_index(), raw.raft.raft_log.last_term());
+        let before = last_entry(&self.raw);
+        self.raw.step(message)?;
+        if last_entry(&self.raw) != before {
+            self.unsynced.count_append();
+            // A new leader waits for the first acknowledgement of its term. Later it waits only when its window is full.
+            let is_awaited = self.unsynced.synced_term() != self.raw.raft.term
+                || self.unsynced.stalled_ticks() >= RECEIPTS_AFTER_TICKS
+                || self.unsynced.appends() >= self.max_inflight / 2;
+            if is_awaited && self.wants_entries() {
+                receipts::queue(&mut self.raw);
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns whether this follower asks for entries beyond the leader's flow control. Uncommitted entries count too, so
+    /// that its memory stays bounded when all disks stall.
+    fn wants_entries(&self) -> bool {
+        self.unsynced.bytes() < self.max_unsynced_bytes
+    }
+
+    /// Moves the messages that need not wait for the pending WAL writes from `held` to `now`.
+    fn send_before_fsync(&self, held: &mut Vec<eraftpb::Message>, now: &mut Vec<eraftpb::Message>) {
+        let is_silent = self.ticks_without_progress >= SILENT_AFTER_ELECTIONS * self.election_ticks;
+        let is_early = |message: &mut eraftpb::Message| match message.msg_type {
+            MessageType::MsgHeartbeatResponse if is_silent => false,
+            MessageType::MsgAppendResponse if self.acknowledges_early => true,
+            // A rejection makes the leader send entries again at once, which this follower would only drop.
+            MessageType::MsgAppendResponse if message.reject && self.is_at_unsynced_limit() => false,
+            _ => receipts::promises_nothing(message),
+        };
+        for mut message in held.extract_if(.., is_early) {
+            if self.wants_entries() {
+                receipts::fill_in(&self.raw, &mut message);
+            }
+            now.push(message);
+        }
     }
 
     /// Corrects a follower's rejection of an append before the `raft` crate sees it. The rejection has a hint that
@@ -356,6 +526,11 @@ impl Consensus {
     pub fn has_just_transferred_leadership(&self) -> bool {
         let (transferee, ticks_left) = self.last_transfer;
         ticks_left > 0 && transferee == self.raw.raft.leader_id
+    }
+
+    /// Returns whether this member has started to transfer leadership, and does not know the next leader yet.
+    pub fn awaits_transferee(&self) -> bool {
+        self.is_transferring_leadership() || (self.last_transfer.1 > 0 && self.raw.raft.leader_id == 0)
     }
 
     /// Proposes a configuration change, given as an encoded `raftpb.ConfChange`. If another change is still pending,
@@ -569,13 +744,21 @@ impl Consensus {
         let entries: Vec<_> = taken.take_entries().into_iter().map(entry_from_crate).collect();
         let snapshot =
             Some(taken.snapshot()).filter(|snapshot| !snapshot.is_empty()).map(snapshot_from_crate);
+        let (mut messages, mut held) = (taken.take_messages(), taken.take_persisted_messages());
+        if self.max_unsynced_bytes > 0 && (taken.must_sync() || !self.unsynced.is_empty()) {
+            self.send_before_fsync(&mut held, &mut messages);
+        }
+        let committed = taken.take_committed_entries().into_iter();
         let mut ready = Ready {
             number,
             hard_state: taken.hs().map(hard_state_from_crate),
             must_sync: taken.must_sync(),
-            messages: convert_messages(taken.take_messages()),
-            messages_after_persist: convert_messages(taken.take_persisted_messages()),
-            committed: taken.take_committed_entries().into_iter().map(entry_from_crate).collect(),
+            messages: convert_messages(messages),
+            messages_after_persist: convert_messages(held),
+            committed: committed
+                .filter(|entry| entry.index > self.handed_out)
+                .map(entry_from_crate)
+                .collect(),
             read_states: taken.take_read_states().into_iter().filter_map(read_state).collect(),
             soft_state: taken
                 .ss()
@@ -583,8 +766,11 @@ impl Consensus {
             snapshot,
             entries,
         };
+        let replaces_from = ready.snapshot.as_ref().map(|_| self.handed_out + 1);
+        self.handed_out = ready.committed.last().map_or(self.handed_out, |entry| entry.index);
         let store = self.raw.mut_store();
         if let Some(snapshot) = &ready.snapshot {
+            self.handed_out = snapshot.position.index;
             store.restore(snapshot);
             self.applied = self.applied.max(snapshot.position.index);
         }
@@ -592,8 +778,8 @@ impl Consensus {
         self.raw.advance_append_async(taken);
         self.last_ready = number;
         if ready.must_sync {
-            self.in_flight.push_back(number);
-        } else if self.in_flight.is_empty() {
+            self.unsynced.push(number, self.raw.raft.term, &ready.entries, replaces_from, self.last_index());
+        } else if self.unsynced.is_empty() {
             self.raw.on_persist_ready(number);
             ready.messages.append(&mut ready.messages_after_persist);
         }
@@ -603,7 +789,9 @@ impl Consensus {
     /// Reports that all `Ready`s up to `number` are persisted. Call this before sending their `messages_after_persist`.
     pub fn persisted(&mut self, number: u64) {
         assert!(number <= self.last_ready, "Ready {number} is reported as persisted but was never returned");
-        while self.in_flight.pop_front_if(|waiting| *waiting <= number).is_some() {}
+        if self.unsynced.complete(number) {
+            (self.ticks_without_progress, self.is_blocked_by_wal) = (0, false);
+        }
         self.raw.on_persist_ready(number);
         self.advance_applied();
         self.after_input();
@@ -617,8 +805,8 @@ impl Consensus {
     }
 
     /// Tells the `raft` crate the applied index, but never an index above its committed or persisted index. The
-    /// applied index can be higher than the persisted index for a short time, when a snapshot from the leader has
-    /// been applied but is not yet reported as persisted.
+    /// applied index is higher than the persisted index while entries are applied ahead of the WAL, and when a snapshot
+    /// from the leader has been applied but is not yet reported as persisted.
     fn advance_applied(&mut self) {
         let log = &self.raw.raft.raft_log;
         let reachable = self.applied.min(log.committed).min(log.persisted);
@@ -661,24 +849,6 @@ impl Consensus {
             return;
         }
         self.transfer_to_best_voter();
-    }
-
-    /// Transfers leadership if this leader's WAL writes have stalled while the other members keep committing entries.
-    fn transfer_if_stalled(&mut self) {
-        let log = &self.raw.raft.raft_log;
-        match self.is_leader() {
-            true => self.stall.tick(log.persisted, log.committed),
-            false => self.stall = Stall::default(),
-        }
-        if self.stall.is_due(self.election_ticks) {
-            self.transfer_to_best_voter();
-        }
-    }
-
-    /// Returns whether this member is the leader and its WAL writes have stalled for so long that it is transferring
-    /// leadership.
-    pub fn has_stalled(&self) -> bool {
-        self.stall.is_long(self.election_ticks)
     }
 
     /// Transfers leadership to the voter with the most up-to-date Raft log. Avoids the target of a recent attempt,

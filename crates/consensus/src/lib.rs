@@ -10,7 +10,8 @@
 //! messages ([`StepError`]), translates configuration change types, delays reads until the term has a committed entry,
 //! and removes the crate's extra fields from outgoing messages.
 //!
-//! It adds one thing to Raft: [`Consensus::report_down`] starts an election without waiting for the election timeout.
+//! It adds two things to Raft. [`Consensus::report_down`] starts an election without waiting for the election timeout,
+//! and [`Consensus::take_committed_ahead`] returns committed entries before they are durable in the local WAL.
 //!
 //! **Source**: etcd raft v3.5 to v3.7 for behaviour on the wire; the `raft` crate 0.7.0.
 
@@ -24,9 +25,10 @@ mod failover;
 mod log_lines;
 mod read_tags;
 mod ready;
+mod receipts;
 mod released_names;
-mod stall;
 mod store;
+mod unsynced;
 
 pub use bootstrap::bootstrap;
 pub use check::StepError;

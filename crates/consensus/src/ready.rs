@@ -12,7 +12,7 @@ use types::raft::{Entry, HardState, Snapshot};
 ///   such messages.
 /// - Send `messages` immediately, even if writes are in flight.
 /// - Apply `committed` in order, then call [`crate::Consensus::applied`]. These entries are durable on a quorum and on
-///   this member.
+///   this member. Entries that [`crate::Consensus::take_committed_ahead`] has returned are omitted.
 #[derive(Debug, Default)]
 pub struct Ready {
     /// A sequence number that increases by one with each `Ready`.

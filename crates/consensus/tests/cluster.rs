@@ -153,36 +153,6 @@ fn a_leader_sends_entries_before_its_own_sync() {
     assert_eq!(cluster.node(leader).applied_data(), ["fast"]);
 }
 
-/// Otherwise its clients would hang for as long as the disk stalls, and leases would expire despite renewals.
-#[test]
-fn a_leader_with_a_stalled_disk_transfers_leadership() {
-    let mut cluster = Cluster::new(&[1, 2, 3], 5);
-    let leader = cluster.elect();
-    cluster.node(leader).auto_sync = false;
-    cluster.tick(40);
-    assert_eq!(cluster.role(leader), Role::Leader, "there is nothing to write");
-    cluster.propose(leader, "a");
-    cluster.tick(15);
-    assert_eq!(cluster.role(leader), Role::Leader, "the disk may just be slow");
-    cluster.tick(15);
-    assert_eq!(cluster.role(leader), Role::Follower);
-    let next = cluster.elect();
-    cluster.propose(next, "b");
-    assert_eq!(cluster.node(next).applied_data(), ["a", "b"]);
-}
-
-/// Writes are blocked during a leadership transfer, so the leader must not keep retrying with a target that is down.
-#[test]
-fn a_leader_with_a_stalled_disk_skips_a_transferee_that_is_down() {
-    let mut cluster = Cluster::new(&[1, 2, 3, 4, 5], 5);
-    let leader = cluster.elect();
-    cluster.node(leader).auto_sync = false;
-    cluster.propose(leader, "a");
-    cluster.partitioned.insert(if leader == 5 { 4 } else { 5 });
-    cluster.tick(45);
-    assert_ne!(cluster.role(leader), Role::Leader);
-}
-
 #[test]
 fn a_follower_answers_only_after_its_sync() {
     let mut cluster = Cluster::new(&[1, 2, 3], 5);

@@ -1,13 +1,14 @@
 //! A disk wrapper that delays every sync. The playground (`etcd play`) uses it to simulate a slow disk. Only the
-//! playground sets the environment variable that enables the wrapper, [`SYNC_DELAY_FILE`].
+//! playground and tests set the environment variable that enables the wrapper, [`SYNC_DELAY_FILE`].
 //!
-//! The delay is read from a file before each sync, so it can change while the member is running. The file contains a
-//! decimal number of milliseconds. If the file is missing or contains anything else, there is no delay.
+//! The delay is read from a file before and during each sync, so it can change while the member is running. The file
+//! contains a decimal number of milliseconds. If the word `wal` follows, only the files of the WAL are delayed, as if it
+//! had its own disk. If the file is missing or contains anything else, there is no delay.
 
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use crate::{DirEntry, Disk, File, LockKind, Mapping, OpenMode};
 
@@ -15,6 +16,8 @@ use crate::{DirEntry, Disk, File, LockKind, Mapping, OpenMode};
 pub const SYNC_DELAY_FILE: &str = "RETCD_PLAY_SYNC_DELAY_FILE";
 /// The upper limit of the delay.
 const MAX_DELAY: Duration = Duration::from_secs(60);
+/// The interval at which a delayed sync reads the delay again.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Wraps a disk and delays its syncs. See the module documentation.
 pub struct SlowDisk {
@@ -33,17 +36,25 @@ impl SlowDisk {
 struct Delay(Arc<Path>);
 
 impl Delay {
-    fn wait(&self) {
-        let text = std::fs::read_to_string(&self.0).unwrap_or_default();
-        if let Ok(millis @ 1..) = text.trim().parse() {
-            std::thread::sleep(Duration::from_millis(millis).min(MAX_DELAY));
+    fn wait(&self, is_wal: bool) {
+        let started = Instant::now();
+        while let Some(left) = self.read(is_wal).and_then(|delay| delay.checked_sub(started.elapsed())) {
+            std::thread::sleep(left.min(POLL_INTERVAL));
         }
+    }
+
+    fn read(&self, is_wal: bool) -> Option<Duration> {
+        let text = std::fs::read_to_string(&self.0).ok()?;
+        let number = text.trim().strip_suffix("wal").filter(|_| is_wal).unwrap_or(&text);
+        Some(Duration::from_millis(number.trim().parse().ok()?).min(MAX_DELAY))
     }
 }
 
 impl Disk for SlowDisk {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn File>> {
-        Ok(Arc::new(SlowFile { file: self.disk.open(path, mode)?, delay: self.delay.clone() }))
+        // The first segment is created in `wal.tmp`, which is then renamed.
+        let is_wal = path.parent().and_then(Path::file_stem).is_some_and(|directory| directory == "wal");
+        Ok(Arc::new(SlowFile { file: self.disk.open(path, mode)?, delay: self.delay.clone(), is_wal }))
     }
 
     fn create_dir_all(&self, path: &Path, permissions: u32) -> io::Result<()> {
@@ -71,7 +82,7 @@ impl Disk for SlowDisk {
     }
 
     fn sync_dir(&self, path: &Path) -> io::Result<()> {
-        self.delay.wait();
+        self.delay.wait(false);
         self.disk.sync_dir(path)
     }
 }
@@ -79,6 +90,7 @@ impl Disk for SlowDisk {
 struct SlowFile {
     file: Arc<dyn File>,
     delay: Delay,
+    is_wal: bool,
 }
 
 impl File for SlowFile {
@@ -107,12 +119,12 @@ impl File for SlowFile {
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        self.delay.wait();
+        self.delay.wait(self.is_wal);
         self.file.sync_data()
     }
 
     fn sync_all(&self) -> io::Result<()> {
-        self.delay.wait();
+        self.delay.wait(self.is_wal);
         self.file.sync_all()
     }
 

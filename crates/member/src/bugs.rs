@@ -23,10 +23,14 @@ pub enum Bug {
     RepeatReadContext,
     /// A voter takes another member's pre-vote request as evidence that the leader is down.
     TrustPeerEvidence,
+    /// A follower sends its acknowledgements together with the messages that need not wait for its fsync.
+    AckAheadOfWal,
+    /// The database is committed with entries that were applied ahead of the WAL.
+    DatabaseAheadOfWal,
 }
 
 impl Bug {
-    pub const ALL: [Self; 10] = [
+    pub const ALL: [Self; 12] = [
         Self::AckBeforeSync,
         Self::SnapshotWithoutLogRecord,
         Self::InstallBeforeSave,
@@ -37,5 +41,7 @@ impl Bug {
         Self::ReadBeforeCaughtUp,
         Self::RepeatReadContext,
         Self::TrustPeerEvidence,
+        Self::AckAheadOfWal,
+        Self::DatabaseAheadOfWal,
     ];
 }

@@ -10,7 +10,11 @@
 //! - Effects are returned in the order in which they must *start*. A leader may send entries before its own WAL write
 //!   completes, but votes and acknowledgements wait for that write.
 //! - An entry is returned for applying only after it is committed, exactly once and in order.
-//! - The in-memory Raft log is never compacted beyond the applied index.
+//! - An entry may be applied, and its result given to clients, before it is durable in the local WAL, because a quorum has
+//!   it on disk. Its effects must stay in memory until [`Member::durable_index`] reaches it. The caller passes that index
+//!   to [`backend::Backend::set_durable_index`], which holds back every commit of the database. Snapshots, backups and
+//!   defragmentation start with a commit, so a crash always leaves files that etcd accepts.
+//! - The in-memory Raft log is never compacted beyond the applied index or the durable index.
 //! - A proposal is neither appended nor forwarded after its deadline.
 //!
 //! ```text
@@ -31,6 +35,8 @@
 pub mod applying;
 mod bugs;
 mod followers;
+mod held_messages;
+mod leader_placement;
 pub mod leases;
 pub mod log;
 mod log_window;
@@ -38,16 +44,18 @@ mod proposals;
 mod raft_status;
 mod released_names;
 
-use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 use consensus::{Consensus, Ready, Role, StepError};
-use proto::raftpb::{Message, MessageType};
+use proto::raftpb::{EntryType, Message, MessageType};
 use types::{ConfState, Entry, EntryKind, HardState, LogPosition, MemberId, RequestId};
 
 pub use bugs::Bug;
 pub use consensus::{Config, LogState, ReadState};
 use followers::Followers;
+use held_messages::HeldMessages;
+use leader_placement::LeaderPlacement;
+pub use leader_placement::{DEFAULT_LEADER_PRIORITY, Transfer, TransferReason};
 pub use log_window::LogWindow;
 use proposals::Proposals;
 pub use proposals::{Forwarded, Proposal};
@@ -127,6 +135,8 @@ pub enum Effect {
     ReadReady(ReadState),
     /// The leader, the role or the term changed.
     Leadership(Leadership),
+    /// This member has started to transfer leadership automatically. The caller only has to report that.
+    Transferring(Transfer),
     /// A peer's message was rejected and dropped.
     Dropped(StepError),
 }
@@ -175,8 +185,8 @@ pub struct Member {
     applied: u64,
     /// The time last passed to [`Member::set_time`].
     now: Option<Instant>,
-    /// Votes and acknowledgements that wait for a WAL write, each with the number of that write.
-    awaiting_persist: VecDeque<(u64, Vec<Message>)>,
+    awaiting_persist: HeldMessages,
+    placement: LeaderPlacement,
     /// The number of the last write returned as an effect.
     last_write: u64,
     /// The sequence number of the last WAL write that was requested with [`Effect::Persist`], or `None` if that write
@@ -203,6 +213,7 @@ impl Member {
         window: LogWindow,
     ) -> Result<Self, consensus::Error> {
         let (id, applied) = (MemberId(config.id), config.applied);
+        let placement = LeaderPlacement::new(config.election_ticks);
         let mut window = window;
         window.appended(&log.entries);
         let consensus = Consensus::new(config, log, seed)?;
@@ -215,7 +226,8 @@ impl Member {
             leadership: Leadership::default(),
             applied,
             now: None,
-            awaiting_persist: VecDeque::new(),
+            awaiting_persist: HeldMessages::default(),
+            placement,
             last_write: 0,
             pending_persist: None,
             is_only_member: false,
@@ -233,9 +245,23 @@ impl Member {
 
     pub fn plant(&mut self, bug: Bug) {
         self.planted = Some(bug);
-        if bug == Bug::RepeatReadContext {
-            self.consensus.plant_repeated_read_contexts();
+        match bug {
+            Bug::RepeatReadContext => self.consensus.plant_repeated_read_contexts(),
+            Bug::AckAheadOfWal => self.consensus.plant_early_acknowledgements(),
+            _ => {}
         }
+    }
+
+    /// Sets how far the local WAL may lag behind the quorum, in bytes of committed entries, while this member keeps
+    /// applying entries. The default is 0, with which every entry waits for the local fsync. With any other value, the
+    /// caller must follow [`Member::durable_index`].
+    pub fn set_max_unsynced_bytes(&mut self, bytes: u64) {
+        self.consensus.set_max_unsynced_bytes(bytes);
+    }
+
+    /// Sets this member's priority. A leader transfers leadership to a healthy voter with a higher one.
+    pub fn set_leader_priority(&mut self, priority: u32) {
+        self.placement.priority = priority;
     }
 
     /// Sets whether [`Input::PeerDown`] can start an election. The default is `false`. It has no effect without
@@ -267,8 +293,14 @@ impl Member {
                 self.consensus.tick();
                 let kept_from = self.window.kept_from(self.applied);
                 self.followers.tick(self.consensus.followers(), kept_from);
+                if let Some(transfer) = self.placement.tick(&self.consensus, self.now) {
+                    self.consensus.transfer_leader(transfer.to.0);
+                    self.effects.push(Effect::Transferring(transfer));
+                }
             }
             Input::Propose(proposals) => self.proposals.push(EntryKind::Normal, proposals),
+            // A blocked leader cannot take renewals, so it must not expire leases.
+            Input::ProposeLeading { .. } if self.consensus.is_blocked_by_wal() => {}
             Input::ProposeLeading { term, payloads } => {
                 if self.consensus.is_leader() && self.consensus.hard_state().term == term {
                     // Proposing fails during a leadership transfer. The error can be ignored, because callers must
@@ -337,12 +369,21 @@ impl Member {
     /// Processes a peer's message.
     ///
     /// A follower can receive proposals from peers that still consider it the leader. If it has just transferred
-    /// leadership, it forwards them to the new leader. In all other cases it drops them, because they may be old:
+    /// leadership, it forwards them to the new leader, and proposals that arrive during the transfer wait for its
+    /// outcome. In all other cases a follower drops them, because they may be old:
     /// they may have waited in a socket while this member was paused or partitioned, and their clients may have been
     /// told that they failed.
     fn step(&mut self, mut message: Message) -> Result<(), StepError> {
         if self.planted == Some(Bug::TrustPeerEvidence) && message.r#type() == MessageType::MsgPreVote {
             self.consensus.report_down(self.consensus.soft_state().leader);
+        }
+        if message.r#type() == MessageType::MsgHeartbeatResp && self.consensus.is_leader() {
+            self.placement.hear(&message);
+        }
+        if message.r#type() == MessageType::MsgProp
+            && let Some(now) = self.now.filter(|_| self.consensus.awaits_transferee())
+        {
+            return self.queue_peer_proposals(message, now + FORWARD_AFTER_TRANSFER_TIMEOUT);
         }
         if message.r#type() != MessageType::MsgProp || self.consensus.is_leader() {
             return self.consensus.step(message);
@@ -353,6 +394,20 @@ impl Member {
         message.to = Some(self.consensus.soft_state().leader);
         let deadline = now + FORWARD_AFTER_TRANSFER_TIMEOUT;
         self.effects.push(Effect::Forward(Forwarded { messages: vec![message], deadline }));
+        Ok(())
+    }
+
+    /// Queues a peer's proposals like those of this member's clients.
+    fn queue_peer_proposals(&mut self, message: Message, deadline: Instant) -> Result<(), StepError> {
+        for entry in message.entries {
+            let kind = match EntryType::try_from(entry.r#type.unwrap_or_default()) {
+                Ok(EntryType::EntryNormal) => EntryKind::Normal,
+                Ok(EntryType::EntryConfChange) => EntryKind::ConfChange,
+                _ => return Err(StepError::ProposalDropped),
+            };
+            let payload = entry.data.unwrap_or_default();
+            self.proposals.push(kind, [Proposal { id: RequestId::default(), payload, deadline }]);
+        }
         Ok(())
     }
 
@@ -368,6 +423,15 @@ impl Member {
         while let Some(ready) = self.consensus.ready() {
             self.process_ready(ready);
         }
+        let ahead = self.consensus.take_committed_ahead();
+        match self.effects.last_mut() {
+            Some(Effect::Apply(entries)) => entries.extend(ahead),
+            _ if ahead.is_empty() => {}
+            _ => self.effects.push(Effect::Apply(ahead)),
+        }
+        if let Some(now) = self.now.filter(|_| self.consensus.is_leader()) {
+            self.placement.observe(&self.consensus, now);
+        }
         self.update_leadership();
         std::mem::take(&mut self.effects)
     }
@@ -377,13 +441,12 @@ impl Member {
             self.pending_persist = None;
         }
         self.consensus.persisted(number);
-        while self.awaiting_persist.front().is_some_and(|(waiting, _)| *waiting <= number) {
-            let messages = self.awaiting_persist.pop_front().map(|(_, messages)| messages);
-            self.effects.extend(messages.map(Effect::Send));
-        }
+        self.effects.extend(self.awaiting_persist.release(number).map(Effect::Send));
     }
 
-    fn process_ready(&mut self, ready: Ready) {
+    fn process_ready(&mut self, mut ready: Ready) {
+        self.placement.report_priority(&mut ready.messages);
+        self.placement.report_priority(&mut ready.messages_after_persist);
         if !ready.messages.is_empty() {
             self.effects.push(Effect::Send(ready.messages));
         }
@@ -408,7 +471,7 @@ impl Member {
         if !ready.messages_after_persist.is_empty() {
             // Hold these messages until the most recently requested WAL write is complete. That is this `Ready`'s own
             // write or, if it has nothing to write, the write of an earlier `Ready`.
-            self.awaiting_persist.push_back((self.last_write, ready.messages_after_persist));
+            self.awaiting_persist.hold(self.last_write, ready.messages_after_persist);
         }
         if !ready.committed.is_empty() {
             self.effects.push(Effect::Apply(ready.committed));
@@ -450,7 +513,7 @@ impl Member {
     fn compact_raft_log(&mut self) {
         let (consensus, followers) = (&self.consensus, &self.followers);
         let passed = || followers.compactable_index(consensus.followers(), consensus.first_index());
-        if let Some(index) = self.window.cut(self.applied, passed) {
+        if let Some(index) = self.window.cut(self.applied.min(consensus.durable_index()), passed) {
             self.consensus.compact(index);
         }
     }
@@ -497,9 +560,24 @@ impl Member {
         self.peers().next().is_some()
     }
 
-    /// Returns whether this member is transferring leadership because its WAL writes have stalled.
+    /// Returns the index up to which committed entries are durable in the local WAL. Pass it to
+    /// [`backend::Backend::set_durable_index`] after each call of [`Member::effects`], before performing the effects.
+    pub fn durable_index(&self) -> u64 {
+        match self.planted {
+            Some(Bug::DatabaseAheadOfWal) => self.consensus.hard_state().commit,
+            _ => self.consensus.durable_index(),
+        }
+    }
+
+    /// Returns the size of the committed entries that are not yet durable in the local WAL.
+    pub fn unsynced_bytes(&self) -> u64 {
+        self.consensus.unsynced_bytes()
+    }
+
+    /// Returns whether the WAL has stalled, and this member cannot apply further entries until it resumes. Requests
+    /// should then fail at once, so that clients use another member.
     pub fn has_stalled(&self) -> bool {
-        self.consensus.has_stalled()
+        self.consensus.is_blocked_by_wal()
     }
 
     /// Returns the detailed Raft status. On the leader, it includes the progress of each peer.

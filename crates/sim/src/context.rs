@@ -19,6 +19,7 @@ use crate::oracle::{CheckResult, Oracle};
 use crate::profile::{MS, Profile, SECOND};
 use crate::random::Draw;
 use crate::run::Options;
+use crate::stalls::Stalls;
 use crate::trace::{Trace, digest};
 
 /// An event that is scheduled for a point in virtual time.
@@ -69,6 +70,8 @@ pub(crate) enum Event {
     },
     /// Some followers are told that their leader is down.
     FalseReports,
+    /// A WAL stalls.
+    Stall,
     /// The operator takes a backup, or restores one.
     Backup,
     /// The operator restarts a member so that it emulates a different etcd release.
@@ -149,6 +152,16 @@ pub struct Stats {
     pub early_elections: u64,
     /// Reports that a leader is down, made without regard to whether it is.
     pub false_reports: u64,
+    /// Batches of entries that were applied before they were durable in the local WAL.
+    pub applied_ahead: u64,
+    /// Crashes of a member that had applied entries that were not durable in its WAL.
+    pub crashes_ahead: u64,
+    /// Requests that a member refused because its WAL was stalled.
+    pub stall_refusals: u64,
+    /// Leadership transfers that a leader started because of its slow disk.
+    pub slow_disk_transfers: u64,
+    /// Leadership transfers that a leader started because another member had a higher priority.
+    pub priority_transfers: u64,
     /// Events delivered to watchers.
     pub watched: u64,
     /// Leases that expired.
@@ -177,6 +190,11 @@ impl Stats {
         self.elections += other.elections;
         self.early_elections += other.early_elections;
         self.false_reports += other.false_reports;
+        self.applied_ahead += other.applied_ahead;
+        self.crashes_ahead += other.crashes_ahead;
+        self.stall_refusals += other.stall_refusals;
+        self.slow_disk_transfers += other.slow_disk_transfers;
+        self.priority_transfers += other.priority_transfers;
         self.watched += other.watched;
         self.expiries += other.expiries;
         self.compactions += other.compactions;
@@ -204,6 +222,7 @@ pub(crate) struct Context {
     pub(crate) stats: Stats,
     pub(crate) network: Network,
     pub(crate) failover: Failover,
+    pub(crate) stalls: Stalls,
     /// Maps each member ID to the slot of its node, which is an index into the list of nodes.
     pub(crate) slots: BTreeMap<u64, usize>,
     /// The running members, by ID.
@@ -247,6 +266,7 @@ impl Context {
             random,
             trace,
             failover: Failover::draw(seed, profile.fast_failover),
+            stalls: Stalls::draw(seed, profile.apply_ahead),
             profile,
             bug: options.bug,
             oracle: Oracle::new(),

@@ -45,6 +45,7 @@ mod random;
 mod releases;
 mod run;
 mod shrink;
+mod stalls;
 mod trace;
 mod watcher;
 

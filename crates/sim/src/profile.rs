@@ -49,6 +49,8 @@ pub(crate) struct Profile {
     pub(crate) pre_vote: bool,
     /// Whether the run uses fast failover; see [`crate::failover`].
     pub(crate) fast_failover: bool,
+    /// Whether members apply ahead of their WALs, and WALs stall; see [`crate::stalls`].
+    pub(crate) apply_ahead: bool,
     pub(crate) segment_bytes: u64,
     pub(crate) snapshot_count: u64,
     pub(crate) catch_up_entries: u64,
@@ -136,6 +138,7 @@ impl Profile {
             election_ticks: random.pick(&[10, 10, 5]),
             pre_vote,
             fast_failover: true,
+            apply_ahead: true,
             segment_bytes: random.pick(&[8 << 10, 16 << 10, 64 << 10]),
             snapshot_count: random.pick(&[20, 50, 150, 1000]),
             catch_up_entries: random.pick(&[5, 20, 100, 1000]),

@@ -19,6 +19,7 @@ use crate::profile::{MS, SECOND};
 use crate::random::Draw;
 use crate::releases;
 use crate::shrink::Without;
+use crate::stalls;
 use crate::trace::{Trace, mix};
 use crate::watcher::Watcher;
 
@@ -123,6 +124,7 @@ impl World {
         ctx.after(SECOND, Event::IdleCheck);
         faults::schedule(ctx);
         failover::schedule(ctx);
+        stalls::schedule(ctx);
         operator::schedule(ctx);
         backup::schedule(ctx);
         releases::schedule(ctx);
@@ -208,6 +210,8 @@ impl World {
             Event::Repair(repair) => faults::repair(ctx, repair),
             Event::PeerDown { slot, peer } => failover::deliver(ctx, &mut self.nodes[slot], peer),
             Event::FalseReports => failover::report_falsely(ctx, &self.nodes),
+            Event::Stall if ctx.in_fault_phase() => stalls::inject(ctx, &mut self.nodes),
+            Event::Stall => {}
             Event::Compare => {
                 ctx.after(2 * SECOND, Event::Compare);
                 let result = self.compare(ctx);
@@ -313,7 +317,7 @@ impl World {
             if !expected.iter().copied().eq(&state) {
                 return Err(format!("n{slot} holds {state:?}, but the history has {expected:?}"));
             }
-            running.backend.commit().map_err(|error| format!("n{slot}: {error}"))?;
+            running.try_commit().map_err(|error| format!("n{slot}: {error}"))?;
             let faults = running.backend.check();
             if !faults.is_empty() {
                 return Err(format!("the database of n{slot} is damaged: {faults:?}"));

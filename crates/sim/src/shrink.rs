@@ -12,7 +12,7 @@ use crate::run::{Options, run};
 type Part = (&'static str, fn(&mut Profile));
 
 /// The parts that can be disabled in addition to the kinds of faults.
-const OTHERS: [Part; 14] = [
+const OTHERS: [Part; 15] = [
     ("watchers", |profile| profile.watchers = 0),
     ("leases", |profile| profile.lease_clients = 0),
     ("other-clients", |profile| profile.clients = 1),
@@ -27,11 +27,12 @@ const OTHERS: [Part; 14] = [
     ("doubled-messages", |profile| profile.duplication = 0),
     ("power-cuts-after-votes", |profile| profile.cuts_after_votes = 0),
     ("fast-failover", |profile| profile.fast_failover = false),
+    ("apply-ahead", |profile| profile.apply_ahead = false),
 ];
 
 /// A set of disabled parts of a run. Its text form is a comma-separated list of their names.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Without(u32);
+pub struct Without(u64);
 
 impl Without {
     fn names() -> impl Iterator<Item = String> {
@@ -113,7 +114,7 @@ mod tests {
         let text = "crash,one-way,watchers";
         assert_eq!(text.parse::<Without>().unwrap().to_string(), text);
         assert!("crashes".parse::<Without>().unwrap_err().contains("power-loss"));
-        assert!(Without::names().count() <= 32);
+        assert!(Without::names().count() <= 64);
     }
 
     #[test]

@@ -60,6 +60,11 @@ fn five_hundred_seeds_find_nothing() {
         ("elections", total.elections, 800),
         ("early elections", total.early_elections, 100),
         ("false reports that the leader is down", total.false_reports, 1000),
+        ("batches applied ahead of the WAL", total.applied_ahead, 20_000),
+        ("crashes with entries applied ahead", total.crashes_ahead, 100),
+        ("requests refused because of a stall", total.stall_refusals, 100),
+        ("transfers away from a slow disk", total.slow_disk_transfers, 20),
+        ("transfers to a preferred member", total.priority_transfers, 10),
         ("watched events", total.watched, 100_000),
         ("expired leases", total.expiries, 500),
         ("compactions", total.compactions, 5000),
@@ -84,9 +89,10 @@ fn five_hundred_seeds_find_nothing() {
 #[test]
 fn a_mistaken_restore_waits_until_every_peer_knows_the_member() {
     let seed = 1_798_296_003_702;
-    // Early elections would change the course of this run.
-    let options = Options { without: "fast-failover".parse().unwrap(), ..Options::default() };
-    assert_eq!(findings(&run_all(seed..seed + 1, options), " --without fast-failover"), "");
+    // These parts would change the course of this run.
+    let without = "fast-failover,apply-ahead";
+    let options = Options { without: without.parse().unwrap(), ..Options::default() };
+    assert_eq!(findings(&run_all(seed..seed + 1, options), &format!(" --without {without}")), "");
 }
 
 /// A disk error hit a schema migration, and the member was paused until the faults had ended. It then stopped at its next
@@ -95,7 +101,7 @@ fn a_mistaken_restore_waits_until_every_peer_knows_the_member() {
 fn a_member_whose_database_has_failed_is_restarted_when_the_faults_end() {
     let seed = 1_798_331_243_620;
     // These parts would change the course of this run.
-    let without = "fast-failover,prefix-quotas";
+    let without = "fast-failover,prefix-quotas,apply-ahead";
     let options = Options { without: without.parse().unwrap(), ..Options::default() };
     assert_eq!(findings(&run_all(seed..seed + 1, options), &format!(" --without {without}")), "");
 }

@@ -3,13 +3,14 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
-use proto::etcdserverpb::{StatusRequest, StatusResponse};
+use proto::etcdserverpb::{MoveLeaderRequest, MoveLeaderResponse, StatusRequest, StatusResponse};
 use tokio::task::LocalSet;
 
 use super::small::{checked, figures_of, plan_of};
-use super::{Bench, Figures, STOP_TIMEOUT, Scenario, failover};
+use super::{Bench, Figures, STOP_TIMEOUT, Scenario, failover, slow_disk};
 use crate::load;
 use crate::process::{Server, ServerPlan, wait_serving, warm_memory};
+use crate::sync_delay::SyncDelay;
 use crate::wire::{Channel, Method, local_runtime, scheme};
 
 const MEMBERS: u16 = 3;
@@ -20,10 +21,32 @@ pub(super) fn round(bench: &Bench<'_>, which: usize, scenario: Scenario) -> anyh
     let dir = bench.fresh_dir(which, "data")?;
     let plans = plans(bench, which, &dir);
     warm_memory(bench.plan.warm_bytes)?;
-    let mut servers = plans.iter().map(Server::start).collect::<anyhow::Result<Vec<_>>>()?;
+    let (mut servers, mut disks) = (Vec::new(), Vec::new());
+    for plan in &plans {
+        if scenario.delays_syncs() {
+            let (server, disk) = SyncDelay::control(|| Server::start(plan))?;
+            servers.push(server);
+            disks.push(disk);
+        } else {
+            servers.push(Server::start(plan)?);
+        }
+    }
     for server in &mut servers {
         let (authority, started) = (server.authority.clone(), server.started);
         wait_serving(&authority, started, START_TIMEOUT, || server.check_alive())?;
+    }
+    if bench.plan.mix.is_some() || scenario.delays_syncs() {
+        let leader = find_member(&servers, true)?;
+        local_runtime()?.block_on(move_leader(&leader.authority, &servers[0].authority))?;
+    }
+    if scenario.delays_syncs() {
+        let client = &servers[usize::from(scenario == Scenario::DiskStallFollower)].authority;
+        let figures =
+            local_runtime()?.block_on(slow_disk::measure(scenario, client, &disks, bench.plan.window))?;
+        servers.iter_mut().try_for_each(Server::check_alive)?;
+        drop(servers);
+        std::fs::remove_dir_all(&dir)?;
+        return Ok(figures);
     }
     if scenario == Scenario::Failover {
         let (leader, follower) = (find_member(&servers, true)?, find_member(&servers, false)?);
@@ -52,7 +75,13 @@ fn plans(bench: &Bench<'_>, which: usize, dir: &std::path::Path) -> Vec<ServerPl
     let port = |member: u16| bench.plan.base_port + 2 * member;
     let entry = |member| format!("m{member}=http://127.0.0.1:{}", port(member) + 1);
     let initial_cluster = (0..MEMBERS).map(entry).collect::<Vec<_>>().join(",");
-    let member = |member| ServerPlan {
+    let program = |member| match bench.plan.mix.filter(|_| which == 1) {
+        Some(mix) => &bench.plan.programs[mix[usize::from(member)]],
+        None => &bench.plan.programs[which],
+    };
+    let member = |member: u16| ServerPlan {
+        program: program(member).0.clone(),
+        extra_args: program(member).1.clone(),
         name: format!("m{member}"),
         initial_cluster: initial_cluster.clone(),
         data_dir: dir.join(format!("m{member}")),
@@ -80,7 +109,15 @@ fn find_member(servers: &[Server], is_leader: bool) -> anyhow::Result<&Server> {
     }
 }
 
-async fn status(authority: &str) -> anyhow::Result<StatusResponse> {
+async fn move_leader(from: &str, to: &str) -> anyhow::Result<()> {
+    let target_id = status(to).await?.header.context("the status response has no header")?.member_id;
+    let method = Method::new(from, "/etcdserverpb.Maintenance/MoveLeader")?;
+    let _: MoveLeaderResponse =
+        Channel::connect(from).await?.call(&method, &MoveLeaderRequest { target_id }).await?;
+    Ok(())
+}
+
+pub(super) async fn status(authority: &str) -> anyhow::Result<StatusResponse> {
     let channel = Channel::connect(authority).await?;
     let method = Method::new(authority, "/etcdserverpb.Maintenance/Status")?;
     Ok(channel.call(&method, &StatusRequest::default()).await?)

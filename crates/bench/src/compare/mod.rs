@@ -8,6 +8,7 @@
 mod cluster;
 mod failover;
 mod large;
+mod slow_disk;
 mod small;
 mod start;
 pub mod table;
@@ -74,6 +75,14 @@ pub enum Scenario {
     ClusterGet,
     /// Three members, whose leader is killed with SIGKILL: the time until writes resume.
     Failover,
+    /// Three members, whose leader's fsyncs stall for 10 seconds: failed puts and the longest wait on that member.
+    DiskStall,
+    /// The same stall, with the client on a follower.
+    DiskStallFollower,
+    /// Three members, whose leader's fsyncs take 200 ms longer: put latency on that member.
+    SlowDisk,
+    /// Three members, all of whose fsyncs take 200 ms longer: elections and put latency.
+    SlowDisks,
     /// Many keys: startup time, memory, and put latency during heavy background operations.
     Large,
     /// Startup time with many keys, and with ten times as many.
@@ -82,7 +91,11 @@ pub enum Scenario {
 
 impl Scenario {
     fn uses_cluster(self) -> bool {
-        matches!(self, Self::ClusterPut | Self::ClusterGet | Self::Failover)
+        matches!(self, Self::ClusterPut | Self::ClusterGet | Self::Failover) || self.delays_syncs()
+    }
+
+    fn delays_syncs(self) -> bool {
+        matches!(self, Self::DiskStall | Self::DiskStallFollower | Self::SlowDisk | Self::SlowDisks)
     }
 }
 
@@ -117,6 +130,9 @@ pub struct ComparePlan {
     /// Whether both servers serve HTTP on a separate port (`--listen-client-http-urls`), as etcd's documentation
     /// recommends. When gRPC and HTTP share a TLS port, etcd serves gRPC through Go's much slower HTTP handler.
     pub separate_http_port: bool,
+    /// Makes server B's clusters mixed ones. The values are indexes into `programs`: for the leader, for the follower that
+    /// clients use, and for the other follower.
+    pub mix: Option<[usize; 3]>,
 }
 
 /// The offset of the first HTTP port from `base_port`. The six lower ports are the client and peer ports of three

@@ -41,7 +41,12 @@ pub(super) fn plan_of(scenario: Scenario, window: Duration) -> LoadPlan {
         Scenario::Put | Scenario::ClusterPut | Scenario::Large | Scenario::Start => {
             (Workload::Put, 100, 1000)
         }
-        Scenario::Latency | Scenario::Failover => (Workload::Put, 1, 1),
+        Scenario::Latency
+        | Scenario::Failover
+        | Scenario::DiskStall
+        | Scenario::DiskStallFollower
+        | Scenario::SlowDisk
+        | Scenario::SlowDisks => (Workload::Put, 1, 1),
         Scenario::Get | Scenario::ClusterGet => (Workload::Get, 16, 64),
         Scenario::Serializable => (Workload::Serializable, 16, 64),
         Scenario::Txn => (Workload::Txn, 100, 1000),
@@ -107,7 +112,12 @@ pub(super) fn figures_of(scenario: Scenario, report: &Report) -> anyhow::Result<
             ("cluster.get_per_second", class("get")?.per_second),
             ("cluster.get_p99_us", class("get")?.p99_us),
         ],
-        Scenario::Latency | Scenario::Failover => {
+        Scenario::Latency
+        | Scenario::Failover
+        | Scenario::DiskStall
+        | Scenario::DiskStallFollower
+        | Scenario::SlowDisk
+        | Scenario::SlowDisks => {
             let put = class("put")?;
             vec![("latency.p50_us", put.p50_us), ("latency.p99_us", put.p99_us)]
         }

@@ -70,6 +70,7 @@ fn rows(sync_us: f64) -> Vec<Row> {
     let four = [AtLeast(4.0), AtLeast(7.0)];
     let quarter = [AtMost(0.25), AtMost(0.25)];
     let failover = [Absolute(300.0), Absolute(100.0)];
+    let (none, twice) = ([Absolute(0.0); 2], [Absolute(2.0); 2]);
     let latency = [AtMost(0.75), Absolute((sync_us + 100.0).round())];
     vec![
         row(
@@ -132,6 +133,54 @@ fn rows(sync_us: f64) -> Vec<Row> {
             no_goals,
             no_goals,
         ),
+        row(
+            "leader's disk stalls for 10 s, client on it: failed puts of 7,000",
+            "stall.failed",
+            "",
+            none,
+            none,
+        ),
+        row("leader's disk stalls, client on it: longest wait", "stall.longest_ms", "ms", failover, failover),
+        row("leader's disk stalls, client on it: leases lost", "stall.leases_lost", "", none, none),
+        row(
+            "leader's disk stalls, client on a follower: failed puts of 7,000",
+            "stall.follower_failed",
+            "",
+            none,
+            none,
+        ),
+        row(
+            "leader's disk stalls, client on a follower: longest wait",
+            "stall.follower_longest_ms",
+            "ms",
+            failover,
+            failover,
+        ),
+        row(
+            "leader's disk stalls, client on a follower: leases lost",
+            "stall.follower_leases_lost",
+            "",
+            none,
+            none,
+        ),
+        row(
+            "leader's fsyncs take 200 ms longer, client on it: put p99",
+            "slow.p99_ms",
+            "ms",
+            no_goals,
+            no_goals,
+        ),
+        row(
+            "leader's fsyncs take 200 ms longer, client on it: put p99",
+            "slow.p99_factor",
+            "× normal",
+            twice,
+            twice,
+        ),
+        row("leader's fsyncs take 200 ms longer: leases lost", "slow.leases_lost", "", none, none),
+        row("all fsyncs take 200 ms longer: put p99", "all_slow.p99_ms", "ms", no_goals, no_goals),
+        row("all fsyncs take 200 ms longer: elections", "all_slow.elections", "", none, none),
+        row("all fsyncs take 200 ms longer: leases lost", "all_slow.leases_lost", "", none, none),
         row("many keys: RSS after loading the keys", "large.rss_after_fill_mib", "MiB", half, half),
         row("many keys: RSS after a restart", "large.rss_after_start_mib", "MiB", half, half),
         row(
@@ -222,9 +271,14 @@ struct Table {
 
 impl Table {
     fn row(&mut self, what: &str, placement: Placement, [a, b]: [f64; 2], unit: &str, goals: [Goal; 2]) {
-        let (place, ratio) = (placement.name(), b / a);
-        let values = [a, b].map(|value| format!("{} {unit}", number(value)));
-        let _ = writeln!(self.rows, "| {what} | {place} | {} | {} | {ratio:.2} |", values[0], values[1]);
+        let (place, ratio) =
+            (placement.name(), if a == 0.0 { String::new() } else { format!("{:.2}", b / a) });
+        // A value without a unit is a count.
+        let values =
+            [a, b].map(
+                |value| if unit.is_empty() { value.to_string() } else { format!("{} {unit}", number(value)) },
+            );
+        let _ = writeln!(self.rows, "| {what} | {place} | {} | {} | {ratio} |", values[0], values[1]);
         let [must, aim] = goals;
         let (word, goal) = match (must.holds(a, b), aim.holds(a, b)) {
             (Some(false), _) => ("must be", must),

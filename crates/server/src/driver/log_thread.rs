@@ -8,6 +8,7 @@ use std::sync::atomic::Ordering::Acquire;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+use backend::Backend;
 use crossbeam_channel::{Receiver as Requests, RecvTimeoutError, bounded};
 use member::Persist;
 use member::log::{Round, Step, WalPlanner};
@@ -36,6 +37,9 @@ pub enum LogWork {
     Persist(Persist),
     /// Saves a Raft snapshot: first the `.snap` file, then its record in the WAL.
     Snapshot(Snapshot),
+    /// The Raft thread has exited. Every entry that it passed to the apply thread is in an earlier write, so the database
+    /// no longer has to wait once those writes are durable.
+    RaftStopped,
     /// Finishes the queued work and stops the thread.
     Stop,
 }
@@ -113,6 +117,8 @@ pub struct LogThread {
     pub snap_dir: PathBuf,
     /// Turns each WAL write or snapshot into an ordered list of steps for this thread to perform.
     pub rules: WalPlanner,
+    /// The database, whose commits wait for the WAL.
+    pub backend: Backend,
     /// The state shared by all threads of the member.
     pub common: Common,
 }
@@ -127,6 +133,7 @@ impl LogThread {
     pub fn run(mut self) {
         if let Err(error) = self.run_inner() {
             self.common.fatal.fail(&error);
+            self.backend.stop_waiting_for_wal();
         }
     }
 
@@ -135,6 +142,10 @@ impl LogThread {
         while let Some(work) = later.take().or_else(|| self.work.recv()) {
             let mut round = match work {
                 LogWork::Stop => return Ok(self.log.lock().wal.sync()?),
+                LogWork::RaftStopped => {
+                    self.backend.set_durable_index(u64::MAX);
+                    continue;
+                }
                 LogWork::Snapshot(snapshot) => self.rules.save(snapshot),
                 LogWork::Persist(first) => self.rules.write(first),
             };

@@ -10,9 +10,11 @@
 //!                                            └──pending?──▶ backend thread ──▶ bolt
 //! ```
 //!
-//! A *lane* is the request queue of one worker thread (see [`crate::node::lanes`]). Three rules apply:
+//! A *lane* is the request queue of one worker thread (see [`crate::node::lanes`]). Four rules apply:
 //! - The Raft thread never blocks on another thread or on the disk, except as described below.
 //! - The apply thread waits for the backend's disk only if commits are far behind ([`store_threads`]).
+//! - Entries can be applied before the wal thread has made them durable. A commit of the database then waits, on whichever
+//!   thread it runs, until the Raft thread reports them as durable. The wait also ends if either thread exits.
 //! - A failed write or fsync stops the process, because the state on disk is then unknown.
 //!
 //! In a member without peers, no messages need handling during an fsync. So the Raft thread writes the WAL itself,

@@ -3,13 +3,13 @@
 use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Release;
+use std::sync::atomic::Ordering::{Relaxed, Release};
 use std::time::{Duration, Instant};
 
 use apply::FatalApplyError;
 use backend::Backend;
 use consensus::StepError;
-use member::{Effect, Member};
+use member::{Effect, Member, Transfer, TransferReason};
 use parking_lot::Mutex;
 use types::{Entry, MemberId};
 
@@ -41,12 +41,14 @@ pub struct RaftThread {
     pub log: Arc<Mutex<LogWriter>>,
     /// The state machine. This thread applies small batches itself while the member has no peers.
     pub machine: Arc<Mutex<Machine>>,
-    /// The database. Only its size is read here.
+    /// The database. This thread reads its size, and tells it how far the WAL is durable.
     pub backend: Backend,
     /// The transport to the peers.
     pub transport: peer::Transport,
     /// Counts the queued peer messages.
     pub inbox: Arc<Inbox>,
+    /// The durable index that was last passed to the database.
+    pub(crate) durable_index: Option<u64>,
     /// The length of a Raft tick.
     pub heartbeat: Duration,
     /// The state shared by all threads of the member.
@@ -64,6 +66,8 @@ impl RaftThread {
         if let Err(error) = self.run_inner() {
             self.common.fatal.fail(&error);
         }
+        // A send error means that the wal thread has failed, and has already ended the wait of all commits.
+        let _ = self.common.to_log.send(LogWork::RaftStopped);
     }
 
     fn run_inner(&mut self) -> Result<(), RaftError> {
@@ -89,13 +93,8 @@ impl RaftThread {
             }
             if now >= next_tick {
                 self.member.set_database_bytes(self.backend.size_bytes());
-                let had_stalled = self.member.has_stalled();
                 self.member.handle(member::Input::Tick)?;
-                if self.member.has_stalled() && !had_stalled {
-                    log::warn!(
-                        "the WAL disk is stalled; giving up leadership so that another member can take over"
-                    );
-                }
+                self.common.metrics.wal_unsynced_bytes.set_count(self.member.unsynced_bytes());
                 self.report_late_tick(now.duration_since(last_tick));
                 last_tick = now;
                 // Schedule the next tick relative to the previous one, so that small delays do not add up. If this
@@ -181,6 +180,10 @@ impl RaftThread {
     fn route(&mut self) -> Result<(), RaftError> {
         loop {
             let effects = self.member.effects();
+            let durable = self.member.durable_index();
+            if self.durable_index.replace(durable) != Some(durable) {
+                self.backend.set_durable_index(durable);
+            }
             if effects.is_empty() {
                 break;
             }
@@ -212,6 +215,7 @@ impl RaftThread {
                             self.ask_for_reads()?;
                         }
                     }
+                    Effect::Transferring(transfer) => self.report_transfer(transfer),
                     Effect::Send(messages) => self.transport.send(messages),
                     Effect::Forward(forwarded) => {
                         self.transport.send_until(forwarded.messages, forwarded.deadline);
@@ -231,14 +235,52 @@ impl RaftThread {
             }
         }
         self.common.progress.commit.store(self.member.progress().commit, Release);
+        self.report_stall();
         Ok(())
+    }
+
+    fn report_transfer(&self, Transfer { to, reason }: Transfer) {
+        let id = self.member.id();
+        match reason {
+            TransferReason::SlowDisk => {
+                self.common.metrics.slow_disk_transfers.inc();
+                log::warn!("the WAL disk is stalled or much slower than the other members' disks; transferring leadership",
+                    "local-member-id" => id, "transferee-member-id" => to);
+            }
+            TransferReason::Priority => log::info!(
+                "another member has a higher --leader-priority; transferring leadership",
+                "local-member-id" => id, "transferee-member-id" => to),
+        }
+    }
+
+    /// Tells the workers whether a stalled WAL blocks this member, and logs each change.
+    fn report_stall(&self) {
+        let (has_stalled, published) = (self.member.has_stalled(), &self.common.progress.has_stalled);
+        if has_stalled == published.load(Relaxed) {
+            return;
+        }
+        published.store(has_stalled, Relaxed);
+        self.common.metrics.wal_stalled.set(has_stalled.into());
+        match has_stalled {
+            true => log::warn!(
+                "the WAL disk is stalled and this member cannot apply further entries; refusing requests until the disk \
+                 responds",
+                "local-member-id" => self.member.id(), "unsynced-bytes" => self.member.unsynced_bytes()),
+            false => log::info!("no longer blocked by the WAL disk; accepting requests again",
+                "local-member-id" => self.member.id()),
+        }
     }
 
     /// Returns whether the Raft thread should apply these entries itself instead of passing them to the apply thread.
     /// For a few entries, that is cheaper than waking the apply thread. Two more conditions must hold: the apply
     /// thread is idle, and the member has no peers, because their messages would be delayed meanwhile.
+    ///
+    /// The entries must also be durable. Applying can commit the database, which would wait for this thread otherwise.
     fn applies_here(&self, entries: &[Entry]) -> bool {
-        entries.len() <= FEW_ENTRIES && self.member.peers().next().is_none() && self.common.to_apply.is_idle()
+        entries.len() <= FEW_ENTRIES
+            && self.member.peers().next().is_none()
+            && entries.last().map(|last| last.index) <= self.durable_index
+            && self.common.to_apply.is_idle()
     }
 
     /// Logs and counts a late tick on the leader. Heartbeats are sent on ticks, so every peer's heartbeat is late too.

@@ -38,6 +38,10 @@ impl From<super::Error> for Error {
                 api::grpc::Code::DeadlineExceeded,
                 "context deadline exceeded",
             )),
+            Node::DiskStalled => Self::Status(Status::new(
+                api::grpc::Code::Unavailable,
+                "etcdserver: the disk of this member is stalled; use another member",
+            )),
             Node::Stopped => Self::Stopped,
             Node::Backend(text) => Self::Other(text),
             Node::Apply(error) => refused(error),

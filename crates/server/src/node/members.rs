@@ -32,6 +32,7 @@ impl Node {
     /// # Errors
     /// The change would endanger the quorum, is invalid, or got no answer.
     pub async fn change_members(&self, change: ConfChange) -> Result<(), Error> {
+        self.check_disk()?;
         self.check_quorum(&change)?;
         let id = lanes::next_id();
         let payload = change.encode(id.0).encode_to_vec().into();
@@ -259,7 +260,11 @@ impl Node {
     pub async fn renew_as_leader(&self, id: LeaseId) -> Result<Option<i64>, Error> {
         let deadline = Instant::now() + self.request_timeout();
         // Confirm leadership first. A leader that has been replaced without noticing must not renew leases.
-        self.read_index().await?;
+        match self.read_index().await {
+            // This member is transferring leadership, so let the caller try the next leader.
+            Err(super::Error::DiskStalled) => return Ok(None),
+            confirmed => confirmed?,
+        }
         loop {
             let outcome = self.shared().lessor.lock().renew(id, self.clock().now());
             match outcome {

@@ -9,7 +9,7 @@ pub mod reads;
 
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Acquire;
+use std::sync::atomic::Ordering::{Acquire, Relaxed};
 use std::time::{Duration, Instant};
 
 use api::grpc::{Stages, note_stages, wants_stages};
@@ -123,6 +123,9 @@ pub enum Error {
     /// There is no leader to take the request.
     #[error("no leader")]
     NoLeader,
+    /// The WAL has stalled, and the member cannot apply entries until it resumes. The request had no effect.
+    #[error("the disk of this member is stalled; use another member")]
+    DiskStalled,
     /// The member is stopping.
     #[error("server stopped")]
     Stopped,
@@ -311,6 +314,7 @@ impl Node {
 
     /// Encodes a client's request, unless too many committed entries wait to be applied.
     fn admit(&self, request: pb::InternalRaftRequest) -> Result<Encoded, Error> {
+        self.check_disk()?;
         let progress = &self.inner.common.progress;
         let gap = progress.commit.load(Acquire).saturating_sub(progress.applied.load(Acquire));
         let has_priority = self.inner.priority_requests && request.lease_revoke.is_some();
@@ -318,6 +322,11 @@ impl Node {
             true => self.encode(request),
             false => Err(Error::TooManyRequests),
         }
+    }
+
+    /// Fails while a stalled WAL would make a request wait for its timeout.
+    fn check_disk(&self) -> Result<(), Error> {
+        if self.inner.common.progress.has_stalled.load(Relaxed) { Err(Error::DiskStalled) } else { Ok(()) }
     }
 
     /// Proposes an internal request. It is exempt from the limit on unapplied entries.
@@ -436,6 +445,7 @@ impl Node {
         if self.inner.common.progress.reads_locally() {
             return Ok(());
         }
+        self.check_disk()?;
         let node = self.clone();
         Ok(reads::share_turn(move || async move { node.read_point().await }).await?)
     }

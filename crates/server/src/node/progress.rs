@@ -17,9 +17,11 @@ pub struct Progress {
     status: RaftStatus,
     /// Highest committed index. Written by the raft thread.
     pub commit: AtomicU64,
-    /// The last index that was passed to the apply thread. It can lag behind `commit`, because committed entries also
+    /// The last index that was passed to the apply thread. It can lag behind `commit`, because some committed entries
     /// wait for the local WAL. Written by the Raft thread.
     pub handed_out: AtomicU64,
+    /// Whether a stalled WAL keeps this member from applying entries. Written by the Raft thread.
+    pub(crate) has_stalled: AtomicBool,
     term: AtomicU64,
     leader: AtomicU64,
     is_leader: AtomicBool,

@@ -297,6 +297,7 @@ fn assemble(
         work: work.log,
         snap_dir: setup.snap_dir(),
         rules: member::log::WalPlanner::new(parts.snapshot_index),
+        backend: parts.backend.clone(),
         common: common.clone(),
     };
     let watching = Watching::new(hub.clone(), hub_worker, common.clock.clone());
@@ -315,6 +316,8 @@ fn assemble(
     let apply_thread = ApplyThread { machine: machine.clone(), work: work.apply };
     let mut member = parts.member;
     member.set_fast_failover(options.fast_failover);
+    member.set_max_unsynced_bytes(options.max_unsynced_bytes);
+    member.set_leader_priority(options.leader_priority);
     let raft_thread = RaftThread {
         member,
         inputs: work.raft,
@@ -323,6 +326,7 @@ fn assemble(
         backend: parts.backend.clone(),
         transport: peers.transport.clone(),
         inbox: peers.inbox,
+        durable_index: None,
         heartbeat: setup.heartbeat,
         common: common.clone(),
     };

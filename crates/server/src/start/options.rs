@@ -39,6 +39,11 @@ pub struct Options {
     pub initial_election_tick_advance: bool,
     /// Whether an election starts at once when the leader's process is gone (`--fast-failover`).
     pub fast_failover: bool,
+    /// How far the WAL may lag behind the quorum while the member keeps applying entries (`--max-unsynced-bytes`). 0 makes
+    /// every entry wait for the local fsync.
+    pub max_unsynced_bytes: u64,
+    /// The preference for this member as the leader (`--leader-priority`).
+    pub leader_priority: u32,
     /// The source address of peer connections, if one was chosen.
     pub local_address: Option<std::net::IpAddr>,
     /// The read timeout of peer connections (`--raft-read-timeout`).
@@ -150,6 +155,8 @@ impl Options {
             },
             initial_election_tick_advance: config.initial_election_tick_advance,
             fast_failover: config.fast_failover,
+            max_unsynced_bytes: config.max_unsynced_bytes,
+            leader_priority: config.leader_priority,
             local_address: local_address(config),
             raft_read_timeout: config.raft_read_timeout.to_std(),
             raft_write_timeout: config.raft_write_timeout.to_std(),

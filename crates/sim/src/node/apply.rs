@@ -42,6 +42,12 @@ impl Node {
     }
 
     pub(super) fn apply_next(&mut self, running: &mut Running, ctx: &mut Context) -> Result<(), StopReason> {
+        if matches!(running.work.front(), Some(Work::Install(_) | Work::SendSnapshot(_)))
+            && running.commit_would_wait()
+        {
+            running.awaiting_wal.push(Action::Apply);
+            return Ok(());
+        }
         running.applying = false;
         match running.work.pop_front() {
             None => return Ok(()),
@@ -56,6 +62,7 @@ impl Node {
                     reorder(ctx, &mut entries);
                 }
                 self.with_applying(running, ctx, |rules, apply_ctx| Ok(rules.apply(&entries, apply_ctx)?))?;
+                ctx.stats.applied_ahead += u64::from(running.durability_check.is_pending(running.applied()));
             }
             Some(Work::Leadership(leadership)) => {
                 self.with_applying(running, ctx, |rules, apply_ctx| {
@@ -167,7 +174,7 @@ impl Node {
         let Some(job) = running.compactions.front_mut() else { return Ok(()) };
         let step = running.store.compaction_step(job)?;
         if step.commit {
-            running.backend.commit()?;
+            running.try_commit()?;
         }
         if step.finished {
             running.compactions.pop_front();

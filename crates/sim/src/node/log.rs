@@ -141,6 +141,7 @@ impl Node {
                     self.wake_apply(running, ctx);
                 }
                 Step::Report(number) => {
+                    running.durability_check.completed(number);
                     let delay = ctx.draw((1, 50));
                     self.send_to_raft(running, ctx, delay, vec![Input::Persisted(number)]);
                 }
@@ -157,7 +158,7 @@ impl Node {
 
     fn sync_latency(&self, ctx: &mut Context) -> u64 {
         let slow = if ctx.now < self.slow_disk.0 { self.slow_disk.1 } else { 0 };
-        ctx.draw(ctx.profile.sync_latency) + slow
+        ctx.draw(ctx.profile.sync_latency) + slow + self.wal_stalled_until.saturating_sub(ctx.now)
     }
 
     /// Resumes the WAL writer when its disk operation has completed.

@@ -24,7 +24,7 @@ use bytes::Bytes;
 use env::sim::{SimDisk, Survival};
 use env::{Clock, Disk, Random};
 use member::applying::{self, Applying, DueSnapshot};
-use member::{Effect, Forwarded, Input, Leadership, Member, RaftStatus};
+use member::{Effect, Forwarded, Input, Leadership, Member, RaftStatus, Transfer, TransferReason};
 use membership::InitialCluster;
 use mvcc::watch::{Hub, HubWorker, Stream};
 use mvcc::{CompactionJob, Store};
@@ -41,6 +41,7 @@ use crate::context::{Contact, Context, Event, Packet};
 use crate::failover::{self, VoterCheck};
 use crate::profile::{MS, SECOND};
 use crate::random::Draw;
+use crate::stalls::{self, DurabilityCheck};
 use background::AdmissionRefused;
 
 pub(crate) use serve::{Answer, Body, Request};
@@ -135,6 +136,8 @@ pub(crate) struct Node {
     pub(crate) pauses_in_read: bool,
     /// (until, delay): until that time, every fsync takes `delay` microseconds longer.
     pub(crate) slow_disk: (u64, u64),
+    /// No fsync of the WAL that starts before this time completes before it.
+    pub(crate) wal_stalled_until: u64,
     /// Whether a disk fault was injected. If so, the member may stop with an error without failing the run.
     pub(crate) disk_fault: bool,
     pub(crate) running: Option<Box<Running>>,
@@ -163,6 +166,9 @@ pub(crate) struct Running {
     pub(crate) hub: Hub,
     pub(crate) leadership: Leadership,
     voter_check: VoterCheck,
+    durability_check: DurabilityCheck,
+    /// Actions that must commit the database, and wait for the WAL as their threads would.
+    awaiting_wal: Vec<Action>,
     /// The effects (such as sends and WAL writes) that `member` has requested and that the node has not performed yet.
     effects: VecDeque<Effect>,
     /// Inputs that arrived while the Raft loop was blocked on its own WAL write.
@@ -191,6 +197,19 @@ impl Running {
     /// Returns the highest applied index.
     pub(crate) fn applied(&self) -> u64 {
         self.standing.applied.load(Acquire)
+    }
+
+    /// Returns whether a commit of everything that has been applied would have to wait for the WAL.
+    fn commit_would_wait(&self) -> bool {
+        !self.backend.is_durable_in_wal(self.backend.consistent_position().index)
+    }
+
+    /// Commits the database as far as the WAL allows. Returns whether there were changes and all of them were written.
+    pub(crate) fn try_commit(&self) -> Result<bool, backend::Error> {
+        match self.backend.commit() {
+            Err(backend::Error::AheadOfWal { .. }) => Ok(false),
+            result => Ok(result?.committed),
+        }
     }
 }
 
@@ -227,6 +246,7 @@ impl Node {
             resume_order: 0,
             pauses_in_read: false,
             slow_disk: (0, 0),
+            wal_stalled_until: 0,
             disk_fault: false,
             running: None,
             member_id: None,
@@ -356,6 +376,9 @@ impl Node {
         };
         let (mut member, stored) = (parts.member, parts.applier.position());
         member.set_fast_failover(ctx.failover.is_enabled(self.slot));
+        stalls::configure(ctx, self.slot, &mut member);
+        // The WAL is written on this thread, so a commit that waited for it would never end.
+        parts.backend.stop_waiting_for_wal();
         let mut rules = Applying::new(options, parts.applier, parts.shared.clone(), snapshot);
         if let Some(Bug::Member(bug)) = ctx.bug {
             member.plant(bug);
@@ -379,6 +402,8 @@ impl Node {
             hub,
             leadership: Leadership::default(),
             voter_check: VoterCheck::new(ctx, self.slot),
+            durability_check: DurabilityCheck::default(),
+            awaiting_wal: Vec::new(),
             effects: VecDeque::new(),
             deferred_inputs: Vec::new(),
             worker,
@@ -416,6 +441,11 @@ impl Node {
     /// Cuts the node's power. `survival` decides which unsynced writes survive.
     pub(crate) fn crash(&mut self, ctx: &mut Context, survival: Survival) {
         ctx.stats.crashes += 1;
+        let is_ahead = self
+            .running
+            .as_ref()
+            .is_some_and(|running| running.durability_check.is_pending(running.applied()));
+        ctx.stats.crashes_ahead += u64::from(is_ahead);
         ctx.note("crash", &[self.slot as u64], || format!("{} {survival:?}", self.name));
         self.applied_before = self.running.as_ref().map_or(0, |running| running.applied());
         self.exit_process(ctx);
@@ -482,6 +512,9 @@ impl Node {
     ) {
         let Some(mut running) = self.running.take() else { return };
         let result = run(self, &mut running, ctx);
+        ctx.check(
+            running.durability_check.check(&self.name, running.backend.stored_consistent_position().index),
+        );
         self.running = Some(running);
         let Err(reason) = result else { return };
         if reason.is::<AdmissionRefused>() && self.original_data.is_some() {
@@ -504,6 +537,10 @@ impl Node {
         action: Action,
     ) -> Result<(), StopReason> {
         match action {
+            Action::Snapshot(_) | Action::Defragment if running.commit_would_wait() => {
+                running.awaiting_wal.push(action);
+                Ok(())
+            }
             Action::Tick => {
                 running.ticks += 1;
                 running.member.set_database_bytes(running.backend.size_bytes());
@@ -523,8 +560,7 @@ impl Node {
             Action::Commit => {
                 let interval = ctx.profile.commit_interval;
                 self.after(ctx, interval, Action::Commit);
-                let stats = running.backend.commit()?;
-                if stats.committed {
+                if running.try_commit()? {
                     let index = running.backend.stored_consistent_position().index;
                     ctx.note("commit", &[self.slot as u64, index], || format!("{} index {index}", self.name));
                     let cluster = running.shared.cluster();
@@ -681,6 +717,10 @@ impl Node {
         while !running.log.blocks_raft() {
             let Some(effect) = running.effects.pop_front() else {
                 running.effects.extend(running.member.effects());
+                running.backend.set_durable_index(running.member.durable_index());
+                if !running.awaiting_wal.is_empty() && !running.commit_would_wait() {
+                    running.awaiting_wal.drain(..).for_each(|action| self.after(ctx, 0, action));
+                }
                 match running.effects.is_empty() {
                     true => break,
                     false => continue,
@@ -688,6 +728,7 @@ impl Node {
             };
             match effect {
                 Effect::Persist(persist) => {
+                    running.durability_check.requested(&persist);
                     let logged = log::with_terms(running, &persist);
                     self.log(running, ctx, log::Work::Persist(persist, logged))?;
                 }
@@ -701,6 +742,15 @@ impl Node {
                 Effect::Apply(entries) => {
                     running.work.push_back(apply::Work::Entries(entries.into()));
                     self.wake_apply(running, ctx);
+                }
+                Effect::Transferring(Transfer { to, reason }) => {
+                    ctx.note("transfer", &[self.slot as u64, to.0], || {
+                        format!("{} to {to}: {reason:?}", self.name)
+                    });
+                    match reason {
+                        TransferReason::SlowDisk => ctx.stats.slow_disk_transfers += 1,
+                        TransferReason::Priority => ctx.stats.priority_transfers += 1,
+                    }
                 }
                 Effect::ReadReady(read) => self.read_ready(running, ctx, read)?,
                 Effect::Leadership(leadership) => {

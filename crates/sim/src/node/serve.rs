@@ -132,6 +132,11 @@ impl Node {
     ) -> Result<(), StopReason> {
         let Request { client, op, deadline, body } = request;
         match body {
+            Body::Write(_) if running.member.has_stalled() => {
+                ctx.stats.stall_refusals += 1;
+                reply(ctx, client, op, Answer::Refused("the disk is stalled".to_owned()));
+                Ok(())
+            }
             Body::Write(request) => self.propose(running, ctx, (client, op, deadline), *request),
             Body::Range(range) if range.serializable => {
                 let answer = read(running, &range);

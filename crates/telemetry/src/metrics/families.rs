@@ -89,10 +89,13 @@ families! {
         proxy_events_coalescing "etcd_grpc_proxy_events_coalescing_total" "Number of events that the gRPC proxy has delivered to watchers that share one upstream watch.";
         apply_batch_entries "retcd_apply_batch_entries_total" "Number of Raft log entries that this member has applied since it started. Divide by retcd_apply_batch_duration_seconds_count for the average number of entries per batch.";
         early_elections "retcd_early_elections_total" "Number of times that this member stopped following the leader without waiting for the election timeout, because the leader's connections closed and new ones were refused (see --fast-failover). It also counts cases in which the other members kept the leader.";
+        slow_disk_transfers "retcd_slow_disk_leader_transfers_total" "Number of leadership transfers that this member has started because its WAL was stalled or lastingly slower than the quorum.";
         space_recovery_compactions "retcd_space_recovery_compactions_total" "Number of automatic compactions that this member has started because the data in use was close to the backend quota (see --space-recovery).";
         quota_changes_refused "retcd_quota_changes_refused_total" "Number of times that this member refused to lower its backend quota after quota-backend-bytes was changed in its configuration file. A lower quota is refused if the data in use would exceed it.";
     }
     gauges {
+        wal_unsynced_bytes "retcd_wal_unsynced_bytes" "Size in bytes of the committed Raft entries that are not yet durable in this member's WAL. It is limited by --max-unsynced-bytes. A value that keeps growing means that the disk is stalled.";
+        wal_stalled "retcd_wal_stalled" "1 while this member refuses requests because its WAL is stalled and it cannot apply further entries, otherwise 0.";
         space_recovery_blocked "retcd_space_recovery_blocked" "1 while the data in use is close to the backend quota and automatic compaction is blocked, otherwise 0. Compaction is blocked if, for example, a member has --space-recovery=off or the members have different quotas. The server log gives the cause.";
         prefix_quota_unreadable "retcd_prefix_quota_unreadable_rules" "Number of prefix quota rules that this member ignores because it cannot read them or because there are too many. Run etcdctl quota list to see the reasons.";
         has_leader "etcd_server_has_leader" "1 if this member knows of a leader, otherwise 0.";

@@ -1,0 +1,189 @@
+//! Tests of members whose WAL stalls, and of `--leader-priority`. They do not measure time.
+//!
+//! A stall affects only the WAL, so nothing but the member's own rules keeps its database from getting ahead.
+
+use std::fs;
+use std::path::PathBuf;
+
+use anyhow::{Context, ensure};
+use interop::cluster::{Cluster, ask, eventually, status};
+use interop::http;
+use interop::member::Member;
+use interop::programs::{Program, subject, yardstick};
+use interop::scripts::{get, put};
+use proto::etcdserverpb as pb;
+
+const STALLED: usize = 0;
+const REFUSAL: &str = "the disk of this member is stalled";
+
+/// Starts a cluster in which the WAL of the first member can be stalled.
+fn start(programs: &[&Program], args: &[&str]) -> anyhow::Result<Cluster> {
+    let cluster = Cluster::start_with(programs, args, |number, member| {
+        if number == STALLED {
+            let file = delay_file(member).display().to_string();
+            member.set_variables(&[("RETCD_PLAY_SYNC_DELAY_FILE", &file)]);
+        }
+        Ok(())
+    })?;
+    cluster.members.iter().try_for_each(|member| write(member, "before", "value"))?;
+    Ok(cluster)
+}
+
+fn delay_file(member: &Member) -> PathBuf {
+    member.dir().join("sync-delay")
+}
+
+/// Makes `leader` the leader, and then stalls the first member's WAL.
+fn stall(cluster: &Cluster, leader: usize) -> anyhow::Result<()> {
+    eventually("leadership is transferred", || Ok(cluster.move_leader(leader).is_ok()))?;
+    let member = &cluster.members[STALLED];
+    // Hashing commits the database, which waits for the WAL.
+    write(member, "before", "value")?;
+    ask::<pb::HashResponse>(member, "/etcdserverpb.Maintenance/Hash", &pb::HashRequest::default())?;
+    Ok(fs::write(delay_file(member), "60000 wal")?)
+}
+
+fn resume(cluster: &Cluster) -> anyhow::Result<()> {
+    Ok(fs::remove_file(delay_file(&cluster.members[STALLED]))?)
+}
+
+/// Writes a key. It retries, because a busy machine can cause an election at any time.
+fn write(member: &Member, key: &str, value: &str) -> anyhow::Result<()> {
+    let attempt = || ask::<pb::PutResponse>(member, "/etcdserverpb.KV/Put", &put(key, value));
+    eventually("a write succeeds", || Ok(attempt().is_ok()))
+}
+
+/// Waits until a linearizable read on `member` finds the key.
+fn read(member: &Member, key: &str) -> anyhow::Result<()> {
+    let mut found = None;
+    eventually("a read succeeds", || {
+        found = ask::<pb::RangeResponse>(member, "/etcdserverpb.KV/Range", &get(key)).ok();
+        Ok(found.is_some())
+    })?;
+    ensure!(found.is_some_and(|found| found.count == 1), "{key} is missing");
+    Ok(())
+}
+
+fn metric(member: &Member, name: &str) -> anyhow::Result<f64> {
+    let page = String::from_utf8(http::request(&member.authority(), "GET", "/metrics", &[], "")?.body)?;
+    let value = page.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
+    Ok(value.with_context(|| format!("{name} is missing"))?.parse()?)
+}
+
+fn segment(member: &Member) -> PathBuf {
+    member.data_dir().join("member/wal/0000000000000000-0000000000000000.wal")
+}
+
+#[test]
+fn a_power_cut_during_a_stall_loses_nothing_and_etcd_starts_on_the_directory() -> anyhow::Result<()> {
+    let retcd = subject();
+    let mut cluster = start(&[&retcd; 3], &["--snapshot-count=10", "--backend-batch-limit=50"])?;
+    stall(&cluster, STALLED)?;
+    let stalled = &cluster.members[STALLED];
+    let synced = fs::read(segment(stalled))?;
+    let keys: Vec<_> = (0..60).map(|number| format!("during/{number}")).collect();
+    let (as_leader, as_follower) = keys.split_at(keys.len() / 2);
+    as_leader.iter().try_for_each(|key| write(stalled, key, "value"))?;
+    eventually("another member leads", || Ok(cluster.leader()? != STALLED))?;
+    as_follower.iter().try_for_each(|key| write(stalled, key, "value").and_then(|()| read(stalled, key)))?;
+    eventually("the WAL lags", || Ok(metric(stalled, "retcd_wal_unsynced_bytes")? > 60.0 * 256.0))?;
+
+    // The worst outcome of a power cut: all writes to the database survive, and no unsynced write to the WAL does.
+    cluster.members.iter_mut().try_for_each(Member::kill)?;
+    fs::write(segment(&cluster.members[STALLED]), synced)?;
+    let file = cluster.members[STALLED].data_dir();
+    let check = std::process::Command::new(interop::programs::ours("etcdutl"))
+        .args(["check", "--data-dir"])
+        .arg(file)
+        .output()?;
+    ensure!(check.status.success(), "{}", String::from_utf8_lossy(&check.stdout));
+    cluster.members[STALLED].use_program(&yardstick());
+    cluster.members.iter_mut().try_for_each(Member::spawn)?;
+    cluster.members.iter_mut().try_for_each(Member::wait_serving)?;
+    keys.iter().try_for_each(|key| read(&cluster.members[STALLED], key))?;
+    cluster.settle()
+}
+
+#[test]
+fn at_the_limit_a_member_refuses_requests_until_its_disk_responds() -> anyhow::Result<()> {
+    let cluster = start(&[&subject(); 3], &["--max-unsynced-bytes=100000"])?;
+    stall(&cluster, 1)?;
+    let [stalled, other, _] = &cluster.members[..] else { unreachable!() };
+    let readiness = || http::request(&stalled.authority(), "GET", "/readyz", &[], "");
+    write(stalled, "below the limit", "value")?;
+    eventually("the member is ready", || Ok(readiness()?.status == 200))?;
+    (0..20).try_for_each(|number| write(other, &format!("large/{number}"), &"v".repeat(10_000)))?;
+    eventually("the member is blocked", || Ok(metric(stalled, "retcd_wal_stalled")? == 1.0))?;
+    let errors = [
+        ask::<pb::PutResponse>(stalled, "/etcdserverpb.KV/Put", &put("refused", "value")).err(),
+        ask::<pb::RangeResponse>(stalled, "/etcdserverpb.KV/Range", &get("before")).err(),
+    ];
+    for error in errors {
+        let error: bench::wire::Status = error.context("the request succeeded")?.downcast()?;
+        ensure!(error.code == 14 && error.message.contains(REFUSAL), "{error}");
+    }
+    let page = readiness()?;
+    ensure!(page.status == 503 && String::from_utf8(page.body)?.contains(REFUSAL));
+    ensure!(http::request(&stalled.authority(), "GET", "/livez", &[], "")?.status == 200);
+    resume(&cluster)?;
+    read(stalled, "large/19")?;
+    eventually("the member is ready", || Ok(readiness()?.status == 200))?;
+    cluster.settle()
+}
+
+#[test]
+fn a_shutdown_during_a_stall_waits_for_the_disk_and_keeps_everything() -> anyhow::Result<()> {
+    let mut cluster = start(&[&subject(); 3], &["--snapshot-count=5"])?;
+    stall(&cluster, 1)?;
+    (0..20).try_for_each(|number| write(&cluster.members[STALLED], &format!("during/{number}"), "value"))?;
+    let (stalled, others) = cluster.members.split_first_mut().context("the cluster is empty")?;
+    let (file, id) = (delay_file(stalled), status(stalled)?.header.context("no header")?.member_id);
+    let inactive = |log: &str| {
+        log.lines()
+            .filter(|line| line.contains("lost TCP streaming") && line.contains(&format!("{id:x}")))
+            .count()
+    };
+    let log_file = others[0].log_file();
+    let before = inactive(&fs::read_to_string(&log_file)?);
+    std::thread::scope(|scope| {
+        let stopping = scope.spawn(|| stalled.stop());
+        // The transport stops after the Raft thread, which can then no longer report the writes as durable.
+        eventually("the member disconnects", || Ok(inactive(&fs::read_to_string(&log_file)?) > before))?;
+        fs::remove_file(&file)?;
+        stopping.join().ok().context("the thread panicked")?
+    })?;
+    cluster.members[1..].iter_mut().try_for_each(Member::kill)?;
+    cluster.members[STALLED].spawn()?;
+    cluster.members[1].run()?;
+    read(&cluster.members[STALLED], "during/19")
+}
+
+#[test]
+fn a_stalled_member_serves_beside_etcd_members() -> anyhow::Result<()> {
+    let (retcd, etcd) = (subject(), yardstick());
+    let cluster = start(&[&retcd, &etcd, &etcd], &[])?;
+    let stalled = &cluster.members[STALLED];
+    for leader in [1, STALLED] {
+        stall(&cluster, leader)?;
+        write(stalled, &format!("led by {leader}"), "value")?;
+        read(stalled, &format!("led by {leader}"))?;
+        eventually("an etcd member leads", || Ok(cluster.leader()? != STALLED))?;
+        write(&cluster.members[2], "through etcd", "value")?;
+        resume(&cluster)?;
+        cluster.settle()?;
+    }
+    Ok(())
+}
+
+#[test]
+fn leadership_moves_to_a_member_with_a_higher_priority() -> anyhow::Result<()> {
+    let with_priority = |priority| {
+        let mut program = subject();
+        program.args.push(format!("--leader-priority={priority}"));
+        program
+    };
+    let cluster = start(&[&with_priority(0), &with_priority(0), &yardstick()], &[])?;
+    eventually("leadership is transferred", || Ok(cluster.move_leader(0).is_ok()))?;
+    eventually("the etcd member leads", || Ok(cluster.leader()? == 2))?;
+    cluster.put_and_get_anywhere("led by etcd")
+}

@@ -1,0 +1,81 @@
+//! The votes and acknowledgements that wait for a WAL write.
+//!
+//! A stalled WAL can hold back any number of responses. Most of them are redundant by the time they are sent, and so
+//! many at once would overflow the queue to the leader. Large groups are therefore reduced to the responses that still
+//! matter. This is safe because Raft tolerates the loss of any message.
+
+use std::collections::VecDeque;
+
+use proto::raftpb::{Message, MessageType};
+
+/// Groups of up to this many messages are left as they are.
+const MAX_UNREDUCED: usize = 64;
+
+/// Groups of messages in order, each with the number of the write that it waits for.
+#[derive(Debug, Default)]
+pub(crate) struct HeldMessages(VecDeque<(u64, Vec<Message>)>);
+
+impl HeldMessages {
+    pub(crate) fn hold(&mut self, write: u64, messages: Vec<Message>) {
+        match self.0.back_mut() {
+            Some((last, held)) if *last == write => {
+                held.extend(messages);
+                reduce(held);
+            }
+            _ => self.0.push_back((write, messages)),
+        }
+    }
+
+    /// Removes and returns the messages that waited for the writes up to `write`.
+    pub(crate) fn release(&mut self, write: u64) -> Option<Vec<Message>> {
+        let mut next = || self.0.pop_front_if(|(waiting, _)| *waiting <= write).map(|(_, messages)| messages);
+        let mut released = next()?;
+        while let Some(messages) = next() {
+            released.extend(messages);
+        }
+        reduce(&mut released);
+        Some(released)
+    }
+}
+
+/// Keeps, per recipient and term, only the highest acknowledgement, the last rejection and the last heartbeat response.
+fn reduce(messages: &mut Vec<Message>) {
+    if messages.len() <= MAX_UNREDUCED {
+        return;
+    }
+    let kind = |message: &Message| (message.r#type(), message.to(), message.term(), message.reject());
+    for message in std::mem::take(messages) {
+        let is_response = matches!(message.r#type(), MessageType::MsgAppResp | MessageType::MsgHeartbeatResp);
+        match is_response.then(|| messages.iter_mut().rfind(|kept| kind(kept) == kind(&message))).flatten() {
+            Some(kept) if message.reject() || message.index() >= kept.index() => *kept = message,
+            Some(_) => {}
+            None => messages.push(message),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn message(kind: MessageType, term: u64, index: u64) -> Message {
+        Message { r#type: Some(kind as i32), term: Some(term), index: Some(index), ..Message::default() }
+    }
+
+    #[test]
+    fn a_long_stall_releases_one_acknowledgement_per_term_and_every_vote() {
+        let ack = |term, index| message(MessageType::MsgAppResp, term, index);
+        let vote = message(MessageType::MsgVoteResp, 3, 0);
+        let mut held = HeldMessages::default();
+        for write in 1..=1000 {
+            held.hold(write, vec![ack(2, write), ack(2, 1)]);
+        }
+        held.hold(1001, vec![vote.clone(), ack(3, 900)]);
+        for _ in 0..1000 {
+            held.hold(1002, vec![ack(3, 1001)]);
+        }
+        assert_eq!(held.release(0), None);
+        assert_eq!(held.release(1001), Some(vec![ack(2, 1000), vote, ack(3, 900)]));
+        assert!(held.release(1002).is_some_and(|rest| rest.len() <= MAX_UNREDUCED));
+    }
+}

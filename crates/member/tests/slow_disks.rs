@@ -1,0 +1,434 @@
+//! Clusters with slow and stalled disks, in virtual time. The simulator checks that such a cluster is safe. These tests
+//! check that it stays available, and when leadership moves.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::{Duration, Instant};
+
+use env::{Random, SeededRandom};
+use member::{Config, Effect, Input, LogState, LogWindow, Member, Proposal, TransferReason};
+use prost::Message as _;
+use proto::raftpb::{ConfChange, Message, MessageType};
+use types::{ConfState, MemberId, RequestId};
+
+/// All times are in milliseconds. A message takes 1 ms.
+const TICK: u64 = 100;
+const SECOND: u64 = 1000;
+/// The longest time that a request may take if no slow disk delays it. It allows for a leadership transfer.
+const FAST: u64 = 25;
+const LIMIT: u64 = 64 << 20;
+
+struct Node {
+    member: Member,
+    /// The range of the time that an fsync takes.
+    sync_time: (u64, u64),
+    stalled_until: u64,
+    /// The last write of the running fsync, and the time at which it completes.
+    syncing: Option<(u64, u64)>,
+    last_write: Option<u64>,
+    applied: u64,
+    is_partitioned: bool,
+    /// The reads that wait for an index, with their IDs.
+    reads: Vec<(u64, u64)>,
+}
+
+struct Cluster {
+    nodes: Vec<Node>,
+    network: VecDeque<Message>,
+    random: SeededRandom,
+    began: Instant,
+    now: u64,
+    requests: u64,
+    /// The unanswered writes and reads by ID: the node and the start time.
+    writes: BTreeMap<u64, (usize, u64)>,
+    reads: BTreeMap<u64, (usize, u64)>,
+    longest_write: u64,
+    longest_read: u64,
+    transfers: Vec<TransferReason>,
+    snapshots: usize,
+    value_bytes: usize,
+}
+
+impl Cluster {
+    /// Starts a cluster that node 0 leads. Node n has the member ID n + 1.
+    fn start(size: u64, limit: u64) -> Self {
+        let node = |id| {
+            let log = LogState {
+                conf_state: ConfState::new((1..=size).collect(), Vec::new()),
+                ..LogState::default()
+            };
+            let mut member = Member::new(Config::new(id), log, id, LogWindow::new(500, 50)).unwrap();
+            member.set_max_unsynced_bytes(limit);
+            let (sync_time, reads) = ((1, 2), Vec::new());
+            Node {
+                member,
+                sync_time,
+                stalled_until: 0,
+                syncing: None,
+                last_write: None,
+                applied: 0,
+                is_partitioned: false,
+                reads,
+            }
+        };
+        let mut cluster = Self {
+            nodes: (1..=size).map(node).collect(),
+            network: VecDeque::new(),
+            random: SeededRandom::new(size),
+            began: Instant::now(),
+            now: 0,
+            requests: 0,
+            writes: BTreeMap::new(),
+            reads: BTreeMap::new(),
+            longest_write: 0,
+            longest_read: 0,
+            transfers: Vec::new(),
+            snapshots: 0,
+            value_bytes: 8,
+        };
+        cluster.input(0, Input::Campaign);
+        cluster.idle(SECOND / 2);
+        assert_eq!(cluster.leader(), Some(0));
+        cluster
+    }
+
+    fn leader(&self) -> Option<usize> {
+        self.nodes.iter().position(|node| node.member.leadership().is_leader)
+    }
+
+    fn term(&self) -> u64 {
+        self.nodes.iter().map(|node| node.member.term()).max().unwrap()
+    }
+
+    fn stall(&mut self, at: usize, length: u64) {
+        self.nodes[at].stalled_until = self.now + length;
+    }
+
+    fn input(&mut self, at: usize, input: Input) {
+        let node = &mut self.nodes[at];
+        node.member.set_time(self.began + Duration::from_millis(self.now));
+        node.member.handle(input).unwrap();
+        for effect in node.member.effects() {
+            self.perform(at, effect);
+        }
+        let node = &mut self.nodes[at];
+        for (_, id) in node.reads.extract_if(.., |(index, _)| *index <= node.applied) {
+            let took = self.reads.remove(&id).map_or(0, |(_, started)| self.now - started);
+            self.longest_read = self.longest_read.max(took);
+        }
+    }
+
+    fn perform(&mut self, at: usize, effect: Effect) {
+        match effect {
+            Effect::Persist(write) | Effect::Write(write) => self.nodes[at].last_write = Some(write.number),
+            Effect::Send(messages) => self.network.extend(messages),
+            Effect::Forward(forwarded) => self.network.extend(forwarded.messages),
+            Effect::ReadReady(read) => self.nodes[at].reads.push((read.index, read.ctx)),
+            Effect::Transferring(transfer) => self.transfers.push(transfer.reason),
+            Effect::Apply(entries) => {
+                for entry in &entries {
+                    assert_eq!(
+                        entry.index,
+                        self.nodes[at].applied + 1,
+                        "entries are applied once and in order"
+                    );
+                    self.nodes[at].applied = entry.index;
+                    let id = entry.data.first_chunk().map_or(0, |id| u64::from_be_bytes(*id));
+                    if let Some(&(_, started)) = self.writes.get(&id).filter(|(node, _)| *node == at) {
+                        self.longest_write = self.longest_write.max(self.now - started);
+                        self.writes.remove(&id);
+                    }
+                }
+                let node = &mut self.nodes[at];
+                node.member.handle(Input::Applied(node.applied)).unwrap();
+            }
+            // Like the server, repeat the pending ReadIndex requests when the leader changes.
+            Effect::Leadership(_) => {
+                for (id, _) in self.reads.iter().filter(|(_, (node, _))| *node == at) {
+                    self.nodes[at].member.handle(Input::ReadIndex(*id)).unwrap();
+                }
+            }
+            Effect::OnlyMember(_) | Effect::Dropped(_) => {}
+        }
+    }
+
+    /// Advances the time by one millisecond.
+    fn step(&mut self) {
+        self.now += 1;
+        for message in std::mem::take(&mut self.network) {
+            let (from, to) = (message.from() as usize - 1, message.to() as usize - 1);
+            if message.r#type() == MessageType::MsgSnap {
+                self.snapshots += 1;
+            } else if !self.nodes[from].is_partitioned && !self.nodes[to].is_partitioned {
+                self.input(to, Input::Message(message.into()));
+            }
+        }
+        for at in 0..self.nodes.len() {
+            let (node, now) = (&mut self.nodes[at], self.now);
+            if let Some((number, _)) = node.syncing.take_if(|(_, done)| now >= node.stalled_until.max(*done))
+            {
+                self.input(at, Input::Persisted(number));
+            }
+            let node = &mut self.nodes[at];
+            if node.syncing.is_none()
+                && let Some(number) = node.last_write.take()
+            {
+                let (least, most) = node.sync_time;
+                node.syncing = Some((number, now + least + self.random.below(most - least + 1)));
+            }
+            if (now + 13 * at as u64).is_multiple_of(TICK) {
+                self.input(at, Input::Tick);
+            }
+        }
+    }
+
+    fn idle(&mut self, length: u64) {
+        (0..length).for_each(|_| self.step());
+    }
+
+    fn proposal(&mut self, payload: Vec<u8>) -> Proposal {
+        let deadline = self.began + Duration::from_millis(self.now + 7 * SECOND);
+        Proposal { id: RequestId(self.requests), payload: payload.into(), deadline }
+    }
+
+    /// For `length` ms, sends a write and a read to each of the nodes `clients` every `interval` ms.
+    fn load(&mut self, clients: &[usize], interval: u64, length: u64) {
+        for _ in 0..length / interval {
+            for &at in clients {
+                self.requests += 1;
+                let id = self.requests;
+                let mut payload = id.to_be_bytes().to_vec();
+                payload.resize(self.value_bytes, 0);
+                let proposal = self.proposal(payload);
+                self.writes.insert(id, (at, self.now));
+                self.reads.insert(id, (at, self.now));
+                self.input(at, Input::Propose(vec![proposal]));
+                self.input(at, Input::ReadIndex(id));
+            }
+            self.idle(interval);
+        }
+    }
+
+    /// Checks that every request has been answered within `limit` ms, without any snapshot.
+    fn assert_answered_within(&mut self, limit: u64) {
+        self.idle(limit);
+        assert_eq!(
+            (self.writes.len(), self.reads.len(), self.snapshots),
+            (0, 0, 0),
+            "unanswered writes, reads; snapshots"
+        );
+        assert!(
+            self.longest_write.max(self.longest_read) <= limit,
+            "{} ms, {} ms",
+            self.longest_write,
+            self.longest_read
+        );
+    }
+
+    /// Checks that all nodes catch up and make everything durable, without any snapshot.
+    fn assert_converges(&mut self) {
+        self.idle(3 * SECOND);
+        let last = self.nodes.iter().map(|node| node.member.progress().log.1).max().unwrap();
+        for node in &self.nodes {
+            assert_eq!(
+                (node.applied, node.member.durable_index(), node.member.has_stalled()),
+                (last, last, false)
+            );
+        }
+        assert_eq!(self.snapshots, 0);
+    }
+}
+
+/// The load is far more than the leader's window of 512 messages and than the 500 entries that it retains.
+#[test]
+fn a_stalled_leader_delays_no_request_and_transfers_leadership() {
+    for size in [3, 5] {
+        let mut cluster = Cluster::start(size, LIMIT);
+        let (term, durable) = (cluster.term(), cluster.nodes[0].member.durable_index());
+        cluster.stall(0, 10 * SECOND);
+        cluster.load(&[0, 1, 2], 7, 1500);
+        assert_eq!(cluster.leader(), Some(0), "the stall may still be short");
+        cluster.load(&[0, 1, 2], 7, 8000);
+        assert_eq!(cluster.nodes[0].member.durable_index(), durable);
+        cluster.load(&[0, 1, 2], 7, 2000);
+        cluster.assert_answered_within(FAST);
+        assert_eq!((cluster.term(), &cluster.transfers[..]), (term + 1, &[TransferReason::SlowDisk][..]));
+        cluster.assert_converges();
+    }
+}
+
+#[test]
+fn a_stalled_follower_delays_no_request() {
+    let mut cluster = Cluster::start(3, LIMIT);
+    cluster.stall(1, 10 * SECOND);
+    cluster.load(&[0, 1], 3, 11 * SECOND);
+    cluster.assert_answered_within(FAST);
+    assert_eq!((cluster.leader(), cluster.transfers.len()), (Some(0), 0));
+    cluster.assert_converges();
+}
+
+#[test]
+fn a_stalled_follower_recovers_from_lost_messages() {
+    let mut cluster = Cluster::start(3, LIMIT);
+    cluster.stall(1, 60 * SECOND);
+    cluster.load(&[0], 3, 3 * SECOND);
+    cluster.nodes[1].is_partitioned = true;
+    cluster.load(&[0], 3, 50);
+    cluster.nodes[1].is_partitioned = false;
+    cluster.load(&[0], 3, 3 * TICK);
+    cluster.load(&[1], 3, 3 * SECOND);
+    cluster.assert_answered_within(FAST);
+}
+
+#[test]
+fn without_a_limit_requests_wait_for_the_local_disk() {
+    let mut cluster = Cluster::start(3, 0);
+    cluster.stall(1, 2 * SECOND);
+    cluster.load(&[1], 100, SECOND);
+    assert_eq!((cluster.writes.len(), cluster.nodes[1].member.has_stalled()), (10, false));
+    cluster.assert_converges();
+}
+
+#[test]
+fn a_lastingly_slower_leader_is_replaced_once() {
+    let mut cluster = Cluster::start(3, LIMIT);
+    cluster.nodes[0].sync_time = (200, 202);
+    cluster.load(&[0, 1], 10, 20 * SECOND);
+    cluster.assert_answered_within(FAST);
+    assert_eq!(cluster.transfers, [TransferReason::SlowDisk]);
+    assert_ne!(cluster.leader(), Some(0));
+}
+
+#[test]
+fn short_stalls_do_not_move_leadership() {
+    let mut cluster = Cluster::start(3, LIMIT);
+    for _ in 0..10 {
+        cluster.stall(0, 1500);
+        cluster.load(&[0], 20, 2 * SECOND);
+    }
+    cluster.assert_answered_within(FAST);
+    assert_eq!(cluster.transfers, []);
+}
+
+#[test]
+fn ten_minutes_with_all_disks_slow_cause_no_change_of_leader() {
+    for sync_time in [(100, 300), (1000, 2000), (3000, 3100)] {
+        let mut cluster = Cluster::start(3, LIMIT);
+        let term = cluster.term();
+        cluster.nodes.iter_mut().for_each(|node| node.sync_time = sync_time);
+        cluster.load(&[0, 1], 250, 600 * SECOND);
+        cluster.nodes.iter_mut().for_each(|node| node.sync_time = (1, 2));
+        cluster.load(&[0, 1], 250, 10 * SECOND);
+        cluster.assert_answered_within(7 * SECOND);
+        assert_eq!((cluster.term(), cluster.transfers.len()), (term, 0), "{sync_time:?}");
+    }
+}
+
+#[test]
+fn a_stalled_leader_stays_if_the_quorum_needs_it() {
+    let mut cluster = Cluster::start(3, LIMIT);
+    cluster.nodes[2].is_partitioned = true;
+    cluster.stall(0, 5 * SECOND);
+    cluster.load(&[0], 100, 4 * SECOND);
+    assert_eq!(
+        (cluster.writes.len(), cluster.transfers.len()),
+        (40, 0),
+        "nothing is answered without a quorum"
+    );
+    assert!(!cluster.nodes[0].member.has_stalled());
+}
+
+#[test]
+fn a_stalled_leader_skips_a_member_that_is_down() {
+    let mut cluster = Cluster::start(5, LIMIT);
+    cluster.nodes[4].member.set_leader_priority(9);
+    cluster.idle(SECOND);
+    cluster.nodes[4].is_partitioned = true;
+    cluster.stall(0, 10 * SECOND);
+    cluster.load(&[0], 10, 4 * SECOND);
+    cluster.assert_answered_within(FAST);
+    assert_eq!(cluster.transfers, [TransferReason::SlowDisk]);
+}
+
+#[test]
+fn at_the_limit_a_member_takes_no_more_entries_and_reports_the_stall() {
+    const SMALL_LIMIT: u64 = 100_000;
+    for stalled in [0, 1] {
+        let mut cluster = Cluster::start(3, SMALL_LIMIT);
+        cluster.value_bytes = 1000;
+        cluster.stall(stalled, 5 * SECOND);
+        cluster.load(&[2], 20, 4 * SECOND);
+        cluster.assert_answered_within(FAST);
+        let member = &cluster.nodes[stalled].member;
+        assert!(member.has_stalled() && !member.leadership().is_leader);
+        assert!(
+            (SMALL_LIMIT..SMALL_LIMIT * 5 / 4).contains(&member.unsynced_bytes()),
+            "{}",
+            member.unsynced_bytes()
+        );
+        assert!(member.progress().log.1 - member.durable_index() < 100);
+        cluster.assert_converges();
+    }
+}
+
+#[test]
+fn a_membership_change_waits_for_the_local_disk() {
+    let mut cluster = Cluster::start(3, LIMIT);
+    cluster.stall(1, 3 * SECOND);
+    cluster.load(&[1], 10, 100);
+    cluster.assert_answered_within(FAST);
+    let applied = cluster.nodes[1].applied;
+    let change = cluster.proposal(ConfChange::default().encode_to_vec());
+    cluster.input(0, Input::ProposeConfChange(change));
+    cluster.load(&[0], 10, SECOND);
+    assert_eq!((cluster.nodes[1].applied, cluster.nodes[1].member.has_stalled()), (applied, true));
+    cluster.assert_converges();
+}
+
+#[test]
+fn leadership_moves_to_the_highest_priority_and_stays_there() {
+    let mut cluster = Cluster::start(3, LIMIT);
+    cluster.nodes[1].member.set_leader_priority(3);
+    cluster.nodes[2].member.set_leader_priority(2);
+    cluster.load(&[0, 1, 2], 20, 30 * SECOND);
+    cluster.assert_answered_within(FAST);
+    assert_eq!((cluster.leader(), &cluster.transfers[..]), (Some(1), &[TransferReason::Priority][..]));
+}
+
+#[test]
+fn a_member_with_priority_zero_leads_only_if_no_other_can() {
+    let mut cluster = Cluster::start(3, LIMIT);
+    cluster.nodes[0].member.set_leader_priority(0);
+    cluster.nodes[1].member.set_leader_priority(0);
+    cluster.nodes[2].is_partitioned = true;
+    cluster.idle(20 * SECOND);
+    assert_eq!((cluster.leader(), cluster.transfers.len()), (Some(0), 0));
+    cluster.nodes[2].is_partitioned = false;
+    cluster.idle(10 * SECOND);
+    assert_eq!(cluster.leader(), Some(2));
+}
+
+#[test]
+fn slowness_overrides_priority() {
+    let mut cluster = Cluster::start(3, LIMIT);
+    cluster.nodes[0].member.set_leader_priority(5);
+    cluster.nodes[0].sync_time = (70, 80);
+    cluster.load(&[1], 50, 60 * SECOND);
+    assert_eq!(cluster.transfers, [TransferReason::SlowDisk]);
+    cluster.stall(0, 600 * SECOND);
+    cluster.load(&[1], SECOND, 599 * SECOND);
+    assert_eq!(cluster.transfers.len(), 1, "a member that lags is not preferred");
+    cluster.nodes[0].sync_time = (1, 2);
+    cluster.idle(10 * SECOND);
+    assert_eq!(cluster.leader(), Some(0));
+}
+
+#[test]
+fn failed_transfers_back_off() {
+    let mut cluster = Cluster::start(3, LIMIT);
+    cluster.nodes[1].member.set_leader_priority(2);
+    for _ in 0..120 * SECOND {
+        cluster.network.retain(|message| message.r#type() != MessageType::MsgTimeoutNow);
+        cluster.step();
+    }
+    assert_eq!((cluster.nodes[0].member.leadership().leader, cluster.transfers.len()), (MemberId(1), 5));
+}
