@@ -41,23 +41,26 @@ pub async fn slow_disk(stage: &Stage) -> anyhow::Result<()> {
     stage.act(format!("disk {} 0s", name(follower))).await?;
     stage.next("Next, we slow down the leader's disk instead.").await;
     stage.act(format!("disk {} 1s", name(leader))).await?;
-    let two = timed_write(stage, leader).await?;
-    ensure!(two >= SLOW_SYNC, "a write took only {two:?} although the leader has a slow disk");
+    let two = quick_write(stage, leader).await?;
     stage.seen(format!(
-        "A write takes {} ms, because the leader responds only after its own fsync.",
+        "A write takes {} ms, because the two followers form a quorum. The leader responds before its own fsync.",
         two.as_millis()
     ));
     stage.say(
-        "An upstream etcd leader may even lose leadership, because it sends no heartbeats while it waits for its disk. \
-         Elections on a healthy network often indicate a slow disk.",
+        "If the disk stays slow while writes continue, the leader transfers leadership. An upstream etcd leader makes every \
+         write wait for its disk, and may lose leadership because it sends no heartbeats meanwhile.",
     );
-    stage.next("Next comes the quick fix: transfer leadership to another member.").await;
-    stage.act(format!("lead {}", name(follower))).await?;
-    let three = quick_write(stage, follower).await?;
+    stage.next("Next, we slow down the follower's disk as well.").await;
+    stage.act(format!("disk {} 1s", name(follower))).await?;
+    let three = timed_write(stage, leader).await?;
+    ensure!(three >= SLOW_SYNC, "a write took only {three:?} although two disks are slow");
     stage.seen(format!(
-        "A write takes {} ms again, because the member with the slow disk is now a follower, and the other two form a quorum.",
+        "A write takes {} ms, because every quorum now includes a slow disk.",
         three.as_millis()
     ));
+    for member in [leader, follower] {
+        stage.act(format!("disk {} 0s", name(member))).await?;
+    }
     Ok(())
 }
 
