@@ -43,6 +43,12 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.job }}: member {{ $labels.server_id }} holds different data from a quorum of members; replace it"
+      - alert: EtcdDiskStalled
+        expr: retcd_wal_unsynced_bytes{job=~".*etcd.*"} > 0 and increase(etcd_disk_wal_fsync_duration_seconds_count{job=~".*etcd.*"}[2m]) == 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }}: no WAL fsync has completed for 2 minutes; the cluster tolerates one failure less"
 
   - name: etcd-latency
     rules:

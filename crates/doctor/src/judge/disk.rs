@@ -281,8 +281,22 @@ fn counters(samples: &Samples) -> Vec<Finding> {
                 .measured(measured, format!("fewer than {SLOW_ENTRIES:.0}")),
         );
     }
+    found.extend(stalled(samples));
     found.extend(waiting(samples));
     found
+}
+
+/// Reports an fsync that has not returned. The latency histogram does not show it yet, and a retcd member keeps serving.
+fn stalled(samples: &Samples) -> Option<Finding> {
+    let name = "retcd_wal_unsynced_bytes";
+    let bytes = samples.first.value(name)?.min(samples.value(name)?);
+    let syncs = samples.grown("etcd_disk_wal_fsync_duration_seconds_count")?;
+    (bytes > 0.0 && syncs == 0.0 && samples.seconds > SYNC_ALERT).then(|| {
+        let text = "the WAL is stalled: committed entries are waiting, and no fsync completes";
+        let measured = format!("no fsync in {}", super::leader::span(samples.seconds));
+        let next = "etcdctl doctor --host # on the member's machine";
+        Finding::new("slow-sync", Level::Error, text, next).measured(measured, milliseconds(SYNC_ALERT))
+    })
 }
 
 fn waiting(samples: &Samples) -> Option<Finding> {
