@@ -432,9 +432,8 @@ const EXAMPLES: &[(&str, Change)] = &[
         o.counts(0, &first, &(histogram(name, 200, 50) + changes + " 5\n"));
     }),
     ("slow-sync", |o| {
-        let page =
-            histogram("etcd_disk_wal_fsync_duration_seconds", 100, 0) + "retcd_wal_unsynced_bytes 4096\n";
-        o.counts(0, &page, &page);
+        let page = "etcd_disk_wal_fsync_duration_seconds_count 100\nretcd_wal_unsynced_bytes 4096\n";
+        o.counts(0, page, page);
     }),
     ("slow-commit", |o| {
         let name = "etcd_disk_backend_commit_duration_seconds";
