@@ -132,7 +132,7 @@ fn at_the_limit_a_member_refuses_requests_until_its_disk_responds() -> anyhow::R
 }
 
 #[test]
-fn a_shutdown_during_a_stall_waits_for_the_disk_and_keeps_everything() -> anyhow::Result<()> {
+fn a_shutdown_during_a_stall_ends_when_the_disk_responds() -> anyhow::Result<()> {
     let mut cluster = start(&[&subject(); 3], &["--snapshot-count=5"])?;
     stall(&cluster, 1)?;
     (0..20).try_for_each(|number| write(&cluster.members[STALLED], &format!("during/{number}"), "value"))?;
