@@ -54,6 +54,12 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} has repaired damage to its files; check its disk"
+      - alert: EtcdDiskStalled
+        expr: retcd_wal_unsynced_bytes{job=~".*etcd.*"} > 0 and increase(etcd_disk_wal_fsync_duration_seconds_count{job=~".*etcd.*"}[2m]) == 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }}: no WAL fsync has completed for 2 minutes; the cluster tolerates one failure less"
 
   - name: etcd-latency
     rules:

@@ -8,6 +8,7 @@ use std::sync::atomic::Ordering::Acquire;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+use backend::Backend;
 use crossbeam_channel::{Receiver as Requests, RecvTimeoutError, bounded};
 use member::Persist;
 use member::log::{Round, Step, WalPlanner};
@@ -38,6 +39,9 @@ pub enum LogWork {
     Snapshot(Snapshot),
     /// Closes the open segment, and reports the name of the new one.
     StartSegment(tokio::sync::oneshot::Sender<wal::SegmentName>),
+    /// The Raft thread has exited. Every entry that it passed to the apply thread is in an earlier write, so the database
+    /// no longer has to wait once those writes are durable.
+    RaftStopped,
     /// Finishes the queued work and stops the thread.
     Stop,
 }
@@ -115,6 +119,8 @@ pub struct LogThread {
     pub snap_dir: PathBuf,
     /// Turns each WAL write or snapshot into an ordered list of steps for this thread to perform.
     pub rules: WalPlanner,
+    /// The database, whose commits wait for the WAL.
+    pub backend: Backend,
     /// The state shared by all threads of the member.
     pub common: Common,
 }
@@ -129,6 +135,7 @@ impl LogThread {
     pub fn run(mut self) {
         if let Err(error) = self.run_inner() {
             self.common.fatal.fail(&error);
+            self.backend.stop_waiting_for_wal();
         }
     }
 
@@ -140,6 +147,10 @@ impl LogThread {
                 LogWork::StartSegment(answer) => {
                     // The requester may have stopped waiting.
                     let _ = answer.send(self.log.lock().wal.start_segment()?);
+                    continue;
+                }
+                LogWork::RaftStopped => {
+                    self.backend.set_durable_index(u64::MAX);
                     continue;
                 }
                 LogWork::Snapshot(snapshot) => self.rules.save(snapshot),

@@ -89,11 +89,14 @@ families! {
         proxy_events_coalescing "etcd_grpc_proxy_events_coalescing_total" "Number of events that the gRPC proxy has delivered to watchers that share one upstream watch.";
         apply_batch_entries "retcd_apply_batch_entries_total" "Number of Raft log entries that this member has applied since it started. Divide by retcd_apply_batch_duration_seconds_count for the average number of entries per batch.";
         early_elections "retcd_early_elections_total" "Number of times that this member stopped following the leader without waiting for the election timeout, because the leader's connections closed and new ones were refused (see --fast-failover). It also counts cases in which the other members kept the leader.";
+        slow_disk_transfers "retcd_slow_disk_leader_transfers_total" "Number of leadership transfers that this member has started because its WAL was stalled or lastingly slower than the quorum.";
         space_recovery_compactions "retcd_space_recovery_compactions_total" "Number of automatic compactions that this member has started because the data in use was close to the backend quota (see --space-recovery).";
         self_repairs "retcd_self_repairs_total" "Number of times that this member has repaired its database or its WAL automatically (see --self-repair). The count is stored in the data directory, so it continues across restarts.";
         quota_changes_refused "retcd_quota_changes_refused_total" "Number of times that this member refused to lower its backend quota after quota-backend-bytes was changed in its configuration file. A lower quota is refused if the data in use would exceed it.";
     }
     gauges {
+        wal_unsynced_bytes "retcd_wal_unsynced_bytes" "Size in bytes of the committed Raft entries that are not yet durable in this member's WAL. It is limited by --max-unsynced-bytes. A value that keeps growing means that the disk is stalled.";
+        wal_stalled "retcd_wal_stalled" "1 while this member refuses requests because its WAL is stalled and it cannot apply further entries, otherwise 0.";
         space_recovery_blocked "retcd_space_recovery_blocked" "1 while the data in use is close to the backend quota and automatic compaction is blocked, otherwise 0. Compaction is blocked if, for example, a member has --space-recovery=off or the members have different quotas. The server log gives the cause.";
         db_damaged_pages "retcd_backend_damaged_pages" "Number of damaged pages that this member has found in its current database file, up to 100. The server log lists them.";
         quarantined "retcd_member_quarantined" "1 while this member serves no data because its database is damaged or differs from those of a quorum, otherwise 0.";
