@@ -22,7 +22,7 @@ use proto::retcdpb::{
 use types::{ClusterId, CompatVersion, LeaseId, MemberId, Version};
 
 use crate::error::Error;
-use crate::grpc::{Stages, Status};
+use crate::grpc::{Budget, Stages, Status};
 use crate::services::Passwords;
 use crate::top::Accounting;
 
@@ -147,6 +147,11 @@ pub trait Member: Send + Sync + 'static {
 
     /// Returns the accounting state behind `etcdctl top`. Without it, calls are not counted.
     fn accounting(&self) -> Option<&Arc<Accounting>> {
+        None
+    }
+
+    /// Returns the budget for large requests and responses, if the member has a memory limit.
+    fn budget(&self) -> Option<&Arc<Budget>> {
         None
     }
 

@@ -1,5 +1,6 @@
 //! Tests the JSON gateway on an in-memory member: calls, limits, streams, WebSocket, and disabling the gateway.
 
+mod budget;
 mod support {
     pub mod client;
     pub mod member;

@@ -53,7 +53,9 @@ pub use outcome::{Applied, ApplyError, FatalApplyError, FollowUp, Reply};
 pub use peek::write_of;
 pub use quota::Quota;
 pub use shared::{Auth, Shared};
-pub use txn::{ReadTxnError, is_read_only, is_serializable, read as read_txn};
+pub use txn::{
+    ReadTxnError, is_read_only, is_serializable, read as read_txn, read_within as read_txn_within,
+};
 
 /// The settings of an [`Applier`].
 #[derive(Clone, Debug)]

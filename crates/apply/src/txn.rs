@@ -300,9 +300,22 @@ pub fn read(
     txn: &pb::TxnRequest,
     compat: CompatVersion,
 ) -> Result<pb::TxnResponse, ReadTxnError> {
+    read_within(store, txn, compat, range::MOST_BYTES)
+}
+
+/// Like [`read`], with a lower limit on the size of the key-value pairs in the response.
+///
+/// # Errors
+/// As for [`read`]. A larger response fails with [`ReadError::TooLong`].
+pub fn read_within(
+    store: &Store,
+    txn: &pb::TxnRequest,
+    compat: CompatVersion,
+    most_bytes: usize,
+) -> Result<pb::TxnResponse, ReadTxnError> {
     for _ in 0..MAX_ATTEMPTS {
         let revision = store.current_revision();
-        let outcome = read_at(store, revision, txn, compat);
+        let outcome = read_at(store, revision, txn, compat, most_bytes);
         // If `revision` was compacted during the read, the result may lack keys. Retry in that case.
         if store.compacted_revision() <= revision {
             return outcome;
@@ -316,8 +329,9 @@ fn read_at(
     revision: i64,
     txn: &pb::TxnRequest,
     compat: CompatVersion,
+    most_bytes: usize,
 ) -> Result<pb::TxnResponse, ReadTxnError> {
-    let mut view = Pinned { store, revision, compat, most_bytes: range::MOST_BYTES };
+    let mut view = Pinned { store, revision, compat, most_bytes };
     let mut run = || {
         let path = choose_path(&view, txn)?;
         check(&view, None, txn, &path)?;

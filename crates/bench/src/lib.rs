@@ -16,8 +16,10 @@
 //! This crate deliberately knows nothing about retcd's internals. It drives every server through its client URL and
 //! observes it through `/proc`.
 
+pub mod cgroup;
 pub mod compare;
 pub mod echo;
+pub mod heavy;
 pub mod load;
 pub mod logins;
 pub mod process;

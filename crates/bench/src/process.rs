@@ -15,6 +15,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 use tokio::task::LocalSet;
 
+use crate::cgroup::Cgroup;
 use crate::wire::{Channel, Method};
 
 /// Kernel clock ticks per second in `/proc/<pid>/stat`. The Linux user-space ABI fixes this at 100.
@@ -74,6 +75,13 @@ pub struct ServerPlan {
     pub cores: Cores,
 }
 
+impl ServerPlan {
+    /// Returns the `host:port` that serves the JSON gateway.
+    pub fn http_authority(&self) -> String {
+        format!("127.0.0.1:{}", self.http_port.unwrap_or(self.client_port))
+    }
+}
+
 /// A running server, which is killed on drop.
 pub struct Server {
     child: Child,
@@ -87,6 +95,15 @@ pub struct Server {
 impl Server {
     /// Starts a member without waiting for it; see [`wait_serving`].
     pub fn start(plan: &ServerPlan) -> anyhow::Result<Self> {
+        Self::spawn(plan, Command::new(&plan.program))
+    }
+
+    /// Like [`Server::start`], in a cgroup. Drop the server before the group.
+    pub fn start_in(plan: &ServerPlan, group: &Cgroup) -> anyhow::Result<Self> {
+        Self::spawn(plan, group.command(&plan.program))
+    }
+
+    fn spawn(plan: &ServerPlan, mut command: Command) -> anyhow::Result<Self> {
         for port in [plan.client_port, plan.peer_port].into_iter().chain(plan.http_port) {
             // Check that the port is free. Otherwise the benchmark would measure whichever server already listens on
             // it.
@@ -101,7 +118,6 @@ impl Server {
             true => format!("{}={peer_url}", plan.name),
             false => plan.initial_cluster.clone(),
         };
-        let mut command = Command::new(&plan.program);
         command
             .args(["--name", &plan.name, "--log-level", "warn", "--data-dir"])
             .arg(&plan.data_dir)

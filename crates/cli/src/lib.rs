@@ -21,7 +21,10 @@ pub mod parse;
 pub mod print;
 pub mod progress;
 pub mod signals;
-pub mod size;
+/// Sizes as people type them.
+pub mod size {
+    pub use gotext::Size;
+}
 pub mod spec;
 pub mod stderr;
 pub mod terminal;

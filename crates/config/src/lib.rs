@@ -189,6 +189,8 @@ pub struct Config {
     pub backend_freelist_type: String,
     /// The size at which the NOSPACE alarm is raised. 0 means 2 GiB, and a negative value disables the quota.
     pub quota_backend_bytes: i64,
+    /// The memory from which the member sizes its buffers: `auto`, `off`, or a size such as `512MiB`.
+    pub memory_limit: String,
     /// Whether the member recovers database space automatically: `auto`, `on` or `off`.
     pub space_recovery: String,
     /// The maximum number of operations in one branch of a transaction.
@@ -368,6 +370,7 @@ impl Default for Config {
             backend_batch_limit: 0,
             backend_freelist_type: String::new(),
             quota_backend_bytes: 0,
+            memory_limit: "auto".to_owned(),
             space_recovery: "auto".to_owned(),
             max_txn_ops: 128,
             max_request_bytes: 1_572_864,

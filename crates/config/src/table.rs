@@ -165,7 +165,8 @@ const fn row(
 }
 
 /// The flags outside [`Section::Backup`] that etcd does not have.
-const RETCD_ONLY: [&str; 5] = ["auth-recovery", "compat-version", "fast-failover", "join", "space-recovery"];
+const RETCD_ONLY: [&str; 6] =
+    ["auth-recovery", "compat-version", "fast-failover", "join", "memory-limit", "space-recovery"];
 
 /// The sentence that marks a retcd extension in the help text and the manual page.
 pub const RETCD_ONLY_NOTE: &str = "This flag is a retcd extension; etcd does not have it.";
@@ -350,6 +351,10 @@ pub static SETTINGS: &[Setting] = &[
     row(Section::Member, "max-wals", File::Same, Slot::Uint(at!(max_wals)), None, "Number of WAL files to keep; 0 keeps all."),
     row(Section::Member, "memory-mlock", File::Same, Slot::Bool(at!(memory_mlock)), None, "Lock the database in memory so that it is never paged out."),
     row(Section::Member, "quota-backend-bytes", File::Same, Slot::Int64(at!(quota_backend_bytes)), None, "Size of the data in bytes at which the NOSPACE alarm is raised and writes are refused. 0 means 2 GiB, and a negative value disables the quota."),
+    row(Section::Member, "memory-limit", File::Same, Slot::Text(at!(memory_limit)), None,
+        "Memory from which the member sizes its buffers, and beyond which large requests wait: a size such as 512MiB, \
+         a share of the cgroup's limit such as 50%, auto or off. With auto, it is the lower of the cgroup's limit and \
+         the environment variable GOMEMLIMIT, and there is no limit if neither is set."),
     row(Section::Member, "space-recovery", File::Same, Slot::Choice(at!(space_recovery), &["auto", "on", "off"]), None,
         "Automatic recovery of database space: auto, on or off. With on, the member shrinks its database file, \
          compacts history when the data approaches the quota, and disarms the NOSPACE alarm when there is free \

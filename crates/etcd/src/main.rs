@@ -15,12 +15,12 @@
 //! Source: behaviour of etcd 3.7.1 `server/etcdmain`.
 
 mod greeting;
+mod purge;
 mod signals;
 
 use std::path::Path;
 use std::process::exit;
 use std::sync::mpsc;
-use std::time::Duration;
 
 use etcd::proxies;
 use server::config::startup::{self, DataDirError, DirKind};
@@ -61,9 +61,9 @@ fn main() {
     let signals = Signals::catch(events.clone());
     check_architecture();
     disable_huge_pages();
-    purge_memory_in_background();
     server::profile::set_allocator(allocator_statistics);
     let (config, is_interactive) = configure(&words);
+    purge::start(server::memory::Limit::of(&config).shares().map(|shares| shares.limit_bytes()));
     let (stop, greeting) = start(config, events);
     signals.member_serves();
     systemd::notify_ready();
@@ -94,40 +94,6 @@ fn main() {
 fn disable_huge_pages() {
     // The member also works if the kernel refuses this.
     env::platform::disable_huge_pages();
-}
-
-/// Returns freed memory to the kernel every ten seconds, on a background thread. Batches, log entries and responses are
-/// allocated and freed constantly, so returning their memory sooner only causes page faults.
-///
-/// By default the allocator returns memory after one second, all at once, on whichever thread happens to notice. After
-/// large reads that takes 10 to 15 ms, which would delay puts.
-fn purge_memory_in_background() {
-    /// `mi_option_purge_delay` in mimalloc's header, in milliseconds.
-    const PURGE_DELAY: libmimalloc_sys::mi_option_t = 15;
-    /// A purge delay of twenty days. It is so long that mimalloc in practice never returns memory to the kernel on
-    /// its own, which leaves that work to the background thread.
-    const NEVER_MILLIS: std::ffi::c_long = 20 * 24 * 3600 * 1000;
-    const PURGE_INTERVAL: Duration = Duration::from_secs(10);
-    /// Added to the nice value of the background thread.
-    const NICENESS: i32 = 10;
-    if std::env::var_os("MIMALLOC_PURGE_DELAY").is_some() {
-        return;
-    }
-    let purge = || {
-        env::platform::lower_thread_priority(NICENESS);
-        // SAFETY: `mi_thread_init` may be called at any time. The call is needed because `mi_collect` does nothing on a
-        // thread that has never allocated.
-        unsafe { libmimalloc_sys::mi_thread_init() }
-        loop {
-            std::thread::sleep(PURGE_INTERVAL);
-            // SAFETY: this may be called at any time, from any thread.
-            unsafe { libmimalloc_sys::mi_collect(true) }
-        }
-    };
-    if std::thread::Builder::new().name("memory".to_owned()).spawn(purge).is_ok() {
-        // SAFETY: options may be set at any time, and an unknown option number is ignored.
-        unsafe { libmimalloc_sys::mi_option_set_default(PURGE_DELAY, NEVER_MILLIS) }
-    }
 }
 
 /// Returns the allocator's memory statistics.

@@ -10,6 +10,7 @@
 //! transcoded to protobuf is unchanged by a further round trip through JSON.
 
 use gateway::Form;
+use gateway::answer::Generation;
 use gateway::routes::{self, Route};
 use gateway::values::Values;
 
@@ -34,6 +35,17 @@ pub fn run(data: &[u8]) {
     // Also pass the raw body, without splitting it into JSON values first. Any result is acceptable except a panic.
     let _ = gateway::decode(route.request, body);
     let _ = gateway::encode(route.response, body, Form::Line, &mut Vec::new());
+    convert_in_pieces(route, body, piece);
+}
+
+/// If `wire` can be converted as a response in pieces, the result is the same as for the whole.
+fn convert_in_pieces(route: &Route, wire: &[u8], piece: usize) {
+    let Some(mut streaming) = Generation::Second.streaming(route.response, wire.len()) else { return };
+    let mut json = Vec::new();
+    if wire.chunks(piece).all(|part| streaming.push(part, &mut json).is_ok()) && streaming.is_complete() {
+        // The two may differ in which invalid input they accept.
+        assert!(Generation::Second.message(route.response, wire).ok().is_none_or(|whole| whole == json));
+    }
 }
 
 fn split_values(body: &[u8], piece: usize) -> (Vec<Vec<u8>>, Option<String>) {

@@ -8,6 +8,7 @@
 
 use crate::encode::{Form, write_string};
 use crate::schema::MessageId;
+use crate::streaming::Streaming;
 use crate::{DecodeError, EncodeError, decode, encode, older};
 
 /// Which version of etcd's JSON gateway to emulate.
@@ -90,13 +91,22 @@ impl Generation {
 
     /// Converts a protobuf message to the body of a unary response.
     pub fn message(self, id: MessageId, wire: &[u8]) -> Result<Vec<u8>, EncodeError> {
-        let form = match self {
+        let mut json = Vec::new();
+        encode(id, wire, self.unary_form(), &mut json)?;
+        Ok(json)
+    }
+
+    /// Like [`Generation::message`], for a message of `len` bytes that arrives in pieces. Returns `None` if messages of
+    /// this type can only be converted as a whole.
+    pub fn streaming(self, id: MessageId, len: usize) -> Option<Streaming> {
+        Streaming::new(id, len, self.unary_form())
+    }
+
+    fn unary_form(self) -> Form {
+        match self {
             Self::First => Form::Line,
             Self::Second => Form::Plain,
-        };
-        let mut json = Vec::new();
-        encode(id, wire, form, &mut json)?;
-        Ok(json)
+        }
     }
 
     /// Converts a protobuf message to one line of a streamed response.

@@ -13,7 +13,7 @@ use crate::schema::{Field, Kind, MessageId, SCHEMA};
 
 /// The maximum nesting depth of messages. A request that is nested more deeply is rejected on arrival, so it never
 /// reaches this encoder.
-const MAX_DEPTH: usize = 200;
+pub(crate) const MAX_DEPTH: usize = 200;
 
 /// Selects the string escaping and the field names of the output.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,7 +39,7 @@ pub fn encode(message: MessageId, wire: &[u8], form: Form, json: &mut Vec<u8>) -
 
 /// A field value in the protobuf encoding.
 #[derive(Clone, Copy, Debug)]
-enum Value<'a> {
+pub(crate) enum Value<'a> {
     Number(u64),
     Bytes(&'a [u8]),
 }
@@ -99,7 +99,7 @@ fn encode_message(id: MessageId, wire: &[u8], form: Form, json: &mut Vec<u8>, de
 }
 
 /// Reads the next field number and value. Fixed-width values are skipped, because no API message uses them.
-fn read_value<'a>(rest: &mut &'a [u8]) -> Option<(u32, Option<Value<'a>>)> {
+pub(crate) fn read_value<'a>(rest: &mut &'a [u8]) -> Option<(u32, Option<Value<'a>>)> {
     let (number, wire_type) = decode_key(rest).ok()?;
     let value = match wire_type {
         WireType::Varint => Some(Value::Number(decode_varint(rest).ok()?)),
@@ -114,18 +114,24 @@ fn read_value<'a>(rest: &mut &'a [u8]) -> Option<(u32, Option<Value<'a>>)> {
     Some((number, value))
 }
 
-fn is_packed(field: &Field) -> bool {
+pub(crate) fn is_packed(field: &Field) -> bool {
     field.repeated && !matches!(field.kind, Kind::String | Kind::Bytes | Kind::Message(_))
 }
 
-fn is_default(field: &Field, value: Value<'_>) -> bool {
+pub(crate) fn is_default(field: &Field, value: Value<'_>) -> bool {
     match value {
         Value::Number(number) => number == 0,
         Value::Bytes(bytes) => bytes.is_empty() && !matches!(field.kind, Kind::Message(_)),
     }
 }
 
-fn encode_value(kind: Kind, value: Value<'_>, form: Form, json: &mut Vec<u8>, depth: usize) -> Option<()> {
+pub(crate) fn encode_value(
+    kind: Kind,
+    value: Value<'_>,
+    form: Form,
+    json: &mut Vec<u8>,
+    depth: usize,
+) -> Option<()> {
     match (kind, value) {
         (Kind::Bool, Value::Number(number)) => {
             json.extend_from_slice(if number == 0 { b"false" } else { b"true" });
@@ -160,12 +166,16 @@ fn write_quoted(number: impl std::fmt::Display, json: &mut Vec<u8>) {
 
 fn write_base64(bytes: &[u8], json: &mut Vec<u8>) {
     json.push(b'"');
+    append_base64(bytes, json);
+    json.push(b'"');
+}
+
+pub(crate) fn append_base64(bytes: &[u8], json: &mut Vec<u8>) {
     let start = json.len();
     json.resize(start + bytes.len().div_ceil(3) * 4, 0);
     let written =
         STANDARD.encode_slice(bytes, &mut json[start..]).expect("the buffer was sized for the encoded data");
     json.truncate(start + written);
-    json.push(b'"');
 }
 
 /// Appends a JSON string.

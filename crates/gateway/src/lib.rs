@@ -3,6 +3,7 @@
 //! - [`routes`] maps HTTP paths to gRPC methods.
 //! - [`values`] splits a request body, which may arrive in pieces, into JSON values.
 //! - [`decode`](fn@decode) and [`encode`](fn@encode) convert between JSON and the protobuf encoding.
+//! - [`streaming`] converts a large response to JSON piece by piece.
 //! - [`answer`] formats responses, errors and stream lines, and maps gRPC codes to HTTP statuses.
 //! - [`websocket`] reads and writes WebSocket frames.
 //!
@@ -25,6 +26,7 @@ mod number;
 pub mod older;
 pub mod routes;
 pub mod schema;
+pub mod streaming;
 mod text;
 pub mod values;
 pub mod websocket;

@@ -56,6 +56,12 @@ impl Values {
         }
         while let Some(&byte) = self.buffer.get(self.scanned) {
             match self.scanner.step(byte)? {
+                Step::Continues if self.scanner.state == State::InString => {
+                    // Most of a large body is the text of strings, which needs no step of the scanner per byte.
+                    let text = &self.buffer[self.scanned + 1..];
+                    let end = text.iter().position(|byte| matches!(byte, b'"' | b'\\' | 0..0x20));
+                    self.scanned += 1 + end.unwrap_or(text.len());
+                }
                 Step::Continues => self.scanned += 1,
                 Step::EndsHere => {
                     self.scanned += 1;

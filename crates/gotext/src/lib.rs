@@ -4,7 +4,8 @@
 //! Inputs such as `0x10`, `1_000`, `T`, `1m30s` and `"\u00ad"` must mean the same in retcd, and parse errors must have
 //! the same text. The expected values in the tests were printed by Go 1.26.
 //!
-//! URLs and protocol-specific formats are not handled here.
+//! [`Size`] also accepts more than Go does, for the settings that only retcd has. URLs and protocol-specific formats
+//! are not handled here.
 //!
 //! **Source**: Go's `strconv`, `time` and `encoding/json`; `google.golang.org/protobuf`; `go.uber.org/zap`;
 //! `github.com/dustin/go-humanize` 1.0.
@@ -16,9 +17,11 @@ mod json;
 mod number;
 mod quoted;
 mod size;
+mod typed_size;
 
 pub use duration::GoDuration;
 pub use json::{Escapes, json_string, log_string, write_json_string};
 pub use number::{NumberFault, boolean, float, int, parse_bool, parse_int, parse_uint, uint};
 pub use quoted::{is_printable, quote, quote_list, unquote_front};
 pub use size::size;
+pub use typed_size::Size;

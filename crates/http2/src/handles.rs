@@ -55,6 +55,11 @@ impl Body {
         poll_fn(|cx| self.poll_data(cx)).await
     }
 
+    /// Lets the peer send `bytes` more at once, even if that exceeds the configured window of a stream.
+    pub fn widen_window(&mut self, bytes: usize) {
+        self.0.core.borrow_mut().widen_window(self.0.key, bytes);
+    }
+
     /// Discards all unread data and all data that arrives later. The flow-control window is still replenished, and the
     /// end of the stream is still reported.
     pub fn discard_data(&mut self) {

@@ -465,6 +465,16 @@ impl Member {
         Progress { commit: self.consensus.hard_state().commit, applied: self.applied, log }
     }
 
+    /// Returns the size in memory of the entries that are not applied yet. It takes time linear in their number.
+    pub fn unapplied_bytes(&self) -> u64 {
+        self.window.bytes_after(self.applied)
+    }
+
+    /// Returns whether entries are being written to the WAL or applied. That work ends without any further message.
+    pub fn has_local_work(&self) -> bool {
+        self.pending_persist.is_some() || self.applied < self.consensus.hard_state().commit
+    }
+
     pub fn leadership(&self) -> Leadership {
         self.leadership
     }

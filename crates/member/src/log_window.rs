@@ -12,6 +12,8 @@
 //!
 //! For a follower that is catching up, the byte limit grows by [`CATCH_UP_FACTOR`], up to [`MAX_WINDOW_BYTES`], and the
 //! number of entries is not limited. A follower that needs more than that would never catch up.
+//!
+//! A member with a memory limit lowers both byte limits with [`LogWindow::limited_to`].
 
 use std::collections::VecDeque;
 
@@ -35,6 +37,9 @@ pub struct LogWindow {
     catch_up_entries: u64,
     step_entries: u64,
     max_bytes: u64,
+    /// Upper bounds from the member's memory limit: in normal operation, and while a follower catches up.
+    budget_bytes: u64,
+    catch_up_budget_bytes: u64,
     has_followers: bool,
     /// The size in bytes of each entry, starting at index `first`.
     sizes: VecDeque<u32>,
@@ -47,9 +52,34 @@ impl LogWindow {
     /// (`--snapshot-catchup-entries`), or fewer if they exceed the byte limit. As long as the byte limit is not
     /// exceeded, compaction waits until at least `step_entries` entries can be discarded at once.
     pub fn new(catch_up_entries: u64, step_entries: u64) -> Self {
-        let max_bytes = MIN_WINDOW_BYTES;
-        let sizes = VecDeque::new();
-        Self { catch_up_entries, step_entries, max_bytes, has_followers: true, sizes, first: 0, bytes: 0 }
+        Self {
+            catch_up_entries,
+            step_entries,
+            max_bytes: MIN_WINDOW_BYTES,
+            budget_bytes: MAX_WINDOW_BYTES,
+            catch_up_budget_bytes: MAX_WINDOW_BYTES,
+            has_followers: true,
+            sizes: VecDeque::new(),
+            first: 0,
+            bytes: 0,
+        }
+    }
+
+    /// Lowers the byte limit to at most `bytes`, or to `catch_up_bytes` while a follower catches up.
+    #[must_use]
+    pub fn limited_to(self, bytes: u64, catch_up_bytes: u64) -> Self {
+        Self {
+            max_bytes: self.max_bytes.min(bytes),
+            budget_bytes: bytes,
+            catch_up_budget_bytes: catch_up_bytes.min(MAX_WINDOW_BYTES),
+            ..self
+        }
+    }
+
+    /// Returns the size of the entries after `index`.
+    pub(crate) fn bytes_after(&self, index: u64) -> u64 {
+        let count = (self.first + self.sizes.len() as u64).saturating_sub(index + 1);
+        self.sizes.iter().rev().take(count as usize).map(|size| u64::from(*size)).sum()
     }
 
     /// Sets whether there are other members that could need applied entries.
@@ -59,7 +89,7 @@ impl LogWindow {
 
     /// Sets the current size of a snapshot, which determines the byte limit. Pass 0 if there are no followers.
     pub fn set_snapshot_bytes(&mut self, bytes: u64) {
-        self.max_bytes = bytes.clamp(MIN_WINDOW_BYTES, MAX_WINDOW_BYTES);
+        self.max_bytes = bytes.clamp(MIN_WINDOW_BYTES, MAX_WINDOW_BYTES).min(self.budget_bytes);
     }
 
     /// Returns the index that lies `--snapshot-catchup-entries` entries before `applied`. The entries after it are
@@ -108,7 +138,7 @@ impl LogWindow {
         while self.first <= applied {
             let must_go = match self.first <= passed {
                 true => self.first <= last_gone || self.bytes > self.max_bytes,
-                false => self.bytes > (self.max_bytes * CATCH_UP_FACTOR).min(MAX_WINDOW_BYTES),
+                false => self.bytes > (self.max_bytes * CATCH_UP_FACTOR).min(self.catch_up_budget_bytes),
             };
             let Some(size) = self.sizes.pop_front_if(|_| must_go) else { break };
             self.bytes -= u64::from(size);
@@ -190,6 +220,16 @@ mod tests {
         assert_eq!(window.cut(600, NO_FOLLOWERS), Some(500));
         window.set_snapshot_bytes(0);
         assert_eq!(window.cut(600, NO_FOLLOWERS), Some(600 - 64));
+    }
+
+    #[test]
+    fn a_memory_limit_lowers_both_byte_limits() {
+        let mut window = LogWindow::new(5000, 1000).limited_to(8 * MIB, 20 * MIB);
+        window.set_snapshot_bytes(2 << 30);
+        window.appended(&entries(1..=100, MIB));
+        assert_eq!(window.cut(100, || 0), Some(80));
+        assert_eq!(window.cut(100, NO_FOLLOWERS), Some(92));
+        assert_eq!([0, 92, 97, 100, 200].map(|index| window.bytes_after(index) / MIB), [8, 8, 3, 0, 0]);
     }
 
     #[test]

@@ -47,6 +47,12 @@ pub trait Handler: Send + Sync + 'static {
     /// no Raft messages with such a member. Called for each incoming or outgoing connection attempt.
     fn report_old_peer(&self, _id: MemberId, _version: Version) {}
 
+    /// Returns whether the member holds so many unprocessed entries that it wants no more for now. The transport then
+    /// pauses the streams that carry entries from a leader. Heartbeats and all other messages use other streams.
+    fn is_backlogged(&self) -> bool {
+        false
+    }
+
     /// Opens the database to send with a `MsgSnap` from Raft. Called on a dedicated thread, so it may block. It
     /// typically asks the apply thread to commit the backend and to open a read view of it.
     ///

@@ -36,6 +36,10 @@ const REDIAL_INTERVAL: Duration = Duration::from_millis(100);
 /// last, so the first attempt can be accepted and then reset. Only a later one shows that the peer is down.
 const QUICK_REDIALS: usize = 5;
 const QUICK_REDIAL_INTERVAL: Duration = Duration::from_millis(10);
+/// While the member is backlogged, one read of entries is delayed by at most the read timeout divided by this number,
+/// so that the pause is not mistaken for a dead connection.
+const MAX_PAUSE_DIVISOR: u32 = 5;
+const BACKLOG_POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// The size limit for the body of an error response.
 const MAX_REFUSAL_BYTES: usize = 4096;
 
@@ -207,6 +211,9 @@ impl StreamReader {
         let read_timeout = self.shared.config.read_timeout;
         let mut last_read = Instant::now();
         loop {
+            if self.kind == StreamKind::Append {
+                self.wait_while_backlogged(last_read + read_timeout / MAX_PAUSE_DIVISOR).await;
+            }
             let read = timeout(read_timeout, body.frame()).await;
             // If this process was suspended for longer than the read timeout, the socket may hold stale messages. They
             // must not be delivered: the peer has abandoned the connection by now, and has told its clients that the
@@ -229,6 +236,12 @@ impl StreamReader {
                 self.metrics.received_failures.inc();
                 return error.into();
             }
+        }
+    }
+
+    async fn wait_while_backlogged(&self, deadline: Instant) {
+        while self.shared.handler().is_backlogged() && Instant::now() < deadline {
+            tokio::time::sleep(BACKLOG_POLL_INTERVAL).await;
         }
     }
 

@@ -8,6 +8,7 @@ pub mod driver;
 pub mod embed;
 mod joining;
 mod listeners;
+pub mod memory;
 pub mod metrics;
 pub mod node;
 mod observe;

@@ -40,7 +40,7 @@ pub struct Replayed {
 }
 
 /// A replay in progress: its result, and internal state that the caller does not need.
-pub(crate) struct Replay {
+pub(crate) struct Replay<'a> {
     pub(crate) result: Replayed,
     from: LogPosition,
     found_snapshot: bool,
@@ -51,7 +51,11 @@ pub(crate) struct Replay {
     pub(crate) crc: u32,
     /// The end of the valid records in the last segment read.
     pub(crate) offset: u64,
+    /// Called after each entry is collected, with all collected entries.
+    pub(crate) on_entry: Option<OnEntry<'a>>,
 }
+
+pub(crate) type OnEntry<'a> = &'a mut dyn FnMut(&mut [Entry]);
 
 /// Reads the WAL after the snapshot `from`, without locking or modifying it.
 pub fn read(disk: &dyn Disk, dir: &Path, from: LogPosition) -> Result<Replayed, Error> {
@@ -66,7 +70,7 @@ pub fn read(disk: &dyn Disk, dir: &Path, from: LogPosition) -> Result<Replayed, 
     Ok(replay.result)
 }
 
-impl Replay {
+impl Replay<'_> {
     pub(crate) fn new(from: LogPosition, names: &[SegmentName]) -> Self {
         Self {
             result: Replayed::default(),
@@ -76,6 +80,7 @@ impl Replay {
             last_index: names.first().map_or(0, |name| name.first_index.saturating_sub(1)),
             crc: 0,
             offset: 0,
+            on_entry: None,
         }
     }
 
@@ -143,6 +148,9 @@ impl Replay {
         }
         entries.truncate(position as usize);
         entries.push(decode_entry(data)?);
+        if let Some(on_entry) = &mut self.on_entry {
+            on_entry(entries);
+        }
         Ok(())
     }
 

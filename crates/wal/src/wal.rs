@@ -196,8 +196,21 @@ impl Wal {
         from: LogPosition,
         options: Options,
     ) -> Result<(Wal, Replayed), Error> {
+        Self::open_visiting(disk, dir, from, options, &mut |_| {})
+    }
+
+    /// Like [`Wal::open`], but calls `on_entry` after each entry is read, with all entries that are collected so far.
+    /// It may discard payloads that the caller does not need, so that they are never all in memory.
+    pub fn open_visiting(
+        disk: Arc<dyn Disk>,
+        dir: &Path,
+        from: LogPosition,
+        options: Options,
+        on_entry: &mut dyn FnMut(&mut [Entry]),
+    ) -> Result<(Wal, Replayed), Error> {
         let names = select(&*disk, dir, from.index)?;
         let mut replay = Replay::new(from, &names);
+        replay.on_entry = Some(on_entry);
         let mut segments = VecDeque::with_capacity(names.len());
         for name in &names {
             let path = path_of(dir, *name);

@@ -9,6 +9,7 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 
+use super::budget::Permit;
 use super::message::{Answer, PREFIX_LEN, Pieces};
 use super::metrics::{MethodId, Shard};
 use super::observe::{Notes, Observation, ObservedCall, Stages};
@@ -51,6 +52,8 @@ pub struct Answering {
     pub(super) running: Running,
     pub(super) observed: Option<ObservedCall>,
     pub(super) respond: Sink,
+    /// Covers the memory of a large request until its response starts.
+    pub(super) _permit: Option<Permit>,
 }
 
 impl Answering {
@@ -78,7 +81,7 @@ impl Answering {
             Ok(answer) => answer.begin(),
             Err(status) => return self.refuse(&status, notes),
         };
-        let Self { running, observed, respond } = self;
+        let Self { running, observed, respond, .. } = self;
         if let Some(observed) = observed {
             observed.end_unary(running.observation(), Ok(&pieces), notes);
         }
@@ -105,7 +108,7 @@ impl Answering {
 
     /// Responds with only a status.
     pub(super) fn refuse(self, status: &Status, notes: Notes) {
-        let Self { running, observed, respond } = self;
+        let Self { running, observed, respond, .. } = self;
         if let Some(observed) = observed {
             observed.end_unary(running.observation(), Err(status), notes);
         }

@@ -23,6 +23,15 @@ pub enum RequestBody {
     Http2(Rc<RefCell<http2::Body>>),
 }
 
+impl RequestBody {
+    /// Lets the client send `bytes` more without waiting.
+    pub(crate) fn widen_window(&mut self, bytes: usize) {
+        if let Self::Http2(body) = self {
+            body.borrow_mut().widen_window(bytes);
+        }
+    }
+}
+
 impl Body for RequestBody {
     type Data = Bytes;
     type Error = io::Error;

@@ -25,7 +25,9 @@ use http2::server::Request;
 use prost::Message;
 use tokio::time::{Instant, Sleep, sleep_until};
 
+use super::admission;
 use super::answering::{Answering, Ending, Running};
+use super::budget::Permit;
 use super::inner::InnerCall;
 use super::message::{Accept, Answer, MessageReader, decode};
 use super::metadata::{CallContext, parse_timeout};
@@ -45,6 +47,8 @@ pub struct Call {
     respond: Sink,
     gzip: bool,
     shared: Rc<Shared>,
+    /// The permit for the request of an in-process call, which its caller has already read.
+    permit: Option<Permit>,
 }
 
 impl Call {
@@ -59,6 +63,7 @@ impl Call {
                 respond,
                 gzip,
                 shared: shared.clone(),
+                permit: None,
             }),
             Err((http_status, status)) => {
                 send_headers_only(respond, http_status, &status);
@@ -70,7 +75,12 @@ impl Call {
     /// Creates an in-process call.
     pub(crate) fn inner(context: CallContext, shared: &Rc<Shared>) -> (Self, InnerCall) {
         let (body, respond, inner) = InnerCall::open();
-        (Self { context, body, respond, gzip: false, shared: shared.clone() }, inner)
+        (Self { context, body, respond, gzip: false, shared: shared.clone(), permit: None }, inner)
+    }
+
+    /// Makes an in-process call hold the permit for its request.
+    pub(crate) fn with_permit(self, permit: Option<Permit>) -> Self {
+        Self { permit, ..self }
     }
 
     /// Returns the method's path, `/<package>.<Service>/<Method>`.
@@ -131,7 +141,7 @@ impl Call {
         Res: Ending + 'static,
         H: AsyncFnOnce(Req, CallContext) -> Result<Res, Status> + 'static,
     {
-        let Self { context, body, mut respond, gzip, shared } = self;
+        let Self { context, body, mut respond, gzip, shared, mut permit } = self;
         let accept = Accept { max_bytes: shared.max_receive_bytes, gzip };
         let mut running = Running::start(shared, method, true);
         let mut tab = Tab::NEW;
@@ -142,7 +152,11 @@ impl Call {
             Some(Err(Status::deadline_exceeded()))
         } else {
             let mut work = pin!(async {
-                let message = read_only_message(body, accept).await?;
+                let message = read_only_message(body, accept, &running.shared, &mut permit).await?;
+                if CANCELABLE {
+                    // Such a call may wait for hours, for example for a lock.
+                    permit = None;
+                }
                 running.metrics().received(method);
                 running.metrics().bytes_received(message.len());
                 top::note_received(message.len());
@@ -167,7 +181,7 @@ impl Call {
             .await
         };
         running.settle(&mut tab);
-        let call = Answering { running, observed, respond };
+        let call = Answering { running, observed, respond, _permit: permit };
         match outcome {
             Some(Ok(ending)) => ending.end(call),
             Some(Err(status)) => call.refuse(&status, Notes::left()),
@@ -213,7 +227,7 @@ impl Call {
     where
         H: AsyncFnOnce(RawRequests, CallContext, &mut Responses) -> Result<(), Status> + 'static,
     {
-        let Self { context, body, respond, gzip, shared } = self;
+        let Self { context, body, respond, gzip, shared, .. } = self;
         tokio::task::spawn_local(async move {
             let mut running = Running::start(shared.clone(), method, false);
             let observed = ObservedCall::begin(running.observation(), &context);
@@ -301,8 +315,19 @@ fn is_grpc_content_type(content_type: &[u8]) -> bool {
 }
 
 /// Reads the single request message of a unary call.
-async fn read_only_message(body: Source, accept: Accept) -> Result<Bytes, Status> {
-    match MessageReader::new(body, accept).next().await {
+async fn read_only_message(
+    body: Source,
+    accept: Accept,
+    shared: &Shared,
+    permit: &mut Option<Permit>,
+) -> Result<Bytes, Status> {
+    let budget = shared.budget.as_ref().filter(|_| !body.is_inner());
+    let mut reader = MessageReader::new(body, accept);
+    let message = match budget {
+        None => reader.next().await,
+        Some(budget) => admission::read(&mut reader, budget, permit).await,
+    };
+    match message {
         Some(message) => message,
         None => Err(Status::new(Code::Internal, "unexpected EOF")),
     }

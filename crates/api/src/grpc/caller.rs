@@ -1,14 +1,17 @@
 //! The client of a plain HTTP request, as its handler sees it. The handler can make in-process gRPC calls for that
 //! client, and can take over the connection after an upgrade.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::future::Future;
 use std::pin::Pin;
 use std::rc::Rc;
+use std::sync::Arc;
+use std::task::{Context, Poll, Waker};
 
 use http2::Head;
 use tokio::time::Instant;
 
+use super::budget::Budget;
 use super::call::Call;
 use super::inner::InnerCall;
 use super::metadata::{CallContext, Peer};
@@ -26,16 +29,47 @@ impl Takeover {
     }
 }
 
+/// Whether a handler has aborted its response, and the task that must then close the stream or the connection.
+#[derive(Default)]
+struct Abort {
+    is_wanted: Cell<bool>,
+    waker: RefCell<Option<Waker>>,
+}
+
 /// The client that sent a plain HTTP request.
 #[derive(Clone)]
 pub struct Caller {
     shared: Rc<Shared>,
     takeover: Option<Takeover>,
+    abort: Rc<Abort>,
 }
 
 impl Caller {
     pub(crate) fn new(shared: &Rc<Shared>, takeover: Option<Takeover>) -> Self {
-        Self { shared: shared.clone(), takeover }
+        Self { shared: shared.clone(), takeover, abort: Rc::default() }
+    }
+
+    /// Returns the budget for large requests, if the member has a memory limit.
+    pub(crate) fn budget(&self) -> Option<&Arc<Budget>> {
+        self.shared.budget.as_ref()
+    }
+
+    /// Aborts a response whose status has been sent, so that the client cannot mistake it for a complete one. This
+    /// closes an HTTP/1 connection, and resets an HTTP/2 stream. Call it before the response body ends.
+    pub(crate) fn abort(&self) {
+        self.abort.is_wanted.set(true);
+        if let Some(waker) = self.abort.waker.take() {
+            waker.wake();
+        }
+    }
+
+    /// Waits until [`Caller::abort`] is called.
+    pub(super) fn poll_aborted(&self, cx: &Context<'_>) -> Poll<()> {
+        if self.abort.is_wanted.get() {
+            return Poll::Ready(());
+        }
+        self.abort.waker.borrow_mut().get_or_insert_with(|| cx.waker().clone()).clone_from(cx.waker());
+        Poll::Pending
     }
 
     /// Returns information about the client's connection.

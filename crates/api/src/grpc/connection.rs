@@ -4,7 +4,8 @@
 //! connection without the preface goes to the HTTP/1 service, which answers invalid input with status 400.
 //!
 //! The flow-control windows are 1 MiB per stream and 16 MiB per connection. There is no limit on the number of frames,
-//! because a client that creates thousands of watches at once sends a burst of tiny ones.
+//! because a client that creates thousands of watches at once sends a burst of tiny ones. With a memory
+//! limit, a stream's window is only 64 KiB until its request is admitted (see [`super::budget`]).
 //!
 //! A graceful shutdown has these steps:
 //! 1. Send GOAWAY.
@@ -32,6 +33,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 use tokio::time::{sleep, timeout};
 
 use super::body::RequestBody;
+use super::budget::WINDOW_BYTES;
 use super::call::Call;
 use super::caller::{Caller, Takeover};
 use super::half_closed::{Answers, HalfClosed};
@@ -85,6 +87,7 @@ pub(crate) async fn serve_connection<IO, S>(
         account: service
             .accounting()
             .map(|all| Account::open(all, peer.address, peer.common_name.as_deref())),
+        budget: service.budget().cloned(),
         peer: Rc::new(peer),
         metrics,
         heads: Heads::new(),
@@ -190,7 +193,7 @@ async fn serve_http2<IO, S>(
     S: Service,
 {
     let config = http2::Config {
-        stream_window_bytes: STREAM_WINDOW_BYTES,
+        stream_window_bytes: if shared.budget.is_some() { WINDOW_BYTES as u32 } else { STREAM_WINDOW_BYTES },
         connection_window_bytes: CONNECTION_WINDOW_BYTES,
         max_concurrent_streams: match options.max_concurrent_streams {
             0 => u32::MAX,
@@ -296,6 +299,7 @@ where
     let request_seen = has_request.clone();
     let takeover = Takeover::default();
     let caller = Caller::new(&shared, Some(takeover.clone()));
+    let aborts = caller.clone();
     let leftover = Leftover::default();
     let bodies = leftover.clone();
     let answers = Answers::default();
@@ -307,7 +311,12 @@ where
         let answer = answers.begin();
         async move { Ok::<_, std::convert::Infallible>(answer.until_sent(service.http(request, caller).await)) }
     });
-    let connection = hyper::server::conn::http1::Builder::new()
+    let mut builder = hyper::server::conn::http1::Builder::new();
+    if shared.budget.is_some() {
+        // By default, each connection keeps buffers of up to 400 KiB. This size also limits the request headers.
+        builder.max_buf_size(WINDOW_BYTES);
+    }
+    let connection = builder
         // Capitalize header names as Go does, because scripts search for `Content-Type:`.
         .title_case_headers(true)
         .max_headers(MAX_HEADERS)
@@ -317,7 +326,7 @@ where
     let (mut draining, mut header_timer) = (false, None);
     poll_fn(|cx| {
         let phase = ticket.phase(cx);
-        if phase == Phase::Closing {
+        if phase == Phase::Closing || aborts.poll_aborted(cx).is_ready() {
             return Poll::Ready(());
         }
         if phase == Phase::Draining && !draining {

@@ -55,9 +55,30 @@ impl InnerCall {
         self.responses.next().await?.ok()
     }
 
+    /// Returns the size of the next response as soon as it is known, or `None` when the call has ended.
+    pub(crate) async fn next_len(&mut self) -> Option<usize> {
+        self.responses.announced().await
+    }
+
+    /// Returns a reader for the pieces of the last response, whose size [`InnerCall::next_len`] has returned.
+    pub(crate) fn into_pieces(mut self) -> InnerPieces {
+        self.responses.skip_prefix();
+        InnerPieces(self.responses)
+    }
+
     /// Takes the result of a call that has ended.
     pub fn outcome(&self) -> Result<(), Status> {
         self.outcome.borrow_mut().take().unwrap_or_else(|| Err(Status::canceled()))
+    }
+}
+
+/// The pieces of a response that is too large to collect. Dropping this value cancels the call.
+pub(crate) struct InnerPieces(MessageReader);
+
+impl InnerPieces {
+    /// Returns at most `most` further bytes, or `None` when the call has ended.
+    pub(crate) async fn next(&mut self, most: usize) -> Option<Bytes> {
+        self.0.next_piece(most).await
     }
 }
 

@@ -16,10 +16,12 @@ use std::io::Read;
 use std::task::{Context, Poll, ready};
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use futures_util::stream::LocalBoxStream;
+use futures_util::StreamExt;
+use futures_util::stream::{self, LocalBoxStream};
 use http2::Broken;
 use prost::Message;
 
+use super::budget::Permit;
 use super::status::{Code, Status};
 use super::stream::Source;
 
@@ -87,6 +89,25 @@ pub struct Rest {
     /// The total size of all pieces.
     pub bytes: usize,
     pub pieces: LocalBoxStream<'static, Result<Bytes, Status>>,
+}
+
+/// The response to a request without side effects, with the permit for its memory if it has one. The permit is held
+/// until the response has been sent.
+pub(crate) struct Reserved<A>(pub A, pub Option<Permit>);
+
+impl<A: Answer> Answer for Reserved<A> {
+    fn begin(self) -> (Pieces, Option<Rest>) {
+        let (begun, rest) = self.0.begin();
+        let Some(permit) = self.1 else { return (begun, rest) };
+        let Rest { bytes, pieces } =
+            rest.unwrap_or_else(|| Rest { bytes: 0, pieces: stream::empty().boxed_local() });
+        let pieces = pieces
+            .inspect(move |_| {
+                let _held = &permit;
+            })
+            .boxed_local();
+        (begun, Some(Rest { bytes, pieces }))
+    }
 }
 
 /// A framed message.
@@ -172,6 +193,49 @@ impl MessageReader {
                 }
             }
         }
+    }
+
+    /// Waits for the prefix of the next message, and returns the length that it announces. Returns `None` if there is
+    /// no valid prefix; [`MessageReader::next`] then reports why.
+    pub(crate) async fn announced(&mut self) -> Option<usize> {
+        loop {
+            if self.partial.is_empty() && self.chunk.len() >= PREFIX_LEN {
+                return self.message_len(&self.chunk).ok()?;
+            }
+            self.fill_partial(PREFIX_LEN.max(self.partial.len()));
+            if self.partial.len() >= PREFIX_LEN {
+                return self.message_len(&self.partial).ok()?;
+            }
+            self.chunk = std::future::poll_fn(|cx| self.body.poll_data(cx)).await?.ok()?;
+        }
+    }
+
+    /// Prepares to receive the announced message of `len` bytes at full speed, and without growing its buffer.
+    pub(super) fn expect(&mut self, len: usize) {
+        let missing = (PREFIX_LEN + len).saturating_sub(self.partial.len() + self.chunk.len());
+        if missing > 0 {
+            self.partial.reserve(PREFIX_LEN + len - self.partial.len());
+            self.body.widen_window(missing);
+        }
+    }
+
+    /// Returns how much of an incomplete message has been received.
+    pub(super) fn partial_len(&self) -> usize {
+        self.partial.len()
+    }
+
+    /// Removes the prefix of the announced message, so that its content can be read with [`MessageReader::next_piece`].
+    pub(super) fn skip_prefix(&mut self) {
+        self.fill_partial(PREFIX_LEN);
+        self.partial.clear();
+    }
+
+    /// Returns at most `most` of the next bytes, regardless of where messages end, or `None` if no more will arrive.
+    pub(super) async fn next_piece(&mut self, most: usize) -> Option<Bytes> {
+        while self.chunk.is_empty() {
+            self.chunk = std::future::poll_fn(|cx| self.body.poll_data(cx)).await?.ok()?;
+        }
+        Some(self.chunk.split_to(most.min(self.chunk.len())))
     }
 
     /// Removes and returns one complete message with its compression flag. If no message is complete yet, moves the

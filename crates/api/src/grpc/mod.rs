@@ -20,15 +20,17 @@
 //!
 //! | layer | modules |
 //! |---|---|
-//! | building blocks | `status`, `metadata`, `queue`, `task`, `bulk`, `signal`, `lifecycle`, `leftover`, `body` |
-//! | bytes and messages | `stream`, `message`, `inner` |
+//! | building blocks | `status`, `metadata`, `queue`, `task`, `bulk`, `signal`, `lifecycle`, `leftover`, `body`, `budget` |
+//! | bytes and messages | `stream`, `message`, `inner`, `admission` |
 //! | state and settings | `metrics`, `observe`, `options`, `shared` |
 //! | one call | `responses`, `answering`, `call`, `caller`, `service` |
 //! | one connection | `keepalive`, `half_closed`, `web`, `connection`, `secure` |
 //! | listeners and workers | `server` |
 
+mod admission;
 mod answering;
 mod body;
+mod budget;
 mod bulk;
 mod call;
 mod caller;
@@ -57,13 +59,17 @@ mod web;
 
 pub use answering::{Answering, Ending, Eventually};
 pub use body::{HttpBody, RequestBody};
+pub use budget::{Budget, SMALL_REQUEST_BYTES};
+pub(crate) use budget::{Pace, Permit, Pool, SMALL_RESPONSE_BYTES, Transfer};
 pub(crate) use bulk::BULK_TURN_BYTES;
 pub use call::{Call, Requests};
 pub use caller::Caller;
+pub(crate) use inner::InnerPieces;
 #[cfg(test)]
 pub(crate) use inner::loopback;
 pub use inner::{InnerCall, InnerRequests};
 pub use leftover::Http1Body;
+pub(crate) use message::Reserved;
 pub use message::{Answer, PREFIX_LEN, Pieces, Reply, Rest, write_prefix};
 pub(crate) use metadata::nanos_in;
 pub use metadata::{CallContext, Peer};

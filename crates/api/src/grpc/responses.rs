@@ -9,6 +9,7 @@ use bytes::{Bytes, BytesMut};
 use futures_util::StreamExt;
 use tokio::time::timeout;
 
+use super::budget::{Pace, Transfer};
 use super::bulk::{self, BULK_TURN_BYTES};
 use super::message::{PREFIX_LEN, Pieces, Reply, Rest};
 use super::metrics::MethodId;
@@ -39,6 +40,8 @@ pub struct Responses {
     turn_sent_bytes: usize,
     /// The time limit for waiting for space in the send buffer, in addition to the client's deadline.
     send_timeout: Option<Duration>,
+    /// Set while the call holds a permit of the member's budget.
+    pace: Option<Pace>,
 }
 
 enum State {
@@ -52,7 +55,21 @@ enum State {
 impl Responses {
     pub(super) fn new(respond: Sink, method: MethodId, shared: Rc<Shared>) -> Self {
         let (state, turn_bytes) = (State::Fresh(respond), TURN_BYTES);
-        Self { state, method, shared, is_bulk: false, turn_bytes, turn_sent_bytes: 0, send_timeout: None }
+        Self {
+            state,
+            method,
+            shared,
+            is_bulk: false,
+            turn_bytes,
+            turn_sent_bytes: 0,
+            send_timeout: None,
+            pace: None,
+        }
+    }
+
+    /// Declares that the call holds a permit, so that it fails if the client reads too slowly while other calls wait.
+    pub(crate) fn require_pace(&mut self) {
+        self.pace = self.shared.budget.clone().map(|budget| Pace::new(budget, Transfer::Response));
     }
 
     /// Marks the rest of the response as bulk data, which yields to the worker's other calls more often.
@@ -89,6 +106,9 @@ impl Responses {
                 return Err(Status::canceled());
             }
             self.turn_sent_bytes += bytes;
+            if let Some(pace) = &mut self.pace {
+                pace.advance(bytes);
+            }
             // Yield a little early, at seven eighths of the byte budget. The pieces of a response rarely add up to
             // exactly `turn_bytes`, so waiting for the full budget would usually mean sending a small part of one
             // more piece.
@@ -111,6 +131,14 @@ impl Responses {
 
     /// Waits until the stream's send buffer has free space, and returns the number of free bytes.
     async fn room(&mut self) -> Result<usize, Status> {
+        let Some(mut pace) = self.pace.take() else { return self.room_before_timeout().await };
+        // The box keeps the futures of other calls small.
+        let room = Box::pin(pace.wait(self.room_before_timeout())).await;
+        self.pace = Some(pace);
+        room?
+    }
+
+    async fn room_before_timeout(&mut self) -> Result<usize, Status> {
         let send_timeout = self.send_timeout;
         let stream = self.stream()?;
         let room = poll_fn(|cx| stream.poll_room(cx));
@@ -149,6 +177,9 @@ impl Responses {
     /// database snapshot open, and the database grows as long as that snapshot's pages cannot be reused.
     async fn send_pieces(&mut self, pieces: Pieces, rest: Option<Rest>) -> Result<(), Status> {
         self.send_timeout = rest.is_some().then_some(STALLED_READER_TIMEOUT);
+        if rest.is_some() {
+            self.require_pace();
+        }
         let begun = match pieces {
             Pieces::Whole(frame) => vec![frame],
             Pieces::Several(pieces) => pieces,

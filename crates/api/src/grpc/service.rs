@@ -6,6 +6,7 @@ use std::sync::Arc;
 use http::{Request, Response};
 
 use super::body::{HttpBody, RequestBody};
+use super::budget::Budget;
 use super::call::Call;
 use super::caller::Caller;
 use super::metrics::MethodInfo;
@@ -22,6 +23,11 @@ pub trait Service: 'static {
 
     /// Returns the accounting state in which the calls of this service are counted, if there is one.
     fn accounting(&self) -> Option<&Arc<Accounting>> {
+        None
+    }
+
+    /// Returns the budget for large requests and responses. Without one, they never wait.
+    fn budget(&self) -> Option<&Arc<Budget>> {
         None
     }
 

@@ -5,6 +5,7 @@ use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use super::budget::Budget;
 use super::metadata::Peer;
 use super::metrics::Shard;
 use super::observe::Observation;
@@ -18,6 +19,7 @@ pub(crate) struct Shared {
     pub(crate) peer: Rc<Peer>,
     pub(crate) metrics: Arc<Shard>,
     pub(crate) account: Option<Account>,
+    pub(crate) budget: Option<Arc<Budget>>,
     pub(crate) heads: Heads,
     pub(crate) observation: Option<Observation>,
     /// The number of unfinished unary calls and plain HTTP responses. A graceful shutdown waits for these.

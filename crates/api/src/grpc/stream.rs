@@ -23,6 +23,13 @@ impl Source {
         matches!(self, Self::Inner(_))
     }
 
+    /// Lets the client send `bytes` more without waiting.
+    pub(super) fn widen_window(&mut self, bytes: usize) {
+        if let Self::Http2(body) = self {
+            body.widen_window(bytes);
+        }
+    }
+
     pub(crate) fn poll_data(&mut self, cx: &Context<'_>) -> Poll<Option<Result<Bytes, Broken>>> {
         match self {
             Self::Http2(body) => body.poll_data(cx),

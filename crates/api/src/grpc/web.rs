@@ -45,7 +45,7 @@ pub(crate) async fn answer<S: Service>(
             let canceled = poll_fn(|cx| respond.poll_reset(cx).map(drop));
             tokio::select! {
                 biased;
-                response = service.http(request, caller) => response,
+                response = service.http(request, caller.clone()) => response,
                 () = canceled => return,
             }
         }
@@ -55,7 +55,12 @@ pub(crate) async fn answer<S: Service>(
             refusal
         }
     };
-    if send(&mut respond, response, without_body).await.is_none() {
+    let sent = tokio::select! {
+        biased;
+        () = poll_fn(|cx| caller.poll_aborted(cx)) => None,
+        sent = send(&mut respond, response, without_body) => sent,
+    };
+    if sent.is_none() {
         respond.reset(Reason::INTERNAL_ERROR);
         return;
     }

@@ -6,6 +6,8 @@
 //!
 //! - For a method that takes one message, only the first JSON value of the body is used, and the rest is discarded.
 //! - A body that is too large for any acceptable message is rejected without reading it to the end.
+//! - Large bodies take turns with other calls ([`turn`]), and a large response is converted while it is sent
+//!   ([`download`]).
 //! - Streamed responses are chunked, with one line per message. They end when the client disconnects, the call ends, or
 //!   the server starts to shut down.
 //!
@@ -15,8 +17,11 @@
 //! **Source**: etcd `server/embed/serve.go` (`createMux`, `accessController`). Statuses, headers and the order of
 //! checks follow the `runtime` package of `grpc-gateway/v2`, or of `grpc-gateway` 1.16 for etcd 3.5.
 
+mod download;
 mod metadata;
 mod stream;
+mod turn;
+mod upload;
 mod websocket;
 
 use std::rc::Rc;
@@ -29,12 +34,12 @@ use gateway::values::Values;
 use gateway::{DecodeError, EncodeError};
 use http::header::{CONTENT_TYPE, HeaderName, HeaderValue, WWW_AUTHENTICATE};
 use http::{Method, Request, Response, StatusCode};
-use http_body_util::BodyExt;
 use http2::Head;
 use tokio::time::Instant;
 use types::CompatVersion;
 
-use crate::grpc::{Caller, Code, HttpBody, InnerCall, RequestBody, Service, Status};
+use self::upload::Upload;
+use crate::grpc::{Caller, Code, HttpBody, InnerCall, Permit, RequestBody, Service, Status};
 use crate::http::{body, error, unescape_path};
 use crate::member::Member;
 use crate::services::EtcdService;
@@ -45,7 +50,7 @@ const METHOD_OVERRIDE: HeaderName = HeaderName::from_static("x-http-method-overr
 /// The maximum ratio between the size of a message's JSON and its protobuf size. Base64 makes the data a third larger,
 /// and a client may write each base64 character as a six-byte `\uXXXX` escape.
 const TEXT_FACTOR: usize = 8;
-/// The size of the largest response that is converted to JSON on the connection's thread.
+/// The size of the largest message that is converted in one piece on the connection's thread.
 const TURN_BYTES: usize = 256 << 10;
 
 /// The gRPC method that a JSON request calls, and the gateway behaviour to emulate for it. The gateway of etcd 3.5
@@ -133,25 +138,22 @@ async fn route<M: Member>(
     if pending.deadline.is_some_and(|deadline| deadline <= Instant::now()) {
         return refusal(&Status::deadline_exceeded());
     }
-    let mut body = request.into_body();
+    let (head, body) = request.into_parts();
     if route.requests_stream {
         return stream::bidirectional(service, pending, body, caller).await;
     }
-    let message = match only_message(target, &mut body, caller.max_receive_bytes()).await {
-        Ok(message) => message,
+    let upload = Upload::single(&head.headers, body, &caller);
+    let (message, permit) = match only_message(target, upload, caller.max_receive_bytes()).await {
+        Ok(read) => read,
         Err(status) => return refusal(&status),
     };
-    let call = pending.call(service, &caller);
+    let call = pending.call_holding(permit, service, &caller);
     if route.responses_stream {
         return stream::responses(call, target, message, caller).await;
     }
-    let json = match only_answer(call, &message).await {
-        Ok(wire) => target.to_json(wire).await,
-        Err(status) => Err(status),
-    };
-    match json {
-        Ok(json) => {
-            let mut response = typed(StatusCode::OK, body_of(json));
+    match only_answer(call, target, message, caller).await {
+        Ok(body) => {
+            let mut response = typed(StatusCode::OK, body);
             let kind = HeaderValue::from_static("application/grpc");
             response.headers_mut().insert(GRPC_CONTENT_TYPE, kind);
             response
@@ -178,8 +180,18 @@ struct PendingCall {
 
 impl PendingCall {
     fn call<M: Member>(self, service: &Rc<EtcdService<M>>, caller: &Caller) -> InnerCall {
+        self.call_holding(None, service, caller)
+    }
+
+    /// Dispatches a call that holds the permit for its request.
+    fn call_holding<M: Member>(
+        self,
+        permit: Option<Permit>,
+        service: &Rc<EtcdService<M>>,
+        caller: &Caller,
+    ) -> InnerCall {
         let (call, inner) = caller.call(self.head, self.deadline);
-        service.grpc(call);
+        service.grpc(call.with_permit(permit));
         inner
     }
 }
@@ -194,33 +206,39 @@ fn too_long(held: usize, max_receive_bytes: usize) -> Status {
     Status::new(Code::ResourceExhausted, text)
 }
 
-/// Converts the first JSON value of a body to a message. An empty body gives an empty message.
+/// Converts the first JSON value of a body to a message. An empty body gives an empty message. Also returns the
+/// permit for the message, if it needs one.
 async fn only_message(
     target: Target,
-    body: &mut RequestBody,
+    mut upload: Upload,
     max_receive_bytes: usize,
-) -> Result<Vec<u8>, Status> {
-    let mut values = Values::default();
-    let message = first_message(target, body, &mut values, max_receive_bytes, Code::InvalidArgument).await?;
+) -> Result<(Vec<u8>, Option<Permit>), Status> {
+    let wrong = Code::InvalidArgument;
+    let message =
+        first_message(target, &mut upload, &mut Values::default(), max_receive_bytes, wrong).await?;
+    let message = message.unwrap_or_default();
     // Drain the rest of the body, so that the connection can be reused.
-    while let Some(Ok(_)) = body.frame().await {}
-    Ok(message.unwrap_or_default())
+    while let Ok(Some(_)) = upload.next(wrong).await {}
+    let (_, mut permit) = upload.into_parts();
+    if let Some(permit) = &mut permit {
+        permit.resize(message.len());
+    }
+    Ok((message, permit))
 }
 
 /// Converts the next JSON value of a body to a message. Returns `None` if the body has no further value. `wrong` is the
 /// gRPC status code to return for invalid input.
 async fn first_message(
     target: Target,
-    body: &mut RequestBody,
+    upload: &mut Upload,
     values: &mut Values,
     max_receive_bytes: usize,
     wrong: Code,
 ) -> Result<Option<Vec<u8>>, Status> {
     let refuse = |error: &dyn std::fmt::Display| Status::new(wrong, error.to_string());
     let value = loop {
-        match body.frame().await {
-            Some(Ok(frame)) => values.push(frame.data_ref().map(Bytes::as_ref).unwrap_or_default()),
-            Some(Err(error)) => return Err(refuse(&error)),
+        match upload.next(wrong).await? {
+            Some(piece) => values.push(&piece),
             None => break values.finish().map_err(|error| refuse(&error))?,
         }
         if let Some(value) = values.next_value().map_err(|error| refuse(&error))? {
@@ -230,23 +248,52 @@ async fn first_message(
             return Err(too_long(values.held(), max_receive_bytes));
         }
     };
-    value.map(|value| target.decode(&value)).transpose().map_err(|error| refuse(&error))
+    let Some(value) = value else { return Ok(None) };
+    let message = convert(value.len(), move || target.decode(&value)).await?;
+    message.map(Some).map_err(|error| refuse(&error))
 }
 
-async fn only_answer(mut call: InnerCall, message: &[u8]) -> Result<Bytes, Status> {
+/// Runs the conversion of a whole message of `len` bytes. A large one runs on a blocking thread, so that it does not
+/// delay other calls.
+async fn convert<T: Send + 'static>(
+    len: usize,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, Status> {
+    if len > TURN_BYTES {
+        // The task fails if the server is shutting down.
+        return tokio::task::spawn_blocking(work).await.map_err(|_| Status::canceled());
+    }
+    if len > turn::FREE_BYTES {
+        turn::wait().await;
+    }
+    Ok(work())
+}
+
+/// Sends the request of a unary call, and returns the body of its response.
+async fn only_answer(
+    mut call: InnerCall,
+    target: Target,
+    message: Vec<u8>,
+    caller: Caller,
+) -> Result<HttpBody, Status> {
     send_only(&mut call, message).await;
+    if let Some(len) = call.next_len().await.filter(|len| *len > TURN_BYTES)
+        && let Some(streaming) = target.generation.streaming(target.route.response, len)
+    {
+        return Ok(download::body(call.into_pieces(), streaming, caller));
+    }
     let answer = call.next().await;
     match answer {
-        Some(answer) => Ok(answer),
+        Some(answer) => target.to_json(answer).await.map(body_of),
         None => Err(call.outcome().err().unwrap_or_else(Status::canceled)),
     }
 }
 
 /// Sends the single request message of a call and closes the request stream. Sending fails if the handler has already
 /// ended. That failure is ignored here, because the handler's own error is reported as the result of the call.
-async fn send_only(call: &mut InnerCall, message: &[u8]) {
+async fn send_only(call: &mut InnerCall, message: Vec<u8>) {
     if let Some(mut requests) = call.requests()
-        && requests.send(message).await.is_ok()
+        && requests.send(&message).await.is_ok()
     {
         requests.close();
     }
@@ -265,16 +312,10 @@ impl Target {
         self.encode(Generation::line, wire).await.map(Bytes::from)
     }
 
-    /// Converts a response to JSON. A large one is converted on a blocking thread, so that it does not delay other
-    /// calls.
+    /// Converts a whole response to JSON.
     async fn encode(self, encoder: Encoder, wire: Bytes) -> Result<Vec<u8>, Status> {
-        let len = wire.len();
-        let encode = move || encoder(self.generation, self.route.response, &wire);
-        let encoded = match len {
-            ..=TURN_BYTES => encode(),
-            // The task fails if the server is shutting down.
-            _ => tokio::task::spawn_blocking(encode).await.map_err(|_| Status::canceled())?,
-        };
+        let encoded =
+            convert(wire.len(), move || encoder(self.generation, self.route.response, &wire)).await?;
         encoded.map_err(|error| Status::new(Code::Internal, error.to_string()))
     }
 }

@@ -19,6 +19,7 @@ use tokio::task::AbortHandle;
 use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
 
+use super::upload::Upload;
 use super::{
     GRPC_CONTENT_TYPE, PendingCall, Target, first_message, http_status, max_json_bytes, refusal, send_only,
     typed,
@@ -47,22 +48,24 @@ impl Drop for AbortOnDrop {
 pub(super) async fn bidirectional<M: Member>(
     service: &Rc<EtcdService<M>>,
     pending: PendingCall,
-    mut body: RequestBody,
+    body: RequestBody,
     caller: Caller,
 ) -> Response<HttpBody> {
     let target = pending.target;
     let mut values = Values::default();
+    let mut upload = Upload::stream(body);
     let first = match target.generation {
         // The gateway of etcd 3.5 waits for the first message before it starts the call.
         Generation::First => {
             let most = caller.max_receive_bytes();
-            match first_message(target, &mut body, &mut values, most, Code::Unknown).await {
+            match first_message(target, &mut upload, &mut values, most, Code::Unknown).await {
                 Ok(first) => first,
                 Err(status) => return refusal(&status, target.generation),
             }
         }
         Generation::Second => None,
     };
+    let (body, _) = upload.into_parts();
     let mut call = pending.call(service, &caller);
     let (gone, client) = client();
     let pump = call.requests().map(|requests| {
@@ -80,7 +83,7 @@ pub(super) async fn responses(
     message: Vec<u8>,
     caller: Caller,
 ) -> Response<HttpBody> {
-    send_only(&mut call, &message).await;
+    send_only(&mut call, message).await;
     let (_, client) = client();
     answer(call, target, None, client, caller).await
 }

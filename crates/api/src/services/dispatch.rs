@@ -19,8 +19,8 @@ use super::{
 };
 use crate::error::Error;
 use crate::grpc::{
-    Answer, Answering, Call, CallContext, Caller, Eventually, HttpBody, MethodId, MethodInfo, Reply,
-    Requests, Responses, Service, Stages,
+    Answer, Answering, Budget, Call, CallContext, Caller, Eventually, HttpBody, MethodId, MethodInfo, Reply,
+    Requests, Reserved, Responses, Service, Stages,
 };
 use crate::http::HttpSide;
 use crate::json;
@@ -223,7 +223,9 @@ impl<M: Member> Service for EtcdService<M> {
                     kv::begin_range,
                 );
             }
-            path::TXN => self.write(call, id::TXN, kv::begin_txn, kv::txn_response),
+            path::TXN => self.write(call, id::TXN, kv::begin_reserved_txn, |member, reply| {
+                Ok(Reserved(kv::txn_response(member, reply)?, None))
+            }),
             path::DELETE_RANGE => self.unary(call, id::DELETE_RANGE, kv::delete_range),
             path::RANGE_STREAM => self.server_stream(call, id::RANGE_STREAM, false, kv::range_stream),
             path::COMPACT => self.unary(call, id::COMPACT, kv::compact),
@@ -322,6 +324,10 @@ impl<M: Member> Service for EtcdService<M> {
 
     fn accounting(&self) -> Option<&Arc<Accounting>> {
         self.member.accounting()
+    }
+
+    fn budget(&self) -> Option<&Arc<Budget>> {
+        self.member.budget()
     }
 
     async fn http(

@@ -2,7 +2,7 @@
 //!
 //! Small reads run on the connection's worker. A read that may visit many keys moves to a blocking thread, so that it
 //! does not delay the worker's other connections. A large range is fetched in parts while it is sent, which bounds its
-//! memory use; see [`parts`].
+//! memory use; see [`parts`]. With a memory limit, large reads also wait for one another; see [`reserving`].
 //!
 //! **Source**: etcd `server/etcdserver/api/v3rpc/{key,quota}.go`, `server/etcdserver/v3_server.go`.
 
@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use apply::range::MOST_BYTES;
-use apply::{Reply, quota};
+use apply::{ReadTxnError, Reply, quota};
 use bytes::{BufMut, Bytes, BytesMut};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use mvcc::{EncodedKvs, RangeQuery, RangeResult, ReadError, SortOrder, SortTarget, Store, UnreadRange};
@@ -20,11 +20,11 @@ use proto::etcdserverpb as pb;
 use proto::mvccpb::KeyValue;
 use types::{CompatVersion, KeyRange};
 
-use super::{access, parts, prefix_quotas, validate};
+use super::{access, parts, prefix_quotas, reserving, validate};
 use crate::error::Error;
 use crate::grpc::{
-    self, CallContext, Code, Found, Pieces, Responses, Rest, Stages, Status, note_found, note_stages,
-    wants_stages, write_prefix,
+    self, CallContext, Code, Found, Permit, Pieces, Reserved, Responses, Rest, SMALL_RESPONSE_BYTES, Stages,
+    Status, note_found, note_stages, wants_stages, write_prefix,
 };
 use crate::member::{Headers, Member, ReadKind, ReadOutcome, ReadRequest, ReadTimes, SlowRead};
 use crate::top;
@@ -116,9 +116,21 @@ impl grpc::Reply for RangeReply {
 pub struct RangeAnswer {
     begun: RangeReply,
     unread: Option<UnreadRange>,
+    permit: Option<Permit>,
 }
 
 impl grpc::Answer for RangeAnswer {
+    fn begin(self) -> (Pieces, Option<Rest>) {
+        Reserved(BegunRange { begun: self.begun, unread: self.unread }, self.permit).begin()
+    }
+}
+
+struct BegunRange {
+    begun: RangeReply,
+    unread: Option<UnreadRange>,
+}
+
+impl grpc::Answer for BegunRange {
     fn begin(self) -> (Pieces, Option<Rest>) {
         let Some(unread) = self.unread else { return (grpc::Reply::into_pieces(self.begun), None) };
         let several = self.begun.kvs.len() > 1;
@@ -184,7 +196,16 @@ async fn look_up<M: Member>(
     let mut timer = ReadTimer::begin(ReadKind::Range, request.serializable);
     let outcome = match timer.wait_for_read_index(member).await {
         Ok(()) => {
-            let read = read_extent(member.store(), query, extent);
+            let read = async {
+                match (member.budget(), extent) {
+                    (Some(budget), Extent::Begin) => {
+                        reserving::begin_range(budget, member.store(), query).await
+                    }
+                    _ => read_extent(member.store(), query, extent)
+                        .await
+                        .map(|(result, rest)| (result, rest, None)),
+                }
+            };
             access::read(member, context, |access| access.range(&request), read).await
         }
         Err(error) => Err(error),
@@ -194,7 +215,7 @@ async fn look_up<M: Member>(
         unread.as_ref().map_or((0, 0), |unread| (unread.count(), unread.bytes()))
     };
     if took > member.config().slow_apply {
-        let outcome = outcome.as_ref().map(|(result, rest)| ReadOutcome::Range {
+        let outcome = outcome.as_ref().map(|(result, rest, _)| ReadOutcome::Range {
             count: result.kvs.len() + unread(rest).0,
             bytes: unread(rest).1
                 + RangeReply {
@@ -207,13 +228,13 @@ async fn look_up<M: Member>(
         });
         member.slow_read(&SlowRead { request: ReadRequest::Range(&request), took, outcome });
     }
-    let (result, rest) = outcome?;
+    let (result, rest, permit) = outcome?;
     let returned = result.kvs.len() + unread(&rest).0;
     note_found(Found { returned, total: result.count, revision: result.revision });
     note_range(&request, &result, returned);
     let header = Some(member.header_at(result.revision));
     let begun = RangeReply { header, kvs: result.kvs, more: result.more, count: result.count };
-    Ok(RangeAnswer { begun, unread: rest })
+    Ok(RangeAnswer { begun, unread: rest, permit })
 }
 
 /// Counts the keys that a range has visited. The index counts the keys of the current revision without visiting them,
@@ -359,6 +380,7 @@ async fn stream_parts<M: Member>(
     let target_bytes = member.config().max_request_bytes;
     let mut pinned = None;
     let mut sent: i64 = 0;
+    let mut permit = None;
     loop {
         let part = RangeQuery { limit: chunk_keys, without_total: true, ..query.clone() };
         let result = read(member.store(), part).await?;
@@ -389,6 +411,11 @@ async fn stream_parts<M: Member>(
             return Ok(());
         }
         chunk_keys = next_chunk(chunk_keys, bytes, target_bytes).min(left);
+        if let Some(budget) = member.budget().filter(|_| permit.is_none() && bytes > SMALL_RESPONSE_BYTES) {
+            // A message has up to twice the target size, and is copied once when it is encoded.
+            permit = Some(budget.streamed_responses.take(target_bytes.saturating_mul(4)).await);
+            responses.require_pace();
+        }
         // Let the worker's other connections run.
         tokio::task::yield_now().await;
     }
@@ -515,14 +542,26 @@ pub async fn begin_txn<M: Member>(
     context: &CallContext,
     request: pb::TxnRequest,
 ) -> Result<Begun<pb::TxnResponse>, Error> {
+    Ok(match begin_reserved_txn(member, context, request).await? {
+        Begun::Answered(Reserved(response, _)) => Begun::Answered(response),
+        Begun::Entry(request) => Begun::Entry(request),
+    })
+}
+
+/// Like [`begin_txn`], for a caller that holds the permit for a large response until it has been sent.
+pub(super) async fn begin_reserved_txn<M: Member>(
+    member: &M,
+    context: &CallContext,
+    request: pb::TxnRequest,
+) -> Result<Begun<Reserved<pb::TxnResponse>>, Error> {
     top::note_txn(&request);
     check_quota(member, quota::txn_cost(&request)).await?;
     let config = member.config();
     validate::txn(&request, config.max_txn_ops, config.compat)?;
     if apply::is_read_only(&request) {
-        let response = Box::pin(read_txn(member, context, request)).await?;
+        let (response, permit) = Box::pin(read_txn(member, context, request)).await?;
         top::note_visited(top::keys_in_txn(&response));
-        return Ok(Begun::Answered(txn_response(member, Reply::Txn(response))?));
+        return Ok(Begun::Answered(Reserved(txn_response(member, Reply::Txn(response))?, permit)));
     }
     let request = pb::InternalRaftRequest { txn: Some(request), ..Default::default() };
     Ok(Begun::Entry(access::sign(member, context, request).await?))
@@ -549,34 +588,41 @@ async fn read_txn<M: Member>(
     member: &M,
     context: &CallContext,
     request: pb::TxnRequest,
-) -> Result<pb::TxnResponse, Error> {
+) -> Result<(pb::TxnResponse, Option<Permit>), Error> {
     let compat = member.config().compat;
     let mut timer = ReadTimer::begin(ReadKind::ReadonlyTxn, apply::is_serializable(&request));
     let outcome = match timer.wait_for_read_index(member).await {
         Ok(()) => {
-            let running = run_read_txn(member, &request, compat);
+            let running = async {
+                match member.budget() {
+                    Some(budget) => reserving::read_txn(budget, member.store(), &request, compat).await,
+                    None => Ok((run_read_txn(member.store(), &request, compat, MOST_BYTES).await??, None)),
+                }
+            };
             access::read(member, context, |access| access.txn(&request), running).await
         }
         Err(error) => Err(error),
     };
     let took = timer.end(member, outcome.is_ok());
     if took > member.config().slow_apply {
-        let outcome = outcome.as_ref().map(ReadOutcome::Txn);
+        let outcome = outcome.as_ref().map(|(response, _)| ReadOutcome::Txn(response));
         member.slow_read(&SlowRead { request: ReadRequest::Txn(&request), took, outcome });
     }
     outcome
 }
 
-async fn run_read_txn<M: Member>(
-    member: &M,
+/// Runs a read-only transaction without blocking the worker. Its ranges may return at most `most_bytes`.
+pub(super) async fn run_read_txn(
+    store: &Arc<Store>,
     request: &pb::TxnRequest,
     compat: CompatVersion,
-) -> Result<pb::TxnResponse, Error> {
+    most_bytes: usize,
+) -> Result<Result<pb::TxnResponse, ReadTxnError>, Error> {
     if is_small(request) {
-        return Ok(apply::read_txn(member.store(), request, compat)?);
+        return Ok(apply::read_txn_within(store, request, compat, most_bytes));
     }
-    let (store, request) = (member.store().clone(), request.clone());
-    Ok(off_thread(move || apply::read_txn(&store, &request, compat)).await??)
+    let (store, request) = (store.clone(), request.clone());
+    off_thread(move || apply::read_txn_within(&store, &request, compat, most_bytes)).await
 }
 
 /// Returns whether a transaction reads only single keys.

@@ -19,6 +19,7 @@ mod parts;
 pub mod passwords;
 pub mod prefix_quotas;
 pub mod reflection;
+mod reserving;
 pub mod top;
 mod validate;
 pub mod watch;

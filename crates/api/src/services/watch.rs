@@ -8,6 +8,7 @@
 //!
 //! **Source**: etcd `server/etcdserver/api/v3rpc/watch.go`.
 
+use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -32,6 +33,9 @@ use crate::top::{self, WatchOwner};
 const FRAGMENT_OVERHEAD_BYTES: usize = 512 * 1024;
 /// The amount of data that is encoded before it is passed to the connection.
 const SEND_BYTES: usize = 256 * 1024;
+/// On a member with a memory limit, events of at least this size are sent from the buffer that all watchers share.
+/// Copying them would multiply their size by the number of streams.
+const SHARED_BYTES: usize = 16 << 10;
 /// The estimated size of a watch response without its events, used to reserve buffer space. The real size is smaller
 /// unless the watch ID is very large.
 const HEAD_BYTES: usize = 64;
@@ -53,7 +57,8 @@ pub async fn watch<M: Member>(
     let signal = Signal::default();
     let notified = signal.clone();
     let stream = member.hub().stream(move || notified.raise());
-    let out = Outbox::new(member.config().max_request_bytes + FRAGMENT_OVERHEAD_BYTES);
+    let shared_bytes = if member.budget().is_some() { SHARED_BYTES } else { usize::MAX };
+    let out = Outbox::new(member.config().max_request_bytes + FRAGMENT_OVERHEAD_BYTES, shared_bytes);
     let mut session = Session {
         member,
         context,
@@ -132,7 +137,7 @@ impl<'a, M: Member> Session<'a, M> {
         responses: &mut Responses,
         handled: usize,
     ) -> Poll<Result<(), Error>> {
-        if self.signal.poll_lower(cx).is_ready() || handled > 0 || !self.out.buffer.is_empty() {
+        if self.signal.poll_lower(cx).is_ready() || handled > 0 || !self.out.is_empty() {
             return Poll::Ready(Ok(()));
         }
         responses.poll_gone(cx).map(|()| Err(Error::WatchCanceled))
@@ -202,7 +207,7 @@ impl<'a, M: Member> Session<'a, M> {
             cancel_reason,
             ..Default::default()
         };
-        self.out.push(&refusal, b"");
+        self.out.push(&refusal, &Bytes::new());
     }
 
     fn encode_ready(&mut self) {
@@ -267,8 +272,12 @@ fn hub_request(request: pb::WatchCreateRequest) -> WatchRequest {
 
 /// Encoded responses that are waiting to be sent.
 struct Outbox {
+    /// The data that precedes `buffer`, each piece with the number of responses that start in it.
+    pieces: VecDeque<(Bytes, u64)>,
     buffer: BytesMut,
     count: u64,
+    /// Events of at least this size become a piece instead of being copied.
+    shared_bytes: usize,
     /// Counts of the buffered responses, for the metrics.
     sent: WatchSent,
     /// Responses of at least this size are fragmented if the watcher allows it.
@@ -278,8 +287,10 @@ struct Outbox {
 }
 
 impl Outbox {
-    fn new(fragment_bytes: usize) -> Self {
+    fn new(fragment_bytes: usize, shared_bytes: usize) -> Self {
         Self {
+            pieces: VecDeque::new(),
+            shared_bytes,
             buffer: BytesMut::new(),
             count: 0,
             sent: WatchSent::default(),
@@ -294,7 +305,9 @@ impl Outbox {
         let (mut bytes, mut count) = (self.buffer.len(), 0);
         while let Some(outgoing) = waiting.get(count).filter(|_| bytes < SEND_BYTES) {
             bytes += PREFIX_LEN + HEAD_BYTES;
-            if let Outgoing::Events { batch, .. } = outgoing {
+            if let Outgoing::Events { batch, .. } = outgoing
+                && batch.encoded().len() < self.shared_bytes
+            {
                 bytes += batch.encoded().len();
             }
             count += 1;
@@ -303,7 +316,14 @@ impl Outbox {
         count
     }
 
+    fn is_empty(&self) -> bool {
+        self.pieces.is_empty() && self.buffer.is_empty()
+    }
+
     fn take(&mut self) -> Option<(Bytes, u64)> {
+        if let Some(piece) = self.pieces.pop_front() {
+            return Some(piece);
+        }
         if self.buffer.is_empty() {
             return None;
         }
@@ -349,7 +369,7 @@ impl Outbox {
                 ..plain
             },
         };
-        self.push(&response, b"");
+        self.push(&response, &Bytes::new());
     }
 
     /// Appends a batch of events, fragmented if necessary. Each fragment has at least one event, and as many as fit.
@@ -365,24 +385,30 @@ impl Outbox {
         let (mut from, mut to) = (0, 0);
         for entry in batch.entries() {
             if to > from && head_len + (to - from) + entry.len() >= self.fragment_bytes {
-                self.push(&head, &batch.encoded()[from..to]);
+                self.push(&head, &batch.encoded().slice(from..to));
                 from = to;
             }
             to += entry.len();
         }
         head.fragment = false;
-        self.push(&head, &batch.encoded()[from..to]);
+        self.push(&head, &batch.encoded().slice(from..to));
     }
 
     /// Appends one framed `WatchResponse`. `events` contains the already encoded events. They can be appended directly
     /// after `head`, because `events` (field 11) is the last field of the message.
-    fn push(&mut self, head: &pb::WatchResponse, events: &[u8]) {
+    fn push(&mut self, head: &pb::WatchResponse, events: &Bytes) {
         let len = head.encoded_len() + events.len();
-        self.buffer.reserve(PREFIX_LEN + len);
+        let is_shared = events.len() >= self.shared_bytes;
+        self.buffer.reserve(PREFIX_LEN + if is_shared { len - events.len() } else { len });
         write_prefix(&mut self.buffer, len);
         head.encode_raw(&mut self.buffer);
-        self.buffer.put_slice(events);
         self.count += 1;
+        if is_shared {
+            let before = (self.buffer.split().freeze(), std::mem::take(&mut self.count));
+            self.pieces.extend([before, (events.clone(), 0)]);
+        } else {
+            self.buffer.put_slice(events);
+        }
     }
 }
 
@@ -391,7 +417,7 @@ pub(super) struct Watcher {
     stream: Stream,
     signal: Signal,
     /// Events that were received but not returned yet.
-    events: std::collections::VecDeque<WatchedEvent>,
+    events: VecDeque<WatchedEvent>,
 }
 
 /// An event received by a [`Watcher`].

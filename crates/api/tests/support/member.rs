@@ -4,13 +4,13 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use api::Error;
 use api::error::PREFIX;
-use api::grpc::{self, Listener, Options, Serving, Workers};
+use api::grpc::{self, Budget, Listener, Options, Serving, Workers};
 use api::http::HttpSide;
 use api::member::{ClientCall, Config, LeaseTimes, Member, RaftStatus};
 use api::services::{EtcdService, Passwords};
@@ -51,6 +51,8 @@ pub struct FakeMember {
     /// While this is set, proposals wait until the caller gives up.
     pub stuck: AtomicBool,
     passwords: Passwords,
+    /// Applies to the connections that are opened after it is set.
+    pub budget: OnceLock<Arc<Budget>>,
     /// The status that the health service reports.
     pub serving: tokio::sync::watch::Sender<bool>,
 }
@@ -117,6 +119,7 @@ impl FakeMember {
             next_lease: AtomicI64::new(0x7000),
             stuck: AtomicBool::new(false),
             passwords: Passwords::new(4),
+            budget: OnceLock::new(),
             serving: tokio::sync::watch::Sender::new(true),
         })
     }
@@ -168,6 +171,10 @@ impl Drop for FakeMember {
 }
 
 impl Member for FakeMember {
+    fn budget(&self) -> Option<&Arc<Budget>> {
+        self.budget.get()
+    }
+
     async fn propose(&self, request: pb::InternalRaftRequest) -> Result<Reply, Error> {
         if self.stuck.load(Ordering::SeqCst) {
             std::future::pending::<()>().await;

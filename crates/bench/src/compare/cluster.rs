@@ -47,7 +47,7 @@ pub(super) fn round(bench: &Bench<'_>, which: usize, scenario: Scenario) -> anyh
     Ok(figures)
 }
 
-fn plans(bench: &Bench<'_>, which: usize, dir: &std::path::Path) -> Vec<ServerPlan> {
+pub(super) fn plans(bench: &Bench<'_>, which: usize, dir: &std::path::Path) -> Vec<ServerPlan> {
     let single = bench.server_plan(which, dir);
     let port = |member: u16| bench.plan.base_port + 2 * member;
     let entry = |member| format!("m{member}=http://127.0.0.1:{}", port(member) + 1);

@@ -7,7 +7,9 @@
 
 mod cluster;
 mod failover;
+mod json;
 mod large;
+mod memory;
 mod small;
 mod start;
 pub mod table;
@@ -78,11 +80,28 @@ pub enum Scenario {
     Large,
     /// Startup time with many keys, and with ten times as many.
     Start,
+    /// Four kinds of bursts of large requests, under a memory limit of 256 MiB. Needs root.
+    MemoryBurst,
+    /// Three members with a memory limit of 128 MiB each, and large puts until the quota is reached. Needs root.
+    MemoryCluster,
+    /// The latency of small puts while 50 clients fetch large lists from the JSON gateway.
+    Json,
 }
 
 impl Scenario {
     fn uses_cluster(self) -> bool {
         matches!(self, Self::ClusterPut | Self::ClusterGet | Self::Failover)
+    }
+
+    /// Returns why the scenario cannot run, if so.
+    fn obstacle(self, plan: &ComparePlan) -> Option<String> {
+        match self {
+            Self::MemoryBurst | Self::Json if plan.tls => {
+                Some("its JSON clients do not support --tls".to_owned())
+            }
+            Self::MemoryBurst | Self::MemoryCluster => memory::obstacle(),
+            _ => None,
+        }
     }
 }
 
@@ -224,6 +243,10 @@ fn certificate(dir: &Path) -> anyhow::Result<(String, String)> {
 impl Bench<'_> {
     fn scenario(&self, scenario: Scenario, results: &mut Results) -> anyhow::Result<()> {
         let name = scenario.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default();
+        if let Some(reason) = scenario.obstacle(self.plan) {
+            eprintln!("skipped the scenario {name}: {reason}");
+            return Ok(());
+        }
         let filled = match scenario {
             Scenario::Start => return start::run(self, results),
             Scenario::Large => Some([large::fill(self, 0)?, large::fill(self, 1)?]),
@@ -239,6 +262,9 @@ impl Bench<'_> {
                 let figures = match &filled {
                     Some(filled) => large::round(self, which, &filled[which].dir),
                     None if scenario.uses_cluster() => cluster::round(self, which, scenario),
+                    None if scenario == Scenario::MemoryBurst => memory::bursts(self, which),
+                    None if scenario == Scenario::MemoryCluster => memory::steady_writes(self, which),
+                    None if scenario == Scenario::Json => json::round(self, which),
                     None => small::round(self, which, scenario),
                 }
                 .with_context(|| format!("{}, scenario {name}, round {round}", self.plan.labels[which]))?;

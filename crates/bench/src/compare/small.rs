@@ -48,6 +48,9 @@ pub(super) fn plan_of(scenario: Scenario, window: Duration) -> LoadPlan {
         Scenario::Kube => (Workload::Kube, 100, 1000),
         Scenario::List => (Workload::Range, 8, 8),
         Scenario::Watch => (Workload::Watch, 16, 64),
+        Scenario::MemoryBurst | Scenario::MemoryCluster | Scenario::Json => {
+            unreachable!("{scenario:?} generates its own load")
+        }
     };
     plan.workload = workload;
     plan.connections = connections;
@@ -107,6 +110,9 @@ pub(super) fn figures_of(scenario: Scenario, report: &Report) -> anyhow::Result<
             ("cluster.get_per_second", class("get")?.per_second),
             ("cluster.get_p99_us", class("get")?.p99_us),
         ],
+        Scenario::MemoryBurst | Scenario::MemoryCluster | Scenario::Json => {
+            unreachable!("{scenario:?} reports its own figures")
+        }
         Scenario::Latency | Scenario::Failover => {
             let put = class("put")?;
             vec![("latency.p50_us", put.p50_us), ("latency.p99_us", put.p99_us)]

@@ -14,6 +14,8 @@ enum Goal {
     AtMost(f64),
     /// The value of B must be at most this value.
     Absolute(f64),
+    /// The value of B must be at least this value.
+    Reaches(f64),
     /// No goal. The row is for information only.
     None,
 }
@@ -24,6 +26,7 @@ impl Goal {
             Self::AtLeast(bound) => Some(b >= a * bound),
             Self::AtMost(bound) => Some(b <= a * bound),
             Self::Absolute(bound) => Some(b <= bound),
+            Self::Reaches(bound) => Some(b >= bound),
             Self::None => None,
         }
     }
@@ -33,6 +36,7 @@ impl Goal {
             Self::AtLeast(bound) => format!("≥ {bound}×"),
             Self::AtMost(bound) => format!("≤ {bound}×"),
             Self::Absolute(bound) => format!("≤ {bound} {unit}"),
+            Self::Reaches(bound) => format!("≥ {bound} {unit}"),
             Self::None => String::new(),
         }
     }
@@ -59,7 +63,7 @@ const fn row(
 }
 
 fn rows(sync_us: f64) -> Vec<Row> {
-    use Goal::{Absolute, AtLeast, AtMost, None};
+    use Goal::{Absolute, AtLeast, AtMost, None, Reaches};
     let reads = ([AtLeast(3.5), AtLeast(6.0)], [AtLeast(2.0), AtLeast(3.5)]);
     let updates = [AtLeast(5.0), AtLeast(10.0)];
     let eighth = [AtMost(0.25), AtMost(0.12)];
@@ -70,6 +74,8 @@ fn rows(sync_us: f64) -> Vec<Row> {
     let four = [AtLeast(4.0), AtLeast(7.0)];
     let quarter = [AtMost(0.25), AtMost(0.25)];
     let failover = [Absolute(300.0), Absolute(100.0)];
+    let (all_bursts, whole_quota, json) =
+        ([Reaches(4.0), None], [Reaches(100.0), None], [Absolute(3.0), None]);
     let latency = [AtMost(0.75), Absolute((sync_us + 100.0).round())];
     vec![
         row(
@@ -132,6 +138,30 @@ fn rows(sync_us: f64) -> Vec<Row> {
             no_goals,
             no_goals,
         ),
+        row(
+            "256 MiB limit: kinds of burst survived",
+            "memory.bursts_survived",
+            "of 4",
+            all_bursts,
+            all_bursts,
+        ),
+        row(
+            "three members limited to 128 MiB: writes served",
+            "memory.quota_percent",
+            "% of the quota",
+            whole_quota,
+            whole_quota,
+        ),
+        row("beside 50 JSON clients: put p99", "json.put_p99_us", "µs", no_goals, no_goals),
+        row("beside 50 JSON clients: put p99, against idle", "json.times_idle", "×", no_goals, no_goals),
+        row(
+            "beside 50 JSON clients: put p99, against their load on another server",
+            "json.times_control",
+            "×",
+            json,
+            json,
+        ),
+        row("50 JSON clients: lists of 20 MB", "json.lists_per_second", "/s", no_goals, no_goals),
         row("many keys: RSS after loading the keys", "large.rss_after_fill_mib", "MiB", half, half),
         row("many keys: RSS after a restart", "large.rss_after_start_mib", "MiB", half, half),
         row(
@@ -222,9 +252,10 @@ struct Table {
 
 impl Table {
     fn row(&mut self, what: &str, placement: Placement, [a, b]: [f64; 2], unit: &str, goals: [Goal; 2]) {
-        let (place, ratio) = (placement.name(), b / a);
+        let place = placement.name();
+        let ratio = if a == 0.0 { String::new() } else { format!("{:.2}", b / a) };
         let values = [a, b].map(|value| format!("{} {unit}", number(value)));
-        let _ = writeln!(self.rows, "| {what} | {place} | {} | {} | {ratio:.2} |", values[0], values[1]);
+        let _ = writeln!(self.rows, "| {what} | {place} | {} | {} | {ratio} |", values[0], values[1]);
         let [must, aim] = goals;
         let (word, goal) = match (must.holds(a, b), aim.holds(a, b)) {
             (Some(false), _) => ("must be", must),

@@ -253,6 +253,20 @@ impl Core {
         }
     }
 
+    /// Raises the stream's window, so that the peer can send `bytes` more without waiting for a WINDOW_UPDATE.
+    pub fn widen_window(&mut self, key: Key, bytes: usize) {
+        let stream = &mut self.streams[key];
+        // Reading data that has already arrived raises the window further, so stay well below the protocol's limit.
+        let wanted = i64::try_from(bytes).unwrap_or(i64::MAX).min(MAX_WINDOW_BYTES / 4);
+        let more = wanted - stream.receive_window.max(0);
+        if more > 0 && !stream.receive_ended && stream.broken.is_none() {
+            stream.receive_window += more;
+            let id = stream.id;
+            self.output.frame(WINDOW_UPDATE, 0, id, &(more as u32).to_be_bytes());
+            self.wake_task();
+        }
+    }
+
     /// Refills the connection's flow-control window when half of it is used, whether or not the handlers have read the
     /// data. A stream whose handler does not read therefore does not block the other streams. To bound memory use, the
     /// window is refilled only partly when the unread data of all streams approaches its limit.

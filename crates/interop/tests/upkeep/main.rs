@@ -8,6 +8,7 @@ mod edges;
 mod images;
 mod left_overs;
 mod memory;
+mod memory_limit;
 mod names;
 mod prefix_quotas;
 mod quota_tools;

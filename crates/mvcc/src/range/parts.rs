@@ -102,7 +102,7 @@ pub(crate) struct Unread {
 impl RangeQuery {
     /// Returns whether the response can be streamed. That requires the query to return whole records, exactly as
     /// stored, in key order.
-    fn is_streamable(&self) -> bool {
+    pub fn is_streamable(&self) -> bool {
         let is_in_order = self.has_index_order() && self.sort_target == SortTarget::Key;
         is_in_order && !self.keys_only && !self.count_only
     }

@@ -114,6 +114,10 @@ pub(crate) fn start(
     workers.spawn_on(0, move || space::watch(own, recovery, is_history_kept));
     let own = node.clone();
     workers.spawn_on(0, move || prefix_quotas::run(own));
+    if let Some(shares) = options.memory {
+        let own = node.clone();
+        workers.spawn_on(0, move || crate::memory::index::watch(own, shares));
+    }
     if let Some(path) = options.config_file.clone() {
         let own = node.clone();
         workers.spawn_on(0, move || quota_file::watch(own, path));

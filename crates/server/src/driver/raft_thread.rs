@@ -231,6 +231,9 @@ impl RaftThread {
             }
         }
         self.common.progress.commit.store(self.member.progress().commit, Release);
+        if let Some(backlog) = &self.inbox.backlog {
+            backlog.update(self.member.unapplied_bytes(), self.member.has_local_work());
+        }
         Ok(())
     }
 

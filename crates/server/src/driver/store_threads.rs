@@ -17,6 +17,7 @@ use super::mailbox::Receiver;
 use super::threads::Threads;
 use super::{Common, Fatal};
 use crate::log;
+use crate::memory::Shares;
 use crate::metrics::Metrics;
 
 /// Limits how far the apply thread may run ahead of backend commits. If the uncommitted operations exceed this many
@@ -51,14 +52,17 @@ const LONG_READ_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The apply thread's handle to the backend thread. It requests commits, and blocks the caller if the commits fall far
 /// behind.
-#[derive(Clone)]
+#[derive(Clone, Debug)]
 pub struct BackendSignal {
     backend: Backend,
     batch_limit: usize,
+    /// [`MAX_BYTES_AHEAD`] and [`MAX_BYTES_AHEAD_OF_DEFRAGMENTATION`], or less if the member has a memory limit.
+    max_bytes: usize,
+    max_bytes_during_defragmentation: usize,
     state: Arc<SignalState>,
 }
 
-#[derive(Default)]
+#[derive(Debug, Default)]
 struct SignalState {
     wanted: Mutex<Wanted>,
     changed: Condvar,
@@ -66,7 +70,7 @@ struct SignalState {
     entry_bytes: AtomicUsize,
 }
 
-#[derive(Default)]
+#[derive(Debug, Default)]
 struct Wanted {
     commit_now: bool,
     stop: bool,
@@ -75,7 +79,29 @@ struct Wanted {
 impl BackendSignal {
     /// Creates a handle that requests a commit after every `batch_limit` operations.
     pub fn new(backend: Backend, batch_limit: usize) -> Self {
-        Self { backend, batch_limit, state: Arc::default() }
+        Self {
+            backend,
+            batch_limit,
+            max_bytes: MAX_BYTES_AHEAD,
+            max_bytes_during_defragmentation: MAX_BYTES_AHEAD_OF_DEFRAGMENTATION,
+            state: Arc::default(),
+        }
+    }
+
+    /// Lowers the limits on uncommitted bytes to their shares of the memory limit, if there is one.
+    pub(crate) fn within(mut self, memory: Option<Shares>) -> Self {
+        if let Some(shares) = memory {
+            self.max_bytes = self.max_bytes.min(shares.uncommitted_bytes());
+            self.max_bytes_during_defragmentation =
+                self.max_bytes_during_defragmentation.min(shares.uncommitted_bytes_during_defragmentation());
+        }
+        self
+    }
+
+    /// Returns whether the writes that wait for a defragmentation to end take more than half of their limit.
+    pub(crate) fn is_held_up(&self) -> bool {
+        self.backend.is_defragmenting()
+            && self.state.entry_bytes.load(Relaxed) > self.max_bytes_during_defragmentation / 2
     }
 
     /// Called after changes were written to the backend's buffer. Requests a commit if a full batch is pending.
@@ -84,13 +110,13 @@ impl BackendSignal {
     pub fn pending(&self) {
         let pending = self.backend.pending();
         let bytes = self.state.entry_bytes.load(Relaxed);
-        if pending < self.batch_limit && bytes < BATCH_BYTES {
+        if pending < self.batch_limit && bytes < BATCH_BYTES.min(self.max_bytes / 2) {
             return;
         }
         self.commit_now();
         let max_bytes = match self.backend.is_defragmenting() {
-            true => MAX_BYTES_AHEAD_OF_DEFRAGMENTATION,
-            false => MAX_BYTES_AHEAD,
+            true => self.max_bytes_during_defragmentation,
+            false => self.max_bytes,
         };
         if pending > MAX_BATCHES_AHEAD * self.batch_limit || bytes > max_bytes {
             self.commit_on_this_thread();

@@ -172,6 +172,10 @@ impl Member for Node {
         Some(&self.parts().accounting)
     }
 
+    fn budget(&self) -> Option<&Arc<api::grpc::Budget>> {
+        self.parts().budget.as_ref()
+    }
+
     fn count_client(&self, kind: ClientCall, version: &str) {
         let kind = match kind {
             ClientCall::Unary => "unary",

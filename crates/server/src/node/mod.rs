@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Acquire;
 use std::time::{Duration, Instant};
 
-use api::grpc::{Stages, note_stages, wants_stages};
+use api::grpc::{Budget, Stages, note_stages, wants_stages};
 use api::member::Backups;
 use api::services::Passwords;
 use apply::{ApplyError, Quota, Reply, RequestKind, Shared};
@@ -61,6 +61,10 @@ pub(crate) struct Inner {
     pub api: api::member::Config,
     /// The traffic and space by prefix, user, client and call.
     pub accounting: Arc<api::top::Accounting>,
+    /// The budget for large requests and responses, if the member has a memory limit.
+    pub budget: Option<Arc<Budget>>,
+    /// What waits for the Raft thread and the apply thread.
+    pub inbox: Arc<peers::Inbox>,
     /// The name and client URLs that the member publishes.
     pub attributes: Attributes,
     pub store: Arc<Store>,
@@ -251,6 +255,8 @@ impl Node {
         let inner = Inner {
             api,
             accounting: Arc::default(),
+            budget: options.memory.map(|shares| Arc::new(shares.budget())),
+            inbox: peers.inbox.clone(),
             attributes: Attributes { name: setup.name.clone(), client_urls },
             store: parts.store.clone(),
             backend: parts.backend.clone(),
@@ -309,14 +315,18 @@ impl Node {
         });
     }
 
-    /// Encodes a client's request, unless too many committed entries wait to be applied.
+    /// Encodes a client's request, unless too many entries wait to be applied.
     fn admit(&self, request: pb::InternalRaftRequest) -> Result<Encoded, Error> {
         let progress = &self.inner.common.progress;
         let gap = progress.commit.load(Acquire).saturating_sub(progress.applied.load(Acquire));
         let has_priority = self.inner.priority_requests && request.lease_revoke.is_some();
-        match is_admitted(gap, has_priority) {
-            true => self.encode(request),
-            false => Err(Error::TooManyRequests),
+        if !is_admitted(gap, has_priority) {
+            return Err(Error::TooManyRequests);
+        }
+        let encoded = self.encode(request)?;
+        match &self.inner.inbox.backlog {
+            Some(backlog) if !backlog.admits_write(encoded.payload.len()) => Err(Error::TooManyRequests),
+            _ => Ok(encoded),
         }
     }
 

@@ -33,6 +33,7 @@ use crate::driver::apply_thread::ApplyWork;
 use crate::driver::{Common, Input};
 use crate::joining::restored::StartupGate;
 use crate::log;
+use crate::memory::backlog::Backlog;
 use crate::start::bootstrap::{Existing, Parts};
 use crate::start::{Options, StartError};
 
@@ -46,6 +47,8 @@ pub const REMOVED: &str = "the member has been permanently removed from the clus
 #[derive(Debug, Default)]
 pub struct Inbox {
     waiting: AtomicUsize,
+    /// The unapplied entries, if the member has a memory limit.
+    pub(crate) backlog: Option<Backlog>,
 }
 
 impl Inbox {
@@ -95,9 +98,10 @@ impl Network {
         parts: &Parts,
         workers: &Arc<Workers>,
         gate: &StartupGate,
+        backlog: Option<Backlog>,
     ) -> Result<Peers, StartError> {
         let setup = &options.bootstrap;
-        let inbox = Arc::new(Inbox::default());
+        let inbox = Arc::new(Inbox { waiting: AtomicUsize::new(0), backlog });
         let side = Arc::new(PeerSide {
             cluster_id: parts.cluster_id,
             shared: parts.shared.clone(),
@@ -170,14 +174,19 @@ impl PeerSide {
 }
 
 impl Handler for PeerSide {
-    fn step(&self, message: raftpb::Message) -> Result<(), StepError> {
+    fn step(&self, mut message: raftpb::Message) -> Result<(), StepError> {
         if !self.gate.accepts_message() {
             return Ok(());
         }
-        if !self.inbox.admit() {
+        let has_memory = self.inbox.backlog.as_ref().is_none_or(|backlog| backlog.filter(&mut message));
+        if !has_memory || !self.inbox.admit() {
             return Err(StepError::Full);
         }
         self.common.to_raft.send(Input::Message(Box::new(message))).map_err(|_| StepError::Stopped)
+    }
+
+    fn is_backlogged(&self) -> bool {
+        self.inbox.backlog.as_ref().is_some_and(Backlog::should_pause)
     }
 
     fn is_removed(&self, id: MemberId) -> bool {

@@ -36,6 +36,8 @@ use super::resolve::same_urls;
 use super::{force_new, load_progress};
 use crate::background::defragment::defragment_at_start;
 use crate::log;
+use crate::memory::Shares;
+use crate::memory::replay::Trimmer;
 
 /// The settings needed to bootstrap a member.
 #[derive(Clone, Debug)]
@@ -355,6 +357,18 @@ pub fn bootstrap(
     existing: Option<&Existing>,
     on_lock_wait: Arc<dyn Fn() + Send + Sync>,
 ) -> Result<Parts, Error> {
+    bootstrap_within(None, disk, clock, options, existing, on_lock_wait)
+}
+
+/// Like [`bootstrap`], for a member that may have a memory limit.
+pub(crate) fn bootstrap_within(
+    memory: Option<Shares>,
+    disk: Arc<dyn Disk>,
+    clock: &Arc<dyn Clock>,
+    options: &Options,
+    existing: Option<&Existing>,
+    on_lock_wait: Arc<dyn Fn() + Send + Sync>,
+) -> Result<Parts, Error> {
     let (snap_dir, wal_dir) = (options.snap_dir(), options.wal_dir());
     make_dir(&*disk, &options.data_dir)?;
     check_writable(&*disk, &options.data_dir)?;
@@ -407,9 +421,9 @@ pub fn bootstrap(
     let log = match initial {
         Some(Initial::New(initial)) => create_log(disk.clone(), options, &wal_dir, &initial)?,
         Some(Initial::Join(joined)) => create_empty_log(disk.clone(), options, &wal_dir, &joined)?,
-        None => open_log(disk.clone(), options, &snap_dir, &wal_dir, &backend, &db_path)?,
+        None => open_log(disk.clone(), options, &snap_dir, &wal_dir, &backend, &db_path, memory)?,
     };
-    assemble(options, backend, log)
+    assemble(options, backend, log, memory)
 }
 
 /// Checks that a missing database can be rebuilt. That is possible if the WAL has no snapshot, and so starts at the
@@ -433,6 +447,8 @@ struct OpenLog {
     cluster_id: ClusterId,
     snapshot: Snapshot,
     entries: Vec<Entry>,
+    /// Knows which of `entries` were read without their payloads.
+    trimmer: Trimmer,
     hard_state: HardState,
     conf_state: ConfState,
 }
@@ -515,6 +531,7 @@ fn create_empty_log(
         cluster_id,
         snapshot: Snapshot::default(),
         entries: Vec::new(),
+        trimmer: Trimmer::default(),
         hard_state: HardState::default(),
         conf_state: ConfState::default(),
     })
@@ -598,6 +615,7 @@ fn create_log(
         cluster_id,
         snapshot: Snapshot::default(),
         entries,
+        trimmer: Trimmer::default(),
         hard_state,
         conf_state,
     })
@@ -611,6 +629,7 @@ fn open_log(
     wal_dir: &Path,
     backend: &Backend,
     db_path: &Path,
+    memory: Option<Shares>,
 ) -> Result<OpenLog, Error> {
     let newest = wal::newest_valid_snapshot(&*disk, wal_dir, |_| true)?.unwrap_or_default();
     let consistent = backend.consistent_position();
@@ -626,7 +645,11 @@ fn open_log(
     } else {
         load_snapshot(&*disk, snap_dir, &newest)?
     };
-    let (mut wal, replayed) = Wal::open(disk, wal_dir, newest.position, wal_options(options))?;
+    let mut trimmer = trimmer(backend, &snapshot, memory)?;
+    let (mut wal, replayed) =
+        Wal::open_visiting(disk, wal_dir, newest.position, wal_options(options), &mut |entries| {
+            trimmer.visit(entries)
+        })?;
     check_v2_keys(options.compat, &mut snapshot, &replayed.entries, backend)?;
     if let Some(copy) = &replayed.repaired {
         log::warn!(
@@ -683,7 +706,19 @@ fn open_log(
         conf_state: snapshot.conf_state.clone(),
         snapshot,
         entries,
+        trimmer,
         hard_state,
+    })
+}
+
+/// Returns the trimmer for the WAL replay. Raft continues after the database's last entry only if the database lists
+/// the voters. Otherwise it needs all entries after the snapshot.
+fn trimmer(backend: &Backend, snapshot: &Snapshot, memory: Option<Shares>) -> Result<Trimmer, Error> {
+    let Some(shares) = memory else { return Ok(Trimmer::default()) };
+    let cluster = apply::restore::cluster(&backend.view(), ClusterId(0), usize::MAX, &snapshot.data)?;
+    Ok(match apply::members::conf_state(&cluster).voters.is_empty() {
+        true => Trimmer::default(),
+        false => Trimmer::new(backend.consistent_position().index, shares.raft_log_bytes()),
     })
 }
 
@@ -770,7 +805,12 @@ fn load_snapshot(disk: &dyn Disk, snap_dir: &Path, record: &wal::WalSnapshot) ->
     })
 }
 
-fn assemble(options: &Options, backend: Backend, log: OpenLog) -> Result<Parts, Error> {
+fn assemble(
+    options: &Options,
+    backend: Backend,
+    log: OpenLog,
+    memory: Option<Shares>,
+) -> Result<Parts, Error> {
     if matches!(options.tokens, auth::tokens::TokenOptions::Simple { .. }) {
         log::warn!("simple token is not cryptographically signed");
     }
@@ -847,21 +887,25 @@ fn assemble(options: &Options, backend: Backend, log: OpenLog) -> Result<Parts, 
         }
         _ => (log.snapshot.position.index, log.conf_state),
     };
-    let config = member::Config {
+    let mut config = member::Config {
         election_ticks: options.election_ticks as usize,
         pre_vote: options.pre_vote,
         applied,
         log: Some(Arc::new(log_raft_record)),
         ..member::Config::new(log.member_id.0)
     };
-    let state = LogState {
+    let mut state = LogState {
         entries: log.entries,
         hard_state: log.hard_state,
         conf_state,
         snapshot: log.snapshot.position,
     };
+    log.trimmer.finish(&mut state);
     let step = options.catch_up_entries.clamp(1, 1000);
-    let window = LogWindow::new(options.catch_up_entries, step);
+    let mut window = LogWindow::new(options.catch_up_entries, step);
+    if let Some(shares) = memory {
+        (config, window) = (shares.limit_raft(config), shares.limit_log_window(window));
+    }
     let member = Member::new(config, state, options.seed, window)?;
     Ok(Parts {
         member_id: log.member_id,

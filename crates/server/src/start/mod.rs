@@ -53,6 +53,7 @@ use crate::joining::identity_check::{self, DirectoryInUse};
 use crate::joining::join::{ask_cluster, discover};
 use crate::joining::old_peers::{self, Guard, Known, OldCluster, Outcome};
 use crate::joining::restored::{PeerQuery, StillRunning};
+use crate::memory::backlog::Backlog;
 use crate::node::Node;
 use crate::node::lanes::{self, LANE_COUNT};
 use crate::node::peers::{self, Network};
@@ -167,7 +168,14 @@ pub fn start(
         options.bootstrap.initial_cluster = found.to_string();
     }
     let options = &options;
-    let parts = bootstrap::bootstrap(disk.clone(), &clock, &options.bootstrap, existing.as_ref(), lock_wait)?;
+    let parts = bootstrap::bootstrap_within(
+        options.memory,
+        disk.clone(),
+        &clock,
+        &options.bootstrap,
+        existing.as_ref(),
+        lock_wait,
+    )?;
     warn_of_proxies(&dialer, &parts);
     if is_restart {
         check_identity(&options.bootstrap, &parts, &client)?;
@@ -276,12 +284,14 @@ fn assemble(
     let (to_background, task_events) = unbounded_channel();
     let (compacted, last_compacted) = watch::channel(parts.store.compacted_revision());
     let (published, is_published) = watch::channel(false);
-    let backend = BackendSignal::new(parts.backend.clone(), setup.backend_batch_limit);
+    let backend = BackendSignal::new(parts.backend.clone(), setup.backend_batch_limit).within(options.memory);
+    let backlog =
+        options.memory.map(|shares| Backlog::new(shares, options.max_request_bytes, backend.clone()));
     let (hub, hub_worker) = Hub::new(parts.store.clone(), watch_options(options));
     let guard =
         (versions == Outcome::Unverified).then(|| Guard::new(is_published.clone(), common.fatal.clone()));
     let gate = identity_check::gate(&parts, setup, guard);
-    let peers = network.open(&common, options, &parts, &workers, &gate)?;
+    let peers = network.open(&common, options, &parts, &workers, &gate, backlog)?;
     let backup = options.backup.clone().map(Into::into).or_else(|| options.backup_settings.clone());
     let shipper = backup.map(|backup| Shipper::new(backup, &common, setup, &parts, peers.transport.clone()));
     let backups = shipper.as_ref().map(Shipper::calls);
@@ -372,6 +382,7 @@ fn initialize_state(common: &Common, options: &Options, parts: &Parts) {
     let setup = &options.bootstrap;
     let (version, quota) = (setup.compat.server_version(), setup.quota.reported_bytes());
     common.metrics.identify(parts.member_id, version, &options.feature_gates, quota);
+    common.metrics.memory_limit.set_count(options.memory.map_or(0, |shares| shares.limit_bytes()));
     if let Some(agreed) = parts.shared.cluster().version() {
         common.metrics.agree_on_cluster_version(agreed);
     }
@@ -398,9 +409,10 @@ fn applying(options: &Options) -> member::applying::Options {
 }
 
 fn watch_options(options: &Options) -> mvcc::watch::Options {
-    mvcc::watch::Options {
+    let watch = mvcc::watch::Options {
         progress_interval: options.watch_progress_interval,
         seed: options.bootstrap.seed,
         ..Default::default()
-    }
+    };
+    options.memory.map_or(watch, |shares| shares.limit_watch(watch))
 }

@@ -17,6 +17,7 @@ use crate::config::url::{Url, texts};
 use crate::config::{Config, auth_token};
 use crate::embed::RunError;
 use crate::log;
+use crate::memory::{Limit, Shares};
 
 /// The interval between two checkpoints of a long lease.
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(5 * 60);
@@ -39,6 +40,8 @@ pub struct Options {
     pub initial_election_tick_advance: bool,
     /// Whether an election starts at once when the leader's process is gone (`--fast-failover`).
     pub fast_failover: bool,
+    /// The sizes of the buffers, if the member has a memory limit (`--memory-limit`).
+    pub memory: Option<Shares>,
     /// The source address of peer connections, if one was chosen.
     pub local_address: Option<std::net::IpAddr>,
     /// The read timeout of peer connections (`--raft-read-timeout`).
@@ -109,6 +112,9 @@ impl Options {
     /// The auth token, compaction retention or backup settings are invalid.
     pub fn new(config: &Config) -> Result<Self, RunError> {
         let checkpoints = config.feature_gates.enabled(Gate::LeaseCheckpoint);
+        let limit = Limit::of(config);
+        limit.report();
+        let memory = limit.shares();
         Ok(Self {
             bootstrap: bootstrap::Options {
                 name: config.name.clone(),
@@ -150,6 +156,7 @@ impl Options {
             },
             initial_election_tick_advance: config.initial_election_tick_advance,
             fast_failover: config.fast_failover,
+            memory,
             local_address: local_address(config),
             raft_read_timeout: config.raft_read_timeout.to_std(),
             raft_write_timeout: config.raft_write_timeout.to_std(),
@@ -189,9 +196,21 @@ impl Options {
                 .filter(|_| config.feature_gates.enabled(Gate::CompactHashCheck)),
             downgrade_check_interval: interval(config.downgrade_check_time),
             backup: None,
-            backup_settings: backup::Settings::parse(&config.backup)?,
+            backup_settings: backup::Settings::parse(&backup_config(config, memory))?,
         })
     }
+}
+
+/// Returns the backup flags. The memory limit lowers the default of `--backup-spool-bytes`, but not any other value.
+fn backup_config(config: &Config, memory: Option<Shares>) -> crate::config::Backup {
+    let mut backup = config.backup.clone();
+    if let Some(shares) = memory
+        && !config.is_given("backup-spool-bytes")
+        && backup.spool_bytes == Config::default().backup.spool_bytes
+    {
+        backup.spool_bytes = backup.spool_bytes.min(shares.backup_spool_bytes());
+    }
+    backup
 }
 
 /// Implements the feature gate `SetMemberLocalAddr`: peer connections use the first routable advertised address as

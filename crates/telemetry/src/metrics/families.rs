@@ -89,12 +89,16 @@ families! {
         proxy_events_coalescing "etcd_grpc_proxy_events_coalescing_total" "Number of events that the gRPC proxy has delivered to watchers that share one upstream watch.";
         apply_batch_entries "retcd_apply_batch_entries_total" "Number of Raft log entries that this member has applied since it started. Divide by retcd_apply_batch_duration_seconds_count for the average number of entries per batch.";
         early_elections "retcd_early_elections_total" "Number of times that this member stopped following the leader without waiting for the election timeout, because the leader's connections closed and new ones were refused (see --fast-failover). It also counts cases in which the other members kept the leader.";
+        memory_delayed_requests "retcd_memory_delayed_requests_total" "Number of times that a large request or response has waited for memory (see --memory-limit).";
+        memory_refused_requests "retcd_memory_refused_requests_total" "Number of requests that this member has refused, aborted or dropped to stay within its memory limit (see --memory-limit).";
         space_recovery_compactions "retcd_space_recovery_compactions_total" "Number of automatic compactions that this member has started because the data in use was close to the backend quota (see --space-recovery).";
         quota_changes_refused "retcd_quota_changes_refused_total" "Number of times that this member refused to lower its backend quota after quota-backend-bytes was changed in its configuration file. A lower quota is refused if the data in use would exceed it.";
     }
     gauges {
         space_recovery_blocked "retcd_space_recovery_blocked" "1 while the data in use is close to the backend quota and automatic compaction is blocked, otherwise 0. Compaction is blocked if, for example, a member has --space-recovery=off or the members have different quotas. The server log gives the cause.";
         prefix_quota_unreadable "retcd_prefix_quota_unreadable_rules" "Number of prefix quota rules that this member ignores because it cannot read them or because there are too many. Run etcdctl quota list to see the reasons.";
+        memory_limit "retcd_memory_limit_bytes" "Memory limit in bytes from which this member has sized its buffers, or 0 if it has none (see --memory-limit).";
+        memory_index "retcd_memory_index_bytes" "Estimated size in bytes of the in-memory key index. It is 0 on a member without a memory limit.";
         has_leader "etcd_server_has_leader" "1 if this member knows of a leader, otherwise 0.";
         is_leader "etcd_server_is_leader" "1 if this member is the leader, otherwise 0.";
         is_learner "etcd_server_is_learner" "1 if this member is a learner, otherwise 0.";

@@ -3,7 +3,7 @@
 //! Units ignore case. A unit with an `i` is a power of 1024, and every other unit is a power of 1000, as in Kubernetes
 //! and in the sizes that the tools print. The arithmetic is exact, and rounds down to whole bytes.
 
-use gotext::quote;
+use crate::quote;
 
 /// The maximum number of digits, which keeps all products within 128 bits.
 const MAX_DIGITS: usize = 24;

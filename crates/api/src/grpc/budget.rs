@@ -1,0 +1,363 @@
+//! Bounds the memory of the large requests and responses that a member with a memory limit has in flight.
+//!
+//! A large message needs a [`Permit`] for its size from one of four pools, and waits for it in order of arrival. The
+//! pools are separate so that a message never waits behind much larger ones:
+//!
+//! | pool | holds | from | until |
+//! |---|---|---|---|
+//! | medium requests | up to [`WINDOW_BYTES`] | before the request is read | its response starts |
+//! | large requests | all larger ones | the same | the same |
+//! | streamed responses | ranges that are read in parts | before the range is read | it has been sent |
+//! | whole responses | ranges and transactions that are built at once | the same | the same |
+//!
+//! - Small messages, and the requests of streaming calls such as lease renewals, need no permit and take no lock.
+//! - A message that is larger than its pool takes the whole pool, so every message is admitted eventually.
+//! - The holder of a response permit never waits for another permit, so there is no deadlock.
+//! - Flow control keeps a waiting request at the client, except for its first [`WINDOW_BYTES`]. If those add up to the
+//!   size of the pool, further requests are refused.
+//! - A client that holds a permit must keep sending or reading while others wait; see [`Pace`].
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicU64, AtomicUsize};
+use std::time::Duration;
+
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::{Instant, timeout};
+
+use super::status::{Code, Status};
+
+/// A request of at most this size needs no permit.
+pub const SMALL_REQUEST_BYTES: usize = 4 << 10;
+/// A response of at most this size needs no permit.
+pub(crate) const SMALL_RESPONSE_BYTES: usize = 64 << 10;
+/// How much of a request a client can send before the request is admitted.
+pub(super) const WINDOW_BYTES: usize = 64 << 10;
+/// The most that the waiting requests of one pool may have sent. Both pools together must stay below the limit on a
+/// connection's unread data, or the waiting requests could block all other streams of their connection.
+const MAX_WAITING_BYTES: usize = 48 << 20;
+/// The unit in which pools count, because a semaphore hands out at most `u32::MAX` permits at once.
+const UNIT_BYTES: usize = 1 << 10;
+/// How long a client that holds a permit may pause while other calls wait.
+const MAX_PAUSE: Duration = Duration::from_secs(3);
+/// The rate at which such a client must send or read on average.
+const MIN_BYTES_PER_SECOND: f64 = 65_536.0;
+/// How often a client that is too slow checks whether other calls have begun to wait.
+const RECHECK_INTERVAL: Duration = Duration::from_millis(250);
+
+/// The pools of a member, which all its listeners share.
+#[derive(Debug)]
+pub struct Budget {
+    medium_requests: Pool,
+    large_requests: Pool,
+    pub(crate) streamed_responses: Pool,
+    pub(crate) whole_responses: Pool,
+    refused: AtomicU64,
+}
+
+impl Budget {
+    /// Creates a budget with `request_bytes` for large requests and `response_bytes` for whole responses. Medium requests
+    /// and streamed responses get half as much again.
+    pub fn new(request_bytes: usize, response_bytes: usize) -> Self {
+        Self {
+            medium_requests: Pool::new(request_bytes / 2),
+            large_requests: Pool::new(request_bytes),
+            streamed_responses: Pool::new(response_bytes / 2),
+            whole_responses: Pool::new(response_bytes),
+            refused: AtomicU64::new(0),
+        }
+    }
+
+    /// Returns how often a call has had to wait for a permit.
+    pub fn delayed(&self) -> u64 {
+        self.pools().iter().map(|pool| pool.delayed.load(Relaxed)).sum()
+    }
+
+    /// Returns how many calls were refused, or aborted because their client was too slow.
+    pub fn refused(&self) -> u64 {
+        self.refused.load(Relaxed)
+    }
+
+    /// Returns the total size of the permits that are held.
+    pub fn reserved_bytes(&self) -> usize {
+        self.pools().iter().map(|pool| pool.capacity() - pool.free.available_permits() * UNIT_BYTES).sum()
+    }
+
+    fn pools(&self) -> [&Pool; 4] {
+        [&self.medium_requests, &self.large_requests, &self.streamed_responses, &self.whole_responses]
+    }
+
+    /// Waits for a permit to read a request that needs `bytes`. Fails if too many requests are waiting already.
+    pub(crate) async fn admit_request(&self, bytes: usize) -> Result<Permit, Status> {
+        let pool = self.request_pool(bytes);
+        if let Some(permit) = pool.try_take(bytes) {
+            return Ok(permit);
+        }
+        if pool.waiting_bytes.load(Relaxed) >= pool.capacity().min(MAX_WAITING_BYTES) {
+            return Err(self.refuse());
+        }
+        Ok(pool.take(bytes).await)
+    }
+
+    /// Takes a permit for a request that is in memory already, or fails. Waiting would not save anything.
+    pub(super) fn admit_received(&self, bytes: usize) -> Result<Permit, Status> {
+        self.request_pool(bytes).try_take(bytes).ok_or_else(|| self.refuse())
+    }
+
+    fn request_pool(&self, bytes: usize) -> &Pool {
+        if bytes <= WINDOW_BYTES { &self.medium_requests } else { &self.large_requests }
+    }
+
+    /// Returns the error by which etcd's clients recognise an overloaded member.
+    fn refuse(&self) -> Status {
+        self.refused.fetch_add(1, Relaxed);
+        Status::new(Code::ResourceExhausted, "etcdserver: too many requests")
+    }
+}
+
+/// An amount of memory that is handed out in order of arrival.
+#[derive(Debug)]
+pub(crate) struct Pool {
+    free: Arc<Semaphore>,
+    units: u32,
+    /// What the waiting calls may have buffered. It is 0 only if no call waits.
+    waiting_bytes: AtomicUsize,
+    delayed: AtomicU64,
+}
+
+impl Pool {
+    fn new(bytes: usize) -> Self {
+        let units = units(bytes).max(1);
+        let free = Arc::new(Semaphore::new(units as usize));
+        Self { free, units, waiting_bytes: AtomicUsize::new(0), delayed: AtomicU64::new(0) }
+    }
+
+    pub(crate) fn capacity(&self) -> usize {
+        self.units as usize * UNIT_BYTES
+    }
+
+    /// Takes a permit if that needs no waiting. It never overtakes a waiting call.
+    pub(crate) fn try_take(&self, bytes: usize) -> Option<Permit> {
+        self.free.clone().try_acquire_many_owned(units(bytes).min(self.units)).ok().map(Permit)
+    }
+
+    /// Waits for a permit. Cancel-safe.
+    pub(crate) async fn take(&self, bytes: usize) -> Permit {
+        if let Some(permit) = self.try_take(bytes) {
+            return permit;
+        }
+        self.delayed.fetch_add(1, Relaxed);
+        let _waiting = Waiting::begin(&self.waiting_bytes, bytes.min(WINDOW_BYTES));
+        let taken = self.free.clone().acquire_many_owned(units(bytes).min(self.units)).await;
+        Permit(taken.expect("the semaphore is never closed"))
+    }
+
+    fn is_contended(&self) -> bool {
+        self.waiting_bytes.load(Relaxed) > 0
+    }
+}
+
+/// Converts a size to units. The result fits into a semaphore on every platform.
+fn units(bytes: usize) -> u32 {
+    bytes.div_ceil(UNIT_BYTES).min(1 << 28) as u32
+}
+
+/// Counts a waiting call until it is dropped.
+struct Waiting<'a> {
+    total: &'a AtomicUsize,
+    bytes: usize,
+}
+
+impl<'a> Waiting<'a> {
+    fn begin(total: &'a AtomicUsize, bytes: usize) -> Self {
+        total.fetch_add(bytes, Relaxed);
+        Self { total, bytes }
+    }
+}
+
+impl Drop for Waiting<'_> {
+    fn drop(&mut self) {
+        self.total.fetch_sub(self.bytes, Relaxed);
+    }
+}
+
+/// A part of a pool, which is returned on drop.
+#[derive(Debug)]
+pub(crate) struct Permit(OwnedSemaphorePermit);
+
+impl Permit {
+    /// Corrects an estimate once the real size is known. The permit grows only as far as the pool has free space.
+    pub(crate) fn resize(&mut self, bytes: usize) {
+        let (held, wanted) = (self.0.num_permits(), units(bytes) as usize);
+        if wanted <= held {
+            drop(self.0.split(held - wanted));
+            return;
+        }
+        let free = self.0.semaphore().clone();
+        let more = (wanted - held).min(free.available_permits());
+        if let Ok(more) = free.try_acquire_many_owned(more as u32) {
+            self.0.merge(more);
+        }
+    }
+}
+
+/// The direction in which a client transfers a message.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Transfer {
+    Request,
+    Response,
+}
+
+/// Detects a client that holds a permit, but sends or reads too slowly while other calls wait.
+///
+/// The client has a credit of time. Waiting for the client uses it up, and each transferred byte restores some of it,
+/// up to [`MAX_PAUSE`]. Time that the server itself needs is not counted. As long as no call waits, a client may be
+/// arbitrarily slow.
+#[derive(Debug)]
+pub(crate) struct Pace {
+    budget: Arc<Budget>,
+    transfer: Transfer,
+    credit: Duration,
+}
+
+impl Pace {
+    pub(crate) fn new(budget: Arc<Budget>, transfer: Transfer) -> Self {
+        Self { budget, transfer, credit: MAX_PAUSE }
+    }
+
+    /// Records that the client has sent or read `bytes`.
+    pub(crate) fn advance(&mut self, bytes: usize) {
+        let earned = Duration::from_secs_f64(bytes as f64 / MIN_BYTES_PER_SECOND);
+        self.credit = (self.credit + earned).min(MAX_PAUSE);
+    }
+
+    /// Waits for `client`, which completes when the client makes progress. Fails if the call must give up its permit.
+    pub(crate) async fn wait<F: Future>(&mut self, client: F) -> Result<F::Output, Status> {
+        let mut client = pin!(client);
+        loop {
+            let begun = Instant::now();
+            let outcome = timeout(self.credit.max(RECHECK_INTERVAL), client.as_mut()).await;
+            let had_credit = self.credit >= RECHECK_INTERVAL;
+            self.credit = self.credit.saturating_sub(begun.elapsed());
+            match outcome {
+                // One long wait that ends with progress may be the fault of a busy server, so it is forgiven.
+                Ok(output) if had_credit || !self.credit.is_zero() || !self.are_others_waiting() => {
+                    return Ok(output);
+                }
+                Err(_) if !self.are_others_waiting() => {}
+                _ => return Err(self.give_up()),
+            }
+        }
+    }
+
+    fn are_others_waiting(&self) -> bool {
+        let Budget { medium_requests, large_requests, streamed_responses, whole_responses, .. } =
+            &*self.budget;
+        match self.transfer {
+            Transfer::Request => medium_requests.is_contended() || large_requests.is_contended(),
+            Transfer::Response => streamed_responses.is_contended() || whole_responses.is_contended(),
+        }
+    }
+
+    fn give_up(&self) -> Status {
+        self.budget.refused.fetch_add(1, Relaxed);
+        let text = match self.transfer {
+            Transfer::Request => {
+                "the client sent its request too slowly while other requests waited for memory"
+            }
+            Transfer::Response => {
+                "the client read its response too slowly while other requests waited for memory"
+            }
+        };
+        Status::new(Code::Unavailable, text)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+    use futures_util::future::poll_immediate;
+    use tokio::time::sleep;
+
+    use super::*;
+
+    const MIB: usize = 1 << 20;
+
+    #[tokio::test]
+    async fn requests_are_admitted_in_order_and_medium_ones_pass_large_ones() {
+        let budget = Budget::new(2 * MIB, 0);
+        let first = budget.admit_request(MIB).await.unwrap();
+        let mut huge = Box::pin(budget.admit_request(100 * MIB));
+        assert!(poll_immediate(&mut huge).await.is_none());
+        let mut later = Box::pin(budget.admit_request(MIB));
+        assert!(poll_immediate(&mut later).await.is_none(), "a later request must not overtake");
+        assert!(budget.admit_request(WINDOW_BYTES).now_or_never().unwrap().is_ok());
+        drop(first);
+        let huge = huge.await.unwrap();
+        assert!(poll_immediate(&mut later).await.is_none());
+        drop(huge);
+        drop(later.await.unwrap());
+        assert_eq!((budget.reserved_bytes(), budget.delayed(), budget.refused()), (0, 2, 0));
+    }
+
+    #[tokio::test]
+    async fn the_number_of_waiting_requests_is_bounded() {
+        let budget = Budget::new(MIB, 0);
+        let held = budget.admit_request(MIB).await.unwrap();
+        let mut waiting = Vec::new();
+        for _ in 0..MIB / WINDOW_BYTES {
+            waiting.push(Box::pin(budget.admit_request(MIB)));
+            assert!(poll_immediate(waiting.last_mut().unwrap()).await.is_none());
+        }
+        assert_eq!(budget.admit_request(MIB).await.unwrap_err().code, Code::ResourceExhausted);
+        drop((waiting, held));
+        assert!(!budget.large_requests.is_contended());
+        assert_eq!((budget.reserved_bytes(), budget.refused()), (0, 1));
+    }
+
+    #[tokio::test]
+    async fn an_empty_budget_admits_one_request_at_a_time() {
+        let budget = Budget::new(0, 0);
+        for bytes in [1, MIB, usize::MAX] {
+            drop(budget.admit_request(bytes).await.unwrap());
+        }
+    }
+
+    #[test]
+    fn a_permit_follows_the_real_size() {
+        let budget = Budget::new(0, 4 * MIB);
+        let mut permit = budget.whole_responses.try_take(3 * MIB).unwrap();
+        for (bytes, reserved) in [(MIB, MIB), (2 * MIB, 2 * MIB), (9 * MIB, 4 * MIB), (0, 0)] {
+            permit.resize(bytes);
+            assert_eq!(budget.reserved_bytes(), reserved);
+        }
+    }
+
+    /// Returns whether a client that transfers `bytes` after each `pause` keeps its permit for ten minutes.
+    async fn keeps_permit(budget: &Arc<Budget>, pause: Duration, bytes: usize) -> bool {
+        let (mut pace, begun) = (Pace::new(budget.clone(), Transfer::Request), Instant::now());
+        while begun.elapsed() < Duration::from_secs(600) {
+            if pace.wait(sleep(pause)).await.is_err() {
+                return false;
+            }
+            pace.advance(bytes);
+        }
+        true
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_slow_client_loses_its_permit_only_while_others_wait() {
+        let budget = Arc::new(Budget::new(MIB, 0));
+        let (moment, second) = (Duration::from_millis(100), Duration::from_secs(1));
+        assert!(keeps_permit(&budget, 100 * second, 1).await);
+        let _held = budget.admit_request(MIB).await.unwrap();
+        let mut waiting = Box::pin(budget.admit_request(MIB));
+        assert!(poll_immediate(&mut waiting).await.is_none());
+        assert!(keeps_permit(&budget, second, 100 << 10).await);
+        assert!(!keeps_permit(&budget, 4 * second, 100 * MIB).await, "speed earns no long pause");
+        assert!(!keeps_permit(&budget, second, 1).await);
+        assert!(!keeps_permit(&budget, moment, 1).await);
+        assert!(!keeps_permit(&budget, moment, 1 << 10).await);
+    }
+}

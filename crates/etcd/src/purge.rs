@@ -1,0 +1,70 @@
+//! Returns freed memory to the kernel, on a background thread.
+//!
+//! Batches, log entries and responses are allocated and freed constantly, so returning their memory soon only causes page
+//! faults. The thread does it every ten seconds. By default the allocator would do it after one second, all at once, on
+//! whichever thread happens to notice. After large reads that takes 10 to 15 ms, which would delay puts.
+//!
+//! Freed memory counts against a memory limit until it is returned. With a limit, the thread therefore also returns it
+//! whenever the process has grown noticeably and uses more than half of the limit.
+
+use std::time::{Duration, Instant};
+
+/// `mi_option_purge_delay` in mimalloc's header, in milliseconds.
+const PURGE_DELAY: libmimalloc_sys::mi_option_t = 15;
+/// A purge delay of twenty days. It is so long that mimalloc in practice never returns memory to the kernel on its own,
+/// which leaves that work to the background thread.
+const NEVER_MILLIS: std::ffi::c_long = 20 * 24 * 3600 * 1000;
+const PURGE_INTERVAL: Duration = Duration::from_secs(10);
+/// How often a process with a memory limit checks its size.
+const CHECK_INTERVAL: Duration = Duration::from_millis(50);
+/// A process has grown noticeably if it has grown by its limit divided by this number.
+const GROWTH_DIVISOR: u64 = 32;
+/// Added to the nice value of the thread, unless there is a memory limit. With one, the thread must keep up under load.
+const NICENESS: i32 = 10;
+
+/// Starts the thread, unless the user has configured the allocator's own purging.
+pub fn start(limit_bytes: Option<u64>) {
+    if std::env::var_os("MIMALLOC_PURGE_DELAY").is_some() {
+        return;
+    }
+    if std::thread::Builder::new().name("memory".to_owned()).spawn(move || run(limit_bytes)).is_ok() {
+        // SAFETY: options may be set at any time, and an unknown option number is ignored.
+        unsafe { libmimalloc_sys::mi_option_set_default(PURGE_DELAY, NEVER_MILLIS) }
+    }
+}
+
+fn run(limit_bytes: Option<u64>) {
+    if limit_bytes.is_none() {
+        env::platform::lower_thread_priority(NICENESS);
+    }
+    // SAFETY: `mi_thread_init` may be called at any time. The call is needed because `mi_collect` does nothing on a
+    // thread that has never allocated.
+    unsafe { libmimalloc_sys::mi_thread_init() }
+    loop {
+        match limit_bytes {
+            None => std::thread::sleep(PURGE_INTERVAL),
+            Some(limit_bytes) => wait_for_growth(limit_bytes),
+        }
+        // SAFETY: this may be called at any time, from any thread.
+        unsafe { libmimalloc_sys::mi_collect(true) }
+    }
+}
+
+/// Sleeps for [`PURGE_INTERVAL`], or until the process has grown too much.
+fn wait_for_growth(limit_bytes: u64) {
+    let begun = Instant::now();
+    let threshold = (anonymous_bytes() + limit_bytes / GROWTH_DIVISOR).max(limit_bytes / 2);
+    while begun.elapsed() < PURGE_INTERVAL {
+        std::thread::sleep(CHECK_INTERVAL);
+        if anonymous_bytes() > threshold {
+            return;
+        }
+    }
+}
+
+/// Returns the resident memory that no file backs, or 0 if the system does not report it.
+fn anonymous_bytes() -> u64 {
+    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let value = status.lines().find_map(|line| line.strip_prefix("RssAnon:")?.split_whitespace().next());
+    value.and_then(|kib| kib.parse::<u64>().ok()).unwrap_or(0) << 10
+}

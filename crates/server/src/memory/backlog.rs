@@ -1,0 +1,160 @@
+//! Bounds the entries that a member holds but has not applied yet.
+//!
+//! Admitting requests bounds what a member's own clients add. Entries also come from peers, which may have a higher limit
+//! or none, and a client that gives up leaves its entry behind. So the Raft thread publishes the size of the unapplied
+//! entries, and the other threads act on it:
+//!
+//! - Above [`Shares::pause_bytes`], a follower pauses the stream that carries entries.
+//! - Above [`Shares::full_bytes`], it drops appends that still arrive, and the leader sends them again. Large writes are
+//!   refused, or dropped if a peer has forwarded them.
+//!
+//! A follower does neither unless it is writing or applying entries. Uncommitted entries may need further entries before
+//! they can be committed, so refusing those would be a deadlock. Heartbeats, votes, reads and small writes always pass.
+//!
+//! Large writes are also refused while a defragmentation keeps many writes from being committed. Otherwise the apply
+//! thread would soon have to wait for its end, and so would lease renewals.
+
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64};
+
+use api::grpc::SMALL_REQUEST_BYTES;
+use proto::raftpb::{EntryType, Message, MessageType};
+
+use super::Shares;
+use crate::driver::store_threads::BackendSignal;
+
+/// The member never counts as full with fewer unapplied requests of the maximum size than this.
+const MIN_FULL_REQUESTS: u64 = 4;
+
+/// The size of the unapplied entries, and the decisions that depend on it.
+#[derive(Debug)]
+pub(crate) struct Backlog {
+    pause_bytes: u64,
+    full_bytes: u64,
+    backend: BackendSignal,
+    unapplied_bytes: AtomicU64,
+    has_local_work: AtomicBool,
+    refused: AtomicU64,
+}
+
+impl Backlog {
+    pub(crate) fn new(shares: Shares, max_request_bytes: usize, backend: BackendSignal) -> Self {
+        Self {
+            pause_bytes: shares.pause_bytes(),
+            full_bytes: shares.full_bytes().max((max_request_bytes as u64).saturating_mul(MIN_FULL_REQUESTS)),
+            backend,
+            unapplied_bytes: AtomicU64::new(0),
+            has_local_work: AtomicBool::new(false),
+            refused: AtomicU64::new(0),
+        }
+    }
+
+    /// Publishes the state of the Raft thread; see [`member::Member::has_local_work`].
+    pub(crate) fn update(&self, unapplied_bytes: u64, has_local_work: bool) {
+        self.unapplied_bytes.store(unapplied_bytes, Relaxed);
+        self.has_local_work.store(has_local_work, Relaxed);
+    }
+
+    /// Returns whether to stop reading entries from the leader for now.
+    pub(crate) fn should_pause(&self) -> bool {
+        self.unapplied_bytes.load(Relaxed) > self.pause_bytes && self.has_local_work.load(Relaxed)
+    }
+
+    fn is_full(&self) -> bool {
+        self.unapplied_bytes.load(Relaxed) > self.full_bytes
+    }
+
+    /// Returns whether a write of `bytes` may be proposed, and counts it if not.
+    pub(crate) fn admits_write(&self, bytes: usize) -> bool {
+        let is_refused = bytes > SMALL_REQUEST_BYTES && (self.is_full() || self.backend.is_held_up());
+        if is_refused {
+            self.refused.fetch_add(1, Relaxed);
+        }
+        !is_refused
+    }
+
+    /// Removes what the member has no memory for from a peer's message. Returns `false` if nothing is left.
+    pub(crate) fn filter(&self, message: &mut Message) -> bool {
+        match message.r#type() {
+            _ if message.entries.is_empty() => true,
+            MessageType::MsgApp => !(self.is_full() && self.has_local_work.load(Relaxed)),
+            MessageType::MsgProp => {
+                message.entries.retain(|entry| {
+                    entry.r#type() != EntryType::EntryNormal || self.admits_write(entry.data().len())
+                });
+                !message.entries.is_empty()
+            }
+            _ => true,
+        }
+    }
+
+    /// Returns the number of writes that were refused or dropped.
+    pub(crate) fn refused(&self) -> u64 {
+        self.refused.load(Relaxed)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use backend::Backend;
+    use env::sim::SimDisk;
+    use proto::raftpb::Entry;
+
+    use super::*;
+
+    const MIB: u64 = 1 << 20;
+    const LARGE: usize = SMALL_REQUEST_BYTES + 1;
+
+    /// Returns a backlog that pauses above 8 MiB and, with small requests, is full above 16 MiB.
+    fn backlog(max_request_bytes: usize) -> Backlog {
+        let backend = Backend::open(Arc::new(SimDisk::new()), "db".as_ref(), backend::Options::default());
+        Backlog::new(Shares::of(64 * MIB), max_request_bytes, BackendSignal::new(backend.unwrap(), 10_000))
+    }
+
+    /// Returns the number of entries that pass, or `None` if the message is dropped.
+    fn passed(backlog: &Backlog, kind: MessageType, sizes: &[usize]) -> Option<usize> {
+        let entry = |len: &usize| Entry { data: Some(vec![0; *len].into()), ..Default::default() };
+        let entries = sizes.iter().map(entry).collect();
+        let mut message = Message { r#type: Some(kind as i32), entries, ..Default::default() };
+        backlog.filter(&mut message).then_some(message.entries.len())
+    }
+
+    #[test]
+    fn a_follower_refuses_entries_only_while_it_has_work_of_its_own() {
+        let backlog = backlog(1 << 20);
+        for (mib, has_work, pauses, passes) in [
+            (8, true, false, true),
+            (9, true, true, true),
+            (17, true, true, false),
+            (900, false, false, true),
+        ] {
+            backlog.update(mib * MIB, has_work);
+            let append = passed(&backlog, MessageType::MsgApp, &[10]);
+            assert_eq!((backlog.should_pause(), append.is_some()), (pauses, passes), "{mib} MiB");
+        }
+    }
+
+    #[test]
+    fn a_full_member_refuses_only_large_writes() {
+        let backlog = backlog(1 << 20);
+        assert_eq!(passed(&backlog, MessageType::MsgProp, &[LARGE, 10]), Some(2));
+        backlog.update(17 * MIB, true);
+        assert_eq!(passed(&backlog, MessageType::MsgProp, &[LARGE, 10]), Some(1));
+        assert_eq!(passed(&backlog, MessageType::MsgProp, &[LARGE]), None);
+        assert_eq!(passed(&backlog, MessageType::MsgReadIndex, &[8]), Some(1));
+        for kind in [MessageType::MsgHeartbeat, MessageType::MsgApp, MessageType::MsgVote] {
+            assert_eq!(passed(&backlog, kind, &[]), Some(0));
+        }
+        assert!(backlog.admits_write(SMALL_REQUEST_BYTES) && !backlog.admits_write(LARGE));
+        assert_eq!(backlog.refused(), 3);
+    }
+
+    #[test]
+    fn one_request_of_the_maximum_size_does_not_fill_the_member() {
+        let backlog = backlog(50 << 20);
+        backlog.update(50 * MIB, true);
+        assert!(backlog.admits_write(LARGE));
+    }
+}

@@ -1,0 +1,55 @@
+//! Warns when the key index alone takes much of the memory limit. No backpressure can shrink the index.
+//!
+//! Measuring the keys walks the index under its lock, so it is repeated only after their number has changed noticeably.
+//! The revisions that are not compacted yet are estimated from their number.
+
+use std::time::{Duration, Instant};
+
+use gotext::size;
+use tokio::time::{MissedTickBehavior, interval};
+
+use super::Shares;
+use crate::log;
+use crate::node::Node;
+
+const CHECK_INTERVAL: Duration = Duration::from_secs(2);
+const WARNING_INTERVAL: Duration = Duration::from_secs(10 * 60);
+/// The keys are measured again when their number has changed by more than that number divided by this.
+const REMEASURE_DIVISOR: usize = 16;
+/// The memory that the index needs for an older revision of a key.
+const REVISION_BYTES: u64 = 16;
+
+/// Updates the metric and logs the warning, for as long as the member runs.
+pub(crate) async fn watch(node: Node, shares: Shares) {
+    let store = &node.parts().store;
+    let (mut measured_keys, mut key_bytes) = (0, 0);
+    let mut warned_at: Option<Instant> = None;
+    let mut tick = interval(CHECK_INTERVAL);
+    tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    loop {
+        tick.tick().await;
+        let keys = store.indexed_keys();
+        if keys.abs_diff(measured_keys) > measured_keys / REMEASURE_DIVISOR {
+            let store = store.clone();
+            // The task fails if the member is stopping.
+            let Ok(bytes) = tokio::task::spawn_blocking(move || store.index_memory()).await else { return };
+            (measured_keys, key_bytes) = (keys, bytes as u64);
+        }
+        let revisions = (store.current_revision() - store.compacted_revision().max(0)).max(0) as u64;
+        let bytes = key_bytes + revisions.saturating_sub(keys as u64).saturating_mul(REVISION_BYTES);
+        node.metrics().memory_index.set_count(bytes);
+        if bytes > shares.index_warning_bytes() && warned_at.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL)
+        {
+            warned_at = Some(Instant::now());
+            log::warn!(
+                "the key index takes more than half of the memory limit, and the member may run out of memory; raise the \
+                 limit, or delete keys and compact the history",
+                "index-bytes" => bytes,
+                "index-size" => size(bytes),
+                "memory-limit-bytes" => shares.limit_bytes(),
+                "keys" => keys as u64,
+                "uncompacted-revisions" => revisions
+            );
+        }
+    }
+}

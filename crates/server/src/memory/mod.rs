@@ -1,0 +1,145 @@
+//! Keeps a member within its memory limit.
+//!
+//! The limit is determined once, at startup. Every buffer that grows with the load gets a fixed share of it
+//! (`shares.rs`), and applies backpressure when its share is used up:
+//!
+//! | buffer | when it is full |
+//! |---|---|
+//! | large requests and responses | they wait for their turn ([`api::grpc::Budget`]) |
+//! | entries that are not applied yet | the member stops reading entries, and refuses large writes (`backlog.rs`) |
+//! | applied entries for slow followers | the oldest are discarded, also during the WAL replay (`replay.rs`) |
+//! | writes that are not in the database file yet | the apply thread waits for a commit |
+//! | watch events, and entries for the backup | they are read back from the database or the WAL later |
+//!
+//! The key index cannot shrink, so the member only warns about its size (`index.rs`).
+//!
+//! A wrong limit never stops a member. A value that cannot be parsed is ignored, and one below [`MIN_LIMIT_BYTES`] is
+//! raised to that. Without a limit, none of this module's code runs on a request's path.
+
+pub(crate) mod backlog;
+mod cgroup;
+pub(crate) mod index;
+pub(crate) mod replay;
+mod shares;
+
+use gotext::{Size, size};
+
+use crate::config::Config;
+use crate::log;
+pub use shares::Shares;
+
+/// Buffers are never sized for less memory than this, because they could then not hold a few requests of ordinary size.
+pub const MIN_LIMIT_BYTES: u64 = 64 << 20;
+
+const FLAG: &str = "--memory-limit";
+const VARIABLE: &str = "GOMEMLIMIT";
+const CGROUP: &str = "cgroup";
+
+/// The memory limit of a member, and how it was determined.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Limit {
+    /// The limit in bytes, and the name of the setting that it comes from.
+    found: Option<(u64, &'static str)>,
+    /// The settings that were ignored, each with the reason.
+    ignored: Vec<(&'static str, String)>,
+}
+
+impl Limit {
+    /// Determines the limit from `--memory-limit`, `GOMEMLIMIT` and the cgroup of this process.
+    pub fn of(config: &Config) -> Self {
+        let variable = std::env::var(VARIABLE).unwrap_or_default();
+        Self::choose(&config.memory_limit, &variable, cgroup::limit_bytes())
+    }
+
+    /// The flag replaces the environment variable. The cgroup's limit applies if it is lower, because the kernel
+    /// enforces it.
+    fn choose(flag: &str, variable: &str, cgroup: Option<u64>) -> Self {
+        let is = |text: &str, word: &str| text.trim().eq_ignore_ascii_case(word);
+        let mut limit = Self::default();
+        if is(flag, "off") {
+            return limit;
+        }
+        let given = [(FLAG, flag), (VARIABLE, variable)]
+            .into_iter()
+            .filter(|(_, text)| !["", "auto", "off"].iter().any(|word| is(text, word)))
+            .find_map(|(source, text)| match parse(text, cgroup) {
+                Ok(bytes) => Some((bytes, source)),
+                Err(reason) => {
+                    limit.ignored.push((source, reason));
+                    None
+                }
+            });
+        limit.found =
+            given.into_iter().chain(cgroup.map(|bytes| (bytes, CGROUP))).min_by_key(|(bytes, _)| *bytes);
+        limit
+    }
+
+    /// Returns the shares of the buffers, or `None` if there is no limit.
+    pub fn shares(&self) -> Option<Shares> {
+        self.found.map(|(bytes, _)| Shares::of(bytes.max(MIN_LIMIT_BYTES)))
+    }
+
+    /// Logs the limit, and warns about settings that have no effect.
+    pub(crate) fn report(&self) {
+        for (setting, reason) in &self.ignored {
+            log::warn!("ignored an invalid memory limit", "setting" => *setting, "error" => reason);
+        }
+        let Some((bytes, source)) = self.found else { return };
+        log::info!("sizing buffers for the memory limit",
+            "memory-limit-bytes" => bytes, "memory-limit" => size(bytes), "source" => source);
+        if bytes < MIN_LIMIT_BYTES {
+            log::warn!("the memory limit is too low, and the member may exceed it; raise it, or add a unit such as MiB",
+                "memory-limit-bytes" => bytes, "assumed-limit-bytes" => MIN_LIMIT_BYTES, "source" => source);
+        }
+    }
+}
+
+fn parse(text: &str, cgroup: Option<u64>) -> Result<u64, String> {
+    match (Size::parse(text)?, cgroup) {
+        (Size::Share { .. }, None) => {
+            Err("a percentage needs a cgroup with a memory limit: write a size such as 512MiB".to_owned())
+        }
+        (size, cgroup) => Ok(size.of(cgroup.unwrap_or_default())),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const GIB: u64 = 1 << 30;
+
+    #[test]
+    fn the_limit_comes_from_the_flag_the_variable_or_the_cgroup() {
+        for (flag, variable, cgroup, expected) in [
+            ("auto", "", None, None),
+            ("", "off", None, None),
+            (" OFF\r\n", "1GiB", Some(GIB), None),
+            ("auto", "off", Some(GIB), Some((GIB, CGROUP))),
+            ("Auto", "1GiB\n", Some(2 * GIB), Some((GIB, VARIABLE))),
+            ("auto", "3GiB", Some(2 * GIB), Some((2 * GIB, CGROUP))),
+            ("2Gi", "1GiB", None, Some((2 * GIB, FLAG))),
+            ("4GiB", "", Some(GIB), Some((GIB, CGROUP))),
+            ("50%", "", Some(2 * GIB), Some((GIB, FLAG))),
+        ] {
+            let limit = Limit::choose(flag, variable, cgroup);
+            assert_eq!(limit, Limit { found: expected, ignored: Vec::new() }, "{flag:?} {variable:?}");
+        }
+    }
+
+    #[test]
+    fn invalid_settings_are_ignored() {
+        let sources = |limit: &Limit| limit.ignored.iter().map(|(source, _)| *source).collect::<Vec<_>>();
+        let limit = Limit::choose("much", "-1", Some(GIB));
+        assert_eq!((limit.found, sources(&limit)), (Some((GIB, CGROUP)), vec![FLAG, VARIABLE]));
+        let limit = Limit::choose("50%", "1GiB", None);
+        assert_eq!((limit.found, sources(&limit)), (Some((GIB, VARIABLE)), vec![FLAG]));
+    }
+
+    #[test]
+    fn a_tiny_limit_is_raised() {
+        for flag in ["0", "512", "1MiB"] {
+            assert_eq!(Limit::choose(flag, "", None).shares(), Some(Shares::of(MIN_LIMIT_BYTES)));
+        }
+    }
+}

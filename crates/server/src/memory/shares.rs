@@ -1,0 +1,119 @@
+//! Divides the memory limit among the buffers.
+//!
+//! A share only lowers the size that a buffer has without a limit. Several buffers hold two or three copies of their
+//! data, and the shares leave room for that. If all were full at once, they would take most of the limit. A single kind
+//! of load fills less than half of it, which leaves the rest to the key index and the page cache.
+
+use api::grpc::Budget;
+use member::LogWindow;
+
+/// The approximate size of a full Raft append message.
+const APPEND_BYTES: usize = 1 << 20;
+
+/// The sizes of the buffers of a member that has a memory limit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Shares {
+    limit_bytes: u64,
+}
+
+impl Shares {
+    pub(super) fn of(limit_bytes: u64) -> Self {
+        Self { limit_bytes }
+    }
+
+    /// Returns the limit that the shares are taken from.
+    pub fn limit_bytes(self) -> u64 {
+        self.limit_bytes
+    }
+
+    fn fraction(self, divisor: u64) -> usize {
+        usize::try_from(self.limit_bytes / divisor).unwrap_or(usize::MAX)
+    }
+
+    /// Returns the pools for large requests and responses.
+    pub(crate) fn budget(self) -> Budget {
+        Budget::new(self.fraction(16), self.fraction(8))
+    }
+
+    /// Returns the size of the in-memory Raft log while no follower is catching up.
+    pub(crate) fn raft_log_bytes(self) -> usize {
+        self.fraction(8)
+    }
+
+    pub(crate) fn limit_log_window(self, window: LogWindow) -> LogWindow {
+        window.limited_to(self.raft_log_bytes() as u64, self.fraction(4) as u64)
+    }
+
+    /// Limits the appends that wait for a slow follower, because they keep their entries in memory.
+    pub(crate) fn limit_raft(self, config: member::Config) -> member::Config {
+        member::Config {
+            max_inflight: config.max_inflight.min(self.raft_log_bytes() / APPEND_BYTES),
+            ..config
+        }
+    }
+
+    /// Returns the size of the unapplied entries above which a follower stops reading entries.
+    pub(crate) fn pause_bytes(self) -> u64 {
+        self.fraction(8) as u64
+    }
+
+    /// Returns the size of the unapplied entries above which large writes are refused. It is more than the large requests
+    /// that three members with this limit admit together.
+    pub(crate) fn full_bytes(self) -> u64 {
+        self.fraction(4) as u64
+    }
+
+    /// Returns the size of the applied entries that may wait for a database commit. Their data is in memory up to three
+    /// times: in the active buffer, in the buffer that is being committed, and in that commit's pages.
+    pub(crate) fn uncommitted_bytes(self) -> usize {
+        self.fraction(32)
+    }
+
+    /// Returns the higher limit that applies during a defragmentation, when no commit is possible.
+    pub(crate) fn uncommitted_bytes_during_defragmentation(self) -> usize {
+        self.fraction(4)
+    }
+
+    pub(crate) fn limit_watch(self, options: mvcc::watch::Options) -> mvcc::watch::Options {
+        mvcc::watch::Options {
+            inbox_bytes: options.inbox_bytes.min(self.fraction(32)),
+            queue_bytes: options.queue_bytes.min(self.fraction(256)),
+            ..options
+        }
+    }
+
+    /// Returns the upper bound for the default of `--backup-spool-bytes`.
+    pub(crate) fn backup_spool_bytes(self) -> u64 {
+        self.fraction(16) as u64
+    }
+
+    /// Returns the size of the key index above which the member warns.
+    pub(crate) fn index_warning_bytes(self) -> u64 {
+        self.limit_bytes / 2
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::memory::MIN_LIMIT_BYTES;
+
+    #[test]
+    fn a_generous_limit_changes_no_default() {
+        let watch = mvcc::watch::Options::default();
+        for shares in [4 << 30, u64::MAX].map(Shares::of) {
+            assert_eq!(
+                shares.limit_raft(member::Config::new(1)).max_inflight,
+                member::Config::new(1).max_inflight
+            );
+            let limited = shares.limit_watch(watch);
+            assert_eq!((limited.inbox_bytes, limited.queue_bytes), (watch.inbox_bytes, watch.queue_bytes));
+            assert_eq!(shares.budget().reserved_bytes(), 0);
+        }
+    }
+
+    #[test]
+    fn the_lowest_limit_still_pipelines_appends() {
+        assert_eq!(Shares::of(MIN_LIMIT_BYTES).limit_raft(member::Config::new(1)).max_inflight, 8);
+    }
+}
