@@ -2,6 +2,8 @@
 //!
 //! - [`wire`]: a gRPC client with very low overhead, which the interop tests also use.
 //! - [`load`]: workloads, closed and open loops, and latency histograms.
+//! - [`heavy`]: clients with very large requests or responses, over gRPC or JSON.
+//! - [`cgroup`]: temporary cgroups with a memory limit.
 //! - [`process`]: starts a server on chosen cores, and measures its CPU time and memory.
 //! - [`echo`]: a server with fixed responses, so that results can be stated as a share of bare RPC throughput.
 //! - [`logins`]: the login rate, and the effect of logins on other clients.
