@@ -100,7 +100,7 @@ mod tests {
     fn other_entries_keep_their_payloads_for_the_checks_at_startup() {
         let v2 =
             pb::legacy::Request { method: Some("PUT".into()), val: Some("v".into()), ..Default::default() };
-        let mut entries = vec![
+        let mut entries = [
             Entry { kind: EntryKind::ConfChange, ..put(1, 1) },
             Entry { data: v2.encode_to_vec().into(), ..put(2, 1) },
             put(3, 1),
