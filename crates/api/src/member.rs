@@ -22,7 +22,7 @@ use proto::retcdpb::{
 use types::{ClusterId, CompatVersion, LeaseId, MemberId, Version};
 
 use crate::error::Error;
-use crate::grpc::{Stages, Status};
+use crate::grpc::{Budget, Stages, Status};
 use crate::services::Passwords;
 use crate::top::Accounting;
 
@@ -158,6 +158,11 @@ pub trait Member: Send + Sync + 'static {
     /// Completes when the member is quarantined.
     fn quarantined(&self) -> impl Future<Output = ()> {
         std::future::pending()
+    }
+
+    /// Returns the budget for large requests and responses, if the member has a memory limit.
+    fn budget(&self) -> Option<&Arc<Budget>> {
+        None
     }
 
     /// Returns a channel with the status that the gRPC health service reports: whether the server is serving.

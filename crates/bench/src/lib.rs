@@ -2,6 +2,8 @@
 //!
 //! - [`wire`]: a gRPC client with very low overhead, which the interop tests also use.
 //! - [`load`]: workloads, closed and open loops, and latency histograms.
+//! - [`heavy`]: clients with very large requests or responses, over gRPC or JSON.
+//! - [`cgroup`]: temporary cgroups with a memory limit.
 //! - [`process`]: starts a server on chosen cores, and measures its CPU time and memory.
 //! - [`sync_delay`]: stalls or slows down a server's fsyncs.
 //! - [`echo`]: a server with fixed responses, so that results can be stated as a share of bare RPC throughput.
@@ -17,8 +19,10 @@
 //! This crate deliberately knows nothing about retcd's internals. It drives every server through its client URL and
 //! observes it through `/proc`.
 
+pub mod cgroup;
 pub mod compare;
 pub mod echo;
+pub mod heavy;
 pub mod load;
 pub mod logins;
 pub mod process;

@@ -165,7 +165,7 @@ const fn row(
 }
 
 /// The flags outside [`Section::Backup`] that etcd does not have.
-const RETCD_ONLY: [&str; 10] = [
+const RETCD_ONLY: [&str; 11] = [
     "auth-recovery",
     "backend-checksums",
     "compat-version",
@@ -173,6 +173,7 @@ const RETCD_ONLY: [&str; 10] = [
     "join",
     "leader-priority",
     "max-unsynced-bytes",
+    "memory-limit",
     "scrub-interval",
     "self-repair",
     "space-recovery",
@@ -361,6 +362,10 @@ pub static SETTINGS: &[Setting] = &[
     row(Section::Member, "max-wals", File::Same, Slot::Uint(at!(max_wals)), None, "Number of WAL files to keep; 0 keeps all."),
     row(Section::Member, "memory-mlock", File::Same, Slot::Bool(at!(memory_mlock)), None, "Lock the database in memory so that it is never paged out."),
     row(Section::Member, "quota-backend-bytes", File::Same, Slot::Int64(at!(quota_backend_bytes)), None, "Size of the data in bytes at which the NOSPACE alarm is raised and writes are refused. 0 means 2 GiB, and a negative value disables the quota."),
+    row(Section::Member, "memory-limit", File::Same, Slot::Text(at!(memory_limit)), None,
+        "Memory from which the member sizes its buffers, and beyond which large requests wait: a size such as 512MiB, \
+         a share of the cgroup's limit such as 50%, auto or off. With auto, it is the lower of the cgroup's limit and \
+         the environment variable GOMEMLIMIT, and there is no limit if neither is set."),
     row(Section::Member, "space-recovery", File::Same, Slot::Choice(at!(space_recovery), &["auto", "on", "off"]), None,
         "Automatic recovery of database space: auto, on or off. With on, the member shrinks its database file, \
          compacts history when the data approaches the quota, and disarms the NOSPACE alarm when there is free \

@@ -9,6 +9,7 @@ pub mod eager_purge;
 pub mod embed;
 mod joining;
 mod listeners;
+pub mod memory;
 pub mod metrics;
 pub mod node;
 mod observe;

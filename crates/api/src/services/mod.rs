@@ -20,6 +20,7 @@ pub mod passwords;
 pub mod prefix_quotas;
 pub(crate) mod quarantine;
 pub mod reflection;
+mod reserving;
 pub mod top;
 mod validate;
 pub mod watch;

@@ -117,6 +117,10 @@ pub(crate) fn start(
     workers.spawn_on(0, move || prefix_quotas::run(own));
     let (own, settings) = (node.clone(), options.clone());
     workers.spawn_on(0, move || health::watch(own, settings));
+    if let Some(shares) = options.memory {
+        let own = node.clone();
+        workers.spawn_on(0, move || crate::memory::index::watch(own, shares));
+    }
     if let Some(path) = options.config_file.clone() {
         let own = node.clone();
         workers.spawn_on(0, move || quota_file::watch(own, path));

@@ -90,6 +90,8 @@ families! {
         apply_batch_entries "retcd_apply_batch_entries_total" "Number of Raft log entries that this member has applied since it started. Divide by retcd_apply_batch_duration_seconds_count for the average number of entries per batch.";
         early_elections "retcd_early_elections_total" "Number of times that this member stopped following the leader without waiting for the election timeout, because the leader's connections closed and new ones were refused (see --fast-failover). It also counts cases in which the other members kept the leader.";
         slow_disk_transfers "retcd_slow_disk_leader_transfers_total" "Number of leadership transfers that this member has started because its WAL was stalled or lastingly slower than the quorum.";
+        memory_delayed_requests "retcd_memory_delayed_requests_total" "Number of times that a large request or response has waited for memory (see --memory-limit).";
+        memory_refused_requests "retcd_memory_refused_requests_total" "Number of requests that this member has refused, aborted or dropped to stay within its memory limit (see --memory-limit).";
         space_recovery_compactions "retcd_space_recovery_compactions_total" "Number of automatic compactions that this member has started because the data in use was close to the backend quota (see --space-recovery).";
         self_repairs "retcd_self_repairs_total" "Number of times that this member has repaired its database or its WAL automatically (see --self-repair). The count is stored in the data directory, so it continues across restarts.";
         quota_changes_refused "retcd_quota_changes_refused_total" "Number of times that this member refused to lower its backend quota after quota-backend-bytes was changed in its configuration file. A lower quota is refused if the data in use would exceed it.";
@@ -104,6 +106,8 @@ families! {
         wal_damaged_segments "retcd_wal_damaged_segments" "Number of WAL files in which the last or the current scrub found damage. The server log lists them.";
         scrub_last_completed "retcd_scrub_last_completed_timestamp_seconds" "Unix time in seconds at which this member last finished reading its database and WAL from the disk (see --scrub-interval). 0 until the first scrub since the member started has finished.";
         prefix_quota_unreadable "retcd_prefix_quota_unreadable_rules" "Number of prefix quota rules that this member ignores because it cannot read them or because there are too many. Run etcdctl quota list to see the reasons.";
+        memory_limit "retcd_memory_limit_bytes" "Memory limit in bytes from which this member has sized its buffers, or 0 if it has none (see --memory-limit).";
+        memory_index "retcd_memory_index_bytes" "Estimated size in bytes of the in-memory key index. It is 0 on a member without a memory limit.";
         has_leader "etcd_server_has_leader" "1 if this member knows of a leader, otherwise 0.";
         is_leader "etcd_server_is_leader" "1 if this member is the leader, otherwise 0.";
         is_learner "etcd_server_is_learner" "1 if this member is a learner, otherwise 0.";

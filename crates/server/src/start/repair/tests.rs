@@ -11,7 +11,7 @@ use types::{Entry, HardState, LogPosition};
 
 use super::*;
 use crate::config::Config;
-use crate::start::bootstrap::{Parts, bootstrap_with};
+use crate::start::bootstrap::{Parts, Settings, bootstrap_with};
 
 const DB: &str = "d/member/snap/db";
 const PAGE: u64 = 4096;
@@ -26,7 +26,13 @@ fn start_with(disk: &SimDisk, integrity: Integrity) -> Result<Parts, bootstrap::
     (options.name, options.initial_cluster) = ("m".into(), "m=http://127.0.0.1:2380".into());
     options.wal_segment_bytes = 16 << 10;
     let clock: Arc<dyn Clock> = Arc::new(env::real::RealClock::default());
-    bootstrap_with(Arc::new(disk.clone()), &clock, (&options, integrity, &NoSources), None, Arc::new(|| {}))
+    bootstrap_with(
+        Arc::new(disk.clone()),
+        &clock,
+        Settings { options: &options, integrity, sources: &NoSources, memory: None },
+        None,
+        Arc::new(|| {}),
+    )
 }
 
 /// A member without Raft: each request is written to the WAL as committed, and applied.
