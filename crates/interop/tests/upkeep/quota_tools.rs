@@ -169,6 +169,10 @@ fn rules_travel_with_a_backup() -> anyhow::Result<()> {
     run(&source, &["quota", "set", "/b/", "--max-keys=2"])?;
     run(&source, &["backup", "mark", "both"])?;
     run(&source, &["quota", "delete", "/a/"])?;
+    let etcdutl = Utl { program: ours("etcdutl") };
+    eventually("the entries up to the mark are uploaded", || {
+        Ok(etcdutl.run(source.dir(), &["backup", "restore", &url, "--to-mark=both", "--dry-run"])?.code == 0)
+    })?;
 
     let mut member = Member::prepare(&subject(), &[], &source.dir().join("restored"))?;
     let peer = format!("http://{}", member.peer_authority());
@@ -179,7 +183,7 @@ fn rules_travel_with_a_backup() -> anyhow::Result<()> {
     ];
     let mut args = vec!["backup", "restore", &url, "--to-mark=both", "--name=m1"];
     args.extend(flags.iter().map(String::as_str));
-    let restored = Utl { program: ours("etcdutl") }.run(source.dir(), &args)?;
+    let restored = etcdutl.run(source.dir(), &args)?;
     ensure!(restored.code == 0, "{}", restored.stderr);
     member.run()?;
     assert_eq!(rules(&member)?, json!([["/a/", 1], ["/b/", 2]]));
