@@ -370,7 +370,13 @@ impl Node {
         };
         let peers =
             health::Peers { ctx, slot: self.slot, barrier: self.barrier, wants_barrier: Cell::new(false) };
-        let (settings, no_wait) = ((&options, Integrity::default(), &peers as _), Arc::new(|| {}));
+        let settings = bootstrap::Settings {
+            options: &options,
+            integrity: Integrity::default(),
+            sources: &peers,
+            memory: None,
+        };
+        let no_wait = Arc::new(|| {});
         let parts = bootstrap::bootstrap_with(disk, &clock, settings, existing.as_ref(), no_wait);
         if peers.wants_barrier.get() {
             self.request_barrier(ctx);
