@@ -95,7 +95,7 @@ impl Member {
                 self.request(request);
             }
             self.parts.backend.commit().unwrap();
-            if self.parts.wal.last_index() / 3 % 5 == 0 {
+            if (self.parts.wal.last_index() / 3).is_multiple_of(5) {
                 self.snapshot(self.parts.backend.stored_consistent_position());
             }
         }
