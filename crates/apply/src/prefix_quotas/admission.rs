@@ -23,6 +23,7 @@ use pb::compare::{CompareResult, CompareTarget, TargetUnion};
 use pb::request_op::Request;
 use prefix_quota::{Mode, REFUSAL, Rule, child_of};
 use proto::etcdserverpb as pb;
+use smallvec::SmallVec;
 
 use super::PrefixQuotas;
 use super::counts::{At, Tally, Usage};
@@ -107,7 +108,7 @@ pub struct Reservation {
 
 struct Held {
     quotas: Arc<PrefixQuotas>,
-    scopes: Vec<(u64, Usage)>,
+    scopes: SmallVec<[(u64, Usage); 1]>,
 }
 
 impl Drop for Held {
@@ -135,12 +136,20 @@ struct Charge<'r> {
     cost: Usage,
 }
 
+/// The charges of a request. Most requests have one or two, which need no allocation.
+type Charges<'r> = SmallVec<[Charge<'r>; 2]>;
+
 impl PrefixQuotas {
     /// Decides whether `request` may be proposed.
+    #[inline]
     pub fn admit(self: &Arc<Self>, store: &Store, request: &pb::InternalRaftRequest) -> Verdict {
         if !self.has_rules() {
             return Verdict::Admitted(Reservation::default());
         }
+        self.admit_under_rules(store, request)
+    }
+
+    fn admit_under_rules(self: &Arc<Self>, store: &Store, request: &pb::InternalRaftRequest) -> Verdict {
         let mut ledger = self.ledger.lock();
         let at = At { store, revision: ledger.revision };
         let mut charges = Pricing { ledger: &ledger, at, looks_up: false }.request(request);
@@ -156,9 +165,10 @@ impl PrefixQuotas {
                 Err(verdict) => return verdict,
             }
         }
-        let scopes: Vec<_> = charges.into_iter().map(|charge| (charge.scope, charge.cost)).collect();
-        for (scope, usage) in &scopes {
-            ledger.reserved.entry(*scope).or_default().add(*usage);
+        let mut scopes = SmallVec::new();
+        for charge in &charges {
+            ledger.reserved.entry(charge.scope).or_default().add(charge.cost);
+            scopes.push((charge.scope, charge.cost));
         }
         drop(ledger);
         let held = (!scopes.is_empty()).then(|| Held { quotas: self.clone(), scopes });
@@ -270,8 +280,8 @@ struct Pricing<'a> {
 }
 
 impl Pricing<'_> {
-    fn request<'r>(&self, request: &'r pb::InternalRaftRequest) -> Vec<Charge<'r>> {
-        let mut charges = Vec::new();
+    fn request<'r>(&self, request: &'r pb::InternalRaftRequest) -> Charges<'r> {
+        let mut charges = Charges::new();
         if let Some(put) = &request.put {
             self.put(put, &mut charges);
         } else if let Some(txn) = &request.txn {
@@ -281,9 +291,9 @@ impl Pricing<'_> {
     }
 
     /// Charges each scope for the more expensive branch, because the compares may change before the entry is applied.
-    fn txn<'r>(&self, txn: &'r pb::TxnRequest) -> Vec<Charge<'r>> {
+    fn txn<'r>(&self, txn: &'r pb::TxnRequest) -> Charges<'r> {
         let mut charges = match self.looks_up && txn.compare.iter().any(|compare| self.is_outdated(compare)) {
-            true => Vec::new(),
+            true => Charges::new(),
             false => self.branch(&txn.success),
         };
         charges.append(&mut self.branch(&txn.failure));
@@ -291,8 +301,8 @@ impl Pricing<'_> {
         charges
     }
 
-    fn branch<'r>(&self, ops: &'r [pb::RequestOp]) -> Vec<Charge<'r>> {
-        let mut charges = Vec::new();
+    fn branch<'r>(&self, ops: &'r [pb::RequestOp]) -> Charges<'r> {
+        let mut charges = Charges::new();
         for op in ops {
             match &op.request {
                 Some(Request::RequestPut(put)) => self.put(put, &mut charges),
@@ -315,14 +325,16 @@ impl Pricing<'_> {
             && store.meta(&compare.key, revision).is_none_or(|meta| meta.mod_revision != expected)
     }
 
-    fn put<'r>(&self, put: &'r pb::PutRequest, charges: &mut Vec<Charge<'r>>) {
+    fn put<'r>(&self, put: &'r pb::PutRequest, charges: &mut Charges<'r>) {
         let mut rules = self.ledger.covering(&put.key).peekable();
         if rules.peek().is_none() {
             return;
         }
         let (key, cost) = (&put.key[..], self.cost(put));
         if cost != Usage::default() {
-            charges.extend(rules.map(|rule| Charge { scope: self.ledger.scope(rule, key), rule, key, cost }));
+            for rule in rules {
+                charges.push(Charge { scope: self.ledger.scope(rule, key), rule, key, cost });
+            }
         }
     }
 
@@ -355,7 +367,7 @@ impl Pricing<'_> {
 }
 
 /// Combines the charges for the same scope.
-fn merge(charges: &mut Vec<Charge<'_>>, combine: fn(u64, u64) -> u64) {
+fn merge(charges: &mut Charges<'_>, combine: fn(u64, u64) -> u64) {
     charges.sort_unstable_by_key(|charge| charge.scope);
     charges.dedup_by(|next, kept| {
         let is_same = next.scope == kept.scope;

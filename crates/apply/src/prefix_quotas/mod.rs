@@ -65,7 +65,7 @@ impl Default for Bounds {
 #[derive(Default)]
 pub struct PrefixQuotas {
     has_rules: AtomicBool,
-    /// Held while the counts change, so that a step of counting never runs between two chunks of one revision.
+    /// Held while a revision is counted in chunks, so that a step of counting never runs between two of them.
     writer: Mutex<Loader>,
     ledger: Mutex<Ledger>,
     on_change: OnceLock<Box<dyn Fn() + Send + Sync>>,
@@ -102,8 +102,16 @@ impl PrefixQuotas {
         if !changes_rules && !self.has_rules() {
             return;
         }
-        let mut loader = self.writer.lock();
         let mut untracked = Vec::new();
+        // Most revisions have one event. It is counted under one acquisition of the ledger, so `writer` is not needed.
+        if !changes_rules && let [event] = &revision.events[..] {
+            let mut ledger = self.ledger.lock();
+            ledger.revision = revision.main;
+            ledger.count_event(event, &mut untracked);
+            untracked.into_iter().for_each(|(rule, key)| ledger.measure_child(store, rule, key));
+            return;
+        }
+        let mut loader = self.writer.lock();
         for (number, events) in revision.events.chunks(CHUNK_EVENTS).enumerate() {
             let mut ledger = self.ledger.lock();
             ledger.revision = revision.main;
