@@ -675,7 +675,7 @@ mod tests {
             progress.settle_lost_leader(long);
             let forwarded = propose_for(next_id(), None);
             // Let the lane begin to wait for the end of the long period.
-            tokio::time::sleep(Duration::from_millis(1)).await;
+            tokio::task::yield_now().await;
             follow(3, 0);
             progress.lost_leader_is_down(Duration::ZERO);
             follow(4, 3);
