@@ -60,7 +60,8 @@ impl Backend {
 
     /// Returns whether the entry at `index`, which must have been applied, is durable in the WAL.
     pub fn is_durable_in_wal(&self, index: u64) -> bool {
-        self.shared.wal_gate.state.lock().covers(index)
+        // After a restart, the file can be ahead of the last commit index that the WAL has recorded.
+        index <= self.stored_consistent_position().index || self.shared.wal_gate.state.lock().covers(index)
     }
 
     /// Makes commits fail with [`Error::AheadOfWal`] instead of waiting for the WAL, including those that are waiting

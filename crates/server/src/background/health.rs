@@ -179,6 +179,10 @@ async fn prepare(node: &Node, settings: &Arc<Options>, mut cause: Cause) -> Resu
         applied: node.backend().consistent_position(),
         peer_urls: sound.iter().flat_map(|member| member.peer_urls.clone()).collect(),
     };
+    // The repair reads the applied entries from the WAL, which may not have the last ones yet.
+    while !node.backend().is_durable_in_wal(need.applied.index) {
+        sleep(INTERVAL).await;
+    }
     with_repair(node, settings, move |repair| repair.prepare(&need).map_err(|refusal| refusal.to_string()))
         .await
 }
