@@ -20,8 +20,9 @@
 //! - The same holds for all entries until the member has made one entry durable since it started. Otherwise a member
 //!   that was restored from a backup could become known to its peers while its WAL still looks unused.
 //! - The `raft` crate is never told an applied index above its persisted index, so unsynced entries stay in memory.
-//! - When the committed but unsynced entries reach the limit, no more entries are applied ahead, and a follower accepts
-//!   no more entries. The quorum does not depend on that follower, because it has committed those entries without it.
+//! - When the committed but unsynced entries reach the limit, no more entries are applied ahead, and a follower with a
+//!   stalled WAL accepts no more entries. The quorum does not depend on that follower, because it has committed those
+//!   entries without it.
 //!
 //! One thread owns the state machine, and no method blocks.
 
@@ -52,12 +53,16 @@ use crate::unsynced::UnsyncedWrites;
 /// number of requests that it holds until then. Further requests are dropped, and their senders retry.
 const MAX_HELD_READS: usize = 4096;
 
-/// A follower sends a receipt for each append once its WAL has completed no write for this many ticks. The first tick can
-/// come at any moment, so this is the smallest number that guarantees a whole heartbeat interval.
-const RECEIPTS_AFTER_TICKS: usize = 2;
+/// For flow control, a WAL is stalled once it has completed no write for this many ticks. The first tick can come at any
+/// moment, so this is the smallest number that guarantees a whole heartbeat interval.
+const STALLED_AFTER_TICKS: usize = 2;
 
-/// A follower stops answering heartbeats if neither its WAL nor the commit index has advanced for this many election
-/// timeouts. It would otherwise keep a leader in office that can reach no quorum with working disks.
+/// See [`Consensus::has_stalled`].
+const LEADER_STALLED_AFTER_ELECTIONS: usize = 2;
+
+/// A follower stops answering heartbeats if the cluster may be waiting for its WAL, and neither the WAL nor the commit
+/// index has advanced for this many election timeouts. It would otherwise keep a leader in office that can reach no
+/// quorum with working disks.
 const SILENT_AFTER_ELECTIONS: usize = 10;
 
 /// The Raft settings of this member.
@@ -170,8 +175,10 @@ pub struct Consensus {
     handed_out: u64,
     /// The applied index and the commit index at the previous tick.
     at_last_tick: (u64, u64),
-    /// The number of ticks during which a write was pending, none completed and the commit index did not advance.
+    /// The number of ticks that count towards [`SILENT_AFTER_ELECTIONS`].
     ticks_without_progress: usize,
+    /// The number of ticks during which committed entries were waiting and none was applied.
+    ticks_without_applying: usize,
     is_blocked_by_wal: bool,
     /// A bug injected by the simulator: acknowledgements do not wait for the fsync.
     acknowledges_early: bool,
@@ -256,6 +263,7 @@ impl Consensus {
             handed_out: applied,
             at_last_tick: (applied, applied),
             ticks_without_progress: 0,
+            ticks_without_applying: 0,
             is_blocked_by_wal: false,
             acknowledges_early: false,
             last_ready: 0,
@@ -296,15 +304,27 @@ impl Consensus {
         let commit = self.raw.raft.raft_log.committed;
         let (applied_before, commit_before) =
             std::mem::replace(&mut self.at_last_tick, (self.applied, commit));
-        let has_progress = self.unsynced.is_empty() || commit > commit_before;
+        let is_idle = commit == self.last_index() && !self.is_at_unsynced_limit();
+        let has_progress = self.unsynced.is_empty() || commit > commit_before || is_idle;
         self.ticks_without_progress = if has_progress { 0 } else { self.ticks_without_progress + 1 };
         // This covers every reason to wait for the disk: a configuration change, a snapshot, or a full write buffer of
         // the database.
         let is_stuck = self.applied == applied_before && self.applied < commit_before;
+        self.ticks_without_applying = if is_stuck { self.ticks_without_applying + 1 } else { 0 };
+        // A blocked member refuses requests. Shorter delays also occur on a machine that is merely busy, and its clients
+        // are better served by waiting.
         self.is_blocked_by_wal = self.max_unsynced_bytes > 0
-            && self.unsynced.stalled_ticks() > self.election_ticks / 2
+            && self.unsynced.stalled_ticks() > self.election_ticks
             && self.durable_index() < commit
-            && (is_stuck || self.is_at_unsynced_limit());
+            && (self.ticks_without_applying > self.election_ticks / 2 || self.is_at_unsynced_limit());
+    }
+
+    /// Returns whether this member is the leader, and its WAL has completed no write for two election timeouts although it
+    /// lacks committed entries. The caller should then use [`Consensus::transfer_leader`].
+    pub fn has_stalled(&self) -> bool {
+        self.is_leader()
+            && self.unsynced.stalled_ticks() >= LEADER_STALLED_AFTER_ELECTIONS * self.election_ticks
+            && self.durable_index() < self.raw.raft.raft_log.committed
     }
 
     /// Sets how far the local WAL may lag behind the quorum, in bytes of committed entries, while this member keeps
@@ -323,7 +343,16 @@ impl Consensus {
         self.max_unsynced_bytes > 0 && self.unsynced_bytes() >= self.max_unsynced_bytes
     }
 
-    /// Returns whether the local WAL has been stalled for half an election timeout, and this member cannot apply the
+    /// Returns whether this follower drops the entries of appends. While its WAL completes writes, it takes the leader's
+    /// whole window beyond the limit. Otherwise a follower that is catching up would need most entries several times.
+    fn drops_entries(&self) -> bool {
+        let window_bytes = self.max_size_per_msg.saturating_mul(self.max_inflight as u64);
+        self.is_at_unsynced_limit()
+            && (self.unsynced.stalled_ticks() >= STALLED_AFTER_TICKS
+                || self.unsynced_bytes() - self.max_unsynced_bytes >= window_bytes)
+    }
+
+    /// Returns whether the local WAL has been stalled for an election timeout, and this member cannot apply the
     /// entries that the quorum commits until it resumes.
     pub fn is_blocked_by_wal(&self) -> bool {
         self.is_blocked_by_wal
@@ -419,7 +448,7 @@ impl Consensus {
 
     /// Steps an append on a member that applies ahead of its WAL, and sends a receipt if the leader may need one.
     fn step_append(&mut self, mut message: eraftpb::Message) -> raft::Result<()> {
-        if self.is_at_unsynced_limit() {
+        if self.drops_entries() {
             // The leader sends these entries again after a later append has been rejected.
             message.entries = Default::default();
         }
@@ -432,7 +461,7 @@ impl Consensus {
             self.unsynced.count_append();
             // A new leader waits for the first acknowledgement of its term. Later it waits only when its window is full.
             let is_awaited = self.unsynced.synced_term() != self.raw.raft.term
-                || self.unsynced.stalled_ticks() >= RECEIPTS_AFTER_TICKS
+                || self.unsynced.stalled_ticks() >= STALLED_AFTER_TICKS
                 || self.unsynced.appends() >= self.max_inflight / 2;
             if is_awaited && self.wants_entries() {
                 receipts::queue(&mut self.raw);
@@ -454,7 +483,7 @@ impl Consensus {
             MessageType::MsgHeartbeatResponse if is_silent => false,
             MessageType::MsgAppendResponse if self.acknowledges_early => true,
             // A rejection makes the leader send entries again at once, which this follower would only drop.
-            MessageType::MsgAppendResponse if message.reject && self.is_at_unsynced_limit() => false,
+            MessageType::MsgAppendResponse if message.reject && self.drops_entries() => false,
             _ => receipts::promises_nothing(message),
         };
         for mut message in held.extract_if(.., is_early) {

@@ -12,8 +12,11 @@
 //!   rejections of appends. A heartbeat response says that the sender has not voted in a later term, which no crash can
 //!   make false.
 //!
-//! To an etcd leader a receipt is an ordinary heartbeat response. etcd 3.5 then sends one more append, so the follower
-//! keeps receiving entries. Later releases do not, and neither does a newly elected etcd leader beyond its first append.
+//! To an etcd leader a receipt is an ordinary heartbeat response, because etcd does not read its `index`:
+//! - If its window is full, etcd 3.5 frees one slot, so the follower keeps receiving entries. etcd 3.6 and 3.7 send only
+//!   empty appends.
+//! - If it is still probing the follower, as after an election, it repeats its first append. That message grows with the
+//!   Raft log, up to 1 MiB.
 
 use raft::eraftpb::{Message, MessageType};
 use raft::{ProgressState, RawNode};

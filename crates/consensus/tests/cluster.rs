@@ -154,6 +154,20 @@ fn a_leader_sends_entries_before_its_own_sync() {
 }
 
 #[test]
+fn a_leader_reports_a_stalled_disk() {
+    let mut cluster = Cluster::new(&[1, 2, 3], 5);
+    let leader = cluster.elect();
+    cluster.node(leader).auto_sync = false;
+    cluster.tick(40);
+    assert!(!cluster.node(leader).raft.has_stalled(), "there is nothing to write");
+    cluster.propose(leader, "a");
+    cluster.tick(15);
+    assert!(!cluster.node(leader).raft.has_stalled(), "the disk may just be slow");
+    cluster.tick(15);
+    assert!(cluster.node(leader).raft.has_stalled());
+}
+
+#[test]
 fn a_follower_answers_only_after_its_sync() {
     let mut cluster = Cluster::new(&[1, 2, 3], 5);
     let leader = cluster.elect();

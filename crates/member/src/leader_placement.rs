@@ -10,7 +10,7 @@
 //! cannot prevent an election, and members need not agree on them.
 //!
 //! Slowness overrides priority in two ways. A member is preferred only while it keeps up with the quorum, and a member
-//! that gave up leadership because of its disk reports priority 0 for a while.
+//! that gave up leadership because of its disk reports priority 0 for a while. So does a quarantined member.
 //!
 //! A transfer that fails blocks writes for an election timeout, so further attempts back off exponentially.
 
@@ -101,6 +101,7 @@ struct Observations {
 #[derive(Debug)]
 pub(crate) struct LeaderPlacement {
     pub(crate) priority: u32,
+    pub(crate) is_quarantined: bool,
     election_ticks: usize,
     /// The remaining ticks during which this member reports priority 0.
     demoted_ticks: usize,
@@ -111,6 +112,7 @@ impl LeaderPlacement {
     pub(crate) fn new(election_ticks: usize) -> Self {
         Self {
             priority: DEFAULT_LEADER_PRIORITY,
+            is_quarantined: false,
             election_ticks,
             demoted_ticks: 0,
             seen: Observations::default(),
@@ -120,7 +122,7 @@ impl LeaderPlacement {
     /// Adds this member's priority to its heartbeat responses. The field holds the priority plus one, so that 0 means
     /// the default.
     pub(crate) fn report_priority(&self, messages: &mut [Message]) {
-        let priority = if self.demoted_ticks > 0 { 0 } else { self.priority };
+        let priority = if self.demoted_ticks > 0 || self.is_quarantined { 0 } else { self.priority };
         if priority != DEFAULT_LEADER_PRIORITY {
             for response in
                 messages.iter_mut().filter(|message| message.r#type() == MessageType::MsgHeartbeatResp)

@@ -265,6 +265,12 @@ impl Member {
         self.placement.priority = priority;
     }
 
+    /// Sets whether this member is quarantined. It then reports priority 0, so that it does not get back the leadership
+    /// that it has given up.
+    pub fn set_quarantined(&mut self, is_quarantined: bool) {
+        self.placement.is_quarantined = is_quarantined;
+    }
+
     /// Sets whether [`Input::PeerDown`] can start an election. The default is `false`. It has no effect without
     /// pre-vote.
     pub fn set_fast_failover(&mut self, is_enabled: bool) {
@@ -529,7 +535,8 @@ impl Member {
         Progress { commit: self.consensus.hard_state().commit, applied: self.applied, log }
     }
 
-    /// Returns the size in memory of the entries that are not applied yet. It takes time linear in their number.
+    /// Returns the size in memory of the entries that are not applied yet. It takes time linear in their number. Entries
+    /// that are applied but not durable do not count, because [`Member::set_max_unsynced_bytes`] limits them.
     pub fn unapplied_bytes(&self) -> u64 {
         self.window.bytes_after(self.applied)
     }
@@ -587,8 +594,13 @@ impl Member {
 
     /// Returns whether the WAL has stalled, and this member cannot apply further entries until it resumes. Requests
     /// should then fail at once, so that clients use another member.
-    pub fn has_stalled(&self) -> bool {
+    pub fn is_blocked_by_wal(&self) -> bool {
         self.consensus.is_blocked_by_wal()
+    }
+
+    /// Returns whether this member is still the leader although its WAL has been stalled for two election timeouts.
+    pub fn has_stalled(&self) -> bool {
+        self.consensus.has_stalled()
     }
 
     /// Returns the detailed Raft status. On the leader, it includes the progress of each peer.

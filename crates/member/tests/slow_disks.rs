@@ -27,6 +27,7 @@ struct Node {
     last_write: Option<u64>,
     applied: u64,
     is_partitioned: bool,
+    received_entries: usize,
     /// The reads that wait for an index, with their IDs.
     reads: Vec<(u64, u64)>,
 }
@@ -67,6 +68,7 @@ impl Cluster {
                 last_write: None,
                 applied: 0,
                 is_partitioned: false,
+                received_entries: 0,
                 reads,
             }
         };
@@ -159,6 +161,7 @@ impl Cluster {
             if message.r#type() == MessageType::MsgSnap {
                 self.snapshots += 1;
             } else if !self.nodes[from].is_partitioned && !self.nodes[to].is_partitioned {
+                self.nodes[to].received_entries += message.entries.len();
                 self.input(to, Input::Message(message.into()));
             }
         }
@@ -230,7 +233,7 @@ impl Cluster {
         let last = self.nodes.iter().map(|node| node.member.progress().log.1).max().unwrap();
         for node in &self.nodes {
             assert_eq!(
-                (node.applied, node.member.durable_index(), node.member.has_stalled()),
+                (node.applied, node.member.durable_index(), node.member.is_blocked_by_wal()),
                 (last, last, false)
             );
         }
@@ -279,12 +282,36 @@ fn a_stalled_follower_recovers_from_lost_messages() {
     cluster.assert_answered_within(FAST);
 }
 
+/// The new leader has no acknowledgement from the stalled member, so it depends on that member's heartbeat responses.
+#[test]
+fn a_stalled_member_still_serves_after_a_long_time_without_requests() {
+    let mut cluster = Cluster::start(3, LIMIT);
+    cluster.stall(0, 60 * SECOND);
+    cluster.load(&[0], 100, 3 * SECOND);
+    assert_ne!(cluster.leader(), Some(0));
+    cluster.idle(30 * SECOND);
+    cluster.load(&[0], 100, SECOND);
+    cluster.assert_answered_within(FAST);
+}
+
+#[test]
+fn a_follower_that_catches_up_beyond_its_limit_receives_each_entry_once() {
+    let mut cluster = Cluster::start(3, 100_000);
+    cluster.value_bytes = 100_000;
+    cluster.nodes[2].is_partitioned = true;
+    cluster.load(&[0], 10, 3 * SECOND);
+    cluster.nodes[2].is_partitioned = false;
+    cluster.assert_converges();
+    let received = cluster.nodes[2].received_entries;
+    assert!((300..330).contains(&received), "{received}");
+}
+
 #[test]
 fn without_a_limit_requests_wait_for_the_local_disk() {
     let mut cluster = Cluster::start(3, 0);
     cluster.stall(1, 2 * SECOND);
     cluster.load(&[1], 100, SECOND);
-    assert_eq!((cluster.writes.len(), cluster.nodes[1].member.has_stalled()), (10, false));
+    assert_eq!((cluster.writes.len(), cluster.nodes[1].member.is_blocked_by_wal()), (10, false));
     cluster.assert_converges();
 }
 
@@ -334,7 +361,7 @@ fn a_stalled_leader_stays_if_the_quorum_needs_it() {
         (40, 0),
         "nothing is answered without a quorum"
     );
-    assert!(!cluster.nodes[0].member.has_stalled());
+    assert!(!cluster.nodes[0].member.is_blocked_by_wal() && !cluster.nodes[0].member.has_stalled());
 }
 
 #[test]
@@ -359,7 +386,7 @@ fn at_the_limit_a_member_takes_no_more_entries_and_reports_the_stall() {
         cluster.load(&[2], 20, 4 * SECOND);
         cluster.assert_answered_within(FAST);
         let member = &cluster.nodes[stalled].member;
-        assert!(member.has_stalled() && !member.leadership().is_leader);
+        assert!(member.is_blocked_by_wal() && !member.leadership().is_leader);
         assert!(
             (SMALL_LIMIT..SMALL_LIMIT * 5 / 4).contains(&member.unsynced_bytes()),
             "{}",
@@ -379,9 +406,35 @@ fn a_membership_change_waits_for_the_local_disk() {
     let applied = cluster.nodes[1].applied;
     let change = cluster.proposal(ConfChange::default().encode_to_vec());
     cluster.input(0, Input::ProposeConfChange(change));
-    cluster.load(&[0], 10, SECOND);
-    assert_eq!((cluster.nodes[1].applied, cluster.nodes[1].member.has_stalled()), (applied, true));
+    cluster.load(&[0], 10, 1500);
+    assert_eq!((cluster.nodes[1].applied, cluster.nodes[1].member.is_blocked_by_wal()), (applied, true));
     cluster.assert_converges();
+}
+
+#[test]
+fn a_short_stall_during_a_membership_change_causes_no_refusal_and_no_transfer() {
+    let mut cluster = Cluster::start(3, LIMIT);
+    cluster.stall(0, 950);
+    let change = cluster.proposal(ConfChange::default().encode_to_vec());
+    cluster.input(0, Input::ProposeConfChange(change));
+    for _ in 0..200 {
+        cluster.load(&[0], 10, 10);
+        assert!(!cluster.nodes[0].member.is_blocked_by_wal());
+    }
+    cluster.assert_answered_within(SECOND);
+    assert_eq!(cluster.transfers, []);
+}
+
+#[test]
+fn a_quarantined_member_is_not_preferred() {
+    let mut cluster = Cluster::start(3, LIMIT);
+    cluster.nodes[1].member.set_leader_priority(3);
+    cluster.nodes[1].member.set_quarantined(true);
+    cluster.idle(20 * SECOND);
+    assert_eq!(cluster.leader(), Some(0));
+    cluster.nodes[1].member.set_quarantined(false);
+    cluster.idle(SECOND);
+    assert_eq!(cluster.leader(), Some(1));
 }
 
 #[test]

@@ -93,6 +93,7 @@ impl RaftThread {
             }
             if now >= next_tick {
                 self.member.set_database_bytes(self.backend.size_bytes());
+                self.member.set_quarantined(self.common.progress.health.is_quarantined());
                 self.member.handle(member::Input::Tick)?;
                 self.common.metrics.wal_unsynced_bytes.set_count(self.member.unsynced_bytes());
                 self.report_late_tick(now.duration_since(last_tick));
@@ -259,7 +260,7 @@ impl RaftThread {
 
     /// Tells the workers whether a stalled WAL blocks this member, and logs each change.
     fn report_stall(&self) {
-        let (has_stalled, published) = (self.member.has_stalled(), &self.common.progress.has_stalled);
+        let (has_stalled, published) = (self.member.is_blocked_by_wal(), &self.common.progress.has_stalled);
         if has_stalled == published.load(Relaxed) {
             return;
         }

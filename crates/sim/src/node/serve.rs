@@ -137,7 +137,7 @@ impl Node {
                 reply(ctx, client, op, Answer::Refused("quarantined".to_owned()));
                 Ok(())
             }
-            Body::Write(_) if running.member.has_stalled() => {
+            Body::Write(_) if running.member.is_blocked_by_wal() => {
                 ctx.stats.stall_refusals += 1;
                 reply(ctx, client, op, Answer::Refused("the disk is stalled".to_owned()));
                 Ok(())
