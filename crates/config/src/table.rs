@@ -429,7 +429,7 @@ pub static SETTINGS: &[Setting] = &[
     row(Section::Clustering, "max-unsynced-bytes", File::Same, Slot::Uint64(at!(max_unsynced_bytes)), None,
         "Size in bytes of the committed Raft entries that this member may apply and answer before its own WAL has made \
          them durable. At this limit, a member with a stalled disk refuses requests. 0 makes every entry wait for the \
-         local fsync."),
+         local fsync. With a memory limit, the default is at most 1/32 of that limit."),
     row(Section::Clustering, "leader-priority", File::Same, Slot::Uint32(at!(leader_priority)), None,
         "Preference for this member as the leader. A retcd leader transfers leadership to a voting member that has a \
          higher value and keeps up with the cluster. With 0, this member leads only if no other member can."),

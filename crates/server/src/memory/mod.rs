@@ -8,6 +8,7 @@
 //! | large requests and responses | they wait for their turn ([`api::grpc::Budget`]) |
 //! | entries that are not applied yet | the member stops reading entries, and refuses large writes (`backlog.rs`) |
 //! | applied entries for slow followers | the oldest are discarded, also during the WAL replay (`replay.rs`) |
+//! | applied entries that are not durable in the WAL yet | further entries wait for the fsync |
 //! | writes that are not in the database file yet | the apply thread waits for a commit |
 //! | watch events, and entries for the backup | they are read back from the database or the WAL later |
 //!

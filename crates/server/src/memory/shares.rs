@@ -69,6 +69,12 @@ impl Shares {
         self.fraction(32)
     }
 
+    /// Returns the upper bound for the default of `--max-unsynced-bytes`. A larger value would gain nothing: the changes of
+    /// unsynced entries cannot be committed, so applying stops at [`Shares::uncommitted_bytes`] anyway.
+    pub(crate) fn unsynced_bytes(self) -> u64 {
+        self.uncommitted_bytes() as u64
+    }
+
     /// Returns the higher limit that applies during a defragmentation, when no commit is possible.
     pub(crate) fn uncommitted_bytes_during_defragmentation(self) -> usize {
         self.fraction(4)

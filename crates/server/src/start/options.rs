@@ -170,7 +170,7 @@ impl Options {
             },
             initial_election_tick_advance: config.initial_election_tick_advance,
             fast_failover: config.fast_failover,
-            max_unsynced_bytes: config.max_unsynced_bytes,
+            max_unsynced_bytes: max_unsynced_bytes(config, memory),
             leader_priority: config.leader_priority,
             memory,
             local_address: local_address(config),
@@ -223,6 +223,13 @@ impl Options {
             backup_settings: backup::Settings::parse(&backup_config(config, memory))?,
         })
     }
+}
+
+/// Returns the value of `--max-unsynced-bytes`. The memory limit lowers the default, but not any other value.
+fn max_unsynced_bytes(config: &Config, memory: Option<Shares>) -> u64 {
+    let bytes = config.max_unsynced_bytes;
+    let is_default = !config.is_given("max-unsynced-bytes") && bytes == Config::default().max_unsynced_bytes;
+    memory.filter(|_| is_default).map_or(bytes, |shares| bytes.min(shares.unsynced_bytes()))
 }
 
 /// Returns the backup flags. The memory limit lowers the default of `--backup-spool-bytes`, but not any other value.
@@ -308,6 +315,18 @@ mod tests {
             Some("10.0.0.7")
         );
         assert_eq!(chosen(&["[fd00::7]:2380"]).as_deref(), Some("fd00::7"));
+    }
+
+    #[test]
+    fn a_memory_limit_lowers_only_the_default_of_the_unsynced_bytes() {
+        const MIB: u64 = 1 << 20;
+        for (limit, flag, expected) in
+            [("off", 64 * MIB, 64 * MIB), ("1", 64 * MIB, 2 * MIB), ("1", 9 * MIB, 9 * MIB), ("1", 0, 0)]
+        {
+            let config =
+                Config { memory_limit: limit.to_owned(), max_unsynced_bytes: flag, ..Config::default() };
+            assert_eq!(max_unsynced_bytes(&config, Limit::of(&config).shares()), expected, "{limit}");
+        }
     }
 
     #[test]
