@@ -452,13 +452,15 @@ impl Shipping {
     /// may take hours, so it polls local state instead of listing the archive repeatedly.
     async fn catch_up(&mut self, (index, seen): (u64, Duration), contact: &mut LeaderContact) {
         self.reporter.start_step("waiting for this member to catch up with the archive");
-        while !self.is_stopping()
-            && match self.backend.consistent_position().index < index {
-                true => !contact.has_applied_all_before(seen),
+        while !self.is_stopping() {
+            let has_caught_up = match self.backend.consistent_position().index < index {
+                true => contact.has_applied_all_before(seen),
                 // The comparison with the archive reads the entries from the WAL.
-                false => !self.backend.is_durable_in_wal(index),
+                false => self.backend.is_durable_in_wal(index),
+            };
+            if has_caught_up {
+                return;
             }
-        {
             self.pause(POLL_INTERVAL).await;
             contact.poll();
         }
@@ -493,8 +495,8 @@ impl Shipping {
 
     /// Returns the position after which a new timeline starts, given the last applied entry.
     ///
-    /// The timeline includes that entry if the WAL still has it, or is about to get it. Members can then recognize the timeline as their own
-    /// even if the cluster never commits another entry.
+    /// The timeline includes that entry if the WAL still has it, or is about to get it. Members can then recognize the
+    /// timeline as their own even if the cluster never commits another entry.
     fn timeline_start(&self, applied: LogPosition) -> LogPosition {
         let range = applied.index..=applied.index;
         let is_gone = self.backend.is_durable_in_wal(applied.index)
@@ -714,5 +716,124 @@ impl ClaimState {
             (clock.now(), self.contact.is_in_contact())
         };
         self.claim.hold_during(store, now, work).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use backend::WriteSet;
+    use backup::chunk::Builder;
+    use types::{CompatVersion, Entry, HardState};
+    use wal::Wal;
+
+    use super::*;
+    use crate::MemberSetup;
+    use crate::host::tests::IsolatedHost;
+    use crate::status::tests::TestClock;
+    use crate::worker::Worker;
+
+    const APPLIED: LogPosition = LogPosition { index: 3, term: 2 };
+    const RULES: Rules =
+        Rules { compat: CompatVersion::V3_7, persist_checkpoints: false, minimum_ttl_seconds: 2 };
+
+    /// A member that has applied the entries up to [`APPLIED`], none of which is in its WAL or its tap.
+    struct Stalled {
+        shipping: Shipping,
+        clock: Arc<TestClock>,
+        wal: Wal,
+        _stop: watch::Sender<bool>,
+        _archive: tempfile::TempDir,
+    }
+
+    fn entries() -> Vec<Entry> {
+        (1..=APPLIED.index).map(|index| Entry { index, term: APPLIED.term, ..Entry::default() }).collect()
+    }
+
+    impl Stalled {
+        fn new() -> Self {
+            let (clock, archive) = (Arc::new(TestClock::default()), tempfile::tempdir().unwrap());
+            let host: Arc<dyn Host> = Arc::new(IsolatedHost::new(clock.clone()));
+            let (disk, url) = (host.disk().clone(), archive.path().display().to_string());
+            let backend = Backend::open(disk.clone(), Path::new("db"), backend::Options::default()).unwrap();
+            let metadata = wal::format::encode_metadata(&wal::Metadata::default());
+            let wal_options = wal::Options { segment_bytes: 4096, no_sync: true };
+            let wal = Wal::create(disk.clone(), Path::new("wal"), &metadata, wal_options).unwrap();
+            let setup = MemberSetup {
+                cluster_id: ClusterId(7),
+                member_id: MemberId(1),
+                name: "m1".to_owned(),
+                rules: RULES,
+                member_dir: "member".into(),
+                wal_dir: "wal".into(),
+                store: Arc::new(mvcc::Store::open(backend.clone()).unwrap().0),
+            };
+            let destination = Destination::new(disk, &setup.member_dir, &url);
+            let options =
+                Options::new(&config::Backup { url, ..config::Backup::default() }).unwrap().unwrap();
+            let (store, (stop, stopping)) = (options.store.clone(), watch::channel(false));
+            let worker = Worker::new(options.into(), setup, host, stopping);
+            let shipping = worker.into_shipping(store, destination, watch::Sender::new(false));
+            backend.set_durable_index(0);
+            backend.append(WriteSet { applied: Some(APPLIED), ..WriteSet::default() });
+            Self { shipping, clock, wal, _stop: stop, _archive: archive }
+        }
+
+        fn complete_the_wal_write(&mut self) {
+            let hard_state = Some(HardState { term: APPLIED.term, vote: 0, commit: APPLIED.index });
+            self.wal.append(&wal::Batch { entries: &entries(), hard_state }).unwrap();
+            self.wal.sync().unwrap();
+            self.shipping.backend.set_durable_index(APPLIED.index);
+        }
+
+        /// Returns the next result of `chunker` other than [`Next::Later`], if there is one within a minute.
+        fn poll(&self, chunker: &mut Chunker) -> Option<Next> {
+            (0..60).find_map(|_| {
+                self.clock.advance(Duration::from_secs(1));
+                let next = chunker.next(&self.shipping, &mut EntryTimes::default()).unwrap();
+                (!matches!(next, Next::Later)).then_some(next)
+            })
+        }
+    }
+
+    fn chunker() -> Chunker {
+        Chunker::new(1, LogPosition::default(), Moment::default(), Moment::default(), APPLIED)
+    }
+
+    #[tokio::test]
+    async fn entries_that_wait_for_the_wal_cause_no_gap() {
+        let (mut member, mut chunker) = (Stalled::new(), chunker());
+        assert!(member.poll(&mut chunker).is_none());
+        assert_eq!(member.shipping.timeline_start(APPLIED).index, APPLIED.index - 1);
+        member.complete_the_wal_write();
+        assert!(matches!(member.poll(&mut chunker), Some(Next::Chunk)));
+        assert_eq!(chunker.chunk().map(|(header, _)| (header.first(), header.last)), Some((1, APPLIED)));
+    }
+
+    #[tokio::test]
+    async fn durable_entries_that_the_wal_lacks_cause_a_gap() {
+        let member = Stalled::new();
+        member.shipping.backend.set_durable_index(APPLIED.index);
+        assert!(matches!(member.poll(&mut chunker()), Some(Next::Gap(1, 3))));
+        assert_eq!(member.shipping.timeline_start(APPLIED), APPLIED);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_comparison_with_the_archive_waits_for_the_wal() {
+        let mut member = Stalled::new();
+        let mut builder = Builder::new(RULES, ClusterId(7), MemberId(2), 1, LogPosition::default());
+        entries().iter().for_each(|entry| builder.push(Moment(1), entry));
+        let (header, _) = builder.finish(None, &[]).unwrap();
+        let mut contact = LeaderContact::new(member.shipping.host.clone());
+        let mut catches_up = async |shipping: &mut Shipping| {
+            let caught_up = shipping.catch_up((APPLIED.index, Duration::ZERO), &mut contact);
+            tokio::time::timeout(Duration::from_secs(60), caught_up).await.is_ok()
+        };
+        assert_eq!(member.shipping.look_up(&header, true), Known::NotYet);
+        assert!(!catches_up(&mut member.shipping).await);
+        member.complete_the_wal_write();
+        assert!(catches_up(&mut member.shipping).await);
+        assert_eq!(member.shipping.look_up(&header, true), Known::Fingerprint(header.fingerprint));
     }
 }

@@ -83,10 +83,24 @@ impl Worker {
     }
 
     async fn ship(self, closing: watch::Sender<bool>) {
-        let (host, backend) = (self.host.clone(), self.setup.store.backend().clone());
-        let times = EntryTimes::start_sampling(backend.clone(), &*host, &self.setup.member_dir);
-        let destination = Destination::new(host.disk().clone(), &self.setup.member_dir, &self.settings.url);
+        let (backend, member_dir) = (self.setup.store.backend().clone(), &self.setup.member_dir);
+        let times = EntryTimes::start_sampling(backend, &*self.host, member_dir);
+        let destination = Destination::new(self.host.disk().clone(), member_dir, &self.settings.url);
         let Some(store) = self.open(&destination).await else { return };
+        let handler = self.handler.clone();
+        let shipping = self.into_shipping(store, destination, closing);
+        handler.get_or_init(|| Arc::new(ArchiveHandler::new(&shipping)));
+        shipping.run(&times).await;
+    }
+
+    /// Builds the state of the upload loop for the open archive `store`.
+    pub fn into_shipping(
+        self,
+        store: Store,
+        destination: Destination,
+        closing: watch::Sender<bool>,
+    ) -> Shipping {
+        let (host, backend) = (self.host.clone(), self.setup.store.backend().clone());
         let options = self.settings.into_options(store);
         let full_uploader = FullUploader {
             options: options.clone(),
@@ -95,7 +109,7 @@ impl Worker {
             destination: destination.clone(),
             closing,
         };
-        let shipping = Shipping {
+        Shipping {
             scratch_restore: ScratchRestore::new(
                 host.clone(),
                 backend.clone(),
@@ -120,9 +134,7 @@ impl Worker {
             host,
             destination,
             full_uploader,
-        };
-        self.handler.get_or_init(|| Arc::new(ArchiveHandler::new(&shipping)));
-        shipping.run(&times).await;
+        }
     }
 
     /// Opens the archive, retrying until it succeeds. Each attempt reads the credential files again. Returns `None` if
