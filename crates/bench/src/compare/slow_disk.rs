@@ -4,7 +4,7 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{bail, ensure};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use proto::etcdserverpb as pb;
@@ -15,6 +15,8 @@ use crate::sync_delay::SyncDelay;
 use crate::wire::{Channel, Method};
 
 const PUT_INTERVAL: Duration = Duration::from_millis(2);
+/// A period that would have more puts than this gets a lower rate. At the full rate, this is one minute.
+const MAX_PUTS: u32 = 30_000;
 const PUT_TIMEOUT: Duration = Duration::from_secs(30);
 const WARM_UP: Duration = Duration::from_secs(1);
 const STALL: Duration = Duration::from_secs(10);
@@ -113,10 +115,9 @@ async fn puts(channel: &Channel, authority: &str, length: Duration) -> anyhow::R
             tokio::time::timeout(PUT_TIMEOUT, channel.call::<pb::PutResponse>(&method, &request)).await;
         (matches!(result, Ok(Ok(_))), started.elapsed())
     };
-    let count = usize::try_from(length.as_micros() / PUT_INTERVAL.as_micros())
-        .context("the window is too long")?
-        .max(1);
-    let (mut ticks, mut pending) = (tokio::time::interval(PUT_INTERVAL), FuturesUnordered::new());
+    let interval = PUT_INTERVAL.max(length / MAX_PUTS);
+    let count = (length.div_duration_f64(interval).round() as usize).max(1);
+    let (mut ticks, mut pending) = (tokio::time::interval(interval), FuturesUnordered::new());
     let mut puts = Puts { failed: 0, waits: Vec::with_capacity(count) };
     while puts.waits.len() < count {
         let has_unsent = puts.waits.len() + pending.len() < count;
