@@ -53,7 +53,11 @@ pub(super) async fn measure(
     let lease: pb::LeaseGrantResponse =
         channel.call(&Method::new(client, "/etcdserverpb.Lease/LeaseGrant")?, &grant).await?;
     let workload = async {
-        ensure!(puts(WARM_UP).await?.failed == 0, "puts failed before any disk was slow");
+        let term = status(client).await?.raft_term;
+        ensure!(
+            puts(WARM_UP).await?.failed == 0 && status(client).await?.raft_term == term,
+            "puts failed or the leader changed before any disk was slow; use a machine that is otherwise idle"
+        );
         Ok(match scenario {
             Scenario::DiskStall | Scenario::DiskStallFollower => {
                 disks[0].stall(STALL);
@@ -71,7 +75,6 @@ pub(super) async fn measure(
                 (vec![("slow.p99_ms", slow), ("slow.p99_factor", slow / normal)], "slow.leases_lost")
             }
             Scenario::SlowDisks => {
-                let term = status(client).await?.raft_term;
                 disks.iter().for_each(|disk| disk.slow_down(SLOWDOWN));
                 let slow = puts(window).await?.percentile_ms(99);
                 let elections = status(client).await?.raft_term - term;
