@@ -169,6 +169,7 @@ pub struct Consensus {
     timeout_of: (u64, StateRole),
     max_inflight: usize,
     unsynced: UnsyncedWrites,
+    throttle: receipts::Throttle,
     /// See [`Consensus::set_max_unsynced_bytes`].
     max_unsynced_bytes: u64,
     /// The index of the last entry that was returned for applying, or of a later snapshot.
@@ -259,6 +260,7 @@ impl Consensus {
             max_size_per_msg: config.max_size_per_msg,
             max_inflight: config.max_inflight,
             unsynced: UnsyncedWrites::default(),
+            throttle: receipts::Throttle::default(),
             max_unsynced_bytes: 0,
             handed_out: applied,
             at_last_tick: (applied, applied),
@@ -295,6 +297,7 @@ impl Consensus {
         }
         self.last_transfer.1 = self.last_transfer.1.saturating_sub(1);
         self.transfer_after_removal();
+        self.throttle.tick();
         self.check_wal_progress();
     }
 
@@ -448,6 +451,7 @@ impl Consensus {
 
     /// Steps an append on a member that applies ahead of its WAL, and sends a receipt if the leader may need one.
     fn step_append(&mut self, mut message: eraftpb::Message) -> raft::Result<()> {
+        self.throttle.observe(&message, self.raw.raft.raft_log.last_index());
         if self.drops_entries() {
             // The leader sends these entries again after a later append has been rejected.
             message.entries = Default::default();
@@ -477,17 +481,18 @@ impl Consensus {
     }
 
     /// Moves the messages that need not wait for the pending WAL writes from `held` to `now`.
-    fn send_before_fsync(&self, held: &mut Vec<eraftpb::Message>, now: &mut Vec<eraftpb::Message>) {
+    fn send_before_fsync(&mut self, held: &mut Vec<eraftpb::Message>, now: &mut Vec<eraftpb::Message>) {
         let is_silent = self.ticks_without_progress >= SILENT_AFTER_ELECTIONS * self.election_ticks;
+        let (drops_entries, wants_entries) = (self.drops_entries(), self.wants_entries());
         let is_early = |message: &mut eraftpb::Message| match message.msg_type {
-            MessageType::MsgHeartbeatResponse if is_silent => false,
+            MessageType::MsgHeartbeatResponse if is_silent || !self.throttle.admits_response() => false,
             MessageType::MsgAppendResponse if self.acknowledges_early => true,
             // A rejection makes the leader send entries again at once, which this follower would only drop.
-            MessageType::MsgAppendResponse if message.reject && self.drops_entries() => false,
+            MessageType::MsgAppendResponse if message.reject && drops_entries => false,
             _ => receipts::promises_nothing(message),
         };
         for mut message in held.extract_if(.., is_early) {
-            if self.wants_entries() {
+            if wants_entries {
                 receipts::fill_in(&self.raw, &mut message);
             }
             now.push(message);

@@ -16,12 +16,17 @@
 //! - If its window is full, etcd 3.5 frees one slot, so the follower keeps receiving entries. etcd 3.6 and 3.7 send only
 //!   empty appends.
 //! - If it is still probing the follower, as after an election, it repeats its first append. That message grows with the
-//!   Raft log, up to 1 MiB.
+//!   Raft log, up to 1 MiB. [`Throttle`] limits how often.
 
 use raft::eraftpb::{Message, MessageType};
 use raft::{ProgressState, RawNode};
 
 use crate::store::Store;
+
+/// An append that repeats more payload than this activates the [`Throttle`].
+const MAX_REPEATED_BYTES: usize = 16 << 10;
+/// One response fetches new entries, and a second one fetches their commit index.
+const THROTTLED_RESPONSES_PER_TICK: usize = 2;
 
 /// Returns whether a follower may send this message before its pending WAL writes are durable.
 pub(crate) fn promises_nothing(message: &Message) -> bool {
@@ -84,5 +89,31 @@ pub(crate) fn skip_committed(append: &mut Message, commit: u64) {
         let mut entries = append.take_entries().into_vec();
         (append.index, append.log_term) = (commit, entries[known - 1].term);
         append.entries = entries.split_off(known).into();
+    }
+}
+
+/// Limits the heartbeat responses that skip the fsync while the leader repeats entries. Each response makes an etcd leader
+/// send all of them again, which at the rate of writes or reads would slow down the whole cluster.
+#[derive(Debug, Default)]
+pub(crate) struct Throttle {
+    is_active: bool,
+    responses_in_tick: usize,
+}
+
+impl Throttle {
+    /// Examines an append. `last` is the follower's last index before it.
+    pub(crate) fn observe(&mut self, append: &Message, last: u64) {
+        let repeated = append.entries.iter().take_while(|entry| entry.index <= last);
+        self.is_active = repeated.map(|entry| entry.data.len()).sum::<usize>() > MAX_REPEATED_BYTES;
+    }
+
+    pub(crate) fn tick(&mut self) {
+        self.responses_in_tick = 0;
+    }
+
+    /// Returns whether a heartbeat response may be sent now, and counts it.
+    pub(crate) fn admits_response(&mut self) -> bool {
+        self.responses_in_tick += usize::from(self.is_active);
+        !self.is_active || self.responses_in_tick <= THROTTLED_RESPONSES_PER_TICK
     }
 }

@@ -47,6 +47,8 @@ struct Cluster {
     transfers: Vec<TransferReason>,
     snapshots: usize,
     value_bytes: usize,
+    /// Whether leaders ignore the index in heartbeat responses, as etcd does.
+    ignores_receipts: bool,
 }
 
 impl Cluster {
@@ -86,6 +88,7 @@ impl Cluster {
             transfers: Vec::new(),
             snapshots: 0,
             value_bytes: 8,
+            ignores_receipts: false,
         };
         cluster.input(0, Input::Campaign);
         cluster.idle(SECOND / 2);
@@ -156,7 +159,10 @@ impl Cluster {
     /// Advances the time by one millisecond.
     fn step(&mut self) {
         self.now += 1;
-        for message in std::mem::take(&mut self.network) {
+        for mut message in std::mem::take(&mut self.network) {
+            if self.ignores_receipts && message.r#type() == MessageType::MsgHeartbeatResp {
+                message.index = None;
+            }
             let (from, to) = (message.from() as usize - 1, message.to() as usize - 1);
             if message.r#type() == MessageType::MsgSnap {
                 self.snapshots += 1;
@@ -304,6 +310,23 @@ fn a_follower_that_catches_up_beyond_its_limit_receives_each_entry_once() {
     cluster.assert_converges();
     let received = cluster.nodes[2].received_entries;
     assert!((300..330).contains(&received), "{received}");
+}
+
+/// etcd ignores the index in heartbeat responses, so a new etcd leader repeats all entries after each of them.
+#[test]
+fn a_stalled_follower_does_not_make_an_etcd_leader_repeat_entries_continuously() {
+    let mut cluster = Cluster::start(3, LIMIT);
+    (cluster.ignores_receipts, cluster.value_bytes) = (true, 1000);
+    cluster.stall(0, 60 * SECOND);
+    cluster.load(&[0], 100, 3 * SECOND);
+    assert_ne!(cluster.leader(), Some(0));
+    cluster.load(&[0, 1, 2], 15, 2 * SECOND);
+    cluster.assert_answered_within(3 * TICK);
+    let received = cluster.nodes[0].received_entries;
+    assert!(
+        received < 50 * 400,
+        "400 entries were written during 20 heartbeats, and {received} were received"
+    );
 }
 
 #[test]
