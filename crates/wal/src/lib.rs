@@ -35,7 +35,7 @@ pub use error::{Damage, Error};
 pub use format::{Metadata, WalSnapshot};
 pub use purge::purge;
 pub use replace::{find_metadata, set_aside_through, start_over};
-pub use replay::{Replayed, newest_valid_snapshot, read, valid_snapshots};
+pub use replay::{Replayed, newest_valid_snapshot, read, read_visiting, valid_snapshots};
 pub use scrub::Scrubber;
 pub use segment::{SegmentName, exists, segments};
 pub use spare::{Prepared, Preparer};

@@ -59,8 +59,19 @@ pub(crate) type OnEntry<'a> = &'a mut dyn FnMut(&mut [Entry]);
 
 /// Reads the WAL after the snapshot `from`, without locking or modifying it.
 pub fn read(disk: &dyn Disk, dir: &Path, from: LogPosition) -> Result<Replayed, Error> {
+    read_visiting(disk, dir, from, &mut |_| {})
+}
+
+/// Like [`read`], but calls `on_entry` as [`crate::Wal::open_visiting`] does.
+pub fn read_visiting(
+    disk: &dyn Disk,
+    dir: &Path,
+    from: LogPosition,
+    on_entry: &mut dyn FnMut(&mut [Entry]),
+) -> Result<Replayed, Error> {
     let names = select(disk, dir, from.index)?;
     let mut replay = Replay::new(from, &names);
+    replay.on_entry = Some(on_entry);
     for (position, name) in names.iter().enumerate() {
         let path = path_of(dir, *name);
         let file = disk.open(&path, OpenMode::Read).context("open", &path)?;

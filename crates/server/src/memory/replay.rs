@@ -37,7 +37,7 @@ impl Trimmer {
         while self.bytes > self.max_bytes
             && let Some(entry) = entries.get_mut(self.next).filter(|entry| entry.index <= self.applied)
         {
-            if entry.kind == EntryKind::Normal && apply::write_of(&entry.data).is_some() {
+            if is_write(entry) {
                 self.bytes -= std::mem::take(&mut entry.data).len();
                 self.trimmed = self.trimmed.max(entry.index);
             }
@@ -52,6 +52,18 @@ impl Trimmer {
             state.snapshot = LogPosition { index: last.index, term: last.term };
         }
     }
+}
+
+/// Discards the payload of the last entry if it is a put or a transaction. This is the visitor for code that reads the
+/// WAL only for its positions and its membership, and applies nothing.
+pub(crate) fn discard_write(entries: &mut [Entry]) {
+    if let Some(entry) = entries.last_mut().filter(|entry| is_write(entry)) {
+        entry.data = Default::default();
+    }
+}
+
+fn is_write(entry: &Entry) -> bool {
+    entry.kind == EntryKind::Normal && apply::write_of(&entry.data).is_some()
 }
 
 #[cfg(test)]
@@ -105,8 +117,10 @@ mod tests {
             Entry { data: v2.encode_to_vec().into(), ..put(2, 1) },
             put(3, 1),
         ];
-        let mut trimmer = Trimmer::new(3, 0);
+        let (mut trimmer, mut copy) = (Trimmer::new(3, 0), entries.clone());
         (1..=3).for_each(|len| trimmer.visit(&mut entries[..len]));
+        (1..=3).for_each(|len| discard_write(&mut copy[..len]));
+        assert_eq!(copy, entries);
         assert_eq!(
             entries.iter().map(|entry| entry.data.is_empty()).collect::<Vec<_>>(),
             [false, false, true]

@@ -12,6 +12,7 @@ use types::{ClusterId, Entry, EntryKind, MemberId, Snapshot, Version};
 
 use super::bootstrap::Options;
 use crate::joining::v2_entries;
+use crate::memory::replay::discard_write;
 
 /// The database of a member that has run before, opened read-only.
 pub struct Stored<'a> {
@@ -69,7 +70,7 @@ impl<'a> Stored<'a> {
     pub fn history(&self) -> Option<History> {
         let wal_dir = self.options.wal_dir();
         let record = wal::newest_valid_snapshot(self.disk, &wal_dir, |_| true).ok()?.unwrap_or_default();
-        let log = wal::read(self.disk, &wal_dir, record.position).ok()?;
+        let log = wal::read_visiting(self.disk, &wal_dir, record.position, &mut discard_write).ok()?;
         let ids = wal::format::decode_metadata(&log.metadata).ok()?;
         let file = self.options.snap_dir().join(wal::snap::file_name(record.position));
         let snapshot = match wal::snap::load(self.disk, &file) {

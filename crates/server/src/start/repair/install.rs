@@ -16,6 +16,7 @@ use wal::{Wal, WalSnapshot};
 
 use super::{Built, Marker, Refusal, Repair, WalChange, failed};
 use crate::log;
+use crate::memory::replay::discard_write;
 use crate::start::bootstrap::wal_options;
 
 const READY_NAME: &str = "db.tmp.repaired";
@@ -32,7 +33,9 @@ impl Repair<'_> {
             WalChange::Extend(snapshot, from, stored) => {
                 // The open WAL takes the lock again.
                 drop(lock);
-                let (mut wal, _) = Wal::open(self.disk.clone(), &wal_dir, *from, wal_options(self.options))?;
+                let options = wal_options(self.options);
+                let (mut wal, _) =
+                    Wal::open_visiting(self.disk.clone(), &wal_dir, *from, options, &mut discard_write)?;
                 wal::snap::save(disk, &snap_dir, snapshot)?;
                 wal.save_snapshot(&record(snapshot))?;
                 let (term, commit) = (stored.term.max(snapshot.position.term), snapshot.position.index);

@@ -4,6 +4,7 @@ use env::Disk;
 use types::{Entry, HardState, LogPosition, Snapshot};
 
 use super::Refusal;
+use crate::memory::replay::discard_write;
 use crate::start::bootstrap::Options;
 
 /// The part of the WAL that a start reads.
@@ -11,7 +12,7 @@ pub(super) struct OwnLog {
     pub ids: wal::Metadata,
     /// The newest Raft snapshot. It has no data if its file cannot be read.
     pub snapshot: Snapshot,
-    /// The entries after the snapshot.
+    /// The entries after the snapshot. Puts and transactions have no payload, so that they fit into any memory limit.
     pub entries: Vec<Entry>,
     pub hard_state: HardState,
 }
@@ -22,7 +23,7 @@ impl OwnLog {
         let dir = options.wal_dir();
         let read = wal::newest_valid_snapshot(disk, &dir, |_| true).and_then(|record| {
             let position = record.unwrap_or_default().position;
-            Ok((position, wal::read(disk, &dir, position)?))
+            Ok((position, wal::read_visiting(disk, &dir, position, &mut discard_write)?))
         });
         let (position, log) = match read {
             Err(error) if error.is_damage() => return Ok(None),
