@@ -99,7 +99,10 @@ fn parse(text: &str, cgroup: Option<u64>) -> Result<u64, String> {
         (Size::Share { .. }, None) => {
             Err("a percentage needs a cgroup with a memory limit: write a size such as 512MiB".to_owned())
         }
-        (size, cgroup) => Ok(size.of(cgroup.unwrap_or_default())),
+        // Other tools take 0 to mean no limit, so it must not select the lowest one.
+        (size, cgroup) => Some(size.of(cgroup.unwrap_or_default()))
+            .filter(|bytes| *bytes > 0)
+            .ok_or_else(|| "0 is not a limit: write a size such as 512MiB, or off".to_owned()),
     }
 }
 
@@ -132,13 +135,15 @@ mod tests {
         let sources = |limit: &Limit| limit.ignored.iter().map(|(source, _)| *source).collect::<Vec<_>>();
         let limit = Limit::choose("much", "-1", Some(GIB));
         assert_eq!((limit.found, sources(&limit)), (Some((GIB, CGROUP)), vec![FLAG, VARIABLE]));
+        let limit = Limit::choose("0", "0MiB", None);
+        assert_eq!((limit.found, sources(&limit)), (None, vec![FLAG, VARIABLE]));
         let limit = Limit::choose("50%", "1GiB", None);
         assert_eq!((limit.found, sources(&limit)), (Some((GIB, VARIABLE)), vec![FLAG]));
     }
 
     #[test]
     fn a_tiny_limit_is_raised() {
-        for flag in ["0", "512", "1MiB"] {
+        for flag in ["1", "512", "1MiB"] {
             assert_eq!(Limit::choose(flag, "", None).shares(), Some(Shares::of(MIN_LIMIT_BYTES)));
         }
     }
