@@ -42,9 +42,9 @@ const UNIT_BYTES: usize = 1 << 10;
 /// How long a client that holds a permit may pause while other calls wait.
 const MAX_PAUSE: Duration = Duration::from_secs(3);
 /// The rate at which such a client must send or read on average.
-const MIN_BYTES_PER_SECOND: f64 = 65_536.0;
-/// How often a client that is too slow checks whether other calls have begun to wait.
-const RECHECK_INTERVAL: Duration = Duration::from_millis(250);
+const MIN_BYTES_PER_SECOND: f64 = 16_384.0;
+/// How often a call that waits for its client checks whether it must give up.
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The pools of a member, which all its listeners share.
 #[derive(Debug)]
@@ -211,44 +211,40 @@ pub(crate) enum Transfer {
 
 /// Detects a client that holds a permit, but sends or reads too slowly while other calls wait.
 ///
-/// The client has a credit of time. Waiting for the client uses it up, and each transferred byte restores some of it,
-/// up to [`MAX_PAUSE`]. Time that the server itself needs is not counted. As long as no call waits, a client may be
-/// arbitrarily slow.
+/// The client may fall at most [`MAX_PAUSE`] behind a transfer at [`MIN_BYTES_PER_SECOND`], and cannot get ahead of it.
+/// Time that the server itself needs is not counted. As long as no call waits, a client may be arbitrarily slow.
 #[derive(Debug)]
 pub(crate) struct Pace {
     budget: Arc<Budget>,
     transfer: Transfer,
-    credit: Duration,
+    behind: Duration,
 }
 
 impl Pace {
     pub(crate) fn new(budget: Arc<Budget>, transfer: Transfer) -> Self {
-        Self { budget, transfer, credit: MAX_PAUSE }
+        Self { budget, transfer, behind: Duration::ZERO }
     }
 
     /// Records that the client has sent or read `bytes`.
     pub(crate) fn advance(&mut self, bytes: usize) {
-        let earned = Duration::from_secs_f64(bytes as f64 / MIN_BYTES_PER_SECOND);
-        self.credit = (self.credit + earned).min(MAX_PAUSE);
+        self.behind =
+            self.behind.saturating_sub(Duration::from_secs_f64(bytes as f64 / MIN_BYTES_PER_SECOND));
     }
 
     /// Waits for `client`, which completes when the client makes progress. Fails if the call must give up its permit.
     pub(crate) async fn wait<F: Future>(&mut self, client: F) -> Result<F::Output, Status> {
         let mut client = pin!(client);
-        loop {
+        while self.behind < MAX_PAUSE || !self.are_others_waiting() {
             let begun = Instant::now();
-            let outcome = timeout(self.credit.max(RECHECK_INTERVAL), client.as_mut()).await;
-            let had_credit = self.credit >= RECHECK_INTERVAL;
-            self.credit = self.credit.saturating_sub(begun.elapsed());
-            match outcome {
-                // One long wait that ends with progress may be the fault of a busy server, so it is forgiven.
-                Ok(output) if had_credit || !self.credit.is_zero() || !self.are_others_waiting() => {
-                    return Ok(output);
-                }
-                Err(_) if !self.are_others_waiting() => {}
-                _ => return Err(self.give_up()),
+            let outcome = timeout(CHECK_INTERVAL, client.as_mut()).await;
+            // A longer wait means that this thread did not run, which is not the client's fault.
+            let waited = begun.elapsed().min(CHECK_INTERVAL);
+            self.behind = (self.behind + waited).min(MAX_PAUSE + CHECK_INTERVAL);
+            if let Ok(output) = outcome {
+                return Ok(output);
             }
         }
+        Err(self.give_up())
     }
 
     fn are_others_waiting(&self) -> bool {
@@ -354,10 +350,16 @@ mod tests {
         let _held = budget.admit_request(MIB).await.unwrap();
         let mut waiting = Box::pin(budget.admit_request(MIB));
         assert!(poll_immediate(&mut waiting).await.is_none());
-        assert!(keeps_permit(&budget, second, 100 << 10).await);
+        assert!(keeps_permit(&budget, second, 20 << 10).await);
         assert!(!keeps_permit(&budget, 4 * second, 100 * MIB).await, "speed earns no long pause");
         assert!(!keeps_permit(&budget, second, 1).await);
         assert!(!keeps_permit(&budget, moment, 1).await);
         assert!(!keeps_permit(&budget, moment, 1 << 10).await);
+
+        let mut pace = Pace::new(budget.clone(), Transfer::Request);
+        let mut client = Box::pin(pace.wait(std::future::pending::<()>()));
+        assert!(poll_immediate(&mut client).await.is_none());
+        tokio::time::advance(100 * second).await;
+        assert!(poll_immediate(&mut client).await.is_none(), "a stall of the server must not abort a call");
     }
 }

@@ -76,6 +76,11 @@ impl InnerCall {
 pub(crate) struct InnerPieces(MessageReader);
 
 impl InnerPieces {
+    /// Returns whether the call may hold a permit, so that a slow client must not keep it running.
+    pub(crate) fn needs_pace(&self) -> bool {
+        self.0.needs_pace()
+    }
+
     /// Returns at most `most` further bytes, or `None` when the call has ended.
     pub(crate) async fn next(&mut self, most: usize) -> Option<Bytes> {
         self.0.next_piece(most).await

@@ -219,6 +219,11 @@ impl MessageReader {
         }
     }
 
+    /// Returns whether the sender is an in-process call that may hold a permit until this message has been read.
+    pub(super) fn needs_pace(&self) -> bool {
+        matches!(&self.body, Source::Inner(queue) if queue.needs_pace())
+    }
+
     /// Returns how much of an incomplete message has been received.
     pub(super) fn partial_len(&self) -> usize {
         self.partial.len()

@@ -21,6 +21,8 @@ struct Queue {
     complete: bool,
     /// Whether the reader has been dropped.
     abandoned: bool,
+    /// Whether the reader must give up if its own client is too slow; see [`super::budget::Pace`].
+    needs_pace: bool,
     reader: Option<Waker>,
     writer: Option<Waker>,
 }
@@ -41,6 +43,10 @@ fn wake(waker: Option<Waker>) {
 }
 
 impl QueueReader {
+    pub(super) fn needs_pace(&self) -> bool {
+        self.0.borrow().needs_pace
+    }
+
     pub(super) fn poll_data(&mut self, cx: &Context<'_>) -> Poll<Option<Result<Bytes, Broken>>> {
         let mut queue = self.0.borrow_mut();
         if let Some(piece) = queue.pieces.pop_front() {
@@ -76,6 +82,10 @@ impl QueueWriter {
     /// Ends the stream normally. If the writer is just dropped, the reader sees an error instead.
     pub(super) fn close(self) {
         self.0.borrow_mut().complete = true;
+    }
+
+    pub(super) fn require_pace(&self) {
+        self.0.borrow_mut().needs_pace = true;
     }
 
     pub(super) fn check_wanted(&self) -> Result<(), Broken> {

@@ -178,7 +178,11 @@ impl Responses {
     async fn send_pieces(&mut self, pieces: Pieces, rest: Option<Rest>) -> Result<(), Status> {
         self.send_timeout = rest.is_some().then_some(STALLED_READER_TIMEOUT);
         if rest.is_some() {
-            self.require_pace();
+            match self.stream()? {
+                Sink::Http2(_) => self.require_pace(),
+                // Only the JSON gateway can tell whether it waits for its client or for its own turn.
+                Sink::Inner(queue, _) => queue.require_pace(),
+            }
         }
         let begun = match pieces {
             Pieces::Whole(frame) => vec![frame],

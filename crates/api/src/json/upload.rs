@@ -10,7 +10,7 @@ use http::HeaderMap;
 use http::header::CONTENT_LENGTH;
 use http_body_util::BodyExt;
 
-use super::turn;
+use super::{max_json_bytes, turn};
 use crate::grpc::{Budget, Caller, Code, Pace, Permit, RequestBody, SMALL_REQUEST_BYTES, Status, Transfer};
 
 /// The memory that a body needs while it is converted, as a multiple of its size.
@@ -31,8 +31,9 @@ impl Upload {
     /// Prepares to read the body of a method that takes one message.
     pub(super) fn single(headers: &HeaderMap, body: RequestBody, caller: &Caller) -> Self {
         let announced = headers.get(CONTENT_LENGTH).and_then(|value| value.to_str().ok()?.parse().ok());
+        let most = caller.max_receive_bytes();
         Self {
-            expected: announced.unwrap_or(caller.max_receive_bytes()),
+            expected: announced.unwrap_or(most).min(max_json_bytes(most)),
             is_announced: announced.is_some(),
             budget: caller.budget().cloned(),
             ..Self::stream(body)
