@@ -46,6 +46,22 @@ fn messages_arrive_in_order_on_both_streams() {
 }
 
 #[test]
+fn a_backlogged_member_receives_heartbeats_but_no_entries() {
+    let setting = || Setting { read_timeout: Duration::from_secs(3600), ..Setting::default() };
+    let (one, two) = (node(1, setting()), node(2, setting()));
+    two.member.is_backlogged.store(true, Ordering::SeqCst);
+    introduce(&one, &two);
+    wait_for_streams(&one, &two);
+    one.transport.send(vec![message(MessageType::MsgApp, &one, &two, 1)]);
+    for number in 1..=20 {
+        one.transport.send(vec![message(MessageType::MsgHeartbeat, &one, &two, number)]);
+        assert_eq!(two.member.next().r#type(), MessageType::MsgHeartbeat);
+    }
+    two.member.is_backlogged.store(false, Ordering::SeqCst);
+    assert_eq!(two.member.next().r#type(), MessageType::MsgApp);
+}
+
+#[test]
 fn a_peer_is_reported_down_only_when_it_also_refuses_connections() {
     let (one, two) = (node(1, Setting::default()), node(2, Setting::default()));
     introduce(&one, &two);

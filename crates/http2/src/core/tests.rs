@@ -118,6 +118,20 @@ fn a_call_and_its_answer() {
 }
 
 #[test]
+fn a_widened_window_admits_exactly_the_announced_bytes() {
+    let mut core = server_with(Config { stream_window_bytes: 8, ..Config::default() });
+    core.receive(&[frame(SETTINGS, ACK, 0, &[]), request(1, 0)].concat());
+    let key = core.accept().unwrap();
+    core.widen_window(key, 8);
+    check(&mut core, &[], &[]);
+    core.widen_window(key, 100);
+    check(&mut core, &frame(DATA, 0, 1, &[0; 100]), &["WINDOW 1 92"]);
+    core.receive(&frame(DATA, 0, 1, &[0]));
+    core.widen_window(key, 100);
+    check(&mut core, &[], &[&format!("RST 1 {}", Reason::FLOW_CONTROL_ERROR)]);
+}
+
+#[test]
 fn discarding_data_still_reports_the_end_of_the_stream() {
     let mut core = Core::client(Config { stream_window_bytes: 8, ..Config::default() });
     core.receive(&[frame(SETTINGS, 0, 0, &[]), frame(SETTINGS, ACK, 0, &[])].concat());

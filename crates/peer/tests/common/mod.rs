@@ -40,6 +40,7 @@ pub struct Recorder {
     pub received: Receiver<Message>,
     pub removed: Mutex<BTreeSet<MemberId>>,
     pub told_to_stop: AtomicBool,
+    pub is_backlogged: AtomicBool,
     pub unreachable: AtomicU64,
     /// The peers that were reported down, in order.
     pub down: Mutex<Vec<MemberId>>,
@@ -65,6 +66,7 @@ impl Recorder {
             received,
             removed: Mutex::default(),
             told_to_stop: AtomicBool::default(),
+            is_backlogged: AtomicBool::default(),
             unreachable: AtomicU64::default(),
             down: Mutex::default(),
             snapshots_sent: Mutex::default(),
@@ -90,6 +92,10 @@ impl Handler for Recorder {
     fn step(&self, message: Message) -> Result<(), StepError> {
         std::thread::sleep(std::mem::take(&mut *self.pause_next_step.lock()));
         self.messages.try_send(message).map_err(|_| StepError::Full)
+    }
+
+    fn is_backlogged(&self) -> bool {
+        self.is_backlogged.load(Ordering::SeqCst)
     }
 
     fn is_removed(&self, id: MemberId) -> bool {
