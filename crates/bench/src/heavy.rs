@@ -64,10 +64,12 @@ impl Heavy {
                     true => post(authority, &request).await?,
                     false => self.call(authority, request.clone()).await?,
                 };
-                ensure!(
-                    !self.is_list() || received > LIST_KEYS * LIST_VALUE_BYTES,
-                    "a list has only {received} bytes"
-                );
+                let least = match self {
+                    Self::Put | Self::JsonPut => 0,
+                    Self::List => LIST_KEYS * LIST_VALUE_BYTES,
+                    Self::JsonList => LIST_KEYS * LIST_VALUE_BYTES / 3 * 4,
+                };
+                ensure!(received > least, "a response has only {received} bytes");
                 done += 1;
             }
             Ok(done)

@@ -8,7 +8,7 @@ use tokio::time::{interval, timeout};
 use super::{Bench, Figures, cluster};
 use crate::cgroup::Cgroup;
 use crate::heavy::{self, Heavy};
-use crate::process::{Server, wait_serving};
+use crate::process::{Server, ServerPlan, wait_serving};
 use crate::wire::{Channel, Method, local_runtime};
 
 const BURST_LIMIT_BYTES: u64 = 256 << 20;
@@ -24,6 +24,7 @@ const QUOTA_BYTES: usize = 512 << 20;
 const VALUE_BYTES: usize = 100_000;
 const PUT_INTERVAL: Duration = Duration::from_micros(33_333);
 const PUT_TIMEOUT: Duration = Duration::from_secs(30);
+const RESTART_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Returns why these scenarios cannot run on this machine, if so.
 pub(super) fn obstacle() -> Option<String> {
@@ -39,7 +40,7 @@ pub(super) fn bursts(bench: &Bench<'_>, which: usize) -> anyhow::Result<Figures>
         let group = Cgroup::create(BURST_LIMIT_BYTES)?;
         let mut server = Server::start_in(&plan, &group)?;
         let authority = server.authority.clone();
-        wait_serving(&authority, server.started, START_TIMEOUT, || server.check_alive())?;
+        wait(&mut server, START_TIMEOUT)?;
         let burst = async {
             let (clients, requests) = if kind.is_list() { LIST_BURST } else { PUT_BURST };
             if kind.is_list() {
@@ -58,21 +59,18 @@ pub(super) fn bursts(bench: &Bench<'_>, which: usize) -> anyhow::Result<Figures>
     Ok(vec![("memory.bursts_survived", f64::from(survived))])
 }
 
-/// Writes new keys to three members, until the quota is reached or a write fails or a member exits.
+/// Writes new keys to three members, until the quota is reached or a write fails or a member exits. Then kills
+/// and restarts them under the same limit.
 pub(super) fn steady_writes(bench: &Bench<'_>, which: usize) -> anyhow::Result<Figures> {
     let dir = bench.fresh_dir(which, "data")?;
     let mut plans = cluster::plans(bench, which, &dir);
     let groups =
         plans.iter().map(|_| Cgroup::create(CLUSTER_LIMIT_BYTES)).collect::<anyhow::Result<Vec<_>>>()?;
-    let mut servers = Vec::new();
-    for (plan, group) in plans.iter_mut().zip(&groups) {
+    for plan in &mut plans {
         plan.extra_args.push(format!("--quota-backend-bytes={QUOTA_BYTES}"));
-        servers.push(Server::start_in(plan, group)?);
     }
-    for server in &mut servers {
-        let (authority, started) = (server.authority.clone(), server.started);
-        wait_serving(&authority, started, START_TIMEOUT, || server.check_alive())?;
-    }
+    let mut servers = start_all(&plans, &groups)?;
+    servers.iter_mut().try_for_each(|server| wait(server, START_TIMEOUT))?;
     let mut written = 0;
     let percent = match local_runtime()?.block_on(write_until_quota(&mut servers, &mut written)) {
         Ok(()) => 100.0,
@@ -84,8 +82,20 @@ pub(super) fn steady_writes(bench: &Bench<'_>, which: usize) -> anyhow::Result<F
         }
     };
     drop(servers);
+    let mut servers = start_all(&plans, &groups)?;
+    let restarted = servers.iter_mut().filter_map(|server| wait(server, RESTART_TIMEOUT).ok()).count();
+    drop(servers);
     std::fs::remove_dir_all(&dir)?;
-    Ok(vec![("memory.quota_percent", percent)])
+    Ok(vec![("memory.quota_percent", percent), ("memory.restarted", restarted as f64)])
+}
+
+fn start_all(plans: &[ServerPlan], groups: &[Cgroup]) -> anyhow::Result<Vec<Server>> {
+    plans.iter().zip(groups).map(|(plan, group)| Server::start_in(plan, group)).collect()
+}
+
+fn wait(server: &mut Server, timeout: Duration) -> anyhow::Result<()> {
+    let (authority, started) = (server.authority.clone(), server.started);
+    wait_serving(&authority, started, timeout, || server.check_alive()).map(drop)
 }
 
 async fn write_until_quota(servers: &mut [Server], written: &mut usize) -> anyhow::Result<()> {

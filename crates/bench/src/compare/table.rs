@@ -75,8 +75,8 @@ fn rows(sync_us: f64) -> Vec<Row> {
     let quarter = [AtMost(0.25), AtMost(0.25)];
     let failover = [Absolute(300.0), Absolute(100.0)];
     let (none, twice) = ([Absolute(0.0); 2], [Absolute(2.0); 2]);
-    let (all_bursts, whole_quota, json) =
-        ([Reaches(4.0), None], [Reaches(100.0), None], [Absolute(3.0), None]);
+    let [all_bursts, whole_quota, all_members] = [4.0, 100.0, 3.0].map(|value| [Reaches(value), None]);
+    let json = [Absolute(3.0), None];
     let latency = [AtMost(0.75), Absolute((sync_us + 100.0).round())];
     vec![
         row(
@@ -200,6 +200,13 @@ fn rows(sync_us: f64) -> Vec<Row> {
             "% of the quota",
             whole_quota,
             whole_quota,
+        ),
+        row(
+            "three members limited to 128 MiB: serving after a restart",
+            "memory.restarted",
+            "of 3",
+            all_members,
+            all_members,
         ),
         row("beside 50 JSON clients: put p99", "json.put_p99_us", "µs", no_goals, no_goals),
         row("beside 50 JSON clients: put p99, against idle", "json.times_idle", "×", no_goals, no_goals),
