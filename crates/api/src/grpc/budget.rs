@@ -13,8 +13,8 @@
 //! - Small messages, and the requests of streaming calls such as lease renewals, need no permit and take no lock.
 //! - A message that is larger than its pool takes the whole pool, so every message is admitted eventually.
 //! - The holder of a response permit never waits for another permit, so there is no deadlock.
-//! - Flow control keeps a waiting request at the client, except for its first [`WINDOW_BYTES`]. If those add up to the
-//!   size of the pool, further requests are refused.
+//! - Flow control keeps a waiting request at the client, except for its first [`WINDOW_BYTES`]. If those add up to twice
+//!   the size of the pool for large requests, further requests are refused.
 //! - A client that holds a permit must keep sending or reading while others wait; see [`Pace`].
 
 use std::pin::pin;
@@ -53,18 +53,21 @@ pub struct Budget {
     large_requests: Pool,
     pub(crate) streamed_responses: Pool,
     pub(crate) whole_responses: Pool,
+    /// What the requests that wait for one pool may have sent.
+    max_waiting_bytes: usize,
     refused: AtomicU64,
 }
 
 impl Budget {
     /// Creates a budget with `request_bytes` for large requests and `response_bytes` for whole responses. Medium requests
-    /// and streamed responses get half as much again.
+    /// and streamed responses each get half of the respective size in addition.
     pub fn new(request_bytes: usize, response_bytes: usize) -> Self {
         Self {
             medium_requests: Pool::new(request_bytes / 2),
             large_requests: Pool::new(request_bytes),
             streamed_responses: Pool::new(response_bytes / 2),
             whole_responses: Pool::new(response_bytes),
+            max_waiting_bytes: request_bytes.saturating_mul(2).clamp(WINDOW_BYTES, MAX_WAITING_BYTES),
             refused: AtomicU64::new(0),
         }
     }
@@ -94,7 +97,7 @@ impl Budget {
         if let Some(permit) = pool.try_take(bytes) {
             return Ok(permit);
         }
-        if pool.waiting_bytes.load(Relaxed) >= pool.capacity().min(MAX_WAITING_BYTES) {
+        if pool.waiting_bytes.load(Relaxed) >= self.max_waiting_bytes {
             return Err(self.refuse());
         }
         Ok(pool.take(bytes).await)
@@ -302,7 +305,7 @@ mod tests {
         let budget = Budget::new(MIB, 0);
         let held = budget.admit_request(MIB).await.unwrap();
         let mut waiting = Vec::new();
-        for _ in 0..MIB / WINDOW_BYTES {
+        for _ in 0..2 * MIB / WINDOW_BYTES {
             waiting.push(Box::pin(budget.admit_request(MIB)));
             assert!(poll_immediate(waiting.last_mut().unwrap()).await.is_none());
         }

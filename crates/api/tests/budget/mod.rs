@@ -133,10 +133,10 @@ async fn small_requests_pass_while_large_ones_wait_or_are_refused() {
     let _stuck = open(&client, PUT, frame(&put("a", MIB))).await;
     until(|| budget.reserved_bytes() == MIB).await;
     let mut waiting = Vec::new();
-    for _ in 0..16 {
+    for _ in 0..32 {
         waiting.push(open(&client, PUT, frame(&put("a", 100_000))).await);
     }
-    until(|| budget.delayed() == 16).await;
+    until(|| budget.delayed() == 32).await;
 
     let refused = client.unary(PUT, &put("a", 100_000)).await;
     assert_eq!((refused.code(), refused.text().as_str()), (8, "etcdserver: too many requests"));
