@@ -15,7 +15,7 @@ const BURST_LIMIT_BYTES: u64 = 256 << 20;
 /// The number of clients in a burst, and the number of requests that each sends.
 const PUT_BURST: (usize, usize) = (64, 4);
 const LIST_BURST: (usize, usize) = (32, 2);
-const BURST_TIMEOUT: Duration = Duration::from_secs(120);
+const BURST_TIMEOUT: Duration = Duration::from_secs(300);
 const START_TIMEOUT: Duration = Duration::from_secs(120);
 
 const CLUSTER_LIMIT_BYTES: u64 = 128 << 20;

@@ -91,7 +91,8 @@ pub enum Scenario {
     Start,
     /// Four kinds of bursts of large requests, under a memory limit of 256 MiB. Needs root.
     MemoryBurst,
-    /// Three members with a memory limit of 128 MiB each, and large puts until the quota is reached. Needs root.
+    /// Three members with a memory limit of 128 MiB each, and large puts until the quota is reached. It takes three
+    /// minutes, and runs only one round. Needs root.
     MemoryCluster,
     /// The latency of small puts while 50 clients fetch large lists from the JSON gateway.
     Json,
@@ -273,7 +274,8 @@ impl Bench<'_> {
                 results.add(self.placement, which, fill.figures.clone());
             }
         }
-        for round in 0..self.plan.rounds {
+        let rounds = if scenario == Scenario::MemoryCluster { 1 } else { self.plan.rounds };
+        for round in 0..rounds {
             for which in 0..2 {
                 let figures = match &filled {
                     Some(filled) => large::round(self, which, &filled[which].dir),
