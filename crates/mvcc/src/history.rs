@@ -21,6 +21,18 @@ impl Store {
         to: i64,
         max_revisions: usize,
     ) -> Result<Vec<Arc<RevisionEvents>>, ReadError> {
+        Ok(self.changes_within(from, to, max_revisions, usize::MAX)?.0)
+    }
+
+    /// Like [`Store::changes`], but also stops after the revision with which the records reach `max_bytes`. The second
+    /// result is `true` if the first is known to be complete up to `to`.
+    pub(crate) fn changes_within(
+        &self,
+        from: i64,
+        to: i64,
+        max_revisions: usize,
+        max_bytes: usize,
+    ) -> Result<(Vec<Arc<RevisionEvents>>, bool), ReadError> {
         let state = self.state.read();
         if from < state.compacted {
             return Err(ReadError::Compacted);
@@ -30,20 +42,23 @@ impl Store {
         drop(state);
         let mut revisions: Vec<Arc<RevisionEvents>> = Vec::new();
         let mut open = RevisionEvents { main: 0, events: Vec::new() };
+        let mut bytes = 0;
         for item in view.records(Revision::new(from.max(0), 0), Revision::new(to, i64::MAX))? {
             let (key, value) = item?;
             let Some(event) = event_of(key, value)? else { continue };
             if event.revision.main != open.main {
                 close(&mut open, &mut revisions);
-                if revisions.len() == max_revisions {
-                    return Ok(revisions);
+                if revisions.len() == max_revisions || bytes >= max_bytes {
+                    return Ok((revisions, false));
                 }
                 open.main = event.revision.main;
             }
+            bytes += event.record.len();
             open.events.push(event);
         }
         close(&mut open, &mut revisions);
-        Ok(revisions)
+        let is_complete = revisions.len() < max_revisions;
+        Ok((revisions, is_complete))
     }
 }
 

@@ -31,6 +31,8 @@ const WATCHERS_PER_STEP: usize = 512;
 /// The unsynced watchers, which are behind the current revision and read their events from history.
 #[derive(Default)]
 pub(crate) struct CatchUp {
+    /// See [`HubWorker::limit_catch_up`].
+    max_bytes: Option<usize>,
     /// The unsynced watchers, each as (next revision that it needs, index of the watcher), ordered by revision.
     waiting: BTreeSet<(i64, u32)>,
     window: Option<Window>,
@@ -116,6 +118,12 @@ fn event(revisions: &[Arc<RevisionEvents>], (revision, event): EventPosition) ->
 }
 
 impl HubWorker {
+    /// Ends each read of history with the revision at which its records reach `bytes`. Otherwise their size is checked
+    /// only after several revisions, and each lagging stream can hold dozens of large values.
+    pub fn limit_catch_up(&mut self, bytes: usize) {
+        self.catch_up.max_bytes = Some(bytes.clamp(1, WINDOW_BYTES));
+    }
+
     /// Reads one range of revisions from history, and delivers its events to the unsynced watchers that need them.
     pub(crate) fn step_catch_up(&mut self, now: Duration) -> Result<(), HistoryError> {
         if self.catch_up.not_before.is_some_and(|time| now < time) {
@@ -161,11 +169,17 @@ impl HubWorker {
 
     fn read_window(&mut self, from: i64) -> Result<Window, HistoryError> {
         let (mut revisions, mut bytes, mut to) = (Vec::new(), 0, from - 1);
-        while to < self.revision && revisions.len() < WINDOW_REVISIONS && bytes < WINDOW_BYTES {
+        let limit = self.catch_up.max_bytes;
+        while to < self.revision
+            && revisions.len() < WINDOW_REVISIONS
+            && bytes < limit.unwrap_or(WINDOW_BYTES)
+        {
             let most = PART_REVISIONS.min(WINDOW_REVISIONS - revisions.len());
-            let part = self.shared.history.changes(to + 1, self.revision, most)?;
+            let room = limit.map_or(usize::MAX, |limit| limit - bytes);
+            let (part, is_complete) =
+                self.shared.history.changes_within(to + 1, self.revision, most, room)?;
             to = match part.last() {
-                Some(last) if part.len() >= most => last.main,
+                Some(last) if !is_complete => last.main,
                 _ => self.revision,
             };
             let records = part.iter().flat_map(|revision| &revision.events).map(|event| event.record.len());
@@ -211,5 +225,45 @@ impl HubWorker {
         }
         self.catch_up.window = (!self.catch_up.is_empty()).then_some(window);
         result
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Store;
+    use crate::watch::{Hub, Options, Outgoing, WatchRequest};
+
+    /// Returns the number of events in each response to a watcher that reads 50 revisions of 1 KB from history.
+    fn responses(limit: Option<usize>) -> Vec<usize> {
+        let disk = Arc::new(env::sim::SimDisk::new());
+        let backend = backend::Backend::open(disk, "db".as_ref(), backend::Options::default()).unwrap();
+        let store = Arc::new(Store::open(backend).unwrap().0);
+        for _ in 0..50 {
+            let mut txn = store.write();
+            txn.put("k".into(), vec![7; 1000].into(), types::LeaseId(0)).unwrap();
+            txn.commit(backend::WriteSet::default());
+        }
+        let (hub, mut worker) = Hub::new(store, Options::default());
+        if let Some(bytes) = limit {
+            worker.limit_catch_up(bytes);
+        }
+        let stream = hub.stream(|| {});
+        let request = WatchRequest { start_revision: 1, ..WatchRequest::new(KeyRange::Single("k".into())) };
+        stream.create(request).unwrap();
+        while worker.step(Duration::ZERO).busy {}
+        let count = |outgoing| match outgoing {
+            Outgoing::Events { batch, .. } => Some(batch.len()),
+            _ => None,
+        };
+        stream.take().into_iter().filter_map(count).collect()
+    }
+
+    #[test]
+    fn a_limited_read_of_history_ends_with_the_revision_that_reaches_the_limit() {
+        assert_eq!(responses(None), [50]);
+        assert_eq!(responses(Some(0)), [1; 50]);
+        assert_eq!(responses(Some(20_000)), [20, 20, 10]);
+        assert_eq!(responses(Some(40_000)), [40, 10]);
     }
 }

@@ -36,6 +36,20 @@ pub trait History: Send + Sync + 'static {
         max_revisions: usize,
     ) -> Result<Vec<Arc<RevisionEvents>>, HistoryError>;
 
+    /// Like [`History::changes`], but may also stop after the revision with which the records reach `max_bytes`, which
+    /// must not be 0. The second result is `true` if the first is known to be complete up to `to`.
+    fn changes_within(
+        &self,
+        from: i64,
+        to: i64,
+        max_revisions: usize,
+        _max_bytes: usize,
+    ) -> Result<(Vec<Arc<RevisionEvents>>, bool), HistoryError> {
+        let revisions = self.changes(from, to, max_revisions)?;
+        let is_complete = revisions.len() < max_revisions;
+        Ok((revisions, is_complete))
+    }
+
     /// Returns the encoded `KeyValue` of a key at a revision, or `None` if the key did not exist or the revision is
     /// compacted.
     fn record_at(&self, key: &[u8], revision: i64) -> Option<Bytes>;
@@ -61,7 +75,17 @@ impl History for Store {
         to: i64,
         max_revisions: usize,
     ) -> Result<Vec<Arc<RevisionEvents>>, HistoryError> {
-        Self::changes(self, from, to, max_revisions).map_err(|error| match error {
+        Ok(History::changes_within(self, from, to, max_revisions, usize::MAX)?.0)
+    }
+
+    fn changes_within(
+        &self,
+        from: i64,
+        to: i64,
+        max_revisions: usize,
+        max_bytes: usize,
+    ) -> Result<(Vec<Arc<RevisionEvents>>, bool), HistoryError> {
+        Self::changes_within(self, from, to, max_revisions, max_bytes).map_err(|error| match error {
             ReadError::Compacted => HistoryError::Compacted,
             other => HistoryError::Unreadable(Box::new(other)),
         })

@@ -74,10 +74,15 @@ impl Shares {
         self.fraction(4)
     }
 
+    /// Returns the size of the events that wait for one watch stream, and of one read of history for it.
+    pub(crate) fn watch_stream_bytes(self) -> usize {
+        self.fraction(256)
+    }
+
     pub(crate) fn limit_watch(self, options: mvcc::watch::Options) -> mvcc::watch::Options {
         mvcc::watch::Options {
             inbox_bytes: options.inbox_bytes.min(self.fraction(32)),
-            queue_bytes: options.queue_bytes.min(self.fraction(256)),
+            queue_bytes: options.queue_bytes.min(self.watch_stream_bytes()),
             ..options
         }
     }

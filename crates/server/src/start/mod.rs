@@ -296,7 +296,10 @@ fn assemble(
     let backend = BackendSignal::new(parts.backend.clone(), setup.backend_batch_limit).within(options.memory);
     let backlog =
         options.memory.map(|shares| Backlog::new(shares, options.max_request_bytes, backend.clone()));
-    let (hub, hub_worker) = Hub::new(parts.store.clone(), watch_options(options));
+    let (hub, mut hub_worker) = Hub::new(parts.store.clone(), watch_options(options));
+    if let Some(shares) = options.memory {
+        hub_worker.limit_catch_up(shares.watch_stream_bytes());
+    }
     let guard =
         (versions == Outcome::Unverified).then(|| Guard::new(is_published.clone(), common.fatal.clone()));
     let gate = identity_check::gate(&parts, setup, guard);
