@@ -98,7 +98,9 @@ impl Heavy {
     /// Makes one gRPC call, and returns the size of the response.
     async fn call(self, authority: &str, request: Bytes) -> anyhow::Result<usize> {
         let path = if self.is_list() { "/etcdserverpb.KV/Range" } else { "/etcdserverpb.KV/Put" };
-        let mut call = Channel::connect(authority).await?.open(&Method::new(authority, path)?).await?;
+        // Keep the channel until the end. Dropping it sends GOAWAY, and the server may then close the connection early.
+        let channel = Channel::connect(authority).await?;
+        let mut call = channel.open(&Method::new(authority, path)?).await?;
         call.send_frame(request)?;
         call.half_close()?;
         let mut received = 0;
