@@ -194,7 +194,8 @@ async fn answer(
         Some(Ok(_)) | None => (StatusCode::OK, true),
     };
     let is_empty = first.is_none();
-    let (lines, receiver) = mpsc::channel(BUFFERED_LINES);
+    // A line can have several megabytes, which a member with a memory limit must not hold several times per stream.
+    let (lines, receiver) = mpsc::channel(if caller.budget().is_some() { 1 } else { BUFFERED_LINES });
     tokio::task::spawn_local(async move {
         let _pump = pump;
         carry_lines(call, target, first, lines, client, caller).await;
@@ -243,11 +244,16 @@ async fn carry_lines(
                 return;
             }
         }
+        let line = async {
+            // Convert the next message only when the connection can take it.
+            drop(lines.reserve().await.ok()?);
+            next_line(&mut call, target).await
+        };
         next = tokio::select! {
             biased;
             () = lines.closed() => return,
             () = client.gone() => return,
-            next = next_line(&mut call, target) => next,
+            next = line => next,
             () = caller.stopping() => return,
         };
     }
