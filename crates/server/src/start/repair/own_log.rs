@@ -4,7 +4,6 @@ use env::Disk;
 use types::{Entry, HardState, LogPosition, Snapshot};
 
 use super::Refusal;
-use crate::memory::replay::discard_write;
 use crate::start::bootstrap::Options;
 
 /// The part of the WAL that a start reads.
@@ -23,7 +22,10 @@ impl OwnLog {
         let dir = options.wal_dir();
         let read = wal::newest_valid_snapshot(disk, &dir, |_| true).and_then(|record| {
             let position = record.unwrap_or_default().position;
-            Ok((position, wal::read_visiting(disk, &dir, position, &mut discard_write)?))
+            Ok((
+                position,
+                wal::read_visiting(disk, &dir, position, &mut crate::memory::replay::discard_write)?,
+            ))
         });
         let (position, log) = match read {
             Err(error) if error.is_damage() => return Ok(None),
