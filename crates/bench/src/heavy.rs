@@ -64,10 +64,12 @@ impl Heavy {
                     true => post(authority, &request).await?,
                     false => self.call(authority, request.clone()).await?,
                 };
-                ensure!(
-                    !self.is_list() || received > LIST_KEYS * LIST_VALUE_BYTES,
-                    "a list has only {received} bytes"
-                );
+                let least = match self {
+                    Self::Put | Self::JsonPut => 0,
+                    Self::List => LIST_KEYS * LIST_VALUE_BYTES,
+                    Self::JsonList => LIST_KEYS * LIST_VALUE_BYTES / 3 * 4,
+                };
+                ensure!(received > least, "a response has only {received} bytes");
                 done += 1;
             }
             Ok(done)
@@ -96,7 +98,9 @@ impl Heavy {
     /// Makes one gRPC call, and returns the size of the response.
     async fn call(self, authority: &str, request: Bytes) -> anyhow::Result<usize> {
         let path = if self.is_list() { "/etcdserverpb.KV/Range" } else { "/etcdserverpb.KV/Put" };
-        let mut call = Channel::connect(authority).await?.open(&Method::new(authority, path)?).await?;
+        // Keep the channel until the end. Dropping it sends GOAWAY, and the server may then close the connection early.
+        let channel = Channel::connect(authority).await?;
+        let mut call = channel.open(&Method::new(authority, path)?).await?;
         call.send_frame(request)?;
         call.half_close()?;
         let mut received = 0;

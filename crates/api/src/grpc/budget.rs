@@ -13,8 +13,8 @@
 //! - Small messages, and the requests of streaming calls such as lease renewals, need no permit and take no lock.
 //! - A message that is larger than its pool takes the whole pool, so every message is admitted eventually.
 //! - The holder of a response permit never waits for another permit, so there is no deadlock.
-//! - Flow control keeps a waiting request at the client, except for its first [`WINDOW_BYTES`]. If those add up to the
-//!   size of the pool, further requests are refused.
+//! - Flow control keeps a waiting request at the client, except for its first [`WINDOW_BYTES`]. If those add up to twice
+//!   the size of the pool for large requests, further requests are refused.
 //! - A client that holds a permit must keep sending or reading while others wait; see [`Pace`].
 
 use std::pin::pin;
@@ -42,9 +42,9 @@ const UNIT_BYTES: usize = 1 << 10;
 /// How long a client that holds a permit may pause while other calls wait.
 const MAX_PAUSE: Duration = Duration::from_secs(3);
 /// The rate at which such a client must send or read on average.
-const MIN_BYTES_PER_SECOND: f64 = 65_536.0;
-/// How often a client that is too slow checks whether other calls have begun to wait.
-const RECHECK_INTERVAL: Duration = Duration::from_millis(250);
+const MIN_BYTES_PER_SECOND: f64 = 16_384.0;
+/// How often a call that waits for its client checks whether it must give up.
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The pools of a member, which all its listeners share.
 #[derive(Debug)]
@@ -53,18 +53,21 @@ pub struct Budget {
     large_requests: Pool,
     pub(crate) streamed_responses: Pool,
     pub(crate) whole_responses: Pool,
+    /// What the requests that wait for one pool may have sent.
+    max_waiting_bytes: usize,
     refused: AtomicU64,
 }
 
 impl Budget {
     /// Creates a budget with `request_bytes` for large requests and `response_bytes` for whole responses. Medium requests
-    /// and streamed responses get half as much again.
+    /// and streamed responses each get half of the respective size in addition.
     pub fn new(request_bytes: usize, response_bytes: usize) -> Self {
         Self {
             medium_requests: Pool::new(request_bytes / 2),
             large_requests: Pool::new(request_bytes),
             streamed_responses: Pool::new(response_bytes / 2),
             whole_responses: Pool::new(response_bytes),
+            max_waiting_bytes: request_bytes.saturating_mul(2).clamp(WINDOW_BYTES, MAX_WAITING_BYTES),
             refused: AtomicU64::new(0),
         }
     }
@@ -94,7 +97,7 @@ impl Budget {
         if let Some(permit) = pool.try_take(bytes) {
             return Ok(permit);
         }
-        if pool.waiting_bytes.load(Relaxed) >= pool.capacity().min(MAX_WAITING_BYTES) {
+        if pool.waiting_bytes.load(Relaxed) >= self.max_waiting_bytes {
             return Err(self.refuse());
         }
         Ok(pool.take(bytes).await)
@@ -211,44 +214,40 @@ pub(crate) enum Transfer {
 
 /// Detects a client that holds a permit, but sends or reads too slowly while other calls wait.
 ///
-/// The client has a credit of time. Waiting for the client uses it up, and each transferred byte restores some of it,
-/// up to [`MAX_PAUSE`]. Time that the server itself needs is not counted. As long as no call waits, a client may be
-/// arbitrarily slow.
+/// The client may fall at most [`MAX_PAUSE`] behind a transfer at [`MIN_BYTES_PER_SECOND`], and cannot get ahead of it.
+/// Time that the server itself needs is not counted. As long as no call waits, a client may be arbitrarily slow.
 #[derive(Debug)]
 pub(crate) struct Pace {
     budget: Arc<Budget>,
     transfer: Transfer,
-    credit: Duration,
+    behind: Duration,
 }
 
 impl Pace {
     pub(crate) fn new(budget: Arc<Budget>, transfer: Transfer) -> Self {
-        Self { budget, transfer, credit: MAX_PAUSE }
+        Self { budget, transfer, behind: Duration::ZERO }
     }
 
     /// Records that the client has sent or read `bytes`.
     pub(crate) fn advance(&mut self, bytes: usize) {
-        let earned = Duration::from_secs_f64(bytes as f64 / MIN_BYTES_PER_SECOND);
-        self.credit = (self.credit + earned).min(MAX_PAUSE);
+        self.behind =
+            self.behind.saturating_sub(Duration::from_secs_f64(bytes as f64 / MIN_BYTES_PER_SECOND));
     }
 
     /// Waits for `client`, which completes when the client makes progress. Fails if the call must give up its permit.
     pub(crate) async fn wait<F: Future>(&mut self, client: F) -> Result<F::Output, Status> {
         let mut client = pin!(client);
-        loop {
+        while self.behind < MAX_PAUSE || !self.are_others_waiting() {
             let begun = Instant::now();
-            let outcome = timeout(self.credit.max(RECHECK_INTERVAL), client.as_mut()).await;
-            let had_credit = self.credit >= RECHECK_INTERVAL;
-            self.credit = self.credit.saturating_sub(begun.elapsed());
-            match outcome {
-                // One long wait that ends with progress may be the fault of a busy server, so it is forgiven.
-                Ok(output) if had_credit || !self.credit.is_zero() || !self.are_others_waiting() => {
-                    return Ok(output);
-                }
-                Err(_) if !self.are_others_waiting() => {}
-                _ => return Err(self.give_up()),
+            let outcome = timeout(CHECK_INTERVAL, client.as_mut()).await;
+            // A longer wait means that this thread did not run, which is not the client's fault.
+            let waited = begun.elapsed().min(CHECK_INTERVAL);
+            self.behind = (self.behind + waited).min(MAX_PAUSE + CHECK_INTERVAL);
+            if let Ok(output) = outcome {
+                return Ok(output);
             }
         }
+        Err(self.give_up())
     }
 
     fn are_others_waiting(&self) -> bool {
@@ -306,7 +305,7 @@ mod tests {
         let budget = Budget::new(MIB, 0);
         let held = budget.admit_request(MIB).await.unwrap();
         let mut waiting = Vec::new();
-        for _ in 0..MIB / WINDOW_BYTES {
+        for _ in 0..2 * MIB / WINDOW_BYTES {
             waiting.push(Box::pin(budget.admit_request(MIB)));
             assert!(poll_immediate(waiting.last_mut().unwrap()).await.is_none());
         }
@@ -354,10 +353,16 @@ mod tests {
         let _held = budget.admit_request(MIB).await.unwrap();
         let mut waiting = Box::pin(budget.admit_request(MIB));
         assert!(poll_immediate(&mut waiting).await.is_none());
-        assert!(keeps_permit(&budget, second, 100 << 10).await);
+        assert!(keeps_permit(&budget, second, 20 << 10).await);
         assert!(!keeps_permit(&budget, 4 * second, 100 * MIB).await, "speed earns no long pause");
         assert!(!keeps_permit(&budget, second, 1).await);
         assert!(!keeps_permit(&budget, moment, 1).await);
         assert!(!keeps_permit(&budget, moment, 1 << 10).await);
+
+        let mut pace = Pace::new(budget.clone(), Transfer::Request);
+        let mut client = Box::pin(pace.wait(std::future::pending::<()>()));
+        assert!(poll_immediate(&mut client).await.is_none());
+        tokio::time::advance(100 * second).await;
+        assert!(poll_immediate(&mut client).await.is_none(), "a stall of the server must not abort a call");
     }
 }
