@@ -288,7 +288,7 @@ mod tests {
     #[test]
     fn a_member_that_may_repair_itself_has_not_lost_its_data() {
         let said = "member stopped: checksum mismatch. First start it again: it then tries to repair itself";
-        let record = r#"{"level":"error","msg":"member stopped","error":"checksum mismatch. First start it again: it then tries to repair itself"}"#;
+        let record = r#"{"level":"error","msg":"member stopped","error":"checksum mismatch. First start it again: it then tries to repair itself","exit-status":1}"#;
         check(ended("Error", record), &down(TroubleKind::Crash, said));
     }
 
