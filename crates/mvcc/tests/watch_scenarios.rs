@@ -369,6 +369,29 @@ fn unreadable_history_is_reported_and_tried_again() {
     assert_eq!(world.take(&stream), ["0 created @2", "0 k=1#2 @2"]);
 }
 
+#[test]
+fn watchers_are_cancelled_if_their_history_stays_unreadable() {
+    for prev_kv in [false, true] {
+        let mut world = World::new();
+        world.put("k", "1");
+        world.put("k", "2");
+        world.settle();
+        let stream = world.hub.stream(|| {});
+        stream.create(WatchRequest { prev_kv, ..from(key("k"), 2) }).unwrap();
+        stream.create(key("k")).unwrap();
+        world.past.set_unreadable(!prev_kv);
+        world.past.set_previous_unreadable(prev_kv);
+        for (seconds, expected) in [(0, 2), (9, 0)] {
+            assert!(world.worker.step(world.now + Duration::from_secs(seconds)).error.is_some());
+            assert_eq!(stream.take().len(), expected);
+        }
+        world.now += Duration::from_secs(10);
+        assert!(world.worker.step(world.now).error.is_some());
+        world.put("k", "3");
+        assert_eq!(world.take(&stream), ["0 compacted 3", "1 k=3#4 @4"]);
+    }
+}
+
 /// An event without its previous value would tell the client that the key did not exist.
 #[test]
 fn an_event_waits_until_its_previous_value_can_be_read() {

@@ -5,6 +5,9 @@
 //! least. A watcher that starts at revision 1 therefore does not hold up watchers that have almost caught up.
 //!
 //! A window holds at most 1000 revisions, or fewer if they are large.
+//!
+//! If history cannot be read, the read is retried. After [`GIVE_UP_AFTER`], the watchers that need it are cancelled as if
+//! it had been compacted, because that is the response after which clients read the current state and watch again.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -27,6 +30,8 @@ const PART_REVISIONS: usize = 32;
 const WINDOW_BYTES: usize = 4 << 20;
 /// The maximum number of watchers served in one step.
 const WATCHERS_PER_STEP: usize = 512;
+/// How long unreadable history is retried. A member that is quarantined or repaired closes its streams sooner.
+const GIVE_UP_AFTER: Duration = Duration::from_secs(10);
 
 /// The unsynced watchers, which are behind the current revision and read their events from history.
 #[derive(Default)]
@@ -37,6 +42,8 @@ pub(crate) struct CatchUp {
     serve_nearest: bool,
     /// After a failure to read history, the earliest time of the next attempt.
     pub(crate) not_before: Option<Duration>,
+    /// The time of the first failure since there were last no unsynced watchers.
+    failing_since: Option<Duration>,
 }
 
 impl CatchUp {
@@ -54,6 +61,12 @@ impl CatchUp {
 
     pub(crate) fn len(&self) -> usize {
         self.waiting.len()
+    }
+
+    /// Schedules the next attempt after a failure. Returns whether failures have lasted too long.
+    fn fail(&mut self, now: Duration) -> bool {
+        self.not_before = Some(now + RETRY_INTERVAL);
+        now >= *self.failing_since.get_or_insert(now) + GIVE_UP_AFTER
     }
 
     /// Returns the revision from which to read history next. Calls alternate between the watcher that lags least and
@@ -123,10 +136,11 @@ impl HubWorker {
         }
         self.catch_up.not_before = None;
         if !self.catch_up.is_empty() {
-            self.cancel_compacted_watchers();
+            let compacted = self.shared.history.compacted_revision();
+            self.cancel_watchers_before(compacted, compacted);
         }
         let Some(wanted) = self.catch_up.pick() else {
-            self.catch_up.window = None;
+            (self.catch_up.window, self.catch_up.failing_since) = (None, None);
             return Ok(());
         };
         let window = match self.catch_up.window.take().filter(|window| window.holds(wanted)) {
@@ -137,19 +151,20 @@ impl HubWorker {
                 // them.
                 Err(HistoryError::Compacted) => return Ok(()),
                 Err(error) => {
-                    self.catch_up.not_before = Some(now + RETRY_INTERVAL);
+                    if self.catch_up.fail(now) {
+                        self.cancel_watchers_before(wanted + 1, self.revision);
+                    }
                     return Err(error);
                 }
             },
         };
-        self.serve(window).inspect_err(|_| self.catch_up.not_before = Some(now + RETRY_INTERVAL))
+        self.serve(window, now)
     }
 
-    /// Cancels the watchers that need a compacted revision.
-    fn cancel_compacted_watchers(&mut self) {
-        let compacted = self.shared.history.compacted_revision();
+    /// Cancels the watchers that need a revision before `first_kept`, and reports `compacted` as the compacted revision.
+    fn cancel_watchers_before(&mut self, first_kept: i64, compacted: i64) {
         while let Some((min_revision, at)) = self.catch_up.waiting.first().copied() {
-            if min_revision >= compacted {
+            if min_revision >= first_kept {
                 return;
             }
             self.catch_up.waiting.pop_first();
@@ -176,8 +191,8 @@ impl HubWorker {
     }
 
     /// Serves the watchers that wait for a revision in `window`. A watcher whose previous values cannot be read keeps
-    /// waiting, and the error is returned after the others have been served.
-    fn serve(&mut self, mut window: Window) -> Result<(), HistoryError> {
+    /// waiting or is cancelled, and the error is returned after the others have been served.
+    fn serve(&mut self, mut window: Window, now: Duration) -> Result<(), HistoryError> {
         let mut result = Ok(());
         let due = (window.from, 0)..=(window.to, u32::MAX);
         let due: Vec<_> = self.catch_up.waiting.range(due).take(WATCHERS_PER_STEP).copied().collect();
@@ -191,7 +206,11 @@ impl HubWorker {
                 let batch = match window.batches.batch(history, &window.revisions, &positions, prev_kv) {
                     Ok(batch) => batch,
                     Err(error) => {
-                        self.catch_up.add(min_revision, at);
+                        if !self.catch_up.fail(now) {
+                            self.catch_up.add(min_revision, at);
+                        } else if !self.cancel_compacted(at, self.revision) {
+                            self.stall(at, min_revision);
+                        }
                         result = Err(error);
                         continue;
                     }
