@@ -127,7 +127,7 @@ fn remove_damaged_values(database: &mut Database, log: &Log, survey: &Survey, an
     history.records.retain_mut(|record| {
         let Some(put) = record.put else { return true };
         if survey.puts.contains_key(&put.fingerprint) {
-            record.may_be_damaged = false;
+            (record.may_be_damaged, record.fails_checksum) = (false, false);
             return true;
         }
         let similar = survey.value_lengths.get(&fingerprint(&record.key, put.value_len));

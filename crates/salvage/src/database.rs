@@ -108,7 +108,8 @@ impl Database {
         let mut roots: Vec<Root> = pages.metas.iter().map(|meta| Root::read(&pages, meta.root)).collect();
         let mut damaged: BTreeSet<_> =
             roots.iter().take(1).flat_map(|root| root.damaged_pages.clone()).collect();
-        let mut trees = Trees::default();
+        let mut trees = Trees { failing_checksums: pages.failing_checksums(), ..Trees::default() };
+        damaged.extend(&trees.failing_checksums);
         let root = match roots.iter().position(|root| root.position().is_some()) {
             Some(0) if roots.len() == 2 => {
                 let root = roots.remove(0);

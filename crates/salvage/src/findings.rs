@@ -148,8 +148,8 @@ pub fn unverified(evidence: &Evidence, method: Method, report: &mut Report) {
         report.add(Finding::doubt(Code::DatabaseDamaged, text));
     }
     if database.matches_checksum != Some(true) || method == Method::Infer {
-        let text = "the database has no checksums, and the WAL cannot confirm all of it: a flipped bit or an outdated \
-                    page may have changed a key, value, lease, user or role unnoticed";
+        let text = "the WAL cannot confirm all data from the database: a flipped bit or an outdated page may have \
+                    changed a key, value, lease, user or role unnoticed";
         report.add(Finding::doubt(Code::UnverifiedData, text));
     }
     if let Some(position) = database.position
@@ -267,7 +267,12 @@ pub fn inference(evidence: &Evidence, inference: &Inference, report: &mut Report
 
 /// Reports the keys whose last value comes from a record that may be damaged.
 pub fn values(evidence: &Evidence, inference: &Inference, report: &mut Report) {
-    let suspects = evidence.database.history.records.iter().filter(|record| record.may_be_damaged);
+    let suspects = evidence
+        .database
+        .history
+        .records
+        .iter()
+        .filter(|record| record.may_be_damaged || record.fails_checksum);
     let is_last = |record: &&crate::records::Record| {
         let last = inference.keys.get(&record.key).and_then(|key| key.result?.put);
         last.zip(record.put).is_some_and(|(last, put)| last.place == put.place)
@@ -276,7 +281,7 @@ pub fn values(evidence: &Evidence, inference: &Inference, report: &mut Report) {
     keys.sort();
     if !keys.is_empty() {
         let text = format!(
-            "{} a value that contains a whole page of zeros, or that differs between two pages; the values were kept as found",
+            "{} a value that contains a whole page of zeros, is on a page with a wrong checksum, or differs between two pages; the values were kept as found",
             count(keys.len(), "key has", "keys have")
         );
         report.add(Finding { keys, ..Finding::doubt(Code::ValuesMayBeDamaged, text) });

@@ -16,8 +16,8 @@
 //!
 //! Invariants:
 //! - The source is never written. It is locked while it is read.
-//! - Whatever is lost or could not be verified is a [`Finding`] above [`Severity::Note`]. A database has no checksums, so
-//!   only method 1, and method 2 on a snapshot that matches its checksum, can end without such a finding.
+//! - Whatever is lost or could not be verified is a [`Finding`] above [`Severity::Note`]. Only method 1, and method 2 on a
+//!   snapshot that matches its checksum, can end without such a finding. retcd's page checksums only add findings.
 //! - If it is unknown whether authentication was enabled, it is enabled.
 //! - No input causes a panic or an endless loop. Memory grows linearly with the number of records and entries, and
 //!   values stay on disk.

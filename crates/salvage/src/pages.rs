@@ -5,11 +5,12 @@
 //! overlap, and all reads share a budget, so that pages which claim to cover each other cannot multiply the work.
 
 use std::cell::Cell;
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 
 use bolt::format::{
-    BUCKET_HEADER_BYTES, BucketHeader, ELEMENT_BYTES, FLAG_BRANCH, FLAG_LEAF, LeafElement, MAX_PAGE_SIZE,
-    META_BYTES, MIN_PAGE_SIZE, Meta, PAGE_HEADER_BYTES, Page, PageHeader, PageId, parse_page,
+    BUCKET_HEADER_BYTES, BucketHeader, ELEMENT_BYTES, FLAG_BRANCH, FLAG_LEAF, LeafElement, Link,
+    MAX_PAGE_SIZE, META_BYTES, MIN_PAGE_SIZE, Meta, PAGE_HEADER_BYTES, Page, PageHeader, PageId,
+    SEALED_META_BYTES, Seal, parse_linked_page, parse_page,
 };
 use bytes::Bytes;
 
@@ -17,7 +18,7 @@ use crate::reader::Reader;
 
 /// The most that is read of one page with its overflow pages.
 const MAX_SPAN_BYTES: u64 = 512 << 20;
-/// How often the file may be read in total. A salvage reads it at most five times.
+/// How often the file may be read in total. A salvage reads it at most six times.
 const MAX_PASSES: u64 = 16;
 /// The size of the blocks in which a file system loses data.
 const BLOCK_BYTES: usize = 4096;
@@ -104,6 +105,34 @@ impl<'a> Pages<'a> {
         metas.sort_by_key(|meta| std::cmp::Reverse(meta.txid));
         let size = metas.first().map_or_else(|| detect_page_size(reader), |meta| meta.page_size.into());
         Self { reader, size, metas, budget_bytes: Cell::new(reader.len.saturating_mul(MAX_PASSES)) }
+    }
+
+    /// Returns the pages that contradict the checksums which lead to them from the newest meta page. Only retcd writes
+    /// checksums. The pages under a contradicting page cannot be verified.
+    pub fn failing_checksums(&self) -> BTreeSet<PageId> {
+        let root_at = |offset| {
+            let bytes = self.reader.read(offset, SEALED_META_BYTES as u64);
+            let meta = Meta::parse(&bytes).ok().filter(|meta| Some(meta) == self.metas.first())?;
+            Some(Link { id: meta.root, checksum: Seal::parse(&bytes).root })
+        };
+        let mut waiting: Vec<Link> = root_at(0).or_else(|| root_at(self.size)).into_iter().collect();
+        let (mut seen, mut failing) = (HashSet::new(), BTreeSet::new());
+        while let Some(link) = waiting.pop() {
+            if link.checksum.is_none() || !seen.insert(link.id) {
+                continue;
+            }
+            // The walk of the tree reports a page that cannot be read.
+            let Some(bytes) = self.read(link.id) else { continue };
+            let Ok(page) = parse_linked_page(&bytes, link) else {
+                failing.insert(link.id);
+                continue;
+            };
+            waiting.extend((0..page.count()).filter_map(|index| match page.is_leaf() {
+                true => page.leaf(index).ok()?.is_bucket.then(|| page.bucket_link(index).ok())?,
+                false => page.link(index).ok(),
+            }));
+        }
+        failing
     }
 
     /// Returns the IDs of all pages that have the header of a branch or leaf page, whether they are in use or not.

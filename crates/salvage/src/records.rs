@@ -63,6 +63,8 @@ pub struct Record {
     pub put: Option<Put>,
     /// The value has a zeroed block, or two pages hold different values for this revision.
     pub may_be_damaged: bool,
+    /// The record's page does not match its checksum. The damage may be in another record of that page.
+    pub fails_checksum: bool,
     /// The record may come from a free page, and a compaction may have removed it because its key was deleted.
     pub may_be_compacted: bool,
 }
@@ -97,6 +99,7 @@ impl Record {
                 lease: fields.lease,
             }),
             may_be_damaged: leaf.has_zeroed_block(element),
+            fails_checksum: false,
             may_be_compacted: false,
         })
     }
@@ -162,6 +165,8 @@ pub struct Trees {
     pub is_newest: bool,
     /// The revision of the last compaction that was started. Above it, revisions are consecutive.
     pub compacted: i64,
+    /// The pages of `current` that do not match their checksums.
+    pub failing_checksums: BTreeSet<PageId>,
 }
 
 impl History {
@@ -175,10 +180,11 @@ impl History {
         let mut visit = |leaf: &Leaf<'_>| {
             let mut is_complete = true;
             for record in parse_all(leaf) {
-                let Some(record) = record.filter(|record| record.revision > last) else {
+                let Some(mut record) = record.filter(|record| record.revision > last) else {
                     (is_in_hole, is_complete) = (true, false);
                     continue;
                 };
+                record.fails_checksum = trees.failing_checksums.contains(&leaf.id);
                 let consecutive_from = last.max(Revision::new(trees.compacted, 0));
                 if std::mem::take(&mut is_in_hole) {
                     holes.push((last, record.revision));

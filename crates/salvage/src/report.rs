@@ -63,7 +63,7 @@ codes! {
     AlarmsCleared "alarms-cleared",
     /// Other members may hold newer data.
     OtherMembers "other-members",
-    /// Data was taken from the database, which has no checksums.
+    /// Data was taken from the database, and the WAL cannot confirm it.
     UnverifiedData "unverified-data",
 }
 

@@ -178,7 +178,11 @@ fn a_damaged_long_value_is_rebuilt_or_named() {
     assert_lossless(&workload, &zeroed.salvage(), UNVERIFIED, "zeroed");
     assert_lossless(&workload, &flipped.salvage(), UNVERIFIED, "flipped");
     let salvaged = without_wal(&zeroed).salvage();
-    assert_eq!(salvaged.finding(Code::ValuesMayBeDamaged).unwrap().keys, ["long"]);
+    assert!(salvaged.finding(Code::ValuesMayBeDamaged).unwrap().keys.contains(&"long".into()));
+    // Only the page's checksum reveals this. The other keys of that page are named too.
+    let salvaged = without_wal(&flipped).salvage();
+    assert!(!wrong_keys(&workload, &salvaged).is_empty());
+    assert_eq!(unreported(&workload, &salvaged, "flipped"), None);
 }
 
 #[test]
