@@ -260,6 +260,7 @@ impl From<mvcc::ReadError> for Error {
                 );
                 Self::Status(Status::new(Code::ResourceExhausted, text))
             }
+            mvcc::ReadError::Backend(error) if error.damaged_page().is_some() => error.into(),
             other => Self::Other(other.to_string()),
         }
     }
@@ -267,7 +268,11 @@ impl From<mvcc::ReadError> for Error {
 
 impl From<backend::Error> for Error {
     fn from(error: backend::Error) -> Self {
-        Self::Other(error.to_string())
+        match error.damaged_page() {
+            // With this code, clients repeat a read on another member.
+            Some(_) => Self::Status(Status::new(Code::Unavailable, error.to_string())),
+            None => Self::Other(error.to_string()),
+        }
     }
 }
 
