@@ -226,7 +226,11 @@ impl RaftThread {
                         }
                     }
                     Effect::Dropped(error @ StepError::LostEntries { .. }) => {
-                        self.common.progress.health.record_lost_entries(&*self.common.disk);
+                        // One of two voters cannot be repaired, and need not be: every quorum contains the other one.
+                        let voters = self.member.conf_state().voters;
+                        if !(voters.len() == 2 && voters.contains(&self.member.id().0)) {
+                            self.common.progress.health.record_lost_entries(&*self.common.disk);
+                        }
                         return Err(RaftError::LostEntries(error));
                     }
                     Effect::Dropped(error) => {
