@@ -115,7 +115,10 @@ pub async fn watch(node: Node) {
         let Ok(holders) = compare(&node, hash, hashing).await else { continue };
         let suspects = report(&node, &hash, &holders);
         judge_self(&node, hash, hashing, &holders).await;
-        join_all(suspects.iter().map(|suspect| request_comparison(&node, *suspect))).await;
+        // Two suspects would otherwise ask each other without a pause.
+        if !is_wanted {
+            join_all(suspects.iter().map(|suspect| request_comparison(&node, *suspect))).await;
+        }
         if !suspects.is_empty() && suspects != suspected {
             pause = CONFIRM_AFTER.max(hashing);
         }
