@@ -125,14 +125,3 @@ fn checksums_can_be_turned_off_to_read_a_damaged_file() {
     assert!(Db::open(Arc::new(disk.clone()), path(), options()).is_err());
     assert_eq!(contents(&open(&disk, Checksums::Off).read()).unwrap(), expected);
 }
-// GENERATE
-#[test]
-fn generate() {
-    let disk = SimDisk::new();
-    let db = open(&disk, Checksums::On);
-    db.keep_recovery_points();
-    (0..3).for_each(|round| fill(&db, round).unwrap());
-    let mut bytes = vec![0; db.stats().size_bytes as usize];
-    disk.open(path(), OpenMode::Read).unwrap().read_at(&mut bytes, 0).unwrap();
-    std::fs::write("/tmp/pages-go/checksums-1.db", bytes).unwrap();
-}
