@@ -9,7 +9,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use bolt::format::PageError;
+use bolt::format::{PageError, PageId};
 use bolt::{Checksums, ReadTx, Scrub};
 use env::{Disk, UncachedFile};
 use types::LogPosition;
@@ -62,6 +62,11 @@ impl Backend {
         }
         let source = std::io::Error::other("its data differ from those of the other members");
         Err(Error::Io { action: "copy", path: self.shared.path.clone(), source })
+    }
+
+    /// Returns the last committed state. Its pages are not reused while it exists.
+    pub fn committed_state(&self) -> StoredState {
+        StoredState::new(self.shared.view.load().base.clone())
     }
 
     /// Returns whether every page in use has a checksum.
@@ -118,11 +123,14 @@ pub struct StoredState {
 /// Returns the states that a database file still describes, newest first: those of its two meta pages, and its recovery
 /// points. The file is not modified.
 pub fn stored_states(disk: &dyn Disk, path: &Path) -> Result<Vec<StoredState>, Error> {
-    let state = |base: ReadTx| StoredState { view: View { base, sealed: None, active: Arc::default() } };
-    Ok(bolt::stored_states(disk, path)?.into_iter().map(state).collect())
+    Ok(bolt::stored_states(disk, path)?.into_iter().map(StoredState::new).collect())
 }
 
 impl StoredState {
+    fn new(base: ReadTx) -> Self {
+        Self { view: View { base, sealed: None, active: Arc::default() } }
+    }
+
     /// Returns a view of the state.
     pub fn view(&self) -> &View {
         &self.view
@@ -151,5 +159,13 @@ impl StoredState {
     /// Passes a database file that holds this state to `write`, in chunks.
     pub fn copy_to(&self, write: &mut dyn FnMut(&[u8]) -> std::io::Result<()>) -> Result<u64, Error> {
         Ok(self.view.base.copy_to(write)?)
+    }
+
+    /// Like [`StoredState::copy_to`], but corrects single flipped bits. See [`ReadTx::copy_corrected_to`].
+    pub fn copy_corrected_to(
+        &self,
+        write: &mut dyn FnMut(&[u8]) -> std::io::Result<()>,
+    ) -> Result<Vec<PageId>, Error> {
+        Ok(self.view.base.copy_corrected_to(write)?)
     }
 }

@@ -19,7 +19,7 @@ use crate::reach::checked_pages;
 use crate::read::ReadTx;
 use crate::snapshot::Snapshot;
 
-const CHUNK_BYTES: usize = 1 << 20;
+pub(crate) const CHUNK_BYTES: usize = 1 << 20;
 
 impl ReadTx {
     /// Passes a complete copy of the database, as this transaction sees it, to `write` in chunks. Returns the length of
@@ -100,7 +100,7 @@ impl Read for CopyReader {
 impl CopyReader {
     fn read_verified(&mut self, buffer: &mut [u8]) -> Result<usize, Error> {
         let count = self
-            .read_unverified(buffer)
+            .read_unverified(buffer, self.position)
             .map_err(|source| Error::Io { action: "read the pages to copy", source })?;
         let snapshot = &self.snapshot;
         let check = self
@@ -117,21 +117,22 @@ impl CopyReader {
         Ok(count)
     }
 
-    fn read_unverified(&self, buffer: &mut [u8]) -> io::Result<usize> {
+    /// Reads the bytes of the copy at `position`, as they are in the file.
+    pub(crate) fn read_unverified(&self, buffer: &mut [u8], position: u64) -> io::Result<usize> {
         let snapshot = &self.snapshot;
         let page_size = snapshot.page_size() as u64;
-        let rest = snapshot.size_bytes() - self.position;
+        let rest = snapshot.size_bytes() - position;
         let wanted = buffer.len().min(rest.min(usize::MAX as u64) as usize);
         if wanted == 0 {
             return Ok(0);
         }
-        let count = if self.position < 2 * page_size {
-            self.read_meta(&mut buffer[..wanted])
+        let count = if position < 2 * page_size {
+            self.read_meta(&mut buffer[..wanted], position)
         } else {
             match &snapshot.file {
-                Some(file) => file.read_at(&mut buffer[..wanted], self.position)?,
+                Some(file) => file.read_at(&mut buffer[..wanted], position)?,
                 None => {
-                    buffer[..wanted].copy_from_slice(snapshot.bytes(self.position as usize, wanted));
+                    buffer[..wanted].copy_from_slice(snapshot.bytes(position as usize, wanted));
                     wanted
                 }
             }
@@ -142,11 +143,11 @@ impl CopyReader {
         Ok(count)
     }
 
-    fn read_meta(&self, buffer: &mut [u8]) -> usize {
+    fn read_meta(&self, buffer: &mut [u8], position: u64) -> usize {
         let meta = self.snapshot.meta;
         let page_size = self.snapshot.page_size();
-        let id = self.position as usize / page_size;
-        let at = self.position as usize % page_size;
+        let id = position as usize / page_size;
+        let at = position as usize % page_size;
         let mut page = Meta { txid: meta.txid.wrapping_sub(id as u64), ..meta }.page(id as u64);
         self.snapshot.seal.write(&mut page);
         let count = buffer.len().min(page_size - at);

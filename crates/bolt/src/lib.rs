@@ -28,6 +28,7 @@ mod check;
 mod commit;
 mod compact;
 mod copy;
+mod correct;
 mod cursor;
 mod db;
 mod error;

@@ -196,6 +196,11 @@ fn write(image: &[u8], valid: bool) {
     for state in bolt::stored_states(&*disk, Path::new("db")).expect("the disk has no faults") {
         let verified = state.verify_checksums();
         assert!(verified.is_ok() || !state.check().is_empty(), "{verified:?}");
+        let corrected = state.copy_corrected_to(&mut |_| Ok(()));
+        assert!(
+            verified.is_err() || !corrected.is_ok_and(|pages| !pages.is_empty()),
+            "a sound page was changed"
+        );
     }
     let Ok(db) = Db::open(disk.clone(), Path::new("db"), Options::default()) else {
         assert!(!valid, "a valid file must open");

@@ -1,5 +1,6 @@
 //! Tests of page checksums: what they detect, how they coexist with other writers, and recovery points.
 
+mod correction;
 mod detection;
 mod other_writers;
 mod recovery;
