@@ -105,8 +105,13 @@ pub trait Handler: Send + Sync + 'static {
         false
     }
 
-    /// Opens a copy of the database for a peer that repairs itself. See [`crate::CopyRequest::after_barrier`].
-    fn open_copy(&self, _after_barrier: bool) -> BoxFuture<'static, Result<OutgoingCopy, CopyError>> {
+    /// Opens a copy of the database for the member that a request names as its sender. See
+    /// [`crate::CopyRequest::after_barrier`].
+    fn open_copy(
+        &self,
+        _to: MemberId,
+        _after_barrier: bool,
+    ) -> BoxFuture<'static, Result<OutgoingCopy, CopyError>> {
         Box::pin(async { Err(CopyError::Refused("this member sends no copy of its database".to_owned())) })
     }
 

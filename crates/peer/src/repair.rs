@@ -91,7 +91,7 @@ pub(crate) async fn handle(shared: &Arc<Shared>, request: Request<Incoming>) -> 
         shared.handler().compare_data();
         return empty(StatusCode::NO_CONTENT);
     }
-    match shared.handler().open_copy(request.headers().contains_key(BARRIER)).await {
+    match shared.handler().open_copy(from, request.headers().contains_key(BARRIER)).await {
         Ok(copy) => {
             let fields = [("remote-peer-id", from.into()), ("bytes", copy.bytes.into())];
             shared.log().info("sending a copy of the database to a member that repairs itself", &fields);

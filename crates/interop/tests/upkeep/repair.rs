@@ -10,8 +10,9 @@ use anyhow::{Context, ensure};
 use interop::cluster::{Cluster, WAIT_TIMEOUT, ask, ctl, eventually, hash, status};
 use interop::http::request;
 use interop::member::{Member, remove_checksums};
-use interop::programs::{subject, subject_as, yardstick};
+use interop::programs::{ours, subject, subject_as, yardstick};
 use interop::scripts::put;
+use interop::utl::Utl;
 use proto::etcdserverpb::{PutResponse, RangeRequest, RangeResponse};
 
 use crate::damage::{count_records, database, with_scrub};
@@ -272,6 +273,8 @@ fn a_member_with_a_wrong_hash_is_quarantined_until_it_has_a_source() -> anyhow::
     let (cluster_id, from) = (format!("{:x}", header.cluster_id), format!("{:x}", header.member_id));
     let headers = [("X-Etcd-Cluster-ID", &*cluster_id), ("X-Server-From", &*from)];
     ensure!(request(&victim.peer_authority(), "POST", "/retcd/database", &headers[..1], "")?.status == 403);
+    let refused = request(&victim.peer_authority(), "POST", "/retcd/database", &headers, "")?;
+    ensure!(refused.status == 403, "a copy was sent in the name of a member that needs none");
     let marker = victim.data_dir().join("member/quarantine");
     eventually("the member is quarantined", || {
         request(&victim.peer_authority(), "POST", "/retcd/compare", &headers, "")?;
@@ -300,8 +303,8 @@ fn a_member_with_a_wrong_hash_is_quarantined_until_it_has_a_source() -> anyhow::
 #[test]
 fn a_single_member_repairs_its_wal_while_running_and_its_database_from_the_archive() -> anyhow::Result<()> {
     let archive = tempfile::tempdir()?;
-    let url = format!("--backup-url=file://{}", archive.path().display());
-    let mut member = Member::start(&with_scrub(), &[&url])?;
+    let url = format!("file://{}", archive.path().display());
+    let mut member = Member::start(&with_scrub(), &["--backup-url", &url])?;
     let mut written = Written::default();
     let mark = written.write(&member, 0)?;
     ctl(&member).run(&["backup", "now"])?.success()?;
@@ -311,10 +314,13 @@ fn a_single_member_repairs_its_wal_while_running_and_its_database_from_the_archi
     })?;
 
     let mark = written.write(&member, 1)?;
-    ctl(&member).run(&["backup", "mark", "uploaded"])?.success()?;
+    ctl(&member).run(&["backup", "mark", "written"])?.success()?;
+    let restore = ["backup", "restore", &url, "--to-mark=written", "--dry-run"];
+    let etcdutl = Utl { program: ours("etcdutl") };
+    eventually("the writes are uploaded", || Ok(etcdutl.run(member.dir(), &restore)?.code == 0))?;
     commit(&member)?;
     let before = hash(&member)?;
-    inject(&mut member, Damage::FlipValue, &mark, &[])?;
+    inject(&mut member, Damage::ZeroPageOfLongValue, &mark, &[])?;
     written.await_repair(&mut member, 1)?;
     inject(&mut member, Damage::Delete, "", &[])?;
     written.await_repair(&mut member, 2)?;

@@ -24,7 +24,7 @@ use crate::driver::log_thread::LogWork;
 use crate::log;
 use crate::node::Node;
 use crate::start::Options;
-use crate::start::repair::{Marker, Need, RemoteSources, Repair};
+use crate::start::repair::{Marker, Need, RemoteSources, Repair, or_else};
 
 /// How often the member looks for reported damage and, while there is some, asks its peers for their health.
 const INTERVAL: Duration = Duration::from_millis(500);
@@ -32,6 +32,8 @@ const INTERVAL: Duration = Duration::from_millis(500);
 const RETRY_DELAYS: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(300));
 /// The free disk space that preparing a database must leave for the running member.
 const MIN_FREE_BYTES: u64 = 256 << 20;
+/// How long a member that has asked for a copy gets to report that it needs none.
+const REQUESTER_TIMEOUT: Duration = Duration::from_secs(1);
 /// How many times the member looks for a Raft snapshot that it has asked for.
 const SNAPSHOT_POLLS: u32 = 60;
 
@@ -54,8 +56,12 @@ pub(super) async fn convict(node: &Node, agreeing: Vec<MemberId>) {
     let _ = tokio::task::spawn_blocking(record).await;
 }
 
-/// Opens a copy of this member's database for a damaged peer.
-pub(crate) async fn open_copy(node: &Node, after_barrier: bool) -> Result<OutgoingCopy, CopyError> {
+/// Opens a copy of this member's database for the damaged member `to`.
+pub(crate) async fn open_copy(
+    node: &Node,
+    to: MemberId,
+    after_barrier: bool,
+) -> Result<OutgoingCopy, CopyError> {
     let unavailable = |reason: &dyn std::fmt::Display| CopyError::Unavailable(reason.to_string());
     if !node.progress().health.is_enabled() {
         return Err(CopyError::Refused("it has --self-repair=off".to_owned()));
@@ -65,6 +71,12 @@ pub(crate) async fn open_copy(node: &Node, after_barrier: bool) -> Result<Outgoi
     }
     if !node.backend().has_all_checksums() {
         return Err(unavailable(&"its database has pages without checksums"));
+    }
+    // Without peer certificates, any client of the peer port can claim a member's ID. A member that needs a copy either
+    // reports damage, or is starting and does not answer.
+    let urls = node.shared().cluster().member(to).map(|member| member.peer_urls.clone()).unwrap_or_default();
+    if ask_peer(node, &urls, REQUESTER_TIMEOUT).await == Some(PeerHealth::Sound) {
+        return Err(CopyError::Refused(format!("member {to} is running and reports no damage")));
     }
     if after_barrier {
         let failed = |error| unavailable(&format!("the other members have no quorum: {error}"));
@@ -131,15 +143,20 @@ fn log_state(state: State, is_outvoted: bool) {
 /// Returns the health of the other members that answer.
 async fn ask_peers(node: &Node) -> Vec<(MemberId, PeerHealth)> {
     let (cluster, timeout) = (node.shared().cluster(), node.parts().api.election_timeout);
-    let asked = cluster.members().filter(|member| member.id != node.id()).map(|member| async move {
-        for url in &member.peer_urls {
-            if let Ok(is_damaged) = node.parts().client.is_damaged(url, node.cluster_id(), timeout).await {
-                return Some((member.id, if is_damaged { PeerHealth::Damaged } else { PeerHealth::Sound }));
-            }
-        }
-        None
-    });
+    let asked = cluster
+        .members()
+        .filter(|member| member.id != node.id())
+        .map(|member| async move { Some((member.id, ask_peer(node, &member.peer_urls, timeout).await?)) });
     join_all(asked).await.into_iter().flatten().collect()
+}
+
+async fn ask_peer(node: &Node, urls: &[String], timeout: Duration) -> Option<PeerHealth> {
+    for url in urls {
+        if let Ok(is_damaged) = node.parts().client.is_damaged(url, node.cluster_id(), timeout).await {
+            return Some(if is_damaged { PeerHealth::Damaged } else { PeerHealth::Sound });
+        }
+    }
+    None
 }
 
 /// Waits for damage to the database, prepares a sound one, and asks for the restart that installs it.
@@ -147,7 +164,9 @@ async fn repair_database(node: &Node, settings: &Arc<Options>) {
     let mut retry = Retry::default();
     loop {
         sleep(INTERVAL).await;
-        let Some(cause) = cause(node).filter(|_| retry.is_due()) else { continue };
+        // A peer sends its database only once this member reports damage.
+        let is_due = retry.is_due() && node.progress().health.is_damaged();
+        let Some(cause) = cause(node).filter(|_| is_due) else { continue };
         match prepare(node, settings, cause).await {
             Ok(index) => {
                 // The next start accepts the new database only if the WAL has its last entry.
@@ -179,8 +198,13 @@ async fn prepare(node: &Node, settings: &Arc<Options>, mut cause: Cause) -> Resu
         applied: node.backend().consistent_position(),
         peer_urls: sound.iter().flat_map(|member| member.peer_urls.clone()).collect(),
     };
-    with_repair(node, settings, move |repair| repair.prepare(&need).map_err(|refusal| refusal.to_string()))
-        .await
+    // Corrected bits would not make a wrong hash right.
+    let state = (need.cause == Cause::Pages).then(|| node.backend().committed_state());
+    let work = move |repair: Repair<'_>| match (repair.prepare(&need), state) {
+        (prepared, Some(state)) => or_else(prepared, || repair.prepare_corrected(&state, need.ids)),
+        (prepared, None) => prepared,
+    };
+    with_repair(node, settings, move |repair| work(repair).map_err(|refusal| refusal.to_string())).await
 }
 
 /// A full disk would stop the member, which still works.

@@ -324,9 +324,13 @@ impl Handler for PeerSide {
         self.common.progress.health.is_damaged()
     }
 
-    fn open_copy(&self, after_barrier: bool) -> BoxFuture<'static, Result<OutgoingCopy, CopyError>> {
+    fn open_copy(
+        &self,
+        to: MemberId,
+        after_barrier: bool,
+    ) -> BoxFuture<'static, Result<OutgoingCopy, CopyError>> {
         let gone = Err(CopyError::Unavailable("the member is starting or stopping".to_owned()));
-        self.on_worker(gone, move |node| async move { health::open_copy(&node, after_barrier).await })
+        self.on_worker(gone, move |node| async move { health::open_copy(&node, to, after_barrier).await })
     }
 
     fn compare_data(&self) {

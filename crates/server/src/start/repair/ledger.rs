@@ -19,6 +19,7 @@ const DAY_SECONDS: u64 = 24 * 3600;
 const FIRST_LINE: &str = "retcd-repairs 1";
 const MAX_BYTES: usize = 1024;
 
+/// The repairs of one data directory.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Ledger {
     total: u64,
@@ -26,18 +27,25 @@ pub struct Ledger {
 }
 
 impl Ledger {
+    /// Returns the path of the file.
     pub fn path(member_dir: &Path) -> PathBuf {
         member_dir.join("repairs")
     }
 
+    /// Reads the file.
     pub fn load(disk: &dyn Disk, member_dir: &Path) -> Self {
         read_small_file(disk, &Self::path(member_dir)).and_then(|text| Self::parse(&text)).unwrap_or_default()
     }
 
+    /// Replaces the file atomically.
+    ///
+    /// # Errors
+    /// The file cannot be written.
     pub fn save(&self, disk: &dyn Disk, member_dir: &Path) -> io::Result<()> {
         replace_small_file(disk, &Self::path(member_dir), &self.text())
     }
 
+    /// Returns the number of repairs.
     pub fn total(&self) -> u64 {
         self.total
     }
@@ -48,6 +56,7 @@ impl Ledger {
         self.times.iter().filter(|time| time.abs_diff(now.as_secs()) < DAY_SECONDS).count() < MAX_PER_DAY
     }
 
+    /// Records a repair at the Unix time `now`.
     pub fn add(&mut self, now: Duration) {
         self.total = self.total.saturating_add(1);
         self.times.push(now.as_secs());

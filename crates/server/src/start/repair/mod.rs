@@ -4,8 +4,8 @@
 //! therefore gives exactly the data that the member had. A repair has two parts:
 //!
 //! 1. **Build a sound file** from the first source that works: the member's own files (`rebuild`), a peer's
-//!    database, or the backup archive (`copy`). A running member does this while it keeps voting ([`Repair::prepare`]),
-//!    and then restarts.
+//!    database, the backup archive (`copy`), or the damaged file with its flipped bits corrected (`correct`). A running
+//!    member does this while it keeps voting ([`Repair::prepare`]), and then restarts.
 //! 2. **Install it** (`install`). This happens only at startup, so no other code sees the data change.
 //!
 //! A member whose WAL is damaged may have forgotten votes and acknowledgements, so it must not take part in Raft. It
@@ -16,6 +16,7 @@
 //!   member counts as having voted.
 
 mod copy;
+mod correct;
 mod install;
 mod ledger;
 mod marker;
@@ -39,7 +40,7 @@ use crate::log;
 pub(crate) use copy::RemoteSources;
 pub use copy::{CopyError, CopyRequest, NoSources, Sources};
 pub(super) use install::finish_interrupted;
-use ledger::Ledger;
+pub use ledger::Ledger;
 pub use marker::Marker;
 use own_log::OwnLog;
 use rebuild::Rebuild;
@@ -151,11 +152,9 @@ impl Repair<'_> {
     /// # Errors
     /// No source can be used now. The member's files are unchanged.
     pub fn prepare(&self, need: &Need) -> Result<u64, Refusal> {
-        /// Separates this call from one that is still running from before a restart in the same process.
-        static NUMBER: AtomicU64 = AtomicU64::new(0);
         self.check_limit()?;
         let snap_dir = self.options.snap_dir();
-        let building = snap_dir.join(format!("{BUILDING_NAME}.{}", NUMBER.fetch_add(1, Ordering::Relaxed)));
+        let building = self.building_while_running();
         let rebuild = Rebuild::new(*self, need.ids, &building, need.applied);
         let from_peer = |sources: &[MemberId]| {
             let catch_up = |position: LogPosition| match position.index < need.applied.index {
@@ -177,6 +176,15 @@ impl Repair<'_> {
         let index = built.inspect_err(|_| self.discard(&building))?;
         install::rename(&**self.disk, &building, &snap_dir.join(PREPARED_NAME))?;
         Ok(index)
+    }
+
+    /// Like [`Repair::prepare`], for when that has found no source: corrects the flipped bits in `state`, which the
+    /// running member has committed.
+    pub(crate) fn prepare_corrected(&self, state: &StoredState, ids: wal::Metadata) -> Result<u64, Refusal> {
+        let building = self.building_while_running();
+        let position = self.correct(Some(state), ids, &building).inspect_err(|_| self.discard(&building))?;
+        install::rename(&**self.disk, &building, &self.prepared())?;
+        Ok(position.index)
     }
 
     /// Runs the repair that the previous run has asked for, if any.
@@ -270,13 +278,20 @@ impl Repair<'_> {
             return from_peer(&agreeing);
         }
         let built = self.rebuild(&log, &states, matches!(damage, bootstrap::Error::BackendBehind { .. }));
-        or_else(or_else(built, || from_peer(&[])), || {
+        let built = or_else(or_else(built, || from_peer(&[])), || {
             self.restore(
                 log.ids,
                 log.position_at(log.hard_state.commit.max(applied.index)),
                 &self.building(),
             )?;
             Ok(Built { source: "the backup archive and its own WAL".to_owned(), wal: WalChange::None })
+        });
+        or_else(built, || {
+            self.align(&log, self.correct(states.first(), log.ids, &self.building())?, u64::MAX)?;
+            Ok(Built {
+                source: "its own database, with flipped bits corrected".to_owned(),
+                wal: WalChange::None,
+            })
         })
     }
 
@@ -371,6 +386,12 @@ impl Repair<'_> {
         self.options.snap_dir().join(BUILDING_NAME)
     }
 
+    /// Each call returns another path, because a repair from before a restart in the same process may still be running.
+    fn building_while_running(&self) -> PathBuf {
+        static NUMBER: AtomicU64 = AtomicU64::new(0);
+        self.options.snap_dir().join(format!("{BUILDING_NAME}.{}", NUMBER.fetch_add(1, Ordering::Relaxed)))
+    }
+
     fn prepared(&self) -> PathBuf {
         self.options.snap_dir().join(PREPARED_NAME)
     }
@@ -403,7 +424,10 @@ fn request(ids: wal::Metadata, after_barrier: bool, sources: &[MemberId]) -> Cop
 }
 
 /// Tries `next` if `first` has found no source, and keeps the reasons of both.
-fn or_else<T>(first: Result<T, Refusal>, next: impl FnOnce() -> Result<T, Refusal>) -> Result<T, Refusal> {
+pub(crate) fn or_else<T>(
+    first: Result<T, Refusal>,
+    next: impl FnOnce() -> Result<T, Refusal>,
+) -> Result<T, Refusal> {
     let Err(Refusal::NoSource(reasons)) = first else { return first };
     match next() {
         Err(Refusal::NoSource(more)) => Err(Refusal::NoSource([reasons, more].concat())),

@@ -231,6 +231,26 @@ fn damage_root(disk: &SimDisk) {
 }
 
 #[test]
+fn a_flipped_bit_in_an_old_page_is_corrected_although_the_wal_is_purged() {
+    let mut member = Member::start(&SimDisk::new()).unwrap();
+    let put = pb::PutRequest { key: "old".into(), value: vec![b'#'; 3000].into(), ..Default::default() };
+    member.work(1);
+    member.request(pb::InternalRaftRequest { put: Some(put), ..Default::default() });
+    member.work(130);
+    member.purge(1);
+    let (data, disk) = (member.data(), member.disk.crash(Survival::Everything));
+    let bytes = read(&disk, db());
+    let is_start = |at: &usize| bytes[*at] != b'#' && bytes[at + 1..].starts_with(&[b'#'; 3000]);
+    let places: Vec<usize> = (0..bytes.len() - 1).filter(is_start).collect();
+    places.iter().for_each(|at| disk.flip_bit(db(), *at as u64 + 9, 0));
+    let worse = disk.crash(Survival::Everything);
+    assert_eq!((Member::start(&disk).unwrap().data(), repairs(&disk)), (data, 1));
+
+    places.iter().for_each(|at| worse.flip_bit(db(), *at as u64 + 10, 0));
+    assert!(Member::start(&worse).is_err_and(|error| is_repairable(&error)));
+}
+
+#[test]
 fn a_power_loss_during_a_repair_loses_nothing() {
     let used = used(true);
     damage_root(&used.disk);
