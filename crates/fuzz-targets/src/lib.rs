@@ -28,6 +28,7 @@ pub mod peer_stream;
 pub mod quota_rule;
 pub mod raft_message;
 mod read_only_member;
+pub mod repair_records;
 pub mod request;
 pub mod salvage_files;
 pub mod snap_file;
@@ -78,5 +79,6 @@ pub const TARGETS: &[Target] = targets![
     quota_rule 10_000,
     peer_stream 10_000,
     member_json 10_000,
+    repair_records 1_000,
     salvage_files 300,
 ];
