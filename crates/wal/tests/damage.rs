@@ -30,14 +30,13 @@ fn sample() -> (SimDisk, Vec<types::raft::Entry>) {
 }
 
 #[test]
-fn a_flipped_bit_is_an_error_or_ends_the_last_segment_early() {
+fn a_flipped_bit_is_an_error_or_loses_no_entry() {
     let (disk, entries) = sample();
     let dir = Path::new(DIR);
     let names = wal::segments(&disk, dir).unwrap();
     assert_eq!(names.len(), 3);
-    let (mut errors, mut shorter) = (0, 0);
+    let mut errors = 0;
     for name in &names {
-        let last = name == names.last().unwrap();
         let path = dir.join(name.file_name());
         let len = disk.open(&path, env::OpenMode::Read).unwrap().len().unwrap();
         let mut random = SeededRandom::new(name.sequence);
@@ -54,19 +53,12 @@ fn a_flipped_bit_is_an_error_or_ends_the_last_segment_early() {
                 }
                 Err(Error::SnapshotNotFound { .. }) => assert!(offset < 100, "{what}"),
                 Err(error) => panic!("{what}: {error}"),
-                Ok(replayed) => {
-                    assert!(replayed.entries.len() <= entries.len(), "{what}");
-                    assert_eq!(replayed.entries, entries[..replayed.entries.len()], "{what}");
-                    if replayed.entries.len() < entries.len() {
-                        assert!(last && replayed.torn, "{what}: entries are missing");
-                        shorter += 1;
-                    }
-                }
+                Ok(replayed) => assert!(replayed.entries == entries, "{what}: the entries differ"),
             }
             disk.flip_bit(&path, offset, bit);
         }
     }
-    assert!(errors > 1000 && shorter > 0, "{errors} errors, {shorter} shorter");
+    assert!(errors > 1000, "{errors} errors");
     assert_eq!(wal::read(&disk, dir, START).unwrap().entries, entries, "all flips were undone");
 }
 

@@ -126,6 +126,17 @@ fn each_field<'a>(
     Ok(())
 }
 
+/// Returns the length of the `walpb.Record` at the start of `bytes`, according to its own fields. Only the bytes before
+/// its data are needed.
+pub(super) fn own_record_len(bytes: &[u8]) -> Option<u64> {
+    let mut fields = Fields { rest: bytes };
+    let mut value_after = |tag| fields.varint().ok().filter(|found| *found == tag).and(fields.varint().ok());
+    let kind = RecordKind::from_number(value_after(0x08)?)?;
+    value_after(0x10)?;
+    let data_len = if kind == RecordKind::Crc { 0 } else { value_after(0x1a)? };
+    data_len.checked_add((bytes.len() - fields.rest.len()) as u64)
+}
+
 /// Decodes a `walpb.Record`.
 pub fn decode_record(message: &[u8]) -> Result<Record<'_>, DecodeError> {
     let (mut kind, mut crc, mut data) = (0, 0, &[][..]);

@@ -2,7 +2,13 @@
 
 use std::io;
 
-use super::{DecodeError, FRAME_HEADER_LEN, Record, RecordKind, decode_record, is_torn, parse_length_field};
+use super::decode::own_record_len;
+use super::{
+    DecodeError, FRAME_HEADER_LEN, Record, RecordKind, SECTOR_LEN, decode_record, is_torn, parse_length_field,
+};
+
+/// The maximum length of the fields that precede the data of a record.
+const MAX_RECORD_HEAD_LEN: usize = 24;
 
 /// A source of bytes with positioned reads, such as a file or a slice.
 pub trait Source {
@@ -136,19 +142,19 @@ impl<S: Source> Scan<S> {
         field.copy_from_slice(&self.buffer[start..start + FRAME_HEADER_LEN]);
         let field = i64::from_le_bytes(field);
         if field == 0 {
-            return Ok(None);
+            return self.check_length(field).map(|()| None);
         }
         let (record_len, padding) = parse_length_field(field);
         let frame_len = FRAME_HEADER_LEN as u64 + record_len + padding;
         if frame_len > rest || !self.fill(frame_len as usize)? {
-            return Err(ScanError::Torn);
+            return self.check_length(field).and(Err(ScanError::Torn));
         }
         let start = (self.offset - self.buffer_offset) as usize;
         let body = &self.buffer[start + FRAME_HEADER_LEN..start + frame_len as usize];
         let torn = || is_torn(body, self.offset + FRAME_HEADER_LEN as u64);
         let record = match decode_record(&body[..record_len as usize]) {
             Ok(record) => record,
-            Err(_) if torn() => return Err(ScanError::Torn),
+            Err(_) if torn() => return self.check_length(field).and(Err(ScanError::Torn)),
             Err(error) => return Err(error.into()),
         };
         let computed = match record.kind {
@@ -160,7 +166,7 @@ impl<S: Source> Scan<S> {
         };
         if record.crc != computed {
             if record.kind != RecordKind::Crc && torn() {
-                return Err(ScanError::Torn);
+                return self.check_length(field).and(Err(ScanError::Torn));
             }
             return Err(ScanError::Checksum { stored: record.crc, computed });
         }
@@ -176,6 +182,38 @@ impl<S: Source> Scan<S> {
         self.crc = computed;
         self.offset += frame_len;
         Ok(Some(record))
+    }
+
+    /// Fails if the length field of the next frame, which was read as `field`, is damaged.
+    ///
+    /// A wrong length can look like a torn write or like the end of the records, and all later records would be dropped.
+    /// It is recognised by a record of another length that has the right checksum and is followed by a frame.
+    #[cold]
+    fn check_length(&self, field: i64) -> Result<(), ScanError> {
+        let start = self.offset + FRAME_HEADER_LEN as u64;
+        // A crash can lose the sector of the length field, and keep the next one.
+        if field == 0 && start.is_multiple_of(SECTOR_LEN) {
+            return Ok(());
+        }
+        let mut head = [0; MAX_RECORD_HEAD_LEN];
+        let count = self.source.read_at(&mut head, start)?;
+        let with_next_header = |len: u64| len.next_multiple_of(8) + FRAME_HEADER_LEN as u64;
+        let fits = |len: &u64| *len < self.source_len && start + with_next_header(*len) <= self.source_len;
+        let differs = |len: &u64| *len != parse_length_field(field).0;
+        let Some(len) = own_record_len(&head[..count]).filter(differs).filter(fits) else { return Ok(()) };
+        let mut bytes = vec![0; with_next_header(len) as usize];
+        self.source.read_at(&mut bytes, start)?;
+        let is_sound = decode_record(&bytes[..len as usize]).is_ok_and(|record| {
+            record.kind == RecordKind::Crc || record.crc == crc32c::crc32c_append(self.crc, record.data)
+        });
+        let has_next = bytes.last_chunk() != Some(&[0; FRAME_HEADER_LEN]);
+        // The field has changed if a running member has appended these records since it was read.
+        let mut again = [0; FRAME_HEADER_LEN];
+        self.source.read_at(&mut again, self.offset)?;
+        match is_sound && has_next && i64::from_le_bytes(again) == field {
+            true => Err(DecodeError::Malformed.into()),
+            false => Ok(()),
+        }
     }
 
     /// Returns whether the 64 KiB after the last record contain non-zero bytes. This happens if the first sector of a
