@@ -28,7 +28,10 @@ use membership::{ConfChange, InitialCluster};
 use mvcc::Store;
 use prost::Message;
 use thiserror::Error;
-use types::{ClusterId, CompatVersion, ConfState, Entry, EntryKind, HardState, MemberId, Snapshot, Version};
+use types::{
+    ClusterId, CompatVersion, ConfState, Entry, EntryKind, HardState, LogPosition, MemberId, Snapshot,
+    Version,
+};
 use wal::Wal;
 
 use super::index_threads::IndexThreads;
@@ -288,7 +291,7 @@ pub enum Error {
         path: PathBuf,
         /// The consistent index of the database, which is the index of its last applied entry.
         index: u64,
-        /// The last index in the WAL.
+        /// The last index in the WAL, or its commit index if the entries after that are outdated.
         last: u64,
     },
     /// A leader has shown that the WAL lacks entries that this member acknowledged, and no peer could replace it.
@@ -743,6 +746,10 @@ fn open_log(
     if consistent.index > last {
         return Err(Error::LogBehind { path: db_path.to_owned(), index: consistent.index, last });
     }
+    if backend.has_all_checksums() && has_outdated_entry(&replayed.entries, consistent) {
+        let last = replayed.hard_state.commit.min(consistent.index - 1);
+        return Err(Error::LogBehind { path: db_path.to_owned(), index: consistent.index, last });
+    }
     let corrected = apply::restore::correct_members(backend, &snapshot, &replayed.entries)?;
     if corrected > 0 {
         log::info!("corrected the members in the database to match the Raft snapshot and the WAL", "records" => corrected as u64);
@@ -788,6 +795,14 @@ fn open_log(
         trimmer,
         hard_state,
     })
+}
+
+/// Returns whether the WAL has an entry of an earlier term in place of the one that the database applied last. It has then
+/// lost the records with which a new leader overwrote that entry.
+///
+/// Use this only for a database with checksums. etcd 3.4 does not update the stored term.
+pub(super) fn has_outdated_entry(entries: &[Entry], applied: LogPosition) -> bool {
+    entries.iter().any(|entry| entry.index == applied.index && entry.term < applied.term)
 }
 
 /// Returns the trimmer for the WAL replay. Raft continues after the database's last entry only if the database lists

@@ -253,7 +253,7 @@ impl Repair<'_> {
         let states = self.stored_states()?;
         let applied = states.iter().find_map(|state| state.position().ok()).unwrap_or_default();
         let log = OwnLog::read(&**self.disk, self.options)?;
-        let log = log.filter(|log| applied.index <= log.last_index() && marker != Some(Marker::LostEntries));
+        let log = log.filter(|log| !log.is_behind(&states) && marker != Some(Marker::LostEntries));
         let Some(log) = log else { return self.build_without_wal(&states) };
         let urls = self.peer_urls(log.ids.member, &states, Some(&log));
         let from_peer = |sources: &[MemberId]| {
@@ -314,9 +314,8 @@ impl Repair<'_> {
     /// Takes the database that [`Repair::prepare`] has built, if the WAL continues it.
     fn adopt_prepared(&self) -> Result<Built, Refusal> {
         // If the old database is ahead of the WAL, it proves that the WAL has lost entries, so it must stay.
-        let applied =
-            self.stored_states()?.iter().find_map(|state| state.position().ok()).unwrap_or_default();
-        let log = OwnLog::read(&**self.disk, self.options)?.filter(|log| applied.index <= log.last_index());
+        let states = self.stored_states()?;
+        let log = OwnLog::read(&**self.disk, self.options)?.filter(|log| !log.is_behind(&states));
         let log = log.ok_or_else(|| Refusal::NoSource(vec![WAL_IS_DAMAGED.to_owned()]))?;
         install::rename(&**self.disk, &self.prepared(), &self.building())?;
         let position = self.verify(&self.building(), log.ids)?.position;
@@ -412,12 +411,15 @@ fn or_else<T>(first: Result<T, Refusal>, next: impl FnOnce() -> Result<T, Refusa
 }
 
 /// Locks the last segment, which excludes a running member and a second repair until the result is dropped.
+///
+/// The segment is also fsynced. A killed process may have left entries in the page cache only, and the new database must
+/// not contain an entry that a power failure can still remove from the WAL.
 fn lock_wal(disk: &dyn Disk, dir: &Path) -> Result<Arc<dyn File>, Refusal> {
     let last = wal::segments(disk, dir)?.pop().ok_or(wal::Error::NoSegments { dir: dir.to_owned() })?;
     let path = dir.join(last.file_name());
     let file = disk.open(&path, OpenMode::ReadWrite).map_err(failed("open", &path))?;
     match file.try_lock(LockKind::OfdExclusive).map_err(failed("lock", &path))? {
-        true => Ok(file),
+        true => file.sync_data().map(|()| file).map_err(failed("sync", &path)),
         false => Err(wal::Error::Locked { path }.into()),
     }
 }

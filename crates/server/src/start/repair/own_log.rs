@@ -1,10 +1,11 @@
 //! What a repair needs to know about a sound WAL.
 
+use backend::StoredState;
 use env::Disk;
 use types::{Entry, HardState, LogPosition, Snapshot};
 
 use super::Refusal;
-use crate::start::bootstrap::Options;
+use crate::start::bootstrap::{Options, has_outdated_entry};
 
 /// The part of the WAL that a start reads.
 pub(super) struct OwnLog {
@@ -36,8 +37,14 @@ impl OwnLog {
         Ok(Some(Self { ids, snapshot, entries: log.entries, hard_state: log.hard_state }))
     }
 
-    pub fn last_index(&self) -> u64 {
-        self.snapshot.position.index + self.entries.len() as u64
+    /// Returns whether the newest readable one of `states` has applied an entry that this WAL has lost.
+    pub fn is_behind(&self, states: &[StoredState]) -> bool {
+        let newest =
+            states.iter().find_map(|state| Some((state.position().ok()?, state.has_all_checksums())));
+        newest.is_some_and(|(applied, has_checksums)| {
+            applied.index > self.snapshot.position.index + self.entries.len() as u64
+                || (has_checksums && has_outdated_entry(&self.entries, applied))
+        })
     }
 
     /// Returns the position of the entry at `index`, or of the nearest one from the snapshot to the last entry.

@@ -283,6 +283,22 @@ fn nothing_is_repaired_from_a_wal_that_ends_too_early() {
     assert_eq!(repairs(&disk), 0);
 }
 
+/// The WAL is long enough, but has lost the records with which a new leader overwrote its uncommitted entries.
+#[test]
+fn a_member_does_not_start_on_entries_that_were_overwritten() {
+    let mut member = Member::start(&SimDisk::new()).unwrap();
+    member.work(2);
+    let index = member.parts.wal.last_index() + 1;
+    let outdated = [index, index + 1].map(|index| Entry { index, term: 2, ..Entry::default() });
+    member.parts.wal.append(&wal::Batch { entries: &outdated, hard_state: None }).unwrap();
+    member.parts.wal.sync().unwrap();
+    member.apply(&Entry { index, term: 3, ..Entry::default() });
+    member.parts.backend.commit().unwrap();
+    let disk = member.disk.crash(Survival::Everything);
+    assert!(matches!(Member::start(&disk), Err(bootstrap::Error::LogBehind { .. })));
+    assert_eq!(repairs(&disk), 0);
+}
+
 /// This is what a wrong `--wal-dir` looks like.
 #[test]
 fn a_database_is_not_replaced_from_the_wal_of_another_history() {
