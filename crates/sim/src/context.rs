@@ -198,6 +198,8 @@ pub struct Stats {
     pub quarantines: u64,
     /// The number of times that a member repaired itself.
     pub repairs: u64,
+    /// The repairs that replaced the WAL too.
+    pub wal_replacements: u64,
 }
 
 impl Stats {
@@ -232,6 +234,7 @@ impl Stats {
         self.damages += other.damages;
         self.quarantines += other.quarantines;
         self.repairs += other.repairs;
+        self.wal_replacements += other.wal_replacements;
     }
 }
 

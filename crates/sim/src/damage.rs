@@ -14,12 +14,12 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use env::sim::{SimDisk, Survival, WriteFault};
+use env::sim::{Fault, SimDisk, Survival, WriteFault};
 use env::{Disk, OpenMode, Random, SeededRandom};
 use prost::Message;
 use proto::mvccpb::KeyValue;
 use server::repair::Marker;
-use types::MemberId;
+use types::{Entry, MemberId};
 
 use crate::context::{Context, Event};
 use crate::node::{Action, Node, StopReason};
@@ -31,6 +31,8 @@ const DB: &str = "data/member/snap/db";
 const WAL_DIR: &str = "data/member/wal";
 pub(crate) const MEMBER_DIR: &str = "data/member";
 const PAGE_BYTES: u64 = 4096;
+/// The first and the last byte of the fields of a meta page, which its own checksum covers.
+const META_FIELDS: (u64, u64) = (16, 79);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Kind {
@@ -44,6 +46,10 @@ enum Kind {
     LyingDbSync,
     TruncateDb,
     DeleteDb,
+    /// An earlier version of the database replaces it.
+    OlderDb,
+    /// A bit flips in the fields of a meta page.
+    FlipMeta,
     FlipWal,
     /// The last records of the WAL become zeros.
     CutWal,
@@ -53,7 +59,7 @@ enum Kind {
 }
 
 /// The kinds that affect only the database come first.
-const KINDS: [Kind; 11] = [
+const KINDS: [Kind; 13] = [
     Kind::FlipBit,
     Kind::ZeroPage,
     Kind::LostWrite,
@@ -61,12 +67,14 @@ const KINDS: [Kind; 11] = [
     Kind::LyingDbSync,
     Kind::TruncateDb,
     Kind::DeleteDb,
+    Kind::OlderDb,
+    Kind::FlipMeta,
     Kind::FlipWal,
     Kind::CutWal,
     Kind::LyingWalSync,
     Kind::Diverge,
 ];
-const KINDS_FOR_SINGLE_MEMBER: usize = 7;
+const KINDS_FOR_SINGLE_MEMBER: usize = 9;
 
 /// Decides whether a run has damage. `is_forced` makes the run suitable instead of checking that it is.
 pub(crate) fn enable(profile: &mut Profile, seed: u64, is_forced: bool) {
@@ -111,6 +119,10 @@ pub(crate) fn inject(ctx: &mut Context, nodes: &mut [Node]) {
     }
     ctx.note("damage", &[kind as u64, slot as u64], || format!("{kind:?} (n{slot})"));
     ctx.stats.damages += 1;
+    let has_true_values = node.running.as_ref().is_some_and(|running| running.health.outvoted_by.is_none());
+    if has_true_values && node.older_db.is_none() {
+        node.older_db = read(&node.disk, Path::new(DB)).ok();
+    }
     match kind {
         Kind::FlipBit | Kind::ZeroPage | Kind::LostWrite | Kind::MisplacedWrite => {
             node.with(ctx, |node, running, ctx| {
@@ -131,15 +143,33 @@ pub(crate) fn inject(ctx: &mut Context, nodes: &mut [Node]) {
         _ => {
             node.stop(ctx);
             let damaged = node.disk.crash(Survival::Everything);
-            if damage_stopped(&damaged, kind, others, &mut ctx.damage).unwrap_or(false) {
-                node.may_lack_entries |=
-                    matches!(kind, Kind::FlipWal | Kind::CutWal) && !proves_wal_damage(&damaged);
+            let older_db = node.older_db.take_if(|_| kind == Kind::OlderDb);
+            if damage_stopped(&damaged, kind, older_db, others, &mut ctx.damage).unwrap_or(false) {
+                node.has_damaged_wal |= matches!(kind, Kind::FlipWal | Kind::CutWal);
                 node.disk = damaged;
             }
             let delay = ctx.damage.between(10 * MS, SECOND);
             ctx.after(delay, Event::Start(slot));
         }
     }
+}
+
+/// Sometimes makes the power fail during the next start of a victim, and so during any repair. Returns which writes
+/// survive if that start fails.
+pub(crate) fn interrupt_start(ctx: &mut Context, node: &mut Node) -> Survival {
+    if !(node.is_victim(ctx) && node.member_id.is_some() && ctx.in_fault_phase() && ctx.damage.percent(25)) {
+        return Survival::Everything;
+    }
+    node.disk.fail_after(node.disk.operations() + ctx.damage.between(1, 50), Fault::PowerLoss);
+    node.disk_fault = true;
+    Survival::Random(ctx.damage.next_u64())
+}
+
+fn read(disk: &SimDisk, path: &Path) -> std::io::Result<Vec<u8>> {
+    let file = disk.open(path, OpenMode::Read)?;
+    let mut bytes = vec![0; file.len()? as usize];
+    file.read_at(&mut bytes, 0)?;
+    Ok(bytes)
 }
 
 fn cut_power_later(ctx: &mut Context, node: &Node, within: u64) {
@@ -160,7 +190,7 @@ fn damage_page(
     match kind {
         Kind::FlipBit => disk.flip_bit(path, page + random.below(PAGE_BYTES), random.below(8) as u8),
         Kind::ZeroPage => disk.overwrite(path, page, &[0; PAGE_BYTES as usize]),
-        _ if backend.pending() == 0 => {}
+        _ if backend.pending() == 0 || !backend.is_durable_in_wal(backend.consistent_position().index) => {}
         _ => {
             let fault = if kind == Kind::LostWrite { WriteFault::Lost } else { WriteFault::Misplaced(page) };
             disk.corrupt_write(path, random.below(2), fault);
@@ -174,11 +204,22 @@ fn damage_page(
 fn damage_stopped(
     disk: &SimDisk,
     kind: Kind,
+    older_db: Option<Vec<u8>>,
     others: &[Node],
     random: &mut SeededRandom,
 ) -> Result<bool, StopReason> {
     let db = Path::new(DB);
     match kind {
+        Kind::OlderDb => {
+            let bytes = older_db.ok_or("there is no earlier version")?;
+            let file = disk.open(db, OpenMode::Truncate(0o600))?;
+            file.write_at(&bytes, 0)?;
+            file.sync_all()?;
+        }
+        Kind::FlipMeta => {
+            let offset = random.below(2) * PAGE_BYTES + random.between(META_FIELDS.0, META_FIELDS.1);
+            disk.flip_bit(db, offset, random.below(8) as u8);
+        }
         Kind::DeleteDb => disk.remove_file(db)?,
         Kind::TruncateDb => {
             let file = disk.open(db, OpenMode::ReadWrite)?;
@@ -223,10 +264,8 @@ fn damage_wal(
     let segments = wal::segments(disk, dir)?;
     let name = if kind == Kind::CutWal { segments[segments.len() - 1] } else { random.pick(&segments) };
     let path = dir.join(name.file_name());
-    let file = disk.open(&path, OpenMode::Read)?;
-    let mut bytes = vec![0; file.len()? as usize];
-    file.read_at(&mut bytes, 0)?;
-    let end = bytes.iter().rposition(|byte| *byte != 0).ok_or("the segment is empty")? as u64 + 1;
+    let end =
+        read(disk, &path)?.iter().rposition(|byte| *byte != 0).ok_or("the segment is empty")? as u64 + 1;
     if kind == Kind::CutWal {
         let length = random.between(1, end.min(2000));
         disk.overwrite(&path, end - length, &vec![0; length as usize]);
@@ -241,9 +280,10 @@ fn damage_wal(
     Ok((is_harmless || proves_wal_damage(disk)) && wal::find_metadata(disk, dir)?.is_some())
 }
 
-/// The last index in a WAL, and its term and vote.
+/// The last index in a WAL, its entries after the newest snapshot, and its term and vote.
 struct WalEnd {
     index: u64,
+    entries: Vec<Entry>,
     vote: (u64, u64),
 }
 
@@ -253,7 +293,7 @@ impl WalEnd {
         let snapshot = wal::newest_valid_snapshot(disk, dir, |_| true)?.unwrap_or_default().position;
         let log = wal::read(disk, dir, snapshot)?;
         let vote = (log.hard_state.term, log.hard_state.vote);
-        Ok(Self { index: snapshot.index + log.entries.len() as u64, vote })
+        Ok(Self { index: snapshot.index + log.entries.len() as u64, entries: log.entries, vote })
     }
 }
 
@@ -261,13 +301,14 @@ impl WalEnd {
 fn proves_wal_damage(disk: &SimDisk) -> bool {
     let states = backend::stored_states(disk, Path::new(DB)).unwrap_or_default();
     let applied = states.first().and_then(|state| state.position().ok()).unwrap_or_default();
-    WalEnd::read(disk).map_or_else(|error| error.is_damage(), |end| end.index < applied.index)
+    let is_outdated = |entry: &Entry| entry.index == applied.index && entry.term < applied.term;
+    let is_behind = |end: WalEnd| end.index < applied.index || end.entries.iter().any(is_outdated);
+    WalEnd::read(disk).map_or_else(|error| error.is_damage(), is_behind)
 }
 
-/// Returns which writes survive a power cut while the fsyncs of the WAL lie: `survival` if the member can prove what it
-/// has lost, and otherwise all of them.
-pub(crate) fn survival_with_lying_wal(disk: &SimDisk, survival: Survival) -> Survival {
+/// Returns whether this power cut, while the fsyncs of the WAL lie, leaves files that prove what the member has lost.
+pub(crate) fn is_provable_loss(disk: &SimDisk, survival: Survival) -> bool {
     let after = disk.crash(survival);
     let has_identity = wal::find_metadata(&after, Path::new(WAL_DIR)).is_ok_and(|found| found.is_some());
-    if has_identity && proves_wal_damage(&after) { survival } else { Survival::Everything }
+    has_identity && proves_wal_damage(&after)
 }

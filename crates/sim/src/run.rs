@@ -289,7 +289,7 @@ impl World {
                     ctx.oracle.hashed(slot, hash)?;
                 }
                 Err(mvcc::ReadError::Compacted) => {}
-                Err(_) if self.nodes[slot].is_victim(ctx) && !running.backend.damage().is_empty() => {}
+                Err(_) if self.nodes[slot].is_victim(ctx) && running.knows_damage() => {}
                 Err(error) => return Err(format!("n{slot}: {error}")),
             }
         }

@@ -111,6 +111,8 @@ impl Node {
         }
         match prefix_quotas::check(quotas, &running.store) {
             Ok(checked) => ctx.stats.quota_checks += checked,
+            // The member counts again after its repair.
+            Err(_) if running.knows_damage() => {}
             Err(finding) => ctx.fail(format!("{}: {finding}", self.name)),
         }
     }
@@ -145,15 +147,19 @@ impl Node {
         ctx: &mut Context,
         mut message: raftpb::Message,
     ) -> Result<(), StopReason> {
-        let mut image = running.backend.snapshot()?;
-        let position = image.position();
-        let mut db = Vec::with_capacity(image.size() as usize);
-        image.read_to_end(&mut db)?;
+        let peer = MemberId(message.to());
+        let (position, db) = match copy_database(&running.backend) {
+            Err(_) if running.knows_damage() || running.health.outvoted_by.is_some() => {
+                let report = Input::SnapshotReport { to: peer, delivered: false };
+                self.after(ctx, 50 * MS, Action::Inputs(vec![report]));
+                return Ok(());
+            }
+            copy => copy?,
+        };
         let Some(rules) = &running.rules else { return Ok(()) };
         let mut snapshot = rules.describe(position);
         snapshot.position.index += u64::from(ctx.has(Bug::SnapshotIndexAhead));
         message.snapshot = Some(consensus::snapshot_to_wire(snapshot));
-        let peer = MemberId(message.to());
         let packet = Packet {
             bytes: message.encode_to_vec().into(),
             cluster: running.cluster,
@@ -173,11 +179,15 @@ impl Node {
         ctx: &mut Context,
     ) -> Result<(), StopReason> {
         let Some(job) = running.compactions.front_mut() else { return Ok(()) };
-        let step = running.store.compaction_step(job)?;
-        if step.commit {
+        let (commits, has_ended) = match running.store.compaction_step(job) {
+            Ok(step) => (step.commit, step.finished),
+            Err(_) if running.knows_damage() => (false, true),
+            Err(error) => return Err(error.into()),
+        };
+        if commits {
             running.try_commit()?;
         }
-        if step.finished {
+        if has_ended {
             running.compactions.pop_front();
         }
         if !running.compactions.is_empty() {
@@ -186,6 +196,14 @@ impl Node {
         }
         Ok(())
     }
+}
+
+/// Returns the position and the bytes of a snapshot of the database.
+pub(super) fn copy_database(backend: &backend::Backend) -> Result<(LogPosition, Vec<u8>), StopReason> {
+    let mut image = backend.snapshot()?;
+    let mut bytes = Vec::with_capacity(image.size() as usize);
+    image.read_to_end(&mut bytes)?;
+    Ok((image.position(), bytes))
 }
 
 /// Implements [`ApplyHooks`] for a simulated node: the callbacks through which the apply state machine has its effects.

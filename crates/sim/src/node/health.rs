@@ -2,7 +2,7 @@
 //! as they do in the server.
 
 use std::cell::Cell;
-use std::io::{self, Read};
+use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -14,6 +14,7 @@ use server::bootstrap::Integrity;
 use server::repair::{CopyError, CopyRequest, Marker, Need, Repair, Sources};
 use types::MemberId;
 
+use super::apply::copy_database;
 use super::{Action, Body, FixedClock, Node, Request, Running, StopReason, url};
 use crate::bugs::Bug;
 use crate::context::{Contact, Context, Event};
@@ -63,14 +64,12 @@ impl Sources for Peers<'_> {
         {
             return Err(unavailable(&"it is damaged too"));
         }
-        let mut copy = peer.backend.snapshot().map_err(|error| unavailable(&error))?;
-        let has_barrier = self.barrier.is_some_and(|index| copy.position().index >= index);
+        let (position, bytes) = copy_database(&peer.backend).map_err(|error| unavailable(&error))?;
+        let has_barrier = self.barrier.is_some_and(|index| position.index >= index);
         if request.after_barrier && !has_barrier && !ctx.has(Bug::CopyWithoutBarrier) {
             self.wants_barrier.set(self.barrier.is_none());
             return Err(unavailable(&"it has not applied a barrier"));
         }
-        let mut bytes = Vec::new();
-        copy.read_to_end(&mut bytes).map_err(|error| unavailable(&error))?;
         write(&bytes).map_err(CopyError::Write)
     }
 }
@@ -153,7 +152,7 @@ impl Node {
         }
         let cause = match running.health.outvoted_by.clone() {
             Some(agreeing) => Cause::Hash { agreeing },
-            None if !running.backend.damage().is_empty() => Cause::Pages,
+            None if running.knows_damage() => Cause::Pages,
             None => {
                 running.health = Health::default();
                 return Ok(());

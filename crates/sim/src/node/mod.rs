@@ -151,8 +151,10 @@ pub(crate) struct Node {
     pub(crate) disk_fault: bool,
     /// Whether the fsyncs of the WAL have no effect.
     pub(crate) has_lying_wal: bool,
-    /// Whether the WAL may have lost acknowledged entries, and has not been replaced since.
-    pub(crate) may_lack_entries: bool,
+    /// Whether the WAL was damaged, and has not been replaced since.
+    pub(crate) has_damaged_wal: bool,
+    /// An earlier version of the database file, which damage may put back.
+    pub(crate) older_db: Option<Vec<u8>>,
     /// The number of successful starts.
     starts: u64,
     /// See [`health::Peers::barrier`].
@@ -217,6 +219,12 @@ impl Running {
         self.standing.applied.load(Acquire)
     }
 
+    /// Returns whether the member has found a damaged page. Background work that needs the page then fails without
+    /// stopping the member.
+    pub(crate) fn knows_damage(&self) -> bool {
+        !self.backend.damage().is_empty()
+    }
+
     /// Returns whether a commit of everything that has been applied would have to wait for the WAL.
     fn commit_would_wait(&self) -> bool {
         !self.backend.is_durable_in_wal(self.backend.consistent_position().index)
@@ -267,7 +275,8 @@ impl Node {
             wal_stalled_until: 0,
             disk_fault: false,
             has_lying_wal: false,
-            may_lack_entries: false,
+            has_damaged_wal: false,
+            older_db: None,
             starts: 0,
             barrier: None,
             running: None,
@@ -345,12 +354,13 @@ impl Node {
         if self.removed || self.running.is_some() {
             return;
         }
+        let survival = damage::interrupt_start(ctx, self);
         if let Err(reason) = self.try_start(ctx) {
             if !self.disk_fault && !self.is_victim(ctx) {
                 return ctx.fail(format!("{} cannot start: {reason}", self.name));
             }
             ctx.note("no start", &[self.slot as u64], || format!("{}: {reason}", self.name));
-            self.crash(ctx, Survival::Everything);
+            self.crash(ctx, survival);
             ctx.after(SECOND, Event::Start(self.slot));
         }
     }
@@ -379,13 +389,17 @@ impl Node {
         let no_wait = Arc::new(|| {});
         let parts = bootstrap::bootstrap_with(disk, &clock, settings, existing.as_ref(), no_wait);
         if peers.wants_barrier.get() {
+            if !self.has_damaged_wal {
+                ctx.fail(format!("{} wants to replace its WAL, which was never damaged", self.name));
+            }
             self.request_barrier(ctx);
         }
         self.count_repairs(ctx)?;
         let (parts, health) = (parts?, self.initial_health(ctx));
         if self.barrier.take().is_some() {
+            ctx.stats.wal_replacements += 1;
             ctx.oracle.forget_votes(parts.member_id.0, parts.member.term());
-            self.may_lack_entries = false;
+            self.has_damaged_wal = false;
         }
         self.starts += 1;
         let faults = parts.backend.check();
@@ -504,11 +518,10 @@ impl Node {
         ctx.note("crash", &[self.slot as u64], || format!("{} {survival:?}", self.name));
         self.applied_before = self.running.as_ref().map_or(0, |running| running.applied());
         self.exit_process(ctx);
-        let survival = match std::mem::take(&mut self.has_lying_wal) {
-            true => damage::survival_with_lying_wal(&self.disk, survival),
-            false => survival,
-        };
-        self.disk = self.disk.crash(survival);
+        let has_lied = std::mem::take(&mut self.has_lying_wal);
+        let loses_records = has_lied && damage::is_provable_loss(&self.disk, survival);
+        self.has_damaged_wal |= loses_records;
+        self.disk = self.disk.crash(if has_lied && !loses_records { Survival::Everything } else { survival });
         self.disk_fault = false;
         self.paused_until = 0;
     }
@@ -601,6 +614,9 @@ impl Node {
                 Ok(())
             }
             Action::Tick => {
+                if running.knows_damage() && !self.is_victim(ctx) {
+                    ctx.fail(format!("{} reports damage, but its files were never damaged", self.name));
+                }
                 running.ticks += 1;
                 running.member.set_database_bytes(running.backend.size_bytes());
                 self.after(ctx, TICK, Action::Tick);
@@ -641,7 +657,7 @@ impl Node {
                 running.watch_at = None;
                 let now = self.clock(ctx);
                 let step = running.worker.step(now);
-                if let Some(error) = step.error {
+                if let Some(error) = step.error.filter(|_| !running.knows_damage()) {
                     return Err(error.into());
                 }
                 if step.busy {
@@ -679,10 +695,10 @@ impl Node {
                 running.preparer.step()?;
                 Ok(())
             }
-            Action::Defragment => {
-                running.backend.defragment()?;
-                Ok(())
-            }
+            Action::Defragment => match running.backend.defragment() {
+                Err(error) if !running.knows_damage() => Err(error.into()),
+                _ => Ok(()),
+            },
             // `act` handles power cuts before it calls this function.
             Action::PowerCut(_) => Ok(()),
         }
@@ -821,9 +837,7 @@ impl Node {
                         running.member.handle(Input::ReadIndex(round))?;
                     }
                 }
-                Effect::Dropped(error @ consensus::StepError::LostEntries { .. })
-                    if self.may_lack_entries =>
-                {
+                Effect::Dropped(error @ consensus::StepError::LostEntries { .. }) if self.has_damaged_wal => {
                     Marker::LostEntries.save(&self.disk, Path::new(MEMBER_DIR))?;
                     return Err(error.into());
                 }
