@@ -198,6 +198,10 @@ async fn prepare(node: &Node, settings: &Arc<Options>, mut cause: Cause) -> Resu
         applied: node.backend().consistent_position(),
         peer_urls: sound.iter().flat_map(|member| member.peer_urls.clone()).collect(),
     };
+    // The repair reads the applied entries from the WAL, which may not have the last ones yet.
+    while !node.backend().is_durable_in_wal(need.applied.index) {
+        sleep(INTERVAL).await;
+    }
     // Corrected bits would not make a wrong hash right.
     let state = (need.cause == Cause::Pages).then(|| node.backend().committed_state());
     let work = move |repair: Repair<'_>| match (repair.prepare(&need), state) {
