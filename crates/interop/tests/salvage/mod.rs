@@ -111,6 +111,8 @@ fn a_member_that_cannot_start_names_salvage_which_recovers_every_write() -> anyh
     let expected = keys(&old)?;
     old.kill()?;
     std::fs::OpenOptions::new().write(true).open(db(&old))?.write_all_at(&[0; 5 * PAGE as usize], 0)?;
+    // Otherwise the member rebuilds its database from the WAL.
+    old.add_args(&["--self-repair=off"]);
     old.spawn()?;
     assert!(!old.wait_end(std::time::Duration::from_secs(60))?.success());
     assert!(old.log_tail().contains("etcdutl salvage"), "{}", old.log_tail());

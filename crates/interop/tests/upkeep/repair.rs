@@ -7,7 +7,8 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
-use interop::cluster::{Cluster, WAIT_TIMEOUT, ask, ctl, eventually, hash, status};
+use interop::cluster::{Cluster, WAIT_TIMEOUT, ask, eventually, hash, status};
+use interop::ctl::Ctl;
 use interop::http::request;
 use interop::member::{Member, remove_checksums};
 use interop::programs::{ours, subject, subject_as, yardstick};
@@ -305,16 +306,17 @@ fn a_single_member_repairs_its_wal_while_running_and_its_database_from_the_archi
     let archive = tempfile::tempdir()?;
     let url = format!("file://{}", archive.path().display());
     let mut member = Member::start(&with_scrub(), &["--backup-url", &url])?;
+    let etcdctl = Ctl { program: ours("etcdctl"), endpoint: member.client_url() };
     let mut written = Written::default();
     let mark = written.write(&member, 0)?;
-    ctl(&member).run(&["backup", "now"])?.success()?;
+    etcdctl.run(&["backup", "now"])?.success()?;
     flip(&last_segment(&member)?, &mark)?;
     eventually("the WAL is repaired", || {
         Ok(count_records(&member, "took a damaged file out of the WAL") == 1)
     })?;
 
     let mark = written.write(&member, 1)?;
-    ctl(&member).run(&["backup", "mark", "written"])?.success()?;
+    etcdctl.run(&["backup", "mark", "written"])?.success()?;
     let restore = ["backup", "restore", &url, "--to-mark=written", "--dry-run"];
     let etcdutl = Utl { program: ours("etcdutl") };
     eventually("the writes are uploaded", || Ok(etcdutl.run(member.dir(), &restore)?.code == 0))?;
