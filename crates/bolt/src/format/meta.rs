@@ -29,6 +29,8 @@ pub const VERSION: u32 = 2;
 pub const META_BYTES: usize = 64;
 /// The freelist page id that means that the freelist is not stored in the file.
 pub const FREELIST_NOT_PERSISTED: PageId = u64::MAX;
+/// No database reaches this many commits. The limit keeps later transaction ids from overflowing.
+const MAX_TXID: TxId = 10_u64.pow(18);
 
 /// The contents of a meta page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -102,6 +104,9 @@ impl Meta {
         let wrong = |field, value| Err(MetaError::Field { txid: self.txid, field, value });
         if !valid_page_size(self.page_size as usize) {
             return wrong("page size", u64::from(self.page_size));
+        }
+        if self.txid > MAX_TXID {
+            return wrong("transaction id", self.txid);
         }
         if self.high_water > (i64::MAX as u64) / u64::from(self.page_size) {
             return wrong("high-water mark", self.high_water);
