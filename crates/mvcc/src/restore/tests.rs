@@ -180,6 +180,10 @@ fn with_wrong_revision(
     let wanted = [&stored(main).encode()[..], &record(main)].concat();
     let offset = bytes.windows(wanted.len()).position(|window| window == wanted).unwrap();
     file.write_at(&RecordKey::put(wrong).encode(), offset as u64).unwrap();
+    // Remove the page checksums from both meta pages, as a write by etcd does. They would reveal the damage first.
+    for meta in [0, 4096] {
+        file.write_at(&[0; 28], meta + 80).unwrap();
+    }
     open(&disk).view()
 }
 
