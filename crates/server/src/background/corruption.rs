@@ -28,6 +28,14 @@ use types::{ClusterId, MemberId};
 use crate::log::{self, Field};
 use crate::node::{self, Node};
 
+/// Hashes the store for a comparison, and then releases the pages. Hashing reads every page, and the comparisons repeat.
+/// All pages would otherwise count as verified most of the time, and reads would not notice that one has changed.
+pub(crate) fn hash_and_release(store: &Store, revision: i64) -> Result<HashKv, ReadError> {
+    let hash = store.hash_kv(revision);
+    store.backend().release_resident();
+    hash
+}
+
 /// The result of asking one member for its hash.
 #[derive(Clone, Debug)]
 pub struct PeerHash {
@@ -356,7 +364,7 @@ fn agreed(hash: &HashKv, compared: usize, peers: usize) -> Agreement {
 /// The store cannot be read, or the member is stopping.
 pub async fn own_hash(node: &Node) -> Result<HashKv, node::Error> {
     let store: Arc<Store> = node.parts().store.clone();
-    let hashed = tokio::task::spawn_blocking(move || store.hash_kv(0)).await;
+    let hashed = tokio::task::spawn_blocking(move || hash_and_release(&store, 0)).await;
     match hashed {
         Ok(Ok(hash)) => Ok(hash),
         Ok(Err(error)) => Err(node::Error::Backend(error.to_string())),

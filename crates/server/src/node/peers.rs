@@ -28,7 +28,7 @@ use types::{ClusterId, LeaseId, MemberId, Version};
 
 use super::Node;
 use crate::background::space::Known;
-use crate::background::{consistency, health};
+use crate::background::{consistency, corruption, health};
 use crate::driver::apply_thread::ApplyWork;
 use crate::driver::{Common, Input};
 use crate::joining::restored::StartupGate;
@@ -294,7 +294,8 @@ impl Handler for PeerSide {
         let gone = Err(HashKvError::Other("etcdserver: server stopped".to_owned()));
         self.on_worker(gone, move |node| async move {
             let (store, started) = (node.parts().store.clone(), Instant::now());
-            let hashed = tokio::task::spawn_blocking(move || store.hash_kv(revision)).await;
+            let hashed =
+                tokio::task::spawn_blocking(move || corruption::hash_and_release(&store, revision)).await;
             consistency::suspend_checks(&node, started.elapsed());
             match hashed {
                 Ok(Ok(hash)) => Ok(HashKv {
