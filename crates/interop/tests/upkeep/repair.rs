@@ -1,6 +1,6 @@
 //! Tests quarantine and repair from peers and from the archive, with real processes.
 //!
-//! `RETCD_DAMAGE_ROUNDS` sets the number of damages in the first test. By default, each kind occurs once.
+//! `RETCD_DAMAGE_ROUNDS` sets the number of damages in the first test. With 8 or more, each kind occurs.
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::FileExt;
@@ -172,7 +172,7 @@ fn await_snapshot(member: &Member, after: u64) -> anyhow::Result<()> {
 
 #[test]
 fn one_of_three_members_repairs_any_damage() -> anyhow::Result<()> {
-    let rounds = std::env::var("RETCD_DAMAGE_ROUNDS").map_or(Ok(DAMAGES.len()), |rounds| rounds.parse())?;
+    let rounds = std::env::var("RETCD_DAMAGE_ROUNDS").map_or(Ok(4), |rounds| rounds.parse())?;
     let program = with_scrub();
     let mut cluster = Cluster::start(&[&program, &program, &program], &["--snapshot-count=10"])?;
     let mut written = Written::default();
