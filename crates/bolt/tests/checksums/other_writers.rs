@@ -38,7 +38,10 @@ fn version_1_is_still_verified() {
 
     let states = bolt::stored_states(&disk_with(&stored), path()).unwrap();
     assert_eq!(states.iter().map(ReadTx::txid).collect::<Vec<_>>(), [4, 3, 2]);
-    assert!(states.iter().all(|state| state.has_all_checksums() && state.verify_checksums().is_ok()));
+    assert!(states.iter().all(ReadTx::has_all_checksums));
+    // Only the older meta page lists the recovery point. The last commit gave it up and reused its pages.
+    let is_sound: Vec<bool> = states.iter().map(|state| state.verify_checksums().is_ok()).collect();
+    assert_eq!(is_sound, [true, true, false]);
 }
 
 #[test]
@@ -124,15 +127,4 @@ fn checksums_can_be_turned_off_to_read_a_damaged_file() {
     disk.flip_bit(path(), root * PAGE as u64 + 900, 0);
     assert!(Db::open(Arc::new(disk.clone()), path(), options()).is_err());
     assert_eq!(contents(&open(&disk, Checksums::Off).read()).unwrap(), expected);
-}
-// GENERATE
-#[test]
-fn generate() {
-    let disk = SimDisk::new();
-    let db = open(&disk, Checksums::On);
-    db.keep_recovery_points();
-    (0..3).for_each(|round| fill(&db, round).unwrap());
-    let mut bytes = vec![0; db.stats().size_bytes as usize];
-    disk.open(path(), OpenMode::Read).unwrap().read_at(&mut bytes, 0).unwrap();
-    std::fs::write("/tmp/pages-go/checksums-1.db", bytes).unwrap();
 }

@@ -4,8 +4,8 @@
 //! therefore gives exactly the data that the member had. A repair has two parts:
 //!
 //! 1. **Build a sound file** from the first source that works: the member's own files (`rebuild`), a peer's
-//!    database, or the backup archive (`copy`). A running member does this while it keeps voting ([`Repair::prepare`]),
-//!    and then restarts.
+//!    database, the backup archive (`copy`), or the damaged file with its flipped bits corrected (`correct`). A running
+//!    member does this while it keeps voting ([`Repair::prepare`]), and then restarts.
 //! 2. **Install it** (`install`). This happens only at startup, so no other code sees the data change.
 //!
 //! A member whose WAL is damaged may have forgotten votes and acknowledgements, so it must not take part in Raft. It
@@ -16,6 +16,7 @@
 //!   member counts as having voted.
 
 mod copy;
+mod correct;
 mod install;
 mod ledger;
 mod marker;
@@ -39,7 +40,7 @@ use crate::log;
 pub(crate) use copy::RemoteSources;
 pub use copy::{CopyError, CopyRequest, NoSources, Sources};
 pub(super) use install::finish_interrupted;
-use ledger::Ledger;
+pub use ledger::Ledger;
 pub use marker::Marker;
 use own_log::OwnLog;
 use rebuild::Rebuild;
@@ -151,11 +152,9 @@ impl Repair<'_> {
     /// # Errors
     /// No source can be used now. The member's files are unchanged.
     pub fn prepare(&self, need: &Need) -> Result<u64, Refusal> {
-        /// Separates this call from one that is still running from before a restart in the same process.
-        static NUMBER: AtomicU64 = AtomicU64::new(0);
         self.check_limit()?;
         let snap_dir = self.options.snap_dir();
-        let building = snap_dir.join(format!("{BUILDING_NAME}.{}", NUMBER.fetch_add(1, Ordering::Relaxed)));
+        let building = self.building_while_running();
         let rebuild = Rebuild::new(*self, need.ids, &building, need.applied);
         let from_peer = |sources: &[MemberId]| {
             let catch_up = |position: LogPosition| match position.index < need.applied.index {
@@ -177,6 +176,15 @@ impl Repair<'_> {
         let index = built.inspect_err(|_| self.discard(&building))?;
         install::rename(&**self.disk, &building, &snap_dir.join(PREPARED_NAME))?;
         Ok(index)
+    }
+
+    /// Like [`Repair::prepare`], for when that has found no source: corrects the flipped bits in `state`, which the
+    /// running member has committed.
+    pub(crate) fn prepare_corrected(&self, state: &StoredState, ids: wal::Metadata) -> Result<u64, Refusal> {
+        let building = self.building_while_running();
+        let position = self.correct(Some(state), ids, &building).inspect_err(|_| self.discard(&building))?;
+        install::rename(&**self.disk, &building, &self.prepared())?;
+        Ok(position.index)
     }
 
     /// Runs the repair that the previous run has asked for, if any.
@@ -253,7 +261,7 @@ impl Repair<'_> {
         let states = self.stored_states()?;
         let applied = states.iter().find_map(|state| state.position().ok()).unwrap_or_default();
         let log = OwnLog::read(&**self.disk, self.options)?;
-        let log = log.filter(|log| applied.index <= log.last_index() && marker != Some(Marker::LostEntries));
+        let log = log.filter(|log| !log.is_behind(&states) && marker != Some(Marker::LostEntries));
         let Some(log) = log else { return self.build_without_wal(&states) };
         let urls = self.peer_urls(log.ids.member, &states, Some(&log));
         let from_peer = |sources: &[MemberId]| {
@@ -270,13 +278,20 @@ impl Repair<'_> {
             return from_peer(&agreeing);
         }
         let built = self.rebuild(&log, &states, matches!(damage, bootstrap::Error::BackendBehind { .. }));
-        or_else(or_else(built, || from_peer(&[])), || {
+        let built = or_else(or_else(built, || from_peer(&[])), || {
             self.restore(
                 log.ids,
                 log.position_at(log.hard_state.commit.max(applied.index)),
                 &self.building(),
             )?;
             Ok(Built { source: "the backup archive and its own WAL".to_owned(), wal: WalChange::None })
+        });
+        or_else(built, || {
+            self.align(&log, self.correct(states.first(), log.ids, &self.building())?, u64::MAX)?;
+            Ok(Built {
+                source: "its own database, with flipped bits corrected".to_owned(),
+                wal: WalChange::None,
+            })
         })
     }
 
@@ -314,9 +329,8 @@ impl Repair<'_> {
     /// Takes the database that [`Repair::prepare`] has built, if the WAL continues it.
     fn adopt_prepared(&self) -> Result<Built, Refusal> {
         // If the old database is ahead of the WAL, it proves that the WAL has lost entries, so it must stay.
-        let applied =
-            self.stored_states()?.iter().find_map(|state| state.position().ok()).unwrap_or_default();
-        let log = OwnLog::read(&**self.disk, self.options)?.filter(|log| applied.index <= log.last_index());
+        let states = self.stored_states()?;
+        let log = OwnLog::read(&**self.disk, self.options)?.filter(|log| !log.is_behind(&states));
         let log = log.ok_or_else(|| Refusal::NoSource(vec![WAL_IS_DAMAGED.to_owned()]))?;
         install::rename(&**self.disk, &self.prepared(), &self.building())?;
         let position = self.verify(&self.building(), log.ids)?.position;
@@ -371,6 +385,12 @@ impl Repair<'_> {
         self.options.snap_dir().join(BUILDING_NAME)
     }
 
+    /// Each call returns another path, because a repair from before a restart in the same process may still be running.
+    fn building_while_running(&self) -> PathBuf {
+        static NUMBER: AtomicU64 = AtomicU64::new(0);
+        self.options.snap_dir().join(format!("{BUILDING_NAME}.{}", NUMBER.fetch_add(1, Ordering::Relaxed)))
+    }
+
     fn prepared(&self) -> PathBuf {
         self.options.snap_dir().join(PREPARED_NAME)
     }
@@ -403,7 +423,10 @@ fn request(ids: wal::Metadata, after_barrier: bool, sources: &[MemberId]) -> Cop
 }
 
 /// Tries `next` if `first` has found no source, and keeps the reasons of both.
-fn or_else<T>(first: Result<T, Refusal>, next: impl FnOnce() -> Result<T, Refusal>) -> Result<T, Refusal> {
+pub(crate) fn or_else<T>(
+    first: Result<T, Refusal>,
+    next: impl FnOnce() -> Result<T, Refusal>,
+) -> Result<T, Refusal> {
     let Err(Refusal::NoSource(reasons)) = first else { return first };
     match next() {
         Err(Refusal::NoSource(more)) => Err(Refusal::NoSource([reasons, more].concat())),
@@ -412,12 +435,15 @@ fn or_else<T>(first: Result<T, Refusal>, next: impl FnOnce() -> Result<T, Refusa
 }
 
 /// Locks the last segment, which excludes a running member and a second repair until the result is dropped.
+///
+/// The segment is also fsynced. A killed process may have left entries in the page cache only, and the new database must
+/// not contain an entry that a power failure can still remove from the WAL.
 fn lock_wal(disk: &dyn Disk, dir: &Path) -> Result<Arc<dyn File>, Refusal> {
     let last = wal::segments(disk, dir)?.pop().ok_or(wal::Error::NoSegments { dir: dir.to_owned() })?;
     let path = dir.join(last.file_name());
     let file = disk.open(&path, OpenMode::ReadWrite).map_err(failed("open", &path))?;
     match file.try_lock(LockKind::OfdExclusive).map_err(failed("lock", &path))? {
-        true => Ok(file),
+        true => file.sync_data().map(|()| file).map_err(failed("sync", &path)),
         false => Err(wal::Error::Locked { path }.into()),
     }
 }

@@ -231,6 +231,26 @@ fn damage_root(disk: &SimDisk) {
 }
 
 #[test]
+fn a_flipped_bit_in_an_old_page_is_corrected_although_the_wal_is_purged() {
+    let mut member = Member::start(&SimDisk::new()).unwrap();
+    let put = pb::PutRequest { key: "old".into(), value: vec![b'#'; 3000].into(), ..Default::default() };
+    member.work(1);
+    member.request(pb::InternalRaftRequest { put: Some(put), ..Default::default() });
+    member.work(130);
+    member.purge(1);
+    let (data, disk) = (member.data(), member.disk.crash(Survival::Everything));
+    let bytes = read(&disk, db());
+    let is_start = |at: &usize| bytes[*at] != b'#' && bytes[at + 1..].starts_with(&[b'#'; 3000]);
+    let places: Vec<usize> = (0..bytes.len() - 1).filter(is_start).collect();
+    places.iter().for_each(|at| disk.flip_bit(db(), *at as u64 + 9, 0));
+    let worse = disk.crash(Survival::Everything);
+    assert_eq!((Member::start(&disk).unwrap().data(), repairs(&disk)), (data, 1));
+
+    places.iter().for_each(|at| worse.flip_bit(db(), *at as u64 + 10, 0));
+    assert!(Member::start(&worse).is_err_and(|error| is_repairable(&error)));
+}
+
+#[test]
 fn a_power_loss_during_a_repair_loses_nothing() {
     let used = used(true);
     damage_root(&used.disk);
@@ -280,6 +300,22 @@ fn nothing_is_repaired_from_a_wal_that_ends_too_early() {
     }
     replace_db(&disk, &newer_db);
     assert!(Member::start(&disk).is_err_and(|error| is_repairable(&error)));
+    assert_eq!(repairs(&disk), 0);
+}
+
+/// The WAL is long enough, but has lost the records with which a new leader overwrote its uncommitted entries.
+#[test]
+fn a_member_does_not_start_on_entries_that_were_overwritten() {
+    let mut member = Member::start(&SimDisk::new()).unwrap();
+    member.work(2);
+    let index = member.parts.wal.last_index() + 1;
+    let outdated = [index, index + 1].map(|index| Entry { index, term: 2, ..Entry::default() });
+    member.parts.wal.append(&wal::Batch { entries: &outdated, hard_state: None }).unwrap();
+    member.parts.wal.sync().unwrap();
+    member.apply(&Entry { index, term: 3, ..Entry::default() });
+    member.parts.backend.commit().unwrap();
+    let disk = member.disk.crash(Survival::Everything);
+    assert!(matches!(Member::start(&disk), Err(bootstrap::Error::LogBehind { .. })));
     assert_eq!(repairs(&disk), 0);
 }
 
