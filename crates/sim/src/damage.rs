@@ -31,8 +31,9 @@ const DB: &str = "data/member/snap/db";
 const WAL_DIR: &str = "data/member/wal";
 pub(crate) const MEMBER_DIR: &str = "data/member";
 const PAGE_BYTES: u64 = 4096;
-/// The first and the last byte of the fields of a meta page, which its own checksum covers.
-const META_FIELDS: (u64, u64) = (16, 79);
+/// The first and the last byte of the meta fields after the format version. A file whose only remaining meta page has
+/// another version is deliberately not repaired.
+const META_FIELDS: (u64, u64) = (24, 79);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Kind {
@@ -40,7 +41,7 @@ enum Kind {
     ZeroPage,
     /// One write of a commit is lost.
     LostWrite,
-    /// One write of a commit lands on another page.
+    /// One page of a commit lands on another page.
     MisplacedWrite,
     /// Fsyncs of the database have no effect until the next power cut.
     LyingDbSync,
@@ -119,9 +120,9 @@ pub(crate) fn inject(ctx: &mut Context, nodes: &mut [Node]) {
     }
     ctx.note("damage", &[kind as u64, slot as u64], || format!("{kind:?} (n{slot})"));
     ctx.stats.damages += 1;
-    let has_true_values = node.running.as_ref().is_some_and(|running| running.health.outvoted_by.is_none());
-    if has_true_values && node.older_db.is_none() {
-        node.older_db = read(&node.disk, Path::new(DB)).ok();
+    let with_true_values = node.running.as_ref().filter(|running| running.health.outvoted_by.is_none());
+    if let (Some(running), None) = (with_true_values, &node.older_db) {
+        node.older_db = read(&node.disk, Path::new(DB), running.backend.size_bytes()).ok();
     }
     match kind {
         Kind::FlipBit | Kind::ZeroPage | Kind::LostWrite | Kind::MisplacedWrite => {
@@ -165,9 +166,10 @@ pub(crate) fn interrupt_start(ctx: &mut Context, node: &mut Node) -> Survival {
     Survival::Random(ctx.damage.next_u64())
 }
 
-fn read(disk: &SimDisk, path: &Path) -> std::io::Result<Vec<u8>> {
+/// Returns up to `max_bytes` from the start of a file.
+fn read(disk: &SimDisk, path: &Path, max_bytes: u64) -> std::io::Result<Vec<u8>> {
     let file = disk.open(path, OpenMode::Read)?;
-    let mut bytes = vec![0; file.len()? as usize];
+    let mut bytes = vec![0; file.len()?.min(max_bytes) as usize];
     file.read_at(&mut bytes, 0)?;
     Ok(bytes)
 }
@@ -191,11 +193,34 @@ fn damage_page(
         Kind::FlipBit => disk.flip_bit(path, page + random.below(PAGE_BYTES), random.below(8) as u8),
         Kind::ZeroPage => disk.overwrite(path, page, &[0; PAGE_BYTES as usize]),
         _ if backend.pending() == 0 || !backend.is_durable_in_wal(backend.consistent_position().index) => {}
-        _ => {
-            let fault = if kind == Kind::LostWrite { WriteFault::Lost } else { WriteFault::Misplaced(page) };
-            disk.corrupt_write(path, random.below(2), fault);
+        Kind::LostWrite => {
+            disk.corrupt_write(path, random.below(2), WriteFault::Lost);
             backend.commit()?;
         }
+        _ => misplace_page(disk, backend, page, random)?,
+    }
+    Ok(())
+}
+
+/// Commits, and moves one of the pages that were written to the offset `to`. This happens after the commit, because a real
+/// commit reads the page cache, in which a write that the disk misplaces changes nothing.
+fn misplace_page(
+    disk: &SimDisk,
+    backend: &backend::Backend,
+    to: u64,
+    random: &mut SeededRandom,
+) -> Result<(), StopReason> {
+    let (path, page_bytes) = (Path::new(DB), PAGE_BYTES as usize);
+    let mut before = read(disk, path, backend.size_bytes())?;
+    backend.commit()?;
+    let after = read(disk, path, backend.size_bytes())?;
+    before.resize(after.len(), 0);
+    let pages = (0..).step_by(page_bytes).zip(before.chunks(page_bytes).zip(after.chunks(page_bytes)));
+    let written: Vec<(u64, _)> = pages.filter(|(_, (old, new))| old != new).collect();
+    if !written.is_empty() && to + PAGE_BYTES <= after.len() as u64 {
+        let (from, (old, new)) = random.pick(&written);
+        disk.overwrite(path, from, old);
+        disk.overwrite(path, to, new);
     }
     Ok(())
 }
@@ -265,7 +290,9 @@ fn damage_wal(
     let name = if kind == Kind::CutWal { segments[segments.len() - 1] } else { random.pick(&segments) };
     let path = dir.join(name.file_name());
     let end =
-        read(disk, &path)?.iter().rposition(|byte| *byte != 0).ok_or("the segment is empty")? as u64 + 1;
+        read(disk, &path, u64::MAX)?.iter().rposition(|byte| *byte != 0).ok_or("the segment is empty")?
+            as u64
+            + 1;
     if kind == Kind::CutWal {
         let length = random.between(1, end.min(2000));
         disk.overwrite(&path, end - length, &vec![0; length as usize]);

@@ -265,3 +265,30 @@ fn change_leader(ctx: &mut Context, nodes: &mut [Node], victim: usize) {
     }
     nodes[victim].after(ctx, 0, Action::Inputs(vec![Input::Campaign]));
 }
+
+#[cfg(test)]
+mod tests {
+    use types::LogPosition;
+
+    use super::*;
+    use crate::node::{name, url};
+    use crate::run::Options;
+    use crate::trace::Trace;
+
+    /// Such a member stops at its next commit, as it must. After the faults have ended, that would be a finding.
+    #[test]
+    fn a_member_whose_database_has_failed_is_restarted_when_the_faults_end() {
+        server::log::set_level(server::log::Level::Fatal);
+        let mut ctx = Context::new(0, Trace::new(false, 0), Options::default());
+        let mut nodes = [Node::new(0, format!("{}={}", name(0), url(0)), ctx.profile.release)];
+        nodes[0].start(&mut ctx);
+        disk_fault(&mut ctx, &mut nodes[0], Fault::OneError, 1);
+        let backend = &nodes[0].running.as_ref().unwrap().backend;
+        let applied = Some(LogPosition { index: 1, term: 1 });
+        backend.append(backend::WriteSet { applied, ..backend::WriteSet::default() });
+        assert!(backend.commit().is_err() && backend.has_failed());
+        clear_all(&mut ctx, &mut nodes);
+        assert!(nodes[0].running.is_none());
+        assert!(std::iter::from_fn(|| ctx.next()).any(|event| matches!(event, Event::Start(0))));
+    }
+}

@@ -69,7 +69,14 @@ impl Watcher {
         if asks || !taken.is_empty() {
             nodes[connection.slot].wake_watch_hub(ctx);
         }
+        let is_damaged =
+            nodes[connection.slot].running.as_ref().is_some_and(|running| running.knows_damage());
         for response in taken {
+            // A damaged member cancels a watch whose history it cannot read. Another member must still have the events.
+            if is_damaged && matches!(response, Outgoing::Compacted { .. }) {
+                self.connection = None;
+                return;
+            }
             let result = self.check(ctx, response);
             ctx.check(result.map_err(|finding| format!("watcher {}: {finding}", self.number)));
         }

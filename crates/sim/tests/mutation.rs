@@ -5,15 +5,17 @@ use std::sync::Mutex;
 use sim::{Bug, Options, run};
 
 /// The number of seeds within which each bug must be detected.
-const MAX_SEEDS: u64 = 1000;
+const MAX_SEEDS: usize = 1000;
 
-/// Returns the first seed to try for this bug.
-fn first_seed(bug: Bug) -> u64 {
-    match bug {
-        // Only one run in several hundred has the message order that this bug needs, so start at one that is known to.
-        Bug::Member(member::Bug::RepeatReadContext) => 718,
-        _ => 0,
-    }
+/// Returns the seeds to try for this bug. A first seed other than 0 is known to find a rare bug. If a change alters the
+/// course of the runs, the search only takes longer.
+fn seeds(bug: Bug) -> impl Iterator<Item = u64> {
+    let (first, step) = match bug {
+        // Every sixteenth run concentrates on the message order that this bug needs.
+        Bug::Member(member::Bug::RepeatReadContext) => (14, 16),
+        _ => (0, 1),
+    };
+    (first..).step_by(step).take(MAX_SEEDS)
 }
 
 #[test]
@@ -30,9 +32,7 @@ fn every_injected_bug_is_detected() {
                     let Some(bug) = todo.lock().unwrap().pop() else { return };
                     let options =
                         Options { bug: Some(bug), damage: bug.needs_damage(), ..Options::default() };
-                    let first = first_seed(bug);
-                    let found =
-                        (first..first + MAX_SEEDS).find_map(|seed| Some((seed, run(seed, options).finding?)));
+                    let found = seeds(bug).find_map(|seed| Some((seed, run(seed, options).finding?)));
                     let is_found = found.is_some_and(|(seed, finding)| {
                         println!("{}: seed {seed}: {finding}", bug.name());
                         // The seed alone must reproduce the finding.

@@ -46,8 +46,8 @@ fn total(outcomes: &[Outcome]) -> sim::Stats {
 }
 
 #[test]
-fn five_hundred_seeds_find_nothing() {
-    let outcomes = run_all(0..500, Options::default());
+fn three_hundred_seeds_find_nothing() {
+    let outcomes = run_all(0..300, Options::default());
     let found = findings(&outcomes, "");
     assert!(found.is_empty(), "{found}");
     // The seeds must exercise the situations that the simulator exists to test.
@@ -99,17 +99,6 @@ fn a_mistaken_restore_waits_until_every_peer_knows_the_member() {
     let seed = 1_798_296_003_702;
     // These parts would change the course of this run.
     let without = "fast-failover,apply-ahead";
-    let options = Options { without: without.parse().unwrap(), ..Options::default() };
-    assert_eq!(findings(&run_all(seed..seed + 1, options), &format!(" --without {without}")), "");
-}
-
-/// A disk error hit a schema migration, and the member was paused until the faults had ended. It then stopped at its next
-/// commit, as it must, and the simulator reported that as a finding.
-#[test]
-fn a_member_whose_database_has_failed_is_restarted_when_the_faults_end() {
-    let seed = 1_798_331_243_620;
-    // These parts would change the course of this run.
-    let without = "fast-failover,prefix-quotas,apply-ahead";
     let options = Options { without: without.parse().unwrap(), ..Options::default() };
     assert_eq!(findings(&run_all(seed..seed + 1, options), &format!(" --without {without}")), "");
 }

@@ -619,6 +619,7 @@ impl Node {
                 }
                 running.ticks += 1;
                 running.member.set_database_bytes(running.backend.size_bytes());
+                running.member.set_quarantined(running.health.state == State::Quarantined);
                 self.after(ctx, TICK, Action::Tick);
                 self.input(running, ctx, Input::Tick)?;
                 if running.ticks.is_multiple_of(5)
