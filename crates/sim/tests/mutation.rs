@@ -13,6 +13,8 @@ fn seeds(bug: Bug) -> impl Iterator<Item = u64> {
     let (first, step) = match bug {
         // Every sixteenth run concentrates on the message order that this bug needs.
         Bug::Member(member::Bug::RepeatReadContext) => (14, 16),
+        Bug::ForgetVote => (49, 1),
+        Bug::CopyFromQuarantinedPeer => (115, 1),
         _ => (0, 1),
     };
     (first..).step_by(step).take(MAX_SEEDS)

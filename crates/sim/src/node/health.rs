@@ -66,9 +66,11 @@ impl Sources for Peers<'_> {
         }
         let (position, bytes) = copy_database(&peer.backend).map_err(|error| unavailable(&error))?;
         let has_barrier = self.barrier.is_some_and(|index| position.index >= index);
-        if request.after_barrier && !has_barrier && !ctx.has(Bug::CopyWithoutBarrier) {
+        if request.after_barrier && !has_barrier {
             self.wants_barrier.set(self.barrier.is_none());
-            return Err(unavailable(&"it has not applied a barrier"));
+            if !ctx.has(Bug::CopyWithoutBarrier) {
+                return Err(unavailable(&"it has not applied a barrier"));
+            }
         }
         write(&bytes).map_err(CopyError::Write)
     }

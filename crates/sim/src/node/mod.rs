@@ -392,7 +392,10 @@ impl Node {
             if !self.has_damaged_wal {
                 ctx.fail(format!("{} wants to replace its WAL, which was never damaged", self.name));
             }
-            self.request_barrier(ctx);
+            match ctx.has(Bug::CopyWithoutBarrier) {
+                true => self.barrier = Some(0),
+                false => self.request_barrier(ctx),
+            }
         }
         self.count_repairs(ctx)?;
         let (parts, health) = (parts?, self.initial_health(ctx));
