@@ -392,7 +392,10 @@ impl Node {
             if !self.has_damaged_wal {
                 ctx.fail(format!("{} wants to replace its WAL, which was never damaged", self.name));
             }
-            self.request_barrier(ctx);
+            match ctx.has(Bug::CopyWithoutBarrier) {
+                true => self.barrier = Some(0),
+                false => self.request_barrier(ctx),
+            }
         }
         self.count_repairs(ctx)?;
         let (parts, health) = (parts?, self.initial_health(ctx));
@@ -619,6 +622,7 @@ impl Node {
                 }
                 running.ticks += 1;
                 running.member.set_database_bytes(running.backend.size_bytes());
+                running.member.set_quarantined(running.health.state == State::Quarantined);
                 self.after(ctx, TICK, Action::Tick);
                 self.input(running, ctx, Input::Tick)?;
                 if running.ticks.is_multiple_of(5)
