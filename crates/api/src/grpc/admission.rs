@@ -28,10 +28,13 @@ pub(super) async fn read(
     // A compressed message can be much larger than its prefix has announced.
     let len = message.as_ref()?.as_ref().map_or(0, Bytes::len);
     if len > announced.max(SMALL_REQUEST_BYTES) {
-        *permit = None;
-        match budget.admit_received(len) {
-            Ok(larger) => *permit = Some(larger),
-            Err(status) => return Some(Err(status)),
+        match permit {
+            // The request has waited for its turn, which it would lose if it returned the permit.
+            Some(permit) => permit.resize(len),
+            None => match budget.admit_received(len) {
+                Ok(admitted) => *permit = Some(admitted),
+                Err(status) => return Some(Err(status)),
+            },
         }
     }
     message

@@ -11,8 +11,9 @@
 //! A follower does neither unless it is writing or applying entries. Uncommitted entries may need further entries before
 //! they can be committed, so refusing those would be a deadlock. Heartbeats, votes, reads and small writes always pass.
 //!
-//! Large writes are also refused while a defragmentation keeps many writes from being committed. Otherwise the apply
-//! thread would soon have to wait for its end, and so would lease renewals.
+//! Large writes of the member's own clients are also refused while a defragmentation keeps many writes from being
+//! committed. Otherwise the apply thread would soon have to wait for its end, and so would lease renewals. Forwarded
+//! writes still pass, because the other members can apply and answer them.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
@@ -64,9 +65,13 @@ impl Backlog {
         self.unapplied_bytes.load(Relaxed) > self.full_bytes
     }
 
-    /// Returns whether a write of `bytes` may be proposed, and counts it if not.
+    /// Returns whether a client's write of `bytes` may be proposed, and counts it if not.
     pub(crate) fn admits_write(&self, bytes: usize) -> bool {
-        let is_refused = bytes > SMALL_REQUEST_BYTES && (self.is_full() || self.backend.is_held_up());
+        self.admits(bytes, || self.is_full() || self.backend.is_held_up())
+    }
+
+    fn admits(&self, bytes: usize, is_overloaded: impl FnOnce() -> bool) -> bool {
+        let is_refused = bytes > SMALL_REQUEST_BYTES && is_overloaded();
         if is_refused {
             self.refused.fetch_add(1, Relaxed);
         }
@@ -80,7 +85,8 @@ impl Backlog {
             MessageType::MsgApp => !(self.is_full() && self.has_local_work.load(Relaxed)),
             MessageType::MsgProp => {
                 message.entries.retain(|entry| {
-                    entry.r#type() != EntryType::EntryNormal || self.admits_write(entry.data().len())
+                    entry.r#type() != EntryType::EntryNormal
+                        || self.admits(entry.data().len(), || self.is_full())
                 });
                 !message.entries.is_empty()
             }
