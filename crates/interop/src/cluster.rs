@@ -131,12 +131,18 @@ impl Cluster {
 
     /// Transfers leadership to member `to`.
     pub fn move_leader(&self, to: usize) -> anyhow::Result<()> {
+        self.request_transfer(to)?;
+        eventually("leadership is transferred", || Ok(self.leader()? == to))
+    }
+
+    /// Asks the leader to transfer leadership to member `to`. Does not check that `to` stays the leader.
+    pub fn request_transfer(&self, to: usize) -> anyhow::Result<()> {
         let id = status(&self.members[to])?.header.context("the status has no header")?.member_id;
         let from = self.leader()?;
         if from != to {
             ctl(&self.members[from]).run(&["move-leader", &format!("{id:x}")])?.success()?;
         }
-        eventually("leadership is transferred", || Ok(self.leader()? == to))
+        Ok(())
     }
 
     /// Returns the `--initial-cluster` value for all members added so far.

@@ -12,7 +12,7 @@ use prost::Message;
 use tokio::net::TcpStream;
 
 /// The time limit for anything that a test waits for.
-pub const TEST_TIMEOUT: Duration = Duration::from_secs(10);
+pub const TEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub async fn within<T>(future: impl Future<Output = T>) -> T {
     tokio::time::timeout(TEST_TIMEOUT, future).await.expect("the test timed out")

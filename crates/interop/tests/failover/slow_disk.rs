@@ -35,7 +35,9 @@ fn delay_file(member: &Member) -> PathBuf {
 
 /// Makes `leader` the leader, and then stalls the first member's WAL.
 fn stall(cluster: &Cluster, leader: usize) -> anyhow::Result<()> {
-    eventually("leadership is transferred", || Ok(cluster.move_leader(leader).is_ok()))?;
+    eventually("leadership is transferred", || {
+        Ok(cluster.request_transfer(leader).is_ok() && cluster.leader()? == leader)
+    })?;
     let member = &cluster.members[STALLED];
     // Hashing commits the database, which waits for the WAL.
     write(member, "before", "value")?;
@@ -183,7 +185,8 @@ fn leadership_moves_to_a_member_with_a_higher_priority() -> anyhow::Result<()> {
         program
     };
     let cluster = start(&[&with_priority(0), &with_priority(0), &yardstick()], &[])?;
-    eventually("leadership is transferred", || Ok(cluster.move_leader(0).is_ok()))?;
+    eventually("leadership is transferred", || Ok(cluster.request_transfer(0).is_ok()))?;
     eventually("the etcd member leads", || Ok(cluster.leader()? == 2))?;
-    cluster.put_and_get_anywhere("led by etcd")
+    write(&cluster.members[0], "led by etcd", "value")?;
+    cluster.members.iter().try_for_each(|member| read(member, "led by etcd"))
 }
