@@ -210,6 +210,7 @@ fn two_destroyed_databases_are_replaced_without_a_leader() -> anyhow::Result<()>
         // After this repair, the member's WAL no longer starts at the first entry.
         let mark = written.write(&cluster.members[2], number)?;
         cluster.settle()?;
+        commit(&cluster.members[number])?;
         inject(&mut cluster.members[number], Damage::FlipWal, &mark, &[])?;
         written.await_repair(&mut cluster.members[number], 1)?;
     }
@@ -259,24 +260,26 @@ fn a_member_with_a_wrong_hash_is_quarantined_until_it_has_a_source() -> anyhow::
     let mut written = Written::default();
     let mark = written.write(&cluster.members[1], 0)?;
     cluster.settle()?;
+    let header = status(&cluster.members[1])?.header.context("a header")?;
+    let (cluster_id, from) = (format!("{:x}", header.cluster_id), format!("{:x}", header.member_id));
+    let headers = [("X-Etcd-Cluster-ID", &*cluster_id), ("X-Server-From", &*from)];
     let victim = &mut cluster.members[0];
+    let marker = victim.data_dir().join("member/quarantine");
+    ensure!(request(&victim.peer_authority(), "POST", "/retcd/database", &headers[..1], "")?.status == 403);
+    eventually("a copy is refused in the name of a member that needs none", || {
+        Ok(request(&victim.peer_authority(), "POST", "/retcd/database", &headers, "")?.status == 403)
+    })?;
     victim.stop()?;
     flip(&database(victim), &mark)?;
     let mut bytes = std::fs::read(database(victim))?;
     remove_checksums(&mut bytes);
     std::fs::write(database(victim), bytes)?;
     victim.run()?;
-    cluster.move_leader(0)?;
+    // The periodic comparison may quarantine the member first.
+    eventually("the member leads", || Ok(marker.exists() || cluster.request_transfer(0).is_ok()))?;
 
     // Ask for a comparison as a peer would, instead of waiting for the periodic one.
     let [victim, other, _] = &mut cluster.members[..] else { unreachable!() };
-    let header = status(other)?.header.context("a header")?;
-    let (cluster_id, from) = (format!("{:x}", header.cluster_id), format!("{:x}", header.member_id));
-    let headers = [("X-Etcd-Cluster-ID", &*cluster_id), ("X-Server-From", &*from)];
-    ensure!(request(&victim.peer_authority(), "POST", "/retcd/database", &headers[..1], "")?.status == 403);
-    let refused = request(&victim.peer_authority(), "POST", "/retcd/database", &headers, "")?;
-    ensure!(refused.status == 403, "a copy was sent in the name of a member that needs none");
-    let marker = victim.data_dir().join("member/quarantine");
     eventually("the member is quarantined", || {
         request(&victim.peer_authority(), "POST", "/retcd/compare", &headers, "")?;
         Ok(marker.exists())

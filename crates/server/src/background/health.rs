@@ -30,6 +30,8 @@ use crate::start::repair::{Marker, Need, RemoteSources, Repair, or_else};
 const INTERVAL: Duration = Duration::from_millis(500);
 /// The pause after a failed repair doubles from the first value to the second.
 const RETRY_DELAYS: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(300));
+/// A member with peers corrects flipped bits only after this many attempts, because a peer's copy is exact.
+const ATTEMPTS_BEFORE_CORRECTING: u32 = 3;
 /// The free disk space that preparing a database must leave for the running member.
 const MIN_FREE_BYTES: u64 = 256 << 20;
 /// How long a member that has asked for a copy gets to report that it needs none.
@@ -167,7 +169,7 @@ async fn repair_database(node: &Node, settings: &Arc<Options>) {
         // A peer sends its database only once this member reports damage.
         let is_due = retry.is_due() && node.progress().health.is_damaged();
         let Some(cause) = cause(node).filter(|_| is_due) else { continue };
-        match prepare(node, settings, cause).await {
+        match prepare(node, settings, cause, retry.failures).await {
             Ok(index) => {
                 // The next start accepts the new database only if the WAL has its last entry.
                 while node.wait_applied(index).await.is_err() {
@@ -181,8 +183,14 @@ async fn repair_database(node: &Node, settings: &Arc<Options>) {
     }
 }
 
-async fn prepare(node: &Node, settings: &Arc<Options>, mut cause: Cause) -> Result<u64, String> {
+async fn prepare(
+    node: &Node,
+    settings: &Arc<Options>,
+    mut cause: Cause,
+    failures: u32,
+) -> Result<u64, String> {
     check_free_space(node)?;
+    check_free_memory(node, settings).await?;
     let (cluster, peers) = (node.shared().cluster(), ask_peers(node).await);
     if let Cause::Hash { agreeing } = &mut cause {
         // If all members of that quorum have been replaced since, any sound member is a source.
@@ -203,10 +211,19 @@ async fn prepare(node: &Node, settings: &Arc<Options>, mut cause: Cause) -> Resu
         sleep(INTERVAL).await;
     }
     // Corrected bits would not make a wrong hash right.
-    let state = (need.cause == Cause::Pages).then(|| node.backend().committed_state());
-    let work = move |repair: Repair<'_>| match (repair.prepare(&need), state) {
-        (prepared, Some(state)) => or_else(prepared, || repair.prepare_corrected(&state, need.ids)),
-        (prepared, None) => prepared,
+    let may_correct = need.cause == Cause::Pages
+        && (cluster.members().count() == 1 || failures >= ATTEMPTS_BEFORE_CORRECTING);
+    let state = may_correct.then(|| node.backend().committed_state());
+    let still_serves = !node.progress().health.is_quarantined();
+    let work = move |repair: Repair<'_>| {
+        // Such a member has no sound quorum that could repair its WAL, so it would not come back from the restart.
+        if still_serves {
+            repair.check_wal()?;
+        }
+        match (repair.prepare(&need), state) {
+            (prepared, Some(state)) => or_else(prepared, || repair.prepare_corrected(&state, need.ids)),
+            (prepared, None) => prepared,
+        }
     };
     with_repair(node, settings, move |repair| work(repair).map_err(|refusal| refusal.to_string())).await
 }
@@ -219,6 +236,21 @@ fn check_free_space(node: &Node) -> Result<(), String> {
             Err(format!("the repair needs {} of free disk space", gotext::size(needed)))
         }
         _ => Ok(()),
+    }
+}
+
+/// A repair builds a second key index, which must not get the member killed.
+async fn check_free_memory(node: &Node, settings: &Options) -> Result<(), String> {
+    let Some(shares) = settings.memory else { return Ok(()) };
+    let store = node.parts().store.clone();
+    let measured = tokio::task::spawn_blocking(move || store.index_memory() as u64).await;
+    match measured.map_err(|error| error.to_string())? > shares.index_warning_bytes() / 2 {
+        true => Err(
+            "a second key index does not fit into the memory limit. Restart the member, which then repairs \
+                     itself with only one"
+                .to_owned(),
+        ),
+        false => Ok(()),
     }
 }
 
@@ -301,6 +333,7 @@ async fn with_repair<T: Send + 'static>(
 struct Retry {
     /// The time of the next attempt, and the pause before it.
     next: Option<(Instant, Duration)>,
+    failures: u32,
 }
 
 impl Retry {
@@ -311,6 +344,7 @@ impl Retry {
     fn failed(&mut self, message: &str, reason: String) {
         let delay = self.next.map_or(RETRY_DELAYS.0, |(_, delay)| (2 * delay).min(RETRY_DELAYS.1));
         self.next = Some((Instant::now() + delay, delay));
+        self.failures = self.failures.saturating_add(1);
         log::error(message, &[("reason", reason.into()), ("retry-interval", delay.into())]);
     }
 }

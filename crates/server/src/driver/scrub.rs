@@ -61,6 +61,8 @@ pub(crate) fn start(
             pause = if work.step() { STEP_INTERVAL } else { IDLE_INTERVAL };
             work.log_damage();
         }
+        // A repair may stop the member before the loop has seen the damage.
+        work.log_damage();
     };
     threads.start("scrub", run, || {})
 }

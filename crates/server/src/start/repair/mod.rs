@@ -71,6 +71,12 @@ pub enum Refusal {
     /// A database does not belong to the WAL.
     #[error("the database and the WAL differ at index {0}, so they do not belong together. Check --wal-dir")]
     OtherHistory(u64),
+    /// The user has probably put an older database in place, which a repair would undo.
+    #[error(
+        "the database is older than the WAL, and --force-new-cluster is set. To go back to that database, use etcdutl \
+         snapshot restore. To get the current data back, start without the flag"
+    )]
+    ForcedOnOlderDatabase,
     /// The WAL cannot be used.
     #[error(transparent)]
     Wal(#[from] wal::Error),
@@ -187,6 +193,13 @@ impl Repair<'_> {
         Ok(position.index)
     }
 
+    /// Fails if the WAL is damaged, because a start would then reject a prepared database. A record that is being written
+    /// can look like damage, so a running member must try again.
+    pub(crate) fn check_wal(&self) -> Result<(), Refusal> {
+        let log = OwnLog::read(&**self.disk, self.options)?;
+        log.map(drop).ok_or_else(|| Refusal::NoSource(vec![WAL_IS_DAMAGED.to_owned()]))
+    }
+
     /// Runs the repair that the previous run has asked for, if any.
     ///
     /// # Errors
@@ -197,9 +210,13 @@ impl Repair<'_> {
         if marker.is_none() && !disk.exists(&prepared).unwrap_or(false) {
             return Ok(());
         }
-        if !self.integrity.self_repair || self.options.force_new_cluster {
-            log::warn!("ignoring the damage that this member recorded earlier, because of --self-repair=off or \
-                        --force-new-cluster", "path" => Marker::path(&member_dir).display().to_string());
+        let is_overridden = !self.integrity.self_repair || self.options.force_new_cluster;
+        if is_overridden || self.has_other_data(marker.as_ref()) {
+            let reason = match is_overridden {
+                true => "--self-repair=off or --force-new-cluster is set",
+                false => "its data was deleted or restored since",
+            };
+            log::warn!("ignoring the damage that this member recorded earlier", "reason" => reason, "path" => Marker::path(&member_dir).display().to_string());
             self.discard(&prepared);
             let source = Marker::remove(disk, &member_dir).err();
             let path = Marker::path(&member_dir);
@@ -217,6 +234,20 @@ impl Repair<'_> {
             self.discard(&prepared);
         }
         Ok(())
+    }
+
+    /// Returns whether the user has deleted the database and the WAL that `marker` is about, or replaced them by a
+    /// restore.
+    fn has_other_data(&self, marker: Option<&Marker>) -> bool {
+        let disk = &**self.disk;
+        if wal::exists(disk, &self.options.wal_dir()).is_ok_and(|exists| !exists) {
+            return disk.exists(&self.options.snap_dir().join("db")).is_ok_and(|exists| !exists);
+        }
+        // Only a restore writes a snapshot of term 1, and the first election ends that term. A WAL that has lost entries
+        // can look the same, so that marker stays.
+        let is_restored = |log: OwnLog| log.snapshot.position.term == 1 && log.hard_state.term <= 1;
+        matches!(marker, Some(Marker::WrongHash(_)))
+            && OwnLog::read(disk, self.options).is_ok_and(|log| log.is_some_and(is_restored))
     }
 
     /// Tries a repair after a start has failed with `damage`, and logs the outcome. Returns whether it succeeded.
@@ -258,6 +289,10 @@ impl Repair<'_> {
 
     /// Chooses the sources that the damage allows, and tries them in order.
     fn build(&self, damage: &bootstrap::Error, marker: Option<Marker>) -> Result<Built, Refusal> {
+        let is_outdated = matches!(damage, bootstrap::Error::BackendBehind { .. });
+        if is_outdated && self.options.force_new_cluster {
+            return Err(Refusal::ForcedOnOlderDatabase);
+        }
         let states = self.stored_states()?;
         let applied = states.iter().find_map(|state| state.position().ok()).unwrap_or_default();
         let log = OwnLog::read(&**self.disk, self.options)?;
@@ -277,7 +312,7 @@ impl Repair<'_> {
         if let Some(Marker::WrongHash(agreeing)) = marker {
             return from_peer(&agreeing);
         }
-        let built = self.rebuild(&log, &states, matches!(damage, bootstrap::Error::BackendBehind { .. }));
+        let built = self.rebuild(&log, &states, is_outdated);
         let built = or_else(or_else(built, || from_peer(&[])), || {
             self.restore(
                 log.ids,

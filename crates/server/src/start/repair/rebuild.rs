@@ -21,7 +21,7 @@ use lease::Lessor;
 use mvcc::{CompactionJob, Store};
 use types::{Entry, LogPosition};
 
-use super::{Refusal, Repair, failed};
+use super::{Integrity, Refusal, Repair, failed};
 
 /// The database is committed after this many bytes of entries, to bound memory use.
 const COMMIT_BYTES: usize = 16 << 20;
@@ -184,7 +184,9 @@ impl Replay {
         // The file is fsynced once, when it is complete.
         let settings =
             backend::Options { no_sync: true, shrink_from_bytes: u64::MAX, ..backend::Options::default() };
-        let backend = Backend::open_with(disk.clone(), path, settings, integrity.protection())?;
+        // A file is installed only if it can be verified, also under --backend-checksums=off.
+        let protection = Integrity { checksums: bolt::Checksums::On, ..integrity }.protection();
+        let backend = Backend::open_with(disk.clone(), path, settings, protection)?;
         let (store, restored) = Store::open(backend.clone())?;
         let store = Arc::new(store);
         let view = backend.view();

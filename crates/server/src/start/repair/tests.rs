@@ -21,7 +21,11 @@ fn db() -> &'static Path {
 }
 
 fn start_with(disk: &SimDisk, integrity: Integrity) -> Result<Parts, bootstrap::Error> {
-    let config = Config { data_dir: "d".into(), ..Config::default() };
+    start_from(disk, integrity, Config::default())
+}
+
+fn start_from(disk: &SimDisk, integrity: Integrity, config: Config) -> Result<Parts, bootstrap::Error> {
+    let config = Config { data_dir: "d".into(), ..config };
     let mut options = crate::start::Options::new(&config).unwrap().bootstrap;
     (options.name, options.initial_cluster) = ("m".into(), "m=http://127.0.0.1:2380".into());
     options.wal_segment_bytes = 16 << 10;
@@ -353,4 +357,39 @@ fn the_deleted_database_of_a_running_member_is_left_alone() {
     member.work(10);
     member.disk.remove_file(db()).unwrap();
     assert!(Member::start(&member.disk).is_err() && !member.disk.exists(db()).unwrap());
+}
+
+#[test]
+fn a_forced_start_does_not_undo_an_older_database() {
+    let used = used(false);
+    let disk = used.copy();
+    replace_db(&disk, &used.older_db);
+    let forced = Config { force_new_cluster: true, ..Config::default() };
+    let error = start_from(&disk, Integrity::default(), forced).err();
+    assert!(matches!(error, Some(bootstrap::Error::BackendBehind { .. })), "{error:?}");
+    assert_eq!(Member::start(&disk).unwrap().data(), used.data);
+}
+
+#[test]
+fn recorded_damage_is_forgotten_with_the_data() {
+    let member_dir = Path::new("d/member");
+    for marker in [Marker::LostEntries, Marker::WrongHash(Vec::new())] {
+        let disk = used(false).copy();
+        marker.save(&disk, member_dir).unwrap();
+        disk.remove_dir_all(&member_dir.join("wal")).unwrap();
+        assert!(Member::start(&disk).is_err());
+        assert!(Marker::load(&disk, member_dir).is_some(), "the WAL's volume may only be unmounted");
+        disk.remove_dir_all(&member_dir.join("snap")).unwrap();
+        start_with(&disk, Integrity::default()).unwrap();
+        assert_eq!(Marker::load(&disk, member_dir), None);
+    }
+}
+
+#[test]
+fn a_database_is_rebuilt_with_checksums_turned_off() {
+    let used = used(false);
+    let disk = used.copy();
+    replace_db(&disk, &used.older_db);
+    start_with(&disk, Integrity { checksums: bolt::Checksums::Off, self_repair: true }).unwrap();
+    assert_eq!((Member::start(&disk).unwrap().data(), repairs(&disk)), (used.data, 1));
 }
