@@ -49,6 +49,14 @@ fn resume(cluster: &Cluster) -> anyhow::Result<()> {
     Ok(fs::remove_file(delay_file(&cluster.members[STALLED]))?)
 }
 
+/// Waits until another member leads. A leader samples only one write per tick, so this keeps writing.
+fn await_transfer(cluster: &Cluster) -> anyhow::Result<()> {
+    eventually("another member leads", || {
+        write(&cluster.members[STALLED], "sample", "value")?;
+        Ok(cluster.leader()? != STALLED)
+    })
+}
+
 /// Writes a key. It retries, because a busy machine can cause an election at any time.
 fn write(member: &Member, key: &str, value: &str) -> anyhow::Result<()> {
     let attempt = || ask::<pb::PutResponse>(member, "/etcdserverpb.KV/Put", &put(key, value));
@@ -86,7 +94,7 @@ fn a_power_cut_during_a_stall_loses_nothing_and_etcd_starts_on_the_directory() -
     let keys: Vec<_> = (0..60).map(|number| format!("during/{number}")).collect();
     let (as_leader, as_follower) = keys.split_at(keys.len() / 2);
     as_leader.iter().try_for_each(|key| write(stalled, key, "value"))?;
-    eventually("another member leads", || Ok(cluster.leader()? != STALLED))?;
+    await_transfer(&cluster)?;
     as_follower.iter().try_for_each(|key| write(stalled, key, "value").and_then(|()| read(stalled, key)))?;
     eventually("the WAL lags", || Ok(metric(stalled, "retcd_wal_unsynced_bytes")? > 60.0 * 256.0))?;
 
@@ -169,7 +177,7 @@ fn a_stalled_member_serves_beside_etcd_members() -> anyhow::Result<()> {
         stall(&cluster, leader)?;
         write(stalled, &format!("led by {leader}"), "value")?;
         read(stalled, &format!("led by {leader}"))?;
-        eventually("an etcd member leads", || Ok(cluster.leader()? != STALLED))?;
+        await_transfer(&cluster)?;
         write(&cluster.members[2], "through etcd", "value")?;
         resume(&cluster)?;
         cluster.settle()?;
