@@ -90,18 +90,20 @@ fn records_reach_the_journal() -> anyhow::Result<()> {
                 }
             }
         });
-        let member = Member::start(&plain(), &["--log-outputs=systemd/journal"])?;
-        loop {
-            let text = records.recv_timeout(Duration::from_secs(20)).context("the record did not come")?;
-            ensure!(text.starts_with("PRIORITY="), "{text}");
-            ensure!(text.contains("\nSYSLOG_IDENTIFIER=etcd\nMESSAGE={\"level\":"), "{text}");
-            if text.contains("ready to serve client requests") {
-                ensure!(text.starts_with("PRIORITY=6\nPACKAGE=listeners\n"), "{text}");
-                break;
+        // A member drops records while that queue is full, so on a busy machine it may have to start again.
+        interop::cluster::eventually("the journal gets the record", || {
+            let member = Member::start(&plain(), &["--log-outputs=systemd/journal"])?;
+            while let Ok(text) = records.recv_timeout(Duration::from_secs(5)) {
+                ensure!(text.starts_with("PRIORITY="), "{text}");
+                ensure!(text.contains("\nSYSLOG_IDENTIFIER=etcd\nMESSAGE={\"level\":"), "{text}");
+                if text.contains("ready to serve client requests") {
+                    ensure!(text.starts_with("PRIORITY=6\nPACKAGE=listeners\n"), "{text}");
+                    ensure!(get(&member, "/health")?.0 == 200);
+                    return Ok(true);
+                }
             }
-        }
-        ensure!(get(&member, "/health")?.0 == 200);
-        Ok(())
+            Ok(false)
+        })
     })();
     std::fs::remove_file(SOCKET)?;
     seen
