@@ -78,7 +78,7 @@ fn records_reach_the_journal() -> anyhow::Result<()> {
         Err(error) if error.kind() == ErrorKind::PermissionDenied => return Ok(()),
         made => made?,
     };
-    let seen = (|| {
+    let seen = {
         let (sender, records) = std::sync::mpsc::channel();
         // The socket's queue is short, so a thread must read it while the member starts. The thread ends with the
         // process.
@@ -104,7 +104,7 @@ fn records_reach_the_journal() -> anyhow::Result<()> {
             }
             Ok(false)
         })
-    })();
+    };
     std::fs::remove_file(SOCKET)?;
     seen
 }
