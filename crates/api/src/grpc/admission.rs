@@ -9,7 +9,7 @@ use std::task::Poll;
 
 use bytes::Bytes;
 
-use super::budget::{Budget, Pace, Permit, SMALL_REQUEST_BYTES, Transfer};
+use super::budget::{Budget, Permit, SMALL_REQUEST_BYTES, Transfer};
 use super::message::MessageReader;
 use super::status::Status;
 
@@ -25,17 +25,15 @@ pub(super) async fn read(
         true => Box::pin(read_large(reader, announced, budget, permit)).await,
         false => reader.next().await,
     };
-    // A compressed message can be much larger than its prefix has announced.
+    // The size of a compressed message is known only now.
     let len = message.as_ref()?.as_ref().map_or(0, Bytes::len);
-    if len > announced.max(SMALL_REQUEST_BYTES) {
-        match permit {
-            // The request has waited for its turn, which it would lose if it returned the permit.
-            Some(permit) => permit.resize(len),
-            None => match budget.admit_received(len) {
-                Ok(admitted) => *permit = Some(admitted),
-                Err(status) => return Some(Err(status)),
-            },
-        }
+    match permit {
+        Some(permit) => permit.resize(len),
+        None if len > SMALL_REQUEST_BYTES => match budget.admit_received(len) {
+            Ok(admitted) => *permit = Some(admitted),
+            Err(status) => return Some(Err(status)),
+        },
+        None => {}
     }
     message
 }
@@ -46,12 +44,11 @@ async fn read_large(
     budget: &Arc<Budget>,
     permit: &mut Option<Permit>,
 ) -> Option<Result<Bytes, Status>> {
-    match budget.admit_request(len).await {
-        Ok(admitted) => *permit = Some(admitted),
+    let mut pace = match budget.admit_request(reader.max_plain_len(len)).await {
+        Ok(admitted) => permit.insert(admitted).pace(Transfer::Request),
         Err(status) => return Some(Err(status)),
-    }
+    };
     reader.expect(len);
-    let mut pace = Pace::new(budget.clone(), Transfer::Request);
     loop {
         let before = reader.partial_len();
         let progress = poll_fn(|cx| match reader.poll_next(cx) {

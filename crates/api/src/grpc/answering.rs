@@ -77,8 +77,8 @@ impl Answering {
     }
 
     pub(super) fn finish(self, outcome: Result<impl Answer, Status>, notes: Notes) {
-        let (pieces, rest) = match outcome {
-            Ok(answer) => answer.begin(),
+        let (pace, (pieces, rest)) = match outcome {
+            Ok(answer) => (answer.pace(), answer.begin()),
             Err(status) => return self.refuse(&status, notes),
         };
         let Self { running, observed, respond, .. } = self;
@@ -100,7 +100,10 @@ impl Answering {
                 running.end(Code::Ok);
             }
             pieces => begin(async move {
-                let responses = Responses::new(respond, running.method, running.shared.clone());
+                let mut responses = Responses::new(respond, running.method, running.shared.clone());
+                if let Some(pace) = pace {
+                    responses.require_pace(pace);
+                }
                 running.end(responses.send_long(pieces, rest, bytes).await);
             }),
         }

@@ -15,7 +15,7 @@
 //! - The holder of a response permit never waits for another permit, so there is no deadlock.
 //! - Flow control keeps a waiting request at the client, except for its first [`WINDOW_BYTES`]. If those add up to twice
 //!   the size of the pool for large requests, further requests are refused.
-//! - A client that holds a permit must keep sending or reading while others wait; see [`Pace`].
+//! - A client that holds a permit must keep sending or reading while others wait for the same pool; see [`Pace`].
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -79,7 +79,8 @@ impl Budget {
 
     /// Returns how many calls were refused, or aborted because their client was too slow.
     pub fn refused(&self) -> u64 {
-        self.refused.load(Relaxed)
+        let aborted: u64 = self.pools().iter().map(|pool| pool.contention.aborted.load(Relaxed)).sum();
+        self.refused.load(Relaxed) + aborted
     }
 
     /// Returns the total size of the permits that are held.
@@ -97,7 +98,7 @@ impl Budget {
         if let Some(permit) = pool.try_take(bytes) {
             return Ok(permit);
         }
-        if pool.waiting_bytes.load(Relaxed) >= self.max_waiting_bytes {
+        if pool.contention.waiting_bytes.load(Relaxed) >= self.max_waiting_bytes {
             return Err(self.refuse());
         }
         Ok(pool.take(bytes).await)
@@ -124,16 +125,30 @@ impl Budget {
 pub(crate) struct Pool {
     free: Arc<Semaphore>,
     units: u32,
+    contention: Arc<Contention>,
+    delayed: AtomicU64,
+}
+
+/// The state that a pool shares with the holders of its permits.
+#[derive(Debug, Default)]
+struct Contention {
     /// What the waiting calls may have buffered. It is 0 only if no call waits.
     waiting_bytes: AtomicUsize,
-    delayed: AtomicU64,
+    /// The number of calls that lost their permit because their client was too slow.
+    aborted: AtomicU64,
+}
+
+impl Contention {
+    fn is_anyone_waiting(&self) -> bool {
+        self.waiting_bytes.load(Relaxed) > 0
+    }
 }
 
 impl Pool {
     fn new(bytes: usize) -> Self {
         let units = units(bytes).max(1);
         let free = Arc::new(Semaphore::new(units as usize));
-        Self { free, units, waiting_bytes: AtomicUsize::new(0), delayed: AtomicU64::new(0) }
+        Self { free, units, contention: Arc::default(), delayed: AtomicU64::new(0) }
     }
 
     pub(crate) fn capacity(&self) -> usize {
@@ -142,7 +157,8 @@ impl Pool {
 
     /// Takes a permit if that needs no waiting. It never overtakes a waiting call.
     pub(crate) fn try_take(&self, bytes: usize) -> Option<Permit> {
-        self.free.clone().try_acquire_many_owned(units(bytes).min(self.units)).ok().map(Permit)
+        let units = self.free.clone().try_acquire_many_owned(units(bytes).min(self.units)).ok()?;
+        Some(Permit { units, contention: self.contention.clone() })
     }
 
     /// Waits for a permit. Cancel-safe.
@@ -151,13 +167,9 @@ impl Pool {
             return permit;
         }
         self.delayed.fetch_add(1, Relaxed);
-        let _waiting = Waiting::begin(&self.waiting_bytes, bytes.min(WINDOW_BYTES));
+        let _waiting = Waiting::begin(&self.contention.waiting_bytes, bytes.min(WINDOW_BYTES));
         let taken = self.free.clone().acquire_many_owned(units(bytes).min(self.units)).await;
-        Permit(taken.expect("the semaphore is never closed"))
-    }
-
-    fn is_contended(&self) -> bool {
-        self.waiting_bytes.load(Relaxed) > 0
+        Permit { units: taken.expect("the semaphore is never closed"), contention: self.contention.clone() }
     }
 }
 
@@ -187,20 +199,28 @@ impl Drop for Waiting<'_> {
 
 /// A part of a pool, which is returned on drop.
 #[derive(Debug)]
-pub(crate) struct Permit(OwnedSemaphorePermit);
+pub(crate) struct Permit {
+    units: OwnedSemaphorePermit,
+    contention: Arc<Contention>,
+}
 
 impl Permit {
+    /// Returns the pace that the client must keep while its call holds this permit.
+    pub(crate) fn pace(&self, transfer: Transfer) -> Pace {
+        Pace { contention: self.contention.clone(), transfer, behind: Duration::ZERO }
+    }
+
     /// Corrects an estimate once the real size is known. The permit grows only as far as the pool has free space.
     pub(crate) fn resize(&mut self, bytes: usize) {
-        let (held, wanted) = (self.0.num_permits(), units(bytes) as usize);
+        let (held, wanted) = (self.units.num_permits(), units(bytes) as usize);
         if wanted <= held {
-            drop(self.0.split(held - wanted));
+            drop(self.units.split(held - wanted));
             return;
         }
-        let free = self.0.semaphore().clone();
+        let free = self.units.semaphore().clone();
         let more = (wanted - held).min(free.available_permits());
         if let Ok(more) = free.try_acquire_many_owned(more as u32) {
-            self.0.merge(more);
+            self.units.merge(more);
         }
     }
 }
@@ -212,22 +232,18 @@ pub(crate) enum Transfer {
     Response,
 }
 
-/// Detects a client that holds a permit, but sends or reads too slowly while other calls wait.
+/// Detects a client that holds a permit, but sends or reads too slowly while other calls wait for the same pool.
 ///
 /// The client may fall at most [`MAX_PAUSE`] behind a transfer at [`MIN_BYTES_PER_SECOND`], and cannot get ahead of it.
 /// Time that the server itself needs is not counted. As long as no call waits, a client may be arbitrarily slow.
 #[derive(Debug)]
-pub(crate) struct Pace {
-    budget: Arc<Budget>,
+pub struct Pace {
+    contention: Arc<Contention>,
     transfer: Transfer,
     behind: Duration,
 }
 
 impl Pace {
-    pub(crate) fn new(budget: Arc<Budget>, transfer: Transfer) -> Self {
-        Self { budget, transfer, behind: Duration::ZERO }
-    }
-
     /// Records that the client has sent or read `bytes`.
     pub(crate) fn advance(&mut self, bytes: usize) {
         self.behind =
@@ -237,7 +253,7 @@ impl Pace {
     /// Waits for `client`, which completes when the client makes progress. Fails if the call must give up its permit.
     pub(crate) async fn wait<F: Future>(&mut self, client: F) -> Result<F::Output, Status> {
         let mut client = pin!(client);
-        while self.behind < MAX_PAUSE || !self.are_others_waiting() {
+        while self.behind < MAX_PAUSE || !self.contention.is_anyone_waiting() {
             let begun = Instant::now();
             let outcome = timeout(CHECK_INTERVAL, client.as_mut()).await;
             // A longer wait means that this thread did not run, which is not the client's fault.
@@ -250,17 +266,8 @@ impl Pace {
         Err(self.give_up())
     }
 
-    fn are_others_waiting(&self) -> bool {
-        let Budget { medium_requests, large_requests, streamed_responses, whole_responses, .. } =
-            &*self.budget;
-        match self.transfer {
-            Transfer::Request => medium_requests.is_contended() || large_requests.is_contended(),
-            Transfer::Response => streamed_responses.is_contended() || whole_responses.is_contended(),
-        }
-    }
-
     fn give_up(&self) -> Status {
-        self.budget.refused.fetch_add(1, Relaxed);
+        self.contention.aborted.fetch_add(1, Relaxed);
         let text = match self.transfer {
             Transfer::Request => {
                 "the client sent its request too slowly while other requests waited for memory"
@@ -311,7 +318,7 @@ mod tests {
         }
         assert_eq!(budget.admit_request(MIB).await.unwrap_err().code, Code::ResourceExhausted);
         drop((waiting, held));
-        assert!(!budget.large_requests.is_contended());
+        assert!(!budget.large_requests.contention.is_anyone_waiting());
         assert_eq!((budget.reserved_bytes(), budget.refused()), (0, 1));
     }
 
@@ -334,8 +341,8 @@ mod tests {
     }
 
     /// Returns whether a client that transfers `bytes` after each `pause` keeps its permit for ten minutes.
-    async fn keeps_permit(budget: &Arc<Budget>, pause: Duration, bytes: usize) -> bool {
-        let (mut pace, begun) = (Pace::new(budget.clone(), Transfer::Request), Instant::now());
+    async fn keeps_permit(permit: &Permit, pause: Duration, bytes: usize) -> bool {
+        let (mut pace, begun) = (permit.pace(Transfer::Request), Instant::now());
         while begun.elapsed() < Duration::from_secs(600) {
             if pace.wait(sleep(pause)).await.is_err() {
                 return false;
@@ -347,19 +354,25 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_slow_client_loses_its_permit_only_while_others_wait() {
-        let budget = Arc::new(Budget::new(MIB, 0));
+        let budget = Budget::new(MIB, 0);
         let (moment, second) = (Duration::from_millis(100), Duration::from_secs(1));
-        assert!(keeps_permit(&budget, 100 * second, 1).await);
-        let _held = budget.admit_request(MIB).await.unwrap();
+        let held = budget.admit_request(MIB).await.unwrap();
+        assert!(keeps_permit(&held, 100 * second, 1).await);
         let mut waiting = Box::pin(budget.admit_request(MIB));
         assert!(poll_immediate(&mut waiting).await.is_none());
-        assert!(keeps_permit(&budget, second, 20 << 10).await);
-        assert!(!keeps_permit(&budget, 4 * second, 100 * MIB).await, "speed earns no long pause");
-        assert!(!keeps_permit(&budget, second, 1).await);
-        assert!(!keeps_permit(&budget, moment, 1).await);
-        assert!(!keeps_permit(&budget, moment, 1 << 10).await);
+        assert!(keeps_permit(&held, second, 20 << 10).await);
+        assert!(!keeps_permit(&held, 4 * second, 100 * MIB).await, "speed earns no long pause");
+        assert!(!keeps_permit(&held, second, 1).await);
+        assert!(!keeps_permit(&held, moment, 1).await);
+        assert!(!keeps_permit(&held, moment, 1 << 10).await);
+        assert_eq!(budget.refused(), 4);
+        let medium = budget.admit_request(WINDOW_BYTES).await.unwrap();
+        assert!(
+            keeps_permit(&medium, 100 * second, 1).await,
+            "a permit of another pool delays no waiting call"
+        );
 
-        let mut pace = Pace::new(budget.clone(), Transfer::Request);
+        let mut pace = held.pace(Transfer::Request);
         let mut client = Box::pin(pace.wait(std::future::pending::<()>()));
         assert!(poll_immediate(&mut client).await.is_none());
         tokio::time::advance(100 * second).await;

@@ -76,9 +76,9 @@ impl InnerCall {
 pub(crate) struct InnerPieces(MessageReader);
 
 impl InnerPieces {
-    /// Returns whether the call may hold a permit, so that a slow client must not keep it running.
-    pub(crate) fn needs_pace(&self) -> bool {
-        self.0.needs_pace()
+    /// Returns the pace that the client must keep, if the call holds a permit.
+    pub(crate) fn take_pace(&self) -> Option<super::Pace> {
+        self.0.take_pace()
     }
 
     /// Returns at most `most` further bytes, or `None` when the call has ended.

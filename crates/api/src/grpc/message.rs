@@ -21,7 +21,7 @@ use futures_util::stream::{self, LocalBoxStream};
 use http2::Broken;
 use prost::Message;
 
-use super::budget::Permit;
+use super::budget::{Pace, Permit, Transfer};
 use super::status::{Code, Status};
 use super::stream::Source;
 
@@ -72,6 +72,11 @@ pub trait Reply {
 pub trait Answer {
     /// Returns the start of the framed message, and the rest if it is generated while it is sent.
     fn begin(self) -> (Pieces, Option<Rest>);
+
+    /// Returns the pace at which the client must read, if the response holds a part of the member's memory budget.
+    fn pace(&self) -> Option<Pace> {
+        None
+    }
 }
 
 impl<R: Reply> Answer for R {
@@ -107,6 +112,10 @@ impl<A: Answer> Answer for Reserved<A> {
             })
             .boxed_local();
         (begun, Some(Rest { bytes, pieces }))
+    }
+
+    fn pace(&self) -> Option<Pace> {
+        self.1.as_ref().map(|permit| permit.pace(Transfer::Response))
     }
 }
 
@@ -210,6 +219,12 @@ impl MessageReader {
         }
     }
 
+    /// Returns the most that the announced message of `len` bytes can take once it is decompressed.
+    pub(super) fn max_plain_len(&self, len: usize) -> usize {
+        let flag = self.partial.first().or(self.chunk.first());
+        if self.accept.gzip && flag == Some(&1) { self.accept.max_bytes } else { len }
+    }
+
     /// Prepares to receive the announced message of `len` bytes at full speed, and without growing its buffer.
     pub(super) fn expect(&mut self, len: usize) {
         let missing = (PREFIX_LEN + len).saturating_sub(self.partial.len() + self.chunk.len());
@@ -219,9 +234,10 @@ impl MessageReader {
         }
     }
 
-    /// Returns whether the sender is an in-process call that may hold a permit until this message has been read.
-    pub(super) fn needs_pace(&self) -> bool {
-        matches!(&self.body, Source::Inner(queue) if queue.needs_pace())
+    /// Returns the required pace, if the sender is an in-process call that holds a permit until this message has been
+    /// read.
+    pub(super) fn take_pace(&self) -> Option<Pace> {
+        if let Source::Inner(queue) = &self.body { queue.take_pace() } else { None }
     }
 
     /// Returns how much of an incomplete message has been received.

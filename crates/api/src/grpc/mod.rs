@@ -59,8 +59,8 @@ mod web;
 
 pub use answering::{Answering, Ending, Eventually};
 pub use body::{HttpBody, RequestBody};
-pub use budget::{Budget, SMALL_REQUEST_BYTES};
-pub(crate) use budget::{Pace, Permit, Pool, SMALL_RESPONSE_BYTES, Transfer};
+pub use budget::{Budget, Pace, SMALL_REQUEST_BYTES};
+pub(crate) use budget::{Permit, Pool, SMALL_RESPONSE_BYTES, Transfer};
 pub(crate) use bulk::BULK_TURN_BYTES;
 pub use call::{Call, Requests};
 pub use caller::Caller;

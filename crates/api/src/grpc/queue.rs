@@ -8,6 +8,8 @@ use std::task::{Context, Poll, Waker};
 use bytes::Bytes;
 use http2::Broken;
 
+use super::budget::Pace;
+
 /// The number of bytes that a queue holds before its writer has to wait.
 pub(super) const QUEUE_BYTES: usize = 256 << 10;
 
@@ -21,8 +23,8 @@ struct Queue {
     complete: bool,
     /// Whether the reader has been dropped.
     abandoned: bool,
-    /// Whether the reader must give up if its own client is too slow; see [`super::budget::Pace`].
-    needs_pace: bool,
+    /// Set if the reader must give up when its own client is too slow.
+    pace: Option<Pace>,
     reader: Option<Waker>,
     writer: Option<Waker>,
 }
@@ -43,8 +45,8 @@ fn wake(waker: Option<Waker>) {
 }
 
 impl QueueReader {
-    pub(super) fn needs_pace(&self) -> bool {
-        self.0.borrow().needs_pace
+    pub(super) fn take_pace(&self) -> Option<Pace> {
+        self.0.borrow_mut().pace.take()
     }
 
     pub(super) fn poll_data(&mut self, cx: &Context<'_>) -> Poll<Option<Result<Bytes, Broken>>> {
@@ -84,8 +86,8 @@ impl QueueWriter {
         self.0.borrow_mut().complete = true;
     }
 
-    pub(super) fn require_pace(&self) {
-        self.0.borrow_mut().needs_pace = true;
+    pub(super) fn require_pace(&self, pace: Pace) {
+        self.0.borrow_mut().pace = Some(pace);
     }
 
     pub(super) fn check_wanted(&self) -> Result<(), Broken> {

@@ -9,7 +9,7 @@ use bytes::{Bytes, BytesMut};
 use futures_util::StreamExt;
 use tokio::time::timeout;
 
-use super::budget::{Pace, Transfer};
+use super::budget::Pace;
 use super::bulk::{self, BULK_TURN_BYTES};
 use super::message::{PREFIX_LEN, Pieces, Reply, Rest};
 use super::metrics::MethodId;
@@ -68,8 +68,8 @@ impl Responses {
     }
 
     /// Declares that the call holds a permit, so that it fails if the client reads too slowly while other calls wait.
-    pub(crate) fn require_pace(&mut self) {
-        self.pace = self.shared.budget.clone().map(|budget| Pace::new(budget, Transfer::Response));
+    pub(crate) fn require_pace(&mut self, pace: Pace) {
+        self.pace = Some(pace);
     }
 
     /// Marks the rest of the response as bulk data, which yields to the worker's other calls more often.
@@ -177,11 +177,11 @@ impl Responses {
     /// database snapshot open, and the database grows as long as that snapshot's pages cannot be reused.
     async fn send_pieces(&mut self, pieces: Pieces, rest: Option<Rest>) -> Result<(), Status> {
         self.send_timeout = rest.is_some().then_some(STALLED_READER_TIMEOUT);
-        if rest.is_some() {
+        if let Some(pace) = self.pace.take() {
             match self.stream()? {
-                Sink::Http2(_) => self.require_pace(),
+                Sink::Http2(_) => self.require_pace(pace),
                 // Only the JSON gateway can tell whether it waits for its client or for its own turn.
-                Sink::Inner(queue, _) => queue.require_pace(),
+                Sink::Inner(queue, _) => queue.require_pace(pace),
             }
         }
         let begun = match pieces {

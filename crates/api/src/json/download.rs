@@ -15,7 +15,7 @@ use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::turn;
-use crate::grpc::{Caller, HttpBody, InnerPieces, Pace, Transfer};
+use crate::grpc::{Caller, HttpBody, InnerPieces, Pace};
 
 /// The most that is converted in one turn. Its JSON usually fits into one kernel packet.
 const PIECE_BYTES: usize = 32 << 10;
@@ -23,8 +23,7 @@ const PIECE_BYTES: usize = 32 << 10;
 /// Returns the body with the JSON for `pieces`.
 pub(super) fn body(pieces: InnerPieces, streaming: Streaming, caller: Caller) -> HttpBody {
     let (sender, receiver) = mpsc::channel(1);
-    let budget = caller.budget().filter(|_| pieces.needs_pace());
-    let pace = budget.map(|budget| Pace::new(budget.clone(), Transfer::Response));
+    let pace = pieces.take_pace();
     tokio::task::spawn_local(async move {
         // If the body was dropped, the client has gone and there is nothing to abort.
         if convert(pieces, streaming, pace, &sender).await.is_none() && !sender.is_closed() {

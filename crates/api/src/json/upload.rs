@@ -50,7 +50,8 @@ impl Upload {
         let known_bytes = if self.is_announced { self.expected } else { self.received };
         if let Some(budget) = self.budget.take_if(|_| known_bytes > SMALL_REQUEST_BYTES) {
             let permit = budget.admit_request(self.expected.saturating_mul(MEMORY_FACTOR)).await?;
-            self.admitted = Some((permit, Pace::new(budget, Transfer::Request)));
+            let pace = permit.pace(Transfer::Request);
+            self.admitted = Some((permit, pace));
             self.body.widen_window(self.expected);
         }
         let frame = match &mut self.admitted {

@@ -123,6 +123,10 @@ impl grpc::Answer for RangeAnswer {
     fn begin(self) -> (Pieces, Option<Rest>) {
         Reserved(BegunRange { begun: self.begun, unread: self.unread }, self.permit).begin()
     }
+
+    fn pace(&self) -> Option<grpc::Pace> {
+        self.permit.as_ref().map(|permit| permit.pace(grpc::Transfer::Response))
+    }
 }
 
 struct BegunRange {
@@ -412,8 +416,8 @@ async fn stream_parts<M: Member>(
         chunk_keys = next_chunk(chunk_keys, bytes, target_bytes).min(left);
         if let Some(budget) = member.budget().filter(|_| permit.is_none() && bytes > SMALL_RESPONSE_BYTES) {
             // A message has up to twice the target size, and is copied once when it is encoded.
-            permit = Some(budget.streamed_responses.take(target_bytes.saturating_mul(4)).await);
-            responses.require_pace();
+            let taken = permit.insert(budget.streamed_responses.take(target_bytes.saturating_mul(4)).await);
+            responses.require_pace(taken.pace(grpc::Transfer::Response));
         }
         // Let the worker's other connections run.
         tokio::task::yield_now().await;

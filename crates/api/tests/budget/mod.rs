@@ -159,6 +159,28 @@ async fn small_requests_pass_while_large_ones_wait_or_are_refused() {
 }
 
 #[tokio::test]
+async fn a_compressed_request_waits_until_there_is_memory_for_its_content() {
+    let (fixture, budget) = limited();
+    let client = fixture.client().await;
+    let mut whole = frame(&put("a", MIB));
+    let (response, mut body) = open(&client, PUT, whole.split_to(1000)).await;
+    until(|| budget.reserved_bytes() == MIB).await;
+    // The compressed size alone would fit into the pool for medium requests, which is free.
+    let mut encoder = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::none());
+    encoder.write_all(&put("b", 10_000).encode_to_vec()).unwrap();
+    let compressed = vec![raw_frame(1, &encoder.finish().unwrap())];
+    let finish_the_first = async {
+        until(|| budget.delayed() == 1).await;
+        body.send_data(whole, true).unwrap();
+        collect(within(response).await.unwrap()).await.unwrap();
+    };
+    let (answer, ()) =
+        tokio::join!(client.call(request(PUT).header("grpc-encoding", "gzip"), compressed), finish_the_first);
+    answer.only::<pb::PutResponse>();
+    until(|| budget.reserved_bytes() == 0).await;
+}
+
+#[tokio::test]
 async fn a_grpc_client_that_stops_sending_loses_its_permit() {
     let (fixture, budget) = limited();
     let client = fixture.client().await;
