@@ -3,7 +3,8 @@
 //!
 //! The delay is read from a file before and during each sync, so it can change while the member is running. The file
 //! contains a decimal number of milliseconds. If the word `wal` follows, only the files of the WAL are delayed, as if it
-//! had its own disk. If the file is missing or contains anything else, there is no delay.
+//! had its own disk. If `db` follows, only the other files are. If the file is missing or contains anything else, there is
+//! no delay.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -45,7 +46,7 @@ impl Delay {
 
     fn read(&self, is_wal: bool) -> Option<Duration> {
         let text = std::fs::read_to_string(&self.0).ok()?;
-        let number = text.trim().strip_suffix("wal").filter(|_| is_wal).unwrap_or(&text);
+        let number = text.trim().strip_suffix(if is_wal { "wal" } else { "db" }).unwrap_or(&text);
         Some(Duration::from_millis(number.trim().parse().ok()?).min(MAX_DELAY))
     }
 }

@@ -142,6 +142,31 @@ fn at_the_limit_a_member_refuses_requests_until_its_disk_responds() -> anyhow::R
 }
 
 #[test]
+fn a_leader_that_cannot_apply_entries_renews_leases() -> anyhow::Result<()> {
+    let cluster = start(&[&subject(); 3], &["--backend-batch-limit=2", "--election-timeout=5000"])?;
+    let [leader, follower, _] = &cluster.members[..] else { unreachable!() };
+    stall(&cluster, STALLED)?;
+    resume(&cluster)?;
+    let grant = pb::LeaseGrantRequest { id: 7, ttl: 600 };
+    ask::<pb::LeaseGrantResponse>(leader, "/etcdserverpb.Lease/LeaseGrant", &grant)?;
+    fs::write(delay_file(leader), "60000 db")?;
+    (0..100).try_for_each(|number| write(follower, &format!("unapplied/{number}"), "value"))?;
+    for member in [leader, follower] {
+        let renewal = pb::LeaseKeepAliveRequest { id: grant.id };
+        let renewed: pb::LeaseKeepAliveResponse =
+            ask(member, "/etcdserverpb.Lease/LeaseKeepAlive", &renewal)?;
+        ensure!(renewed.ttl == grant.ttl, "{renewed:?}");
+    }
+    let local = pb::RangeRequest { serializable: true, ..get("unapplied/99") };
+    ensure!(
+        ask::<pb::RangeResponse>(leader, "/etcdserverpb.KV/Range", &local)?.count == 0,
+        "applying did not wait"
+    );
+    resume(&cluster)?;
+    read(leader, "unapplied/99")
+}
+
+#[test]
 fn a_shutdown_during_a_stall_ends_when_the_disk_responds() -> anyhow::Result<()> {
     let mut cluster = start(&[&subject(); 3], &["--snapshot-count=5"])?;
     stall(&cluster, 1)?;

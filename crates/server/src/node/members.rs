@@ -17,12 +17,15 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 use types::{LeaseId, MemberId};
 
+use super::reads::Until;
 use super::{Node, lanes};
 use crate::driver::Input;
 use crate::log;
 
 /// The interval for polling state that another member or thread changes.
 const POLL: Duration = Duration::from_millis(50);
+/// How long a renewal waits for earlier entries to be applied before it proceeds without them.
+const RENEWAL_APPLY_TIMEOUT: Duration = Duration::from_millis(100);
 /// The percentage of the leader's Raft log that a learner must have before it can be promoted.
 const READY_PERCENT: u64 = 90;
 
@@ -260,7 +263,12 @@ impl Node {
     pub async fn renew_as_leader(&self, id: LeaseId) -> Result<Option<i64>, Error> {
         let deadline = Instant::now() + self.request_timeout();
         // Confirm leadership first. A leader that has been replaced without noticing must not renew leases.
-        match self.read_index().await {
+        let confirmed = tokio::select! {
+            biased;
+            confirmed = self.read_index() => confirmed,
+            Some(ttl_seconds) = self.renew_before_applying(id) => return Ok(Some(ttl_seconds)),
+        };
+        match confirmed {
             // This member is transferring leadership, so let the caller try the next leader.
             Err(super::Error::DiskStalled) => return Ok(None),
             confirmed => confirmed?,
@@ -290,6 +298,28 @@ impl Node {
                 }
             }
         }
+    }
+
+    /// Renews a lease although applying lags, because the lease would otherwise expire while its renewal waits. Returns
+    /// `None` if the result depends on entries that are not applied yet, such as the grant of the lease.
+    ///
+    /// As in etcd, the renewal can succeed although a client's revocation is already committed.
+    async fn renew_before_applying(&self, id: LeaseId) -> Option<i64> {
+        if !self.parts().fast_lease_keep_alive {
+            return None;
+        }
+        tokio::time::sleep(RENEWAL_APPLY_TIMEOUT).await;
+        self.read_point(Until::Confirmed).await.ok()?;
+        let mut lessor = self.shared().lessor.lock();
+        // The lessor may still be the primary of an earlier term, after which another leader has expired the lease.
+        if !self.progress().is_leader()
+            || self.progress().primary_term.load(Acquire) != self.progress().term()
+        {
+            return None;
+        }
+        let RenewOutcome::Renewed(ttl_seconds) = lessor.renew(id, self.clock().now()) else { return None };
+        self.metrics().lease_renewed.inc();
+        Some(ttl_seconds)
     }
 
     /// Returns the TTL of a lease, forwarding the request to the leader if necessary.

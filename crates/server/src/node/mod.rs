@@ -40,7 +40,7 @@ use crate::start::{Options, recovery_password};
 use lanes::{Answer, Lanes, Timeouts, Unanswered};
 use peers::Peers;
 use progress::Progress;
-use reads::Unconfirmed;
+use reads::{Unconfirmed, Until};
 
 /// The number of committed but unapplied entries above which writes are refused.
 const MAX_COMMIT_APPLY_GAP: u64 = 5000;
@@ -95,6 +95,8 @@ pub(crate) struct Inner {
     pub stop_serving_on_defrag: bool,
     /// Whether lease revocations have priority (feature gate `PriorityRequest`).
     pub priority_requests: bool,
+    /// Whether a lease may be renewed while applying lags (feature gate `FastLeaseKeepAlive`).
+    pub fast_lease_keep_alive: bool,
     /// Whether to reject membership changes that would cause a loss of quorum (`--strict-reconfig-check`).
     pub strict_reconfig_check: bool,
     /// The information that this member gives its peers so that they can coordinate automatic recovery of database
@@ -277,6 +279,7 @@ impl Node {
             serving: watch::Sender::new(true),
             stop_serving_on_defrag: options.feature_gates.enabled(Gate::StopGrpcServiceOnDefrag),
             priority_requests: options.feature_gates.enabled(Gate::PriorityRequest),
+            fast_lease_keep_alive: options.feature_gates.enabled(Gate::FastLeaseKeepAlive),
             strict_reconfig_check: options.strict_reconfig_check,
             // `lowest_bytes` starts at `u64::MAX`, which tells the peers that this member has not observed any growth
             // of the database yet.
@@ -469,7 +472,7 @@ impl Node {
         }
         self.check_disk()?;
         let node = self.clone();
-        Ok(reads::share_turn(move || async move { node.read_point().await }).await?)
+        Ok(reads::share_turn(move || async move { node.read_point(Until::Applied).await }).await?)
     }
 
     /// Waits until this member has applied the entry at `index`.
@@ -482,10 +485,10 @@ impl Node {
         }
     }
 
-    /// Waits until the leader has confirmed a read index and this member has applied it. Concurrent reads share one
-    /// ReadIndex request: this read joins the next one that is sent.
-    async fn read_point(&self) -> Result<(), Unconfirmed> {
-        let (answered, begun) = self.inner.common.reads.join();
+    /// Waits until the leader has confirmed a read index and, depending on `until`, this member has applied it.
+    /// Concurrent reads share one ReadIndex request: this read joins the next one that is sent.
+    async fn read_point(&self, until: Until) -> Result<(), Unconfirmed> {
+        let (answered, begun) = self.inner.common.reads.join_until(until);
         if let Some(round) = begun {
             self.inner.common.to_raft.send(Input::ReadIndex(round)).map_err(|_| Unconfirmed::Stopped)?;
         }

@@ -22,7 +22,32 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use types::MemberId;
 
-type Waiters = Vec<oneshot::Sender<()>>;
+type Waiters = Vec<Waiter>;
+
+struct Waiter {
+    sender: oneshot::Sender<()>,
+    until: Until,
+}
+
+impl Waiter {
+    fn is_closed(&self) -> bool {
+        self.sender.is_closed()
+    }
+
+    fn wake(self) {
+        // A reader may stop waiting at any time, so ignore send errors.
+        let _ = self.sender.send(());
+    }
+}
+
+/// How long a caller waits in a round.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Until {
+    /// Until the leader has confirmed the read index with a quorum.
+    Confirmed,
+    /// Until this member has also applied that index.
+    Applied,
+}
 
 /// Resolves when a read may proceed.
 pub type Confirmed = oneshot::Receiver<()>;
@@ -128,9 +153,14 @@ impl Reads {
     /// proceed. If no request is in progress, also returns the context for a new request, which the caller must send
     /// to the Raft thread.
     pub fn join(&self) -> (Confirmed, Option<u64>) {
+        self.join_until(Until::Applied)
+    }
+
+    /// Like [`Reads::join`], for a caller that may not need the read index to be applied.
+    pub(crate) fn join_until(&self, until: Until) -> (Confirmed, Option<u64>) {
         let (sender, receiver) = oneshot::channel();
         let mut state = self.state.lock();
-        state.joining.push(sender);
+        state.joining.push(Waiter { sender, until });
         (receiver, state.begin())
     }
 
@@ -141,7 +171,8 @@ impl Reads {
         if state.round.as_ref().is_none_or(|(first, _)| !(*first..=state.last_context).contains(&read.ctx)) {
             return None;
         }
-        let waiters = state.round.take().map(|(_, waiters)| waiters).unwrap_or_default();
+        let mut waiters = state.round.take().map(|(_, waiters)| waiters).unwrap_or_default();
+        waiters.extract_if(.., |waiter| waiter.until == Until::Confirmed).for_each(Waiter::wake);
         state.confirmed.push((read.index, waiters));
         self.waits_for_apply.store(true, SeqCst);
         // The fence prevents a lost wake-up: either the apply thread sees `waits_for_apply`, or this thread sees the
@@ -155,7 +186,7 @@ impl Reads {
     pub fn wait_applied(&self, index: u64, status: &RaftStatus) -> Confirmed {
         let (sender, receiver) = oneshot::channel();
         let mut state = self.state.lock();
-        state.confirmed.push((index, vec![sender]));
+        state.confirmed.push((index, vec![Waiter { sender, until: Until::Applied }]));
         self.waits_for_apply.store(true, SeqCst);
         fence(SeqCst);
         self.release(&mut state, status.applied.load(Acquire));
@@ -216,10 +247,7 @@ impl Reads {
             waiters.retain(|waiter| !waiter.is_closed());
             let waits = *index > applied && !waiters.is_empty();
             if !waits {
-                // A reader may stop waiting at any time, so ignore send errors.
-                for waiter in waiters.drain(..) {
-                    let _ = waiter.send(());
-                }
+                waiters.drain(..).for_each(Waiter::wake);
             }
             waits
         });
