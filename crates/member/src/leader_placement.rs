@@ -228,7 +228,10 @@ impl LeaderPlacement {
             (is_blocked || seen.ticks - oldest.tick > STALLED_FOR * self.election_ticks)
                 && is_slow(now - oldest.appended, quorum.max().unwrap_or_default())
         });
-        is_stalled || seen.slow_samples >= SLOW_FOR * self.election_ticks
+        // A blocked leader appends nothing, so it would never get a sample if it has none.
+        is_stalled
+            || (is_blocked && seen.samples.is_empty())
+            || seen.slow_samples >= SLOW_FOR * self.election_ticks
     }
 }
 

@@ -435,6 +435,20 @@ fn a_membership_change_waits_for_the_local_disk() {
 }
 
 #[test]
+fn a_leader_that_is_blocked_by_an_entry_that_it_did_not_sample_transfers_leadership() {
+    let mut cluster = Cluster::start(3, LIMIT);
+    cluster.idle(10);
+    // This write is the sample of the current tick, and becomes durable before the stall.
+    cluster.load(&[0], 10, 10);
+    cluster.stall(0, 10 * SECOND);
+    let change = cluster.proposal(ConfChange::default().encode_to_vec());
+    cluster.input(0, Input::ProposeConfChange(change));
+    cluster.idle(2 * SECOND);
+    assert_eq!(cluster.transfers, [TransferReason::SlowDisk]);
+    assert!(cluster.leader().is_some_and(|leader| leader != 0));
+}
+
+#[test]
 fn a_short_stall_during_a_membership_change_causes_no_refusal_and_no_transfer() {
     let mut cluster = Cluster::start(3, LIMIT);
     cluster.stall(0, 950);
