@@ -305,6 +305,40 @@ fn a_member_with_a_wrong_hash_is_quarantined_until_it_has_a_source() -> anyhow::
 }
 
 #[test]
+fn a_quarantined_member_without_a_source_keeps_voting_and_raises_no_alarm() -> anyhow::Result<()> {
+    use proto::etcdserverpb::{DefragmentRequest, DefragmentResponse};
+    let mut small = subject();
+    small.args.push("--quota-backend-bytes=1000000".to_owned());
+    let mut cluster = Cluster::start(&[&small, &yardstick(), &yardstick()], &[])?;
+    let mark = Written::default().write(&cluster.members[1], 0)?;
+    cluster.settle()?;
+    let [victim, other, _] = &mut cluster.members[..] else { unreachable!() };
+    commit(victim)?;
+    // The bit in the database could be corrected, but the member would not start again on this WAL.
+    flip(&last_segment(victim)?, &mark)?;
+    flip(&database(victim), &mark)?;
+    // A defragmentation verifies every page.
+    ensure!(
+        ask::<DefragmentResponse>(victim, "/etcdserverpb.Maintenance/Defragment", &DefragmentRequest {})
+            .is_err()
+    );
+    eventually("it is quarantined", || Ok(value_of(victim, "retcd_member_quarantined ")? == 1.0))?;
+    let large = put("large", &"v".repeat(100_000));
+    let write = || {
+        eventually("a write succeeds", || {
+            Ok(ask::<PutResponse>(other, "/etcdserverpb.KV/Put", &large).is_ok())
+        })
+    };
+    (0..20).try_for_each(|_| write())?;
+    eventually("it has declined to correct the bit", || {
+        victim.check_alive()?;
+        Ok(count_records(victim, "failed to repair the database") > 3)
+    })?;
+    ensure!(status(victim)?.db_size > 1_000_000 && status(other)?.errors.is_empty());
+    write()
+}
+
+#[test]
 fn a_single_member_repairs_its_wal_while_running_and_its_database_from_the_archive() -> anyhow::Result<()> {
     let archive = tempfile::tempdir()?;
     let url = format!("file://{}", archive.path().display());

@@ -221,7 +221,11 @@ async fn prepare(
             repair.check_wal()?;
         }
         match (repair.prepare(&need), state) {
-            (prepared, Some(state)) => or_else(prepared, || repair.prepare_corrected(&state, need.ids)),
+            (prepared, Some(state)) => or_else(prepared, || {
+                // No peer has sent a copy, so none can be expected to repair the WAL either.
+                repair.check_wal()?;
+                repair.prepare_corrected(&state, need.ids)
+            }),
             (prepared, None) => prepared,
         }
     };
@@ -246,8 +250,8 @@ async fn check_free_memory(node: &Node, settings: &Options) -> Result<(), String
     let measured = tokio::task::spawn_blocking(move || store.index_memory() as u64).await;
     match measured.map_err(|error| error.to_string())? > shares.index_warning_bytes() / 2 {
         true => Err(
-            "a second key index does not fit into the memory limit. Restart the member, which then repairs \
-                     itself with only one"
+            "a second key index does not fit into the memory limit. A restart needs only one, but the member starts only \
+             if it can be repaired. Restart it only while a sound retcd peer is running"
                 .to_owned(),
         ),
         false => Ok(()),

@@ -349,8 +349,11 @@ async fn propose_publication(node: &Node) -> Result<Reply, Error> {
 
 /// Raises the NOSPACE alarm for this member. Only then sends `answer`, the response to the request that exceeded the
 /// quota.
+///
+/// A quarantined member raises no alarm. Its compactions stop at the damaged page, so it would fill its quota and block
+/// the writes of the sound members, which enforce their own quotas.
 async fn raise_no_space(node: Rc<Node>, answer: Option<Answer>) {
-    if !node.shared().alarms().is_active(pb::AlarmType::Nospace) {
+    if !node.shared().alarms().is_active(pb::AlarmType::Nospace) && !node.progress().health.is_quarantined() {
         let quota = node.quota().reported_bytes();
         log::warn!("message exceeded backend quota; raising alarm",
             "quota-size-bytes" => quota,
