@@ -20,6 +20,7 @@ use super::threads::Threads;
 use super::{Common, Input};
 use crate::log;
 use crate::node::peers::Inbox;
+use crate::start::repair::Marker;
 
 /// An unanswered read index request is repeated after this time.
 pub(crate) const READ_INDEX_RETRY: Duration = Duration::from_millis(500);
@@ -229,10 +230,13 @@ impl RaftThread {
                     Effect::Dropped(error @ StepError::LostEntries { .. }) => {
                         // One of two voters cannot be repaired, and need not be: every quorum contains the other one.
                         let voters = self.member.conf_state().voters;
-                        if !(voters.len() == 2 && voters.contains(&self.member.id().0)) {
-                            self.common.progress.health.record_lost_entries(&*self.common.disk);
+                        let health = &self.common.progress.health;
+                        if !health.is_enabled() || (voters.len() == 2 && voters.contains(&self.member.id().0))
+                        {
+                            return Err(RaftError::LostEntries(error));
                         }
-                        return Err(RaftError::LostEntries(error));
+                        health.record(&*self.common.disk, &Marker::LostEntries);
+                        return Err(RaftError::RepairableLoss(error));
                     }
                     Effect::Dropped(error) => {
                         log::warn!("dropped a Raft message from a peer", "error" => error.to_string());
@@ -330,6 +334,12 @@ enum RaftError {
     /// them.
     #[error("{0} Remove this member from the cluster, empty its data directory and add it again")]
     LostEntries(StepError),
+    /// The same, if the next start attempts a repair. The Kubernetes operator recognises the advice.
+    #[error(
+        "{0} Start the member again: it then tries to repair itself. If that fails, remove it from the cluster, empty its \
+         data directory and add it again"
+    )]
+    RepairableLoss(StepError),
     #[error(transparent)]
     Wal(#[from] wal::Error),
     #[error(transparent)]

@@ -32,7 +32,6 @@ pub(crate) struct Health {
     outvoted_by: OnceLock<Vec<MemberId>>,
     /// The newest WAL segment in which the scrub has found damage.
     damaged_segment: Mutex<Option<SegmentName>>,
-    has_lost_entries: AtomicBool,
     /// Signalled when a peer asks this member to compare its hash.
     pub comparison_wanted: Notify,
     /// Signalled when a restart would install a sound database.
@@ -94,16 +93,10 @@ impl Health {
         self.set(State::Quarantined);
     }
 
-    /// Records on the disk that the WAL lacks entries that this member has acknowledged. The member must then stop.
-    pub fn record_lost_entries(&self, disk: &dyn Disk) {
-        self.has_lost_entries.store(true, Release);
-        self.record(disk, &Marker::LostEntries);
-    }
-
     /// Adds advice to the reason why the member must stop, if the next start may repair the cause. The Kubernetes
     /// operator recognises the advice, and does not replace the member yet.
     pub fn advise(&self, reason: String, backend: &Backend) -> String {
-        match self.is_enabled() && (self.has_lost_entries.load(Acquire) || !backend.damage().is_empty()) {
+        match self.is_enabled() && !backend.damage().is_empty() {
             true if reason != REMOVED => {
                 format!("{reason}. First start it again: it then tries to repair itself")
             }
