@@ -44,8 +44,8 @@ pub struct Chunker {
     /// Batches that were taken from the tap and are not encoded yet.
     waiting: VecDeque<Batch>,
     /// When the next entries to upload were first found to be missing from both the in-memory buffer (the tap) and the
-    /// WAL.
-    missing_since: Option<Duration>,
+    /// WAL, and the last applied entry at that time.
+    missing_since: Option<(Duration, LogPosition)>,
     /// The encoded chunk that has not been uploaded yet.
     chunk: Option<(Header, Bytes)>,
 }
@@ -159,20 +159,21 @@ impl Chunker {
             }
             return Ok(self.encode_batches(shipping));
         }
-        let applied = shipping.backend.consistent_position();
         let last = *missing.end();
+        // Only the applied entry may show that the missing ones are committed. Keep it fixed, so that the WAL reaches it.
+        let earlier = self.missing_since.map(|(_, applied)| applied).filter(|applied| applied.index >= last);
+        let applied = earlier.unwrap_or_else(|| shipping.backend.consistent_position());
+        let is_durable = shipping.backend.is_durable_in_wal(applied.index);
         let entries =
             wal_reader::read(&**shipping.host.disk(), &shipping.wal_dir, missing, applied, CHUNK_BYTES);
         if !entries.is_empty() {
             self.missing_since = None;
             return Ok(self.encode_from_wal(shipping, &entries, times));
         }
-        if !shipping.backend.is_durable_in_wal(last) {
-            // The entries were applied ahead of the WAL, and will appear in it.
-            return Err(Next::Later);
-        }
         let now = shipping.host.now();
-        let since = *self.missing_since.get_or_insert(now);
+        // Entries that were applied ahead of the WAL will appear in it, however long that takes.
+        let since = self.missing_since.filter(|_| is_durable).map_or(now, |(since, _)| since);
+        self.missing_since = Some((since, applied));
         if now.saturating_sub(since) < WAL_READ_TIMEOUT {
             return Err(Next::Later);
         }

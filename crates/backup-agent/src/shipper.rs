@@ -384,7 +384,7 @@ impl Shipping {
     async fn attach(&mut self, contact: &mut LeaderContact) -> Result<Attached, ShippingError> {
         // For each timeline, the last archived entry and when this member first saw it.
         let mut seen = BTreeMap::new();
-        let started = self.host.now();
+        let (started, mut witness) = (self.host.now(), LogPosition::default());
         loop {
             // What `catch_up` waits for if this member is behind the archive: the index of an archived entry that the
             // member has not applied yet, and the time at which the member first saw that entry. If there is no such
@@ -406,9 +406,9 @@ impl Shipping {
                     *seen = (header.last, now);
                 }
                 encrypted.insert(header.line, header.is_encrypted());
-                let known = self.look_up(header, contact.has_applied_all_before(seen.1));
+                let known = self.look_up(header, contact.has_applied_all_before(seen.1), &mut witness);
                 if known == Known::NotYet {
-                    awaited = (header.last.index, seen.1);
+                    awaited = (header.last.index.max(witness.index), seen.1);
                 }
                 known
             };
@@ -470,16 +470,20 @@ impl Shipping {
     ///
     /// `has_all` means that this member has applied everything that its cluster had committed when the member first saw
     /// the chunk. If the member lacks the chunk's entries even then, they cannot be part of this cluster's history.
-    fn look_up(&self, header: &Header, has_all: bool) -> Known {
+    ///
+    /// `witness` is an applied entry whose presence in the WAL shows that the entries before it are committed. It is
+    /// advanced only if the chunk ends after it, so that a lagging WAL eventually reaches it.
+    fn look_up(&self, header: &Header, has_all: bool, witness: &mut LogPosition) -> Known {
         let applied = self.backend.consistent_position();
         if applied.index < header.last.index {
             return if has_all { Known::Never } else { Known::NotYet };
         }
-        if !self.backend.is_durable_in_wal(header.last.index) {
-            return Known::NotYet;
+        if witness.index < header.last.index {
+            *witness = applied;
         }
+        let is_durable = self.backend.is_durable_in_wal(witness.index);
         let range = header.first()..=header.last.index;
-        match &wal_reader::read(&**self.host.disk(), &self.wal_dir, range, applied, usize::MAX)[..] {
+        match &wal_reader::read(&**self.host.disk(), &self.wal_dir, range, *witness, usize::MAX)[..] {
             found @ [.., last] if last.index == header.last.index => {
                 // The archive may hold these entries unchanged, as the first retcd release wrote them, or with login
                 // tokens redacted. The two forms can have different fingerprints, so try both.
@@ -489,7 +493,8 @@ impl Shipping {
                     false => found.iter().fold(0, |before, entry| fingerprint(before, &redacted(entry))),
                 })
             }
-            _ => Known::Gone,
+            _ if is_durable => Known::Gone,
+            _ => Known::NotYet,
         }
     }
 
@@ -830,10 +835,37 @@ mod tests {
             let caught_up = shipping.catch_up((APPLIED.index, Duration::ZERO), &mut contact);
             tokio::time::timeout(Duration::from_secs(60), caught_up).await.is_ok()
         };
-        assert_eq!(member.shipping.look_up(&header, true), Known::NotYet);
+        let witness = &mut LogPosition::default();
+        assert_eq!(member.shipping.look_up(&header, true, witness), Known::NotYet);
         assert!(!catches_up(&mut member.shipping).await);
         member.complete_the_wal_write();
         assert!(catches_up(&mut member.shipping).await);
-        assert_eq!(member.shipping.look_up(&header, true), Known::Fingerprint(header.fingerprint));
+        assert_eq!(member.shipping.look_up(&header, true, witness), Known::Fingerprint(header.fingerprint));
+    }
+
+    #[tokio::test]
+    async fn durable_entries_whose_commit_is_not_in_the_wal_yet_cause_no_gap() {
+        let mut member = Stalled::new();
+        let last = LogPosition { index: APPLIED.index - 1, ..APPLIED };
+        let (durable, pending) = (&entries()[..last.index as usize], &entries()[last.index as usize..]);
+        member.wal.append(&wal::Batch { entries: durable, hard_state: None }).unwrap();
+        member.wal.sync().unwrap();
+        member.shipping.backend.set_durable_index(last.index);
+        let mut builder = Builder::new(RULES, ClusterId(7), MemberId(2), 1, LogPosition::default());
+        durable.iter().for_each(|entry| builder.push(Moment(1), entry));
+        let (header, _) = builder.finish(None, &[]).unwrap();
+        let witness = &mut LogPosition::default();
+        let mut chunker = Chunker::new(1, LogPosition::default(), Moment::default(), Moment::default(), last);
+        assert_eq!(member.shipping.look_up(&header, true, witness), Known::NotYet);
+        assert!(member.poll(&mut chunker).is_none());
+
+        // The WAL reaches the entry that was applied then, while the member stays ahead of it.
+        member.wal.append(&wal::Batch { entries: pending, hard_state: None }).unwrap();
+        member.wal.sync().unwrap();
+        member.shipping.backend.set_durable_index(APPLIED.index);
+        let later = LogPosition { index: APPLIED.index + 1, ..APPLIED };
+        member.shipping.backend.append(WriteSet { applied: Some(later), ..WriteSet::default() });
+        assert_eq!(member.shipping.look_up(&header, true, witness), Known::Fingerprint(header.fingerprint));
+        assert!(matches!(member.poll(&mut chunker), Some(Next::Chunk)));
     }
 }
