@@ -44,8 +44,8 @@ pub(crate) struct CatchUp {
     serve_nearest: bool,
     /// After a failure to read history, the earliest time of the next attempt.
     pub(crate) not_before: Option<Duration>,
-    /// The time of the first failure since there were last no unsynced watchers.
-    failing_since: Option<Duration>,
+    /// The times of the first and the latest failure in the current series of failures.
+    failures: Option<(Duration, Duration)>,
 }
 
 impl CatchUp {
@@ -68,7 +68,10 @@ impl CatchUp {
     /// Schedules the next attempt after a failure. Returns whether failures have lasted too long.
     fn fail(&mut self, now: Duration) -> bool {
         self.not_before = Some(now + RETRY_INTERVAL);
-        now >= *self.failing_since.get_or_insert(now) + GIVE_UP_AFTER
+        let series = self.failures.filter(|(_, latest)| now < *latest + GIVE_UP_AFTER);
+        let first = series.map_or(now, |(first, _)| first);
+        self.failures = Some((first, now));
+        now >= first + GIVE_UP_AFTER
     }
 
     /// Returns the revision from which to read history next. Calls alternate between the watcher that lags least and
@@ -148,7 +151,7 @@ impl HubWorker {
             self.cancel_watchers_before(compacted, compacted);
         }
         let Some(wanted) = self.catch_up.pick() else {
-            (self.catch_up.window, self.catch_up.failing_since) = (None, None);
+            (self.catch_up.window, self.catch_up.failures) = (None, None);
             return Ok(());
         };
         let window = match self.catch_up.window.take().filter(|window| window.holds(wanted)) {
