@@ -71,15 +71,24 @@ pub(super) async fn measure(
             Scenario::SlowDisk => {
                 let normal = puts(window).await?.percentile_ms(99);
                 disks[0].slow_down(SLOWDOWN);
-                let slow = puts(window).await?.percentile_ms(99);
-                (vec![("slow.p99_ms", slow), ("slow.p99_factor", slow / normal)], "slow.leases_lost")
+                let slow = puts(window).await?;
+                let (p99, failed) = (slow.percentile_ms(99), slow.failed as f64);
+                (
+                    vec![("slow.p99_ms", p99), ("slow.p99_factor", p99 / normal), ("slow.failed", failed)],
+                    "slow.leases_lost",
+                )
             }
             Scenario::SlowDisks => {
                 disks.iter().for_each(|disk| disk.slow_down(SLOWDOWN));
-                let slow = puts(window).await?.percentile_ms(99);
+                let slow = puts(window).await?;
+                let (p99, failed) = (slow.percentile_ms(99), slow.failed as f64);
                 let elections = status(client).await?.raft_term - term;
                 (
-                    vec![("all_slow.p99_ms", slow), ("all_slow.elections", elections as f64)],
+                    vec![
+                        ("all_slow.p99_ms", p99),
+                        ("all_slow.elections", elections as f64),
+                        ("all_slow.failed", failed),
+                    ],
                     "all_slow.leases_lost",
                 )
             }

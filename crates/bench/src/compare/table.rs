@@ -183,8 +183,10 @@ fn rows(sync_us: f64) -> Vec<Row> {
             twice,
             twice,
         ),
+        row("leader's fsyncs take 200 ms longer: failed puts", "slow.failed", "", none, none),
         row("leader's fsyncs take 200 ms longer: leases lost", "slow.leases_lost", "", none, none),
         row("all fsyncs take 200 ms longer: put p99", "all_slow.p99_ms", "ms", no_goals, no_goals),
+        row("all fsyncs take 200 ms longer: failed puts", "all_slow.failed", "", none, none),
         row("all fsyncs take 200 ms longer: elections", "all_slow.elections", "", none, none),
         row("all fsyncs take 200 ms longer: leases lost", "all_slow.leases_lost", "", none, none),
         row(
