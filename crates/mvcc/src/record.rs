@@ -162,7 +162,13 @@ impl<'a> Reader<'a> {
         MalformedRecord { reason, offset: self.at, len: self.bytes.len() }
     }
 
+    #[inline(always)]
     fn varint(&mut self) -> Result<u64, MalformedRecord> {
+        // Every tag, and most lengths, take one byte.
+        if let Some(&byte @ ..0x80) = self.bytes.get(self.at) {
+            self.at += 1;
+            return Ok(byte.into());
+        }
         let (reason, offset) = match varint::decode(&self.bytes[self.at..]) {
             Ok((value, rest)) => {
                 self.at = self.bytes.len() - rest.len();
@@ -174,6 +180,7 @@ impl<'a> Reader<'a> {
         Err(MalformedRecord { reason, offset, len: self.bytes.len() })
     }
 
+    #[inline(always)]
     fn bytes(&mut self) -> Result<&'a [u8], MalformedRecord> {
         let len = self.varint()?;
         let rest = &self.bytes[self.at..];

@@ -150,12 +150,15 @@ fn load_in_slices(
     let (count, mut done) = (bounds.len() + 1, 0);
     let pool = Pool { threads, count: threads.count().min(count / sizes.slices_per_thread).max(1) };
     let (mut merged, mut leased, mut stop, mut last) = (Run::default(), Vec::new(), None, None);
+    let spare_batches = Mutex::new(Vec::new());
     while done < count {
         let (budget, used) = (sizes.round_bytes.max(merged.leaf_bytes() / 2), AtomicUsize::new(0));
         let is_within_budget = || used.load(Relaxed) < budget;
         let read = |number: usize| {
             let from = number.checked_sub(1).map_or_else(Revision::default, |before| bounds[before]);
-            let slice = read_slice(view, from, bounds.get(number).copied(), sizes)?;
+            let mut batch = spare_batches.lock().pop().unwrap_or_default();
+            let slice = read_slice(view, from, bounds.get(number).copied(), sizes, &mut batch)?;
+            spare_batches.lock().push(batch);
             used.fetch_add(
                 slice.runs.iter().map(|run| run.leaf_bytes() + run.history_bytes()).sum(),
                 Relaxed,
@@ -218,9 +221,15 @@ fn parse(key: RecordKey, value: &[u8]) -> Result<(Stamp, RecordFields<'_>), Read
 }
 
 /// Reads the records from revision `from` up to, but excluding, revision `end`. Returns `None` if a record is damaged
-/// or out of order, or if the keys are too long.
-fn read_slice(view: &View, from: Revision, end: Option<Revision>, sizes: Sizes) -> Option<Slice> {
-    let (mut slice, mut batch) = (Slice::default(), Batch::default());
+/// or out of order, or if the keys are too long. `batch` must be empty, and is empty again after a success.
+fn read_slice(
+    view: &View,
+    from: Revision,
+    end: Option<Revision>,
+    sizes: Sizes,
+    batch: &mut Batch,
+) -> Option<Slice> {
+    let mut slice = Slice::default();
     for item in view.records(from, LAST_REVISION).ok()? {
         let (key, value) = item.ok()?;
         let identity = (key, value.as_ptr().addr());
@@ -234,12 +243,12 @@ fn read_slice(view: &View, from: Revision, end: Option<Revision>, sizes: Sizes) 
         }
         let (stamp, fields) = parse(key, &value).ok()?;
         if batch.len() == sizes.batch_records {
-            slice.add(&mut batch);
+            slice.add(batch);
         }
         batch.push(stamp, &fields);
         slice.last = Some(key.revision);
     }
-    slice.add(&mut batch);
+    slice.add(batch);
     Some(slice)
 }
 

@@ -23,10 +23,15 @@ use crate::record::RecordFields;
 const SAMPLES_PER_PART: usize = 32;
 
 /// Consecutive records in revision order, without their values.
+///
+/// Reuse a batch. Freed memory goes back to the kernel at once during a rebuild, so each new batch would cost hundreds
+/// of page faults.
 #[derive(Debug, Default)]
 pub(crate) struct Batch {
     keys: Vec<u8>,
     records: Vec<Record>,
+    /// The buffer for sorting: the [`head_of`] each key without the shared prefix, and the position of its record.
+    order: Vec<(u128, usize)>,
 }
 
 #[derive(Debug)]
@@ -58,23 +63,27 @@ impl Batch {
     /// Sorts the records into a run, and empties the batch. Calls `leased` for each key whose newest record in this
     /// batch has a lease.
     pub(crate) fn sort(&mut self, mut leased: impl FnMut(&[u8], LeaseId, Revision)) -> Run {
-        let key = |record: &Record| &self.keys[record.key.clone()];
-        let shared = shared_len(self.records.iter().map(key));
-        let mut sorted: Vec<(u128, &Record)> =
-            self.records.iter().map(|record| (head_of(&key(record)[shared..]), record)).collect();
-        // The sort is stable, so the records of one key stay in revision order.
-        sorted.sort_by(|left, right| left.0.cmp(&right.0).then_with(|| key(left.1).cmp(key(right.1))));
+        let Self { keys, records, order } = self;
+        let key = |at: usize| &keys[records[at].key.clone()];
+        let shared = shared_len((0..records.len()).map(key));
+        order.extend((0..records.len()).map(|at| (head_of(&key(at)[shared..]), at)));
+        // The positions keep the records of one key in revision order. A stable sort would allocate memory.
+        order.sort_unstable_by(|&(head, at), &(other_head, other)| {
+            head.cmp(&other_head).then_with(|| (key(at), at).cmp(&(key(other), other)))
+        });
         let mut writer = RunWriter::default();
-        for (position, (_, record)) in sorted.iter().enumerate() {
-            writer.push(key(record), Entry::restored(record.stamp, record.created, record.version));
+        for (position, &(_, at)) in order.iter().enumerate() {
+            let record = &records[at];
+            writer.push(key(at), Entry::restored(record.stamp, record.created, record.version));
             if record.stamp.is_leased()
-                && sorted.get(position + 1).is_none_or(|(_, next)| key(next) != key(record))
+                && order.get(position + 1).is_none_or(|&(_, next)| key(next) != key(at))
             {
-                leased(key(record), record.lease, record.stamp.revision());
+                leased(key(at), record.lease, record.stamp.revision());
             }
         }
-        self.keys.clear();
-        self.records.clear();
+        keys.clear();
+        records.clear();
+        order.clear();
         writer.finish()
     }
 }
