@@ -39,6 +39,9 @@ pub(super) fn round(bench: &Bench<'_>, which: usize) -> anyhow::Result<Figures> 
         duration: bench.plan.window,
         ..Default::default()
     };
+    // Discard the first window. New servers are still preallocating their WALs, which can stall a shared disk.
+    rustix::fs::sync();
+    p99_us(&puts)?;
     let idle = p99_us(&puts)?;
     let (control, _) = beside_lists(&puts, &other.http_authority())?;
     neighbour.stop(STOP_TIMEOUT)?;
@@ -48,6 +51,8 @@ pub(super) fn round(bench: &Bench<'_>, which: usize) -> anyhow::Result<Figures> 
     std::fs::remove_dir_all(&other.data_dir)?;
     Ok(vec![
         ("json.put_p99_us", loaded),
+        ("json.idle_p99_us", idle),
+        ("json.control_p99_us", control),
         ("json.times_idle", loaded / idle),
         ("json.times_control", loaded / control),
         ("json.lists_per_second", lists_per_second),

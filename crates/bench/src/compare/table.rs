@@ -210,6 +210,8 @@ fn rows(sync_us: f64) -> Vec<Row> {
             all_members,
             all_members,
         ),
+        row("without JSON clients: put p99", "json.idle_p99_us", "µs", no_goals, no_goals),
+        row("50 JSON clients on another server: put p99", "json.control_p99_us", "µs", no_goals, no_goals),
         row("beside 50 JSON clients: put p99", "json.put_p99_us", "µs", no_goals, no_goals),
         row("beside 50 JSON clients: put p99, against idle", "json.times_idle", "×", no_goals, no_goals),
         row(
