@@ -143,27 +143,41 @@ fn at_the_limit_a_member_refuses_requests_until_its_disk_responds() -> anyhow::R
 
 #[test]
 fn a_leader_that_cannot_apply_entries_renews_leases() -> anyhow::Result<()> {
-    let cluster = start(&[&subject(); 3], &["--backend-batch-limit=2", "--election-timeout=5000"])?;
+    let cluster = start(&[&subject(); 3], &["--backend-batch-limit=2", "--election-timeout=3000"])?;
     let [leader, follower, _] = &cluster.members[..] else { unreachable!() };
     stall(&cluster, STALLED)?;
     resume(&cluster)?;
-    let grant = pb::LeaseGrantRequest { id: 7, ttl: 600 };
-    ask::<pb::LeaseGrantResponse>(leader, "/etcdserverpb.Lease/LeaseGrant", &grant)?;
+    let (kept, revoked, ttl) = (7, 8, 600);
+    for id in [kept, revoked] {
+        ask::<pb::LeaseGrantResponse>(
+            leader,
+            "/etcdserverpb.Lease/LeaseGrant",
+            &pb::LeaseGrantRequest { id, ttl },
+        )?;
+    }
+    let renew = |member, id| {
+        ask::<pb::LeaseKeepAliveResponse>(
+            member,
+            "/etcdserverpb.Lease/LeaseKeepAlive",
+            &pb::LeaseKeepAliveRequest { id },
+        )
+        .map(|renewed| renewed.ttl)
+    };
     fs::write(delay_file(leader), "60000 db")?;
     (0..100).try_for_each(|number| write(follower, &format!("unapplied/{number}"), "value"))?;
-    for member in [leader, follower] {
-        let renewal = pb::LeaseKeepAliveRequest { id: grant.id };
-        let renewed: pb::LeaseKeepAliveResponse =
-            ask(member, "/etcdserverpb.Lease/LeaseKeepAlive", &renewal)?;
-        ensure!(renewed.ttl == grant.ttl, "{renewed:?}");
-    }
+    let revocation = pb::LeaseRevokeRequest { id: revoked };
+    ask::<pb::LeaseRevokeResponse>(follower, "/etcdserverpb.Lease/LeaseRevoke", &revocation)?;
+    ensure!((renew(leader, kept)?, renew(follower, kept)?) == (ttl, ttl));
     let local = pb::RangeRequest { serializable: true, ..get("unapplied/99") };
     ensure!(
         ask::<pb::RangeResponse>(leader, "/etcdserverpb.KV/Range", &local)?.count == 0,
         "applying did not wait"
     );
+    ensure!(renew(leader, revoked).is_err(), "the renewal must wait for the revocation, and time out");
     resume(&cluster)?;
-    read(leader, "unapplied/99")
+    read(leader, "unapplied/99")?;
+    ensure!(renew(leader, revoked)? == 0);
+    Ok(())
 }
 
 #[test]

@@ -202,6 +202,9 @@ impl RaftThread {
                         if let Some(last) = entries.last() {
                             self.common.progress.handed_out.store(last.index, Release);
                         }
+                        if self.member.leadership().is_leader {
+                            self.common.reads.committed(&entries, &self.common.progress);
+                        }
                         // Publish the commit index first, so that readers never see an applied index above it.
                         self.common.progress.commit.store(self.member.progress().commit, Release);
                         match self.applies_here(&entries) {

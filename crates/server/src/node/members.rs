@@ -24,8 +24,6 @@ use crate::log;
 
 /// The interval for polling state that another member or thread changes.
 const POLL: Duration = Duration::from_millis(50);
-/// How long a renewal waits for earlier entries to be applied before it proceeds without them.
-const RENEWAL_APPLY_TIMEOUT: Duration = Duration::from_millis(100);
 /// The percentage of the leader's Raft log that a learner must have before it can be promoted.
 const READY_PERCENT: u64 = 90;
 
@@ -262,13 +260,11 @@ impl Node {
     /// The lease has expired but was not revoked in time, or this member's leadership was not confirmed in time.
     pub async fn renew_as_leader(&self, id: LeaseId) -> Result<Option<i64>, Error> {
         let deadline = Instant::now() + self.request_timeout();
+        if let Some(ttl_seconds) = self.renew_before_applying(id).await? {
+            return Ok(Some(ttl_seconds));
+        }
         // Confirm leadership first. A leader that has been replaced without noticing must not renew leases.
-        let confirmed = tokio::select! {
-            biased;
-            confirmed = self.read_index() => confirmed,
-            Some(ttl_seconds) = self.renew_before_applying(id) => return Ok(Some(ttl_seconds)),
-        };
-        match confirmed {
+        match self.read_index().await {
             // This member is transferring leadership, so let the caller try the next leader.
             Err(super::Error::DiskStalled) => return Ok(None),
             confirmed => confirmed?,
@@ -300,26 +296,26 @@ impl Node {
         }
     }
 
-    /// Renews a lease although applying lags, because the lease would otherwise expire while its renewal waits. Returns
-    /// `None` if the result depends on entries that are not applied yet, such as the grant of the lease.
-    ///
-    /// As in etcd, the renewal can succeed although a client's revocation is already committed.
-    async fn renew_before_applying(&self, id: LeaseId) -> Option<i64> {
-        if !self.parts().fast_lease_keep_alive {
-            return None;
-        }
-        tokio::time::sleep(RENEWAL_APPLY_TIMEOUT).await;
-        self.read_point(Until::Confirmed).await.ok()?;
-        let mut lessor = self.shared().lessor.lock();
-        // The lessor may still be the primary of an earlier term, after which another leader has expired the lease.
-        if !self.progress().is_leader()
-            || self.progress().primary_term.load(Acquire) != self.progress().term()
+    /// Renews a lease without waiting until unrelated entries are applied, because it might expire meanwhile. Returns
+    /// `None` if the result may depend on them, for example because one of them grants the lease.
+    async fn renew_before_applying(&self, id: LeaseId) -> Result<Option<i64>, super::Error> {
+        if !self.parts().fast_lease_keep_alive
+            || self.progress().reads_locally()
+            || self.check_disk().is_err()
         {
-            return None;
+            return Ok(None);
         }
-        let RenewOutcome::Renewed(ttl_seconds) = lessor.renew(id, self.clock().now()) else { return None };
+        self.read_point(Until::RevocationApplied(id)).await?;
+        let (progress, mut lessor) = (self.progress(), self.shared().lessor.lock());
+        // The lessor may still be the primary of an earlier term, after which another leader has revoked the lease.
+        if !progress.is_leader() || progress.primary_term.load(Acquire) != progress.term() {
+            return Ok(None);
+        }
+        let RenewOutcome::Renewed(ttl_seconds) = lessor.renew(id, self.clock().now()) else {
+            return Ok(None);
+        };
         self.metrics().lease_renewed.inc();
-        Some(ttl_seconds)
+        Ok(Some(ttl_seconds))
     }
 
     /// Returns the TTL of a lease, forwarding the request to the leader if necessary.

@@ -8,6 +8,7 @@ mod members;
 pub(crate) mod peers;
 pub(crate) mod progress;
 pub mod reads;
+mod revocations;
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -485,7 +486,7 @@ impl Node {
         }
     }
 
-    /// Waits until the leader has confirmed a read index and, depending on `until`, this member has applied it.
+    /// Waits until the leader has confirmed a read index, and this member has applied as much of it as `until` needs.
     /// Concurrent reads share one ReadIndex request: this read joins the next one that is sent.
     async fn read_point(&self, until: Until) -> Result<(), Unconfirmed> {
         let (answered, begun) = self.inner.common.reads.join_until(until);

@@ -20,7 +20,9 @@ use std::sync::atomic::{AtomicBool, fence};
 use member::{RaftStatus, ReadState};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
-use types::MemberId;
+use types::{Entry, LeaseId, MemberId};
+
+use super::revocations::Revocations;
 
 type Waiters = Vec<Waiter>;
 
@@ -40,13 +42,13 @@ impl Waiter {
     }
 }
 
-/// How long a caller waits in a round.
+/// How long a caller waits after the leader has confirmed the read index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Until {
-    /// Until the leader has confirmed the read index with a quorum.
-    Confirmed,
-    /// Until this member has also applied that index.
+    /// Until this member has applied that index.
     Applied,
+    /// The same, but not at all if no entry that this member has committed as the leader revokes this lease.
+    RevocationApplied(LeaseId),
 }
 
 /// Resolves when a read may proceed.
@@ -120,6 +122,7 @@ struct State {
     waited: Option<u64>,
     /// The number of times that a ReadIndex request was still unanswered after a whole retry interval.
     slow: u64,
+    revocations: Revocations,
 }
 
 impl State {
@@ -145,6 +148,7 @@ impl Reads {
             confirmed: Vec::new(),
             waited: None,
             slow: 0,
+            revocations: Revocations::default(),
         };
         Self { state: Mutex::new(state), waits_for_apply: AtomicBool::new(false) }
     }
@@ -164,6 +168,11 @@ impl Reads {
         (receiver, state.begin())
     }
 
+    /// Notes the revocations among committed entries. A leader must call this before it passes them to the apply thread.
+    pub(crate) fn committed(&self, entries: &[Entry], status: &RaftStatus) {
+        self.state.lock().revocations.examine(entries, status.applied.load(Acquire));
+    }
+
     /// Handles the leader's answer to a read index request. If the next round begins now, returns its context. The
     /// caller must then request a read index with that context.
     pub fn answered(&self, read: ReadState, status: &RaftStatus) -> Option<u64> {
@@ -172,7 +181,11 @@ impl Reads {
             return None;
         }
         let mut waiters = state.round.take().map(|(_, waiters)| waiters).unwrap_or_default();
-        waiters.extract_if(.., |waiter| waiter.until == Until::Confirmed).for_each(Waiter::wake);
+        let is_ready = |waiter: &mut Waiter| match waiter.until {
+            Until::Applied => false,
+            Until::RevocationApplied(lease) => !state.revocations.may_revoke(lease, read.index),
+        };
+        waiters.extract_if(.., is_ready).for_each(Waiter::wake);
         state.confirmed.push((read.index, waiters));
         self.waits_for_apply.store(true, SeqCst);
         // The fence prevents a lost wake-up: either the apply thread sees `waits_for_apply`, or this thread sees the
