@@ -61,7 +61,14 @@ pub(super) fn round(bench: &Bench<'_>, which: usize, scenario: Scenario) -> anyh
         Scenario::ClusterGet => vec![format!("{}://{}", scheme(), find_member(&servers, false)?.authority)],
         _ => servers.iter().map(|server| format!("{}://{}", scheme(), server.authority)).collect(),
     };
-    let figures = figures_of(scenario, &checked(load::run(&plan)?)?)?;
+    let report = load::run(&plan)?;
+    let figures = if bench.plan.mix.is_some() && scenario == Scenario::ClusterPut {
+        // An etcd member refuses its own clients' puts while it cannot apply entries as fast as retcd commits them.
+        let failed = report.errors() as f64 / bench.plan.window.as_secs_f64();
+        [figures_of(scenario, &report)?, vec![("cluster.failed_per_second", failed)]].concat()
+    } else {
+        figures_of(scenario, &checked(report)?)?
+    };
     for mut server in servers {
         server.check_alive()?;
         server.stop(STOP_TIMEOUT)?;

@@ -115,6 +115,7 @@ fn rows(sync_us: f64) -> Vec<Row> {
         ),
         row("watch, events delivered", "watch.events_per_second", "/s", no_goals, no_goals),
         row("three members: put, 1,000 clients", "cluster.put_per_second", "/s", four, four),
+        row("three members: failed puts", "cluster.failed_per_second", "/s", no_goals, no_goals),
         row("three members: put, 1,000 clients, p99", "cluster.put_p99_us", "µs", no_goals, no_goals),
         row("three members: total CPU per put", "cluster.put_cpu_us", "µs", quarter, quarter),
         row(
