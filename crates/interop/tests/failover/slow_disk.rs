@@ -33,11 +33,15 @@ fn delay_file(member: &Member) -> PathBuf {
     member.dir().join("sync-delay")
 }
 
-/// Makes `leader` the leader, and then stalls the first member's WAL.
-fn stall(cluster: &Cluster, leader: usize) -> anyhow::Result<()> {
+fn transfer(cluster: &Cluster, leader: usize) -> anyhow::Result<()> {
     eventually("leadership is transferred", || {
         Ok(cluster.request_transfer(leader).is_ok() && cluster.leader()? == leader)
-    })?;
+    })
+}
+
+/// Makes `leader` the leader, and then stalls the first member's WAL.
+fn stall(cluster: &Cluster, leader: usize) -> anyhow::Result<()> {
+    transfer(cluster, leader)?;
     let member = &cluster.members[STALLED];
     // Hashing commits the database, which waits for the WAL.
     write(member, "before", "value")?;
@@ -173,10 +177,22 @@ fn a_leader_that_cannot_apply_entries_renews_leases() -> anyhow::Result<()> {
         ask::<pb::RangeResponse>(leader, "/etcdserverpb.KV/Range", &local)?.count == 0,
         "applying did not wait"
     );
-    ensure!(renew(leader, revoked).is_err(), "the renewal must wait for the revocation, and time out");
+    let renewal_times_out = |id| {
+        let error = renew(leader, id).err().context("a revoked lease was renewed")?;
+        ensure!(error.to_string().contains("request timed out"), "{error}");
+        Ok(())
+    };
+    renewal_times_out(revoked)?;
+
+    // The member leads again, and has not applied a revocation that it received as a follower.
+    transfer(&cluster, 1)?;
+    let revocation = pb::LeaseRevokeRequest { id: kept };
+    ask::<pb::LeaseRevokeResponse>(follower, "/etcdserverpb.Lease/LeaseRevoke", &revocation)?;
+    transfer(&cluster, STALLED)?;
+    renewal_times_out(kept)?;
     resume(&cluster)?;
     read(leader, "unapplied/99")?;
-    ensure!(renew(leader, revoked)? == 0);
+    ensure!((renew(leader, kept)?, renew(leader, revoked)?) == (0, 0));
     Ok(())
 }
 

@@ -51,6 +51,15 @@ pub(crate) enum Until {
     RevocationApplied(LeaseId),
 }
 
+/// Wakes and removes the renewals whose lease no unapplied entry up to `index` can revoke.
+fn wake_renewals(waiters: &mut Waiters, index: u64, revocations: &Revocations) {
+    let is_ready = |waiter: &mut Waiter| match waiter.until {
+        Until::Applied => false,
+        Until::RevocationApplied(lease) => !revocations.may_revoke(lease, index),
+    };
+    waiters.extract_if(.., is_ready).for_each(Waiter::wake);
+}
+
 /// Resolves when a read may proceed.
 pub type Confirmed = oneshot::Receiver<()>;
 
@@ -170,7 +179,12 @@ impl Reads {
 
     /// Notes the revocations among committed entries. A leader must call this before it passes them to the apply thread.
     pub(crate) fn committed(&self, entries: &[Entry], status: &RaftStatus) {
-        self.state.lock().revocations.examine(entries, status.applied.load(Acquire));
+        let State { revocations, confirmed, .. } = &mut *self.state.lock();
+        revocations.examine(entries, status.applied.load(Acquire));
+        // A read index can be confirmed before its entry is passed to the apply thread.
+        for (index, waiters) in confirmed {
+            wake_renewals(waiters, *index, revocations);
+        }
     }
 
     /// Handles the leader's answer to a read index request. If the next round begins now, returns its context. The
@@ -181,11 +195,7 @@ impl Reads {
             return None;
         }
         let mut waiters = state.round.take().map(|(_, waiters)| waiters).unwrap_or_default();
-        let is_ready = |waiter: &mut Waiter| match waiter.until {
-            Until::Applied => false,
-            Until::RevocationApplied(lease) => !state.revocations.may_revoke(lease, read.index),
-        };
-        waiters.extract_if(.., is_ready).for_each(Waiter::wake);
+        wake_renewals(&mut waiters, read.index, &state.revocations);
         state.confirmed.push((read.index, waiters));
         self.waits_for_apply.store(true, SeqCst);
         // The fence prevents a lost wake-up: either the apply thread sees `waits_for_apply`, or this thread sees the
@@ -297,6 +307,18 @@ mod tests {
         status.applied.store(10, Release);
         reads.applied(10);
         assert_eq!(second.try_recv(), Ok(()));
+    }
+
+    #[test]
+    fn a_renewal_that_is_confirmed_early_waits_only_until_its_entry_is_examined() {
+        let (reads, status) = (Reads::new(MemberId(7), 1), RaftStatus::default());
+        let (mut renewal, begun) = reads.join_until(Until::RevocationApplied(LeaseId(8)));
+        reads.answered(ReadState { ctx: begun.unwrap(), index: 1 }, &status);
+        let mut read = reads.wait_applied(1, &status);
+        assert!(renewal.try_recv().is_err(), "entry 1 may be a revocation");
+        reads.committed(&[Entry { index: 1, ..Entry::default() }], &status);
+        assert_eq!(renewal.try_recv(), Ok(()));
+        assert!(read.try_recv().is_err(), "entry 1 is not applied");
     }
 
     #[test]
