@@ -251,7 +251,8 @@ async fn check_free_memory(node: &Node, settings: &Options) -> Result<(), String
     match measured.map_err(|error| error.to_string())? > shares.index_warning_bytes() / 2 {
         true => Err(
             "a second key index does not fit into the memory limit. A restart needs only one, but the member starts only \
-             if it can be repaired. Restart it only while a sound retcd peer is running"
+             if it can be repaired. Restart it only if a repair source exists: a sound retcd peer, a complete WAL or \
+             the backup archive"
                 .to_owned(),
         ),
         false => Ok(()),
