@@ -193,7 +193,7 @@ impl LeaderPlacement {
             peer.current_ticks = if matched(*id) >= earlier_commit { peer.current_ticks + 1 } else { 0 };
         }
 
-        // A leader that cannot apply entries cannot renew leases either, so its attempts do not back off.
+        // A leader that is blocked by its WAL cannot renew leases, so its attempts do not back off.
         let is_blocked = consensus.is_blocked_by_wal();
         let doublings = if is_blocked { 0 } else { seen.attempts.min(MAX_DOUBLINGS) };
         let pause = (RETRY_AFTER * election_ticks) << doublings;
@@ -228,7 +228,7 @@ impl LeaderPlacement {
             (is_blocked || seen.ticks - oldest.tick > STALLED_FOR * self.election_ticks)
                 && is_slow(now - oldest.appended, quorum.max().unwrap_or_default())
         });
-        // A blocked leader appends nothing, so it would never get a sample if it has none.
+        // A blocked leader refuses its own clients' writes, so it may never get a sample.
         is_stalled
             || (is_blocked && seen.samples.is_empty())
             || seen.slow_samples >= SLOW_FOR * self.election_ticks
