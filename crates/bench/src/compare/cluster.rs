@@ -62,8 +62,9 @@ pub(super) fn round(bench: &Bench<'_>, which: usize, scenario: Scenario) -> anyh
         _ => servers.iter().map(|server| format!("{}://{}", scheme(), server.authority)).collect(),
     };
     let report = load::run(&plan)?;
-    let figures = if bench.plan.mix.is_some() && scenario == Scenario::ClusterPut {
-        // An etcd member refuses its own clients' puts while it cannot apply entries as fast as retcd commits them.
+    // An etcd member refuses its own clients' puts while it cannot apply entries as fast as retcd commits them.
+    let is_expected = report.first_error.as_ref().is_none_or(|error| error.contains("too many requests"));
+    let figures = if bench.plan.mix.is_some() && scenario == Scenario::ClusterPut && is_expected {
         let failed = report.errors() as f64 / bench.plan.window.as_secs_f64();
         [figures_of(scenario, &report)?, vec![("cluster.failed_per_second", failed)]].concat()
     } else {
