@@ -18,6 +18,7 @@ use crate::wire::local_runtime;
 
 const JSON_CLIENTS: usize = 50;
 const PUTS_PER_SECOND: f64 = 200.0;
+const SETTLE_WINDOWS: u32 = 3;
 const START_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Runs one round on two new servers.
@@ -39,12 +40,11 @@ pub(super) fn round(bench: &Bench<'_>, which: usize) -> anyhow::Result<Figures> 
         duration: bench.plan.window,
         ..Default::default()
     };
-    // Discard the first window. New servers are still preallocating their WALs, which can stall a shared disk.
-    rustix::fs::sync();
-    p99_us(&puts)?;
+    settle(&puts)?;
     let idle = p99_us(&puts)?;
     let (control, _) = beside_lists(&puts, &other.http_authority())?;
     neighbour.stop(STOP_TIMEOUT)?;
+    settle(&puts)?;
     let (loaded, lists_per_second) = beside_lists(&puts, &measured.http_authority())?;
     server.stop(STOP_TIMEOUT)?;
     std::fs::remove_dir_all(&measured.data_dir)?;
@@ -65,6 +65,13 @@ fn start_filled(plan: &ServerPlan) -> anyhow::Result<Server> {
     wait_serving(&authority, server.started, START_TIMEOUT, || server.check_alive())?;
     local_runtime()?.block_on(heavy::fill_list(&authority))?;
     Ok(server)
+}
+
+/// Runs the puts without measuring them. A server preallocates WAL files when it starts and deletes one when it stops,
+/// and either can stall a virtual disk for all its users.
+fn settle(puts: &LoadPlan) -> anyhow::Result<()> {
+    rustix::fs::sync();
+    p99_us(&LoadPlan { duration: puts.duration * SETTLE_WINDOWS, ..puts.clone() }).map(drop)
 }
 
 fn p99_us(puts: &LoadPlan) -> anyhow::Result<f64> {
