@@ -5,6 +5,8 @@
 //!   (`advance_append_async`).
 //! - An election starts only when the whole Raft log is persisted and no snapshot is pending. The `raft` crate relies
 //!   on this when it becomes leader.
+//! - A leader sends no message until its term is durable. A sole voter is elected without waiting for any fsync, so
+//!   after a crash it could lead the same term again, and give its learners other entries with the same index and term.
 //! - After each input, the election timeout comes from this module's seeded random generator. The `raft` crate picks
 //!   its own random timeout whenever the term or role changes, so this module detects these changes and overrides the
 //!   timeout.
@@ -781,6 +783,9 @@ impl Consensus {
         let (mut messages, mut held) = (taken.take_messages(), taken.take_persisted_messages());
         if self.max_unsynced_bytes > 0 && (taken.must_sync() || !self.unsynced.is_empty()) {
             self.send_before_fsync(&mut held, &mut messages);
+        }
+        if self.is_leader() && self.unsynced.durable_term() < self.raw.raft.term {
+            held.append(&mut messages);
         }
         let committed = taken.take_committed_entries().into_iter();
         let mut ready = Ready {

@@ -26,8 +26,9 @@ struct Write {
     first: u64,
     /// The highest index up to which the Raft log is durable once this write is.
     last: u64,
-    /// The member's term when it requested the write, or 0 if the write has no entries.
-    entries_term: u64,
+    /// The member's term when it requested the write.
+    term: u64,
+    has_entries: bool,
     /// The totals including this write.
     totals: Totals,
 }
@@ -41,6 +42,7 @@ pub(crate) struct UnsyncedWrites {
     /// The number of the last write that contains a snapshot from the leader.
     last_snapshot: u64,
     synced_term: u64,
+    durable_term: u64,
     stalled_ticks: usize,
 }
 
@@ -69,8 +71,8 @@ impl UnsyncedWrites {
         }
         self.requested.bytes +=
             entries.iter().map(|entry| entry.data.len() as u64 + ENTRY_OVERHEAD_BYTES).sum::<u64>();
-        let entries_term = if entries.is_empty() { 0 } else { term };
-        self.writes.push_back(Write { number, first, last, entries_term, totals: self.requested });
+        let has_entries = !entries.is_empty();
+        self.writes.push_back(Write { number, first, last, term, has_entries, totals: self.requested });
     }
 
     /// Removes the writes up to `number`, and returns whether there were any.
@@ -78,7 +80,10 @@ impl UnsyncedWrites {
         let pending = self.writes.len();
         while let Some(write) = self.writes.pop_front_if(|write| write.number <= number) {
             self.completed = write.totals;
-            self.synced_term = self.synced_term.max(write.entries_term);
+            self.durable_term = write.term;
+            if write.has_entries {
+                self.synced_term = write.term;
+            }
             self.stalled_ticks = 0;
         }
         self.writes.len() < pending
@@ -123,6 +128,11 @@ impl UnsyncedWrites {
     /// it started.
     pub(crate) fn synced_term(&self) -> u64 {
         self.synced_term
+    }
+
+    /// Returns the member's term as of the last completed write, or 0 if none has completed since it started.
+    pub(crate) fn durable_term(&self) -> u64 {
+        self.durable_term
     }
 
     /// Returns for how many ticks writes have been pending while none completed.

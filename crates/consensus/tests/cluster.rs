@@ -271,6 +271,34 @@ fn a_removed_leader_transfers_leadership() {
     }
 }
 
+/// Regression test. A sole voter is elected without any message, so nothing had waited for its new term to be durable.
+/// After a crash it led the same term again, and its learners kept different entries with the same index and term.
+#[test]
+fn a_sole_voter_sends_nothing_until_its_term_is_durable() {
+    for max_unsynced_bytes in [0, 1 << 20] {
+        let mut cluster = Cluster::new(&[1], 1);
+        cluster.elect();
+        cluster.change(1, ConfChangeAddLearnerNode, 2);
+        let mut node = Node::new(1, cluster.node(1).disk.clone(), 1);
+        node.raft.set_max_unsynced_bytes(max_unsynced_bytes);
+        let sent = |node: &mut Node| std::iter::from_fn(|| node.turn()).flatten().count();
+        sent(&mut node);
+        node.auto_sync = false;
+        node.raft.campaign();
+        assert!(node.raft.is_leader());
+        assert_eq!(sent(&mut node), 0, "the first append waits");
+        node.raft.tick();
+        assert_eq!(sent(&mut node), 0, "heartbeats wait");
+        let released: Vec<_> = node.sync().iter().map(|message| message.r#type()).collect();
+        assert_eq!(released, [MessageType::MsgApp, MessageType::MsgHeartbeat]);
+
+        sent(&mut node);
+        node.raft.propose(Bytes::from("unsynced")).unwrap();
+        node.raft.tick();
+        assert_eq!(sent(&mut node), 1, "later writes of the term delay no heartbeat");
+    }
+}
+
 #[test]
 fn a_second_change_while_one_is_pending_becomes_empty() {
     let mut cluster = Cluster::new(&[1], 1);
