@@ -457,7 +457,8 @@ impl Lessor {
     /// changed: the value takes effect the next time that this member becomes the leader.
     ///
     /// Returns the record to store if the lease exists and either `persist` (the cluster version is 3.6 or later) or
-    /// [`Options::persist_checkpoints`] is set.
+    /// [`Options::persist_checkpoints`] is set. Clearing is always stored, because the database may still hold a
+    /// checkpoint from before a downgrade or a change of that option.
     pub fn checkpoint(
         &mut self,
         id: LeaseId,
@@ -474,7 +475,7 @@ impl Lessor {
         if self.primary {
             self.schedule_checkpoint(id, now);
         }
-        (persist || self.options.persist_checkpoints).then_some(record)
+        (persist || self.options.persist_checkpoints || remaining_ttl_seconds == 0).then_some(record)
     }
 
     /// Returns the time until [`Lessor::expired`] or [`Lessor::due_checkpoints`] may return something, or `None` if

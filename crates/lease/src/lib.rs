@@ -22,6 +22,8 @@
 //!   remaining TTL.
 //! - A renewal also clears a checkpoint that is proposed but not yet applied, or that only other members remember. In
 //!   etcd, such a checkpoint shortens the renewed lease if the leader changes before the next renewal.
+//! - A renewal clears a stored checkpoint even if checkpoints are no longer stored, as after a downgrade to 3.5. In etcd,
+//!   that checkpoint shortens the lease again after every restart.
 
 #![forbid(unsafe_code)]
 

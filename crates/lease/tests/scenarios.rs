@@ -227,6 +227,22 @@ fn the_first_renewal_under_a_new_leader_clears_checkpoints_of_other_members() {
     assert_eq!(lessor.renew(LeaseId(1), s(2)), RenewOutcome::Renewed(1000));
 }
 
+/// Found by the simulator: a checkpoint that was stored before a downgrade to 3.5 came back after a restart, and shortened
+/// a lease that had been renewed since.
+#[test]
+fn a_renewal_clears_a_stored_checkpoint_although_checkpoints_are_no_longer_stored() {
+    let mut lessor = with_proposed_checkpoint();
+    let mut stored = lessor.checkpoint(LeaseId(1), 700, true, s(300)).unwrap();
+    assert_eq!(lessor.checkpoint(LeaseId(1), 400, false, s(600)), None);
+    assert_eq!(lessor.renew(LeaseId(1), s(601)), RenewOutcome::ClearCheckpointFirst);
+    stored = lessor.checkpoint(LeaseId(1), 0, false, s(602)).unwrap_or(stored);
+    assert_eq!(lessor.renew(LeaseId(1), s(602)), RenewOutcome::Renewed(1000));
+
+    lessor.restore([stored], []);
+    lessor.promote(s(610), s(0));
+    assert_eq!(lessor.time_to_live(LeaseId(1), s(610)).unwrap().remaining_seconds, Some(1000));
+}
+
 #[test]
 fn a_lost_checkpoint_does_not_block_renewals() {
     let mut lessor = with_proposed_checkpoint();
