@@ -123,11 +123,19 @@ pub(crate) fn newest<'n>(ctx: &Context, nodes: &'n [Node]) -> Option<&'n Node> {
     nodes.iter().find(|node| applied(node) == Some(ctx.oracle.last_applied()))
 }
 
+/// Returns a node that knows the current membership. Once the faults have stopped, that need not be a [`newest`] node: a
+/// voter that lost its commit index in a crash cannot catch up until a newly added voter runs.
+fn informed<'n>(ctx: &Context, nodes: &'n [Node]) -> Option<&'n Node> {
+    let change = ctx.oracle.last_membership_change;
+    let knows = |node: &&Node| node.running.as_ref().is_some_and(|running| running.applied() >= change);
+    newest(ctx, nodes).or_else(|| nodes.iter().find(knows).filter(|_| !ctx.in_fault_phase() && change > 0))
+}
+
 /// Starts members that were added and stops members that were removed, whether or not they know of the change.
 pub(crate) fn sync_nodes(ctx: &mut Context, nodes: &mut [Node]) {
-    let Some(newest) = newest(ctx, nodes) else { return };
-    let release = newest.release;
-    let Some(cluster) = cluster_of(newest) else { return };
+    let Some(informed) = informed(ctx, nodes) else { return };
+    let release = informed.release;
+    let Some(cluster) = cluster_of(informed) else { return };
     let initial: Vec<String> =
         cluster.members().map(|member| format!("{}={}", name_of(member), member.peer_urls[0])).collect();
     // A removed member may be stopped once a quorum of the remaining voters has the removal on disk. Until then, a

@@ -94,6 +94,8 @@ pub(crate) struct Oracle {
     pub(crate) expiries: BTreeSet<u64>,
     /// For each removed member, the index of the entry that removed it.
     pub(crate) removals: BTreeMap<u64, u64>,
+    /// The index of the last membership change.
+    pub(crate) last_membership_change: u64,
     /// The time and the size of each forward clock jump.
     pub(crate) jumps: Vec<(u64, u64)>,
     /// The time at which each revision was first applied.
@@ -152,6 +154,7 @@ impl Oracle {
         self.leaders.clear();
         self.votes.clear();
         self.removals.clear();
+        self.last_membership_change = 0;
         self.hashes.clear();
     }
 
@@ -278,6 +281,7 @@ impl Oracle {
             return Err(format!("index {}: revision {revision}, expected {}", entry.index, self.current));
         }
         if entry.kind == EntryKind::ConfChange && ok {
+            self.last_membership_change = entry.index;
             let change = raftpb::ConfChange::decode(entry.data.clone())
                 .map_err(|error| format!("index {}: {error}", entry.index))?;
             if change.r#type() == raftpb::ConfChangeType::ConfChangeRemoveNode {

@@ -75,12 +75,14 @@ pub(crate) fn act(ctx: &mut Context, nodes: &mut [Node]) {
     }
 }
 
-/// Returns whether the node is running and its storage schema is at or below this version.
+/// Returns whether the node is ready to downgrade: it runs, it has applied this cluster version, and its storage schema
+/// is at or below it. The schema alone is not enough, because a member that lags may never have raised it.
 fn is_at(node: &Node, target: Version) -> bool {
     let Some(running) = node.running.as_ref().filter(|_| !node.is_restored_by_mistake()) else {
         return false;
     };
-    detect_version(&running.backend.view()).is_ok_and(|stored| stored <= target)
+    running.shared.cluster().version() == Some(target)
+        && detect_version(&running.backend.view()).is_ok_and(|stored| stored <= target)
 }
 
 fn restart(ctx: &mut Context, node: &mut Node, release: CompatVersion) {

@@ -104,6 +104,19 @@ fn a_mistaken_restore_waits_until_every_peer_knows_the_member() {
     assert_eq!(findings(&run_all(seed..seed + 1, options), &format!(" --without {without}")), "");
 }
 
+/// Each of these rare seeds once ended with a finding.
+#[test]
+fn seeds_of_earlier_findings_find_nothing() {
+    for (seed, finding) in [
+        (1_798_404_744_129, "a sole voter led the same term twice"),
+        (1_798_404_745_711, "a lease checkpoint from before a downgrade came back"),
+        (1_798_404_731_996, "the operator downgraded a member that was not ready"),
+        (1_798_404_745_599, "the operator never started a voter that it had added"),
+    ] {
+        assert_eq!(findings(&run_all(seed..seed + 1, Options::default()), ""), "", "{finding}");
+    }
+}
+
 #[test]
 fn a_thousand_membership_changes_under_load() {
     let outcomes = run_all(0..160, Options { reconfigure: true, ..Options::default() });
