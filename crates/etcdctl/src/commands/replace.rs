@@ -57,6 +57,7 @@ pub async fn replace(session: &mut Session) -> Result<(), Failure> {
             }
             _ => error.into(),
         })?;
+    await_leader(&settings, &client, &removed.members).await;
     let request = pb::MemberAddRequest { peer_ur_ls, is_learner };
     let added = call_with_retries(&settings, &client, request).await.map_err(|error| {
         let text = format!(
@@ -109,6 +110,21 @@ async fn responding_members(settings: &Settings, members: &[pb::Member]) -> BTre
         }
     }
     asked.join_all().await.into_iter().flatten().collect()
+}
+
+/// Waits until the leader has applied the removal, because it silently drops another membership change until then.
+/// Errors are ignored: the leader may be unreachable from here, and the next change usually succeeds anyway.
+async fn await_leader(settings: &Settings, client: &Client, members: &[pb::Member]) {
+    let Ok(status) = settings.limited(client).call(pb::StatusRequest::default()).await else { return };
+    let leader = members.iter().filter(|member| member.id == status.leader);
+    for url in leader.flat_map(|member| &member.client_ur_ls) {
+        let settings = settings.only(url);
+        if let Ok(client) = settings.connect().await
+            && settings.limited(&client).call(pb::MemberListRequest { linearizable: true }).await.is_ok()
+        {
+            return;
+        }
+    }
 }
 
 /// The state of the cluster before the replacement.

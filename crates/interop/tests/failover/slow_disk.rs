@@ -7,9 +7,10 @@ use std::path::PathBuf;
 
 use anyhow::{Context, ensure};
 use interop::cluster::{Cluster, ask, eventually, status};
+use interop::ctl::Ctl;
 use interop::http;
 use interop::member::Member;
-use interop::programs::{Program, subject, yardstick};
+use interop::programs::{Program, ours, subject, yardstick};
 use interop::scripts::{get, put};
 use proto::etcdserverpb as pb;
 
@@ -193,6 +194,35 @@ fn a_leader_that_cannot_apply_entries_renews_leases() -> anyhow::Result<()> {
     resume(&cluster)?;
     read(leader, "unapplied/99")?;
     ensure!((renew(leader, kept)?, renew(leader, revoked)?) == (0, 0));
+    Ok(())
+}
+
+/// A leader drops a membership change until it has applied the previous one, which a follower may apply first.
+#[test]
+fn a_member_is_replaced_through_a_follower_while_the_leader_lags() -> anyhow::Result<()> {
+    let args = ["--backend-batch-limit=2", "--strict-reconfig-check=false", "--election-timeout=3000"];
+    let mut cluster = start(&[&subject(); 3], &args)?;
+    transfer(&cluster, STALLED)?;
+    cluster.members[2].kill()?;
+    let [leader, follower, _] = &cluster.members[..] else { unreachable!() };
+    fs::write(delay_file(leader), "60000 db")?;
+    (0..100).try_for_each(|number| write(follower, &format!("unapplied/{number}"), "value"))?;
+    let members = |member| {
+        let request = pb::MemberListRequest::default();
+        ask::<pb::MemberListResponse>(member, "/etcdserverpb.Cluster/MemberList", &request)
+            .map(|list| list.members.len())
+    };
+    let tool = Ctl { program: ours("etcdctl"), endpoint: follower.client_url() };
+    std::thread::scope(|scope| {
+        let replacing = scope.spawn(|| tool.run(&["member", "replace", "n2", "--command-timeout=30s"]));
+        let removed = eventually("the follower applies the removal", || Ok(members(follower)? == 2));
+        let on_leader = members(leader);
+        resume(&cluster)?;
+        removed?;
+        ensure!(on_leader? == 3, "the leader did not lag");
+        replacing.join().expect("the thread does not panic")?.success()
+    })?;
+    ensure!(members(follower)? == 3);
     Ok(())
 }
 
