@@ -259,6 +259,8 @@ pub(crate) struct Context {
     pub(crate) stalls: Stalls,
     /// Maps each member ID to the slot of its node, which is an index into the list of nodes.
     pub(crate) slots: BTreeMap<u64, usize>,
+    /// The members whose removal the operator has requested. A request may take effect long after it has timed out.
+    pub(crate) leaving: BTreeSet<MemberId>,
     /// The running members, by ID.
     pub(crate) contacts: BTreeMap<MemberId, Contact>,
     /// The idle time that was skipped, in microseconds.
@@ -313,6 +315,7 @@ impl Context {
             stats: Stats::default(),
             network: Network::default(),
             slots: BTreeMap::new(),
+            leaving: BTreeSet::new(),
             contacts: BTreeMap::new(),
             skipped_micros: 0,
         }

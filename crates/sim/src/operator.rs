@@ -54,6 +54,9 @@ pub(crate) fn act(ctx: &mut Context, nodes: &mut Vec<Node>) {
         let slot = nodes.len();
         nodes.push(Node::new(slot, String::new(), nodes[asked].release));
     }
+    if let ConfChange::Remove(id) = change {
+        ctx.leaving.insert(id);
+    }
     ctx.note("operator", &[asked as u64, change.member_id().0], || format!("n{asked} {change:?}"));
     let deadline = ctx.now + REQUEST_TIMEOUT;
     let request = Request { client: OPERATOR, op: MEMBERSHIP, deadline, body: Body::Members(change) };
@@ -106,8 +109,9 @@ fn choose(
             // 3. It now needs the vote of the removed member, which is no longer a voter and has the longer log.
             //
             // Upstream etcd has the same limitation.
-            let least = if ctx.profile.fault_every == 0 { 1 } else { 2 };
-            let leaves_some = voters.len() > least || learners.contains(&id);
+            let staying = voters.iter().filter(|voter| **voter != id && !ctx.leaving.contains(voter)).count();
+            let is_safe = if ctx.profile.fault_every == 0 { voters.len() > 1 } else { staying >= 2 };
+            let leaves_some = is_safe || learners.contains(&id);
             (leaves_some && cluster.may_remove(id, link).is_ok()).then_some((asked, ConfChange::Remove(id)))
         }
         // Invalid requests, which the state machine must reject.

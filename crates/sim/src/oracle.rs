@@ -96,6 +96,8 @@ pub(crate) struct Oracle {
     pub(crate) removals: BTreeMap<u64, u64>,
     /// The index of the last membership change.
     pub(crate) last_membership_change: u64,
+    /// The index of the last entry that set the cluster version.
+    pub(crate) last_version_change: u64,
     /// The time and the size of each forward clock jump.
     pub(crate) jumps: Vec<(u64, u64)>,
     /// The time at which each revision was first applied.
@@ -154,7 +156,7 @@ impl Oracle {
         self.leaders.clear();
         self.votes.clear();
         self.removals.clear();
-        self.last_membership_change = 0;
+        (self.last_membership_change, self.last_version_change) = (0, 0);
         self.hashes.clear();
     }
 
@@ -342,6 +344,9 @@ impl Oracle {
     fn follow_request(&mut self, entry: &Entry, ok: bool, now: u64) -> CheckResult {
         let request = pb::InternalRaftRequest::decode(entry.data.clone())
             .map_err(|error| format!("index {}: {error}", entry.index))?;
+        if request.cluster_version_set.is_some() {
+            self.last_version_change = entry.index;
+        }
         let id = request.header.as_ref().map_or(0, |header| header.id);
         if !self.requests.insert(id) {
             return Err(format!(

@@ -50,7 +50,7 @@ pub(crate) fn act(ctx: &mut Context, nodes: &mut [Node]) {
     }
     let (slot, now) = (node.slot, node.release);
     if let Some(target) = cluster.downgrade().target() {
-        let is_ready = |node: &&Node| is_at(node, target);
+        let is_ready = |node: &&Node| is_at(ctx, node, target);
         match ALL.into_iter().find(|release| release.cluster_version() == target) {
             Some(release) if version == target && members.iter().all(is_ready) && now > release => {
                 restart(ctx, &mut nodes[slot], release);
@@ -75,13 +75,14 @@ pub(crate) fn act(ctx: &mut Context, nodes: &mut [Node]) {
     }
 }
 
-/// Returns whether the node is ready to downgrade: it runs, it has applied this cluster version, and its storage schema
+/// Returns whether the node is ready to downgrade: it runs, it has stored this cluster version, and its storage schema
 /// is at or below it. The schema alone is not enough, because a member that lags may never have raised it.
-fn is_at(node: &Node, target: Version) -> bool {
+fn is_at(ctx: &Context, node: &Node, target: Version) -> bool {
     let Some(running) = node.running.as_ref().filter(|_| !node.is_restored_by_mistake()) else {
         return false;
     };
     running.shared.cluster().version() == Some(target)
+        && running.backend.stored_consistent_position().index >= ctx.oracle.last_version_change
         && detect_version(&running.backend.view()).is_ok_and(|stored| stored <= target)
 }
 

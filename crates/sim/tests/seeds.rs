@@ -112,6 +112,8 @@ fn seeds_of_earlier_findings_find_nothing() {
         (1_798_404_745_711, "a lease checkpoint from before a downgrade came back"),
         (1_798_404_731_996, "the operator downgraded a member that was not ready"),
         (1_798_404_745_599, "the operator never started a voter that it had added"),
+        (1_798_421_203_512, "the operator downgraded a member that had not stored the cluster version"),
+        (1_798_421_231_577, "two overlapping removals left one voter"),
     ] {
         assert_eq!(findings(&run_all(seed..seed + 1, Options::default()), ""), "", "{finding}");
     }
