@@ -115,12 +115,24 @@ async fn responding_members(settings: &Settings, members: &[pb::Member]) -> BTre
 /// Waits until the leader has applied the removal, because it silently drops another membership change until then.
 /// Errors are ignored: the leader may be unreachable from here, and the next change usually succeeds anyway.
 async fn await_leader(settings: &Settings, client: &Client, members: &[pb::Member]) {
-    let Ok(status) = settings.limited(client).call(pb::StatusRequest::default()).await else { return };
-    let leader = members.iter().filter(|member| member.id == status.leader);
-    for url in leader.flat_map(|member| &member.client_ur_ls) {
+    let start = Instant::now();
+    let _progress = Watched::start("waiting until the leader has applied the removal", 0, || 0);
+    // If the removed member was the leader, another one has to be elected first.
+    let leader = loop {
+        let Ok(status) = settings.limited(client).call(pb::StatusRequest::default()).await else { return };
+        match members.iter().find(|member| member.id == status.leader) {
+            Some(leader) => break leader,
+            None if start.elapsed() < RETRY_TIMEOUT => tokio::time::sleep(RETRY_INTERVAL).await,
+            None => return,
+        }
+    };
+    for url in &leader.client_ur_ls {
         let settings = settings.only(url);
+        // Check the member ID in the response, because the URL may lead to a load balancer.
         if let Ok(client) = settings.connect().await
-            && settings.limited(&client).call(pb::MemberListRequest { linearizable: true }).await.is_ok()
+            && let Ok(list) =
+                settings.limited(&client).call(pb::MemberListRequest { linearizable: true }).await
+            && list.header.is_some_and(|header| header.member_id == leader.id)
         {
             return;
         }
