@@ -1,4 +1,4 @@
-//! The votes and acknowledgements that wait for a WAL write.
+//! The messages that wait for a WAL write: votes, acknowledgements, and those of a leader whose term is not durable yet.
 //!
 //! A stalled WAL can hold back any number of responses. Most of them are redundant by the time they are sent, and so
 //! many at once would overflow the queue to the leader. Large groups are therefore reduced to the responses that still
