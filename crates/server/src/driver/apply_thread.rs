@@ -298,7 +298,6 @@ impl ApplyHooks for ServerHooks {
     }
 
     fn reached(&mut self, position: LogPosition) {
-        self.common.reads.applied(position.index);
         // Tell the Raft thread the applied index. On a leader, nothing is waiting for this information, so queue it
         // without waking the thread. A send error is ignored, because it means that the Raft thread has already
         // stopped.
@@ -307,6 +306,9 @@ impl ApplyHooks for ServerHooks {
             true => self.common.to_raft.send_without_waking(applied),
             false => self.common.to_raft.send(applied),
         };
+        // Wake the readers last. A client may read and then propose a membership change, which Raft ignores unless it
+        // knows that the previous change is applied.
+        self.common.reads.applied(position.index);
     }
 
     fn publish(&mut self, events: Vec<Arc<RevisionEvents>>) {
