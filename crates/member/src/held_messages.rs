@@ -1,7 +1,7 @@
 //! The messages that wait for a WAL write: votes, acknowledgements, and those of a leader whose term is not durable yet.
 //!
-//! A stalled WAL can hold back any number of responses. Most of them are redundant by the time they are sent, and so
-//! many at once would overflow the queue to the leader. Large groups are therefore reduced to the responses that still
+//! A stalled WAL can hold back any number of messages. Most of them are redundant by the time they are sent, and so
+//! many at once would overflow the queue to the peer. Large groups are therefore reduced to the messages that still
 //! matter. This is safe because Raft tolerates the loss of any message.
 
 use std::collections::VecDeque;
@@ -38,15 +38,19 @@ impl HeldMessages {
     }
 }
 
-/// Keeps, per recipient and term, only the highest acknowledgement, the last rejection and the last heartbeat response.
+/// Keeps, per recipient and term, only the highest acknowledgement and the last rejection, heartbeat and heartbeat
+/// response.
 fn reduce(messages: &mut Vec<Message>) {
     if messages.len() <= MAX_UNREDUCED {
         return;
     }
     let kind = |message: &Message| (message.r#type(), message.to(), message.term(), message.reject());
     for message in std::mem::take(messages) {
-        let is_response = matches!(message.r#type(), MessageType::MsgAppResp | MessageType::MsgHeartbeatResp);
-        match is_response.then(|| messages.iter_mut().rfind(|kept| kind(kept) == kind(&message))).flatten() {
+        let is_repeated = matches!(
+            message.r#type(),
+            MessageType::MsgAppResp | MessageType::MsgHeartbeat | MessageType::MsgHeartbeatResp
+        );
+        match is_repeated.then(|| messages.iter_mut().rfind(|kept| kind(kept) == kind(&message))).flatten() {
             Some(kept) if message.reject() || message.index() >= kept.index() => *kept = message,
             Some(_) => {}
             None => messages.push(message),
@@ -77,5 +81,13 @@ mod tests {
         assert_eq!(held.release(0), None);
         assert_eq!(held.release(1001), Some(vec![ack(2, 1000), vote, ack(3, 900)]));
         assert!(held.release(1002).is_some_and(|rest| rest.len() <= MAX_UNREDUCED));
+    }
+
+    #[test]
+    fn a_long_stall_releases_one_heartbeat_per_recipient() {
+        let heartbeat = |to| Message { to: Some(to), ..message(MessageType::MsgHeartbeat, 2, 0) };
+        let mut held = HeldMessages::default();
+        held.hold(1, (0..1000).map(|count| heartbeat(7 + count % 2)).collect());
+        assert_eq!(held.release(1), Some(vec![heartbeat(7), heartbeat(8)]));
     }
 }
