@@ -43,6 +43,25 @@ pub fn decide(lessor: &mut Lessor, status: &RaftStatus, now: Duration) -> Option
     Some(Decided { term, over, checkpoint: (!left.is_empty()).then(|| checkpoint(left)) })
 }
 
+/// Renews a lease if this member took over the leases in `term`, in which it must be the leader. Returns the TTL in
+/// seconds, or `None` if the lease was not renewed.
+pub fn renew_in_term(
+    lessor: &mut Lessor,
+    status: &RaftStatus,
+    term: u64,
+    id: LeaseId,
+    now: Duration,
+) -> Option<i64> {
+    // The lessor may still be the primary of an earlier term, after which another leader has revoked the lease.
+    if status.primary_term.load(Acquire) != term {
+        return None;
+    }
+    match lessor.renew(id, now) {
+        lease::RenewOutcome::Renewed(ttl_seconds) => Some(ttl_seconds),
+        _ => None,
+    }
+}
+
 /// Builds the request that revokes a lease and deletes its keys.
 pub fn revocation(id: LeaseId) -> pb::InternalRaftRequest {
     let lease_revoke = Some(pb::LeaseRevokeRequest { id: id.0 });

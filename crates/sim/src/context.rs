@@ -163,6 +163,8 @@ pub struct Stats {
     pub crashes_ahead: u64,
     /// Requests that a member refused because its WAL was stalled.
     pub stall_refusals: u64,
+    /// Leases that a leader renewed while it had committed entries left to apply.
+    pub early_renewals: u64,
     /// Leadership transfers that a leader started because of its slow disk.
     pub slow_disk_transfers: u64,
     /// Leadership transfers that a leader started because another member had a higher priority.
@@ -216,6 +218,7 @@ impl Stats {
         self.applied_ahead += other.applied_ahead;
         self.crashes_ahead += other.crashes_ahead;
         self.stall_refusals += other.stall_refusals;
+        self.early_renewals += other.early_renewals;
         self.slow_disk_transfers += other.slow_disk_transfers;
         self.priority_transfers += other.priority_transfers;
         self.watched += other.watched;

@@ -52,6 +52,8 @@ pub(crate) struct Profile {
     pub(crate) fast_failover: bool,
     /// Whether members apply ahead of their WALs, and WALs stall; see [`crate::stalls`].
     pub(crate) apply_ahead: bool,
+    /// Whether a leader renews leases before it has applied unrelated entries.
+    pub(crate) early_renewals: bool,
     pub(crate) segment_bytes: u64,
     pub(crate) snapshot_count: u64,
     pub(crate) catch_up_entries: u64,
@@ -162,6 +164,7 @@ impl Profile {
             pre_vote,
             fast_failover: true,
             apply_ahead: true,
+            early_renewals: true,
             segment_bytes: random.pick(&[8 << 10, 16 << 10, 64 << 10]),
             snapshot_count: random.pick(&[20, 50, 150, 1000]),
             catch_up_entries: random.pick(&[5, 20, 100, 1000]),

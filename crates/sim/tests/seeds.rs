@@ -66,6 +66,7 @@ fn three_hundred_seeds_find_nothing() {
         ("transfers away from a slow disk", total.slow_disk_transfers, 10),
         ("transfers to a preferred member", total.priority_transfers, 90),
         ("watched events", total.watched, 70_000),
+        ("leases renewed before earlier entries were applied", total.early_renewals, 100),
         ("expired leases", total.expiries, 500),
         ("compactions", total.compactions, 10_000),
         ("space recovery compactions", total.space_recoveries, 1200),
@@ -99,7 +100,7 @@ fn three_hundred_seeds_find_nothing() {
 fn a_mistaken_restore_waits_until_every_peer_knows_the_member() {
     let seed = 1_798_296_003_702;
     // These parts would change the course of this run.
-    let without = "fast-failover,apply-ahead";
+    let without = "fast-failover,apply-ahead,early-renewals";
     let options = Options { without: without.parse().unwrap(), ..Options::default() };
     assert_eq!(findings(&run_all(seed..seed + 1, options), &format!(" --without {without}")), "");
 }
@@ -107,6 +108,8 @@ fn a_mistaken_restore_waits_until_every_peer_knows_the_member() {
 /// Each of these rare seeds once ended with a finding.
 #[test]
 fn seeds_of_earlier_findings_find_nothing() {
+    // Early renewals would change the course of these runs.
+    let options = Options { without: "early-renewals".parse().unwrap(), ..Options::default() };
     for (seed, finding) in [
         (1_798_404_744_129, "a sole voter led the same term twice"),
         (1_798_404_745_711, "a lease checkpoint from before a downgrade came back"),
@@ -115,7 +118,7 @@ fn seeds_of_earlier_findings_find_nothing() {
         (1_798_421_203_512, "the operator downgraded a member that had not stored the cluster version"),
         (1_798_421_231_577, "two overlapping removals left one voter"),
     ] {
-        assert_eq!(findings(&run_all(seed..seed + 1, Options::default()), ""), "", "{finding}");
+        assert_eq!(findings(&run_all(seed..seed + 1, options), " --without early-renewals"), "", "{finding}");
     }
 }
 

@@ -307,15 +307,12 @@ impl Node {
         }
         self.read_point(Until::RevocationApplied(id)).await?;
         let (progress, mut lessor) = (self.progress(), self.shared().lessor.lock());
-        // The lessor may still be the primary of an earlier term, after which another leader has revoked the lease.
-        if !progress.is_leader() || progress.primary_term.load(Acquire) != progress.term() {
+        if !progress.is_leader() {
             return Ok(None);
         }
-        let RenewOutcome::Renewed(ttl_seconds) = lessor.renew(id, self.clock().now()) else {
-            return Ok(None);
-        };
-        self.metrics().lease_renewed.inc();
-        Ok(Some(ttl_seconds))
+        let renewed =
+            member::leases::renew_in_term(&mut lessor, progress, progress.term(), id, self.clock().now());
+        Ok(renewed.inspect(|_| self.metrics().lease_renewed.inc()))
     }
 
     /// Returns the TTL of a lease, forwarding the request to the leader if necessary.

@@ -44,7 +44,7 @@ impl Waiter {
 
 /// How long a caller waits after the leader has confirmed the read index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Until {
+pub enum Until {
     /// Until this member has applied that index.
     Applied,
     /// The same, but not at all if no entry that this member has committed as the leader revokes this lease.
@@ -170,7 +170,7 @@ impl Reads {
     }
 
     /// Like [`Reads::join`], for a caller that may not need the read index to be applied.
-    pub(crate) fn join_until(&self, until: Until) -> (Confirmed, Option<u64>) {
+    pub fn join_until(&self, until: Until) -> (Confirmed, Option<u64>) {
         let (sender, receiver) = oneshot::channel();
         let mut state = self.state.lock();
         state.joining.push(Waiter { sender, until });
@@ -178,7 +178,7 @@ impl Reads {
     }
 
     /// Notes the revocations among committed entries. A leader must call this before it passes them to the apply thread.
-    pub(crate) fn committed(&self, entries: &[Entry], status: &RaftStatus) {
+    pub fn committed(&self, entries: &[Entry], status: &RaftStatus) {
         let State { revocations, confirmed, .. } = &mut *self.state.lock();
         revocations.examine(entries, status.applied.load(Acquire));
         // A read index can be confirmed before its entry is passed to the apply thread.

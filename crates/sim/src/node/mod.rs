@@ -820,6 +820,9 @@ impl Node {
                     }
                 }
                 Effect::Apply(entries) => {
+                    if running.member.leadership().is_leader {
+                        running.serving.points.committed(&entries, &running.standing);
+                    }
                     running.work.push_back(apply::Work::Entries(entries.into()));
                     self.wake_apply(running, ctx);
                 }

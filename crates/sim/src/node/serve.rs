@@ -10,7 +10,7 @@ use member::{Input, Proposal, ReadState, leases};
 use membership::ConfChange;
 use prost::Message;
 use proto::etcdserverpb as pb;
-use server::reads::{Confirmed, Reads};
+use server::reads::{Confirmed, Reads, Until};
 use types::{LeaseId, MemberId, RequestId};
 
 use super::apply::encode;
@@ -84,6 +84,7 @@ struct Read {
     /// The channel that signals when the read index has been applied, and the client's deadline. `None` if the read can
     /// be served immediately.
     point: Option<(Confirmed, u64)>,
+    until: Until,
 }
 
 impl Serving {
@@ -106,6 +107,18 @@ impl Serving {
 
     pub(super) fn forget(&mut self, id: u64) {
         self.waiting.remove(&id);
+    }
+
+    /// Queues a read or renewal. Returns the context ID of the ReadIndex request that the caller must send, if any.
+    fn await_read_index(
+        &mut self,
+        (client, op, deadline): (usize, u64, u64),
+        body: Body,
+        until: Until,
+    ) -> Option<u64> {
+        let (confirmed, begun) = self.points.join_until(until);
+        self.reads.push(Read { client, op, body, point: Some((confirmed, deadline)), until });
+        begun
     }
 
     /// Returns the context ID for resending the unanswered ReadIndex request, or `None` if no read waits for one.
@@ -158,16 +171,17 @@ impl Node {
                 Ok(())
             }
             body @ (Body::Range(_) | Body::KeepAlive(_)) if running.standing.reads_locally() => {
-                running.serving.reads.push(Read { client, op, body, point: None });
+                running.serving.reads.push(Read { client, op, body, point: None, until: Until::Applied });
                 self.answer_reads(running, ctx)
             }
             // Lease renewals wait for a ReadIndex like linearizable reads do. Otherwise a leader that does not yet know
             // that it was replaced could renew leases.
             body @ (Body::Range(_) | Body::KeepAlive(_)) => {
-                let (confirmed, begun) = running.serving.points.join();
-                let point = Some((confirmed, deadline));
-                running.serving.reads.push(Read { client, op, body, point });
-                match begun {
+                let until = match body {
+                    Body::KeepAlive(lease) if ctx.profile.early_renewals => Until::RevocationApplied(lease),
+                    _ => Until::Applied,
+                };
+                match running.serving.await_read_index((client, op, deadline), body, until) {
                     Some(round) => self.input(running, ctx, Input::ReadIndex(round)),
                     None => Ok(()),
                 }
@@ -224,6 +238,10 @@ impl Node {
                 running.serving.reads.push(waiting);
                 continue;
             }
+            if let (Until::RevocationApplied(lease), Some((_, deadline))) = (waiting.until, &waiting.point) {
+                self.renew_before_applying(running, ctx, (waiting.client, waiting.op, *deadline), lease)?;
+                continue;
+            }
             match &waiting.body {
                 Body::Range(range) => {
                     let answer = read(running, range);
@@ -234,6 +252,28 @@ impl Node {
             }
         }
         Ok(())
+    }
+
+    /// Renews a lease if the result cannot depend on unapplied entries. Otherwise waits until they are applied.
+    fn renew_before_applying(
+        &mut self,
+        running: &mut Running,
+        ctx: &mut Context,
+        (client, op, deadline): (usize, u64, u64),
+        lease: LeaseId,
+    ) -> Result<(), StopReason> {
+        let (status, term, now) = (&running.standing, running.leadership.term, self.clock(ctx));
+        let renew = || leases::renew_in_term(&mut running.shared.lessor.lock(), status, term, lease, now);
+        if let Some(ttl) = running.leadership.is_leader.then(renew).flatten() {
+            ctx.stats.early_renewals += u64::from(running.applied() < running.member.progress().commit);
+            reply(ctx, client, op, Answer::Alive(ttl));
+            return Ok(());
+        }
+        match running.serving.await_read_index((client, op, deadline), Body::KeepAlive(lease), Until::Applied)
+        {
+            Some(round) => self.input(running, ctx, Input::ReadIndex(round)),
+            None => Ok(()),
+        }
     }
 
     fn renew(
@@ -280,7 +320,7 @@ impl Node {
             }
             Waiting::Renewal { client, op, lease } => {
                 let body = Body::KeepAlive(lease);
-                running.serving.reads.push(Read { client, op, body, point: None });
+                running.serving.reads.push(Read { client, op, body, point: None, until: Until::Applied });
             }
             Waiting::Compactor(revision) => self.compacted(running, ctx, revision, &result),
         }
