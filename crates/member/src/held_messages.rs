@@ -84,10 +84,14 @@ mod tests {
     }
 
     #[test]
-    fn a_long_stall_releases_one_heartbeat_per_recipient() {
-        let heartbeat = |to| Message { to: Some(to), ..message(MessageType::MsgHeartbeat, 2, 0) };
+    fn a_long_stall_releases_the_last_heartbeat_per_recipient() {
+        let heartbeat = |to, commit| Message {
+            to: Some(to),
+            commit: Some(commit),
+            ..message(MessageType::MsgHeartbeat, 2, 0)
+        };
         let mut held = HeldMessages::default();
-        held.hold(1, (0..1000).map(|count| heartbeat(7 + count % 2)).collect());
-        assert_eq!(held.release(1), Some(vec![heartbeat(7), heartbeat(8)]));
+        held.hold(1, (0..1000).map(|count| heartbeat(7 + count % 2, count)).collect());
+        assert_eq!(held.release(1), Some(vec![heartbeat(7, 998), heartbeat(8, 999)]));
     }
 }

@@ -1,4 +1,4 @@
-//! Finds expired leases and due checkpoints on the primary lessor, and builds the Raft requests for them.
+//! Finds expired leases and due checkpoints on the primary lessor, builds the Raft requests for them, and renews leases.
 //!
 //! Only the leader expires leases. Each decision carries the term in which the member became primary and is proposed
 //! with [`crate::Input::ProposeLeading`]. A deposed leader's decisions are thus discarded, since it does not know about
@@ -43,8 +43,8 @@ pub fn decide(lessor: &mut Lessor, status: &RaftStatus, now: Duration) -> Option
     Some(Decided { term, over, checkpoint: (!left.is_empty()).then(|| checkpoint(left)) })
 }
 
-/// Renews a lease if this member took over the leases in `term`, in which it must be the leader. Returns the TTL in
-/// seconds, or `None` if the lease was not renewed.
+/// Renews a lease if this member took over the leases in `term`. Returns the TTL in seconds, or `None` if the lease was
+/// not renewed. The caller must check that this member is the leader in `term`.
 pub fn renew_in_term(
     lessor: &mut Lessor,
     status: &RaftStatus,

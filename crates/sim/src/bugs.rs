@@ -19,6 +19,8 @@ pub enum Bug {
     WatchGapAtCompaction,
     /// Leases expire 1.5 seconds too early.
     LeaseExpiresEarly,
+    /// A leader renews a lease whose revocation it has committed but not applied.
+    RenewRevokedLease,
     /// Installing a received snapshot restores the keys but loses the leases.
     ForgetLeasesOnInstall,
     /// The member never calls fsync.
@@ -50,7 +52,7 @@ pub enum Bug {
 
 impl Bug {
     /// The bugs that are injected into the simulator's driver.
-    const DRIVER: [Self; 20] = [
+    const DRIVER: [Self; 21] = [
         Self::ForgetVote,
         Self::ApplyTwiceAfterCrash,
         Self::IndexBeforeData,
@@ -58,6 +60,7 @@ impl Bug {
         Self::ReadBeforeApply,
         Self::WatchGapAtCompaction,
         Self::LeaseExpiresEarly,
+        Self::RenewRevokedLease,
         Self::ForgetLeasesOnInstall,
         Self::NoSync,
         Self::LoseLastLogRecord,

@@ -45,6 +45,8 @@ pub(crate) struct Client {
     /// The latest modification revision that this client has seen for each key.
     seen: BTreeMap<Bytes, i64>,
     lease: Option<HeldLease>,
+    /// A lease whose revocation was just acknowledged. The next request tries to renew it.
+    revoked: Option<i64>,
     granted: i64,
     /// The keys and values of rejected writes.
     refused: Vec<(Bytes, Bytes)>,
@@ -78,6 +80,7 @@ enum Op {
     Grant { id: i64, ttl: u64 },
     Revoke { id: i64 },
     KeepAlive { id: i64 },
+    KeepAliveRevoked { id: i64 },
 }
 
 impl Client {
@@ -90,6 +93,7 @@ impl Client {
             pending: None,
             seen: BTreeMap::new(),
             lease: None,
+            revoked: None,
             granted: 0,
             refused: Vec::new(),
             answers_after_faults: 0,
@@ -117,7 +121,9 @@ impl Client {
         }
         let operation = if self.leases { self.draw_lease_op(ctx) } else { self.draw_op(ctx) };
         let body = body(&operation);
-        let (op, slot) = (self.ops, endpoints[self.node % endpoints.len()]);
+        // Renewals keep a client on the leader. Another member can acknowledge a revocation before the leader applies it.
+        let detour = usize::from(ctx.profile.early_renewals && matches!(operation, Op::Revoke { .. }));
+        let (op, slot) = (self.ops, endpoints[self.node.wrapping_add(detour) % endpoints.len()]);
         ctx.note("ask", &[self.number as u64, op, slot as u64], || {
             format!("c{} #{op} n{slot} {body:?}", self.number)
         });
@@ -196,6 +202,9 @@ impl Client {
     }
 
     fn draw_lease_op(&mut self, ctx: &mut Context) -> Op {
+        if let Some(id) = self.revoked.take() {
+            return Op::KeepAliveRevoked { id };
+        }
         if self.lease.is_some_and(|held| held.abandoned) {
             self.lease = None;
         }
@@ -256,6 +265,9 @@ impl Client {
     /// Schedules the next request after a random pause. In a quiet run (one that simulates hours of light load),
     /// `percent` percent of the pauses are much longer.
     fn schedule_next(&mut self, ctx: &mut Context, percent: u64) {
+        if self.revoked.is_some() {
+            return ctx.after(1, Event::Client(self.number));
+        }
         let stretch = ctx.profile.stretch;
         let most = match (self.leases, self.lease) {
             (true, Some(held)) => held.ttl * SECOND / 3,
@@ -377,6 +389,7 @@ impl Client {
             }
             (Op::Revoke { id }, Answer::Done(Reply::LeaseRevoke(_))) => {
                 self.lease = None;
+                self.revoked = ctx.profile.early_renewals.then_some(*id);
                 match ctx.oracle.live_leases().contains(id) {
                     true => Err(format!("lease {id} still exists after its revocation")),
                     false => Ok(()),
@@ -390,6 +403,13 @@ impl Client {
                 }
             }
             (Op::KeepAlive { id }, Answer::Alive(_)) => ctx.oracle.lease_confirmed(*id, pending.sent_at),
+            (Op::KeepAliveRevoked { id }, Answer::Alive(ttl)) => {
+                // A restore from a backup can bring the lease back.
+                match ttl == 0 || ctx.oracle.live_leases().contains(id) {
+                    true => Ok(()),
+                    false => Err(format!("lease {id} was renewed after its revocation was acknowledged")),
+                }
+            }
             (_, answer) => Err(format!("unexpected response type: {answer:?}")),
         }
     }
@@ -504,7 +524,7 @@ fn body(operation: &Op) -> Body {
             let lease_revoke = Some(pb::LeaseRevokeRequest { id: *id });
             write(pb::InternalRaftRequest { lease_revoke, ..none() })
         }
-        Op::KeepAlive { id } => Body::KeepAlive(LeaseId(*id)),
+        Op::KeepAlive { id } | Op::KeepAliveRevoked { id } => Body::KeepAlive(LeaseId(*id)),
     }
 }
 

@@ -47,7 +47,7 @@ impl Waiter {
 pub enum Until {
     /// Until this member has applied that index.
     Applied,
-    /// The same, but not at all if no entry that this member has committed as the leader revokes this lease.
+    /// Like `Applied`, but ends early once the leader knows that no unapplied entry revokes this lease.
     RevocationApplied(LeaseId),
 }
 

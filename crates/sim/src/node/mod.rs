@@ -820,11 +820,15 @@ impl Node {
                     }
                 }
                 Effect::Apply(entries) => {
-                    if running.member.leadership().is_leader {
-                        running.serving.points.committed(&entries, &running.standing);
+                    let wakes_renewals = ctx.profile.early_renewals && running.member.leadership().is_leader;
+                    if wakes_renewals {
+                        serve::note_revocations(running, ctx, &entries);
                     }
                     running.work.push_back(apply::Work::Entries(entries.into()));
                     self.wake_apply(running, ctx);
+                    if wakes_renewals {
+                        self.answer_reads(running, ctx)?;
+                    }
                 }
                 Effect::Transferring(Transfer { to, reason }) => {
                     ctx.note("transfer", &[self.slot as u64, to.0], || {

@@ -11,7 +11,7 @@ use membership::ConfChange;
 use prost::Message;
 use proto::etcdserverpb as pb;
 use server::reads::{Confirmed, Reads, Until};
-use types::{LeaseId, MemberId, RequestId};
+use types::{Entry, LeaseId, MemberId, RequestId};
 
 use super::apply::encode;
 use super::{Node, Running, StopReason};
@@ -81,9 +81,10 @@ struct Read {
     client: usize,
     op: u64,
     body: Body,
-    /// The channel that signals when the read index has been applied, and the client's deadline. `None` if the read can
+    /// The channel that signals when the read may proceed, and the client's deadline. `None` if the read can
     /// be served immediately.
     point: Option<(Confirmed, u64)>,
+    /// The condition that `point` waits for.
     until: Until,
 }
 
@@ -148,6 +149,10 @@ impl Node {
         match body {
             _ if running.health.state == State::Quarantined => {
                 reply(ctx, client, op, Answer::Refused("quarantined".to_owned()));
+                Ok(())
+            }
+            Body::KeepAlive(_) if ctx.profile.early_renewals && running.member.is_blocked_by_wal() => {
+                reply(ctx, client, op, Answer::Refused("the disk is stalled".to_owned()));
                 Ok(())
             }
             Body::Write(_) if running.member.is_blocked_by_wal() => {
@@ -325,6 +330,14 @@ impl Node {
             Waiting::Compactor(revision) => self.compacted(running, ctx, revision, &result),
         }
     }
+}
+
+/// Shows the waiting renewals the entries that this member has committed as the leader.
+pub(super) fn note_revocations(running: &Running, ctx: &Context, entries: &[Entry]) {
+    let emptied = |entry: &Entry| Entry { index: entry.index, ..Entry::default() };
+    let hidden: Option<Vec<Entry>> =
+        ctx.has(Bug::RenewRevokedLease).then(|| entries.iter().map(emptied).collect());
+    running.serving.points.committed(hidden.as_deref().unwrap_or(entries), &running.standing);
 }
 
 fn read(running: &Running, request: &pb::RangeRequest) -> Answer {
