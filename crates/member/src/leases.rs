@@ -93,4 +93,14 @@ mod tests {
         let decided = decide(&mut lessor, &status, late).unwrap();
         assert_eq!((decided.term, decided.over), (3, vec![LeaseId(7)]));
     }
+
+    #[test]
+    fn a_primary_of_an_earlier_term_renews_no_lease() {
+        let (mut lessor, status) = (Lessor::new(lease::Options::default()), RaftStatus::default());
+        lessor.grant(LeaseId(7), 5, Duration::ZERO).unwrap();
+        lessor.promote(Duration::ZERO, Duration::ZERO);
+        status.primary_term.store(3, Release);
+        let mut renew = |term, id| renew_in_term(&mut lessor, &status, term, LeaseId(id), Duration::ZERO);
+        assert_eq!((renew(5, 7), renew(3, 7), renew(3, 8)), (None, Some(5), None));
+    }
 }
