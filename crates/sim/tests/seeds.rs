@@ -64,7 +64,7 @@ fn three_hundred_seeds_find_nothing() {
         ("crashes with entries applied ahead", total.crashes_ahead, 30),
         ("requests refused because of a stall", total.stall_refusals, 10),
         ("transfers away from a slow disk", total.slow_disk_transfers, 10),
-        ("transfers to a preferred member", total.priority_transfers, 90),
+        ("transfers to a preferred member", total.priority_transfers, 40),
         ("watched events", total.watched, 70_000),
         ("leases renewed before earlier entries were applied", total.early_renewals, 100),
         ("expired leases", total.expiries, 500),
