@@ -12,7 +12,8 @@
 //! Slowness overrides priority in two ways. A member is preferred only while it keeps up with the quorum, and a member
 //! that gave up leadership because of its disk reports priority 0 for a while. So does a quarantined member.
 //!
-//! A transfer that fails blocks writes for an election timeout, so further attempts back off exponentially.
+//! A transfer that fails blocks writes for an election timeout, so further attempts back off exponentially. In
+//! addition, [`TransferBackoff`] remembers across terms which targets have failed.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
@@ -20,6 +21,8 @@ use std::time::{Duration, Instant};
 use consensus::Consensus;
 use proto::raftpb::{Message, MessageType};
 use types::MemberId;
+
+use crate::transfer_backoff::TransferBackoff;
 
 /// The priority of a member that does not set one, and of etcd members.
 pub const DEFAULT_LEADER_PRIORITY: u32 = 1;
@@ -105,6 +108,7 @@ pub(crate) struct LeaderPlacement {
     election_ticks: usize,
     /// The remaining ticks during which this member reports priority 0.
     demoted_ticks: usize,
+    backoff: TransferBackoff,
     seen: Observations,
 }
 
@@ -115,6 +119,7 @@ impl LeaderPlacement {
             is_quarantined: false,
             election_ticks,
             demoted_ticks: 0,
+            backoff: TransferBackoff::new(election_ticks),
             seen: Observations::default(),
         }
     }
@@ -177,6 +182,7 @@ impl LeaderPlacement {
     /// Counts one tick, and returns the transfer that should start now, if there is one.
     pub(crate) fn tick(&mut self, consensus: &Consensus, now: Option<Instant>) -> Option<Transfer> {
         self.demoted_ticks = self.demoted_ticks.saturating_sub(1);
+        self.backoff.tick(consensus.soft_state().leader);
         if !consensus.is_leader() {
             return None;
         }
@@ -207,10 +213,14 @@ impl LeaderPlacement {
             false => peer.priority > self.priority && peer.current_ticks >= PREFERRED_FOR * election_ticks,
         };
         let failed = seen.last_attempt.map(|(_, target)| target);
-        let eligible = seen.peers.iter().filter(|(_, peer)| is_eligible(peer));
+        let eligible = seen
+            .peers
+            .iter()
+            .filter(|(id, peer)| is_eligible(peer) && (is_blocked || self.backoff.allows(**id)));
         let (&to, _) =
             eligible.max_by_key(|(id, peer)| (failed != Some(**id), peer.priority, matched(**id)))?;
         (seen.attempts, seen.last_attempt) = (seen.attempts + 1, Some((seen.ticks, to)));
+        self.backoff.attempted(to);
         if has_slow_disk {
             self.demoted_ticks = DEMOTED_FOR * election_ticks;
         }

@@ -44,6 +44,7 @@ mod log_window;
 mod proposals;
 mod raft_status;
 mod released_names;
+mod transfer_backoff;
 
 use std::time::{Duration, Instant};
 

@@ -522,3 +522,28 @@ fn failed_transfers_back_off() {
     }
     assert_eq!((cluster.nodes[0].member.leadership().leader, cluster.transfers.len()), (MemberId(1), 5));
 }
+
+/// An idle member seems to keep up even if its disk is too slow to win an election. Each attempt then starts a new term.
+#[test]
+fn transfers_to_a_member_that_loses_the_election_back_off_across_terms() {
+    let mut cluster = Cluster::start(3, LIMIT);
+    cluster.nodes[1].member.set_leader_priority(2);
+    cluster.nodes[1].sync_time = (3000, 3100);
+    cluster.idle(1200 * SECOND);
+    let early = cluster.transfers.len();
+    cluster.idle(600 * SECOND);
+    let late = cluster.transfers.len() - early;
+    assert!((2..=18).contains(&early) && late <= 2, "{early} transfers in 20 minutes, then {late} in 10");
+    cluster.nodes[1].sync_time = (1, 2);
+    cluster.idle(610 * SECOND);
+    assert_eq!(cluster.leader(), Some(1));
+    // The successful transfer has reset the backoff on both other members.
+    cluster.idle(10 * SECOND);
+    for other in [0, 2] {
+        cluster.input(1, Input::TransferLeader(MemberId(other as u64 + 1)));
+        cluster.idle(SECOND);
+        assert_eq!(cluster.leader(), Some(other));
+        cluster.idle(15 * SECOND);
+        assert_eq!(cluster.leader(), Some(1));
+    }
+}
