@@ -12,8 +12,9 @@
 //! Slowness overrides priority in two ways. A member is preferred only while it keeps up with the quorum, and a member
 //! that gave up leadership because of its disk reports priority 0 for a while. So does a quarantined member.
 //!
-//! A transfer that fails blocks writes for an election timeout, so further attempts back off exponentially. In
-//! addition, [`TransferBackoff`] remembers across terms which targets have failed.
+//! A transfer that fails blocks writes for an election timeout, so further attempts back off exponentially.
+//! [`TransferBackoff`] remembers across terms which targets have failed. It delays transfers to a preferred member. For
+//! a leader with a slow disk it only ranks the targets, because that transfer must not wait for minutes.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
@@ -44,7 +45,8 @@ const SLOW_FOR: usize = 3;
 const PREFERRED_FOR: usize = 5;
 /// How long a member reports priority 0 after it gave up leadership because of its disk.
 const DEMOTED_FOR: usize = 600;
-/// The time between the starts of two attempts. It doubles with each attempt, up to `MAX_DOUBLINGS` times.
+/// The time between the starts of two transfers away from a slow disk. It doubles with each attempt in a term, up to
+/// `MAX_DOUBLINGS` times.
 const RETRY_AFTER: usize = 2;
 const MAX_DOUBLINGS: u32 = 6;
 
@@ -95,8 +97,9 @@ struct Observations {
     /// The number of consecutive slow samples that have become durable.
     slow_samples: usize,
     peers: BTreeMap<u64, Peer>,
+    /// The number of attempts to transfer leadership away from a slow disk.
     attempts: u32,
-    /// The tick count and the target of the last attempt.
+    /// The tick count and the target of the last such attempt.
     last_attempt: Option<(usize, u64)>,
 }
 
@@ -208,20 +211,22 @@ impl LeaderPlacement {
         }
         let has_slow_disk = now.is_some_and(|now| self.has_slow_disk(now, is_blocked));
         let seen = &mut self.seen;
-        let is_eligible = |peer: &Peer| match has_slow_disk {
+        let is_eligible = |id, peer: &Peer| match has_slow_disk {
             true => peer.current_ticks > 0,
-            false => peer.priority > self.priority && peer.current_ticks >= PREFERRED_FOR * election_ticks,
+            false => {
+                peer.priority > self.priority
+                    && peer.current_ticks >= PREFERRED_FOR * election_ticks
+                    && self.backoff.allows(id)
+            }
         };
         let failed = seen.last_attempt.map(|(_, target)| target);
-        let eligible = seen
-            .peers
-            .iter()
-            .filter(|(id, peer)| is_eligible(peer) && (is_blocked || self.backoff.allows(**id)));
-        let (&to, _) =
-            eligible.max_by_key(|(id, peer)| (failed != Some(**id), peer.priority, matched(**id)))?;
-        (seen.attempts, seen.last_attempt) = (seen.attempts + 1, Some((seen.ticks, to)));
+        let eligible = seen.peers.iter().filter(|(id, peer)| is_eligible(**id, peer));
+        let (&to, _) = eligible.max_by_key(|&(&id, peer)| {
+            (failed != Some(id), self.backoff.allows(id), peer.priority, matched(id))
+        })?;
         self.backoff.attempted(to);
         if has_slow_disk {
+            (seen.attempts, seen.last_attempt) = (seen.attempts + 1, Some((seen.ticks, to)));
             self.demoted_ticks = DEMOTED_FOR * election_ticks;
         }
         let reason = if has_slow_disk { TransferReason::SlowDisk } else { TransferReason::Priority };

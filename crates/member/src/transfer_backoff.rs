@@ -7,11 +7,11 @@ use std::collections::BTreeMap;
 
 // The following durations are in election timeouts.
 
-/// The pause after the first attempt. It doubles with each further attempt, up to `LONGEST_PAUSE`.
-const FIRST_PAUSE: usize = 4;
+/// The pause after the first attempt. It quadruples with each further attempt, up to `LONGEST_PAUSE`.
+const FIRST_PAUSE: usize = 10;
 const LONGEST_PAUSE: usize = 600;
 /// How long a member must lead before the attempts to transfer leadership to it are forgotten.
-const SUCCESS_AFTER: usize = 3;
+const SUCCESS_AFTER: usize = 60;
 
 /// The wait before the next attempt, in ticks.
 #[derive(Clone, Copy, Debug)]
@@ -45,16 +45,17 @@ impl TransferBackoff {
         }
     }
 
-    /// Records the start of a transfer to `target`.
+    /// Records the start of a transfer to `target`. An attempt during a pause does not extend it.
     pub(crate) fn attempted(&mut self, target: u64) {
         let length = match self.pauses.get(&target) {
-            Some(last) => (last.length * 2).min(LONGEST_PAUSE * self.election_ticks),
+            Some(last) if last.remaining > 0 => return,
+            Some(last) => (last.length * 4).min(LONGEST_PAUSE * self.election_ticks),
             None => FIRST_PAUSE * self.election_ticks,
         };
         self.pauses.insert(target, Pause { length, remaining: length });
     }
 
-    /// Returns whether a transfer to `target` may start now.
+    /// Returns whether the pause for `target`, if there was one, is over.
     pub(crate) fn allows(&self, target: u64) -> bool {
         self.pauses.get(&target).is_none_or(|pause| pause.remaining == 0)
     }

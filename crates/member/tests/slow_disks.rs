@@ -520,7 +520,11 @@ fn failed_transfers_back_off() {
         cluster.network.retain(|message| message.r#type() != MessageType::MsgTimeoutNow);
         cluster.step();
     }
-    assert_eq!((cluster.nodes[0].member.leadership().leader, cluster.transfers.len()), (MemberId(1), 5));
+    assert_eq!((cluster.nodes[0].member.leadership().leader, cluster.transfers.len()), (MemberId(1), 3));
+    // These failures do not delay a transfer away from a stalled disk, which goes to the other member.
+    cluster.stall(0, 10 * SECOND);
+    cluster.load(&[0], 100, 3 * SECOND);
+    assert_eq!(cluster.leader(), Some(2));
 }
 
 /// An idle member seems to keep up even if its disk is too slow to win an election. Each attempt then starts a new term.
@@ -533,12 +537,12 @@ fn transfers_to_a_member_that_loses_the_election_back_off_across_terms() {
     let early = cluster.transfers.len();
     cluster.idle(600 * SECOND);
     let late = cluster.transfers.len() - early;
-    assert!((2..=18).contains(&early) && late <= 2, "{early} transfers in 20 minutes, then {late} in 10");
+    assert!((2..=10).contains(&early) && late <= 2, "{early} transfers in 20 minutes, then {late} in 10");
     cluster.nodes[1].sync_time = (1, 2);
     cluster.idle(610 * SECOND);
     assert_eq!(cluster.leader(), Some(1));
     // The successful transfer has reset the backoff on both other members.
-    cluster.idle(10 * SECOND);
+    cluster.idle(60 * SECOND);
     for other in [0, 2] {
         cluster.input(1, Input::TransferLeader(MemberId(other as u64 + 1)));
         cluster.idle(SECOND);
@@ -546,4 +550,33 @@ fn transfers_to_a_member_that_loses_the_election_back_off_across_terms() {
         cluster.idle(15 * SECOND);
         assert_eq!(cluster.leader(), Some(1));
     }
+}
+
+#[test]
+fn a_stalled_leader_transfers_leadership_although_all_targets_have_failed_before() {
+    let mut cluster = Cluster::start(3, 0);
+    cluster.nodes[0].member.set_leader_priority(0);
+    for _ in 0..300 * SECOND {
+        cluster.network.retain(|message| message.r#type() != MessageType::MsgTimeoutNow);
+        cluster.step();
+    }
+    assert_eq!(cluster.leader(), Some(0));
+    cluster.stall(0, 10 * SECOND);
+    cluster.load(&[1], 100, 3 * SECOND);
+    assert!(cluster.leader().is_some_and(|leader| leader != 0));
+}
+
+#[test]
+fn transfers_to_a_member_that_fails_soon_after_each_election_back_off() {
+    let mut cluster = Cluster::start(3, LIMIT);
+    cluster.nodes[1].member.set_leader_priority(2);
+    for _ in 0..120 {
+        cluster.idle(10 * SECOND);
+        if cluster.leader() == Some(1) {
+            cluster.nodes[1].is_partitioned = true;
+            cluster.idle(4 * SECOND);
+            cluster.nodes[1].is_partitioned = false;
+        }
+    }
+    assert!((2..=12).contains(&cluster.transfers.len()), "{}", cluster.transfers.len());
 }
