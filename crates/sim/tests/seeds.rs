@@ -142,3 +142,9 @@ fn the_same_seed_gives_the_same_trace() {
     }
     assert_ne!(first[0].trace, first[1].trace, "different seeds must give different traces");
 }
+
+#[test]
+fn a_quarantined_member_does_not_compact_from_its_own_revision() {
+    let seed = 1_798_434_313_149;
+    assert_eq!(findings(&run_all(seed..seed + 1, Options::default()), ""), "");
+}

@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use member::health::State;
 use proto::etcdserverpb as pb;
 use server::space::{Known, Policy, share, state_file};
 use types::MemberId;
@@ -51,6 +52,7 @@ impl Node {
         let is_considered = |id| id != running.id && !ctx.has(Bug::SpaceRecoveryIgnoresOthers);
         let others: Vec<_> = cluster.members().filter(|member| is_considered(member.id)).collect();
         policy.set_members(others.iter().copied());
+        policy.set_quarantined(running.health.state == State::Quarantined);
         policy.observe(now, settings.quota, in_use, revision);
         ctx.oracle.smallest_database = ctx.oracle.smallest_database.min(in_use);
         if let Some(own) = ctx.contacts.get_mut(&running.id) {

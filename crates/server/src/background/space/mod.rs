@@ -226,6 +226,8 @@ impl Task {
                 "quota-size" => gotext::size(quota.reported_bytes().unsigned_abs()));
         }
         self.policy.set_members(node.shared().cluster().members());
+        let is_quarantined = node.progress().health.is_quarantined();
+        self.policy.set_quarantined(is_quarantined);
         self.policy.observe(now, quota, in_use, node.parts().store.current_revision());
         *node.parts().space_report.lock() = self.policy.report();
 
@@ -246,7 +248,7 @@ impl Task {
             (Ok(Some(_)), Some(id)) => Err(Obstacle::Unknown(id)),
             (compaction, _) => compaction,
         };
-        self.explain(compaction, is_stuck && may_compact && may_act);
+        self.explain(compaction, is_stuck && may_compact && may_act && !is_quarantined);
         if let Ok(Some(revision)) = compaction
             && wants_compaction
             && compact(&node, revision).await

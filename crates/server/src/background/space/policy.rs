@@ -83,6 +83,7 @@ pub struct Policy {
     now: Duration,
     in_use_bytes: u64,
     revision: i64,
+    is_quarantined: bool,
     /// Earlier revisions with their times, oldest first.
     samples: VecDeque<(Duration, i64)>,
 }
@@ -114,6 +115,7 @@ impl Policy {
             now,
             in_use_bytes,
             revision: 0,
+            is_quarantined: false,
             samples: VecDeque::new(),
         }
     }
@@ -133,6 +135,11 @@ impl Policy {
     /// Records a member's answer.
     pub fn hear(&mut self, id: MemberId, known: Known) {
         self.others.insert(id, Some(known));
+    }
+
+    /// Records whether this member is quarantined. Its revision and its size may then be wrong, so it compacts nothing.
+    pub fn set_quarantined(&mut self, is_quarantined: bool) {
+        self.is_quarantined = is_quarantined;
     }
 
     /// Records the current state of this member.
@@ -196,7 +203,7 @@ impl Policy {
     pub fn compaction(&self, is_full: bool) -> Result<Option<i64>, Obstacle> {
         let quota = self.own.settings.quota;
         let used = share(self.in_use_bytes, quota);
-        if !is_full && used < COMPACT_AT {
+        if self.is_quarantined || (!is_full && used < COMPACT_AT) {
             return Ok(None);
         }
         self.check_enabled()?;

@@ -135,3 +135,12 @@ fn growth_counts_after_a_restart_unless_the_settings_look_like_a_mistake() {
         assert_eq!(policy.compaction(true).is_ok(), compacts, "{before:?} to {after:?}");
     }
 }
+
+#[test]
+fn a_quarantined_member_compacts_nothing_but_may_disarm() {
+    let mut policy = grown(USUAL, None, 0, 1000);
+    policy.set_quarantined(true);
+    assert_eq!((policy.compaction(true), policy.may_disarm()), (Ok(None), true));
+    policy.set_quarantined(false);
+    assert_eq!(policy.compaction(true), Ok(Some(1000)));
+}
