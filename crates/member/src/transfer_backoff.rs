@@ -24,7 +24,8 @@ struct Pause {
 #[derive(Debug)]
 pub(crate) struct TransferBackoff {
     election_ticks: usize,
-    /// The pause for each target that has not led since this member tried to transfer leadership to it.
+    /// The pause for each target that has not led for [`SUCCESS_AFTER`] election timeouts since this member tried to
+    /// transfer leadership to it.
     pauses: BTreeMap<u64, Pause>,
     /// The current leader, or 0, and for how many ticks it has led.
     leader: (u64, usize),

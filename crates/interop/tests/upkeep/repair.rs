@@ -7,7 +7,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
-use interop::cluster::{Cluster, WAIT_TIMEOUT, ask, eventually, hash, status};
+use interop::cluster::{Cluster, WAIT_TIMEOUT, ask, ctl, eventually, hash, status};
 use interop::ctl::Ctl;
 use interop::http::request;
 use interop::member::{Member, remove_checksums};
@@ -17,7 +17,7 @@ use interop::utl::Utl;
 use proto::etcdserverpb::{PutResponse, RangeRequest, RangeResponse};
 
 use crate::damage::{count_records, database, with_scrub};
-use crate::space::value_of;
+use crate::space::{is_refused, value_of};
 
 /// The tests' files have no data after this offset.
 const USED_BYTES: u64 = 16 << 20;
@@ -305,7 +305,7 @@ fn a_member_with_a_wrong_hash_is_quarantined_until_it_has_a_source() -> anyhow::
 }
 
 #[test]
-fn a_quarantined_member_without_a_source_keeps_voting_and_raises_no_alarm() -> anyhow::Result<()> {
+fn a_quarantined_member_without_a_source_keeps_voting_and_raises_no_new_alarm() -> anyhow::Result<()> {
     use proto::etcdserverpb::{DefragmentRequest, DefragmentResponse};
     let mut small = subject();
     small.args.push("--quota-backend-bytes=1000000".to_owned());
@@ -313,6 +313,7 @@ fn a_quarantined_member_without_a_source_keeps_voting_and_raises_no_alarm() -> a
     let mark = Written::default().write(&cluster.members[1], 0)?;
     cluster.settle()?;
     let [victim, other, _] = &mut cluster.members[..] else { unreachable!() };
+    eventually("it raises an alarm while it is sound", || Ok(is_refused(victim, "large", 100_000)))?;
     commit(victim)?;
     // The bit in the database could be corrected, but the member would not start again on this WAL.
     flip(&last_segment(victim)?, &mark)?;
@@ -323,6 +324,11 @@ fn a_quarantined_member_without_a_source_keeps_voting_and_raises_no_alarm() -> a
             .is_err()
     );
     eventually("it is quarantined", || Ok(value_of(victim, "retcd_member_quarantined ")? == 1.0))?;
+    eventually("it explains why its alarm lasts", || {
+        Ok(count_records(victim, "writes are refused, and this member compacts no history") == 1)
+    })?;
+    ensure!(value_of(victim, "retcd_space_recovery_blocked ")? == 1.0);
+    ctl(other).run(&["alarm", "disarm"])?.success()?;
     let large = put("large", &"v".repeat(100_000));
     let write = || {
         eventually("a write succeeds", || {

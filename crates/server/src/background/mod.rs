@@ -257,6 +257,7 @@ pub async fn compact(node: Node, retention: Retention) {
     };
     loop {
         tokio::time::sleep(compactor.interval()).await;
+        compactor.set_quarantined(node.progress().health.is_quarantined());
         let leads = node.progress().is_leader();
         if let Some(revision) = compactor.due(node.clock().now(), store.current_revision(), leads) {
             let target: Field<'static> = ("revision", revision.into());

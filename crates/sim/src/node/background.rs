@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering::Acquire;
 use std::time::Duration;
 
 use apply::{ApplyError, Reply};
+use member::health::State;
 use member::leases::{self, Decided};
 use member::{Input, Proposal};
 use membership::Attributes;
@@ -183,6 +184,7 @@ impl Node {
         }
         let Some(compactor) = &mut running.background.compactor else { return Ok(()) };
         let pause = compactor.interval().as_micros() as u64;
+        compactor.set_quarantined(running.health.state == State::Quarantined);
         let due = compactor.due(self.clock(ctx), revision, running.leadership.is_leader);
         self.after(ctx, pause, Action::CompactByTime);
         let Some(revision) = due else {

@@ -184,6 +184,7 @@ struct Task {
 enum Explanation {
     Obstacle(Obstacle),
     Retention,
+    Quarantined,
 }
 
 impl Task {
@@ -248,7 +249,14 @@ impl Task {
             (Ok(Some(_)), Some(id)) => Err(Obstacle::Unknown(id)),
             (compaction, _) => compaction,
         };
-        self.explain(compaction, is_stuck && may_compact && may_act && !is_quarantined);
+        self.explain(match compaction {
+            Err(obstacle) => Some(Explanation::Obstacle(obstacle)),
+            Ok(None) if is_stuck && may_act && is_quarantined => Some(Explanation::Quarantined),
+            Ok(None) if is_stuck && may_act && may_compact && self.policy.has_retention() => {
+                Some(Explanation::Retention)
+            }
+            Ok(_) => None,
+        });
         if let Ok(Some(revision)) = compaction
             && wants_compaction
             && compact(&node, revision).await
@@ -293,13 +301,9 @@ impl Task {
     }
 
     /// Logs once why history is not compacted although space is short.
-    fn explain(&mut self, compaction: Result<Option<i64>, Obstacle>, is_stuck: bool) {
-        self.node.metrics().space_recovery_blocked.set(compaction.is_err().into());
-        let explanation = match compaction {
-            Err(obstacle) => Some(Explanation::Obstacle(obstacle)),
-            Ok(None) if is_stuck && self.policy.has_retention() => Some(Explanation::Retention),
-            Ok(_) => None,
-        };
+    fn explain(&mut self, explanation: Option<Explanation>) {
+        let is_blocked = matches!(explanation, Some(Explanation::Obstacle(_) | Explanation::Quarantined));
+        self.node.metrics().space_recovery_blocked.set(is_blocked.into());
         if std::mem::replace(&mut self.explained, explanation) == explanation {
             return;
         }
@@ -311,6 +315,10 @@ impl Task {
             Some(Explanation::Retention) => log::warn!(
                 "writes are refused, and deleted keys still use space because --auto-compaction-retention keeps their \
                 history; to free the space now, compact to the current revision"
+            ),
+            Some(Explanation::Quarantined) => log::warn!(
+                "writes are refused, and this member compacts no history while it is quarantined; wait for its repair, \
+                or compact and disarm the alarm with etcdctl through another member"
             ),
             None => {}
         }
