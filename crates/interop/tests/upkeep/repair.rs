@@ -329,6 +329,7 @@ fn a_quarantined_member_without_a_source_keeps_voting_and_raises_no_new_alarm() 
     })?;
     ensure!(value_of(victim, "retcd_space_recovery_blocked ")? == 1.0);
     ctl(other).run(&["alarm", "disarm"])?.success()?;
+    let full_size = status(victim)?.db_size;
     let large = put("large", &"v".repeat(100_000));
     let write = || {
         eventually("a write succeeds", || {
@@ -340,7 +341,7 @@ fn a_quarantined_member_without_a_source_keeps_voting_and_raises_no_new_alarm() 
         victim.check_alive()?;
         Ok(count_records(victim, "failed to repair the database") > 3)
     })?;
-    ensure!(status(victim)?.db_size > 1_000_000 && status(other)?.errors.is_empty());
+    ensure!(status(victim)?.db_size > full_size + 1_000_000 && status(other)?.errors.is_empty());
     write()
 }
 

@@ -317,8 +317,8 @@ impl Task {
                 history; to free the space now, compact to the current revision"
             ),
             Some(Explanation::Quarantined) => log::warn!(
-                "writes are refused, and this member compacts no history while it is quarantined; wait for its repair, \
-                or compact and disarm the alarm with etcdctl through another member"
+                "writes are refused, and this member compacts no history while it is quarantined; to accept writes now, \
+                compact and disarm the alarm with etcdctl through another member"
             ),
             None => {}
         }

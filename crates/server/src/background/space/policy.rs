@@ -137,7 +137,8 @@ impl Policy {
         self.others.insert(id, Some(known));
     }
 
-    /// Records whether this member is quarantined. Its revision and its size may then be wrong, so it compacts nothing.
+    /// Records whether this member is quarantined. Its revision and its size may then be wrong, so it compacts nothing,
+    /// and a smaller size does not count as the start of growth.
     pub fn set_quarantined(&mut self, is_quarantined: bool) {
         self.is_quarantined = is_quarantined;
     }
@@ -147,7 +148,7 @@ impl Policy {
         (self.now, self.in_use_bytes, self.revision) = (now, in_use_bytes, revision);
         let settings = Settings { quota, ..self.own.settings };
         let has_shrunk = share(self.own.lowest_bytes.saturating_sub(in_use_bytes), quota) > LOWEST_STEP;
-        if has_shrunk || !keeps_growth(self.own.settings, settings) {
+        if (has_shrunk && !self.is_quarantined) || !keeps_growth(self.own.settings, settings) {
             self.own.lowest_bytes = in_use_bytes;
         }
         self.own.settings = settings;

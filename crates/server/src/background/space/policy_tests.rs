@@ -137,6 +137,16 @@ fn growth_counts_after_a_restart_unless_the_settings_look_like_a_mistake() {
 }
 
 #[test]
+fn the_size_of_a_quarantined_member_is_no_evidence_of_growth() {
+    for (is_quarantined, lowest_bytes) in [(true, 950), (false, 100)] {
+        let mut policy = grown(USUAL, None, 950, 950);
+        policy.set_quarantined(is_quarantined);
+        policy.observe(second(1001), USUAL.quota, 100, 1001);
+        assert_eq!(policy.report().lowest_bytes, lowest_bytes);
+    }
+}
+
+#[test]
 fn a_quarantined_member_compacts_nothing_but_may_disarm() {
     let mut policy = grown(USUAL, None, 0, 1000);
     policy.set_quarantined(true);
