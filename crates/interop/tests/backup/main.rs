@@ -80,7 +80,8 @@ fn a_lost_member_comes_back_as_of_any_moment() -> anyhow::Result<()> {
     let status = run(&member, &["backup", "status"])?;
     let url = place.url.split('?').next().context("a URL")?;
     ensure!(status.contains(url) && status.contains(" m1 "), "{status}");
-    place.wait_stored(1, moments[2].0.revision + 1)?;
+    // The log must reach the full backup before the member is killed, or the verification below reports a gap.
+    place.wait_stored(1, facts(&member)?.revision)?;
     let cluster = format!("m1=http://{}", member.peer_authority());
     let revision = moments[0].0.revision.to_string();
     let points = [["--to-revision", &revision], ["--to-time", &moments[1].1], ["--to-mark", "the-end"]];
