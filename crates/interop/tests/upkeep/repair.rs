@@ -328,6 +328,8 @@ fn a_quarantined_member_without_a_source_keeps_voting_and_raises_no_new_alarm() 
         Ok(count_records(victim, "writes are refused, and this member compacts no history") == 1)
     })?;
     ensure!(value_of(victim, "retcd_space_recovery_blocked ")? == 1.0);
+    let revision = status(other)?.header.context("a header")?.revision.to_string();
+    ctl(other).run(&["compaction", "--physical", &revision])?.success()?;
     ctl(other).run(&["alarm", "disarm"])?.success()?;
     let full_size = status(victim)?.db_size;
     let large = put("large", &"v".repeat(100_000));
@@ -336,7 +338,7 @@ fn a_quarantined_member_without_a_source_keeps_voting_and_raises_no_new_alarm() 
             Ok(ask::<PutResponse>(other, "/etcdserverpb.KV/Put", &large).is_ok())
         })
     };
-    (0..20).try_for_each(|_| write())?;
+    (0..30).try_for_each(|_| write())?;
     eventually("it has declined to correct the bit", || {
         victim.check_alive()?;
         Ok(count_records(victim, "failed to repair the database") > 3)

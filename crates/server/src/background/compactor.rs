@@ -10,7 +10,8 @@
 //!   the next sample.
 //! * Revision mode compacts all but the newest revisions every 5 minutes.
 //!
-//! A member that is not the leader, or is quarantined, keeps sampling revisions but does not compact.
+//! A member that is not the leader keeps sampling revisions but does not compact. So does a quarantined member, whose
+//! revision may be wrong. A wrong revision is repaired only by a restart, which discards the samples.
 //!
 //! **Source**: etcd `server/etcdserver/api/v3compactor`.
 
@@ -42,7 +43,6 @@ pub struct Compactor {
     last_success: Duration,
     last_revision: i64,
     first_period_over: bool,
-    is_quarantined: bool,
 }
 
 impl Compactor {
@@ -54,7 +54,6 @@ impl Compactor {
             last_success: now,
             last_revision: 0,
             first_period_over: false,
-            is_quarantined: false,
         }
     }
 
@@ -72,18 +71,10 @@ impl Compactor {
         }
     }
 
-    /// Records whether this member is quarantined. Its revision may then be wrong, so no compaction is due.
-    ///
-    /// Samples from that time need not be discarded. Only a member with a wrong hash can have a wrong revision, and its
-    /// quarantine ends with a restart.
-    pub fn set_quarantined(&mut self, is_quarantined: bool) {
-        self.is_quarantined = is_quarantined;
-    }
-
     /// Returns the revision to compact to, if a compaction is due. Call [`Compactor::note`] afterwards, once any
-    /// compaction has finished.
-    pub fn due(&mut self, now: Duration, revision: i64, leads: bool) -> Option<i64> {
-        if !leads || self.is_quarantined {
+    /// compaction has finished. `may_compact` means that this member is the leader and is not quarantined.
+    pub fn due(&mut self, now: Duration, revision: i64, may_compact: bool) -> Option<i64> {
+        if !may_compact {
             return None;
         }
         let target = match self.retention {
@@ -178,17 +169,6 @@ mod tests {
     fn a_follower_compacts_nothing() {
         assert_eq!(run(Retention::Period(10 * MINUTE), 60, |_| (false, true)), []);
         assert_eq!(run(Retention::Revisions(5), 60, |_| (false, true)), []);
-    }
-
-    #[test]
-    fn a_quarantined_leader_compacts_nothing() {
-        for (retention, target) in [(Retention::Period(MINUTE), 1), (Retention::Revisions(2), 8)] {
-            let mut compactor = Compactor::new(retention, Duration::ZERO, 1);
-            compactor.set_quarantined(true);
-            assert_eq!(compactor.due(5 * MINUTE, 10, true), None);
-            compactor.set_quarantined(false);
-            assert_eq!(compactor.due(5 * MINUTE, 10, true), Some(target));
-        }
     }
 
     #[test]

@@ -257,9 +257,8 @@ pub async fn compact(node: Node, retention: Retention) {
     };
     loop {
         tokio::time::sleep(compactor.interval()).await;
-        compactor.set_quarantined(node.progress().health.is_quarantined());
-        let leads = node.progress().is_leader();
-        if let Some(revision) = compactor.due(node.clock().now(), store.current_revision(), leads) {
+        let may_compact = node.progress().is_leader() && !node.progress().health.is_quarantined();
+        if let Some(revision) = compactor.due(node.clock().now(), store.current_revision(), may_compact) {
             let target: Field<'static> = ("revision", revision.into());
             log::info(&format!("starting auto {mode} compaction"), &[target.clone(), kept.clone()]);
             let start = node.clock().now();

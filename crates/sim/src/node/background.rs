@@ -184,8 +184,8 @@ impl Node {
         }
         let Some(compactor) = &mut running.background.compactor else { return Ok(()) };
         let pause = compactor.interval().as_micros() as u64;
-        compactor.set_quarantined(running.health.state == State::Quarantined);
-        let due = compactor.due(self.clock(ctx), revision, running.leadership.is_leader);
+        let may_compact = running.leadership.is_leader && running.health.state != State::Quarantined;
+        let due = compactor.due(self.clock(ctx), revision, may_compact);
         self.after(ctx, pause, Action::CompactByTime);
         let Some(revision) = due else {
             self.note_revision(running);

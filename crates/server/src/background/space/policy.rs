@@ -138,7 +138,7 @@ impl Policy {
     }
 
     /// Records whether this member is quarantined. Its revision and its size may then be wrong, so it compacts nothing,
-    /// and a smaller size does not count as the start of growth.
+    /// and a drop in its size does not lower [`Report::lowest_bytes`].
     pub fn set_quarantined(&mut self, is_quarantined: bool) {
         self.is_quarantined = is_quarantined;
     }
