@@ -1,6 +1,6 @@
 //! A wrong setting on one member may make the cluster reject writes, but must never cause a loss of history.
 
-use anyhow::ensure;
+use anyhow::{Context, ensure};
 use interop::cluster::{Cluster, ctl, eventually};
 use interop::member::Member;
 use interop::programs::{subject, yardstick};
@@ -109,9 +109,12 @@ fn data_that_exceed_the_quota_at_the_start_keep_their_history() -> anyhow::Resul
     check_blocked(&member, "did not grow into the quota")?;
 
     member.stop()?;
-    member.add_args(&["--quota-backend-bytes", &(QUOTA * 2).to_string()]);
+    // etcd checks its quota against committed data only, so fast writes can leave a database far beyond the quota.
+    let size = std::fs::metadata(member.data_dir().join("member/snap/db"))?.len();
+    member.add_args(&["--quota-backend-bytes", &(size * 2).to_string()]);
     member.run()?;
-    eventually("the right quota ends the alarm", || takes_writes(&member))?;
+    eventually("the right quota ends the alarm", || takes_writes(&member))
+        .with_context(|| member.log_tail())?;
     check_history(&member)
 }
 
