@@ -13,7 +13,7 @@ use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
-use rustix::process::{Pid, Resource, Rlimit, Signal, kill_process, prlimit};
+use rustix::process::{Pid, Resource, Rlimit, Signal, WaitId, WaitIdOptions, kill_process, prlimit, waitid};
 use tempfile::TempDir;
 
 use crate::programs::Program;
@@ -280,9 +280,13 @@ impl Member {
         self.signal(Signal::TERM)
     }
 
-    /// Pauses the process with SIGSTOP until [`Member::resume`].
+    /// Pauses the process with SIGSTOP until [`Member::resume`]. Returns when all its threads have stopped.
     pub fn pause(&self) -> anyhow::Result<()> {
-        self.signal(Signal::STOP)
+        self.signal(Signal::STOP)?;
+        // If the process has exited instead, `NOWAIT` leaves its exit status for `Child` to collect.
+        let options = WaitIdOptions::STOPPED | WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
+        waitid(WaitId::Pid(self.process()?), options)?;
+        Ok(())
     }
 
     pub fn resume(&self) -> anyhow::Result<()> {

@@ -209,8 +209,8 @@ fn who_has_not_lost_its_cluster_does_not_start_over() -> anyhow::Result<()> {
 }
 
 fn copy(from: &std::path::Path, to: &std::path::Path) -> anyhow::Result<()> {
-    let copied = std::process::Command::new("cp").arg("-a").args([from, to]).status()?;
-    ensure!(copied.success(), "cp -a {} {}", from.display(), to.display());
+    let copied = std::process::Command::new("cp").arg("-a").args([from, to]).output()?;
+    ensure!(copied.status.success(), "cp failed: {}", String::from_utf8_lossy(&copied.stderr));
     Ok(())
 }
 
@@ -223,7 +223,10 @@ fn directories_of_others_are_not_used() -> anyhow::Result<()> {
     cluster.members[2].stop()?;
     let (own, kept) = (cluster.members[2].data_dir(), cluster.members[2].dir().join("kept"));
     std::fs::rename(&own, &kept)?;
+    // A running member renames temporary files, which would make the copy fail.
+    cluster.members[0].pause()?;
     copy(&cluster.members[0].data_dir(), &own)?;
+    cluster.members[0].resume()?;
     cluster.members[2].spawn()?;
     refuses_with(&mut cluster.members[2], &["is the data directory of member n0", "which is running at"])?;
 

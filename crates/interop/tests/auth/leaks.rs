@@ -429,6 +429,8 @@ fn secrets_stay_secret(args: &[&str]) -> anyhow::Result<()> {
             interop::http::request(&authority, "GET", "/metrics", &[("Authorization", "Bearer none")], "")
         });
         assert_eq!(holds(&metrics.await??.body), None, "in the metrics");
+        // A running member renames temporary files, which would make the search fail.
+        server.member.pause()?;
         let mut places = vec![server.member.dir().to_owned()];
         while let Some(place) = places.pop() {
             for entry in std::fs::read_dir(&place)? {
@@ -442,6 +444,6 @@ fn secrets_stay_secret(args: &[&str]) -> anyhow::Result<()> {
                 }
             }
         }
-        Ok(())
+        server.member.resume()
     })
 }

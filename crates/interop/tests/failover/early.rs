@@ -159,8 +159,6 @@ fn a_write_that_went_to_the_killed_leader_fails_without_a_timeout() -> anyhow::R
     let authority = cluster.members[2].authority();
     let paused = Instant::now();
     cluster.members[LEADER].pause()?;
-    let stat = format!("/proc/{}/stat", cluster.members[LEADER].pid().context("the leader has exited")?);
-    eventually("the leader is paused", || Ok(std::fs::read_to_string(&stat)?.contains(") T ")))?;
     let sent_bytes = |cluster: &Cluster| {
         let page = http::request(&cluster.members[2].authority(), "GET", "/metrics", &[], "")?.body;
         let page = String::from_utf8(page)?;
