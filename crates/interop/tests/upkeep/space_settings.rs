@@ -5,6 +5,7 @@ use interop::cluster::{Cluster, ctl, eventually};
 use interop::member::Member;
 use interop::programs::{subject, yardstick};
 
+use crate::damage::database;
 use crate::said;
 use crate::space::{QUOTA, fill, is_refused, takes_writes, value_of, with_recovery};
 
@@ -110,7 +111,7 @@ fn data_that_exceed_the_quota_at_the_start_keep_their_history() -> anyhow::Resul
 
     member.stop()?;
     // etcd checks its quota against committed data only, so fast writes can leave a database far beyond the quota.
-    let size = std::fs::metadata(member.data_dir().join("member/snap/db"))?.len();
+    let size = std::fs::metadata(database(&member))?.len();
     member.add_args(&["--quota-backend-bytes", &(size * 2).to_string()]);
     member.run()?;
     eventually("the right quota ends the alarm", || takes_writes(&member))
