@@ -67,8 +67,7 @@ fn main() {
     let (mut config, is_interactive) = configure(&words);
     purge::start(server::memory::Limit::of(&config).shares().map(|shares| shares.limit_bytes()));
     apply_host_defaults(&mut config);
-    let (mut stop, greeting) = start(&config, events.clone());
-    signals.member_serves();
+    let (mut stop, greeting) = start(&config, &signals, events.clone());
     systemd::notify_ready();
     if is_interactive {
         log::flush();
@@ -93,8 +92,7 @@ fn main() {
                 }
                 // Forcing a new cluster again would remove the members that were added since the first start.
                 config.force_new_cluster = false;
-                (stop, _) = start(&config, events.clone());
-                signals.member_serves();
+                (stop, _) = start(&config, &signals, events.clone());
             }
             Ok(Event::Ended(Err(reason))) if ending::etcd_stops_too(&reason) => {
                 log::fatal("listener failed", &[("error", reason.into())])
@@ -227,14 +225,15 @@ fn apply_host_defaults(config: &mut Config) {
 }
 
 /// Starts the member. Returns once it serves clients, with a function that stops it and the greeting for a terminal.
-fn start(config: &Config, events: mpsc::Sender<Event>) -> (Box<dyn FnOnce()>, String) {
+fn start(config: &Config, signals: &Signals, events: mpsc::Sender<Event>) -> (Box<dyn FnOnce()>, String) {
     let (removed, repaired) = (events.clone(), events.clone());
     let ended = move |reason: String| {
         let end = if reason == embed::REMOVED { Ok(()) } else { Err(reason) };
         // The receiver is gone only if the process is already exiting.
         let _ = events.send(Event::Ended(end));
     };
-    match embed::start(config, ended) {
+    // Once the member has answered a client, a signal must stop it gracefully.
+    match embed::start_with_hook(config, || signals.member_serves(), ended) {
         Ok(member) => {
             member.on_repair_prepared(move || drop(repaired.send(Event::RepairPrepared)));
             let greeting = greeting::line(member.config(), member.client_urls());

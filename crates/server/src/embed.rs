@@ -122,6 +122,20 @@ pub struct Serving {
 /// # Errors
 /// The member failed to start, or had to stop before it served clients.
 pub fn start(config: &Config, ended: impl FnOnce(String) + Send + 'static) -> Result<Serving, RunError> {
+    start_with_hook(config, || {}, ended)
+}
+
+/// Like [`start`], but calls `before_serving` after the member has joined its cluster and before it answers the first
+/// client. Clients can get answers before this function returns, so use the hook for anything that must be in place by
+/// then, such as the handling of signals.
+///
+/// # Errors
+/// The member failed to start, or had to stop before it served clients.
+pub fn start_with_hook(
+    config: &Config,
+    before_serving: impl FnOnce(),
+    ended: impl FnOnce(String) + Send + 'static,
+) -> Result<Serving, RunError> {
     config.check()?;
     let mut config = config.clone();
     if let Some(notice) = startup::resolve_data_dir(&mut config) {
@@ -138,7 +152,7 @@ pub fn start(config: &Config, ended: impl FnOnce(String) + Send + 'static) -> Re
         DirKind::Proxy => return Err(RunError::ProxyData),
     };
     log::info!(message, "data-dir" => &config.data_dir, "dir-type" => kind.name());
-    start_as_set(&config, ended)
+    launch(&config, before_serving, ended)
 }
 
 /// Starts a member with the configuration as given, without validation or defaults. Also exported as `run::start`.
@@ -147,6 +161,14 @@ pub fn start(config: &Config, ended: impl FnOnce(String) + Send + 'static) -> Re
 /// The member failed to start, or had to stop before it served clients.
 pub fn start_as_set(
     config: &Config,
+    ended: impl FnOnce(String) + Send + 'static,
+) -> Result<Serving, RunError> {
+    launch(config, || {}, ended)
+}
+
+fn launch(
+    config: &Config,
+    before_serving: impl FnOnce(),
     ended: impl FnOnce(String) + Send + 'static,
 ) -> Result<Serving, RunError> {
     let runtime = tokio::runtime::Builder::new_current_thread()
@@ -169,7 +191,8 @@ pub fn start_as_set(
     let (peers, socket_files) = (listeners.take_peer(&peer_security), listeners.take_files());
     let (disk, clock) = (disk(), Arc::new(RealClock::default()));
     let running = start::start(disk, clock, &Options::new(config)?, peers, Some(peer_security))?;
-    let started = begin_to_serve(config, &running, &runtime, &security, listeners, tracer.clone());
+    let started =
+        begin_to_serve(config, &running, &runtime, &security, listeners, tracer.clone(), before_serving);
     let listeners = match started {
         Ok(listeners) => listeners,
         Err(error) => {
@@ -229,11 +252,13 @@ fn begin_to_serve(
     security: &Security,
     mut listeners: Listeners,
     tracer: Option<Arc<Tracer>>,
+    before_serving: impl FnOnce(),
 ) -> Result<Vec<api::grpc::Serving>, RunError> {
     let frontend = Frontend::new(config, running, security, tracer);
     let mut serving = listeners.serve_metrics(&frontend)?;
     await_cluster(config, running, runtime)?;
     security.announce_client(config);
+    before_serving();
     serving.extend(listeners.serve(&frontend)?);
     if !config.join.is_empty() {
         let node = running.node.clone();
@@ -354,9 +379,39 @@ impl Serving {
 
 #[cfg(test)]
 mod tests {
+    use std::io::{ErrorKind, Read, Write};
+    use std::os::unix::net::UnixStream;
+
     use client::{Client, Error, Options, put};
 
     use super::*;
+
+    #[test]
+    fn no_client_is_answered_before_the_hook_returns() {
+        let dir = tempfile::tempdir().unwrap();
+        let socket = dir.path().join("client.sock");
+        let config = Config {
+            data_dir: dir.path().join("data").display().to_string(),
+            listen_client_urls: Url::parse_list(&format!("unix://{}", socket.display())).unwrap(),
+            listen_peer_urls: Url::parse_list("http://127.0.0.1:0").unwrap(),
+            unsafe_no_fsync: true,
+            ..Config::default()
+        };
+        let (mut waiting, mut status) = (None, [0; 12]);
+        let send_request = || {
+            let client = waiting.insert(UnixStream::connect(&socket).unwrap());
+            client.write_all(b"GET /version HTTP/1.1\r\nHost: localhost\r\n\r\n").unwrap();
+            client.set_read_timeout(Some(Duration::from_millis(200))).unwrap();
+            assert_eq!(client.read(&mut status).map_err(|error| error.kind()), Err(ErrorKind::WouldBlock));
+        };
+        let member = start_with_hook(&config, send_request, drop).unwrap();
+        let mut client = waiting.expect("the hook was not called");
+        client.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
+        client.read_exact(&mut status).unwrap();
+        assert_eq!(&status, b"HTTP/1.1 200");
+        drop(client);
+        member.stop();
+    }
 
     #[test]
     fn a_member_serves_where_it_says_and_finds_its_data_again() {
