@@ -280,7 +280,8 @@ impl Member {
         self.signal(Signal::TERM)
     }
 
-    /// Pauses the process with SIGSTOP until [`Member::resume`]. Returns when all its threads have stopped.
+    /// Pauses the process with SIGSTOP until [`Member::resume`]. Returns when all its threads have stopped, or when it
+    /// has exited.
     pub fn pause(&self) -> anyhow::Result<()> {
         self.signal(Signal::STOP)?;
         // If the process has exited instead, `NOWAIT` leaves its exit status for `Child` to collect.

@@ -125,9 +125,10 @@ pub fn start(config: &Config, ended: impl FnOnce(String) + Send + 'static) -> Re
     start_with_hook(config, || {}, ended)
 }
 
-/// Like [`start`], but calls `before_serving` after the member has joined its cluster and before it answers the first
-/// client. Clients can get answers before this function returns, so use the hook for anything that must be in place by
-/// then, such as the handling of signals.
+/// Like [`start`], but calls `before_serving` once the member has joined its cluster, just before it serves clients.
+/// Use the hook for anything that must be ready before the first answer to a client, such as signal handling.
+///
+/// The listeners of `--listen-metrics-urls` answer earlier. The start can fail before the hook is called, or after it.
 ///
 /// # Errors
 /// The member failed to start, or had to stop before it served clients.

@@ -110,7 +110,7 @@ fn data_that_exceed_the_quota_at_the_start_keep_their_history() -> anyhow::Resul
     check_blocked(&member, "did not grow into the quota")?;
 
     member.stop()?;
-    // etcd checks its quota against committed data only, so fast writes can leave a database far beyond the quota.
+    // Upstream etcd checks its quota against committed data only, so its database can be far larger than the quota.
     let size = std::fs::metadata(database(&member))?.len();
     member.add_args(&["--quota-backend-bytes", &(size * 2).to_string()]);
     member.run()?;

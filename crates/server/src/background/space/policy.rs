@@ -35,7 +35,7 @@ const MIN_GROWTH: f64 = 0.1;
 /// update is written to disk.
 const LOWEST_STEP: f64 = 0.05;
 /// The largest size that the data can reach under a quota, as a multiple of that quota. Writes in flight can exceed the
-/// quota slightly. Larger data must have been written under different settings.
+/// quota slightly. Larger data were written under different settings, or by upstream etcd, which can overshoot further.
 const MAX_OVERSHOOT: f64 = 1.25;
 /// A member that has never answered may be an upstream etcd member. With `--space-recovery=auto`, it therefore prevents
 /// the disarming of alarms for this long after startup.
