@@ -28,6 +28,7 @@
 //!
 //! One thread owns the state machine, and no method blocks.
 
+use std::collections::VecDeque;
 use std::convert::Infallible;
 
 use bytes::Bytes;
@@ -176,6 +177,8 @@ pub struct Consensus {
     max_unsynced_bytes: u64,
     /// The index of the last entry that was returned for applying, or of a later snapshot.
     handed_out: u64,
+    /// The indexes of the configuration changes that were returned for applying, and are not yet reported as applied.
+    unapplied_changes: VecDeque<u64>,
     /// The applied index and the commit index at the previous tick.
     at_last_tick: (u64, u64),
     /// The number of ticks that count towards [`SILENT_AFTER_ELECTIONS`].
@@ -265,6 +268,7 @@ impl Consensus {
             throttle: receipts::Throttle::default(),
             max_unsynced_bytes: 0,
             handed_out: applied,
+            unapplied_changes: VecDeque::new(),
             at_last_tick: (applied, applied),
             ticks_without_progress: 0,
             ticks_without_applying: 0,
@@ -805,6 +809,8 @@ impl Consensus {
             snapshot,
             entries,
         };
+        let changes = ready.committed.iter().filter(|entry| entry.kind == EntryKind::ConfChange);
+        self.unapplied_changes.extend(changes.map(|entry| entry.index));
         let replaces_from = ready.snapshot.as_ref().map(|_| self.handed_out + 1);
         self.handed_out = ready.committed.last().map_or(self.handed_out, |entry| entry.index);
         let store = self.raw.mut_store();
@@ -839,6 +845,7 @@ impl Consensus {
     /// Reports that the state machine has applied all entries up to `index`.
     pub fn applied(&mut self, index: u64) {
         self.applied = self.applied.max(index);
+        self.unapplied_changes.retain(|change| *change > index);
         self.advance_applied();
         self.after_input();
     }
@@ -858,6 +865,12 @@ impl Consensus {
     /// Applies a committed configuration change and returns the new configuration. A URL update or a rejected change
     /// (`node_id` 0) leaves the configuration unchanged.
     pub fn apply_conf_change(&mut self, change: &raftpb::ConfChange) -> Result<ConfState, Error> {
+        // A snapshot from the leader may have arrived since the entry was returned. Its configuration is newer.
+        let index = self.unapplied_changes.pop_front();
+        if index.is_some_and(|index| index < self.first_index()) {
+            return Ok(self.conf_state().clone());
+        }
+
         let Some(change) = conf_change_to_crate(change) else {
             return Ok(self.raw.store().conf_state.clone());
         };

@@ -358,6 +358,47 @@ fn a_member_far_behind_gets_a_snapshot() {
     assert_eq!(*node.raft.conf_state(), conf(&[1, 2, 3], &[]));
 }
 
+/// The state machine reports changes that it had queued before the leader's snapshot replaced the configuration.
+#[test]
+fn a_change_that_is_older_than_a_snapshot_is_ignored() {
+    let cases = [
+        ((ConfChangeAddLearnerNode, 4), (ConfChangeAddNode, 4), conf(&[1, 2, 3, 4, 5, 6], &[])),
+        ((ConfChangeAddNode, 4), (ConfChangeRemoveNode, 4), conf(&[1, 2, 3, 5, 6], &[])),
+        ((ConfChangeAddLearnerNode, 4), (ConfChangeRemoveNode, 4), conf(&[1, 2, 3, 5, 6], &[])),
+    ];
+    for ((old_kind, old_id), (new_kind, new_id), expected) in cases {
+        for is_snapshot_taken in [false, true] {
+            let mut cluster = Cluster::new(&[1, 2, 3, 5, 6], 21);
+            cluster.node(1).raft.campaign();
+            cluster.settle();
+
+            // Member 2 queues the old change for applying, and misses the new one.
+            cluster.node(2).is_applying = false;
+            cluster.change(1, old_kind, old_id);
+            cluster.partitioned.insert(2);
+            cluster.change(1, new_kind, new_id);
+            cluster.node(1).raft.compact(u64::MAX);
+            cluster.keep = Some(|message| message.r#type() == MessageType::MsgSnap);
+            cluster.partitioned.clear();
+            cluster.tick(3);
+
+            let snapshot = cluster.kept.pop().expect("a snapshot was sent");
+            cluster.node(2).raft.step(snapshot).unwrap();
+            if is_snapshot_taken {
+                cluster.settle();
+            }
+            cluster.node(2).raft.apply_conf_change(&change(old_kind, old_id)).unwrap();
+            cluster.node(2).is_applying = true;
+            cluster.settle();
+
+            // A later change takes effect, and shows the configuration that Raft really uses.
+            cluster.change(1, ConfChangeAddLearnerNode, 9);
+            cluster.tick(3);
+            assert_eq!(*cluster.node(2).raft.conf_state(), conf(&expected.voters, &[9]));
+        }
+    }
+}
+
 #[test]
 fn reads_are_answered_once_the_term_has_a_commit() {
     let mut node = Node::new(1, bootstrap([add(1)]), 2);

@@ -17,6 +17,8 @@ pub struct Node {
     /// The `Ready`s that wait for an fsync, each as its number and the messages to send afterwards.
     pub unsynced: VecDeque<(u64, Vec<raftpb::Message>)>,
     pub auto_sync: bool,
+    /// While this is `false`, committed entries are discarded, and the test reports them as applied itself.
+    pub is_applying: bool,
     pub applied: Vec<Entry>,
     pub reads: Vec<ReadState>,
     pub snapshots: Vec<Snapshot>,
@@ -53,6 +55,7 @@ impl Node {
             disk,
             unsynced: VecDeque::new(),
             auto_sync: true,
+            is_applying: true,
             applied: Vec::new(),
             reads: Vec::new(),
             snapshots: Vec::new(),
@@ -92,7 +95,7 @@ impl Node {
         if must_sync || !messages_after_persist.is_empty() {
             self.unsynced.push_back((number, messages_after_persist));
         }
-        for entry in committed {
+        for entry in committed.into_iter().filter(|_| self.is_applying) {
             let index = entry.index;
             if entry.kind == EntryKind::ConfChange {
                 let change = raftpb::ConfChange::decode(entry.data.clone()).unwrap();
