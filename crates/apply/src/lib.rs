@@ -113,6 +113,24 @@ impl Applier {
         self.position
     }
 
+    /// Returns whether this member has applied its own removal.
+    #[doc(hidden)]
+    pub fn is_removed(&self) -> bool {
+        self.shared.cluster().is_removed(self.options.member)
+    }
+
+    /// Commits the database, so that a restart continues after the last applied entry. This waits for the disk.
+    ///
+    /// # Errors
+    /// Fails if the commit fails. The member must then stop.
+    #[doc(hidden)]
+    pub fn commit(&self) -> Result<(), FatalApplyError> {
+        match self.backend.commit() {
+            Ok(_) => Ok(()),
+            Err(error) => Err(FatalApplyError::Store { index: self.position.index, source: error.into() }),
+        }
+    }
+
     /// Applies one committed entry. `now` is the monotonic time.
     ///
     /// Entries that the backend already contained at startup are not applied again. If such an entry is a configuration

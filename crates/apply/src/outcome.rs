@@ -157,7 +157,7 @@ pub enum FatalApplyError {
         /// The index of the entry.
         index: u64,
     },
-    /// The store failed while applying the entry, because its data is damaged.
+    /// The store failed while applying the entry, because its data is damaged or cannot be written.
     #[error("Raft log entry {index}: {source}")]
     Store {
         /// The index of the entry.

@@ -4,7 +4,7 @@
 //!
 //! ```text
 //!  each entry   apply ─▶ applied ─▶ follow_up ─▶ answer (queued) ─▶ followed
-//!  each batch   store applied index ─▶ reached ─▶ publish ─▶ deliver ─▶ save (if a snapshot is due)
+//!  each batch   store applied index ─▶ reached ─▶ commit (membership change) ─▶ publish ─▶ deliver ─▶ save (if due)
 //!  snapshot     replace state ─▶ replaced ─▶ follow_up (resume compaction) ─▶ store applied index ─▶ reached
 //! ```
 //!
@@ -13,6 +13,8 @@
 //! - The Raft state machine is told about a batch before its responses are sent. A client that receives the response to
 //!   a membership change may request the next change at once, and Raft would reject that while it considers the first
 //!   one pending.
+//! - A membership change is on disk before its response is sent. Raft is told first, so that a leader with a slow
+//!   commit accepts the next change, which may come through another member.
 //! - Leases expire only on the leader, and only after the first entry of its term is applied. At that point, every
 //!   acknowledged write has been applied on this member.
 //! - A snapshot is saved only after the database on disk contains all entries that the snapshot covers.
@@ -28,7 +30,7 @@ use apply::restore::RestoreError;
 use apply::{Applied, Applier, ApplyError, FatalApplyError, FollowUp, Reply, Shared};
 use backend::Backend;
 use mvcc::RevisionEvents;
-use types::{Entry, LogPosition, RequestId, Snapshot};
+use types::{Entry, EntryKind, LogPosition, RequestId, Snapshot};
 
 #[doc(hidden)]
 pub use crate::released_names::Surroundings;
@@ -150,15 +152,21 @@ impl Applying {
     /// Applies committed entries in order.
     ///
     /// # Errors
-    /// Fails if this build cannot apply an entry. The member must then stop.
+    /// Fails if this build cannot apply an entry, or a commit fails. The member must then stop.
     pub fn apply(&mut self, entries: &[Entry], hooks: &mut impl ApplyHooks) -> Result<(), FatalApplyError> {
-        entries.chunks(ENTRIES_PER_BATCH).try_for_each(|batch| self.apply_batch(batch, hooks))
+        // A membership change is a batch of its own. Its commit then delays no earlier response, and includes no later
+        // entry, for which it might have to wait for the WAL.
+        entries
+            .chunk_by(|entry, next| entry.kind == EntryKind::Normal && next.kind == EntryKind::Normal)
+            .flat_map(|run| run.chunks(ENTRIES_PER_BATCH))
+            .try_for_each(|batch| self.apply_batch(batch, hooks))
     }
 
     fn apply_batch(&mut self, batch: &[Entry], hooks: &mut impl ApplyHooks) -> Result<(), FatalApplyError> {
         let Some(last) = batch.last() else { return Ok(()) };
         let begun = hooks.now();
         let mut events: Vec<Arc<RevisionEvents>> = Vec::new();
+        let mut must_commit = false;
         if self.planted == Some(Bug::ApplyTwiceAfterSnapshot) && batch[0].index == self.last_snapshot + 1 {
             self.applier.apply(&batch[0], begun)?;
         }
@@ -166,6 +174,7 @@ impl Applying {
             self.applier.prefetch(group);
             for entry in group {
                 let applied = self.applier.apply(entry, begun)?;
+                must_commit |= self.must_commit(entry, &applied);
                 self.unsaved_bytes += entry.data.len();
                 hooks.applied(entry, &applied);
                 self.follow(applied, hooks, &mut events);
@@ -174,12 +183,28 @@ impl Applying {
         }
         let position = LogPosition { index: last.index, term: last.term };
         Self::reach(position, hooks);
+        if must_commit {
+            self.applier.commit()?;
+        }
         if !events.is_empty() {
             hooks.publish(events);
         }
         hooks.deliver(batch, begun);
         self.snapshot_if_due(position, hooks);
         Ok(())
+    }
+
+    /// Returns whether the database must be committed before the response to `entry`, which is so for a membership
+    /// change. The WAL has the entry, but may not yet record that it is committed. After a crash, the member would then
+    /// need a quorum of the old membership, which may no longer exist.
+    ///
+    /// A change without a request is replayed or was written at startup, so it is already stored as committed. A removed
+    /// member must respond before its peers make it exit.
+    fn must_commit(&self, entry: &Entry, applied: &Applied) -> bool {
+        entry.kind == EntryKind::ConfChange
+            && applied.request.is_some()
+            && applied.result.is_ok()
+            && !self.applier.is_removed()
     }
 
     fn follow(
@@ -341,13 +366,13 @@ impl DueSnapshot {
 mod tests {
     use apply::{Alarms, Quota};
     use bytes::Bytes;
-    use env::sim::SimDisk;
+    use env::sim::{SimDisk, Survival};
     use lease::Lessor;
-    use membership::Cluster;
+    use membership::{Cluster, ConfChange};
     use mvcc::Store;
     use prost::Message;
     use proto::etcdserverpb as pb;
-    use types::{ClusterId, CompatVersion, EntryKind, MemberId};
+    use types::{ClusterId, CompatVersion, MemberId};
 
     use super::*;
 
@@ -411,9 +436,15 @@ mod tests {
         }
     }
 
+    fn open(disk: SimDisk) -> Backend {
+        Backend::open(Arc::new(disk), Path::new("db"), backend::Options::default()).unwrap()
+    }
+
     fn new(snapshot_count: u64) -> Applying {
-        let disk = Arc::new(SimDisk::new());
-        let backend = Backend::open(disk, Path::new("db"), backend::Options::default()).unwrap();
+        with_backend(open(SimDisk::new()), snapshot_count)
+    }
+
+    fn with_backend(backend: Backend, snapshot_count: u64) -> Applying {
         let store = Arc::new(Store::open(backend.clone()).unwrap().0);
         let lessor = Lessor::new(lease::Options::default());
         let shared = Arc::new(Shared::new(Cluster::new(ClusterId(7), 1), Alarms::default(), lessor));
@@ -483,5 +514,69 @@ mod tests {
         applying.apply(&[entry(2, Some(8))], &mut recorder).unwrap();
         applying.apply(&[entry(3, Some(9))], &mut recorder).unwrap();
         assert_eq!(saves(&recorder), 1);
+    }
+
+    fn member(id: u64, is_learner: bool) -> membership::Member {
+        let voter = membership::Member::new(MemberId(id), vec![format!("http://host:{id}")]);
+        membership::Member { is_learner, ..voter }
+    }
+
+    fn conf_change(index: u64, request: u64, change: &ConfChange) -> Entry {
+        let data = change.encode(request).encode_to_vec().into();
+        Entry { index, term: 2, kind: EntryKind::ConfChange, data }
+    }
+
+    /// Returns the first entries of a cluster with voters 1 and 2 and learner 3.
+    fn initial_members() -> [Entry; 3] {
+        [1, 2, 3].map(|id| conf_change(id, 0, &ConfChange::Add(member(id, id == 3))))
+    }
+
+    #[test]
+    fn a_membership_change_survives_a_power_failure() {
+        for (change, voters) in [
+            (ConfChange::Remove(MemberId(2)), vec![1]),
+            (ConfChange::Promote(MemberId(3)), vec![1, 2, 3]),
+            (ConfChange::Add(member(4, false)), vec![1, 2, 4]),
+        ] {
+            let disk = SimDisk::new();
+            let mut applying = with_backend(open(disk.clone()), 100);
+            let mut recorder = Recorder::default();
+            applying.apply(&initial_members(), &mut recorder).unwrap();
+            applying.apply(&[conf_change(4, 7, &change)], &mut recorder).unwrap();
+
+            let restarted = open(disk.crash(Survival::Nothing));
+            let cluster = apply::restore::cluster(&restarted.view(), ClusterId(7), 1, &[]).unwrap();
+            assert_eq!(apply::members::conf_state(&cluster).voters, voters, "{change:?}");
+        }
+    }
+
+    /// Returns a member of a new cluster on which every commit fails.
+    fn unable_to_commit() -> Applying {
+        let backend = open(SimDisk::new());
+        backend.set_durable_index(0);
+        backend.stop_waiting_for_wal();
+        let mut applying = with_backend(backend, 100);
+        applying.apply(&initial_members(), &mut Recorder::default()).unwrap();
+        applying
+    }
+
+    #[test]
+    fn only_the_response_to_a_membership_change_waits_for_its_commit() {
+        let mut recorder = Recorder::default();
+        let entries =
+            [entry(4, Some(7)), conf_change(5, 8, &ConfChange::Remove(MemberId(2))), entry(6, Some(9))];
+        let result = unable_to_commit().apply(&entries, &mut recorder);
+
+        assert!(matches!(result, Err(FatalApplyError::Store { index: 5, .. })), "{result:?}");
+        recorder.lines.retain(|line| line.starts_with("reached") || line.starts_with("deliver"));
+        assert_eq!(recorder.lines, ["reached 4", "deliver 1", "reached 5"]);
+    }
+
+    #[test]
+    fn a_rejected_change_and_the_own_removal_need_no_commit() {
+        for id in [MemberId(9), ID] {
+            let removal = conf_change(4, 7, &ConfChange::Remove(id));
+            unable_to_commit().apply(&[removal], &mut Recorder::default()).unwrap();
+        }
     }
 }

@@ -12,7 +12,8 @@
 //!
 //! A *lane* is the request queue of one worker thread (see [`crate::node::lanes`]). Four rules apply:
 //! - The Raft thread never blocks on another thread or on the disk, except as described below.
-//! - The apply thread waits for the backend's disk only if commits are far behind ([`store_threads`]).
+//! - The apply thread waits for the backend's disk after a membership change, for a snapshot, and if commits are far
+//!   behind ([`store_threads`]).
 //! - Entries can be applied before the wal thread has made them durable. A commit of the database then waits, on whichever
 //!   thread it runs, until the Raft thread reports them as durable. The wait also ends if either thread exits.
 //! - A failed write or fsync stops the process, because the state on disk is then unknown.
