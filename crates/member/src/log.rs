@@ -7,7 +7,8 @@
 //! ```
 //!
 //! Invariants:
-//! - A write is reported to the Raft state machine only after it is on disk.
+//! - A write is reported to the Raft state machine only after its entries, term and vote are on disk.
+//! - A new commit index reaches the disk with the next entries, or after 50 ms if there are none.
 //! - A snapshot record is written to the WAL only after its `.snap` file exists.
 //! - A received database replaces the local one only after its snapshot is recorded in the WAL. If the member crashes
 //!   between the two steps, the next startup completes the replacement. The write is reported last, so entries after
@@ -15,8 +16,10 @@
 //!
 //! All writes that queue up during an fsync share the next one (group commit).
 
+use std::time::Duration;
+
 use types::{HardState, Snapshot};
-use wal::WalSnapshot;
+use wal::{Wal, WalSnapshot};
 
 #[doc(hidden)]
 pub use crate::released_names::Log;
@@ -29,6 +32,9 @@ const MAX_ENTRIES_PER_ROUND: usize = 16 * 1024;
 /// bytes. The limit also keeps each round short. A very long round would look like a stalled disk, which makes a
 /// leader give up leadership.
 const MAX_BYTES_PER_ROUND: usize = 16 << 20;
+/// How long a new commit index may wait for other records to share their fsync. `--force-new-cluster` discards the
+/// entries after the stored commit index, so this bounds the acknowledged writes that it can lose. etcd's bound is 100 ms.
+const COMMIT_SYNC_DELAY: Duration = Duration::from_millis(50);
 
 /// One step of a round, which is a group of WAL writes that share one fsync. Each step must finish before the next one
 /// starts.
@@ -67,13 +73,15 @@ enum Part {
 pub struct WalPlanner {
     /// The index of the newest saved snapshot.
     newest_snapshot: u64,
+    /// The time at which the buffered commit index must be written, if there is one.
+    sync_deadline: Option<Duration>,
     planted: Option<Bug>,
 }
 
 impl WalPlanner {
     /// Creates a planner for a WAL whose newest snapshot has index `newest_snapshot`.
     pub fn new(newest_snapshot: u64) -> Self {
-        Self { newest_snapshot, planted: None }
+        Self { newest_snapshot, sync_deadline: None, planted: None }
     }
 
     pub fn plant(&mut self, bug: Bug) {
@@ -108,6 +116,17 @@ impl WalPlanner {
     pub fn save(&mut self, snapshot: Snapshot) -> Round {
         let parts: &[Part] = if self.is_new(&snapshot) { &[Part::SaveFile, Part::Record] } else { &[] };
         Round { parts: parts.iter(), snapshot: Some(snapshot), number: 0, persist: None, bytes: 0 }
+    }
+
+    /// Returns the time at which the caller must call [`Wal::sync`] unless another round starts first. Call this after
+    /// each round, and after that fsync.
+    #[doc(hidden)]
+    pub fn sync_deadline(&mut self, wal: &Wal, now: Duration) -> Option<Duration> {
+        self.sync_deadline = match wal.buffered_bytes() {
+            0 => None,
+            _ => self.sync_deadline.or(Some(now + COMMIT_SYNC_DELAY)),
+        };
+        self.sync_deadline
     }
 
     fn is_new(&mut self, snapshot: &Snapshot) -> bool {
@@ -199,6 +218,10 @@ impl Iterator for Round {
 
 #[cfg(test)]
 mod tests {
+    use std::path::Path;
+    use std::sync::Arc;
+
+    use env::sim::SimDisk;
     use types::{Entry, LogPosition};
 
     use super::*;
@@ -279,5 +302,23 @@ mod tests {
         assert!(!round.takes(&write(1, 1..2)));
         assert_eq!(steps(round), ["file 8", "record 8"]);
         assert!(steps(planner.save(snapshot(8))).is_empty());
+    }
+
+    #[test]
+    fn a_commit_index_gets_its_own_fsync_only_if_no_entry_follows() {
+        let options = wal::Options { segment_bytes: 1 << 16, no_sync: false };
+        let mut wal = Wal::create(Arc::new(SimDisk::new()), Path::new("wal"), b"", options).unwrap();
+        let mut planner = WalPlanner::new(0);
+        let mut deadline_after = |now_ms, entries, commit| {
+            let hard_state = Some(HardState { term: 1, vote: 0, commit });
+            wal.append(&wal::Batch { entries: &write(0, entries).entries, hard_state }).unwrap();
+            planner.sync_deadline(&wal, Duration::from_millis(now_ms)).map(|deadline| deadline.as_millis())
+        };
+
+        assert_eq!(deadline_after(100, 1..3, 0), None);
+        assert_eq!(deadline_after(110, 0..0, 1), Some(160));
+        assert_eq!(deadline_after(120, 0..0, 2), Some(160), "a later commit index does not postpone it");
+        assert_eq!(deadline_after(130, 3..4, 2), None);
+        assert_eq!(deadline_after(140, 0..0, 3), Some(190));
     }
 }

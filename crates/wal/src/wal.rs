@@ -265,7 +265,7 @@ impl Wal {
     }
 
     /// Appends a batch with a single write. It is durable after [`Wal::sync`]; see [`Appended`]. A batch that changes
-    /// only the commit index need not be durable, so it is buffered until the next write.
+    /// only the commit index need not be durable, so it is buffered until the next write or fsync.
     pub fn append(&mut self, batch: &Batch<'_>) -> Result<Appended, Error> {
         self.check()?;
         let hard_state = batch.hard_state.filter(|state| !state.is_empty());
@@ -289,6 +289,12 @@ impl Wal {
         let cut =
             if bytes > 0 && self.offset >= self.options.segment_bytes { Some(self.cut()?) } else { None };
         Ok(Appended { needs_sync: cut.is_none(), bytes, cut })
+    }
+
+    /// Returns the size of the records that are appended but not yet written. They change only the commit index.
+    #[doc(hidden)]
+    pub fn buffered_bytes(&self) -> u64 {
+        self.encoder.bytes().len() as u64
     }
 
     /// Makes all appended records durable.

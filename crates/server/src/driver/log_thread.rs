@@ -17,7 +17,7 @@ use types::Snapshot;
 use wal::{Batch, Prepared, Preparer, Wal};
 
 use super::apply_thread::ApplyWork;
-use super::mailbox::Receiver;
+use super::mailbox::{Receiver, RecvError};
 use super::threads::{Threads, spawn};
 use super::{Common, Input};
 use crate::log;
@@ -78,11 +78,7 @@ impl LogWriter {
             let written = start.elapsed();
             self.wal.sync()?;
             self.metrics.wal_write_duration.observe(written);
-            let took = start.elapsed().saturating_sub(written);
-            self.metrics.wal_fsync(took);
-            if took > SLOW_SYNC {
-                log::warn!("slow fdatasync", "took" => took, "expected-duration" => SLOW_SYNC);
-            }
+            self.report_fsync(start.elapsed().saturating_sub(written));
         }
         self.metrics.wal_written(appended.bytes);
         if appended.cut.is_some() {
@@ -90,6 +86,22 @@ impl LogWriter {
             let _ = self.prepare.try_send(());
         }
         Ok(())
+    }
+
+    /// Writes and fsyncs the buffered commit index.
+    fn sync_buffered(&mut self) -> Result<(), wal::Error> {
+        let start = Instant::now();
+        self.metrics.wal_written(self.wal.buffered_bytes());
+        self.wal.sync()?;
+        self.report_fsync(start.elapsed());
+        Ok(())
+    }
+
+    fn report_fsync(&self, took: Duration) {
+        self.metrics.wal_fsync(took);
+        if took > SLOW_SYNC {
+            log::warn!("slow fdatasync", "took" => took, "expected-duration" => SLOW_SYNC);
+        }
     }
 }
 
@@ -141,7 +153,7 @@ impl LogThread {
 
     fn run_inner(&mut self) -> Result<(), LogError> {
         let mut later = None;
-        while let Some(work) = later.take().or_else(|| self.work.recv()) {
+        while let Some(work) = self.next_work(later.take())? {
             let mut round = match work {
                 LogWork::Stop => return Ok(self.log.lock().wal.sync()?),
                 LogWork::StartSegment(answer) => {
@@ -162,6 +174,23 @@ impl LogThread {
             }
         }
         Ok(())
+    }
+
+    /// Returns `taken`, which was already taken from the queue, or waits for more work. Fsyncs a buffered commit index
+    /// if its deadline passes meanwhile.
+    fn next_work(&mut self, taken: Option<LogWork>) -> Result<Option<LogWork>, wal::Error> {
+        loop {
+            let now = self.common.clock.now();
+            let deadline = self.rules.sync_deadline(&self.log.lock().wal, now);
+            let Some(deadline) = deadline.filter(|_| taken.is_none()) else {
+                return Ok(taken.or_else(|| self.work.recv()));
+            };
+
+            match self.work.recv_until(Instant::now() + deadline.saturating_sub(now)) {
+                Err(RecvError::Timeout) => self.log.lock().sync_buffered()?,
+                received => return Ok(received.ok()),
+            }
+        }
     }
 
     /// Adds queued writes to `round`, the batch of WAL work that is about to run. Returns the first queued item that
@@ -224,4 +253,59 @@ enum LogError {
     Wal(#[from] wal::Error),
     #[error(transparent)]
     Snap(#[from] wal::snap::Error),
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use env::real::RealClock;
+    use env::sim::{SimDisk, Survival};
+    use types::{Entry, HardState, LogPosition, MemberId};
+
+    use super::*;
+
+    const TIMEOUT: Duration = Duration::from_secs(30);
+
+    #[test]
+    fn the_last_commit_index_survives_a_power_failure_without_another_write() {
+        let disk = SimDisk::new();
+        let (common, mut work) =
+            Common::new(Arc::new(disk.clone()), Arc::new(RealClock::default()), MemberId(1));
+        let options = wal::Options { segment_bytes: 1 << 16, no_sync: false };
+        let wal = Wal::create(common.disk.clone(), Path::new("wal"), b"", options).unwrap();
+        let log =
+            Arc::new(Mutex::new(LogWriter { wal, prepare: bounded(1).0, metrics: common.metrics.clone() }));
+        let thread = LogThread {
+            log: log.clone(),
+            work: work.log,
+            snap_dir: PathBuf::new(),
+            rules: WalPlanner::new(0),
+            backend: Backend::open(common.disk.clone(), Path::new("db"), backend::Options::default())
+                .unwrap(),
+            common: common.clone(),
+        };
+        let thread = std::thread::spawn(|| thread.run());
+        let deadline = Instant::now() + TIMEOUT;
+
+        let entry = Entry { index: 1, term: 1, ..Entry::default() };
+        for (number, entries, commit) in [(1, vec![entry], 0), (2, Vec::new(), 1)] {
+            let hard_state = Some(HardState { term: 1, vote: 0, commit });
+            common
+                .to_log
+                .send(LogWork::Persist(Persist { number, entries, hard_state, snapshot: None }))
+                .unwrap();
+            work.raft.recv_until(deadline).unwrap();
+        }
+        while log.lock().wal.buffered_bytes() > 0 {
+            assert!(Instant::now() < deadline, "the commit index stays in memory");
+            std::thread::yield_now();
+        }
+
+        let restarted = Arc::new(disk.crash(Survival::Nothing));
+        let (_, replayed) = Wal::open(restarted, Path::new("wal"), LogPosition::default(), options).unwrap();
+        assert_eq!(replayed.hard_state.commit, 1);
+        common.to_log.send(LogWork::Stop).unwrap();
+        thread.join().unwrap();
+    }
 }

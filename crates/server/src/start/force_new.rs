@@ -5,6 +5,9 @@
 //! or promoted, because a configuration needs a voter. The changes are applied like any others, which updates the
 //! stored membership.
 //!
+//! The stored commit index can lag behind the acknowledged writes. A sole voter does not depend on it, because its own
+//! WAL is the quorum. For other members, [`member::log`] bounds the lag.
+//!
 //! **Source**: etcd `server/etcdserver/bootstrap.go`, `server/storage/util.go`.
 
 use std::collections::BTreeSet;
@@ -27,31 +30,40 @@ struct Known {
 }
 
 impl Known {
-    /// Applies the conf changes among `changes` to the configuration `start`.
-    fn after(start: &ConfState, changes: &[Entry]) -> Result<Self, prost::DecodeError> {
-        let mut known = Self {
+    fn new(start: &ConfState) -> Self {
+        Self {
             voters: start.voters.iter().copied().collect(),
             learners: start.learners.iter().copied().collect(),
-        };
-        for entry in changes.iter().filter(|entry| entry.kind == EntryKind::ConfChange) {
-            let change = raftpb::ConfChange::decode(entry.data.clone())?;
-            let id = change.node_id();
-            match change.r#type() {
-                raftpb::ConfChangeType::ConfChangeAddNode => {
-                    known.learners.remove(&id);
-                    known.voters.insert(id);
-                }
-                raftpb::ConfChangeType::ConfChangeAddLearnerNode => {
-                    known.learners.insert(id);
-                }
-                raftpb::ConfChangeType::ConfChangeRemoveNode => {
-                    known.voters.remove(&id);
-                    known.learners.remove(&id);
-                }
-                raftpb::ConfChangeType::ConfChangeUpdateNode => {}
-            }
         }
-        Ok(known)
+    }
+
+    /// Applies `entry` if it is a conf change.
+    fn apply(&mut self, entry: &Entry) -> Result<(), prost::DecodeError> {
+        if entry.kind != EntryKind::ConfChange {
+            return Ok(());
+        }
+
+        let change = raftpb::ConfChange::decode(entry.data.clone())?;
+        let id = change.node_id();
+        match change.r#type() {
+            raftpb::ConfChangeType::ConfChangeAddNode => {
+                self.learners.remove(&id);
+                self.voters.insert(id);
+            }
+            raftpb::ConfChangeType::ConfChangeAddLearnerNode => {
+                self.learners.insert(id);
+            }
+            raftpb::ConfChangeType::ConfChangeRemoveNode => {
+                self.voters.remove(&id);
+                self.learners.remove(&id);
+            }
+            raftpb::ConfChangeType::ConfChangeUpdateNode => {}
+        }
+        Ok(())
+    }
+
+    fn is_sole_voter(&self, own: MemberId) -> bool {
+        self.voters.iter().eq([&own.0])
     }
 
     /// Returns the changes that make `own` the only member.
@@ -83,6 +95,15 @@ pub fn start_over(
     conf_state: &ConfState,
     conf_index: u64,
 ) -> Result<Vec<Entry>, prost::DecodeError> {
+    let mut known = Known::new(conf_state);
+    for entry in entries.iter().filter(|entry| entry.index > conf_index) {
+        if entry.index > hard_state.commit && !known.is_sole_voter(own) {
+            break;
+        }
+        hard_state.commit = hard_state.commit.max(entry.index);
+        known.apply(entry)?;
+    }
+
     let committed = entries.partition_point(|entry| entry.index <= hard_state.commit);
     if let Some(first) = entries.get(committed) {
         log::info!("discarding uncommitted WAL entries",
@@ -90,8 +111,8 @@ pub fn start_over(
             "number-of-discarded-entries" => (entries.len() - committed) as u64);
         entries.truncate(committed);
     }
-    let first_later = entries.partition_point(|entry| entry.index <= conf_index);
-    let changes = Known::after(conf_state, &entries[first_later..])?.changes_to(own);
+
+    let changes = known.changes_to(own);
     let numbered = changes.iter().zip(hard_state.commit + 1..);
     let added: Vec<Entry> = numbered
         .map(|(change, index)| Entry {
@@ -165,5 +186,28 @@ mod tests {
             [(2, 2, ConfChange::Add(added)), remove(3)]
         );
         assert_eq!(start(ConfState::new(vec![5], Vec::new()), 5), []);
+    }
+
+    #[test]
+    fn a_sole_voter_keeps_the_entries_after_its_stored_commit_index() {
+        let last_kept = |voters: &[u64], learners: &[u64], fifth, seventh| {
+            let mut entries = vec![entry(5, fifth), entry(6, None), entry(7, seventh), entry(8, None)];
+            let mut hard_state = HardState { term: 3, vote: 1, commit: 5 };
+            let conf = ConfState::new(voters.to_vec(), learners.to_vec());
+            let added = start_over(MemberId(1), &mut entries, &mut hard_state, &conf, 4).unwrap();
+            assert_eq!(entries.last().unwrap().index, hard_state.commit);
+            hard_state.commit - added.len() as u64
+        };
+
+        assert_eq!(last_kept(&[1], &[], None, None), 8);
+        assert_eq!(last_kept(&[1], &[2], None, None), 8, "a learner is not part of the quorum");
+        assert_eq!(last_kept(&[1, 2], &[], Some(ConfChange::Remove(MemberId(2))), None), 8);
+        assert_eq!(
+            last_kept(&[1], &[], None, Some(ConfChange::Add(member(2)))),
+            7,
+            "entry 8 needs two voters"
+        );
+        assert_eq!(last_kept(&[1, 2], &[], None, None), 5);
+        assert_eq!(last_kept(&[2], &[1], None, None), 5);
     }
 }
