@@ -88,6 +88,8 @@ pub struct Wal {
     blocks: BlockWriter,
     /// The locked segments, oldest first. Records are appended to the last one.
     segments: VecDeque<Segment>,
+    /// The index of a [`Wal::release_to`] that has not taken effect yet.
+    pending_release: Option<u64>,
     /// End of the records in the last segment.
     offset: u64,
     /// A copy of [`Wal::position`] for other threads.
@@ -183,6 +185,7 @@ impl Wal {
             blocks,
             written: WrittenEnd::new((segment.name, offset)),
             segments: VecDeque::from([segment]),
+            pending_release: None,
             offset,
             space,
             reserved,
@@ -249,6 +252,7 @@ impl Wal {
             blocks,
             written: WrittenEnd::new((tail.name, replay.offset)),
             segments,
+            pending_release: None,
             offset: replay.offset,
             space,
             reserved,
@@ -301,12 +305,13 @@ impl Wal {
     pub fn sync(&mut self) -> Result<(), Error> {
         self.check()?;
         self.write()?;
-        if self.options.no_sync {
-            return Ok(());
+        if !self.options.no_sync {
+            let tail = self.tail_segment();
+            let result = tail.file.sync_data().context("sync", &tail.path);
+            self.guard(result)?;
         }
-        let tail = self.tail_segment();
-        let result = tail.file.sync_data().context("sync", &tail.path);
-        self.guard(result)
+        self.release_if_committed();
+        Ok(())
     }
 
     /// Writes and fsyncs a snapshot record. The WAL can then be replayed from that snapshot.
@@ -332,7 +337,18 @@ impl Wal {
 
     /// Unlocks the segments that a replay from `index` does not need, so that they can be purged. The last segment that
     /// starts before `index` and all later segments stay locked.
+    ///
+    /// Call this after [`Wal::save_snapshot`]. A restart ignores a snapshot above the stored commit index and needs the
+    /// older segments, so they stay locked until the fsync that commits the snapshot.
     pub fn release_to(&mut self, index: u64) {
+        self.pending_release = Some(index);
+        self.release_if_committed();
+    }
+
+    fn release_if_committed(&mut self) {
+        let is_committed = |index: &mut u64| self.last_index.min(*index) <= self.hard_state.commit;
+        let Some(index) = self.pending_release.take_if(is_committed) else { return };
+
         let first_above = self.segments.iter().position(|segment| segment.name.first_index >= index);
         let kept_from = first_above.unwrap_or(self.segments.len()).saturating_sub(1);
         self.segments.drain(..kept_from);

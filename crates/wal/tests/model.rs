@@ -161,6 +161,22 @@ fn segments_are_released_and_purged_from_the_oldest() {
 }
 
 #[test]
+fn a_received_snapshot_releases_no_segment_until_it_is_committed() {
+    let (disk, mut log) = long_log();
+    let purged = || wal::purge(&*disk, Path::new(DIR), ".wal", 1).unwrap().len();
+
+    log.save_snapshot(&mark(100, 1)).unwrap();
+    log.release_to(100);
+    assert_eq!(purged(), 0, "a restart would use an older snapshot");
+
+    log.append(&Batch { entries: &[], hard_state: Some(state(1, 1, 100)) }).unwrap();
+    assert_eq!(purged(), 0, "the commit index is not on disk");
+
+    log.sync().unwrap();
+    assert!(purged() > 0);
+}
+
+#[test]
 fn a_closed_log_leaves_no_spare_and_can_be_created_only_once() {
     let (disk, log) = long_log();
     let mut preparer = log.preparer();
