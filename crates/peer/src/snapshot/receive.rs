@@ -308,16 +308,36 @@ impl Target {
     }
 
     /// Renames the temporary file to its final name. An existing database with the same index is kept instead, because
-    /// Raft may be using it.
+    /// Raft may be using it. The transfer that stored it may not have fsynced the directory.
     fn rename_into_place(&self) -> Result<(), SaveError> {
         if self.disk.exists(&self.path).map_err(at("check for", &self.path))? {
-            return self.disk.remove_file(&self.temporary).map_err(at("remove", &self.temporary));
+            self.disk.remove_file(&self.temporary).map_err(at("remove", &self.temporary))?;
+        } else {
+            self.disk.rename(&self.temporary, &self.path).map_err(at("rename to", &self.path))?;
         }
-        self.disk.rename(&self.temporary, &self.path).map_err(at("rename to", &self.path))?;
         self.disk.sync_dir(&self.dir).map_err(at("sync directory", &self.dir))
     }
 }
 
 fn at<'p>(action: &'static str, path: &'p Path) -> impl Fn(io::Error) -> SaveError + 'p {
     move |source| SaveError::Io { action, path: path.to_owned(), source }
+}
+
+#[cfg(test)]
+mod tests {
+    use env::sim::{SimDisk, Survival};
+
+    use super::*;
+
+    #[test]
+    fn a_repeated_transfer_makes_the_existing_file_durable() {
+        let disk = SimDisk::new();
+        let target = Target::new(Arc::new(disk.clone()), Path::new("."), 7);
+        for path in [&target.path, &target.temporary] {
+            disk.open(path, OpenMode::CreateNew(0o600)).unwrap();
+        }
+
+        target.rename_into_place().unwrap();
+        assert!(disk.crash(Survival::Nothing).exists(&target.path).unwrap());
+    }
 }
