@@ -98,6 +98,8 @@ pub struct ServerHooks {
     pub backend: BackendSignal,
     /// The queue of the compaction thread.
     pub compactions: Sender<CompactionWork>,
+    /// Publishes the revision of the last finished compaction, for which `compaction --physical` waits.
+    compacted: tokio::sync::watch::Sender<i64>,
     /// The queue of the snapshot thread.
     pub snapshots: Sender<DueSnapshot>,
     /// The queue of the background tasks, for work that needs async code.
@@ -130,6 +132,7 @@ pub(crate) struct Outputs {
     pub watching: Watching,
     pub backend: BackendSignal,
     pub compactions: Sender<CompactionWork>,
+    pub compacted: tokio::sync::watch::Sender<i64>,
     pub snapshots: Sender<DueSnapshot>,
     pub duties: tokio::sync::mpsc::UnboundedSender<TaskEvent>,
     pub tap: Option<Tap>,
@@ -353,6 +356,10 @@ impl ApplyHooks for ServerHooks {
             self.check_version(version);
             self.common.metrics.agree_on_cluster_version(version);
         }
+        // The snapshot may include compactions that never ran here. Loading the store has already read this value.
+        if let Ok(Some(revision)) = backend::schema::finished_compact_revision(&self.backend.view()) {
+            self.compacted.send_modify(|last| *last = revision.max(*last));
+        }
         let _ = self.duties.send(TaskEvent::StateReplaced);
         self.watching.resync();
     }
@@ -368,7 +375,7 @@ impl ServerHooks {
         outputs: Outputs,
         transport: &Transport,
     ) -> Self {
-        let Outputs { watching, backend, compactions, snapshots, duties, tap } = outputs;
+        let Outputs { watching, backend, compactions, compacted, snapshots, duties, tap } = outputs;
         let mut around = Self {
             member_id,
             server_version: options.bootstrap.compat.server_version(),
@@ -379,6 +386,7 @@ impl ServerHooks {
             events: Vec::new(),
             backend,
             compactions,
+            compacted,
             snapshots,
             duties,
             lost_leader_grace: options.bootstrap.election_timeout(),
@@ -513,5 +521,76 @@ impl Tally {
         for (kind, success, times) in self.runs.drain(..) {
             metrics.applied_operations(kind, success, mean, times);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use client::Client;
+    use proto::etcdserverpb::{CompactionRequest, MemberAddRequest};
+
+    use crate::config::Config;
+    use crate::config::url::Url;
+    use crate::embed::{self, Serving};
+
+    use super::*;
+
+    fn peer_url(dir: &Path, name: &str) -> String {
+        format!("unix://{}/{name}.socket", dir.display())
+    }
+
+    /// Starts the last member of `names`.
+    fn start(dir: &Path, names: &[&str], state: &str) -> Serving {
+        let name = names[names.len() - 1];
+        let peer_urls = Url::parse_list(&peer_url(dir, name)).unwrap();
+        let members: Vec<_> = names.iter().map(|name| format!("{name}={}", peer_url(dir, name))).collect();
+        let config = Config {
+            name: name.to_owned(),
+            data_dir: dir.join(name).display().to_string(),
+            listen_client_urls: Url::parse_list("http://127.0.0.1:0").unwrap(),
+            listen_peer_urls: peer_urls.clone(),
+            advertise_peer_urls: peer_urls,
+            initial_cluster: members.join(","),
+            initial_cluster_state: state.to_owned(),
+            snapshot_catchup_entries: 1,
+            unsafe_no_fsync: true,
+            ..Config::default()
+        };
+        embed::start(&config, drop).unwrap()
+    }
+
+    async fn connect(member: &Serving) -> Client {
+        let options = client::Options::new([member.client_urls()[0].as_str()]);
+        Client::connect(options).await.unwrap().with_timeout(Duration::from_secs(30))
+    }
+
+    #[test]
+    fn a_compaction_inside_a_received_snapshot_counts_as_finished() {
+        let dir = tempfile::tempdir().unwrap();
+        let runtime = tokio::runtime::Runtime::new().unwrap();
+        let compaction = || CompactionRequest { revision: 5, physical: true };
+
+        let first = start(dir.path(), &["a"], "new");
+        runtime.block_on(async {
+            let client = connect(&first).await;
+            for _ in 0..10 {
+                client.put("key", "value").await.unwrap();
+            }
+            client.call(compaction()).await.unwrap();
+            let addition =
+                MemberAddRequest { peer_ur_ls: vec![peer_url(dir.path(), "b")], is_learner: false };
+            client.call(addition).await.unwrap();
+        });
+
+        let second = start(dir.path(), &["a", "b"], "existing");
+        let snapshots = wal::snap::list(&env::real::RealDisk, &dir.path().join("b/member/snap")).unwrap();
+        assert!(!snapshots.is_empty(), "the new member needs a snapshot");
+
+        let error = runtime.block_on(async { connect(&second).await.call(compaction()).await.unwrap_err() });
+        assert!(error.to_string().contains("has been compacted"), "{error}");
+        second.stop();
+        first.stop();
     }
 }

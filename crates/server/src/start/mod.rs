@@ -328,6 +328,7 @@ fn assemble(
         watching: watching.clone(),
         backend: backend.clone(),
         compactions: to_compaction,
+        compacted: compacted.clone(),
         snapshots: to_snapshots,
         duties: to_background,
         tap: shipper.as_ref().map(Shipper::tap),
