@@ -30,6 +30,7 @@ use crate::backup::Tap;
 use crate::log;
 use crate::metrics::Metrics;
 use crate::node::lanes::{Answer, Answers};
+use crate::node::progress::Progress;
 use crate::observe::slow::AppliedEntry;
 use crate::start::Options;
 use crate::start::bootstrap;
@@ -107,8 +108,8 @@ pub struct ServerHooks {
     /// After a leader change, how long requests that were sent to the previous leader may still wait for their
     /// results. The time starts when the first entry of the new leader is applied.
     pub lost_leader_grace: Duration,
-    /// Whether the current batch contains the first entry of a new leader.
-    has_term_begun: bool,
+    /// The new leader whose first entry is in the current batch, if any.
+    begun_term: Option<Leadership>,
     /// Entries that take longer than this to apply are logged.
     pub slow_apply: Duration,
     /// The alarms as last seen, used to detect changes.
@@ -290,7 +291,7 @@ impl ApplyHooks for ServerHooks {
     }
 
     fn term_began(&mut self, leadership: Leadership) {
-        self.has_term_begun = true;
+        self.begun_term = Some(leadership);
         if leadership.is_leader {
             let _ = self.duties.send(TaskEvent::BecameLeader);
         }
@@ -326,8 +327,8 @@ impl ApplyHooks for ServerHooks {
             self.answers.flush();
         });
         // Do this after the flush, so that a request that the previous leader committed gets its real result.
-        if std::mem::take(&mut self.has_term_begun) {
-            self.common.progress.settle_lost_leader(self.lost_leader_grace);
+        if let Some(successor) = self.begun_term.take() {
+            settle_lost_leader(&self.common.progress, successor, self.lost_leader_grace);
         }
         self.backend.add_bytes(entries.iter().map(|entry| entry.data.len()).sum());
         if let Some(tap) = &self.tap {
@@ -390,7 +391,7 @@ impl ServerHooks {
             snapshots,
             duties,
             lost_leader_grace: options.bootstrap.election_timeout(),
-            has_term_begun: false,
+            begun_term: None,
             slow_apply: options.slow_apply,
             transport: transport.clone(),
             peers: BTreeMap::new(),
@@ -470,6 +471,15 @@ impl ServerHooks {
         if cluster.is_removed(self.member_id) {
             let _ = self.duties.send(TaskEvent::Removed);
         }
+    }
+}
+
+/// Starts the grace period for requests to the lost leader, now that the first entry of `successor` is applied. If
+/// applying lags, `successor` may be lost too. The requests that it committed are then still waiting to be applied, and
+/// must not fail.
+fn settle_lost_leader(progress: &Progress, successor: Leadership, grace: Duration) {
+    if progress.term() == successor.term && progress.leader() == successor.leader {
+        progress.settle_lost_leader(grace);
     }
 }
 
@@ -592,5 +602,24 @@ mod tests {
         assert!(error.to_string().contains("has been compacted"), "{error}");
         second.stop();
         first.stop();
+    }
+
+    #[test]
+    fn the_late_first_entry_of_a_former_leader_fails_no_request() {
+        let leader = |term, id| Leadership { term, leader: MemberId(id), is_leader: false };
+        for (current, fails_requests) in [(leader(3, 8), true), (leader(3, 0), false), (leader(4, 8), false)]
+        {
+            let progress = Progress::default();
+            for leadership in [leader(2, 7), leader(3, 8), current] {
+                progress.set_leadership(leadership);
+            }
+
+            settle_lost_leader(&progress, leader(3, 8), Duration::ZERO);
+            assert_eq!(
+                progress.lost_before(std::time::Instant::now()).is_some(),
+                fails_requests,
+                "{current:?}"
+            );
+        }
     }
 }
