@@ -132,6 +132,9 @@ pub struct Applying {
 impl Applying {
     /// Continues from the applied index of `applier`. `last_snapshot` is the index of the newest disk snapshot.
     pub fn new(options: Options, applier: Applier, shared: Arc<Shared>, last_snapshot: u64) -> Self {
+        // The member may have crashed after it lowered the cluster version, and before it saved the snapshot for that.
+        let snapshot_wanted = shared.cluster().downgrade().enabled;
+
         Self {
             options,
             applier,
@@ -139,7 +142,7 @@ impl Applying {
             leadership: Leadership::default(),
             last_snapshot,
             unsaved_bytes: 0,
-            snapshot_wanted: false,
+            snapshot_wanted,
             next_snapshot: Duration::ZERO,
             planted: None,
         }
@@ -578,5 +581,33 @@ mod tests {
             let removal = conf_change(4, 7, &ConfChange::Remove(id));
             unable_to_commit().apply(&[removal], &mut Recorder::default()).unwrap();
         }
+    }
+
+    fn internal(index: u64, request: pb::InternalRaftRequest) -> Entry {
+        Entry { data: request.encode_to_vec().into(), ..entry(index, None) }
+    }
+
+    /// Applies `entry`, and returns whether a snapshot is saved after it.
+    fn saves(applying: &mut Applying, entry: Entry) -> bool {
+        let mut recorder = Recorder::default();
+        applying.apply(&[entry], &mut recorder).unwrap();
+        recorder.lines.iter().any(|line| line.starts_with("save"))
+    }
+
+    #[test]
+    fn a_downgrade_forces_a_snapshot_and_another_after_a_restart() {
+        let version = |minor| membership::version_change(types::Version::new(3, minor, 0));
+        let job = proto::membershippb::DowngradeInfoSetRequest { enabled: true, ver: "3.6.0".to_owned() };
+        let enable = pb::InternalRaftRequest { downgrade_info_set: Some(job.into()), ..Default::default() };
+
+        let mut applying = new(100);
+        for (request, index) in [version(6), version(7), version(7), enable].into_iter().zip(1..) {
+            assert!(!saves(&mut applying, internal(index, request)), "entry {index}");
+        }
+        assert!(saves(&mut applying, internal(5, version(6))));
+
+        let mut restarted = Applying::new(applying.options, applying.applier, applying.shared, 0);
+        assert!(saves(&mut restarted, entry(6, None)));
+        assert!(!saves(&mut restarted, entry(7, None)));
     }
 }
