@@ -129,7 +129,14 @@ pub fn start_over(
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+    use std::time::Duration;
+
+    use env::sim::{SimDisk, Survival};
+
     use super::*;
+    use crate::config::Config;
+    use crate::start::{self, bootstrap};
 
     fn entry(index: u64, change: Option<ConfChange>) -> Entry {
         let (kind, data) = match change {
@@ -209,5 +216,34 @@ mod tests {
         );
         assert_eq!(last_kept(&[1, 2], &[], None, None), 5);
         assert_eq!(last_kept(&[2], &[1], None, None), 5);
+    }
+
+    #[test]
+    fn applied_entries_are_kept_although_the_wal_does_not_show_them_as_committed() {
+        let initial_cluster = "default=http://localhost:2380,other=http://localhost:2381".to_owned();
+        let config = Config { data_dir: "d".into(), initial_cluster, ..Config::default() };
+        let open = |disk: SimDisk, force_new_cluster| {
+            let defaults = start::Options::new(&config).unwrap().bootstrap;
+            let options = bootstrap::Options { force_new_cluster, wal_segment_bytes: 1 << 16, ..defaults };
+            let clock: Arc<dyn env::Clock> = Arc::new(env::real::RealClock::default());
+            bootstrap::bootstrap(Arc::new(disk), &clock, &options, None, Arc::new(|| {})).unwrap()
+        };
+
+        // Entries 1 and 2 add the members. The database has applied entry 3, but not entry 4.
+        let disk = SimDisk::new();
+        let mut parts = open(disk.clone(), false);
+        let entries = [3, 4].map(|index| Entry { index, term: 1, ..Entry::default() });
+        parts.wal.append(&wal::Batch { entries: &entries, hard_state: None }).unwrap();
+        parts.wal.sync().unwrap();
+        let read = |disk| wal::read(disk, "d/member/wal".as_ref(), Default::default()).unwrap().entries;
+        for entry in &read(&disk)[..3] {
+            parts.applier.apply(entry, Duration::ZERO).unwrap();
+        }
+        parts.backend.commit().unwrap();
+
+        let restarted = disk.crash(Survival::Everything);
+        open(restarted.clone(), true);
+        let kinds: Vec<_> = read(&restarted).iter().map(|entry| entry.kind).collect();
+        assert_eq!(kinds[2..], [EntryKind::Normal, EntryKind::ConfChange]);
     }
 }
