@@ -63,10 +63,13 @@ pub fn decide(
 ) -> Decision {
     let is_sound = |voter: &&MemberId| peers.contains(&(**voter, PeerHealth::Sound));
     let sound: Vec<MemberId> = voters.iter().filter(is_sound).copied().collect();
+
     if *cause == Cause::Pages && sound.len() < types::quorum::size(voters.len()) {
         return Decision { state: State::Degraded, successor: None };
     }
-    Decision { state: State::Quarantined, successor: sound.get(round % sound.len().max(1)).copied() }
+
+    let successor = round.checked_rem(sound.len()).map(|turn| sound[turn]);
+    Decision { state: State::Quarantined, successor }
 }
 
 /// Returns the voters that prove `own_hash` wrong: a quorum that has one other hash. All hashes must have been computed
@@ -75,6 +78,7 @@ pub fn outvoted_by(own_hash: u32, voters: &[MemberId], hashes: &[(MemberId, u32)
     let holders_of = |hash: u32| -> Vec<MemberId> {
         voters.iter().filter(|voter| hashes.contains(&(**voter, hash))).copied().collect()
     };
+
     let others = hashes.iter().map(|(_, hash)| *hash).filter(|hash| *hash != own_hash);
     others.map(holders_of).find(|holders| holders.len() >= types::quorum::size(voters.len()))
 }

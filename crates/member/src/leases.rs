@@ -35,12 +35,14 @@ pub fn decide(lessor: &mut Lessor, status: &RaftStatus, now: Duration) -> Option
     if !lessor.is_primary() {
         return None;
     }
+
     // This term cannot change during the call, because `primary_term` is written only under the lessor's lock, which
     // the caller holds.
     let term = status.primary_term.load(Acquire);
     let over = lessor.expired(now, lease::REVOKES_PER_ROUND);
-    let left = lessor.due_checkpoints(now, CHECKPOINTS_PER_REQUEST);
-    Some(Decided { term, over, checkpoint: (!left.is_empty()).then(|| checkpoint(left)) })
+    let remaining = lessor.due_checkpoints(now, CHECKPOINTS_PER_REQUEST);
+
+    Some(Decided { term, over, checkpoint: (!remaining.is_empty()).then(|| checkpoint(remaining)) })
 }
 
 /// Renews a lease if this member took over the leases in `term`. Returns the TTL in seconds, or `None` if the lease was
@@ -56,6 +58,7 @@ pub fn renew_in_term(
     if status.primary_term.load(Acquire) != term {
         return None;
     }
+
     match lessor.renew(id, now) {
         lease::RenewOutcome::Renewed(ttl_seconds) => Some(ttl_seconds),
         _ => None,
@@ -69,9 +72,11 @@ pub fn revocation(id: LeaseId) -> pb::InternalRaftRequest {
 }
 
 /// Builds the request that records the remaining TTL of leases, in seconds. 0 stands for the full TTL.
-pub fn checkpoint(left: impl IntoIterator<Item = (LeaseId, i64)>) -> pb::InternalRaftRequest {
-    let checkpoints =
-        left.into_iter().map(|(id, remaining_ttl)| pb::LeaseCheckpoint { id: id.0, remaining_ttl }).collect();
+pub fn checkpoint(remaining: impl IntoIterator<Item = (LeaseId, i64)>) -> pb::InternalRaftRequest {
+    let checkpoints = remaining
+        .into_iter()
+        .map(|(id, remaining_ttl)| pb::LeaseCheckpoint { id: id.0, remaining_ttl })
+        .collect();
     let lease_checkpoint = Some(Box::new(pb::LeaseCheckpointRequest { checkpoints }));
     pb::InternalRaftRequest { lease_checkpoint, ..Default::default() }
 }
@@ -84,7 +89,8 @@ mod tests {
 
     #[test]
     fn only_a_primary_expires_leases_and_only_in_its_term() {
-        let (mut lessor, status) = (Lessor::new(lease::Options::default()), RaftStatus::default());
+        let mut lessor = Lessor::new(lease::Options::default());
+        let status = RaftStatus::default();
         lessor.grant(LeaseId(7), 5, Duration::ZERO).unwrap();
         let late = Duration::from_secs(60);
         assert!(decide(&mut lessor, &status, late).is_none());
@@ -96,11 +102,32 @@ mod tests {
 
     #[test]
     fn a_primary_of_an_earlier_term_renews_no_lease() {
-        let (mut lessor, status) = (Lessor::new(lease::Options::default()), RaftStatus::default());
+        let mut lessor = Lessor::new(lease::Options::default());
+        let status = RaftStatus::default();
         lessor.grant(LeaseId(7), 5, Duration::ZERO).unwrap();
         lessor.promote(Duration::ZERO, Duration::ZERO);
         status.primary_term.store(3, Release);
         let mut renew = |term, id| renew_in_term(&mut lessor, &status, term, LeaseId(id), Duration::ZERO);
         assert_eq!((renew(5, 7), renew(3, 7), renew(3, 8)), (None, Some(5), None));
+    }
+
+    #[test]
+    fn a_due_checkpoint_records_the_remaining_ttl() {
+        let checkpoint_interval = Some(Duration::from_secs(10));
+        let mut lessor = Lessor::new(lease::Options { checkpoint_interval, ..lease::Options::default() });
+        lessor.grant(LeaseId(7), 60, Duration::ZERO).unwrap();
+        lessor.promote(Duration::ZERO, Duration::ZERO);
+        let status = RaftStatus::default();
+        let mut request_at =
+            |seconds| decide(&mut lessor, &status, Duration::from_secs(seconds)).unwrap().checkpoint;
+
+        assert_eq!(request_at(9), None);
+        let checkpoints = request_at(10).unwrap().lease_checkpoint.unwrap().checkpoints;
+        assert_eq!(checkpoints, [pb::LeaseCheckpoint { id: 7, remaining_ttl: 50 }]);
+    }
+
+    #[test]
+    fn a_revocation_names_its_lease() {
+        assert_eq!(revocation(LeaseId(7)).lease_revoke, Some(pb::LeaseRevokeRequest { id: 7 }));
     }
 }

@@ -56,6 +56,7 @@ pub enum Step {
     Report(u64),
 }
 
+/// A [`Step`] that is planned, and does not have its data yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Part {
     SaveFile,
@@ -91,8 +92,12 @@ impl WalPlanner {
     /// Starts a round with a write requested by the Raft state machine.
     pub fn write(&mut self, mut first: Persist) -> Round {
         use Part::{Install, Record, Report, SaveFile, State, Write};
+
         let snapshot = first.snapshot.take();
-        let is_new = snapshot.as_ref().is_some_and(|snapshot| self.is_new(snapshot));
+        let index = snapshot.as_ref().map_or(0, |snapshot| snapshot.position.index);
+        let is_new = index > self.newest_snapshot;
+        self.newest_snapshot = self.newest_snapshot.max(index);
+
         let parts: &[Part] = match (&snapshot, self.planted) {
             (None, Some(Bug::AckBeforeSync)) => &[Report, Write],
             (None, _) => &[Write, Report],
@@ -102,6 +107,7 @@ impl WalPlanner {
             }
             (Some(_), _) => &[State, Write, Install, Report],
         };
+
         Round {
             parts: parts.iter(),
             snapshot,
@@ -114,7 +120,10 @@ impl WalPlanner {
     /// Returns the steps that save a snapshot taken by this member. There are no steps if a snapshot at the same or a
     /// later index, such as one from the leader, is already saved.
     pub fn save(&mut self, snapshot: Snapshot) -> Round {
-        let parts: &[Part] = if self.is_new(&snapshot) { &[Part::SaveFile, Part::Record] } else { &[] };
+        let is_new = snapshot.position.index > self.newest_snapshot;
+        self.newest_snapshot = self.newest_snapshot.max(snapshot.position.index);
+
+        let parts: &[Part] = if is_new { &[Part::SaveFile, Part::Record] } else { &[] };
         Round { parts: parts.iter(), snapshot: Some(snapshot), number: 0, persist: None, bytes: 0 }
     }
 
@@ -128,13 +137,6 @@ impl WalPlanner {
         };
         self.sync_deadline
     }
-
-    fn is_new(&mut self, snapshot: &Snapshot) -> bool {
-        let index = snapshot.position.index;
-        let is_new = index > self.newest_snapshot;
-        self.newest_snapshot = self.newest_snapshot.max(index);
-        is_new
-    }
 }
 
 /// An iterator over the steps of one group commit.
@@ -142,7 +144,9 @@ impl WalPlanner {
 pub struct Round {
     parts: std::slice::Iter<'static, Part>,
     snapshot: Option<Snapshot>,
+    /// The number of the round's last write.
     number: u64,
+    /// All writes of the round, merged into one.
     persist: Option<Persist>,
     /// The total payload size of the round's entries.
     bytes: usize,
@@ -162,16 +166,15 @@ impl Round {
 
     /// Adds a write to this round. Call this only before the first step.
     pub fn join(&mut self, next: Persist) {
-        let own = self.persist.get_or_insert_default();
         self.number = next.number;
         self.bytes += payload_bytes(&next);
+
+        let own = self.persist.get_or_insert_default();
         own.number = next.number;
         own.entries.extend(next.entries);
         own.hard_state = next.hard_state.or(own.hard_state);
     }
-}
 
-impl Round {
     /// Returns a write of only the hard state, which marks a received snapshot as committed. It must be on disk before
     /// any entry after the snapshot. Otherwise, the next startup could ignore the snapshot and find a gap in the WAL
     /// before those entries.
@@ -179,6 +182,7 @@ impl Round {
         let snapshot = self.snapshot.as_ref()?;
         let persist = self.persist.as_ref().filter(|persist| !persist.entries.is_empty())?;
         let state = persist.hard_state?;
+
         let committed = HardState { commit: state.commit.min(snapshot.position.index), ..state };
         Some(Persist { hard_state: Some(committed), ..Persist::default() })
     }
@@ -260,10 +264,23 @@ mod tests {
         assert!(!round.takes(&Persist { snapshot: Some(snapshot(9)), ..write(4, 5..6) }));
         assert_eq!(round.persist.as_ref().unwrap().hard_state, Some(with_state));
         assert_eq!(steps(round), ["write [1, 2, 3, 4]", "report 3"]);
-        assert!(!WalPlanner::new(0).write(write(1, 0..MAX_ENTRIES_PER_ROUND as u64)).takes(&write(2, 0..1)));
-        let mut large = write(1, 0..1);
-        large.entries[0].data = vec![0; MAX_BYTES_PER_ROUND].into();
-        assert!(!WalPlanner::new(0).write(large).takes(&write(2, 1..2)));
+    }
+
+    #[test]
+    fn a_round_is_limited_to_16384_entries_and_16_mib() {
+        let takes_more = |entries| WalPlanner::new(0).write(write(1, 0..entries)).takes(&write(2, 0..1));
+        assert!(takes_more(16_383));
+        assert!(!takes_more(16_384));
+
+        let sized = |number, bytes| {
+            let mut persist = write(number, number..number + 1);
+            persist.entries[0].data = vec![0; bytes].into();
+            persist
+        };
+        let mut round = WalPlanner::new(0).write(sized(1, (16 << 20) - 1));
+        assert!(round.takes(&sized(2, 1)));
+        round.join(sized(2, 1));
+        assert!(!round.takes(&sized(3, 1)));
     }
 
     #[test]
@@ -302,6 +319,12 @@ mod tests {
         assert!(!round.takes(&write(1, 1..2)));
         assert_eq!(steps(round), ["file 8", "record 8"]);
         assert!(steps(planner.save(snapshot(8))).is_empty());
+
+        planner.write(Persist { snapshot: Some(snapshot(20)), ..write(1, 0..0) });
+        planner.write(write(2, 21..22));
+        for late in [9, 10] {
+            assert!(steps(planner.save(snapshot(late))).is_empty());
+        }
     }
 
     #[test]
