@@ -165,6 +165,11 @@ impl Applier {
             EntryKind::ConfChangeV2 => return Err(FatalApplyError::ConfChangeV2 { index: entry.index }),
         };
         if !replayed {
+            debug_assert!(
+                self.backend.consistent_position().index >= position.index,
+                "entry {} did not advance the consistent index",
+                position.index
+            );
             self.position = position;
         }
         Ok(applied)

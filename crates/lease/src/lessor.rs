@@ -240,7 +240,8 @@ impl Lessor {
         let lease = self.leases.remove(&id.0)?;
         let keys = lease.keys.sorted();
         for key in &keys {
-            self.lease_by_key.remove(&key[..]);
+            let owner = self.lease_by_key.remove(&key[..]);
+            debug_assert_eq!(owner, Some(id.0), "a revocation deletes a key of another lease");
         }
         self.drop_stale_entries();
         Some(keys.into_iter().map(|key| Bytes::copy_from_slice(key)).collect())
@@ -340,7 +341,7 @@ impl Lessor {
         if order.len() >= SPREAD_FROM {
             order.sort_unstable();
             for at in EXPIRIES_PER_SECOND..order.len() {
-                let earliest = order[at - EXPIRIES_PER_SECOND].0.saturating_add(SECOND);
+                let earliest = after_seconds(order[at - EXPIRIES_PER_SECOND].0, 1);
                 order[at].0 = order[at].0.max(earliest);
             }
         }
@@ -409,6 +410,9 @@ impl Lessor {
     /// Returns up to `limit` expired leases, earliest first. A lease is returned again after each retry interval until
     /// it is revoked. Call this every 500 ms with [`REVOKES_PER_ROUND`].
     pub fn expired(&mut self, now: Duration, limit: usize) -> Vec<LeaseId> {
+        debug_assert!(self.primary || self.expiries.first().is_none(), "a lease timer runs on a follower");
+        debug_assert!(!self.primary || self.expiries.len() >= self.leases.len(), "a lease has no timer");
+
         let retry_at = nanos(now).saturating_add(nanos(self.options.retry_interval).max(1));
         let now = nanos(now);
         let mut expired = Vec::new();
@@ -490,6 +494,7 @@ impl Lessor {
     /// earlier time is reached.
     fn refresh(&mut self, id: LeaseId, now: Duration) {
         let Some(lease) = self.leases.get_mut(&id.0) else { return };
+        debug_assert!(self.primary, "a follower starts a lease timer");
         lease.expiry = after_seconds(nanos(now), lease.ttl_seconds);
         if lease.queued_at > lease.expiry {
             lease.queued_at = lease.expiry;

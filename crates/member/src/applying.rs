@@ -146,6 +146,14 @@ impl Applying {
 
     fn apply_batch(&mut self, batch: &[Entry], hooks: &mut impl ApplyHooks) -> Result<(), FatalApplyError> {
         let Some(last) = batch.last() else { return Ok(()) };
+        let previous = self.applier.position().index;
+        assert!(
+            batch[0].index <= previous + 1,
+            "entry {} is applied directly after entry {previous}",
+            batch[0].index
+        );
+        debug_assert!(batch.is_sorted_by(|entry, next| entry.index + 1 == next.index), "the batch has a gap");
+
         let begun = hooks.now();
         if self.planted == Some(Bug::ApplyTwiceAfterSnapshot)
             && batch[0].index == self.snapshots.last_index() + 1
@@ -258,6 +266,12 @@ impl Applying {
 
     /// Handles a change of leader, role or term reported by Raft.
     pub fn lead(&mut self, leadership: Leadership, hooks: &mut impl ApplyHooks) {
+        debug_assert!(
+            leadership.term >= self.leadership.term,
+            "{leadership:?} follows {:?}",
+            self.leadership
+        );
+
         let is_deposed = self.leadership.is_leader && !leadership.is_leader;
         if is_deposed && self.planted != Some(Bug::DeposedLeaderEndsLeases) {
             self.shared.lessor.lock().demote();
@@ -282,6 +296,13 @@ impl Applying {
         snapshot: &Snapshot,
         hooks: &mut impl ApplyHooks,
     ) -> Result<(), RestoreError> {
+        let applied = self.applier.position().index;
+        assert!(
+            snapshot.position.index >= applied,
+            "snapshot {} would undo entry {applied}",
+            snapshot.position.index
+        );
+
         let installed = self.applier.install(db, snapshot)?;
 
         hooks.replaced(installed.lost_leases);
@@ -352,6 +373,11 @@ impl DueSnapshot {
     pub fn settle(self, backend: &Backend) -> Result<Snapshot, backend::Error> {
         if self.planted != Some(Bug::SnapshotTooEarly) {
             backend.commit()?;
+            let stored = backend.stored_consistent_position().index;
+            assert!(
+                stored >= self.position().index,
+                "the database ends at entry {stored}, before the snapshot"
+            );
         }
         Ok(self.snapshot)
     }

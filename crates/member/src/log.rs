@@ -18,7 +18,7 @@
 
 use std::time::Duration;
 
-use types::{HardState, Snapshot};
+use types::{Entry, HardState, Snapshot};
 use wal::{Wal, WalSnapshot};
 
 #[doc(hidden)]
@@ -139,6 +139,33 @@ impl WalPlanner {
     }
 }
 
+/// Asserts that `persist` continues `wal`. Call this before each append.
+///
+/// # Panics
+/// If the write would leave a gap, which makes the WAL unreadable, or take back a term or a vote.
+#[doc(hidden)]
+pub fn assert_continues(wal: &Wal, persist: &Persist) {
+    let stored = wal.hard_state();
+
+    if let Some(Entry { index, .. }) = persist.entries.first() {
+        assert!(
+            *index <= wal.last_index() + 1,
+            "entry {index} follows entry {} in the WAL",
+            wal.last_index()
+        );
+        debug_assert!(*index > stored.commit, "entry {index} overwrites a committed entry");
+    }
+
+    if let Some(state) = persist.hard_state {
+        let keeps_vote = state.term == stored.term && (stored.vote == 0 || state.vote == stored.vote);
+        assert!(
+            state.term > stored.term || keeps_vote,
+            "{state:?} takes back the term or vote of {stored:?}"
+        );
+        debug_assert!(state.commit >= stored.commit, "{state:?} lowers the commit index of {stored:?}");
+    }
+}
+
 /// An iterator over the steps of one group commit.
 #[derive(Debug)]
 pub struct Round {
@@ -166,6 +193,9 @@ impl Round {
 
     /// Adds a write to this round. Call this only before the first step.
     pub fn join(&mut self, next: Persist) {
+        assert!(next.snapshot.is_none(), "a snapshot must start its own round");
+        debug_assert!(next.number > self.number, "write {} follows write {}", next.number, self.number);
+
         self.number = next.number;
         self.bytes += payload_bytes(&next);
 
@@ -222,11 +252,12 @@ impl Iterator for Round {
 
 #[cfg(test)]
 mod tests {
+    use std::panic::{AssertUnwindSafe, catch_unwind};
     use std::path::Path;
     use std::sync::Arc;
 
     use env::sim::SimDisk;
-    use types::{Entry, LogPosition};
+    use types::LogPosition;
 
     use super::*;
 
@@ -237,6 +268,11 @@ mod tests {
 
     fn snapshot(index: u64) -> Snapshot {
         Snapshot { position: LogPosition { index, term: 1 }, ..Snapshot::default() }
+    }
+
+    fn empty_wal() -> Wal {
+        let options = wal::Options { segment_bytes: 1 << 16, no_sync: false };
+        Wal::create(Arc::new(SimDisk::new()), Path::new("wal"), b"", options).unwrap()
     }
 
     fn steps(round: Round) -> Vec<String> {
@@ -329,8 +365,7 @@ mod tests {
 
     #[test]
     fn a_commit_index_gets_its_own_fsync_only_if_no_entry_follows() {
-        let options = wal::Options { segment_bytes: 1 << 16, no_sync: false };
-        let mut wal = Wal::create(Arc::new(SimDisk::new()), Path::new("wal"), b"", options).unwrap();
+        let mut wal = empty_wal();
         let mut planner = WalPlanner::new(0);
         let mut deadline_after = |now_ms, entries, commit| {
             let hard_state = Some(HardState { term: 1, vote: 0, commit });
@@ -343,5 +378,24 @@ mod tests {
         assert_eq!(deadline_after(120, 0..0, 2), Some(160), "a later commit index does not postpone it");
         assert_eq!(deadline_after(130, 3..4, 2), None);
         assert_eq!(deadline_after(140, 0..0, 3), Some(190));
+    }
+
+    #[test]
+    fn a_gap_or_a_second_vote_is_never_written() {
+        let state = |term, vote| Some(HardState { term, vote, commit: 1 });
+        let is_accepted = |stored_vote, hard_state, entries| {
+            let mut wal = empty_wal();
+            wal.append(&wal::Batch { entries: &write(1, 1..3).entries, hard_state: state(5, stored_vote) })
+                .unwrap();
+            let persist = Persist { hard_state, ..write(2, entries) };
+            catch_unwind(AssertUnwindSafe(|| assert_continues(&wal, &persist))).is_ok()
+        };
+
+        assert!(is_accepted(0, state(5, 7), 3..4));
+        assert!(is_accepted(7, state(5, 7), 3..4));
+        assert!(is_accepted(7, state(6, 8), 2..3));
+        assert!(!is_accepted(7, state(5, 8), 3..4));
+        assert!(!is_accepted(7, state(4, 7), 3..4));
+        assert!(!is_accepted(7, None, 4..5));
     }
 }

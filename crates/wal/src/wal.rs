@@ -411,7 +411,8 @@ impl Wal {
 
     /// Writes the encoder's buffered frames after the last record.
     fn write(&mut self) -> Result<u64, Error> {
-        let bytes = self.encoder.bytes().len() as u64;
+        assert!(!self.poisoned, "the WAL is written after a failed write or fsync");
+        let bytes = self.buffered_bytes();
         if bytes == 0 {
             return Ok(0);
         }
@@ -419,6 +420,7 @@ impl Wal {
         if end > self.reserved {
             self.reserved = self.space.reserve(end);
         }
+        assert!(end <= self.reserved, "preallocation could overwrite these records with zeros");
         let tail = self.segments.back().expect("the open segment is never released");
         let written = self.blocks.append(&*tail.file, self.encoder.bytes(), self.offset);
         let result = written.context("write", &tail.path);
@@ -444,6 +446,7 @@ impl Wal {
     }
 
     fn try_cut(&mut self) -> Result<PathBuf, Error> {
+        debug_assert_eq!(self.buffered_bytes(), 0, "a segment is closed before its last records are written");
         self.space.end_tail();
         let tail = self.tail_segment();
         tail.file.set_len(self.offset).context("truncate", &tail.path)?;

@@ -334,3 +334,18 @@ fn an_installed_snapshot_resumes_its_compaction_and_restarts_the_count() {
     assert_eq!(recorder.status.applied_term.load(Acquire), 2);
     assert_eq!([6, 7].map(|index| saves(&mut follower, entry(index, None))), [false, true]);
 }
+
+#[test]
+#[should_panic(expected = "entry 2 is applied directly after entry 0")]
+fn skipping_an_entry_stops_the_member() {
+    let _ = new(100).apply(&[entry(2, None)], &mut Recorder::default());
+}
+
+#[test]
+#[should_panic(expected = "snapshot 2 would undo entry 3")]
+fn installing_an_outdated_snapshot_stops_the_member() {
+    let mut applying = new(100);
+    applying.apply(&initial_members(), &mut Recorder::default()).unwrap();
+    let snapshot = applying.describe(LogPosition { index: 2, term: 2 });
+    let _ = applying.install(Path::new("received"), &snapshot, &mut Recorder::default());
+}

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Release;
+use std::sync::atomic::Ordering::{Acquire, Release};
 use std::sync::mpsc::SyncSender;
 use std::time::Duration;
 
@@ -211,6 +211,10 @@ impl Machine {
     /// Opens a snapshot that contains every entry applied so far.
     fn open_snapshot(&self) -> Result<Image, backend::Error> {
         let content = self.around.backend.snapshot()?;
+        debug_assert!(
+            content.position().index >= self.around.common.progress.applied.load(Acquire),
+            "the copy is older than the membership that describes it"
+        );
         Ok(Image { snapshot: self.rules.describe(content.position()), content })
     }
 }
@@ -316,6 +320,7 @@ impl ApplyHooks for ServerHooks {
     }
 
     fn publish(&mut self, events: Vec<Arc<RevisionEvents>>) {
+        debug_assert!(self.events.is_empty(), "the events of the previous batch were not delivered");
         self.events = events;
     }
 

@@ -71,6 +71,8 @@ impl LogWriter {
     /// # Errors
     /// The write or the fsync failed, so the state on disk is unknown.
     pub fn persist(&mut self, persist: &Persist) -> Result<(), wal::Error> {
+        member::log::assert_continues(&self.wal, persist);
+
         let start = Instant::now();
         let batch = Batch { entries: &persist.entries, hard_state: persist.hard_state };
         let appended = self.wal.append(&batch)?;
