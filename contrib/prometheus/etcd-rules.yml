@@ -55,11 +55,10 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has repaired damage to its files; check its disk"
       - alert: EtcdDiskStalled
-        expr: retcd_wal_unsynced_bytes{job=~".*etcd.*"} > 0 and increase(etcd_disk_wal_fsync_duration_seconds_count{job=~".*etcd.*"}[2m]) == 0
-        for: 1m
+        expr: retcd_wal_pending_write_age_seconds{job=~".*etcd.*"} > 30
         labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.instance }}: no WAL fsync has completed for 2 minutes; the cluster tolerates one failure less"
+          summary: "{{ $labels.instance }}: a WAL write has been pending for over 30 seconds; the cluster tolerates one failure less"
 
   - name: etcd-latency
     rules:

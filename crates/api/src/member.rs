@@ -155,6 +155,12 @@ pub trait Member: Send + Sync + 'static {
         false
     }
 
+    /// Returns the age of the oldest WAL write that is not durable yet, or zero if there is none.
+    #[doc(hidden)]
+    fn pending_write_age(&self) -> Duration {
+        Duration::ZERO
+    }
+
     /// Completes when the member is quarantined.
     fn quarantined(&self) -> impl Future<Output = ()> {
         std::future::pending()

@@ -17,6 +17,7 @@ use crate::LogState;
 pub fn bootstrap(members: impl IntoIterator<Item = (u64, Bytes)>) -> LogState {
     let mut members: Vec<_> = members.into_iter().collect();
     members.sort_by_key(|(id, _)| *id);
+
     let entries: Vec<_> = members
         .iter()
         .zip(1..)
@@ -27,6 +28,7 @@ pub fn bootstrap(members: impl IntoIterator<Item = (u64, Bytes)>) -> LogState {
             data: change.clone(),
         })
         .collect();
+
     LogState {
         hard_state: HardState { term: 1, vote: 0, commit: entries.len() as u64 },
         conf_state: ConfState::new(members.iter().map(|(id, _)| *id).collect(), Vec::new()),

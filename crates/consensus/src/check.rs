@@ -88,6 +88,7 @@ pub(crate) fn check(message: &Message, receiver: Receiver) -> Result<(), StepErr
         let kind = message.msg_type as i32;
         Err(StepError::Malformed { kind, from: message.from, reason })
     };
+
     let forwarded = matches!(message.msg_type, Kind::MsgPropose | Kind::MsgReadIndex);
     let numbers = [message.term, message.log_term, message.index, message.commit, message.reject_hint];
     if numbers.into_iter().any(|number| number > MAX_NUMBER) {
@@ -103,6 +104,7 @@ pub(crate) fn check(message: &Message, receiver: Receiver) -> Result<(), StepErr
     {
         return Err(StepError::JointChange { from: message.from, index: entry.index });
     }
+
     match message.msg_type {
         Kind::MsgHup | Kind::MsgBeat | Kind::MsgUnreachable | Kind::MsgSnapStatus | Kind::MsgCheckQuorum => {
             return Err(StepError::Local);
@@ -117,7 +119,9 @@ pub(crate) fn check(message: &Message, receiver: Receiver) -> Result<(), StepErr
             if message.index > 0 && message.log_term == 0 {
                 return refuse("no term for the preceding entry");
             }
-            let (mut index, mut entry_term) = (message.index, message.log_term);
+
+            let mut index = message.index;
+            let mut entry_term = message.log_term;
             for entry in message.entries.iter() {
                 if entry.index != index + 1 {
                     return refuse("entry indexes are not consecutive");
@@ -125,7 +129,8 @@ pub(crate) fn check(message: &Message, receiver: Receiver) -> Result<(), StepErr
                 if entry.term < entry_term || entry.term == 0 || entry.term > message.term {
                     return refuse("entry terms are out of order");
                 }
-                (index, entry_term) = (entry.index, entry.term);
+                index = entry.index;
+                entry_term = entry.term;
             }
         }
         Kind::MsgAppendResponse => {
@@ -145,10 +150,12 @@ pub(crate) fn check(message: &Message, receiver: Receiver) -> Result<(), StepErr
             if metadata.index == 0 || metadata.term == 0 || metadata.index.max(metadata.term) > MAX_NUMBER {
                 return refuse("invalid snapshot index or term");
             }
+
             let joint = !conf_state.voters_outgoing.is_empty() || !conf_state.learners_next.is_empty();
             if joint || conf_state.auto_leave {
                 return refuse("snapshot has a joint configuration");
             }
+
             let mut ids: Vec<_> = conf_state.voters.iter().chain(&conf_state.learners).collect();
             ids.sort_unstable();
             let distinct = ids.windows(2).all(|pair| pair[0] != pair[1]);

@@ -24,9 +24,9 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use raft::eraftpb::{Message, MessageType};
-use raft::{RawNode, StateRole};
 
-use crate::store::Store;
+use crate::raft_node::RaftNode;
+use crate::ready::Role;
 
 /// How many ticks a pre-candidate waits for voters that do not answer, although it has a quorum. The first tick can
 /// come at any moment, so this is the smallest number that guarantees a whole heartbeat interval. In that time, the
@@ -49,8 +49,29 @@ pub(crate) struct EarlyElection {
     ticks: usize,
     /// Whether the pre-vote has begun. It waits for pending WAL writes and configuration changes.
     has_begun: bool,
-    /// The granted pre-votes that the `raft` crate has not seen yet, by voter, each with the tick of its arrival.
-    grants: BTreeMap<u64, (usize, Message)>,
+    /// The granted pre-votes that the `raft` crate has not seen yet, by voter.
+    grants: BTreeMap<u64, Grant>,
+}
+
+struct Grant {
+    /// The tick of its arrival.
+    tick: usize,
+    message: Message,
+}
+
+/// The rank of a pre-candidate. The fields are compared in order, and the greater rank is the better one.
+#[derive(PartialEq, PartialOrd)]
+struct Rank {
+    term: u64,
+    log: LogEnd,
+    id: Reverse<u64>,
+}
+
+/// The last entry of a Raft log. The greater one is more up to date.
+#[derive(PartialEq, PartialOrd)]
+struct LogEnd {
+    term: u64,
+    index: u64,
 }
 
 /// What to do with a peer's message during an early election.
@@ -65,47 +86,45 @@ pub(crate) enum Verdict {
 
 impl EarlyElection {
     /// Makes a follower forget its leader.
-    pub(crate) fn start(raw: &mut RawNode<Store>) -> Self {
-        let leader = std::mem::take(&mut raw.raft.leader_id);
-        Self { leader, term: raw.raft.term, ticks: 0, has_begun: false, grants: BTreeMap::new() }
+    pub(crate) fn start(node: &mut RaftNode) -> Self {
+        let leader = node.leader();
+        node.forget_leader();
+        Self { leader, term: node.term(), ticks: 0, has_begun: false, grants: BTreeMap::new() }
     }
 
-    /// Runs after every input, and begins the pre-vote as soon as that is possible. Returns `false` if the early
-    /// election is over.
-    pub(crate) fn advance(&mut self, raw: &mut RawNode<Store>) -> bool {
-        let raft = &raw.raft;
-        let has_lost = self.has_begun && raft.state != StateRole::PreCandidate;
-        let has_expired = self.ticks > raft.election_timeout() + EXTRA_TICKS;
-        if raft.term != self.term || raft.leader_id != 0 || has_lost || has_expired || !raft.promotable() {
-            return false;
+    pub(crate) fn is_over(&self, node: &RaftNode) -> bool {
+        let has_lost = self.has_begun && node.role() != Role::PreCandidate;
+        let has_expired = self.ticks > node.election_ticks() + EXTRA_TICKS;
+        node.term() != self.term || node.leader() != 0 || has_lost || has_expired || !node.is_voter()
+    }
+
+    /// Begins the pre-vote if that is possible by now. Call this after every input.
+    pub(crate) fn begin(&mut self, node: &mut RaftNode) {
+        if node.role() == Role::Follower {
+            node.campaign();
         }
-        if raft.state == StateRole::Follower && raft.raft_log.persisted == raft.raft_log.last_index() {
-            // The only possible error is that the request is dropped. The next input tries again.
-            let _ = raw.campaign();
-        }
-        self.has_begun = raw.raft.state == StateRole::PreCandidate;
-        true
+        self.has_begun = node.role() == Role::PreCandidate;
     }
 
     /// Counts one tick, and repeats the pre-vote request.
-    pub(crate) fn tick(&mut self, raw: &mut RawNode<Store>) {
+    pub(crate) fn tick(&mut self, node: &mut RaftNode) {
         self.ticks += 1;
-        self.release_grants(raw);
-        self.grants.retain(|_, (tick, _)| self.ticks - *tick < GRANT_TICKS);
-        for voter in other_voters(raw) {
-            request_pre_vote(raw, voter);
+        self.release_grants(node);
+        self.grants.retain(|_, grant| self.ticks - grant.tick < GRANT_TICKS);
+        for voter in other_voters(node) {
+            request_pre_vote(node, voter);
         }
     }
 
     /// Applies the rules of the module documentation to a peer's message.
-    pub(crate) fn receive(&mut self, raw: &mut RawNode<Store>, message: &Message) -> Verdict {
+    pub(crate) fn receive(&mut self, node: &mut RaftNode, message: &Message) -> Verdict {
         match message.msg_type {
-            MessageType::MsgRequestPreVote if message.term > self.term => self.compare(raw, message),
+            MessageType::MsgRequestPreVote if message.term > self.term => self.compare(node, message),
             MessageType::MsgRequestPreVoteResponse
                 if self.has_begun && !message.reject && message.term == self.term + 1 =>
             {
-                self.grants.insert(message.from, (self.ticks, message.clone()));
-                self.release_grants(raw);
+                self.grants.insert(message.from, Grant { tick: self.ticks, message: message.clone() });
+                self.release_grants(node);
                 Verdict::Consumed
             }
             _ => Verdict::Step,
@@ -113,62 +132,68 @@ impl EarlyElection {
     }
 
     /// Decides between this member and the sender of a pre-vote request.
-    fn compare(&self, raw: &mut RawNode<Store>, request: &Message) -> Verdict {
-        let raft = &raw.raft;
-        if !raft.raft_log.is_up_to_date(request.index, request.log_term) {
+    fn compare(&self, node: &mut RaftNode, request: &Message) -> Verdict {
+        let own = Rank {
+            term: self.term + 1,
+            log: LogEnd { term: node.last_term(), index: node.last_index() },
+            id: Reverse(node.id()),
+        };
+        let other = Rank {
+            term: request.term,
+            log: LogEnd { term: request.log_term, index: request.index },
+            id: Reverse(request.from),
+        };
+
+        if own.log > other.log {
             // The `raft` crate rejects the request.
-            request_pre_vote(raw, request.from);
+            request_pre_vote(node, request.from);
             return Verdict::Step;
         }
-        let own = (self.term + 1, raft.raft_log.last_term(), raft.raft_log.last_index(), Reverse(raft.id));
-        let other = (request.term, request.log_term, request.index, Reverse(request.from));
+
         // Raft would grant a request with an equal log. Withhold that grant only before any regular election timeout
         // can expire, so that a member that cannot win never delays a regular election.
-        if self.has_begun && own > other && self.ticks < raft.election_timeout() / 2 {
-            request_pre_vote(raw, request.from);
+        if self.has_begun && own > other && self.ticks < node.election_ticks() / 2 {
+            request_pre_vote(node, request.from);
             return Verdict::Consumed;
         }
+
         if self.has_begun {
-            let elapsed = raw.raft.election_elapsed;
-            raw.raft.become_follower(self.term, 0);
-            raw.raft.election_elapsed = elapsed;
+            node.abandon_pre_vote();
         }
         Verdict::Yield
     }
 
     /// Passes the granted pre-votes to the `raft` crate, which then starts the election, if there are enough of them.
-    fn release_grants(&mut self, raw: &mut RawNode<Store>) {
-        let others = other_voters(raw);
+    fn release_grants(&mut self, node: &mut RaftNode) {
+        let others = other_voters(node);
         let has_granted = |voter: &u64| self.grants.contains_key(voter);
         let is_unanimous = others.iter().all(|voter| *voter == self.leader || has_granted(voter));
         let votes = 1 + others.iter().filter(|voter| has_granted(voter)).count();
         let is_quorum = 2 * votes > others.len() + 1;
+
         if is_quorum && (is_unanimous || self.ticks >= UNANIMITY_TICKS) {
-            for (_, grant) in std::mem::take(&mut self.grants).into_values() {
+            for grant in std::mem::take(&mut self.grants).into_values() {
                 // This fails only if the sender is no longer a member, in which case its grant does not count.
-                let _ = raw.step(grant);
+                let _ = node.step(grant.message);
             }
         }
     }
 }
 
-fn other_voters(raw: &RawNode<Store>) -> Vec<u64> {
-    raw.store().conf_state.voters.iter().copied().filter(|voter| *voter != raw.raft.id).collect()
+fn other_voters(node: &RaftNode) -> Vec<u64> {
+    node.store().conf_state.voters.iter().copied().filter(|voter| *voter != node.id()).collect()
 }
 
 /// Repeats the pre-vote request to one voter, if this member is a pre-candidate.
-fn request_pre_vote(raw: &mut RawNode<Store>, to: u64) {
-    let raft = &mut raw.raft;
-    if raft.state == StateRole::PreCandidate {
-        let request = Message {
+fn request_pre_vote(node: &mut RaftNode, to: u64) {
+    if node.role() == Role::PreCandidate {
+        node.queue(Message {
             msg_type: MessageType::MsgRequestPreVote,
-            from: raft.id,
             to,
-            term: raft.term + 1,
-            index: raft.raft_log.last_index(),
-            log_term: raft.raft_log.last_term(),
+            term: node.term() + 1,
+            index: node.last_index(),
+            log_term: node.last_term(),
             ..Default::default()
-        };
-        raft.msgs.push(request);
+        });
     }
 }

@@ -19,21 +19,28 @@
 
 mod bootstrap;
 mod check;
+mod config;
 mod consensus;
 mod convert;
 mod failover;
+mod injected;
 mod log_lines;
+mod raft_node;
 mod read_tags;
 mod ready;
 mod receipts;
 mod released_names;
 mod store;
 mod unsynced;
+mod wal_health;
 
 pub use bootstrap::bootstrap;
 pub use check::StepError;
-pub use consensus::{Config, Consensus, Error, LogState, ProposeError};
+pub use config::{Config, Error, LogState, ProposeError};
+pub use consensus::Consensus;
 pub use convert::snapshot_to_wire;
+#[doc(hidden)]
+pub use injected::Injected;
 pub use log_lines::LogLine;
 pub use ready::{Follower, PeerProgress, ProgressState, ReadState, Ready, Role, SoftState, Status};
 pub use types::Level;

@@ -39,6 +39,7 @@ impl Drain for CallbackDrain {
         if level < self.level {
             return Ok(());
         }
+
         let mut text = LineFormatter { buffer: String::new(), pairs: 0 };
         // Writing to a string cannot fail.
         let _ = write!(text.buffer, "{:x} {}", self.id, record.msg());
@@ -46,6 +47,7 @@ impl Drain for CallbackDrain {
         if text.pairs > 0 {
             text.buffer.push(']');
         }
+
         (self.line.0)(level, &text.buffer);
         Ok(())
     }

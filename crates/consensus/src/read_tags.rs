@@ -20,14 +20,12 @@ const TAG_BYTES: usize = size_of::<u64>();
 #[derive(Debug, Default)]
 pub(crate) struct ReadTags {
     last: u64,
-    /// A bug injected by the simulator: all requests get the same number.
-    pub(crate) is_constant: bool,
 }
 
 impl ReadTags {
     /// Prefixes the context of a request with the next sequence number.
     pub(crate) fn tag(&mut self, request: &mut Message) {
-        self.last += u64::from(!self.is_constant);
+        self.last += 1;
         for entry in request.entries.iter_mut() {
             entry.data = [&self.last.to_be_bytes(), &entry.data[..]].concat().into();
         }

@@ -19,66 +19,49 @@
 //!   Raft log, up to 1 MiB. [`Throttle`] limits how often.
 
 use raft::eraftpb::{Message, MessageType};
-use raft::{ProgressState, RawNode};
 
-use crate::store::Store;
+use crate::raft_node::RaftNode;
 
 /// An append that repeats more payload than this activates the [`Throttle`].
 const MAX_REPEATED_BYTES: usize = 16 << 10;
 /// One response fetches new entries, and a second one fetches their commit index.
 const THROTTLED_RESPONSES_PER_TICK: usize = 2;
 
-/// Returns whether a follower may send this message before its pending WAL writes are durable.
-pub(crate) fn promises_nothing(message: &Message) -> bool {
-    match message.msg_type {
-        MessageType::MsgHeartbeatResponse | MessageType::MsgReadIndex => true,
-        MessageType::MsgAppendResponse => message.reject,
-        _ => false,
-    }
-}
-
 /// Queues a heartbeat response that no heartbeat asked for. [`fill_in`] turns it into a receipt.
-pub(crate) fn queue(raw: &mut RawNode<Store>) {
-    let raft = &mut raw.raft;
-    let (msg_type, from, to, term) = (MessageType::MsgHeartbeatResponse, raft.id, raft.leader_id, raft.term);
-    raft.msgs.push(Message { msg_type, from, to, term, ..Default::default() });
+pub(crate) fn queue(node: &mut RaftNode) {
+    node.queue(Message {
+        msg_type: MessageType::MsgHeartbeatResponse,
+        to: node.leader(),
+        term: node.term(),
+        ..Default::default()
+    });
 }
 
 /// Turns a heartbeat response of the current term into a receipt.
-pub(crate) fn fill_in(raw: &RawNode<Store>, message: &mut Message) {
-    let (log, term) = (&raw.raft.raft_log, raw.raft.term);
-    if message.msg_type == MessageType::MsgHeartbeatResponse && message.term == term {
+pub(crate) fn fill_in(node: &RaftNode, message: &mut Message) {
+    if message.term == node.term() {
         // Entries of the current term come from the current leader. Of the others, only the committed ones are known to
         // match its Raft log.
-        message.index = if log.last_term() == term { log.last_index() } else { log.committed };
+        message.index = if node.last_term() == node.term() { node.last_index() } else { node.commit() };
     }
 }
 
 /// Lets a leader continue after the entries that a receipt covers. The `raft` crate sends the next append when it
 /// handles the message as a heartbeat response.
-pub(crate) fn accept(raw: &mut RawNode<Store>, receipt: &Message) {
-    let raft = &mut raw.raft;
-    if receipt.index == 0 || receipt.term != raft.term || receipt.index > raft.raft_log.last_index() {
-        return;
-    }
-    let Some(progress) = raft.mut_prs().get_mut(receipt.from) else { return };
-    match progress.state {
-        ProgressState::Replicate => progress.ins.free_to(receipt.index),
-        ProgressState::Probe => progress.next_idx = progress.next_idx.max(receipt.index + 1),
-        ProgressState::Snapshot => {}
+pub(crate) fn accept(node: &mut RaftNode, receipt: &Message) {
+    if receipt.term == node.term() && (1..=node.last_index()).contains(&receipt.index) {
+        node.continue_after(receipt.from, receipt.index);
     }
 }
 
 /// Returns whether a leader should ignore this acknowledgement. After one, the `raft` crate resumes at the acknowledged
 /// index. If the following entry is compacted, it would send a snapshot, although receipts show that the follower has
 /// that entry. Compacted entries are committed, so the acknowledgement is not needed.
-pub(crate) fn is_superseded(raw: &RawNode<Store>, acknowledgement: &Message) -> bool {
-    let (raft, next) = (&raw.raft, acknowledgement.index + 1);
-    let is_ahead =
-        |progress: &raft::Progress| progress.state == ProgressState::Probe && progress.next_idx > next;
-    acknowledgement.term == raft.term
-        && next < raft.raft_log.first_index()
-        && raft.prs().get(acknowledgement.from).is_some_and(is_ahead)
+pub(crate) fn is_superseded(node: &RaftNode, acknowledgement: &Message) -> bool {
+    let next = acknowledgement.index + 1;
+    acknowledgement.term == node.term()
+        && next < node.first_index()
+        && node.next_probe_index(acknowledgement.from).is_some_and(|probed| probed > next)
 }
 
 /// Removes the entries up to `commit` from an append that also has later ones. A leader without acknowledgements repeats
@@ -87,7 +70,8 @@ pub(crate) fn skip_committed(append: &mut Message, commit: u64) {
     let known = usize::try_from(commit.saturating_sub(append.index)).unwrap_or(usize::MAX);
     if (1..append.entries.len()).contains(&known) {
         let mut entries = append.take_entries().into_vec();
-        (append.index, append.log_term) = (commit, entries[known - 1].term);
+        append.index = commit;
+        append.log_term = entries[known - 1].term;
         append.entries = entries.split_off(known).into();
     }
 }
@@ -111,9 +95,14 @@ impl Throttle {
         self.responses_in_tick = 0;
     }
 
-    /// Returns whether a heartbeat response may be sent now, and counts it.
-    pub(crate) fn admits_response(&mut self) -> bool {
-        self.responses_in_tick += usize::from(self.is_active);
-        !self.is_active || self.responses_in_tick <= THROTTLED_RESPONSES_PER_TICK
+    /// Returns whether a heartbeat response may be sent now.
+    pub(crate) fn admits_response(&self) -> bool {
+        !self.is_active || self.responses_in_tick < THROTTLED_RESPONSES_PER_TICK
+    }
+
+    pub(crate) fn count_response(&mut self) {
+        if self.is_active {
+            self.responses_in_tick += 1;
+        }
     }
 }

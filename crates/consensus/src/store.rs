@@ -70,6 +70,7 @@ impl Store {
             self.first_index(),
             self.last_index()
         );
+
         self.entries.truncate((first.index - self.first_index()) as usize);
         self.entries.extend(entries.iter().cloned());
     }
@@ -124,11 +125,13 @@ impl Storage for Store {
         if high > self.last_index() + 1 {
             return Err(StorageError::Unavailable.into());
         }
+
         let range = (low - self.first_index()) as usize..(high - self.first_index()) as usize;
         let limit = max_size.into().unwrap_or(u64::MAX);
         if limit == u64::MAX {
             return Ok(self.entries.range(range).cloned().map(entry_to_crate).collect());
         }
+
         let mut size = 0u64;
         let mut found = Vec::new();
         for entry in self.entries.range(range) {

@@ -29,6 +29,8 @@ struct Write {
     /// The member's term when it requested the write.
     term: u64,
     has_entries: bool,
+    /// The tick count when the member requested the write.
+    tick: usize,
     /// The totals including this write.
     totals: Totals,
 }
@@ -43,7 +45,8 @@ pub(crate) struct UnsyncedWrites {
     last_snapshot: u64,
     synced_term: u64,
     durable_term: u64,
-    stalled_ticks: usize,
+    /// The ticks since the member started.
+    ticks: usize,
 }
 
 impl UnsyncedWrites {
@@ -62,21 +65,33 @@ impl UnsyncedWrites {
         replaces_from: Option<u64>,
         last: u64,
     ) {
+        debug_assert!(self.writes.back().is_none_or(|write| write.number < number && write.term <= term));
+
         let first = replaces_from.or(entries.first().map(|entry| entry.index)).unwrap_or(last + 1);
         for earlier in self.writes.iter_mut().rev().take_while(|write| write.last >= first) {
-            (earlier.first, earlier.last) = (earlier.first.min(first), first - 1);
+            earlier.first = earlier.first.min(first);
+            earlier.last = first - 1;
         }
         if replaces_from.is_some() {
             self.last_snapshot = number;
         }
+
         self.requested.bytes +=
             entries.iter().map(|entry| entry.data.len() as u64 + ENTRY_OVERHEAD_BYTES).sum::<u64>();
         let has_entries = !entries.is_empty();
-        self.writes.push_back(Write { number, first, last, term, has_entries, totals: self.requested });
+        self.writes.push_back(Write {
+            number,
+            first,
+            last,
+            term,
+            has_entries,
+            tick: self.ticks,
+            totals: self.requested,
+        });
     }
 
-    /// Removes the writes up to `number`, and returns whether there were any.
-    pub(crate) fn complete(&mut self, number: u64) -> bool {
+    /// Removes the writes up to `number`, and returns how many there were.
+    pub(crate) fn complete(&mut self, number: u64) -> usize {
         let pending = self.writes.len();
         while let Some(write) = self.writes.pop_front_if(|write| write.number <= number) {
             self.completed = write.totals;
@@ -84,13 +99,12 @@ impl UnsyncedWrites {
             if write.has_entries {
                 self.synced_term = write.term;
             }
-            self.stalled_ticks = 0;
         }
-        self.writes.len() < pending
+        pending - self.writes.len()
     }
 
     pub(crate) fn tick(&mut self) {
-        self.stalled_ticks += usize::from(!self.writes.is_empty());
+        self.ticks += 1;
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -135,9 +149,9 @@ impl UnsyncedWrites {
         self.durable_term
     }
 
-    /// Returns for how many ticks writes have been pending while none completed.
-    pub(crate) fn stalled_ticks(&self) -> usize {
-        self.stalled_ticks
+    /// Returns the age of the oldest pending write in ticks.
+    pub(crate) fn oldest_ticks(&self) -> Option<usize> {
+        self.writes.front().map(|write| self.ticks - write.tick)
     }
 }
 
@@ -159,7 +173,7 @@ mod tests {
         push(&mut writes, 4, 8..=12);
         let mut untouched = vec![writes.untouched_until()];
         for number in 1..=4 {
-            assert!(writes.complete(number));
+            assert_eq!(writes.complete(number), 1);
             untouched.push(writes.untouched_until());
         }
         assert_eq!(untouched, [4, 7, 7, 7, u64::MAX]);

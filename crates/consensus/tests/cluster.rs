@@ -258,7 +258,10 @@ fn a_removed_leader_transfers_leadership() {
     let more = Bytes::from(prost::Message::encode_to_vec(&change(ConfChangeRemoveNode, rest[0])));
     assert!(cluster.node(leader).raft.propose_conf_change(more).is_err());
     cluster.propose(leader, "meanwhile");
-    cluster.tick(3);
+    assert!(cluster.node(leader).raft.is_removed_leader());
+    cluster.node(leader).raft.transfer_leader(rest[0]);
+    cluster.tick(2);
+    assert!(!cluster.node(leader).raft.is_removed_leader());
     assert_eq!(cluster.role(leader), Role::Follower);
     let successors = rest.iter().filter(|id| cluster.role(**id) == Role::Leader).count();
     assert_eq!(successors, 1, "another member leads without waiting for an election timeout");

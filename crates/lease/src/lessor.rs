@@ -387,6 +387,20 @@ impl Lessor {
         self.primary
     }
 
+    /// Extends the running leases by `time`, during which this member could not renew them. A lease that
+    /// [`Lessor::expired`] has returned stays expired, because its revocation may be in the Raft log.
+    #[doc(hidden)]
+    pub fn postpone(&mut self, time: Duration) {
+        if time.is_zero() {
+            return;
+        }
+
+        // Only a lease that was returned is queued for a time after its expiry.
+        for lease in self.leases.values_mut().filter(|lease| lease.queued_at <= lease.expiry) {
+            lease.expiry = lease.expiry.saturating_add(nanos(time));
+        }
+    }
+
     /// Renews a lease, restarting its full TTL.
     pub fn renew(&mut self, id: LeaseId, now: Duration) -> RenewOutcome {
         if !self.primary {

@@ -31,6 +31,7 @@ use std::time::Duration;
 use apply::restore::RestoreError;
 use apply::{Applied, Applier, ApplyError, FatalApplyError, FollowUp, Reply, Shared};
 use backend::Backend;
+use consensus::Injected;
 use mvcc::RevisionEvents;
 use types::{Entry, EntryKind, LogPosition, RequestId, Snapshot};
 
@@ -112,7 +113,7 @@ pub struct Applying {
     shared: Arc<Shared>,
     leadership: Leadership,
     snapshots: SnapshotSchedule,
-    planted: Option<Bug>,
+    planted: Injected<Bug>,
 }
 
 impl Applying {
@@ -124,11 +125,18 @@ impl Applying {
             snapshots.force();
         }
 
-        Self { options, applier, shared, leadership: Leadership::default(), snapshots, planted: None }
+        Self {
+            options,
+            applier,
+            shared,
+            leadership: Leadership::default(),
+            snapshots,
+            planted: Injected::NONE,
+        }
     }
 
     pub fn plant(&mut self, bug: Bug) {
-        self.planted = Some(bug);
+        self.planted = Injected::new(bug);
     }
 
     /// Applies committed entries in order.
@@ -155,8 +163,7 @@ impl Applying {
         debug_assert!(batch.is_sorted_by(|entry, next| entry.index + 1 == next.index), "the batch has a gap");
 
         let begun = hooks.now();
-        if self.planted == Some(Bug::ApplyTwiceAfterSnapshot)
-            && batch[0].index == self.snapshots.last_index() + 1
+        if self.planted.is(Bug::ApplyTwiceAfterSnapshot) && batch[0].index == self.snapshots.last_index() + 1
         {
             self.applier.apply(&batch[0], begun)?;
         }
@@ -221,7 +228,7 @@ impl Applying {
                 hooks.follow_up(FollowUp::Compact(job.with_batch(self.options.compaction_batch)));
             }
             Some(FollowUp::ConfChange { .. })
-                if self.planted == Some(Bug::ForgetConfChange) && !self.leadership.is_leader => {}
+                if self.planted.is(Bug::ForgetConfChange) && !self.leadership.is_leader => {}
             Some(follow_up) => {
                 if let FollowUp::ClusterVersionSet { previous: Some(previous), current } = &follow_up
                     && current < previous
@@ -273,13 +280,13 @@ impl Applying {
         );
 
         let is_deposed = self.leadership.is_leader && !leadership.is_leader;
-        if is_deposed && self.planted != Some(Bug::DeposedLeaderEndsLeases) {
+        if is_deposed && !self.planted.is(Bug::DeposedLeaderEndsLeases) {
             self.shared.lessor.lock().demote();
             // Clear the flag again. The Raft thread cleared it when leadership was lost, but `begin_term` runs on
             // this thread and may have set it after that.
             hooks.standing().leads_and_caught_up.store(false, Release);
         }
-        if leadership.is_leader && self.planted == Some(Bug::ReadBeforeCaughtUp) {
+        if leadership.is_leader && self.planted.is(Bug::ReadBeforeCaughtUp) {
             hooks.standing().leads_and_caught_up.store(true, Release);
         }
 
@@ -356,7 +363,7 @@ impl Applying {
 #[derive(Debug)]
 pub struct DueSnapshot {
     snapshot: Snapshot,
-    planted: Option<Bug>,
+    planted: Injected<Bug>,
 }
 
 impl DueSnapshot {
@@ -371,7 +378,7 @@ impl DueSnapshot {
     /// # Errors
     /// Fails if the commit fails. The member must then stop.
     pub fn settle(self, backend: &Backend) -> Result<Snapshot, backend::Error> {
-        if self.planted != Some(Bug::SnapshotTooEarly) {
+        if !self.planted.is(Bug::SnapshotTooEarly) {
             backend.commit()?;
             let stored = backend.stored_consistent_position().index;
             assert!(

@@ -1,5 +1,5 @@
 //! Bugs that the simulator injects into this crate's state machines, to verify that its checks detect them. Only the
-//! simulator uses them.
+//! simulator uses them, and builds without debug assertions do not contain them ([`consensus::Injected`]).
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Bug {

@@ -1,4 +1,5 @@
-//! The messages that wait for a WAL write: votes, acknowledgements, and those of a leader whose term is not durable yet.
+//! The messages that wait for a WAL write: votes, acknowledgements, and those of a leader whose term is not durable yet
+//! or whose WAL is stalled.
 //!
 //! A stalled WAL can hold back any number of messages. Most of them are redundant by the time they are sent, and so
 //! many at once would overflow the queue to the peer. Large groups are therefore reduced to the messages that still
@@ -11,28 +12,39 @@ use proto::raftpb::{Message, MessageType};
 /// Groups of up to this many messages are left as they are.
 const MAX_UNREDUCED: usize = 64;
 
-/// Groups of messages in order, each with the number of the write that it waits for.
+#[derive(Debug)]
+struct Group {
+    /// The number of the write that the messages wait for.
+    write: u64,
+    messages: Vec<Message>,
+}
+
 #[derive(Debug, Default)]
-pub(crate) struct HeldMessages(VecDeque<(u64, Vec<Message>)>);
+pub(crate) struct HeldMessages {
+    /// Ordered by their writes.
+    groups: VecDeque<Group>,
+}
 
 impl HeldMessages {
     pub(crate) fn hold(&mut self, write: u64, messages: Vec<Message>) {
-        match self.0.back_mut() {
-            Some((last, held)) if *last == write => {
-                held.extend(messages);
-                reduce(held);
+        debug_assert!(self.groups.back().is_none_or(|last| last.write <= write));
+
+        match self.groups.back_mut() {
+            Some(last) if last.write == write => {
+                last.messages.extend(messages);
+                reduce(&mut last.messages);
             }
-            _ => self.0.push_back((write, messages)),
+            _ => self.groups.push_back(Group { write, messages }),
         }
     }
 
     /// Removes and returns the messages that waited for the writes up to `write`.
     pub(crate) fn release(&mut self, write: u64) -> Option<Vec<Message>> {
-        let mut next = || self.0.pop_front_if(|(waiting, _)| *waiting <= write).map(|(_, messages)| messages);
-        let mut released = next()?;
-        while let Some(messages) = next() {
-            released.extend(messages);
-        }
+        let count = self.groups.partition_point(|group| group.write <= write);
+        let mut groups = self.groups.drain(..count);
+        let mut released = groups.next()?.messages;
+        released.extend(groups.flat_map(|group| group.messages));
+
         reduce(&mut released);
         Some(released)
     }
@@ -44,6 +56,7 @@ fn reduce(messages: &mut Vec<Message>) {
     if messages.len() <= MAX_UNREDUCED {
         return;
     }
+
     let kind = |message: &Message| (message.r#type(), message.to(), message.term(), message.reject());
     for message in std::mem::take(messages) {
         let is_repeated = matches!(

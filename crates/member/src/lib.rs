@@ -41,14 +41,17 @@ mod leader_placement;
 pub mod leases;
 pub mod log;
 mod log_window;
+mod membership_check;
 mod proposals;
 mod raft_status;
 mod released_names;
+mod successors;
 mod transfer_backoff;
+mod wal_latency;
 
 use std::time::{Duration, Instant};
 
-use consensus::{Consensus, Ready, Role, StepError};
+use consensus::{Consensus, Injected, Ready, Role, StepError};
 use proto::raftpb::{EntryType, Message, MessageType};
 use types::{ConfState, Entry, EntryKind, HardState, LogPosition, MemberId, RequestId};
 
@@ -57,13 +60,14 @@ pub use consensus::{Config, LogState, ReadState};
 use followers::Followers;
 use held_messages::HeldMessages;
 use leader_placement::LeaderPlacement;
-pub use leader_placement::{DEFAULT_LEADER_PRIORITY, Transfer, TransferReason};
+pub use leader_placement::{Transfer, TransferReason};
 pub use log_window::LogWindow;
 use proposals::Proposals;
 pub use proposals::{Forwarded, Proposal};
 pub use raft_status::RaftStatus;
 #[doc(hidden)]
 pub use released_names::Standing;
+pub use successors::DEFAULT_LEADER_PRIORITY;
 
 /// The time allowed for forwarding a peer's proposal to the new leader after a leadership transfer. The original
 /// deadline of such a proposal is unknown.
@@ -95,6 +99,7 @@ pub enum Input {
     /// The state machine has applied all entries up to this index.
     Applied(u64),
     /// The state machine has applied this configuration change. A node ID of 0 means that it rejected the change.
+    /// Report each change once, in order, and before [`Input::Applied`] reaches it: the order determines its index.
     ConfChangeApplied(proto::raftpb::ConfChange),
     /// Requests a read index for a linearizable read. The response is an [`Effect::ReadReady`] with the same context.
     ReadIndex(u64),
@@ -200,7 +205,15 @@ pub struct Member {
     /// other members, and becomes the commit index when the last of them is removed.
     shared_until: u64,
     effects: Vec<Effect>,
-    planted: Option<Bug>,
+    /// The configuration at startup, or that of the last snapshot from the leader.
+    base_conf_state: ConfState,
+    /// The index that must be applied before the stored membership corresponds to `base_conf_state` or a later one.
+    base_index: u64,
+    /// The hard state of the last write.
+    written_state: HardState,
+    /// See [`Member::take_lease_pause`].
+    lease_pause_ticks: usize,
+    planted: Injected<Bug>,
 }
 
 impl Member {
@@ -214,12 +227,18 @@ impl Member {
         seed: u64,
         window: LogWindow,
     ) -> Result<Self, consensus::Error> {
-        let (id, applied) = (MemberId(config.id), config.applied);
-        let placement = LeaderPlacement::new(config.election_ticks);
+        let id = MemberId(config.id);
+        let Config { applied, election_ticks, .. } = config;
         let mut window = window;
         window.appended(&log.entries);
         let consensus = Consensus::new(config, log, seed)?;
+
         let mut member = Self {
+            base_conf_state: consensus.conf_state().clone(),
+            // The founders of a new cluster are voters before the committed entries that add them are applied.
+            base_index: consensus.hard_state().commit,
+            written_state: consensus.hard_state(),
+            lease_pause_ticks: 0,
             consensus,
             id,
             proposals: Proposals::default(),
@@ -229,7 +248,7 @@ impl Member {
             applied,
             now: None,
             awaiting_persist: HeldMessages::default(),
-            placement,
+            placement: LeaderPlacement::new(election_ticks),
             last_write: 0,
             pending_persist: None,
             is_only_member: false,
@@ -238,15 +257,20 @@ impl Member {
             // ReadIndex.
             shared_until: 0,
             effects: Vec::new(),
-            planted: None,
+            planted: Injected::NONE,
         };
+
         member.update_membership();
         member.update_leadership();
         Ok(member)
     }
 
+    /// Injects a deliberate bug.
+    ///
+    /// # Panics
+    /// Panics in a build without debug assertions.
     pub fn plant(&mut self, bug: Bug) {
-        self.planted = Some(bug);
+        self.planted = Injected::new(bug);
         match bug {
             Bug::RepeatReadContext => self.consensus.plant_repeated_read_contexts(),
             Bug::AckAheadOfWal => self.consensus.plant_early_acknowledgements(),
@@ -263,13 +287,13 @@ impl Member {
 
     /// Sets this member's priority. A leader transfers leadership to a healthy voter with a higher one.
     pub fn set_leader_priority(&mut self, priority: u32) {
-        self.placement.priority = priority;
+        self.placement.own.priority = priority;
     }
 
     /// Sets whether this member is quarantined. It then reports priority 0, so that it does not get back the leadership
     /// that it has given up.
     pub fn set_quarantined(&mut self, is_quarantined: bool) {
-        self.placement.is_quarantined = is_quarantined;
+        self.placement.own.is_quarantined = is_quarantined;
     }
 
     /// Sets whether [`Input::PeerDown`] can start an election. The default is `false`. It has no effect without
@@ -297,29 +321,9 @@ impl Member {
     /// stop.
     pub fn handle(&mut self, input: Input) -> Result<(), consensus::Error> {
         match input {
-            Input::Tick => {
-                self.consensus.tick();
-                let kept_from = self.window.kept_from(self.applied);
-                self.followers.tick(self.consensus.followers(), kept_from);
-                if let Some(transfer) = self.placement.tick(&self.consensus, self.now) {
-                    self.consensus.transfer_leader(transfer.to.0);
-                    self.effects.push(Effect::Transferring(transfer));
-                }
-            }
+            Input::Tick => self.tick(),
             Input::Propose(proposals) => self.proposals.push(EntryKind::Normal, proposals),
-            // A blocked leader cannot take renewals, so it must not expire leases.
-            Input::ProposeLeading { .. } if self.consensus.is_blocked_by_wal() => {}
-            Input::ProposeLeading { term, payloads } => {
-                if self.consensus.is_leader() && self.consensus.hard_state().term == term {
-                    // Proposing fails during a leadership transfer. The error can be ignored, because callers must
-                    // already cope with Raft losing a proposal.
-                    let _ = self.consensus.propose_batch(payloads);
-                } else if let (Some(Bug::DeposedLeaderEndsLeases), Some(now)) = (self.planted, self.now) {
-                    let (id, deadline) = (RequestId::default(), now + FORWARD_AFTER_TRANSFER_TIMEOUT);
-                    let proposals = payloads.into_iter().map(|payload| Proposal { id, payload, deadline });
-                    self.proposals.push(EntryKind::Normal, proposals);
-                }
-            }
+            Input::ProposeLeading { term, payloads } => self.propose_leading(term, payloads),
             Input::ProposeConfChange(change) => self.proposals.push(EntryKind::ConfChange, [change]),
             Input::Withdraw(id) => self.proposals.withdraw(id),
             Input::Message(message) => {
@@ -330,6 +334,7 @@ impl Member {
             }
             Input::Persisted(number) => self.persisted(number),
             Input::Applied(index) => {
+                debug_assert!(index <= self.consensus.hard_state().commit, "entry {index} is not committed");
                 self.applied = index;
                 self.consensus.applied(index);
                 self.update_membership();
@@ -351,51 +356,93 @@ impl Member {
             Input::PeerDown(peer) => self.consensus.report_down(peer.0),
             Input::SnapshotReport { to, delivered } => self.consensus.report_snapshot(to.0, delivered),
         }
+
         self.restore_invariants();
         Ok(())
+    }
+
+    fn tick(&mut self) {
+        self.consensus.tick();
+        self.followers.tick(self.consensus.followers(), self.window.kept_from(self.applied));
+
+        let transfer = self.placement.tick(&mut self.consensus);
+        self.effects.extend(transfer.map(Effect::Transferring));
+
+        if self.consensus.is_leader() && self.consensus.is_unavailable() {
+            self.lease_pause_ticks += 1;
+        }
+    }
+
+    /// Returns for how long a stalled WAL has kept this leader from renewing leases since the last call. Pass the result
+    /// to [`lease::Lessor::postpone`] before looking for expired leases. `heartbeat` is the length of a tick.
+    #[doc(hidden)]
+    pub fn take_lease_pause(&mut self, heartbeat: Duration) -> Duration {
+        duration_of(std::mem::take(&mut self.lease_pause_ticks), heartbeat)
+    }
+
+    fn propose_leading(&mut self, term: u64, payloads: Vec<bytes::Bytes>) {
+        if self.consensus.is_leader() && self.term() == term {
+            // Proposing fails during a leadership transfer. The error can be ignored, because callers must already cope
+            // with Raft losing a proposal.
+            let _ = self.consensus.propose_batch(payloads);
+        } else if self.planted.is(Bug::DeposedLeaderEndsLeases)
+            && let Some(now) = self.now
+        {
+            let deadline = now + FORWARD_AFTER_TRANSFER_TIMEOUT;
+            let proposals =
+                payloads.into_iter().map(|payload| Proposal { id: RequestId::default(), payload, deadline });
+            self.proposals.push(EntryKind::Normal, proposals);
+        }
     }
 
     /// Does the work that may be due after any input. A sole voter without a leader starts an election once it has
     /// applied all committed entries. Queued proposals are submitted if there is a leader. The in-memory Raft log is
     /// compacted if it is too long.
     fn restore_invariants(&mut self) {
-        let leader = self.consensus.soft_state().leader;
-        if leader == 0 {
+        if self.consensus.soft_state().leader == 0 {
             self.campaign_if_sole_voter();
         }
+
         self.proposals.drop_expired(self.now);
-        let has_leader = leader != 0 || self.consensus.soft_state().leader != 0;
+        let has_leader = self.consensus.soft_state().leader != 0;
         if has_leader && !self.consensus.is_transferring_leadership() {
             let effects = &mut self.effects;
             let forward = |forwarded| effects.push(Effect::Forward(forwarded));
             self.proposals.submit(&mut self.consensus, forward);
         }
         self.proposals.drop_excess();
+
         self.compact_raft_log();
     }
 
     /// Processes a peer's message.
+    fn step(&mut self, message: Message) -> Result<(), StepError> {
+        match message.r#type() {
+            MessageType::MsgProp => return self.step_proposal(message),
+            MessageType::MsgHeartbeatResp => self.placement.hear(&message),
+            MessageType::MsgPreVote if self.planted.is(Bug::TrustPeerEvidence) => {
+                self.consensus.report_down(self.consensus.soft_state().leader);
+            }
+            _ => {}
+        }
+        self.consensus.step(message)
+    }
+
+    /// Processes a peer's proposals.
     ///
     /// A follower can receive proposals from peers that still consider it the leader. If it has just transferred
     /// leadership, it forwards them to the new leader, and proposals that arrive during the transfer wait for its
     /// outcome. In all other cases a follower drops them, because they may be old:
     /// they may have waited in a socket while this member was paused or partitioned, and their clients may have been
     /// told that they failed.
-    fn step(&mut self, mut message: Message) -> Result<(), StepError> {
-        if self.planted == Some(Bug::TrustPeerEvidence) && message.r#type() == MessageType::MsgPreVote {
-            self.consensus.report_down(self.consensus.soft_state().leader);
-        }
-        if message.r#type() == MessageType::MsgHeartbeatResp && self.consensus.is_leader() {
-            self.placement.hear(&message);
-        }
-        if message.r#type() == MessageType::MsgProp
-            && let Some(now) = self.now.filter(|_| self.consensus.awaits_transferee())
-        {
+    fn step_proposal(&mut self, mut message: Message) -> Result<(), StepError> {
+        if let Some(now) = self.now.filter(|_| self.consensus.awaits_transferee()) {
             return self.queue_peer_proposals(message, now + FORWARD_AFTER_TRANSFER_TIMEOUT);
         }
-        if message.r#type() != MessageType::MsgProp || self.consensus.is_leader() {
+        if self.consensus.is_leader() {
             return self.consensus.step(message);
         }
+
         let Some(now) = self.now.filter(|_| self.consensus.has_just_transferred_leadership()) else {
             return Err(StepError::ProposalDropped);
         };
@@ -428,19 +475,22 @@ impl Member {
 
     /// Returns the work that the caller must perform now, in order.
     pub fn effects(&mut self) -> Vec<Effect> {
+        // The state machine must know the leader before it applies that leader's first entry.
+        self.update_leadership();
         while let Some(ready) = self.consensus.ready() {
             self.process_ready(ready);
         }
+
         let ahead = self.consensus.take_committed_ahead();
         match self.effects.last_mut() {
             Some(Effect::Apply(entries)) => entries.extend(ahead),
             _ if ahead.is_empty() => {}
             _ => self.effects.push(Effect::Apply(ahead)),
         }
+
         if let Some(now) = self.now.filter(|_| self.consensus.is_leader()) {
             self.placement.observe(&self.consensus, now);
         }
-        self.update_leadership();
         std::mem::take(&mut self.effects)
     }
 
@@ -453,29 +503,26 @@ impl Member {
     }
 
     fn process_ready(&mut self, mut ready: Ready) {
-        self.placement.report_priority(&mut ready.messages);
-        self.placement.report_priority(&mut ready.messages_after_persist);
+        let report = self.placement.report();
+        report.write(&mut ready.messages);
+        report.write(&mut ready.messages_after_persist);
         if !ready.messages.is_empty() {
             self.effects.push(Effect::Send(ready.messages));
         }
         self.effects.extend(ready.read_states.into_iter().map(Effect::ReadReady));
-        if ready.snapshot.is_some() {
+
+        if let Some(snapshot) = &ready.snapshot {
+            self.base_conf_state = snapshot.conf_state.clone();
+            self.base_index = snapshot.position.index;
             self.window.clear();
             self.update_membership();
         }
         self.window.appended(&ready.entries);
         if !ready.entries.is_empty() || ready.hard_state.is_some() || ready.snapshot.is_some() {
-            self.last_write = ready.number;
             let Ready { number, entries, hard_state, snapshot, .. } = ready;
-            let write_inline = self.pending_persist.is_none() && snapshot.is_none() && !self.has_peers();
-            let persist = Persist { number, entries, hard_state, snapshot };
-            self.effects.push(if write_inline {
-                Effect::Write(persist)
-            } else {
-                self.pending_persist = Some(number);
-                Effect::Persist(persist)
-            });
+            self.request_write(Persist { number, entries, hard_state, snapshot });
         }
+
         if !ready.messages_after_persist.is_empty() {
             // Hold these messages until the most recently requested WAL write is complete. That is this `Ready`'s own
             // write or, if it has nothing to write, the write of an earlier `Ready`.
@@ -483,6 +530,29 @@ impl Member {
         }
         if !ready.committed.is_empty() {
             self.effects.push(Effect::Apply(ready.committed));
+        }
+    }
+
+    fn request_write(&mut self, write: Persist) {
+        if let Some(new) = write.hard_state {
+            let old = std::mem::replace(&mut self.written_state, new);
+            assert!(
+                new.term >= old.term && new.commit >= old.commit,
+                "{new:?} would replace the later {old:?}"
+            );
+            assert!(
+                new.term > old.term || old.vote == 0 || new.vote == old.vote,
+                "a second vote in term {}",
+                new.term
+            );
+        }
+
+        self.last_write = write.number;
+        if self.pending_persist.is_none() && write.snapshot.is_none() && !self.has_peers() {
+            self.effects.push(Effect::Write(write));
+        } else {
+            self.pending_persist = Some(write.number);
+            self.effects.push(Effect::Persist(write));
         }
     }
 
@@ -498,6 +568,7 @@ impl Member {
         } else if self.shared_until == u64::MAX {
             self.shared_until = self.consensus.hard_state().commit;
         }
+
         let is_only_member = self.applied >= self.shared_until;
         if is_only_member != self.is_only_member {
             self.is_only_member = is_only_member;
@@ -519,11 +590,13 @@ impl Member {
     }
 
     fn compact_raft_log(&mut self) {
-        let (consensus, followers) = (&self.consensus, &self.followers);
-        let passed = || followers.compactable_index(consensus.followers(), consensus.first_index());
-        if let Some(index) = self.window.cut(self.applied.min(consensus.durable_index()), passed) {
-            self.consensus.compact(index);
-        }
+        let limit = self.applied.min(self.consensus.durable_index());
+        let passed =
+            || self.followers.compactable_index(self.consensus.followers(), self.consensus.first_index());
+        let Some(index) = self.window.cut(limit, passed) else { return };
+
+        debug_assert!(index <= limit, "entry {index} is not applied or not durable");
+        self.consensus.compact(index);
     }
 
     /// Returns the ID of this member.
@@ -566,6 +639,25 @@ impl Member {
         self.consensus.conf_state().clone()
     }
 
+    /// Returns `false` if Raft's voters differ from the stored ones because a snapshot disagreed with its own database.
+    /// `stored` is the state machine's current membership. Nothing is compared while the state machine may be changing
+    /// it, so both sides are as of the same index.
+    ///
+    /// # Panics
+    /// Panics on any other difference, because a minority could then commit writes.
+    #[doc(hidden)]
+    pub fn check_membership(&self, stored: &ConfState) -> bool {
+        let is_changing = self.applied < self.base_index || self.consensus.has_unapplied_conf_change();
+        is_changing || membership_check::compare(&self.base_conf_state, self.consensus.conf_state(), stored)
+    }
+
+    /// Returns the other voters, with the best next leader first. The list is empty unless this member has been the
+    /// leader for two ticks, in which it learns about them.
+    #[doc(hidden)]
+    pub fn successors(&self) -> Vec<MemberId> {
+        self.placement.successors(&self.consensus).iter().map(|successor| MemberId(successor.id)).collect()
+    }
+
     /// Returns all other voters and learners in the configuration.
     pub fn peers(&self) -> impl Iterator<Item = MemberId> {
         let conf = self.consensus.conf_state();
@@ -582,7 +674,7 @@ impl Member {
     /// Returns the index up to which committed entries are durable in the local WAL. Pass it to
     /// [`backend::Backend::set_durable_index`] after each call of [`Member::effects`], before performing the effects.
     pub fn durable_index(&self) -> u64 {
-        match self.planted {
+        match self.planted.get() {
             Some(Bug::DatabaseAheadOfWal) => self.consensus.hard_state().commit,
             _ => self.consensus.durable_index(),
         }
@@ -599,9 +691,22 @@ impl Member {
         self.consensus.is_blocked_by_wal()
     }
 
-    /// Returns whether this member is still the leader although its WAL has been stalled for two election timeouts.
+    /// Returns whether this member is still the leader although the quorum has left its stalled WAL behind.
     pub fn has_stalled(&self) -> bool {
         self.consensus.has_stalled()
+    }
+
+    /// Returns whether this member has stopped sending or answering heartbeats, because its WAL is stalled.
+    #[doc(hidden)]
+    pub fn is_silent(&self) -> bool {
+        self.consensus.is_silent()
+    }
+
+    /// Returns the age of the oldest WAL write that is not durable yet. `heartbeat` is the length of a tick.
+    #[doc(hidden)]
+    pub fn pending_write_age(&self, heartbeat: Duration) -> Option<Duration> {
+        // The first tick can come immediately after the write.
+        self.consensus.pending_write_ticks().map(|ticks| duration_of(ticks.saturating_sub(1), heartbeat))
     }
 
     /// Returns the detailed Raft status. On the leader, it includes the progress of each peer.
@@ -615,371 +720,9 @@ impl Member {
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    const MEMBER: u64 = 1;
-    const PEER: u64 = 2;
-    const THIRD: u64 = 3;
-
-    fn member_of(voters: &[u64]) -> Member {
-        let log = LogState {
-            hard_state: HardState { term: 1, vote: 0, commit: 0 },
-            conf_state: ConfState::new(voters.to_vec(), Vec::new()),
-            ..LogState::default()
-        };
-        Member::new(Config::new(MEMBER), log, 7, LogWindow::new(100, 10)).unwrap()
-    }
-
-    /// Returns a sole voter that is the leader and has persisted and applied all entries.
-    fn leader() -> Member {
-        let mut member = member_of(&[MEMBER]);
-        member.handle(Input::Tick).unwrap();
-        settle(&mut member);
-        assert!(member.leadership().is_leader);
-        member
-    }
-
-    /// A learner may apply and acknowledge an entry before the only voter does, so reads on that voter need a read
-    /// index.
-    #[test]
-    fn a_sole_voter_with_a_learner_is_not_the_only_member() {
-        use proto::raftpb::{ConfChange, ConfChangeType};
-        let change = |kind: ConfChangeType| {
-            let (r#type, node_id) = (Some(kind as i32), Some(THIRD));
-            Input::ConfChangeApplied(ConfChange { r#type, node_id, ..ConfChange::default() })
-        };
-        // Returns the values of the `OnlyMember` effects, and the index of the last entry to apply.
-        let observe = |member: &mut Member| {
-            let (mut reported, mut last) = (Vec::new(), None);
-            for _ in 0..4 {
-                for effect in member.effects() {
-                    match effect {
-                        Effect::OnlyMember(only) => reported.push(only),
-                        Effect::Apply(entries) => last = entries.last().map(|entry| entry.index),
-                        Effect::Persist(write) | Effect::Write(write) => {
-                            member.handle(Input::Persisted(write.number)).unwrap();
-                        }
-                        _ => {}
-                    }
-                }
-            }
-            (reported, last)
-        };
-        let mut member = leader();
-        member.handle(change(ConfChangeType::ConfChangeAddLearnerNode)).unwrap();
-        assert_eq!(observe(&mut member), (vec![false], None));
-        let later = Instant::now() + Duration::from_secs(7);
-        member.handle(Input::Propose(vec![proposal(1, later)])).unwrap();
-        let (reported, last) = observe(&mut member);
-        assert!(reported.is_empty());
-        member.handle(change(ConfChangeType::ConfChangeRemoveNode)).unwrap();
-        assert!(observe(&mut member).0.is_empty(), "the removed learner may have applied more");
-        member.handle(Input::Applied(last.unwrap())).unwrap();
-        assert_eq!(observe(&mut member).0, [true]);
-    }
-
-    /// Performs the member's effects and returns the applied payloads.
-    fn settle(member: &mut Member) -> Vec<bytes::Bytes> {
-        run_effects(member).0
-    }
-
-    /// Performs the member's effects and returns the applied payloads and the sent messages.
-    fn run_effects(member: &mut Member) -> (Vec<bytes::Bytes>, Vec<Message>) {
-        let (mut payloads, mut sent) = (Vec::new(), Vec::new());
-        loop {
-            let effects = member.effects();
-            if effects.is_empty() {
-                return (payloads, sent);
-            }
-            for effect in effects {
-                match effect {
-                    Effect::Persist(persist) | Effect::Write(persist) => {
-                        member.handle(Input::Persisted(persist.number)).unwrap();
-                        if let Some(snapshot) = persist.snapshot {
-                            member.handle(Input::Applied(snapshot.position.index)).unwrap();
-                        }
-                    }
-                    Effect::Apply(entries) => {
-                        let last = entries.last().unwrap().index;
-                        payloads.extend(entries.into_iter().map(|entry| entry.data));
-                        member.handle(Input::Applied(last)).unwrap();
-                    }
-                    Effect::Send(messages) => sent.extend(messages),
-                    _ => {}
-                }
-            }
-        }
-    }
-
-    /// Returns a message from a peer whose Raft log is empty.
-    fn message(kind: MessageType, from: u64, term: u64) -> Input {
-        let (from, to, term) = (Some(from), Some(MEMBER), Some(term));
-        Input::Message(Message { r#type: Some(kind as i32), from, to, term, ..Message::default() }.into())
-    }
-
-    /// Returns a heartbeat from the leader of `term`.
-    fn heartbeat(from: u64, term: u64) -> Input {
-        message(MessageType::MsgHeartbeat, from, term)
-    }
-
-    /// Returns a proposal from the third member, which considers this member the leader.
-    fn proposal_from_third() -> Input {
-        let entries = vec![proto::raftpb::Entry { data: Some("other".into()), ..Default::default() }];
-        let kind = Some(MessageType::MsgProp as i32);
-        let (from, to) = (Some(THIRD), Some(MEMBER));
-        Input::Message(Message { r#type: kind, from, to, entries, ..Message::default() }.into())
-    }
-
-    fn proposal(id: u64, deadline: Instant) -> Proposal {
-        Proposal { id: RequestId(id), payload: format!("write {id}").into(), deadline }
-    }
-
-    /// Returns the recipient, payload and deadline of each forwarded proposal.
-    fn forwarded(member: &mut Member) -> Vec<(u64, String, Instant)> {
-        let effects = member.effects().into_iter();
-        let forwarded = effects.filter_map(|effect| match effect {
-            Effect::Forward(forwarded) => Some(forwarded),
-            _ => None,
-        });
-        forwarded
-            .flat_map(|Forwarded { messages, deadline }| {
-                messages.into_iter().flat_map(move |message| {
-                    let to = message.to();
-                    let text = |data: Option<bytes::Bytes>| {
-                        String::from_utf8(data.unwrap_or_default().to_vec()).unwrap()
-                    };
-                    message.entries.into_iter().map(move |entry| (to, text(entry.data), deadline))
-                })
-            })
-            .collect()
-    }
-
-    /// Regression test. A write on a member without a leader timed out, but was applied up to a minute later and
-    /// overwrote newer data.
-    #[test]
-    fn a_proposal_expires_with_its_request() {
-        let mut member = member_of(&[MEMBER, PEER]);
-        let begun = Instant::now();
-        let after = |seconds| begun + Duration::from_secs(seconds);
-        member.set_time(begun);
-        let writes = vec![proposal(1, after(7)), proposal(2, after(9)), proposal(3, after(9))];
-        member.handle(Input::Propose(writes)).unwrap();
-        member.handle(Input::ProposeConfChange(proposal(4, after(7)))).unwrap();
-        member.handle(Input::ProposeConfChange(proposal(5, after(9)))).unwrap();
-        member.handle(Input::Withdraw(RequestId(3))).unwrap();
-        assert_eq!(forwarded(&mut member), [], "there is no leader");
-        // The process was paused, and the leader's heartbeat arrives before the next tick.
-        member.set_time(after(7));
-        member.handle(heartbeat(PEER, 2)).unwrap();
-        let due = after(9);
-        assert_eq!(forwarded(&mut member), [(PEER, "write 2".into(), due), (PEER, "write 5".into(), due)]);
-        // Proposal 6 expired while it waited in a queue of the server.
-        member.handle(Input::Propose(vec![proposal(6, after(6)), proposal(7, after(8))])).unwrap();
-        assert_eq!(forwarded(&mut member), [(PEER, "write 7".into(), after(8))]);
-    }
-
-    #[test]
-    fn proposals_wait_for_the_successor_of_a_leader_that_is_down() {
-        let mut member = member_of(&[MEMBER, PEER, THIRD]);
-        member.set_fast_failover(true);
-        member.handle(heartbeat(PEER, 2)).unwrap();
-        member.handle(Input::PeerDown(MemberId(PEER))).unwrap();
-        let later = Instant::now() + Duration::from_secs(7);
-        member.handle(Input::Propose(vec![proposal(1, later)])).unwrap();
-        assert_eq!((forwarded(&mut member), member.early_term()), (vec![], 3));
-        member.handle(heartbeat(THIRD, 3)).unwrap();
-        assert_eq!(forwarded(&mut member), [(THIRD, "write 1".into(), later)]);
-    }
-
-    /// The queue limit applies only to proposals that wait for a leader.
-    #[test]
-    fn the_queue_limit_does_not_apply_on_a_leader() {
-        let mut member = member_of(&[MEMBER]);
-        settle(&mut member);
-        let due = Instant::now() + Duration::from_secs(7);
-        member.handle(Input::Propose((1..=6000).map(|id| proposal(id, due)).collect())).unwrap();
-        assert_eq!(settle(&mut member).iter().filter(|payload| payload.starts_with(b"write")).count(), 6000);
-    }
-
-    /// A follower's acknowledgements wait for its WAL write. A forwarded proposal acknowledges nothing and need not
-    /// wait.
-    #[test]
-    fn a_proposal_is_forwarded_at_once() {
-        let mut member = member_of(&[MEMBER, PEER]);
-        let append = Message {
-            r#type: Some(MessageType::MsgApp as i32),
-            from: Some(PEER),
-            to: Some(MEMBER),
-            term: Some(1),
-            index: Some(0),
-            log_term: Some(0),
-            commit: Some(0),
-            entries: vec![proto::raftpb::Entry { term: Some(1), index: Some(1), ..Default::default() }],
-            ..Message::default()
-        };
-        member.handle(Input::Message(append.into())).unwrap();
-        let is_write = |effect: &Effect| matches!(effect, Effect::Persist(_));
-        assert!(member.effects().iter().any(is_write), "a WAL write is in progress");
-        let later = Instant::now() + Duration::from_secs(7);
-        member.handle(Input::Propose(vec![proposal(1, later)])).unwrap();
-        assert_eq!(forwarded(&mut member), [(PEER, "write 1".into(), later)]);
-    }
-
-    /// A peer's proposal that reaches a former leader may be very old, because that member may have been paused or
-    /// partitioned.
-    #[test]
-    fn old_proposals_of_peers_are_not_forwarded() {
-        let mut member = member_of(&[MEMBER, PEER, THIRD]);
-        member.set_time(Instant::now());
-        for leader in [None, Some(PEER)] {
-            if let Some(leader) = leader {
-                member.handle(heartbeat(leader, 2)).unwrap();
-            }
-            member.handle(proposal_from_third()).unwrap();
-            let effects = member.effects();
-            let is_dropped = |effect: &Effect| matches!(effect, Effect::Dropped(StepError::ProposalDropped));
-            assert!(effects.iter().any(is_dropped), "{effects:?}");
-            assert!(!effects.iter().any(|effect| matches!(effect, Effect::Forward(_))), "{effects:?}");
-        }
-    }
-
-    #[test]
-    fn a_leadership_transfer_loses_no_proposals() {
-        let mut member = member_of(&[MEMBER, PEER, THIRD]);
-        let now = Instant::now();
-        member.set_time(now);
-        member.handle(Input::Campaign).unwrap();
-        settle(&mut member);
-        for vote in [MessageType::MsgPreVoteResp, MessageType::MsgVoteResp] {
-            member.handle(message(vote, PEER, 2)).unwrap();
-            settle(&mut member);
-        }
-        assert!(member.leadership().is_leader);
-        member.handle(Input::TransferLeader(MemberId(PEER))).unwrap();
-        let later = now + Duration::from_secs(7);
-        member.handle(Input::Propose(vec![proposal(1, later)])).unwrap();
-        assert_eq!(forwarded(&mut member), []);
-        member.handle(heartbeat(PEER, 3)).unwrap();
-        member.handle(proposal_from_third()).unwrap();
-        let soon = now + FORWARD_AFTER_TRANSFER_TIMEOUT;
-        assert_eq!(forwarded(&mut member), [(PEER, "write 1".into(), later), (PEER, "other".into(), soon)]);
-    }
-
-    #[test]
-    fn a_decision_of_an_older_term_is_forgotten() {
-        let mut member = leader();
-        let term = member.leadership().term;
-        let decide = |term| Input::ProposeLeading { term, payloads: vec!["revoke".into()] };
-        member.handle(decide(term - 1)).unwrap();
-        assert!(settle(&mut member).is_empty());
-        member.handle(decide(term)).unwrap();
-        assert_eq!(settle(&mut member), ["revoke"]);
-    }
-
-    /// A cluster of three members. The first is the leader, and the last can be partitioned. Snapshots are held until
-    /// the test delivers them.
-    struct Trio {
-        members: [Member; 3],
-        is_partitioned: bool,
-        snapshots: Vec<Message>,
-        written: u64,
-    }
-
-    impl Trio {
-        fn start() -> Self {
-            let member = |id| {
-                let conf_state = ConfState::new(vec![MEMBER, PEER, THIRD], Vec::new());
-                let log = LogState { conf_state, ..LogState::default() };
-                Member::new(Config::new(id), log, id, LogWindow::new(100, 10)).unwrap()
-            };
-            let members = [MEMBER, PEER, THIRD].map(member);
-            let mut trio = Self { members, is_partitioned: false, snapshots: Vec::new(), written: 0 };
-            trio.members[0].handle(Input::Campaign).unwrap();
-            trio.exchange_messages();
-            assert!(trio.members[0].leadership().is_leader);
-            trio
-        }
-
-        /// Exchanges messages until there are none left.
-        fn exchange_messages(&mut self) {
-            loop {
-                let sent: Vec<_> = self.members.iter_mut().flat_map(|member| run_effects(member).1).collect();
-                if sent.is_empty() {
-                    return;
-                }
-                for message in sent {
-                    match message.r#type() {
-                        MessageType::MsgSnap => self.snapshots.push(message),
-                        _ => self.deliver(message),
-                    }
-                }
-            }
-        }
-
-        fn deliver(&mut self, message: Message) {
-            if !(self.is_partitioned && [message.from(), message.to()].contains(&THIRD)) {
-                let to = message.to() as usize - 1;
-                self.members[to].handle(Input::Message(message.into())).unwrap();
-            }
-        }
-
-        /// Proposes `count` writes of `bytes` bytes each, with a heartbeat after every tenth write.
-        fn write(&mut self, count: u64, bytes: usize) {
-            let payload = bytes::Bytes::from(vec![7; bytes]);
-            for _ in 0..count {
-                self.written += 1;
-                let (id, deadline) = (RequestId(self.written), Instant::now() + Duration::from_secs(600));
-                let proposal = Proposal { id, payload: payload.clone(), deadline };
-                self.members[0].handle(Input::Propose(vec![proposal])).unwrap();
-                if self.written.is_multiple_of(10) {
-                    self.members[0].handle(Input::Tick).unwrap();
-                }
-                self.exchange_messages();
-            }
-        }
-
-        /// Returns the number of snapshots that the last member needs to catch up. `count` writes happen during each
-        /// transfer, and again during each installation.
-        fn catch_up(&mut self, count: u64, bytes: usize) -> usize {
-            let mut delivered = 0;
-            self.write(20, bytes);
-            while let Some(snapshot) = self.snapshots.pop() {
-                delivered += 1;
-                assert!(delivered < 5, "the follower keeps needing snapshots");
-                self.write(count, bytes);
-                let report = Input::SnapshotReport { to: MemberId(THIRD), delivered: true };
-                self.members[0].handle(report).unwrap();
-                // Writes continue while the follower installs the snapshot.
-                self.is_partitioned = true;
-                self.write(count, bytes);
-                self.is_partitioned = false;
-                self.deliver(snapshot);
-                self.write(20, bytes);
-            }
-            assert_eq!(self.members[2].progress().applied, self.members[0].progress().applied);
-            delivered
-        }
-    }
-
-    /// Regression test. As soon as a snapshot was delivered, the leader compacted the entries that the follower needed
-    /// next. Under steady load, the follower received one snapshot after another and never caught up.
-    #[test]
-    fn a_lagging_follower_needs_at_most_one_snapshot_under_load() {
-        const MIB: usize = 1 << 20;
-        for (missed, during, bytes, snapshots) in [
-            (1000, 600, 100, 1),
-            // Values close to the maximum size, so the byte limit retains fewer entries.
-            (200, 40, MIB, 1),
-            // A short absence, such as a restart for an upgrade: the retained Raft log is long enough.
-            (60, 600, 100, 0),
-        ] {
-            let mut trio = Trio::start();
-            trio.is_partitioned = true;
-            trio.write(missed, bytes);
-            trio.is_partitioned = false;
-            assert_eq!(trio.catch_up(during, bytes), snapshots, "{missed} missed writes of {bytes} bytes");
-        }
-    }
+fn duration_of(ticks: usize, heartbeat: Duration) -> Duration {
+    heartbeat.saturating_mul(ticks.try_into().unwrap_or(u32::MAX))
 }
+
+#[cfg(test)]
+mod tests;

@@ -18,6 +18,7 @@
 
 use std::time::Duration;
 
+use consensus::Injected;
 use types::{Entry, HardState, Snapshot};
 use wal::{Wal, WalSnapshot};
 
@@ -76,17 +77,17 @@ pub struct WalPlanner {
     newest_snapshot: u64,
     /// The time at which the buffered commit index must be written, if there is one.
     sync_deadline: Option<Duration>,
-    planted: Option<Bug>,
+    planted: Injected<Bug>,
 }
 
 impl WalPlanner {
     /// Creates a planner for a WAL whose newest snapshot has index `newest_snapshot`.
     pub fn new(newest_snapshot: u64) -> Self {
-        Self { newest_snapshot, sync_deadline: None, planted: None }
+        Self { newest_snapshot, sync_deadline: None, planted: Injected::NONE }
     }
 
     pub fn plant(&mut self, bug: Bug) {
-        self.planted = Some(bug);
+        self.planted = Injected::new(bug);
     }
 
     /// Starts a round with a write requested by the Raft state machine.
@@ -98,7 +99,7 @@ impl WalPlanner {
         let is_new = index > self.newest_snapshot;
         self.newest_snapshot = self.newest_snapshot.max(index);
 
-        let parts: &[Part] = match (&snapshot, self.planted) {
+        let parts: &[Part] = match (&snapshot, self.planted.get()) {
             (None, Some(Bug::AckBeforeSync)) => &[Report, Write],
             (None, _) => &[Write, Report],
             (Some(_), Some(Bug::InstallBeforeSave)) => &[Install, SaveFile, Record, State, Write, Report],

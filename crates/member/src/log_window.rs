@@ -110,6 +110,7 @@ impl LogWindow {
             while self.first + self.sizes.len() as u64 > entry.index {
                 self.bytes -= self.sizes.pop_back().map_or(0, u64::from);
             }
+
             let size =
                 u32::try_from(entry.data.len()).unwrap_or(u32::MAX).saturating_add(ENTRY_OVERHEAD_BYTES);
             self.sizes.push_back(size);
@@ -126,24 +127,27 @@ impl LogWindow {
     /// Returns the index up to which the Raft log should be compacted now, or `None` if compaction is not worthwhile.
     /// `passed` must return the highest index that no lagging follower still needs.
     pub fn cut(&mut self, applied: u64, passed: impl FnOnce() -> u64) -> Option<u64> {
-        let (last_gone, step) = match self.has_followers || self.first <= 1 {
-            true => (self.kept_from(applied), self.step_entries),
-            false => (applied, STEP_WITHOUT_FOLLOWERS),
-        };
-        let worth_it = last_gone + 1 >= self.first + step;
-        if !worth_it && self.bytes <= self.max_bytes {
+        let retains_entries = self.has_followers || self.first <= 1;
+        let last_gone = if retains_entries { self.kept_from(applied) } else { applied };
+        let step = if retains_entries { self.step_entries } else { STEP_WITHOUT_FOLLOWERS };
+        let is_worthwhile = last_gone + 1 >= self.first + step;
+        if !is_worthwhile && self.bytes <= self.max_bytes {
             return None;
         }
-        let (before, passed) = (self.first, passed());
+
+        let before = self.first;
+        let passed = passed();
         while self.first <= applied {
-            let must_go = match self.first <= passed {
-                true => self.first <= last_gone || self.bytes > self.max_bytes,
-                false => self.bytes > (self.max_bytes * CATCH_UP_FACTOR).min(self.catch_up_budget_bytes),
+            let must_go = if self.first <= passed {
+                self.first <= last_gone || self.bytes > self.max_bytes
+            } else {
+                self.bytes > (self.max_bytes * CATCH_UP_FACTOR).min(self.catch_up_budget_bytes)
             };
             let Some(size) = self.sizes.pop_front_if(|_| must_go) else { break };
             self.bytes -= u64::from(size);
             self.first += 1;
         }
+
         (self.first > before).then(|| self.first - 1)
     }
 }

@@ -42,27 +42,31 @@ pub struct Forwarded {
     pub deadline: Instant,
 }
 
+struct Queued {
+    kind: EntryKind,
+    proposal: Proposal,
+}
+
 /// The proposals that have not been submitted to Raft yet.
 #[derive(Default)]
 pub(crate) struct Proposals {
-    waiting: VecDeque<(EntryKind, Proposal)>,
+    waiting: VecDeque<Queued>,
 }
 
 impl Proposals {
     pub(crate) fn push(&mut self, kind: EntryKind, proposals: impl IntoIterator<Item = Proposal>) {
-        self.waiting.extend(proposals.into_iter().map(|proposal| (kind, proposal)));
+        self.waiting.extend(proposals.into_iter().map(|proposal| Queued { kind, proposal }));
     }
 
     /// Removes a proposal if it is still queued.
     pub(crate) fn withdraw(&mut self, id: RequestId) {
-        self.waiting.retain(|(_, proposal)| proposal.id != id);
+        self.waiting.retain(|queued| queued.proposal.id != id);
     }
 
     /// Removes the proposals whose deadline has passed.
     pub(crate) fn drop_expired(&mut self, now: Option<Instant>) {
-        let is_expired = |proposal: &Proposal| now.is_some_and(|now| proposal.deadline <= now);
-        if self.waiting.iter().any(|(_, proposal)| is_expired(proposal)) {
-            self.waiting.retain(|(_, proposal)| !is_expired(proposal));
+        if let Some(now) = now {
+            self.waiting.retain(|queued| queued.proposal.deadline > now);
         }
     }
 
@@ -74,34 +78,31 @@ impl Proposals {
     /// Submits all queued proposals in batches. On the leader they go to `consensus`; on a follower they are passed to
     /// `forward` as messages.
     pub(crate) fn submit(&mut self, consensus: &mut Consensus, mut forward: impl FnMut(Forwarded)) {
-        while let Some((kind, Proposal { deadline, .. })) = self.waiting.front() {
-            let (kind, mut deadline) = (*kind, *deadline);
-            let count = match kind {
-                EntryKind::Normal => {
-                    let last = deadline + MAX_DEADLINE_SPREAD;
-                    let fits =
-                        |(other, next): &&(EntryKind, Proposal)| *other == kind && next.deadline <= last;
-                    self.waiting.iter().take_while(fits).count()
-                }
-                _ => 1,
-            };
-            let run = self.waiting.drain(..count).map(|(_, proposal)| proposal);
+        while let Some(first) = self.waiting.front() {
+            let kind = first.kind;
+            let count = self.batch_length(first);
+            let deadlines = self.waiting.range(..count).map(|queued| queued.proposal.deadline);
+            let deadline = deadlines.fold(first.proposal.deadline, Instant::min);
+            let mut payloads = self.waiting.drain(..count).map(|queued| queued.proposal.payload);
+
             if !consensus.is_leader() {
-                let payloads = run.map(|proposal| {
-                    deadline = deadline.min(proposal.deadline);
-                    proposal.payload
-                });
-                let messages = consensus.forward(kind, payloads);
-                forward(Forwarded { messages, deadline });
+                forward(Forwarded { messages: consensus.forward(kind, payloads), deadline });
                 continue;
             }
+
             // Proposing fails if this leader was removed from the cluster. Ignore the error, because Raft may lose any
             // proposal anyway.
-            let payloads = run.map(|proposal| proposal.payload);
             let _ = match kind {
                 EntryKind::Normal => consensus.propose_batch(payloads),
-                _ => { payloads }.try_for_each(|change| consensus.propose_conf_change(change)),
+                _ => payloads.try_for_each(|change| consensus.propose_conf_change(change)),
             };
         }
+    }
+
+    /// Returns how many proposals can be submitted together, starting with `first` at the front of the queue.
+    fn batch_length(&self, first: &Queued) -> usize {
+        let latest = first.proposal.deadline + MAX_DEADLINE_SPREAD;
+        let fits = |queued: &&Queued| queued.kind == EntryKind::Normal && queued.proposal.deadline <= latest;
+        self.waiting.iter().take_while(fits).count().max(1)
     }
 }

@@ -1,6 +1,6 @@
 //! Spaces out automatic leadership transfers to a member that fails to take over.
 //!
-//! A target that loses its election, for example because its disk is slow, leaves the cluster without a leader for a few
+//! A target that loses its election, for example because its disk stalls, leaves the cluster without a leader for a few
 //! election timeouts. It also starts a new term, so this state must outlive terms.
 
 use std::collections::BTreeMap;
@@ -28,20 +28,22 @@ pub(crate) struct TransferBackoff {
     /// transfer leadership to it.
     pauses: BTreeMap<u64, Pause>,
     /// The current leader, or 0, and for how many ticks it has led.
-    leader: (u64, usize),
+    leader: u64,
+    leader_ticks: usize,
 }
 
 impl TransferBackoff {
     pub(crate) fn new(election_ticks: usize) -> Self {
-        Self { election_ticks, pauses: BTreeMap::new(), leader: (0, 0) }
+        Self { election_ticks, pauses: BTreeMap::new(), leader: 0, leader_ticks: 0 }
     }
 
     /// Counts one tick. `leader` is 0 if there is none.
     pub(crate) fn tick(&mut self, leader: u64) {
         self.pauses.values_mut().for_each(|pause| pause.remaining = pause.remaining.saturating_sub(1));
-        let ticks = if self.leader.0 == leader { self.leader.1 + 1 } else { 0 };
-        self.leader = (leader, ticks);
-        if ticks >= SUCCESS_AFTER * self.election_ticks {
+
+        self.leader_ticks = if self.leader == leader { self.leader_ticks + 1 } else { 0 };
+        self.leader = leader;
+        if self.leader_ticks >= SUCCESS_AFTER * self.election_ticks {
             self.pauses.remove(&leader);
         }
     }

@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 use env::{Random, SeededRandom};
 use member::{Config, Effect, Input, LogState, LogWindow, Member, Proposal, TransferReason};
 use prost::Message as _;
-use proto::raftpb::{ConfChange, Message, MessageType};
-use types::{ConfState, MemberId, RequestId};
+use proto::raftpb::{ConfChange, ConfChangeType, Message, MessageType};
+use types::{ConfState, EntryKind, LeaseId, MemberId, RequestId};
 
 /// All times are in milliseconds. A message takes 1 ms.
 const TICK: u64 = 100;
@@ -26,6 +26,8 @@ struct Node {
     syncing: Option<(u64, u64)>,
     last_write: Option<u64>,
     applied: u64,
+    /// Whether its vote requests are lost.
+    loses_elections: bool,
     is_partitioned: bool,
     received_entries: usize,
     /// The reads that wait for an index, with their IDs.
@@ -49,6 +51,8 @@ struct Cluster {
     value_bytes: usize,
     /// Whether leaders ignore the index in heartbeat responses, as etcd does.
     ignores_receipts: bool,
+    /// The sender and the recipient of each link that loses all messages.
+    cut_links: Vec<(usize, usize)>,
 }
 
 impl Cluster {
@@ -69,6 +73,7 @@ impl Cluster {
                 syncing: None,
                 last_write: None,
                 applied: 0,
+                loses_elections: false,
                 is_partitioned: false,
                 received_entries: 0,
                 reads,
@@ -89,6 +94,7 @@ impl Cluster {
             snapshots: 0,
             value_bytes: 8,
             ignores_receipts: false,
+            cut_links: Vec::new(),
         };
         cluster.input(0, Input::Campaign);
         cluster.idle(SECOND / 2);
@@ -137,6 +143,10 @@ impl Cluster {
                         "entries are applied once and in order"
                     );
                     self.nodes[at].applied = entry.index;
+                    if entry.kind == EntryKind::ConfChange {
+                        let change = ConfChange::decode(entry.data.clone()).unwrap();
+                        self.nodes[at].member.handle(Input::ConfChangeApplied(change)).unwrap();
+                    }
                     let id = entry.data.first_chunk().map_or(0, |id| u64::from_be_bytes(*id));
                     if let Some(&(_, started)) = self.writes.get(&id).filter(|(node, _)| *node == at) {
                         self.longest_write = self.longest_write.max(self.now - started);
@@ -164,9 +174,15 @@ impl Cluster {
                 message.index = None;
             }
             let (from, to) = (message.from() as usize - 1, message.to() as usize - 1);
+            if self.nodes[from].loses_elections && message.r#type() == MessageType::MsgVote {
+                continue;
+            }
             if message.r#type() == MessageType::MsgSnap {
                 self.snapshots += 1;
-            } else if !self.nodes[from].is_partitioned && !self.nodes[to].is_partitioned {
+            } else if !self.nodes[from].is_partitioned
+                && !self.nodes[to].is_partitioned
+                && !self.cut_links.contains(&(from, to))
+            {
                 self.nodes[to].received_entries += message.entries.len();
                 self.input(to, Input::Message(message.into()));
             }
@@ -215,6 +231,23 @@ impl Cluster {
             }
             self.idle(interval);
         }
+    }
+
+    /// Sends writes to a node until one is answered, and returns how long that took.
+    fn time_until_write(&mut self, at: usize) -> u64 {
+        let start = self.now;
+        self.writes.clear();
+        for sent in 1..300 {
+            self.load(&[at], TICK, TICK);
+            if self.writes.len() < sent {
+                return self.now - start;
+            }
+        }
+        panic!("no write was answered");
+    }
+
+    fn take_lease_pause(&mut self, at: usize) -> Duration {
+        self.nodes[at].member.take_lease_pause(Duration::from_millis(TICK))
     }
 
     /// Checks that every request has been answered within `limit` ms, without any snapshot.
@@ -527,18 +560,18 @@ fn failed_transfers_back_off() {
     assert_eq!(cluster.leader(), Some(2));
 }
 
-/// An idle member seems to keep up even if its disk is too slow to win an election. Each attempt then starts a new term.
+/// A member can keep up and still fail to win an election. Each attempt then starts a new term.
 #[test]
 fn transfers_to_a_member_that_loses_the_election_back_off_across_terms() {
     let mut cluster = Cluster::start(3, LIMIT);
     cluster.nodes[1].member.set_leader_priority(2);
-    cluster.nodes[1].sync_time = (3000, 3100);
+    cluster.nodes[1].loses_elections = true;
     cluster.idle(1200 * SECOND);
     let early = cluster.transfers.len();
     cluster.idle(600 * SECOND);
     let late = cluster.transfers.len() - early;
     assert!((2..=10).contains(&early) && late <= 2, "{early} transfers in 20 minutes, then {late} in 10");
-    cluster.nodes[1].sync_time = (1, 2);
+    cluster.nodes[1].loses_elections = false;
     cluster.idle(610 * SECOND);
     assert_eq!(cluster.leader(), Some(1));
     // The successful transfer has reset the backoff on both other members.
@@ -579,4 +612,153 @@ fn transfers_to_a_member_that_fails_soon_after_each_election_back_off() {
         }
     }
     assert!((2..=12).contains(&cluster.transfers.len()), "{}", cluster.transfers.len());
+}
+
+#[test]
+fn a_stalled_leader_gives_way_although_nothing_is_committed() {
+    let cases: [(u64, &[(usize, usize)]); 4] =
+        [(3, &[(0, 2), (2, 0)]), (3, &[(2, 0)]), (3, &[(0, 2)]), (5, &[(0, 3), (4, 0)])];
+    for (size, cut_links) in cases {
+        for limit in [0, LIMIT] {
+            let mut cluster = Cluster::start(size, limit);
+            cluster.cut_links = cut_links.to_vec();
+            cluster.stall(0, 60 * SECOND);
+
+            let took = cluster.time_until_write(1);
+            assert!((3 * SECOND..6 * SECOND).contains(&took), "{cut_links:?}: {took} ms");
+            let age = cluster.nodes[0].member.pending_write_age(Duration::from_millis(TICK)).unwrap();
+            assert!((took - 2 * TICK..=took).contains(&(age.as_millis() as u64)), "{age:?}");
+        }
+    }
+}
+
+/// The leader hears from a quorum, but one of its members has a stalled disk.
+#[test]
+fn a_stalled_follower_does_not_keep_a_leader_that_cannot_commit() {
+    let mut cluster = Cluster::start(5, LIMIT);
+    cluster.cut_links = vec![(0, 3), (3, 0), (0, 4), (4, 0)];
+    cluster.stall(1, 60 * SECOND);
+    assert!(cluster.time_until_write(2) < 8 * SECOND);
+}
+
+#[test]
+fn a_leader_transfers_leadership_although_an_earlier_commit_was_slow() {
+    for (limit, changes_membership) in [(LIMIT, true), (LIMIT, false), (1000, false), (0, false)] {
+        let mut cluster = Cluster::start(3, limit);
+        cluster.stall(2, 700);
+        cluster.stall(0, 60 * SECOND);
+        if changes_membership {
+            let change = cluster.proposal(ConfChange::default().encode_to_vec());
+            cluster.input(0, Input::ProposeConfChange(change));
+        }
+
+        cluster.load(&[1], 50, 2900);
+        assert_eq!(cluster.transfers, [TransferReason::SlowDisk], "limit {limit}");
+        assert!(cluster.leader().is_some_and(|leader| leader != 0));
+    }
+}
+
+#[test]
+fn the_time_in_which_a_leader_cannot_renew_leases_is_not_charged_to_them() {
+    // The limit, whether a follower is down, the length of the stall and the expected pause.
+    for (limit, is_down, length, expected) in
+        [(LIMIT, false, 1500, 0), (0, false, 900, 800), (1, false, 900, 800), (LIMIT, true, 20_000, 17_000)]
+    {
+        let mut cluster = Cluster::start(3, limit);
+        cluster.nodes[2].is_partitioned = is_down;
+        cluster.stall(0, length + 1);
+        cluster.load(&[0], 100, length + SECOND);
+
+        assert_eq!((cluster.leader(), cluster.term()), (Some(0), 1));
+        assert_eq!(cluster.take_lease_pause(0), Duration::from_millis(expected));
+        assert_eq!(cluster.take_lease_pause(0) + cluster.take_lease_pause(1), Duration::ZERO);
+    }
+}
+
+#[test]
+fn a_pause_extends_no_lease_whose_revocation_may_be_proposed() {
+    let seconds = Duration::from_secs;
+    let mut lessor = lease::Lessor::new(lease::Options::default());
+    lessor.grant(LeaseId(1), 2, seconds(0)).unwrap();
+    lessor.grant(LeaseId(2), 5, seconds(0)).unwrap();
+    lessor.promote(seconds(0), seconds(0));
+    assert_eq!(lessor.expired(seconds(3), 9), [LeaseId(1)]);
+
+    lessor.postpone(seconds(4));
+    assert_eq!(lessor.renew(LeaseId(1), seconds(4)), lease::RenewOutcome::ExpiredPending);
+    assert_eq!(lessor.expired(seconds(8), 9), []);
+    assert_eq!(lessor.expired(seconds(9), 9), [LeaseId(2)]);
+}
+
+#[test]
+fn an_election_finishes_although_an_fsync_takes_longer_than_the_election_timeout() {
+    for (size, sync_time) in [(3, 1050), (5, 1050), (3, 1900), (5, 2500)] {
+        for is_reported_down in [false, true] {
+            let mut cluster = Cluster::start(size, LIMIT);
+            cluster.nodes[0].is_partitioned = true;
+            for at in 1..size as usize {
+                cluster.nodes[at].sync_time = (sync_time, sync_time + 20);
+                cluster.nodes[at].member.set_fast_failover(is_reported_down);
+                cluster.input(at, Input::PeerDown(MemberId(1)));
+            }
+
+            let took = cluster.time_until_write(1);
+            assert!(took < 2 * SECOND + 5 * sync_time, "{size} members, fsyncs of {sync_time} ms: {took} ms");
+        }
+    }
+}
+
+/// Like etcd members, followers without a limit answer no heartbeats during an fsync.
+#[test]
+fn a_leader_stays_while_its_followers_wait_for_equally_slow_disks() {
+    let mut cluster = Cluster::start(3, 0);
+    cluster.nodes.iter_mut().for_each(|node| node.sync_time = (2500, 2550));
+    cluster.load(&[0], 500, 60 * SECOND);
+    assert_eq!((cluster.leader(), cluster.term()), (Some(0), 1));
+}
+
+#[test]
+fn successors_are_ranked_by_contact_quarantine_lag_and_priority() {
+    let mut cluster = Cluster::start(7, LIMIT);
+    for (node, priority) in cluster.nodes.iter_mut().zip([9, 2, 1, 0, 8, 8, 8]) {
+        node.member.set_leader_priority(priority);
+    }
+    cluster.stall(4, 60 * SECOND);
+    cluster.nodes[5].member.set_quarantined(true);
+    cluster.nodes[6].is_partitioned = true;
+
+    cluster.load(&[0], 50, SECOND);
+    assert_eq!(cluster.nodes[0].member.successors(), [2, 3, 4, 5, 6, 7].map(MemberId));
+
+    cluster.input(0, Input::TransferLeader(MemberId(2)));
+    cluster.idle(TICK);
+    assert_eq!(cluster.nodes[0].member.successors(), [], "it no longer leads");
+    assert_eq!(cluster.nodes[1].member.successors(), [], "it knows no priorities yet");
+    cluster.idle(2 * TICK);
+    assert_eq!(cluster.nodes[1].member.successors()[0], MemberId(1));
+}
+
+#[test]
+fn a_removed_or_stalled_leader_avoids_a_quarantined_member_and_priority_zero() {
+    for (avoided, expected) in [(1, 2), (2, 1)] {
+        for (is_quarantined, is_removed) in [(false, false), (false, true), (true, false), (true, true)] {
+            let mut cluster = Cluster::start(3, LIMIT);
+            cluster.nodes[avoided].member.set_leader_priority(0);
+            cluster.nodes[avoided].member.set_quarantined(is_quarantined);
+            cluster.nodes[expected].member.set_leader_priority(u32::from(!is_quarantined));
+            cluster.idle(SECOND);
+
+            if is_removed {
+                let r#type = Some(ConfChangeType::ConfChangeRemoveNode.into());
+                let change = ConfChange { r#type, node_id: Some(1), ..ConfChange::default() };
+                let change = cluster.proposal(change.encode_to_vec());
+                cluster.input(0, Input::ProposeConfChange(change));
+                cluster.idle(4 * TICK);
+            } else {
+                cluster.stall(0, 10 * SECOND);
+                cluster.load(&[0], 100, 2500);
+            }
+            assert_eq!(cluster.leader(), Some(expected));
+        }
+    }
 }

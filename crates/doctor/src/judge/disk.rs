@@ -288,12 +288,20 @@ fn counters(samples: &Samples) -> Vec<Finding> {
 
 /// Reports an fsync that has not returned. The latency histogram does not show it yet, and a retcd member keeps serving.
 fn stalled(samples: &Samples) -> Option<Finding> {
-    let name = "retcd_wal_unsynced_bytes";
-    let bytes = samples.first.value(name)?.min(samples.value(name)?);
-    let syncs = samples.grown("etcd_disk_wal_fsync_duration_seconds_count")?;
-    (bytes > 0.0 && syncs == 0.0 && samples.seconds > SYNC_ALERT).then(|| {
-        let text = "the WAL is stalled: committed entries are waiting, and no fsync completes";
-        let measured = format!("no fsync in {}", super::leader::span(samples.seconds));
+    let seconds = match samples.value("retcd_wal_pending_write_age_seconds") {
+        Some(age) => age,
+        // retcd 0.3.0 shows only the committed entries that wait.
+        None => {
+            let name = "retcd_wal_unsynced_bytes";
+            let bytes = samples.first.value(name)?.min(samples.value(name)?);
+            let syncs = samples.grown("etcd_disk_wal_fsync_duration_seconds_count")?;
+            (bytes > 0.0 && syncs == 0.0).then_some(samples.seconds)?
+        }
+    };
+
+    (seconds > SYNC_ALERT).then(|| {
+        let text = "the WAL is stalled: a write is waiting, and its fsync does not complete";
+        let measured = format!("pending for {seconds:.1} s");
         let next = "etcdctl doctor --host # on the member's machine";
         Finding::new("slow-sync", Level::Error, text, next).measured(measured, milliseconds(SYNC_ALERT))
     })

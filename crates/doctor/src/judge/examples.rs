@@ -435,6 +435,10 @@ const EXAMPLES: &[(&str, Change)] = &[
         let page = "etcd_disk_wal_fsync_duration_seconds_count 100\nretcd_wal_unsynced_bytes 4096\n";
         o.counts(0, page, page);
     }),
+    ("slow-sync", |o| {
+        let page = "retcd_wal_unsynced_bytes 0\nretcd_wal_pending_write_age_seconds 12\n";
+        o.counts(0, page, page);
+    }),
     ("slow-commit", |o| {
         let name = "etcd_disk_backend_commit_duration_seconds";
         o.counts(0, &histogram(name, 100, 0), &histogram(name, 200, 50));

@@ -54,7 +54,7 @@ fn resume(cluster: &Cluster) -> anyhow::Result<()> {
     Ok(fs::remove_file(delay_file(&cluster.members[STALLED]))?)
 }
 
-/// Waits until another member leads. A leader samples only one write per tick, so this keeps writing.
+/// Waits until another member leads. A stall shows only while a write is pending, so this keeps writing.
 fn await_transfer(cluster: &Cluster) -> anyhow::Result<()> {
     eventually("another member leads", || {
         write(&cluster.members[STALLED], "sample", "value")?;
@@ -282,4 +282,45 @@ fn leadership_moves_to_a_member_with_a_higher_priority() -> anyhow::Result<()> {
     eventually("the etcd member leads", || Ok(cluster.leader()? == 2))?;
     write(&cluster.members[0], "led by etcd", "value")?;
     cluster.members.iter().try_for_each(|member| read(member, "led by etcd"))
+}
+
+#[test]
+fn health_checks_follow_the_oldest_pending_write() -> anyhow::Result<()> {
+    let retcd = subject();
+    // A single member writes its WAL on the Raft thread. One of two members commits nothing during its stall.
+    for size in [1, 2] {
+        let cluster = start(&vec![&retcd; size], &["--heartbeat-interval=50", "--election-timeout=400"])?;
+        let stalled = &cluster.members[STALLED];
+        let check = |path| http::request(&stalled.authority(), "GET", path, &[], "").map(|page| page.status);
+        let age = || metric(stalled, "retcd_wal_pending_write_age_seconds");
+        stall(&cluster, STALLED)?;
+
+        std::thread::scope(|scope| {
+            let writing = scope.spawn(|| write(stalled, "pending", "value"));
+            let checks = eventually("the write is old", || Ok(age()? > 2.5))
+                .and_then(|()| Ok([check("/health")?, check("/readyz")?, check("/livez")?]));
+            resume(&cluster)?;
+            assert_eq!(checks?, [503, 503, 200]);
+            writing.join().expect("the thread does not panic")
+        })?;
+        eventually("the member is ready", || Ok(check("/readyz")? == 200 && age()? == 0.0))?;
+    }
+    Ok(())
+}
+
+#[test]
+fn a_leader_that_stops_skips_a_member_with_priority_zero() -> anyhow::Result<()> {
+    let retcd = subject();
+    let mut unwilling = subject();
+    unwilling.args.push("--leader-priority=0".to_owned());
+    let mut cluster = start(&[&retcd, &unwilling, &retcd], &["--election-timeout=2000"])?;
+    // The member with priority 0 now has the oldest connection, by which etcd chooses.
+    cluster.members[2].stop()?;
+    cluster.members[2].run()?;
+    transfer(&cluster, 0)?;
+    write(&cluster.members[2], "after the restart", "value")?;
+
+    cluster.members[0].stop()?;
+    ensure!(metric(&cluster.members[2], "etcd_server_is_leader")? == 1.0);
+    Ok(())
 }

@@ -101,7 +101,8 @@ fn cause(node: &Node) -> Option<Cause> {
 /// Keeps the member's state up to date, and transfers leadership while it is quarantined.
 async fn set_state(node: &Node) {
     let (shared, mut before) = (&node.progress().health, State::Sound);
-    for round in 0.. {
+    let mut transfers = 0;
+    loop {
         let state = match cause(node) {
             None => State::Sound,
             Some(_) if !shared.is_enabled() => State::Degraded,
@@ -110,12 +111,19 @@ async fn set_state(node: &Node) {
                     // Asking the peers may take a while, and writes must be checked from now on.
                     shared.set(State::Degraded);
                 }
-                let voters: Vec<MemberId> = node.shared().cluster().voters().map(|voter| voter.id).collect();
+                let successors = node.progress().successors.lock().clone();
+                let mut voters: Vec<MemberId> =
+                    node.shared().cluster().voters().map(|voter| voter.id).collect();
+                voters.sort_by_key(|voter| successors.iter().take_while(|better| *better != voter).count());
                 // Each successor gets several rounds, because a transfer can take an election timeout.
-                let decision = health::decide(&cause, &voters, &ask_peers(node).await, round / 4);
-                if let Some(successor) = decision.successor.filter(|_| node.progress().is_leader()) {
+                let decision = health::decide(&cause, &voters, &ask_peers(node).await, transfers / 4);
+                if let Some(successor) = decision.successor.filter(|successor| successors.contains(successor))
+                {
                     // A closed queue means that the member is stopping.
                     let _ = node.parts().common.to_raft.send(Input::TransferLeader(successor));
+                    transfers += 1;
+                } else {
+                    transfers = 0;
                 }
                 decision.state
             }

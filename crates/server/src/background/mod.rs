@@ -407,6 +407,8 @@ async fn expire_leases(node: Rc<Node>) {
         tick.tick().await;
         let checkpoint_order = node.parts().checkpoint_order.lock().await;
         let now = node.clock().now();
+        let pause = std::mem::take(&mut *node.progress().lease_pause.lock());
+        node.shared().lessor.lock().postpone(pause);
         let decided = leases::decide(&mut node.shared().lessor.lock(), node.progress(), now);
         let Some(Decided { term, over, checkpoint }) = decided else { continue };
         if let Some(request) = checkpoint

@@ -50,6 +50,8 @@ pub struct RaftThread {
     pub inbox: Arc<Inbox>,
     /// The durable index that was last passed to the database.
     pub(crate) durable_index: Option<u64>,
+    /// Holds the stored membership.
+    pub(crate) shared: Arc<apply::Shared>,
     /// The length of a Raft tick.
     pub heartbeat: Duration,
     /// The state shared by all threads of the member.
@@ -75,6 +77,7 @@ impl RaftThread {
         let mut next_tick = Instant::now() + self.heartbeat;
         let mut next_read_retry = Instant::now() + READ_INDEX_RETRY;
         let mut last_tick = Instant::now();
+        let mut has_reported_membership = false;
         self.route()?;
         loop {
             let mut taken = 0;
@@ -93,10 +96,8 @@ impl RaftThread {
                 input = if taken < INPUTS_PER_ROUND { self.inputs.try_recv() } else { None };
             }
             if now >= next_tick {
-                self.member.set_database_bytes(self.backend.size_bytes());
-                self.member.set_quarantined(self.common.progress.health.is_quarantined());
-                self.member.handle(member::Input::Tick)?;
-                self.common.metrics.wal_unsynced_bytes.set_count(self.member.unsynced_bytes());
+                self.tick(now)?;
+                self.check_membership(&mut has_reported_membership);
                 self.report_late_tick(now.duration_since(last_tick));
                 last_tick = now;
                 // Schedule the next tick relative to the previous one, so that small delays do not add up. If this
@@ -117,6 +118,42 @@ impl RaftThread {
                 }
             }
             self.route()?;
+        }
+    }
+
+    /// Passes a tick to the member, and publishes what the other threads need to know about it.
+    fn tick(&mut self, now: Instant) -> Result<(), RaftError> {
+        let progress = &self.common.progress;
+        let was_silent = self.member.is_silent();
+        self.member.set_database_bytes(self.backend.size_bytes());
+        self.member.set_quarantined(progress.health.is_quarantined());
+        self.member.handle(member::Input::Tick)?;
+
+        let write_age = self.member.pending_write_age(self.heartbeat);
+        *progress.write_pending_since.lock() = write_age.and_then(|age| now.checked_sub(age));
+        *progress.lease_pause.lock() += self.member.take_lease_pause(self.heartbeat);
+        *progress.successors.lock() = self.member.successors();
+        self.common.metrics.wal_unsynced_bytes.set_count(self.member.unsynced_bytes());
+
+        if self.member.is_silent() && !was_silent {
+            log::warn!(
+                "the WAL disk is stalled; not sending or answering heartbeats, so that members with working disks can \
+                 elect a leader",
+                "local-member-id" => self.member.id(), "pending-for" => write_age.unwrap_or_default());
+        }
+        Ok(())
+    }
+
+    /// Compares Raft's voters with the stored ones. See [`Member::check_membership`].
+    fn check_membership(&self, has_reported: &mut bool) {
+        let stored = apply::members::conf_state(&self.shared.cluster());
+        if !self.member.check_membership(&stored) && !*has_reported {
+            *has_reported = true;
+            log::error!(
+                "the voters in the Raft snapshot differ from those in the database; compare etcdctl member list on all \
+                 members, and remove members that no longer exist",
+                "raft-voters" => format!("{:x?}", self.member.conf_state().voters),
+                "stored-voters" => format!("{:x?}", stored.voters));
         }
     }
 
@@ -194,7 +231,10 @@ impl RaftThread {
                 match effect {
                     Effect::Persist(persist) => drop(self.common.to_log.send(LogWork::Persist(persist))),
                     Effect::Write(persist) => {
+                        // No tick reports this write, because it blocks this thread.
+                        *self.common.progress.write_pending_since.lock() = Some(Instant::now());
                         self.log.lock().persist(&persist)?;
+                        *self.common.progress.write_pending_since.lock() = None;
                         self.member.handle(member::Input::Persisted(persist.number))?;
                     }
                     Effect::OnlyMember(alone) => self.common.progress.only_member.store(alone, Release),
@@ -214,6 +254,7 @@ impl RaftThread {
                     }
                     Effect::Leadership(leadership) => {
                         self.common.progress.early_term.store(self.member.early_term(), Release);
+                        *self.common.progress.successors.lock() = self.member.successors();
                         self.common.progress.set_leadership(leadership);
                         let _ = self.common.to_apply.send(ApplyWork::Leadership(leadership));
                         if leadership.leader.0 != 0 {
@@ -271,13 +312,14 @@ impl RaftThread {
 
     /// Tells the workers whether a stalled WAL blocks this member, and logs each change.
     fn report_stall(&self) {
-        let (has_stalled, published) = (self.member.is_blocked_by_wal(), &self.common.progress.has_stalled);
-        if has_stalled == published.load(Relaxed) {
+        let is_blocked = self.member.is_blocked_by_wal();
+        let published = &self.common.progress.is_blocked_by_wal;
+        if is_blocked == published.load(Relaxed) {
             return;
         }
-        published.store(has_stalled, Relaxed);
-        self.common.metrics.wal_stalled.set(has_stalled.into());
-        match has_stalled {
+        published.store(is_blocked, Relaxed);
+        self.common.metrics.wal_stalled.set(is_blocked.into());
+        match is_blocked {
             true => log::warn!(
                 "the WAL disk is stalled and this member cannot apply further entries; refusing requests until the disk \
                  responds",

@@ -39,6 +39,8 @@ pub struct Metrics {
     /// The time from the arrival of a request to its result.
     request_duration: OperationHistograms,
     reads: Reads,
+    /// The value of [`Families::WAL_PENDING_WRITE_AGE`], in milliseconds.
+    wal_pending_write_millis: kinds::Gauge,
 }
 
 impl Default for Metrics {
@@ -48,6 +50,7 @@ impl Default for Metrics {
             apply_duration: OperationHistograms::new(&APPLY),
             request_duration: OperationHistograms::new(&kinds::DISK),
             reads: Reads::default(),
+            wal_pending_write_millis: kinds::Gauge::default(),
         }
     }
 }
@@ -204,6 +207,8 @@ impl Metrics {
     /// Renders all metrics in the Prometheus text format.
     pub fn render(&self, methods: &[MethodCounts<'_>], peers: Option<&peer::Metrics>) -> String {
         self.families.render(methods, |out| {
+            let age = Families::WAL_PENDING_WRITE_AGE;
+            out.value(age.name, age.kind, age.help, &[], self.wal_pending_write_millis.get() as f64 / 1000.0);
             self.print_operations(out);
             if let Some(peers) = peers {
                 peers.print(out);

@@ -41,6 +41,7 @@ fn refresh(node: &Node, metrics: &Metrics) {
     metrics.db_damaged_pages.set_count(parts.backend.damage().len() as u64);
     metrics.quarantined.set(i64::from(parts.common.progress.health.is_quarantined()));
     metrics.db_checksums_complete.set(i64::from(parts.backend.has_all_checksums()));
+    metrics.wal_pending_write_millis.set_count(progress.pending_write_age().as_millis() as u64);
     metrics.current_revision.set(parts.store.current_revision());
     metrics.compact_revision.set(parts.store.compacted_revision());
     metrics.keys.set_count(parts.store.live_keys() as u64);

@@ -200,6 +200,10 @@ impl Member for Node {
         self.progress().health.is_quarantined()
     }
 
+    fn pending_write_age(&self) -> Duration {
+        self.progress().pending_write_age()
+    }
+
     fn quarantined(&self) -> impl Future<Output = ()> {
         self.progress().health.quarantined()
     }

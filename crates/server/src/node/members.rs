@@ -129,6 +129,11 @@ impl Node {
     }
 
     async fn try_to_promote(&self, id: MemberId) -> Result<(), Error> {
+        // A follower may have confirmed the learner's addition before this member has applied it.
+        if self.progress().is_leader() {
+            self.wait_applied(self.progress().commit.load(Acquire)).await?;
+        }
+
         let status = self.raft_status().await?;
         if status.soft_state.leader != self.id().0 {
             return Err(Error::NotLeader);
@@ -183,8 +188,8 @@ impl Node {
         Ok(())
     }
 
-    /// Before a shutdown, transfers leadership to the voter that has been connected the longest. This saves the cluster
-    /// an election timeout.
+    /// Before a shutdown, transfers leadership to the best successor that is connected. This saves the cluster an
+    /// election timeout.
     pub async fn transfer_leadership_before_stop(&self) {
         let fields = [
             ("local-member-id", self.id().into()),
@@ -193,15 +198,12 @@ impl Node {
         if !self.progress().is_leader() {
             return log::info("skipped leadership transfer; local server is not leader", &fields);
         }
-        let cluster = self.shared().cluster();
-        let others: Vec<MemberId> =
-            cluster.voters().map(|voter| voter.id).filter(|id| *id != self.id()).collect();
-        if others.is_empty() {
+        if self.shared().cluster().voters().all(|voter| voter.id == self.id()) {
             return log::info("skipped leadership transfer for single voting member cluster", &fields);
         }
         let transport = &self.parts().transport;
-        let active = others.into_iter().filter_map(|id| transport.active_since(id).map(|since| (since, id)));
-        let Some((_, transferee)) = active.min() else {
+        let successors = self.successors().await;
+        let Some(transferee) = successors.into_iter().find(|id| transport.active_since(*id).is_some()) else {
             return log::warn(
                 "leadership transfer failed",
                 &[("error", Error::Unhealthy.to_string().into())],
@@ -224,6 +226,18 @@ impl Node {
         }
     }
 
+    /// Returns the other voters, with the best next leader first. A new leader needs two ticks to learn about them.
+    async fn successors(&self) -> Vec<MemberId> {
+        let deadline = Instant::now() + self.parts().api.election_timeout;
+        loop {
+            let successors = self.progress().successors.lock().clone();
+            if !successors.is_empty() || Instant::now() >= deadline {
+                return successors;
+            }
+            tokio::time::sleep(POLL).await;
+        }
+    }
+
     /// Renews a lease, forwarding the request to the leader if necessary. Returns the TTL, or 0 if the lease does not
     /// exist.
     ///
@@ -240,7 +254,7 @@ impl Node {
             let urls = self.leader_urls();
             if !urls.is_empty() {
                 let left = deadline.saturating_duration_since(Instant::now());
-                match self.parts().client.renew_lease(&urls, id, left).await {
+                match self.ask_leader(self.parts().client.renew_lease(&urls, id, left)).await {
                     Ok(ttl) => return Ok(ttl),
                     Err(LeaseError::NotFound) => return Ok(0),
                     // These failures may be temporary, so retry.
@@ -251,6 +265,24 @@ impl Node {
                 return Err(if self.progress().leader().0 == 0 { Error::NoLeader } else { Error::Timeout });
             }
             tokio::time::sleep(POLL).await;
+        }
+    }
+
+    /// Waits for the leader's answer to a lease request, but only until another member leads. A stalled leader may not
+    /// answer before the lease has expired on its successor.
+    async fn ask_leader<T>(
+        &self,
+        request: impl Future<Output = Result<T, LeaseError>>,
+    ) -> Result<T, LeaseError> {
+        let asked = self.progress().leader();
+        let replaced = async {
+            while [asked, MemberId(0)].contains(&self.progress().leader()) {
+                tokio::time::sleep(POLL).await;
+            }
+        };
+        tokio::select! {
+            answer = request => answer,
+            () = replaced => Err(LeaseError::NotPrimary),
         }
     }
 
@@ -270,7 +302,14 @@ impl Node {
             confirmed => confirmed?,
         }
         loop {
-            let outcome = self.shared().lessor.lock().renew(id, self.clock().now());
+            let outcome = {
+                let mut lessor = self.shared().lessor.lock();
+                if self.owns_leases() {
+                    lessor.renew(id, self.clock().now())
+                } else {
+                    RenewOutcome::NotPrimary
+                }
+            };
             match outcome {
                 RenewOutcome::Renewed(ttl_seconds) => {
                     self.metrics().lease_renewed.inc();
@@ -294,6 +333,13 @@ impl Node {
                 }
             }
         }
+    }
+
+    /// Returns whether this member is the leader, and has taken over the leases in the current term. The lessor's own
+    /// flag is not enough, because the apply thread clears it, possibly long after leadership was lost.
+    fn owns_leases(&self) -> bool {
+        let progress = self.progress();
+        progress.is_leader() && progress.primary_term.load(Acquire) == progress.term()
     }
 
     /// Renews a lease without waiting until unrelated entries are applied, because it might expire meanwhile. Returns
@@ -328,7 +374,7 @@ impl Node {
             let urls = self.leader_urls();
             if !urls.is_empty() {
                 let left = deadline.saturating_duration_since(Instant::now());
-                match self.parts().client.lease_times(&urls, id, keys, left).await {
+                match self.ask_leader(self.parts().client.lease_times(&urls, id, keys, left)).await {
                     Ok(times) => {
                         return Ok(Some(LeaseTimes {
                             granted_seconds: times.granted_seconds,
@@ -357,7 +403,10 @@ impl Node {
         let Some(times) = lessor.time_to_live(id, self.clock().now()) else { return Ok(None) };
         Ok(Some(LeaseTimes {
             granted_seconds: times.granted_seconds,
-            remaining_seconds: times.remaining_seconds.unwrap_or(times.granted_seconds),
+            remaining_seconds: times
+                .remaining_seconds
+                .filter(|_| self.owns_leases())
+                .unwrap_or(times.granted_seconds),
             keys: if keys { lessor.keys(id).unwrap_or_default() } else { Vec::new() },
         }))
     }

@@ -342,7 +342,11 @@ impl Node {
 
     /// Fails while a stalled WAL would make a request wait for its timeout.
     fn check_disk(&self) -> Result<(), Error> {
-        if self.inner.common.progress.has_stalled.load(Relaxed) { Err(Error::DiskStalled) } else { Ok(()) }
+        if self.inner.common.progress.is_blocked_by_wal.load(Relaxed) {
+            Err(Error::DiskStalled)
+        } else {
+            Ok(())
+        }
     }
 
     /// Proposes an internal request. It is exempt from the limit on unapplied entries.

@@ -13,7 +13,7 @@ use types::MemberId;
 
 use super::health::Health;
 
-/// The member's [`RaftStatus`], plus the commit index and the history of leadership. Each field has a single writer.
+/// The member's [`RaftStatus`], plus the commit index and the history of leadership.
 #[derive(Debug, Default)]
 pub struct Progress {
     status: RaftStatus,
@@ -23,7 +23,13 @@ pub struct Progress {
     /// wait for the local WAL. Written by the Raft thread.
     pub handed_out: AtomicU64,
     /// Whether a stalled WAL keeps this member from applying entries. Written by the Raft thread.
-    pub(crate) has_stalled: AtomicBool,
+    pub(crate) is_blocked_by_wal: AtomicBool,
+    /// When the oldest WAL write that is not durable yet was requested. Written by the Raft thread.
+    pub(crate) write_pending_since: Mutex<Option<Instant>>,
+    /// For how long this leader could not renew leases. The Raft thread adds to it, and lease expiry takes it.
+    pub(crate) lease_pause: Mutex<Duration>,
+    /// [`member::Member::successors`] as of the last tick or change of leadership. Written by the Raft thread.
+    pub(crate) successors: Mutex<Vec<MemberId>>,
     term: AtomicU64,
     leader: AtomicU64,
     is_leader: AtomicBool,
@@ -70,6 +76,11 @@ impl Progress {
     /// Returns whether this member may run the data consistency check.
     pub fn may_check(&self) -> bool {
         self.checks_suspended_until.lock().is_none_or(|until| until < Instant::now())
+    }
+
+    /// Returns the age of the oldest WAL write that is not durable yet, or zero if there is none.
+    pub(crate) fn pending_write_age(&self) -> Duration {
+        self.write_pending_since.lock().map_or(Duration::ZERO, |since| since.elapsed())
     }
 
     /// Records a change of leadership. Called by the Raft thread.

@@ -335,7 +335,7 @@ fn assemble(
     };
     let around =
         ServerHooks::new(&common, options, node.id(), parts.shared.clone(), outputs, &peers.transport);
-    let rules = Applying::new(applying(options), parts.applier, parts.shared, parts.snapshot_index);
+    let rules = Applying::new(applying(options), parts.applier, parts.shared.clone(), parts.snapshot_index);
     let machine = Arc::new(Mutex::new(Machine { rules, around, snap_dir: setup.snap_dir() }));
     let apply_thread = ApplyThread { machine: machine.clone(), work: work.apply };
     let mut member = parts.member;
@@ -351,6 +351,7 @@ fn assemble(
         transport: peers.transport.clone(),
         inbox: peers.inbox,
         durable_index: None,
+        shared: parts.shared.clone(),
         heartbeat: setup.heartbeat,
         common: common.clone(),
     };

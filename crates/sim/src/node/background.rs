@@ -84,6 +84,8 @@ impl Node {
         if ctx.has(Bug::LeaseExpiresEarly) {
             now += Duration::from_millis(1500);
         }
+        let pause = running.member.take_lease_pause(Duration::from_micros(super::TICK));
+        running.shared.lessor.lock().postpone(pause);
         let decided = leases::decide(&mut running.shared.lessor.lock(), &running.standing, now);
         let Some(Decided { term, over, checkpoint }) = decided else { return Ok(()) };
         let mut payloads = Vec::new();

@@ -48,6 +48,7 @@ macro_rules! families {
                 $(Description { name: $gauge_name, kind: Kind::Gauge, labels: &[], help: $gauge_help },)*
                 $(Description { name: $histogram_name, kind: Kind::Histogram, labels: &[], help: $histogram_help },)*
                 $(Description { name: $labelled_name, kind: <$kind>::KIND, labels: &[$($label),*], help: $labelled_help },)*
+                Self::WAL_PENDING_WRITE_AGE,
             ];
 
             fn print(&self, out: &mut Exposition) {
@@ -202,6 +203,15 @@ families! {
 }
 
 impl Families {
+    /// A gauge with fractional values, which only a member exports.
+    #[doc(hidden)]
+    pub const WAL_PENDING_WRITE_AGE: Description = Description {
+        name: "retcd_wal_pending_write_age_seconds",
+        kind: Kind::Gauge,
+        labels: &[],
+        help: "Time in seconds for which this member's oldest pending WAL write has waited for the disk, or 0 if there is none. A value that keeps growing means that the disk is stalled.",
+    };
+
     /// Renders the response to a scrape. `others` adds the metrics that are kept outside this struct.
     pub fn render(&self, methods: &[MethodCounts<'_>], others: impl FnOnce(&mut Exposition)) -> String {
         self.scrapes_in_flight.with([]).add(1);

@@ -1,0 +1,367 @@
+//! Tests of [`Member`] with instant disks. `tests/slow_disks.rs` has those in which time matters.
+
+use super::*;
+
+const MEMBER: u64 = 1;
+const PEER: u64 = 2;
+const THIRD: u64 = 3;
+
+fn member_of(voters: &[u64]) -> Member {
+    let log = LogState {
+        hard_state: HardState { term: 1, vote: 0, commit: 0 },
+        conf_state: ConfState::new(voters.to_vec(), Vec::new()),
+        ..LogState::default()
+    };
+    Member::new(Config::new(MEMBER), log, 7, LogWindow::new(100, 10)).unwrap()
+}
+
+/// Returns a sole voter that is the leader and has persisted and applied all entries.
+fn leader() -> Member {
+    let mut member = member_of(&[MEMBER]);
+    member.handle(Input::Tick).unwrap();
+    settle(&mut member);
+    assert!(member.leadership().is_leader);
+    member
+}
+
+/// A learner may apply and acknowledge an entry before the only voter does, so reads on that voter need a read
+/// index.
+#[test]
+fn a_sole_voter_with_a_learner_is_not_the_only_member() {
+    use proto::raftpb::{ConfChange, ConfChangeType};
+    let change = |kind: ConfChangeType| {
+        let (r#type, node_id) = (Some(kind as i32), Some(THIRD));
+        Input::ConfChangeApplied(ConfChange { r#type, node_id, ..ConfChange::default() })
+    };
+    // Returns the values of the `OnlyMember` effects, and the index of the last entry to apply.
+    let observe = |member: &mut Member| {
+        let (mut reported, mut last) = (Vec::new(), None);
+        for _ in 0..4 {
+            for effect in member.effects() {
+                match effect {
+                    Effect::OnlyMember(only) => reported.push(only),
+                    Effect::Apply(entries) => last = entries.last().map(|entry| entry.index),
+                    Effect::Persist(write) | Effect::Write(write) => {
+                        member.handle(Input::Persisted(write.number)).unwrap();
+                    }
+                    _ => {}
+                }
+            }
+        }
+        (reported, last)
+    };
+    let mut member = leader();
+    member.handle(change(ConfChangeType::ConfChangeAddLearnerNode)).unwrap();
+    assert_eq!(observe(&mut member), (vec![false], None));
+    let later = Instant::now() + Duration::from_secs(7);
+    member.handle(Input::Propose(vec![proposal(1, later)])).unwrap();
+    let (reported, last) = observe(&mut member);
+    assert!(reported.is_empty());
+    member.handle(change(ConfChangeType::ConfChangeRemoveNode)).unwrap();
+    assert!(observe(&mut member).0.is_empty(), "the removed learner may have applied more");
+    member.handle(Input::Applied(last.unwrap())).unwrap();
+    assert_eq!(observe(&mut member).0, [true]);
+}
+
+/// Performs the member's effects and returns the applied payloads.
+fn settle(member: &mut Member) -> Vec<bytes::Bytes> {
+    run_effects(member).0
+}
+
+/// Performs the member's effects and returns the applied payloads and the sent messages.
+fn run_effects(member: &mut Member) -> (Vec<bytes::Bytes>, Vec<Message>) {
+    let (mut payloads, mut sent) = (Vec::new(), Vec::new());
+    loop {
+        let effects = member.effects();
+        if effects.is_empty() {
+            return (payloads, sent);
+        }
+        for effect in effects {
+            match effect {
+                Effect::Persist(persist) | Effect::Write(persist) => {
+                    member.handle(Input::Persisted(persist.number)).unwrap();
+                    if let Some(snapshot) = persist.snapshot {
+                        member.handle(Input::Applied(snapshot.position.index)).unwrap();
+                    }
+                }
+                Effect::Apply(entries) => {
+                    let last = entries.last().unwrap().index;
+                    payloads.extend(entries.into_iter().map(|entry| entry.data));
+                    member.handle(Input::Applied(last)).unwrap();
+                }
+                Effect::Send(messages) => sent.extend(messages),
+                _ => {}
+            }
+        }
+    }
+}
+
+/// Returns a message from a peer whose Raft log is empty.
+fn message(kind: MessageType, from: u64, term: u64) -> Input {
+    let (from, to, term) = (Some(from), Some(MEMBER), Some(term));
+    Input::Message(Message { r#type: Some(kind as i32), from, to, term, ..Message::default() }.into())
+}
+
+/// Returns a heartbeat from the leader of `term`.
+fn heartbeat(from: u64, term: u64) -> Input {
+    message(MessageType::MsgHeartbeat, from, term)
+}
+
+/// Returns a proposal from the third member, which considers this member the leader.
+fn proposal_from_third() -> Input {
+    let entries = vec![proto::raftpb::Entry { data: Some("other".into()), ..Default::default() }];
+    let kind = Some(MessageType::MsgProp as i32);
+    let (from, to) = (Some(THIRD), Some(MEMBER));
+    Input::Message(Message { r#type: kind, from, to, entries, ..Message::default() }.into())
+}
+
+fn proposal(id: u64, deadline: Instant) -> Proposal {
+    Proposal { id: RequestId(id), payload: format!("write {id}").into(), deadline }
+}
+
+/// Returns the recipient, payload and deadline of each forwarded proposal.
+fn forwarded(member: &mut Member) -> Vec<(u64, String, Instant)> {
+    let effects = member.effects().into_iter();
+    let forwarded = effects.filter_map(|effect| match effect {
+        Effect::Forward(forwarded) => Some(forwarded),
+        _ => None,
+    });
+    forwarded
+        .flat_map(|Forwarded { messages, deadline }| {
+            messages.into_iter().flat_map(move |message| {
+                let to = message.to();
+                let text = |data: Option<bytes::Bytes>| {
+                    String::from_utf8(data.unwrap_or_default().to_vec()).unwrap()
+                };
+                message.entries.into_iter().map(move |entry| (to, text(entry.data), deadline))
+            })
+        })
+        .collect()
+}
+
+/// Regression test. A write on a member without a leader timed out, but was applied up to a minute later and
+/// overwrote newer data.
+#[test]
+fn a_proposal_expires_with_its_request() {
+    let mut member = member_of(&[MEMBER, PEER]);
+    let begun = Instant::now();
+    let after = |seconds| begun + Duration::from_secs(seconds);
+    member.set_time(begun);
+    let writes = vec![proposal(1, after(7)), proposal(2, after(9)), proposal(3, after(9))];
+    member.handle(Input::Propose(writes)).unwrap();
+    member.handle(Input::ProposeConfChange(proposal(4, after(7)))).unwrap();
+    member.handle(Input::ProposeConfChange(proposal(5, after(9)))).unwrap();
+    member.handle(Input::Withdraw(RequestId(3))).unwrap();
+    assert_eq!(forwarded(&mut member), [], "there is no leader");
+    // The process was paused, and the leader's heartbeat arrives before the next tick.
+    member.set_time(after(7));
+    member.handle(heartbeat(PEER, 2)).unwrap();
+    let due = after(9);
+    assert_eq!(forwarded(&mut member), [(PEER, "write 2".into(), due), (PEER, "write 5".into(), due)]);
+    // Proposal 6 expired while it waited in a queue of the server.
+    member.handle(Input::Propose(vec![proposal(6, after(6)), proposal(7, after(8))])).unwrap();
+    assert_eq!(forwarded(&mut member), [(PEER, "write 7".into(), after(8))]);
+}
+
+#[test]
+fn proposals_wait_for_the_successor_of_a_leader_that_is_down() {
+    let mut member = member_of(&[MEMBER, PEER, THIRD]);
+    member.set_fast_failover(true);
+    member.handle(heartbeat(PEER, 2)).unwrap();
+    member.handle(Input::PeerDown(MemberId(PEER))).unwrap();
+    let later = Instant::now() + Duration::from_secs(7);
+    member.handle(Input::Propose(vec![proposal(1, later)])).unwrap();
+    assert_eq!((forwarded(&mut member), member.early_term()), (vec![], 3));
+    member.handle(heartbeat(THIRD, 3)).unwrap();
+    assert_eq!(forwarded(&mut member), [(THIRD, "write 1".into(), later)]);
+}
+
+/// The queue limit applies only to proposals that wait for a leader.
+#[test]
+fn the_queue_limit_does_not_apply_on_a_leader() {
+    let mut member = member_of(&[MEMBER]);
+    settle(&mut member);
+    let due = Instant::now() + Duration::from_secs(7);
+    member.handle(Input::Propose((1..=6000).map(|id| proposal(id, due)).collect())).unwrap();
+    assert_eq!(settle(&mut member).iter().filter(|payload| payload.starts_with(b"write")).count(), 6000);
+}
+
+/// A follower's acknowledgements wait for its WAL write. A forwarded proposal acknowledges nothing and need not
+/// wait.
+#[test]
+fn a_proposal_is_forwarded_at_once() {
+    let mut member = member_of(&[MEMBER, PEER]);
+    let append = Message {
+        r#type: Some(MessageType::MsgApp as i32),
+        from: Some(PEER),
+        to: Some(MEMBER),
+        term: Some(1),
+        index: Some(0),
+        log_term: Some(0),
+        commit: Some(0),
+        entries: vec![proto::raftpb::Entry { term: Some(1), index: Some(1), ..Default::default() }],
+        ..Message::default()
+    };
+    member.handle(Input::Message(append.into())).unwrap();
+    let is_write = |effect: &Effect| matches!(effect, Effect::Persist(_));
+    assert!(member.effects().iter().any(is_write), "a WAL write is in progress");
+    let later = Instant::now() + Duration::from_secs(7);
+    member.handle(Input::Propose(vec![proposal(1, later)])).unwrap();
+    assert_eq!(forwarded(&mut member), [(PEER, "write 1".into(), later)]);
+}
+
+/// A peer's proposal that reaches a former leader may be very old, because that member may have been paused or
+/// partitioned.
+#[test]
+fn old_proposals_of_peers_are_not_forwarded() {
+    let mut member = member_of(&[MEMBER, PEER, THIRD]);
+    member.set_time(Instant::now());
+    for leader in [None, Some(PEER)] {
+        if let Some(leader) = leader {
+            member.handle(heartbeat(leader, 2)).unwrap();
+        }
+        member.handle(proposal_from_third()).unwrap();
+        let effects = member.effects();
+        let is_dropped = |effect: &Effect| matches!(effect, Effect::Dropped(StepError::ProposalDropped));
+        assert!(effects.iter().any(is_dropped), "{effects:?}");
+        assert!(!effects.iter().any(|effect| matches!(effect, Effect::Forward(_))), "{effects:?}");
+    }
+}
+
+#[test]
+fn a_leadership_transfer_loses_no_proposals() {
+    let mut member = member_of(&[MEMBER, PEER, THIRD]);
+    let now = Instant::now();
+    member.set_time(now);
+    member.handle(Input::Campaign).unwrap();
+    settle(&mut member);
+    for vote in [MessageType::MsgPreVoteResp, MessageType::MsgVoteResp] {
+        member.handle(message(vote, PEER, 2)).unwrap();
+        settle(&mut member);
+    }
+    assert!(member.leadership().is_leader);
+    member.handle(Input::TransferLeader(MemberId(PEER))).unwrap();
+    let later = now + Duration::from_secs(7);
+    member.handle(Input::Propose(vec![proposal(1, later)])).unwrap();
+    assert_eq!(forwarded(&mut member), []);
+    member.handle(heartbeat(PEER, 3)).unwrap();
+    member.handle(proposal_from_third()).unwrap();
+    let soon = now + FORWARD_AFTER_TRANSFER_TIMEOUT;
+    assert_eq!(forwarded(&mut member), [(PEER, "write 1".into(), later), (PEER, "other".into(), soon)]);
+}
+
+#[test]
+fn a_decision_of_an_older_term_is_forgotten() {
+    let mut member = leader();
+    let term = member.leadership().term;
+    let decide = |term| Input::ProposeLeading { term, payloads: vec!["revoke".into()] };
+    member.handle(decide(term - 1)).unwrap();
+    assert!(settle(&mut member).is_empty());
+    member.handle(decide(term)).unwrap();
+    assert_eq!(settle(&mut member), ["revoke"]);
+}
+
+/// A cluster of three members. The first is the leader, and the last can be partitioned. Snapshots are held until
+/// the test delivers them.
+struct Trio {
+    members: [Member; 3],
+    is_partitioned: bool,
+    snapshots: Vec<Message>,
+    written: u64,
+}
+
+impl Trio {
+    fn start() -> Self {
+        let member = |id| {
+            let conf_state = ConfState::new(vec![MEMBER, PEER, THIRD], Vec::new());
+            let log = LogState { conf_state, ..LogState::default() };
+            Member::new(Config::new(id), log, id, LogWindow::new(100, 10)).unwrap()
+        };
+        let members = [MEMBER, PEER, THIRD].map(member);
+        let mut trio = Self { members, is_partitioned: false, snapshots: Vec::new(), written: 0 };
+        trio.members[0].handle(Input::Campaign).unwrap();
+        trio.exchange_messages();
+        assert!(trio.members[0].leadership().is_leader);
+        trio
+    }
+
+    /// Exchanges messages until there are none left.
+    fn exchange_messages(&mut self) {
+        loop {
+            let sent: Vec<_> = self.members.iter_mut().flat_map(|member| run_effects(member).1).collect();
+            if sent.is_empty() {
+                return;
+            }
+            for message in sent {
+                match message.r#type() {
+                    MessageType::MsgSnap => self.snapshots.push(message),
+                    _ => self.deliver(message),
+                }
+            }
+        }
+    }
+
+    fn deliver(&mut self, message: Message) {
+        if !(self.is_partitioned && [message.from(), message.to()].contains(&THIRD)) {
+            let to = message.to() as usize - 1;
+            self.members[to].handle(Input::Message(message.into())).unwrap();
+        }
+    }
+
+    /// Proposes `count` writes of `bytes` bytes each, with a heartbeat after every tenth write.
+    fn write(&mut self, count: u64, bytes: usize) {
+        let payload = bytes::Bytes::from(vec![7; bytes]);
+        for _ in 0..count {
+            self.written += 1;
+            let (id, deadline) = (RequestId(self.written), Instant::now() + Duration::from_secs(600));
+            let proposal = Proposal { id, payload: payload.clone(), deadline };
+            self.members[0].handle(Input::Propose(vec![proposal])).unwrap();
+            if self.written.is_multiple_of(10) {
+                self.members[0].handle(Input::Tick).unwrap();
+            }
+            self.exchange_messages();
+        }
+    }
+
+    /// Returns the number of snapshots that the last member needs to catch up. `count` writes happen during each
+    /// transfer, and again during each installation.
+    fn catch_up(&mut self, count: u64, bytes: usize) -> usize {
+        let mut delivered = 0;
+        self.write(20, bytes);
+        while let Some(snapshot) = self.snapshots.pop() {
+            delivered += 1;
+            assert!(delivered < 5, "the follower keeps needing snapshots");
+            self.write(count, bytes);
+            let report = Input::SnapshotReport { to: MemberId(THIRD), delivered: true };
+            self.members[0].handle(report).unwrap();
+            // Writes continue while the follower installs the snapshot.
+            self.is_partitioned = true;
+            self.write(count, bytes);
+            self.is_partitioned = false;
+            self.deliver(snapshot);
+            self.write(20, bytes);
+        }
+        assert_eq!(self.members[2].progress().applied, self.members[0].progress().applied);
+        delivered
+    }
+}
+
+/// Regression test. As soon as a snapshot was delivered, the leader compacted the entries that the follower needed
+/// next. Under steady load, the follower received one snapshot after another and never caught up.
+#[test]
+fn a_lagging_follower_needs_at_most_one_snapshot_under_load() {
+    const MIB: usize = 1 << 20;
+    for (missed, during, bytes, snapshots) in [
+        (1000, 600, 100, 1),
+        // Values close to the maximum size, so the byte limit retains fewer entries.
+        (200, 40, MIB, 1),
+        // A short absence, such as a restart for an upgrade: the retained Raft log is long enough.
+        (60, 600, 100, 0),
+    ] {
+        let mut trio = Trio::start();
+        trio.is_partitioned = true;
+        trio.write(missed, bytes);
+        trio.is_partitioned = false;
+        assert_eq!(trio.catch_up(during, bytes), snapshots, "{missed} missed writes of {bytes} bytes");
+    }
+}
