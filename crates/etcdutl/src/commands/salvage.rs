@@ -189,6 +189,19 @@ fn severity_name(severity: Severity) -> &'static str {
     }
 }
 
+/// Returns the conclusion of the text report. Only verified data is said to have no loss.
+fn verdict(report: &Report) -> &'static str {
+    let mut doubts = report.findings.iter().filter(|finding| finding.severity > Severity::Note);
+    match report.severity() {
+        Severity::Note => "No loss was found.",
+        Severity::Doubt if doubts.all(|finding| finding.code == Code::UnverifiedData) => {
+            "THE DATA COULD NOT BE VERIFIED: keys may be missing or outdated."
+        }
+        Severity::Doubt => "DATA MAY BE MISSING OR WRONG.",
+        Severity::Loss => "DATA IS MISSING.",
+    }
+}
+
 /// Formats the first items of a list as a line of the text report.
 fn list(name: &str, items: impl ExactSizeIterator<Item = String>) -> String {
     let more = match items.len() {
@@ -212,15 +225,7 @@ impl Job {
     }
 
     fn summary(&self, report: &Report) -> String {
-        let mut doubts = report.findings.iter().filter(|finding| finding.severity > Severity::Note);
-        let verdict = match report.severity() {
-            Severity::Note => "No loss was found.",
-            _ if doubts.all(|finding| finding.code == Code::UnverifiedData) => {
-                "No loss was found, but THE DATA COULD NOT BE VERIFIED."
-            }
-            Severity::Doubt => "DATA MAY BE MISSING OR WRONG.",
-            Severity::Loss => "DATA IS MISSING.",
-        };
+        let verdict = verdict(report);
         let auth = match report.auth {
             Auth::Disabled => "disabled",
             Auth::Enabled | Auth::Locked => "enabled",
@@ -367,6 +372,15 @@ mod tests {
         }
         assert!(!is_allowed("new/member.restoring", "new", "wal"));
         assert!(!is_allowed("wal.restoring/db", "new", "wal"));
+    }
+
+    #[test]
+    fn only_verified_data_is_said_to_have_no_loss() {
+        let mut report = Report::default();
+        assert_eq!(verdict(&report), "No loss was found.");
+
+        report.add(Finding::new(Severity::Doubt, Code::UnverifiedData, "why"));
+        assert_eq!(verdict(&report), "THE DATA COULD NOT BE VERIFIED: keys may be missing or outdated.");
     }
 
     #[test]
