@@ -123,6 +123,13 @@ fn remove_damaged_values(database: &mut Database, log: &Log, survey: &Survey, an
     // One anchor alone may be a coincidence, and so may the start of a WAL that no record confirms.
     let is_confirmed = anchors.iter().filter(|anchor| anchor.put.is_some()).count() >= 2;
     let applied = database.position.map_or(u64::MAX, |position| position.index);
+
+    // If the end of the tree is lost, no anchor follows its last record. The log then shows a damaged value by a later
+    // put of the same key and length.
+    let has_intact_end = is_confirmed && log.doubtful_end.is_none() && log.last().index >= applied;
+    let last_anchor =
+        anchors.last().filter(|anchor| has_intact_end && log.missing_after(anchor.index).is_empty());
+
     let (history, mut removed) = (&mut database.history, 0);
     history.records.retain_mut(|record| {
         let Some(put) = record.put else { return true };
@@ -131,9 +138,13 @@ fn remove_damaged_values(database: &mut Database, log: &Log, survey: &Survey, an
             return true;
         }
         let similar = survey.value_lengths.get(&fingerprint(&record.key, put.value_len));
+        let differs_from_later_put = last_anchor.zip(similar).is_some_and(|(anchor, entries)| {
+            record.revision.main > anchor.revision && *entries.end() > anchor.index
+        });
         let is_damaged = !survey.kept_values.contains(&record.key)
             && (is_confirmed && is_in_log(record.revision.main)
-                || record.may_be_damaged && similar.is_some_and(|index| *index <= applied));
+                || differs_from_later_put
+                || record.may_be_damaged && similar.is_some_and(|entries| *entries.start() <= applied));
         if is_damaged {
             history.gaps.push(Gap { first: record.revision.main, last: record.revision.main });
             removed += 1;

@@ -1,7 +1,8 @@
 //! Finds the newest usable root of a damaged database, and reads its buckets.
 //!
 //! The root comes from the newer meta page, or else from the older one. If neither leads to a readable `meta` bucket,
-//! every page that looks like a root is tried, and the one with the highest consistent index is used.
+//! every page that looks like a root is tried, and the one with the highest consistent index is used. A newer meta
+//! page that leads to an older state than the other one has an outdated root page.
 //!
 //! Each record of the small buckets is validated, because etcd panics on many that are malformed. Members are only
 //! counted: the new cluster has its own.
@@ -14,9 +15,10 @@ use bytes::Bytes;
 use sha2::{Digest as _, Sha256};
 use types::{LogPosition, RecordKey, Version};
 
+use crate::history::{History, PreviousTree, Trees};
 use crate::pages::{Pages, Tree};
 use crate::reader::Reader;
-use crate::records::{History, MAX_REVISION, Trees};
+use crate::records::MAX_REVISION;
 
 /// The readable part of a small bucket.
 #[derive(Clone, Debug, Default)]
@@ -92,6 +94,21 @@ impl Root {
         })
     }
 
+    /// Returns whether this root holds a later state than `other`, and all its buckets are readable. The root of an
+    /// interrupted commit is later too, but may lead to pages that were never written.
+    fn supersedes(&self, other: &Self, pages: &Pages<'_>) -> bool {
+        let progress = |root: &Self| (root.position().map(|position| position.index), root.compactions());
+        if progress(self) <= progress(other) {
+            return false;
+        }
+
+        let mut is_readable = self.damaged_pages.is_empty();
+        for tree in self.buckets.values() {
+            pages.walk(tree, |leaf| is_readable &= leaf.elements.iter().all(Option::is_some));
+        }
+        is_readable
+    }
+
     /// Returns the revisions of the last started and the last completed compaction.
     fn compactions(&self) -> (i64, i64) {
         let revision =
@@ -110,13 +127,22 @@ impl Database {
             roots.iter().take(1).flat_map(|root| root.damaged_pages.clone()).collect();
         let mut trees = Trees { failing_checksums: pages.failing_checksums(), ..Trees::default() };
         damaged.extend(&trees.failing_checksums);
+        let matches_checksums = pages.has_checksums() && trees.failing_checksums.is_empty();
+
         let root = match roots.iter().position(|root| root.position().is_some()) {
+            Some(0) if roots.len() == 2 && !matches_checksums && roots[1].supersedes(&roots[0], &pages) => {
+                Some((roots.remove(1), RootSource::OtherMeta))
+            }
             Some(0) if roots.len() == 2 => {
                 let root = roots.remove(0);
                 let (started, finished) = root.compactions();
-                if started == finished && roots[0].compactions() == (started, finished) {
-                    trees.previous = roots[0].buckets.remove(&BucketId::Key);
-                }
+                let earlier = roots[0].compactions();
+                trees.previous = roots[0].buckets.remove(&BucketId::Key).map(|root| PreviousTree {
+                    root,
+                    compacted: earlier.0,
+                    precedes_compaction: started != finished || earlier != (started, finished),
+                });
+                trees.is_verified = matches_checksums || database.matches_checksum == Some(true);
                 trees.is_newest = true;
                 Some((root, RootSource::NewestMeta))
             }

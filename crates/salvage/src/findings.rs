@@ -149,7 +149,7 @@ pub fn unverified(evidence: &Evidence, method: Method, report: &mut Report) {
     }
     if database.matches_checksum != Some(true) || method == Method::Infer {
         let text = "the WAL cannot confirm all data from the database: a flipped bit or an outdated page may have \
-                    changed a key, value, lease, user or role unnoticed";
+                    removed or changed a key, value, lease, user or role unnoticed";
         report.add(Finding::doubt(Code::UnverifiedData, text));
     }
     if let Some(position) = database.position
@@ -281,7 +281,7 @@ pub fn values(evidence: &Evidence, inference: &Inference, report: &mut Report) {
     keys.sort();
     if !keys.is_empty() {
         let text = format!(
-            "{} a value that contains a whole page of zeros, is on a page with a wrong checksum, or differs between two pages; the values were kept as found",
+            "{} a value that contains a whole page of zeros, is on a damaged page, or differs between two pages; the values were kept as found",
             count(keys.len(), "key has", "keys have")
         );
         report.add(Finding { keys, ..Finding::doubt(Code::ValuesMayBeDamaged, text) });

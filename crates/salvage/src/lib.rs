@@ -1,7 +1,7 @@
 //! Builds a new database from whatever is readable in a damaged database and WAL. This is the core of `etcdutl salvage`.
 //!
 //! ```text
-//! database file ──▶ pages ──▶ database, records ──┐
+//! database file ──▶ pages ──▶ database, history ──┐
 //!                                                 ├──▶ align ──▶ infer ──▶ output, findings
 //! WAL segments ──▶ frames ──▶ log ──▶ requests ───┘
 //! ```
@@ -31,7 +31,9 @@ mod align;
 mod database;
 mod findings;
 mod frames;
+mod history;
 mod infer;
+mod key_tree;
 mod leases;
 mod log;
 mod output;
@@ -40,6 +42,7 @@ mod reader;
 mod records;
 mod report;
 mod requests;
+mod search;
 mod source;
 
 use std::io;
@@ -177,6 +180,7 @@ fn write_keys(output: &Output<'_>, auth: &auth::AuthStore, report: &mut Report) 
     let is_sound = database.root == RootSource::NewestMeta
         && database.history.gaps.is_empty()
         && database.history.reattached == 0
+        && !database.history.records.iter().any(|record| record.may_be_compacted)
         && database.has_complete_auth()
         && database.is_complete(BucketId::Lease)
         && inference.rebuilt_entries == 0;

@@ -18,13 +18,13 @@ use crate::reader::Reader;
 
 /// The most that is read of one page with its overflow pages.
 const MAX_SPAN_BYTES: u64 = 512 << 20;
-/// How often the file may be read in total. A salvage reads it at most six times.
+/// How often the file may be read in total. A salvage reads it at most eight times.
 const MAX_PASSES: u64 = 16;
 /// The size of the blocks in which a file system loses data.
 const BLOCK_BYTES: usize = 4096;
 
 /// The root of a bucket's tree.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Tree {
     Page(PageId),
     /// The only page of an inline bucket, which is stored in the page `holder`, at `offset` in the file.
@@ -40,6 +40,8 @@ pub struct Leaf<'a> {
     pub id: PageId,
     /// The elements in key order. `None` stands for one or more elements that are damaged.
     pub elements: Vec<Option<LeafElement<'a>>>,
+    /// Such a branch may be outdated, and lead to free pages.
+    pub is_under_damaged_branch: bool,
     offset: u64,
     bytes: &'a [u8],
 }
@@ -73,11 +75,17 @@ impl Leaf<'_> {
     }
 }
 
+/// Returns whether an element ends in a later block than it starts in.
+pub fn crosses_block(element: &LeafElement<'_>) -> bool {
+    element.position % BLOCK_BYTES + element.key.len() + element.value.len() > BLOCK_BYTES
+}
+
 /// The keys that a parent assigns to a page: from `low` up to, but excluding, `high`.
 #[derive(Clone, Default)]
 struct Bounds {
     low: Bytes,
     high: Option<Bytes>,
+    is_under_damaged_branch: bool,
 }
 
 impl Bounds {
@@ -107,15 +115,24 @@ impl<'a> Pages<'a> {
         Self { reader, size, metas, budget_bytes: Cell::new(reader.len.saturating_mul(MAX_PASSES)) }
     }
 
-    /// Returns the pages that contradict the checksums which lead to them from the newest meta page. Only retcd writes
-    /// checksums. The pages under a contradicting page cannot be verified.
-    pub fn failing_checksums(&self) -> BTreeSet<PageId> {
+    fn newest_root(&self) -> Option<Link> {
         let root_at = |offset| {
             let bytes = self.reader.read(offset, SEALED_META_BYTES as u64);
             let meta = Meta::parse(&bytes).ok().filter(|meta| Some(meta) == self.metas.first())?;
             Some(Link { id: meta.root, checksum: Seal::parse(&bytes).root })
         };
-        let mut waiting: Vec<Link> = root_at(0).or_else(|| root_at(self.size)).into_iter().collect();
+        root_at(0).or_else(|| root_at(self.size))
+    }
+
+    /// Returns whether the last transaction wrote checksums.
+    pub fn has_checksums(&self) -> bool {
+        self.newest_root().is_some_and(|root| root.checksum.is_some())
+    }
+
+    /// Returns the pages that contradict the checksums which lead to them from the newest meta page. Only retcd writes
+    /// checksums. The pages under a contradicting page cannot be verified.
+    pub fn failing_checksums(&self) -> BTreeSet<PageId> {
+        let mut waiting: Vec<Link> = self.newest_root().into_iter().collect();
         let (mut seen, mut failing) = (HashSet::new(), BTreeSet::new());
         while let Some(link) = waiting.pop() {
             if link.checksum.is_none() || !seen.insert(link.id) {
@@ -172,7 +189,8 @@ impl<'a> Pages<'a> {
     /// Passes the leaves of a tree to `visit` in key order. A page that cannot be read is passed as a leaf with one
     /// damaged element.
     pub fn walk(&self, tree: &Tree, mut visit: impl FnMut(&Leaf<'_>)) {
-        let lost = |id| Leaf { id, elements: vec![None], offset: 0, bytes: &[] };
+        let lost =
+            |id| Leaf { id, elements: vec![None], is_under_damaged_branch: false, offset: 0, bytes: &[] };
         let root = match tree {
             Tree::Page(root) => *root,
             Tree::Inline { holder, offset, bytes } => {
@@ -270,7 +288,7 @@ fn leaf<'a>(page: Page<'a>, bytes: &'a [u8], id: PageId, offset: u64, bounds: &B
     if page.count() == 0 && first_element.any(|byte| *byte != 0) {
         elements.push(None);
     }
-    Leaf { id, elements, offset, bytes }
+    Leaf { id, elements, is_under_damaged_branch: bounds.is_under_damaged_branch, offset, bytes }
 }
 
 fn children(page: Page<'_>, bounds: &Bounds) -> Vec<(PageId, Option<Bounds>)> {
@@ -278,13 +296,19 @@ fn children(page: Page<'_>, bounds: &Bounds) -> Vec<(PageId, Option<Bounds>)> {
         let element = page.branch(index).ok()?;
         Some((element.key, element.position..element.position + element.key.len()))
     };
+    let valid = valid_elements(page, bounds, extent);
+    let is_under_damaged_branch = bounds.is_under_damaged_branch || valid.contains(&None);
+
     let mut high = bounds.high.clone();
     let mut children = Vec::new();
-    for index in valid_elements(page, bounds, extent).into_iter().rev() {
+    for index in valid.into_iter().rev() {
         children.push(match index.and_then(|index| page.branch(index).ok()) {
             Some(element) => {
                 let low = Bytes::copy_from_slice(element.key);
-                (element.child, Some(Bounds { high: high.replace(low.clone()), low }))
+                (
+                    element.child,
+                    Some(Bounds { high: high.replace(low.clone()), low, is_under_damaged_branch }),
+                )
             }
             None => (page.id(), None),
         });

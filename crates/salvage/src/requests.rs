@@ -1,6 +1,7 @@
 //! Decodes the requests in the log, and collects in one pass what the later steps need to know about all of them.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
+use std::ops::RangeInclusive;
 
 use backend::BucketId;
 use bytes::Bytes;
@@ -77,8 +78,8 @@ pub fn changes_auth(request: &InternalRaftRequest) -> bool {
 pub struct Survey {
     /// The entry that holds each put, by fingerprint. It is `None` if several entries hold the same put.
     pub puts: HashMap<u64, Option<u64>>,
-    /// The first entry that puts a value of a given length under a given key, by the fingerprint of key and length.
-    pub value_lengths: HashMap<u64, u64>,
+    /// The first and last entry that put a value of some length under some key, by the fingerprint of key and length.
+    pub value_lengths: HashMap<u64, RangeInclusive<u64>>,
     /// The keys of puts with `ignore_value`, whose stored values match no request.
     pub kept_values: HashSet<Bytes>,
     /// The entries that may have created a revision.
@@ -149,7 +150,9 @@ impl Survey {
             }
             let holder = self.puts.entry(put_fingerprint(put)).or_insert(Some(index));
             *holder = holder.filter(|holder| *holder == index);
-            self.value_lengths.entry(fingerprint(&put.key, put.value.len())).or_insert(index);
+            let similar =
+                self.value_lengths.entry(fingerprint(&put.key, put.value.len())).or_insert(index..=index);
+            *similar = *similar.start()..=index;
         }
         if may_write(&operations) || request.lease_revoke.is_some() {
             self.writes.push(index);

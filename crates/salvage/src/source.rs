@@ -10,7 +10,7 @@ use wal::SegmentName;
 
 use crate::Error;
 use crate::database::Database;
-use crate::log::Log;
+use crate::log::{BROKEN_SUFFIX, Log};
 use crate::reader::Reader;
 use crate::report::{Code, Finding, Report};
 
@@ -23,6 +23,8 @@ pub struct Source {
     /// The positions in the names of the `.snap` files.
     snapshots: Vec<LogPosition>,
     segments: Vec<(SegmentName, Reader)>,
+    /// The copies that the member made before it truncated a segment.
+    broken_copies: Vec<(SegmentName, Reader)>,
     locks: Vec<Arc<dyn File>>,
 }
 
@@ -58,7 +60,10 @@ impl Source {
         };
         let mut source = Self::default();
         let names = list(snap_dir)?;
-        source.snapshots = names.iter().filter_map(|name| wal::snap::parse_file_name(name)).collect();
+        source.snapshots = names
+            .iter()
+            .filter_map(|name| wal::snap::parse_file_name(name.trim_end_matches(BROKEN_SUFFIX)))
+            .collect();
         if names.iter().any(|name| name == "db") {
             source.database = Some(source.open_database(disk, &snap_dir.join("db"))?);
         }
@@ -66,11 +71,23 @@ impl Source {
             let path = snap_dir.join(name);
             source.received = Some((path.clone(), source.open_database(disk, &path)?));
         }
-        for name in list(wal_dir)?.iter().filter_map(|name| SegmentName::parse(name)) {
-            let path = wal_dir.join(name.file_name());
+
+        for file_name in list(wal_dir)? {
+            let Some(name) = SegmentName::parse(file_name.trim_end_matches(BROKEN_SUFFIX)) else { continue };
+            let path = wal_dir.join(&file_name);
             let file = disk.open(&path, OpenMode::Read).map_err(failed("open", &path))?;
-            source.segments.push((name, Reader::new(file).map_err(failed("stat", &path))?));
+            let reader = Reader::new(file).map_err(failed("stat", &path))?;
+            if file_name.ends_with(BROKEN_SUFFIX) {
+                source.broken_copies.push((name, reader));
+            } else {
+                source.segments.push((name, reader));
+            }
         }
+
+        // A member purges old segments, but not their copies.
+        let oldest = source.segments.first().map_or(0, |(name, _)| name.sequence);
+        source.broken_copies.retain(|(name, _)| name.sequence >= oldest);
+
         // A member whose database file was deleted keeps running, and still holds its last segment. That lock needs a
         // descriptor for writing, which a read-only file system refuses. Nothing is written through it.
         if let Some((name, _)) = source.segments.last() {
@@ -111,6 +128,9 @@ impl Source {
             }
         }
         let mut log = Log::read(self.segments, report);
+        for (name, reader) in self.broken_copies {
+            log.add_broken_copy(name, reader, report);
+        }
         self.snapshots.into_iter().for_each(|position| log.add_snapshot_file(position));
         (database, log, self.locks)
     }

@@ -116,6 +116,15 @@ impl Model<'_> {
         overlaps || is_past_end || self.index > database.applied()
     }
 
+    /// Returns whether the records have supplied every existing key, as a complete history does from its compaction on.
+    fn has_absorbed_all_keys(&self) -> bool {
+        let database = &self.evidence.database;
+        database.history.gaps.is_empty()
+            && self.is_exact()
+            && self.revision >= database.compacted
+            && self.index <= database.applied()
+    }
+
     fn put(&mut self, request: &PutRequest, mut inferred: Inferred, is_in_gap: bool) -> Verdict {
         let state = self.current(&request.key);
         let (previous, revision) = (state.and_then(|state| state.put), self.revision + 1);
@@ -162,8 +171,9 @@ impl Model<'_> {
             }
             _ => self.keys_in(range).cloned().collect(),
         };
-        let may_miss_keys =
-            !self.knows_all_keys && (names.is_empty() || !matches!(range, KeyRange::Single(_)));
+        let may_miss_keys = !self.knows_all_keys
+            && !self.has_absorbed_all_keys()
+            && (names.is_empty() || !matches!(range, KeyRange::Single(_)));
         let deleted = self.delete(names, |_| true, inferred, is_in_gap);
         if let KeyRange::Single(name) = range {
             let state = State { revision: self.revision + 1, put: None, origin: Origin::Entry(inferred) };

@@ -3,6 +3,8 @@
 //! Only the positions of the entries are kept in memory. As in an ordinary replay, an entry replaces all earlier entries
 //! with the same or a higher index.
 
+mod broken;
+
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
@@ -13,6 +15,7 @@ use crate::Error;
 use crate::frames::{self, Found};
 use crate::reader::Reader;
 use crate::report::{Code, Finding, Report, Severity};
+pub use broken::BROKEN_SUFFIX;
 
 /// The most that is read of one segment. Segments are cut at 64 MB.
 const MAX_SEGMENT_BYTES: u64 = 1 << 30;
@@ -48,16 +51,22 @@ pub struct Log {
     may_be_restored: bool,
     /// Whether a region was skipped since the last entry.
     is_after_damage: bool,
+    /// The index of the last entry before the first damaged region, if there is such a region.
+    intact_until: Option<u64>,
 }
 
 impl Log {
     /// Reads the segments, which must be in ascending order.
     pub fn read(segments: Vec<(SegmentName, Reader)>, report: &mut Report) -> Self {
+        Self::read_files(segments, "", report)
+    }
+
+    fn read_files(segments: Vec<(SegmentName, Reader)>, suffix: &str, report: &mut Report) -> Self {
         let mut log = Self::default();
         let (mut previous, mut is_preallocated) = (None::<SegmentName>, true);
         let (mut damage, mut corrected, mut are_corrections_certain) = (Vec::new(), Vec::new(), true);
         for (name, reader) in segments {
-            let file = name.file_name();
+            let file = name.file_name() + suffix;
             if previous.is_some_and(|previous| previous.sequence.wrapping_add(1) != name.sequence) {
                 damage.push(format!("the segment before {file} is missing"));
                 log.skip_damage();
@@ -121,6 +130,7 @@ impl Log {
 
     fn skip_damage(&mut self) {
         self.is_after_damage = true;
+        self.intact_until = self.intact_until.or(Some(self.last().index));
         // The snapshot record of a restore precedes the first election, and may have been in this region.
         self.may_be_restored |= self.last().term <= 1;
     }

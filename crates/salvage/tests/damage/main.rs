@@ -1,5 +1,7 @@
 //! Damages generated members, and compares what is salvaged with what they held. `RETCD_SALVAGE_SEEDS` runs more seeds.
 
+mod broken_copies;
+mod lost_writes;
 mod support;
 
 use std::collections::BTreeSet;
@@ -322,6 +324,13 @@ fn whatever_is_wrong_is_reported() {
                 segment[512 * sector..][..512].fill(0);
             }
             failures.extend(unreported(&workload, &files.salvage(), &format!("seed {seed}, round {round}")));
+
+            let salvaged = lost_writes::without_checksums(files).salvage();
+            failures.extend(unreported(
+                &workload,
+                &salvaged,
+                &format!("seed {seed}, round {round}, no checksums"),
+            ));
         }
     }
     assert!(failures.is_empty(), "{}", failures.join("\n"));

@@ -18,6 +18,7 @@ use wal::format::Encoder;
 
 pub const PAGE: usize = 4096;
 pub const ENTRIES_PER_SEGMENT: usize = 100;
+pub const ENTRIES_PER_COMMIT: usize = 60;
 
 /// The value and the lease of each key.
 pub type Keys = BTreeMap<Bytes, (Bytes, i64)>;
@@ -183,7 +184,7 @@ impl Workload {
         let disk: Arc<dyn Disk> = Arc::new(SimDisk::new());
         let rules = Rules { compat: CompatVersion::V3_7, persist_checkpoints: false, minimum_ttl_seconds: 2 };
         // Commit often, so that free pages hold earlier copies of leaves and roots.
-        for batch in self.entries[..self.entries.len() - unapplied].chunks(60) {
+        for batch in self.entries[..self.entries.len() - unapplied].chunks(ENTRIES_PER_COMMIT) {
             let mut replay = Replay::open(disk.clone(), Path::new("db"), rules, Target::Newest).unwrap();
             let timed: Vec<_> =
                 batch.iter().map(|entry| Timed { time: Moment(0), entry: entry.clone() }).collect();
