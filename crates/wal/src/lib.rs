@@ -28,6 +28,7 @@ mod scrub;
 mod segment;
 pub mod snap;
 mod spare;
+mod survey;
 mod wal;
 
 pub use committed::{HistoryError, read_committed};
@@ -39,4 +40,5 @@ pub use replay::{Replayed, newest_valid_snapshot, read, read_visiting, valid_sna
 pub use scrub::Scrubber;
 pub use segment::{SegmentName, exists, segments};
 pub use spare::{Prepared, Preparer};
-pub use wal::{Appended, Batch, Options, SEGMENT_BYTES, Wal};
+pub use survey::{Survey, survey};
+pub use wal::{Appended, Batch, LockedWal, Options, SEGMENT_BYTES, Wal};

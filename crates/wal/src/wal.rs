@@ -123,6 +123,22 @@ impl Segment {
     }
 }
 
+/// A WAL that has been locked and read, but not yet modified.
+#[doc(hidden)]
+#[non_exhaustive]
+pub struct LockedWal {
+    disk: Arc<dyn Disk>,
+    dir: PathBuf,
+    segments: VecDeque<Segment>,
+    metadata: Bytes,
+    hard_state: HardState,
+    last_index: u64,
+    crc: u32,
+    /// The end of the valid records in the last segment.
+    offset: u64,
+    is_torn: bool,
+}
+
 impl Wal {
     /// Creates a WAL in `dir`, whose parent directory must exist.
     pub fn create(disk: Arc<dyn Disk>, dir: &Path, metadata: &[u8], options: Options) -> Result<Wal, Error> {
@@ -215,6 +231,19 @@ impl Wal {
         options: Options,
         on_entry: &mut dyn FnMut(&mut [Entry]),
     ) -> Result<(Wal, Replayed), Error> {
+        let (locked, replayed) = Self::lock_and_read(disk, dir, from, on_entry)?;
+        let (wal, repaired) = Self::open_locked(locked, options)?;
+        Ok((wal, Replayed { repaired, ..replayed }))
+    }
+
+    /// The first half of [`Wal::open_visiting`], which changes no file.
+    #[doc(hidden)]
+    pub fn lock_and_read(
+        disk: Arc<dyn Disk>,
+        dir: &Path,
+        from: LogPosition,
+        on_entry: &mut dyn FnMut(&mut [Entry]),
+    ) -> Result<(LockedWal, Replayed), Error> {
         let names = select(&*disk, dir, from.index)?;
         let mut replay = Replay::new(from, &names);
         replay.on_entry = Some(on_entry);
@@ -229,31 +258,50 @@ impl Wal {
             replay.segment(&*segment.file, &segment.path, position + 1 == segments.len())?;
         }
         replay.check_snapshot()?;
-        let Some(tail) = segments.back() else {
-            return Err(Error::NoSegments { dir: dir.to_owned() });
-        };
-        if replay.result.torn {
-            replay.result.repaired = Some(repair::keep_copy(&*disk, &*tail.file, &tail.path)?);
-        }
-        repair::zero_to_end(&*tail.file, &tail.path, replay.offset, options.segment_bytes)?;
-        let blocks = tail.blocks(replay.offset)?;
 
-        let space = Space::new(disk.clone(), dir.to_owned(), options.segment_bytes);
-        let reserved = space.set_tail(tail.path.clone(), replay.offset, None);
-        tail.zero_ahead(replay.offset, reserved.min(options.segment_bytes))?;
-        let mut wal = Wal {
+        let locked = LockedWal {
             disk,
             dir: dir.to_owned(),
-            options,
+            segments,
             metadata: replay.result.metadata.clone(),
             hard_state: replay.result.hard_state,
             last_index: replay.last_index,
-            encoder: Encoder::new(replay.crc),
+            crc: replay.crc,
+            offset: replay.offset,
+            is_torn: replay.result.torn,
+        };
+        Ok((locked, replay.result))
+    }
+
+    /// The second half of [`Wal::open_visiting`]. Also returns the path of the `.broken` copy, if it removed a torn write.
+    #[doc(hidden)]
+    pub fn open_locked(locked: LockedWal, options: Options) -> Result<(Wal, Option<PathBuf>), Error> {
+        let LockedWal { disk, dir, segments, metadata, hard_state, last_index, crc, offset, is_torn } =
+            locked;
+        let Some(tail) = segments.back() else {
+            return Err(Error::NoSegments { dir });
+        };
+
+        let copy = is_torn.then(|| repair::keep_copy(&*disk, &*tail.file, &tail.path)).transpose()?;
+        repair::zero_to_end(&*tail.file, &tail.path, offset, options.segment_bytes)?;
+        let blocks = tail.blocks(offset)?;
+
+        let space = Space::new(disk.clone(), dir.clone(), options.segment_bytes);
+        let reserved = space.set_tail(tail.path.clone(), offset, None);
+        tail.zero_ahead(offset, reserved.min(options.segment_bytes))?;
+        let mut wal = Wal {
+            disk,
+            dir,
+            options,
+            metadata,
+            hard_state,
+            last_index,
+            encoder: Encoder::new(crc),
             blocks,
-            written: WrittenEnd::new((tail.name, replay.offset)),
+            written: WrittenEnd::new((tail.name, offset)),
             segments,
             pending_release: None,
-            offset: replay.offset,
+            offset,
             space,
             reserved,
             poisoned: false,
@@ -265,7 +313,7 @@ impl Wal {
             wal.write()?;
             wal.sync()?;
         }
-        Ok((wal, replay.result))
+        Ok((wal, copy))
     }
 
     /// Appends a batch with a single write. It is durable after [`Wal::sync`]; see [`Appended`]. A batch that changes

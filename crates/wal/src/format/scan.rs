@@ -226,6 +226,52 @@ impl<S: Source> Scan<S> {
         Ok(self.buffer[start.min(end)..end].iter().any(|byte| *byte != 0))
     }
 
+    /// Moves past the next well-formed frame, and returns whether there is one. That frame cannot be verified, but it
+    /// stores the rolling checksum with which the records after it can.
+    pub(crate) fn skip_damage(&mut self) -> io::Result<bool> {
+        const ZEROS: [u8; 4096] = [0; 4096];
+
+        while self.fill(2 * FRAME_HEADER_LEN)? {
+            // Near the end of the source, fewer bytes are enough.
+            self.fill(FRAME_HEADER_LEN + MAX_RECORD_HEAD_LEN)?;
+            if self.buffered().starts_with(&ZEROS) {
+                self.offset += ZEROS.len() as u64;
+            } else if self.skip_frame()? {
+                return Ok(true);
+            } else {
+                // Frames are aligned to the length of their header.
+                self.offset += FRAME_HEADER_LEN as u64;
+            }
+        }
+        Ok(false)
+    }
+
+    /// Moves past the frame at the current offset if its length field agrees with its record.
+    fn skip_frame(&mut self) -> io::Result<bool> {
+        let Some((field, rest)) = self.buffered().split_first_chunk() else { return Ok(false) };
+        let (record_len, padding) = parse_length_field(i64::from_le_bytes(*field));
+        let frame_len = FRAME_HEADER_LEN as u64 + record_len + padding;
+        let is_plausible = frame_len.is_multiple_of(FRAME_HEADER_LEN as u64)
+            && frame_len <= self.source_len - self.offset
+            && own_record_len(&rest[..rest.len().min(MAX_RECORD_HEAD_LEN)]) == Some(record_len);
+        if !is_plausible || !self.fill(frame_len as usize)? {
+            return Ok(false);
+        }
+
+        let body = &self.buffered()[FRAME_HEADER_LEN..][..record_len as usize];
+        let Ok(record) = decode_record(body) else { return Ok(false) };
+        self.crc = record.crc;
+        self.offset += frame_len;
+        // The CRC record and the metadata record are no longer expected.
+        self.count = self.count.max(2);
+        Ok(true)
+    }
+
+    /// Returns the bytes in the buffer from the current offset onwards.
+    fn buffered(&self) -> &[u8] {
+        &self.buffer[(self.offset - self.buffer_offset) as usize..self.filled]
+    }
+
     /// Ensures that the buffer holds `wanted` bytes starting at `offset`. Returns `false` if the source has been
     /// truncated.
     fn fill(&mut self, wanted: usize) -> io::Result<bool> {
