@@ -200,12 +200,14 @@ fn one_of_three_members_repairs_any_damage() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The third member has no quorum, and so serves no clients, but it provides its database.
+/// The third member has no quorum, and so serves no clients, but it provides its database. The damaged databases must
+/// still show their last applied entries, because nothing else confirms that the WALs are complete.
 #[test]
-fn two_destroyed_databases_are_replaced_without_a_leader() -> anyhow::Result<()> {
+fn two_damaged_databases_are_replaced_without_a_leader() -> anyhow::Result<()> {
     let program = subject();
     let mut cluster = Cluster::start(&[&program, &program, &program], &["--snapshot-count=10"])?;
     let mut written = Written::default();
+    let mut marks = Vec::new();
     for number in 0..2 {
         // After this repair, the member's WAL no longer starts at the first entry.
         let mark = written.write(&cluster.members[2], number)?;
@@ -213,10 +215,12 @@ fn two_destroyed_databases_are_replaced_without_a_leader() -> anyhow::Result<()>
         commit(&cluster.members[number])?;
         inject(&mut cluster.members[number], Damage::FlipWal, &mark, &[])?;
         written.await_repair(&mut cluster.members[number], 1)?;
+        marks.push(mark);
     }
     written.write(&cluster.members[2], 2)?;
-    for number in 0..2 {
-        inject(&mut cluster.members[number], Damage::Delete, "", &[])?;
+    for member in &mut cluster.members[..2] {
+        member.kill()?;
+        change_files(member, Damage::ZeroPageOfLongValue, &marks[0], &[])?;
     }
     cluster.members[..2].iter_mut().try_for_each(Member::spawn)?;
     cluster.members[..2].iter_mut().try_for_each(|member| written.await_repair(member, 2))?;

@@ -221,20 +221,22 @@ async fn prepare(
     // Corrected bits would not make a wrong hash right.
     let may_correct = need.cause == Cause::Pages
         && (cluster.members().count() == 1 || failures >= ATTEMPTS_BEFORE_CORRECTING);
-    let state = may_correct.then(|| node.backend().committed_state());
+    // Candidates are compared with this state, so its pages must be verified again when they are read.
+    node.backend().release_resident();
+    let state = node.backend().committed_state();
     let still_serves = !node.progress().health.is_quarantined();
     let work = move |repair: Repair<'_>| {
         // Such a member has no sound quorum that could repair its WAL, so it would not come back from the restart.
         if still_serves {
             repair.check_wal()?;
         }
-        match (repair.prepare(&need), state) {
-            (prepared, Some(state)) => or_else(prepared, || {
+        match repair.prepare_from(&need, &state) {
+            prepared if may_correct => or_else(prepared, || {
                 // No peer has sent a copy, so none can be expected to repair the WAL either.
                 repair.check_wal()?;
-                repair.prepare_corrected(&state, need.ids)
+                repair.prepare_corrected(&need, &state)
             }),
-            (prepared, None) => prepared,
+            prepared => prepared,
         }
     };
     with_repair(node, settings, move |repair| work(repair).map_err(|refusal| refusal.to_string())).await
@@ -281,7 +283,7 @@ async fn repair_wal(node: &Node, settings: &Arc<Options>) {
                 (retry, repaired) = (Retry::default(), damaged);
                 node.metrics().self_repairs.set(repairs);
                 node.metrics().wal_damaged_segments.set(0);
-                log::warn!("took a damaged file out of the WAL; no write was lost. Check the disk of this member",
+                log::warn!("took a damaged file out of the WAL; a Raft snapshot covers its entries. Check the disk of this member",
                     "damaged-file" => segment.file_name() + ".damaged");
             }
             Err(reason) => retry.failed("failed to repair the WAL; will retry", reason),

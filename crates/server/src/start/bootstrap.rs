@@ -37,7 +37,7 @@ use wal::Wal;
 use super::index_threads::IndexThreads;
 use super::repair::{NoSources, Repair, Sources};
 use super::resolve::same_urls;
-use super::{force_new, load_progress, repair};
+use super::{force_new, load_progress, old_wal, repair};
 use crate::background::defragment::defragment_at_start;
 use crate::log;
 use crate::memory::Shares;
@@ -255,9 +255,9 @@ pub enum Error {
     /// Raft rejects the stored state.
     #[error(transparent)]
     Consensus(#[from] consensus::Error),
-    /// The database is missing, and cannot be rebuilt because the WAL starts at a snapshot.
+    /// The database is missing, and was not rebuilt.
     #[error(
-        "database file ({path}) of the backend is missing, and the WAL does not go back to the first entry: replace \
+        "database file ({path}) of the backend is missing, and cannot be rebuilt from the WAL: replace \
          the member, or restore a backup"
     )]
     BackendMissing {
@@ -421,7 +421,7 @@ pub struct Settings<'a> {
     pub memory: Option<Shares>,
 }
 
-/// Like [`bootstrap`], with more settings. If the member's files are damaged and a repair loses nothing, the member
+/// Like [`bootstrap`], with more settings. If the member's files are damaged and a repair can be verified, the member
 /// starts on the repaired files.
 ///
 /// # Errors
@@ -437,10 +437,12 @@ pub fn bootstrap_with(
     let repair = Repair { disk: &disk, clock: &**clock, options, integrity, sources };
     let load = || load(disk.clone(), clock, settings, existing, on_lock_wait.clone());
     repair.before_load()?;
-    match load() {
+    let parts = match load() {
         Err(error) if repair::is_repairable(&error) && repair.after_failure(&error) => load(),
         result => result,
-    }
+    }?;
+    repair.after_load()?;
+    Ok(parts)
 }
 
 fn load(
@@ -458,8 +460,11 @@ fn load(
     let restart = wal::exists(&*disk, &wal_dir)?;
     let db_path = snap_dir.join("db");
     repair::finish_interrupted(&*disk, &snap_dir).map_err(io_error("finish the repair of", &db_path))?;
-    let db_existed = disk.exists(&db_path).map_err(io_error("look for", &db_path))?;
-    if restart && !db_existed {
+    if restart && is_missing(&*disk, &db_path).map_err(io_error("look for", &db_path))? {
+        if integrity.self_repair {
+            // A repair rebuilds the database too, and checks the result.
+            return Err(Error::BackendMissing { path: db_path });
+        }
         check_db_can_be_rebuilt(&*disk, &wal_dir, &db_path)?;
     }
     let initial = match (restart, existing) {
@@ -494,9 +499,6 @@ fn load(
         "path" => db_path.display().to_string(),
         "took" => clock.now().saturating_sub(start)
     );
-    if let Some(threshold) = options.defragment_from_bytes {
-        defragment_at_start(&backend, &db_path, threshold)?;
-    }
     let index = backend.consistent_position().index;
     log::info!("restore consistentIndex", "index" => index);
     if !restart && index > 0 {
@@ -507,7 +509,17 @@ fn load(
         Some(Initial::Join(joined)) => create_empty_log(disk.clone(), options, &wal_dir, &joined)?,
         None => open_log(disk.clone(), options, &snap_dir, &wal_dir, &backend, &db_path, memory)?,
     };
+    // This discards the earlier states in the file, so the WAL must have been accepted first.
+    if let Some(threshold) = options.defragment_from_bytes {
+        defragment_at_start(&backend, &db_path, threshold)?;
+    }
     assemble(options, backend, log, memory)
+}
+
+/// Returns whether opening the database would create a new one.
+fn is_missing(disk: &dyn Disk, db_path: &Path) -> io::Result<bool> {
+    Ok(!disk.exists(db_path)?
+        || disk.open(db_path, env::OpenMode::Read).and_then(|file| file.len()).is_ok_and(|len| len == 0))
 }
 
 /// Checks that a missing database can be rebuilt. That is possible if the WAL has no snapshot, and so starts at the
@@ -523,9 +535,44 @@ fn check_db_can_be_rebuilt(disk: &dyn Disk, wal_dir: &Path, db_path: &Path) -> R
     }
 }
 
-/// An open WAL and the state that was read from it.
+/// The WAL of a starting member. An existing one is modified only after everything else has been loaded, because what
+/// looks like a torn write may be damage, and a repair or a salvage then needs the records after it.
+enum PendingWal {
+    Created(Box<Wal>),
+    Existing {
+        locked: wal::LockedWal,
+        /// What `--force-new-cluster` appends.
+        forced: Option<(Vec<Entry>, HardState)>,
+    },
+}
+
+impl PendingWal {
+    fn open(self, options: &Options) -> Result<Wal, Error> {
+        let (locked, forced) = match self {
+            Self::Created(wal) => return Ok(*wal),
+            Self::Existing { locked, forced } => (locked, forced),
+        };
+
+        let (mut wal, copy) = Wal::open_locked(locked, wal_options(options))?;
+        if let Some(copy) = copy {
+            log::warn!(
+                "repaired a torn write at the end of the WAL, probably from a crash; the segment was copied and then truncated \
+                 after the last complete record",
+                "copy" => copy.display().to_string()
+            );
+        }
+
+        if let Some((entries, hard_state)) = forced {
+            wal.append(&wal::Batch { entries: &entries, hard_state: Some(hard_state) })?;
+            wal.sync()?;
+        }
+        Ok(wal)
+    }
+}
+
+/// A locked WAL and the state that was read from it.
 struct OpenLog {
-    wal: Wal,
+    wal: PendingWal,
     is_restored: bool,
     member_id: MemberId,
     cluster_id: ClusterId,
@@ -609,7 +656,7 @@ fn create_empty_log(
     let wal = Wal::create(disk, wal_dir, &metadata, wal_options(options))?;
     log::info!("starting local member", "local-member-id" => member_id, "cluster-id" => cluster_id);
     Ok(OpenLog {
-        wal,
+        wal: PendingWal::Created(Box::new(wal)),
         is_restored: false,
         member_id,
         cluster_id,
@@ -691,7 +738,7 @@ fn create_log(
     );
     let conf_state = ConfState::new(ids.iter().map(|id| id.0).collect(), Vec::new());
     Ok(OpenLog {
-        wal,
+        wal: PendingWal::Created(Box::new(wal)),
         is_restored: false,
         member_id,
         cluster_id,
@@ -703,7 +750,7 @@ fn create_log(
     })
 }
 
-/// Opens the WAL of a restarting member at its newest Raft snapshot. Fails if the database is older than that snapshot.
+/// Reads the WAL of a restarting member from its newest Raft snapshot. Fails if the database is older than that snapshot.
 fn open_log(
     disk: Arc<dyn Disk>,
     options: &Options,
@@ -728,18 +775,10 @@ fn open_log(
         load_snapshot(&*disk, snap_dir, &newest)?
     };
     let mut trimmer = trimmer(backend, &snapshot, memory)?;
-    let (mut wal, replayed) =
-        Wal::open_visiting(disk, wal_dir, newest.position, wal_options(options), &mut |entries| {
-            trimmer.visit(entries)
-        })?;
+    let (locked, replayed) =
+        Wal::lock_and_read(disk.clone(), wal_dir, newest.position, &mut |entries| trimmer.visit(entries))?;
+    old_wal::check(&*disk, options, backend, newest.position, &replayed.entries)?;
     check_v2_keys(options.compat, &mut snapshot, &replayed.entries, backend)?;
-    if let Some(copy) = &replayed.repaired {
-        log::warn!(
-            "repaired a torn write at the end of the WAL, probably from a crash; the segment was copied and then truncated \
-             after the last complete record",
-            "copy" => copy.display().to_string()
-        );
-    }
     let metadata = wal::format::decode_metadata(&replayed.metadata)
         .map_err(|error| Error::Metadata { dir: wal_dir.to_owned(), reason: error.to_string() })?;
     let last = replayed.entries.last().map_or(newest.position.index, |entry| entry.index);
@@ -763,12 +802,12 @@ fn open_log(
     // after a crash, because the commit index is written without fsync.
     hard_state.commit = hard_state.commit.max(newest.position.index).max(consistent.index);
     let mut entries = replayed.entries;
+    let mut forced = None;
     if options.force_new_cluster {
         let (conf_state, index) = configuration(backend, &metadata, &snapshot)?;
         let added = force_new::start_over(metadata.member, &mut entries, &mut hard_state, &conf_state, index)
             .map_err(|source| Error::ConfChange { dir: wal_dir.to_owned(), source })?;
-        wal.append(&wal::Batch { entries: &added, hard_state: Some(hard_state) })?;
-        wal.sync()?;
+        forced = Some((added, hard_state));
         log::info!(
             "forcing restart member",
             "cluster-id" => metadata.cluster,
@@ -785,7 +824,7 @@ fn open_log(
         );
     }
     Ok(OpenLog {
-        wal,
+        wal: PendingWal::Existing { locked, forced },
         is_restored,
         member_id: metadata.member,
         cluster_id: metadata.cluster,
@@ -1006,7 +1045,7 @@ fn assemble(
         shared,
         applier,
         member,
-        wal: log.wal,
+        wal: log.wal.open(options)?,
         is_restored: log.is_restored,
         snapshot_index: log.snapshot.position.index,
         applied,

@@ -13,6 +13,7 @@ mod force_new;
 mod index_threads;
 mod load_progress;
 mod lock_holder;
+mod old_wal;
 mod options;
 pub(crate) mod recovery_password;
 pub mod repair;

@@ -121,7 +121,7 @@ impl History {
     }
 }
 
-fn conf_change(entry: &Entry) -> Option<ConfChange> {
+pub(super) fn conf_change(entry: &Entry) -> Option<ConfChange> {
     let data = (entry.kind == EntryKind::ConfChange).then_some(&entry.data[..])?;
     ConfChange::decode(&proto::raftpb::ConfChange::decode(data).ok()?).ok()
 }

@@ -195,7 +195,7 @@ impl Node {
         let sources = Peers { ctx, slot: self.slot, barrier: None, wants_barrier: Cell::new(false) };
         let integrity = Integrity::default();
         let repair = Repair { disk: &disk, clock: &clock, options: &options, integrity, sources: &sources };
-        let prepared = repair.prepare(&need);
+        let prepared = repair.prepare_from(&need, &running.backend.committed_state());
         ctx.note("prepare", &[self.slot as u64], || format!("{} {prepared:?}", self.name));
         prepared.ok()
     }

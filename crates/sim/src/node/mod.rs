@@ -389,8 +389,8 @@ impl Node {
         let no_wait = Arc::new(|| {});
         let parts = bootstrap::bootstrap_with(disk, &clock, settings, existing.as_ref(), no_wait);
         if peers.wants_barrier.get() {
-            if !self.has_damaged_wal {
-                ctx.fail(format!("{} wants to replace its WAL, which was never damaged", self.name));
+            if !self.is_victim(ctx) {
+                ctx.fail(format!("{} wants to replace its WAL, but its files were never damaged", self.name));
             }
             match ctx.has(Bug::CopyWithoutBarrier) {
                 true => self.barrier = Some(0),

@@ -1,4 +1,4 @@
-//! Fetches a database from a peer or from the backup archive, and verifies it.
+//! Fetches a database from a peer or from the backup archive.
 //!
 //! Applied entries are committed, so one sound peer is enough, even without a leader. A copy is accepted only if every
 //! page has a checksum and matches it.
@@ -12,11 +12,12 @@ use std::time::{Duration, Instant};
 use backend::StoredState;
 use env::{Disk, OpenMode};
 use membership::{Cluster, InitialCluster, Member};
-use types::{ClusterId, LogPosition, MemberId, Snapshot};
+use types::{ClusterId, LogPosition, MemberId};
 
 pub use peer::{CopyError, CopyRequest};
 
-use super::{OwnLog, Rebuild, Refusal, Repair, failed};
+use super::gate::{Approved, Source};
+use super::{OwnLog, Refusal, Repair, Search, failed};
 use crate::{backup, log};
 
 /// A copy is fsynced each time this many bytes have been written, so that it never stalls WAL writes for long.
@@ -128,47 +129,31 @@ impl Sources for RemoteSources {
     }
 }
 
-/// A verified copy of a peer's database.
-pub(super) struct Copy {
-    /// The peer URL that it came from.
-    pub url: String,
-    /// The Raft snapshot that describes it.
-    pub snapshot: Snapshot,
-}
-
-/// Returns why one source is unusable.
-fn reason(refusal: Refusal) -> String {
-    match refusal {
-        Refusal::NoSource(reasons) => reasons.join("; "),
-        refusal => refusal.to_string(),
-    }
-}
-
-impl Repair<'_> {
-    /// Stores the first usable copy from `urls` at `path`. `accept` may reject a copy, or bring it up to date.
-    pub(super) fn copy(
+impl Search<'_> {
+    /// Presents a copy from each of `urls` until one is approved. See [`CopyRequest`] for the other arguments.
+    pub(super) fn try_peers(
         &self,
         urls: &[String],
-        request: &CopyRequest,
-        path: &Path,
-        accept: impl Fn(LogPosition) -> Result<(), Refusal>,
-    ) -> Result<Copy, Refusal> {
-        let ids = wal::Metadata { member: request.member, cluster: request.cluster };
-        let (mut urls, mut refused) = (urls.to_vec(), Vec::new());
+        after_barrier: bool,
+        sources: &[MemberId],
+    ) -> Result<Approved, Refusal> {
+        let wal::Metadata { member, cluster } = self.evidence.ids;
+        let request = CopyRequest { cluster, member, after_barrier, sources: sources.to_vec() };
+
+        let mut urls = urls.to_vec();
+        let mut refused = Vec::new();
         if urls.is_empty() {
             refused.push("there is no other sound member".to_owned());
         }
         loop {
             let mut unavailable = Vec::new();
             for url in std::mem::take(&mut urls) {
-                let reason = match self.download(&url, request, path) {
-                    Ok(()) => {
-                        match self.verify(path, ids).and_then(|copy| accept(copy.position).map(|()| copy)) {
-                            Ok(snapshot) => return Ok(Copy { url, snapshot }),
-                            Err(refusal) => reason(refusal),
-                        }
-                    }
-                    Err(CopyError::Write(source)) => return Err(failed("write", path)(source)),
+                let reason = match self.repair.download(&url, &request, self.path) {
+                    Ok(()) => match self.present(Source::Peer { url: url.clone(), after_barrier }) {
+                        Ok(approved) => return Ok(approved),
+                        Err(refusal) => refusal.into_reason(),
+                    },
+                    Err(CopyError::Write(source)) => return Err(failed("write", self.path)(source)),
                     Err(CopyError::Refused(reason)) => reason,
                     Err(CopyError::Unavailable(reason)) => {
                         unavailable.push(format!("{url}: {reason}"));
@@ -178,33 +163,26 @@ impl Repair<'_> {
                 };
                 refused.push(format!("{url}: {reason}"));
             }
-            if urls.is_empty() || !self.sources.wait() {
+            if urls.is_empty() || !self.repair.sources.wait() {
                 return Err(Refusal::NoSource([refused, unavailable].concat()));
             }
         }
     }
 
-    /// Stores a database from the backup archive at `path`, and brings it up to `committed` from the WAL.
-    pub(super) fn restore(
-        &self,
-        ids: wal::Metadata,
-        committed: LogPosition,
-        path: &Path,
-    ) -> Result<(), Refusal> {
-        self.discard(path);
-        let Some(restored) =
-            self.sources.restore_archive(self.disk, &self.options.wal_dir(), committed, path)
-        else {
-            return Err(Refusal::NoSource(Vec::new()));
-        };
-        let restored = restored.map_err(|reason| Refusal::NoSource(vec![reason])).and_then(|()| {
-            let position = self.verify(path, ids)?.position;
-            Rebuild::new(*self, ids, path, committed).continue_from(position)
-        });
-        restored
-            .map_err(|refusal| Refusal::NoSource(vec![format!("the backup archive: {}", reason(refusal))]))
-    }
+    /// Presents a database from the backup archive.
+    pub(super) fn try_archive(&self) -> Result<Approved, Refusal> {
+        let Repair { disk, options, sources, .. } = self.repair;
+        self.repair.discard(self.path);
+        let restored =
+            sources.restore_archive(disk, &options.wal_dir(), self.evidence.checkpoint(), self.path);
+        let Some(restored) = restored else { return Err(Refusal::NoSource(Vec::new())) };
 
+        let approved = restored.and_then(|()| self.present(Source::Archive).map_err(Refusal::into_reason));
+        approved.map_err(|reason| Refusal::because(format!("the backup archive: {reason}")))
+    }
+}
+
+impl Repair<'_> {
     fn download(&self, url: &str, request: &CopyRequest, path: &Path) -> Result<(), CopyError> {
         let file = self.disk.open(path, OpenMode::Truncate(0o600)).map_err(CopyError::Write)?;
         let (mut written, mut synced) = (0, 0);
@@ -218,25 +196,6 @@ impl Repair<'_> {
             Ok(())
         })?;
         file.sync_all().map_err(CopyError::Write)
-    }
-
-    /// Verifies the database at `path`, and returns the Raft snapshot that describes it.
-    pub(super) fn verify(&self, path: &Path, ids: wal::Metadata) -> Result<Snapshot, Refusal> {
-        let unusable = |reason: &dyn std::fmt::Display| Refusal::NoSource(vec![reason.to_string()]);
-        let states = backend::stored_states(&**self.disk, path)?;
-        let state = states.first().ok_or_else(|| unusable(&"the copy is not a complete database"))?;
-        if !state.has_all_checksums() {
-            return Err(unusable(&"the copy has pages without checksums"));
-        }
-        state.verify().map_err(|error| unusable(&error))?;
-        backend::schema::validate(state.view(), self.options.compat).map_err(|error| unusable(&error))?;
-        let cluster = apply::restore::cluster(state.view(), ids.cluster, usize::MAX, &[]);
-        let cluster = cluster.map_err(|error| unusable(&error))?;
-        if cluster.member(ids.member).is_none() {
-            return Err(unusable(&"the copy does not list this member"));
-        }
-        let conf_state = apply::members::conf_state(&cluster);
-        Ok(Snapshot { position: state.position()?, conf_state, data: cluster.to_v2_store().into() })
     }
 
     /// Returns the peer URLs of the other members, from whichever of the member's files still lists them, or else from

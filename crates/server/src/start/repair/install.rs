@@ -14,7 +14,8 @@ use env::{Disk, File};
 use types::{HardState, Snapshot};
 use wal::{Wal, WalSnapshot};
 
-use super::{Built, Marker, Refusal, Repair, WalChange, failed};
+use super::gate::{Approved, WalChange};
+use super::{Marker, Refusal, Repair, failed};
 use crate::log;
 use crate::memory::replay::discard_write;
 use crate::start::bootstrap::wal_options;
@@ -25,30 +26,40 @@ const DAMAGED_PREFIX: &str = "db.damaged.";
 const KEPT_FILES: usize = 2;
 
 impl Repair<'_> {
-    /// Installs `built`. `lock` is the lock on the WAL. Returns the new path of the damaged database, if there was one.
-    pub(super) fn install(&self, built: &Built, lock: Arc<dyn File>) -> Result<Option<PathBuf>, Refusal> {
+    /// Installs `approved`. `lock` is the lock on the WAL. Returns the new path of the damaged database, if there was one.
+    pub(super) fn install(
+        &self,
+        approved: &Approved,
+        lock: Arc<dyn File>,
+    ) -> Result<Option<PathBuf>, Refusal> {
         let (disk, snap_dir, wal_dir) = (&**self.disk, self.options.snap_dir(), self.options.wal_dir());
-        match &built.wal {
-            WalChange::None => replace_database(disk, &snap_dir, &self.building()),
-            WalChange::Extend(snapshot, from, stored) => {
+        let snapshot = approved.snapshot();
+        match approved.wal_change() {
+            WalChange::None => replace_database(disk, &snap_dir, approved.path()),
+            WalChange::Extend { newest_snapshot, stored } => {
                 // The open WAL takes the lock again.
                 drop(lock);
                 let options = wal_options(self.options);
-                let (mut wal, _) =
-                    Wal::open_visiting(self.disk.clone(), &wal_dir, *from, options, &mut discard_write)?;
+                let (mut wal, _) = Wal::open_visiting(
+                    self.disk.clone(),
+                    &wal_dir,
+                    *newest_snapshot,
+                    options,
+                    &mut discard_write,
+                )?;
                 wal::snap::save(disk, &snap_dir, snapshot)?;
                 wal.save_snapshot(&record(snapshot))?;
                 let (term, commit) = (stored.term.max(snapshot.position.term), snapshot.position.index);
                 let vote = if term == stored.term { stored.vote } else { 0 };
                 wal.append(&wal::Batch { entries: &[], hard_state: Some(HardState { term, vote, commit }) })?;
                 wal.sync()?;
-                replace_database(disk, &snap_dir, &self.building())
+                replace_database(disk, &snap_dir, approved.path())
             }
-            WalChange::Replace(snapshot, ids) => {
+            WalChange::Replace(ids) => {
                 let member_dir = self.options.member_dir();
                 let saved = Marker::LostEntries.save(disk, &member_dir);
                 saved.map_err(failed("write", &Marker::path(&member_dir)))?;
-                let kept = replace_database(disk, &snap_dir, &self.building())?;
+                let kept = replace_database(disk, &snap_dir, approved.path())?;
                 wal::snap::save(disk, &snap_dir, snapshot)?;
                 let position = snapshot.position;
                 let state = HardState { term: position.term, vote: ids.member.0, commit: position.index };

@@ -5,6 +5,8 @@
 //! lost-entries | wrong-hash <member ID>...
 //! ```
 //! etcd ignores the file. A damaged page needs no record, because every start verifies the pages.
+//!
+//! If `lost-entries` replaces `wrong-hash`, the earlier record is kept in `member/quarantine.hash`, in the same format.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -15,6 +17,7 @@ use types::MemberId;
 use super::ledger::{read_small_file, replace_small_file};
 
 const FIRST_LINE: &str = "retcd-quarantine 1";
+const EARLIER_NAME: &str = "quarantine.hash";
 
 /// The damage that a member has recorded.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -38,19 +41,37 @@ impl Marker {
         disk.exists(&path).ok()?.then(|| read().unwrap_or(Self::LostEntries))
     }
 
+    /// Returns the quorum whose hash differs from the member's, even if the member has also lost entries since.
+    pub(super) fn outvoted_by(disk: &dyn Disk, member_dir: &Path) -> Option<Vec<MemberId>> {
+        let marker = match Self::load(disk, member_dir)? {
+            Self::LostEntries => Self::parse(&read_small_file(disk, &member_dir.join(EARLIER_NAME))?)?,
+            marker @ Self::WrongHash(_) => marker,
+        };
+        match marker {
+            Self::WrongHash(agreeing) => Some(agreeing),
+            Self::LostEntries => None,
+        }
+    }
+
     /// Replaces the file atomically.
     ///
     /// # Errors
     /// The file cannot be written.
     pub fn save(&self, disk: &dyn Disk, member_dir: &Path) -> io::Result<()> {
+        if *self == Self::LostEntries
+            && let Some(earlier @ Self::WrongHash(_)) = Self::load(disk, member_dir)
+        {
+            replace_small_file(disk, &member_dir.join(EARLIER_NAME), &earlier.text())?;
+        }
         replace_small_file(disk, &Self::path(member_dir), &self.text())
     }
 
     pub(super) fn remove(disk: &dyn Disk, member_dir: &Path) -> io::Result<()> {
-        let path = Self::path(member_dir);
-        if disk.exists(&path)? {
-            disk.remove_file(&path)?;
-            disk.sync_dir(member_dir)?;
+        for path in [member_dir.join(EARLIER_NAME), Self::path(member_dir)] {
+            if disk.exists(&path)? {
+                disk.remove_file(&path)?;
+                disk.sync_dir(member_dir)?;
+            }
         }
         Ok(())
     }

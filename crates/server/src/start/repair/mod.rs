@@ -1,14 +1,13 @@
-//! Repairs a member's damaged files, if that loses nothing.
+//! Repairs a member's damaged files, if the result continues the data that the member had.
 //!
-//! The database is a function of the Raft log. Any sound state of it, plus the committed entries after that state,
-//! therefore gives exactly the data that the member had. A repair has two parts:
+//! 1. **Collect the evidence** that the damaged files still hold (`evidence`).
+//! 2. **Build a candidate** (`search`) from the member's own files (`rebuild`), a peer's database, the backup archive
+//!    (`copy`), or the damaged file with its flipped bits corrected (`correct`). A running member does this while it
+//!    keeps voting ([`Repair::prepare`]), and then restarts.
+//! 3. **Check it** against the evidence (`gate`). If it is rejected, try the next source. If all are, change nothing.
+//! 4. **Install it** (`install`). This happens only at startup, so no other code sees the data change.
 //!
-//! 1. **Build a sound file** from the first source that works: the member's own files (`rebuild`), a peer's
-//!    database, the backup archive (`copy`), or the damaged file with its flipped bits corrected (`correct`). A running
-//!    member does this while it keeps voting ([`Repair::prepare`]), and then restarts.
-//! 2. **Install it** (`install`). This happens only at startup, so no other code sees the data change.
-//!
-//! A member whose WAL is damaged may have forgotten votes and acknowledgements, so it must not take part in Raft. It
+//! A member that cannot trust its WAL may have forgotten votes and acknowledgements, so it must not take part in Raft. It
 //! stays down, and asks a peer to commit a new entry (the *barrier*) and to send its database afterwards. That copy
 //! replaces the database and the WAL. This is safe because a quorum without this member has the barrier:
 //! - An entry that this member acknowledged precedes the barrier, and so is in the copy, or can never be committed.
@@ -17,11 +16,15 @@
 
 mod copy;
 mod correct;
+mod evidence;
+mod gate;
 mod install;
 mod ledger;
 mod marker;
 mod own_log;
 mod rebuild;
+mod search;
+mod summary;
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -33,23 +36,25 @@ use backend::StoredState;
 use bolt::format::MetaError;
 use env::{Clock, Disk, File, LockKind, OpenMode};
 use member::health::Cause;
-use types::{HardState, LogPosition, MemberId};
+use types::LogPosition;
 
 use super::bootstrap::{self, Integrity, Options};
 use crate::log;
 pub(crate) use copy::RemoteSources;
 pub use copy::{CopyError, CopyRequest, NoSources, Sources};
+use evidence::{DatabaseFile, Evidence};
+use gate::{Approved, Objection, Source};
 pub(super) use install::finish_interrupted;
 pub use ledger::Ledger;
 pub use marker::Marker;
 use own_log::OwnLog;
-use rebuild::Rebuild;
+use search::Search;
+use summary::Summary;
 
 /// The file that a starting member builds. Startup deletes every file whose name starts with `db.tmp`.
 const BUILDING_NAME: &str = "db.tmp.repair";
 /// A sound database that a running member has built for its next start.
 const PREPARED_NAME: &str = "db.replacement";
-const WAL_IS_DAMAGED: &str = "the WAL is damaged or incomplete";
 
 /// Why damage was not repaired.
 #[derive(Debug, thiserror::Error)]
@@ -98,6 +103,21 @@ pub enum Refusal {
     },
 }
 
+impl Refusal {
+    /// Rules out one source.
+    fn because(reason: impl std::fmt::Display) -> Self {
+        Self::NoSource(vec![reason.to_string()])
+    }
+
+    /// Returns why one source is unusable.
+    fn into_reason(self) -> String {
+        match self {
+            Self::NoSource(reasons) => reasons.join("; "),
+            refusal => refusal.to_string(),
+        }
+    }
+}
+
 fn failed<'a>(action: &'static str, path: &'a Path) -> impl FnOnce(io::Error) -> Refusal + 'a {
     move |source| Refusal::Io { action, path: path.to_owned(), source }
 }
@@ -121,6 +141,11 @@ pub(super) fn is_repairable(error: &bootstrap::Error) -> bool {
         backend::Error::Open(bolt::OpenError::Invalid { source, .. }) => *source != MetaError::Version,
         error => error.damaged_page().is_some(),
     }
+}
+
+/// Returns whether a restore or a salvage wrote `state`, and no entry has been applied to it since.
+pub(super) fn is_restored(state: &StoredState) -> bool {
+    Summary::read(state).is_ok_and(|summary| summary.is_restored())
 }
 
 /// What a repair works with.
@@ -158,46 +183,43 @@ impl Repair<'_> {
     /// # Errors
     /// No source can be used now. The member's files are unchanged.
     pub fn prepare(&self, need: &Need) -> Result<u64, Refusal> {
-        self.check_limit()?;
-        let snap_dir = self.options.snap_dir();
-        let building = self.building_while_running();
-        let rebuild = Rebuild::new(*self, need.ids, &building, need.applied);
-        let from_peer = |sources: &[MemberId]| {
-            let catch_up = |position: LogPosition| match position.index < need.applied.index {
-                true => rebuild.continue_from(position),
-                false => Ok(()),
-            };
-            let copy = self.copy(&need.peer_urls, &request(need.ids, false, sources), &building, catch_up)?;
-            Ok(copy.snapshot.position.index.max(need.applied.index))
-        };
-        let built = match &need.cause {
-            Cause::Hash { agreeing } => from_peer(agreeing),
-            Cause::Pages => {
-                let built = or_else(rebuild.build(&[None]).map(|_| need.applied.index), || from_peer(&[]));
-                or_else(built, || {
-                    self.restore(need.ids, need.applied, &building).map(|()| need.applied.index)
-                })
-            }
-        };
-        let index = built.inspect_err(|_| self.discard(&building))?;
-        install::rename(&**self.disk, &building, &snap_dir.join(PREPARED_NAME))?;
-        Ok(index)
+        self.prepare_with(need, &[], |search| search.while_running(need))
     }
 
-    /// Like [`Repair::prepare`], for when that has found no source: corrects the flipped bits in `state`, which the
-    /// running member has committed.
-    pub(crate) fn prepare_corrected(&self, state: &StoredState, ids: wal::Metadata) -> Result<u64, Refusal> {
-        let building = self.building_while_running();
-        let position = self.correct(Some(state), ids, &building).inspect_err(|_| self.discard(&building))?;
-        install::rename(&**self.disk, &building, &self.prepared())?;
-        Ok(position.index)
+    /// Like [`Repair::prepare`], but compares each candidate with `state`, the member's last commit. Without that, a
+    /// wrong candidate is only rejected by the next start.
+    #[doc(hidden)]
+    pub fn prepare_from(&self, need: &Need, state: &StoredState) -> Result<u64, Refusal> {
+        self.prepare_with(need, std::slice::from_ref(state), |search| search.while_running(need))
+    }
+
+    /// Like [`Repair::prepare_from`], for when that has found no source: corrects the flipped bits in `state`.
+    pub(crate) fn prepare_corrected(&self, need: &Need, state: &StoredState) -> Result<u64, Refusal> {
+        self.prepare_with(need, std::slice::from_ref(state), |search| search.try_correction())
+    }
+
+    fn prepare_with(
+        &self,
+        need: &Need,
+        states: &[StoredState],
+        find: impl FnOnce(&Search<'_>) -> Result<Approved, Refusal>,
+    ) -> Result<u64, Refusal> {
+        self.check_limit()?;
+
+        let path = self.building_while_running();
+        let evidence = Evidence::while_running(need, states);
+        let search = Search { repair: *self, evidence: &evidence, states, path: &path };
+        let approved = find(&search).inspect_err(|_| self.discard(&path))?;
+
+        install::rename(&**self.disk, approved.path(), &self.prepared())?;
+        Ok(approved.snapshot().position.index)
     }
 
     /// Fails if the WAL is damaged, because a start would then reject a prepared database. A record that is being written
     /// can look like damage, so a running member must try again.
     pub(crate) fn check_wal(&self) -> Result<(), Refusal> {
-        let log = OwnLog::read(&**self.disk, self.options)?;
-        log.map(drop).ok_or_else(|| Refusal::NoSource(vec![WAL_IS_DAMAGED.to_owned()]))
+        let log = OwnLog::read(&**self.disk, self.options)?.filter(|log| !log.is_torn);
+        log.map(drop).ok_or_else(|| Refusal::because(Objection::WalDamaged))
     }
 
     /// Runs the repair that the previous run has asked for, if any.
@@ -205,35 +227,57 @@ impl Repair<'_> {
     /// # Errors
     /// The WAL is known to lack entries and was not repaired, so the member must not start.
     pub(super) fn before_load(&self) -> Result<(), bootstrap::Error> {
-        let (disk, member_dir) = (&**self.disk, self.options.member_dir());
-        let (marker, prepared) = (Marker::load(disk, &member_dir), self.prepared());
-        if marker.is_none() && !disk.exists(&prepared).unwrap_or(false) {
+        if self.is_overridden() {
             return Ok(());
         }
-        let is_overridden = !self.integrity.self_repair || self.options.force_new_cluster;
-        if is_overridden || self.has_other_data(marker.as_ref()) {
-            let reason = match is_overridden {
-                true => "--self-repair=off or --force-new-cluster is set",
-                false => "its data was deleted or restored since",
-            };
-            log::warn!("ignoring the damage that this member recorded earlier", "reason" => reason, "path" => Marker::path(&member_dir).display().to_string());
-            self.discard(&prepared);
-            let source = Marker::remove(disk, &member_dir).err();
-            let path = Marker::path(&member_dir);
-            return source
-                .map_or(Ok(()), |source| Err(bootstrap::Error::Io { action: "remove", path, source }));
+
+        let disk = &**self.disk;
+        let member_dir = self.options.member_dir();
+        let marker = Marker::load(disk, &member_dir);
+        let prepared = self.prepared();
+        if self.has_other_data(marker.as_ref()) {
+            return self.forget_damage("its data was deleted or restored since");
         }
         if marker == Some(Marker::LostEntries) {
             let error = bootstrap::Error::EntriesLost { path: Marker::path(&member_dir) };
             return if self.after_failure(&error) { Ok(()) } else { Err(error) };
         }
         if disk.exists(&prepared).unwrap_or(false)
-            && let Err(refusal) = self.run(|_| self.adopt_prepared())
+            && let Err(refusal) = self.run(DatabaseFile::Present, |search| self.adopt_prepared(search))
         {
             log::warn!("discarding the database that was prepared for a repair", "reason" => refusal.to_string());
             self.discard(&prepared);
         }
         Ok(())
+    }
+
+    /// Forgets the recorded damage if the operator has overridden it. A start that fails keeps the record.
+    pub(super) fn after_load(&self) -> Result<(), bootstrap::Error> {
+        match self.is_overridden() {
+            true => self.forget_damage("--self-repair=off or --force-new-cluster is set"),
+            false => Ok(()),
+        }
+    }
+
+    fn is_overridden(&self) -> bool {
+        !self.integrity.self_repair || self.options.force_new_cluster
+    }
+
+    /// Deletes the marker and the prepared database, if there are any.
+    fn forget_damage(&self, reason: &'static str) -> Result<(), bootstrap::Error> {
+        let member_dir = self.options.member_dir();
+        let path = Marker::path(&member_dir);
+        if ![&path, &self.prepared()].iter().any(|path| self.disk.exists(path).unwrap_or(false)) {
+            return Ok(());
+        }
+
+        log::warn!("ignoring the damage that this member recorded earlier", "reason" => reason, "path" => path.display().to_string());
+        self.discard(&self.prepared());
+        Marker::remove(&**self.disk, &member_dir).map_err(|source| bootstrap::Error::Io {
+            action: "remove",
+            path,
+            source,
+        })
     }
 
     /// Returns whether the user has deleted the database and the WAL that `marker` is about, or replaced them by a
@@ -252,9 +296,9 @@ impl Repair<'_> {
 
     /// Tries a repair after a start has failed with `damage`, and logs the outcome. Returns whether it succeeded.
     pub(super) fn after_failure(&self, damage: &bootstrap::Error) -> bool {
-        let repaired = self.run(|marker| {
+        let repaired = self.run(DatabaseFile::after(damage), |search| {
             log::warn!("found damage; trying to repair it", "error" => types::error_chain(damage));
-            self.build(damage, marker)
+            search.at_start()
         });
         let Err(refusal) = repaired else { return true };
         log::error!(
@@ -262,131 +306,51 @@ impl Repair<'_> {
              a single member, restore a backup (etcdutl backup restore, or etcdutl snapshot restore), or recover what can \
              still be read with etcdutl salvage",
             "data-dir" => self.options.data_dir.display().to_string(),
+            "wal-dir" => self.options.wal_dir().display().to_string(),
             "reason" => refusal.to_string()
         );
         false
     }
 
-    /// Installs the database that `build` writes to [`Repair::building`].
-    fn run(&self, build: impl FnOnce(Option<Marker>) -> Result<Built, Refusal>) -> Result<(), Refusal> {
-        let (start, disk, member_dir) = (self.clock.now(), &**self.disk, self.options.member_dir());
+    /// Collects the evidence, and installs the database that `find` gets approved.
+    fn run(
+        &self,
+        file: DatabaseFile,
+        find: impl FnOnce(&Search<'_>) -> Result<Approved, Refusal>,
+    ) -> Result<(), Refusal> {
+        let start = self.clock.now();
+        let member_dir = self.options.member_dir();
         self.check_limit()?;
-        let lock = lock_wal(disk, &self.options.wal_dir())?;
-        let built = build(Marker::load(disk, &member_dir)).inspect_err(|_| self.discard(&self.building()))?;
+        let lock = lock_wal(&**self.disk, &self.options.wal_dir())?;
+
+        let states = self.stored_states()?;
+        let evidence = Evidence::at_start(*self, file, &states)?;
+        let path = self.options.snap_dir().join(BUILDING_NAME);
+        let search = Search { repair: *self, evidence: &evidence, states: &states, path: &path };
+        let approved = find(&search).inspect_err(|_| self.discard(&path))?;
+        drop(states);
+
         self.count()?;
-        let kept = self.install(&built, lock)?;
-        Marker::remove(disk, &member_dir).map_err(failed("remove", &Marker::path(&member_dir)))?;
+        let kept = self.install(&approved, lock)?;
+        Marker::remove(&**self.disk, &member_dir).map_err(failed("remove", &Marker::path(&member_dir)))?;
         self.discard(&self.prepared());
+
         log::warn!(
-            "repaired this member; no acknowledged write was lost. Check its disk",
-            "source" => built.source,
-            "replaced-wal" => matches!(built.wal, WalChange::Replace(..)),
+            "repaired this member. Check its disk",
+            "source" => approved.source().describe(),
+            "verified" => &approved.report().verified,
+            "not-verified" => &approved.report().unverified,
+            "replaced-wal" => approved.source().replaces_wal(),
             "damaged-file" => kept.map(|path| path.display().to_string()).unwrap_or_default(),
             "took" => self.clock.now().saturating_sub(start)
         );
         Ok(())
     }
 
-    /// Chooses the sources that the damage allows, and tries them in order.
-    fn build(&self, damage: &bootstrap::Error, marker: Option<Marker>) -> Result<Built, Refusal> {
-        let is_outdated = matches!(damage, bootstrap::Error::BackendBehind { .. });
-        if is_outdated && self.options.force_new_cluster {
-            return Err(Refusal::ForcedOnOlderDatabase);
-        }
-        let states = self.stored_states()?;
-        let applied = states.iter().find_map(|state| state.position().ok()).unwrap_or_default();
-        let log = OwnLog::read(&**self.disk, self.options)?;
-        let log = log.filter(|log| !log.is_behind(&states) && marker != Some(Marker::LostEntries));
-        let Some(log) = log else { return self.build_without_wal(&states) };
-        let urls = self.peer_urls(log.ids.member, &states, Some(&log));
-        let from_peer = |sources: &[MemberId]| {
-            let align = |position| self.align(&log, position, applied.index);
-            let copy = self.copy(&urls, &request(log.ids, false, sources), &self.building(), align)?;
-            let position = copy.snapshot.position;
-            let wal = match position.index < log.snapshot.position.index || log.has(position) {
-                true => WalChange::None,
-                false => WalChange::Extend(copy.snapshot, log.snapshot.position, log.hard_state),
-            };
-            Ok(Built { source: copy.url, wal })
-        };
-        if let Some(Marker::WrongHash(agreeing)) = marker {
-            return from_peer(&agreeing);
-        }
-        let built = self.rebuild(&log, &states, is_outdated);
-        let built = or_else(or_else(built, || from_peer(&[])), || {
-            self.restore(
-                log.ids,
-                log.position_at(log.hard_state.commit.max(applied.index)),
-                &self.building(),
-            )?;
-            Ok(Built { source: "the backup archive and its own WAL".to_owned(), wal: WalChange::None })
-        });
-        or_else(built, || {
-            self.align(&log, self.correct(states.first(), log.ids, &self.building())?, u64::MAX)?;
-            Ok(Built {
-                source: "its own database, with flipped bits corrected".to_owned(),
-                wal: WalChange::None,
-            })
-        })
-    }
-
-    /// Builds the database from a state in the damaged file, or from an empty one, and the WAL.
-    fn rebuild(&self, log: &OwnLog, states: &[StoredState], is_outdated: bool) -> Result<Built, Refusal> {
-        let known = states.iter().find_map(|state| Some((state.position().ok()?, state.revision().ok())));
-        let (applied, revision) = known.unwrap_or_default();
-        let target =
-            if applied.index > log.snapshot.position.index { applied } else { log.snapshot.position };
-        let building = self.building();
-        let mut rebuild = Rebuild::new(*self, log.ids, &building, target);
-        (rebuild.is_outdated, rebuild.known_revision) = (is_outdated, revision.map(|known| (applied, known)));
-        // A file that is merely out of date may have been copied here from elsewhere, so it is used only if the WAL
-        // alone is not enough.
-        let starts: Vec<Option<&StoredState>> = match is_outdated {
-            true => [None].into_iter().chain(states.first().map(Some)).collect(),
-            false => states.iter().map(Some).chain([None]).collect(),
-        };
-        let from = rebuild.build(&starts)?;
-        Ok(Built { source: format!("its own WAL after index {from}"), wal: WalChange::None })
-    }
-
-    /// Fetches a copy that also replaces the WAL. See the module documentation.
-    fn build_without_wal(&self, states: &[StoredState]) -> Result<Built, Refusal> {
-        let reason = |text: &str| Refusal::NoSource(vec![text.to_owned()]);
-        let metadata = wal::find_metadata(&**self.disk, &self.options.wal_dir())?;
-        let ids = metadata.and_then(|metadata| wal::format::decode_metadata(&metadata).ok());
-        let ids = ids.ok_or_else(|| reason("the WAL no longer shows which member it belongs to"))?;
-        let urls = self.peer_urls(ids.member, states, None);
-        let copy = || self.copy(&urls, &request(ids, true, &[]), &self.building(), |_| Ok(()));
-        let copy = or_else(Err(reason(WAL_IS_DAMAGED)), copy)?;
-        Ok(Built { source: copy.url, wal: WalChange::Replace(copy.snapshot, ids) })
-    }
-
-    /// Takes the database that [`Repair::prepare`] has built, if the WAL continues it.
-    fn adopt_prepared(&self) -> Result<Built, Refusal> {
-        // If the old database is ahead of the WAL, it proves that the WAL has lost entries, so it must stay.
-        let states = self.stored_states()?;
-        let log = OwnLog::read(&**self.disk, self.options)?.filter(|log| !log.is_behind(&states));
-        let log = log.ok_or_else(|| Refusal::NoSource(vec![WAL_IS_DAMAGED.to_owned()]))?;
-        install::rename(&**self.disk, &self.prepared(), &self.building())?;
-        let position = self.verify(&self.building(), log.ids)?.position;
-        self.align(&log, position, u64::MAX)?;
-        Ok(Built {
-            source: "the database that it prepared before the restart".to_owned(),
-            wal: WalChange::None,
-        })
-    }
-
-    /// Makes sure that the member can start on the new file at `position`: the file is brought up to the WAL's newest
-    /// snapshot, and must not contradict the WAL up to its commit index or `applied`.
-    fn align(&self, log: &OwnLog, position: LogPosition, applied: u64) -> Result<(), Refusal> {
-        if position.index < log.snapshot.position.index {
-            let building = self.building();
-            return Rebuild::new(*self, log.ids, &building, log.snapshot.position).continue_from(position);
-        }
-        match log.has(position) || position.index > log.hard_state.commit.max(applied) {
-            true => Ok(()),
-            false => Err(Refusal::OtherHistory(position.index)),
-        }
+    /// Presents the database that [`Repair::prepare`] has built. The member's files may have changed since.
+    fn adopt_prepared(&self, search: &Search<'_>) -> Result<Approved, Refusal> {
+        install::rename(&**self.disk, &self.prepared(), search.path)?;
+        search.present(Source::Prepared)
     }
 
     fn stored_states(&self) -> Result<Vec<StoredState>, Refusal> {
@@ -416,10 +380,6 @@ impl Repair<'_> {
         Ok(ledger.total())
     }
 
-    fn building(&self) -> PathBuf {
-        self.options.snap_dir().join(BUILDING_NAME)
-    }
-
     /// Each call returns another path, because a repair from before a restart in the same process may still be running.
     fn building_while_running(&self) -> PathBuf {
         static NUMBER: AtomicU64 = AtomicU64::new(0);
@@ -434,27 +394,6 @@ impl Repair<'_> {
     fn discard(&self, path: &Path) {
         let _ = self.disk.remove_file(path);
     }
-}
-
-/// A sound database in [`Repair::building`].
-struct Built {
-    /// Where it came from, for the server log.
-    source: String,
-    wal: WalChange,
-}
-
-/// What the WAL needs so that the member can start on a new database.
-enum WalChange {
-    None,
-    /// The database is ahead of the WAL, so it is recorded like a snapshot from the leader. The other fields are the
-    /// WAL's newest snapshot and its hard state.
-    Extend(types::Snapshot, LogPosition, HardState),
-    /// The WAL is replaced by one that starts at the database.
-    Replace(types::Snapshot, wal::Metadata),
-}
-
-fn request(ids: wal::Metadata, after_barrier: bool, sources: &[MemberId]) -> CopyRequest {
-    CopyRequest { cluster: ids.cluster, member: ids.member, after_barrier, sources: sources.to_vec() }
 }
 
 /// Tries `next` if `first` has found no source, and keeps the reasons of both.

@@ -1,27 +1,27 @@
 //! Builds a new database from an earlier state and the committed WAL entries after it.
 //!
 //! The earlier state is the newest one in the damaged file whose checksums all match, or else an empty database if the
-//! WAL still starts at the first entry. The new file is brought up to the newest snapshot record, or to the last entry
-//! that the damaged file is known to have applied if that is later. An ordinary start applies the rest.
+//! WAL still starts at the first entry.
 //!
-//! A rebuild is refused if it could lose or change data:
-//! - The WAL must hold every entry that the damaged file had applied. Otherwise that file may be their only copy.
-//! - The result must have the revision that the damaged file had at the same entry, if that can still be read.
-//! - The WAL of a restored member starts at the first entry, but the restored data is not in it.
+//! A replay knows neither the offline changes to the database nor the flags of earlier runs, so its result is only a
+//! candidate. It reports the entries whose outcome depends on them.
 
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use apply::restore::{self, RestoreError};
-use apply::{Applier, FatalApplyError, FollowUp, Shared};
-use backend::{Backend, BucketId, StoredState, schema};
+use apply::{Applier, ApplyError, FatalApplyError, FollowUp, Shared};
+use backend::{Backend, StoredState};
 use env::OpenMode;
 use lease::Lessor;
+use membership::ConfChange;
 use mvcc::{CompactionJob, Store};
-use types::{Entry, LogPosition};
+use types::{Entry, EntryKind, LogPosition};
 
-use super::{Integrity, Refusal, Repair, failed};
+use super::evidence::DatabaseFile;
+use super::gate::{Approved, Objection, Source};
+use super::{Integrity, Refusal, Repair, Search, failed};
+use crate::start::stored::conf_change;
 
 /// The database is committed after this many bytes of entries, to bound memory use.
 const COMMIT_BYTES: usize = 16 << 20;
@@ -31,8 +31,6 @@ const COMMIT_BYTES: usize = 16 << 20;
 enum Unusable {
     #[error("it has pages without checksums")]
     Unchecked,
-    #[error("it does not list this member")]
-    OtherMember,
     #[error("the member was restored from a snapshot, whose data is not in the WAL")]
     Restored,
     #[error(transparent)]
@@ -47,41 +45,46 @@ enum Unusable {
     Restore(#[from] RestoreError),
     #[error(transparent)]
     Apply(#[from] FatalApplyError),
-    /// No other state may be tried.
     #[error(transparent)]
-    Final(#[from] Refusal),
+    Refused(#[from] Refusal),
 }
 
-/// What is to be built, whichever earlier state it starts from.
-pub(super) struct Rebuild<'a> {
-    repair: Repair<'a>,
-    ids: wal::Metadata,
-    path: &'a Path,
-    /// The last entry to apply.
-    target: LogPosition,
-    /// Whether the old file opens, but is older than the newest snapshot record.
-    pub is_outdated: bool,
-    /// A position, and the revision that the damaged file had there.
-    pub known_revision: Option<(LogPosition, i64)>,
-}
-
-impl<'a> Rebuild<'a> {
-    pub fn new(repair: Repair<'a>, ids: wal::Metadata, path: &'a Path, target: LogPosition) -> Self {
-        Self { repair, ids, path, target, is_outdated: false, known_revision: None }
+impl Unusable {
+    fn into_refusal(self) -> Refusal {
+        match self {
+            Self::Refused(refusal) => refusal,
+            reason => Refusal::because(reason),
+        }
     }
+}
 
-    /// Writes and fsyncs a sound database from the first of `starts` that is usable, where `None` is the empty database.
-    /// Returns the index at which the replay started.
-    pub fn build(&self, starts: &[Option<&StoredState>]) -> Result<u64, Refusal> {
+impl Search<'_> {
+    /// Presents a replay from each of `states`, and from the empty database, until one is approved.
+    pub(super) fn try_own_wal(&self, states: &[StoredState]) -> Result<Approved, Refusal> {
+        // A file that is merely out of date may have been copied here from elsewhere. A replay from the empty database
+        // shows that, so the file is used only if the WAL alone is not enough.
+        let is_outdated = self.evidence.file == DatabaseFile::Outdated;
+        let starts: Vec<Option<&StoredState>> = match is_outdated {
+            true => [None].into_iter().chain(states.first().map(Some)).collect(),
+            false => states.iter().map(Some).chain([None]).collect(),
+        };
+
         let mut reasons = Vec::new();
         for start in starts {
-            let reason = match self.build_from(*start) {
-                Ok(from) => return Ok(from),
-                Err(Unusable::Final(refusal)) => return Err(refusal),
-                Err(reason) => reason,
-            };
+            let written = self.write_start(start).map_err(Unusable::into_refusal);
+            let reason =
+                match written.and_then(|from| self.complete(Source::OwnWal { from: from.index }, from)) {
+                    Ok(Ok(approved)) => return Ok(approved),
+                    Ok(Err(Objection::Differs(_) | Objection::OtherRecord(_))) if is_outdated => {
+                        return Err(Refusal::OtherHistory(self.evidence.checkpoint().index));
+                    }
+                    Ok(Err(objection)) => objection.to_string(),
+                    Err(refusal @ Refusal::NoSource(_)) => refusal.into_reason(),
+                    Err(refusal) => return Err(refusal),
+                };
+
             let name = if start.is_some() { "a state in the file" } else { "an empty database" };
-            let reason = format!("{name}: {reason}");
+            let reason = format!("a replay from {name}: {reason}");
             if !reasons.contains(&reason) {
                 reasons.push(reason);
             }
@@ -89,15 +92,24 @@ impl<'a> Rebuild<'a> {
         Err(Refusal::NoSource(reasons))
     }
 
-    /// Applies the WAL to the database that the file already holds, which is at `from`.
-    pub fn continue_from(&self, from: LogPosition) -> Result<(), Refusal> {
-        self.replay(from).map_err(|reason| match reason {
-            Unusable::Final(refusal) => refusal,
-            reason => Refusal::NoSource(vec![reason.to_string()]),
-        })
+    /// Applies the WAL up to `to` to the candidate, which is at `from`. Returns the index of the last ambiguous entry.
+    pub(super) fn replay(&self, from: LogPosition, to: LogPosition) -> Result<Option<u64>, Refusal> {
+        let run = || -> Result<Option<u64>, Unusable> {
+            let mut replay = Replay::open(self)?;
+            self.read_wal(from, to, |entry| replay.apply(&entry))?;
+            replay.store.backend().commit()?;
+            Ok(replay.last_ambiguous)
+        };
+        let last_ambiguous = run().map_err(Unusable::into_refusal)?;
+
+        let file =
+            self.repair.disk.open(self.path, OpenMode::ReadWrite).map_err(failed("open", self.path))?;
+        file.sync_all().map_err(failed("sync", self.path))?;
+        Ok(last_ambiguous)
     }
 
-    fn build_from(&self, start: Option<&StoredState>) -> Result<u64, Unusable> {
+    /// Writes `start` as the candidate, and returns its position. `None` is the empty database.
+    fn write_start(&self, start: Option<&StoredState>) -> Result<LogPosition, Unusable> {
         let from = self.check(start)?;
         let file = self.repair.disk.open(self.path, OpenMode::Truncate(0o600));
         let file = file.map_err(failed("create", self.path))?;
@@ -113,28 +125,8 @@ impl<'a> Rebuild<'a> {
                 error => Unusable::from(error),
             })?;
         }
-        self.replay(from)?;
-        Ok(from.index)
-    }
-
-    fn replay(&self, from: LogPosition) -> Result<(), Unusable> {
-        let mut replay = Replay::open(self)?;
-        self.read_wal(from, |entry| {
-            replay.apply(&entry)?;
-            let rebuilt =
-                (LogPosition { index: entry.index, term: entry.term }, replay.store.current_revision());
-            match self.known_revision {
-                Some(known) if known.0.index == entry.index && known != rebuilt => {
-                    Err(Refusal::OtherHistory(entry.index).into())
-                }
-                _ => Ok(()),
-            }
-        })?;
-        replay.store.backend().commit()?;
-        drop(replay);
-        let file =
-            self.repair.disk.open(self.path, OpenMode::ReadWrite).map_err(failed("open", self.path))?;
-        Ok(file.sync_all().map_err(failed("sync", self.path))?)
+        file.sync_all().map_err(failed("sync", self.path))?;
+        Ok(from)
     }
 
     /// Checks that `start` is sound and that the WAL continues it, before anything is written. Returns its position.
@@ -142,16 +134,12 @@ impl<'a> Rebuild<'a> {
         let from = start.map(StoredState::position).transpose()?.unwrap_or_default();
         if let Some(state) = start {
             // A file that is merely out of date is trusted as far as an ordinary start would trust it.
-            if !self.is_outdated && !state.has_all_checksums() {
+            if self.evidence.file != DatabaseFile::Outdated && !state.has_all_checksums() {
                 return Err(Unusable::Unchecked);
-            }
-            let own = schema::member_key(self.ids.member);
-            if self.is_outdated && state.view().get(BucketId::Members, &own)?.is_none() {
-                return Err(Unusable::OtherMember);
             }
             state.verify()?;
         }
-        self.read_wal(from, |_| Ok(()))?;
+        self.read_wal(from, self.evidence.target(), |_| Ok(()))?;
         if from.index == 0 {
             // Only a restore writes a snapshot of term 1, because the first elected leader has term 2.
             let snapshots = wal::valid_snapshots(&**self.repair.disk, &self.repair.options.wal_dir());
@@ -165,9 +153,10 @@ impl<'a> Rebuild<'a> {
     fn read_wal(
         &self,
         from: LogPosition,
+        to: LogPosition,
         visit: impl FnMut(Entry) -> Result<(), Unusable>,
     ) -> Result<(), Unusable> {
-        wal::read_committed(&**self.repair.disk, &self.repair.options.wal_dir(), (from, self.target), visit)
+        wal::read_committed(&**self.repair.disk, &self.repair.options.wal_dir(), (from, to), visit)
     }
 }
 
@@ -175,12 +164,15 @@ impl<'a> Rebuild<'a> {
 struct Replay {
     store: Arc<Store>,
     applier: Applier,
+    shared: Arc<Shared>,
     uncommitted_bytes: usize,
+    /// The last entry that may have had another outcome when the member first applied it.
+    last_ambiguous: Option<u64>,
 }
 
 impl Replay {
-    fn open(rebuild: &Rebuild<'_>) -> Result<Self, Unusable> {
-        let Rebuild { repair: Repair { disk, options, integrity, .. }, ids, path, .. } = *rebuild;
+    fn open(search: &Search<'_>) -> Result<Self, Unusable> {
+        let Search { repair: Repair { disk, options, integrity, .. }, evidence, path, .. } = *search;
         // The file is fsynced once, when it is complete.
         let settings =
             backend::Options { no_sync: true, shrink_from_bytes: u64::MAX, ..backend::Options::default() };
@@ -192,7 +184,7 @@ impl Replay {
         let view = backend.view();
         let mut lessor = Lessor::new(options.lease_options());
         lessor.restore(restore::leases(&view)?, restored.attachments);
-        let cluster = restore::cluster(&view, ids.cluster, options.max_learners, &[])?;
+        let cluster = restore::cluster(&view, evidence.ids.cluster, options.max_learners, &[])?;
         let mut users = restore::auth(&view)?;
         let changes = users.begin().map(apply::auth_change).into_iter().collect();
         backend.append(backend::WriteSet { changes, ..backend::WriteSet::default() });
@@ -205,15 +197,23 @@ impl Replay {
             quota: apply::Quota::Off,
             bcrypt_cost: options.bcrypt_cost,
         };
-        let applier = Applier::new(settings, backend, store.clone(), Arc::new(shared));
+        let shared = Arc::new(shared);
+        let applier = Applier::new(settings, backend, store.clone(), shared.clone());
         drop(view);
-        let replay = Self { store, applier, uncommitted_bytes: 0 };
+        let replay = Self { store, applier, shared, uncommitted_bytes: 0, last_ambiguous: None };
         restored.resume_compaction.map_or(Ok(()), |job| replay.compact(job))?;
         Ok(replay)
     }
 
     fn apply(&mut self, entry: &Entry) -> Result<(), Unusable> {
-        if let Some(FollowUp::Compact(job)) = self.applier.apply(entry, Duration::ZERO)?.follow_up {
+        let is_ambiguous = self.adds_further_learner(entry) || self.has_later_auth_revision(entry);
+        let applied = self.applier.apply(entry, Duration::ZERO)?;
+        // A request without a user succeeded if authentication had been disabled offline.
+        if is_ambiguous || matches!(applied.result, Err(ApplyError::Auth(auth::AuthError::UserEmpty))) {
+            self.last_ambiguous = Some(entry.index);
+        }
+
+        if let Some(FollowUp::Compact(job)) = applied.follow_up {
             self.compact(job)?;
         }
         self.uncommitted_bytes += entry.data.len();
@@ -222,6 +222,21 @@ impl Replay {
             self.uncommitted_bytes = 0;
         }
         Ok(())
+    }
+
+    /// Whether such an entry was accepted depends on `--max-learners` at that time.
+    fn adds_further_learner(&self, entry: &Entry) -> bool {
+        matches!(conf_change(entry), Some(ConfChange::Add(member)) if member.is_learner)
+            && self.shared.cluster().learners().next().is_some()
+    }
+
+    /// Such an entry shows that the auth revision was raised outside the Raft log.
+    fn has_later_auth_revision(&self, entry: &Entry) -> bool {
+        let auth = self.shared.auth();
+        let header = || membership::decode_entry(entry.data.clone()).ok()??.header;
+        auth.is_enabled()
+            && entry.kind == EntryKind::Normal
+            && header().is_some_and(|header| header.auth_revision > auth.revision())
     }
 
     fn compact(&self, mut job: CompactionJob) -> Result<(), Unusable> {

@@ -1,13 +1,17 @@
 //! Damages the database of a single member on a simulated disk, and starts the member again.
 
+mod operators;
+mod peers;
+
 use std::time::Duration;
 
 use apply::FollowUp;
 use env::sim::{Fault, SimDisk, Survival};
 use env::{Random, SeededRandom};
+use membership::ConfChange;
 use prost::Message;
 use proto::etcdserverpb as pb;
-use types::{Entry, HardState, LogPosition};
+use types::{Entry, EntryKind, HardState, LogPosition, MemberId};
 
 use super::*;
 use crate::config::Config;
@@ -15,6 +19,14 @@ use crate::start::bootstrap::{Parts, Settings, bootstrap_with};
 
 const DB: &str = "d/member/snap/db";
 const PAGE: u64 = 4096;
+const MARKED_VALUE: [u8; 1500] = [b'#'; 1500];
+
+/// The kinds of damage after which the database shows nothing.
+const DESTRUCTIONS: [fn(&SimDisk); 3] = [
+    |disk| disk.remove_file(db()).unwrap(),
+    |disk| replace_db(disk, &[]),
+    |disk| disk.overwrite(db(), 0, &[0; 2 * PAGE as usize]),
+];
 
 fn db() -> &'static Path {
     Path::new(DB)
@@ -25,15 +37,29 @@ fn start_with(disk: &SimDisk, integrity: Integrity) -> Result<Parts, bootstrap::
 }
 
 fn start_from(disk: &SimDisk, integrity: Integrity, config: Config) -> Result<Parts, bootstrap::Error> {
+    start_beside(disk, integrity, config, &NoSources)
+}
+
+fn options(config: Config) -> Options {
     let config = Config { data_dir: "d".into(), ..config };
     let mut options = crate::start::Options::new(&config).unwrap().bootstrap;
     (options.name, options.initial_cluster) = ("m".into(), "m=http://127.0.0.1:2380".into());
     options.wal_segment_bytes = 16 << 10;
+    options
+}
+
+fn start_beside(
+    disk: &SimDisk,
+    integrity: Integrity,
+    config: Config,
+    sources: &dyn Sources,
+) -> Result<Parts, bootstrap::Error> {
+    let options = options(config);
     let clock: Arc<dyn Clock> = Arc::new(env::real::RealClock::default());
     bootstrap_with(
         Arc::new(disk.clone()),
         &clock,
-        Settings { options: &options, integrity, sources: &NoSources, memory: None },
+        Settings { options: &options, integrity, sources, memory: None },
         None,
         Arc::new(|| {}),
     )
@@ -63,9 +89,62 @@ impl Member {
         }
     }
 
+    /// Starts a new member, and writes a value that every state in its database contains.
+    fn with_marked_value() -> Self {
+        let mut member = Self::start(&SimDisk::new()).unwrap();
+        member.put("marked", &MARKED_VALUE);
+        (0..8).for_each(|_| member.put("filler", &[b'f'; 500]));
+        let version = proto::membershippb::ClusterVersionSetRequest { ver: "3.7.0".into() };
+        member.request(pb::InternalRaftRequest {
+            cluster_version_set: Some(version.into()),
+            ..Default::default()
+        });
+        member
+    }
+
+    fn stop(self) -> SimDisk {
+        self.parts.backend.commit().unwrap();
+        self.disk.crash(Survival::Everything)
+    }
+
+    /// Prepares a database for the next start, as if a page were damaged.
+    fn prepare(&self) -> Result<u64, Refusal> {
+        let Parts { backend, member_id, cluster_id, .. } = &self.parts;
+        backend.commit().unwrap();
+        let need = Need {
+            cause: Cause::Pages,
+            ids: wal::Metadata { member: *member_id, cluster: *cluster_id },
+            applied: backend.consistent_position(),
+            peer_urls: Vec::new(),
+        };
+
+        let disk: Arc<dyn Disk> = Arc::new(self.disk.clone());
+        let repair = Repair {
+            disk: &disk,
+            clock: &env::real::RealClock::default(),
+            options: &options(Config::default()),
+            integrity: Integrity::default(),
+            sources: &NoSources,
+        };
+        repair.prepare_from(&need, &backend.committed_state())
+    }
+
+    fn put(&mut self, key: &'static str, value: &[u8]) {
+        let put = pb::PutRequest { key: key.into(), value: value.to_vec().into(), ..Default::default() };
+        self.request(pb::InternalRaftRequest { put: Some(put), ..Default::default() });
+    }
+
+    fn change(&mut self, change: &ConfChange) {
+        self.append(EntryKind::ConfChange, change.encode(0).encode_to_vec());
+    }
+
     fn request(&mut self, request: pb::InternalRaftRequest) {
+        self.append(EntryKind::Normal, request.encode_to_vec());
+    }
+
+    fn append(&mut self, kind: EntryKind, data: Vec<u8>) {
         let index = self.parts.wal.last_index() + 1;
-        let entries = [Entry { index, term: 2, data: request.encode_to_vec().into(), ..Entry::default() }];
+        let entries = [Entry { index, term: 2, kind, data: data.into() }];
         let hard_state = Some(HardState { term: 2, vote: self.parts.member_id.0, commit: index });
         self.parts.wal.append(&wal::Batch { entries: &entries, hard_state }).unwrap();
         self.parts.wal.sync().unwrap();
@@ -134,6 +213,34 @@ fn replace_db(disk: &SimDisk, bytes: &[u8]) {
 
 fn repairs(disk: &SimDisk) -> u64 {
     Ledger::load(disk, Path::new("d/member")).total()
+}
+
+fn peer(id: u64) -> membership::Member {
+    membership::Member::new(MemberId(id), vec![format!("http://127.0.0.{id}:2380")])
+}
+
+/// Flips one bit in each copy of [`MARKED_VALUE`].
+fn damage_marked_value(disk: &SimDisk, bit: u8) {
+    let bytes = read(disk, db());
+    let is_start = |at: &usize| bytes[at - 1] != b'#' && bytes[*at..].starts_with(&MARKED_VALUE[..1000]);
+    let places: Vec<usize> = (1..bytes.len()).filter(is_start).collect();
+    assert!(!places.is_empty());
+    places.iter().for_each(|at| disk.flip_bit(db(), *at as u64 + 1200, bit));
+}
+
+/// Asserts that the member does not start, and that the attempt changes no file.
+#[track_caller]
+fn assert_refused(disk: &SimDisk, sources: &dyn Sources) {
+    let files = || {
+        let in_dir =
+            |dir: &'static Path| disk.list(dir).unwrap().into_iter().map(move |entry| dir.join(entry.name));
+        let paths = ["d/member/snap", "d/member/wal"].map(Path::new).into_iter().flat_map(in_dir);
+        paths.map(|path| (read(disk, &path), path)).collect::<Vec<_>>()
+    };
+
+    let before = files();
+    assert!(start_beside(disk, Integrity::default(), Config::default(), sources).is_err(), "it has started");
+    assert!(files() == before, "a file was changed");
 }
 
 /// The files of a stopped member, its data, and its database as it was 12 commits before the end.

@@ -1,0 +1,44 @@
+//! Refuses to start a restored database on the WAL from before the restore.
+//!
+//! This happens if a member has `--wal-dir`, and the restore did not. The start would apply the old entries to the
+//! restored data, including the mistake that the restore was meant to undo.
+
+use std::io;
+
+use backend::Backend;
+use env::Disk;
+use types::{Entry, LogPosition};
+
+use super::bootstrap::{Error, Options};
+use super::repair;
+use crate::memory::replay::discard_write;
+
+/// Checks the WAL whose newest Raft snapshot is at `snapshot`, and is followed by `entries`.
+pub(super) fn check(
+    disk: &dyn Disk,
+    options: &Options,
+    backend: &Backend,
+    snapshot: LogPosition,
+    entries: &[Entry],
+) -> Result<(), Error> {
+    let position = backend.consistent_position();
+    if position.term != 1 || entries.is_empty() || !repair::is_restored(&backend.committed_state()) {
+        return Ok(());
+    }
+
+    // A restore writes a snapshot record at the database's position. The WAL of an earlier restore has the same record,
+    // but then the new WAL is still unused in the data directory.
+    let default_dir = options.member_dir().join("wal");
+    let default_wal = wal::read_visiting(disk, &default_dir, position, &mut discard_write);
+    if snapshot == position && !default_wal.is_ok_and(|log| log.entries.is_empty()) {
+        return Ok(());
+    }
+
+    let advice = "it is older than the restore that wrote the database. Move this WAL away, and restore again with the \
+                  member's --wal-dir";
+    Err(Error::Io {
+        action: "cannot use the WAL in",
+        path: options.wal_dir(),
+        source: io::Error::other(advice),
+    })
+}

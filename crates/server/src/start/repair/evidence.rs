@@ -1,0 +1,145 @@
+//! Collects what a damaged member's files still show about the data that it had. No file is changed.
+
+use backend::StoredState;
+use member::health::Cause;
+use types::LogPosition;
+
+use super::own_log::OwnLog;
+use super::summary::Summary;
+use super::{Marker, Need, Refusal, Repair};
+use crate::start::bootstrap;
+
+/// What a candidate must agree with.
+pub(super) struct Evidence {
+    pub ids: wal::Metadata,
+    pub file: DatabaseFile,
+    /// The newest state of the database whose position can be read. Older states are not compared, because they may
+    /// precede an offline change.
+    pub database: Option<Summary>,
+    /// The last entry that the member applied, if the database's last commit still shows it.
+    pub applied: Option<LogPosition>,
+    pub wal: WalState,
+    /// What the WAL's records show, including those after damage.
+    pub survey: wal::Survey,
+    /// Whether a quorum has another hash, so that the member's own keys prove nothing.
+    pub is_outvoted: bool,
+    /// Whether `--force-new-cluster` is set.
+    pub is_forced: bool,
+}
+
+/// The condition of the database file as a whole.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum DatabaseFile {
+    Present,
+    Missing,
+    Truncated,
+    /// It opens, but is older than the newest Raft snapshot.
+    Outdated,
+}
+
+pub(super) enum WalState {
+    /// The member is running, so it knows what it has acknowledged.
+    InUse,
+    Readable(OwnLog),
+    /// It cannot be read, or is known to have lost entries.
+    Damaged,
+}
+
+impl DatabaseFile {
+    pub fn after(error: &bootstrap::Error) -> Self {
+        match error {
+            bootstrap::Error::BackendMissing { .. } => Self::Missing,
+            bootstrap::Error::BackendBehind { .. } => Self::Outdated,
+            bootstrap::Error::Backend(backend::Error::Open(bolt::OpenError::Truncated { .. })) => {
+                Self::Truncated
+            }
+            _ => Self::Present,
+        }
+    }
+}
+
+/// Returns the state that [`Evidence::database`] describes. A database that has never held anything shows nothing.
+pub(super) fn newest_readable(states: &[StoredState]) -> Option<&StoredState> {
+    let (state, position) = states.iter().find_map(|state| Some((state, state.position().ok()?)))?;
+    (position.index > 0 || state.revision().ok() != Some(1)).then_some(state)
+}
+
+impl Evidence {
+    /// Collects the evidence of a member that is starting. `states` are those of its database, newest first.
+    pub fn at_start(repair: Repair<'_>, file: DatabaseFile, states: &[StoredState]) -> Result<Self, Refusal> {
+        let disk = &**repair.disk;
+        let wal_dir = repair.options.wal_dir();
+        let member_dir = repair.options.member_dir();
+
+        let metadata = wal::find_metadata(disk, &wal_dir)?;
+        let ids = metadata.and_then(|metadata| wal::format::decode_metadata(&metadata).ok());
+        let ids =
+            ids.ok_or_else(|| Refusal::because("the WAL no longer shows which member it belongs to"))?;
+
+        let has_lost_entries = Marker::load(disk, &member_dir) == Some(Marker::LostEntries);
+        let log =
+            OwnLog::read(disk, repair.options)?.filter(|log| !has_lost_entries && !log.is_behind(states));
+        let last_commit = states.first().filter(|_| file == DatabaseFile::Present);
+
+        Ok(Self {
+            ids,
+            file,
+            database: newest_readable(states).map(Summary::read).transpose()?,
+            applied: last_commit.and_then(|state| state.position().ok()),
+            wal: log.map_or(WalState::Damaged, WalState::Readable),
+            survey: wal::survey(disk, &wal_dir)?,
+            is_outvoted: Marker::outvoted_by(disk, &member_dir).is_some(),
+            is_forced: repair.options.force_new_cluster,
+        })
+    }
+
+    /// Collects the evidence of a running member. `states` holds its last commit, if that is available.
+    pub fn while_running(need: &Need, states: &[StoredState]) -> Self {
+        let database = newest_readable(states).and_then(|state| Summary::read(state).ok());
+        Self {
+            ids: need.ids,
+            file: DatabaseFile::Present,
+            applied: Some(database.as_ref().map_or(need.applied, |known| known.position)),
+            database,
+            wal: WalState::InUse,
+            survey: wal::Survey::default(),
+            is_outvoted: matches!(need.cause, Cause::Hash { .. }),
+            is_forced: false,
+        }
+    }
+
+    pub fn log(&self) -> Option<&OwnLog> {
+        match &self.wal {
+            WalState::Readable(log) => Some(log),
+            WalState::InUse | WalState::Damaged => None,
+        }
+    }
+
+    /// Returns the position at which a candidate is compared with the database.
+    pub fn checkpoint(&self) -> LogPosition {
+        self.database.as_ref().map_or_else(|| self.target(), |known| known.position)
+    }
+
+    /// Returns the last entry that the member may have applied. A candidate must reach it.
+    pub fn target(&self) -> LogPosition {
+        let Some(log) = self.log() else { return self.applied.unwrap_or_default() };
+        let known = self.database.as_ref().map_or(0, |known| known.position.index);
+        match self.applied {
+            Some(applied) if applied.index >= log.snapshot.position.index => applied,
+            _ => log.position_at(log.hard_state.commit.max(known)),
+        }
+    }
+
+    /// Returns whether the member is known to have served clients, or its files are too damaged to tell.
+    pub fn has_run(&self) -> bool {
+        let in_database = self.database.as_ref().filter(|known| known.members.is_some());
+        let in_database = in_database.map(|known| known.has_seen_running(self.ids.member));
+        match (&self.wal, in_database) {
+            (_, Some(true)) => true,
+            (_, Some(false)) if self.applied.is_some() => false,
+            (WalState::InUse, _) => false,
+            (WalState::Readable(log), _) => log.shows_published() || self.survey.commit > log.last_index(),
+            (WalState::Damaged, _) => true,
+        }
+    }
+}

@@ -1,0 +1,333 @@
+//! Decides whether a candidate database continues a member's history. This module does no I/O.
+//!
+//! Only [`check`] creates an [`Approved`], and only an [`Approved`] can be installed.
+//!
+//! Offline tools and changed flags make a database differ from a replay of its Raft log, and etcd's tools leave no mark.
+//! So a candidate is compared with what the damaged database still shows. At the same entry, the two must be equal. A
+//! candidate at a later entry must be a possible successor.
+
+use std::path::{Path, PathBuf};
+
+use types::{HardState, LogPosition, MemberId, Snapshot};
+
+use super::evidence::{DatabaseFile, Evidence, WalState};
+use super::summary::{Members, Records, Summary};
+
+/// Where a candidate came from.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Source {
+    /// A state of the damaged file at this index, or an empty database.
+    OwnWal {
+        from: u64,
+    },
+    Peer {
+        url: String,
+        after_barrier: bool,
+    },
+    Archive,
+    /// The last commit of the damaged file, with flipped bits corrected.
+    Corrected,
+    /// The file that the member built before it restarted.
+    Prepared,
+}
+
+impl Source {
+    pub fn replaces_wal(&self) -> bool {
+        matches!(self, Self::Peer { after_barrier: true, .. })
+    }
+
+    pub fn describe(&self) -> String {
+        match self {
+            Self::OwnWal { from } => format!("its own WAL after index {from}"),
+            Self::Peer { url, .. } => url.clone(),
+            Self::Archive => "the backup archive and its own WAL".to_owned(),
+            Self::Corrected => "its own database, with flipped bits corrected".to_owned(),
+            Self::Prepared => "the database that it prepared before the restart".to_owned(),
+        }
+    }
+}
+
+/// A database file whose checksums match.
+pub(super) struct Candidate {
+    pub path: PathBuf,
+    pub source: Source,
+    /// The position at which the source supplied it.
+    pub supplied_at: LogPosition,
+    /// Its state at [`Evidence::checkpoint`], or as it was supplied if that is later.
+    pub compared: Summary,
+    /// How that state's keys compare with those of the damaged database.
+    pub records: Records,
+    /// The last replayed entry whose outcome depends on an offline change or a flag.
+    pub last_ambiguous: Option<u64>,
+    /// The Raft snapshot that describes the finished file.
+    pub snapshot: Snapshot,
+}
+
+/// Why a candidate is rejected.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum Objection {
+    #[error(
+        "a restore or a salvage has just written the database, and a repair could undo that. If --wal-dir holds the WAL \
+         from before, move that WAL away. Then restore again, with the member's --wal-dir"
+    )]
+    Restored,
+    #[error("the WAL is damaged or incomplete")]
+    WalDamaged,
+    #[error(
+        "the WAL is readable up to index {last}, but a later record shows that index {commit} was committed"
+    )]
+    WalHasGap { last: u64, commit: u64 },
+    #[error(
+        "this member cannot verify that its WAL holds all that it acknowledged, so it needs a quorum of the other members"
+    )]
+    WalUnconfirmed,
+    #[error("it ends at index {found}, but this member had reached index {needed}")]
+    Behind { found: u64, needed: u64 },
+    #[error("it does not continue this member's Raft log at index {0}")]
+    OtherLog(u64),
+    #[error("it does not list this member")]
+    NotListed,
+    #[error("it has never seen this member run, so the other members were probably emptied or restored")]
+    NeverRan,
+    #[error("it differs from this member's database in its {0}")]
+    Differs(&'static str),
+    #[error("it differs from this member's database at revision {0}")]
+    OtherRecord(i64),
+    #[error(
+        "the outcome of entry {0} depends on whether etcdutl auth was run or --max-learners was changed, and the \
+         database no longer shows that"
+    )]
+    Ambiguous(u64),
+}
+
+/// What the WAL needs so that the member can start on a new database.
+pub(super) enum WalChange {
+    None,
+    /// The database is ahead of the WAL, so it is recorded like a snapshot from the leader.
+    Extend {
+        newest_snapshot: LogPosition,
+        stored: HardState,
+    },
+    /// The WAL is replaced by one that starts at the database.
+    Replace(wal::Metadata),
+}
+
+/// A candidate that has passed [`check`].
+pub(super) struct Approved {
+    candidate: Candidate,
+    wal: WalChange,
+    report: Report,
+}
+
+impl Approved {
+    pub fn path(&self) -> &Path {
+        &self.candidate.path
+    }
+
+    pub fn source(&self) -> &Source {
+        &self.candidate.source
+    }
+
+    pub fn snapshot(&self) -> &Snapshot {
+        &self.candidate.snapshot
+    }
+
+    pub fn wal_change(&self) -> &WalChange {
+        &self.wal
+    }
+
+    pub fn report(&self) -> &Report {
+        &self.report
+    }
+}
+
+/// What was checked, and what could not be checked, for the server log.
+#[derive(Default)]
+pub(super) struct Report {
+    pub verified: Vec<String>,
+    pub unverified: Vec<String>,
+}
+
+impl Report {
+    /// Records one comparison. `agrees` is `None` if there was nothing to compare with.
+    fn add(&mut self, what: &'static str, agrees: Option<bool>) -> Result<(), Objection> {
+        match agrees {
+            Some(true) => self.verified.push(what.to_owned()),
+            Some(false) => return Err(Objection::Differs(what)),
+            None => self.unverified.push(what.to_owned()),
+        }
+        Ok(())
+    }
+}
+
+/// Approves `candidate` if it agrees with all of `evidence`.
+pub(super) fn check(evidence: &Evidence, candidate: Candidate) -> Result<Approved, Objection> {
+    check_not_restored(evidence)?;
+    check_position(evidence, &candidate)?;
+    check_identity(evidence, &candidate)?;
+
+    let mut report = compare(evidence, &candidate)?;
+    check_replay(evidence, &candidate)?;
+
+    if candidate.source.replaces_wal() {
+        report.verified.push("a quorum committed a new entry before the copy was made".to_owned());
+        return Ok(Approved { candidate, wal: WalChange::Replace(evidence.ids), report });
+    }
+
+    // A correction can make the last commit readable again.
+    let is_last_commit = candidate.source == Source::Corrected && evidence.file == DatabaseFile::Present;
+    let applied = evidence.applied.or(is_last_commit.then_some(candidate.supplied_at));
+    check_wal(evidence, applied)?;
+    report.add("the WAL has the last applied entry", applied.map(|_| true))?;
+
+    let wal = match evidence.log().filter(|log| !log.has(candidate.snapshot.position)) {
+        None => WalChange::None,
+        Some(log) if matches!(candidate.source, Source::Peer { .. }) => {
+            WalChange::Extend { newest_snapshot: log.snapshot.position, stored: log.hard_state }
+        }
+        Some(_) => return Err(Objection::OtherLog(candidate.snapshot.position.index)),
+    };
+    Ok(Approved { candidate, wal, report })
+}
+
+/// The part of [`check`] that rules out every candidate.
+pub(super) fn check_not_restored(evidence: &Evidence) -> Result<(), Objection> {
+    require(!evidence.database.as_ref().is_some_and(Summary::is_restored), Objection::Restored)
+}
+
+/// The part of [`check`] that decides whether the member may keep its WAL, and vote with it. `applied` is the last entry
+/// that it applied, if that is known.
+pub(super) fn check_wal(evidence: &Evidence, applied: Option<LogPosition>) -> Result<(), Objection> {
+    let log = match &evidence.wal {
+        WalState::InUse => return Ok(()),
+        WalState::Damaged => return Err(Objection::WalDamaged),
+        WalState::Readable(log) => log,
+    };
+    let last = log.last_index();
+    let commit = evidence.survey.commit;
+    require(commit <= last, Objection::WalHasGap { last, commit })?;
+
+    // The only voter cannot outvote a member that knows more.
+    if evidence.is_forced || log.is_only_voter(evidence.database.as_ref()) {
+        return Ok(());
+    }
+
+    // A WAL that has lost its end looks complete, and only the database can show the loss. The exception is etcd's: it
+    // starts without a database until the first Raft snapshot.
+    let snapshot = log.snapshot.position.index;
+    let is_confirmed = applied.is_some_and(|applied| applied.index >= snapshot)
+        || (evidence.file == DatabaseFile::Missing && snapshot == 0);
+    // On a disk that is known to be damaged, a torn write cannot be told from damage.
+    require(is_confirmed && !log.is_torn && !evidence.survey.has_gap, Objection::WalUnconfirmed)
+}
+
+fn check_position(evidence: &Evidence, candidate: &Candidate) -> Result<(), Objection> {
+    let found = candidate.snapshot.position;
+    let mut needed = evidence.target().index.max(evidence.checkpoint().index);
+    if candidate.source.replaces_wal() {
+        needed = needed.max(evidence.survey.commit);
+    }
+    require(found.index >= needed, Objection::Behind { found: found.index, needed })?;
+
+    let follows = |later: LogPosition, earlier: LogPosition| {
+        let is_after = later.index > earlier.index && later.term >= earlier.term;
+        require(later == earlier || is_after, Objection::OtherLog(earlier.index))
+    };
+    follows(candidate.compared.position, evidence.checkpoint())?;
+    evidence
+        .log()
+        .map_or(Ok(()), |log| follows(found, log.position_at(found.index.min(log.hard_state.commit))))
+}
+
+/// Members that were emptied or restored form a cluster with the same IDs, in which this member has never run.
+fn check_identity(evidence: &Evidence, candidate: &Candidate) -> Result<(), Objection> {
+    let own = evidence.ids.member;
+    if evidence.file == DatabaseFile::Outdated {
+        require(candidate.compared.member(own).is_some(), Objection::NotListed)?;
+    }
+    if matches!(candidate.source, Source::Peer { .. }) {
+        require(candidate.compared.member(own).is_some(), Objection::NotListed)?;
+        require(candidate.compared.has_seen_running(own) || !evidence.has_run(), Objection::NeverRan)?;
+    }
+    Ok(())
+}
+
+/// Compares the candidate with each part of the damaged database that can be read.
+fn compare(evidence: &Evidence, candidate: &Candidate) -> Result<Report, Objection> {
+    let nothing = Summary::default();
+    let known = evidence.database.as_ref().unwrap_or(&nothing);
+    let found = &candidate.compared;
+    let must_be_equal = found.position == known.position && !evidence.is_outvoted;
+
+    let mut report = Report::default();
+    let LogPosition { index, term } = evidence.checkpoint();
+    let relation = if found.position.index == index { "at" } else { "after" };
+    report.verified.push(format!("position {relation} index {index} of term {term}"));
+
+    let members = both(known.members.as_ref(), found.members.as_ref(), |known, found| match must_be_equal {
+        true => raft_attributes(known).eq(raft_attributes(found)),
+        false => members_follow(known, found),
+    });
+    report.add("members", members)?;
+
+    // Enabling authentication is the only change that does not raise the auth revision.
+    let auth = both(known.auth, found.auth, |known, found| match must_be_equal {
+        true => known == found,
+        false => (found.revision, found.is_enabled) >= (known.revision, known.is_enabled),
+    });
+    report.add("auth status", auth)?;
+
+    let accounts = known.accounts.as_ref().filter(|_| known.auth == found.auth);
+    report.add("users and roles", both(accounts, found.accounts.as_ref(), |known, found| known == found))?;
+
+    if evidence.is_outvoted {
+        report.unverified.push("keys, which were replaced because a quorum had another hash".to_owned());
+        return Ok(report);
+    }
+
+    let revision = both(known.revision, found.revision, |known, found| match must_be_equal {
+        true => found == known,
+        false => found >= known,
+    });
+    report.add("revision", revision)?;
+
+    let leases = known.lease_ids.as_ref().filter(|_| must_be_equal);
+    report.add("leases", both(leases, found.lease_ids.as_ref(), |known, found| known == found))?;
+
+    match candidate.records {
+        Records { first_difference: Some(revision), .. } => return Err(Objection::OtherRecord(revision)),
+        Records { equal: 0, .. } => report.unverified.push("key records".to_owned()),
+        Records { equal, .. } => report.verified.push(format!("{equal} key records")),
+    }
+    Ok(report)
+}
+
+/// An ambiguous entry is acceptable only if [`compare`] has seen the members and the auth status after it.
+fn check_replay(evidence: &Evidence, candidate: &Candidate) -> Result<(), Objection> {
+    let Some(index) = candidate.last_ambiguous else { return Ok(()) };
+    let confirms =
+        |known: &Summary| known.position.index >= index && known.members.is_some() && known.auth.is_some();
+    require(evidence.database.as_ref().is_some_and(confirms), Objection::Ambiguous(index))
+}
+
+fn raft_attributes(members: &Members) -> impl Iterator<Item = (MemberId, bool, &[String])> {
+    members.current.values().map(|member| (member.id, member.is_learner, &member.peer_urls[..]))
+}
+
+/// Returns whether membership changes can lead from `earlier` to `later`.
+fn members_follow(earlier: &Members, later: &Members) -> bool {
+    let are_accounted_for = earlier.current.values().all(|member| match later.current.get(&member.id) {
+        Some(now) => member.is_learner || !now.is_learner,
+        None => later.removed.contains(&member.id),
+    });
+    are_accounted_for && !earlier.removed.iter().any(|id| later.current.contains_key(id))
+}
+
+/// Compares two values if the first is known. A candidate that lacks the value disagrees.
+fn both<T>(known: Option<T>, found: Option<T>, agree: impl FnOnce(T, T) -> bool) -> Option<bool> {
+    known.map(|known| found.is_some_and(|found| agree(known, found)))
+}
+
+fn require(condition: bool, objection: Objection) -> Result<(), Objection> {
+    if condition { Ok(()) } else { Err(objection) }
+}

@@ -1,0 +1,118 @@
+//! Tries the sources of a repair in turn, and presents the candidate from each one to the gate.
+
+use std::path::Path;
+
+use backend::StoredState;
+use member::health::Cause;
+use types::{LogPosition, MemberId, Snapshot};
+
+use super::evidence::{DatabaseFile, Evidence, newest_readable};
+use super::gate::{self, Approved, Candidate, Objection, Source};
+use super::summary::{Records, Summary};
+use super::{Marker, Need, Refusal, Repair, or_else};
+
+/// One attempt to find a database that the gate approves.
+pub(super) struct Search<'a> {
+    pub repair: Repair<'a>,
+    pub evidence: &'a Evidence,
+    /// The states of the damaged database, newest first.
+    pub states: &'a [StoredState],
+    /// The file in which each candidate is built.
+    pub path: &'a Path,
+}
+
+impl Search<'_> {
+    /// Searches on behalf of a member that has failed to start.
+    pub fn at_start(&self) -> Result<Approved, Refusal> {
+        let Self { repair, evidence, states, .. } = *self;
+        gate::check_not_restored(evidence).map_err(Refusal::because)?;
+        if evidence.file == DatabaseFile::Outdated && evidence.is_forced {
+            return Err(Refusal::ForcedOnOlderDatabase);
+        }
+
+        let urls = repair.peer_urls(evidence.ids.member, states, evidence.log());
+        let agreeing: Option<Vec<MemberId>> =
+            Marker::outvoted_by(&**repair.disk, &repair.options.member_dir());
+        let ask_peers =
+            |after_barrier| self.try_peers(&urls, after_barrier, agreeing.as_deref().unwrap_or_default());
+
+        let found = match gate::check_wal(evidence, evidence.applied) {
+            Err(objection) => or_else(Err(Refusal::because(objection)), || ask_peers(true)),
+            Ok(()) if evidence.is_outvoted => ask_peers(false),
+            Ok(()) => or_else(or_else(self.try_own_wal(states), || ask_peers(false)), || self.try_archive()),
+        };
+        or_else(found, || self.try_correction())
+    }
+
+    /// Searches on behalf of a running member.
+    pub fn while_running(&self, need: &Need) -> Result<Approved, Refusal> {
+        match &need.cause {
+            Cause::Hash { agreeing } => self.try_peers(&need.peer_urls, false, agreeing),
+            Cause::Pages => {
+                let found = or_else(self.try_own_wal(&[]), || self.try_peers(&need.peer_urls, false, &[]));
+                or_else(found, || self.try_archive())
+            }
+        }
+    }
+
+    /// Presents the database that `source` has written to [`Search::path`].
+    pub fn present(&self, source: Source) -> Result<Approved, Refusal> {
+        let state = self.open()?;
+        if !state.has_all_checksums() {
+            return Err(Refusal::because("the copy has pages without checksums"));
+        }
+        state.verify().map_err(Refusal::because)?;
+        let position = state.position()?;
+        drop(state);
+
+        self.complete(source, position)?.map_err(Refusal::because)
+    }
+
+    /// Brings the sound database in [`Search::path`] up to date from the WAL, and returns the gate's verdict.
+    pub fn complete(
+        &self,
+        source: Source,
+        supplied_at: LogPosition,
+    ) -> Result<Result<Approved, Objection>, Refusal> {
+        let advance = |from: LogPosition, to: LogPosition| {
+            // An empty file becomes a database only through a replay.
+            let is_needed = from.index < to.index || from.index == 0;
+            if is_needed && !source.replaces_wal() { self.replay(from, to) } else { Ok(None) }
+        };
+
+        let ambiguous_before = advance(supplied_at, self.evidence.checkpoint())?;
+        let state = self.open()?;
+        let compared = Summary::read(&state)?;
+        let records =
+            newest_readable(self.states).map(|damaged| Records::compare(damaged, &state)).transpose()?;
+        drop(state);
+
+        let ambiguous_after = advance(compared.position, self.evidence.target())?;
+        let candidate = Candidate {
+            path: self.path.to_owned(),
+            source,
+            supplied_at,
+            compared,
+            records: records.unwrap_or_default(),
+            last_ambiguous: ambiguous_after.or(ambiguous_before),
+            snapshot: self.snapshot()?,
+        };
+        Ok(gate::check(self.evidence, candidate))
+    }
+
+    /// Returns the Raft snapshot that describes the candidate, if this release can open it.
+    fn snapshot(&self) -> Result<Snapshot, Refusal> {
+        let state = self.open()?;
+        backend::schema::validate(state.view(), self.repair.options.compat).map_err(Refusal::because)?;
+
+        let cluster = apply::restore::cluster(state.view(), self.evidence.ids.cluster, usize::MAX, &[]);
+        let cluster = cluster.map_err(Refusal::because)?;
+        let conf_state = apply::members::conf_state(&cluster);
+        Ok(Snapshot { position: state.position()?, conf_state, data: cluster.to_v2_store().into() })
+    }
+
+    fn open(&self) -> Result<StoredState, Refusal> {
+        let states = backend::stored_states(&**self.repair.disk, self.path)?;
+        states.into_iter().next().ok_or_else(|| Refusal::because("the copy is not a complete database"))
+    }
+}

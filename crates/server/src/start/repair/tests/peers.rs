@@ -1,0 +1,184 @@
+//! Tests when a member may trust its own WAL, and which copies it accepts from its peers.
+
+use super::*;
+
+/// Peers that all hold the same database.
+pub(super) struct Peers {
+    database: Vec<u8>,
+    data: (u64, u32),
+    has_quorum: bool,
+}
+
+impl Peers {
+    fn like(member: Member) -> Self {
+        Self { data: member.data(), database: read(&member.stop(), db()), has_quorum: true }
+    }
+
+    /// Returns peers that have the history on `disk`, and one more entry.
+    pub(super) fn continuing(disk: &SimDisk) -> Self {
+        let mut member = Member::start(&disk.crash(Survival::Everything)).unwrap();
+        member.put("barrier", b"");
+        Self::like(member)
+    }
+
+    fn assert_repair(&self, disk: &SimDisk) {
+        let parts = start_beside(disk, Integrity::default(), Config::default(), self).unwrap();
+        assert_eq!(Member { disk: disk.clone(), parts }.data(), self.data);
+    }
+}
+
+impl Sources for Peers {
+    fn copy_from_peer(
+        &self,
+        _: &str,
+        request: &CopyRequest,
+        write: &mut dyn FnMut(&[u8]) -> io::Result<()>,
+    ) -> Result<(), CopyError> {
+        if request.after_barrier && !self.has_quorum {
+            return Err(CopyError::Unavailable("no quorum".to_owned()));
+        }
+        write(&self.database).map_err(CopyError::Write)
+    }
+}
+
+fn unpublished() -> Member {
+    let mut member = Member::with_marked_value();
+    (2..=3).for_each(|id| member.change(&ConfChange::Add(peer(id))));
+    member
+}
+
+pub(super) fn one_of_three() -> Member {
+    let mut member = unpublished();
+    let attributes = proto::membershippb::Attributes {
+        name: "m".into(),
+        client_urls: vec!["http://127.0.0.1:2379".into()],
+    };
+    let set = proto::membershippb::ClusterMemberAttrSetRequest {
+        member_id: member.parts.member_id.0,
+        member_attributes: Some(attributes),
+    };
+    member
+        .request(pb::InternalRaftRequest { cluster_member_attr_set: Some(set.into()), ..Default::default() });
+
+    member.parts.backend.commit().unwrap();
+    let position = member.parts.backend.consistent_position();
+    let cluster = member.parts.shared.cluster();
+    let snapshot = types::Snapshot {
+        position,
+        conf_state: apply::members::conf_state(&cluster),
+        data: cluster.to_v2_store().into(),
+    };
+    wal::snap::save(&member.disk, Path::new("d/member/snap"), &snapshot).unwrap();
+    member.snapshot(position);
+    member
+}
+
+fn segment() -> &'static Path {
+    Path::new("d/member/wal/0000000000000000-0000000000000000.wal")
+}
+
+/// Writes some keys and stops the member. Also returns the offset of their first WAL record.
+fn write_and_stop(mut member: Member) -> (SimDisk, u64) {
+    let offset = wal::format::read_records(&read(&member.disk, segment())).end.offset;
+    (0..10).for_each(|_| member.put("precious", &[b'p'; 300]));
+    assert_eq!(wal::segments(&member.disk, Path::new("d/member/wal")).unwrap().len(), 1);
+    (member.stop(), offset)
+}
+
+#[test]
+fn a_member_that_cannot_confirm_its_wal_waits_for_a_quorum() {
+    let (sound, offset) = write_and_stop(one_of_three());
+    let with_quorum = Peers::continuing(&sound);
+    let lagging = Peers { has_quorum: false, ..Peers::like(one_of_three()) };
+
+    // The longer run of zeros leaves a WAL that looks complete.
+    for zeros in [1024, 4096] {
+        for destroy in DESTRUCTIONS {
+            let disk = sound.crash(Survival::Everything);
+            disk.overwrite(segment(), offset, &vec![0; zeros]);
+            destroy(&disk);
+
+            assert_refused(&disk, &lagging);
+            with_quorum.assert_repair(&disk);
+        }
+    }
+}
+
+#[test]
+fn a_corrected_root_page_confirms_the_wal() {
+    let (disk, offset) = write_and_stop(one_of_three());
+    damage_root(&disk);
+
+    let cut = disk.crash(Survival::Everything);
+    cut.overwrite(segment(), offset, &[0; 4096]);
+    assert_refused(&cut, &NoSources);
+
+    assert!(Member::start(&disk).is_ok());
+}
+
+#[test]
+fn a_single_member_keeps_the_records_after_a_gap_in_its_wal() {
+    let (disk, offset) = write_and_stop(Member::with_marked_value());
+    disk.overwrite(segment(), offset, &[0; 1024]);
+    assert_refused(&disk, &NoSources);
+
+    for destroy in DESTRUCTIONS {
+        let disk = disk.crash(Survival::Everything);
+        destroy(&disk);
+        assert_refused(&disk, &NoSources);
+    }
+}
+
+/// Applies `count` writes that the damaged member does not have.
+fn diverged(mut member: Member, count: usize) -> Member {
+    (0..count).for_each(|_| member.put("other", b""));
+    member
+}
+
+#[test]
+fn the_copy_of_another_history_is_rejected() {
+    let (disk, offset) = write_and_stop(one_of_three());
+    let sound = Peers::continuing(&disk);
+    disk.overwrite(segment(), offset + 100, b"damage");
+
+    // The peers were rolled back, and are behind this member or ahead of it.
+    for count in [1, 30] {
+        assert_refused(&disk, &Peers::like(diverged(one_of_three(), count)));
+    }
+
+    // The peers were emptied, and have compacted every revision that could be compared.
+    let mut emptied = diverged(unpublished(), 30);
+    let compaction =
+        pb::CompactionRequest { revision: emptied.parts.store.current_revision(), physical: false };
+    emptied.request(pb::InternalRaftRequest { compaction: Some(compaction.into()), ..Default::default() });
+    assert_refused(&disk, &Peers::like(emptied));
+
+    sound.assert_repair(&disk);
+}
+
+#[test]
+fn the_records_after_a_damaged_page_are_compared_too() {
+    let (disk, offset) = write_and_stop(one_of_three());
+    disk.overwrite(segment(), offset + 100, b"damage");
+    damage_marked_value(&disk, 0);
+    assert_refused(&disk, &Peers::like(diverged(one_of_three(), 30)));
+}
+
+#[test]
+fn without_a_database_the_wal_rejects_another_history() {
+    let (disk, _) = write_and_stop(one_of_three());
+    disk.remove_file(db()).unwrap();
+    assert_refused(&disk, &Peers::like(diverged(one_of_three(), 1)));
+    assert_refused(&disk, &Peers::like(diverged(unpublished(), 30)));
+}
+
+#[test]
+fn an_outvoted_member_that_has_also_lost_entries_accepts_other_keys() {
+    let (disk, _) = write_and_stop(one_of_three());
+    for marker in [Marker::WrongHash(vec![MemberId(2), MemberId(3)]), Marker::LostEntries] {
+        marker.save(&disk, Path::new("d/member")).unwrap();
+    }
+
+    Peers::like(diverged(one_of_three(), 30)).assert_repair(&disk);
+    assert!(!disk.exists(Path::new("d/member/quarantine.hash")).unwrap());
+}
