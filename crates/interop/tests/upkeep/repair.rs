@@ -260,7 +260,9 @@ fn a_member_with_a_cut_wal_waits_for_a_quorum_of_the_others() -> anyhow::Result<
 fn a_member_with_a_wrong_hash_is_quarantined_until_it_has_a_source() -> anyhow::Result<()> {
     let mut without_repair = subject();
     without_repair.args.push("--self-repair=off".to_owned());
-    let mut cluster = Cluster::start(&[&subject(), &without_repair, &without_repair], &[])?;
+    // Enabling etcd's check must not disable the comparison that leads to quarantine.
+    let flags = ["--corrupt-check-time=1h"];
+    let mut cluster = Cluster::start(&[&subject(), &without_repair, &without_repair], &flags)?;
     let mut written = Written::default();
     let mark = written.write(&cluster.members[1], 0)?;
     cluster.settle()?;

@@ -1,7 +1,7 @@
 //! Detects automatically that members hold different data.
 //!
-//! The checks in [`super::corruption`] run only if a flag enables them, and trust the leader. This check runs unless
-//! `--corrupt-check-time` is set, and trusts the quorum:
+//! The checks in [`super::corruption`] run only if a flag enables them, and trust the leader. This check always runs,
+//! and trusts the quorum:
 //!
 //! 1. A member hashes its store at revision R.
 //! 2. It asks the other members for their hash at R or, if they can no longer compute that, for their current hash.

@@ -126,9 +126,10 @@ pub(crate) fn start(
         workers.spawn_on(0, move || quota_file::watch(own, path));
     }
     let own = node.clone();
-    match options.corrupt_check_interval {
-        Some(period) => workers.spawn_on(0, move || corruption::watch(own, period)),
-        None => workers.spawn_on(0, move || consistency::watch(own)),
+    workers.spawn_on(0, move || consistency::watch(own));
+    let own = node.clone();
+    if let Some(period) = options.corrupt_check_interval {
+        workers.spawn_on(0, move || corruption::watch(own, period));
     }
     let own = node.clone();
     if let Some(period) = options.compact_hash_check_interval {
