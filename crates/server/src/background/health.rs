@@ -24,7 +24,7 @@ use crate::driver::log_thread::LogWork;
 use crate::log;
 use crate::node::Node;
 use crate::start::Options;
-use crate::start::repair::{Marker, Need, RemoteSources, Repair, or_else};
+use crate::start::repair::{Marker, Need, RemoteSources, Repair, kept, or_else};
 
 /// How often the member looks for reported damage and, while there is some, asks its peers for their health.
 const INTERVAL: Duration = Duration::from_millis(500);
@@ -38,12 +38,19 @@ const MIN_FREE_BYTES: u64 = 256 << 20;
 const REQUESTER_TIMEOUT: Duration = Duration::from_secs(1);
 /// How many times the member looks for a Raft snapshot that it has asked for.
 const SNAPSHOT_POLLS: u32 = 60;
+/// How often the member looks for kept files that have expired.
+const EXPIRY_INTERVAL: Duration = Duration::from_secs(3600);
 
 /// Runs for the life of the member.
 pub(super) async fn watch(node: Node, settings: Options) {
     let settings = Arc::new(settings);
     if node.progress().health.is_enabled() {
-        tokio::join!(set_state(&node), repair_database(&node, &settings), repair_wal(&node, &settings));
+        tokio::join!(
+            set_state(&node),
+            repair_database(&node, &settings),
+            repair_wal(&node, &settings),
+            expire_kept_files(&node, &settings)
+        );
     } else {
         set_state(&node).await;
     }
@@ -197,7 +204,7 @@ async fn prepare(
     mut cause: Cause,
     failures: u32,
 ) -> Result<u64, String> {
-    check_free_space(node)?;
+    check_free_space(node, settings).await?;
     check_free_memory(node, settings).await?;
     let (cluster, peers) = (node.shared().cluster(), ask_peers(node).await);
     if let Cause::Hash { agreeing } = &mut cause {
@@ -243,13 +250,31 @@ async fn prepare(
 }
 
 /// A full disk would stop the member, which still works.
-fn check_free_space(node: &Node) -> Result<(), String> {
+async fn check_free_space(node: &Node, settings: &Arc<Options>) -> Result<(), String> {
     let needed = node.backend().size_bytes() + MIN_FREE_BYTES;
-    match rustix::fs::statvfs(&node.parts().db_path) {
-        Ok(stats) if stats.f_blocks > 0 && stats.f_bavail * stats.f_frsize < needed => {
-            Err(format!("the repair needs {} of free disk space", gotext::size(needed)))
+    let check = move |repair: Repair<'_>| {
+        repair.check_limit().map_err(|refusal| refusal.to_string())?;
+        match kept::ensure_free_space(&repair.options.snap_dir(), needed) {
+            true => Ok(()),
+            false => Err(format!("the repair needs {} of free disk space", gotext::size(needed))),
         }
-        _ => Ok(()),
+    };
+    with_repair(node, settings, check).await
+}
+
+/// Deletes the expired files of earlier repairs, unless the member is damaged again.
+async fn expire_kept_files(node: &Node, settings: &Options) {
+    loop {
+        sleep(EXPIRY_INTERVAL).await;
+        if cause(node).is_some() {
+            continue;
+        }
+
+        let now = node.parts().common.clock.unix();
+        for dir in [settings.bootstrap.snap_dir(), settings.bootstrap.wal_dir()] {
+            // This fails only if the member is stopping.
+            let _ = tokio::task::spawn_blocking(move || kept::expire(&dir, now)).await;
+        }
     }
 }
 

@@ -21,7 +21,7 @@ use crate::memory::replay::discard_write;
 use crate::start::bootstrap::wal_options;
 
 const READY_NAME: &str = "db.tmp.repaired";
-const DAMAGED_PREFIX: &str = "db.damaged.";
+pub(super) const DAMAGED_PREFIX: &str = "db.damaged.";
 /// The number of damaged databases that are kept.
 const KEPT_FILES: usize = 2;
 

@@ -19,6 +19,7 @@ mod correct;
 mod evidence;
 mod gate;
 mod install;
+pub(crate) mod kept;
 mod ledger;
 mod marker;
 mod own_log;
@@ -298,6 +299,7 @@ impl Repair<'_> {
     pub(super) fn after_failure(&self, damage: &bootstrap::Error) -> bool {
         let repaired = self.run(DatabaseFile::after(damage), |search| {
             log::warn!("found damage; trying to repair it", "error" => types::error_chain(damage));
+            kept::free_space_for_database(&self.options.snap_dir());
             search.at_start()
         });
         let Err(refusal) = repaired else { return true };
