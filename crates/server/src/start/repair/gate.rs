@@ -94,7 +94,7 @@ pub(super) enum Objection {
     #[error("it differs from this member's database at revision {0}")]
     OtherRecord(i64),
     #[error(
-        "the outcome of entry {0} depends on whether etcdutl auth was run or --max-learners was changed, and the \
+        "the data at index {0} depends on whether etcdutl auth was run or --max-learners was changed, and the \
          database no longer shows that"
     )]
     Ambiguous(u64),
@@ -304,7 +304,12 @@ fn compare(evidence: &Evidence, candidate: &Candidate) -> Result<Report, Objecti
 
 /// An ambiguous entry is acceptable only if [`compare`] has seen the members and the auth status after it.
 fn check_replay(evidence: &Evidence, candidate: &Candidate) -> Result<(), Objection> {
-    let Some(index) = candidate.last_ambiguous else { return Ok(()) };
+    // The archive's own replay does not report such entries. It may have met one if there have ever been users.
+    let had_users = candidate.compared.auth.is_none_or(|auth| auth.revision > 1);
+    let in_archive =
+        (candidate.source == Source::Archive && had_users).then_some(candidate.supplied_at.index);
+
+    let Some(index) = candidate.last_ambiguous.or(in_archive) else { return Ok(()) };
     let confirms =
         |known: &Summary| known.position.index >= index && known.members.is_some() && known.auth.is_some();
     require(evidence.database.as_ref().is_some_and(confirms), Objection::Ambiguous(index))

@@ -91,11 +91,11 @@ fn accounts(view: &View) -> Option<Accounts> {
     })
 }
 
-/// The result of looking up the readable key records of the damaged database in a candidate.
+/// The result of comparing the readable key records of the damaged database with those of a candidate.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Records {
     pub equal: u64,
-    /// The first revision that is different in the candidate, or that is missing without having been compacted.
+    /// The first revision that differs, or that one of them lacks without having compacted it.
     pub first_difference: Option<i64>,
 }
 
@@ -107,6 +107,7 @@ impl Records {
         let reader = candidate.view().reader()?;
 
         let mut equal = 0;
+        let mut last_read = 0;
         let mut from = 0;
         let mut step = 1_i64;
         while from <= newest {
@@ -117,7 +118,8 @@ impl Records {
                     None if key.revision.main <= compacted => {}
                     _ => return Ok(Self { equal, first_difference: Some(key.revision.main) }),
                 }
-                from = from.max(key.revision.main);
+                last_read = key.revision.main;
+                from = from.max(last_read);
                 step = 1;
             }
 
@@ -126,6 +128,25 @@ impl Records {
             from = next;
             step = step.saturating_add(step / 8 + 1);
         }
-        Ok(Self { equal, first_difference: None })
+        Ok(Self { equal, first_difference: first_surplus(damaged, candidate, last_read)? })
     }
+}
+
+/// Returns the first revision up to `last` that only `candidate` has, for example because it was deleted offline.
+fn first_surplus(
+    damaged: &StoredState,
+    candidate: &StoredState,
+    last: i64,
+) -> Result<Option<i64>, backend::Error> {
+    let Ok(compacted) = schema::scheduled_compact_revision(damaged.view()) else { return Ok(None) };
+    let Ok(reader) = damaged.view().reader() else { return Ok(None) };
+
+    let first = Revision::new(compacted.unwrap_or(0).saturating_add(1), 0);
+    for record in candidate.view().records(first, Revision::new(last, i64::MAX))? {
+        let (key, _) = record?;
+        if matches!(reader.record(key), Ok(None)) {
+            return Ok(Some(key.revision.main));
+        }
+    }
+    Ok(None)
 }

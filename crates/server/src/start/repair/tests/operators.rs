@@ -109,6 +109,67 @@ fn the_wal_alone_reveals_an_offline_change() {
 }
 
 #[test]
+fn a_replay_does_not_bring_back_a_record_that_was_deleted_offline() {
+    let disk = Member::with_marked_value().stop();
+    {
+        let file =
+            bolt::Db::open_with(Arc::new(disk.clone()), db(), bolt::Options::default(), bolt::Checksums::On)
+                .unwrap();
+        let mut tx = file.write().unwrap();
+        let key = types::RecordKey::put(types::Revision::new(9, 0)).encode();
+        tx.create_bucket_if_missing(b"key").unwrap().delete(&key).unwrap();
+        tx.commit().unwrap();
+    }
+
+    let refusal = Member::start(&disk).unwrap().prepare().unwrap_err().to_string();
+    assert!(refusal.contains("at revision 9"), "{refusal}");
+}
+
+/// An archive that restores to this database.
+struct Archive(Vec<u8>);
+
+impl Sources for Archive {
+    fn copy_from_peer(
+        &self,
+        url: &str,
+        request: &CopyRequest,
+        write: &mut dyn FnMut(&[u8]) -> io::Result<()>,
+    ) -> Result<(), CopyError> {
+        NoSources.copy_from_peer(url, request, write)
+    }
+
+    fn restore_archive(
+        &self,
+        disk: &Arc<dyn Disk>,
+        _: &Path,
+        _: LogPosition,
+        file: &Path,
+    ) -> Option<Result<(), String>> {
+        disk.open(file, OpenMode::Truncate(0o600)).unwrap().write_at(&self.0, 0).unwrap();
+        Some(Ok(()))
+    }
+}
+
+#[test]
+fn an_archive_that_has_missed_an_offline_change_is_rejected() {
+    let mut replayed = with_auth();
+    replayed.put("later", b"written");
+    let archive = Archive(read(&replayed.stop(), db()));
+
+    let disk = with_auth().stop();
+    disable_auth(&disk);
+    let mut member = Member::start(&disk).unwrap();
+    member.put("later", b"written");
+    let disk = member.stop();
+
+    (0..2).for_each(|bit| damage_marked_value(&disk, bit));
+    assert_refused(&disk, &archive);
+
+    disk.remove_file(db()).unwrap();
+    assert_refused(&disk, &archive);
+}
+
+#[test]
 fn a_request_that_was_really_denied_does_not_prevent_a_repair() {
     let mut member = with_auth();
     member.put("denied", b"");
