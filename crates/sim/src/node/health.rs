@@ -7,12 +7,13 @@ use std::path::Path;
 use std::sync::Arc;
 
 use env::Disk;
+use env::sim::SimDisk;
 use member::Input;
 use member::health::{self, Cause, PeerHealth, State};
 use proto::etcdserverpb as pb;
-use server::bootstrap::Integrity;
+use server::bootstrap::{Integrity, Parts, bootstrap};
 use server::repair::{CopyError, CopyRequest, Marker, Need, Repair, Sources};
-use types::MemberId;
+use types::{LogPosition, MemberId};
 
 use super::apply::copy_database;
 use super::{Action, Body, FixedClock, Node, Request, Running, StopReason, url};
@@ -102,6 +103,34 @@ impl Node {
             ctx.fail(format!("{} was repaired, but its files were never damaged", self.name));
         }
         Ok(self.disk.remove_file(&ledger)?)
+    }
+
+    /// A repair from the WAL may be the first to apply a committed entry. The oracle must see every entry, so this
+    /// repeats the replay on an empty member.
+    pub(super) fn report_rebuilt_entries(&self, parts: &Parts, ctx: &mut Context) -> Result<(), StopReason> {
+        let reported = ctx.oracle.last_applied();
+        let has_whole_wal = ctx.profile.nodes == 1 || parts.snapshot_index == 0;
+        if !self.is_victim(ctx) || !has_whole_wal || parts.applied <= reported {
+            return Ok(());
+        }
+
+        let options = self.options(ctx);
+        let clock: Arc<dyn env::Clock> = Arc::new(FixedClock(self.clock(ctx)));
+        let mut replica = bootstrap(Arc::new(SimDisk::new()), &clock, &options, None, Arc::new(|| {}))?;
+
+        let range = (LogPosition::default(), parts.backend.consistent_position());
+        wal::read_committed(&self.disk, &options.wal_dir(), range, |entry| {
+            let applied = replica.applier.apply(&entry, clock.now())?;
+            if entry.index > reported {
+                let revision = replica.store.current_revision();
+                let events = applied.events.as_deref();
+                let when = (ctx.now, parts.member.term());
+                let result =
+                    ctx.oracle.applied(&entry, applied.result.is_ok(), revision, events, false, when);
+                ctx.check(result);
+            }
+            Ok(())
+        })
     }
 
     /// Returns the state in which a member starts.

@@ -399,6 +399,7 @@ impl Node {
         }
         self.count_repairs(ctx)?;
         let (parts, health) = (parts?, self.initial_health(ctx));
+        self.report_rebuilt_entries(&parts, ctx)?;
         if self.barrier.take().is_some() {
             ctx.stats.wal_replacements += 1;
             ctx.oracle.forget_votes(parts.member_id.0, parts.member.term());
