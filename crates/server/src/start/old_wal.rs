@@ -13,6 +13,14 @@ use super::bootstrap::{Error, Options};
 use super::repair;
 use crate::memory::replay::discard_write;
 
+/// The source of the [`Error::Io`] with which the start is refused.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "it is older than the restore that wrote the database. Move this WAL away, and restore again with the member's \
+     --wal-dir"
+)]
+pub(super) struct OldWal;
+
 /// Checks the WAL whose newest Raft snapshot is at `snapshot`, and is followed by `entries`.
 pub(super) fn check(
     disk: &dyn Disk,
@@ -34,11 +42,9 @@ pub(super) fn check(
         return Ok(());
     }
 
-    let advice = "it is older than the restore that wrote the database. Move this WAL away, and restore again with the \
-                  member's --wal-dir";
     Err(Error::Io {
         action: "cannot use the WAL in",
         path: options.wal_dir(),
-        source: io::Error::other(advice),
+        source: io::Error::other(OldWal),
     })
 }

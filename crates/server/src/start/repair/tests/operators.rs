@@ -3,6 +3,8 @@
 use backend::{BucketId, Change, WriteSet, schema};
 
 use super::*;
+use crate::embed::RunError;
+use crate::start::ending::etcd_refuses_too;
 
 /// Changes the database of a stopped member without leaving a mark.
 fn edit_offline(disk: &SimDisk, changes: Vec<Change>) {
@@ -229,6 +231,9 @@ fn a_restored_database_is_not_continued_from_the_old_wal() {
         let disk = member.stop();
         edit_offline(&disk, schema::overwrite_position(LogPosition { index: 1, term: 1 }).to_vec());
         assert_refused(&disk, &NoSources);
+
+        let error = RunError::Start(Member::start(&disk).err().unwrap().into());
+        assert!(!etcd_refuses_too(&error), "a start script could delete the restored data");
 
         damage_marked_value(&disk, 0);
         assert_refused(&disk, &NoSources);
