@@ -223,7 +223,8 @@ fn peer(id: u64) -> membership::Member {
 fn damage_marked_value(disk: &SimDisk, bit: u8) {
     let bytes = read(disk, db());
     let is_start = |at: &usize| bytes[at - 1] != b'#' && bytes[*at..].starts_with(&MARKED_VALUE[..1000]);
-    let places: Vec<usize> = (1..bytes.len()).filter(is_start).collect();
+    let used_bytes = bolt::stored_states(disk, db()).unwrap()[0].size_bytes() as usize;
+    let places: Vec<usize> = (1..used_bytes).filter(is_start).collect();
     assert!(!places.is_empty());
     places.iter().for_each(|at| disk.flip_bit(db(), *at as u64 + 1200, bit));
 }
