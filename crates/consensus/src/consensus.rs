@@ -47,6 +47,8 @@ pub struct Consensus {
     wal: WalMonitor,
     /// For how many more ticks a candidate's election timer waits for the fsyncs of the voters.
     vote_wait_ticks: usize,
+    /// For how many ticks a leader has put off stepping down for lack of a quorum.
+    quorum_wait_ticks: usize,
     throttle: receipts::Throttle,
     /// See [`Consensus::set_max_unsynced_bytes`].
     max_unsynced_bytes: u64,
@@ -112,6 +114,7 @@ impl Consensus {
             unsynced: UnsyncedWrites::default(),
             wal: WalMonitor::new(config.election_ticks),
             vote_wait_ticks: 0,
+            quorum_wait_ticks: 0,
             throttle: receipts::Throttle::default(),
             max_unsynced_bytes: 0,
             handed_out: applied,
@@ -132,9 +135,11 @@ impl Consensus {
     /// Advances the logical clock by one tick.
     pub fn tick(&mut self) {
         if self.is_timer_running() {
+            self.quorum_wait_ticks = 0;
             self.node.tick();
             self.after_input();
         } else if self.is_leader() {
+            self.quorum_wait_ticks += 1;
             self.node.send_heartbeats();
         }
 
@@ -152,6 +157,8 @@ impl Consensus {
             is_leader: self.is_leader(),
             applies_ahead: self.max_unsynced_bytes > 0,
             is_at_unsynced_limit: self.is_at_unsynced_limit(),
+            fails_quorum_check: self.node.fails_quorum_check(),
+            is_overtaken: self.node.is_overtaken(),
             term: self.node.term(),
             last_index: self.last_index(),
             commit: self.node.commit(),
@@ -164,8 +171,10 @@ impl Consensus {
     /// quorum. As in etcd, the time of this member's own fsyncs does not count.
     fn is_timer_running(&self) -> bool {
         match self.node.role() {
-            // An etcd follower with an equally slow disk answers no heartbeats meanwhile. A transfer must still time out.
-            Role::Leader => self.wal.health().is_sound() || self.is_transferring_leadership(),
+            // An etcd follower answers no heartbeats during an fsync, so it gets the time of one local fsync in addition.
+            Role::Leader => {
+                !self.node.fails_quorum_check() || self.quorum_wait_ticks >= self.wal.fsync_ticks()
+            }
             Role::Candidate => self.unsynced.is_empty() && self.vote_wait_ticks == 0,
             Role::Follower | Role::PreCandidate => {
                 self.unsynced.is_empty() && !self.node.has_unpersisted_entries()

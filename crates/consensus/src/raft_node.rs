@@ -191,6 +191,25 @@ impl RaftNode {
         self.raw.raft.prs().get(peer).filter(|progress| progress.state == raft::ProgressState::Probe)
     }
 
+    /// Returns whether this member is the leader, and would step down at the next tick for lack of a quorum.
+    pub(crate) fn fails_quorum_check(&self) -> bool {
+        let raft = &self.raw.raft;
+        if !self.is_leader() || !raft.check_quorum || raft.election_elapsed + 1 < self.election_ticks() {
+            return false;
+        }
+
+        let active = raft.prs().iter().filter(|(id, peer)| peer.recent_active || **id == raft.id);
+        !raft.prs().has_quorum(&active.map(|(id, _)| *id).collect())
+    }
+
+    /// Returns whether a voter has acknowledged entries that are neither committed nor in this leader's WAL.
+    pub(crate) fn is_overtaken(&self) -> bool {
+        let raft = &self.raw.raft;
+        let own = raft.raft_log.persisted.max(self.commit());
+        let voters = &self.store().conf_state.voters;
+        raft.prs().iter().any(|(id, peer)| peer.matched > own && voters.contains(id))
+    }
+
     pub(crate) fn first_index(&self) -> u64 {
         self.raw.raft.raft_log.first_index()
     }

@@ -20,8 +20,7 @@ const LONGEST_USUAL_WRITE: usize = 5;
 pub(crate) enum WalHealth {
     #[default]
     Sound,
-    /// No write has completed for a heartbeat interval. A follower sends receipts, and a leader suspends its check for a
-    /// quorum.
+    /// No write has completed for a heartbeat interval. A follower sends receipts.
     Delayed,
     /// The quorum has been ahead of this WAL for two election timeouts. A leader transfers leadership.
     Behind,
@@ -31,6 +30,9 @@ pub(crate) enum WalHealth {
     /// No write has completed for three election timeouts, and the cluster may be waiting for this member. A leader
     /// sends nothing, so that the other voters can elect a new one. A follower answers no heartbeats, so that a leader
     /// without a quorum of working disks steps down.
+    ///
+    /// A leader falls silent sooner if it hears from no quorum, or if it has held up a faster voter for one election
+    /// timeout. Otherwise a disk that completes a write now and then would keep it in office.
     Silent { is_blocked: bool },
 }
 
@@ -56,6 +58,9 @@ pub(crate) struct Observation {
     /// A member that never applies ahead of its WAL lets requests wait, as etcd does, and is never blocked.
     pub(crate) applies_ahead: bool,
     pub(crate) is_at_unsynced_limit: bool,
+    pub(crate) fails_quorum_check: bool,
+    /// A voter has acknowledged entries that are neither committed nor in this leader's WAL.
+    pub(crate) is_overtaken: bool,
     pub(crate) term: u64,
     pub(crate) last_index: u64,
     pub(crate) commit: u64,
@@ -72,6 +77,8 @@ struct Stall {
     behind: usize,
     /// Entries wait for commitment, and neither the commit index nor the term advances.
     not_committing: usize,
+    /// The same, although a voter has them on disk.
+    holding_up: usize,
     /// Committed entries wait, and none is applied. This covers every reason to wait for the disk: a configuration
     /// change, a snapshot, or a full write buffer of the database.
     not_applying: usize,
@@ -102,6 +109,11 @@ impl WalMonitor {
         self.usual_ticks
     }
 
+    /// Returns how long an fsync takes, judging by the last one and the running one.
+    pub(crate) fn fsync_ticks(&self) -> usize {
+        self.usual_ticks.max(self.stall.pending)
+    }
+
     pub(crate) fn write_completed(&mut self) {
         // One fsync can complete several writes. Only the first of them shows its duration.
         if !self.has_completed_since_tick {
@@ -130,6 +142,7 @@ impl WalMonitor {
             pending: self.stall.pending + 1,
             behind: count(self.stall.behind, now.durable < now.commit),
             not_committing: count(self.stall.not_committing, awaits_commit && !has_advanced),
+            holding_up: count(self.stall.holding_up, now.is_overtaken && !has_advanced),
             not_applying: count(self.stall.not_applying, is_not_applying),
         };
 
@@ -143,14 +156,18 @@ impl WalMonitor {
         // Shorter delays also occur on a machine that is merely busy, whose clients are better served by waiting.
         let is_blocked = now.applies_ahead && cannot_apply && behind > self.election_ticks;
         let awaited = if now.is_leader { self.stall.pending } else { self.stall.not_committing };
+        let is_delayed = self.stall.pending >= DELAYED_AFTER_TICKS;
+        let is_silent = awaited > SILENT_AFTER * self.election_ticks
+            || self.stall.holding_up > self.election_ticks
+            || (is_delayed && now.fails_quorum_check);
 
-        if awaited > SILENT_AFTER * self.election_ticks {
+        if is_silent {
             WalHealth::Silent { is_blocked }
         } else if is_blocked {
             WalHealth::Blocked
         } else if behind > BEHIND_AFTER * self.election_ticks {
             WalHealth::Behind
-        } else if self.stall.pending >= DELAYED_AFTER_TICKS {
+        } else if is_delayed {
             WalHealth::Delayed
         } else {
             WalHealth::Sound
@@ -201,6 +218,13 @@ mod tests {
         assert_eq!(stall(|_| leader), [(2, Delayed), (21, Behind), (31, SILENT)]);
         assert_eq!(stall(|_| Observation { commit: 9, applied: 9, ..leader }), [(2, Delayed), (31, SILENT)]);
         assert_eq!(stall(|_| Observation { has_pending_write: false, ..leader }), []);
+    }
+
+    #[test]
+    fn a_leader_falls_silent_sooner_without_a_quorum_or_beside_a_faster_voter() {
+        let leader = Observation { is_leader: true, commit: 9, applied: 9, ..follower() };
+        assert_eq!(stall(|_| Observation { fails_quorum_check: true, ..leader }), [(2, SILENT)]);
+        assert_eq!(stall(|_| Observation { is_overtaken: true, ..leader }), [(2, Delayed), (12, SILENT)]);
     }
 
     #[test]

@@ -625,10 +625,35 @@ fn a_stalled_leader_gives_way_although_nothing_is_committed() {
             cluster.stall(0, 60 * SECOND);
 
             let took = cluster.time_until_write(1);
-            assert!((3 * SECOND..6 * SECOND).contains(&took), "{cut_links:?}: {took} ms");
+            assert!((2 * SECOND..4 * SECOND).contains(&took), "{cut_links:?}: {took} ms");
             let age = cluster.nodes[0].member.pending_write_age(Duration::from_millis(TICK)).unwrap();
             assert!((took - 2 * TICK..=took).contains(&(age.as_millis() as u64)), "{age:?}");
         }
+    }
+}
+
+#[test]
+fn a_slow_leader_without_a_quorum_gives_way() {
+    for sync_time in [300, 800, 2500] {
+        let mut cluster = Cluster::start(5, LIMIT);
+        cluster.nodes[4].is_partitioned = true;
+        cluster.cut_links = vec![(0, 2), (2, 0), (0, 3), (3, 0)];
+        cluster.nodes[0].sync_time = (sync_time, sync_time);
+
+        let took = cluster.time_until_write(1);
+        assert!(took < 4 * SECOND + sync_time, "fsyncs of {sync_time} ms: {took} ms");
+    }
+}
+
+#[test]
+fn a_leader_that_holds_up_faster_members_gives_way_although_it_completes_writes() {
+    for sync_time in [2800, 3500, 5000] {
+        let mut cluster = Cluster::start(3, LIMIT);
+        cluster.cut_links = vec![(0, 2), (2, 0)];
+        cluster.nodes[0].sync_time = (sync_time, sync_time);
+
+        cluster.load(&[1], TICK, 10 * SECOND);
+        assert_eq!(cluster.time_until_write(1), TICK, "fsyncs of {sync_time} ms");
     }
 }
 
@@ -662,7 +687,7 @@ fn a_leader_transfers_leadership_although_an_earlier_commit_was_slow() {
 fn the_time_in_which_a_leader_cannot_renew_leases_is_not_charged_to_them() {
     // The limit, whether a follower is down, the length of the stall and the expected pause.
     for (limit, is_down, length, expected) in
-        [(LIMIT, false, 1500, 0), (0, false, 900, 800), (1, false, 900, 800), (LIMIT, true, 20_000, 17_000)]
+        [(LIMIT, false, 1500, 0), (0, false, 900, 800), (1, false, 900, 800), (LIMIT, true, 20_000, 19_000)]
     {
         let mut cluster = Cluster::start(3, limit);
         cluster.nodes[2].is_partitioned = is_down;
