@@ -641,7 +641,7 @@ impl Member {
 
     /// Returns `false` if Raft's voters differ from the stored ones because a snapshot disagreed with its own database.
     /// `stored` is the state machine's current membership. Nothing is compared while the state machine may be changing
-    /// it, so both sides are as of the same index.
+    /// it, so both sides are as of the same index. Call this directly after [`Member::effects`].
     ///
     /// # Panics
     /// Panics on any other difference, because a minority could then commit writes.

@@ -97,6 +97,8 @@ impl RaftThread {
             }
             if now >= next_tick {
                 self.tick(now)?;
+                // A snapshot that has just arrived counts only once its effects are dispatched.
+                self.route()?;
                 self.check_membership(&mut has_reported_membership);
                 self.report_late_tick(now.duration_since(last_tick));
                 last_tick = now;
