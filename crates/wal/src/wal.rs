@@ -362,6 +362,14 @@ impl Wal {
         Ok(())
     }
 
+    /// Writes the buffered records without an fsync. They then survive the end of the process, but not a power failure.
+    #[doc(hidden)]
+    pub fn flush(&mut self) -> Result<(), Error> {
+        self.check()?;
+        self.write()?;
+        Ok(())
+    }
+
     /// Writes and fsyncs a snapshot record. The WAL can then be replayed from that snapshot.
     pub fn save_snapshot(&mut self, snapshot: &WalSnapshot) -> Result<(), Error> {
         self.check()?;

@@ -29,6 +29,8 @@ use crate::metrics::Metrics;
 const PREPARE_PAUSE: Duration = Duration::from_millis(32);
 /// An fsync that takes longer than this is logged.
 const SLOW_SYNC: Duration = Duration::from_secs(1);
+/// If the last fsync took longer than this, a commit index gets no fsync of its own, which would delay the next write.
+const MAX_EXTRA_SYNC: Duration = Duration::from_millis(100);
 
 /// Work for the wal thread.
 #[derive(Debug)]
@@ -90,10 +92,14 @@ impl LogWriter {
         Ok(())
     }
 
-    /// Writes and fsyncs the buffered commit index.
-    fn sync_buffered(&mut self) -> Result<(), wal::Error> {
+    /// Writes the buffered commit index, and fsyncs it unless the last fsync was slow.
+    fn sync_buffered(&mut self, last_sync: Duration) -> Result<(), wal::Error> {
         let start = Instant::now();
         self.metrics.wal_written(self.wal.buffered_bytes());
+        if last_sync > MAX_EXTRA_SYNC {
+            return self.wal.flush();
+        }
+
         self.wal.sync()?;
         self.report_fsync(start.elapsed());
         Ok(())
@@ -155,7 +161,8 @@ impl LogThread {
 
     fn run_inner(&mut self) -> Result<(), LogError> {
         let mut later = None;
-        while let Some(work) = self.next_work(later.take())? {
+        let mut last_sync = Duration::ZERO;
+        while let Some(work) = self.next_work(later.take(), last_sync)? {
             let mut round = match work {
                 LogWork::Stop => return Ok(self.log.lock().wal.sync()?),
                 LogWork::StartSegment(answer) => {
@@ -171,8 +178,14 @@ impl LogThread {
                 LogWork::Persist(first) => self.rules.write(first),
             };
             later = self.gather(&mut round);
+
+            let start = self.common.clock.now();
             for step in round {
                 self.execute(step)?;
+            }
+            // A round without an fsync leaves its record in the buffer.
+            if self.log.lock().wal.buffered_bytes() == 0 {
+                last_sync = self.common.clock.now().saturating_sub(start);
             }
         }
         Ok(())
@@ -180,7 +193,11 @@ impl LogThread {
 
     /// Returns `taken`, which was already taken from the queue, or waits for more work. Fsyncs a buffered commit index
     /// if its deadline passes meanwhile.
-    fn next_work(&mut self, taken: Option<LogWork>) -> Result<Option<LogWork>, wal::Error> {
+    fn next_work(
+        &mut self,
+        taken: Option<LogWork>,
+        last_sync: Duration,
+    ) -> Result<Option<LogWork>, wal::Error> {
         loop {
             let now = self.common.clock.now();
             let deadline = self.rules.sync_deadline(&self.log.lock().wal, now);
@@ -189,7 +206,7 @@ impl LogThread {
             };
 
             match self.work.recv_until(Instant::now() + deadline.saturating_sub(now)) {
-                Err(RecvError::Timeout) => self.log.lock().sync_buffered()?,
+                Err(RecvError::Timeout) => self.log.lock().sync_buffered(last_sync)?,
                 received => return Ok(received.ok()),
             }
         }
