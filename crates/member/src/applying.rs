@@ -51,6 +51,12 @@ const ENTRIES_PER_GROUP: usize = 32;
 pub trait ApplyHooks {
     fn now(&mut self) -> Duration;
 
+    /// Returns the time at which the next entry starts. An implementation can reuse the end time of the previous one.
+    #[doc(hidden)]
+    fn entry_time(&mut self) -> Duration {
+        self.now()
+    }
+
     /// Returns the Raft status that is shared with other threads.
     fn standing(&self) -> &RaftStatus;
 
@@ -153,7 +159,6 @@ impl Applying {
     }
 
     fn apply_batch(&mut self, batch: &[Entry], hooks: &mut impl ApplyHooks) -> Result<(), FatalApplyError> {
-        let Some(last) = batch.last() else { return Ok(()) };
         let previous = self.applier.position().index;
         assert!(
             batch[0].index <= previous + 1,
@@ -162,39 +167,52 @@ impl Applying {
         );
         debug_assert!(batch.is_sorted_by(|entry, next| entry.index + 1 == next.index), "the batch has a gap");
 
-        let begun = hooks.now();
+        let mut begun = hooks.now();
         if self.planted.is(Bug::ApplyTwiceAfterSnapshot) && batch[0].index == self.snapshots.last_index() + 1
         {
             self.applier.apply(&batch[0], begun)?;
         }
 
         let mut events = Vec::new();
-        let mut must_commit = false;
-        for group in batch.chunks(ENTRIES_PER_GROUP) {
-            self.applier.prefetch(group);
-            for entry in group {
-                let applied = self.applier.apply(entry, begun)?;
-                must_commit |= self.must_commit(entry, &applied);
-                self.snapshots.add_bytes(entry.data.len());
+        let mut unanswered_from = 0;
+        for (offset, entry) in batch.iter().enumerate() {
+            if offset.is_multiple_of(ENTRIES_PER_GROUP) {
+                self.applier.prefetch(&batch[offset..batch.len().min(offset + ENTRIES_PER_GROUP)]);
+            }
 
-                hooks.applied(entry, &applied);
-                self.follow(applied, hooks, &mut events);
-                hooks.followed();
+            let applied = self.applier.apply(entry, hooks.entry_time())?;
+            let must_commit = self.must_commit(entry, &applied);
+            // A new lease's timer is running, so its response must not wait for later entries, which may be slow.
+            let is_urgent = matches!(applied.result, Ok(Reply::LeaseGrant(_)));
+            self.snapshots.add_bytes(entry.data.len());
+
+            hooks.applied(entry, &applied);
+            self.follow(applied, hooks, &mut events);
+            hooks.followed();
+
+            let is_last = offset + 1 == batch.len();
+            if !is_last && !is_urgent {
+                continue;
+            }
+
+            let position = LogPosition { index: entry.index, term: entry.term };
+            Self::reach(position, hooks);
+            if must_commit {
+                self.applier.commit()?;
+            }
+
+            if !events.is_empty() {
+                hooks.publish(std::mem::take(&mut events));
+            }
+            hooks.deliver(&batch[unanswered_from..=offset], begun);
+
+            if is_last {
+                self.snapshot_if_due(position, hooks);
+            } else {
+                unanswered_from = offset + 1;
+                begun = hooks.now();
             }
         }
-
-        let position = LogPosition { index: last.index, term: last.term };
-        Self::reach(position, hooks);
-        if must_commit {
-            self.applier.commit()?;
-        }
-
-        if !events.is_empty() {
-            hooks.publish(events);
-        }
-        hooks.deliver(batch, begun);
-
-        self.snapshot_if_due(position, hooks);
         Ok(())
     }
 

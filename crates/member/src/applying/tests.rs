@@ -20,11 +20,13 @@ struct Recorder {
     lines: Vec<String>,
     status: RaftStatus,
     due: Option<DueSnapshot>,
+    time: Duration,
+    time_per_entry: Duration,
 }
 
 impl ApplyHooks for Recorder {
     fn now(&mut self) -> Duration {
-        Duration::ZERO
+        self.time
     }
 
     fn standing(&self) -> &RaftStatus {
@@ -32,6 +34,7 @@ impl ApplyHooks for Recorder {
     }
 
     fn applied(&mut self, entry: &Entry, applied: &Applied) {
+        self.time += self.time_per_entry;
         let changes = applied.events.as_ref().map_or(0, |revision| revision.events.len());
         self.lines.push(format!("applied {}, {changes} changes", entry.index));
     }
@@ -348,4 +351,22 @@ fn installing_an_outdated_snapshot_stops_the_member() {
     applying.apply(&initial_members(), &mut Recorder::default()).unwrap();
     let snapshot = applying.describe(LogPosition { index: 2, term: 2 });
     let _ = applying.install(Path::new("received"), &snapshot, &mut Recorder::default());
+}
+
+#[test]
+fn slow_entries_in_the_same_batch_do_not_use_up_a_new_lease() {
+    let mut applying = new(100);
+    let mut recorder = Recorder { time_per_entry: Duration::from_secs(10), ..Recorder::default() };
+    applying.lead(Leadership { term: 2, leader: ID, is_leader: true }, &mut recorder);
+    let lease_grant = Some(pb::LeaseGrantRequest { id: 7, ttl: 5 });
+    let data = pb::InternalRaftRequest { lease_grant, ..Default::default() }.encode_to_vec().into();
+
+    let entries = [entry(1, None), entry(2, Some(1)), Entry { data, ..entry(3, None) }, entry(4, Some(2))];
+    applying.apply(&entries, &mut recorder).unwrap();
+
+    let times =
+        applying.shared.lessor.lock().time_to_live(types::LeaseId(7), Duration::from_secs(20)).unwrap();
+    assert_eq!(times.remaining_seconds, Some(5));
+    recorder.lines.retain(|line| line.starts_with("deliver"));
+    assert_eq!(recorder.lines, ["deliver 3", "deliver 1"]);
 }

@@ -227,6 +227,10 @@ impl ApplyHooks for ServerHooks {
         self.timing.begun
     }
 
+    fn entry_time(&mut self) -> Duration {
+        self.timing.begun
+    }
+
     fn standing(&self) -> &RaftStatus {
         &self.common.progress
     }
