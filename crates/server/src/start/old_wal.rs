@@ -6,12 +6,10 @@
 use std::io;
 
 use backend::Backend;
-use env::Disk;
 use types::{Entry, LogPosition};
 
 use super::bootstrap::{Error, Options};
 use super::repair;
-use crate::memory::replay::discard_write;
 
 /// The source of the [`Error::Io`] with which the start is refused.
 #[derive(Debug, thiserror::Error)]
@@ -23,7 +21,6 @@ pub(super) struct OldWal;
 
 /// Checks the WAL whose newest Raft snapshot is at `snapshot`, and is followed by `entries`.
 pub(super) fn check(
-    disk: &dyn Disk,
     options: &Options,
     backend: &Backend,
     snapshot: LogPosition,
@@ -34,11 +31,9 @@ pub(super) fn check(
         return Ok(());
     }
 
-    // A restore writes a snapshot record at the database's position. The WAL of an earlier restore has the same record,
-    // but then the new WAL is still unused in the data directory.
-    let default_dir = options.member_dir().join("wal");
-    let default_wal = wal::read_visiting(disk, &default_dir, position, &mut discard_write);
-    if snapshot == position && !default_wal.is_ok_and(|log| log.entries.is_empty()) {
+    // A restore writes a snapshot record at the database's position. As in etcd, the WAL of an earlier restore passes too
+    // until its first snapshot, because it has the same record.
+    if snapshot == position {
         return Ok(());
     }
 

@@ -76,7 +76,8 @@ impl Evidence {
         let ids =
             ids.ok_or_else(|| Refusal::because("the WAL no longer shows which member it belongs to"))?;
 
-        let has_lost_entries = Marker::load(disk, &member_dir) == Some(Marker::LostEntries);
+        let has_lost_entries =
+            !repair.is_overridden() && Marker::load(disk, &member_dir) == Some(Marker::LostEntries);
         let log =
             OwnLog::read(disk, repair.options)?.filter(|log| !has_lost_entries && !log.is_behind(states));
         let last_commit = states.first().filter(|_| file == DatabaseFile::Present);
@@ -88,7 +89,7 @@ impl Evidence {
             applied: last_commit.and_then(|state| state.position().ok()),
             wal: log.map_or(WalState::Damaged, WalState::Readable),
             survey: wal::survey(disk, &wal_dir)?,
-            is_outvoted: Marker::outvoted_by(disk, &member_dir).is_some(),
+            is_outvoted: !repair.is_overridden() && Marker::outvoted_by(disk, &member_dir).is_some(),
             is_forced: repair.options.force_new_cluster,
         })
     }

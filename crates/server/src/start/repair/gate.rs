@@ -95,7 +95,8 @@ pub(super) enum Objection {
     OtherRecord(i64),
     #[error(
         "the data at index {0} depends on whether etcdutl auth was run or --max-learners was changed, and the \
-         database no longer shows that"
+         database no longer shows that. If neither happened, the database is missing and there is no Raft snapshot \
+         yet, start once with --self-repair=off"
     )]
     Ambiguous(u64),
 }
@@ -179,6 +180,9 @@ pub(super) fn check(evidence: &Evidence, candidate: Candidate) -> Result<Approve
     let applied = evidence.applied.or(is_last_commit.then_some(candidate.supplied_at));
     check_wal(evidence, applied)?;
     report.add("the WAL has the last applied entry", applied.map(|_| true))?;
+    if applied.is_none() {
+        report.unverified.push("offline changes after the last readable commit".to_owned());
+    }
 
     let wal = match evidence.log().filter(|log| !log.has(candidate.snapshot.position)) {
         None => WalChange::None,
@@ -215,8 +219,11 @@ pub(super) fn check_wal(evidence: &Evidence, applied: Option<LogPosition>) -> Re
     // A WAL that has lost its end looks complete, and only the database can show the loss. The exception is etcd's: it
     // starts without a database until the first Raft snapshot.
     let snapshot = log.snapshot.position.index;
-    let is_confirmed = applied.is_some_and(|applied| applied.index >= snapshot)
-        || (evidence.file == DatabaseFile::Missing && snapshot == 0);
+    if evidence.file == DatabaseFile::Missing && snapshot == 0 {
+        return require(!evidence.survey.has_gap, Objection::WalUnconfirmed);
+    }
+
+    let is_confirmed = applied.is_some_and(|applied| applied.index >= snapshot);
     // On a disk that is known to be damaged, a torn write cannot be told from damage.
     require(is_confirmed && !log.is_torn && !evidence.survey.has_gap, Objection::WalUnconfirmed)
 }

@@ -299,7 +299,10 @@ impl Repair<'_> {
     pub(super) fn after_failure(&self, damage: &bootstrap::Error) -> bool {
         let repaired = self.run(DatabaseFile::after(damage), |search| {
             log::warn!("found damage; trying to repair it", "error" => types::error_chain(damage));
-            kept::free_space_for_database(&self.options.snap_dir());
+            // Without a database, a kept one may be all that is left to salvage.
+            if !search.states.is_empty() {
+                kept::free_space_for_database(&self.options.snap_dir());
+            }
             search.at_start()
         });
         let Err(refusal) = repaired else { return true };

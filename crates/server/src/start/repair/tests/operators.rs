@@ -257,3 +257,16 @@ fn a_failed_start_keeps_the_record_of_lost_entries() {
     assert!(start_with(&disk, Integrity { self_repair: false, ..Integrity::default() }).is_err());
     assert_eq!(Marker::load(&disk, Path::new("d/member")), Some(Marker::LostEntries));
 }
+
+#[test]
+fn a_forced_start_overrides_recorded_damage_during_a_repair() {
+    for marker in [Marker::LostEntries, Marker::WrongHash(vec![MemberId(2)])] {
+        let disk = Member::with_marked_value().stop();
+        marker.save(&disk, Path::new("d/member")).unwrap();
+        damage_marked_value(&disk, 0);
+
+        start_from(&disk, Integrity::default(), Config { force_new_cluster: true, ..Config::default() })
+            .unwrap();
+        assert_eq!(repairs(&disk), 1);
+    }
+}
