@@ -158,7 +158,7 @@ impl Consensus {
             applies_ahead: self.max_unsynced_bytes > 0,
             is_at_unsynced_limit: self.is_at_unsynced_limit(),
             fails_quorum_check: self.node.fails_quorum_check(),
-            is_overtaken: self.node.is_overtaken(),
+            overtaken_until: self.node.overtaken_until(),
             term: self.node.term(),
             last_index: self.last_index(),
             commit: self.node.commit(),

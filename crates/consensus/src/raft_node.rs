@@ -202,12 +202,12 @@ impl RaftNode {
         !raft.prs().has_quorum(&active.map(|(id, _)| *id).collect())
     }
 
-    /// Returns whether a voter has acknowledged entries that are neither committed nor in this leader's WAL.
-    pub(crate) fn is_overtaken(&self) -> bool {
+    /// Returns the highest index that a voter has acknowledged, if it is neither committed nor in this leader's WAL.
+    pub(crate) fn overtaken_until(&self) -> Option<u64> {
         let raft = &self.raw.raft;
-        let own = raft.raft_log.persisted.max(self.commit());
-        let voters = &self.store().conf_state.voters;
-        raft.prs().iter().any(|(id, peer)| peer.matched > own && voters.contains(id))
+        let voters = self.store().conf_state.voters.iter().filter_map(|id| raft.prs().get(*id));
+        let highest = voters.map(|voter| voter.matched).max()?;
+        (highest > raft.raft_log.persisted.max(self.commit())).then_some(highest)
     }
 
     pub(crate) fn first_index(&self) -> u64 {

@@ -59,8 +59,8 @@ pub(crate) struct Observation {
     pub(crate) applies_ahead: bool,
     pub(crate) is_at_unsynced_limit: bool,
     pub(crate) fails_quorum_check: bool,
-    /// A voter has acknowledged entries that are neither committed nor in this leader's WAL.
-    pub(crate) is_overtaken: bool,
+    /// See [`crate::raft_node::RaftNode::overtaken_until`].
+    pub(crate) overtaken_until: Option<u64>,
     pub(crate) term: u64,
     pub(crate) last_index: u64,
     pub(crate) commit: u64,
@@ -77,7 +77,7 @@ struct Stall {
     behind: usize,
     /// Entries wait for commitment, and neither the commit index nor the term advances.
     not_committing: usize,
-    /// The same, although a voter has them on disk.
+    /// The same, although a voter has all of them on disk.
     holding_up: usize,
     /// Committed entries wait, and none is applied. This covers every reason to wait for the disk: a configuration
     /// change, a snapshot, or a full write buffer of the database.
@@ -137,12 +137,14 @@ impl WalMonitor {
         let awaits_commit = now.commit < now.last_index || now.is_at_unsynced_limit;
         let has_advanced = now.commit > previous.commit || now.term > previous.term;
         let is_not_applying = now.applied == previous.applied && now.applied < previous.commit;
+        // A voter with an equally slow disk can be ahead too, but it lacks the latest entries.
+        let has_faster_voter = now.overtaken_until.is_some_and(|index| index >= previous.last_index);
         let count = |ticks: usize, holds: bool| if holds { ticks + 1 } else { 0 };
         self.stall = Stall {
             pending: self.stall.pending + 1,
             behind: count(self.stall.behind, now.durable < now.commit),
             not_committing: count(self.stall.not_committing, awaits_commit && !has_advanced),
-            holding_up: count(self.stall.holding_up, now.is_overtaken && !has_advanced),
+            holding_up: count(self.stall.holding_up, has_faster_voter && !has_advanced),
             not_applying: count(self.stall.not_applying, is_not_applying),
         };
 
@@ -224,7 +226,10 @@ mod tests {
     fn a_leader_falls_silent_sooner_without_a_quorum_or_beside_a_faster_voter() {
         let leader = Observation { is_leader: true, commit: 9, applied: 9, ..follower() };
         assert_eq!(stall(|_| Observation { fails_quorum_check: true, ..leader }), [(2, SILENT)]);
-        assert_eq!(stall(|_| Observation { is_overtaken: true, ..leader }), [(2, Delayed), (12, SILENT)]);
+        assert_eq!(
+            stall(|_| Observation { overtaken_until: Some(10), ..leader }),
+            [(2, Delayed), (12, SILENT)]
+        );
     }
 
     #[test]

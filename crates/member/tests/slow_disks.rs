@@ -641,7 +641,8 @@ fn a_slow_leader_without_a_quorum_gives_way() {
         cluster.nodes[0].sync_time = (sync_time, sync_time);
 
         let took = cluster.time_until_write(1);
-        assert!(took < 4 * SECOND + sync_time, "fsyncs of {sync_time} ms: {took} ms");
+        // The quorum check and the election take up to two election timeouts each.
+        assert!(took <= 4 * SECOND + sync_time + TICK, "fsyncs of {sync_time} ms: {took} ms");
     }
 }
 
