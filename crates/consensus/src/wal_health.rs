@@ -137,8 +137,10 @@ impl WalMonitor {
         let awaits_commit = now.commit < now.last_index || now.is_at_unsynced_limit;
         let has_advanced = now.commit > previous.commit || now.term > previous.term;
         let is_not_applying = now.applied == previous.applied && now.applied < previous.commit;
-        // A voter with an equally slow disk can be ahead too, but it lacks the latest entries.
-        let has_faster_voter = now.overtaken_until.is_some_and(|index| index >= previous.last_index);
+        // A voter with an equally slow disk can be ahead too, but it lacks the latest entries. So does every voter
+        // once this leader is silent.
+        let has_faster_voter =
+            now.overtaken_until.is_some_and(|index| index >= previous.last_index || self.health.is_silent());
         let count = |ticks: usize, holds: bool| if holds { ticks + 1 } else { 0 };
         self.stall = Stall {
             pending: self.stall.pending + 1,
