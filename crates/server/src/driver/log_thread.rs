@@ -277,8 +277,8 @@ enum LogError {
 #[cfg(test)]
 mod tests {
     use std::path::Path;
+    use std::sync::atomic::AtomicU32;
 
-    use env::real::RealClock;
     use env::sim::{SimDisk, Survival};
     use types::{Entry, HardState, LogPosition, MemberId};
 
@@ -286,11 +286,38 @@ mod tests {
 
     const TIMEOUT: Duration = Duration::from_secs(30);
 
+    /// A clock on which every operation takes the same time.
+    #[derive(Debug)]
+    struct SteppingClock {
+        step: Duration,
+        readings: AtomicU32,
+    }
+
+    impl env::Clock for SteppingClock {
+        fn now(&self) -> Duration {
+            self.step * self.readings.fetch_add(1, Acquire)
+        }
+
+        fn unix(&self) -> Duration {
+            Duration::ZERO
+        }
+    }
+
     #[test]
     fn the_last_commit_index_survives_a_power_failure_without_another_write() {
+        assert_eq!(commit_index_after_crash(Duration::from_millis(1), Survival::Nothing), 1);
+    }
+
+    #[test]
+    fn on_a_slow_disk_the_last_commit_index_is_written_without_an_fsync() {
+        assert_eq!(commit_index_after_crash(Duration::from_secs(1), Survival::Everything), 1);
+        assert_eq!(commit_index_after_crash(Duration::from_secs(1), Survival::Nothing), 0);
+    }
+
+    fn commit_index_after_crash(sync_time: Duration, survival: Survival) -> u64 {
+        let clock = SteppingClock { step: sync_time, readings: AtomicU32::new(0) };
         let disk = SimDisk::new();
-        let (common, mut work) =
-            Common::new(Arc::new(disk.clone()), Arc::new(RealClock::default()), MemberId(1));
+        let (common, mut work) = Common::new(Arc::new(disk.clone()), Arc::new(clock), MemberId(1));
         let options = wal::Options { segment_bytes: 1 << 16, no_sync: false };
         let wal = Wal::create(common.disk.clone(), Path::new("wal"), b"", options).unwrap();
         let log =
@@ -321,10 +348,10 @@ mod tests {
             std::thread::yield_now();
         }
 
-        let restarted = Arc::new(disk.crash(Survival::Nothing));
+        let restarted = Arc::new(disk.crash(survival));
         let (_, replayed) = Wal::open(restarted, Path::new("wal"), LogPosition::default(), options).unwrap();
-        assert_eq!(replayed.hard_state.commit, 1);
         common.to_log.send(LogWork::Stop).unwrap();
         thread.join().unwrap();
+        replayed.hard_state.commit
     }
 }
