@@ -13,6 +13,7 @@ use env::{Random, SeededRandom};
 use types::{ClusterId, CompatVersion, MemberId};
 
 use crate::bugs::Bug;
+use crate::coverage::Coverage;
 use crate::failover::Failover;
 use crate::node::{Action, Answer, Request};
 use crate::oracle::{CheckResult, Oracle};
@@ -78,6 +79,10 @@ pub(crate) enum Event {
     Release,
     /// A member's files are damaged.
     Damage,
+    /// The next step of an episodic run.
+    Episode,
+    /// The node in this slot acknowledged a write a moment ago.
+    Acknowledged(usize),
     Compare,
     FaultsEnd,
     /// Checks whether the cluster is idle, so that time can be skipped.
@@ -202,6 +207,8 @@ pub struct Stats {
     pub repairs: u64,
     /// The repairs that replaced the WAL too.
     pub wal_replacements: u64,
+    /// How often each rare combination of events was reached.
+    pub coverage: Coverage,
 }
 
 impl Stats {
@@ -238,6 +245,7 @@ impl Stats {
         self.quarantines += other.quarantines;
         self.repairs += other.repairs;
         self.wal_replacements += other.wal_replacements;
+        self.coverage.add(&other.coverage);
     }
 }
 
@@ -282,6 +290,11 @@ pub(crate) struct Network {
 }
 
 impl Network {
+    /// Returns whether the link between two nodes works in both directions.
+    pub(crate) fn connects(&self, one: usize, other: usize) -> bool {
+        !self.blocked.contains(&(one, other)) && !self.blocked.contains(&(other, one))
+    }
+
     /// Returns whether a burst of message loss or delay is in progress.
     pub(crate) fn is_bursting(&self) -> bool {
         self.burst_loss > 0 || self.burst_delay > 0
@@ -300,6 +313,9 @@ impl Context {
             profile.reconfigure_every = random.between(200, 600) * MS * profile.stretch;
         }
         crate::damage::enable(&mut profile, seed, options.damage);
+        if !options.reconfigure {
+            crate::episodes::enable(&mut profile, seed);
+        }
         options.without.apply(&mut profile);
         Self {
             now: 0,
@@ -377,10 +393,7 @@ impl Context {
     /// Returns the member with this ID, if it is running and the node in `slot` can reach it.
     pub(crate) fn contact(&self, slot: usize, id: MemberId) -> Option<&Contact> {
         let contact = self.contacts.get(&id)?;
-        let blocked = &self.network.blocked;
-        let is_partitioned =
-            blocked.contains(&(slot, contact.slot)) || blocked.contains(&(contact.slot, slot));
-        (!is_partitioned).then_some(contact)
+        self.network.connects(slot, contact.slot).then_some(contact)
     }
 
     /// Ends the run with a finding (the description of a failed check). Only the first finding is kept.

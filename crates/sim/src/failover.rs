@@ -73,7 +73,7 @@ pub(crate) fn deliver(ctx: &mut Context, node: &mut Node, peer: MemberId) {
 /// Schedules the next false reports.
 pub(crate) fn schedule(ctx: &mut Context) {
     let every = ctx.failover.false_report_every * ctx.profile.stretch;
-    if every > 0 && ctx.in_fault_phase() {
+    if every > 0 && ctx.in_fault_phase() && !ctx.profile.episodes {
         let delay = ctx.failover.random.between(every / 4, every * 2);
         ctx.after(delay, Event::FalseReports);
     }

@@ -5,7 +5,7 @@ use env::sim::{Fault, Survival};
 use member::Input;
 
 use crate::context::{Context, Event};
-use crate::node::{Action, Node, TICK};
+use crate::node::{Action, Node};
 use crate::profile::{MS, SECOND};
 use crate::random::Draw;
 use crate::stalls;
@@ -241,7 +241,7 @@ fn one_way(ctx: &mut Context, nodes: usize, victim: usize) {
 
 fn storm(ctx: &mut Context, nodes: &mut [Node]) {
     let leads = |node: &Node| node.running.as_ref().is_some_and(|running| running.leadership.is_leader);
-    let timeout = TICK * u64::from(ctx.profile.election_ticks);
+    let timeout = ctx.profile.election_timeout();
     let at = ctx.random.between(timeout, timeout * 3 / 2);
     for node in nodes {
         if leads(node) {
@@ -253,7 +253,7 @@ fn storm(ctx: &mut Context, nodes: &mut [Node]) {
     }
 }
 
-fn change_leader(ctx: &mut Context, nodes: &mut [Node], victim: usize) {
+pub(crate) fn change_leader(ctx: &mut Context, nodes: &mut [Node], victim: usize) {
     let others: Vec<_> = nodes.iter().filter_map(|node| node.running.as_ref()).map(|r| r.id).collect();
     let to = others[ctx.random.below(others.len() as u64) as usize];
     for node in nodes.iter() {

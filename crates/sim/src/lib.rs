@@ -24,6 +24,7 @@
 //! In both kinds, a simulated operator adds and removes members (`operator`), restores the cluster from backups
 //! (`backup`), and changes the members' compatibility versions (`releases`). In some busy runs, the files of a minority
 //! of the members are damaged instead, and these members must repair themselves (`damage`).
+//! Other busy runs consist of episodes of long faults, during which a sound quorum must keep serving (`episodes`).
 //!
 //! Not simulated: TCP, HTTP and gRPC; threads, and therefore data races; authentication; upstream etcd members; and the
 //! startup check in which an existing member asks its peers whether the cluster was restored without it.
@@ -34,7 +35,9 @@ mod backup;
 mod bugs;
 mod client;
 mod context;
+mod coverage;
 mod damage;
+mod episodes;
 mod failover;
 mod faults;
 mod idle;
@@ -53,5 +56,6 @@ mod watcher;
 
 pub use bugs::Bug;
 pub use context::Stats;
+pub use coverage::Coverage;
 pub use run::{Options, Outcome, run};
 pub use shrink::{Without, shrink};

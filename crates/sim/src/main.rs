@@ -57,7 +57,13 @@ struct Arguments {
     /// Continue with the next seed after a check fails.
     #[arg(long)]
     keep_going: bool,
+    /// Report findings without minimising them, which repeats each failed run about 35 times.
+    #[arg(long)]
+    no_minimise: bool,
 }
+
+/// From this number of seeds on, every rare combination of events must have been reached.
+const SEEDS_FOR_COVERAGE: u64 = 2000;
 
 const SUMMARY_HELP: &str = "\
 How to read the summary: simulated time is measured for the whole cluster, not per member. Four out of five seeds give a busy \
@@ -65,7 +71,8 @@ run, in which clients send requests continuously and a fault occurs about once a
 real clusters: they cover hours with few requests, leases and elections, and with faults that last minutes. While a cluster \
 only exchanges heartbeats, the simulator skips time, and the summary reports that time as idle. The summary starts with the \
 busy hours, because they are the fair measure of how much was tested. Simulated hours and CPU hours of separate invocations \
-can be added up.";
+can be added up. The coverage counters show how often rare combinations of events were reached. If one of them is 0 after \
+2,000 seeds or more with the default faults, the simulator exits with status 1.";
 
 fn main() -> anyhow::Result<ExitCode> {
     let arguments = Arguments::parse();
@@ -93,7 +100,7 @@ fn main() -> anyhow::Result<ExitCode> {
             outcome.virtual_micros as f64 / 1e6,
             outcome.stats
         );
-        return Ok(report(&outcome, options));
+        return Ok(report(&outcome, options, &arguments));
     }
     let (from, to) = range(&arguments)?;
     let minutes = arguments.minutes.map(|minutes| Duration::from_secs_f64(minutes * 60.0));
@@ -219,7 +226,7 @@ fn run_many(from: u64, to: u64, until: Option<Instant>, options: Options, argume
                     drop(totals);
                     if outcome.finding.is_some() {
                         stop.fetch_or(!arguments.keep_going, Ordering::Relaxed);
-                        report(&outcome, options);
+                        report(&outcome, options, arguments);
                     }
                 }
             });
@@ -239,7 +246,21 @@ fn run_many(from: u64, to: u64, until: Option<Instant>, options: Options, argume
     );
     println!("busy:  {}\nquiet: {}\nall:   {all}", totals.busy, totals.quiet);
     println!("{:?}", totals.stats);
-    ExitCode::from(u8::from(totals.findings > 0))
+
+    let missing = blind_spots(&totals.stats, all.seeds, options);
+    if !missing.is_empty() {
+        println!("these combinations of events were never reached: {}", missing.join(", "));
+    }
+    ExitCode::from(u8::from(totals.findings > 0 || !missing.is_empty()))
+}
+
+/// Returns the rare combinations of events that this many seeds should have reached, but did not.
+fn blind_spots(stats: &sim::Stats, seeds: u64, options: Options) -> Vec<String> {
+    let is_ordinary = options.bug.is_none()
+        && !options.reconfigure
+        && !options.damage
+        && options.without == Without::default();
+    if is_ordinary && seeds >= SEEDS_FOR_COVERAGE { stats.coverage.missing() } else { Vec::new() }
 }
 
 impl Totals {
@@ -251,11 +272,11 @@ impl Totals {
     }
 }
 
-fn report(outcome: &Outcome, options: Options) -> ExitCode {
+fn report(outcome: &Outcome, options: Options, arguments: &Arguments) -> ExitCode {
     let Some(finding) = &outcome.finding else { return ExitCode::SUCCESS };
     println!("seed {}: {finding}", outcome.seed);
     println!("  replay: tools/simulate{} --trace", flags(outcome.seed, options));
-    if !options.trace {
+    if !options.trace && !arguments.no_minimise {
         let smaller = sim::shrink(outcome.seed, options, finding);
         if smaller.without != options.without {
             println!("  minimised: tools/simulate{} --trace", flags(outcome.seed, smaller));

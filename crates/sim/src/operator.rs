@@ -46,7 +46,9 @@ pub(crate) fn act(ctx: &mut Context, nodes: &mut Vec<Node>) {
     }
     let asked = up[ctx.random.below(up.len() as u64) as usize];
     let draws = [ctx.random.next_u64(), ctx.random.next_u64()];
-    let kind = ctx.random.weighted(&[3, 3, 4, 3, 1]);
+    // Episodes prefer learners, so that several changes in a row concern the same member.
+    let weights = if ctx.profile.episodes { [6, 1, 4, 4, 1] } else { [3, 3, 4, 3, 1] };
+    let kind = ctx.random.weighted(&weights);
     let Some((asked, change)) = choose(ctx, nodes, asked, kind, draws) else { return };
     if let ConfChange::Add(member) = &change
         && member.peer_urls == [url(nodes.len())]
@@ -84,13 +86,13 @@ fn choose(
     let pick = |list: &[MemberId]| list.get(draws[0] as usize % list.len().max(1)).copied();
     match kind {
         0 | 1 => {
-            let (learner, slot) = (kind == 0, nodes.len());
+            let learner = kind == 0;
+            let slot = slot_to_add(ctx, nodes, &cluster);
             let has_room = slot < MAX_SLOTS && voters.len() + learners.len() < MAX_VOTERS + 1;
             if !has_room || cluster.may_add(learner, link).is_err() {
                 return None;
             }
-            let time = 1_700_000_000 + ctx.now / SECOND;
-            let id = membership::member_id(&[url(slot)], "sim", Some(time));
+            let id = new_member_id(ctx, slot);
             let member = Member { is_learner: learner, ..Member::new(id, vec![url(slot)]) };
             Some((asked, ConfChange::Add(member)))
         }
@@ -101,7 +103,8 @@ fn choose(
             Some((leader.slot, ConfChange::Promote(learner)))
         }
         3 => {
-            let id = pick(&all)?;
+            let prefers_learner = ctx.profile.episodes && !draws[1].is_multiple_of(3);
+            let id = pick(&learners).filter(|_| prefers_learner).or(pick(&all))?;
             // Shrink from two voters to one only in runs without faults, because a crash can leave the cluster without
             // a leader (seed 123):
             // 1. The remaining voter sends an entry to the other one.
@@ -110,7 +113,8 @@ fn choose(
             //
             // Upstream etcd has the same limitation.
             let staying = voters.iter().filter(|voter| **voter != id && !ctx.leaving.contains(voter)).count();
-            let is_safe = if ctx.profile.fault_every == 0 { voters.len() > 1 } else { staying >= 2 };
+            let is_calm = ctx.profile.fault_every == 0 && !ctx.profile.episodes;
+            let is_safe = if is_calm { voters.len() > 1 } else { staying >= 2 };
             let leaves_some = is_safe || learners.contains(&id);
             (leaves_some && cluster.may_remove(id, link).is_ok()).then_some((asked, ConfChange::Remove(id)))
         }
@@ -118,6 +122,20 @@ fn choose(
         _ if draws[1].is_multiple_of(2) => Some((asked, ConfChange::Promote(pick(&voters)?))),
         _ => Some((asked, ConfChange::Add(cluster.member(pick(&all)?)?.clone()))),
     }
+}
+
+/// Returns the slot for a new member. Many additions fail during episodes, and are repeated so that slots do not run out.
+fn slot_to_add(ctx: &Context, nodes: &[Node], cluster: &Cluster) -> usize {
+    let last = nodes.len() - 1;
+    let id = new_member_id(ctx, last);
+    let has_failed = nodes[last].never_started() && cluster.member(id).is_none() && !cluster.is_removed(id);
+    if ctx.profile.episodes && has_failed { last } else { nodes.len() }
+}
+
+/// Returns the ID for a new member. A repeated addition has the same ID, so at most one attempt takes effect.
+fn new_member_id(ctx: &Context, slot: usize) -> MemberId {
+    let seconds = if ctx.profile.episodes { 0 } else { ctx.now / SECOND };
+    membership::member_id(&[url(slot)], "sim", Some(1_700_000_000 + seconds))
 }
 
 /// Returns a node that has applied every entry that any member has applied. A lagging member may not know the current
@@ -185,8 +203,7 @@ fn cluster_of(node: &Node) -> Option<Arc<Cluster>> {
 /// Returns the state of the connection between member `id` and the node in slot `asked`.
 fn link(ctx: &Context, nodes: &[Node], asked: usize, id: MemberId) -> Link {
     let Some(other) = ctx.slots.get(&id.0).copied() else { return Link::Down };
-    let blocked = &ctx.network.blocked;
-    let reached = !blocked.contains(&(asked, other)) && !blocked.contains(&(other, asked));
+    let reached = ctx.network.connects(asked, other);
     let lives = nodes[other].running.is_some() && nodes[other].paused_until <= ctx.now;
     if lives && (reached || other == asked) { Link::Lasting } else { Link::Down }
 }

@@ -10,6 +10,7 @@ use server::space::{Recovery, Settings};
 use types::CompatVersion;
 
 use crate::faults::Kind;
+use crate::node::TICK;
 use crate::random::Draw;
 use crate::releases;
 
@@ -72,6 +73,8 @@ pub(crate) struct Profile {
     pub(crate) prefix_quotas: bool,
     /// Whether the files of some members are damaged; see [`crate::damage`].
     pub(crate) damage: bool,
+    /// Whether the faults come in episodes that check liveness; see [`crate::episodes`].
+    pub(crate) episodes: bool,
     /// Quota, retention and space recovery of each member; see [`Profile::space`].
     pub(crate) space: [Settings; DISTINCT_SETTINGS],
     /// The mean interval between membership changes, or 0 for none.
@@ -181,6 +184,7 @@ impl Profile {
             compaction_weight: random.pick(&[0, 2, 8]),
             prefix_quotas: false,
             damage: false,
+            episodes: false,
             space,
             reconfigure_every: if random.percent(35) { random.between(1, 4) * second } else { 0 },
             backup_every: if random.percent(20) { random.between(1, 4) * second } else { 0 },
@@ -197,6 +201,19 @@ impl Profile {
             sync_latency: random.pick(&[(50, 200), (100, 2 * MS), (MS, 20 * MS)]),
             apply_latency: random.pick(&[(5, 50), (50, MS), (MS, 10 * MS)]),
         }
+    }
+
+    /// Returns the election timeout.
+    pub(crate) fn election_timeout(&self) -> u64 {
+        TICK * u64::from(self.election_ticks)
+    }
+
+    /// Makes the fault phase last at least until this time, and postpones the later phases accordingly.
+    pub(crate) fn extend_faults_to(&mut self, time: u64) {
+        let extension = time.saturating_sub(self.faults_until);
+        self.faults_until += extension;
+        self.clients_until += extension;
+        self.end += extension;
     }
 
     /// Returns the settings of the member in this slot.

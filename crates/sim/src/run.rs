@@ -10,6 +10,7 @@ use crate::bugs::Bug;
 use crate::client::Client;
 use crate::context::{Context, Event, Stats};
 use crate::damage;
+use crate::episodes::{Episodes, HOLDER_CLIENT, PROBE_CLIENT};
 use crate::failover;
 use crate::faults;
 use crate::idle::IdleDetector;
@@ -91,6 +92,7 @@ struct World {
     /// The operator's latest backup.
     backup: Option<Backup>,
     idle: IdleDetector,
+    episodes: Episodes,
     /// Each member's epoch, revision, compacted revision and number of compaction jobs at the last hash comparison.
     compared: Vec<[i64; 4]>,
 }
@@ -132,7 +134,15 @@ impl World {
         operator::schedule(ctx);
         backup::schedule(ctx);
         releases::schedule(ctx);
-        Self { nodes, clients, watchers, backup: None, idle: IdleDetector::default(), compared: Vec::new() }
+        Self {
+            nodes,
+            clients,
+            watchers,
+            backup: None,
+            idle: IdleDetector::default(),
+            episodes: Episodes::new(ctx),
+            compared: Vec::new(),
+        }
     }
 
     fn run(&mut self, ctx: &mut Context) {
@@ -191,8 +201,15 @@ impl World {
                     Node::barrier_applied(&mut self.nodes, ctx, op);
                 }
             }
+            Event::Answer { client: client @ (PROBE_CLIENT | HOLDER_CLIENT), op, answer } => {
+                self.episodes.on_answer(ctx, client, op, &answer);
+            }
             Event::Answer { client, op, answer } => self.clients[client].on_answer(ctx, op, answer),
             Event::Client(number) => {
+                if self.episodes.is_quiet() && ctx.random.percent(60) {
+                    return ctx.after(SECOND, Event::Client(number));
+                }
+
                 // Prefer a paused node that is about to resume. A leader that has just resumed is the most likely to
                 // return a stale response.
                 let resumes_soon =
@@ -226,6 +243,12 @@ impl World {
                 ctx.after(2 * SECOND, Event::Compare);
                 let result = self.compare(ctx);
                 ctx.check(result);
+            }
+            Event::Episode => self.episodes.step(ctx, &mut self.nodes),
+            Event::Acknowledged(slot) => self.episodes.after_acknowledgement(ctx, &mut self.nodes[slot]),
+            // An episode has extended the fault phase.
+            Event::FaultsEnd if ctx.in_fault_phase() => {
+                ctx.after(ctx.profile.faults_until - ctx.now, Event::FaultsEnd)
             }
             Event::FaultsEnd => {
                 ctx.note("calm", &[], String::new);

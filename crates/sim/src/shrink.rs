@@ -12,7 +12,7 @@ use crate::run::{Options, run};
 type Part = (&'static str, fn(&mut Profile));
 
 /// The parts that can be disabled in addition to the kinds of faults.
-const OTHERS: [Part; 17] = [
+const OTHERS: [Part; 18] = [
     ("watchers", |profile| profile.watchers = 0),
     ("leases", |profile| profile.lease_clients = 0),
     ("other-clients", |profile| profile.clients = 1),
@@ -30,6 +30,7 @@ const OTHERS: [Part; 17] = [
     ("damage", |profile| profile.damage = false),
     ("apply-ahead", |profile| profile.apply_ahead = false),
     ("early-renewals", |profile| profile.early_renewals = false),
+    ("episodes", |profile| profile.episodes = false),
 ];
 
 /// A set of disabled parts of a run. Its text form is a comma-separated list of their names.

@@ -55,7 +55,7 @@ pub(crate) fn configure(ctx: &Context, slot: usize, member: &mut Member) {
 /// Schedules the next stall.
 pub(crate) fn schedule(ctx: &mut Context) {
     let every = ctx.stalls.stall_every * ctx.profile.stretch;
-    if every > 0 && ctx.in_fault_phase() {
+    if every > 0 && ctx.in_fault_phase() && !ctx.profile.episodes {
         let delay = ctx.stalls.random.between(every / 4, every * 2);
         ctx.after(delay, Event::Stall);
     }

@@ -87,6 +87,11 @@ fn three_hundred_seeds_find_nothing() {
     for (what, count, least) in met {
         assert!(count >= least, "{count} {what}, at least {least} were expected: {total:?}");
     }
+    assert!(
+        total.coverage.missing().is_empty(),
+        "some combinations were never reached: {:?}",
+        total.coverage
+    );
     let quiet = outcomes.iter().filter(|outcome| outcome.is_quiet);
     let (all, skipped) =
         quiet.fold((0, 0), |(all, rest), run| (all + run.virtual_micros, rest + run.rest_micros));

@@ -16,9 +16,11 @@ use prost::Message;
 use proto::{etcdserverpb as pb, raftpb};
 use types::{Entry, EntryKind, LogPosition, MemberId, RequestId, Snapshot};
 
-use super::{Action, Node, Running, StopReason};
+use super::acknowledged::Acknowledgement;
+use super::{Action, Node, Running, Stage, StopReason};
 use crate::bugs::Bug;
-use crate::context::{Context, Packet};
+use crate::context::{Context, Event, Packet};
+use crate::coverage::Situation;
 use crate::prefix_quotas;
 use crate::profile::{MS, SECOND};
 use crate::random::Draw;
@@ -33,6 +35,25 @@ pub(super) enum Work {
     SendSnapshot(Box<raftpb::Message>),
 }
 
+impl Work {
+    pub(super) fn changes_membership(&self) -> bool {
+        self.last_membership_change().is_some()
+    }
+
+    fn last_membership_change(&self) -> Option<u64> {
+        let Self::Entries(entries) = self else { return None };
+        entries.iter().rfind(|entry| entry.kind != EntryKind::Normal).map(|entry| entry.index)
+    }
+
+    /// Returns whether this work commits the database, and that commit would have to wait for the WAL.
+    fn waits_for_wal(&self, running: &Running) -> bool {
+        match self {
+            Self::Install(_) | Self::SendSnapshot(_) => running.commit_would_wait(),
+            _ => self.last_membership_change().is_some_and(|index| !running.backend.is_durable_in_wal(index)),
+        }
+    }
+}
+
 impl Node {
     pub(super) fn wake_apply(&self, running: &mut Running, ctx: &mut Context) {
         if !std::mem::replace(&mut running.applying, true) {
@@ -42,9 +63,7 @@ impl Node {
     }
 
     pub(super) fn apply_next(&mut self, running: &mut Running, ctx: &mut Context) -> Result<(), StopReason> {
-        if matches!(running.work.front(), Some(Work::Install(_) | Work::SendSnapshot(_)))
-            && running.commit_would_wait()
-        {
+        if running.work.front().is_some_and(|work| work.waits_for_wal(running)) {
             running.awaiting_wal.push(Action::Apply);
             return Ok(());
         }
@@ -127,6 +146,13 @@ impl Node {
         if !running.log.has_snapshot(index) {
             ctx.fail(format!("{} installs snapshot {index}, which is not recorded in its WAL", self.name));
         }
+
+        let conf_state = &snapshot.conf_state;
+        let promotes =
+            running.shared.cluster().learners().any(|learner| conf_state.voters.contains(&learner.id.0));
+        ctx.stats.coverage.count_if(Situation::SnapshotPromotesLearner, promotes);
+        ctx.stats.coverage.count_if(Situation::SnapshotWithSeveralLearners, conf_state.learners.len() > 1);
+
         let received = Self::snap_dir().join(wal::snap::db_file_name(index));
         self.with_applying(running, ctx, |rules, apply_ctx| {
             Ok(rules.install(&received, snapshot, apply_ctx)?)
@@ -166,11 +192,21 @@ impl Node {
             is_heartbeat: false,
             db: Some(Rc::new(db)),
         };
+
+        if self.stalled.contains(&Stage::SnapshotSend) {
+            running.wait_for_stage(ctx, Stage::SnapshotSend, Action::SendSnapshot { to: peer, packet });
+        } else {
+            self.transmit_snapshot(ctx, peer, packet);
+        }
+        Ok(())
+    }
+
+    /// Sends a snapshot, and reports the outcome to Raft.
+    pub(super) fn transmit_snapshot(&self, ctx: &mut Context, peer: MemberId, packet: Packet) {
         let sent = ctx.slots.get(&peer.0).copied().is_some_and(|to| ctx.send(self.slot, to, packet, true));
         let delay = if sent { 50 * MS } else { SECOND };
         let report = Input::SnapshotReport { to: peer, delivered: sent };
         self.after(ctx, delay, Action::Inputs(vec![report]));
-        Ok(())
     }
 
     pub(super) fn compact_next(
@@ -208,7 +244,7 @@ pub(super) fn copy_database(backend: &backend::Backend) -> Result<(LogPosition, 
 
 /// Implements [`ApplyHooks`] for a simulated node: the callbacks through which the apply state machine has its effects.
 struct ApplyContext<'a> {
-    node: &'a Node,
+    node: &'a mut Node,
     running: &'a mut Running,
     ctx: &'a mut Context,
     /// The index of the entry that is being applied.
@@ -246,13 +282,26 @@ impl ApplyHooks for ApplyContext<'_> {
         if running.health.outvoted_by.is_some() {
             return;
         }
+
+        // A member that has removed itself exits, so it need not remember anything.
+        let is_acknowledged = ok && applied.request.is_some_and(|id| running.serving.is_awaited(id));
+        if is_acknowledged && !running.shared.cluster().is_removed(running.id) {
+            self.node
+                .acknowledged
+                .record(entry.kind, Acknowledgement { at: ctx.now, index: entry.index, revision });
+            if ctx.profile.episodes {
+                let delay = ctx.random.below(600 * MS);
+                ctx.after(delay, Event::Acknowledged(self.node.slot));
+            }
+        }
+
         let when = (ctx.now, running.leadership.term);
         let result = ctx.oracle.applied(entry, ok, revision, applied.events.as_deref(), replayed, when);
         ctx.check(result);
     }
 
     fn follow_up(&mut self, follow_up: FollowUp) {
-        let (node, running, ctx) = (self.node, &mut *self.running, &mut *self.ctx);
+        let (node, running, ctx) = (&*self.node, &mut *self.running, &mut *self.ctx);
         match follow_up {
             FollowUp::Compact(job) => {
                 ctx.stats.compactions += u64::from(ctx.oracle.last_applied() == self.index);

@@ -2,6 +2,7 @@
 //! occur between them.
 
 use std::collections::VecDeque;
+use std::time::Duration;
 
 use member::log::{Round, Step};
 use member::{Input, Persist};
@@ -38,6 +39,8 @@ pub(super) struct Log {
     /// `Some` while the WAL writer waits for the disk: `Some(true)` for an fsync of the WAL, and `Some(false)` for any
     /// other operation.
     waits: Option<bool>,
+    /// The time of the latest scheduled [`Action::SyncDue`].
+    wakes_at: Duration,
     /// The sequence number of the WAL write that the Raft loop is performing itself, if any. The loop is blocked until
     /// that write is durable.
     own: Option<u64>,
@@ -60,6 +63,7 @@ impl Log {
             round: None,
             gathered: Vec::new(),
             waits: None,
+            wakes_at: Duration::ZERO,
             own: None,
             unsynced: Vec::new(),
             held: None,
@@ -112,9 +116,12 @@ impl Node {
     }
 
     /// Runs the WAL writer until it has to wait for the disk or has no more work.
-    fn log_next(&mut self, running: &mut Running, ctx: &mut Context) -> Result<(), StopReason> {
+    pub(super) fn log_next(&mut self, running: &mut Running, ctx: &mut Context) -> Result<(), StopReason> {
         while running.log.waits.is_none() {
-            let Some(step) = running.log.next_step() else { return Ok(()) };
+            let Some(step) = running.log.next_step() else {
+                self.sync_buffered(running, ctx);
+                break;
+            };
             match step {
                 Step::SaveFile(snapshot) => {
                     wal::snap::save(&self.disk, &Self::snap_dir(), &snapshot)?;
@@ -150,14 +157,36 @@ impl Node {
         Ok(())
     }
 
-    fn wait_for_log(&self, running: &mut Running, ctx: &mut Context, syncs: bool) {
+    /// Lets the idle WAL writer fsync a buffered commit index, now or at its deadline.
+    fn sync_buffered(&mut self, running: &mut Running, ctx: &mut Context) {
+        let now = Duration::from_micros(ctx.now);
+        let Some(deadline) = running.log.rules.sync_deadline(&running.wal, now) else { return };
+
+        if deadline <= now {
+            self.wait_for_log(running, ctx, true);
+        } else if deadline != running.log.wakes_at {
+            running.log.wakes_at = deadline;
+            self.after(ctx, (deadline - now).as_micros() as u64, Action::SyncDue);
+        }
+    }
+
+    fn wait_for_log(&mut self, running: &mut Running, ctx: &mut Context, syncs: bool) {
         running.log.waits = Some(syncs);
         let latency = self.sync_latency(ctx);
         self.after(ctx, latency, Action::LogDone);
     }
 
-    fn sync_latency(&self, ctx: &mut Context) -> u64 {
-        let slow = if ctx.now < self.slow_disk.0 { self.slow_disk.1 } else { 0 };
+    /// Returns how much longer than usual an fsync takes, in microseconds.
+    pub(crate) fn fsync_delay(&self, ctx: &Context) -> u64 {
+        if ctx.now < self.slow_disk.0 { self.slow_disk.1 } else { 0 }
+    }
+
+    fn sync_latency(&mut self, ctx: &mut Context) -> u64 {
+        let slow = self.fsync_delay(ctx);
+        if slow > 0 {
+            self.acknowledged.wal_delayed(ctx.now + slow);
+        }
+
         ctx.draw(ctx.profile.sync_latency) + slow + self.wal_stalled_until.saturating_sub(ctx.now)
     }
 
@@ -204,6 +233,11 @@ impl Node {
         mut persist: Persist,
         logged: Vec<Logged>,
     ) -> Result<bool, StopReason> {
+        // This bug must be found by its consequences.
+        if !ctx.has(Bug::LoseLastLogRecord) {
+            member::log::assert_continues(&running.wal, &persist);
+        }
+
         running.log.unsynced.extend(logged);
         let mut hard_state = persist.hard_state;
         if ctx.has(Bug::ForgetVote) {
@@ -221,6 +255,9 @@ impl Node {
 
     fn sync(&mut self, running: &mut Running, ctx: &mut Context) -> Result<(), StopReason> {
         running.wal.sync()?;
+        // The buffer is empty now, so this cancels the deadline.
+        running.log.rules.sync_deadline(&running.wal, Duration::from_micros(ctx.now));
+
         for (entry, previous) in running.log.unsynced.drain(..) {
             let result = ctx.oracle.logged(&entry, previous);
             ctx.check(result);

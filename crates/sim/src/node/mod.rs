@@ -5,6 +5,7 @@
 //! the seed. The state machines of [`member`] decide the order of these steps, as they do in the server. A crash drops
 //! everything except the disk.
 
+mod acknowledged;
 mod apply;
 mod background;
 mod health;
@@ -12,6 +13,7 @@ mod log;
 mod restore;
 mod serve;
 mod space;
+mod stages;
 
 use std::cell::Cell;
 use std::collections::{BTreeSet, VecDeque};
@@ -42,15 +44,18 @@ use wal::Wal;
 
 use crate::bugs::Bug;
 use crate::context::{Contact, Context, Event, Packet};
+use crate::coverage::Situation;
 use crate::damage::{self, MEMBER_DIR};
 use crate::failover::{self, VoterCheck};
+use crate::oracle::CheckResult;
 use crate::profile::{MS, SECOND};
 use crate::random::Draw;
 use crate::stalls::{self, DurabilityCheck};
 use background::AdmissionRefused;
 
 pub(crate) use health::BARRIER_CLIENT;
-pub(crate) use serve::{Answer, Body, Request};
+pub(crate) use serve::{Answer, Body, Request, empty_write};
+pub(crate) use stages::Stage;
 
 /// The length of a Raft tick.
 pub(crate) const TICK: u64 = 100 * MS;
@@ -61,6 +66,8 @@ pub(crate) enum Action {
     Tick,
     /// The disk operation that the WAL writer was waiting for has completed.
     LogDone,
+    /// A commit index that is buffered in the WAL may be due for its fsync.
+    SyncDue,
     /// The WAL write that the Raft loop was waiting for has completed.
     Written,
     /// The applier takes its next piece of work.
@@ -70,6 +77,13 @@ pub(crate) enum Action {
     Commit,
     /// The member takes a snapshot.
     Snapshot(DueSnapshot),
+    /// A snapshot whose transfer was stalled leaves for a follower.
+    SendSnapshot {
+        to: MemberId,
+        packet: Packet,
+    },
+    /// So many writes arrive at once that the Raft log is compacted, and absent followers need a snapshot.
+    Burst,
     /// The next step of a compaction.
     Compact,
     /// The watch hub's worker runs one step.
@@ -147,6 +161,9 @@ pub(crate) struct Node {
     pub(crate) slow_disk: (u64, u64),
     /// No fsync of the WAL that starts before this time completes before it.
     pub(crate) wal_stalled_until: u64,
+    /// The stages that are stalled until further notice.
+    pub(crate) stalled: BTreeSet<Stage>,
+    acknowledged: acknowledged::Acknowledged,
     /// Whether a disk fault was injected. If so, the member may stop with an error without failing the run.
     pub(crate) disk_fault: bool,
     /// Whether the fsyncs of the WAL have no effect.
@@ -189,6 +206,10 @@ pub(crate) struct Running {
     durability_check: DurabilityCheck,
     /// Actions that must commit the database, and wait for the WAL as their threads would.
     awaiting_wal: Vec<Action>,
+    /// Actions that wait for a stalled [`Stage`].
+    stalled_actions: Vec<Action>,
+    /// Whether the member was a leader that was blocked or silenced by its WAL at the last tick.
+    was_blocked_leader: bool,
     /// The effects (such as sends and WAL writes) that `member` has requested and that the node has not performed yet.
     effects: VecDeque<Effect>,
     /// Inputs that arrived while the Raft loop was blocked on its own WAL write.
@@ -223,6 +244,36 @@ impl Running {
     /// stopping the member.
     pub(crate) fn knows_damage(&self) -> bool {
         !self.backend.damage().is_empty()
+    }
+
+    /// Checks that Raft's configuration equals the stored membership, if both are at the same index.
+    fn check_membership(&self, name: &str) -> CheckResult {
+        let stored = ::apply::members::conf_state(&self.shared.cluster()).sorted();
+        // The server runs this assertion at any index.
+        self.member.check_membership(&stored);
+
+        let progress = self.member.progress();
+        let awaits_snapshot = progress.log.0 > progress.applied + 1;
+        // A new cluster's members are in Raft's configuration before the entries of term 1, which add them, are applied.
+        let is_bootstrapping = self.standing.applied_term.load(Acquire) <= 1;
+        if awaits_snapshot || is_bootstrapping || progress.applied != self.applied() {
+            return Ok(());
+        }
+
+        let in_raft = self.member.conf_state().sorted();
+        if in_raft == stored {
+            return Ok(());
+        }
+        Err(format!(
+            "the Raft configuration of {name} differs from its stored membership: {in_raft:?}, {stored:?}"
+        ))
+    }
+
+    fn count_unblocked_leader(&mut self, ctx: &mut Context) {
+        let is_leader = self.leadership.is_leader;
+        let is_blocked = self.member.is_blocked_by_wal() || self.member.is_silent();
+        let was_blocked = std::mem::replace(&mut self.was_blocked_leader, is_leader && is_blocked);
+        ctx.stats.coverage.count_if(Situation::LeaderUnblocked, was_blocked && is_leader && !is_blocked);
     }
 
     /// Returns whether a commit of everything that has been applied would have to wait for the WAL.
@@ -273,6 +324,8 @@ impl Node {
             pauses_in_read: false,
             slow_disk: (0, 0),
             wal_stalled_until: 0,
+            stalled: BTreeSet::new(),
+            acknowledged: Default::default(),
             disk_fault: false,
             has_lying_wal: false,
             has_damaged_wal: false,
@@ -284,6 +337,11 @@ impl Node {
             removed: false,
             applied_before: 0,
         }
+    }
+
+    /// Returns whether the member runs and considers itself the leader.
+    pub(crate) fn is_leader(&self) -> bool {
+        self.running.as_ref().is_some_and(|running| running.leadership.is_leader)
     }
 
     /// Returns the node's monotonic time.
@@ -406,6 +464,7 @@ impl Node {
             self.has_damaged_wal = false;
         }
         self.starts += 1;
+        ctx.check(self.acknowledged.check_start(&self.name, parts.member.progress().commit));
         let faults = parts.backend.check();
         if !faults.is_empty() && !self.is_victim(ctx) {
             return Err(format!("the database is damaged: {faults:?}").into());
@@ -471,6 +530,8 @@ impl Node {
             voter_check: VoterCheck::new(ctx, self.slot),
             durability_check: DurabilityCheck::default(),
             awaiting_wal: Vec::new(),
+            stalled_actions: Vec::new(),
+            was_blocked_leader: false,
             effects: VecDeque::new(),
             deferred_inputs: Vec::new(),
             worker,
@@ -514,6 +575,7 @@ impl Node {
     /// Cuts the node's power. `survival` decides which unsynced writes survive.
     pub(crate) fn crash(&mut self, ctx: &mut Context, survival: Survival) {
         ctx.stats.crashes += 1;
+        self.acknowledged.crashed(ctx);
         let is_ahead = self
             .running
             .as_ref()
@@ -612,6 +674,11 @@ impl Node {
         ctx: &mut Context,
         action: Action,
     ) -> Result<(), StopReason> {
+        if let Some(stage) = self.stalled_stage(running, &action) {
+            running.wait_for_stage(ctx, stage, action);
+            return Ok(());
+        }
+
         match action {
             Action::Snapshot(_) | Action::Defragment if running.commit_would_wait() => {
                 running.awaiting_wal.push(action);
@@ -621,6 +688,11 @@ impl Node {
                 if running.knows_damage() && !self.is_victim(ctx) {
                     ctx.fail(format!("{} reports damage, but its files were never damaged", self.name));
                 }
+                if running.ticks.is_multiple_of(5) {
+                    ctx.check(running.check_membership(&self.name));
+                }
+                running.count_unblocked_leader(ctx);
+
                 running.ticks += 1;
                 running.member.set_database_bytes(running.backend.size_bytes());
                 running.member.set_quarantined(running.health.state == State::Quarantined);
@@ -634,6 +706,7 @@ impl Node {
                 Ok(())
             }
             Action::LogDone => self.log_done(running, ctx),
+            Action::SyncDue => self.log_next(running, ctx),
             Action::Written => self.written(running, ctx),
             Action::Apply => self.apply_next(running, ctx),
             Action::Inputs(inputs) => self.inputs(running, ctx, inputs),
@@ -654,6 +727,11 @@ impl Node {
                 let snapshot = due.settle(&running.backend)?;
                 self.log(running, ctx, log::Work::Snapshot(snapshot))
             }
+            Action::SendSnapshot { to, packet } => {
+                self.transmit_snapshot(ctx, to, packet);
+                Ok(())
+            }
+            Action::Burst => self.propose_burst(running, ctx),
             Action::Compact => self.compact_next(running, ctx),
             Action::Watch => {
                 if running.watch_at.is_none_or(|planned| planned > ctx.now) {
@@ -809,6 +887,10 @@ impl Node {
             };
             match effect {
                 Effect::Persist(persist) => {
+                    let overtakes = persist.snapshot.is_some()
+                        && running.work.iter().any(apply::Work::changes_membership);
+                    ctx.stats.coverage.count_if(Situation::SnapshotOvertakesMembershipChange, overtakes);
+
                     running.durability_check.requested(&persist);
                     let logged = log::with_terms(running, &persist);
                     self.log(running, ctx, log::Work::Persist(persist, logged))?;
@@ -872,6 +954,8 @@ impl Node {
             format!("{} term {} leader {:x}", self.name, leadership.term, leadership.leader.0)
         });
         if leadership.is_leader && !running.leadership.is_leader {
+            let is_slow = self.fsync_delay(ctx) >= ctx.profile.election_timeout();
+            ctx.stats.coverage.count_if(Situation::ElectionOnSlowDisk, is_slow);
             ctx.stats.elections += 1;
             ctx.stats.early_elections += u64::from(running.member.early_term() == leadership.term);
             let member = &running.member;
@@ -907,6 +991,9 @@ impl Node {
             }
         }
         if kind == Kind::MsgSnap {
+            let is_stalled = self.stalled.contains(&Stage::Wal) || self.wal_stalled_until > ctx.now;
+            ctx.stats.coverage.count_if(Situation::SnapshotFromStalledLeader, is_stalled);
+
             // The applier attaches the database to the message.
             running.work.push_back(apply::Work::SendSnapshot(Box::new(message)));
             return self.wake_apply(running, ctx);

@@ -47,6 +47,7 @@ impl Node {
         (self.initial_cluster, self.release) = (initial_cluster.to_owned(), backup.release);
         (self.existing, self.original_data) = (None, None);
         self.stored_publications.clear();
+        self.acknowledged = Default::default();
         (self.disk_fault, self.paused_until, self.applied_before) = (false, 0, 0);
         Ok(())
     }

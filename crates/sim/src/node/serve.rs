@@ -17,6 +17,8 @@ use super::apply::encode;
 use super::{Node, Running, StopReason};
 use crate::bugs::Bug;
 use crate::context::{Context, Event};
+use crate::coverage::Situation;
+use crate::profile::SECOND;
 use crate::random::Draw;
 
 /// A client request.
@@ -106,6 +108,10 @@ impl Serving {
         self.waiting.insert(id, waiting);
     }
 
+    pub(super) fn is_awaited(&self, id: RequestId) -> bool {
+        self.waiting.contains_key(&id.0)
+    }
+
     pub(super) fn forget(&mut self, id: u64) {
         self.waiting.remove(&id);
     }
@@ -152,6 +158,7 @@ impl Node {
                 Ok(())
             }
             Body::KeepAlive(_) if ctx.profile.early_renewals && running.member.is_blocked_by_wal() => {
+                ctx.stats.coverage.count_if(Situation::RenewalAtBlockedLeader, running.leadership.is_leader);
                 reply(ctx, client, op, Answer::Refused("the disk is stalled".to_owned()));
                 Ok(())
             }
@@ -215,6 +222,20 @@ impl Node {
         if ctx.has(Bug::ProposeTwice) && ctx.random.percent(5) {
             proposals.extend_from_within(..);
         }
+        self.input(running, ctx, Input::Propose(proposals))
+    }
+
+    /// Proposes enough writes at once to have the Raft log compacted. No client waits for their responses.
+    pub(super) fn propose_burst(
+        &mut self,
+        running: &mut Running,
+        ctx: &mut Context,
+    ) -> Result<(), StopReason> {
+        let deadline = ctx.instant(ctx.now + SECOND);
+        let ids = (0..2 * ctx.profile.catch_up_entries).map(|_| running.serving.next_id());
+        let proposals = ids
+            .map(|id| Proposal { id: RequestId(id), payload: encode(id, empty_write()), deadline })
+            .collect();
         self.input(running, ctx, Input::Propose(proposals))
     }
 
@@ -290,7 +311,15 @@ impl Node {
         lease: LeaseId,
     ) -> Result<(), StopReason> {
         use lease::RenewOutcome as Outcome;
-        let outcome = running.shared.lessor.lock().renew(lease, self.clock(ctx));
+        let leadership = running.leadership;
+        let owns_leases =
+            leadership.is_leader && running.standing.primary_term.load(Acquire) == leadership.term;
+        let outcome = if owns_leases {
+            running.shared.lessor.lock().renew(lease, self.clock(ctx))
+        } else {
+            Outcome::NotPrimary
+        };
+
         match outcome {
             Outcome::Renewed(ttl) => reply(ctx, client, op, Answer::Alive(ttl)),
             Outcome::NotFound => reply(ctx, client, op, Answer::Alive(0)),
@@ -330,6 +359,12 @@ impl Node {
             Waiting::Compactor(revision) => self.compacted(running, ctx, revision, &result),
         }
     }
+}
+
+/// Returns a request that goes through the Raft log and changes nothing.
+pub(crate) fn empty_write() -> pb::InternalRaftRequest {
+    let delete_range = Some(pb::DeleteRangeRequest { key: "absent".into(), ..Default::default() });
+    pb::InternalRaftRequest { delete_range, ..Default::default() }
 }
 
 /// Shows the waiting renewals the entries that this member has committed as the leader.

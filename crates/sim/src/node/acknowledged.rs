@@ -1,0 +1,138 @@
+//! Checks what a member still knows after a crash, without the help of its peers.
+//!
+//! - After any crash, it knows that the membership changes that it acknowledged are committed. The operator may have
+//!   stopped a removed member on the strength of that response.
+//! - After its process is killed, `--force-new-cluster` keeps the writes that it acknowledged, except for the most recent.
+
+use std::cell::Cell;
+use std::sync::Arc;
+
+use env::sim::Survival;
+use member::Effect;
+use server::bootstrap::{self, Integrity};
+use types::EntryKind;
+
+use super::health::Peers;
+use super::{FixedClock, Node, Stage, StopReason};
+use crate::context::Context;
+use crate::coverage::Situation;
+use crate::oracle::CheckResult;
+use crate::profile::{MS, SECOND};
+
+/// `--force-new-cluster` may drop writes that are younger than this. It is upstream etcd's backend commit interval of
+/// 100 ms, plus the time for the fsyncs that may be queued in the WAL writer.
+const MAY_DROP: u64 = 200 * MS;
+
+/// A response to a client.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Acknowledgement {
+    pub(super) at: u64,
+    pub(super) index: u64,
+    pub(super) revision: i64,
+}
+
+/// What the member on a node has acknowledged.
+#[derive(Debug, Default)]
+pub(super) struct Acknowledged {
+    /// The writes since the member started.
+    writes: Vec<Acknowledgement>,
+    membership_change: Option<Acknowledgement>,
+    /// The time until which the WAL was slow or stalled.
+    wal_delayed_until: u64,
+}
+
+impl Acknowledged {
+    pub(super) fn record(&mut self, kind: EntryKind, acknowledgement: Acknowledgement) {
+        match kind {
+            EntryKind::Normal => self.writes.push(acknowledgement),
+            _ => self.membership_change = Some(acknowledgement),
+        }
+    }
+
+    pub(super) fn wal_delayed(&mut self, until: u64) {
+        self.wal_delayed_until = self.wal_delayed_until.max(until);
+    }
+
+    pub(super) fn crashed(&mut self, ctx: &mut Context) {
+        let is_recent = self.membership_change.is_some_and(|change| ctx.now - change.at < SECOND);
+        ctx.stats.coverage.count_if(Situation::CrashAfterMembershipChange, is_recent);
+        self.writes.clear();
+    }
+
+    /// Checks the commit index with which the member starts.
+    pub(super) fn check_start(&self, name: &str, commit: u64) -> CheckResult {
+        match self.membership_change {
+            Some(Acknowledgement { index, .. }) if index > commit => Err(format!(
+                "{name} forgot an acknowledged membership change: it is entry {index}, but the commit index is {commit}"
+            )),
+            _ => Ok(()),
+        }
+    }
+}
+
+impl Node {
+    /// Kills the process, and checks `--force-new-cluster` on a copy of its disk.
+    pub(crate) fn kill(&mut self, ctx: &mut Context) {
+        let required = self.last_settled_write(ctx);
+        if let (Some(write), Some(running)) = (required, &self.running) {
+            let is_last = running.member.progress().log.1 == write.index;
+            let is_stored = running.backend.stored_consistent_position().index >= write.index;
+            ctx.stats.coverage.count_if(Situation::ForcedRestartAfterLastWrite, is_last && !is_stored);
+        }
+
+        self.crash(ctx, Survival::Everything);
+
+        let Some(write) = required else { return };
+        match self.revision_after_forced_restart(ctx) {
+            Ok(revision) if revision >= write.revision => {}
+            Ok(revision) => ctx.fail(format!(
+                "--force-new-cluster lost a write: {} has revision {revision}, but acknowledged {} at {} ms before it was killed",
+                self.name,
+                write.revision,
+                (ctx.now - write.at) / MS
+            )),
+            Err(error) => ctx.fail(format!("--force-new-cluster failed on {}: {error}", self.name)),
+        }
+    }
+
+    /// Returns the latest acknowledged write, of those that the member has had the time to record as committed.
+    fn last_settled_write(&self, ctx: &Context) -> Option<Acknowledgement> {
+        let settled = ctx.now.checked_sub(MAY_DROP)?;
+        let delayed_until = self.acknowledged.wal_delayed_until.max(self.paused_until);
+        if delayed_until > settled || self.stalled.contains(&Stage::Wal) {
+            return None;
+        }
+        self.acknowledged.writes.iter().rfind(|write| write.at <= settled).copied()
+    }
+
+    /// Starts a copy of the member with `--force-new-cluster`, and applies its committed entries.
+    fn revision_after_forced_restart(&self, ctx: &mut Context) -> Result<i64, StopReason> {
+        let options = bootstrap::Options { force_new_cluster: true, ..self.options(ctx) };
+        let disk = Arc::new(self.disk.crash(Survival::Everything));
+        let clock: Arc<dyn env::Clock> = Arc::new(FixedClock(self.clock(ctx)));
+        let peers = Peers { ctx, slot: self.slot, barrier: None, wants_barrier: Cell::new(false) };
+        let settings = bootstrap::Settings {
+            options: &options,
+            integrity: Integrity::default(),
+            sources: &peers,
+            memory: None,
+        };
+        let mut parts = bootstrap::bootstrap_with(disk, &clock, settings, None, Arc::new(|| {}))?;
+        parts.backend.stop_waiting_for_wal();
+
+        let effects = parts.member.effects();
+        parts.backend.set_durable_index(parts.member.durable_index());
+        for effect in effects {
+            let Effect::Apply(entries) = effect else { continue };
+            for entry in &entries {
+                parts.applier.apply(entry, clock.now())?;
+            }
+        }
+
+        let voters: Vec<_> = parts.shared.cluster().voters().map(|voter| voter.id).collect();
+        if voters != [parts.member_id] && !parts.shared.cluster().is_removed(parts.member_id) {
+            return Err(format!("the voters are {voters:?}").into());
+        }
+        Ok(parts.store.current_revision())
+    }
+}
