@@ -12,11 +12,11 @@ const MAX_SEEDS: usize = 1000;
 fn seeds(bug: Bug) -> impl Iterator<Item = u64> {
     let (first, step) = match bug {
         // Every sixteenth run concentrates on the message order that this bug needs.
-        Bug::Member(member::Bug::RepeatReadContext) => (3598, 16),
+        Bug::Member(member::Bug::RepeatReadContext) => (4766, 16),
         Bug::Member(member::Bug::ReadBeforeCaughtUp) => (693, 1),
         Bug::Member(member::Bug::SnapshotTooEarly) => (50, 1),
         Bug::CopyWithoutBarrier => (95, 1),
-        Bug::ForgetVote => (49, 1),
+        Bug::ForgetVote => (54, 1),
         Bug::CopyFromQuarantinedPeer => (115, 1),
         _ => (0, 1),
     };

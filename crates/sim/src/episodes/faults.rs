@@ -25,7 +25,7 @@ enum Kind {
 
 /// The kinds of faults, and their weights.
 const KINDS: [(Kind, u64); 12] = [
-    (Kind::Stall(Stage::Wal), 8),
+    (Kind::Stall(Stage::Wal), 12),
     (Kind::Stall(Stage::Apply), 8),
     (Kind::Stall(Stage::Backend), 3),
     (Kind::Stall(Stage::SnapshotBuild), 1),
@@ -34,7 +34,7 @@ const KINDS: [(Kind, u64); 12] = [
     (Kind::AllDisksSlow, 1),
     (Kind::Crash, 3),
     (Kind::Isolation, 3),
-    (Kind::Link, 6),
+    (Kind::Link, 8),
     (Kind::Pause, 1),
     (Kind::Transfer, 1),
 ];
@@ -139,6 +139,17 @@ impl Faults {
         };
         self.add(ctx, fault, longest);
         self.enforce(ctx, nodes);
+    }
+
+    /// Injects three faults of any kinds at once, mostly on the leader, which gets no time to react to the first one.
+    pub(super) fn inject_several(&mut self, ctx: &mut Context, nodes: &mut [Node]) {
+        self.weights = KINDS.map(|(_, weight)| weight);
+        self.same_victim_percent = 0;
+        self.leader_percent = 80;
+
+        for _ in 0..3 {
+            self.inject(ctx, nodes);
+        }
     }
 
     /// Sometimes isolates the latest victim briefly, if the network flaps in this episode.

@@ -1,6 +1,6 @@
 //! Clients that hold leases, and the check that they do not lose them.
 //!
-//! A holder starts to renew its lease at a random time before it expires, and retries until it succeeds. The lease must
+//! A holder starts to renew its lease after a third of the TTL or just in time, and retries until it succeeds. The lease must
 //! survive if the leader could reach a sound quorum from shortly before the expiry onward. The state of the leader's own
 //! WAL is no excuse: the leader must renew the lease, extend it, or give way to a successor that extends it.
 
@@ -11,6 +11,7 @@ use super::{HOLDER_CLIENT, REQUEST_TIMEOUT, quorum};
 use crate::context::{Context, Event};
 use crate::node::{Answer, Body, Node, Request};
 use crate::profile::{MS, SECOND};
+use crate::random::Draw;
 
 /// The TTL of each holder's leases, in seconds. Two seconds is the server's minimum.
 const TTLS: [u64; 4] = [2, 2, 2, 10];
@@ -163,7 +164,9 @@ impl Holders {
         let is_news = |holder: &&mut Holder| holder.lease == lease && holder.renewed_at < Some(at);
         if let Some(holder) = self.holders.iter_mut().find(is_news) {
             holder.renewed_at = Some(at);
-            holder.due_at = at + ctx.draw((holder.ttl * SECOND / 3, holder.ttl * SECOND * 2 / 3));
+            let ttl = holder.ttl * SECOND;
+            let latest = ttl - RENEWAL_TIME - 10 * MS;
+            holder.due_at = at + ctx.random.pick(&[ttl / 3, latest, latest]);
         }
     }
 }

@@ -127,11 +127,17 @@ impl Episodes {
         self.holders.step(ctx, nodes);
 
         match &mut self.phase {
-            Phase::Recovering { .. } if ctx.now >= LAST_EPISODE => return,
+            Phase::Recovering { .. } if ctx.now >= LAST_EPISODE => {
+                // A membership change may take effect long after its request.
+                return ctx.after(REQUEST_TIMEOUT, Event::SyncNodes);
+            }
             Phase::Recovering { until } if ctx.now < *until => {}
             Phase::Recovering { .. } => self.begin(ctx, nodes),
             Phase::Injecting { until } if ctx.now < *until => self.inject(ctx, nodes),
             Phase::Injecting { .. } => {
+                if ctx.random.percent(50) {
+                    self.faults.inject_several(ctx, nodes);
+                }
                 self.workload = Workload::default();
                 self.phase = Phase::Checking(LivenessCheck::default());
             }
