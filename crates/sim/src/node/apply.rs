@@ -106,8 +106,15 @@ impl Node {
         run: impl FnOnce(&mut Applying, &mut ApplyContext<'_>) -> Result<(), StopReason>,
     ) -> Result<(), StopReason> {
         let Some(mut rules) = running.rules.take() else { return Ok(()) };
-        let (inputs, answers) = (Vec::new(), Vec::new());
-        let mut apply_ctx = ApplyContext { node: self, running, ctx, index: 0, inputs, answers };
+        let mut apply_ctx = ApplyContext {
+            node: self,
+            running,
+            ctx,
+            index: 0,
+            inputs: Vec::new(),
+            answers: Vec::new(),
+            acknowledgements: Vec::new(),
+        };
         let result = run(&mut rules, &mut apply_ctx);
         let ApplyContext { inputs, .. } = apply_ctx;
         running.rules = Some(rules);
@@ -252,6 +259,8 @@ struct ApplyContext<'a> {
     /// Inputs to pass to the Raft loop afterwards.
     inputs: Vec<Input>,
     answers: Vec<(RequestId, Result<Reply, ApplyError>)>,
+    /// The successes among `answers`. A failed commit can still stop the member before it delivers them.
+    acknowledgements: Vec<(EntryKind, Acknowledgement)>,
 }
 
 impl ApplyHooks for ApplyContext<'_> {
@@ -286,9 +295,8 @@ impl ApplyHooks for ApplyContext<'_> {
         // A member that has removed itself exits, so it need not remember anything.
         let is_acknowledged = ok && applied.request.is_some_and(|id| running.serving.is_awaited(id));
         if is_acknowledged && !running.shared.cluster().is_removed(running.id) {
-            self.node
-                .acknowledged
-                .record(entry.kind, Acknowledgement { at: ctx.now, index: entry.index, revision });
+            self.acknowledgements
+                .push((entry.kind, Acknowledgement { at: ctx.now, index: entry.index, revision }));
             if ctx.profile.episodes {
                 let delay = ctx.random.below(600 * MS);
                 ctx.after(delay, Event::Acknowledged(self.node.slot));
@@ -350,6 +358,9 @@ impl ApplyHooks for ApplyContext<'_> {
     }
 
     fn deliver(&mut self, _: &[Entry], _: Duration) {
+        for (kind, acknowledgement) in self.acknowledgements.drain(..) {
+            self.node.acknowledged.record(kind, acknowledgement);
+        }
         for (request, result) in self.answers.drain(..) {
             self.node.answer_proposal(self.running, self.ctx, request, result);
         }
