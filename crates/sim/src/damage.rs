@@ -111,7 +111,16 @@ pub(crate) fn inject(ctx: &mut Context, nodes: &mut [Node]) {
     let count = victims(&ctx.profile);
     let kinds = if ctx.profile.nodes == 1 { &KINDS[..KINDS_FOR_SINGLE_MEMBER] } else { &KINDS[..] };
     let (slot, kind) = (ctx.damage.below(count as u64) as usize, ctx.damage.pick(kinds));
-    let (victims, others) = nodes.split_at_mut(count);
+    damage_victim(ctx, nodes, slot, kind);
+
+    // Wrong data can spread only if another member needs a copy before it is repaired, which is rare by chance.
+    if kind == Kind::Diverge && count > 1 {
+        damage_victim(ctx, nodes, (slot + 1) % count, Kind::DeleteDb);
+    }
+}
+
+fn damage_victim(ctx: &mut Context, nodes: &mut [Node], slot: usize, kind: Kind) {
+    let (victims, others) = nodes.split_at_mut(victims(&ctx.profile));
     let node = &mut victims[slot];
     // Damage to a database without checksums cannot be detected. A lying WAL needs the database to prove its loss.
     let is_checked = node.running.as_ref().is_some_and(|running| running.backend.has_all_checksums());

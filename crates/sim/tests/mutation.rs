@@ -12,12 +12,12 @@ const MAX_SEEDS: usize = 1000;
 fn seeds(bug: Bug) -> impl Iterator<Item = u64> {
     let (first, step) = match bug {
         // Every sixteenth run concentrates on the message order that this bug needs.
-        Bug::Member(member::Bug::RepeatReadContext) => (4766, 16),
+        Bug::Member(member::Bug::RepeatReadContext) => (5470, 16),
         Bug::Member(member::Bug::ReadBeforeCaughtUp) => (693, 1),
-        Bug::Member(member::Bug::SnapshotTooEarly) => (50, 1),
-        Bug::CopyWithoutBarrier => (95, 1),
+        Bug::Member(member::Bug::SnapshotTooEarly) => (154, 1),
+        Bug::CopyWithoutBarrier => (131, 1),
         Bug::ForgetVote => (54, 1),
-        Bug::CopyFromQuarantinedPeer => (115, 1),
+        Bug::CopyFromQuarantinedPeer => (144, 1),
         _ => (0, 1),
     };
     (first..).step_by(step).take(MAX_SEEDS)

@@ -38,7 +38,13 @@ const LAST_EPISODE: u64 = 70 * SECOND;
 
 /// Turns a share of the busy runs into episodic runs. This draws no random number, so it does not change other runs.
 pub(crate) fn enable(profile: &mut Profile, seed: u64) {
-    if !matches!(seed % 16, 0 | 2 | 4 | 7 | 10 | 11) || profile.stretch > 1 || profile.damage {
+    // These runs provide about half of all restores.
+    let restores_often = profile.backup_every == SECOND;
+    if !matches!(seed % 16, 0 | 2 | 4 | 7 | 10 | 11)
+        || profile.stretch > 1
+        || profile.damage
+        || restores_often
+    {
         return;
     }
     profile.episodes = true;
