@@ -140,6 +140,16 @@ impl Cluster {
             // Ignore errors: a change that is rejected now was also rejected when it was first applied.
             let _ = self.apply(change);
         }
+
+        // Two additions of one peer URL within a second have the same ID. If the backend lists a voter, the earlier
+        // addition as a learner may have been rejected, although it was replayed.
+        if let ConfChange::Add(member) = change
+            && !member.is_learner
+            && stored.member(member.id).is_some_and(|stored| !stored.is_learner)
+        {
+            // This fails if the member is a voter already.
+            let _ = self.apply(&ConfChange::Promote(member.id));
+        }
     }
 
     fn replay_request(&mut self, entry: &Entry) -> Result<(), HistoryError> {
@@ -258,6 +268,18 @@ mod tests {
         assert_eq!(members, [member(1, false), two, Member { is_learner: true, ..moved }]);
         assert_eq!((cluster.id(), cluster.max_learners(), writes.len()), (ClusterId(5), 1, 3));
         assert_eq!(cluster.correct(&Snapshot::default(), &log).unwrap(), []);
+    }
+
+    #[test]
+    fn a_voter_is_not_replayed_as_the_rejected_learner_with_the_same_id() {
+        let added = [member(1, false), member(2, true), member(9, true), member(9, false)];
+        let log = added.map(|member| change(&ConfChange::Add(member)));
+
+        let mut cluster = stale();
+        cluster.correct(&Snapshot::default(), &log).unwrap();
+
+        let members: Vec<_> = cluster.members().cloned().collect();
+        assert_eq!(members, [member(1, false), member(2, true), member(9, false)]);
     }
 
     #[test]
