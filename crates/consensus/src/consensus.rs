@@ -49,6 +49,8 @@ pub struct Consensus {
     vote_wait_ticks: usize,
     /// For how many ticks a leader has put off stepping down for lack of a quorum.
     quorum_wait_ticks: usize,
+    /// The messages of a silent leader. They wait only for the end of the silence, not for later writes.
+    withheld: Vec<eraftpb::Message>,
     throttle: receipts::Throttle,
     /// See [`Consensus::set_max_unsynced_bytes`].
     max_unsynced_bytes: u64,
@@ -115,6 +117,7 @@ impl Consensus {
             wal: WalMonitor::new(config.election_ticks),
             vote_wait_ticks: 0,
             quorum_wait_ticks: 0,
+            withheld: Vec::new(),
             throttle: receipts::Throttle::default(),
             max_unsynced_bytes: 0,
             handed_out: applied,
@@ -157,7 +160,6 @@ impl Consensus {
             is_leader: self.is_leader(),
             applies_ahead: self.max_unsynced_bytes > 0,
             is_at_unsynced_limit: self.is_at_unsynced_limit(),
-            fails_quorum_check: self.node.fails_quorum_check(),
             overtaken_until: self.node.overtaken_until(),
             term: self.node.term(),
             last_index: self.last_index(),
@@ -199,14 +201,20 @@ impl Consensus {
         self.wal.health().is_silent()
     }
 
-    /// Returns whether linearizable requests on this member wait for its stalled WAL, or are refused because of it.
+    /// Returns whether linearizable requests on this member wait for its stalled WAL, or are refused because of it. That
+    /// includes the time for which a slow WAL keeps a leader without a quorum from stepping down.
     #[doc(hidden)]
     pub fn is_unavailable(&self) -> bool {
-        match self.wal.health() {
+        let waits_for_wal = match self.wal.health() {
             WalHealth::Sound => false,
-            WalHealth::Delayed | WalHealth::Behind => self.handed_out < self.node.commit(),
-            WalHealth::Blocked | WalHealth::Silent { .. } => true,
-        }
+            WalHealth::Blocked => true,
+            // A shorter silence does not count, because leases would then hardly expire on a lastingly slow disk.
+            WalHealth::Silent { .. } if self.wal.is_overdue() => true,
+            WalHealth::Delayed | WalHealth::Behind | WalHealth::Silent { .. } => {
+                self.handed_out < self.node.commit()
+            }
+        };
+        waits_for_wal || self.quorum_wait_ticks > 0
     }
 
     /// Returns the age in ticks of the oldest WAL write that is not durable yet.
@@ -351,6 +359,10 @@ impl Consensus {
 
     /// Returns the work produced by the inputs since the last call, or `None` if there is none.
     pub fn ready(&mut self) -> Option<Ready> {
+        if !self.withheld.is_empty() && !self.is_silent() {
+            self.node.requeue(std::mem::take(&mut self.withheld));
+        }
+
         let mut taken = self.node.take_ready()?;
         let mut ready = self.convert_ready(&mut taken);
         self.last_ready = ready.number;
@@ -391,8 +403,12 @@ impl Consensus {
         if self.max_unsynced_bytes > 0 && (taken.must_sync() || !self.unsynced.is_empty()) {
             self.send_before_fsync(&mut held, &mut messages);
         }
-        if self.is_leader() && (self.unsynced.durable_term() < self.node.term() || self.is_silent()) {
+        if self.is_leader() && self.unsynced.durable_term() < self.node.term() {
             held.append(&mut messages);
+        } else if self.is_leader() && self.is_silent() {
+            // Heartbeats would pile up, and the first one after the silence replaces them all.
+            messages.retain(|message| message.msg_type != MessageType::MsgHeartbeat);
+            self.withheld.append(&mut messages);
         }
 
         let committed = taken.take_committed_entries().into_iter();
@@ -433,6 +449,11 @@ impl Consensus {
 
         let completed_writes = self.unsynced.complete(number);
         if completed_writes > 0 {
+            if self.is_silent() {
+                // The next silence can begin before the next regular heartbeat.
+                self.node.send_heartbeats();
+            }
+
             self.wal.write_completed();
             // A candidate asks for votes now, and the voters' disks are probably as slow as its own.
             self.vote_wait_ticks = self.wal.usual_ticks();

@@ -339,6 +339,11 @@ impl RaftNode {
         self.raw.raft.msgs.push(Message { from, ..message });
     }
 
+    /// Returns unsent messages of an earlier `Ready` to the front of the queue.
+    pub(crate) fn requeue(&mut self, messages: Vec<Message>) {
+        self.raw.raft.msgs.splice(..0, messages);
+    }
+
     /// Makes a follower forget its leader, which ends its refusal to vote.
     pub(crate) fn forget_leader(&mut self) {
         debug_assert_eq!(self.role(), Role::Follower);

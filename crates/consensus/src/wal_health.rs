@@ -27,12 +27,11 @@ pub(crate) enum WalHealth {
     /// The quorum has been ahead of this WAL for one election timeout, and the member cannot apply what is committed. It
     /// refuses requests, and a leader transfers leadership.
     Blocked,
-    /// No write has completed for three election timeouts, and the cluster may be waiting for this member. A leader
-    /// sends nothing, so that the other voters can elect a new one. A follower answers no heartbeats, so that a leader
+    /// The cluster has waited for this WAL for one election timeout, during this fsync or the last one. A leader sends
+    /// nothing, so that the other voters can elect a new one. A follower answers no heartbeats, so that a leader
     /// without a quorum of working disks steps down.
     ///
-    /// A leader falls silent sooner if it hears from no quorum, or if it has held up a faster voter for one election
-    /// timeout. Otherwise a disk that completes a write now and then would keep it in office.
+    /// A leader is also silent after three election timeouts without a completed write, whether or not the cluster waits.
     Silent { is_blocked: bool },
 }
 
@@ -58,7 +57,6 @@ pub(crate) struct Observation {
     /// A member that never applies ahead of its WAL lets requests wait, as etcd does, and is never blocked.
     pub(crate) applies_ahead: bool,
     pub(crate) is_at_unsynced_limit: bool,
-    pub(crate) fails_quorum_check: bool,
     /// See [`crate::raft_node::RaftNode::overtaken_until`].
     pub(crate) overtaken_until: Option<u64>,
     pub(crate) term: u64,
@@ -75,10 +73,8 @@ struct Stall {
     pending: usize,
     /// The WAL lacks committed entries.
     behind: usize,
-    /// Entries wait for commitment, and neither the commit index nor the term advances.
-    not_committing: usize,
-    /// The same, although a voter has all of them on disk.
-    holding_up: usize,
+    /// The cluster may be waiting for this WAL, and neither the commit index nor the term advances.
+    awaited: usize,
     /// Committed entries wait, and none is applied. This covers every reason to wait for the disk: a configuration
     /// change, a snapshot, or a full write buffer of the database.
     not_applying: usize,
@@ -91,7 +87,11 @@ pub(crate) struct WalMonitor {
     health: WalHealth,
     previous: Observation,
     stall: Stall,
+    /// The last index at the first tick of the running fsync.
+    index_at_start: u64,
     usual_ticks: usize,
+    /// For how many ticks the cluster waited for the last fsync.
+    last_awaited: usize,
     has_completed_since_tick: bool,
 }
 
@@ -114,10 +114,16 @@ impl WalMonitor {
         self.usual_ticks.max(self.stall.pending)
     }
 
+    /// Returns whether no write has completed for an election timeout.
+    pub(crate) fn is_overdue(&self) -> bool {
+        self.stall.pending > self.election_ticks
+    }
+
     pub(crate) fn write_completed(&mut self) {
         // One fsync can complete several writes. Only the first of them shows its duration.
         if !self.has_completed_since_tick {
             self.usual_ticks = self.stall.pending.min(LONGEST_USUAL_WRITE * self.election_ticks);
+            self.last_awaited = self.stall.awaited;
         }
 
         self.has_completed_since_tick = true;
@@ -133,20 +139,25 @@ impl WalMonitor {
             return;
         }
 
-        // At its limit, a follower drops entries, so it cannot tell whether any wait for commitment.
-        let awaits_commit = now.commit < now.last_index || now.is_at_unsynced_limit;
+        if self.stall.pending == 0 {
+            self.index_at_start = now.last_index;
+        }
+
+        let is_awaited = if now.is_leader {
+            // A voter with an equally slow disk can be ahead too, but not by a whole fsync.
+            now.overtaken_until.is_some_and(|index| index >= self.index_at_start)
+        } else {
+            // At its limit, a follower drops entries, so it cannot tell whether any wait for commitment.
+            now.commit < now.last_index || now.is_at_unsynced_limit
+        };
         let has_advanced = now.commit > previous.commit || now.term > previous.term;
         let is_not_applying = now.applied == previous.applied && now.applied < previous.commit;
-        // A voter with an equally slow disk can be ahead too, but it lacks the latest entries. So does every voter
-        // once this leader is silent.
-        let has_faster_voter =
-            now.overtaken_until.is_some_and(|index| index >= previous.last_index || self.health.is_silent());
+
         let count = |ticks: usize, holds: bool| if holds { ticks + 1 } else { 0 };
         self.stall = Stall {
             pending: self.stall.pending + 1,
             behind: count(self.stall.behind, now.durable < now.commit),
-            not_committing: count(self.stall.not_committing, awaits_commit && !has_advanced),
-            holding_up: count(self.stall.holding_up, has_faster_voter && !has_advanced),
+            awaited: count(self.stall.awaited, is_awaited && !has_advanced),
             not_applying: count(self.stall.not_applying, is_not_applying),
         };
 
@@ -159,11 +170,12 @@ impl WalMonitor {
         let cannot_apply = self.stall.not_applying > self.election_ticks / 2 || now.is_at_unsynced_limit;
         // Shorter delays also occur on a machine that is merely busy, whose clients are better served by waiting.
         let is_blocked = now.applies_ahead && cannot_apply && behind > self.election_ticks;
-        let awaited = if now.is_leader { self.stall.pending } else { self.stall.not_committing };
-        let is_delayed = self.stall.pending >= DELAYED_AFTER_TICKS;
-        let is_silent = awaited > SILENT_AFTER * self.election_ticks
-            || self.stall.holding_up > self.election_ticks
-            || (is_delayed && now.fails_quorum_check);
+
+        // The last fsync counts too. Otherwise a disk that completes a write now and then would prevent every election.
+        let holds_up_cluster =
+            self.stall.awaited > 0 && self.stall.awaited.max(self.last_awaited) > self.election_ticks;
+        let is_silent =
+            holds_up_cluster || (now.is_leader && self.stall.pending > SILENT_AFTER * self.election_ticks);
 
         if is_silent {
             WalHealth::Silent { is_blocked }
@@ -171,7 +183,7 @@ impl WalMonitor {
             WalHealth::Blocked
         } else if behind > BEHIND_AFTER * self.election_ticks {
             WalHealth::Behind
-        } else if is_delayed {
+        } else if self.stall.pending >= DELAYED_AFTER_TICKS {
             WalHealth::Delayed
         } else {
             WalHealth::Sound
@@ -225,9 +237,12 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_falls_silent_sooner_without_a_quorum_or_beside_a_faster_voter() {
+    fn a_leader_falls_silent_sooner_beside_a_faster_voter() {
         let leader = Observation { is_leader: true, commit: 9, applied: 9, ..follower() };
-        assert_eq!(stall(|_| Observation { fails_quorum_check: true, ..leader }), [(2, SILENT)]);
+        assert_eq!(
+            stall(|_| Observation { overtaken_until: Some(10), last_index: 11, ..leader }),
+            [(2, Delayed), (31, SILENT)]
+        );
         assert_eq!(
             stall(|_| Observation { overtaken_until: Some(10), ..leader }),
             [(2, Delayed), (12, SILENT)]
@@ -243,7 +258,18 @@ mod tests {
         assert_eq!(stall(busy), [(2, Delayed), (21, Behind)]);
 
         let awaited = |tick| Observation { commit: 9, applied: 9, term: tick / 60, ..follower() };
-        assert_eq!(stall(awaited), [(2, Delayed), (32, SILENT), (60, Delayed), (91, SILENT)]);
+        assert_eq!(stall(awaited), [(2, Delayed), (12, SILENT), (60, Delayed), (71, SILENT)]);
+    }
+
+    #[test]
+    fn a_member_falls_silent_at_once_if_the_cluster_waited_for_its_last_fsync_too() {
+        let awaited = Observation { commit: 9, applied: 9, ..follower() };
+        for (next, expected) in [(awaited, (1, SILENT)), (follower(), (2, Delayed))] {
+            let mut monitor = WalMonitor::new(10);
+            (0..15).for_each(|_| monitor.tick(awaited));
+            monitor.write_completed();
+            assert_eq!(changes(&mut monitor, |_| next)[0], expected);
+        }
     }
 
     #[test]
@@ -254,7 +280,7 @@ mod tests {
         assert_eq!(stall(later), [(2, Delayed), (21, Behind), (66, Blocked)]);
 
         let full = Observation { is_at_unsynced_limit: true, ..follower() };
-        assert_eq!(stall(|_| full), [(2, Delayed), (11, Blocked), (32, Silent { is_blocked: true })]);
+        assert_eq!(stall(|_| full), [(2, Delayed), (11, Blocked), (12, Silent { is_blocked: true })]);
     }
 
     #[test]

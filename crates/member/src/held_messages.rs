@@ -1,5 +1,4 @@
-//! The messages that wait for a WAL write: votes, acknowledgements, and those of a leader whose term is not durable yet
-//! or whose WAL is stalled.
+//! The messages that wait for a WAL write: votes, acknowledgements, and those of a leader whose term is not durable yet.
 //!
 //! A stalled WAL can hold back any number of messages. Most of them are redundant by the time they are sent, and so
 //! many at once would overflow the queue to the peer. Large groups are therefore reduced to the messages that still

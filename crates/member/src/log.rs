@@ -8,7 +8,8 @@
 //!
 //! Invariants:
 //! - A write is reported to the Raft state machine only after its entries, term and vote are on disk.
-//! - A new commit index reaches the disk with the next entries, or after 50 ms if there are none.
+//! - A new commit index reaches the disk with the next entries, or after 50 ms if there are none. On a slow disk, it is
+//!   then only handed to the operating system, and a later fsync makes it durable.
 //! - A snapshot record is written to the WAL only after its `.snap` file exists.
 //! - A received database replaces the local one only after its snapshot is recorded in the WAL. If the member crashes
 //!   between the two steps, the next startup completes the replacement. The write is reported last, so entries after

@@ -648,13 +648,15 @@ fn a_slow_leader_without_a_quorum_gives_way() {
 
 #[test]
 fn a_leader_that_holds_up_faster_members_gives_way_although_it_completes_writes() {
-    for sync_time in [2800, 3500, 5000] {
+    for (sync_time, follower_time) in [(2200, 1), (2800, 1), (2800, 80), (3500, 1), (5000, 1)] {
         let mut cluster = Cluster::start(3, LIMIT);
         cluster.cut_links = vec![(0, 2), (2, 0)];
+        cluster.nodes.iter_mut().for_each(|node| node.sync_time = (follower_time, follower_time));
         cluster.nodes[0].sync_time = (sync_time, sync_time);
 
-        cluster.load(&[1], TICK, 10 * SECOND);
-        assert_eq!(cluster.time_until_write(1), TICK, "fsyncs of {sync_time} ms");
+        cluster.load(&[1], TICK / 2, 10 * SECOND);
+        let took = cluster.time_until_write(1);
+        assert!(took <= TICK + 2 * follower_time, "fsyncs of {sync_time} ms: {took} ms");
     }
 }
 
@@ -665,6 +667,41 @@ fn a_stalled_follower_does_not_keep_a_leader_that_cannot_commit() {
     cluster.cut_links = vec![(0, 3), (3, 0), (0, 4), (4, 0)];
     cluster.stall(1, 60 * SECOND);
     assert!(cluster.time_until_write(2) < 8 * SECOND);
+}
+
+#[test]
+fn a_slow_follower_does_not_keep_a_leader_that_depends_on_it() {
+    for sync_time in [1900, 2800, 4000] {
+        let mut cluster = Cluster::start(5, LIMIT);
+        cluster.cut_links = vec![(0, 3), (3, 0), (0, 4), (4, 0)];
+        cluster.nodes[1].sync_time = (sync_time, sync_time);
+
+        cluster.load(&[2], TICK, 10 * SECOND);
+        assert_eq!(cluster.time_until_write(3), TICK, "fsyncs of {sync_time} ms");
+    }
+}
+
+#[test]
+fn leases_are_paused_while_a_slow_fsync_delays_the_quorum_check() {
+    let mut cluster = Cluster::start(3, LIMIT);
+    (0..3).for_each(|at| cluster.stall(at, 901));
+    cluster.load(&[0], 2 * SECOND, 2 * SECOND);
+    assert_eq!(cluster.take_lease_pause(0), Duration::ZERO);
+
+    cluster.nodes[0].is_partitioned = true;
+    cluster.idle(5 * SECOND);
+    assert_eq!(cluster.take_lease_pause(0), Duration::from_millis(900));
+}
+
+#[test]
+fn leases_still_expire_on_a_lastingly_slow_leader() {
+    let mut cluster = Cluster::start(3, LIMIT);
+    cluster.nodes[2].is_partitioned = true;
+    cluster.nodes[0].sync_time = (1500, 1500);
+
+    cluster.load(&[0], TICK, 60 * SECOND);
+    assert_eq!((cluster.leader(), cluster.term()), (Some(0), 1));
+    assert!(cluster.take_lease_pause(0) < Duration::from_secs(30));
 }
 
 #[test]
