@@ -1,12 +1,11 @@
 //! Scenario tests for single members and small clusters.
 
-mod support;
-
 use bytes::Bytes;
 use consensus::{Config, Consensus, Error, LogState, ProposeError, Ready, Role, bootstrap};
 use proto::raftpb::ConfChangeType::*;
 use proto::raftpb::{self, MessageType};
-use support::{Cluster, Node, add, at, change, conf, empty_node};
+
+use crate::support::{Cluster, Node, add, at, change, conf, empty_node};
 use types::raft::{Entry, EntryKind, HardState};
 
 #[test]

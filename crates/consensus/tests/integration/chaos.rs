@@ -5,8 +5,6 @@
 //! everything that was committed when it was requested. At the end the faults stop, and the cluster must converge and
 //! make progress.
 
-mod support;
-
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
@@ -15,7 +13,8 @@ use env::{Random, SeededRandom};
 use prost::Message as _;
 use proto::raftpb;
 use proto::raftpb::ConfChangeType;
-use support::{add, change};
+
+use crate::support::{add, change};
 use types::raft::{ConfState, Entry, EntryKind, HardState, Snapshot};
 
 /// The write requested by a `Ready`, waiting for its fsync.

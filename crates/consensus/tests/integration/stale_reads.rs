@@ -1,9 +1,8 @@
 //! A leader that was paused and replaced must not confirm a read with acknowledgements from before the pause.
 
-mod support;
-
 use proto::raftpb::{Message, MessageType};
-use support::Cluster;
+
+use crate::support::Cluster;
 
 const FOLLOWER_READ: u64 = 0xA;
 const LATE_READ: u64 = 0xB;

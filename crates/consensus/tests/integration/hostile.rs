@@ -1,13 +1,12 @@
 //! Messages that a correct peer never sends must be rejected or harmless, and must never cause a panic.
 
-mod support;
-
 use bytes::Bytes;
 use consensus::{ProgressState, StepError};
 use proptest::prelude::*;
 use prost::Message as _;
 use proto::raftpb::{self, MessageType};
-use support::{Cluster, Node, empty_node};
+
+use crate::support::{Cluster, Node, empty_node};
 
 fn message(kind: MessageType, from: u64, term: u64) -> raftpb::Message {
     raftpb::Message {

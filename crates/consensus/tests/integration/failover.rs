@@ -1,13 +1,12 @@
 //! Tests of early elections, which start when the leader is reported down. Member 1 is always the first leader.
 
-mod support;
-
 use std::collections::BTreeSet;
 
 use consensus::{Config, Consensus, Role};
 use env::{Random, SeededRandom};
 use proto::raftpb::MessageType;
-use support::Cluster;
+
+use crate::support::Cluster;
 
 const ELECTION_TICKS: usize = 10;
 

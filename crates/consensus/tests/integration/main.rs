@@ -1,0 +1,8 @@
+//! The integration tests of `consensus`. They share one binary, which is faster to build than one for each file.
+
+mod chaos;
+mod cluster;
+mod failover;
+mod hostile;
+mod stale_reads;
+mod support;
