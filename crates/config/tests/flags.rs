@@ -316,7 +316,7 @@ fn blocks_of_the_file_hold_the_keys_of_their_rows() {
 /// Every rule, error and exit status in the table must be assigned to a test.
 #[test]
 fn no_row_is_forgotten() {
-    // Covered by `etcd/tests/starts.rs`, which compares with recorded runs of etcd.
+    // Covered by `etcd/tests/integration/starts.rs`, which compares with recorded runs of etcd.
     let by_starts = [
         "precedence.file",
         "precedence.conflict",

@@ -1,0 +1,10 @@
+//! The integration tests of `api`. They share one binary, which is faster to build than one for each file.
+
+mod auth;
+mod grpc_layer;
+mod json;
+mod kv;
+mod secure;
+mod services;
+mod support;
+mod watch;

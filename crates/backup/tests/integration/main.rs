@@ -1,0 +1,8 @@
+//! The integration tests of `backup`. They share one binary, which is faster to build than one for each file.
+
+mod age;
+mod archive;
+mod chunks;
+mod replay;
+mod store;
+mod support;

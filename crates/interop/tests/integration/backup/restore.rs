@@ -1,0 +1,252 @@
+//! Tests that `etcdutl backup` either restores the requested data, or refuses and gives the reason.
+
+use std::path::PathBuf;
+
+use anyhow::{Context, ensure};
+use interop::cluster::eventually;
+use interop::member::Member;
+use interop::programs::{ours, subject_as};
+use interop::utl::{Ran, Utl};
+use serde_json::{Value, json};
+
+use crate::backup::place::Place;
+use crate::backup::{ctl, run};
+
+/// Runs `etcdutl backup COMMAND URL ...`.
+fn utl(place: &Place, command: &str, more: &[&str]) -> anyhow::Result<Ran> {
+    place.run(&[&[command, &place.url], more].concat())
+}
+
+/// Runs `etcdutl backup COMMAND URL ... -w json`, and returns the exit code and the output.
+fn utl_json(place: &Place, command: &str, more: &[&str]) -> anyhow::Result<(i32, Value)> {
+    let ran = utl(place, command, &[more, &["-w", "json"]].concat())?;
+    Ok((ran.code, serde_json::from_str(&ran.stdout).with_context(|| format!("{ran:?}"))?))
+}
+
+fn dry_run(place: &Place, more: &[&str]) -> anyhow::Result<Value> {
+    Ok(utl_json(place, "restore", &[more, &["--dry-run"]].concat())?.1)
+}
+
+/// Writes the keys one at a time, and waits until the timeline has each. Every key therefore gets its own log object.
+fn put(place: &Place, member: &Member, line: u64, keys: &[&str]) -> anyhow::Result<()> {
+    for key in keys {
+        let answer: Value = serde_json::from_str(&run(member, &["put", key, "value", "-w", "json"])?)?;
+        eventually("the key is in the archive", || {
+            let (_, listed) = utl_json(place, "list", &[])?;
+            let found =
+                listed["lines"].as_array().and_then(|lines| lines.iter().find(|found| found["line"] == line));
+            Ok(found.is_some_and(|found| found["runs"][0]["to"]["revision"] == answer["header"]["revision"]))
+        })?;
+    }
+    Ok(())
+}
+
+fn start(place: &Place) -> anyhow::Result<Member> {
+    Member::start(&subject_as("3.7"), &["--backup-url", &place.url, "--backup-interval", "100ms"])
+}
+
+fn lose_disk(member: &mut Member) -> anyhow::Result<()> {
+    // After a kill, the next timeline would wait for the old member's claim to expire.
+    member.stop()?;
+    member.empty()
+}
+
+#[test]
+fn an_emptied_cluster_does_not_hide_its_backup() -> anyhow::Result<()> {
+    let place = Place::directory()?;
+    let mut member = start(&place)?;
+    put(&place, &member, 1, &["a", "b", "c"])?;
+    run(&member, &["backup", "mark", "real"])?;
+    let before = jiff::Timestamp::now().to_string();
+    for line in [2, 3] {
+        lose_disk(&mut member)?;
+        member.run()?;
+        put(&place, &member, line, &["new"])?;
+    }
+    run(&member, &["backup", "mark", "empty"])?;
+    let after = jiff::Timestamp::now().to_string();
+    lose_disk(&mut member)?;
+
+    let refused = utl(&place, "restore", &["--data-dir", &member.data_dir().display().to_string()])?;
+    ensure!(refused.code == 1 && !member.data_dir().exists(), "{refused:?}");
+    for part in ["restore URL --line 1", "accept URL --line 3", "timeline 1: from", "timeline 3: from"] {
+        ensure!(refused.stderr.contains(part), "{part}: {refused:?}");
+    }
+    for point in [["--to-time", &after], ["--to-revision", "2"], ["--to-mark", "empty"]] {
+        let found = dry_run(&place, &point)?;
+        ensure!(
+            found["reason"] == "unaccepted-timeline" && found["class"] == "permanent",
+            "{point:?}: {found}"
+        );
+    }
+    for point in [["--to-time", &before], ["--to-revision", "4"], ["--to-mark", "real"], ["--timeline", "1"]]
+    {
+        let found = dry_run(&place, &point)?;
+        ensure!(found["line"] == 1 && found["keys"] == 3, "{point:?}: {found}");
+    }
+    let copy = format!("{}-copy", place.url);
+    let commands: [(&str, &[&str]); 5] = [
+        ("list", &[]),
+        ("show", &[]),
+        ("verify", &[]),
+        ("prune", &["--retention", "1h"]),
+        ("copy", &[&copy]),
+    ];
+    for (command, more) in commands {
+        let (code, found) = utl_json(&place, command, more)?;
+        ensure!(
+            code == 1 && found["errors"].to_string().contains("timeline 3 is not accepted"),
+            "{command}: {found}"
+        );
+    }
+
+    // Both remedies clear the error: accepting the new timeline (done here in the copy), or restoring the old one.
+    ensure!(
+        place.run(&["accept", &copy])?.code == 1 && place.run(&["accept", &copy, "--line", "9"])?.code == 1
+    );
+    ensure!(place.run(&["accept", &copy, "--line", "3"])?.stdout == "Accepted timeline 3.\n");
+    let accepted = place.run(&["restore", &copy, "--dry-run"])?;
+    ensure!(accepted.stdout.contains("Would restore timeline 3 to revision 2 "), "{accepted:?}");
+    place.restore(&member, "m1", &format!("m1=http://{}", member.peer_authority()), &["--line", "1"])?;
+    member.run()?;
+    put(&place, &member, 4, &["d"])?;
+    let found = dry_run(&place, &[])?;
+    ensure!(found["line"] == 4 && found["keys"] == 4 && utl(&place, "list", &[])?.code == 0, "{found}");
+    Ok(())
+}
+
+/// Returns the objects whose names contain `part`, in a folder of the archive and its subfolders.
+fn objects(folder: PathBuf, part: &str) -> anyhow::Result<Vec<PathBuf>> {
+    let mut found = Vec::new();
+    for entry in std::fs::read_dir(folder)? {
+        match entry?.path() {
+            path if path.is_dir() => found.extend(objects(path, part)?),
+            path if path.file_name().is_some_and(|name| name.to_string_lossy().contains(part)) => {
+                found.push(path)
+            }
+            _ => {}
+        }
+    }
+    Ok(found)
+}
+
+#[test]
+fn a_restore_says_what_it_restored_and_what_is_missing() -> anyhow::Result<()> {
+    let place = Place::directory()?;
+    let archive = place.dir().join("archive");
+    ensure!(dry_run(&place, &[])?["class"] == "transient", "a missing directory may be a missing mount");
+    std::fs::create_dir_all(archive.join("lost+found"))?;
+    std::fs::write(archive.join("README.txt"), "not part of the archive")?;
+    ensure!(dry_run(&place, &["--to-mark", "x"])?["class"] == "empty");
+
+    let mut member = start(&place)?;
+    put(&place, &member, 1, &["a", "b"])?;
+    let then = jiff::Timestamp::now().in_tz("Asia/Kolkata")?.strftime("%T%.f%:z").to_string();
+    run(&member, &["del", "a"])?;
+    put(&place, &member, 1, &["c"])?;
+    run(&member, &["backup", "now"])?;
+    put(&place, &member, 1, &["d", "e"])?;
+    let end = jiff::Timestamp::now().to_string();
+    member.stop()?;
+    // Merged objects would replace those that are deleted below.
+    for level in 1..=3 {
+        let _ = std::fs::remove_dir_all(archive.join(format!("log/{level}")));
+    }
+
+    let data_dir = place.dir().join("restored").display().to_string();
+    let restored = utl(&place, "restore", &["--to-time", &then, "--data-dir", &data_dir])?;
+    let last = restored.stdout.lines().last().unwrap_or_default();
+    ensure!(last.starts_with("Restored timeline 1 to revision 3 at 2"), "{restored:?}");
+    ensure!(last.ends_with("Z (UTC): 2 keys, no gaps"), "{restored:?}");
+    let (code, verified) = utl_json(&place, "verify", &[])?;
+    ensure!(code == 0 && verified["ok"] == true, "{verified}");
+    for (flags, reason) in [
+        (["--to-mark", "x"], "no-such-mark"),
+        (["--line", "2"], "no-such-timeline"),
+        (["--to-revision", "99"], "too-new"),
+        (["--to-time", "2001-01-01"], "too-old"),
+        (["--to-time", "2999-01-01"], "future-time"),
+        (["--to-time", "01/02/2026 10:00"], "invalid-argument"),
+    ] {
+        let found = dry_run(&place, &flags)?;
+        ensure!(found["reason"] == reason && found["class"] == "permanent", "{flags:?}: {found}");
+    }
+
+    // Delete an object before the newest full backup, after it, and at the end of the archive.
+    for (deleted, revision, gap) in
+        [(3, 7, "between revision"), (6, 5, "are lost"), (7, 6, "deleted or never uploaded")]
+    {
+        let moved = objects(archive.join("log"), &format!("-r{deleted}-"))?;
+        moved.iter().try_for_each(|path| std::fs::rename(path, path.with_extension("moved")))?;
+        let found = dry_run(&place, &[])?;
+        ensure!(
+            found["revision"] == revision && found["gaps"].to_string().contains(gap),
+            "{deleted}: {found}"
+        );
+        let strict = dry_run(&place, &["--refuse-gaps"])?;
+        if revision == 7 {
+            ensure!(strict["revision"] == 7, "an earlier gap does not affect the newest state: {strict}");
+        } else {
+            let advice = format!("--to-revision={revision}");
+            ensure!(strict["reason"] == "gap" && strict["error"].to_string().contains(&advice), "{strict}");
+            ensure!(dry_run(&place, &["--refuse-gaps", &advice])?["revision"] == revision);
+            ensure!(dry_run(&place, &["--to-time", &end])?["reason"] == "gap", "{deleted}");
+        }
+        let (code, verified) = utl_json(&place, "verify", &[])?;
+        ensure!(code == 1 && verified["errors"].to_string().contains(gap), "{deleted}: {verified}");
+        moved.iter().try_for_each(|path| std::fs::rename(path.with_extension("moved"), path))?;
+    }
+    ensure!(dry_run(&place, &[])?["gaps"] == json!([]));
+    std::fs::remove_dir_all(archive.join("full"))?;
+    ensure!(dry_run(&place, &[])?["reason"] == "no-full-backup", "lost data is not an empty archive");
+    Ok(())
+}
+
+/// Regression test: a restore to a time after the end of a stalled archive succeeded with a much older state.
+#[test]
+fn a_time_after_the_end_of_the_archive_is_refused() -> anyhow::Result<()> {
+    let place = Place::directory()?;
+    let mut member = start(&place)?;
+    put(&place, &member, 1, &["a"])?;
+    let after = |seconds| (jiff::Timestamp::now() + jiff::SignedDuration::from_secs(seconds)).to_string();
+    let idle = dry_run(&place, &["--to-time", &after(0), "--refuse-gaps"])?;
+    ensure!(idle["revision"] == 2 && idle["gaps"] == json!([]), "an idle cluster confirms the time: {idle}");
+    member.stop()?;
+    let (late, just_after) = (after(30), after(0));
+    let refused = dry_run(&place, &["--to-time", &late])?;
+    ensure!(refused["reason"] == "too-new" && refused["class"] == "permanent", "{refused}");
+    ensure!(refused["error"].to_string().contains("--line=1 and --to-revision=2"), "{refused}");
+    for flags in [&["--line=1", "--to-revision=2"][..], &[], &["--refuse-gaps"]] {
+        ensure!(dry_run(&place, flags)?["keys"] == 1, "{flags:?}");
+    }
+    let args = ["backup", "restore", &place.url, "--dry-run", "--to-time", &just_after];
+    let strict =
+        Utl { program: ours("etcdutl") }.run_with(place.dir(), &args, &[("ETCDUTL_REFUSE_GAPS", "true")])?;
+    ensure!(strict.code == 1 && strict.stderr.contains("may be missing"), "{strict:?}");
+    Ok(())
+}
+
+/// Regression test: a revert to a time before the current timeline used the empty timeline in between, and deleted
+/// every key.
+#[test]
+fn revert_does_not_read_from_an_unaccepted_timeline() -> anyhow::Result<()> {
+    let place = Place::directory()?;
+    let mut member = start(&place)?;
+    put(&place, &member, 1, &["app/a"])?;
+    let real = jiff::Timestamp::now().to_string();
+    put(&place, &member, 1, &["app/b"])?;
+    lose_disk(&mut member)?;
+    member.run()?;
+    put(&place, &member, 2, &["other"])?;
+    let emptied = jiff::Timestamp::now().to_string();
+    lose_disk(&mut member)?;
+    place.restore(&member, "m1", &format!("m1=http://{}", member.peer_authority()), &["--line", "1"])?;
+    member.run()?;
+    put(&place, &member, 3, &["app/c"])?;
+    let revert =
+        |time| ctl(&member).run(&["backup", "revert", "--prefix=app/", "--dry-run", "--to-time", time]);
+    let refused = revert(&emptied)?;
+    ensure!(refused.code == 1 && refused.stderr.contains("timeline 2 is not accepted"), "{refused:?}");
+    assert_eq!(revert(&real)?.success()?, "- app/b\n- app/c\n");
+    Ok(())
+}

@@ -1,0 +1,33 @@
+//! The integration tests of `interop`. They share one binary, which is faster to build than one for each file.
+
+mod agreement;
+mod auth;
+mod backup;
+mod chaos;
+mod clients;
+mod clusters;
+mod console;
+mod crash;
+mod dashboards;
+mod data_directories;
+mod differential;
+mod doctor;
+mod drill;
+mod etcdctl;
+mod etcdctl_tools;
+mod etcdutl;
+mod failover;
+mod faults;
+mod gateway;
+mod guides;
+mod identity;
+mod membership_changes;
+mod migration;
+mod observe;
+mod operations;
+mod output_formats;
+mod play;
+mod proxies;
+mod restore;
+mod scripts;
+mod usage_errors;

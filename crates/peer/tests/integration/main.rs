@@ -1,0 +1,7 @@
+//! The integration tests of `peer`. They share one binary, which is faster to build than one for each file.
+
+mod codec;
+mod common;
+mod requests;
+mod snapshots;
+mod transports;

@@ -1,0 +1,4 @@
+//! The integration tests of `tls`. They share one binary, which is faster to build than one for each file.
+
+mod files;
+mod handshakes;
