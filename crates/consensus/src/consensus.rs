@@ -201,11 +201,10 @@ impl Consensus {
         self.wal.health().is_silent()
     }
 
-    /// Returns whether linearizable requests on this member wait for its stalled WAL, or are refused because of it. That
-    /// includes the time for which a slow WAL keeps a leader without a quorum from stepping down.
+    /// Returns whether linearizable requests on this member wait for its stalled WAL, or are refused because of it.
     #[doc(hidden)]
     pub fn is_unavailable(&self) -> bool {
-        let waits_for_wal = match self.wal.health() {
+        match self.wal.health() {
             WalHealth::Sound => false,
             WalHealth::Blocked => true,
             // A shorter silence does not count, because leases would then hardly expire on a lastingly slow disk.
@@ -213,8 +212,7 @@ impl Consensus {
             WalHealth::Delayed | WalHealth::Behind | WalHealth::Silent { .. } => {
                 self.handed_out < self.node.commit()
             }
-        };
-        waits_for_wal || self.quorum_wait_ticks > 0
+        }
     }
 
     /// Returns the age in ticks of the oldest WAL write that is not durable yet.

@@ -132,10 +132,23 @@ impl LeaderPlacement {
 
     /// See [`crate::Member::successors`].
     pub(crate) fn successors(&self, consensus: &Consensus) -> Vec<Successor> {
-        let is_informed = consensus.is_leader()
+        if self.is_informed(consensus) {
+            self.term.successors.ranked(self.own, &self.backoff)
+        } else {
+            Vec::new()
+        }
+    }
+
+    /// Returns whether this member is the leader, and no quorum has answered its recent heartbeats.
+    pub(crate) fn lacks_quorum(&self, consensus: &Consensus) -> bool {
+        self.is_informed(consensus) && !self.term.successors.have_quorum()
+    }
+
+    /// Returns whether this member has been the leader for long enough to have heard from its followers.
+    fn is_informed(&self, consensus: &Consensus) -> bool {
+        consensus.is_leader()
             && self.term.number == consensus.hard_state().term
-            && self.term.ticks >= HEARTBEAT_ROUND_TICKS;
-        if is_informed { self.term.successors.ranked(&self.backoff) } else { Vec::new() }
+            && self.term.ticks >= HEARTBEAT_ROUND_TICKS
     }
 
     /// Counts one tick, and starts a transfer if one is due. Returns the transfer, unless a removal caused it.
@@ -184,7 +197,9 @@ impl LeaderPlacement {
     }
 
     fn leave_slow_disk(&mut self, consensus: &mut Consensus) -> Option<Transfer> {
-        let to = self.transfer(consensus, |voter| voter.is_sound && voter.current_ticks > 0)?;
+        let to = self.transfer(consensus, |voter| {
+            voter.is_sound && voter.is_well_connected && voter.current_ticks > 0
+        })?;
 
         self.term.attempts += 1;
         let pause = (RETRY_AFTER * self.election_ticks) << self.term.attempts.min(MAX_DOUBLINGS);
@@ -197,7 +212,10 @@ impl LeaderPlacement {
         let own_priority = self.own.priority;
         let required_ticks = PREFERRED_FOR * self.election_ticks;
         let to = self.transfer(consensus, |voter| {
-            voter.priority > own_priority && voter.current_ticks >= required_ticks && voter.is_past_backoff
+            voter.priority > own_priority
+                && voter.is_well_connected
+                && voter.current_ticks >= required_ticks
+                && voter.is_past_backoff
         })?;
         Some(Transfer { to, reason: TransferReason::Priority })
     }

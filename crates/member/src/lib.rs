@@ -296,6 +296,13 @@ impl Member {
         self.placement.own.is_quarantined = is_quarantined;
     }
 
+    /// Sets the number of members to which this one has no connection. A leader does not volunteer to transfer
+    /// leadership to a voter that reaches fewer members than itself.
+    #[doc(hidden)]
+    pub fn set_unreachable_peers(&mut self, count: usize) {
+        self.placement.own.unreachable_peers = count as u64;
+    }
+
     /// Sets whether [`Input::PeerDown`] can start an election. The default is `false`. It has no effect without
     /// pre-vote.
     pub fn set_fast_failover(&mut self, is_enabled: bool) {
@@ -368,13 +375,16 @@ impl Member {
         let transfer = self.placement.tick(&mut self.consensus);
         self.effects.extend(transfer.map(Effect::Transferring));
 
-        if self.consensus.is_leader() && self.consensus.is_unavailable() {
+        // Unlike in etcd, a renewal needs a quorum. Leases must not expire while their renewals wait for one.
+        let waits_for_wal = self.consensus.is_leader() && self.consensus.is_unavailable();
+        if waits_for_wal || self.placement.lacks_quorum(&self.consensus) {
             self.lease_pause_ticks += 1;
         }
     }
 
-    /// Returns for how long a stalled WAL has kept this leader from renewing leases since the last call. Pass the result
-    /// to [`lease::Lessor::postpone`] before looking for expired leases. `heartbeat` is the length of a tick.
+    /// Returns for how long a stalled WAL or a missing quorum has kept this leader from renewing leases since the last
+    /// call. Pass the result to [`lease::Lessor::postpone`] before looking for expired leases. `heartbeat` is the length
+    /// of a tick.
     #[doc(hidden)]
     pub fn take_lease_pause(&mut self, heartbeat: Duration) -> Duration {
         duration_of(std::mem::take(&mut self.lease_pause_ticks), heartbeat)

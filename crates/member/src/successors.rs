@@ -1,9 +1,8 @@
 //! The one rule for choosing the next leader. It serves every transfer whose target the user did not name: for a slow
 //! disk, a priority, a quarantine, a removal and a shutdown.
 //!
-//! A follower reports its priority in the `reject_hint` field of heartbeat responses, and its quarantine in their
-//! `reject` field. Raft uses neither, and etcd ignores both. The reports never affect votes, so they cannot prevent an
-//! election, and members need not agree on priorities.
+//! A follower sends a [`Report`] in fields of its heartbeat responses that Raft does not use and etcd ignores. The reports
+//! never affect votes, so they cannot prevent an election, and members need not agree on priorities.
 
 use std::collections::BTreeMap;
 
@@ -20,16 +19,18 @@ pub const DEFAULT_LEADER_PRIORITY: u32 = 1;
 pub(crate) struct Report {
     pub(crate) priority: u32,
     pub(crate) is_quarantined: bool,
+    /// The number of members to which it has no connection.
+    pub(crate) unreachable_peers: u64,
 }
 
 impl Default for Report {
     fn default() -> Self {
-        Self { priority: DEFAULT_LEADER_PRIORITY, is_quarantined: false }
+        Self { priority: DEFAULT_LEADER_PRIORITY, is_quarantined: false, unreachable_peers: 0 }
     }
 }
 
 impl Report {
-    /// Adds this report to the heartbeat responses. The field holds the priority plus one, so that 0 means the default.
+    /// Adds this report to the heartbeat responses. `reject_hint` holds the priority plus one, so that 0 means the default.
     pub(crate) fn write(self, messages: &mut [Message]) {
         if self == Self::default() {
             return;
@@ -40,12 +41,17 @@ impl Report {
         {
             response.reject_hint = Some(u64::from(self.priority) + 1);
             response.reject = Some(self.is_quarantined);
+            response.log_term = Some(self.unreachable_peers);
         }
     }
 
     fn read(response: &Message) -> Self {
         let priority = response.reject_hint().checked_sub(1).and_then(|priority| priority.try_into().ok());
-        Self { priority: priority.unwrap_or(DEFAULT_LEADER_PRIORITY), is_quarantined: response.reject() }
+        Self {
+            priority: priority.unwrap_or(DEFAULT_LEADER_PRIORITY),
+            is_quarantined: response.reject(),
+            unreachable_peers: response.log_term(),
+        }
     }
 }
 
@@ -58,6 +64,8 @@ pub(crate) struct Successor {
     pub(crate) is_sound: bool,
     /// It has had all committed entries within half an election timeout.
     pub(crate) keeps_up: bool,
+    /// It reaches as many members as the leader does. Otherwise its leadership would leave a member without a leader.
+    pub(crate) is_well_connected: bool,
     /// It was not the target of this leader's last attempt.
     pub(crate) is_untried: bool,
     /// Its priority is above 0.
@@ -133,12 +141,19 @@ impl Successors {
         self.commit_at_last_tick = status.commit;
     }
 
+    /// Returns whether the leader and the reachable voters are a quorum.
+    pub(crate) fn have_quorum(&self) -> bool {
+        let reachable = self.voters.values().filter(|voter| voter.reachable_for > 0).count();
+        types::quorum::is_reached(reachable + 1, self.voters.len() + 1)
+    }
+
     /// Returns all other voters, the best successor first.
-    pub(crate) fn ranked(&self, backoff: &TransferBackoff) -> Vec<Successor> {
+    pub(crate) fn ranked(&self, leader: Report, backoff: &TransferBackoff) -> Vec<Successor> {
         let describe = |(&id, voter): (&u64, &Voter)| Successor {
             is_reachable: voter.reachable_for > 0,
             is_sound: !voter.report.is_quarantined,
             keeps_up: voter.keeps_up_for > 0,
+            is_well_connected: voter.report.unreachable_peers <= leader.unreachable_peers,
             is_untried: self.last_target != Some(id),
             is_willing: voter.report.priority > 0,
             is_past_backoff: backoff.allows(id),

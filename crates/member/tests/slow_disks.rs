@@ -681,16 +681,46 @@ fn a_slow_follower_does_not_keep_a_leader_that_depends_on_it() {
     }
 }
 
+/// A slow fsync delays the next quorum check, so the leader stays for longer.
 #[test]
-fn leases_are_paused_while_a_slow_fsync_delays_the_quorum_check() {
-    let mut cluster = Cluster::start(3, LIMIT);
-    (0..3).for_each(|at| cluster.stall(at, 901));
-    cluster.load(&[0], 2 * SECOND, 2 * SECOND);
-    assert_eq!(cluster.take_lease_pause(0), Duration::ZERO);
+fn leases_are_paused_while_the_leader_hears_from_no_quorum() {
+    for (size, last_fsync) in [(3, 0), (3, 901), (4, 0), (5, 0)] {
+        let mut cluster = Cluster::start(size as u64, LIMIT);
+        cluster.nodes[size / 2 + 1..].iter_mut().for_each(|node| node.is_partitioned = true);
+        (0..size).for_each(|at| cluster.stall(at, last_fsync));
+        cluster.load(&[0], 2 * SECOND, 2 * SECOND);
+        assert_eq!(cluster.take_lease_pause(0), Duration::ZERO);
 
-    cluster.nodes[0].is_partitioned = true;
-    cluster.idle(5 * SECOND);
-    assert_eq!(cluster.take_lease_pause(0), Duration::from_millis(900));
+        cluster.nodes[1].is_partitioned = true;
+        let start = cluster.now;
+        while cluster.leader().is_some() {
+            cluster.step();
+        }
+
+        let charged = cluster.now - start - cluster.take_lease_pause(0).as_millis() as u64;
+        assert!((500..=700).contains(&charged), "{size} members: {charged} ms");
+    }
+}
+
+#[test]
+fn a_leader_does_not_transfer_leadership_to_a_voter_that_reaches_fewer_members() {
+    for (priority, sync_time) in [(0, 1), (1, 200), (1, 2500)] {
+        let mut cluster = Cluster::start(3, LIMIT);
+        cluster.cut_links = vec![(1, 2), (2, 1)];
+        cluster.nodes[1..].iter_mut().for_each(|node| node.member.set_unreachable_peers(1));
+        cluster.nodes[0].member.set_leader_priority(priority);
+        cluster.nodes[0].sync_time = (sync_time, sync_time);
+
+        cluster.load(&[0, 1, 2], TICK, 10 * SECOND);
+        cluster.assert_answered_within(FAST);
+        assert_eq!(cluster.transfers, []);
+
+        // A member that is down for everyone is no obstacle.
+        cluster.cut_links.clear();
+        cluster.nodes[0].member.set_unreachable_peers(1);
+        cluster.load(&[0], TICK, 10 * SECOND);
+        assert_eq!(cluster.transfers.len(), 1, "fsyncs of {sync_time} ms");
+    }
 }
 
 #[test]
@@ -701,7 +731,7 @@ fn leases_still_expire_on_a_lastingly_slow_leader() {
 
     cluster.load(&[0], TICK, 60 * SECOND);
     assert_eq!((cluster.leader(), cluster.term()), (Some(0), 1));
-    assert!(cluster.take_lease_pause(0) < Duration::from_secs(30));
+    assert!(cluster.take_lease_pause(0) < Duration::from_secs(40));
 }
 
 #[test]

@@ -129,6 +129,7 @@ impl RaftThread {
         let was_silent = self.member.is_silent();
         self.member.set_database_bytes(self.backend.size_bytes());
         self.member.set_quarantined(progress.health.is_quarantined());
+        self.member.set_unreachable_peers(self.unreachable_peers());
         self.member.handle(member::Input::Tick)?;
 
         let write_age = self.member.pending_write_age(self.heartbeat);
@@ -144,6 +145,11 @@ impl RaftThread {
                 "local-member-id" => self.member.id(), "pending-for" => write_age.unwrap_or_default());
         }
         Ok(())
+    }
+
+    fn unreachable_peers(&self) -> usize {
+        let members = self.member.conf_state();
+        (members.voters.len() + members.learners.len()).saturating_sub(1 + self.transport.active_peers())
     }
 
     /// Compares Raft's voters with the stored ones. See [`Member::check_membership`].
