@@ -5,6 +5,7 @@
 //! which [`Error::damaged_page`] returns the page. A commit that fails in this way has written nothing: its changes stay
 //! buffered and visible, and the consistent index in the file does not advance.
 
+use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -12,9 +13,9 @@ use std::sync::atomic::Ordering;
 use bolt::format::{PageError, PageId};
 use bolt::{Checksums, ReadTx, Scrub};
 use env::{Disk, UncachedFile};
-use types::LogPosition;
+use types::{LogPosition, RecordKey};
 
-use crate::{Backend, Error, View, schema};
+use crate::{Backend, BucketId, Error, View, schema};
 
 /// How a backend protects its file against damage. The settings also apply to a file that replaces it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -42,7 +43,40 @@ impl Protection {
     }
 }
 
+/// The records in one damaged leaf.
+#[doc(hidden)]
+#[derive(Debug)]
+pub struct DamagedRecords {
+    /// A range that contains these records and no others.
+    pub keys: Range<RecordKey>,
+    leaf: bolt::DamagedLeaf,
+}
+
+impl DamagedRecords {
+    pub fn page(&self) -> PageId {
+        self.leaf.page
+    }
+}
+
+impl View {
+    /// Returns the records at which a scan from `from` fails, if [`Backend::discard`] can delete them.
+    #[doc(hidden)]
+    pub fn next_damaged_records(&self, from: RecordKey) -> Option<DamagedRecords> {
+        let bucket = self.base.bucket(BucketId::Key.name()).ok()??;
+        let leaf = bucket.next_damaged_leaf(&from.encode())?;
+        let keys = RecordKey::decode(&leaf.keys.start).ok()?..RecordKey::decode(&leaf.keys.end).ok()?;
+        Some(DamagedRecords { keys, leaf })
+    }
+}
+
 impl Backend {
+    /// Makes the next commit delete `records`, and remove their page from [`Backend::damage`].
+    #[doc(hidden)]
+    pub fn discard(&self, records: DamagedRecords) {
+        let state = self.shared.state.lock();
+        self.shared.pending.store(state.active.discard(records.leaf), Ordering::Relaxed);
+    }
+
     /// Returns the damaged pages that any operation has found in the current file. The list is emptied when a
     /// defragmentation or a snapshot replaces the file.
     pub fn damage(&self) -> Vec<PageError> {

@@ -21,6 +21,8 @@ mod bucket;
 mod defrag;
 mod error;
 mod integrity;
+#[doc(hidden)]
+pub mod offline;
 pub mod schema;
 mod segment;
 mod shrink;
@@ -41,6 +43,8 @@ use types::LogPosition;
 pub use bucket::BucketId;
 pub use defrag::Defragmented;
 pub use error::Error;
+#[doc(hidden)]
+pub use integrity::DamagedRecords;
 pub use integrity::{Protection, StoredState, stored_states};
 pub use segment::{Change, WriteSet};
 pub use view::{RecordReader, RecordValue, Records, View};
@@ -602,11 +606,14 @@ fn write_segment(file: &mut OpenFile, data: &segment::SegmentData) -> Result<bol
     file.db.free_pending_pages();
     let before = file.db.stats();
     let mut tx = file.db.write()?;
-    if !data.records.is_empty() || !data.record_deletes.is_empty() {
+    if !data.records.is_empty() || !data.record_deletes.is_empty() || !data.discarded_leaves.is_empty() {
         let mut bucket = tx.create_bucket_if_missing(BucketId::Key.name())?;
         bucket.set_fill_percent(SEQUENTIAL_FILL);
         for (key, value) in &data.records {
             bucket.put_shared(&key.encode(), value)?;
+        }
+        for leaf in &data.discarded_leaves {
+            bucket.discard(leaf)?;
         }
         for key in &data.record_deletes {
             bucket.delete(&key.encode())?;

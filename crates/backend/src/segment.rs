@@ -68,6 +68,8 @@ pub(crate) struct SegmentData {
     pub(crate) records: Vec<(RecordKey, Bytes)>,
     pub(crate) changes: BTreeMap<(BucketId, Bytes), Option<Bytes>>,
     pub(crate) record_deletes: Vec<RecordKey>,
+    /// The damaged leaves of the `key` bucket whose records a compaction removes.
+    pub(crate) discarded_leaves: Vec<bolt::DamagedLeaf>,
     pub(crate) applied: Option<LogPosition>,
     pub(crate) conf_state: Option<Bytes>,
     pub(crate) operations: usize,
@@ -110,6 +112,14 @@ impl Default for Segment {
 impl Segment {
     pub(crate) fn read(&self) -> RwLockReadGuard<'_, SegmentData> {
         self.data.read()
+    }
+
+    /// Adds a leaf to discard. Returns the number of operations that the segment now holds.
+    pub(crate) fn discard(&self, leaf: bolt::DamagedLeaf) -> usize {
+        let mut data = self.data.write();
+        data.discarded_leaves.push(leaf);
+        data.operations += 1;
+        data.operations
     }
 
     /// Appends a write set. Returns the number of operations that the segment now holds.

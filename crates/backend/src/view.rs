@@ -120,9 +120,15 @@ impl View {
 
     /// Iterates over the records with revisions in `from..=to`, in ascending order.
     pub fn records(&self, from: Revision, to: Revision) -> Result<Records<'_>, Error> {
+        self.records_from(RecordKey::put(from), to)
+    }
+
+    /// Like [`View::records`]. If `from` is the first key of a leaf, the leaf before it is not read.
+    #[doc(hidden)]
+    pub fn records_from(&self, from: RecordKey, to: Revision) -> Result<Records<'_>, Error> {
         let mut cursor = self.base.bucket(BucketId::Key.name())?.map(|bucket| bucket.cursor());
         let first = match &mut cursor {
-            Some(cursor) => cursor.seek(&RecordKey::put(from).encode())?,
+            Some(cursor) => cursor.seek(&from.encode())?,
             None => None,
         };
         let segments = self.sealed.iter().chain([&self.active]);
@@ -131,7 +137,7 @@ impl View {
             first,
             to,
             segments: segments.cloned().collect::<Vec<_>>().into_iter(),
-            from,
+            from: from.revision,
             chunk: Vec::new().into_iter(),
             segment: None,
         })

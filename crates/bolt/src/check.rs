@@ -98,7 +98,7 @@ impl<'a> Check<'a> {
     fn read_freelist(&mut self) {
         let Some(link) = self.snapshot.freelist() else { return };
         let id = self.verify(link).id;
-        let listed = self.snapshot.raw(id).and_then(|(header, bytes)| {
+        let listed = self.snapshot.unchecked(id).and_then(|(header, bytes)| {
             let ids = parse_freelist(bytes, id)?;
             Ok((u64::from(header.overflow) + 1, ids))
         });
@@ -124,7 +124,10 @@ impl<'a> Check<'a> {
     /// what is wrong with the page.
     fn verify(&mut self, link: Link) -> Link {
         let Err(error) = self.snapshot.verify(link) else { return link };
-        self.faults.push(error.into());
+        // The other faults are reported when the page is parsed.
+        if link.checksum.is_some() && error.fault != PageFault::Unreadable {
+            self.faults.push(error.into());
+        }
         Link::unchecked(link.id)
     }
 
@@ -145,7 +148,7 @@ impl<'a> Check<'a> {
 
     fn visit(&mut self, visit: Visit<'a>) -> Result<(), PageError> {
         let (link, id) = (self.verify(visit.link), visit.link.id);
-        let (header, bytes) = self.snapshot.raw(id)?;
+        let (header, bytes) = self.snapshot.unchecked(id)?;
         if !self.mark(id, u64::from(header.overflow) + 1) {
             return Ok(());
         }

@@ -129,7 +129,8 @@ impl WriteTx<'_> {
     fn publish(&mut self, map: Arc<dyn Mapping>, seal: Seal, allocated: &[Span]) {
         let shared = &self.db.shared;
         let meta = self.trees.meta;
-        let verified = self.trees.nodes.base.verified.covering(meta.high_water);
+        let verified =
+            self.trees.nodes.base.verified.covering(meta.high_water).without_damage_of(&self.trees.discarded);
         allocated.iter().for_each(|(id, _)| verified.remove(*id));
         let snapshot = Arc::new(Snapshot::new(map, Some(shared.file.clone()), (meta, seal), verified));
         self.writer.older_bytes = self.trees.nodes.base.size_bytes();

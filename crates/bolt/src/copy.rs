@@ -130,6 +130,10 @@ impl CopyReader {
             self.read_meta(&mut buffer[..wanted], position)
         } else {
             match &snapshot.file {
+                // An unreadable page is either free, or fails its checksum.
+                Some(file) if snapshot.root().is_complete() => {
+                    env::read_errors::read_or_zeros(&**file, &mut buffer[..wanted], position)?
+                }
                 Some(file) => file.read_at(&mut buffer[..wanted], position)?,
                 None => {
                     buffer[..wanted].copy_from_slice(snapshot.bytes(position as usize, wanted));

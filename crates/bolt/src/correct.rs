@@ -113,13 +113,19 @@ fn locate(damage: &PageError, len: usize) -> Option<(usize, u8)> {
     if len > MAX_CORRECTED_BYTES {
         return None;
     }
-    // Each earlier bit passes through one more step of the CRC's shift register.
-    let mut difference = 1_u32;
-    let bit = (0..8 * len).rev().find(|_| {
-        difference = (difference >> 1) ^ if difference & 1 == 1 { POLYNOMIAL } else { 0 };
-        difference == stored ^ computed
-    })?;
+    let bit = flipped_bit(stored ^ computed, len)?;
     Some((bit / 8, 1 << (bit % 8)))
+}
+
+/// Returns the bit in `len` bytes of data whose flip changes their CRC-32C by `difference`.
+#[doc(hidden)]
+pub fn flipped_bit(difference: u32, len: usize) -> Option<usize> {
+    // Each earlier bit passes through one more step of the CRC's shift register.
+    let mut change = 1_u32;
+    (0..8 * len).rev().find(|_| {
+        change = (change >> 1) ^ if change & 1 == 1 { POLYNOMIAL } else { 0 };
+        change == difference
+    })
 }
 
 /// Returns whether a corrected page shows no sign of other damage.

@@ -216,6 +216,9 @@ impl Db {
         }
         let (meta, seal) = choose_meta(&mut |buffer, offset| file.read_at(buffer, offset)).map_err(
             |source| match source {
+                MetaReadError::Io(source) if env::is_media_error(&source) => {
+                    OpenError::Corrupt { path: path.to_owned(), source: PageFault::Unreadable.on(0) }
+                }
                 MetaReadError::Io(source) => error("read the meta pages")(source),
                 MetaReadError::Meta(source) => OpenError::Invalid { path: path.to_owned(), source },
             },

@@ -31,6 +31,7 @@ mod copy;
 mod correct;
 mod cursor;
 mod db;
+mod discard;
 mod error;
 pub mod format;
 mod freelist;
@@ -52,8 +53,12 @@ pub use check::Fault;
 pub use commit::CommitStats;
 pub use compact::{COMPACT_FILL_PERCENT, compact_into};
 pub use copy::CopyReader;
+#[doc(hidden)]
+pub use correct::flipped_bit;
 pub use cursor::{Cursor, Item, Value};
 pub use db::{Checksums, Db, Options, Stats};
+#[doc(hidden)]
+pub use discard::DamagedLeaf;
 pub use error::{Error, OpenError};
 pub use read::{Bucket, Iter, ReadTx};
 pub use recovery::stored_states;

@@ -157,7 +157,7 @@ fn listed_states(file: &dyn File) -> std::io::Result<Vec<(Meta, Seal)>> {
     let page_sizes = (MIN_PAGE_SIZE.ilog2()..=MAX_PAGE_SIZE.ilog2()).map(|shift| 1_u64 << shift);
     for offset in [0].into_iter().chain(page_sizes) {
         let mut page = [0; MIN_PAGE_SIZE];
-        file.read_at(&mut page, offset)?;
+        env::read_errors::read_or_zeros(file, &mut page, offset)?;
         let is_here = |(meta, _): &(Meta, Seal)| offset == 0 || offset == u64::from(meta.page_size);
         let Some((meta, seal)) = parse(&page).filter(is_here) else { continue };
         states.push((meta, seal));

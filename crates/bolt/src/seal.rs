@@ -127,7 +127,7 @@ impl Step<'_> {
 
 /// Computes the checksum of an unchecked page as it is. Returns `None` if the page needs a table.
 fn plain_leaf_checksum(snapshot: &Snapshot, link: Link) -> Result<Option<Checksum>, PageError> {
-    let (header, bytes) = snapshot.raw(link.id)?;
+    let (header, bytes) = snapshot.unchecked(link.id)?;
     let page = Page::of(bytes, header, link)?;
     if !page.is_leaf() {
         return Ok(None);

@@ -130,7 +130,7 @@ impl Snapshot {
     pub(crate) fn verify(&self, link: Link) -> Result<(), PageError> {
         match link.checksum {
             Some(checksum) => self.verify_checksum(link.id, checksum),
-            None => Ok(()),
+            None => self.unchecked(link.id).map(drop),
         }
     }
 
@@ -138,16 +138,49 @@ impl Snapshot {
     fn verify_checksum(&self, id: PageId, checksum: Checksum) -> Result<(), PageError> {
         let pages = self.span(Link { id, checksum: Some(checksum) })?;
         self.will_read(id, pages);
+        self.check_readable(id, pages)?;
         let bytes = self.bytes(id as usize * self.page_size, pages as usize * self.page_size);
         checksum.verify(bytes, id).map_err(|error| self.verified.report(error))?;
         self.verified.insert(id);
         Ok(())
     }
 
+    /// Like [`Snapshot::raw`], for a page that has not been verified, and so may be unreadable.
+    pub(crate) fn unchecked(&self, id: PageId) -> Result<(PageHeader, &[u8]), PageError> {
+        if id < self.meta.high_water {
+            self.check_readable(id, 1)?;
+        }
+
+        let (header, bytes) = self.raw(id)?;
+        if header.overflow > 0 {
+            self.check_readable(id, u64::from(header.overflow) + 1)?;
+        }
+        Ok((header, bytes))
+    }
+
+    /// Reads pages that are not cached with file I/O, because a read error in the map would end the process.
+    fn check_readable(&self, id: PageId, pages: u64) -> Result<(), PageError> {
+        let Some(file) = &self.file else { return Ok(()) };
+        let look_up = |first: PageId| self.map.cached_blocks(first as usize * self.page_size, self.page_size);
+
+        for page in (id..id + pages).filter(|page| !self.verified.is_cached(*page, look_up)) {
+            let is_readable = match file.read_at(&mut vec![0; self.page_size], page * self.page_size as u64) {
+                Ok(count) => count == self.page_size,
+                Err(error) => !env::is_media_error(&error),
+            };
+            if !is_readable {
+                return Err(self.verified.report(PageFault::Unreadable.on(id)));
+            }
+        }
+        Ok(())
+    }
+
     /// Returns the length of a page in pages, and checks that they are inside the database. The page is read only if it
     /// has no checksum.
     pub(crate) fn span(&self, link: Link) -> Result<u64, PageError> {
-        let Some(checksum) = link.checksum else { return Ok(u64::from(self.raw(link.id)?.0.overflow) + 1) };
+        let Some(checksum) = link.checksum else {
+            return Ok(u64::from(self.unchecked(link.id)?.0.overflow) + 1);
+        };
         let (id, pages, high_water) = (link.id, checksum.pages(), self.meta.high_water);
         if id < 2 || id >= high_water || pages == 0 || pages > high_water - id {
             return Err(self.verified.report(PageFault::OutOfBounds { high_water }.on(id)));

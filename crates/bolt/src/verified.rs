@@ -5,6 +5,9 @@
 //! releases its resident pages ([`crate::Db::release_resident`]), because the kernel may then read them from the disk
 //! again. A commit, a copy and a scrub ignore the bits and always verify.
 //!
+//! A second bit records that a page was in the page cache, and so can be accessed through the map without `SIGBUS`. These
+//! bits are cleared together with the others.
+//!
 //! Every fault of a page with a checksum is recorded here, also if the operation that met it continues without that
 //! page. The owner of the database learns of all damage from [`crate::Db::damage`], whichever thread found it.
 
@@ -26,13 +29,14 @@ pub const MAX_DAMAGED_PAGES: usize = 100;
 #[derive(Clone)]
 pub(crate) struct Verified {
     bits: Arc<[AtomicU64]>,
+    cached: Arc<[AtomicU64]>,
     damage: Arc<Mutex<Vec<PageError>>>,
 }
 
 impl Verified {
     /// Creates the state for a file of `pages` pages, none of which has been verified.
     pub(crate) fn new(pages: u64) -> Self {
-        Self { bits: cleared_bits(pages), damage: Arc::default() }
+        Self { bits: cleared_bits(pages), cached: cleared_bits(pages), damage: Arc::default() }
     }
 
     /// Returns the state for the next commit, which has `pages` pages. If the file has outgrown the bits, the new state
@@ -40,8 +44,37 @@ impl Verified {
     pub(crate) fn covering(&self, pages: u64) -> Self {
         match pages <= 64 * self.bits.len() as u64 {
             true => self.clone(),
-            false => Self { bits: cleared_bits(pages), damage: self.damage.clone() },
+            false => {
+                Self { bits: cleared_bits(pages), cached: cleared_bits(pages), damage: self.damage.clone() }
+            }
         }
+    }
+
+    /// Forgets the damage of `pages`, which the next commit no longer uses. The list is copied, because readers of
+    /// earlier states may report those pages again.
+    pub(crate) fn without_damage_of(self, pages: &[PageId]) -> Self {
+        if pages.is_empty() {
+            return self;
+        }
+
+        let mut damage = self.damage();
+        damage.retain(|error| !pages.contains(&error.page));
+        Self { damage: Arc::new(Mutex::new(damage)), ..self }
+    }
+
+    /// Returns whether page `id` was recently in the page cache. If that is not known, `look_up` is asked for the bits of
+    /// the 64 pages that start at its argument.
+    #[inline]
+    pub(crate) fn is_cached(&self, id: PageId, look_up: impl FnOnce(PageId) -> u64) -> bool {
+        let Some(word) = self.cached.get((id / 64) as usize) else { return false };
+        let bit = 1 << (id % 64);
+        if word.load(Relaxed) & bit != 0 {
+            return true;
+        }
+
+        let bits = look_up(id - id % 64);
+        word.store(bits, Relaxed);
+        bits & bit != 0
     }
 
     #[inline(always)]
@@ -62,7 +95,7 @@ impl Verified {
     }
 
     pub(crate) fn clear(&self) {
-        self.bits.iter().for_each(|word| word.store(0, Relaxed));
+        self.bits.iter().chain(&*self.cached).for_each(|word| word.store(0, Relaxed));
     }
 
     /// Records a damaged page, and returns the error. Each later use of the page verifies it again.

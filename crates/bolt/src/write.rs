@@ -52,6 +52,8 @@ pub(crate) struct Trees {
     pub(crate) meta: Meta,
     /// Pages of the old state that the new one does not use.
     pub(crate) freed: Vec<Span>,
+    /// The damaged leaves among them. See [`crate::discard`].
+    pub(crate) discarded: Vec<PageId>,
     /// The root pages of the buckets that this transaction has deleted. All pages of those buckets are already in
     /// `freed`.
     deleted_roots: HashSet<PageId>,
@@ -120,7 +122,14 @@ impl<'db> WriteTx<'db> {
         let meta = Meta { txid: nodes.base.meta.txid + 1, ..nodes.base.meta };
         let header = BucketHeader { root: meta.root, sequence: meta.root_sequence };
         let buckets = vec![BucketState::new(ROOT, b"", header, nodes.base.seal.root, None)];
-        let trees = Trees { nodes, buckets, meta, freed: Vec::new(), deleted_roots: HashSet::new() };
+        let trees = Trees {
+            nodes,
+            buckets,
+            meta,
+            freed: Vec::new(),
+            discarded: Vec::new(),
+            deleted_roots: HashSet::new(),
+        };
         Self { db, writer, trees }
     }
 
@@ -169,8 +178,8 @@ pub(crate) enum NewValue<'a> {
 
 /// A bucket in a write transaction.
 pub struct BucketMut<'tx> {
-    trees: &'tx mut Trees,
-    index: BucketIndex,
+    pub(crate) trees: &'tx mut Trees,
+    pub(crate) index: BucketIndex,
 }
 
 impl<'tx> BucketMut<'tx> {

@@ -154,6 +154,12 @@ pub trait Mapping: Send + Sync {
     /// Advises the kernel that a range will be read soon (`MADV_WILLNEED`), so that it is read from disk in one go
     /// instead of page by page. A range that extends past the mapping is not an error.
     fn will_need(&self, offset: usize, len: usize);
+    /// Returns a bit for each of the 64 blocks of `block_bytes` that start at `offset`. It is set if the block is known
+    /// to be in the page cache, so that accessing it needs no disk read.
+    #[doc(hidden)]
+    fn cached_blocks(&self, _offset: usize, _block_bytes: usize) -> u64 {
+        0
+    }
     /// Locks the first `len` bytes in memory (`mlock`). They must be inside the file. Missing pages are read now, and
     /// all stay resident until the mapping is unlocked or dropped. Replaces an earlier lock on this mapping.
     ///

@@ -8,11 +8,15 @@ mod clock;
 pub mod cpu_cache;
 mod disk;
 pub mod platform;
+#[doc(hidden)]
+pub mod read_errors;
 pub mod real;
 mod released_names;
 pub mod scheduler;
 pub mod sim;
 pub mod slow;
+#[doc(hidden)]
+pub mod small_file;
 mod uncached;
 
 pub use clock::{Clock, Random, SeededRandom};

@@ -202,6 +202,24 @@ impl Mapping for RealMapping {
         let _ = self.map.advise_range(memmap2::Advice::WillNeed, offset, len);
     }
 
+    fn cached_blocks(&self, offset: usize, block_bytes: usize) -> u64 {
+        // SAFETY: `sysconf` has no preconditions.
+        let page_bytes = unsafe { libc::sysconf(libc::_SC_PAGESIZE) } as usize;
+        let len = self.map.len().saturating_sub(offset).min(64 * block_bytes);
+        let mut pages = vec![0_u8; len.div_ceil(page_bytes)];
+        let start = self.map.as_ptr().wrapping_add(offset).cast_mut();
+        // SAFETY: the kernel checks the range, and `pages` has one byte for each page in it.
+        if unsafe { libc::mincore(start.cast(), len, pages.as_mut_ptr().cast()) } != 0 {
+            return 0;
+        }
+
+        let is_cached = |block: &usize| {
+            let range = block * block_bytes / page_bytes..((block + 1) * block_bytes).div_ceil(page_bytes);
+            pages[range].iter().all(|state| state & 1 == 1)
+        };
+        (0..len / block_bytes).filter(is_cached).fold(0, |bits, block| bits | 1 << block)
+    }
+
     fn lock(&self, len: usize) -> io::Result<()> {
         let len = len.min(self.map.len());
         // SAFETY: the range is inside the mapping, which lives as long as `self`. Locking does not change its contents.

@@ -47,6 +47,7 @@ pub enum Event {
 fn main() {
     signals::ignore_like_go();
     server::abort_on_panic();
+    env::read_errors::explain_bus_errors();
     cli::name_service::use_built_in_services();
     let words: Vec<String> = std::env::args_os().map(|word| word.to_string_lossy().into_owned()).collect();
     if let Some("gateway" | "grpc-proxy") = words.get(1).map(String::as_str) {

@@ -12,13 +12,18 @@
 //! commits the backend after each step, so that few deletions are pending at a time. It runs jobs one at a time, in the
 //! order in which they were created.
 //!
+//! A damaged leaf is deleted unread if the index needs none of its records. Otherwise the job fails there. It must not
+//! continue, because a repair may make the leaf readable again, and its records would then lack their successors.
+//!
 //! After a crash, `scheduledCompactRev` is greater than `finishedCompactRev`, and [`crate::Restored`] carries a job
 //! that restarts the compaction. The scan simply does not find the records that were already deleted.
 //!
 //! **Source**: etcd `server/storage/mvcc/kvstore_compaction.go`.
 
-use backend::{Change, WriteSet, schema};
-use types::Revision;
+use std::ops::ControlFlow;
+
+use backend::{Change, DamagedRecords, WriteSet, schema};
+use types::{RecordKey, Revision};
 
 use crate::hash::{HashKv, Hasher};
 use crate::index::Pruning;
@@ -31,6 +36,8 @@ const LEAVES_PER_LOCK: usize = 4;
 const LOCKS_PER_STEP: usize = 16;
 /// The number of records looked up in the index per lock acquisition.
 const LOOKUPS_PER_LOCK: usize = 32;
+/// The number of keys that are searched for damaged records per lock acquisition.
+const KEYS_PER_LOCK: usize = 1000;
 /// The default number of records scanned per step, the same as etcd's.
 const DEFAULT_BATCH: usize = 1000;
 
@@ -55,9 +62,10 @@ pub struct CompactionJob {
     batch: usize,
     pruning: Pruning,
     pruned: bool,
-    next: Revision,
+    next: RecordKey,
     hasher: Hasher,
     deleted: usize,
+    blocking_keys: Vec<Vec<u8>>,
 }
 
 /// The result of one compaction step.
@@ -86,9 +94,10 @@ impl CompactionJob {
             batch: DEFAULT_BATCH,
             pruning: Pruning::default(),
             pruned: false,
-            next: Revision::default(),
+            next: RecordKey::put(Revision::default()),
             hasher: Hasher::new(previous, revision),
             deleted: 0,
+            blocking_keys: Vec::new(),
         }
     }
 
@@ -105,6 +114,12 @@ impl CompactionJob {
     /// Returns the number of records deleted so far.
     pub fn deleted(&self) -> usize {
         self.deleted
+    }
+
+    /// Returns the keys that still need the damaged leaf at which the job has failed.
+    #[doc(hidden)]
+    pub fn blocking_keys(&self) -> &[Vec<u8>] {
+        &self.blocking_keys
     }
 
     /// Sets the number of records per step (`--compaction-batch-limit`).
@@ -158,10 +173,17 @@ impl Store {
         let view = self.backend.view();
         let mut set = WriteSet::default();
         let mut scanned = 0;
-        let mut records = view.records(job.next, Revision::new(job.revision, i64::MAX))?;
+        let (records, mut failure) = match view.records_from(job.next, Revision::new(job.revision, i64::MAX))
+        {
+            Ok(records) => (Some(records), None),
+            Err(error) => (None, Some(error)),
+        };
+        let mut records = records.into_iter().flatten();
         while scanned < job.batch {
             let limit = LOOKUPS_PER_LOCK.min(job.batch - scanned);
-            let batch = records.by_ref().take(limit).collect::<Result<Vec<_>, _>>()?;
+            let batch = records.by_ref().take(limit);
+            let batch: Vec<_> =
+                batch.map_while(|record| record.map_err(|error| failure = Some(error)).ok()).collect();
             let state = self.state.read();
             if state.epoch != job.epoch {
                 return Ok(Step { finished: true, deleted: 0, commit: false });
@@ -176,7 +198,7 @@ impl Store {
                 if !entry.is_some_and(|entry| entry.contains(key.revision)) {
                     set.record_deletes.push(*key);
                 }
-                job.next = Revision::new(key.revision.main, key.revision.sub + 1);
+                job.next = RecordKey::put(Revision::new(key.revision.main, key.revision.sub + 1));
             }
             drop(state);
             scanned += batch.len();
@@ -184,13 +206,15 @@ impl Store {
                 break;
             }
         }
-        let finished = scanned < job.batch;
+
+        let discarded = failure.map(|error| self.pass_damage(job, &view, error)).transpose()?;
+        let finished = scanned < job.batch && discarded.is_none();
         let deleted = set.record_deletes.len();
         job.deleted += deleted;
         if finished {
             set.changes.push(schema::set_finished_compact_revision(job.revision));
         }
-        let commit = set.operations() > 0;
+        let commit = set.operations() > 0 || discarded.is_some();
         let state = self.state.read();
         if state.epoch != job.epoch {
             // A snapshot from the leader has replaced the store since this job started. The deletions refer to the old
@@ -198,6 +222,9 @@ impl Store {
             return Ok(Step { finished: true, deleted: 0, commit: false });
         }
         self.backend.append(set);
+        if let Some(records) = discarded {
+            self.backend.discard(records);
+        }
         drop(state);
         if finished && job.store_hash {
             self.store_hash(HashKv {
@@ -208,5 +235,52 @@ impl Store {
             });
         }
         Ok(Step { finished, deleted, commit })
+    }
+
+    /// Moves `job` past the leaf at which its scan has failed with `error`, if no record in that leaf is needed.
+    fn pass_damage(
+        &self,
+        job: &mut CompactionJob,
+        view: &backend::View,
+        error: backend::Error,
+    ) -> Result<DamagedRecords, backend::Error> {
+        let damaged = error.damaged_page().and_then(|_| view.next_damaged_records(job.next));
+        // The scan has handled all records before the leaf only if it has failed at this one.
+        let is_cause =
+            |records: &DamagedRecords| error.damaged_page().is_some_and(|cause| cause.page == records.page());
+        let Some(damaged) = damaged.filter(is_cause) else { return Err(error) };
+
+        job.blocking_keys = self.keys_that_need(&damaged);
+        if !job.blocking_keys.is_empty() {
+            return Err(error);
+        }
+
+        job.next = damaged.keys.end;
+        // The hashes of the other members cover these records.
+        job.store_hash = false;
+        Ok(damaged)
+    }
+
+    fn keys_that_need(&self, damaged: &DamagedRecords) -> Vec<Vec<u8>> {
+        let revisions = damaged.keys.start.revision..damaged.keys.end.revision;
+        let mut keys = Vec::new();
+        let mut from = Vec::new();
+        loop {
+            let mut seen = 0;
+            let rest = self.state.read().index.walk_entries(&from, |key, entry| {
+                let mut is_needed = false;
+                entry.for_each_stamp(|stamp| is_needed |= revisions.contains(&stamp.revision()));
+                keys.extend(is_needed.then(|| key.to_vec()));
+
+                seen += 1;
+                if seen == KEYS_PER_LOCK {
+                    ControlFlow::Break(key.successor())
+                } else {
+                    ControlFlow::Continue(())
+                }
+            });
+            let ControlFlow::Break(next) = rest else { return keys };
+            from = next;
+        }
     }
 }

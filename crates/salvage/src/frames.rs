@@ -114,7 +114,10 @@ fn correct(segment: &mut [u8], offset: usize, crc: u32) -> Option<(Frame, Option
         if data.len() > MAX_CORRECTED_BYTES || is_zeroed {
             return None;
         }
-        Some(8 * frame.data.start + flipped_bit(crc32c::crc32c_append(crc, data) ^ frame.crc, data.len())?)
+        Some(
+            8 * frame.data.start
+                + bolt::flipped_bit(crc32c::crc32c_append(crc, data) ^ frame.crc, data.len())?,
+        )
     });
     let in_header = 8 * offset..8 * (offset + MAX_HEADER_BYTES).min(segment.len());
     in_header.chain(in_data).find_map(|bit| {
@@ -124,17 +127,6 @@ fn correct(segment: &mut [u8], offset: usize, crc: u32) -> Option<(Frame, Option
             segment[bit / 8] ^= 1 << (bit % 8);
         }
         verified
-    })
-}
-
-/// Returns the bit in `len` bytes of data whose flip changes their CRC-32C by `difference`. The checksum is linear, so
-/// the change depends only on the bit's distance from the end.
-fn flipped_bit(difference: u32, len: usize) -> Option<usize> {
-    const POLYNOMIAL: u32 = 0x82f6_3b78;
-    let mut change = 1;
-    (0..8 * len).rev().find(|_| {
-        change = (change >> 1) ^ if change & 1 == 1 { POLYNOMIAL } else { 0 };
-        change == difference
     })
 }
 

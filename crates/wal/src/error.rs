@@ -95,6 +95,10 @@ pub enum Error {
 impl Error {
     /// Returns whether records are invalid or missing, as opposed to a failed system call or a locked file.
     pub fn is_damage(&self) -> bool {
+        if let Self::Io { action: "read", source, .. } = self {
+            return env::is_media_error(source);
+        }
+
         matches!(
             self,
             Self::Damaged { .. }

@@ -10,6 +10,7 @@ use types::raft::HardState;
 use crate::error::{Context, Error};
 use crate::format::{Encoder, Record, RecordKind, Scan, WalSnapshot};
 use crate::segment::{SegmentName, path_of, segments};
+use crate::survey::ReadableParts;
 
 const DAMAGED_SUFFIX: &str = ".damaged";
 const BUILDING_NAME: &str = "replacement.tmp";
@@ -18,7 +19,7 @@ const BUILDING_NAME: &str = "replacement.tmp";
 pub fn find_metadata(disk: &dyn Disk, dir: &Path) -> Result<Option<Bytes>, Error> {
     let read = |name: SegmentName| {
         let file = disk.open(&path_of(dir, name), OpenMode::Read).ok()?;
-        let mut scan = Scan::new(&*file, 0).ok()?;
+        let mut scan = Scan::new(ReadableParts(&*file), 0).ok()?;
         // A segment starts with a CRC record and a metadata record.
         scan.next_record().ok()??;
         match scan.next_record().ok()?? {

@@ -202,7 +202,7 @@ pub fn list(disk: &dyn Disk, dir: &Path) -> Result<Vec<LogPosition>, Error> {
 pub fn load(disk: &dyn Disk, path: &Path) -> Result<Result<Snapshot, Unusable>, Error> {
     let file = at(disk.open(path, OpenMode::Read), "open", path)?;
     let mut content = vec![0; at(file.len(), "read", path)? as usize];
-    let count = at(file.read_at(&mut content, 0), "read", path)?;
+    let count = at(env::read_errors::read_or_zeros(&*file, &mut content, 0), "read", path)?;
     Ok(decode(&content[..count]))
 }
 

@@ -6,7 +6,7 @@ use std::path::Path;
 use env::{Disk, File, OpenMode};
 
 use crate::error::{Context, Error};
-use crate::format::{Record, RecordKind, Scan, ScanError, decode_hard_state};
+use crate::format::{Record, RecordKind, Scan, ScanError, Source, decode_hard_state};
 use crate::segment::{path_of, segments};
 
 /// What the valid records at the end of a WAL show.
@@ -38,7 +38,7 @@ pub fn survey(disk: &dyn Disk, dir: &Path) -> Result<Survey, Error> {
 
 impl Survey {
     fn read(&mut self, file: &dyn File) -> io::Result<()> {
-        let mut scan = Scan::new(file, 0)?;
+        let mut scan = Scan::new(ReadableParts(file), 0)?;
         loop {
             match scan.next_record() {
                 Ok(Some(Record { kind: RecordKind::State, data, .. })) => {
@@ -55,5 +55,18 @@ impl Survey {
                 }
             }
         }
+    }
+}
+
+/// A segment whose unreadable blocks appear as zeros. A replay must not use this, because zeros end the WAL.
+pub(crate) struct ReadableParts<'a>(pub &'a dyn File);
+
+impl Source for ReadableParts<'_> {
+    fn len(&self) -> io::Result<u64> {
+        File::len(self.0)
+    }
+
+    fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
+        env::read_errors::read_or_zeros(self.0, buffer, offset)
     }
 }
