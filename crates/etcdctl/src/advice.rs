@@ -75,6 +75,10 @@ static ADVICE: &[(&[&str], &str)] = &[
         &["etcdserver: no leader", "context deadline exceeded"],
         "The cluster has no quorum or is overloaded: members may be down or partitioned. See: etcdctl endpoint status --cluster",
     ),
+    (
+        &["there is no connection available"],
+        "The request was not applied. The member is stopping, or is quarantined because its data are damaged: list all members in --endpoints. See: etcdctl endpoint status",
+    ),
     (&["no leader endpoint given"], "None of the endpoints is the leader: list all members in --endpoints."),
     (
         &["database space exceeded"],

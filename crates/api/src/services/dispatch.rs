@@ -219,7 +219,8 @@ impl<M: Member> Service for EtcdService<M> {
 
     fn grpc(self: &Rc<Self>, call: Call) {
         if self.member.is_quarantined() && quarantine::refuses(call.path()) {
-            return call.refuse(&quarantine::status());
+            let refusal = quarantine::refusal(call.path());
+            return call.refuse(&refusal);
         }
         match call.path() {
             path::PUT => self.write(call, id::PUT, kv::begin_put, kv::put_response),

@@ -10,6 +10,25 @@ use crate::grpc::{Code, Status};
 pub const REASON: &str =
     "etcdserver: this member is quarantined because its data are damaged; use another member";
 
+/// etcd's Go client repeats a write on another endpoint only after an error that shows that it was not processed, and
+/// recognizes that by the exact text (`isSafeRetryMutableRPC` in `client/v3/retry.go`). So does retcd's client.
+const NOT_PROCESSED: &str = "there is no connection available";
+
+/// The refused unary methods that change data.
+const WRITES: [&str; 11] = [
+    path::PUT,
+    path::DELETE_RANGE,
+    path::TXN,
+    path::COMPACT,
+    path::LEASE_GRANT,
+    path::LEASE_REVOKE,
+    path::LOCK,
+    path::UNLOCK,
+    path::CAMPAIGN,
+    path::PROCLAIM,
+    path::RESIGN,
+];
+
 const DATA_SERVICES: [&str; 5] = [
     "/etcdserverpb.KV/",
     "/etcdserverpb.Watch/",
@@ -27,4 +46,9 @@ pub(super) fn refuses(method: &str) -> bool {
 /// Returns the error. Clients repeat a read that fails with this code on another endpoint.
 pub(super) fn status() -> Status {
     Status::new(Code::Unavailable, REASON)
+}
+
+/// Returns the error for a call of `method` that has not been started.
+pub(super) fn refusal(method: &str) -> Status {
+    if WRITES.contains(&method) { Status::new(Code::Unavailable, NOT_PROCESSED) } else { status() }
 }
