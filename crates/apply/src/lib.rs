@@ -32,6 +32,8 @@ mod peek;
 pub mod prefix_quotas;
 pub mod quota;
 pub mod range;
+#[doc(hidden)]
+pub mod replay;
 mod requests;
 pub mod restore;
 mod shared;

@@ -4,14 +4,13 @@
 //! archive's manifest in its data directory, and does not write while the same URL leads to anything else. A different
 //! URL is a deliberate change, and replaces the record.
 
-use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use backup::layout::Name;
 use backup::records::{self, DESTINATION_FILE, Manifest};
 use backup::store::{Store, StoreError};
-use env::{Disk, OpenMode};
+use env::{Disk, small_file};
 use telemetry::log;
 
 use crate::read_record;
@@ -63,19 +62,11 @@ impl Destination {
     pub fn remember(&self, manifest: &Manifest) {
         let record = records::Destination { url: self.address.clone(), manifest: manifest.clone() };
         if self.read().as_ref() != Some(&record)
-            && let Err(error) = self.write(&records::write(&record))
+            && let Err(error) = small_file::replace(&*self.disk, &self.path, &records::write(&record))
         {
             log::warn!("cannot record which archive this member writes to",
                 "path" => self.path.display().to_string(), "error" => types::os_reason(&error));
         }
-    }
-
-    fn write(&self, bytes: &[u8]) -> io::Result<()> {
-        let new = self.path.with_extension("new");
-        let file = self.disk.open(&new, OpenMode::Truncate(0o600))?;
-        file.write_at(bytes, 0)?;
-        file.sync_all()?;
-        self.disk.rename(&new, &self.path)
     }
 
     /// Returns the error for a URL that leads to no archive.

@@ -118,11 +118,8 @@ impl File {
     }
 
     fn write(&self, samples: &VecDeque<(u64, Moment)>) -> io::Result<()> {
-        let new = self.path.with_extension("new");
-        let file = self.disk.open(&new, OpenMode::Truncate(0o600))?;
         let bytes = samples.iter().flat_map(|(index, time)| [index.to_be_bytes(), time.0.to_be_bytes()]);
-        file.write_at(&bytes.flatten().collect::<Vec<_>>(), 0)?;
-        self.disk.rename(&new, &self.path)
+        env::small_file::replace(&*self.disk, &self.path, &bytes.flatten().collect::<Vec<_>>())
     }
 
     fn remove(&self) -> io::Result<()> {

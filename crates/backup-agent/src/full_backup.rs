@@ -15,6 +15,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinError;
 
 use crate::Options;
+use crate::baseline::Baseline;
 use crate::destination::{Destination, DestinationError};
 use crate::panics;
 use crate::tap::wall_clock;
@@ -77,6 +78,7 @@ pub struct FullUploader {
     pub backend: Backend,
     pub clock: Arc<dyn Clock>,
     pub destination: Destination,
+    pub baseline: Arc<Baseline>,
     /// Set when uploads must be aborted. Each upload holds a receiver until it has ended.
     pub closing: watch::Sender<bool>,
 }
@@ -88,7 +90,7 @@ impl FullUploader {
         snapshot: Option<DbSnapshot>,
         timeline: u64,
     ) -> Result<FullName, FullBackupError> {
-        let Self { options, backend, clock, destination, closing } = self;
+        let Self { options, backend, clock, destination, baseline, closing } = self;
         let mut closing = closing.subscribe();
         step(&mut closing, destination.check_expected(&options.store)).await?;
         let take = move || snapshot.map_or_else(|| DbSnapshot::take(&backend, &*clock), Ok);
@@ -113,6 +115,7 @@ impl FullUploader {
             return Err(error);
         }
         tokio::time::timeout(STEP_TIMEOUT, upload.finish()).await.map_err(|_| FullBackupError::Stalled)??;
+        baseline.full_backup_stored();
         Ok(name)
     }
 }

@@ -25,6 +25,7 @@
 
 mod acceptance;
 mod agent;
+mod baseline;
 mod chunker;
 mod clock_check;
 mod destination;

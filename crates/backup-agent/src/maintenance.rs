@@ -125,9 +125,14 @@ impl Maintenance {
         }
     }
 
-    /// Waits for the running full backup if it is the timeline's first.
-    pub async fn finish_first_full_backup(&mut self) {
-        if let Some(running_full) = self.running_full.take().filter(|_| !self.has_full) {
+    /// Waits for the full backup without which the archived entries cannot be restored, if there is such a backup.
+    pub async fn finish_needed_full_backup(&mut self, shipping: &Shipping, timeline: u64) {
+        if self.has_full && shipping.has_offline_change() {
+            self.poll_full_backup(shipping, timeline).await;
+        }
+
+        let is_needed = !self.has_full || shipping.has_offline_change();
+        if let Some(running_full) = self.running_full.take().filter(|_| is_needed) {
             let _ = running_full.await;
         }
     }
@@ -160,7 +165,7 @@ impl Maintenance {
                 }
             }
         }
-        let is_too_late = shipping.is_stopping() && self.has_full;
+        let is_too_late = shipping.is_stopping() && self.has_full && !shipping.has_offline_change();
         if self.running_full.is_some() || now < self.next_full || is_too_late {
             return;
         }

@@ -25,8 +25,9 @@ use crate::tap::Tap;
 const ATTACH_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The interval between two attempts to read a consistent index and revision.
 const POSITION_POLL_INTERVAL: Duration = Duration::from_millis(2);
-/// How long an RPC waits for the member to attach to a timeline.
-const ATTACH_TIMEOUT: Duration = Duration::from_secs(15);
+/// How long an RPC waits for the member to attach to a timeline. A member that stands by learns of the first upload only
+/// from a renewal of the claim, and two renewals can be 30 seconds apart.
+const ATTACH_TIMEOUT: Duration = Duration::from_secs(75);
 /// How long storing a mark may take. This is shorter than the timeout of `etcdctl`, so that the user sees an error
 /// about the object storage instead of a generic cluster timeout.
 const MARK_TIMEOUT: Duration = Duration::from_secs(4);

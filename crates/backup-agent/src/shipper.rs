@@ -56,6 +56,9 @@ const CLAIM_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long a new member waits for another member to choose the timeline, if it cannot verify that the newest timeline
 /// belongs to its cluster. The other members retry often enough to choose one well within this time.
 const PEER_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long a member that stands by keeps its initial snapshot after an offline change. The claim that it sees may be a
+/// leftover from before the restart, which expires within this time.
+const INITIAL_SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(120);
 /// If the archive is in a bucket, the claim's renewal interval is this multiple of `--backup-interval`.
 const INTERVALS_PER_RENEWAL: u32 = 30;
 /// The activity that the worker thread reports while it uploads, or waits to take over the uploads from another member.
@@ -185,6 +188,11 @@ impl Shipping {
     /// Returns whether the member has applied its last entry.
     pub fn is_stopping(&self) -> bool {
         *self.stopping.borrow() || self.stopping.has_changed().is_err()
+    }
+
+    /// Returns whether the database may have an offline change that no full backup holds.
+    pub fn has_offline_change(&self) -> bool {
+        self.full_uploader.baseline.needs_full_backup()
     }
 
     /// Returns the delay until the next scheduled full backup, given the time of the last one.
@@ -317,6 +325,7 @@ impl Shipping {
     ) -> Result<bool, ShippingError> {
         let (encrypts, mut holder) = (!self.options.recipients.is_empty(), None);
         let mut next_poll = Duration::ZERO;
+        let snapshot_deadline = self.host.now() + INITIAL_SNAPSHOT_TIMEOUT;
         loop {
             let now = self.host.now();
             self.reporter.start_step(WAITING);
@@ -343,7 +352,11 @@ impl Shipping {
                 holder = other.as_ref().map(|other| other.member);
                 if let Some(other) = other {
                     self.reporter.stands_by(&other, report);
-                    drop(self.tap.take_initial_snapshot());
+                    let has_uploaded_since =
+                        self.tap.initial_position().is_none_or(|(initial, _)| other.shipped > initial.index);
+                    if !self.has_offline_change() || has_uploaded_since || now >= snapshot_deadline {
+                        drop(self.tap.take_initial_snapshot());
+                    }
                     times.lock().forget(other.shipped);
                 }
             }
@@ -553,7 +566,7 @@ impl Shipping {
                     Ok(Shipped::Partial) => next_object = now,
                     Ok(Shipped::All) => {}
                     Ok(Shipped::Nothing) if is_last => {
-                        maintenance.finish_first_full_backup().await;
+                        maintenance.finish_needed_full_backup(self, attached.line).await;
                         self.check_mount(&state).await?;
                         let stored = self.report(&mut state, &chunker);
                         return Ok(state.claim.end(&self.options.store, stored).await?);
@@ -588,13 +601,14 @@ impl Shipping {
     /// Chooses the first entry to upload, and records in the backup status that this member is now the uploader.
     fn begin(&self, state: &mut ClaimState, attached: &Attached, is_first: bool) -> (Chunker, Maintenance) {
         let (applied, until) = (self.backend.consistent_position(), state.claim.until());
-        if !is_first {
+        let uploads_initial_snapshot = is_first || (attached.after.is_some() && self.has_offline_change());
+        if !uploads_initial_snapshot {
             drop(self.tap.take_initial_snapshot());
         }
         // Choose where the uploads start if there is no snapshot from startup: at the last applied entry. The
         // accompanying time is a lower bound for when the following entries were applied.
         let latest = || (applied, attached.time.max(until).min(self.host.wall_clock()));
-        let (position, time) = self.tap.initial_position().unwrap_or_else(latest);
+        let (position, time) = self.tap.initial_position().filter(|_| is_first).unwrap_or_else(latest);
         let stored = attached.after.unwrap_or_else(|| self.timeline_start(position));
         self.reporter.became_shipper((self.member, &self.name), attached.line, stored.index);
         let before = state.claim.reported().cloned().unwrap_or_default();
@@ -606,10 +620,15 @@ impl Shipping {
         if let Some(last) = attached.gone_behind.filter(|last| *last < stored.index) {
             self.reporter.report_gap(last + 1, stored.index);
         }
-        (
-            Chunker::new(attached.line, stored, time, until, applied),
-            Maintenance::new(self, attached.newest_full),
-        )
+
+        let mut maintenance = Maintenance::new(self, attached.newest_full);
+        if self.has_offline_change() && !is_first {
+            log::info!(
+                "taking a full backup, because the database may have been changed while this member was stopped"
+            );
+            maintenance.require_full_backup(stored.index);
+        }
+        (Chunker::new(attached.line, stored, time, until, applied), maintenance)
     }
 
     /// Sets the backup status that the next renewal of the upload claim publishes. Returns the last archived index and

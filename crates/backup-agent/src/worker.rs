@@ -9,6 +9,7 @@ use telemetry::log;
 use tokio::sync::watch;
 
 use crate::Host;
+use crate::baseline::Baseline;
 use crate::clock_check::ClockCheck;
 use crate::destination::Destination;
 use crate::entry_times::EntryTimes;
@@ -35,6 +36,7 @@ pub struct Worker {
     pub host: Arc<dyn Host>,
     /// The handler of RPCs that need the archive. It is set once the archive is open.
     pub handler: Arc<OnceLock<Arc<ArchiveHandler>>>,
+    baseline: Arc<Baseline>,
     settings: Settings,
     setup: MemberSetup,
     stopping: watch::Receiver<bool>,
@@ -52,7 +54,11 @@ impl Worker {
         if settings.cannot_verify {
             reporter.report_error(Operation::Settings, &SettingsError::Unreadable.to_string());
         }
+
+        let baseline =
+            Baseline::at_start(host.disk().clone(), &setup.member_dir, setup.store.backend().clone());
         Self {
+            baseline: Arc::new(baseline),
             reporter,
             tap: Tap::new(setup.store.clone(), host.clock().clone(), settings.spool_bytes),
             host,
@@ -66,6 +72,9 @@ impl Worker {
     /// Runs until shortly after the member has applied its last entry.
     pub async fn run(self) {
         self.tap.open();
+        let baseline = self.baseline.clone();
+        baseline.save();
+
         let (mut stopping, closing) = (self.stopping.clone(), watch::Sender::new(false));
         let stop_deadline = async move {
             // An error means that the agent was dropped, which is also a reason to stop.
@@ -80,6 +89,7 @@ impl Worker {
         // aborted.
         closing.send_replace(true);
         let _ = tokio::time::timeout(ABORT_TIMEOUT, closing.closed()).await;
+        baseline.save();
     }
 
     async fn ship(self, closing: watch::Sender<bool>) {
@@ -107,6 +117,7 @@ impl Worker {
             backend: backend.clone(),
             clock: host.clock().clone(),
             destination: destination.clone(),
+            baseline: self.baseline,
             closing,
         };
         Shipping {

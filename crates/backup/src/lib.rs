@@ -41,6 +41,7 @@ mod released_names;
 mod replay;
 pub mod restore;
 pub mod retention;
+mod revision_check;
 mod schedule;
 pub mod store;
 pub mod survey;

@@ -9,15 +9,12 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
 
-use apply::{Applier, FollowUp, Shared, restore};
-use auth::Tokens;
+use apply::replay::{Replayer, Settings};
+use apply::restore;
 use backend::Backend;
 use env::{Disk, OpenMode};
-use lease::Lessor;
-use mvcc::{CompactionJob, Store};
-use types::{ClusterId, Entry, LogPosition, MemberId};
+use types::LogPosition;
 
 use crate::Target;
 use crate::chunk::{Rules, Timed};
@@ -29,9 +26,11 @@ pub struct Replay {
     rules: Rules,
     target: Target,
     /// The open database and its state machine. `None` once the replay has reached its target.
-    machine: Option<Machine>,
+    machine: Option<Replayer>,
     position: LogPosition,
     revision: i64,
+    /// See [`Replay::revision_after_batch`].
+    revision_after_batch: Option<i64>,
 }
 
 /// The state of the replay after a batch of entries.
@@ -96,13 +95,6 @@ macro_rules! from_errors {
 
 from_errors!(backend::Error, mvcc::ReadError);
 
-/// The open database and its state machine.
-struct Machine {
-    backend: Backend,
-    store: Arc<Store>,
-    applier: Applier,
-}
-
 impl Replay {
     /// Opens the database at `path` for a replay up to `target`. `rules` are the member settings with which the first
     /// entries were originally applied.
@@ -110,9 +102,18 @@ impl Replay {
     /// # Errors
     /// The database cannot be opened.
     pub fn open(disk: Arc<dyn Disk>, path: &Path, rules: Rules, target: Target) -> Result<Self, ReplayError> {
-        let machine = Machine::open(disk.clone(), path, rules)?;
-        let (position, revision) = (machine.backend.consistent_position(), machine.store.current_revision());
-        Ok(Self { disk, path: path.to_owned(), rules, target, machine: Some(machine), position, revision })
+        let machine = open_machine(disk.clone(), path, rules)?;
+        let (position, revision) = (machine.backend().consistent_position(), machine.revision());
+        Ok(Self {
+            disk,
+            path: path.to_owned(),
+            rules,
+            target,
+            machine: Some(machine),
+            position,
+            revision,
+            revision_after_batch: None,
+        })
     }
 
     /// Returns the position of the last applied entry.
@@ -125,11 +126,18 @@ impl Replay {
         self.revision
     }
 
+    /// Returns the revision after the last entry that was passed to [`Replay::apply`]. If the target precedes that
+    /// entry, this is computed only if it is needed to confirm an ambiguous entry before the target.
+    pub(crate) fn revision_after_batch(&self) -> Option<i64> {
+        self.revision_after_batch
+    }
+
     /// Applies the entries up to the target, skipping those that are already applied.
     ///
     /// # Errors
     /// The entries do not continue the database, or cannot be applied.
     pub fn apply(&mut self, rules: Rules, entries: &[Timed]) -> Result<Progress, ReplayError> {
+        self.revision_after_batch = None;
         let Some(machine) = self.machine.take() else { return Ok(Progress::Reached) };
         let mut machine = match rules == self.rules {
             true => machine,
@@ -162,29 +170,33 @@ impl Replay {
             // only this entry, which can be undone by dropping the batch.
             let may_pass = self.target == Target::Revision(self.revision);
             if is_past || may_pass {
-                machine.backend.commit()?;
+                machine.backend().commit()?;
             }
             if !is_past {
                 machine.apply(entry)?;
             }
-            let revision = machine.store.current_revision();
+            let revision = machine.revision();
             if is_past || (may_pass && revision > self.revision) {
+                if machine.last_ambiguous() >= Some(entries[0].entry.index) {
+                    self.revision_after_batch = Some(preview(machine, entries)?);
+                }
                 return Ok(Progress::Reached);
             }
             (self.position, self.revision) = (LogPosition { index, term: entry.term }, revision);
             machine.commit_if_full()?;
         }
         self.machine = Some(machine);
+        self.revision_after_batch = Some(self.revision);
         Ok(Progress::More)
     }
 
     /// Reopens the database with other rules, because the uploading member or its settings changed.
-    fn reopen_with(&mut self, machine: Machine, rules: Rules) -> Result<Machine, ReplayError> {
-        machine.backend.commit()?;
+    fn reopen_with(&mut self, machine: Replayer, rules: Rules) -> Result<Replayer, ReplayError> {
+        machine.backend().commit()?;
         // Close the database first, because its file cannot be open twice.
         drop(machine);
         self.rules = rules;
-        Machine::open(self.disk.clone(), &self.path, rules)
+        open_machine(self.disk.clone(), &self.path, rules)
     }
 
     /// Commits, closes and fsyncs the database.
@@ -193,7 +205,7 @@ impl Replay {
     /// Writing to the disk failed.
     pub fn finish(self) -> Result<(), ReplayError> {
         if let Some(machine) = self.machine {
-            machine.backend.commit()?;
+            machine.backend().commit()?;
         }
         let failed = |action| {
             let path = self.path.clone();
@@ -204,64 +216,27 @@ impl Replay {
     }
 }
 
-impl Machine {
-    fn open(disk: Arc<dyn Disk>, path: &Path, rules: Rules) -> Result<Self, ReplayError> {
-        // Skip the fsync on each commit. The file is either fsynced once when the replay finishes, or discarded.
-        let options = backend::Options { no_sync: true, ..backend::Options::default() };
-        let backend = Backend::open(disk, path, options)?;
-        let (store, restored) = Store::open(backend.clone())?;
-        let store = Arc::new(store);
-        let mut lessor = Lessor::new(lease::Options {
+fn open_machine(disk: Arc<dyn Disk>, path: &Path, rules: Rules) -> Result<Replayer, ReplayError> {
+    // Skip the fsync on each commit. The file is either fsynced once when the replay finishes, or discarded.
+    let options = backend::Options { no_sync: true, ..backend::Options::default() };
+    let settings = Settings {
+        compat: rules.compat,
+        leases: lease::Options {
             minimum_ttl_seconds: rules.minimum_ttl_seconds.into(),
             persist_checkpoints: rules.persist_checkpoints,
             ..lease::Options::default()
-        });
-        let view = backend.view();
-        lessor.restore(restore::leases(&view)?, restored.attachments);
-        let cluster = restore::cluster(&view, ClusterId::default(), usize::MAX, &[])?;
-        let users = restore::auth(&view)?;
-        let shared = Shared::new(cluster, restore::alarms(&view)?, lessor).with_auth(users, Tokens::None);
-        drop(view);
-        let options = apply::Options {
-            member: MemberId::default(),
-            compat: rules.compat,
-            quota: apply::Quota::Off,
-            bcrypt_cost: auth::password::DEFAULT_COST,
-        };
-        let applier = Applier::new(options, backend.clone(), store.clone(), Arc::new(shared));
-        let machine = Self { backend, store, applier };
-        if let Some(job) = restored.resume_compaction {
-            machine.compact(job)?;
-        }
-        Ok(machine)
-    }
+        },
+        max_learners: usize::MAX,
+        bcrypt_cost: auth::password::DEFAULT_COST,
+    };
+    Ok(Replayer::open(Backend::open(disk, path, options)?, settings)?)
+}
 
-    /// Applies an entry without committing it. The exception is a compaction, which commits. That is safe, because a
-    /// compaction creates no revision and so never has to be undone.
-    fn apply(&mut self, entry: &Entry) -> Result<(), ReplayError> {
-        match self.applier.apply(entry, Duration::ZERO)?.follow_up {
-            Some(FollowUp::Compact(job)) => self.compact(job),
-            _ => Ok(()),
-        }
+/// Returns the revision after `entries`, without storing their changes.
+fn preview(mut machine: Replayer, entries: &[Timed]) -> Result<i64, ReplayError> {
+    let applied = machine.backend().consistent_position().index;
+    for Timed { entry, .. } in entries.iter().filter(|timed| timed.entry.index > applied) {
+        machine.preview(entry)?;
     }
-
-    /// Commits the batch if it is full.
-    fn commit_if_full(&self) -> Result<(), ReplayError> {
-        if self.backend.is_batch_full() {
-            self.backend.commit()?;
-        }
-        Ok(())
-    }
-
-    fn compact(&self, mut job: CompactionJob) -> Result<(), ReplayError> {
-        loop {
-            let step = self.store.compaction_step(&mut job)?;
-            if step.commit {
-                self.backend.commit()?;
-            }
-            if step.finished {
-                return Ok(());
-            }
-        }
-    }
+    Ok(machine.revision())
 }

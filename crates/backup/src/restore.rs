@@ -2,6 +2,8 @@
 //!
 //! A damaged object is skipped if the archive has the same data elsewhere: in an older full backup, or in the parts of
 //! a merged object that are not yet deleted. Otherwise the restore stops at the last intact point, and reports that.
+//!
+//! A restore fails if its replay does not reach the revision that the live member had.
 
 use std::collections::VecDeque;
 use std::io::{self, BufWriter, Write};
@@ -18,6 +20,7 @@ use crate::catalog::Stored;
 use crate::chunk::{ChunkError, Chunks};
 use crate::full::{Unpack, UnpackError};
 use crate::layout::{FullName, LogName, Name};
+use crate::revision_check::{Mismatch, RevisionCheck};
 use crate::store::{Store, StoreError};
 use crate::{Catalog, Moment, Plan, PlanError, Progress, Replay, ReplayError, Target};
 
@@ -176,7 +179,12 @@ pub async fn restore(
             }
         }
     }
-    replay_logs(store, catalog, &plan, disk, file, notify).await
+
+    let (restored, mismatch) = replay_logs(store, catalog, &plan, disk, file, notify).await?;
+    match mismatch.filter(|mismatch| plan.target != Target::Revision(mismatch.confirmed)) {
+        Some(mismatch) => Err(mismatch.into_error(file).into()),
+        None => Ok(restored),
+    }
 }
 
 /// Downloads and unpacks a full backup to `file`. The inner error means that the backup itself is unusable.
@@ -242,11 +250,19 @@ pub(crate) async fn replay_logs(
     disk: Arc<dyn Disk>,
     file: &Path,
     notify: &mut dyn FnMut(Event<'_>),
-) -> Result<Restored, RestoreError> {
+) -> Result<(Restored, Option<Mismatch>), RestoreError> {
     let FullName { line, index, revision, time, .. } = plan.full.name;
     let restored = Restored { line, index, revision, time, is_short: false };
     let (target, identities) = (plan.target, store.identities());
-    let mut work = LogReplay { disk, file, target, identities, replay: None, restored };
+    let mut work = LogReplay {
+        disk,
+        file,
+        target,
+        identities,
+        replay: None,
+        restored,
+        revisions: RevisionCheck::new(revision),
+    };
     let mut prefetcher = Prefetcher::new(store, plan);
     let planned = plan.logs.last().map_or(index, |log| log.name.last);
     // Determine the index that the replay is expected to reach; stopping earlier is reported as damage. On a timeline
@@ -264,7 +280,7 @@ pub(crate) async fn replay_logs(
     while progress == Progress::More && !is_reached(work.restored.index) {
         let Some(log) = catalog.follow(line, work.restored.index).next().copied() else { break };
         let outcome = match prefetcher.get(log.name).await {
-            Ok(object) => work.apply(object, log.name.last)?,
+            Ok(object) => work.apply(object, log.name)?,
             Err(error) if error.is_missing() => {
                 *catalog = store.survey().await?;
                 has_listed_all = false;
@@ -306,7 +322,7 @@ pub(crate) async fn replay_logs(
     if let Some(replay) = work.replay {
         replay.finish()?;
     }
-    Ok(work.restored)
+    Ok((work.restored, work.revisions.mismatch))
 }
 
 /// The state of a replay across log objects.
@@ -317,12 +333,13 @@ struct LogReplay<'a> {
     identities: &'a [Identity],
     replay: Option<Replay>,
     restored: Restored,
+    revisions: RevisionCheck,
 }
 
 impl LogReplay<'_> {
-    /// Applies the new entries of an object that should end at index `last`. The inner error means that the object is
+    /// Applies the new entries of the log object with this name. The inner error means that the object is
     /// damaged; the entries before the damage are applied.
-    fn apply(&mut self, object: Bytes, last: u64) -> Result<Result<Progress, Damage>, RestoreError> {
+    fn apply(&mut self, object: Bytes, name: LogName) -> Result<Result<Progress, Damage>, RestoreError> {
         let mut damage = None;
         for chunk in Chunks::new(object) {
             let chunk = match chunk {
@@ -357,7 +374,17 @@ impl LogReplay<'_> {
             (self.restored.index, self.restored.revision) = (replay.position().index, replay.revision());
             let newest = entries.iter().rfind(|timed| timed.entry.index <= self.restored.index);
             self.restored.time = newest.map_or(self.restored.time, |timed| timed.time);
+
+            if let (Some(recorded), Some(replayed)) = (header.revision, replay.revision_after_batch()) {
+                self.revisions.compare(name, header.last.index, recorded, replayed);
+            }
+            // The member left the target revision in this chunk, although the replay did not.
+            let is_passed = self
+                .revisions
+                .mismatch
+                .is_some_and(|mismatch| self.target == Target::Revision(mismatch.confirmed));
             match applied {
+                Ok(Progress::More) if is_passed => return Ok(Ok(Progress::Reached)),
                 Ok(Progress::More) => {}
                 Ok(Progress::Reached) => return Ok(Ok(Progress::Reached)),
                 Err(error @ (ReplayError::Hole { .. } | ReplayError::OtherHistory { .. })) => {
@@ -367,7 +394,7 @@ impl LogReplay<'_> {
             }
         }
         Ok(match self.restored.index {
-            found if found < last => Err(damage.map_or(Damage::Misnamed { found }, Damage::from)),
+            found if found < name.last => Err(damage.map_or(Damage::Misnamed { found }, Damage::from)),
             _ => Ok(Progress::More),
         })
     }

@@ -1,5 +1,7 @@
 //! Verifies an archive by replaying all its entries, and comparing the result with each full backup along the way. A
 //! full backup comes directly from a member's database, so it matches the replayed state only if both are intact.
+//!
+//! A full backup that differs only in what `etcdutl auth` changes offline starts a new run.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -38,6 +40,8 @@ struct Digest {
     hash: u32,
     compacted: i64,
     others: u32,
+    /// The checksum of the keys that `etcdutl auth` may change.
+    editable: u32,
 }
 
 /// Verifies every restorable run of a timeline. Temporary databases are created in `dir`, which must exist.
@@ -89,19 +93,28 @@ pub async fn verify(
             notify(Event::Damaged { object: &object, error: &damage });
             continue;
         }
-        match reached {
-            Some(verification) if digest(disk, &replayed)? == digest(disk, &copied)? => {
-                verification.equal += 1
+
+        if let Some(verification) = reached {
+            let found = digest(disk, &replayed)?;
+            let expected = digest(disk, &copied)?;
+            if found == expected {
+                verification.equal += 1;
+                continue;
             }
-            Some(verification) => verification.different.push(full.name),
-            None => {
-                let failed = |source| ReplayError::Io { action: "rename", path: copied.clone(), source };
-                disk.rename(&copied, &replayed).map_err(failed)?;
-                let FullName { line, index, revision, time, .. } = full.name;
-                let to = Restored { line, index, revision, time, is_short: false };
-                verifications.push(Verification { from: full.name, to, equal: 0, different: Vec::new() });
+            if (Digest { editable: expected.editable, ..found }) != expected {
+                verification.different.push(full.name);
+                // If the replay is known to be wrong, later entries are verified on the full backup instead.
+                if !verification.to.is_short {
+                    continue;
+                }
             }
         }
+
+        let failed = |source| ReplayError::Io { action: "rename", path: copied.clone(), source };
+        disk.rename(&copied, &replayed).map_err(failed)?;
+        let FullName { line, index, revision, time, .. } = full.name;
+        let to = Restored { line, index, revision, time, is_short: false };
+        verifications.push(Verification { from: full.name, to, equal: 0, different: Vec::new() });
     }
     if let Some(verification) = verifications.last_mut() {
         verification.to =
@@ -126,7 +139,12 @@ async fn replay_from(
     let is_wanted = |first: u64| !matches!(target, Target::Index(last) if first > last);
     let logs = catalog.follow(line, index).take_while(|log| is_wanted(log.name.first)).copied().collect();
     let plan = Plan { line, target, full: Stored { name, bytes: 0 }, logs };
-    replay_logs(store, &mut catalog.clone(), &plan, disk.clone(), file, notify).await
+
+    let (restored, mismatch) =
+        replay_logs(store, &mut catalog.clone(), &plan, disk.clone(), file, notify).await?;
+    let Some(mismatch) = mismatch else { return Ok(restored) };
+    notify(Event::Damaged { object: &Name::Log(mismatch.object), error: &mismatch.into_error(file).into() });
+    Ok(Restored { is_short: true, ..restored })
 }
 
 fn digest(disk: &Arc<dyn Disk>, file: &Path) -> Result<Digest, ReplayError> {
@@ -148,16 +166,18 @@ fn digest(disk: &Arc<dyn Disk>, file: &Path) -> Result<Digest, ReplayError> {
         BucketId::Lease,
     ];
     let mut others = 0;
+    let mut editable = 0;
     for bucket in buckets {
         for (key, value) in view.scan(bucket)? {
+            let crc = if backend::offline::is_editable(bucket, &key) { &mut editable } else { &mut others };
             for part in [&key, &value] {
-                others = crc32c::crc32c_append(others, &(part.len() as u64).to_be_bytes());
-                others = crc32c::crc32c_append(others, part);
+                *crc = crc32c::crc32c_append(*crc, &(part.len() as u64).to_be_bytes());
+                *crc = crc32c::crc32c_append(*crc, part);
             }
         }
     }
     let (revision, compacted) = (store.current_revision(), hash.compact_revision);
-    Ok(Digest { revision, hash: hash.hash, compacted, others })
+    Ok(Digest { revision, hash: hash.hash, compacted, others, editable })
 }
 
 impl Verification {

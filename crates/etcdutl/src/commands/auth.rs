@@ -10,7 +10,8 @@
 //! - Whether authentication is enabled affects how every entry is applied. So [`disable`] must be run on all members
 //!   while all are stopped. It refuses a database with several members unless `--on-every-member` confirms this.
 //!
-//! Both commands use one transaction, change nothing else, and log a prominent warning.
+//! Both commands use one transaction, and log a prominent warning. They record a raised auth revision beside the
+//! database, so that a repair does not undo the change ([`backend::offline`]).
 //!
 //! **Source**: etcd `server/auth/store.go` (the data that a login and an apply read).
 
@@ -117,7 +118,7 @@ fn open(disk: Arc<dyn Disk>, db: &Path, timeout: Duration) -> Result<bolt::Db, F
 
 /// Sets the password of root and ensures that root has the root role. Returns the number of members in the cluster.
 fn reset_root(disk: Arc<dyn Disk>, path: &Path, hash: &str, timeout: Duration) -> Result<usize, Failure> {
-    let db = open(disk, path, timeout)?;
+    let db = open(disk.clone(), path, timeout)?;
     let members = members(&db)?;
     let mut tx = db.write()?;
     let mut users = tx.create_bucket_if_missing(BucketId::AuthUsers.name())?;
@@ -145,9 +146,10 @@ fn reset_root(disk: Arc<dyn Disk>, path: &Path, hash: &str, timeout: Duration) -
         roles.put(ROOT.as_bytes(), &role.encode_to_vec())?;
     }
     if members <= 1 {
-        raise_revision(&mut tx)?;
+        commit_with_next_revision(tx, &*disk, path)?;
+    } else {
+        tx.commit()?;
     }
-    tx.commit()?;
     log::warn(
         "THE ROOT PASSWORD WAS RESET OFFLINE without the old password; investigate if this is unexpected",
         &[("path", path.into()), ("members", members.into())],
@@ -162,7 +164,7 @@ fn disable(
     on_every_member: bool,
     timeout: Duration,
 ) -> Result<bool, Failure> {
-    let db = open(disk, path, timeout)?;
+    let db = open(disk.clone(), path, timeout)?;
     let members = members(&db)?;
     if members > 1 && !on_every_member {
         return Err(Failure::error(format!(
@@ -178,8 +180,7 @@ fn disable(
         return Ok(false);
     }
     auth.put(schema::AUTH_ENABLED, &[0])?;
-    raise_revision(&mut tx)?;
-    tx.commit()?;
+    commit_with_next_revision(tx, &*disk, path)?;
     log::warn(
         "AUTHENTICATION WAS DISABLED OFFLINE: any client that can reach the member can read and write all keys",
         &[("path", path.into()), ("members", members.into())],
@@ -194,11 +195,22 @@ fn members(db: &bolt::Db) -> Result<usize, Failure> {
     Ok(members.iter().filter(Result::is_ok).count())
 }
 
-fn raise_revision(tx: &mut WriteTx<'_>) -> Result<(), Failure> {
+/// Raises the auth revision, commits the database at `path`, and records the change in the member's directory.
+fn commit_with_next_revision(mut tx: WriteTx<'_>, disk: &dyn Disk, path: &Path) -> Result<(), Failure> {
     let mut auth = tx.create_bucket_if_missing(BucketId::Auth.name())?;
     let stored = auth.get(schema::AUTH_REVISION)?.and_then(|value| <[u8; 8]>::try_from(value).ok());
-    let revision = stored.map_or(1, u64::from_be_bytes);
-    Ok(auth.put(schema::AUTH_REVISION, &(revision + 1).to_be_bytes())?)
+    let revision = stored.map_or(1, u64::from_be_bytes) + 1;
+    auth.put(schema::AUTH_REVISION, &revision.to_be_bytes())?;
+    tx.commit()?;
+
+    let member_dir = disk.parent_of(&disk.parent_of(path));
+    if let Err(error) = backend::offline::record_auth_revision(disk, &member_dir, revision) {
+        log::warn(
+            "cannot record the change beside the database; a repair of a lost database may undo it",
+            &[("path", member_dir.as_path().into()), ("error", files::reason(&error).into())],
+        );
+    }
+    Ok(())
 }
 
 #[cfg(test)]

@@ -1,0 +1,70 @@
+//! Compares a replay with the revisions that the live member recorded in the chunk headers. They differ if the member's
+//! database was changed outside the Raft log, and no full backup holds that change.
+
+use std::io;
+use std::path::Path;
+
+use crate::ReplayError;
+use crate::layout::LogName;
+
+/// The first chunk after which a replay did not have the member's revision.
+#[derive(Clone, Copy, Debug, thiserror::Error)]
+#[error(
+    "the member had revision {recorded} at index {index}, but the replay has revision {replayed}. The member's database \
+     was probably changed outside the Raft log, for example by etcdutl auth disable. The last verified point is \
+     --to-revision={confirmed}. If the cluster is still running, run etcdctl backup now"
+)]
+pub(crate) struct Mismatch {
+    pub object: LogName,
+    index: u64,
+    recorded: i64,
+    replayed: i64,
+    /// The last revision at which they agreed.
+    pub confirmed: i64,
+}
+
+impl Mismatch {
+    pub fn into_error(self, file: &Path) -> ReplayError {
+        ReplayError::Io {
+            action: "replay the archive into",
+            path: file.to_owned(),
+            source: io::Error::other(self),
+        }
+    }
+}
+
+impl ReplayError {
+    /// Returns whether the replay did not reach the revision of the live member.
+    #[doc(hidden)]
+    pub fn is_revision_mismatch(&self) -> bool {
+        matches!(self, Self::Io { source, .. } if source.get_ref().is_some_and(|source| source.is::<Mismatch>()))
+    }
+}
+
+pub(crate) struct RevisionCheck {
+    confirmed: i64,
+    pub mismatch: Option<Mismatch>,
+}
+
+impl RevisionCheck {
+    /// Starts at the revision of a full backup.
+    pub fn new(revision: i64) -> Self {
+        Self { confirmed: revision, mismatch: None }
+    }
+
+    /// Compares the revisions after entry `index`. An agreement cancels an earlier mismatch, because a damaged member may
+    /// have recorded wrong revisions until another one took over.
+    pub fn compare(&mut self, object: LogName, index: u64, recorded: i64, replayed: i64) {
+        if recorded == replayed {
+            *self = Self::new(recorded);
+        } else {
+            self.mismatch.get_or_insert(Mismatch {
+                object,
+                index,
+                recorded,
+                replayed,
+                confirmed: self.confirmed,
+            });
+        }
+    }
+}
