@@ -18,6 +18,7 @@ const FAILED_SNAPSHOTS: f64 = 3.0;
 const DAMAGED_PAGES: &str = "retcd_backend_damaged_pages";
 const DAMAGED_SEGMENTS: &str = "retcd_wal_damaged_segments";
 const QUARANTINED: &str = "retcd_member_quarantined";
+const KEPT_BYTES: &str = "retcd_kept_damaged_files_bytes";
 const REPAIRS: &str = "retcd_self_repairs_total";
 /// A member is reported once it has repaired itself this often. A single repair may be due to a power cut.
 const MANY_REPAIRS: f64 = 2.0;
@@ -49,10 +50,20 @@ pub static CAUSES: &[Cause] = &[
         code: "repaired-often",
         title: "a member has repaired itself more than once",
         depth: Depth::Metrics,
-        about: "No write was lost, but repeated damage indicates a failing disk, faulty memory, or a disk that loses \
+        about: "Repeated damage indicates a failing disk, faulty memory, or a disk that loses \
                 fsynced writes in a power cut. A member stops repairing itself after three repairs in 24 hours.",
         remedy: "Check the kernel log and the disk's SMART data, and replace the disk. To reset the count, delete \
                  `member/repairs` in the data directory and restart the member.",
+        brings: &[],
+    },
+    Cause {
+        code: "damaged-files-kept",
+        title: "a member keeps damaged files from a repair",
+        depth: Depth::Metrics,
+        about: "A repair keeps the files that it replaced for seven days. They take disk space, and still hold values \
+                that have been deleted since.",
+        remedy: "Once you have checked the data, delete `member/snap/db.damaged.*` in the data directory and \
+                 `*.wal.damaged` in the WAL directory. The member can keep running.",
         brings: &[],
     },
     Cause {
@@ -235,8 +246,6 @@ fn behind(observed: &Observed) -> Vec<Finding> {
     late.map(report).collect()
 }
 
-/// Reports failed snapshot transfers from the leader to a member. Failures are ignored if the receiving member responds
-/// and has caught up since.
 fn damage(observed: &Observed) -> Vec<Finding> {
     let mut found = Vec::new();
     for (name, _, samples) in observed.samples() {
@@ -253,6 +262,12 @@ fn damage(observed: &Observed) -> Vec<Finding> {
             let text = "it is quarantined, and serves no data";
             found.push(Finding::error("quarantined", text, explain("quarantined")).of(&name));
         }
+        if value(KEPT_BYTES) > 0.0 {
+            let text =
+                format!("it keeps {} of damaged files from a repair", gotext::size(value(KEPT_BYTES) as u64));
+            let remedy = "etcdctl doctor --explain damaged-files-kept";
+            found.push(Finding::warning("damaged-files-kept", text, remedy).of(&name));
+        }
         if value(REPAIRS) >= MANY_REPAIRS {
             let text = "it has repeatedly repaired damage to its files, so its disk may be failing";
             let finding = Finding::warning("repaired-often", text, explain("repaired-often")).of(&name);
@@ -267,6 +282,8 @@ fn damage(observed: &Observed) -> Vec<Finding> {
     found
 }
 
+/// Reports failed snapshot transfers from the leader to a member. Failures are ignored if the receiving member responds
+/// and has caught up since.
 fn snapshots(observed: &Observed) -> Vec<Finding> {
     let needs = |id: u64| observed.server(id).is_none_or(|server| observed.lag(&server) > BEHIND);
     let mut found = Vec::new();

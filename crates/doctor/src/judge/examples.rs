@@ -513,6 +513,7 @@ const EXAMPLES: &[(&str, Change)] = &[
     ("member-damaged", |o| o.counts(0, "", "retcd_backend_damaged_pages 1\n")),
     ("member-damaged", |o| o.counts(0, "", "retcd_wal_damaged_segments 1\n")),
     ("quarantined", |o| o.counts(0, "", "retcd_member_quarantined 1\n")),
+    ("damaged-files-kept", |o| o.counts(0, "", "retcd_kept_damaged_files_bytes 4096\n")),
     ("repaired-often", |o| o.counts(0, "", "retcd_self_repairs_total 2\n")),
     ("prefix-quota-invalid", |o| o.counts(0, "", "retcd_prefix_quota_unreadable_rules 1\n")),
     ("prefix-quota-ignored", |o| {

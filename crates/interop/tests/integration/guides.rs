@@ -35,7 +35,7 @@ use interop::programs::ours;
 use rustix::process::{Pid, Signal, kill_process_group};
 
 /// The pages that are run, each with the least number of commands that the parser must find in it.
-const PAGES: [(&str, usize); 28] = [
+const PAGES: [(&str, usize); 29] = [
     ("docs/authentication.md", 11),
     ("docs/backup.md", 5),
     ("docs/backup-directory.md", 2),
@@ -48,7 +48,7 @@ const PAGES: [(&str, usize); 28] = [
     ("docs/clusters.md", 5),
     ("docs/configuration.md", 3),
     ("docs/console.md", 3),
-    ("docs/disaster-recovery.md", 13),
+    ("docs/disaster-recovery.md", 7),
     ("docs/doctor.md", 6),
     ("docs/install.md", 1),
     ("docs/membership.md", 10),
@@ -57,6 +57,7 @@ const PAGES: [(&str, usize); 28] = [
     ("docs/playground.md", 6),
     ("docs/proxy.md", 6),
     ("docs/quotas.md", 13),
+    ("docs/salvage.md", 6),
     ("docs/snapshots.md", 11),
     ("docs/space.md", 8),
     ("docs/tls.md", 7),

@@ -25,7 +25,7 @@ use peer::HashKvError;
 use tokio::time::{Instant, sleep, timeout};
 use types::MemberId;
 
-use super::corruption::own_hash;
+use super::corruption::{own_hash, suspects};
 use super::health;
 use crate::log;
 use crate::node::{self, Node};
@@ -227,24 +227,6 @@ impl LocalState {
             (reported.revision, compacted) == (self.hash.hash_revision, self.hash.compact_revision);
         is_comparable.then_some(DataState::Hash(reported.data.hash))
     }
-}
-
-/// Returns the members whose data differ from the data of a majority. If there are differences but no majority
-/// agrees, the wrong members cannot be identified, and the result is the single ID 0.
-fn suspects(holders: &Holders, members: usize) -> Vec<MemberId> {
-    if holders.len() < 2 {
-        return Vec::new();
-    }
-    // Count all members, including learners, because learners hold the data too. The result can therefore differ from
-    // the Raft quorum, which counts only voters.
-    let quorum = members / 2 + 1;
-    if !holders.values().any(|ids| ids.len() >= quorum) {
-        return vec![MemberId(0)];
-    }
-    let mut rest: Vec<MemberId> =
-        holders.values().filter(|ids| ids.len() < quorum).flatten().copied().collect();
-    rest.sort_unstable();
-    rest
 }
 
 /// Records the result of a check in the server log and the metrics. Returns the suspects.

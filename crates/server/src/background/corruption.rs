@@ -317,32 +317,48 @@ fn compare_compaction(own: MemberId, hash: &HashKv, peers: &[PeerHash]) -> Agree
         ("leader-compact-revision", hash.compact_revision.into()),
         ("leader-hash", hash.hash.into()),
     ];
-    let members = peers.len() + 1;
-    // Count all members, including learners, because learners hold the data too. The result can therefore differ from
-    // the Raft quorum, which counts only voters.
-    let quorum = members / 2 + 1;
-    let majority = holders.iter().find(|(_, ids)| ids.len() >= quorum).map(|(hash, _)| *hash);
-    match majority {
-        Some(right) => drop(holders.remove(&right)),
-        None => log::error(
+    let suspects = suspects(&holders, peers.len() + 1);
+    let has_majority = suspects != [MemberId(0)];
+    if has_majority {
+        holders.retain(|_, ids| suspects.contains(&ids[0]));
+    } else {
+        log::error(
             "Detected compaction hash mismatch but cannot identify the corrupted members, so intentionally set \
              the memberID as 0",
             &leader,
-        ),
+        );
     }
+
     for (hash, ids) in &holders {
         let ids: Vec<String> = ids.iter().map(MemberId::to_string).collect();
         let more: [Field<'_>; 3] = [
             ("peer-hash", (*hash).into()),
             ("peer-ids", ids.join(",").into()),
-            ("quorum-exist", majority.is_some().into()),
+            ("quorum-exist", has_majority.into()),
         ];
         log::error("Detected compaction hash mismatch", &[&leader[..], &more[..]].concat());
     }
-    Agreement::Broken(match majority {
-        Some(_) => holders.into_values().flatten().collect(),
-        None => vec![MemberId(0)],
-    })
+    Agreement::Broken(suspects)
+}
+
+/// Returns the members whose data differ from the data of a majority. `holders` groups them by their data. If there are
+/// differences but no majority agrees, the wrong members cannot be identified, and the result is the single ID 0.
+pub(super) fn suspects<Data>(holders: &BTreeMap<Data, Vec<MemberId>>, members: usize) -> Vec<MemberId> {
+    if holders.len() < 2 {
+        return Vec::new();
+    }
+
+    // Count all members, including learners, because learners hold the data too. The result can therefore differ from
+    // the Raft quorum, which counts only voters.
+    let majority = members / 2 + 1;
+    if !holders.values().any(|ids| ids.len() >= majority) {
+        return vec![MemberId(0)];
+    }
+
+    let mut rest: Vec<MemberId> =
+        holders.values().filter(|ids| ids.len() < majority).flatten().copied().collect();
+    rest.sort_unstable();
+    rest
 }
 
 fn agreed(hash: &HashKv, compared: usize, peers: usize) -> Agreement {

@@ -38,8 +38,10 @@ const MIN_FREE_BYTES: u64 = 256 << 20;
 const REQUESTER_TIMEOUT: Duration = Duration::from_secs(1);
 /// How many times the member looks for a Raft snapshot that it has asked for.
 const SNAPSHOT_POLLS: u32 = 60;
-/// How often the member looks for kept files that have expired.
-const EXPIRY_INTERVAL: Duration = Duration::from_secs(3600);
+/// How often the member lists the files that repairs have kept.
+const KEPT_FILES_INTERVAL: Duration = Duration::from_secs(60);
+/// No kept file expires this soon after a start, when the clock may still be wrong.
+const EXPIRY_DELAY: Duration = Duration::from_secs(3600);
 
 /// Runs for the life of the member.
 pub(super) async fn watch(node: Node, settings: Options) {
@@ -49,10 +51,10 @@ pub(super) async fn watch(node: Node, settings: Options) {
             set_state(&node),
             repair_database(&node, &settings),
             repair_wal(&node, &settings),
-            expire_kept_files(&node, &settings)
+            watch_kept_files(&node, &settings)
         );
     } else {
-        set_state(&node).await;
+        tokio::join!(set_state(&node), watch_kept_files(&node, &settings));
     }
 }
 
@@ -95,6 +97,16 @@ pub(crate) async fn open_copy(
     let opened = tokio::task::spawn_blocking(move || backend.snapshot()).await;
     let content = opened.map_err(|error| unavailable(&error))?.map_err(|error| unavailable(&error))?;
     Ok(OutgoingCopy { bytes: content.size(), content: Box::new(content) })
+}
+
+/// Returns whether a voter without known damage is reachable. Only such a member can send a snapshot to a new one.
+pub(crate) async fn has_sound_voter(node: &Node) -> bool {
+    if cause(node).is_none() {
+        return true;
+    }
+
+    let peers = ask_peers(node).await;
+    node.shared().cluster().voters().any(|voter| peers.contains(&(voter.id, PeerHealth::Sound)))
 }
 
 /// Returns why the database must be replaced, if it must.
@@ -262,19 +274,25 @@ async fn check_free_space(node: &Node, settings: &Arc<Options>) -> Result<(), St
     with_repair(node, settings, check).await
 }
 
-/// Deletes the expired files of earlier repairs, unless the member is damaged again.
-async fn expire_kept_files(node: &Node, settings: &Options) {
+/// Reports the files of earlier repairs, and deletes the expired ones unless the member is damaged again.
+async fn watch_kept_files(node: &Node, settings: &Options) {
+    let started = Instant::now();
     loop {
-        sleep(EXPIRY_INTERVAL).await;
-        if cause(node).is_some() {
-            continue;
-        }
-
+        let may_expire =
+            node.progress().health.is_enabled() && cause(node).is_none() && started.elapsed() >= EXPIRY_DELAY;
         let now = node.parts().common.clock.unix();
-        for dir in [settings.bootstrap.snap_dir(), settings.bootstrap.wal_dir()] {
-            // This fails only if the member is stopping.
-            let _ = tokio::task::spawn_blocking(move || kept::expire(&dir, now)).await;
+        let dirs = [settings.bootstrap.snap_dir(), settings.bootstrap.wal_dir()];
+        let measure = move || {
+            if may_expire {
+                dirs.iter().for_each(|dir| kept::expire(dir, now));
+            }
+            dirs.iter().map(|dir| kept::size_bytes(dir)).sum::<u64>()
+        };
+
+        if let Ok(bytes) = tokio::task::spawn_blocking(measure).await {
+            node.metrics().kept_damaged_bytes.set_count(bytes);
         }
+        sleep(KEPT_FILES_INTERVAL).await;
     }
 }
 

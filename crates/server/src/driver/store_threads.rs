@@ -357,8 +357,7 @@ impl CompactionThread {
                 }
                 // Only old revisions are affected, so the member can keep serving. The compaction stays unfinished.
                 Err(mvcc::ReadError::Backend(error)) if error.damaged_page().is_some() => {
-                    log::error!("stopped a compaction at a damaged page; the space of later revisions is not freed",
-                        "compact-revision" => job.revision(), "error" => error.to_string());
+                    self.abandon(job, &error);
                     return Ending::Abandoned;
                 }
                 Err(error) => {
@@ -370,6 +369,20 @@ impl CompactionThread {
                 return Ending::Stop;
             }
         }
+    }
+
+    /// Reports a compaction that has stopped at a damaged page.
+    fn abandon(&self, job: &CompactionJob, error: &backend::Error) {
+        let keys: Vec<String> =
+            job.blocking_keys().iter().map(|key| key.escape_ascii().to_string()).collect();
+        log::error!("stopped a compaction at a damaged page; the space of later revisions is not freed. If keys are \
+                     listed, a later compaction removes the page once they have been overwritten",
+            "compact-revision" => job.revision(), "keys" => &keys, "error" => error.to_string());
+
+        // The next job must not repeat these deletions, whose keys would then be looked for in the damaged page. The
+        // backend thread reports a failed commit.
+        let _ = self.store.backend().commit();
+        self.common.progress.health.abandoned_compaction.send_replace(job.revision());
     }
 
     /// Sleeps for `length`. Returns `false` if the thread must stop.

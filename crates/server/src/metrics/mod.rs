@@ -41,6 +41,7 @@ pub struct Metrics {
     reads: Reads,
     /// The value of [`Families::WAL_PENDING_WRITE_AGE`], in milliseconds.
     wal_pending_write_millis: kinds::Gauge,
+    pub(crate) kept_damaged_bytes: kinds::Gauge,
 }
 
 impl Default for Metrics {
@@ -51,6 +52,7 @@ impl Default for Metrics {
             request_duration: OperationHistograms::new(&kinds::DISK),
             reads: Reads::default(),
             wal_pending_write_millis: kinds::Gauge::default(),
+            kept_damaged_bytes: kinds::Gauge::default(),
         }
     }
 }
@@ -209,6 +211,8 @@ impl Metrics {
         self.families.render(methods, |out| {
             let age = Families::WAL_PENDING_WRITE_AGE;
             out.value(age.name, age.kind, age.help, &[], self.wal_pending_write_millis.get() as f64 / 1000.0);
+            let kept = Families::KEPT_DAMAGED_BYTES;
+            out.value(kept.name, kept.kind, kept.help, &[], self.kept_damaged_bytes.get() as f64);
             self.print_operations(out);
             if let Some(peers) = peers {
                 peers.print(out);

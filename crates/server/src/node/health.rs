@@ -32,6 +32,8 @@ pub(crate) struct Health {
     outvoted_by: OnceLock<Vec<MemberId>>,
     /// The newest WAL segment in which the scrub has found damage.
     damaged_segment: Mutex<Option<SegmentName>>,
+    /// The revision of the last compaction that stopped at a damaged page.
+    pub abandoned_compaction: watch::Sender<i64>,
     /// Signalled when a peer asks this member to compare its hash.
     pub comparison_wanted: Notify,
     /// Signalled when a restart would install a sound database.

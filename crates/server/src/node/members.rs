@@ -35,6 +35,8 @@ impl Node {
     pub async fn change_members(&self, change: ConfChange) -> Result<(), Error> {
         self.check_disk()?;
         self.check_quorum(&change)?;
+        self.check_snapshot_source(&change).await?;
+
         let id = lanes::next_id();
         let payload = change.encode(id.0).encode_to_vec().into();
         let deadline = std::time::Instant::now() + self.request_timeout();
@@ -42,6 +44,20 @@ impl Node {
         let answer = self.submit(id, Input::ProposeConfChange(proposal)).await?;
         answer.result.map_err(Error::from)?;
         Ok(())
+    }
+
+    /// Refuses a voter that would count towards the quorum, but could never receive a snapshot.
+    async fn check_snapshot_source(&self, change: &ConfChange) -> Result<(), Error> {
+        let adds_voter = matches!(change, ConfChange::Add(member) if !member.is_learner);
+        if !adds_voter || crate::background::health::has_sound_voter(self).await {
+            return Ok(());
+        }
+
+        let text = "etcdserver: the database is damaged and no other voter can send a snapshot, so adding a voter \
+                    could lose the quorum; repair, restore or salvage this member first";
+        log::warn!("rejecting a membership change that would endanger the quorum",
+            "local-member-id" => self.id(), "requested-member" => change.member_id(), "error" => text);
+        Err(Error::Other(text.to_owned()))
     }
 
     /// Implements `--strict-reconfig-check`.

@@ -514,7 +514,15 @@ impl Node {
     /// Waits until the physical compaction up to `revision` is finished and committed.
     pub async fn compaction_done(&self, revision: i64) -> Result<(), Error> {
         let mut compacted = self.inner.compacted.clone();
-        compacted.wait_for(|done| *done >= revision).await.map_err(|_| Error::Stopped)?;
+        let mut abandoned = self.progress().health.abandoned_compaction.subscribe();
+        tokio::select! {
+            biased;
+            done = compacted.wait_for(|done| *done >= revision) => drop(done.map_err(|_| Error::Stopped)?),
+            _ = abandoned.wait_for(|abandoned| *abandoned >= revision.max(1)) => {
+                return Err(Error::Backend("the compaction stopped at a damaged page; see the server log".to_owned()));
+            }
+        }
+
         let backend = self.inner.backend.clone();
         match tokio::task::spawn_blocking(move || backend.commit()).await {
             Ok(Ok(_)) => Ok(()),

@@ -777,7 +777,7 @@ fn open_log(
     let mut trimmer = trimmer(backend, &snapshot, memory)?;
     let (locked, replayed) =
         Wal::lock_and_read(disk.clone(), wal_dir, newest.position, &mut |entries| trimmer.visit(entries))?;
-    old_wal::check(options, backend, newest.position, &replayed.entries)?;
+    old_wal::check(&*disk, options, backend, newest.position, &replayed.entries)?;
     check_v2_keys(options.compat, &mut snapshot, &replayed.entries, backend)?;
     let metadata = wal::format::decode_metadata(&replayed.metadata)
         .map_err(|error| Error::Metadata { dir: wal_dir.to_owned(), reason: error.to_string() })?;

@@ -2,14 +2,20 @@
 //!
 //! This happens if a member has `--wal-dir`, and the restore did not. The start would apply the old entries to the
 //! restored data, including the mistake that the restore was meant to undo.
+//!
+//! The WAL of an earlier restore can start with the same records as the right one. So if the restore's own WAL lies unused
+//! in the data directory, another one must be empty at the first start. The empty file `member/wal-accepted` records that.
 
 use std::io;
 
 use backend::Backend;
+use env::{Disk, small_file};
 use types::{Entry, LogPosition};
 
 use super::bootstrap::{Error, Options};
 use super::repair;
+
+const ACCEPTED_NAME: &str = "wal-accepted";
 
 /// The source of the [`Error::Io`] with which the start is refused.
 #[derive(Debug, thiserror::Error)]
@@ -21,19 +27,29 @@ pub(super) struct OldWal;
 
 /// Checks the WAL whose newest Raft snapshot is at `snapshot`, and is followed by `entries`.
 pub(super) fn check(
+    disk: &dyn Disk,
     options: &Options,
     backend: &Backend,
     snapshot: LogPosition,
     entries: &[Entry],
 ) -> Result<(), Error> {
     let position = backend.consistent_position();
-    if position.term != 1 || entries.is_empty() || !repair::is_restored(&backend.committed_state()) {
+    if position.term != 1 || !repair::is_restored(&backend.committed_state()) {
         return Ok(());
     }
 
-    // A restore writes a snapshot record at the database's position. As in etcd, the WAL of an earlier restore passes too
-    // until its first snapshot, because it has the same record.
-    if snapshot == position {
+    let accepted = options.member_dir().join(ACCEPTED_NAME);
+    let must_be_empty = has_unused_restore(disk, options);
+    if must_be_empty && entries.is_empty() {
+        return small_file::replace(disk, &accepted, &[]).map_err(|source| Error::Io {
+            action: "write",
+            path: accepted,
+            source,
+        });
+    }
+
+    // A restore writes a snapshot record at the database's position.
+    if entries.is_empty() || (snapshot == position && !must_be_empty) {
         return Ok(());
     }
 
@@ -42,4 +58,16 @@ pub(super) fn check(
         path: options.wal_dir(),
         source: io::Error::other(OldWal),
     })
+}
+
+/// Returns whether the data directory holds the untouched WAL of a restore, and no start has accepted another one instead.
+pub(super) fn has_unused_restore(disk: &dyn Disk, options: &Options) -> bool {
+    let dir = options.member_dir().join("wal");
+    if options.wal_dir() == dir || disk.exists(&options.member_dir().join(ACCEPTED_NAME)).unwrap_or(true) {
+        return false;
+    }
+
+    let Ok(Some(snapshot)) = wal::newest_valid_snapshot(disk, &dir, |_| true) else { return false };
+    snapshot.position.term == 1
+        && wal::read(disk, &dir, snapshot.position).is_ok_and(|log| log.entries.is_empty())
 }

@@ -4,10 +4,10 @@
 
 use std::sync::Arc;
 
+use apply::replay::conf_change;
 use backend::Backend;
 use env::Disk;
-use membership::{Cluster, ConfChange, Member};
-use prost::Message;
+use membership::{Cluster, Member};
 use types::{ClusterId, Entry, EntryKind, MemberId, Snapshot, Version};
 
 use super::bootstrap::Options;
@@ -119,11 +119,6 @@ impl History {
         let is_other = |member: &&Member| member.id != self.own;
         self.cluster.members().filter(is_other).map(|member| member.peer_urls.clone()).collect()
     }
-}
-
-pub(super) fn conf_change(entry: &Entry) -> Option<ConfChange> {
-    let data = (entry.kind == EntryKind::ConfChange).then_some(&entry.data[..])?;
-    ConfChange::decode(&proto::raftpb::ConfChange::decode(data).ok()?).ok()
 }
 
 /// Returns `Some(true)` if the entry publishes a member's attributes and was written by retcd or by etcd 3.6 or newer.

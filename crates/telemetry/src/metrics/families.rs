@@ -49,6 +49,7 @@ macro_rules! families {
                 $(Description { name: $histogram_name, kind: Kind::Histogram, labels: &[], help: $histogram_help },)*
                 $(Description { name: $labelled_name, kind: <$kind>::KIND, labels: &[$($label),*], help: $labelled_help },)*
                 Self::WAL_PENDING_WRITE_AGE,
+                Self::KEPT_DAMAGED_BYTES,
             ];
 
             fn print(&self, out: &mut Exposition) {
@@ -203,6 +204,15 @@ families! {
 }
 
 impl Families {
+    /// A gauge that only a member exports.
+    #[doc(hidden)]
+    pub const KEPT_DAMAGED_BYTES: Description = Description {
+        name: "retcd_kept_damaged_files_bytes",
+        kind: Kind::Gauge,
+        labels: &[],
+        help: "Size in bytes of the damaged database and WAL files that repairs have kept. They may hold deleted values, and expire after seven days.",
+    };
+
     /// A gauge with fractional values, which only a member exports.
     #[doc(hidden)]
     pub const WAL_PENDING_WRITE_AGE: Description = Description {

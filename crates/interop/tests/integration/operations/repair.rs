@@ -21,7 +21,7 @@ use crate::operations::space::{is_refused, value_of};
 
 /// The tests' files have no data after this offset.
 const USED_BYTES: u64 = 16 << 20;
-const PAGE: usize = 4096;
+pub const PAGE: usize = 4096;
 
 #[derive(Clone, Copy, Debug)]
 enum Damage {
@@ -90,7 +90,7 @@ impl Written {
     }
 }
 
-const REPAIRED: &str = "repaired this member";
+pub const REPAIRED: &str = "repaired this member";
 
 fn read(path: &Path) -> anyhow::Result<Vec<u8>> {
     let file = std::fs::File::open(path)?;
@@ -99,7 +99,7 @@ fn read(path: &Path) -> anyhow::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-fn overwrite(path: &Path, offset: usize, bytes: &[u8]) -> anyhow::Result<()> {
+pub fn overwrite(path: &Path, offset: usize, bytes: &[u8]) -> anyhow::Result<()> {
     Ok(std::fs::OpenOptions::new().write(true).open(path)?.write_all_at(bytes, offset as u64)?)
 }
 
@@ -122,7 +122,7 @@ fn last_segment(member: &Member) -> anyhow::Result<PathBuf> {
 }
 
 /// Makes the member commit its database. The Hash call does that.
-fn commit(member: &Member) -> anyhow::Result<()> {
+pub fn commit(member: &Member) -> anyhow::Result<()> {
     use proto::etcdserverpb::{HashRequest, HashResponse};
     ask::<HashResponse>(member, "/etcdserverpb.Maintenance/Hash", &HashRequest {}).map(drop)
 }
@@ -352,7 +352,39 @@ fn a_quarantined_member_without_a_source_keeps_voting_and_raises_no_new_alarm() 
         Ok(count_records(victim, "failed to repair the database") > 3)
     })?;
     ensure!(status(victim)?.db_size > full_size + 1_000_000 && status(other)?.errors.is_empty());
-    write()
+    write()?;
+
+    // Upstream's client repeats a refused write on its other endpoint.
+    let both = Ctl { endpoint: format!("{},{}", victim.client_url(), other.client_url()), ..ctl(other) };
+    for command in [&["put", "key", "value"][..], &["del", "key"], &["lease", "grant", "60"]].repeat(3) {
+        both.run(&[command, &["--command-timeout=60s"]].concat())?.success()?;
+    }
+    Ok(())
+}
+
+#[test]
+fn a_single_member_without_a_repair_accepts_no_voter_until_its_damage_is_compacted() -> anyhow::Result<()> {
+    let mut member = Member::start(&with_scrub(), &["--self-repair=off"])?;
+    let mut written = Written::default();
+    let mark = written.write(&member, 0)?;
+    commit(&member)?;
+    inject(&mut member, Damage::FlipValue, &mark, &[])?;
+
+    let peer_url = format!("--peer-urls=http://127.0.0.1:{}", interop::member::free_port()?);
+    let add_voter = || ctl(&member).run(&["member", "add", "new", &peer_url, "--command-timeout=60s"]);
+    let compact = || {
+        let revision = status(&member)?.header.context("a header")?.revision.to_string();
+        ctl(&member).run(&["compaction", "--physical", &revision, "--command-timeout=60s"])
+    };
+    eventually("the voter is refused", || {
+        Ok(add_voter()?.stderr.contains("no other voter can send a snapshot"))
+    })?;
+    ensure!(compact()?.stderr.contains("damaged page") && member.log_tail().contains("0/long"));
+
+    written.write(&member, 0)?;
+    compact()?.success()?;
+    ensure!(written.is_served_by(&member)? && value_of(&member, "retcd_backend_damaged_pages ")? == 0.0);
+    add_voter()?.success().map(drop)
 }
 
 #[test]
@@ -381,6 +413,9 @@ fn a_single_member_repairs_its_wal_while_running_and_its_database_from_the_archi
     inject(&mut member, Damage::Delete, "", &[])?;
     written.await_repair(&mut member, 2)?;
     ensure!(hash(&member)? == before);
+    eventually("the kept files are reported", || {
+        Ok(value_of(&member, "retcd_kept_damaged_files_bytes ")? > 0.0)
+    })?;
 
     // The limit of three repairs a day is reached.
     inject(&mut member, Damage::Delete, "", &[])?;

@@ -12,24 +12,20 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
 
-use env::{Disk, OpenMode};
+use env::{Disk, small_file};
 use types::MemberId;
 
 use super::report::Known;
 
 const NAME: &str = "space-recovery";
-const TEMPORARY_NAME: &str = "space-recovery.tmp";
 const FIRST_LINE: &str = "retcd-space-recovery 1";
 const MAX_BYTES: usize = 64 << 10;
 
 /// Reads the file in `member_dir`.
 pub fn load(disk: &dyn Disk, member_dir: &Path) -> BTreeMap<MemberId, Known> {
-    let read = || {
-        let mut bytes = vec![0; MAX_BYTES];
-        let count = disk.open(&member_dir.join(NAME), OpenMode::Read).ok()?.read_at(&mut bytes, 0).ok()?;
-        parse(std::str::from_utf8(&bytes[..count]).ok()?)
-    };
-    read().unwrap_or_default()
+    small_file::read_text(disk, &member_dir.join(NAME), MAX_BYTES)
+        .and_then(|text| parse(&text))
+        .unwrap_or_default()
 }
 
 /// Replaces the file atomically.
@@ -37,12 +33,7 @@ pub fn load(disk: &dyn Disk, member_dir: &Path) -> BTreeMap<MemberId, Known> {
 /// # Errors
 /// A file operation failed.
 pub fn save(disk: &dyn Disk, member_dir: &Path, known: &BTreeMap<MemberId, Known>) -> io::Result<()> {
-    let temporary = member_dir.join(TEMPORARY_NAME);
-    let file = disk.open(&temporary, OpenMode::Truncate(0o600))?;
-    file.write_at(text(known).as_bytes(), 0)?;
-    file.sync_data()?;
-    disk.rename(&temporary, &member_dir.join(NAME))?;
-    disk.sync_dir(member_dir)
+    small_file::replace(disk, &member_dir.join(NAME), text(known).as_bytes())
 }
 
 fn text(known: &BTreeMap<MemberId, Known>) -> String {

@@ -7,7 +7,7 @@ use types::LogPosition;
 use super::own_log::OwnLog;
 use super::summary::Summary;
 use super::{Marker, Need, Refusal, Repair};
-use crate::start::bootstrap;
+use crate::start::{bootstrap, old_wal};
 
 /// What a candidate must agree with.
 pub(super) struct Evidence {
@@ -21,6 +21,10 @@ pub(super) struct Evidence {
     pub wal: WalState,
     /// What the WAL's records show, including those after damage.
     pub survey: wal::Survey,
+    /// The auth revision that `etcdutl auth` has recorded after its last change.
+    pub offline_auth_revision: Option<u64>,
+    /// See [`old_wal::has_unused_restore`].
+    pub has_unused_restore: bool,
     /// Whether a quorum has another hash, so that the member's own keys prove nothing.
     pub is_outvoted: bool,
     /// Whether `--force-new-cluster` is set.
@@ -32,7 +36,8 @@ pub(super) struct Evidence {
 pub(super) enum DatabaseFile {
     Present,
     Missing,
-    Truncated,
+    /// It is truncated or a meta page is unreadable, so its newest state may not be the last commit.
+    Incomplete,
     /// It opens, but is older than the newest Raft snapshot.
     Outdated,
 }
@@ -40,7 +45,7 @@ pub(super) enum DatabaseFile {
 pub(super) enum WalState {
     /// The member is running, so it knows what it has acknowledged.
     InUse,
-    Readable(OwnLog),
+    Readable(Box<OwnLog>),
     /// It cannot be read, or is known to have lost entries.
     Damaged,
 }
@@ -51,7 +56,12 @@ impl DatabaseFile {
             bootstrap::Error::BackendMissing { .. } => Self::Missing,
             bootstrap::Error::BackendBehind { .. } => Self::Outdated,
             bootstrap::Error::Backend(backend::Error::Open(bolt::OpenError::Truncated { .. })) => {
-                Self::Truncated
+                Self::Incomplete
+            }
+            bootstrap::Error::Backend(error)
+                if error.damaged_page().is_some_and(|damage| damage.page < 2) =>
+            {
+                Self::Incomplete
             }
             _ => Self::Present,
         }
@@ -87,15 +97,17 @@ impl Evidence {
             file,
             database: newest_readable(states).map(Summary::read).transpose()?,
             applied: last_commit.and_then(|state| state.position().ok()),
-            wal: log.map_or(WalState::Damaged, WalState::Readable),
+            wal: log.map(Box::new).map_or(WalState::Damaged, WalState::Readable),
             survey: wal::survey(disk, &wal_dir)?,
+            offline_auth_revision: backend::offline::recorded_auth_revision(disk, &member_dir),
+            has_unused_restore: old_wal::has_unused_restore(disk, repair.options),
             is_outvoted: !repair.is_overridden() && Marker::outvoted_by(disk, &member_dir).is_some(),
             is_forced: repair.options.force_new_cluster,
         })
     }
 
     /// Collects the evidence of a running member. `states` holds its last commit, if that is available.
-    pub fn while_running(need: &Need, states: &[StoredState]) -> Self {
+    pub fn while_running(repair: Repair<'_>, need: &Need, states: &[StoredState]) -> Self {
         let database = newest_readable(states).and_then(|state| Summary::read(state).ok());
         Self {
             ids: need.ids,
@@ -104,6 +116,11 @@ impl Evidence {
             database,
             wal: WalState::InUse,
             survey: wal::Survey::default(),
+            offline_auth_revision: backend::offline::recorded_auth_revision(
+                &**repair.disk,
+                &repair.options.member_dir(),
+            ),
+            has_unused_restore: false,
             is_outvoted: matches!(need.cause, Cause::Hash { .. }),
             is_forced: false,
         }
@@ -129,6 +146,13 @@ impl Evidence {
             Some(applied) if applied.index >= log.snapshot.position.index => applied,
             _ => log.position_at(log.hard_state.commit.max(known)),
         }
+    }
+
+    /// Returns the end of the WAL if it is after [`Evidence::target`], and the last commit is unreadable. The stored commit
+    /// index lags, so the member may have applied and acknowledged those entries too.
+    pub fn unconfirmed_end(&self) -> Option<LogPosition> {
+        let log = self.log().filter(|_| self.applied.is_none())?;
+        Some(log.position_at(log.last_index())).filter(|end| end.index > self.target().index)
     }
 
     /// Returns whether the member is known to have served clients, or its files are too damaged to tell.

@@ -36,6 +36,11 @@ impl Source {
         matches!(self, Self::Peer { after_barrier: true, .. })
     }
 
+    /// Returns whether the candidate is an earlier state with the Raft log applied to it.
+    pub fn is_replay(&self) -> bool {
+        matches!(self, Self::OwnWal { .. } | Self::Archive)
+    }
+
     pub fn describe(&self) -> String {
         match self {
             Self::OwnWal { from } => format!("its own WAL after index {from}"),
@@ -59,6 +64,8 @@ pub(super) struct Candidate {
     pub records: Records,
     /// The last replayed entry whose outcome depends on an offline change or a flag.
     pub last_ambiguous: Option<u64>,
+    /// The auth revision of the finished file.
+    pub auth_revision: u64,
     /// The Raft snapshot that describes the finished file.
     pub snapshot: Snapshot,
 }
@@ -99,6 +106,8 @@ pub(super) enum Objection {
          yet, start once with --self-repair=off"
     )]
     Ambiguous(u64),
+    #[error("it lacks a change by etcdutl auth, which is recorded in member/offline-auth")]
+    LacksOfflineChange,
 }
 
 /// What the WAL needs so that the member can start on a new database.
@@ -164,6 +173,12 @@ impl Report {
 /// Approves `candidate` if it agrees with all of `evidence`.
 pub(super) fn check(evidence: &Evidence, candidate: Candidate) -> Result<Approved, Objection> {
     check_not_restored(evidence)?;
+    if candidate.source == Source::Corrected {
+        // Only a restore gives the last commit a lower index than the one before it.
+        let follows =
+            candidate.supplied_at.index >= evidence.database.as_ref().map_or(0, |known| known.position.index);
+        require(follows && !candidate.compared.is_restored(), Objection::Restored)?;
+    }
     check_position(evidence, &candidate)?;
     check_identity(evidence, &candidate)?;
 
@@ -175,9 +190,8 @@ pub(super) fn check(evidence: &Evidence, candidate: Candidate) -> Result<Approve
         return Ok(Approved { candidate, wal: WalChange::Replace(evidence.ids), report });
     }
 
-    // A correction can make the last commit readable again.
-    let is_last_commit = candidate.source == Source::Corrected && evidence.file == DatabaseFile::Present;
-    let applied = evidence.applied.or(is_last_commit.then_some(candidate.supplied_at));
+    let applied =
+        evidence.applied.or(recovers_last_commit(evidence, &candidate).then_some(candidate.supplied_at));
     check_wal(evidence, applied)?;
     report.add("the WAL has the last applied entry", applied.map(|_| true))?;
     if applied.is_none() {
@@ -194,9 +208,22 @@ pub(super) fn check(evidence: &Evidence, candidate: Candidate) -> Result<Approve
     Ok(Approved { candidate, wal, report })
 }
 
+/// Returns whether a correction has made the last commit readable again. It is newer than [`Evidence::database`], and may
+/// differ from that state by an offline change.
+fn recovers_last_commit(evidence: &Evidence, candidate: &Candidate) -> bool {
+    candidate.source == Source::Corrected
+        && evidence.file == DatabaseFile::Present
+        && evidence.applied.is_none()
+}
+
 /// The part of [`check`] that rules out every candidate.
 pub(super) fn check_not_restored(evidence: &Evidence) -> Result<(), Objection> {
-    require(!evidence.database.as_ref().is_some_and(Summary::is_restored), Objection::Restored)
+    // If the restore's own commit is unreadable, the file's older state is that of the snapshot.
+    let may_be_restored = evidence.has_unused_restore && evidence.applied.is_none();
+    require(
+        !may_be_restored && !evidence.database.as_ref().is_some_and(Summary::is_restored),
+        Objection::Restored,
+    )
 }
 
 /// The part of [`check`] that decides whether the member may keep its WAL, and vote with it. `applied` is the last entry
@@ -264,7 +291,8 @@ fn compare(evidence: &Evidence, candidate: &Candidate) -> Result<Report, Objecti
     let nothing = Summary::default();
     let known = evidence.database.as_ref().unwrap_or(&nothing);
     let found = &candidate.compared;
-    let must_be_equal = found.position == known.position && !evidence.is_outvoted;
+    let is_newer_commit = recovers_last_commit(evidence, candidate);
+    let must_be_equal = found.position == known.position && !evidence.is_outvoted && !is_newer_commit;
 
     let mut report = Report::default();
     let LogPosition { index, term } = evidence.checkpoint();
@@ -284,7 +312,7 @@ fn compare(evidence: &Evidence, candidate: &Candidate) -> Result<Report, Objecti
     });
     report.add("auth status", auth)?;
 
-    let accounts = known.accounts.as_ref().filter(|_| known.auth == found.auth);
+    let accounts = known.accounts.as_ref().filter(|_| known.auth == found.auth && !is_newer_commit);
     report.add("users and roles", both(accounts, found.accounts.as_ref(), |known, found| known == found))?;
 
     if evidence.is_outvoted {
@@ -311,12 +339,19 @@ fn compare(evidence: &Evidence, candidate: &Candidate) -> Result<Report, Objecti
 
 /// An ambiguous entry is acceptable only if [`compare`] has seen the members and the auth status after it.
 fn check_replay(evidence: &Evidence, candidate: &Candidate) -> Result<(), Objection> {
-    // The archive's own replay does not report such entries. It may have met one if there have ever been users.
-    let had_users = candidate.compared.auth.is_none_or(|auth| auth.revision > 1);
-    let in_archive =
-        (candidate.source == Source::Archive && had_users).then_some(candidate.supplied_at.index);
+    // An ordinary start would apply the same entries to that commit.
+    if recovers_last_commit(evidence, candidate) {
+        return Ok(());
+    }
+    if candidate.source.is_replay() {
+        require(
+            Some(candidate.auth_revision) >= evidence.offline_auth_revision,
+            Objection::LacksOfflineChange,
+        )?;
+    }
 
-    let Some(index) = candidate.last_ambiguous.or(in_archive) else { return Ok(()) };
+    // The entries that the archive has replayed were checked against the revisions recorded in it.
+    let Some(index) = candidate.last_ambiguous else { return Ok(()) };
     let confirms =
         |known: &Summary| known.position.index >= index && known.members.is_some() && known.auth.is_some();
     require(evidence.database.as_ref().is_some_and(confirms), Objection::Ambiguous(index))

@@ -25,6 +25,11 @@ pub(crate) fn expire(dir: &Path, now: Duration) {
     }
 }
 
+/// Returns the total size of the kept files in `dir`.
+pub(crate) fn size_bytes(dir: &Path) -> u64 {
+    list(dir).iter().map(|file| file.bytes).sum()
+}
+
 /// Returns whether `dir` has `needed` bytes of free space. Deletes kept files if that is what it takes.
 pub(crate) fn ensure_free_space(dir: &Path, needed: u64) -> bool {
     match rustix::fs::statvfs(dir) {

@@ -11,7 +11,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use env::{Disk, OpenMode};
+use env::{Disk, small_file};
 
 /// The maximum number of repairs in 24 hours.
 pub const MAX_PER_DAY: usize = 3;
@@ -34,7 +34,9 @@ impl Ledger {
 
     /// Reads the file.
     pub fn load(disk: &dyn Disk, member_dir: &Path) -> Self {
-        read_small_file(disk, &Self::path(member_dir)).and_then(|text| Self::parse(&text)).unwrap_or_default()
+        small_file::read_text(disk, &Self::path(member_dir), MAX_BYTES)
+            .and_then(|text| Self::parse(&text))
+            .unwrap_or_default()
     }
 
     /// Replaces the file atomically.
@@ -42,7 +44,7 @@ impl Ledger {
     /// # Errors
     /// The file cannot be written.
     pub fn save(&self, disk: &dyn Disk, member_dir: &Path) -> io::Result<()> {
-        replace_small_file(disk, &Self::path(member_dir), &self.text())
+        small_file::replace(disk, &Self::path(member_dir), self.text().as_bytes())
     }
 
     /// Returns the number of repairs.
@@ -75,23 +77,6 @@ impl Ledger {
         let mut numbers = lines.map(|line| line.parse().ok());
         Some(Self { total: numbers.next()??, times: numbers.collect::<Option<_>>()? })
     }
-}
-
-/// Returns the text of a file of at most `MAX_BYTES`, if it can be read.
-pub fn read_small_file(disk: &dyn Disk, path: &Path) -> Option<String> {
-    let mut bytes = [0; MAX_BYTES];
-    let count = disk.open(path, OpenMode::Read).ok()?.read_at(&mut bytes, 0).ok()?;
-    String::from_utf8(bytes[..count].to_vec()).ok()
-}
-
-/// Replaces a file atomically and durably.
-pub fn replace_small_file(disk: &dyn Disk, path: &Path, text: &str) -> io::Result<()> {
-    let temporary = path.with_extension("tmp");
-    let file = disk.open(&temporary, OpenMode::Truncate(0o600))?;
-    file.write_at(text.as_bytes(), 0)?;
-    file.sync_data()?;
-    disk.rename(&temporary, path)?;
-    disk.sync_dir(&disk.parent_of(path))
 }
 
 #[cfg(test)]

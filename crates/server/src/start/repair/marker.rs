@@ -11,12 +11,11 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use env::Disk;
+use env::{Disk, small_file};
 use types::MemberId;
 
-use super::ledger::{read_small_file, replace_small_file};
-
 const FIRST_LINE: &str = "retcd-quarantine 1";
+const MAX_BYTES: usize = 1024;
 const EARLIER_NAME: &str = "quarantine.hash";
 
 /// The damage that a member has recorded.
@@ -37,14 +36,16 @@ impl Marker {
     /// Reads the file. If it exists but cannot be understood, the worse case is assumed.
     pub fn load(disk: &dyn Disk, member_dir: &Path) -> Option<Self> {
         let path = Self::path(member_dir);
-        let read = || read_small_file(disk, &path).and_then(|text| Self::parse(&text));
+        let read = || small_file::read_text(disk, &path, MAX_BYTES).and_then(|text| Self::parse(&text));
         disk.exists(&path).ok()?.then(|| read().unwrap_or(Self::LostEntries))
     }
 
     /// Returns the quorum whose hash differs from the member's, even if the member has also lost entries since.
     pub(super) fn outvoted_by(disk: &dyn Disk, member_dir: &Path) -> Option<Vec<MemberId>> {
         let marker = match Self::load(disk, member_dir)? {
-            Self::LostEntries => Self::parse(&read_small_file(disk, &member_dir.join(EARLIER_NAME))?)?,
+            Self::LostEntries => {
+                Self::parse(&small_file::read_text(disk, &member_dir.join(EARLIER_NAME), MAX_BYTES)?)?
+            }
             marker @ Self::WrongHash(_) => marker,
         };
         match marker {
@@ -61,9 +62,9 @@ impl Marker {
         if *self == Self::LostEntries
             && let Some(earlier @ Self::WrongHash(_)) = Self::load(disk, member_dir)
         {
-            replace_small_file(disk, &member_dir.join(EARLIER_NAME), &earlier.text())?;
+            small_file::replace(disk, &member_dir.join(EARLIER_NAME), earlier.text().as_bytes())?;
         }
-        replace_small_file(disk, &Self::path(member_dir), &self.text())
+        small_file::replace(disk, &Self::path(member_dir), self.text().as_bytes())
     }
 
     pub(super) fn remove(disk: &dyn Disk, member_dir: &Path) -> io::Result<()> {
@@ -115,7 +116,8 @@ mod tests {
         let (disk, dir) = (env::sim::SimDisk::new(), Path::new("member"));
         disk.create_dir_all(dir, 0o700).unwrap();
         assert_eq!(Marker::load(&disk, dir), None);
-        replace_small_file(&disk, &Marker::path(dir), &VERSION_1.replacen(" 1\n", " 2\n", 1)).unwrap();
+        small_file::replace(&disk, &Marker::path(dir), VERSION_1.replacen(" 1\n", " 2\n", 1).as_bytes())
+            .unwrap();
         assert_eq!(Marker::load(&disk, dir), Some(Marker::LostEntries));
     }
 }

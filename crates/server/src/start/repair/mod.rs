@@ -208,7 +208,7 @@ impl Repair<'_> {
         self.check_limit()?;
 
         let path = self.building_while_running();
-        let evidence = Evidence::while_running(need, states);
+        let evidence = Evidence::while_running(*self, need, states);
         let search = Search { repair: *self, evidence: &evidence, states, path: &path };
         let approved = find(&search).inspect_err(|_| self.discard(&path))?;
 

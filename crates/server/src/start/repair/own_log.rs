@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use apply::replay::conf_change;
 use backend::StoredState;
 use env::Disk;
 use membership::ConfChange;
@@ -10,7 +11,6 @@ use types::{Entry, EntryKind, HardState, LogPosition, MemberId, Snapshot};
 use super::Refusal;
 use super::summary::Summary;
 use crate::start::bootstrap::{Options, has_outdated_entry};
-use crate::start::stored::conf_change;
 
 /// The part of the WAL that a start reads.
 pub(super) struct OwnLog {

@@ -6,25 +6,16 @@
 //! A replay knows neither the offline changes to the database nor the flags of earlier runs, so its result is only a
 //! candidate. It reports the entries whose outcome depends on them.
 
-use std::sync::Arc;
-use std::time::Duration;
-
-use apply::restore::{self, RestoreError};
-use apply::{Applier, ApplyError, FatalApplyError, FollowUp, Shared};
+use apply::FatalApplyError;
+use apply::replay::{Replayer, Settings};
+use apply::restore::RestoreError;
 use backend::{Backend, StoredState};
 use env::OpenMode;
-use lease::Lessor;
-use membership::ConfChange;
-use mvcc::{CompactionJob, Store};
-use types::{Entry, EntryKind, LogPosition};
+use types::{Entry, LogPosition};
 
 use super::evidence::DatabaseFile;
 use super::gate::{Approved, Objection, Source};
 use super::{Integrity, Refusal, Repair, Search, failed};
-use crate::start::stored::conf_change;
-
-/// The database is committed after this many bytes of entries, to bound memory use.
-const COMMIT_BYTES: usize = 16 << 20;
 
 /// Why one earlier state cannot be used. Another one may still be usable.
 #[derive(Debug, thiserror::Error)]
@@ -39,8 +30,6 @@ enum Unusable {
     History(#[from] wal::HistoryError),
     #[error(transparent)]
     Backend(#[from] backend::Error),
-    #[error(transparent)]
-    Store(#[from] mvcc::ReadError),
     #[error(transparent)]
     Restore(#[from] RestoreError),
     #[error(transparent)]
@@ -92,13 +81,21 @@ impl Search<'_> {
         Err(Refusal::NoSource(reasons))
     }
 
-    /// Applies the WAL up to `to` to the candidate, which is at `from`. Returns the index of the last ambiguous entry.
+    /// Applies the WAL up to `to` to the candidate, which is at `from`. Returns the index of the last ambiguous entry,
+    /// which may also be a later one that the member has applied before.
     pub(super) fn replay(&self, from: LogPosition, to: LogPosition) -> Result<Option<u64>, Refusal> {
         let run = || -> Result<Option<u64>, Unusable> {
-            let mut replay = Replay::open(self)?;
-            self.read_wal(from, to, |entry| replay.apply(&entry))?;
-            replay.store.backend().commit()?;
-            Ok(replay.last_ambiguous)
+            let mut replayer = self.open_replayer()?;
+            self.read_wal(from, to, |entry| {
+                replayer.apply(&entry)?;
+                Ok(replayer.commit_if_full()?)
+            })?;
+            replayer.backend().commit()?;
+
+            if let Some(end) = self.evidence.unconfirmed_end().filter(|_| to == self.evidence.target()) {
+                self.read_wal(to, end, |entry| Ok(replayer.preview(&entry)?))?;
+            }
+            Ok(replayer.last_ambiguous())
         };
         let last_ambiguous = run().map_err(Unusable::into_refusal)?;
 
@@ -106,6 +103,25 @@ impl Search<'_> {
             self.repair.disk.open(self.path, OpenMode::ReadWrite).map_err(failed("open", self.path))?;
         file.sync_all().map_err(failed("sync", self.path))?;
         Ok(last_ambiguous)
+    }
+
+    /// Opens the candidate with the member's own settings.
+    fn open_replayer(&self) -> Result<Replayer, Unusable> {
+        let Repair { disk, options, integrity, .. } = self.repair;
+        // The file is fsynced once, when it is complete.
+        let unsynced =
+            backend::Options { no_sync: true, shrink_from_bytes: u64::MAX, ..backend::Options::default() };
+        // A file is installed only if it can be verified, also under --backend-checksums=off.
+        let protection = Integrity { checksums: bolt::Checksums::On, ..integrity }.protection();
+        let backend = Backend::open_with(disk.clone(), self.path, unsynced, protection)?;
+
+        let settings = Settings {
+            compat: options.compat,
+            leases: options.lease_options(),
+            max_learners: options.max_learners,
+            bcrypt_cost: options.bcrypt_cost,
+        };
+        Ok(Replayer::open(backend, settings)?)
     }
 
     /// Writes `start` as the candidate, and returns its position. `None` is the empty database.
@@ -157,97 +173,5 @@ impl Search<'_> {
         visit: impl FnMut(Entry) -> Result<(), Unusable>,
     ) -> Result<(), Unusable> {
         wal::read_committed(&**self.repair.disk, &self.repair.options.wal_dir(), (from, to), visit)
-    }
-}
-
-/// The member's state machine on the new file, with the member's own settings but without Raft.
-struct Replay {
-    store: Arc<Store>,
-    applier: Applier,
-    shared: Arc<Shared>,
-    uncommitted_bytes: usize,
-    /// The last entry that may have had another outcome when the member first applied it.
-    last_ambiguous: Option<u64>,
-}
-
-impl Replay {
-    fn open(search: &Search<'_>) -> Result<Self, Unusable> {
-        let Search { repair: Repair { disk, options, integrity, .. }, evidence, path, .. } = *search;
-        // The file is fsynced once, when it is complete.
-        let settings =
-            backend::Options { no_sync: true, shrink_from_bytes: u64::MAX, ..backend::Options::default() };
-        // A file is installed only if it can be verified, also under --backend-checksums=off.
-        let protection = Integrity { checksums: bolt::Checksums::On, ..integrity }.protection();
-        let backend = Backend::open_with(disk.clone(), path, settings, protection)?;
-        let (store, restored) = Store::open(backend.clone())?;
-        let store = Arc::new(store);
-        let view = backend.view();
-        let mut lessor = Lessor::new(options.lease_options());
-        lessor.restore(restore::leases(&view)?, restored.attachments);
-        let cluster = restore::cluster(&view, evidence.ids.cluster, options.max_learners, &[])?;
-        let mut users = restore::auth(&view)?;
-        let changes = users.begin().map(apply::auth_change).into_iter().collect();
-        backend.append(backend::WriteSet { changes, ..backend::WriteSet::default() });
-        let shared =
-            Shared::new(cluster, restore::alarms(&view)?, lessor).with_auth(users, auth::Tokens::None);
-        // The quota only decides the response to a request and whether an alarm is proposed, never what is stored.
-        let settings = apply::Options {
-            member: types::MemberId::default(),
-            compat: options.compat,
-            quota: apply::Quota::Off,
-            bcrypt_cost: options.bcrypt_cost,
-        };
-        let shared = Arc::new(shared);
-        let applier = Applier::new(settings, backend, store.clone(), shared.clone());
-        drop(view);
-        let replay = Self { store, applier, shared, uncommitted_bytes: 0, last_ambiguous: None };
-        restored.resume_compaction.map_or(Ok(()), |job| replay.compact(job))?;
-        Ok(replay)
-    }
-
-    fn apply(&mut self, entry: &Entry) -> Result<(), Unusable> {
-        let is_ambiguous = self.adds_further_learner(entry) || self.has_later_auth_revision(entry);
-        let applied = self.applier.apply(entry, Duration::ZERO)?;
-        // A request without a user succeeded if authentication had been disabled offline.
-        if is_ambiguous || matches!(applied.result, Err(ApplyError::Auth(auth::AuthError::UserEmpty))) {
-            self.last_ambiguous = Some(entry.index);
-        }
-
-        if let Some(FollowUp::Compact(job)) = applied.follow_up {
-            self.compact(job)?;
-        }
-        self.uncommitted_bytes += entry.data.len();
-        if self.uncommitted_bytes >= COMMIT_BYTES || self.store.backend().is_batch_full() {
-            self.store.backend().commit()?;
-            self.uncommitted_bytes = 0;
-        }
-        Ok(())
-    }
-
-    /// Whether such an entry was accepted depends on `--max-learners` at that time.
-    fn adds_further_learner(&self, entry: &Entry) -> bool {
-        matches!(conf_change(entry), Some(ConfChange::Add(member)) if member.is_learner)
-            && self.shared.cluster().learners().next().is_some()
-    }
-
-    /// Such an entry shows that the auth revision was raised outside the Raft log.
-    fn has_later_auth_revision(&self, entry: &Entry) -> bool {
-        let auth = self.shared.auth();
-        let header = || membership::decode_entry(entry.data.clone()).ok()??.header;
-        auth.is_enabled()
-            && entry.kind == EntryKind::Normal
-            && header().is_some_and(|header| header.auth_revision > auth.revision())
-    }
-
-    fn compact(&self, mut job: CompactionJob) -> Result<(), Unusable> {
-        loop {
-            let step = self.store.compaction_step(&mut job)?;
-            if step.commit {
-                self.store.backend().commit()?;
-            }
-            if step.finished {
-                return Ok(());
-            }
-        }
     }
 }

@@ -24,24 +24,32 @@ pub(super) struct Search<'a> {
 impl Search<'_> {
     /// Searches on behalf of a member that has failed to start.
     pub fn at_start(&self) -> Result<Approved, Refusal> {
-        let Self { repair, evidence, states, .. } = *self;
+        let evidence = self.evidence;
         gate::check_not_restored(evidence).map_err(Refusal::because)?;
         if evidence.file == DatabaseFile::Outdated && evidence.is_forced {
             return Err(Refusal::ForcedOnOlderDatabase);
         }
 
+        // Only a correction can show what an unreadable last commit held, such as an offline change.
+        match evidence.file == DatabaseFile::Present && evidence.applied.is_none() {
+            true => or_else(self.try_correction(), || self.try_exact_sources()),
+            false => or_else(self.try_exact_sources(), || self.try_correction()),
+        }
+    }
+
+    fn try_exact_sources(&self) -> Result<Approved, Refusal> {
+        let Self { repair, evidence, states, .. } = *self;
         let urls = repair.peer_urls(evidence.ids.member, states, evidence.log());
         let agreeing: Option<Vec<MemberId>> =
             Marker::outvoted_by(&**repair.disk, &repair.options.member_dir());
         let ask_peers =
             |after_barrier| self.try_peers(&urls, after_barrier, agreeing.as_deref().unwrap_or_default());
 
-        let found = match gate::check_wal(evidence, evidence.applied) {
+        match gate::check_wal(evidence, evidence.applied) {
             Err(objection) => or_else(Err(Refusal::because(objection)), || ask_peers(true)),
             Ok(()) if evidence.is_outvoted => ask_peers(false),
             Ok(()) => or_else(or_else(self.try_own_wal(states), || ask_peers(false)), || self.try_archive()),
-        };
-        or_else(found, || self.try_correction())
+        }
     }
 
     /// Searches on behalf of a running member.
@@ -74,27 +82,38 @@ impl Search<'_> {
         source: Source,
         supplied_at: LogPosition,
     ) -> Result<Result<Approved, Objection>, Refusal> {
-        let advance = |from: LogPosition, to: LogPosition| {
-            // An empty file becomes a database only through a replay.
-            let is_needed = from.index < to.index || from.index == 0;
-            if is_needed && !source.replaces_wal() { self.replay(from, to) } else { Ok(None) }
+        // An empty file becomes a database only through a replay.
+        let is_behind = |from: LogPosition, to: LogPosition| {
+            (from.index < to.index || from.index == 0) && !source.replaces_wal()
         };
+        let checkpoint = self.evidence.checkpoint();
+        let target = self.evidence.target();
 
-        let ambiguous_before = advance(supplied_at, self.evidence.checkpoint())?;
+        let mut last_ambiguous = None;
+        if is_behind(supplied_at, checkpoint) {
+            last_ambiguous = self.replay(supplied_at, checkpoint)?;
+        }
+
         let state = self.open()?;
         let compared = Summary::read(&state)?;
         let records =
             newest_readable(self.states).map(|damaged| Records::compare(damaged, &state)).transpose()?;
         drop(state);
 
-        let ambiguous_after = advance(compared.position, self.evidence.target())?;
+        let needs_preview =
+            source.is_replay() && supplied_at == target && self.evidence.unconfirmed_end().is_some();
+        if is_behind(compared.position, target) || needs_preview {
+            last_ambiguous = self.replay(compared.position, target)?.or(last_ambiguous);
+        }
+
         let candidate = Candidate {
             path: self.path.to_owned(),
             source,
             supplied_at,
             compared,
             records: records.unwrap_or_default(),
-            last_ambiguous: ambiguous_after.or(ambiguous_before),
+            last_ambiguous,
+            auth_revision: backend::schema::auth_revision(self.open()?.view())?,
             snapshot: self.snapshot()?,
         };
         Ok(gate::check(self.evidence, candidate))

@@ -12,6 +12,7 @@ use types::{ClusterId, LogPosition, MemberId, Revision};
 pub(super) struct Summary {
     pub position: LogPosition,
     pub revision: Option<i64>,
+    pub has_cluster_version: bool,
     pub members: Option<Members>,
     pub auth: Option<AuthStatus>,
     pub accounts: Option<Accounts>,
@@ -45,6 +46,7 @@ impl Summary {
         Ok(Self {
             position: state.position()?,
             revision: state.revision().ok(),
+            has_cluster_version: matches!(schema::cluster_version(view), Ok(Some(_))),
             members: members(view),
             auth: auth_status(view),
             accounts: accounts(view),
@@ -53,9 +55,12 @@ impl Summary {
     }
 
     /// Returns whether a restore or a salvage wrote this state, with retcd's tools or with etcd's. Term 1 has one entry
-    /// per initial member and no requests, so keys or users in that term cannot have come through Raft.
+    /// per initial member and no requests, so keys, users or a cluster version in that term
+    /// cannot have come through Raft.
     pub fn is_restored(&self) -> bool {
-        let has_data = self.revision != Some(1) || self.auth.is_some_and(|auth| auth.revision > 1);
+        let has_data = self.has_cluster_version
+            || self.revision != Some(1)
+            || self.auth.is_some_and(|auth| auth.revision > 1);
         let is_initial = |members: &Members| members.current.len() as u64 == self.position.index;
         self.position.term == 1 && has_data && self.members.as_ref().is_none_or(is_initial)
     }

@@ -1,7 +1,10 @@
 //! Damages the database of a single member on a simulated disk, and starts the member again.
 
+mod combined;
+mod dead_history;
 mod operators;
 mod peers;
+mod read_errors;
 
 use std::time::Duration;
 
@@ -74,7 +77,11 @@ struct Member {
 impl Member {
     /// Starts a member and applies the entries in its WAL.
     fn start(disk: &SimDisk) -> Result<Self, bootstrap::Error> {
-        let mut member = Self { disk: disk.clone(), parts: start_with(disk, Integrity::default())? };
+        Self::resume(disk, start_with(disk, Integrity::default())?)
+    }
+
+    fn resume(disk: &SimDisk, parts: Parts) -> Result<Self, bootstrap::Error> {
+        let mut member = Self { disk: disk.clone(), parts };
         let dir = Path::new("d/member/wal");
         let snapshot = wal::newest_valid_snapshot(disk, dir, |_| true)?.unwrap().position;
         wal::read(disk, dir, snapshot)?.entries.iter().for_each(|entry| member.apply(entry));
@@ -144,8 +151,25 @@ impl Member {
 
     fn append(&mut self, kind: EntryKind, data: Vec<u8>) {
         let index = self.parts.wal.last_index() + 1;
-        let entries = [Entry { index, term: 2, kind, data: data.into() }];
-        let hard_state = Some(HardState { term: 2, vote: self.parts.member_id.0, commit: index });
+        self.append_entry(Entry { index, term: self.term(), kind, data: data.into() }, index);
+    }
+
+    fn term(&self) -> u64 {
+        self.parts.applier.position().term.max(2)
+    }
+
+    /// Starts a member in a new term, as after a restart of the whole cluster.
+    fn restart(disk: &SimDisk) -> Self {
+        let mut member = Self::start(disk).unwrap();
+        let index = member.parts.wal.last_index() + 1;
+        member.append_entry(Entry { index, term: member.term() + 1, ..Entry::default() }, index);
+        member
+    }
+
+    /// Writes `entry` and the commit index to the WAL, and applies the entry.
+    fn append_entry(&mut self, entry: Entry, commit: u64) {
+        let hard_state = Some(HardState { term: entry.term, vote: self.parts.member_id.0, commit });
+        let entries = [entry];
         self.parts.wal.append(&wal::Batch { entries: &entries, hard_state }).unwrap();
         self.parts.wal.sync().unwrap();
         self.apply(&entries[0]);
@@ -232,16 +256,17 @@ fn damage_marked_value(disk: &SimDisk, bit: u8) {
 /// Asserts that the member does not start, and that the attempt changes no file.
 #[track_caller]
 fn assert_refused(disk: &SimDisk, sources: &dyn Sources) {
-    let files = || {
-        let in_dir =
-            |dir: &'static Path| disk.list(dir).unwrap().into_iter().map(move |entry| dir.join(entry.name));
-        let paths = ["d/member/snap", "d/member/wal"].map(Path::new).into_iter().flat_map(in_dir);
-        paths.map(|path| (read(disk, &path), path)).collect::<Vec<_>>()
-    };
-
-    let before = files();
+    let before = files(disk);
     assert!(start_beside(disk, Integrity::default(), Config::default(), sources).is_err(), "it has started");
-    assert!(files() == before, "a file was changed");
+    assert!(files(disk) == before, "a file was changed");
+}
+
+/// Returns the contents and paths of the database, the Raft snapshots and the WAL.
+fn files(disk: &SimDisk) -> Vec<(Vec<u8>, PathBuf)> {
+    let in_dir =
+        |dir: &'static Path| disk.list(dir).unwrap().into_iter().map(move |entry| dir.join(entry.name));
+    let paths = ["d/member/snap", "d/member/wal"].map(Path::new).into_iter().flat_map(in_dir);
+    paths.map(|path| (read(disk, &path), path)).collect()
 }
 
 /// The files of a stopped member, its data, and its database as it was 12 commits before the end.

@@ -7,7 +7,7 @@ use crate::embed::RunError;
 use crate::start::ending::etcd_refuses_too;
 
 /// Changes the database of a stopped member without leaving a mark.
-fn edit_offline(disk: &SimDisk, changes: Vec<Change>) {
+pub(super) fn edit_offline(disk: &SimDisk, changes: Vec<Change>) {
     let protection = Integrity::default().protection();
     let backend =
         backend::Backend::open_with(Arc::new(disk.clone()), db(), backend::Options::default(), protection)
@@ -20,7 +20,10 @@ fn edit_offline(disk: &SimDisk, changes: Vec<Change>) {
 const AUTH_REVISION: u64 = 3;
 
 fn with_auth() -> Member {
-    let mut member = Member::with_marked_value();
+    enable_auth(Member::with_marked_value())
+}
+
+pub(super) fn enable_auth(mut member: Member) -> Member {
     let user =
         pb::AuthUserAddRequest { name: "root".into(), hashed_password: "b2xk".into(), ..Default::default() };
     let grant = pb::AuthUserGrantRoleRequest { user: "root".into(), role: "root".into() };
@@ -38,11 +41,16 @@ fn raised_auth_revision() -> Change {
     Change::put(BucketId::Auth, schema::AUTH_REVISION, (AUTH_REVISION + 1).to_be_bytes().to_vec())
 }
 
-fn disable_auth(disk: &SimDisk) {
+pub(super) fn disable_auth(disk: &SimDisk) {
     edit_offline(
         disk,
         vec![Change::put(BucketId::Auth, schema::AUTH_ENABLED, vec![0]), raised_auth_revision()],
     );
+}
+
+/// Leaves the record that `etcdutl auth` writes. Its earlier releases write none.
+pub(super) fn record_offline_change(disk: &SimDisk) {
+    backend::offline::record_auth_revision(disk, Path::new("d/member"), AUTH_REVISION + 1).unwrap();
 }
 
 fn new_root_password() -> Change {
@@ -91,7 +99,7 @@ fn a_replay_does_not_bring_back_an_old_password() {
 fn the_wal_alone_reveals_an_offline_change() {
     let disk = with_auth().stop();
     disable_auth(&disk);
-    let mut disabled = Member::start(&disk).unwrap();
+    let mut disabled = Member::restart(&disk);
     disabled.put("later", b"written");
 
     let disk = with_auth().stop();
@@ -167,6 +175,7 @@ fn an_archive_that_has_missed_an_offline_change_is_rejected() {
     (0..2).for_each(|bit| damage_marked_value(&disk, bit));
     assert_refused(&disk, &archive);
 
+    record_offline_change(&disk);
     disk.remove_file(db()).unwrap();
     assert_refused(&disk, &archive);
 }
@@ -269,4 +278,113 @@ fn a_forced_start_overrides_recorded_damage_during_a_repair() {
             .unwrap();
         assert_eq!(repairs(&disk), 1);
     }
+}
+
+#[test]
+fn damage_to_the_commit_of_an_offline_change_does_not_undo_it() {
+    let disk = with_auth().stop();
+    disable_auth(&disk);
+    damage_root(&disk);
+    assert!(!Member::start(&disk).unwrap().parts.shared.auth().is_enabled());
+
+    record_offline_change(&disk);
+    assert_eq!(
+        read(&disk, Path::new("d/member/offline-auth")),
+        include_bytes!("../../../../tests/data/offline-auth-1")
+    );
+    for destroy in DESTRUCTIONS {
+        let disk = disk.crash(Survival::Everything);
+        destroy(&disk);
+        assert_refused(&disk, &NoSources);
+    }
+}
+
+#[test]
+fn a_write_after_the_stored_commit_index_reveals_an_offline_change() {
+    let disk = with_auth().stop();
+    disable_auth(&disk);
+
+    let mut member = Member::restart(&disk);
+    let put = pb::PutRequest { key: "later".into(), ..Default::default() };
+    let data = pb::InternalRaftRequest { put: Some(put), ..Default::default() }.encode_to_vec().into();
+    let commit = member.parts.wal.last_index();
+    member.append_entry(
+        Entry { index: commit + 1, term: member.term(), kind: EntryKind::Normal, data },
+        commit,
+    );
+    let disk = member.stop();
+
+    for destroy in DESTRUCTIONS {
+        let disk = disk.crash(Survival::Everything);
+        destroy(&disk);
+        assert_refused(&disk, &NoSources);
+    }
+}
+
+#[test]
+fn a_denied_request_does_not_prevent_the_rebuild_of_a_lost_database() {
+    let mut member = with_auth();
+    member.put("denied", b"");
+    let data = member.data();
+    let disk = member.stop();
+
+    for destroy in DESTRUCTIONS {
+        let disk = disk.crash(Survival::Everything);
+        destroy(&disk);
+        assert_eq!(Member::start(&disk).unwrap().data(), data);
+    }
+}
+
+#[test]
+fn the_archive_replaces_a_lost_database_with_users() {
+    let mut member = with_auth();
+    member.work(60);
+    member.purge(1);
+    let data = member.data();
+    let disk = member.stop();
+
+    let archive = Archive(read(&disk, db()));
+    disk.remove_file(db()).unwrap();
+    let parts = start_beside(&disk, Integrity::default(), Config::default(), &archive).unwrap();
+    assert_eq!(Member { disk, parts }.data(), data);
+}
+
+const RESTORED: LogPosition = LogPosition { index: 1, term: 1 };
+
+#[test]
+fn the_restore_of_a_snapshot_without_keys_is_not_undone() {
+    let restored = Member::start(&SimDisk::new()).unwrap().stop();
+    edit_offline(&restored, vec![Change::put(BucketId::Cluster, schema::CLUSTER_VERSION, "3.7.0")]);
+
+    for commits in [1, 10] {
+        let mut member = Member::start(&SimDisk::new()).unwrap();
+        member.work(commits);
+        let disk = member.stop();
+        replace_db(&disk, &read(&restored, db()));
+        assert_refused(&disk, &NoSources);
+    }
+}
+
+#[test]
+fn the_separate_wal_of_an_earlier_restore_is_refused() {
+    let mut member = Member::start(&SimDisk::new()).unwrap();
+    member.snapshot(RESTORED);
+    let disk = member.stop();
+    edit_offline(&disk, vec![Change::put(BucketId::Cluster, schema::CLUSTER_VERSION, "3.7.0")]);
+    let restored = files(&disk);
+    let place = |bytes: &[u8], path: &Path| {
+        disk.create_dir_all(path.parent().unwrap(), 0o700).unwrap();
+        env::small_file::replace(&disk, path, bytes).unwrap();
+    };
+    place(&read(&disk, peers::segment()), &Path::new("w").join(peers::segment().file_name().unwrap()));
+    let start =
+        || start_from(&disk, Integrity::default(), Config { wal_dir: "w".into(), ..Config::default() });
+
+    // The member is killed before its first commit, so its database still looks restored.
+    Member { disk: disk.clone(), parts: start().unwrap() }.put("mistake", b"");
+    assert!(start().is_ok());
+
+    disk.remove_dir_all(Path::new("d")).unwrap();
+    restored.iter().for_each(|(bytes, path)| place(bytes, path));
+    assert!(start().is_err_and(|error| error.to_string().contains("older than the restore")));
 }

@@ -6,11 +6,11 @@ use super::*;
 pub(super) struct Peers {
     database: Vec<u8>,
     data: (u64, u32),
-    has_quorum: bool,
+    pub has_quorum: bool,
 }
 
 impl Peers {
-    fn like(member: Member) -> Self {
+    pub(super) fn like(member: Member) -> Self {
         Self { data: member.data(), database: read(&member.stop(), db()), has_quorum: true }
     }
 
@@ -21,7 +21,7 @@ impl Peers {
         Self::like(member)
     }
 
-    fn assert_repair(&self, disk: &SimDisk) {
+    pub(super) fn assert_repair(&self, disk: &SimDisk) {
         let parts = start_beside(disk, Integrity::default(), Config::default(), self).unwrap();
         assert_eq!(Member { disk: disk.clone(), parts }.data(), self.data);
     }
@@ -41,7 +41,7 @@ impl Sources for Peers {
     }
 }
 
-fn unpublished() -> Member {
+pub(super) fn unpublished() -> Member {
     let mut member = Member::with_marked_value();
     (2..=3).for_each(|id| member.change(&ConfChange::Add(peer(id))));
     member
@@ -73,12 +73,12 @@ pub(super) fn one_of_three() -> Member {
     member
 }
 
-fn segment() -> &'static Path {
+pub(super) fn segment() -> &'static Path {
     Path::new("d/member/wal/0000000000000000-0000000000000000.wal")
 }
 
 /// Writes some keys and stops the member. Also returns the offset of their first WAL record.
-fn write_and_stop(mut member: Member) -> (SimDisk, u64) {
+pub(super) fn write_and_stop(mut member: Member) -> (SimDisk, u64) {
     let offset = wal::format::read_records(&read(&member.disk, segment())).end.offset;
     (0..10).for_each(|_| member.put("precious", &[b'p'; 300]));
     assert_eq!(wal::segments(&member.disk, Path::new("d/member/wal")).unwrap().len(), 1);
@@ -130,7 +130,7 @@ fn a_single_member_keeps_the_records_after_a_gap_in_its_wal() {
 }
 
 /// Applies `count` writes that the damaged member does not have.
-fn diverged(mut member: Member, count: usize) -> Member {
+pub(super) fn diverged(mut member: Member, count: usize) -> Member {
     (0..count).for_each(|_| member.put("other", b""));
     member
 }
