@@ -275,6 +275,10 @@ impl<'a> Model<'a> {
                 Some(State { revision: at.main, put: *put, origin: Origin::Record(self.next_record) });
             self.next_record += 1;
             if !key.is_empty() {
+                let is_unexplained = self.current(key).is_none_or(|known| known.revision < at.main);
+                let stretch = self.stretch();
+                stretch.has_unexplained_record |= is_unexplained && stretch.guessed_writes > 0;
+
                 match put {
                     Some(put) => self.note_put(key, put.lease),
                     None => drop(self.undeleted.remove(key)),

@@ -17,6 +17,9 @@ pub struct Stretch {
     pub(super) has_guessed_refusal: bool,
     /// Whether an entry was guessed to take one of two branches that both write.
     pub(super) has_guessed_branch: bool,
+    /// Whether a stored record followed a guessed write, although no entry had changed its key in that revision. The
+    /// guess may have taken the revision of a later entry, which then seems to do nothing.
+    pub(super) has_unexplained_record: bool,
     /// How many more revisions the model created than the closing anchor allows.
     pub(super) surplus: Option<i64>,
     /// Whether the result depends on this stretch.
@@ -32,7 +35,9 @@ impl Stretch {
     pub fn is_verified(&self) -> bool {
         let is_counted = self.is_anchored && self.surplus == Some(0);
         // A wrong guess in one direction can hide one in the other.
-        let is_ambiguous = self.has_guessed_branch || self.has_guessed_refusal && self.guessed_writes > 0;
+        let is_ambiguous = self.has_guessed_branch
+            || self.has_unexplained_record
+            || self.has_guessed_refusal && self.guessed_writes > 0;
         !self.has_hole
             && self.surplus.is_none_or(|surplus| surplus >= 0)
             && (!self.has_guess() || is_counted && !is_ambiguous)

@@ -296,9 +296,9 @@ fn keys_of_a_lost_lease_still_expire() {
 #[test]
 fn whatever_is_wrong_is_reported() {
     let mut failures = Vec::new();
-    // Seed 25 loses only the second put of a transaction, seed 51 leads to a wrong guess, and seed 74 leaves a key on a
-    // free page after its lease was revoked.
-    for seed in seeds(9).chain([25, 51, 74]) {
+    // Seed 25 loses only the second put of a transaction, seeds 40 and 51 lead to wrong guesses, and seed 74 leaves a key
+    // on a free page after its lease was revoked.
+    for seed in seeds(9).chain([25, 40, 51, 74]) {
         let mut workload = Workload::mixed(seed, 950, seed % 3 != 0);
         let unapplied = [0, 0, 7, 350][seed as usize % 4];
         let sound = workload.files(unapplied);
