@@ -295,7 +295,8 @@ async fn an_archive_is_verified_by_restoring_it() {
     assert_eq!(parts, [(1, 5), (9, 13)]);
     flip(&store, Name::Log(log_name(0, 12, 13))).await;
     let (verifications, damaged) = prove(&store).await;
-    assert_eq!((verifications[1].to.index, verifications[1].passed(), damaged), (11, false, 1));
+    // The second report is that the replay on the foreign full backup misses the recorded revision.
+    assert_eq!((verifications[1].to.index, verifications[1].passed(), damaged), (11, false, 2));
 }
 
 /// Members merge and delete objects while a restore is running.
