@@ -518,8 +518,14 @@ fn load(
 
 /// Returns whether opening the database would create a new one.
 fn is_missing(disk: &dyn Disk, db_path: &Path) -> io::Result<bool> {
-    Ok(!disk.exists(db_path)?
-        || disk.open(db_path, env::OpenMode::Read).and_then(|file| file.len()).is_ok_and(|len| len == 0))
+    // A file of up to four pages without meta pages counts as one whose creation was interrupted.
+    let page_bytes = u64::from(backend::Options::default().page_size);
+    let is_blank = |file: Arc<dyn env::File>| {
+        let mut meta_pages = vec![0; 2 * page_bytes as usize];
+        file.read_at(&mut meta_pages, 0)?;
+        Ok(file.len()? <= 4 * page_bytes && meta_pages.iter().all(|byte| *byte == 0))
+    };
+    Ok(!disk.exists(db_path)? || disk.open(db_path, env::OpenMode::Read).and_then(is_blank).unwrap_or(false))
 }
 
 /// Checks that a missing database can be rebuilt. That is possible if the WAL has no snapshot, and so starts at the

@@ -160,9 +160,9 @@ fn a_repair_loses_no_write_whatever_the_operator_did() {
     let mut scenarios: Vec<Scenario> = ACTIONS.into_iter().flat_map(both_sizes).collect();
 
     let count = scenarios.len();
-    // Seed 104 has a flipped bit in the root page that a restore wrote.
+    // Seed 104 has a flipped bit in the root page that a restore wrote, and seed 536 leaves a short, blank database.
     let repaired =
-        (0..cases).chain([104]).filter(|seed| scenarios[*seed as usize % count].check(*seed)).count();
+        (0..cases).chain([104, 536]).filter(|seed| scenarios[*seed as usize % count].check(*seed)).count();
     println!("{repaired} of {cases} cases were repaired");
     assert!(repaired as u64 > cases / 5);
 }
