@@ -557,7 +557,10 @@ impl Shipping {
                 if was_interrupted && !is_last {
                     match self.has_successor(attached.line).await {
                         Some(true) => return Ok(()),
-                        found => was_interrupted = found.is_none(),
+                        // The outage may last beyond this check, so repeat it after the first successful upload.
+                        found => {
+                            was_interrupted = found.is_none() || reporter.error(Operation::Log).is_some()
+                        }
                     }
                 }
                 contact.poll();
