@@ -275,7 +275,7 @@ impl World {
                     let missing = expected(&all, watcher, i64::MAX);
                     assert!(watcher.gone || missing.is_empty(), "{missing:?} never came");
                 }
-                let watchers = self.clients.iter().map(|client| client.watchers.len()).sum();
+                let watchers: usize = self.clients.iter().map(|client| client.watchers.len()).sum();
                 assert_eq!(self.hub.stats().watchers, watchers);
                 assert_eq!(self.hub.stats().slow_watchers, 0);
                 return;
