@@ -52,7 +52,7 @@ const REVOKES_IN_FLIGHT: usize = 16;
 const TICK_ADVANCE_INTERVAL: Duration = Duration::from_millis(50);
 const TICK_ADVANCE_CHECKS: u32 = 100;
 
-/// The interval at which a starting member checks whether it has applied an entry from a leader.
+/// The interval at which a starting member checks whether it has applied an entry, or has a new leader.
 const FIRST_ENTRY_INTERVAL: Duration = Duration::from_millis(10);
 
 /// How long a removed member keeps running, so that it can answer the request that removed it.
@@ -308,6 +308,8 @@ async fn publish(node: Rc<Node>, mut published: watch::Receiver<bool>) {
     while !*published.borrow_and_update() {
         let answered = tokio::select! {
             answered = propose_publication(&node) => answered.map(drop),
+            // The proposal may have been lost with the old leader. Repeating it is harmless, so do not wait for a timeout.
+            () = leader_replaced(&node, std::time::Instant::now()) => continue,
             done = published.wait_for(|done| *done) => match done {
                 Ok(_) => Ok(()),
                 Err(_) => return,
@@ -337,6 +339,14 @@ async fn publish(node: Rc<Node>, mut published: watch::Receiver<bool>) {
                 "error" => error.to_string()
             ),
         }
+    }
+}
+
+/// Waits until the member has lost a leader after `since`, and knows a leader again.
+async fn leader_replaced(node: &Node, since: std::time::Instant) {
+    let progress = node.progress();
+    while !progress.lost_leader_after(since) || progress.leader().0 == 0 {
+        tokio::time::sleep(FIRST_ENTRY_INTERVAL).await;
     }
 }
 

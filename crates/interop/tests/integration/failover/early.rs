@@ -53,12 +53,7 @@ fn start_with_first_short(programs: &[&Program], net: Option<&Net>) -> anyhow::R
 fn lengthen_timeout(cluster: &mut Cluster, number: usize) -> anyhow::Result<()> {
     cluster.members[number].add_args(&[LONG_TIMEOUT_FLAG, "--initial-election-tick-advance=false"]);
     cluster.members[number].stop()?;
-    // A starting member proposes its client URLs. If an election among the other members loses that proposal, it is
-    // repeated only after a multiple of the long timeout, so try a second start.
-    run_with_streams(cluster, number).or_else(|_| {
-        cluster.members[number].kill()?;
-        run_with_streams(cluster, number)
-    })
+    run_with_streams(cluster, number)
 }
 
 /// Starts a stopped member, and waits until it is serving and all of its streams are established.
