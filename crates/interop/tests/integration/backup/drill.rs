@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, ensure};
 use bench::load::ops::Draw;
 use bench::wire::{Channel, Method, Status};
-use interop::cluster::{Cluster, entry, hash};
+use interop::cluster::{Cluster, entry, eventually, hash};
 use interop::facts::Facts;
 use interop::member::Member;
 use interop::programs::subject_as;
@@ -179,6 +179,10 @@ fn drill(seed: u64, points: u64) -> anyhow::Result<()> {
     place.wait_stored(1, 2)?;
     let authorities = cluster.members.iter().map(Member::authority).collect();
     let busy = std::thread::spawn(|| block_on(work(authorities)));
+    // The first round has been recorded once the second has written its key.
+    eventually("the clients have finished a round", || {
+        Ok(!run(&cluster.members[0], &["get", "leased/2"])?.is_empty())
+    })?;
     let lost = lose(&mut cluster, &mut place, &mut draw)?;
     let (acks, notes) = busy.join().ok().context("the writers panicked")?;
     let entries: Vec<_> =
@@ -208,7 +212,7 @@ fn drill(seed: u64, points: u64) -> anyhow::Result<()> {
     );
     let largest = Duration::from_millis(number("RETCD_BACKUP_LOSS_MS", LARGEST_LOSS)?);
     ensure!(loss < largest + 3 * slowest, "what was acknowledged {loss:?} before the loss is missing");
-    ensure!(!notes.is_empty(), "the clerk came to nothing");
+    ensure!(!notes.is_empty(), "no round of lease and user changes was recorded");
     let newest =
         run(&cluster.members[0], &["get", "round", "--print-value-only"])?.trim().parse().unwrap_or(0);
     let notes: Vec<_> = notes.into_iter().filter(|note| note.round < newest).collect();

@@ -3,7 +3,6 @@
 //! within a minute. Time in which the machine was overloaded does not count towards the first limit.
 //!
 //! `RETCD_BACKUP_RUNS=6 RETCD_BACKUP_FAULTS=10` covers all pairs of options. `RETCD_BACKUP_SEED` selects other sequences.
-//! The first limit depends on the machine's speed, so it is enforced only if `RETCD_BACKUP_RUNS` is set. Otherwise it is a minute.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -87,10 +86,7 @@ impl Run {
             (args.contains(&"--backup-encrypt-to"), args.contains(&"--backup-verify-schedule"));
         let interval = Duration::from_millis(if args.contains(&"--backup-interval") { 100 } else { 1000 });
         Ok(Self {
-            recovery_point: match std::env::var_os("RETCD_BACKUP_RUNS") {
-                Some(_) => interval + RECOVERY_POINT_MARGIN,
-                None => REPORT_TIMEOUT,
-            },
+            recovery_point: interval + RECOVERY_POINT_MARGIN,
             place,
             cluster,
             identity,
