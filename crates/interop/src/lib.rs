@@ -7,6 +7,7 @@
 //! - [`caller`], [`proxy`]: the network between members, which a test can break. They come from the playground.
 //! - [`front`]: a gateway or gRPC proxy in front of a cluster.
 //! - [`names`]: a DNS server for discovery tests.
+//! - [`namespaces`]: a private network and private mounts for one test.
 //! - [`ctl`]: runs any `etcdctl`.
 //! - [`terminal`]: runs `etcdctl` on a terminal and types passwords.
 //! - [`utl`]: runs any `etcdutl`, and restores snapshots with it.
@@ -23,8 +24,7 @@
 //! - [`writers`]: clients that remember their acknowledged writes, for crash tests.
 //!
 //! Nothing here waits for a fixed time; every wait is for a condition and has a timeout. A missing binary fails a test
-//! instead of skipping it. `tools/fetch-etcd` downloads upstream's binaries, and `cargo build --workspace --bins`
-//! builds retcd's.
+//! instead of skipping it. `cargo xtask test` fetches what the tests need, and lists those that it cannot run.
 
 #![forbid(unsafe_code)]
 
@@ -39,6 +39,7 @@ pub mod linearizability;
 pub mod load;
 pub mod member;
 pub mod names;
+pub mod namespaces;
 pub mod normalise;
 pub mod programs;
 pub mod reconfigure;

@@ -28,7 +28,7 @@ pub const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 /// The interval between two checks whether a process has exited.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 const BLOCK: u16 = 20;
-const DEFAULT_PORTS: (u16, u16) = (21_300, 24_999);
+const DEFAULT_PORTS: (u16, u16) = (21_300, 32_699);
 
 struct Block {
     next: u16,
@@ -47,7 +47,13 @@ fn port_range() -> (u16, u16) {
 
 fn take_block() -> Option<Block> {
     let (first, last) = port_range();
-    (first..=last.saturating_sub(BLOCK - 1)).step_by(BLOCK as usize).find_map(|guard| {
+    let mut guards: Vec<u16> = (first..=last.saturating_sub(BLOCK - 1)).step_by(BLOCK as usize).collect();
+
+    // Each process starts elsewhere, so that it rarely gets the ports of a test that has only just exited.
+    let start = (std::process::id() as usize).checked_rem(guards.len())?;
+    guards.rotate_left(start);
+
+    guards.into_iter().find_map(|guard| {
         let listener = TcpListener::bind(("127.0.0.1", guard)).ok()?;
         Some(Block { next: guard + 1, end: guard + BLOCK, _guard: listener })
     })
@@ -349,6 +355,17 @@ impl Member {
         self.dir.join("log")
     }
 
+    /// Copies the log to `$RETCD_TEST_LOGS/TEST/`. A member cannot tell whether its test fails, so the test runner
+    /// deletes the copies after a successful run.
+    fn keep_log(&self) -> std::io::Result<()> {
+        let Some(logs) = std::env::var_os("RETCD_TEST_LOGS") else { return Ok(()) };
+        let dir = Path::new(&logs).join(std::thread::current().name().unwrap_or("unnamed"));
+        std::fs::create_dir_all(&dir)?;
+
+        let name = self.dir.file_name().unwrap_or_default().display();
+        std::fs::copy(self.log_file(), dir.join(format!("{name}-{}.log", self.client_port))).map(drop)
+    }
+
     /// Returns the end of the log, for error messages.
     pub fn log_tail(&self) -> String {
         let text = std::fs::read(self.log_file()).unwrap_or_default();
@@ -362,6 +379,8 @@ impl Drop for Member {
             let _ = child.kill();
             let _ = child.wait();
         }
+        // A member that was never started has no log.
+        let _ = self.keep_log();
         if std::thread::panicking() {
             eprintln!("end of the log of {}:\n{}", self.program.path.display(), self.log_tail());
         }

@@ -1,50 +1,26 @@
 //! A DNS server for testing DNS discovery.
 //!
 //! Programs query the servers in `/etc/resolv.conf`. The test therefore re-executes itself in new namespaces, where
-//! port 53 is free and that file can be replaced. If the system does not allow namespaces, the test prints a note and
-//! passes, except in CI, where it fails.
+//! port 53 is free and that file can be replaced.
 
 use std::net::UdpSocket;
-use std::process::Command;
 
-use anyhow::{Context, ensure};
+use anyhow::Context;
 
-/// The environment variable that marks the process inside the namespaces.
-const INSIDE: &str = "RETCD_TEST_NAMESPACE";
+use crate::namespaces;
+
 const A: u16 = 1;
 const SRV: u16 = 33;
 
 /// Runs `inside` in namespaces in which DNS queries go to 127.0.0.1. `test` is the name of the calling test.
 pub fn with_own_names(test: &str, inside: impl FnOnce() -> anyhow::Result<()>) -> anyhow::Result<()> {
-    if std::env::var_os(INSIDE).is_some() {
+    namespaces::enter(test, || {
         let dir = tempfile::tempdir()?;
         let resolv = dir.path().join("resolv.conf");
         std::fs::write(&resolv, "nameserver 127.0.0.1\n")?;
-        run(&["ip", "link", "set", "lo", "up"])?;
-        run(&["mount", "--bind", &resolv.to_string_lossy(), "/etc/resolv.conf"])?;
-        return inside();
-    }
-    let namespaces = ["--user", "--map-root-user", "--net", "--mount"];
-    let possible = Command::new("unshare").args(namespaces).args(["ip", "link", "set", "lo", "up"]).status();
-    if !possible.is_ok_and(|status| status.success()) {
-        ensure!(std::env::var_os("CI").is_none(), "cannot create namespaces, or `ip` is missing");
-        eprintln!("skipped: cannot create namespaces");
-        return Ok(());
-    }
-    let status = Command::new("unshare")
-        .args(namespaces)
-        .arg(std::env::current_exe()?)
-        .args(["--exact", test, "--nocapture"])
-        .env(INSIDE, "1")
-        .status()?;
-    ensure!(status.success(), "the test failed inside the namespaces: {status}");
-    Ok(())
-}
-
-fn run(command: &[&str]) -> anyhow::Result<()> {
-    let status = Command::new(command[0]).args(&command[1..]).status()?;
-    ensure!(status.success(), "{command:?}: {status}");
-    Ok(())
+        namespaces::run(&["mount", "--bind", &resolv.to_string_lossy(), "/etc/resolv.conf"])?;
+        inside()
+    })
 }
 
 /// The records of the DNS server. Every `m<n>.<domain>` resolves to 127.0.0.1, and `services` lists the SRV records.

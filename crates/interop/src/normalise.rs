@@ -32,6 +32,11 @@ impl Normaliser {
         for (from, to) in &self.replacements {
             text = text.replace(from, to);
         }
+
+        // etcdctl pads an ID that has fewer than 16 digits.
+        while text.contains("  <cluster>") {
+            text = text.replace("  <cluster>", " <cluster>");
+        }
         narrow_tables(&durations(&text))
     }
 }

@@ -14,7 +14,8 @@ use bytes::Bytes;
 use prost::Message;
 use proto::etcdserverpb::watch_request::RequestUnion;
 use proto::etcdserverpb::{
-    MemberListRequest, MemberListResponse, ResponseHeader, WatchCreateRequest, WatchRequest, WatchResponse,
+    MemberListRequest, MemberListResponse, ResponseHeader, StatusRequest, StatusResponse, WatchCreateRequest,
+    WatchRequest, WatchResponse,
 };
 use proto::mvccpb::Event;
 
@@ -78,6 +79,13 @@ impl Script {
         let header = list.header.context("the member list has no header")?;
         normaliser.replace_id(header.cluster_id, "<cluster>");
         normaliser.replace_id(header.member_id, "<member>");
+
+        // Upstream may be a later patch release than the one that retcd reports.
+        let method = Method::new(&authority, "/etcdserverpb.Maintenance/Status")?;
+        let status: StatusResponse = channel.call(&method, &StatusRequest::default()).await?;
+        let (minor, _) = status.version.rsplit_once('.').context("the status has no version")?;
+        normaliser.replace(&status.version, format!("{minor}.x"));
+
         Ok(Self {
             channel,
             ctl: Ctl { program: ctl, endpoint: format!("http://{authority}") },
@@ -177,6 +185,11 @@ impl Script {
         let ran = self.ctl_quiet(args, variables, input).await?;
         let stdout = if args.contains(&"protobuf") { show_message(&ran.raw) } else { ran.stdout.clone() };
         let text = format!("exit {}\n--- stdout\n{stdout}--- stderr\n{}", ran.code, ran.messages());
+
+        // An error of upstream's etcdctl 3.7 shows the internals of a protobuf message, including a pointer.
+        if let Some((pointer, _)) = text.split_once("{{} [] [] ").and_then(|(_, rest)| rest.split_once('}')) {
+            self.normaliser.replace(pointer, "<pointer>");
+        }
         self.note(name, &text);
         Ok(ran.stdout)
     }

@@ -16,7 +16,7 @@ use interop::block_on;
 use interop::cluster::eventually;
 use interop::ctl::{Ctl, Ran};
 use interop::member::Member;
-use interop::programs::{Program, ours, real, subject};
+use interop::programs::{Program, ours, real, subject, yardstick};
 use proto::etcdserverpb::{PutRequest, PutResponse};
 use tempfile::TempDir;
 use tls::ca::{Ca, Leaf};
@@ -174,10 +174,6 @@ fn tools() -> Vec<PathBuf> {
     vec![ours("etcdctl"), real("3.5", "etcdctl")]
 }
 
-fn real_member() -> Program {
-    Program::plain(real("3.5", "etcd"))
-}
-
 /// Waits for a server log record that contains all of `words`.
 fn logged(member: &Member, words: &[&str]) -> anyhow::Result<()> {
     eventually(&format!("the log says {words:?}"), || {
@@ -224,7 +220,7 @@ fn three_members_and_their_clients_verify_each_other() -> anyhow::Result<()> {
 #[test]
 fn ours_and_real_ones_verify_each_other() -> anyhow::Result<()> {
     let guide = Guide::get();
-    let (subject, real) = (subject(), real_member());
+    let (subject, real) = (subject(), yardstick());
     for programs in [[&subject, &real, &subject], [&real, &subject, &real]] {
         let cluster = Cluster::start(&programs, &guide.mutual())?;
         cluster.works_for(&tools(), &guide.shows("client"))?;
@@ -234,7 +230,7 @@ fn ours_and_real_ones_verify_each_other() -> anyhow::Result<()> {
 
 #[test]
 fn generated_certificates_do_between_ours_and_real_ones() -> anyhow::Result<()> {
-    let (subject, real) = (subject(), real_member());
+    let (subject, real) = (subject(), yardstick());
     let args = ["--auto-tls".to_owned(), "--peer-auto-tls".to_owned()];
     let cluster = Cluster::start(&[&subject, &real, &subject], &args)?;
     cluster.works_for(
@@ -285,7 +281,7 @@ fn who_is_refused_hears_why_and_so_does_the_operator() -> anyhow::Result<()> {
         "--client-cert-auth".to_owned(),
         "--peer-auto-tls".to_owned(),
     ];
-    for (program, is_ours) in [(subject(), true), (real_member(), false)] {
+    for (program, is_ours) in [(subject(), true), (yardstick(), false)] {
         let cluster = Cluster::start(&[&program], &args)?;
         let member = &cluster.members[0];
         for (name, ours_says, theirs) in REFUSED {
@@ -362,7 +358,7 @@ fn a_peer_without_the_right_name_is_kept_out() -> anyhow::Result<()> {
         "--peer-client-cert-auth".to_owned(),
         "--peer-cert-allowed-cn=friend".to_owned(),
     ]);
-    let mut cluster = Cluster::start(&[&subject, &real_member(), &subject], &args)?;
+    let mut cluster = Cluster::start(&[&subject, &yardstick(), &subject], &args)?;
     cluster.works_for(&tools()[..1], &guide.shows("client"))?;
     for (certificate, reason) in [
         ("foe", "client certificate authentication failed"),
@@ -452,7 +448,7 @@ fn certificates_are_replaced_under_load() -> anyhow::Result<()> {
 #[test]
 fn certificates_and_passwords_say_who_may_do_what() -> anyhow::Result<()> {
     let guide = Guide::get();
-    let (subject, real) = (subject(), real_member());
+    let (subject, real) = (subject(), yardstick());
     let mut args = guide.mutual();
     let (public, private) = (guide.path("jwt.pub"), guide.path("jwt.key"));
     args.push(format!("--auth-token=jwt,pub-key={public},priv-key={private},sign-method=RS256,ttl=10m"));

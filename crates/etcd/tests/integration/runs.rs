@@ -145,7 +145,7 @@ impl Run {
     }
 
     fn signal(&self, pid: u32, name: &str) {
-        let sent = Command::new("kill").args([name, &pid.to_string()]).status().expect("kill");
+        let sent = Command::new("sh").args(["-c", &format!("kill {name} {pid}")]).status().expect("kill");
         assert!(sent.success(), "kill {name} {pid}");
     }
 

@@ -8,7 +8,7 @@ use bench::wire::{Channel, Method};
 use interop::block_on;
 use interop::cluster::{Cluster, WAIT_TIMEOUT, ask, ctl, entry, eventually, status};
 use interop::member::{Member, free_port};
-use interop::programs::{Program, subject, subject_as, yardstick};
+use interop::programs::{Program, etcd_version, subject, subject_as, upstream, yardstick};
 use interop::scripts::put;
 use proto::etcdserverpb::{self as pb, PutResponse};
 
@@ -139,16 +139,18 @@ mod corruption {
     /// leader.
     #[test]
     fn healthy_members_of_both_kinds_raise_no_alarm() -> anyhow::Result<()> {
-        let real = Program {
-            args: [
-                "--experimental-corrupt-check-time=1s",
-                "--experimental-compact-hash-check-enabled",
-                "--experimental-compact-hash-check-time=1s",
-            ]
-            .map(str::to_owned)
-            .into(),
-            ..yardstick()
-        };
+        let mut real = yardstick();
+        match etcd_version() {
+            "3.5" => real.args.extend(
+                [
+                    "--experimental-corrupt-check-time=1s",
+                    "--experimental-compact-hash-check-enabled",
+                    "--experimental-compact-hash-check-time=1s",
+                ]
+                .map(str::to_owned),
+            ),
+            _ => real.args.extend(CHECKS.map(str::to_owned)),
+        }
         let mut ours = subject();
         ours.args.extend(CHECKS.map(str::to_owned));
         let cluster = Cluster::start(&[&real, &ours, &real], &[])?;
@@ -280,10 +282,8 @@ mod downgrade {
     }
 
     #[test]
-    #[cfg(feature = "newest")]
     fn a_job_of_the_real_one_is_carried_out_by_both() -> anyhow::Result<()> {
-        use interop::programs::real;
-        let theirs = Program::plain(real("3.7", "etcd"));
+        let theirs = upstream("3.7");
         let ours = subject_as("3.7");
         let cluster = Cluster::start(&[&theirs, &ours, &theirs], &[])?;
         all_at(&cluster, "3.7.0", "3.7.0")?;

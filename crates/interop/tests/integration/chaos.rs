@@ -102,7 +102,7 @@ impl Chaos {
     fn start(members: usize, seed: u64, seconds: u64) -> anyhow::Result<Self> {
         let (program, net) = (subject(), Net::start(seed)?);
         let log = LOG_ENTRIES.to_string();
-        let args = ["--snapshot-count", "100", "--experimental-snapshot-catchup-entries", &log];
+        let args = ["--snapshot-count", "100", "--snapshot-catchup-entries", &log];
         let cluster = Cluster::start_behind(&net, &vec![&program; members], &args)?;
         let filler = "x".repeat(FILLER.1);
         for number in 0..FILLER.0 {

@@ -1,4 +1,4 @@
-//! Tests multi-process clusters of retcd, alone and mixed with upstream etcd 3.5.
+//! Tests multi-process clusters of retcd, alone and mixed with upstream etcd.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -12,7 +12,7 @@ use bench::wire::{Channel, Method};
 use interop::block_on;
 use interop::cluster::{Cluster, POLL_INTERVAL, WAIT_TIMEOUT, ctl, eventually, status};
 use interop::member::Member;
-use interop::programs::{subject, yardstick};
+use interop::programs::{catch_up_flag, etcd_version, subject, yardstick};
 use interop::writers::{Ledger, read_all};
 use proto::etcdserverpb::{MemberRemoveRequest, MemberRemoveResponse};
 
@@ -139,7 +139,7 @@ fn a_learner_joins_is_promoted_leads_and_is_removed() -> anyhow::Result<()> {
 
 #[test]
 fn a_member_that_was_away_gets_a_snapshot() -> anyhow::Result<()> {
-    let args = ["--snapshot-count", "50", "--experimental-snapshot-catchup-entries", "10"];
+    let args = ["--snapshot-count", "50", catch_up_flag(etcd_version()), "10"];
     let mut cluster = Cluster::start(&[&subject(), &subject(), &subject()], &args)?;
     away_and_back(&mut cluster, 0)?;
     let leader = cluster.leader()?;
@@ -161,7 +161,7 @@ fn away_and_back(cluster: &mut Cluster, away: usize) -> anyhow::Result<()> {
 
 #[test]
 fn ours_and_real_form_a_cluster() -> anyhow::Result<()> {
-    let args = ["--snapshot-count", "50", "--experimental-snapshot-catchup-entries", "10"];
+    let args = ["--snapshot-count", "50", catch_up_flag(etcd_version()), "10"];
     let mut cluster = Cluster::start(&[&yardstick(), &yardstick(), &subject()], &args)?;
     cluster.put_and_get_anywhere("mixed")?;
     cluster.settle()?;

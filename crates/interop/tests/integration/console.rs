@@ -8,7 +8,7 @@ use anyhow::{Context, ensure};
 use console::{Console, Settings};
 use interop::ctl::Ctl;
 use interop::member::{Member, free_port};
-use interop::programs::{ours, subject_as, yardstick};
+use interop::programs::{ours, subject_as, upstream};
 use serde_json::{Value, json};
 use tls::ca::{Ca, Leaf};
 use tokio::time::timeout;
@@ -76,7 +76,7 @@ fn everything() -> Value {
 
 #[test]
 fn keys_are_read_and_written_as_people_see_them() -> anyhow::Result<()> {
-    for program in [subject_as("3.6"), yardstick()] {
+    for program in [subject_as("3.6"), upstream("3.5")] {
         let member = Member::start(&program, &[])?;
         interop::block_on(async {
             let tab = Tab::open(&member, false);
@@ -99,7 +99,7 @@ fn keys_are_read_and_written_as_people_see_them() -> anyhow::Result<()> {
 /// disabled.
 #[test]
 fn nobody_stays_logged_in_without_authentication() -> anyhow::Result<()> {
-    for program in [subject_as("3.6"), yardstick()] {
+    for program in [subject_as("3.6"), upstream("3.5")] {
         let member = Member::start(&program, &[])?;
         let ctl = Ctl { program: ours("etcdctl"), endpoint: member.client_url() };
         let run = |words: &str| ctl.run(&words.split(' ').collect::<Vec<_>>())?.success();

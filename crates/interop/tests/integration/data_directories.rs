@@ -11,7 +11,7 @@ use interop::cluster::WAIT_TIMEOUT;
 use interop::ctl::Ctl;
 use interop::facts::Facts;
 use interop::member::Member;
-use interop::programs::{Program, ours, real, subject, subject_as, yardstick};
+use interop::programs::{Program, etcd_version, ours, real, subject, subject_as, upstream, yardstick};
 use interop::utl::Utl;
 use interop::writers::{Ledger, read_all};
 use interop::{block_on, http};
@@ -43,7 +43,7 @@ fn populate(ctl: &Ctl) -> anyhow::Result<()> {
 }
 
 fn ctl(member: &Member) -> Ctl {
-    Ctl { program: real("3.5", "etcdctl"), endpoint: member.client_url() }
+    Ctl { program: real(etcd_version(), "etcdctl"), endpoint: member.client_url() }
 }
 
 fn facts(member: &Member) -> anyhow::Result<Facts> {
@@ -71,7 +71,7 @@ fn one_way(from: &Program, to: &Program, clean: bool) -> anyhow::Result<()> {
 
 /// Checks the files with the upstream tools.
 fn check_with_tools(member: &Member) -> anyhow::Result<()> {
-    let etcdutl = real("3.5", "etcdutl");
+    let etcdutl = real(etcd_version(), "etcdutl");
     let db = member.data_dir().join("member/snap/db");
     let ran = Command::new(etcdutl).args(["snapshot", "status"]).arg(&db).output()?;
     ensure!(ran.status.success(), "etcdutl snapshot status: {}", String::from_utf8_lossy(&ran.stderr));
@@ -96,23 +96,6 @@ fn ours_to_real_stopped() -> anyhow::Result<()> {
 #[test]
 fn ours_to_real_killed() -> anyhow::Result<()> {
     one_way(&subject(), &yardstick(), false)
-}
-
-/// The same tests with the newest upstream release, which Debian does not package. Put its `etcd` into the cache as
-/// version 3.7, and enable the feature.
-#[cfg(feature = "newest")]
-#[test]
-fn newest_release_both_ways() -> anyhow::Result<()> {
-    let newest = Program::plain(real("3.7", "etcd"));
-    let ours = match std::env::var_os("RETCD_SUBJECT") {
-        Some(_) => newest.clone(),
-        None => interop::programs::subject_as("3.7"),
-    };
-    for clean in [true, false] {
-        one_way(&newest, &ours, clean)?;
-        one_way(&ours, &newest, clean)?;
-    }
-    Ok(())
 }
 
 /// Swaps the binary ten times under writes, alternating SIGTERM and SIGKILL. No acknowledged write is lost.
@@ -203,7 +186,7 @@ fn snapshot_of_the_real_one_restored_for_ours() -> anyhow::Result<()> {
 
 #[test]
 fn snapshot_of_ours_restored_by_the_real_tool_for_ours() -> anyhow::Result<()> {
-    restored(&subject(), real("3.5", "etcdutl"), &subject())
+    restored(&subject(), real(etcd_version(), "etcdutl"), &subject())
 }
 
 /// Regression test: v2 API keys, from old Patroni, flannel or confd, exist only in the WAL until the first Raft
@@ -211,7 +194,7 @@ fn snapshot_of_ours_restored_by_the_real_tool_for_ours() -> anyhow::Result<()> {
 #[test]
 fn keys_of_the_v2_api_are_found_in_the_log() -> anyhow::Result<()> {
     let dir = tempfile::Builder::new().prefix("retcd-swap-").tempdir()?;
-    let mut theirs = yardstick();
+    let mut theirs = upstream("3.5");
     theirs.args.push("--enable-v2".to_owned());
     let mut member = Member::prepare(&theirs, &[], dir.path())?;
     let ask = |member: &Member, verb: &str, key: &str, form: &str| -> anyhow::Result<()> {
@@ -239,7 +222,7 @@ fn keys_of_the_v2_api_are_found_in_the_log() -> anyhow::Result<()> {
         "{}",
         member.log_tail()
     );
-    member.use_program(&subject());
+    member.use_program(&subject_as("3.5"));
     member.run()?;
     member.stop()?;
 

@@ -1,15 +1,14 @@
-//! Runs the same scripts against upstream etcd 3.5 and against retcd in 3.5 compatibility mode. Apart from IDs,
+//! Runs the same scripts against upstream etcd and against retcd in the same compatibility mode. Apart from IDs,
 //! addresses and times, the responses must be equal or be listed in `known-differences.tsv`.
 //!
-//! The JSON gateway is compared with responses recorded from etcd's own releases ([`interop::recorded`]), because the
-//! packaged 3.5 is built with a newer gateway.
+//! The JSON gateway is compared with responses recorded from etcd's own releases ([`interop::recorded`]).
 //!
 //! `RETCD_SUBJECT=<program>` tests another server. With it, `RETCD_KNOWN=no` also reports the known differences.
 
 use anyhow::Context;
 use interop::known::Known;
 use interop::member::Member;
-use interop::programs::{Program, real, subject, subject_as, yardstick};
+use interop::programs::{etcd_version, real, subject, subject_as, upstream, yardstick};
 use interop::recorded;
 use interop::script::{Entry, Script, compare};
 use interop::{block_on, scripts};
@@ -45,7 +44,7 @@ macro_rules! run {
         // At the default bcrypt cost, logins would take most of the time.
         let member = Member::start(&$program, &["--bcrypt-cost", "4"])?;
         block_on(async {
-            let mut script = Script::connect(&member, real("3.5", "etcdctl")).await?;
+            let mut script = Script::connect(&member, real(etcd_version(), "etcdctl")).await?;
             scripts::$module::$script(&mut script).await?;
             anyhow::Ok(script.into_entries())
         })
@@ -108,7 +107,7 @@ macro_rules! gateway {
             for version in ["3.5", "3.7"] {
                 let file = recorded::file(version, stringify!($script));
                 if recorded::is_wanted() {
-                    let official = Program::plain(real(version, "etcd"));
+                    let official = upstream(version);
                     recorded::write(&file, &run!(official, gateway, $script)?)?;
                     continue;
                 }

@@ -12,7 +12,7 @@ use anyhow::{Context, ensure};
 use interop::cluster::eventually;
 use interop::ctl::{Ctl, Until};
 use interop::member::Member;
-use interop::programs::{Program, ours, real, subject, yardstick};
+use interop::programs::{Program, etcd_version, ours, real, subject, yardstick};
 use interop::utl::Utl;
 use serde_json::Value;
 use tempfile::TempDir;
@@ -316,7 +316,7 @@ fn ours_comes_back_above_every_old_revision() -> anyhow::Result<()> {
 
 #[test]
 fn the_real_one_comes_back_as_ours() -> anyhow::Result<()> {
-    drill(&yardstick(), &real("3.5", "etcdutl"), &subject(), false)
+    drill(&yardstick(), &real(etcd_version(), "etcdutl"), &subject(), false)
 }
 
 #[test]

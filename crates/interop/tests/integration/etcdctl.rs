@@ -1,21 +1,16 @@
 //! Runs the same scripts with upstream etcdctl and with retcd's, each against its own upstream server. retcd's etcdctl
-//! follows 3.7.1, so changes since 3.5 are known differences. The feature `newest` compares with 3.7 instead.
+//! follows 3.7.1, so in a run against 3.5 the changes since then are known differences.
 
 use interop::known::Known;
 use interop::member::Member;
-use interop::programs::{Program, ours, real};
+use interop::programs::{etcd_version, ours, real, upstream};
 use interop::script::{Script, compare};
 use interop::{block_on, scripts};
-
-/// Returns the upstream version to compare with.
-fn version() -> &'static str {
-    if cfg!(feature = "newest") { "3.7" } else { "3.5" }
-}
 
 fn known() -> anyhow::Result<Known> {
     match std::env::var("RETCD_KNOWN").as_deref() {
         Ok("no") => Ok(Known::nothing()),
-        _ if version() == "3.5" => Ok(Known::load()?.of(&["etcdctl", "etcdctl-3.5"])),
+        _ if etcd_version() == "3.5" => Ok(Known::load()?.of(&["etcdctl", "etcdctl-3.5"])),
         _ => Ok(Known::load()?.of(&["etcdctl"])),
     }
 }
@@ -25,14 +20,14 @@ macro_rules! tools {
         #[test]
         fn $name() -> anyhow::Result<()> {
             let run = |tool: std::path::PathBuf| {
-                let member = Member::start(&Program::plain(real(version(), "etcd")), &["--bcrypt-cost", "4"])?;
+                let member = Member::start(&upstream(etcd_version()), &["--bcrypt-cost", "4"])?;
                 block_on(async {
                     let mut script = Script::connect(&member, tool).await?;
                     scripts::$module::$script(&mut script).await?;
                     anyhow::Ok(script.into_entries())
                 })
             };
-            compare(&run(real(version(), "etcdctl"))?, &run(ours("etcdctl"))?, &known()?)
+            compare(&run(real(etcd_version(), "etcdctl"))?, &run(ours("etcdctl"))?, &known()?)
         }
     )*};
 }

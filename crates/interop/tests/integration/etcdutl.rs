@@ -1,8 +1,7 @@
 //! Runs the same commands with upstream etcdutl and with retcd's, each on its own copy of the same files.
 //!
 //! The output, exit codes and error lines must be equal. So must the resulting files, which the upstream tool inspects.
-//! retcd's etcdutl follows 3.7.1, so changes since Debian's 3.5 are known differences. The feature `newest` compares
-//! with 3.7 instead.
+//! retcd's etcdutl follows 3.7.1, so in a run against 3.5 the changes since then are known differences.
 
 mod salvage;
 
@@ -14,18 +13,14 @@ use interop::cluster::eventually;
 use interop::known::Known;
 use interop::member::Member;
 use interop::normalise::Normaliser;
-use interop::programs::{Program, ours, real, subject};
+use interop::programs::{etcd_version, ours, real, subject, upstream};
 use interop::script::{Entry, compare};
 use interop::utl::Utl;
-
-fn version() -> &'static str {
-    if cfg!(feature = "newest") { "3.7" } else { "3.5" }
-}
 
 fn known() -> anyhow::Result<Known> {
     match std::env::var("RETCD_KNOWN").as_deref() {
         Ok("no") => Ok(Known::nothing()),
-        _ if version() == "3.5" => Ok(Known::load()?.of(&["etcdutl", "etcdutl-3.5"])),
+        _ if etcd_version() == "3.5" => Ok(Known::load()?.of(&["etcdutl", "etcdutl-3.5"])),
         _ => Ok(Known::load()?.of(&["etcdutl"])),
     }
 }
@@ -121,14 +116,17 @@ impl Files {
         let dir = tempfile::Builder::new().prefix("retcd-utl-").tempdir()?;
         copy(self.dir.path(), dir.path())?;
         let mut normaliser = Normaliser::default();
-        for (version, name) in [("3.5.30", "<version>"), ("3.7.1", "<version>"), ("API version: 3.5", "API")]
-        {
+        for (version, name) in [
+            (upstream(etcd_version()).release()?.as_str(), "<version>"),
+            ("3.7.1", "<version>"),
+            ("API version: 3.5", "API"),
+        ] {
             normaliser.replace(version, name);
         }
         normaliser.replace("API version: 3.7", "API");
         let session = Session {
             tool: Utl { program: tool },
-            judge: Utl { program: real(version(), "etcdutl") },
+            judge: Utl { program: real(etcd_version(), "etcdutl") },
             dir: dir.path().to_owned(),
             normaliser,
             entries: Vec::new(),
@@ -273,7 +271,7 @@ fn every_command_in_every_format_prints_the_same_and_leaves_the_same() -> anyhow
         script(&mut session)?;
         anyhow::Ok(session.entries)
     };
-    let expected = transcript(real(version(), "etcdutl"))?;
+    let expected = transcript(real(etcd_version(), "etcdutl"))?;
     let found = transcript(ours("etcdutl"))?;
     let names: Vec<_> = expected.iter().map(|entry| entry.name.as_str()).collect();
     println!("{} entries", names.len());
@@ -308,7 +306,9 @@ fn commands_of_3_5_are_answered() -> anyhow::Result<()> {
     };
     let check = ["check", "v2store", "--data-dir", "stopped"];
     let (theirs, our) = (run(real("3.5", "etcdutl"), &check)?, run(ours("etcdutl"), &check)?);
-    assert_eq!((theirs.code, theirs.stdout), (our.code, our.stdout));
+    // Difference K63: retcd keeps the wording of 3.5.30.
+    let expected = theirs.stdout.replace("both v2store and WAL records", "v2store");
+    assert_eq!((theirs.code, expected), (our.code, our.stdout));
     let backup = run(ours("etcdutl"), &["backup", "--data-dir", "stopped", "--backup-dir", "b"])?;
     assert_eq!((backup.code, &backup.stdout[..]), (0, ""), "{backup:?}");
     Ok(())
@@ -317,7 +317,7 @@ fn commands_of_3_5_are_answered() -> anyhow::Result<()> {
 /// A running member locks its files. Every command that needs them reports this after its timeout.
 #[test]
 fn the_files_of_a_running_member_are_refused() -> anyhow::Result<()> {
-    for program in [subject(), Program::plain(real("3.5", "etcd"))] {
+    for program in [subject(), upstream("3.5")] {
         let member = Member::start(&program, &[])?;
         let (tool, dir) = (Utl { program: ours("etcdutl") }, member.data_dir());
         let (dir, db) = (dir.display().to_string(), dir.join("member/snap/db").display().to_string());
@@ -359,7 +359,7 @@ const OLD: [&str; 2] = ["--user", "root:forgotten"];
 #[test]
 fn a_forgotten_password_is_replaced_and_authentication_switched_off() -> anyhow::Result<()> {
     let dir = tempfile::Builder::new().prefix("retcd-auth-").tempdir()?;
-    let mut member = Member::prepare(&Program::plain(real("3.5", "etcd")), &[], dir.path())?;
+    let mut member = Member::prepare(&upstream("3.5"), &[], dir.path())?;
     member.run()?;
     switch_auth_on(&member)?;
     let (tool, data) = (Utl { program: ours("etcdutl") }, member.data_dir().display().to_string());
@@ -386,7 +386,7 @@ fn a_forgotten_password_is_replaced_and_authentication_switched_off() -> anyhow:
 /// through that member.
 #[test]
 fn a_forgotten_password_of_a_cluster_is_replaced_through_one_member() -> anyhow::Result<()> {
-    let etcd = Program::plain(real("3.5", "etcd"));
+    let etcd = upstream("3.5");
     let mut cluster = interop::cluster::Cluster::start(&[&etcd, &etcd, &etcd], &[])?;
     switch_auth_on(&cluster.members[0])?;
     let (tool, dir) = (Utl { program: ours("etcdutl") }, cluster.members[1].dir().to_owned());

@@ -24,7 +24,7 @@ use proto::etcdserverpb::{PutResponse, RangeResponse};
 /// A long election timeout for tests that must have no election. A busy machine can stall a process for a second.
 const LONG_ELECTION_TIMEOUT: &str = "--election-timeout=4000";
 /// Flags that keep the in-memory Raft log short, so that a member needs a snapshot after a long absence.
-const SHORT_LOG: [&str; 4] = ["--snapshot-count", "100", "--experimental-snapshot-catchup-entries", "20"];
+const SHORT_LOG: [&str; 4] = ["--snapshot-count", "100", "--snapshot-catchup-entries", "20"];
 /// A number of writes that exceeds the log of [`SHORT_LOG`].
 const WRITES_BEHIND: u64 = 250;
 

@@ -7,7 +7,7 @@ use anyhow::{Context, ensure};
 use interop::cluster::{Cluster, WAIT_TIMEOUT, ctl, entry, eventually, status};
 use interop::http::request;
 use interop::member::Member;
-use interop::programs::{Program, ours, real, subject, subject_as, yardstick};
+use interop::programs::{Program, ours, subject, subject_as, upstream, yardstick};
 use interop::utl::Utl;
 
 fn log_of(member: &Member) -> anyhow::Result<String> {
@@ -246,7 +246,7 @@ fn directories_of_others_are_not_used() -> anyhow::Result<()> {
 #[test]
 fn other_data_are_noticed_within_a_minute() -> anyhow::Result<()> {
     const MARKER: &[u8] = b"this text is exchanged on one disk";
-    let mut cluster = Cluster::start(&[&yardstick(), &subject_as("3.5"), &subject_as("3.5")], &[])?;
+    let mut cluster = Cluster::start(&[&yardstick(), &subject(), &subject()], &[])?;
     // Otherwise the member repairs itself, and the report ends.
     cluster.members[2].add_args(&["--self-repair=off"]);
     ctl(&cluster.members[0]).run(&["put", "marked", std::str::from_utf8(MARKER)?])?.success()?;
@@ -353,7 +353,7 @@ fn members_are_restored_one_after_the_other_with_a_new_token() -> anyhow::Result
 const UPGRADE_ADVICE: &str = "Upgrade every member to etcd 3.5 first";
 
 fn etcd_3_4() -> Program {
-    Program::plain(real("3.4", "etcd"))
+    upstream("3.4")
 }
 
 fn wait_for_cluster_version(member: &Member, version: &str) -> anyhow::Result<()> {
@@ -398,16 +398,16 @@ fn retcd_replaces_only_the_last_member_of_etcd_3_4() -> anyhow::Result<()> {
 
     // Two members are upgraded with upstream etcd. The third is down, and may come back as 3.4.
     for member in &mut cluster.members[..2] {
-        member.use_program(&yardstick());
+        member.use_program(&upstream("3.5"));
         member.spawn()?;
     }
     cluster.members[..2].iter_mut().try_for_each(Member::wait_serving)?;
     cluster.members[0].kill()?;
     swap_is_refused(&mut cluster.members[0], "3.5", "did not report their versions")?;
-    cluster.members[0].use_program(&yardstick());
+    cluster.members[0].use_program(&upstream("3.5"));
     cluster.members[0].run()?;
 
-    cluster.members[2].use_program(&subject());
+    cluster.members[2].use_program(&subject_as("3.5"));
     cluster.members[2].run()?;
     wait_for_cluster_version(&cluster.members[2], "3.5.0")?;
     put(&cluster.members[2], 1)?;
@@ -418,7 +418,7 @@ fn retcd_replaces_only_the_last_member_of_etcd_3_4() -> anyhow::Result<()> {
 fn retcd_does_not_join_etcd_3_4_but_may_replace_its_only_member() -> anyhow::Result<()> {
     let mut cluster = Cluster::start(&[&etcd_3_4()], &[])?;
     put(&cluster.members[0], 1)?;
-    let mut newcomer = Member::prepare(&subject(), &[], &cluster.place(9))?;
+    let mut newcomer = Member::prepare(&subject_as("3.5"), &[], &cluster.place(9))?;
     newcomer.discover();
     newcomer.add_args(&["--join", &cluster.members[0].client_url()]);
     newcomer.spawn()?;
@@ -434,13 +434,13 @@ fn retcd_does_not_join_etcd_3_4_but_may_replace_its_only_member() -> anyhow::Res
     ensure!(ctl(&alone).run(&["get", "key/0"])?.success()?.contains("value"));
 
     cluster.members[0].run()?;
-    let learner = cluster.join(&subject(), &["--learner"], &[])?;
+    let learner = cluster.join(&subject_as("3.5"), &["--learner"], &[])?;
     refuses_with(&mut cluster.members[learner], &["runs etcd 3.4.", UPGRADE_ADVICE])?;
     ensure!(!cluster.members[learner].data_dir().exists());
     put(&cluster.members[0], 1)?;
 
     // A 3.4 snapshot can start a new cluster, even while one of the new members is missing.
-    let mut restored = unstarted(&cluster, 20, [&subject(), &subject(), &subject()])?;
+    let mut restored = unstarted(&cluster, 20, [&subject_as("3.5"), &subject_as("3.5"), &subject_as("3.5")])?;
     let initial = initial_cluster(&restored);
     for (number, member) in restored[..2].iter_mut().enumerate() {
         Utl { program: ours("etcdutl") }.restore(&file, member, &format!("n{number}"), &initial, &[])?;
@@ -470,7 +470,7 @@ fn unstarted(beside: &Cluster, first_place: usize, programs: [&Program; 3]) -> a
 
 #[test]
 fn retcd_does_not_bootstrap_a_cluster_with_etcd_3_4() -> anyhow::Result<()> {
-    let (places, old, new) = (Cluster::start(&[], &[])?, etcd_3_4(), subject());
+    let (places, old, new) = (Cluster::start(&[], &[])?, etcd_3_4(), subject_as("3.5"));
     // retcd starts before its peers, and then restarts while they run.
     let mut members = unstarted(&places, 0, [&new, &old, &old])?;
     members[0].spawn()?;
@@ -500,7 +500,7 @@ fn retcd_does_not_bootstrap_a_cluster_with_etcd_3_4() -> anyhow::Result<()> {
 #[test]
 fn a_late_member_of_etcd_3_4_can_apply_the_entries_of_retcd() -> anyhow::Result<()> {
     let mut cluster = Cluster::start(&[], &[])?;
-    cluster.members = unstarted(&cluster, 0, [&yardstick(), &subject(), &etcd_3_4()])?;
+    cluster.members = unstarted(&cluster, 0, [&upstream("3.5"), &subject_as("3.5"), &etcd_3_4()])?;
     let mut late = cluster.members.pop().context("a member")?;
     // The etcd 3.5 member never campaigns, so retcd sets the first cluster version.
     cluster.members[0].add_args(&["--election-timeout=30000"]);
@@ -519,7 +519,7 @@ fn a_late_member_of_etcd_3_4_can_apply_the_entries_of_retcd() -> anyhow::Result<
 /// version, and every etcd member exited.
 #[test]
 fn retcd_neither_starts_nor_carries_out_a_downgrade_to_3_4() -> anyhow::Result<()> {
-    let mut cluster = Cluster::start(&[&subject(), &yardstick()], &[])?;
+    let mut cluster = Cluster::start(&[&subject_as("3.5"), &upstream("3.5")], &[])?;
     cluster.members.iter().try_for_each(|member| wait_for_cluster_version(member, "3.5.0"))?;
     cluster.move_leader(0)?;
     let enable = |authority: &str| {
@@ -543,9 +543,9 @@ fn retcd_neither_starts_nor_carries_out_a_downgrade_to_3_4() -> anyhow::Result<(
 /// member.
 #[test]
 fn a_v2_write_through_an_etcd_member_does_not_stop_retcd() -> anyhow::Result<()> {
-    let mut etcd = yardstick();
+    let mut etcd = upstream("3.5");
     etcd.args.push("--enable-v2".to_owned());
-    let mut cluster = Cluster::start(&[&etcd, &subject()], &[])?;
+    let mut cluster = Cluster::start(&[&etcd, &subject_as("3.5")], &[])?;
     let form = [("Content-Type", "application/x-www-form-urlencoded")];
     ensure!(request(&cluster.members[0].authority(), "PUT", "/v2/keys/a", &form, "value=1")?.status == 201);
     let retcd = &mut cluster.members[1];

@@ -14,7 +14,7 @@ use interop::block_on;
 use interop::cluster::{Cluster, WAIT_TIMEOUT, ctl, entry, eventually, status};
 use interop::http;
 use interop::member::Member;
-use interop::programs::{Program, real, subject_as};
+use interop::programs::{Program, catch_up_flag, etcd_version, subject_as, upstream};
 use interop::traffic::{Rates, Seen, Traffic};
 use proto::etcdserverpb as pb;
 
@@ -39,20 +39,19 @@ fn with_snapshots(mut program: Program, catch_up_flag: &str) -> Program {
     program
 }
 
+/// Returns upstream etcd, or the earlier retcd release that `cargo xtask upgrade` names.
 fn theirs(version: &str) -> Program {
-    let flag = if version == "3.7" {
-        "--snapshot-catchup-entries"
-    } else {
-        "--experimental-snapshot-catchup-entries"
-    };
-    with_snapshots(Program::plain(real(version, "etcd")), flag)
+    let program = std::env::var_os("RETCD_MIGRATE_FROM")
+        .map_or_else(|| upstream(version), |path| Program::plain(path.into()));
+    with_snapshots(program, catch_up_flag(version))
 }
 
 fn ours(version: &str) -> Program {
     with_snapshots(subject_as(version), "--snapshot-catchup-entries")
 }
 
-/// Serializes the tests. They measure downtime, which the load of other clusters would distort.
+/// Serializes the tests under `cargo test`. They measure downtime, which the load of other clusters would distort.
+/// `.config/nextest.toml` limits that load under nextest.
 static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
 
 /// A cluster that is being migrated under load.
@@ -349,17 +348,17 @@ fn killed(theirs: &Program, ours: &Program) -> anyhow::Result<()> {
 
 #[test]
 fn in_place_there_and_back() -> anyhow::Result<()> {
-    in_place(&theirs("3.5"), &ours("3.5"))
+    in_place(&theirs(etcd_version()), &ours(etcd_version()))
 }
 
 #[test]
 fn by_membership_there_and_back() -> anyhow::Result<()> {
-    by_membership(&theirs("3.5"), &ours("3.5"))
+    by_membership(&theirs(etcd_version()), &ours(etcd_version()))
 }
 
 #[test]
 fn members_of_both_kinds_are_killed() -> anyhow::Result<()> {
-    killed(&theirs("3.5"), &ours("3.5"))
+    killed(&theirs(etcd_version()), &ours(etcd_version()))
 }
 
 /// Migrates all members to each binary in turn, and checks the cluster version that each stage must reach.
@@ -386,52 +385,17 @@ fn raised_from_release_to_release() -> anyhow::Result<()> {
     ])
 }
 
-/// Tests that need the upstream releases that are not packaged.
+/// retcd emulates each release once, in the middle of an upstream upgrade sequence.
 #[cfg(feature = "newest")]
-mod newest {
-    use super::*;
-
-    #[test]
-    fn in_place_3_6() -> anyhow::Result<()> {
-        in_place(&theirs("3.6"), &ours("3.6"))
-    }
-
-    #[test]
-    fn in_place_3_7() -> anyhow::Result<()> {
-        in_place(&theirs("3.7"), &ours("3.7"))
-    }
-
-    #[test]
-    fn by_membership_3_6() -> anyhow::Result<()> {
-        by_membership(&theirs("3.6"), &ours("3.6"))
-    }
-
-    #[test]
-    fn by_membership_3_7() -> anyhow::Result<()> {
-        by_membership(&theirs("3.7"), &ours("3.7"))
-    }
-
-    #[test]
-    fn killed_3_6() -> anyhow::Result<()> {
-        killed(&theirs("3.6"), &ours("3.6"))
-    }
-
-    #[test]
-    fn killed_3_7() -> anyhow::Result<()> {
-        killed(&theirs("3.7"), &ours("3.7"))
-    }
-
-    /// retcd emulates each release once, in the middle of an upstream upgrade sequence.
-    #[test]
-    fn upgraded_with_ours_between() -> anyhow::Result<()> {
-        through(&[
-            (theirs("3.5"), "3.5.0"),
-            (ours("3.5"), "3.5.0"),
-            (theirs("3.6"), "3.6.0"),
-            (ours("3.6"), "3.6.0"),
-            (theirs("3.7"), "3.7.0"),
-            (ours("3.7"), "3.7.0"),
-            (theirs("3.7"), "3.7.0"),
-        ])
-    }
+#[test]
+fn upgraded_with_ours_between() -> anyhow::Result<()> {
+    through(&[
+        (theirs("3.5"), "3.5.0"),
+        (ours("3.5"), "3.5.0"),
+        (theirs("3.6"), "3.6.0"),
+        (ours("3.6"), "3.6.0"),
+        (theirs("3.7"), "3.7.0"),
+        (ours("3.7"), "3.7.0"),
+        (theirs("3.7"), "3.7.0"),
+    ])
 }

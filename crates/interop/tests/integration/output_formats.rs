@@ -12,14 +12,10 @@ use anyhow::{Context, ensure};
 use interop::cluster::{Cluster, eventually, status};
 use interop::ctl::{Ctl, Until};
 use interop::known::Known;
-use interop::programs::{Program, ours, real};
+use interop::programs::{etcd_version, ours, real, upstream};
 use interop::script::{Entry, compare};
 
 const FORMATS: [&str; 5] = ["simple", "json", "fields", "table", "protobuf"];
-
-fn version() -> &'static str {
-    if cfg!(feature = "newest") { "3.7" } else { "3.5" }
-}
 
 /// Commands that print the Raft index. They run separately, because some other commands append a Raft entry even though
 /// they change nothing. The placeholders are the same as below.
@@ -123,10 +119,11 @@ struct Sweep {
 
 impl Sweep {
     fn prepare() -> anyhow::Result<Self> {
-        let program = Program::plain(real(version(), "etcd"));
+        let program = upstream(etcd_version());
         let args = ["--bcrypt-cost", "4"];
         let cluster = Cluster::start(&[&program, &program, &program], &args)?;
-        let tool = Ctl { program: real(version(), "etcdctl"), endpoint: cluster.members[0].client_url() };
+        let tool =
+            Ctl { program: real(etcd_version(), "etcdctl"), endpoint: cluster.members[0].client_url() };
         let run = |args: &[&str]| tool.run(args)?.success();
         for number in 1..=5 {
             run(&["put", &format!("k/{number}"), &format!("value {}", 9 - number)])?;
@@ -256,7 +253,7 @@ fn every_look_in_every_format_prints_the_same_bytes() -> anyhow::Result<()> {
     for commands in [STATUS, LOOKS, REFUSED] {
         // Run both tools in parallel, because the state that they show does not change.
         let (theirs, our) = std::thread::scope(|scope| {
-            let theirs = scope.spawn(|| sweep.transcript(&real(version(), "etcdctl"), commands));
+            let theirs = scope.spawn(|| sweep.transcript(&real(etcd_version(), "etcdctl"), commands));
             let our = sweep.transcript(&ours("etcdctl"), commands);
             (theirs.join().expect("no panic"), our)
         });
@@ -268,11 +265,17 @@ fn every_look_in_every_format_prints_the_same_bytes() -> anyhow::Result<()> {
     let names: Vec<_> = expected.iter().map(|entry| entry.name.as_str()).collect();
     let unused = all.unused(&names);
     ensure!(unused.is_empty(), "known differences of entries that do not exist: {unused:?}");
-    let known = match (std::env::var("RETCD_KNOWN").as_deref(), version()) {
+    let known = match (std::env::var("RETCD_KNOWN").as_deref(), etcd_version()) {
         (Ok("no"), _) => Known::nothing(),
-        (_, "3.5") => all,
+        (_, "3.5") => all.of(&["sweep-3.5"]),
         _ => Known::load()?.of(&["sweep"]),
     };
+
+    // Difference D54: tables are compared in the run against 3.7.
+    if etcd_version() == "3.5" {
+        let pairs = expected.into_iter().zip(found);
+        (expected, found) = pairs.filter(|(upstream, _)| !upstream.answer.contains("+---")).unzip();
+    }
     compare(&expected, &found, &known)
 }
 
@@ -280,7 +283,7 @@ fn every_look_in_every_format_prints_the_same_bytes() -> anyhow::Result<()> {
 #[test]
 fn leaders_and_elections_and_pipes() -> anyhow::Result<()> {
     let sweep = Sweep::prepare()?;
-    let tools = [real(version(), "etcdctl"), ours("etcdctl")];
+    let tools = [real(etcd_version(), "etcdctl"), ours("etcdctl")];
     let all = sweep.all();
     // Each tool transfers leadership from member 1 to member 2 and back.
     let mut said = BTreeSet::new();
@@ -366,7 +369,7 @@ fn completion_offers_what_the_real_tool_offers() -> anyhow::Result<()> {
             let names = text.lines().filter(|line| !line.starts_with(':'));
             Ok(names.filter(|name| !newer.contains(name)).map(str::to_owned).collect())
         };
-        let (expected, found) = (offered(real(version(), "etcdctl"))?, offered(ours("etcdctl"))?);
+        let (expected, found) = (offered(real("3.7", "etcdctl"))?, offered(ours("etcdctl"))?);
         ensure!(expected == found, "{line:?}: {expected:?} {found:?}");
     }
     Ok(())

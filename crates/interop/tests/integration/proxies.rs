@@ -16,7 +16,7 @@ use interop::ctl::{Ctl, Until};
 use interop::front::Front;
 use interop::http;
 use interop::member::Member;
-use interop::programs::{Program, ours, real, subject, yardstick};
+use interop::programs::{Program, ours, real, subject, upstream};
 use interop::script::{Entry, Script, bytes};
 use interop::{block_on, scripts};
 use proto::etcdserverpb as pb;
@@ -145,7 +145,7 @@ fn a_thousand_watches(program: &Program) -> anyhow::Result<()> {
 
 #[test]
 fn a_thousand_watches_are_one_before_the_real_etcd() -> anyhow::Result<()> {
-    a_thousand_watches(&yardstick())
+    a_thousand_watches(&upstream("3.5"))
 }
 
 #[test]
@@ -208,7 +208,7 @@ fn an_endpoint_dies_under_traffic() -> anyhow::Result<()> {
 
 #[test]
 fn a_namespace_keeps_everything_inside() -> anyhow::Result<()> {
-    let member = Member::start(&yardstick(), &[])?;
+    let member = Member::start(&upstream("3.5"), &[])?;
     let (inside, outside) = (proxy(&[&member], &["--namespace=team/"])?, direct(&member));
     let inner = through(&inside);
     outside.run(&["put", "team", "before"])?.success()?;
@@ -240,7 +240,7 @@ fn a_namespace_keeps_everything_inside() -> anyhow::Result<()> {
 
 #[test]
 fn proxies_register_and_are_the_members() -> anyhow::Result<()> {
-    let member = Member::start(&yardstick(), &[])?;
+    let member = Member::start(&upstream("3.5"), &[])?;
     let args = ["--resolver-prefix=proxies", "--resolver-ttl=8"];
     let start = |address: &str| {
         proxy(&[&member], &[&args[..], &[&format!("--advertise-client-url={address}")]].concat())
@@ -258,7 +258,7 @@ fn proxies_register_and_are_the_members() -> anyhow::Result<()> {
     ensure!(one.log().contains("registered session with lease"));
     // The upstream proxy and retcd's proxy discover each other.
     let real_args = [&args[..], &["--advertise-client-url=10.0.0.3:3"]].concat();
-    let theirs = Front::start(&yardstick(), "grpc-proxy", &[member.authority()], &real_args)?;
+    let theirs = Front::start(&upstream("3.5"), "grpc-proxy", &[member.authority()], &real_args)?;
     eventually("each sees the other", || {
         let list = through(&theirs).run(&["member", "list"])?.stdout;
         Ok(members()?.contains("10.0.0.3:3") && list.contains("10.0.0.1:1"))
@@ -356,7 +356,7 @@ fn auto_tls(url: &str, ca: &str, up: &(String, String), dir: &Path) -> anyhow::R
 /// The proxy forwards the token with each call, and never serves one user's cached data to another.
 #[test]
 fn users_are_told_apart() -> anyhow::Result<()> {
-    let member = Member::start(&yardstick(), &[])?;
+    let member = Member::start(&upstream("3.5"), &[])?;
     let front = proxy(&[&member], &[])?;
     let ctl = through(&front);
     ctl.run(&["put", "open", "1"])?.success()?;
@@ -396,7 +396,7 @@ fn users_are_told_apart() -> anyhow::Result<()> {
 /// Tests which responses the proxy caches, and its HTTP endpoints.
 #[test]
 fn the_cache_and_the_pages() -> anyhow::Result<()> {
-    let mut member = Member::start(&yardstick(), &[])?;
+    let mut member = Member::start(&upstream("3.5"), &[])?;
     // Nothing listens at the address that the proxy advertises.
     let advertise = "--advertise-client-url=127.0.0.1:1";
     let front = proxy(&[&member], &["--metrics-addr=http://127.0.0.1:0", advertise])?;
@@ -455,7 +455,7 @@ fn a_script_goes_through_as_through_the_real_proxy() -> anyhow::Result<()> {
     const TRANSPARENT: &str = "--advertise-client-url=";
     macro_rules! answers {
         ($front:expr, $module:ident, $script:ident) => {{
-            let member = Member::start(&yardstick(), &[])?;
+            let member = Member::start(&upstream("3.5"), &[])?;
             let program: Option<Program> = $front;
             let front = match &program {
                 Some(program) => {
@@ -492,7 +492,7 @@ fn a_script_goes_through_as_through_the_real_proxy() -> anyhow::Result<()> {
     };
     macro_rules! scripts {
         ($($module:ident $script:ident),*) => {$(
-            let theirs = std::thread::spawn(|| answers!(Some(yardstick()), $module, $script));
+            let theirs = std::thread::spawn(|| answers!(Some(upstream("3.5")), $module, $script));
             let member = std::thread::spawn(|| answers!(None, $module, $script));
             let ours = answers!(Some(our_program()), $module, $script)?;
             let joined = |thread: std::thread::JoinHandle<anyhow::Result<Vec<Entry>>>| {

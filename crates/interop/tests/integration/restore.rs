@@ -11,7 +11,7 @@ use anyhow::{Context, ensure};
 use interop::cluster::{Cluster, ctl, entry, eventually, hash};
 use interop::ctl::Ctl;
 use interop::member::Member;
-use interop::programs::{Program, ours, real, subject, subject_as, yardstick};
+use interop::programs::{Program, etcd_version, ours, real, subject, subject_as, yardstick};
 use interop::utl::Utl;
 
 /// An acknowledged put.
@@ -146,22 +146,12 @@ fn the_real_one_restored_by_ours_for_ours() -> anyhow::Result<()> {
 
 #[test]
 fn the_real_one_restored_by_the_real_tool_for_ours() -> anyhow::Result<()> {
-    drill(&yardstick(), real("3.5", "etcdutl"), &subject())
+    drill(&yardstick(), real(etcd_version(), "etcdutl"), &subject())
 }
 
 #[test]
 fn ours_as_3_7_restored_by_ours() -> anyhow::Result<()> {
     drill(&subject_as("3.7"), ours("etcdutl"), &subject_as("3.7"))
-}
-
-/// Tests with the newest upstream release, which Debian does not package.
-#[cfg(feature = "newest")]
-#[test]
-fn the_newest_release_both_ways() -> anyhow::Result<()> {
-    let newest = Program::plain(real("3.7", "etcd"));
-    drill(&newest, ours("etcdutl"), &subject_as("3.7"))?;
-    drill(&subject_as("3.7"), ours("etcdutl"), &newest)?;
-    drill(&subject_as("3.7"), real("3.7", "etcdutl"), &subject_as("3.7"))
 }
 
 /// With a bumped revision, clients of the lost cluster never see a revision number reused. Every revision that they

@@ -1,4 +1,4 @@
 //! The integration tests of `tls`. They share one binary, which is faster to build than one for each file.
 
-mod files;
 mod handshakes;
+mod openssl_files;

@@ -6,7 +6,7 @@
 use anyhow::ensure;
 use env_random::Dice;
 use interop::block_on;
-use interop::programs::{subject, yardstick};
+use interop::programs::{etcd_version, subject, yardstick};
 use pb::request_op::Request;
 use proto::{authpb, etcdserverpb as pb};
 
@@ -453,6 +453,12 @@ fn is_known(case: &Case, ours: &Verdict, theirs: &Verdict) -> bool {
         }
         // K33: etcd 3.5 checks only the first key of an open-ended watch, which is a published vulnerability.
         Case::Watch(create) if create.range_end == "\0" => denied(ours) && !denied(theirs),
+        // D55: etcd 3.5.30, which retcd emulates, requires the root role. Later 3.5 releases accept any valid token.
+        Case::Status if etcd_version() == "3.5" => {
+            let is_unknown_user =
+                ours.as_ref().is_err_and(|(_, text)| text == "etcdserver: user name not found");
+            theirs.is_ok() && (denied(ours) || is_unknown_user)
+        }
         _ => false,
     }
 }

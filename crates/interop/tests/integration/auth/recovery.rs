@@ -10,7 +10,7 @@ use interop::cluster::eventually;
 use interop::ctl::{Ctl, Ran};
 use interop::http;
 use interop::member::Member;
-use interop::programs::{Program, ours, real, subject_as, yardstick};
+use interop::programs::{Program, ours, real, subject, subject_as, yardstick};
 use proto::etcdserverpb as pb;
 
 use crate::auth::calls::{PASSWORD, Server};
@@ -265,7 +265,7 @@ fn leases_end_in_the_mode() -> anyhow::Result<()> {
 /// Restarts one follower of three members in recovery mode. The other members, including upstream ones, apply the
 /// changes that it allows.
 fn one_of_three(others: &Program) -> anyhow::Result<()> {
-    let (_dir, mut members) = cluster([&subject_as("3.5"), others, others], &[])?;
+    let (_dir, mut members) = cluster([&subject(), others, others], &[])?;
     let (first, second) = (members.remove(0), members.remove(0));
     let mut first = enabled(first)?;
     // The member transfers leadership when it stops, so it restarts as a follower.
@@ -286,7 +286,7 @@ fn one_of_three(others: &Program) -> anyhow::Result<()> {
 
 #[test]
 fn one_of_three_opens_the_way_for_all() -> anyhow::Result<()> {
-    one_of_three(&subject_as("3.5"))
+    one_of_three(&subject())
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use anyhow::ensure;
 use interop::cluster::{Cluster, ctl, eventually, status};
-use interop::programs::{subject_as, yardstick};
+use interop::programs::{subject_as, upstream};
 use interop::proxy::{Link, Net};
 
 use crate::doctor::{examine, expect, expect_well, programs, run, urls};
@@ -71,7 +71,7 @@ fn members_that_were_added_and_left() -> anyhow::Result<()> {
 
 #[test]
 fn leaders_links_versions_and_settings() -> anyhow::Result<()> {
-    let (ours, real) = (subject_as("3.6"), yardstick());
+    let (ours, real) = (subject_as("3.6"), upstream("3.5"));
     let net = Net::start(1)?;
     let cluster = Cluster::start_behind(&net, &[&ours, &ours, &real], &[])?;
     let first = cluster.members[0].client_url();

@@ -19,7 +19,7 @@ use std::time::Instant;
 use anyhow::{Context, ensure};
 use interop::cluster::{Cluster, WAIT_TIMEOUT};
 use interop::ctl::{Ctl, Ran};
-use interop::programs::{Program, ours, subject_as, yardstick};
+use interop::programs::{Program, ours, subject_as, upstream};
 use serde_json::Value;
 
 /// The checks that are skipped because a busy test machine can trigger them.
@@ -27,7 +27,7 @@ const MACHINE: &str = "disk,late-heartbeats,slow-calls";
 
 /// Returns retcd and upstream etcd.
 fn programs() -> [Program; 2] {
-    [subject_as("3.6"), yardstick()]
+    [subject_as("3.6"), upstream("3.5")]
 }
 
 /// The result of a doctor run.

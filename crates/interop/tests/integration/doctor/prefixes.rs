@@ -5,7 +5,7 @@ use std::process::{Command, Output};
 use anyhow::{Context as _, ensure};
 use interop::cluster::{WAIT_TIMEOUT, ask, ctl, eventually, status};
 use interop::member::Member;
-use interop::programs::{ours, subject_as, yardstick};
+use interop::programs::{ours, subject_as, upstream};
 use proto::etcdserverpb as pb;
 
 use crate::doctor::{Diagnosis, examine, expect};
@@ -81,7 +81,7 @@ fn the_printed_steps_get_a_rule_into_a_database_full_of_live_keys() -> anyhow::R
 
 #[test]
 fn ignored_rules_are_reported_without_the_root_role() -> anyhow::Result<()> {
-    let mut member = Member::start(&yardstick(), &["--bcrypt-cost", "4"])?;
+    let mut member = Member::start(&upstream("3.5"), &["--bcrypt-cost", "4"])?;
     let (url, tool) = (member.client_url(), ctl(&member));
     tool.run(&["put", "__retcd/quota//a/", "nonsense"])?.success()?;
     expect(&url, &["--only", "space"], "prefix-quota-ignored")?;

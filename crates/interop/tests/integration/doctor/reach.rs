@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::ensure;
 use interop::cluster::{Cluster, eventually};
 use interop::member::{Member, free_port};
-use interop::programs::yardstick;
+use interop::programs::upstream;
 
 use crate::doctor::{expect, expect_well, programs, run};
 
@@ -26,7 +26,7 @@ fn addresses() -> anyhow::Result<()> {
         let silent = TcpListener::bind("127.0.0.1:0")?;
         expect(&format!("{url},http://{}", silent.local_addr()?), &[], "no-answer")?;
 
-        let other = Member::start(&yardstick(), &[])?;
+        let other = Member::start(&upstream("3.5"), &[])?;
         expect(&format!("{url},{}", other.client_url()), &[], "other-cluster")?;
     }
     Ok(())

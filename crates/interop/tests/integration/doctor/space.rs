@@ -3,7 +3,7 @@
 use anyhow::ensure;
 use interop::cluster::{ask, ctl, eventually, status};
 use interop::member::Member;
-use interop::programs::{Program, yardstick};
+use interop::programs::{Program, upstream};
 use proto::etcdserverpb as pb;
 
 use crate::doctor::{expect, expect_well, programs};
@@ -19,7 +19,7 @@ fn put(member: &Member, key: &str, bytes: usize) -> anyhow::Result<pb::PutRespon
 
 /// Returns the program with automatic space recovery disabled.
 fn waiting(mut program: Program) -> Program {
-    if program.path != yardstick().path {
+    if program.path != upstream("3.5").path {
         program.args.extend(["--space-recovery".to_owned(), "off".to_owned()]);
     }
     program
@@ -28,7 +28,7 @@ fn waiting(mut program: Program) -> Program {
 #[test]
 fn a_quota_is_reached_and_given_room_again() -> anyhow::Result<()> {
     for program in programs() {
-        let is_ours = program.path != yardstick().path;
+        let is_ours = program.path != upstream("3.5").path;
         let mut member = Member::start(&waiting(program), &[])?;
         let url = member.client_url();
         for _ in 0..20 {
@@ -81,7 +81,7 @@ fn holes_large_keys_and_hot_ones() -> anyhow::Result<()> {
         let revision = status(&member)?.header.map_or(0, |header| header.revision);
         tool.run(&["compaction", "--physical", &revision.to_string()])?.success()?;
         put(&member, "/small", 1)?;
-        if program.path == yardstick().path {
+        if program.path == upstream("3.5").path {
             expect(&url, &[], "holes")?;
         }
         tool.run(&["defrag"])?.success()?;

@@ -265,12 +265,10 @@ fn a_watch_over_websocket() -> anyhow::Result<()> {
         ask("enable", json!({}))?;
         let login = ask("authenticate", json!({"name": "root", "password": "r"}))?;
         let token = login["token"].as_str().context("no token")?;
-        // etcd 3.5 does not strip the "Bearer " prefix, so it sees an invalid token.
-        let bearer_helps = program.path != yardstick().path;
         for (headers, helps) in [
             (String::new(), false),
-            (format!("Sec-WebSocket-Protocol: Bearer, {token}\r\n"), bearer_helps),
-            (format!("Sec-WebSocket-Protocol: Bearer, x\r\nCookie: a=b; token={token}\r\n"), bearer_helps),
+            (format!("Sec-WebSocket-Protocol: Bearer, {token}\r\n"), true),
+            (format!("Sec-WebSocket-Protocol: Bearer, x\r\nCookie: a=b; token={token}\r\n"), true),
             (format!("Authorization: {token}\r\n"), false),
         ] {
             let mut socket = Socket::open(&authority, "/v3/watch", &headers)?;

@@ -1,14 +1,14 @@
 //! Tests log outputs: rotating files and the systemd journal.
 
-use std::io::{ErrorKind, Read};
+use std::io::Read;
 use std::os::unix::net::UnixDatagram;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use interop::cluster::{ctl, eventually};
+use interop::cluster::{WAIT_TIMEOUT, ctl, eventually};
 use interop::member::Member;
+use interop::namespaces;
 
 use crate::observe::{get, plain};
 
@@ -55,56 +55,37 @@ fn a_full_log_is_moved_aside_compressed_and_counted() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// If the machine has no journal socket, the test provides one. If it may not create the socket, the member must refuse
-/// to start.
+/// The test acts as the journal, in a private `/run`. Until it listens, the member must refuse to start.
 #[test]
 fn records_reach_the_journal() -> anyhow::Result<()> {
-    const SOCKET: &str = "/run/systemd/journal/socket";
-    let refused = |text: &str| {
-        let want = "can't find journal (dial unixgram /run/systemd/journal/socket: connect: ";
-        text.contains(want)
-    };
-    if Path::new(SOCKET).exists() {
-        // With the machine's real journal, the test can check only that the member starts and logs nowhere else.
+    namespaces::enter("observe::logs::records_reach_the_journal", || {
+        namespaces::run(&["mount", "-t", "tmpfs", "tmpfs", "/run"])?;
+        let output = Command::new(plain().path).arg("--log-outputs=systemd/journal").env_clear().output()?;
+        let text = String::from_utf8_lossy(&output.stderr);
+        let refusal = "can't find journal (dial unixgram /run/systemd/journal/socket: connect: ";
+        ensure!(output.status.code() == Some(1) && text.contains(refusal), "{text}");
+
+        // A member drops records while the queue is full. The kernel's default length is 10, and systemd sets 512.
+        std::fs::write("/proc/sys/net/unix/max_dgram_qlen", "512")?;
+        std::fs::create_dir_all("/run/systemd/journal")?;
+        let journal = UnixDatagram::bind("/run/systemd/journal/socket")?;
+        journal.set_read_timeout(Some(WAIT_TIMEOUT))?;
+
         let member = Member::start(&plain(), &["--log-outputs=systemd/journal"])?;
-        ensure!(std::fs::read_to_string(member.log_file())?.is_empty(), "{}", member.log_tail());
-        return Ok(());
-    }
-    let output = Command::new(plain().path).arg("--log-outputs=systemd/journal").env_clear().output()?;
-    let text = String::from_utf8_lossy(&output.stderr).into_owned();
-    ensure!(output.status.code() == Some(1) && refused(&text), "{text}");
-    let made = std::fs::create_dir_all("/run/systemd/journal").and_then(|()| UnixDatagram::bind(SOCKET));
-    let journal = match made {
-        Err(error) if error.kind() == ErrorKind::PermissionDenied => return Ok(()),
-        made => made?,
-    };
-    let seen = {
-        let (sender, records) = std::sync::mpsc::channel();
-        // The socket's queue is short, so a thread must read it while the member starts. The thread ends with the
-        // process.
-        std::thread::spawn(move || {
-            let mut buffer = vec![0; 1 << 16];
-            while let Ok(length) = journal.recv(&mut buffer) {
-                if sender.send(String::from_utf8_lossy(&buffer[..length]).into_owned()).is_err() {
-                    return;
-                }
+        let mut buffer = vec![0; 1 << 16];
+        loop {
+            let length = journal.recv(&mut buffer).context("the journal did not get the record")?;
+            let text = String::from_utf8_lossy(&buffer[..length]);
+            ensure!(text.starts_with("PRIORITY="), "{text}");
+            ensure!(text.contains("\nSYSLOG_IDENTIFIER=etcd\nMESSAGE={\"level\":"), "{text}");
+            if text.contains("ready to serve client requests") {
+                ensure!(text.starts_with("PRIORITY=6\nPACKAGE=listeners\n"), "{text}");
+                break;
             }
-        });
-        // A member drops records while that queue is full, so on a busy machine it may have to start again.
-        interop::cluster::eventually("the journal gets the record", || {
-            let member = Member::start(&plain(), &["--log-outputs=systemd/journal"])?;
-            while let Ok(text) = records.recv_timeout(Duration::from_secs(5)) {
-                ensure!(text.starts_with("PRIORITY="), "{text}");
-                ensure!(text.contains("\nSYSLOG_IDENTIFIER=etcd\nMESSAGE={\"level\":"), "{text}");
-                if text.contains("ready to serve client requests") {
-                    ensure!(text.starts_with("PRIORITY=6\nPACKAGE=listeners\n"), "{text}");
-                    ensure!(get(&member, "/health")?.0 == 200);
-                    return Ok(true);
-                }
-            }
-            Ok(false)
-        })
-    };
-    std::fs::remove_file(SOCKET)?;
-    seen
+        }
+
+        ensure!(get(&member, "/health")?.0 == 200);
+        ensure!(member.log_tail().is_empty(), "the member also logged to stderr: {}", member.log_tail());
+        Ok(())
+    })
 }

@@ -1,6 +1,6 @@
 //! Tests the effect of each logging, tracing and profiling setting on a real process.
 //!
-//! With the feature `newest`, some tests also run against upstream etcd 3.7, which must produce the same log records
+//! Some tests also run against upstream etcd 3.7, which must produce the same log records
 //! and spans.
 
 mod logs;
@@ -10,7 +10,7 @@ mod requests;
 mod spans;
 
 use interop::member::Member;
-use interop::programs::{Program, ours};
+use interop::programs::{Program, ours, upstream};
 use serde_json::Value;
 
 /// Returns retcd without a compatibility mode.
@@ -20,11 +20,7 @@ fn plain() -> Program {
 
 /// Returns the servers that must behave identically.
 fn alike() -> Vec<Program> {
-    let mut programs = vec![plain()];
-    if cfg!(feature = "newest") {
-        programs.push(Program::plain(interop::programs::real("3.7", "etcd")));
-    }
-    programs
+    vec![plain(), upstream("3.7")]
 }
 
 /// Returns the records that a member has logged so far.

@@ -6,7 +6,7 @@ use anyhow::{Context, ensure};
 use bench::wire::{Channel, Method};
 use interop::cluster::{Cluster, ctl, eventually};
 use interop::member::Member;
-use interop::programs::yardstick;
+use interop::programs::upstream;
 use interop::{block_on, http};
 use proto::etcdserverpb as pb;
 use serde_json::Value;
@@ -193,7 +193,7 @@ fn extensive_metrics_time_every_method() -> anyhow::Result<()> {
 /// A request whose deadline expires gets a timely error. Its proposal counts as failed, and no longer as pending.
 #[test]
 fn a_write_whose_time_is_over_has_failed() -> anyhow::Result<()> {
-    for (program, is_ours) in [(plain(), true), (yardstick(), false)] {
+    for (program, is_ours) in [(plain(), true), (upstream("3.5"), false)] {
         let cluster = Cluster::start(&[&program; 2], &[])?;
         cluster.settle()?;
         let [member, other] = &cluster.members[..] else { unreachable!("there are two") };

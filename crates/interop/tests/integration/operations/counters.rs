@@ -8,7 +8,7 @@ use interop::cluster::{Cluster, ask, ctl, eventually};
 use interop::ctl::Until;
 use interop::http;
 use interop::member::Member;
-use interop::programs::{Program, subject, yardstick};
+use interop::programs::{Program, catch_up_flag, etcd_version, subject, yardstick};
 use interop::scripts::put;
 use proto::etcdserverpb::{HashRequest, HashResponse, PutResponse};
 
@@ -53,7 +53,7 @@ fn families(member: &Member) -> anyhow::Result<BTreeMap<String, f64>> {
 
 /// Runs a varied workload, on the leader where possible, and returns the metrics.
 fn work(program: &Program) -> anyhow::Result<BTreeMap<String, f64>> {
-    let short_log = ["--snapshot-count", "20", "--experimental-snapshot-catchup-entries", "20"];
+    let short_log = ["--snapshot-count", "20", catch_up_flag(etcd_version()), "20"];
     let mut cluster = Cluster::start(&[program; 3], &short_log)?;
     let leader = cluster.leader()?;
     let tool = ctl(&cluster.members[leader]);

@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use interop::cluster::{ctl, entry, eventually};
 use interop::member::Member;
-use interop::programs::{Program, real, subject, subject_as};
+use interop::programs::{Program, real, subject, subject_as, upstream};
 use tempfile::TempDir;
 
 use crate::operations::said;
@@ -110,13 +110,12 @@ fn three_of_ours_meet_in_ours() -> anyhow::Result<()> {
 #[test]
 fn three_of_ours_meet_in_a_real_one() -> anyhow::Result<()> {
     let ours = subject();
-    meet(&Program::plain(real("3.5", "etcd")), &[&ours, &ours, &ours], &ours)
+    meet(&upstream("3.5"), &[&ours, &ours, &ours], &ours)
 }
 
-#[cfg(feature = "newest")]
 #[test]
 fn ours_and_real_ones_meet_in_both() -> anyhow::Result<()> {
-    let (ours, theirs) = (subject_as("3.7"), Program::plain(real("3.7", "etcd")));
+    let (ours, theirs) = (subject_as("3.7"), upstream("3.7"));
     meet(&ours, &[&ours, &theirs, &ours], &theirs)?;
     meet(&theirs, &[&theirs, &ours, &theirs], &ours)
 }

@@ -11,7 +11,7 @@ use interop::cluster::{Cluster, WAIT_TIMEOUT, ask, ctl, eventually, hash, status
 use interop::ctl::Ctl;
 use interop::http::request;
 use interop::member::{Member, remove_checksums};
-use interop::programs::{ours, subject, subject_as, yardstick};
+use interop::programs::{ours, subject, yardstick};
 use interop::scripts::put;
 use interop::utl::Utl;
 use proto::etcdserverpb::{PutResponse, RangeRequest, RangeResponse};
@@ -233,7 +233,7 @@ fn two_damaged_databases_are_replaced_without_a_leader() -> anyhow::Result<()> {
 /// etcd member, and etcd starts on the replaced WAL.
 #[test]
 fn a_member_with_a_cut_wal_waits_for_a_quorum_of_the_others() -> anyhow::Result<()> {
-    let mut cluster = Cluster::start(&[&yardstick(), &subject_as("3.5"), &subject_as("3.5")], &[])?;
+    let mut cluster = Cluster::start(&[&yardstick(), &subject(), &subject()], &[])?;
     cluster.move_leader(0)?;
     let [leader, cut, behind] = &mut cluster.members[..] else { unreachable!() };
     behind.stop()?;

@@ -49,7 +49,12 @@ fn metrics_and_http_are_served_over_tls() -> anyhow::Result<()> {
         ensure!(get(&metrics, &ca, "/metrics")?.contains("\netcd_server_has_leader 1"), "metrics");
         Ok(seen)
     };
-    let (ours, theirs) = (check(&subject())?, check(&yardstick())?);
+
+    // Upstream may be a later patch release than the one that retcd reports.
+    let responses =
+        |program: Program| anyhow::Ok(check(&program)?.join("\n").replace(&program.release()?, "<version>"));
+    let ours = responses(subject())?;
+    let theirs = responses(yardstick())?;
     ensure!(ours == theirs, "ours {ours:?}\ntheirs {theirs:?}");
     Ok(())
 }

@@ -6,7 +6,7 @@ use anyhow::{Context, ensure};
 use interop::cluster::{Cluster, ask, ctl, eventually, status};
 use interop::http;
 use interop::member::Member;
-use interop::programs::{Program, real, subject, yardstick};
+use interop::programs::{Program, etcd_version, real, subject, subject_as, upstream, yardstick};
 use interop::scripts::put;
 use interop::utl::Utl;
 use interop::{block_on, facts::Facts};
@@ -80,7 +80,11 @@ pub fn fill(members: &[Member]) -> anyhow::Result<()> {
 /// Runs the manual recovery procedure, and returns its output.
 fn drill(program: &Program) -> anyhow::Result<(Vec<String>, Cluster)> {
     let quota = QUOTA.to_string();
-    let args = ["--quota-backend-bytes", &quota, "--experimental-stop-grpc-service-on-defrag"];
+    let stop_on_defrag = match etcd_version() {
+        "3.5" => "--experimental-stop-grpc-service-on-defrag",
+        _ => "--feature-gates=StopGRPCServiceOnDefrag=true",
+    };
+    let args = ["--quota-backend-bytes", &quota, stop_on_defrag];
     let mut cluster = Cluster::start(&[program; 3], &args)?;
     let pids: Vec<_> = cluster.members.iter().map(Member::pid).collect();
     let mut seen = Vec::new();
@@ -410,8 +414,8 @@ fn the_file_follows_the_data_and_etcd_goes_on_with_it() -> anyhow::Result<()> {
 #[test]
 fn a_start_rewrites_the_database_if_that_frees_enough() -> anyhow::Result<()> {
     for (program, flag) in [
-        (subject(), "--bootstrap-defrag-threshold-megabytes"),
-        (yardstick(), "--experimental-bootstrap-defrag-threshold-megabytes"),
+        (subject_as("3.5"), "--bootstrap-defrag-threshold-megabytes"),
+        (upstream("3.5"), "--experimental-bootstrap-defrag-threshold-megabytes"),
     ] {
         let mut member = Member::start(&program, &[])?;
         let value = "v".repeat(1_000_000);

@@ -70,10 +70,10 @@ fn real_tools_read_our_database() -> anyhow::Result<()> {
     let dir = member.dir();
     std::fs::copy(db(&member), dir.join("copy.db"))?;
     let run = |program: PathBuf, words: &[&str]| Utl { program }.run(dir, words);
-    let mut questions = vec![("3.5", vec!["snapshot", "status", "copy.db", "-w", "json"])];
-    if cfg!(feature = "newest") {
-        questions.push(("3.7", vec!["hashkv", "copy.db", "-w", "json"]));
-    }
+    let questions = [
+        ("3.5", vec!["snapshot", "status", "copy.db", "-w", "json"]),
+        ("3.7", vec!["hashkv", "copy.db", "-w", "json"]),
+    ];
     for (version, words) in questions {
         let (ours, theirs) = (run(ours("etcdutl"), &words)?, run(real(version, "etcdutl"), &words)?);
         ensure!(theirs.code == 0, "{words:?}: {theirs:?}");
@@ -109,10 +109,15 @@ fn a_database_ahead_of_the_log_is_refused() -> anyhow::Result<()> {
     member.stop()?;
     std::fs::remove_dir_all(&wal)?;
     copy(&old, &wal)?;
-    member.spawn()?;
-    let status = member.wait_end(Duration::from_secs(20))?;
-    ensure!(status.code() == Some(1), "{status}");
-    ensure!(member.log_tail().contains("but the WAL ends at"), "{}", member.log_tail());
+
+    for args in [&[][..], &["--force-new-cluster"]] {
+        std::fs::remove_file(member.log_file())?;
+        member.add_args(args);
+        member.spawn()?;
+        let status = member.wait_end(Duration::from_secs(20))?;
+        ensure!(status.code() == Some(1), "{args:?}: {status}");
+        ensure!(member.log_tail().contains("but the WAL ends at"), "{}", member.log_tail());
+    }
     Ok(())
 }
 

@@ -49,7 +49,7 @@ fn inside() -> anyhow::Result<()> {
     ];
     Zone { domain: DOMAIN, services }.serve()?;
 
-    for program in [our_program(), yardstick()] {
+    for program in [our_program(), upstream("3.5")] {
         for kind in ["gateway", "grpc-proxy"] {
             let start = |endpoint: &str, args: &[&str]| {
                 let args = [&["--discovery-srv", DOMAIN], args].concat();

@@ -73,7 +73,7 @@ fn drop_headers(value: &mut Value) {
 fn records_of(program: &Program) -> anyhow::Result<(Vec<String>, String)> {
     use pb::compare::{CompareResult, CompareTarget, TargetUnion};
     use pb::request_op::Request;
-    let member = Member::start(&yardstick(), &[])?;
+    let member = Member::start(&upstream("3.5"), &[])?;
     let front = Front::start(program, "grpc-proxy", &[member.authority()], ARGS)?;
     let authority = front.authority();
     block_on(async {
@@ -135,10 +135,9 @@ fn every_message_is_on_record() -> anyhow::Result<()> {
     Ok(())
 }
 
-#[cfg(feature = "newest")]
 #[test]
 fn the_newest_etcd_has_the_same_records() -> anyhow::Result<()> {
-    let (found, log) = records_of(&Program::plain(real("3.7", "etcd")))?;
+    let (found, log) = records_of(&upstream("3.7"))?;
     ensure!(found == RECORDS.trim().lines().collect::<Vec<_>>(), "{}\n{log}", found.join("\n"));
     Ok(())
 }
@@ -146,7 +145,7 @@ fn the_newest_etcd_has_the_same_records() -> anyhow::Result<()> {
 /// Passwords and tokens must not appear in the log.
 #[test]
 fn secrets_are_not_on_record() -> anyhow::Result<()> {
-    let member = Member::start(&yardstick(), &[])?;
+    let member = Member::start(&upstream("3.5"), &[])?;
     let front = Front::start(&our_program(), "grpc-proxy", &[member.authority()], ARGS)?;
     let ctl = through(&front);
     for args in [

@@ -11,7 +11,7 @@ use anyhow::{Context as _, ensure};
 use interop::cluster::{Cluster, eventually};
 use interop::ctl::Ctl;
 use interop::member::{Member, free_port};
-use interop::programs::{Program, ours, real, subject_as};
+use interop::programs::{ours, real, subject_as, upstream};
 use interop::utl::Utl;
 use rustix::process::{Pid, Signal, kill_process};
 
@@ -25,6 +25,11 @@ fn offline(program: &Path, dir: &Path, line: &str) -> anyhow::Result<interop::ut
     let variables =
         [("ETCDCTL_WRITE_OUT", "json"), ("ETCDCTL_USER", "root"), ("ETCDCTL_DATA_DIR", "/nowhere")];
     Utl { program: program.to_owned() }.run_with(dir, &line.split(' ').collect::<Vec<_>>(), &variables)
+}
+
+/// Redraws a table as etcdctl 3.5 does (difference D54).
+fn with_ascii_borders(text: &str) -> String {
+    text.replace('─', "-").replace('│', "|").replace(['┌', '┬', '┐', '├', '┼', '┤', '└', '┴', '┘'], "+")
 }
 
 #[test]
@@ -51,7 +56,7 @@ fn commands_on_files_work_as_in_3_5() -> anyhow::Result<()> {
         let (theirs, our) =
             (offline(&real("3.5", "etcdctl"), &dir, line)?, offline(&ours("etcdctl"), &dir, line)?);
         assert_eq!(
-            (our.code, &our.stdout, our.messages()),
+            (our.code, &with_ascii_borders(&our.stdout), our.messages()),
             (theirs.code, &theirs.stdout, theirs.messages()),
             "{line}"
         );
@@ -83,7 +88,7 @@ fn commands_on_files_work_as_in_3_5() -> anyhow::Result<()> {
 
 #[test]
 fn the_v2_backup_of_a_busy_member_has_every_acknowledged_write() -> anyhow::Result<()> {
-    let (retcd, etcd) = (subject_as("3.5"), Program::plain(real("3.5", "etcd")));
+    let (retcd, etcd) = (subject_as("3.5"), upstream("3.5"));
     for (source, program, target, flags) in
         [(&retcd, "etcdctl", &etcd, &["--force-new-cluster"][..]), (&etcd, "etcdutl", &retcd, &[])]
     {

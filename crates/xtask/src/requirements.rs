@@ -1,0 +1,110 @@
+//! What the tests need besides Rust, how it is fetched, and which tests cannot run without it.
+
+use std::process::Stdio;
+
+use anyhow::Result;
+
+use crate::process::{command, run};
+
+#[derive(PartialEq)]
+pub struct Requirement {
+    /// What cannot run without it.
+    suite: &'static str,
+    /// A shell command that succeeds if the requirement is met. It may fetch files into the cache.
+    provider: &'static str,
+    /// What the user can do if that command fails.
+    remedy: &'static str,
+    /// Tests whose names contain one of these texts are skipped without it.
+    pub tests: &'static [&'static str],
+}
+
+/// Without it, the tests run under `cargo test`.
+pub const NEXTEST: Requirement = Requirement {
+    suite: "nextest, which runs the same tests faster",
+    provider: r#"cargo nextest show-config version 2> /dev/null ||
+        tools/fetch-conda "$RETCD_CACHE/bin" cargo-nextest=0.9.132 -- cargo-nextest"#,
+    remedy: "cargo install --locked cargo-nextest",
+    tests: &[],
+};
+
+/// Without it, the feature `interop/real` stays off.
+pub const UPSTREAM: Requirement = Requirement {
+    suite: "end-to-end tests and comparisons with etcd 3.5, 3.6 and 3.7 (crates/interop)",
+    provider: "command -v curl && command -v openssl && tools/fetch-etcd 3.7 3.6 3.5",
+    remedy: "install curl, openssl, and either Go 1.21+ or micromamba; then run tools/fetch-etcd 3.5 3.6 3.7",
+    tests: &[],
+};
+
+pub const OPENSSL: Requirement = Requirement {
+    suite: "keys and certificates from OpenSSL",
+    provider: "command -v openssl",
+    remedy: "apt install openssl",
+    tests: &["openssl_files::", "refusals_that_etcd_does_not_make_are_not_fatal"],
+};
+
+pub const USER_NAMESPACES: Requirement = Requirement {
+    suite: "detection of local addresses",
+    provider: "unshare --map-root-user --net true",
+    remedy: "allow user namespaces, so that `unshare --map-root-user --net true` succeeds",
+    tests: &["an_address_that_can_be_bound_is_not_always_local"],
+};
+
+pub const ALL: &[Requirement] = &[
+    NEXTEST,
+    OPENSSL,
+    USER_NAMESPACES,
+    UPSTREAM,
+    Requirement {
+        suite: "etcd 3.4",
+        provider: "tools/fetch-etcd 3.4",
+        remedy: "on Debian, run tools/fetch-etcd 3.4; elsewhere, put etcd and etcdctl into .cache/etcd/3.4/",
+        tests: &["of_etcd_3_4", "join_etcd_3_4", "cluster_with_etcd_3_4", "clients::etcdctl_3_4"],
+    },
+    Requirement {
+        suite: "certificate validation compared with Go",
+        provider: "tools/go version",
+        remedy: "install Go 1.21+ or micromamba",
+        tests: &["no_chain_is_accepted_that_go_rejects", "the_generator_passes_gofmt_and_go_vet"],
+    },
+    Requirement {
+        suite: "backup to S3",
+        provider: "tools/fetch-s3",
+        remedy: "install micromamba, then run tools/fetch-s3",
+        tests: &["backup::drill::lost_clusters"],
+    },
+    Requirement {
+        suite: "client libraries for Python, Node.js and Rust",
+        provider: "command -v python3 && command -v npm && tools/fetch-clients",
+        remedy: "apt install python3-venv npm, then run tools/fetch-clients",
+        tests: &["clients::python_", "clients::node_", "clients::rust_"],
+    },
+    Requirement {
+        suite: "DNS discovery and the systemd journal",
+        provider: r#"unshare $([ "$(id -u)" = 0 ] || echo --map-root-user) --net --mount \
+            sh -c 'ip link set lo up && test -w /proc/sys/net/unix/max_dgram_qlen'"#,
+        remedy: "apt install iproute2, and allow user namespaces or run the tests as root",
+        tests: &["_by_the_dns", "records_reach_the_journal"],
+    },
+];
+
+/// Installs the Debian packages that the tests need.
+pub fn install_packages() -> Result<()> {
+    run(&mut command("tools/needs"))
+}
+
+/// Fetches what it can without installing a system package. Returns the requirements that are still not met.
+pub fn provide(requirements: &[Requirement]) -> Vec<&Requirement> {
+    requirements.iter().filter(|requirement| run_provider(requirement).is_err()).collect()
+}
+
+fn run_provider(requirement: &Requirement) -> Result<()> {
+    run(command("bash -c").arg(requirement.provider).env("RETCD_INSTALL", "no").stdout(Stdio::null()))
+}
+
+/// Lists missing requirements with their remedies.
+pub fn describe(missing: &[&Requirement]) -> String {
+    missing
+        .iter()
+        .map(|missing| format!("  {}\n    to enable: {}\n", missing.suite, missing.remedy))
+        .collect()
+}

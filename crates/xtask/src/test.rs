@@ -1,0 +1,191 @@
+//! `cargo xtask test`: selects, builds and runs the test suites.
+
+use std::path::PathBuf;
+use std::process::Command;
+
+use anyhow::{Result, ensure};
+
+use crate::process::{Background, command, root, run, target};
+use crate::report::Report;
+use crate::requirements::{self, NEXTEST, OPENSSL, Requirement, UPSTREAM, USER_NAMESPACES};
+
+pub const OPERATOR: &str = "--manifest-path=operator/Cargo.toml";
+/// Most tests wait for timers and other processes, so nextest runs more tests than there are cores.
+const TESTS_PER_CORE: usize = 2;
+/// With more tests at a time, the disk and the range of test ports become the limit.
+const MAX_TESTS: usize = 24;
+
+#[derive(clap::Args)]
+pub struct Options {
+    /// Run only the fast tests, and fetch no test tools
+    #[arg(long, conflicts_with = "ci")]
+    quick: bool,
+    /// Install missing Debian packages (needs root), and fail if a suite cannot run
+    #[arg(long)]
+    ci: bool,
+    /// Test against this etcd release only [default: 3.5, then a subset against 3.6 and 3.7]
+    #[arg(long, value_name = "VERSION", value_parser = ["3.5", "3.6", "3.7"])]
+    etcd: Option<String>,
+    /// Parts of test names, such as `migration::`. If there is an option among them, all go to `cargo test`
+    #[arg(allow_hyphen_values = true, trailing_var_arg = true)]
+    arguments: Vec<String>,
+}
+
+pub fn run_tests(options: &Options) -> Result<()> {
+    if options.ci {
+        requirements::install_packages()?;
+    }
+    let missing =
+        requirements::provide(if options.quick { &[OPENSSL, USER_NAMESPACES] } else { requirements::ALL });
+    let skipped = requirements::describe(&missing);
+    ensure!(!options.ci || missing.is_empty(), "--ci does not allow skipping:\n{skipped}");
+
+    let plan = Plan { options, missing };
+    run(command("cargo build --bins --tests --examples").args(plan.packages()))?;
+
+    let _ = std::fs::remove_dir_all(member_logs());
+    let mut report = Report::new(&target().join("tests.log"))?;
+    plan.run(&mut report)?;
+
+    report.print();
+    if !skipped.is_empty() {
+        print!("\nNot run on this machine:\n{skipped}");
+    }
+    ensure!(!report.has_failures(), "tests failed; the members' logs are in {}", member_logs().display());
+    ensure!(report.passed() > 0 || plan.has_cargo_options(), "no test matches {:?}", options.arguments);
+
+    let _ = std::fs::remove_dir_all(member_logs());
+    Ok(())
+}
+
+fn member_logs() -> PathBuf {
+    target().join("test-logs")
+}
+
+struct Plan<'a> {
+    options: &'a Options,
+    missing: Vec<&'a Requirement>,
+}
+
+impl Plan<'_> {
+    fn run(&self, report: &mut Report) -> Result<()> {
+        let Options { quick, etcd, arguments, .. } = self.options;
+        let version = etcd.as_deref().unwrap_or("3.5");
+
+        if self.has_cargo_options() {
+            let mut cargo = with_environment(command("cargo test"), version);
+            cargo.args(if *quick { self.packages() } else { &[] }).args(modules_as_filters(arguments));
+            return report.run("cargo test", cargo);
+        }
+        if *quick || etcd.is_some() || !arguments.is_empty() {
+            return report.run("workspace", self.workspace_tests(version, &["--tests"], arguments));
+        }
+
+        // If this build fails, the operator's test command below shows why.
+        let _operator_build = Background::start(&format!("cargo test --no-run {OPERATOR}"));
+        report.run("workspace", self.workspace_tests(version, &["--tests"], &[]))?;
+
+        if self.has(&UPSTREAM) {
+            for newer in ["3.6", "3.7"] {
+                let targets = ["--test=integration", "--test=security"];
+                let tests = self.workspace_tests(newer, &targets, &repeated_against(newer)?);
+                report.run(&format!("against etcd {newer}"), tests)?;
+            }
+        }
+
+        let mut examples = command("cargo test --doc --quiet --no-fail-fast");
+        examples.args(self.packages());
+        report.run("documentation examples", examples)?;
+
+        report.run("operator", command(&format!("cargo test --no-fail-fast {OPERATOR}")))
+    }
+
+    fn has(&self, requirement: &Requirement) -> bool {
+        !self.options.quick && !self.missing.contains(&requirement)
+    }
+
+    fn has_cargo_options(&self) -> bool {
+        self.options.arguments.iter().any(|argument| argument.starts_with('-'))
+    }
+
+    /// Every command must select the same packages. Another selection changes features, and recompiles most crates.
+    fn packages(&self) -> &'static [&'static str] {
+        if self.options.quick {
+            &["--workspace", "--exclude=interop", "--exclude=sim", "--exclude=fuzz-targets"]
+        } else if self.has(&UPSTREAM) {
+            &["--workspace", "--features=interop/real"]
+        } else {
+            &["--workspace"]
+        }
+    }
+
+    fn workspace_tests(&self, version: &str, targets: &[&str], filters: &[String]) -> Command {
+        let mut tests = if self.has(&NEXTEST) { nextest() } else { command("cargo test --no-fail-fast") };
+        tests.args(self.packages()).args(targets).arg("--").args(filters);
+
+        for name in self.missing.iter().flat_map(|requirement| requirement.tests) {
+            tests.args(["--skip", name]);
+        }
+        with_environment(tests, version)
+    }
+}
+
+fn nextest() -> Command {
+    let mut nextest = command("cargo nextest run");
+    if std::env::var_os("NEXTEST_TEST_THREADS").is_none() {
+        let cores = std::thread::available_parallelism().map_or(1, usize::from);
+        nextest.arg(format!("--test-threads={}", MAX_TESTS.min(cores * TESTS_PER_CORE)));
+    }
+    nextest
+}
+
+/// Sets the variables that the crate `interop` reads.
+fn with_environment(mut tests: Command, version: &str) -> Command {
+    tests.env("RETCD_ETCD_VERSION", version).env("RETCD_TEST_LOGS", member_logs().join(version));
+    if std::env::var_os("RETCD_BIN_DIR").is_none() {
+        tests.env("RETCD_BIN_DIR", target().join("debug"));
+    }
+    tests
+}
+
+/// Returns filters for the tests that are repeated against a newer etcd release.
+fn repeated_against(version: &str) -> Result<Vec<String>> {
+    let table = std::fs::read_to_string("crates/interop/newer-releases.tsv")?;
+    let rows = table.lines().filter(|line| !line.starts_with('#')).filter_map(|line| line.split_once('\t'));
+    Ok(rows.filter(|(versions, _)| versions.contains(version)).map(|(_, tests)| tests.to_owned()).collect())
+}
+
+/// Lets `--test NAME` select a module of `interop`'s integration binary, as if the module were a binary.
+fn modules_as_filters(arguments: &[String]) -> Vec<String> {
+    let modules = root().join("crates/interop/tests/integration");
+    let is_module = |name: &str| modules.join(name).is_dir() || modules.join(format!("{name}.rs")).exists();
+
+    let mut arguments = arguments.to_vec();
+    if arguments.iter().any(|argument| argument.contains("interop"))
+        && let Some(option) = arguments.windows(2).position(|pair| pair[0] == "--test" && is_module(&pair[1]))
+    {
+        let module = std::mem::replace(&mut arguments[option + 1], "integration".to_owned());
+        if arguments.get(option + 2).is_none_or(|next| next.starts_with('-')) {
+            arguments.insert(option + 2, format!("{module}::"));
+        }
+    }
+    arguments
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_module_can_be_selected_like_a_test_binary() {
+        for (given, expected) in [
+            ("-p interop --test crash", "-p interop --test integration crash::"),
+            ("-p interop --test backup lost_clusters", "-p interop --test integration lost_clusters"),
+            ("-p interop --test security", "-p interop --test security"),
+            ("-p consensus --test chaos", "-p consensus --test chaos"),
+        ] {
+            let arguments: Vec<String> = given.split(' ').map(str::to_owned).collect();
+            assert_eq!(modules_as_filters(&arguments).join(" "), expected);
+        }
+    }
+}
