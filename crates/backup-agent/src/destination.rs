@@ -129,7 +129,8 @@ mod tests {
     #[test]
     fn a_record_of_format_2_is_read() {
         let destination = Destination::new(Arc::new(SimDisk::new()), Path::new(""), "s3://bucket/path");
-        destination.write(include_bytes!("../tests/data/backup-archive-2.json")).unwrap();
+        let released = include_bytes!("../tests/data/backup-archive-2.json");
+        small_file::replace(&*destination.disk, &destination.path, released).unwrap();
         assert_eq!(destination.expected(), Some(manifest("a")));
     }
 
