@@ -167,3 +167,17 @@ pub(crate) fn check(message: &Message, receiver: Receiver) -> Result<(), StepErr
     }
     Ok(())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_leader_refuses_an_acknowledgement_beyond_its_raft_log() {
+        for (index, reject, is_valid) in [(9, false, true), (10, false, false), (10, true, true)] {
+            let msg_type = MessageType::MsgAppendResponse;
+            let message = Message { msg_type, from: 2, term: 3, index, reject, ..Default::default() };
+            assert_eq!(check(&message, Receiver { term: 3, last: 9, is_leader: true }).is_ok(), is_valid);
+        }
+    }
+}

@@ -168,3 +168,21 @@ impl Storage for Store {
         Ok(snapshot_to_crate(&Snapshot { position: self.applied, conf_state, data: Default::default() }))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_snapshot_needs_an_applied_entry_at_or_after_the_requested_index() {
+        for (index, requested, is_available) in [(0, 0, false), (5, 5, true), (5, 6, false)] {
+            let store = Store::new(
+                LogPosition { index, term: 1 },
+                Vec::new(),
+                HardState::default(),
+                ConfState::default(),
+            );
+            assert_eq!(store.snapshot(requested, 2).is_ok(), is_available);
+        }
+    }
+}

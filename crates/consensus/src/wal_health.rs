@@ -7,6 +7,8 @@
 
 /// The first tick can come at any moment, so this is the smallest number that guarantees a whole heartbeat interval.
 const DELAYED_AFTER_TICKS: usize = 2;
+/// The time that a blocked leader gets to transfer leadership.
+const TRANSFER_TICKS: usize = 3;
 
 // The following durations are in election timeouts.
 
@@ -31,7 +33,8 @@ pub(crate) enum WalHealth {
     /// nothing, so that the other voters can elect a new one. A follower answers no heartbeats, so that a leader
     /// without a quorum of working disks steps down.
     ///
-    /// A leader is also silent after three election timeouts without a completed write, whether or not the cluster waits.
+    /// A leader is also silent after three election timeouts without a completed write, whether or not the cluster waits,
+    /// and if it is blocked and finds no successor.
     Silent { is_blocked: bool },
 }
 
@@ -78,6 +81,8 @@ struct Stall {
     /// Committed entries wait, and none is applied. This covers every reason to wait for the disk: a configuration
     /// change, a snapshot, or a full write buffer of the database.
     not_applying: usize,
+    /// The member refuses requests.
+    blocked: usize,
 }
 
 /// Derives the [`WalHealth`] from ticks and completed writes.
@@ -159,6 +164,7 @@ impl WalMonitor {
             behind: count(self.stall.behind, now.durable < now.commit),
             awaited: count(self.stall.awaited, is_awaited && !has_advanced),
             not_applying: count(self.stall.not_applying, is_not_applying),
+            blocked: count(self.stall.blocked, self.health.is_blocked()),
         };
 
         self.health = self.classify(now);
@@ -174,8 +180,9 @@ impl WalMonitor {
         // The last fsync counts too. Otherwise a disk that completes a write now and then would prevent every election.
         let holds_up_cluster =
             self.stall.awaited > 0 && self.stall.awaited.max(self.last_awaited) > self.election_ticks;
-        let is_silent =
-            holds_up_cluster || (now.is_leader && self.stall.pending > SILENT_AFTER * self.election_ticks);
+        let is_unfit_to_lead =
+            self.stall.pending > SILENT_AFTER * self.election_ticks || self.stall.blocked >= TRANSFER_TICKS;
+        let is_silent = holds_up_cluster || (now.is_leader && is_unfit_to_lead);
 
         if is_silent {
             WalHealth::Silent { is_blocked }
@@ -275,6 +282,9 @@ mod tests {
     #[test]
     fn a_member_that_cannot_apply_is_blocked() {
         assert_eq!(stall(|_| Observation { applied: 9, ..follower() }), [(2, Delayed), (11, Blocked)]);
+
+        let leader = Observation { is_leader: true, applied: 9, ..follower() };
+        assert_eq!(stall(|_| leader), [(2, Delayed), (11, Blocked), (14, Silent { is_blocked: true })]);
 
         let later = |tick| Observation { commit: 10 + tick / 60, last_index: 10 + tick / 60, ..follower() };
         assert_eq!(stall(later), [(2, Delayed), (21, Behind), (66, Blocked)]);

@@ -175,6 +175,11 @@ impl LeaderPlacement {
             return None;
         }
 
+        // The other end of a broken link may be an etcd member, which reports nothing. No target is safe then.
+        if self.successors(consensus).iter().any(|voter| voter.is_reachable && !voter.is_well_connected) {
+            return None;
+        }
+
         // A blocked leader cannot renew leases, so its attempts do not back off.
         if self.term.ticks < self.term.next_attempt && !consensus.is_blocked_by_wal() {
             return None;
@@ -197,9 +202,7 @@ impl LeaderPlacement {
     }
 
     fn leave_slow_disk(&mut self, consensus: &mut Consensus) -> Option<Transfer> {
-        let to = self.transfer(consensus, |voter| {
-            voter.is_sound && voter.is_well_connected && voter.current_ticks > 0
-        })?;
+        let to = self.transfer(consensus, |voter| voter.is_sound && voter.current_ticks > 0)?;
 
         self.term.attempts += 1;
         let pause = (RETRY_AFTER * self.election_ticks) << self.term.attempts.min(MAX_DOUBLINGS);
@@ -212,10 +215,7 @@ impl LeaderPlacement {
         let own_priority = self.own.priority;
         let required_ticks = PREFERRED_FOR * self.election_ticks;
         let to = self.transfer(consensus, |voter| {
-            voter.priority > own_priority
-                && voter.is_well_connected
-                && voter.current_ticks >= required_ticks
-                && voter.is_past_backoff
+            voter.priority > own_priority && voter.current_ticks >= required_ticks && voter.is_past_backoff
         })?;
         Some(Transfer { to, reason: TransferReason::Priority })
     }

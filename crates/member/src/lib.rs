@@ -296,11 +296,11 @@ impl Member {
         self.placement.own.is_quarantined = is_quarantined;
     }
 
-    /// Sets the number of members to which this one has no connection. A leader does not volunteer to transfer
-    /// leadership to a voter that reaches fewer members than itself.
+    /// Sets the number of voters to which this member has no connection. A leader does not volunteer to transfer
+    /// leadership while another voter reaches fewer than itself.
     #[doc(hidden)]
-    pub fn set_unreachable_peers(&mut self, count: usize) {
-        self.placement.own.unreachable_peers = count as u64;
+    pub fn set_unreachable_voters(&mut self, count: usize) {
+        self.placement.own.unreachable_voters = count as u64;
     }
 
     /// Sets whether [`Input::PeerDown`] can start an election. The default is `false`. It has no effect without

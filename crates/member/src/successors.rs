@@ -19,13 +19,13 @@ pub const DEFAULT_LEADER_PRIORITY: u32 = 1;
 pub(crate) struct Report {
     pub(crate) priority: u32,
     pub(crate) is_quarantined: bool,
-    /// The number of members to which it has no connection.
-    pub(crate) unreachable_peers: u64,
+    /// The number of voters to which it has no connection.
+    pub(crate) unreachable_voters: u64,
 }
 
 impl Default for Report {
     fn default() -> Self {
-        Self { priority: DEFAULT_LEADER_PRIORITY, is_quarantined: false, unreachable_peers: 0 }
+        Self { priority: DEFAULT_LEADER_PRIORITY, is_quarantined: false, unreachable_voters: 0 }
     }
 }
 
@@ -41,7 +41,7 @@ impl Report {
         {
             response.reject_hint = Some(u64::from(self.priority) + 1);
             response.reject = Some(self.is_quarantined);
-            response.log_term = Some(self.unreachable_peers);
+            response.log_term = Some(self.unreachable_voters);
         }
     }
 
@@ -50,7 +50,7 @@ impl Report {
         Self {
             priority: priority.unwrap_or(DEFAULT_LEADER_PRIORITY),
             is_quarantined: response.reject(),
-            unreachable_peers: response.log_term(),
+            unreachable_voters: response.log_term(),
         }
     }
 }
@@ -64,7 +64,7 @@ pub(crate) struct Successor {
     pub(crate) is_sound: bool,
     /// It has had all committed entries within half an election timeout.
     pub(crate) keeps_up: bool,
-    /// It reaches as many members as the leader does. Otherwise its leadership would leave a member without a leader.
+    /// It reaches as many voters as the leader does. Otherwise its leadership would leave a member without a leader.
     pub(crate) is_well_connected: bool,
     /// It was not the target of this leader's last attempt.
     pub(crate) is_untried: bool,
@@ -153,7 +153,7 @@ impl Successors {
             is_reachable: voter.reachable_for > 0,
             is_sound: !voter.report.is_quarantined,
             keeps_up: voter.keeps_up_for > 0,
-            is_well_connected: voter.report.unreachable_peers <= leader.unreachable_peers,
+            is_well_connected: voter.report.unreachable_voters <= leader.unreachable_voters,
             is_untried: self.last_target != Some(id),
             is_willing: voter.report.priority > 0,
             is_past_backoff: backoff.allows(id),

@@ -546,6 +546,47 @@ fn slowness_overrides_priority() {
 }
 
 #[test]
+fn a_preferred_member_stays_demoted_for_ten_minutes_after_its_disk_has_recovered() {
+    let mut cluster = Cluster::start(3, LIMIT);
+    cluster.nodes[0].member.set_leader_priority(5);
+    cluster.stall(0, 3 * SECOND);
+    cluster.load(&[1], TICK, 3 * SECOND);
+
+    cluster.idle(590 * SECOND);
+    assert_eq!(cluster.transfers, [TransferReason::SlowDisk]);
+    cluster.idle(15 * SECOND);
+    assert_eq!(cluster.leader(), Some(0));
+}
+
+#[test]
+fn stalled_followers_stop_asking_for_entries_that_nobody_can_commit() {
+    let mut cluster = Cluster::start(3, 10_000);
+    (1..3).for_each(|at| cluster.stall(at, 60 * SECOND));
+
+    for _ in 0..900 {
+        let proposal = cluster.proposal(vec![0; 8]);
+        cluster.input(0, Input::Propose(vec![proposal]));
+        cluster.step();
+    }
+
+    let received = cluster.nodes[1].received_entries;
+    assert!((512..600).contains(&received), "the leader's window is 512 messages: {received}");
+}
+
+#[test]
+fn a_leader_sends_heartbeats_while_its_quorum_check_waits() {
+    let mut cluster = Cluster::start(3, LIMIT);
+    (0..3).for_each(|at| cluster.stall(at, 2901));
+    cluster.load(&[0], 4 * SECOND, 4 * SECOND);
+
+    cluster.cut_links = vec![(1, 0), (2, 0)];
+    cluster.idle(3 * SECOND);
+    cluster.cut_links.clear();
+    cluster.idle(5 * SECOND);
+    assert_eq!((cluster.leader(), cluster.term()), (Some(0), 1));
+}
+
+#[test]
 fn failed_transfers_back_off() {
     let mut cluster = Cluster::start(3, LIMIT);
     cluster.nodes[1].member.set_leader_priority(2);
@@ -703,11 +744,12 @@ fn leases_are_paused_while_the_leader_hears_from_no_quorum() {
 }
 
 #[test]
-fn a_leader_does_not_transfer_leadership_to_a_voter_that_reaches_fewer_members() {
+fn a_leader_does_not_transfer_leadership_while_a_link_between_followers_is_broken() {
     for (priority, sync_time) in [(0, 1), (1, 200), (1, 2500)] {
         let mut cluster = Cluster::start(3, LIMIT);
         cluster.cut_links = vec![(1, 2), (2, 1)];
-        cluster.nodes[1..].iter_mut().for_each(|node| node.member.set_unreachable_peers(1));
+        // Node 2 reports nothing, like an etcd member.
+        cluster.nodes[1].member.set_unreachable_voters(1);
         cluster.nodes[0].member.set_leader_priority(priority);
         cluster.nodes[0].sync_time = (sync_time, sync_time);
 
@@ -717,7 +759,7 @@ fn a_leader_does_not_transfer_leadership_to_a_voter_that_reaches_fewer_members()
 
         // A member that is down for everyone is no obstacle.
         cluster.cut_links.clear();
-        cluster.nodes[0].member.set_unreachable_peers(1);
+        cluster.nodes[0].member.set_unreachable_voters(1);
         cluster.load(&[0], TICK, 10 * SECOND);
         assert_eq!(cluster.transfers.len(), 1, "fsyncs of {sync_time} ms");
     }
@@ -846,7 +888,9 @@ fn a_removed_or_stalled_leader_avoids_a_quarantined_member_and_priority_zero() {
                 let change = ConfChange { r#type, node_id: Some(1), ..ConfChange::default() };
                 let change = cluster.proposal(change.encode_to_vec());
                 cluster.input(0, Input::ProposeConfChange(change));
-                cluster.idle(4 * TICK);
+                cluster.idle(TICK + FAST);
+                assert_eq!(cluster.leader(), Some(0), "the followers must learn of the removal first");
+                cluster.idle(3 * TICK);
             } else {
                 cluster.stall(0, 10 * SECOND);
                 cluster.load(&[0], 100, 2500);

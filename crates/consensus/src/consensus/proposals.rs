@@ -109,3 +109,19 @@ fn in_batches<E>(
 fn proposal(kind: EntryKind, data: Bytes) -> eraftpb::Entry {
     entry_to_crate(Entry { kind, data, ..Entry::default() })
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_batch_is_filled_up_to_the_limit() {
+        let payloads = [4, 6, 1, 20, 5, 5].map(|length| Bytes::from(vec![0; length]));
+        let mut lengths = Vec::new();
+        let result = in_batches(10, EntryKind::Normal, payloads, |batch| {
+            lengths.push(batch.len());
+            Ok::<(), ()>(())
+        });
+        assert_eq!((result, lengths), (Ok(()), vec![2, 1, 1, 2]));
+    }
+}

@@ -129,7 +129,7 @@ impl RaftThread {
         let was_silent = self.member.is_silent();
         self.member.set_database_bytes(self.backend.size_bytes());
         self.member.set_quarantined(progress.health.is_quarantined());
-        self.member.set_unreachable_peers(self.unreachable_peers());
+        self.member.set_unreachable_voters(self.unreachable_voters());
         self.member.handle(member::Input::Tick)?;
 
         let write_age = self.member.pending_write_age(self.heartbeat);
@@ -147,9 +147,9 @@ impl RaftThread {
         Ok(())
     }
 
-    fn unreachable_peers(&self) -> usize {
-        let members = self.member.conf_state();
-        (members.voters.len() + members.learners.len()).saturating_sub(1 + self.transport.active_peers())
+    fn unreachable_voters(&self) -> usize {
+        let voters = self.member.conf_state().voters.into_iter().map(types::MemberId);
+        voters.filter(|id| *id != self.member.id() && self.transport.active_since(*id).is_none()).count()
     }
 
     /// Compares Raft's voters with the stored ones. See [`Member::check_membership`].

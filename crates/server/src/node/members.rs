@@ -17,6 +17,7 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 use types::{LeaseId, MemberId};
 
+use super::confirmation::Confirmation;
 use super::reads::Until;
 use super::{Node, lanes};
 use crate::driver::Input;
@@ -358,22 +359,36 @@ impl Node {
         progress.is_leader() && progress.primary_term.load(Acquire) == progress.term()
     }
 
-    /// Renews a lease without waiting until unrelated entries are applied, because it might expire meanwhile. Returns
-    /// `None` if the result may depend on them, for example because one of them grants the lease.
+    /// Renews a lease without waiting until unrelated entries are applied, because it might expire meanwhile. Without
+    /// `FastLeaseKeepAlive` it does wait for them. Returns `None` if the result may depend on unapplied entries, for
+    /// example because one of them grants the lease.
     async fn renew_before_applying(&self, id: LeaseId) -> Result<Option<i64>, super::Error> {
-        if !self.parts().fast_lease_keep_alive
-            || self.progress().reads_locally()
-            || self.check_disk().is_err()
-        {
+        let parts = self.parts();
+        let progress = self.progress();
+        if progress.reads_locally() || self.check_disk().is_err() {
             return Ok(None);
         }
-        self.read_point(Until::RevocationApplied(id)).await?;
-        let (progress, mut lessor) = (self.progress(), self.shared().lessor.lock());
-        if !progress.is_leader() {
+
+        let needed = Confirmation { term: progress.term(), requested_at: Instant::now() };
+        if !progress.confirmation.covers(needed, parts.api.election_timeout) {
+            self.read_point(Until::RevocationApplied(id)).await?;
+            progress.confirmation.record(needed);
+        }
+
+        let commit = progress.commit.load(Acquire);
+        if !parts.fast_lease_keep_alive {
+            self.wait_applied(commit).await?;
+        } else if parts.common.reads.may_revoke(id, commit) {
+            self.read_point(Until::RevocationApplied(id)).await?;
+        }
+
+        let mut lessor = self.shared().lessor.lock();
+        // In a later term, another leader may have answered the ReadIndex request.
+        if !progress.is_leader() || progress.term() != needed.term {
             return Ok(None);
         }
         let renewed =
-            member::leases::renew_in_term(&mut lessor, progress, progress.term(), id, self.clock().now());
+            member::leases::renew_in_term(&mut lessor, progress, needed.term, id, self.clock().now());
         Ok(renewed.inspect(|_| self.metrics().lease_renewed.inc()))
     }
 

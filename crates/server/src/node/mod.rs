@@ -1,5 +1,6 @@
 //! [`Node`], the handle through which services and background tasks use a running member.
 
+mod confirmation;
 mod damaged_keys;
 pub(crate) mod health;
 pub mod lanes;

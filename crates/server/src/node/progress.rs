@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use types::MemberId;
 
+use super::confirmation::LatestConfirmation;
 use super::health::Health;
 
 /// The member's [`RaftStatus`], plus the commit index and the history of leadership.
@@ -30,6 +31,8 @@ pub struct Progress {
     pub(crate) lease_pause: Mutex<Duration>,
     /// [`member::Member::successors`] as of the last tick or change of leadership. Written by the Raft thread.
     pub(crate) successors: Mutex<Vec<MemberId>>,
+    /// Written by lease renewals.
+    pub(super) confirmation: LatestConfirmation,
     term: AtomicU64,
     leader: AtomicU64,
     is_leader: AtomicBool,

@@ -187,6 +187,11 @@ impl Reads {
         }
     }
 
+    /// Returns whether an entry up to `index` may revoke `lease` and may not be applied yet. Only a leader can tell.
+    pub(super) fn may_revoke(&self, lease: LeaseId, index: u64) -> bool {
+        self.state.lock().revocations.may_revoke(lease, index)
+    }
+
     /// Handles the leader's answer to a read index request. If the next round begins now, returns its context. The
     /// caller must then request a read index with that context.
     pub fn answered(&self, read: ReadState, status: &RaftStatus) -> Option<u64> {

@@ -197,6 +197,26 @@ fn a_leader_that_cannot_apply_entries_renews_leases() -> anyhow::Result<()> {
     Ok(())
 }
 
+/// With a quorum round trip for each renewal, a client with many leases would lose them on a slow network.
+#[test]
+fn consecutive_renewals_share_one_confirmation_of_leadership() -> anyhow::Result<()> {
+    let mut cluster = start(&[&subject(); 3], &["--election-timeout=6000"])?;
+    transfer(&cluster, 0)?;
+    let [leader, followers @ ..] = &mut cluster.members[..] else { unreachable!() };
+    write(leader, "after", "transfer")?;
+    let grant = pb::LeaseGrantRequest { id: 7, ttl: 600 };
+    ask::<pb::LeaseGrantResponse>(leader, "/etcdserverpb.Lease/LeaseGrant", &grant)?;
+    let request = pb::LeaseKeepAliveRequest { id: grant.id };
+    let renew = || ask::<pb::LeaseKeepAliveResponse>(leader, "/etcdserverpb.Lease/LeaseKeepAlive", &request);
+
+    ensure!(renew()?.ttl == grant.ttl);
+    for follower in followers {
+        follower.kill()?;
+    }
+    ensure!(renew()?.ttl == grant.ttl);
+    Ok(())
+}
+
 /// A leader drops a membership change until it has applied the previous one, which a follower may apply first.
 #[test]
 fn a_member_is_replaced_through_a_follower_while_the_leader_lags() -> anyhow::Result<()> {
