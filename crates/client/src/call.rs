@@ -1,8 +1,8 @@
 //! The generic call path with its retry logic, and the table of unary RPCs.
 //!
-//! A call is retried only when that is safe. A request that certainly was not sent is always retried. A
-//! [`Rpc::REPEATABLE`] request is also retried if the server was unavailable. If a call fails because the auth token
-//! has expired, the client fetches a new token and then retries.
+//! A call is retried only when that is safe. A request that certainly was not sent is always retried, and so is one that
+//! a learner refused, if there is another endpoint. A [`Rpc::REPEATABLE`] request is also retried if the server was
+//! unavailable. If a call fails because the auth token has expired, the client fetches a new token and then retries.
 //!
 //! **Source**: etcd `client/v3/retry.go`, `retry_interceptor.go`.
 
@@ -132,14 +132,25 @@ impl Client {
             };
             attempt += 1;
             let again = error.is_not_sent()
+                || self.should_try_voter(&error)
                 || (R::REPEATABLE && error.code() == Some(Code::Unavailable))
                 || self.renew_token(R::PATH, &error).await?;
             if !again || attempt == MAX_ATTEMPTS {
                 return Err(error);
             }
-            if attempt % self.shared.pool.quorum() == 0 {
-                tokio::time::sleep(RETRY_DELAY).await;
-            }
+            self.pause_before_retry(attempt).await;
+        }
+    }
+
+    /// Returns whether a learner refused a request that another endpoint may serve. The learner has executed nothing.
+    /// Only the text identifies this error, because its status code depends on the version of etcd.
+    pub(crate) fn should_try_voter(&self, error: &Error) -> bool {
+        error.is_server("rpc not supported for learner") && self.shared.pool.endpoint_count() > 1
+    }
+
+    async fn pause_before_retry(&self, failed_attempts: usize) {
+        if failed_attempts.is_multiple_of(self.shared.pool.quorum()) {
+            tokio::time::sleep(RETRY_DELAY).await;
         }
     }
 
@@ -179,9 +190,15 @@ impl Client {
         A: Message + Default + 'static,
     {
         self.check_size(&request)?;
+
+        let mut refusals = 0;
         loop {
             match self.open_server_stream(request.clone(), path).await {
                 Err(error) if error.is_not_sent() => {}
+                Err(error) if self.should_try_voter(&error) && refusals < MAX_ATTEMPTS => {
+                    refusals += 1;
+                    self.pause_before_retry(refusals).await;
+                }
                 result => return result,
             }
         }
@@ -305,6 +322,49 @@ impl Client {
         if let Some(hook) = &self.shared.options.on_failure {
             let unreachable = unreachable.map(|(endpoint, reason)| (&endpoint[..], &reason[..]));
             hook(&FailedAttempt { method, attempt, peer, error, unreachable });
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fake::{self, Reply, say};
+
+    /// Returns a client whose third member, if there is one, is the only voter.
+    async fn with_learners(members: usize, code: Code) -> Client {
+        fake::client(members, move |call| match call.method {
+            _ if call.member != 2 => Reply::Fail(code, "etcdserver: rpc not supported for learner"),
+            "LeaseKeepAlive" => say(&pb::LeaseKeepAliveResponse { ttl: 10, ..Default::default() }),
+            "Watch" => say(&pb::WatchResponse { created: true, ..Default::default() }),
+            _ => say(&()),
+        })
+        .await
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn calls_and_streams_move_from_a_learner_to_a_voter() {
+        for code in [Code::Unavailable, Code::FailedPrecondition] {
+            let client = with_learners(3, code).await;
+
+            assert!(client.call(pb::PutRequest::default()).await.is_ok());
+            assert!(client.range_stream(pb::RangeRequest::default()).await.is_ok());
+            assert_eq!(client.keep_alive_once(7).await.unwrap().ttl, 10);
+
+            let watcher = client.watcher(false);
+            let mut watch = watcher.watch_and_notify(pb::WatchCreateRequest::default());
+            assert!(watch.next().await.unwrap().unwrap().created);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_call_fails_if_all_endpoints_are_learners() {
+        for members in [1, 2] {
+            let client = with_learners(members, Code::FailedPrecondition).await;
+
+            let put = client.call(pb::PutRequest::default()).await.unwrap_err();
+            assert!(put.is_server("rpc not supported for learner"));
+            assert_eq!(client.range_stream(pb::RangeRequest::default()).await, Err(put));
         }
     }
 }

@@ -272,6 +272,10 @@ impl Pool {
         types::quorum::size(self.slots().len())
     }
 
+    pub fn endpoint_count(&self) -> usize {
+        self.slots().len()
+    }
+
     /// If no endpoint is connected, returns one of the endpoints (as the user wrote it) and its last connection error.
     pub fn last_failure(&self) -> Option<(String, String)> {
         let slots = self.slots();

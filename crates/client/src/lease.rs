@@ -65,7 +65,9 @@ impl Client {
                         let message = "etcdserver: requested lease not found".to_owned();
                         return Err(Error::Rpc { code: Code::NotFound, message });
                     }
-                    Err(error) if !error.is_final() => tokio::time::sleep(RETRY_DELAY / 20).await,
+                    Err(error) if !error.is_final() || self.should_try_voter(&error) => {
+                        tokio::time::sleep(RETRY_DELAY / 20).await
+                    }
                     result => return result,
                 }
             }

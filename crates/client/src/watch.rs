@@ -275,7 +275,7 @@ impl Actor {
             if delivered {
                 backoff = MIN_BACKOFF;
             }
-            if error.is_final() || error.is_server("no leader") {
+            if (error.is_final() && !self.client.should_try_voter(&error)) || error.is_server("no leader") {
                 for sub in self.subs.take() {
                     let _ = sub.responses.send(Err(error.clone()));
                 }
