@@ -36,7 +36,7 @@ impl fmt::Display for Address {
 /// A parsed endpoint.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Endpoint {
-    /// The endpoint as the user wrote it.
+    /// The endpoint as the user wrote it, but without a `user:password@` part.
     pub text: String,
     /// The address to connect to.
     pub address: Address,
@@ -54,6 +54,8 @@ impl Endpoint {
     pub fn parse(text: &str) -> Self {
         let tcp = |rest: &str, encryption| {
             let host = rest.split(['/', '?']).next().unwrap_or_default();
+            // As in Go, user information is ignored. It may contain a password, so it must not appear in errors.
+            let (user, host) = host.split_at(host.rfind('@').map_or(0, |at| at + 1));
             // As in Go, a port without a host refers to the local machine. Use the IP address, so that this does not
             // depend on /etc/hosts.
             let (address, host) = match host.strip_prefix(':').filter(|port| !port.contains(':')) {
@@ -61,7 +63,7 @@ impl Endpoint {
                 None => (host.to_owned(), host.to_owned()),
             };
             Self {
-                text: text.to_owned(),
+                text: text.replacen(user, "", 1),
                 address: Address::Tcp(address),
                 server_name: without_port(&host).to_owned(),
                 authority: host,
@@ -144,6 +146,19 @@ mod tests {
         check("unix://localhost:m0", unix("localhost:m0"), "localhost", Encryption::IfAsked);
         check("unix:etcd.sock", unix("etcd.sock"), "etcd.sock", Encryption::IfAsked);
         check("unixs:///run/me:1", unix("/run/me:1"), "me", Encryption::Always);
+    }
+
+    #[test]
+    fn user_information_is_ignored() {
+        for (given, plain) in [
+            ("http://app:secret@127.0.0.1:2379", "http://127.0.0.1:2379"),
+            ("https://app@[::1]:2379/a@b", "https://[::1]:2379/a@b"),
+            ("https://app:p@ss@a.example:1", "https://a.example:1"),
+        ] {
+            let endpoint = Endpoint::parse(given);
+            assert_eq!(endpoint, Endpoint::parse(plain));
+            assert_eq!(endpoint.text, plain);
+        }
     }
 
     #[test]
