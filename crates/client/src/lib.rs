@@ -107,6 +107,7 @@
 #![forbid(unsafe_code)]
 #![warn(missing_docs)]
 
+mod advertised;
 mod call;
 mod client;
 pub mod concurrency;

@@ -150,7 +150,8 @@ impl Cluster {
         let Query { by, seconds, history, is_final } = query;
         let request = TopTrafficRequest { by: by.on_wire().into(), seconds, history, wait: is_final };
         let mut first_problem = None;
-        for url in &member.urls {
+        let safe_urls = self.options.safe_urls(&member.urls)?;
+        for url in member.urls.iter().filter(|url| safe_urls.contains(url)) {
             let problem = match self
                 .ask(url, request, if is_final { FLUSH_WAIT } else { Duration::ZERO })
                 .await

@@ -76,10 +76,19 @@ enum Scope {
 }
 
 impl Access {
+    /// Returns the URLs that may receive the user's credentials. Without credentials, any URL may be examined.
+    fn safe_urls(&self, urls: &[String]) -> Result<Vec<String>, String> {
+        match self.options.credentials {
+            Credentials::None => Ok(urls.to_vec()),
+            _ => self.options.safe_urls(urls),
+        }
+    }
+
     /// Returns a client for one endpoint that does not log failed attempts.
     async fn client(&self, url: &str, credentials: Credentials) -> Result<Client, client::Error> {
+        let refused = |message| client::Error::Rpc { code: client::Code::FailedPrecondition, message };
         let options = Options {
-            endpoints: vec![url.to_owned()],
+            endpoints: self.safe_urls(&[url.to_owned()]).map_err(refused)?,
             on_failure: None,
             dial_timeout: self.dial_timeout(),
             credentials,
@@ -228,7 +237,9 @@ async fn probe_endpoints(access: &Arc<Access>, scope: Scope) -> Vec<Endpoint> {
     while let Some(probed) = probes.join_next().await {
         let Ok((index, endpoint)) = probed else { continue };
         for member in endpoint.members.known().into_iter().flatten() {
-            member.client_urls.iter().for_each(|url| ask(&mut probes, url, Some(member.id)));
+            // If a member has no safe URL, its other URLs are probed without credentials, and the report says why.
+            let urls = access.safe_urls(&member.client_urls).unwrap_or_else(|_| member.client_urls.clone());
+            urls.iter().for_each(|url| ask(&mut probes, url, Some(member.id)));
         }
         found.push((index, endpoint));
     }

@@ -36,7 +36,7 @@ pub async fn replace(session: &mut Session) -> Result<(), Failure> {
     let is_learner = is_learner || old.is_learner;
     let peer_ur_ls = if given.is_empty() { old.peer_ur_ls.clone() } else { given };
     if !force {
-        let answering = responding_members(&settings, &members).await;
+        let answering = responding_members(&settings, &members).await?;
         let situation = Situation { members: &members, old: &old, answering, is_learner };
         situation.refusal().map_or(Ok(()), |text| Err(Failure::new(ERROR, text)))?;
     }
@@ -96,10 +96,13 @@ fn find<'a>(members: &'a [pb::Member], argument: &str) -> Result<&'a pb::Member,
 }
 
 /// Returns the IDs of the members that respond at one of their client URLs.
-async fn responding_members(settings: &Settings, members: &[pb::Member]) -> BTreeSet<u64> {
+async fn responding_members(settings: &Settings, members: &[pb::Member]) -> Result<BTreeSet<u64>, Failure> {
     let mut asked = JoinSet::new();
     for member in members {
-        for url in &member.client_ur_ls {
+        let urls = settings.options.safe_urls(&member.client_ur_ls).map_err(|reason| {
+            Failure::new(ERROR, format!("cannot check whether {} is running: {reason}", member.name))
+        })?;
+        for url in &urls {
             let (settings, id) = (settings.only(url), member.id);
             asked.spawn(async move {
                 let client = settings.connect().await.ok()?;
@@ -109,7 +112,7 @@ async fn responding_members(settings: &Settings, members: &[pb::Member]) -> BTre
             });
         }
     }
-    asked.join_all().await.into_iter().flatten().collect()
+    Ok(asked.join_all().await.into_iter().flatten().collect())
 }
 
 /// Waits until the leader has applied the removal, because it silently drops another membership change until then.
@@ -126,7 +129,7 @@ async fn await_leader(settings: &Settings, client: &Client, members: &[pb::Membe
             None => return,
         }
     };
-    for url in &leader.client_ur_ls {
+    for url in &settings.options.safe_urls(&leader.client_ur_ls).unwrap_or_default() {
         let settings = settings.only(url);
         // Check the member ID in the response, because the URL may lead to a load balancer.
         if let Ok(client) = settings.connect().await

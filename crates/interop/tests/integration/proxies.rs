@@ -283,7 +283,8 @@ fn both_sides_are_encrypted() -> anyhow::Result<()> {
     let up_pair = certify(&inner, "up", "")?;
     let named_pair = certify(&inner, "named", "somebody")?;
     let down_pair = certify(&outer, "down", "proxy")?;
-    let caller_pair = certify(&outer, "caller", "caller")?;
+    // The caller connects from an address that its certificate does not name, as it would through NAT.
+    let caller_pair = outer.issue(&Leaf::new("caller", &["127.0.0.99"]))?.write(dir.path(), "caller")?;
     let mut member = Member::prepare(&our_program(), &[], &dir.path().join("m"))?;
     let url = format!("https://{}", member.authority());
     member.add_args(&[

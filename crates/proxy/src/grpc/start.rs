@@ -210,11 +210,10 @@ fn caller_tls(settings: &Settings) -> Result<Option<tls::Settings>, StartError> 
 }
 
 fn encryption(settings: &tls::Settings, address: &str) -> Result<api::grpc::Security, StartError> {
-    let settings = tls::Settings { check_client_address: true, ..settings.clone() };
     if settings.is_empty() {
         return Err(without_certificate(address));
     }
-    let acceptor = tls::Acceptor::new(&settings, &["h2", "http/1.1"], log::tls_report())
+    let acceptor = tls::Acceptor::new(settings, &["h2", "http/1.1"], log::tls_report())
         .map_err(|error| StartError::CallerTls(error.to_string()))?;
     let on_rejected = Arc::new(|remote: &str, rejected: &tls::Rejected| {
         let level = if rejected.is_silent { log::Level::Debug } else { log::Level::Warn };
@@ -420,7 +419,15 @@ async fn follow_members(clients: Vec<Client>, interval: Duration) {
             Ok(list) => {
                 let started = list.members.into_iter().filter(|member| !member.name.is_empty());
                 let voters = started.filter(|member| !member.is_learner);
-                let endpoints: Vec<String> = voters.flat_map(|member| member.client_ur_ls).collect();
+                let advertised: Vec<String> = voters.flat_map(|member| member.client_ur_ls).collect();
+                let endpoints = match clients[0].safe_urls(&advertised) {
+                    Ok(endpoints) => endpoints,
+                    Err(error) => {
+                        log::warn!("not following the member list", "error" => error);
+                        continue;
+                    }
+                };
+
                 clients.iter().for_each(|client| client.set_endpoints(&endpoints));
                 if endpoints != followed {
                     log::info!("following the member list: updated the endpoints of the cluster", "endpoints" => &endpoints);

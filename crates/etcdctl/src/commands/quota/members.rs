@@ -118,8 +118,13 @@ async fn rules(client: &Client) -> Result<Option<QuotaListResponse>, Error> {
 async fn ask(mut settings: Settings, member: pb::Member) -> Answer {
     // A failure here is part of the answer, and must not become a hint about the endpoints that the user gave.
     (settings.options.on_failure, settings.options.on_peer_url) = (None, None);
+    let urls = match settings.options.safe_urls(&member.client_ur_ls) {
+        Ok(urls) => urls,
+        Err(reason) => return Answer::Unknown(reason),
+    };
+
     let mut reason = "it has not started yet".to_owned();
-    for url in &member.client_ur_ls {
+    for url in &urls {
         match ask_at(&settings.only(url), &member).await {
             Ok(answer) => return answer,
             Err(failure) => reason = format!("{url}: {}", failure.text.unwrap_or_default()),
