@@ -7,7 +7,7 @@ use std::os::unix::fs::MetadataExt;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use keyfile::Text;
-use x509_parser::prelude::{CertificateRevocationList, FromDer, X509Version};
+use x509_parser::prelude::{CertificateRevocationList, FromDer};
 
 use crate::certificate::Certificate;
 use crate::text;
@@ -159,7 +159,7 @@ impl RevocationList {
     }
 }
 
-fn load_list(path: &str) -> Result<HashSet<Vec<u8>>, String> {
+pub(crate) fn load_list(path: &str) -> Result<HashSet<Vec<u8>>, String> {
     let bytes = read(path).map_err(|error| error.to_string())?;
     // Accept PEM as well as DER. etcd accepts only DER, and rejects every client if the file is PEM.
     let text = Text::read(&bytes);
@@ -168,9 +168,8 @@ fn load_list(path: &str) -> Result<HashSet<Vec<u8>>, String> {
         Ok((_, list)) => list,
         Err(_) => return Err(format!("x509: malformed crl: {path} is not a certificate revocation list")),
     };
-    if list.version() != Some(X509Version::V2) {
-        return Err(format!("x509: unsupported crl version: {path} is not a version 2 CRL"));
-    }
+
+    // Version 1 is accepted too, as in etcd 3.5.
     let serials = list.iter_revoked_certificates();
     Ok(serials.map(|revoked| revoked.serial().to_bytes_be()).collect())
 }

@@ -5,21 +5,30 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use keyfile::Text;
 
 use crate::certificate::Certificate;
-use crate::files::read;
+use crate::files::{load_list, read};
 use crate::settings::{Settings, Warning};
 use crate::trust::CaSet;
 use crate::verify::{VerifyError, check_time};
 
 impl Settings {
     /// Returns warnings about certificates outside their validity period, skipped PEM blocks, CA files without a usable
-    /// CA, and unsupported cipher suites. Files that cannot be loaded at all are reported by [`crate::Acceptor::new`]
-    /// instead.
+    /// CA, an unusable CRL, and unsupported cipher suites. Other files that cannot be loaded at all are reported by
+    /// [`crate::Acceptor::new`] instead.
     pub fn notices(&self) -> Vec<Warning> {
         let mut notices = of_certificate(&self.cert_file);
         if self.client_cert_file != self.cert_file {
             notices.extend(of_certificate(&self.client_cert_file));
         }
         notices.extend(of_ca_file(&self.trusted_ca_file));
+        if !self.crl_file.is_empty()
+            && let Err(error) = load_list(&self.crl_file)
+        {
+            notices.push(Warning {
+                text: "the CRL file is unusable; all certificates are rejected until it is corrected"
+                    .to_owned(),
+                fields: vec![("error", error)],
+            });
+        }
         if !self.suites.left_out().is_empty() {
             notices.push(Warning {
                 text: "ignoring unsupported cipher suites; the other suites in the list are used".to_owned(),

@@ -2,7 +2,7 @@
 
 use std::io;
 
-use rustls::{AlertDescription, CertificateError, Error, InvalidMessage, PeerIncompatible};
+use rustls::{AlertDescription, CertificateError, Error, InvalidMessage, PeerIncompatible, PeerMisbehaved};
 
 /// Describes a failed read or handshake, using Go's wording where Go has an equivalent error.
 pub fn explain(error: &io::Error) -> String {
@@ -45,6 +45,11 @@ fn tls(error: &Error) -> String {
             }
             reason => format!("tls: {reason:?}"),
         },
+        Error::PeerMisbehaved(PeerMisbehaved::ServerNameMustContainOneHostName) => {
+            "tls: the server name (SNI) is not a valid host name; configure the client or proxy to send a name without \
+             a port, or none"
+                .to_owned()
+        }
         Error::NoApplicationProtocol => "tls: client requested unsupported application protocols".to_owned(),
         Error::InvalidCertificate(CertificateError::BadSignature) => {
             "tls: invalid signature by the certificate's key".to_owned()

@@ -282,6 +282,23 @@ async fn the_revocation_list_is_read_at_each_handshake() {
 }
 
 #[tokio::test]
+async fn a_version_1_crl_rejects_only_the_revoked_certificate() {
+    for (serial, is_accepted) in [(0x00ab_cdef, false), (7, true)] {
+        let (certs, ca) = (CertDir::new(), Ca::new("ca").unwrap());
+        let (server, client) = pair(&certs, &ca, &Leaf { serial, ..Leaf::new("alice", &[]) });
+        let server = Settings { crl_file: certs.text("list.crl"), ..server };
+        let warns = || server.notices().iter().any(|notice| notice.text.contains("CRL"));
+        assert!(warns(), "the file is missing");
+
+        // `openssl ca -gencrl` wrote this list, with a configuration that has no CRL number.
+        fs::write(&server.crl_file, include_str!("version-1.crl")).unwrap();
+        assert!(!warns());
+        let outcome = handshake(&acceptor(&server), &connector(&client), "localhost").await;
+        assert_eq!(outcome.1.is_ok(), is_accepted);
+    }
+}
+
+#[tokio::test]
 async fn replaced_certificates_are_used_at_once() {
     let (certs, ca) = (CertDir::new(), Ca::new("ca").unwrap());
     let (server, client) = pair(&certs, &ca, &Leaf::new("alice", &[]));
