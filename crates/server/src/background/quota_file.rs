@@ -26,6 +26,13 @@ pub async fn watch(node: Node, path: String) {
             continue;
         }
         match quota_in_file(&path) {
+            // A failed `render > etcd.yml` leaves a file without the setting.
+            Ok(0) if node.quota() != Quota::from_flag(0) => {
+                node.metrics().quota_changes_refused.inc();
+                log::warn!("keeping the quota, because the configuration file no longer sets one; \
+                            set quota-backend-bytes, or the default applies after the next restart",
+                    "path" => &path, "quota-size-bytes" => node.quota().reported_bytes());
+            }
             Ok(bytes) => change(&node, Quota::from_flag(bytes)),
             Err(error) => log::warn!("failed to read the quota from the changed configuration file",
                 "path" => &path, "error" => error.to_string()),
@@ -34,8 +41,7 @@ pub async fn watch(node: Node, path: String) {
 }
 
 /// Detects that a file has changed and then stayed unchanged for one poll. The wait avoids reading a half-written file.
-/// Such a file may lack the quota setting, and falling back to the default quota could make a large database refuse
-/// writes.
+/// Such a file may end in the middle of the quota.
 struct Changes {
     seen: Option<SystemTime>,
     are_new: bool,

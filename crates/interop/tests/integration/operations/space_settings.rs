@@ -164,7 +164,7 @@ fn a_retention_in_revisions_does_not_wait_for_its_timer() -> anyhow::Result<()> 
 }
 
 #[test]
-fn the_quota_is_not_lowered_below_the_data_in_use() -> anyhow::Result<()> {
+fn the_quota_is_kept_if_the_file_sets_none_or_less_than_the_data_in_use() -> anyhow::Result<()> {
     let dir = tempfile::Builder::new().prefix("retcd-quota-").tempdir()?;
     let mut member = Member::prepare(&subject(), &[], dir.path())?;
     let set_quota = crate::operations::space::configure_by_file(&mut member);
@@ -180,6 +180,11 @@ fn the_quota_is_not_lowered_below_the_data_in_use() -> anyhow::Result<()> {
     set_quota(QUOTA / 4)?;
     eventually("the change is refused", || {
         Ok(value_of(&member, "retcd_quota_changes_refused_total ")? == 1.0)
+    })?;
+    // A file without the setting is read as 0.
+    set_quota(0)?;
+    eventually("the default quota is refused", || {
+        Ok(value_of(&member, "retcd_quota_changes_refused_total ")? == 2.0)
     })?;
     ensure!(value_of(&member, "etcd_server_quota_backend_bytes ")? == QUOTA as f64, "the quota was lowered");
     ensure!(takes_writes(&member)?, "writes are refused");
