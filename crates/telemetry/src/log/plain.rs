@@ -1,8 +1,7 @@
 //! The human-readable log format for terminals.
 //!
 //! A line has the time of day, the level (for warnings and above), the message, and the fields as `name=value`. The
-//! source location is omitted, and long info and debug records are truncated. Set `--log-format` to get complete
-//! records.
+//! source location is omitted. Nothing is truncated, because a container's terminal is often its only log.
 
 use std::fmt::Write as _;
 
@@ -11,8 +10,6 @@ use jiff::tz::TimeZone;
 use super::encode::{Record, write_text, write_value};
 use super::{Level, Value};
 
-/// The length in bytes at which info and debug records are truncated.
-const MAX_INFO_BYTES: usize = 160;
 const RED: &str = "\x1b[31m";
 const YELLOW: &str = "\x1b[33m";
 const END: &str = "\x1b[0m";
@@ -21,7 +18,6 @@ const END: &str = "\x1b[0m";
 pub(super) fn write_record(out: &mut String, record: &Record<'_>, zone: &TimeZone, is_coloured: bool) {
     let time = zone.to_datetime(record.time);
     let _ = write!(out, "{:02}:{:02}:{:02} ", time.hour(), time.minute(), time.second());
-    let begun = out.len();
     if record.level >= Level::Warn {
         let colour = if record.level == Level::Warn { YELLOW } else { RED };
         let (colour, end) = if is_coloured { (colour, END) } else { ("", "") };
@@ -34,10 +30,6 @@ pub(super) fn write_record(out: &mut String, record: &Record<'_>, zone: &TimeZon
     for (name, value) in record.fields {
         let _ = write!(out, "  {name}=");
         write_plainly(out, value);
-    }
-    if record.level <= Level::Info && out.len() - begun > MAX_INFO_BYTES {
-        out.truncate(out.floor_char_boundary(begun + MAX_INFO_BYTES));
-        out.push('…');
     }
     out.push('\n');
 }
@@ -100,11 +92,10 @@ mod tests {
     }
 
     #[test]
-    fn long_records_are_cut_unless_they_matter() {
+    fn long_records_are_complete() {
         let text = "x".repeat(100);
         let fields = [("a", Value::from(&text)), ("b", Value::from(&text)), ("c", Value::from(1_u64))];
-        let cut = format!("  b={}…\n", "x".repeat(51));
-        assert!(line(Level::Info, "m", &fields, false).ends_with(&cut));
+        assert!(line(Level::Info, "m", &fields, false).ends_with("x  c=1\n"));
         assert!(line(Level::Error, "m", &fields, false).ends_with("x  c=1\n"));
     }
 }
