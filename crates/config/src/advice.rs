@@ -82,13 +82,17 @@ pub(super) fn about_url(error: &UrlError) -> Option<String> {
             }
             let _ = write!(advice, "write http{}://", if is_encrypted { "s" } else { "" });
             advice.push_str(if host.starts_with(':') { "127.0.0.1" } else { "" });
-            advice.push_str(host);
+            match host.strip_prefix('[').and_then(|host| host.split_once(']')) {
+                // Only IPv6 addresses may have brackets.
+                Some((name, port)) if !name.contains(':') => advice.extend([name, port]),
+                _ => advice.push_str(host),
+            }
             if !has_port {
                 advice.push_str(":2379 (or the port that you use)");
             }
         }
     }
-    Some(advice)
+    Some(advice).filter(|advice| advice.strip_prefix("write ") != Some(text))
 }
 
 #[cfg(test)]
@@ -109,6 +113,9 @@ mod tests {
             ("listen-client-urls", "http:/a:1", Some("write http://a:1")),
             ("listen-client-urls", "http:a:1", Some("write http://a:1")),
             ("listen-client-urls", "tcp://[::1]:1", Some("write http://[::1]:1")),
+            ("listen-client-urls", "http://[127.0.0.1]:1", Some("write http://127.0.0.1:1")),
+            ("listen-client-urls", "https://[localhost]:1", Some("write https://localhost:1")),
+            ("listen-client-urls", "http://[::zz]:1", None),
             ("listen-client-urls", "http://a:1,", Some("remove the extra comma")),
             ("listen-client-urls", "http://a:1 http://b:2", Some("separate the URLs with commas")),
             ("listen-client-urls", "\"http://a:1\"", Some("remove the quotes")),

@@ -87,7 +87,8 @@ static ADVICE: &[(&[&str], &str)] = &[
     ),
     (
         &["required revision has been compacted"],
-        "That revision has been compacted: read the current state again, and watch from the revision of that response.",
+        "That revision is already compacted, possibly by automatic space recovery. A compaction has nothing left to do. \
+         To watch, read the current state again, and start at the revision of that response.",
     ),
     (
         &["required revision is a future revision"],
