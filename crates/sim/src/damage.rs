@@ -127,6 +127,11 @@ fn damage_victim(ctx: &mut Context, nodes: &mut [Node], slot: usize, kind: Kind)
     if !ctx.in_fault_phase() || !is_checked || node.has_lying_wal || node.paused_until > ctx.now {
         return;
     }
+    // Peers that have never seen a member run look like an emptied cluster, from which it must accept no copy.
+    if !node.member_id.is_some_and(|id| node.stored_publications.contains(&id)) {
+        return;
+    }
+
     ctx.note("damage", &[kind as u64, slot as u64], || format!("{kind:?} (n{slot})"));
     ctx.stats.damages += 1;
     let with_true_values = node.running.as_ref().filter(|running| running.health.outvoted_by.is_none());

@@ -76,7 +76,12 @@ can be added up. The coverage counters show how often rare combinations of event
 
 fn main() -> anyhow::Result<ExitCode> {
     let arguments = Arguments::parse();
-    server::log::set_level(server::log::Level::Fatal);
+    // A trace includes the members' errors, such as the reason why a repair was refused.
+    server::log::set_level(if arguments.trace {
+        server::log::Level::Error
+    } else {
+        server::log::Level::Fatal
+    });
     let bug = match &arguments.bug {
         None => None,
         Some(name) => Some(Bug::from_name(name).with_context(|| {

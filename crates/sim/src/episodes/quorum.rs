@@ -64,14 +64,24 @@ fn voter_slots(ctx: &Context, node: &Node) -> u32 {
 }
 
 fn is_sound(ctx: &Context, nodes: &[Node], node: &Node) -> bool {
-    let Some(running) = &node.running else { return false };
+    if node.running.is_none() || !node.stalled.is_empty() || node.paused_until > ctx.now {
+        return false;
+    }
 
     // Exemption: a leader with a working WAL stays the leader, even if it cannot deliver a snapshot that a follower needs.
-    let withholds_snapshot = |leader: &Node| {
-        let is_stuck = !leader.stalled.is_empty() && !leader.stalled.contains(&Stage::Wal);
-        is_stuck && leader.is_leader() && leader.owes_snapshot_to(running.id)
+    // That follower answers heartbeats, so the members that are cut off from the leader cannot replace it either.
+    let is_held_up_by = |leader: &Node| {
+        let is_linked =
+            ctx.network.connects(leader.slot, node.slot) && ctx.network.connects(node.slot, leader.slot);
+        withholds_snapshot(leader, node)
+            || (!is_linked && nodes.iter().any(|follower| withholds_snapshot(leader, follower)))
     };
-    node.stalled.is_empty() && node.paused_until <= ctx.now && !nodes.iter().any(withholds_snapshot)
+    !nodes.iter().filter(|node| node.is_leader()).any(is_held_up_by)
+}
+
+fn withholds_snapshot(leader: &Node, follower: &Node) -> bool {
+    let is_stuck = !leader.stalled.is_empty() && !leader.stalled.contains(&Stage::Wal);
+    is_stuck && follower.running.as_ref().is_some_and(|running| leader.owes_snapshot_to(running.id))
 }
 
 /// Exemption: a leader that cannot apply entries stays the leader, although it may be unable to renew leases. Each of
