@@ -60,14 +60,15 @@ pub fn fresh_lease(text: &str, granted: u64) -> String {
 
 /// Collapses runs of spaces and of horizontal rules in the lines of a table.
 fn narrow_tables(text: &str) -> String {
-    if !text.contains('│') {
+    // The ASCII tables of etcdctl 3.5 and 3.6 keep their widths, unless the length of a duration decides them.
+    if !text.contains('│') && !text.contains("<duration> |") {
         return text.to_owned();
     }
     let mut out = String::with_capacity(text.len());
     for line in text.split_inclusive('\n') {
-        let in_table = line.starts_with(['┌', '│', '├', '└']);
+        let in_table = line.starts_with(['┌', '│', '├', '└', '+', '|']);
         for character in line.chars() {
-            if !(in_table && matches!(character, ' ' | '─') && out.ends_with(character)) {
+            if !(in_table && matches!(character, ' ' | '─' | '-') && out.ends_with(character)) {
                 out.push(character);
             }
         }
@@ -129,6 +130,7 @@ mod tests {
         let text = normaliser
             .apply("255000 3e418 000000000003e418 127.0.0.1:12 took 3.45ms, 1.5µs, v3.5.30 0.5second");
         assert_eq!(normaliser.apply("a  b\n│  1.5ms │\n├────┤\n"), "a  b\n│ <duration> │\n├─┤\n");
+        assert_eq!(normaliser.apply("|  1.5ms |\n+----+\n"), "| <duration> |\n+-+\n");
         assert_eq!(text, "<member> <member> <member> <long> took <duration>, <duration>, v3.5.30 0.5second");
     }
 }

@@ -85,6 +85,26 @@ fn metric(member: &Member, name: &str) -> anyhow::Result<f64> {
     Ok(value.with_context(|| format!("{name} is missing"))?.parse()?)
 }
 
+/// Waits until all members of an idle cluster are connected, and their heartbeat responses have told the leader so.
+fn wait_for_reports(cluster: &Cluster) -> anyhow::Result<()> {
+    let sum = |member: &Member, name: &str| -> anyhow::Result<f64> {
+        let page = String::from_utf8(http::request(&member.authority(), "GET", "/metrics", &[], "")?.body)?;
+        let series = page.lines().filter(|line| line.starts_with(name));
+        Ok(series.filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok()).sum())
+    };
+    let peers = (cluster.members.len() - 1) as f64;
+    for member in &cluster.members {
+        eventually("all peers are connected", || Ok(sum(member, "etcd_network_active_peers")? == peers))?;
+    }
+
+    let sent = |member| sum(member, "etcd_network_peer_sent_bytes_total");
+    for member in cluster.members.iter().cycle().take(4 * cluster.members.len()) {
+        let before = sent(member)?;
+        eventually("another heartbeat is exchanged", || Ok(sent(member)? > before))?;
+    }
+    Ok(())
+}
+
 fn segment(member: &Member) -> PathBuf {
     member.data_dir().join("member/wal/0000000000000000-0000000000000000.wal")
 }
@@ -339,6 +359,7 @@ fn a_leader_that_stops_skips_a_member_with_priority_zero() -> anyhow::Result<()>
     cluster.members[2].run()?;
     transfer(&cluster, 0)?;
     write(&cluster.members[2], "after the restart", "value")?;
+    wait_for_reports(&cluster)?;
 
     cluster.members[0].stop()?;
     ensure!(metric(&cluster.members[2], "etcd_server_is_leader")? == 1.0);
