@@ -189,4 +189,15 @@ mod tests {
         writes.complete(1);
         assert_eq!((entries(writes.committed_bytes(5)), entries(writes.bytes())), (3, 3));
     }
+
+    #[test]
+    fn an_overwritten_write_counts_as_lag_once_its_remaining_entries_are_committed() {
+        let mut writes = UnsyncedWrites::default();
+        push(&mut writes, 1, 1..=5);
+        push(&mut writes, 2, 3..=4);
+        assert_eq!(
+            [1, 2, 3, 4].map(|commit| writes.committed_bytes(commit) / ENTRY_OVERHEAD_BYTES),
+            [0, 5, 5, 7]
+        );
+    }
 }

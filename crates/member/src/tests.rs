@@ -365,3 +365,32 @@ fn a_lagging_follower_needs_at_most_one_snapshot_under_load() {
         assert_eq!(trio.catch_up(during, bytes), snapshots, "{missed} missed writes of {bytes} bytes");
     }
 }
+
+#[test]
+fn a_large_database_makes_the_leader_retain_more_entries() {
+    for (database_bytes, retains_all) in [(0, false), (1 << 30, true)] {
+        let mut trio = Trio::start();
+        trio.members[0].set_database_bytes(database_bytes);
+        trio.write(80, 1 << 20);
+        assert_eq!(trio.members[0].consensus.first_index() == 1, retains_all);
+    }
+}
+
+#[test]
+fn an_entry_is_local_work_until_it_is_applied() {
+    let mut member = leader();
+    assert_eq!((member.has_local_work(), member.unapplied_bytes()), (false, 0));
+
+    member.handle(Input::Propose(vec![proposal(1, Instant::now() + Duration::from_secs(7))])).unwrap();
+    for effect in member.effects() {
+        if let Effect::Persist(write) = effect {
+            assert!(member.has_local_work(), "the entry is being written");
+            member.handle(Input::Persisted(write.number)).unwrap();
+        }
+    }
+    assert!(member.has_local_work(), "the entry is committed");
+    assert!(member.unapplied_bytes() > "write 1".len() as u64);
+
+    settle(&mut member);
+    assert_eq!((member.has_local_work(), member.unapplied_bytes()), (false, 0));
+}

@@ -144,6 +144,20 @@ fn a_quorum_waits_two_ticks_for_a_voter_that_does_not_answer() {
 }
 
 #[test]
+fn an_unanswered_early_election_ends_shortly_after_the_election_timeout() {
+    let mut cluster = cluster_of(3, 7);
+    cluster.nodes.retain(|id, _| *id == 2);
+    report(&mut cluster, &[2]);
+
+    let asks_again = |_: &usize| {
+        cluster.trace.clear();
+        cluster.tick(1);
+        cluster.trace.iter().any(|line| line.contains(" MsgPreVote "))
+    };
+    assert_eq!((0..2 * ELECTION_TICKS).take_while(asks_again).count(), ELECTION_TICKS + 3);
+}
+
+#[test]
 fn the_pre_vote_begins_when_the_last_entries_are_persisted() {
     let mut cluster = cluster_of(3, 7);
     cluster.partitioned.insert(2);
