@@ -101,9 +101,7 @@ impl Answering {
             }
             pieces => begin(async move {
                 let mut responses = Responses::new(respond, running.method, running.shared.clone());
-                if let Some(pace) = pace {
-                    responses.require_pace(pace);
-                }
+                responses.set_pace(pace);
                 running.end(responses.send_long(pieces, rest, bytes).await);
             }),
         }

@@ -67,9 +67,9 @@ impl Responses {
         }
     }
 
-    /// Declares that the call holds a permit, so that it fails if the client reads too slowly while other calls wait.
-    pub(crate) fn require_pace(&mut self, pace: Pace) {
-        self.pace = Some(pace);
+    /// Declares whether the call holds a permit. If so, it fails if the client reads too slowly while other calls wait.
+    pub(crate) fn set_pace(&mut self, pace: Option<Pace>) {
+        self.pace = pace;
     }
 
     /// Marks the rest of the response as bulk data, which yields to the worker's other calls more often.
@@ -179,7 +179,7 @@ impl Responses {
         self.send_timeout = rest.is_some().then_some(STALLED_READER_TIMEOUT);
         if let Some(pace) = self.pace.take() {
             match self.stream()? {
-                Sink::Http2(_) => self.require_pace(pace),
+                Sink::Http2(_) => self.set_pace(Some(pace)),
                 // Only the JSON gateway can tell whether it waits for its client or for its own turn.
                 Sink::Inner(queue, _) => queue.require_pace(pace),
             }
@@ -236,6 +236,10 @@ impl Responses {
         }
         match (self.state, outcome) {
             (State::Fresh(respond), Err(status)) => send_headers_only(respond, 200, &status),
+            // A call that still holds its permit has stopped inside a message.
+            (State::Streaming(stream), Err(status)) if self.pace.is_some() && code == Code::Unavailable => {
+                stream.abort_for_retry(status);
+            }
             (State::Streaming(stream), outcome) => stream.finish(&self.shared.heads, outcome),
             _ => {}
         }

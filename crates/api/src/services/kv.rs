@@ -146,19 +146,28 @@ impl grpc::Answer for BegunRange {
     }
 }
 
-/// A `RangeStreamResponse`, which has the range response as field 1.
-struct StreamedRange(RangeReply);
+/// Sends a `RangeStreamResponse`, which has the range response as field 1, without copying its key-value pairs.
+async fn send_streamed(
+    reply: RangeReply,
+    permit: Option<Permit>,
+    responses: &mut Responses,
+) -> Result<(), Status> {
+    let len = reply.encoded_len();
+    let (front, back) = reply.edges();
+    let mut first = BytesMut::new();
+    write_prefix(&mut first, 1 + encoded_len_varint(len as u64) + len);
+    first.put_u8(0x0a);
+    encode_varint(len as u64, &mut first);
+    front.encode_raw(&mut first);
 
-impl grpc::Reply for StreamedRange {
-    fn write_framed(&self, buffer: &mut BytesMut) {
-        let inner = self.0.encoded_len();
-        let len = 1 + encoded_len_varint(inner as u64) + inner;
-        buffer.reserve(grpc::PREFIX_LEN + len);
-        write_prefix(buffer, len);
-        buffer.put_u8(0x0a);
-        encode_varint(inner as u64, buffer);
-        self.0.encode(buffer);
+    responses.set_pace(permit.as_ref().map(|permit| permit.pace(grpc::Transfer::Response)));
+    responses.send_frames(first.freeze(), 1).await?;
+    for piece in reply.kvs.range_response_field() {
+        responses.send_frames(piece.clone(), 0).await?;
     }
+    responses.send_frames(back.encode_to_vec().into(), 0).await?;
+    responses.set_pace(None);
+    Ok(())
 }
 
 /// Handles `KV.Range`, and reads all key-value pairs into memory.
@@ -294,7 +303,7 @@ impl ReadTimer {
 }
 
 /// Reads a whole range without blocking the worker.
-async fn read(store: &Arc<Store>, query: RangeQuery) -> Result<RangeResult, Error> {
+pub(super) async fn read(store: &Arc<Store>, query: RangeQuery) -> Result<RangeResult, Error> {
     Ok(read_extent(store, query, Extent::Whole).await?.0)
 }
 
@@ -362,12 +371,12 @@ pub async fn range_stream<M: Member>(
         if !whole {
             return stream_parts(member, query, responses).await;
         }
-        let result = read(member.store(), query).await?;
+        let (result, permit) = reserving::read_message(member.budget(), member.store(), query, 0).await?;
         top::renew_key(&request.key);
         note_range(&request, &result, result.kvs.len());
         let header = Some(member.header_at(result.revision));
         let reply = RangeReply { header, kvs: result.kvs, more: result.more, count: result.count };
-        Ok(responses.send(&StreamedRange(reply)).await?)
+        Ok(send_streamed(reply, permit, responses).await?)
     };
     access::read(member, context, |access| access.range(&request), streaming).await
 }
@@ -382,10 +391,11 @@ async fn stream_parts<M: Member>(
     let target_bytes = member.config().max_request_bytes;
     let mut pinned = None;
     let mut sent: i64 = 0;
-    let mut permit = None;
+    let mut estimate = 0;
     loop {
         let part = RangeQuery { limit: chunk_keys, without_total: true, ..query.clone() };
-        let result = read(member.store(), part).await?;
+        let (result, permit) =
+            reserving::read_message(member.budget(), member.store(), part, estimate).await?;
         let header_revision = *pinned.get_or_insert(result.revision);
         if query.revision <= 0 {
             query.revision = header_revision;
@@ -409,16 +419,13 @@ async fn stream_parts<M: Member>(
                 reply.count += read(member.store(), rest).await?.count;
             }
         }
-        responses.send(&StreamedRange(reply)).await?;
+        send_streamed(reply, permit, responses).await?;
         if done {
             return Ok(());
         }
         chunk_keys = next_chunk(chunk_keys, bytes, target_bytes).min(left);
-        if let Some(budget) = member.budget().filter(|_| permit.is_none() && bytes > SMALL_RESPONSE_BYTES) {
-            // A message has up to twice the target size, and is copied once when it is encoded.
-            let taken = permit.insert(budget.streamed_responses.take(target_bytes.saturating_mul(4)).await);
-            responses.require_pace(taken.pace(grpc::Transfer::Response));
-        }
+        // The next message has up to twice as many keys.
+        estimate = bytes.saturating_mul(3);
         // Let the worker's other connections run.
         tokio::task::yield_now().await;
     }

@@ -13,7 +13,7 @@ use prost::Message;
 use proto::etcdserverpb as pb;
 use types::CompatVersion;
 
-use super::kv::{INLINE_KEYS, off_thread, run_read_txn};
+use super::kv::{INLINE_KEYS, off_thread, read, run_read_txn};
 use super::parts;
 use crate::error::Error;
 use crate::grpc::{Budget, Permit, Pool, SMALL_RESPONSE_BYTES};
@@ -22,6 +22,8 @@ use crate::grpc::{Budget, Permit, Pool, SMALL_RESPONSE_BYTES};
 const STREAMED_BYTES: usize = 1 << 20;
 /// The highest estimate for a response that is built at once.
 const MAX_WHOLE_ESTIMATE_BYTES: usize = 128 << 20;
+/// The factor by which a reservation that was too small grows.
+const RETRY_FACTOR: usize = 8;
 
 type Read = (RangeResult, Option<UnreadRange>, Option<Permit>);
 
@@ -80,6 +82,39 @@ async fn begin_large_range(
     }
     permit.resize(if unread.is_some() { bytes.max(STREAMED_BYTES) } else { bytes });
     Ok((result, unread, Some(permit)))
+}
+
+/// Reads one message of a RangeStream call. The read stops when it outgrows its reservation, which starts at
+/// `estimate` bytes, and is repeated with a larger one.
+pub(super) async fn read_message(
+    budget: Option<&Arc<Budget>>,
+    store: &Arc<Store>,
+    query: RangeQuery,
+    estimate: usize,
+) -> Result<(RangeResult, Option<Permit>), Error> {
+    let Some(budget) = budget else { return Ok((read(store, query).await?, None)) };
+    let pool = &budget.streamed_responses;
+
+    let mut reserved = estimate.max(SMALL_RESPONSE_BYTES);
+    loop {
+        let mut permit = if reserved > SMALL_RESPONSE_BYTES { Some(pool.take(reserved).await) } else { None };
+        let most_bytes = if permit.is_some() && reserved >= pool.capacity() { MOST_BYTES } else { reserved };
+
+        let store = store.clone();
+        let limited = RangeQuery { most_bytes: most_bytes.min(MOST_BYTES), ..query.clone() };
+        match off_thread(move || store.range(&limited)).await? {
+            Err(ReadError::TooLong { .. }) if most_bytes < MOST_BYTES => {
+                reserved = reserved.saturating_mul(RETRY_FACTOR)
+            }
+            result => {
+                let result = result?;
+                if let Some(permit) = &mut permit {
+                    permit.resize(result.kvs.range_response_len());
+                }
+                return Ok((result, permit));
+            }
+        }
+    }
 }
 
 /// Runs a read-only transaction.

@@ -19,6 +19,7 @@ use crate::support::{Client, Incoming, collect, frame, raw_frame, request, withi
 
 const PUT: &str = "/etcdserverpb.KV/Put";
 const RANGE: &str = "/etcdserverpb.KV/Range";
+const RANGE_STREAM: &str = "/etcdserverpb.KV/RangeStream";
 const TXN: &str = "/etcdserverpb.KV/Txn";
 const MIB: usize = 1 << 20;
 /// A request for the keys from `k` to `l`.
@@ -214,7 +215,7 @@ async fn large_reads_return_the_same_with_a_budget() {
     ];
     let mut calls: Vec<_> =
         ranges.iter().flat_map(|range| [(RANGE, frame(range)), (TXN, frame(&txn(range.clone())))]).collect();
-    calls.push(("/etcdserverpb.KV/RangeStream", frame(&list())));
+    calls.push((RANGE_STREAM, frame(&list())));
     let compare = async |(path, message): &(&str, Bytes)| {
         let answer = client.call(request(path), vec![message.clone()]).await;
         let wanted = expected.call(request(path), vec![message.clone()]).await;
@@ -222,6 +223,31 @@ async fn large_reads_return_the_same_with_a_budget() {
     };
     join_all(calls.iter().chain(&calls).map(compare)).await;
     until(|| budget.reserved_bytes() == 0).await;
+}
+
+#[tokio::test]
+async fn a_paused_range_stream_is_charged_for_one_message() {
+    let by_value = pb::RangeRequest { sort_target: 4, limit: 10, ..list() };
+    for (range, value_bytes) in [(list(), 200_000), (list(), 400_000), (by_value, 200_000)] {
+        let (fixture, budget) = (start(), Arc::new(Budget::new(MIB, 64 * MIB)));
+        fixture.member.budget.set(budget.clone()).unwrap();
+        fill(&fixture, 12, value_bytes);
+
+        let client = fixture.client().await;
+        let _unread = within(open(&client, RANGE_STREAM, frame(&range)).await.0).await.unwrap();
+        assert_eq!(budget.reserved_bytes() / value_bytes, 10);
+    }
+}
+
+#[tokio::test]
+async fn an_aborted_range_stream_can_be_retried() {
+    let (fixture, _) = limited();
+    fill(&fixture, 12, 300_000);
+    let (stalled, client) = (fixture.client().await, fixture.client().await);
+    let unread = within(open(&stalled, RANGE_STREAM, frame(&list())).await.0).await.unwrap();
+
+    assert_eq!(client.unary(RANGE, &list()).await.only::<pb::RangeResponse>().kvs.len(), 12);
+    assert_eq!(within(collect(unread)).await.unwrap_err().reason(), Some(h2::Reason::REFUSED_STREAM));
 }
 
 #[tokio::test]
