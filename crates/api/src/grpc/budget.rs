@@ -16,13 +16,15 @@
 //! - Flow control keeps a waiting request at the client, except for its first [`WINDOW_BYTES`]. If those add up to twice
 //!   the size of the pool for large requests, further requests are refused.
 //! - A client that holds a permit must keep sending or reading while others wait for the same pool; see [`Pace`].
+//! - A *soft* budget is exceeded instead of refusing a request or aborting a call.
 
 use std::pin::pin;
-use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout};
 
@@ -72,6 +74,17 @@ impl Budget {
         }
     }
 
+    /// Makes this budget soft.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn soft(mut self) -> Self {
+        let Self { medium_requests, large_requests, streamed_responses, whole_responses, .. } = &mut self;
+        for pool in [medium_requests, large_requests, streamed_responses, whole_responses] {
+            pool.contention = Arc::new(Contention { is_soft: true, ..Contention::default() });
+        }
+        self
+    }
+
     /// Returns how often a call has had to wait for a permit.
     pub fn delayed(&self) -> u64 {
         self.pools().iter().map(|pool| pool.delayed.load(Relaxed)).sum()
@@ -99,24 +112,29 @@ impl Budget {
             return Ok(permit);
         }
         if pool.contention.waiting_bytes.load(Relaxed) >= self.max_waiting_bytes {
-            return Err(self.refuse());
+            return self.overflow(pool);
         }
         Ok(pool.take(bytes).await)
     }
 
     /// Takes a permit for a request that is in memory already, or fails. Waiting would not save anything.
     pub(super) fn admit_received(&self, bytes: usize) -> Result<Permit, Status> {
-        self.request_pool(bytes).try_take(bytes).ok_or_else(|| self.refuse())
+        let pool = self.request_pool(bytes);
+        pool.try_take(bytes).map_or_else(|| self.overflow(pool), Ok)
     }
 
     fn request_pool(&self, bytes: usize) -> &Pool {
         if bytes <= WINDOW_BYTES { &self.medium_requests } else { &self.large_requests }
     }
 
-    /// Returns the error by which etcd's clients recognise an overloaded member.
-    fn refuse(&self) -> Status {
+    /// Handles a request that cannot wait for `pool`. The error is the one by which etcd's clients recognise overload.
+    fn overflow(&self, pool: &Pool) -> Result<Permit, Status> {
+        if pool.contention.is_soft {
+            return Ok(pool.permit(None));
+        }
+
         self.refused.fetch_add(1, Relaxed);
-        Status::new(Code::ResourceExhausted, "etcdserver: too many requests")
+        Err(Status::new(Code::ResourceExhausted, "etcdserver: too many requests"))
     }
 }
 
@@ -136,6 +154,7 @@ struct Contention {
     waiting_bytes: AtomicUsize,
     /// The number of calls that lost their permit because their client was too slow.
     aborted: AtomicU64,
+    is_soft: bool,
 }
 
 impl Contention {
@@ -158,7 +177,7 @@ impl Pool {
     /// Takes a permit if that needs no waiting. It never overtakes a waiting call.
     pub(crate) fn try_take(&self, bytes: usize) -> Option<Permit> {
         let units = self.free.clone().try_acquire_many_owned(units(bytes).min(self.units)).ok()?;
-        Some(Permit { units, contention: self.contention.clone() })
+        Some(self.permit(Some(units)))
     }
 
     /// Waits for a permit. Cancel-safe.
@@ -169,7 +188,11 @@ impl Pool {
         self.delayed.fetch_add(1, Relaxed);
         let _waiting = Waiting::begin(&self.contention.waiting_bytes, bytes.min(WINDOW_BYTES));
         let taken = self.free.clone().acquire_many_owned(units(bytes).min(self.units)).await;
-        Permit { units: taken.expect("the semaphore is never closed"), contention: self.contention.clone() }
+        self.permit(Some(taken.expect("the semaphore is never closed")))
+    }
+
+    fn permit(&self, units: Option<OwnedSemaphorePermit>) -> Permit {
+        Permit { units: Arc::new(Mutex::new(units)), contention: self.contention.clone() }
     }
 }
 
@@ -197,30 +220,41 @@ impl Drop for Waiting<'_> {
     }
 }
 
+/// What a call holds of a pool, or `None` if it runs beyond a soft budget.
+type Units = Mutex<Option<OwnedSemaphorePermit>>;
+
 /// A part of a pool, which is returned on drop.
 #[derive(Debug)]
 pub(crate) struct Permit {
-    units: OwnedSemaphorePermit,
+    units: Arc<Units>,
     contention: Arc<Contention>,
 }
 
 impl Permit {
     /// Returns the pace that the client must keep while its call holds this permit.
     pub(crate) fn pace(&self, transfer: Transfer) -> Pace {
-        Pace { contention: self.contention.clone(), transfer, behind: Duration::ZERO }
+        Pace {
+            units: Arc::downgrade(&self.units),
+            contention: self.contention.clone(),
+            transfer,
+            behind: Duration::ZERO,
+        }
     }
 
     /// Corrects an estimate once the real size is known. The permit grows only as far as the pool has free space.
     pub(crate) fn resize(&mut self, bytes: usize) {
-        let (held, wanted) = (self.units.num_permits(), units(bytes) as usize);
+        let mut guard = self.units.lock();
+        let Some(own) = guard.as_mut() else { return };
+
+        let (held, wanted) = (own.num_permits(), units(bytes) as usize);
         if wanted <= held {
-            drop(self.units.split(held - wanted));
+            drop(own.split(held - wanted));
             return;
         }
-        let free = self.units.semaphore().clone();
+        let free = own.semaphore().clone();
         let more = (wanted - held).min(free.available_permits());
         if let Ok(more) = free.try_acquire_many_owned(more as u32) {
-            self.units.merge(more);
+            own.merge(more);
         }
     }
 }
@@ -238,6 +272,7 @@ pub(crate) enum Transfer {
 /// Time that the server itself needs is not counted. As long as no call waits, a client may be arbitrarily slow.
 #[derive(Debug)]
 pub struct Pace {
+    units: Weak<Units>,
     contention: Arc<Contention>,
     transfer: Transfer,
     behind: Duration,
@@ -263,7 +298,15 @@ impl Pace {
                 return Ok(output);
             }
         }
-        Err(self.give_up())
+        if !self.contention.is_soft {
+            return Err(self.give_up());
+        }
+
+        // The call continues beyond the budget, so that it delays no other call.
+        if let Some(units) = self.units.upgrade() {
+            *units.lock() = None;
+        }
+        Ok(client.await)
     }
 
     fn give_up(&self) -> Status {
@@ -350,6 +393,21 @@ mod tests {
             pace.advance(bytes);
         }
         true
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_soft_budget_delays_calls_and_fails_none() {
+        let budget = Budget::new(0, 0).soft();
+        let held = budget.admit_request(MIB).await.unwrap();
+        let mut waiting = Box::pin(budget.admit_request(MIB));
+        assert!(poll_immediate(&mut waiting).await.is_none());
+
+        assert!(budget.admit_request(MIB).await.is_ok(), "no further request can wait");
+        assert!(budget.admit_received(MIB).is_ok());
+
+        assert!(keeps_permit(&held, Duration::from_secs(100), 1).await);
+        assert!(poll_immediate(&mut waiting).await.is_some(), "the slow client is no longer in the way");
+        assert_eq!(budget.refused(), 0);
     }
 
     #[tokio::test(start_paused = true)]

@@ -32,6 +32,7 @@ const MIN_FULL_REQUESTS: u64 = 4;
 pub(crate) struct Backlog {
     pause_bytes: u64,
     full_bytes: u64,
+    has_hard_limit: bool,
     backend: BackendSignal,
     unapplied_bytes: AtomicU64,
     has_local_work: AtomicBool,
@@ -43,6 +44,7 @@ impl Backlog {
         Self {
             pause_bytes: shares.pause_bytes(),
             full_bytes: shares.full_bytes().max((max_request_bytes as u64).saturating_mul(MIN_FULL_REQUESTS)),
+            has_hard_limit: shares.hard().is_some(),
             backend,
             unapplied_bytes: AtomicU64::new(0),
             has_local_work: AtomicBool::new(false),
@@ -71,7 +73,7 @@ impl Backlog {
     }
 
     fn admits(&self, bytes: usize, is_overloaded: impl FnOnce() -> bool) -> bool {
-        let is_refused = bytes > SMALL_REQUEST_BYTES && is_overloaded();
+        let is_refused = self.has_hard_limit && bytes > SMALL_REQUEST_BYTES && is_overloaded();
         if is_refused {
             self.refused.fetch_add(1, Relaxed);
         }

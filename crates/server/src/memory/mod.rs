@@ -41,6 +41,8 @@ const CGROUP: &str = "cgroup";
 pub struct Limit {
     /// The limit in bytes, and the name of the setting that it comes from.
     found: Option<(u64, &'static str)>,
+    /// The limit of the cgroup, which the kernel enforces.
+    cgroup: Option<u64>,
     /// The settings that were ignored, each with the reason.
     ignored: Vec<(&'static str, String)>,
 }
@@ -56,7 +58,7 @@ impl Limit {
     /// enforces it.
     fn choose(flag: &str, variable: &str, cgroup: Option<u64>) -> Self {
         let is = |text: &str, word: &str| text.trim().eq_ignore_ascii_case(word);
-        let mut limit = Self::default();
+        let mut limit = Self { cgroup, ..Self::default() };
         if is(flag, "off") {
             return limit;
         }
@@ -77,7 +79,13 @@ impl Limit {
 
     /// Returns the shares of the buffers, or `None` if there is no limit.
     pub fn shares(&self) -> Option<Shares> {
-        self.found.map(|(bytes, _)| Shares::of(bytes.max(MIN_LIMIT_BYTES)))
+        let (bytes, source) = self.found?;
+        // As in Go, `GOMEMLIMIT` is a soft limit.
+        let hard = if source == VARIABLE { self.cgroup } else { Some(bytes) };
+        Some(
+            Shares::of(bytes.max(MIN_LIMIT_BYTES))
+                .with_hard_limit(hard.map(|bytes| bytes.max(MIN_LIMIT_BYTES))),
+        )
     }
 
     /// Logs the limit, and warns about settings that have no effect.
@@ -127,7 +135,11 @@ mod tests {
             ("50%", "", Some(2 * GIB), Some((GIB, FLAG))),
         ] {
             let limit = Limit::choose(flag, variable, cgroup);
-            assert_eq!(limit, Limit { found: expected, ignored: Vec::new() }, "{flag:?} {variable:?}");
+            assert_eq!(
+                limit,
+                Limit { found: expected, cgroup, ignored: Vec::new() },
+                "{flag:?} {variable:?}"
+            );
         }
     }
 
@@ -140,6 +152,16 @@ mod tests {
         assert_eq!((limit.found, sources(&limit)), (None, vec![FLAG, VARIABLE]));
         let limit = Limit::choose("50%", "1GiB", None);
         assert_eq!((limit.found, sources(&limit)), (Some((GIB, VARIABLE)), vec![FLAG]));
+    }
+
+    #[test]
+    fn requests_never_fail_because_of_gomemlimit() {
+        for (flag, cgroup, expected) in
+            [("auto", None, None), ("auto", Some(4 * GIB), Some(4 * GIB)), ("1GiB", None, Some(GIB))]
+        {
+            let shares = Limit::choose(flag, "1GiB", cgroup).shares().unwrap();
+            assert_eq!((shares.limit_bytes(), shares.hard().map(Shares::limit_bytes)), (GIB, expected));
+        }
     }
 
     #[test]

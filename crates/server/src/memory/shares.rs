@@ -14,11 +14,22 @@ const APPEND_BYTES: usize = 1 << 20;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Shares {
     limit_bytes: u64,
+    /// The limit for whose sake requests may fail. It is higher or absent if `limit_bytes` is only `GOMEMLIMIT`.
+    hard_limit_bytes: Option<u64>,
 }
 
 impl Shares {
     pub(super) fn of(limit_bytes: u64) -> Self {
-        Self { limit_bytes }
+        Self { limit_bytes, hard_limit_bytes: Some(limit_bytes) }
+    }
+
+    pub(super) fn with_hard_limit(self, hard_limit_bytes: Option<u64>) -> Self {
+        Self { hard_limit_bytes, ..self }
+    }
+
+    /// Returns the shares beyond which requests fail, or `None` if the limit is soft.
+    pub(crate) fn hard(self) -> Option<Self> {
+        self.hard_limit_bytes.map(Self::of)
     }
 
     /// Returns the limit that the shares are taken from.
@@ -32,7 +43,8 @@ impl Shares {
 
     /// Returns the pools for large requests and responses.
     pub(crate) fn budget(self) -> Budget {
-        Budget::new(self.fraction(16), self.fraction(8))
+        let pools = |shares: Self| Budget::new(shares.fraction(16), shares.fraction(8));
+        self.hard().map_or_else(|| pools(self).soft(), pools)
     }
 
     /// Returns the size of the in-memory Raft log while no follower is catching up.
@@ -60,7 +72,7 @@ impl Shares {
     /// Returns the size of the unapplied entries above which large writes are refused. It is more than the large requests
     /// that three members with this limit admit together.
     pub(crate) fn full_bytes(self) -> u64 {
-        self.fraction(4) as u64
+        self.hard().map_or(u64::MAX, |hard| hard.fraction(4) as u64)
     }
 
     /// Returns the size of the applied entries that may wait for a database commit. Their data is in memory up to three
@@ -75,9 +87,10 @@ impl Shares {
         self.uncommitted_bytes() as u64
     }
 
-    /// Returns the higher limit that applies during a defragmentation, when no commit is possible.
+    /// Returns the higher limit that applies during a defragmentation, when no commit is possible. Reaching it would
+    /// stop all writes, so a soft limit does not count.
     pub(crate) fn uncommitted_bytes_during_defragmentation(self) -> usize {
-        self.fraction(4)
+        self.hard().map_or(usize::MAX, |hard| hard.fraction(4))
     }
 
     /// Returns the size of the events that wait for one watch stream, and of one read of history for it.
