@@ -88,16 +88,6 @@ impl Event {
         })
     }
 
-    /// Like [`Event::wire_with_previous`], but `previous` can fail. Nothing is cached then.
-    pub(crate) fn try_wire_with_previous<E>(
-        &self,
-        previous: impl FnOnce() -> Result<Option<Bytes>, E>,
-    ) -> Result<&Bytes, E> {
-        let is_needed = !self.created && self.wire_with_previous.get().is_none();
-        let previous = if is_needed { previous()? } else { None };
-        Ok(self.wire_with_previous(|| previous))
-    }
-
     fn encode(&self, previous: Option<&[u8]>) -> Bytes {
         let field_len = |bytes: &[u8]| 1 + varint_len(bytes.len() as u64) + bytes.len();
         let mut wire = BytesMut::with_capacity(2 + field_len(&self.record) + previous.map_or(0, field_len));

@@ -52,7 +52,7 @@ use crate::top::Account;
 const PREFACE: &[u8; 24] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 const STREAM_WINDOW_BYTES: u32 = 1 << 20;
 const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
-/// The amount of unsent data that a stream may buffer for a slow client.
+/// The amount of unsent data that a stream may buffer for a slow client, on a member without a memory limit.
 const SEND_BUFFER_BYTES: usize = 256 << 10;
 const HEADER_LIST_BYTES: u32 = 256 << 10;
 /// The maximum number of HTTP/1 header lines. The limit is high because proxies add headers, and because etcd's Go
@@ -200,7 +200,7 @@ async fn serve_http2<IO, S>(
             most => most,
         },
         max_header_list_bytes: HEADER_LIST_BYTES,
-        send_buffer_bytes: SEND_BUFFER_BYTES,
+        send_buffer_bytes: if shared.budget.is_some() { WINDOW_BYTES } else { SEND_BUFFER_BYTES },
         ..http2::Config::default()
     };
     let mut connection = Connection::new(io, first_bytes, config);

@@ -302,8 +302,10 @@ impl Outbox {
     /// Reserves space for the next batch in one allocation, because a growing buffer would be copied repeatedly.
     /// Returns how many of the waiting responses belong to the batch.
     fn reserve_batch(&mut self, waiting: &[Outgoing]) -> usize {
+        // A stream whose client has stopped reading keeps this buffer, so it is small under a memory limit.
+        let send_bytes = SEND_BYTES.min(self.shared_bytes);
         let (mut bytes, mut count) = (self.buffer.len(), 0);
-        while let Some(outgoing) = waiting.get(count).filter(|_| bytes < SEND_BYTES) {
+        while let Some(outgoing) = waiting.get(count).filter(|_| bytes < send_bytes) {
             bytes += PREFIX_LEN + HEAD_BYTES;
             if let Outgoing::Events { batch, .. } = outgoing
                 && batch.encoded().len() < self.shared_bytes

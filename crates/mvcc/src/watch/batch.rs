@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{BufMut, Bytes};
 
 use super::{History, HistoryError};
 use crate::event::{Event, EventKind, RevisionEvents};
@@ -10,6 +10,8 @@ use crate::record::{put_bytes_field, put_varint, varint_len};
 
 /// The tag of `WatchResponse.events` (field 11, length-delimited).
 const EVENTS_FIELD: u8 = 11 << 3 | 2;
+/// The most that an event's type, its three field tags and their lengths take.
+const MAX_FRAMING_BYTES: usize = 20;
 
 /// One or more events, encoded as they appear in a `WatchResponse`.
 ///
@@ -67,19 +69,17 @@ impl Batch {
         (0..self.len()).map(move |at| &self.encoded[bounds(at)..bounds(at + 1)])
     }
 
-    fn new(events: &[&Bytes]) -> Self {
-        let entry_len = |wire: &&Bytes| 1 + varint_len(wire.len() as u64) + wire.len();
-        let mut encoded = BytesMut::with_capacity(events.iter().map(entry_len).sum());
+    /// Encodes `events`. Previous values are read one at a time, so the batch is their only copy in memory.
+    fn new(history: &dyn History, events: &[&Event], prev_kv: bool) -> Result<Self, HistoryError> {
+        let mut encoded = Vec::with_capacity(events.iter().map(|event| size(history, event, prev_kv)).sum());
         let mut ends = Vec::with_capacity(if events.len() > 1 { events.len() } else { 0 });
-        for wire in events {
-            encoded.put_u8(EVENTS_FIELD);
-            put_varint(&mut encoded, wire.len() as u64);
-            encoded.put_slice(wire);
+        for event in events {
+            append(&mut encoded, history, event, prev_kv)?;
             if events.len() > 1 {
                 ends.push(encoded.len());
             }
         }
-        Self { encoded: encoded.freeze(), ends }
+        Ok(Self { encoded: encoded.into(), ends })
     }
 }
 
@@ -114,11 +114,8 @@ impl BatchMaker {
         }
         let event =
             |(revision, event): &EventPosition| &revisions[*revision as usize].events[*event as usize];
-        let wires: Vec<_> = positions
-            .iter()
-            .map(|position| wire(history, event(position), prev_kv))
-            .collect::<Result<_, _>>()?;
-        let batch = Arc::new(Batch::new(&wires));
+        let events: Vec<_> = positions.iter().map(event).collect();
+        let batch = Arc::new(Batch::new(history, &events, prev_kv)?);
         let entry = (prev_kv, positions.to_vec(), batch.clone());
         if self.cache.len() < CACHED_BATCHES {
             self.cache.push(entry);
@@ -130,13 +127,32 @@ impl BatchMaker {
     }
 }
 
-/// Builds a batch that holds one event. It encodes the event straight into the batch, because going through
-/// [`Event::wire`] would copy the bytes twice.
+/// Builds a batch that holds one event.
 pub(crate) fn single(
     history: &dyn History,
     event: &Event,
     prev_kv: bool,
 ) -> Result<Arc<Batch>, HistoryError> {
+    let mut encoded = Vec::new();
+    append(&mut encoded, history, event, prev_kv)?;
+    Ok(Arc::new(Batch { encoded: encoded.into(), ends: Vec::new() }))
+}
+
+/// Returns an upper bound for the size of `event` in a batch, without reading its previous value.
+pub(crate) fn size(history: &dyn History, event: &Event, prev_kv: bool) -> usize {
+    let previous = match prev_kv && !event.created {
+        true => history.record_len_at(&event.key, event.revision.main - 1),
+        false => 0,
+    };
+    MAX_FRAMING_BYTES + event.record.len() + previous
+}
+
+fn append(
+    encoded: &mut Vec<u8>,
+    history: &dyn History,
+    event: &Event,
+    prev_kv: bool,
+) -> Result<(), HistoryError> {
     let previous = match prev_kv && !event.created {
         true => history.try_record_at(&event.key, event.revision.main - 1)?,
         false => None,
@@ -144,24 +160,18 @@ pub(crate) fn single(
     let field_len = |bytes: &Bytes| 1 + varint_len(bytes.len() as u64) + bytes.len();
     let kind_len = if event.kind == EventKind::Delete { 2 } else { 0 };
     let len = kind_len + field_len(&event.record) + previous.as_ref().map_or(0, field_len);
-    let mut encoded = Vec::with_capacity(1 + varint_len(len as u64) + len);
+
+    encoded.reserve_exact(1 + varint_len(len as u64) + len);
     encoded.put_u8(EVENTS_FIELD);
-    put_varint(&mut encoded, len as u64);
+    put_varint(encoded, len as u64);
     if event.kind == EventKind::Delete {
         encoded.put_slice(&[0x08, 1]);
     }
-    put_bytes_field(&mut encoded, 2, &event.record);
+    put_bytes_field(encoded, 2, &event.record);
     if let Some(previous) = previous {
-        put_bytes_field(&mut encoded, 3, &previous);
+        put_bytes_field(encoded, 3, &previous);
     }
-    Ok(Arc::new(Batch { encoded: encoded.into(), ends: Vec::new() }))
-}
-
-fn wire<'a>(history: &dyn History, event: &'a Event, prev_kv: bool) -> Result<&'a Bytes, HistoryError> {
-    match prev_kv {
-        true => event.try_wire_with_previous(|| history.try_record_at(&event.key, event.revision.main - 1)),
-        false => Ok(event.wire()),
-    }
+    Ok(())
 }
 
 #[cfg(test)]
@@ -183,6 +193,12 @@ mod tests {
                 let direct = single(&Echo, &events[0].events[0], prev_kv).unwrap();
                 let general = BatchMaker::default().batch(&Echo, &events, &[(0, 0)], prev_kv).unwrap();
                 assert_eq!(direct.encoded(), general.encoded());
+
+                let event = &events[0].events[0];
+                let wire =
+                    if prev_kv { event.wire_with_previous(|| Echo.record_at(b"k", 8)) } else { event.wire() };
+                assert!(direct.encoded().ends_with(wire));
+                assert!(direct.encoded().len() <= size(&Echo, event, prev_kv));
                 assert_eq!((direct.len(), direct.entries().len()), (1, 1));
             }
         }

@@ -16,7 +16,7 @@ use std::time::Duration;
 use types::KeyRange;
 
 use super::HistoryError;
-use super::batch::{BatchMaker, EventPosition};
+use super::batch::{self, BatchMaker, EventPosition};
 use super::worker::{HubWorker, RETRY_INTERVAL, State, Watcher};
 use crate::event::{Event, RevisionEvents};
 
@@ -28,6 +28,8 @@ const PART_REVISIONS: usize = 32;
 /// When history is read for unsynced watchers, no more revisions are added to the current read once its records total
 /// this many bytes.
 const WINDOW_BYTES: usize = 4 << 20;
+/// With a memory limit, this many lagging streams get responses of the full size. More streams divide that total.
+const FULL_SIZE_STREAMS: usize = 16;
 /// The maximum number of watchers served in one step.
 const WATCHERS_PER_STEP: usize = 512;
 /// How long unreadable history is retried. A member that is quarantined or repaired closes its streams sooner.
@@ -38,6 +40,8 @@ const GIVE_UP_AFTER: Duration = Duration::from_secs(10);
 pub(crate) struct CatchUp {
     /// See [`HubWorker::limit_catch_up`].
     max_bytes: Option<usize>,
+    /// See [`HubWorker::limit_revision`].
+    max_revision_bytes: Option<usize>,
     /// The unsynced watchers, each as (next revision that it needs, index of the watcher), ordered by revision.
     waiting: BTreeSet<(i64, u32)>,
     window: Option<Window>,
@@ -133,11 +137,65 @@ fn event(revisions: &[Arc<RevisionEvents>], (revision, event): EventPosition) ->
     &revisions[revision as usize].events[event as usize]
 }
 
+/// How many of the events that a watcher needs fit into its next response.
+pub(crate) enum Extent {
+    All,
+    Before {
+        revision: i64,
+    },
+    /// The first revision alone is too large to send.
+    Oversized {
+        revision: i64,
+    },
+}
+
 impl HubWorker {
     /// Ends each read of history with the revision at which its records reach `bytes`. Otherwise their size is checked
     /// only after several revisions, and each lagging stream can hold dozens of large values.
     pub fn limit_catch_up(&mut self, bytes: usize) {
-        self.catch_up.max_bytes = Some(bytes.clamp(1, WINDOW_BYTES));
+        self.catch_up.max_bytes = Some(bytes);
+    }
+
+    /// Cancels a watcher, as if its revision were compacted, if the events of one revision and their previous values
+    /// exceed `bytes`. This takes effect only together with [`HubWorker::limit_catch_up`].
+    #[doc(hidden)]
+    pub fn limit_revision(&mut self, bytes: usize) {
+        self.catch_up.max_revision_bytes = Some(bytes);
+    }
+
+    /// Returns the size at which a response from history ends, if there is a limit.
+    fn response_bytes(&self) -> Option<usize> {
+        let divisor = self.lagging_streams().div_ceil(FULL_SIZE_STREAMS).max(1);
+        self.catch_up.max_bytes.map(|bytes| (bytes / divisor).clamp(1, WINDOW_BYTES))
+    }
+
+    /// Limits a response by its previous values. They are not in memory yet, and can be far larger than the events.
+    pub(crate) fn extent(
+        &self,
+        revisions: &[Arc<RevisionEvents>],
+        positions: &[EventPosition],
+        prev_kv: bool,
+    ) -> Extent {
+        let Some(limit) = self.response_bytes().filter(|_| prev_kv) else { return Extent::All };
+        let size =
+            |position: &EventPosition| batch::size(&*self.shared.history, event(revisions, *position), true);
+
+        let mut total = 0;
+        for events in positions.chunk_by(|(one, _), (other, _)| one == other) {
+            let revision = event(revisions, events[0]).revision.main;
+            let bytes: usize = events.iter().map(size).sum();
+            let is_oversized =
+                events.len() > 1 && self.catch_up.max_revision_bytes.is_some_and(|max| bytes > max);
+
+            if is_oversized && total == 0 {
+                return Extent::Oversized { revision };
+            }
+            if is_oversized || total >= limit {
+                return Extent::Before { revision };
+            }
+            total += bytes;
+        }
+        Extent::All
     }
 
     /// Reads one range of revisions from history, and delivers its events to the unsynced watchers that need them.
@@ -187,7 +245,7 @@ impl HubWorker {
 
     fn read_window(&mut self, from: i64) -> Result<Window, HistoryError> {
         let (mut revisions, mut bytes, mut to) = (Vec::new(), 0, from - 1);
-        let limit = self.catch_up.max_bytes;
+        let limit = self.response_bytes();
         while to < self.revision
             && revisions.len() < WINDOW_REVISIONS
             && bytes < limit.unwrap_or(WINDOW_BYTES)
@@ -216,9 +274,23 @@ impl HubWorker {
         for (min_revision, at) in due {
             self.catch_up.waiting.remove(&(min_revision, at));
             let Some(watcher) = self.watchers[at as usize].as_ref() else { continue };
-            let positions = window.select(watcher);
+            let prev_kv = watcher.prev_kv;
+            let mut positions = window.select(watcher);
+            let next = match self.extent(&window.revisions, &positions, prev_kv) {
+                Extent::All => window.to + 1,
+                Extent::Before { revision } => {
+                    positions.retain(|position| event(&window.revisions, *position).revision.main < revision);
+                    revision
+                }
+                Extent::Oversized { revision } => {
+                    if !self.cancel_compacted(at, revision + 1) {
+                        self.stall(at, min_revision);
+                    }
+                    continue;
+                }
+            };
+
             if !positions.is_empty() {
-                let prev_kv = watcher.prev_kv;
                 let history = &*self.shared.history;
                 let batch = match window.batches.batch(history, &window.revisions, &positions, prev_kv) {
                     Ok(batch) => batch,
@@ -238,11 +310,11 @@ impl HubWorker {
                 }
             }
             let Some(watcher) = self.watchers[at as usize].as_mut() else { continue };
-            watcher.min_revision = window.to + 1;
+            watcher.min_revision = next;
             if watcher.min_revision > self.revision {
                 watcher.state = State::Synced;
             } else {
-                self.catch_up.add(window.to + 1, at);
+                self.catch_up.add(next, at);
             }
         }
         self.catch_up.window = (!self.catch_up.is_empty()).then_some(window);
@@ -254,7 +326,7 @@ impl HubWorker {
 mod tests {
     use super::*;
     use crate::Store;
-    use crate::watch::{Hub, Options, Outgoing, WatchRequest};
+    use crate::watch::{History, Hub, Options, Outgoing, WatchRequest};
 
     /// Returns the number of events in each response to a watcher that reads 50 revisions of 1 KB from history.
     fn responses(limit: Option<usize>) -> Vec<usize> {
@@ -287,5 +359,61 @@ mod tests {
         assert_eq!(responses(Some(0)), [1; 50]);
         assert_eq!(responses(Some(20_000)), [20, 20, 10]);
         assert_eq!(responses(Some(40_000)), [40, 10]);
+    }
+
+    /// Deletes 50 values of 1 KB in revisions of the given sizes, from revision 3 on. Returns the number of events in each
+    /// response to a watcher with `prev_kv`, or the revision that it is told to be compacted.
+    fn deletions(per_revision: &[u8], is_live: bool) -> Vec<Result<usize, i64>> {
+        let disk = Arc::new(env::sim::SimDisk::new());
+        let backend = backend::Backend::open(disk, "db".as_ref(), backend::Options::default()).unwrap();
+        let store = Arc::new(Store::open(backend).unwrap().0);
+        let mut txn = store.write();
+        for key in 0..50 {
+            txn.put(vec![key].into(), vec![7; 1000].into(), types::LeaseId(0)).unwrap();
+        }
+        txn.commit(backend::WriteSet::default());
+
+        let (hub, mut worker) = Hub::new(store.clone(), Options::default());
+        worker.limit_catch_up(20_000);
+        worker.limit_revision(40_000);
+        let stream = hub.stream(|| {});
+        stream
+            .create(WatchRequest { prev_kv: true, ..WatchRequest::new(KeyRange::From("".into())) })
+            .unwrap();
+
+        let mut end = 0;
+        for count in per_revision {
+            end += count;
+            let mut txn = store.write();
+            txn.delete_range(&KeyRange::Span("".into(), vec![end].into())).unwrap();
+            txn.commit(backend::WriteSet::default());
+        }
+        match is_live {
+            true => hub.publish(History::changes(&*store, 3, store.current_revision(), 100).unwrap()),
+            false => hub.resync(),
+        }
+        while worker.step(Duration::ZERO).busy {}
+
+        let describe = |outgoing| match outgoing {
+            Outgoing::Events { batch, .. } => Some(Ok(batch.len())),
+            Outgoing::Compacted { compact_revision, .. } => Some(Err(compact_revision)),
+            _ => None,
+        };
+        stream.take().into_iter().filter_map(describe).collect()
+    }
+
+    #[test]
+    fn previous_values_count_towards_the_size_of_a_response() {
+        assert_eq!(deletions(&[1; 50], false), [Ok(20), Ok(20), Ok(10)]);
+        assert_eq!(deletions(&[15, 15, 20], false), [Ok(30), Ok(20)]);
+    }
+
+    #[test]
+    fn a_revision_that_cannot_be_held_in_memory_cancels_its_watcher() {
+        for is_live in [false, true] {
+            assert_eq!(deletions(&[30, 20], is_live), [Ok(30), Ok(20)]);
+            assert_eq!(deletions(&[50], is_live), [Err(4)]);
+            assert_eq!(deletions(&[2, 47, 1], is_live), [Ok(2), Err(5)]);
+        }
     }
 }

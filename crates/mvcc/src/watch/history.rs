@@ -58,6 +58,12 @@ pub trait History: Send + Sync + 'static {
     fn try_record_at(&self, key: &[u8], revision: i64) -> Result<Option<Bytes>, HistoryError> {
         Ok(self.record_at(key, revision))
     }
+
+    /// Returns the length of [`History::record_at`], or 0 if there is no record.
+    #[doc(hidden)]
+    fn record_len_at(&self, key: &[u8], revision: i64) -> usize {
+        self.record_at(key, revision).map_or(0, |record| record.len())
+    }
 }
 
 impl History for Store {
@@ -100,6 +106,10 @@ impl History for Store {
             Err(error @ ReadError::Backend(_)) => Err(HistoryError::Unreadable(Box::new(error))),
             other => Ok(other.ok().flatten()),
         }
+    }
+
+    fn record_len_at(&self, key: &[u8], revision: i64) -> usize {
+        self.key_size(key, revision).map_or(0, |size| size.record_len as usize)
     }
 }
 

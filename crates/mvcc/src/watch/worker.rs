@@ -16,7 +16,7 @@ use std::time::Duration;
 use types::KeyRange;
 
 use super::batch::{self, BatchMaker, EventPosition};
-use super::catch_up::CatchUp;
+use super::catch_up::{CatchUp, Extent};
 use super::hub::{Command, HubShared, WatcherSample};
 use super::matcher::Matcher;
 use super::stream::{Offer, Slot, StreamShared, Uid};
@@ -181,6 +181,11 @@ impl HubWorker {
     /// streams, no events are waiting, and no watcher is catching up from history.
     pub fn is_lightly_loaded(&self) -> bool {
         self.reached <= FEW_STREAMS && self.done == self.backlog.len() && self.catch_up.is_empty()
+    }
+
+    /// Returns an upper bound for the number of streams that have fallen behind.
+    pub(crate) fn lagging_streams(&self) -> usize {
+        (self.stalled + self.catch_up.len()).min(self.streams.len())
     }
 
     /// Blocks until events or commands arrive, or until `timeout` passes.
@@ -471,7 +476,11 @@ impl HubWorker {
             let Some(watcher) = self.live(*at, events.main) else { continue };
             let prev_kv = watcher.prev_kv;
             let history = &*self.shared.history;
-            let batch = maker.batch(history, std::slice::from_ref(events), positions, prev_kv).ok();
+            let revisions = std::slice::from_ref(events);
+            let batch = match self.extent(revisions, positions, prev_kv) {
+                Extent::Oversized { .. } => None,
+                _ => maker.batch(history, revisions, positions, prev_kv).ok(),
+            };
             self.queue_live_events(*at, events.main, batch);
         }
         scratch.touched.len()
@@ -483,8 +492,8 @@ impl HubWorker {
         (watcher.state == State::Synced && watcher.min_revision <= revision).then_some(watcher)
     }
 
-    /// Queues the events of `revision` for a synced watcher. `batch` is `None` if their previous values cannot be read.
-    /// The watcher then becomes unsynced, so that the read is retried and its error reported.
+    /// Queues the events of `revision` for a synced watcher. `batch` is `None` if their previous values are unreadable
+    /// or too large. The watcher then becomes unsynced, because catching up handles both cases.
     fn queue_live_events(&mut self, at: u32, revision: i64, batch: Option<Arc<Batch>>) {
         let Some(batch) = batch else {
             if let Some(watcher) = self.watchers[at as usize].as_mut() {

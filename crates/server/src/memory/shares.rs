@@ -98,6 +98,11 @@ impl Shares {
         self.fraction(256)
     }
 
+    /// Returns the size of one revision's events and previous values above which their watcher is cancelled.
+    pub(crate) fn watch_revision_bytes(self) -> usize {
+        self.hard().map_or(usize::MAX, |hard| hard.fraction(4))
+    }
+
     pub(crate) fn limit_watch(self, options: mvcc::watch::Options) -> mvcc::watch::Options {
         mvcc::watch::Options {
             inbox_bytes: options.inbox_bytes.min(self.fraction(32)),

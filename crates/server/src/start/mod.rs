@@ -300,6 +300,7 @@ fn assemble(
     let (hub, mut hub_worker) = Hub::new(parts.store.clone(), watch_options(options));
     if let Some(shares) = options.memory {
         hub_worker.limit_catch_up(shares.watch_stream_bytes());
+        hub_worker.limit_revision(shares.watch_revision_bytes());
     }
     let guard =
         (versions == Outcome::Unverified).then(|| Guard::new(is_published.clone(), common.fatal.clone()));
