@@ -101,6 +101,11 @@ impl Budget {
         self.pools().iter().map(|pool| pool.capacity() - pool.free.available_permits() * UNIT_BYTES).sum()
     }
 
+    /// Returns the memory that auth tokens may take. It equals the size of the pool for large requests.
+    pub(crate) fn token_bytes(&self) -> usize {
+        self.large_requests.capacity()
+    }
+
     fn pools(&self) -> [&Pool; 4] {
         [&self.medium_requests, &self.large_requests, &self.streamed_responses, &self.whole_responses]
     }

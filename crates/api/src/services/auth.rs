@@ -16,6 +16,11 @@ use crate::error::Error;
 use crate::grpc::CallContext;
 use crate::member::{Headers, Member};
 
+/// The number of simple tokens from which logins are slowed down, unless the memory limit allows fewer.
+const MAX_TOKENS: usize = 1_000_000;
+/// The approximate memory that a simple token takes.
+const TOKEN_BYTES: usize = 256;
+
 macro_rules! logged {
     ($($(#[$doc:meta])* $name:ident: $request:ident as $field:ident => $reply:ident $response:ident;)*) => {$(
         $(#[$doc])*
@@ -193,8 +198,16 @@ async fn check_password<M: Member>(member: &M, request: &pb::AuthenticateRequest
         return refuse(AuthError::NoPasswordUser);
     }
     let stored = user.password_hash.clone();
-    match member.passwords().check(&request.name, revision, stored, &request.password).await? {
-        true => Ok(revision),
-        false => refuse(AuthError::AuthFailed),
-    }
+    // In etcd, the cost of bcrypt limits how many tokens a login loop can pile up on all members.
+    let is_right = match has_too_many_tokens(member, &request.name) {
+        true => member.passwords().check_uncached(&request.name, stored, &request.password).await?,
+        false => member.passwords().check(&request.name, revision, stored, &request.password).await?,
+    };
+    if is_right { Ok(revision) } else { refuse(AuthError::AuthFailed) }
+}
+
+fn has_too_many_tokens<M: Member>(member: &M, user: &str) -> bool {
+    let max_tokens =
+        member.budget().map_or(MAX_TOKENS, |budget| MAX_TOKENS.min(budget.token_bytes() / TOKEN_BYTES));
+    matches!(&member.shared().auth().tokens, ::auth::Tokens::Simple(tokens) if tokens.has_too_many(user, max_tokens))
 }

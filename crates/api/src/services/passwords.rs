@@ -125,6 +125,17 @@ impl Passwords {
         .await
     }
 
+    /// Like [`Passwords::check`], but always computes the hash, as etcd does.
+    pub(super) async fn check_uncached(
+        &self,
+        user: &str,
+        stored: bytes::Bytes,
+        password: &str,
+    ) -> Result<bool, Error> {
+        let password = password.to_owned();
+        self.run(user, move || password::verify(&stored, &password)).await
+    }
+
     async fn run<T: Send + 'static>(
         &self,
         user: &str,

@@ -26,7 +26,20 @@ pub struct SimpleTokens {
 #[derive(Default)]
 struct State {
     tokens: HashMap<String, Token>,
+    /// The number of `tokens` of each user that has any.
+    counts: HashMap<String, usize>,
     next_sweep: Duration,
+}
+
+impl State {
+    fn remove_if(&mut self, is_invalid: impl Fn(&Token) -> bool) {
+        for (_, token) in self.tokens.extract_if(|_, token| is_invalid(token)) {
+            if let Some(count) = self.counts.get_mut(&token.username) {
+                *count -= 1;
+            }
+        }
+        self.counts.retain(|_, count| *count > 0);
+    }
 }
 
 struct Token {
@@ -53,11 +66,21 @@ impl SimpleTokens {
         let mut state = self.state.lock();
         if now >= state.next_sweep {
             state.next_sweep = now + SWEEP_INTERVAL;
-            state.tokens.retain(|_, token| now <= token.until);
+            state.remove_if(|token| now > token.until);
         }
         let until = now.saturating_add(self.ttl);
-        state.tokens.insert(token.clone(), Token { username: username.to_owned(), until });
+        if state.tokens.insert(token.clone(), Token { username: username.to_owned(), until }).is_none() {
+            *state.counts.entry(username.to_owned()).or_default() += 1;
+        }
         token
+    }
+
+    /// Returns whether there are more than `max_tokens` tokens, and this user has more than an equal share of that number.
+    #[doc(hidden)]
+    pub fn has_too_many(&self, username: &str, max_tokens: usize) -> bool {
+        let state = self.state.lock();
+        state.tokens.len() > max_tokens
+            && state.counts.get(username).is_some_and(|count| *count > max_tokens / state.counts.len())
     }
 
     /// Returns the user of a valid token, and restarts the token's TTL.
@@ -69,11 +92,11 @@ impl SimpleTokens {
     }
 
     pub(super) fn forget_user(&self, username: &str) {
-        self.state.lock().tokens.retain(|_, token| token.username != username);
+        self.state.lock().remove_if(|token| token.username == username);
     }
 
     pub(super) fn forget_all(&self) {
-        self.state.lock().tokens.clear();
+        self.state.lock().remove_if(|_| true);
     }
 }
 
@@ -126,6 +149,23 @@ mod tests {
             tokens.assign("alice", "abc", index, index as u32 * SECOND);
         }
         assert!(tokens.state.lock().tokens.len() < 4);
+    }
+
+    #[test]
+    fn only_the_users_that_hold_most_tokens_have_too_many() {
+        let tokens = SimpleTokens::new(SECOND);
+        let excess = |max| ["alice", "bob", "carol", "dave"].map(|user| tokens.has_too_many(user, max));
+        for (user, count) in [("alice", 60), ("bob", 40), ("carol", 5)] {
+            (0..count).for_each(|index| drop(tokens.assign(user, user, index, SECOND)));
+        }
+        assert_eq!(excess(105), [false; 4]);
+        assert_eq!(excess(100), [true, true, false, false]);
+
+        tokens.forget_user("alice");
+        assert_eq!(excess(40), [false, true, false, false]);
+
+        tokens.assign("bob", "later", 1, 3 * SECOND);
+        assert_eq!(excess(1), [false; 4], "the other tokens have expired");
     }
 
     #[test]
