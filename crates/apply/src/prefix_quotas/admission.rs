@@ -27,15 +27,17 @@ use smallvec::SmallVec;
 
 use super::PrefixQuotas;
 use super::counts::{At, Tally, Usage};
+use super::deletion_mark::may_be_marked;
 use super::ledger::Ledger;
 use super::report::Summary;
 
 /// Updates may exceed a limit on bytes by this fraction of it, and by at least [`MIN_SLACK_BYTES`].
 const SLACK_DIVISOR: u64 = 10;
 const MIN_SLACK_BYTES: u64 = 16 << 10;
-/// Only requests that add at most this much may use the second half of the slack. Kubernetes can then still mark
-/// objects for deletion after a client has enlarged them as far as it could.
+/// Only requests that add at most this much may use the second half of the slack.
 const SMALL_GROWTH_BYTES: u64 = 1 << 10;
+/// The further slack for each key, which only objects that Kubernetes is deleting may use.
+const DELETION_BYTES_PER_KEY: u64 = 4 << 10;
 /// Stands for a lease whose ID is not known. No ID has a longer encoding.
 const LONGEST_LEASE_ID: i64 = -1;
 /// A refusal quotes at most this much of a prefix. Its text is sent as gRPC metadata, which many clients limit to 8 KiB.
@@ -134,6 +136,8 @@ struct Charge<'r> {
     key: &'r [u8],
     /// The number of keys that it creates, and their size plus the growth of existing keys.
     cost: Usage,
+    /// Whether it only updates objects that Kubernetes may be deleting.
+    is_deletion: bool,
 }
 
 /// The charges of a request. Most requests have one or two, which need no allocation.
@@ -216,11 +220,11 @@ impl Ledger {
         for charge in charges {
             let (rule, counts) = (&self.accounts[charge.rule].rule, &self.accounts[charge.rule].counts);
             let tally = counts.tally(rule, at, charge.key);
-            if let Some(limit) = exceeded_limit(rule, tally, Usage::default(), charge.cost) {
+            if let Some(limit) = exceeded_limit(rule, tally, Usage::default(), charge) {
                 exceeded.push((rule, charge.key, limit));
             } else if rule.mode == Mode::Enforce {
                 let reserved = self.reserved_in(charge.scope);
-                is_contended |= exceeded_limit(rule, tally, reserved, charge.cost).is_some();
+                is_contended |= exceeded_limit(rule, tally, reserved, charge).is_some();
             }
         }
         exceeded.sort_by(|(one, ..), (other, ..)| other.prefix.cmp(&one.prefix));
@@ -250,8 +254,9 @@ impl Ledger {
     }
 }
 
-/// Returns the limit that `cost` exceeds when it is added to the counts and to `reserved`.
-fn exceeded_limit(rule: &Rule, tally: Tally, reserved: Usage, cost: Usage) -> Option<Limit> {
+/// Returns the limit that `charge` exceeds when it is added to the counts and to `reserved`.
+fn exceeded_limit(rule: &Rule, tally: Tally, reserved: Usage, charge: &Charge<'_>) -> Option<Limit> {
+    let cost = charge.cost;
     let Tally { usage, slack_used, .. } = tally;
     if let Some(max) = rule.max_keys
         && cost.keys > 0
@@ -264,6 +269,7 @@ fn exceeded_limit(rule: &Rule, tally: Tally, reserved: Usage, cost: Usage) -> Op
     let slack = (max.max(usage.bytes.saturating_sub(slack_used)) / SLACK_DIVISOR).max(MIN_SLACK_BYTES);
     let slack = match cost {
         Usage { keys: 1.., .. } => 0,
+        _ if charge.is_deletion => slack.saturating_add(usage.keys.saturating_mul(DELETION_BYTES_PER_KEY)),
         Usage { bytes: ..=SMALL_GROWTH_BYTES, .. } => slack,
         _ => slack / 2,
     };
@@ -332,8 +338,9 @@ impl Pricing<'_> {
         }
         let (key, cost) = (&put.key[..], self.cost(put));
         if cost != Usage::default() {
+            let is_deletion = cost.keys == 0 && may_be_marked(&put.value, cost.bytes);
             for rule in rules {
-                charges.push(Charge { scope: self.ledger.scope(rule, key), rule, key, cost });
+                charges.push(Charge { scope: self.ledger.scope(rule, key), rule, key, cost, is_deletion });
             }
         }
     }
@@ -374,6 +381,7 @@ fn merge(charges: &mut Charges<'_>, combine: fn(u64, u64) -> u64) {
         if is_same {
             kept.cost.keys = combine(kept.cost.keys, next.cost.keys);
             kept.cost.bytes = combine(kept.cost.bytes, next.cost.bytes);
+            kept.is_deletion &= next.is_deletion;
         }
         is_same
     });

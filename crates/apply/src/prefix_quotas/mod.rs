@@ -19,6 +19,7 @@
 
 mod admission;
 mod counts;
+mod deletion_mark;
 mod ledger;
 mod loading;
 pub mod protection;

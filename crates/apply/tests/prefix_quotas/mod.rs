@@ -257,6 +257,37 @@ fn updates_have_a_bounded_slack_even_far_above_the_limit() {
 }
 
 #[test]
+fn objects_can_be_marked_for_deletion_after_updates_have_used_the_slack() {
+    let encodings: [(&[u8], &[u8]); 3] = [
+        (br#"{"metadata":{"name":"#, br#"{"metadata":{"deletionTimestamp":"#),
+        (b"k8s\0\x12\x04\x0a\x02\x42\0", b"k8s\0\x12\x04\x0a\x02\x4a\0"),
+        (b"k8s:enc:aescbc:v1:", b"k8s:enc:aescbc:v1:"),
+    ];
+    for (unmarked, marked) in encodings {
+        let mut machine = Machine::new(Quota::Off);
+        for number in 0..100 {
+            machine.put(sized(format!("k{number}"), 1000));
+        }
+        machine.set_rule(&bytes_rule("k", 100_000));
+        let mut accepts = |number: usize, start: &[u8], len: usize| {
+            let mut value = start.to_vec();
+            value.resize(len, b' ');
+            machine
+                .offer(put_of(pb::PutRequest { value: value.into(), ..sized(format!("k{number}"), 0) }))
+                .is_ok()
+        };
+
+        let lengths: Vec<_> =
+            (0..100).map(|number| if accepts(number, unmarked, 1400) { 1400 } else { 1000 }).collect();
+        assert_eq!((lengths[0], lengths[99]), (1400, 1000));
+
+        assert!((0..100).all(|number| accepts(number, marked, lengths[number] + 100)));
+        assert!(!accepts(100, marked, 100), "the mark allows no new key");
+        assert!(!accepts(0, marked, 500_000), "the growth stays bounded");
+    }
+}
+
+#[test]
 fn reservations_hold_space_until_they_are_dropped() {
     let mut machine = Machine::new(Quota::Off);
     machine.set_rule(&Rule { each_child: true, ..keys_rule("/", 10) });
