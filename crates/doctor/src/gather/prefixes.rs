@@ -14,6 +14,10 @@ use crate::observed::{LargePrefix, Observed, Seen};
 /// The prefixes under which Kubernetes and OpenShift store everything. A rule for one of them would refuse pods and
 /// leases too, so the doctor never recommends it.
 const KUBERNETES: [&[u8]; 2] = [b"/registry/", b"/kubernetes.io/"];
+/// Resources by which another `--etcd-prefix` is recognised. One alone could also be the name of a namespace.
+const RESOURCES: [&str; 5] = ["leases/", "masterleases/", "namespaces/", "pods/", "ranges/"];
+/// How many directories of a key are tried as an `--etcd-prefix`.
+const MAX_ROOT_DEPTH: usize = 8;
 
 pub async fn count_rules(access: &Access, url: &str) -> Result<u64, Error> {
     let client = access.client(url, access.options.credentials.clone()).await?;
@@ -49,11 +53,48 @@ pub async fn large(access: &Access, observed: &Observed) -> Seen<Option<LargePre
             Seen::Unseen("the member is still measuring them: run the doctor again".to_owned())
         }
         Ok((space, list)) => {
-            Seen::Known(choose(&space, &list.rules, quota_bytes, server.status.in_use_bytes))
+            let Some(large) = choose(&space, &list.rules, quota_bytes, server.status.in_use_bytes) else {
+                return Seen::Known(None);
+            };
+            match holds_kubernetes(access, &server.endpoint.url, &large.prefix.0).await {
+                Ok(is_cluster) => Seen::Known((!is_cluster).then_some(large)),
+                Err(error) => Seen::Unseen(error.to_string()),
+            }
         }
         Err(error) if error.code() == Some(Code::Unimplemented) => Seen::default(),
         Err(error) => Seen::Unseen(error.to_string()),
     }
+}
+
+/// Returns whether `prefix` contains a whole Kubernetes cluster, judging by the directories of its first key.
+async fn holds_kubernetes(access: &Access, url: &str, prefix: &[u8]) -> Result<bool, Error> {
+    let client = access.client(url, access.options.credentials.clone()).await?;
+    let first_key = |prefix: Vec<u8>| {
+        let (key, range_end) = client::with_prefix(prefix);
+        client.call(pb::RangeRequest {
+            range_end,
+            limit: 1,
+            keys_only: true,
+            serializable: true,
+            ..client::get(key)
+        })
+    };
+    let Some(first) = first_key(prefix.to_vec()).await?.kvs.pop() else { return Ok(false) };
+
+    let root_lengths: Vec<usize> = (prefix.len()..=first.key.len())
+        .filter(|len| first.key[..*len].ends_with(b"/"))
+        .take(MAX_ROOT_DEPTH)
+        .collect();
+    for len in root_lengths {
+        let mut found = 0;
+        for resource in RESOURCES {
+            found += first_key([&first.key[..len], resource.as_bytes()].concat()).await?.kvs.len();
+        }
+        if found > 1 {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// Chooses the longest prefix that takes most of the quota. The rows are nested, so all others that do contain it.

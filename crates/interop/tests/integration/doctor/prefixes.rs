@@ -40,6 +40,27 @@ fn steps(seen: &Diagnosis) -> Vec<&str> {
 }
 
 #[test]
+fn no_rule_is_advised_for_a_whole_kubernetes_cluster() -> anyhow::Result<()> {
+    for (root, resources, is_advised) in [
+        ("/prod/", ["pods", "leases", "secrets"], false),
+        ("/clusters/eu/a/", ["namespaces", "ranges", "events"], false),
+        ("/app/", ["pods", "jobs", "users"], true),
+    ] {
+        let member = Member::start(&subject_as("3.6"), &["--quota-backend-bytes", &QUOTA_BYTES.to_string()])?;
+        for (number, resource) in resources.iter().cycle().enumerate() {
+            if status(&member)?.db_size_in_use >= QUOTA_BYTES / 100 * 82 {
+                break;
+            }
+            put(&member, format!("{root}{resource}/dev/{number}"), 100_000)?;
+        }
+
+        let seen = examine(&member.client_url(), &["--only", "space"])?;
+        ensure!(seen.report.to_string().contains("large-prefix") == is_advised, "{root}: {seen:?}");
+    }
+    Ok(())
+}
+
+#[test]
 fn the_printed_steps_get_a_rule_into_a_database_full_of_live_keys() -> anyhow::Result<()> {
     // Without automatic recovery, only the printed steps can end the alarm.
     let args = ["--quota-backend-bytes", &QUOTA_BYTES.to_string(), "--space-recovery=off"];
