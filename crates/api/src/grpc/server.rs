@@ -292,6 +292,10 @@ where
                 let (service, metrics) = (Rc::new(service), shards[worker].clone());
                 match socket {
                     Socket::Tcp(socket, address) => {
+                        #[cfg(target_os = "linux")]
+                        if service.budget().is_some() {
+                            limit_unsent_bytes(&socket);
+                        }
                         let peer = Peer::tcp(address, socket.local_addr().ok());
                         let Ok(socket) = TcpStream::from_std(socket) else { return };
                         if options.security.is_some() {
@@ -350,6 +354,14 @@ fn enable_tcp_keepalive(socket: &TcpStream) {
     let _ = set_socket_keepalive(socket, true);
     let _ = set_tcp_keepidle(socket, TCP_KEEPALIVE_INTERVAL);
     let _ = set_tcp_keepintvl(socket, TCP_KEEPALIVE_INTERVAL);
+}
+
+/// Limits what the kernel holds for a client that does not read, because cgroup v2 charges that to the member. Data in
+/// flight is not limited, so throughput is unaffected.
+#[cfg(target_os = "linux")]
+fn limit_unsent_bytes(socket: &std::net::TcpStream) {
+    const MAX_UNSENT_BYTES: u32 = 128 << 10;
+    let _ = socket2::SockRef::from(socket).set_tcp_notsent_lowat(MAX_UNSENT_BYTES);
 }
 
 enum AsyncListener {
