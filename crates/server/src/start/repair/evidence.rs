@@ -21,6 +21,8 @@ pub(super) struct Evidence {
     pub wal: WalState,
     /// What the WAL's records show, including those after damage.
     pub survey: wal::Survey,
+    /// The highest index in the name of a `.snap` file.
+    pub newest_snap_file: u64,
     /// The auth revision that `etcdutl auth` has recorded after its last change.
     pub offline_auth_revision: Option<u64>,
     /// See [`old_wal::has_unused_restore`].
@@ -91,6 +93,7 @@ impl Evidence {
         let log =
             OwnLog::read(disk, repair.options)?.filter(|log| !has_lost_entries && !log.is_behind(states));
         let last_commit = states.first().filter(|_| file == DatabaseFile::Present);
+        let snap_files = wal::snap::list(disk, &repair.options.snap_dir())?;
 
         Ok(Self {
             ids,
@@ -99,6 +102,7 @@ impl Evidence {
             applied: last_commit.and_then(|state| state.position().ok()),
             wal: log.map(Box::new).map_or(WalState::Damaged, WalState::Readable),
             survey: wal::survey(disk, &wal_dir)?,
+            newest_snap_file: snap_files.iter().map(|position| position.index).max().unwrap_or(0),
             offline_auth_revision: backend::offline::recorded_auth_revision(disk, &member_dir),
             has_unused_restore: old_wal::has_unused_restore(disk, repair.options),
             is_outvoted: !repair.is_overridden() && Marker::outvoted_by(disk, &member_dir).is_some(),
@@ -116,6 +120,7 @@ impl Evidence {
             database,
             wal: WalState::InUse,
             survey: wal::Survey::default(),
+            newest_snap_file: 0,
             offline_auth_revision: backend::offline::recorded_auth_revision(
                 &**repair.disk,
                 &repair.options.member_dir(),

@@ -8,6 +8,8 @@
 
 use std::path::{Path, PathBuf};
 
+use apply::replay::conf_change;
+use membership::ConfChange;
 use types::{HardState, LogPosition, MemberId, Snapshot};
 
 use super::evidence::{DatabaseFile, Evidence, WalState};
@@ -81,7 +83,7 @@ pub(super) enum Objection {
     #[error("the WAL is damaged or incomplete")]
     WalDamaged,
     #[error(
-        "the WAL is readable up to index {last}, but a later record shows that index {commit} was committed"
+        "the WAL is readable up to index {last}, but a later record or a .snap file shows that index {commit} was committed"
     )]
     WalHasGap { last: u64, commit: u64 },
     #[error(
@@ -96,6 +98,10 @@ pub(super) enum Objection {
     NotListed,
     #[error("it has never seen this member run, so the other members were probably emptied or restored")]
     NeverRan,
+    #[error(
+        "its members contradict this member's WAL, as those of the old cluster do after --force-new-cluster"
+    )]
+    OtherMembers,
     #[error("it differs from this member's database in its {0}")]
     Differs(&'static str),
     #[error("it differs from this member's database at revision {0}")]
@@ -219,7 +225,8 @@ fn recovers_last_commit(evidence: &Evidence, candidate: &Candidate) -> bool {
 /// The part of [`check`] that rules out every candidate.
 pub(super) fn check_not_restored(evidence: &Evidence) -> Result<(), Objection> {
     // If the restore's own commit is unreadable, the file's older state is that of the snapshot.
-    let may_be_restored = evidence.has_unused_restore && evidence.applied.is_none();
+    let has_restored_wal = evidence.log().is_some_and(|log| log.is_restored() && !evidence.survey.has_gap);
+    let may_be_restored = (evidence.has_unused_restore || has_restored_wal) && evidence.applied.is_none();
     require(
         !may_be_restored && !evidence.database.as_ref().is_some_and(Summary::is_restored),
         Objection::Restored,
@@ -238,21 +245,25 @@ pub(super) fn check_wal(evidence: &Evidence, applied: Option<LogPosition>) -> Re
     let commit = evidence.survey.commit;
     require(commit <= last, Objection::WalHasGap { last, commit })?;
 
-    // The only voter cannot outvote a member that knows more.
-    if evidence.is_forced || log.is_only_voter(evidence.database.as_ref()) {
-        return Ok(());
-    }
-
     // A WAL that has lost its end looks complete, and only the database can show the loss. The exception is etcd's: it
     // starts without a database until the first Raft snapshot.
     let snapshot = log.snapshot.position.index;
-    if evidence.file == DatabaseFile::Missing && snapshot == 0 {
+    let starts_in_etcd = evidence.file == DatabaseFile::Missing && snapshot == 0;
+    // On a disk that is known to be damaged, a torn write cannot be told from damage.
+    let ends_cleanly = !log.is_torn && !evidence.survey.has_gap;
+
+    // The only voter cannot outvote a member that knows more. But salvage may find what its WAL has lost.
+    if evidence.is_forced || log.is_only_voter(evidence.database.as_ref()) {
+        let commit = evidence.newest_snap_file;
+        require(applied.is_some() || commit <= last, Objection::WalHasGap { last, commit })?;
+        return require(evidence.database.is_some() || ends_cleanly || starts_in_etcd, Objection::WalDamaged);
+    }
+    if starts_in_etcd {
         return require(!evidence.survey.has_gap, Objection::WalUnconfirmed);
     }
 
     let is_confirmed = applied.is_some_and(|applied| applied.index >= snapshot);
-    // On a disk that is known to be damaged, a torn write cannot be told from damage.
-    require(is_confirmed && !log.is_torn && !evidence.survey.has_gap, Objection::WalUnconfirmed)
+    require(is_confirmed && ends_cleanly, Objection::WalUnconfirmed)
 }
 
 fn check_position(evidence: &Evidence, candidate: &Candidate) -> Result<(), Objection> {
@@ -282,8 +293,50 @@ fn check_identity(evidence: &Evidence, candidate: &Candidate) -> Result<(), Obje
     if matches!(candidate.source, Source::Peer { .. }) {
         require(candidate.compared.member(own).is_some(), Objection::NotListed)?;
         require(candidate.compared.has_seen_running(own) || !evidence.has_run(), Objection::NeverRan)?;
+        let members = candidate.compared.members.as_ref();
+        require(
+            members.is_some_and(|members| {
+                members_follow_wal(evidence, members, candidate.compared.position.index)
+            }),
+            Objection::OtherMembers,
+        )?;
     }
     Ok(())
+}
+
+/// Returns whether the WAL's records can lead to `found`, which are the members at `index`. The members that
+/// `--force-new-cluster` has removed never learn of it, and may have kept running under the same IDs.
+fn members_follow_wal(evidence: &Evidence, found: &Members, index: u64) -> bool {
+    let wal::Survey { commit, snapshot, conf_changes, .. } = &evidence.survey;
+    let is_known = |id: MemberId| found.current.contains_key(&id) || found.removed.contains(&id);
+
+    let mut has_grown = false;
+    for entry in conf_changes {
+        match conf_change(entry) {
+            Some(ConfChange::Remove(id))
+                if entry.index <= index.min(*commit) && found.current.contains_key(&id) =>
+            {
+                return false;
+            }
+            _ if entry.index <= snapshot.position.index => {}
+            Some(ConfChange::Add(member)) => has_grown |= is_known(member.id),
+            Some(ConfChange::Promote(id)) => has_grown |= is_known(id),
+            _ => {}
+        }
+    }
+
+    // The removals may have been purged. Then the snapshot shows their result, unless the database shows a newer one.
+    let is_newer =
+        |known: &Summary| known.members.is_some() && known.position.index >= snapshot.position.index;
+    let Some(state) =
+        snapshot.conf_state.as_ref().filter(|_| !evidence.database.as_ref().is_some_and(is_newer))
+    else {
+        return true;
+    };
+    let own = evidence.ids.member;
+    let has_other_voters = found.current.values().any(|member| member.id != own && !member.is_learner);
+    state.voters.iter().all(|id| is_known(MemberId(*id)))
+        && (state.voters != [own.0] || has_grown || !has_other_voters)
 }
 
 /// Compares the candidate with each part of the damaged database that can be read.

@@ -288,11 +288,9 @@ impl Repair<'_> {
         if wal::exists(disk, &self.options.wal_dir()).is_ok_and(|exists| !exists) {
             return disk.exists(&self.options.snap_dir().join("db")).is_ok_and(|exists| !exists);
         }
-        // Only a restore writes a snapshot of term 1, and the first election ends that term. A WAL that has lost entries
-        // can look the same, so that marker stays.
-        let is_restored = |log: OwnLog| log.snapshot.position.term == 1 && log.hard_state.term <= 1;
+        // A WAL that has lost entries can look like a restored one, so that marker stays.
         matches!(marker, Some(Marker::WrongHash(_)))
-            && OwnLog::read(disk, self.options).is_ok_and(|log| log.is_some_and(is_restored))
+            && OwnLog::read(disk, self.options).is_ok_and(|log| log.is_some_and(|log| log.is_restored()))
     }
 
     /// Tries a repair after a start has failed with `damage`, and logs the outcome. Returns whether it succeeded.

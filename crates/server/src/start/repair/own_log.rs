@@ -50,6 +50,12 @@ impl OwnLog {
         self.snapshot.position.index + self.entries.len() as u64
     }
 
+    /// Returns whether this WAL is as a restore wrote it. Only a restore writes a snapshot of term 1, and the first
+    /// election ends that term.
+    pub fn is_restored(&self) -> bool {
+        self.snapshot.position.term == 1 && self.hard_state.term <= 1
+    }
+
     /// Returns whether this member is the only voter at the end of the WAL. A voter that may have been added counts.
     pub fn is_only_voter(&self, database: Option<&Summary>) -> bool {
         let mut index = self.snapshot.position.index;

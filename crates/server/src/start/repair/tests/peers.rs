@@ -182,3 +182,40 @@ fn an_outvoted_member_that_has_also_lost_entries_accepts_other_keys() {
     Peers::like(diverged(one_of_three(), 30)).assert_repair(&disk);
     assert!(!disk.exists(Path::new("d/member/quarantine.hash")).unwrap());
 }
+
+#[test]
+fn the_members_that_a_forced_member_has_removed_supply_no_copy() {
+    let old_cluster = Peers::like(diverged(one_of_three(), 30));
+    let (disk, offset) = write_and_stop(one_of_three());
+    let config = Config { force_new_cluster: true, ..Config::default() };
+    let mut forced = Member::resume(&disk, start_from(&disk, Integrity::default(), config).unwrap()).unwrap();
+    forced.put("after", b"");
+    let sound = forced.stop();
+
+    // The gap hides the removals from a replay, which therefore still lists the old members.
+    for destroy in DESTRUCTIONS {
+        let disk = sound.crash(Survival::Everything);
+        disk.overwrite(segment(), offset, &[0; 1024]);
+        destroy(&disk);
+        assert_refused(&disk, &old_cluster);
+    }
+}
+
+#[test]
+fn a_single_member_is_not_rebuilt_from_a_wal_that_has_visibly_lost_its_end() {
+    let (sound, offset) = write_and_stop(Member::with_marked_value());
+    let snapshot = types::Snapshot { position: LogPosition { index: 20, term: 2 }, ..Default::default() };
+
+    for destroy in &DESTRUCTIONS[1..] {
+        let torn = sound.crash(Survival::Everything);
+        torn.open(segment(), OpenMode::ReadWrite).unwrap().set_len(offset + 100).unwrap();
+        let zeroed = sound.crash(Survival::Everything);
+        zeroed.overwrite(segment(), offset, &[0; 4096]);
+        wal::snap::save(&zeroed, Path::new("d/member/snap"), &snapshot).unwrap();
+
+        for disk in [torn, zeroed] {
+            destroy(&disk);
+            assert_refused(&disk, &NoSources);
+        }
+    }
+}
