@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use backup::chunk::Chunks;
 use backup::layout::Name;
-use backup::restore::restore;
+use backup::restore::{Event, restore};
 use backup::store::{Missing, Store};
 use backup::{Catalog, Target};
 use env::Disk;
@@ -58,7 +58,14 @@ impl Settings {
                     continue;
                 };
                 let plan = catalog.plan(Target::Index(last.index), Some(line)).map_err(text)?;
-                restore(&store, &mut catalog, plan, disk.clone(), file, &mut |_| {}).await.map_err(text)?;
+                let mut is_verified = true;
+                let mut notify = |event: Event<'_>| is_verified &= !matches!(event, Event::Unverified { .. });
+                restore(&store, &mut catalog, plan, disk.clone(), file, &mut notify).await.map_err(text)?;
+                if !is_verified {
+                    return Err(
+                        "its data depends on whether etcdutl auth was run, which it does not show".to_owned()
+                    );
+                }
                 return Ok(());
             }
             Err("the last entries of its timelines are not in this member's WAL".to_owned())

@@ -246,7 +246,14 @@ impl ScratchRestore {
     ) -> Result<Restored, String> {
         let (target, timeline) = self.target(timeline, request).await?;
         let (mut catalog, plan) = self.plan(target, timeline).await?;
-        let restored = restore(&self.store, &mut catalog, plan, self.disk.clone(), file, &mut |_| {}).await;
+        let mut is_verified = true;
+        let mut notify = |event: Event<'_>| is_verified &= !matches!(event, Event::Unverified { .. });
+        let restored = restore(&self.store, &mut catalog, plan, self.disk.clone(), file, &mut notify).await;
+        if !is_verified {
+            return Err("the data at that point depends on whether etcdutl auth was run, which the archive does not show. \
+                        Choose another point, or use etcdutl backup restore".to_owned());
+        }
+
         // A restore that stops at a gap is still correct if it reached exactly the requested revision.
         let is_asked =
             |restored: &Restored| matches!(target, Target::Revision(asked) if asked == restored.revision);

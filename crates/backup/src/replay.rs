@@ -31,6 +31,7 @@ pub struct Replay {
     revision: i64,
     /// See [`Replay::revision_after_batch`].
     revision_after_batch: Option<i64>,
+    last_ambiguous: Option<u64>,
 }
 
 /// The state of the replay after a batch of entries.
@@ -113,6 +114,7 @@ impl Replay {
             position,
             revision,
             revision_after_batch: None,
+            last_ambiguous: None,
         })
     }
 
@@ -130,6 +132,11 @@ impl Replay {
     /// entry, this is computed only if it is needed to confirm an ambiguous entry before the target.
     pub(crate) fn revision_after_batch(&self) -> Option<i64> {
         self.revision_after_batch
+    }
+
+    /// See [`Replayer::last_ambiguous`].
+    pub(crate) fn last_ambiguous(&self) -> Option<u64> {
+        self.last_ambiguous
     }
 
     /// Applies the entries up to the target, skipping those that are already applied.
@@ -183,6 +190,7 @@ impl Replay {
                 return Ok(Progress::Reached);
             }
             (self.position, self.revision) = (LogPosition { index, term: entry.term }, revision);
+            self.last_ambiguous = self.last_ambiguous.max(machine.last_ambiguous());
             machine.commit_if_full()?;
         }
         self.machine = Some(machine);

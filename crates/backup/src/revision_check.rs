@@ -43,13 +43,15 @@ impl ReplayError {
 
 pub(crate) struct RevisionCheck {
     confirmed: i64,
+    /// The last entry after which the revisions were compared.
+    pub compared_index: u64,
     pub mismatch: Option<Mismatch>,
 }
 
 impl RevisionCheck {
     /// Starts at the revision of a full backup.
     pub fn new(revision: i64) -> Self {
-        Self { confirmed: revision, mismatch: None }
+        Self { confirmed: revision, compared_index: 0, mismatch: None }
     }
 
     /// Compares the revisions after entry `index`. An agreement cancels an earlier mismatch, because a damaged member may
@@ -66,5 +68,6 @@ impl RevisionCheck {
                 confirmed: self.confirmed,
             });
         }
+        self.compared_index = index;
     }
 }

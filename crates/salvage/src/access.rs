@@ -31,6 +31,14 @@ pub fn settle(
              `etcdutl auth reset-root` or `etcdutl auth disable` on the old member, run it on the new one too",
         );
     }
+    if may_lack_offline_change(evidence, method, &store) {
+        doubt(
+            Code::UnverifiedRequests,
+            "`etcdutl auth` may have been run on this member, and the WAL does not record it: later changes to users and \
+             roles may be missing, and so may the writes that depended on them",
+        );
+    }
+
     let has_root =
         store.user(auth::ROOT).is_some_and(|root| root.roles.iter().any(|role| role == auth::ROOT));
     if store.is_enabled() && !has_root {
@@ -52,6 +60,16 @@ pub fn settle(
     }
     lock(&store, backend)?;
     Ok(Auth::Locked)
+}
+
+/// Returns whether the files suggest a change by `etcdutl auth` that `store` lacks.
+fn may_lack_offline_change(evidence: &Evidence, method: Method, store: &AuthStore) -> bool {
+    let Evidence { database, survey, offline_auth_revision, .. } = evidence;
+    let confirmed = if database.has_complete_auth() { database.applied() } else { 0 };
+    *offline_auth_revision > Some(store.revision())
+        || (method == Method::ReplayAll
+            && store.is_enabled()
+            && survey.last_anonymous_auth_change > Some(confirmed))
 }
 
 /// Returns whether there is reason to doubt `store`, in which authentication is disabled.

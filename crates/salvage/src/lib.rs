@@ -109,6 +109,8 @@ struct Evidence {
     log: Log,
     survey: Survey,
     anchors: Vec<Anchor>,
+    /// See [`backend::offline::recorded_auth_revision`].
+    offline_auth_revision: Option<u64>,
 }
 
 /// How the keys were determined. The crate's documentation describes the methods.
@@ -125,13 +127,14 @@ enum Method {
 /// Nothing is readable, or the new database cannot be written. The caller must then discard the file at `path`.
 pub fn salvage(source: Source, disk: &Arc<dyn Disk>, path: &Path, member: MemberId) -> Result<Report, Error> {
     let mut report = Report::default();
+    let offline_auth_revision = source.offline_auth_revision;
     let (mut database, mut log, _locks) = source.read(&mut report);
     if database.position.is_none() && database.history.records.is_empty() && log.indexes().next().is_none() {
         return Err(Error::NothingReadable);
     }
     let survey = Survey::new(&mut log, &database)?;
     let alignment = align::align(&mut database, &log, &survey);
-    let evidence = Evidence { database, log, survey, anchors: alignment.anchors };
+    let evidence = Evidence { database, log, survey, anchors: alignment.anchors, offline_auth_revision };
     let Evidence { database, survey, .. } = &evidence;
     findings::database(&evidence, alignment.damaged_values, &mut report);
     if alignment.contradicts_position {
@@ -222,7 +225,7 @@ fn continue_database(output: &Output<'_>) -> Result<bool, Error> {
 
 /// Applies the whole log to an empty database. Returns whether the result agrees with the surviving records.
 fn replay_all(output: &Output<'_>) -> Result<bool, Error> {
-    let Evidence { database, log, survey, anchors } = output.evidence;
+    let Evidence { database, log, survey, anchors, .. } = output.evidence;
     output.discard()?;
     let (mut anchors, mut reached) = (anchors.iter().peekable(), 1);
     let agrees = output.replay(log.indexes(), |index, revision| {

@@ -97,6 +97,8 @@ pub struct Survey {
     pub highest_auth_revision: u64,
     /// The entries that write without credentials after an entry that enabled authentication.
     pub anonymous_writes: Vec<u64>,
+    /// The last such entry that changes users or roles.
+    pub last_anonymous_auth_change: Option<u64>,
     /// The alarms that an entry raises, as member and type.
     pub raised_alarms: HashSet<(u64, i32)>,
     pub cluster_version: Option<Version>,
@@ -154,13 +156,20 @@ impl Survey {
                 self.value_lengths.entry(fingerprint(&put.key, put.value.len())).or_insert(index..=index);
             *similar = *similar.start()..=index;
         }
+
+        let is_anonymous = request.header.as_ref().is_none_or(|header| header.username.is_empty());
+        let lacks_credentials =
+            is_anonymous && self.auth_switches.last().is_some_and(|(_, enables)| *enables);
         if may_write(&operations) || request.lease_revoke.is_some() {
             self.writes.push(index);
-            let is_anonymous = request.header.as_ref().is_none_or(|header| header.username.is_empty());
-            if is_anonymous && self.auth_switches.last().is_some_and(|(_, enables)| *enables) {
+            if lacks_credentials {
                 self.anonymous_writes.push(index);
             }
         }
+        if lacks_credentials && changes_auth(request) {
+            self.last_anonymous_auth_change = Some(index);
+        }
+
         self.leases.extend(request.lease_grant.as_ref().map(|grant| (index, grant.id, Some(grant.ttl))));
         self.leases.extend(request.lease_revoke.as_ref().map(|revoke| (index, revoke.id, None)));
         if changes_auth(request) {

@@ -25,6 +25,9 @@ pub struct Source {
     segments: Vec<(SegmentName, Reader)>,
     /// The copies that the member made before it truncated a segment.
     broken_copies: Vec<(SegmentName, Reader)>,
+    /// The databases that a repair has replaced.
+    kept: Vec<PathBuf>,
+    pub(crate) offline_auth_revision: Option<u64>,
     locks: Vec<Arc<dyn File>>,
 }
 
@@ -64,6 +67,14 @@ impl Source {
             .iter()
             .filter_map(|name| wal::snap::parse_file_name(name.trim_end_matches(BROKEN_SUFFIX)))
             .collect();
+        source.kept = names
+            .iter()
+            .filter(|name| name.starts_with("db.damaged."))
+            .map(|name| snap_dir.join(name))
+            .collect();
+        source.offline_auth_revision =
+            backend::offline::recorded_auth_revision(disk, &disk.parent_of(snap_dir));
+
         if names.iter().any(|name| name == "db") {
             source.database = Some(source.open_database(disk, &snap_dir.join("db"))?);
         }
@@ -127,10 +138,28 @@ impl Source {
                 database = received;
             }
         }
+        for path in &self.kept {
+            let text = format!(
+                "a repair has replaced {}, which was not read; if keys are missing, salvage that file too",
+                path.display()
+            );
+            report.add(Finding::doubt(Code::DatabaseDamaged, text));
+        }
+
         let mut log = Log::read(self.segments, report);
         for (name, reader) in self.broken_copies {
             log.add_broken_copy(name, reader, report);
         }
+
+        // Term 1 has no requests, so only a restore leaves keys in it.
+        let is_restored =
+            database.position.is_some_and(|position| position.term == 1) && database.last_revision() > 1;
+        if is_restored && log.starts_empty() {
+            let text = "the WAL was ignored, because it is older than the restore that wrote the database";
+            report.add(Finding::doubt(Code::FilesDisagree, text));
+            log = Log::read(Vec::new(), report);
+        }
+
         self.snapshots.into_iter().for_each(|position| log.add_snapshot_file(position));
         (database, log, self.locks)
     }

@@ -2,6 +2,7 @@
 
 mod broken_copies;
 mod lost_writes;
+mod offline_changes;
 mod support;
 
 use std::collections::BTreeSet;

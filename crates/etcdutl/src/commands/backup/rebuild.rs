@@ -44,6 +44,7 @@ pub fn rebuild(choice: &Choice, disk: &Arc<dyn Disk>, db: &Path) -> Result<Outco
             progress.advance(bytes.saturating_sub(std::mem::replace(&mut copied, bytes)))
         }
         Event::Applied { bytes } => progress.advance(bytes),
+        Event::Unverified { index } => warn_unverified(index),
         Event::Damaged { object, error } => log::warn(
             "skipping a damaged or missing object",
             &[("object", object.to_string().into()), ("error", error.to_string().into())],
@@ -74,6 +75,14 @@ pub fn rebuild(choice: &Choice, disk: &Arc<dyn Disk>, db: &Path) -> Result<Outco
         log::warn("the archive has a gap", &[("gap", gap.as_str().into())]);
     }
     Ok(Outcome { restored, keys: Ok(count_keys(disk, db)?), gaps })
+}
+
+pub(super) fn warn_unverified(index: u64) {
+    log::warn(
+        "THE RESULT IS NOT VERIFIED: it lacks writes if etcdutl auth was run on the cluster since the full backup. In \
+         that case, restore a point before that change or after the next full backup",
+        &[("index", index.into())],
+    );
 }
 
 /// Fails if the restore did not reach its target. Without a target, the newest reachable state is accepted.

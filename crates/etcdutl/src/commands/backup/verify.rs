@@ -28,10 +28,10 @@ async fn verify_all(archive: &Archive, scratch: &Scratch) -> Result<Report, Refu
     archive.require_data()?;
     let (store, catalog) = (&archive.store, &archive.catalog);
     let (mut verifications, mut damage, mut gaps) = (Vec::new(), Vec::new(), catalog.unexpected_gaps());
-    let mut notify = |event: Event<'_>| {
-        if let Event::Damaged { object, error } = event {
-            damage.push(format!("{object}: {error}"));
-        }
+    let mut notify = |event: Event<'_>| match event {
+        Event::Damaged { object, error } => damage.push(format!("{object}: {error}")),
+        Event::Unverified { index } => super::rebuild::warn_unverified(index),
+        Event::Copied { .. } | Event::Applied { .. } => {}
     };
     for line in catalog.restorable_lines() {
         gaps.extend(missing_tail(store, catalog, line).await?);
