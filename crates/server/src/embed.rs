@@ -191,7 +191,9 @@ fn launch(
     let addresses = listeners.addresses(config);
     let (peers, socket_files) = (listeners.take_peer(&peer_security), listeners.take_files());
     let (disk, clock) = (disk(), Arc::new(RealClock::default()));
-    let running = start::start(disk, clock, &Options::new(config)?, peers, Some(peer_security))?;
+    let is_compat_chosen = config.is_given("compat-version");
+    let running =
+        start::start_with(disk, clock, &Options::new(config)?, peers, Some(peer_security), is_compat_chosen)?;
     let started =
         begin_to_serve(config, &running, &runtime, &security, listeners, tracer.clone(), before_serving);
     let listeners = match started {

@@ -632,6 +632,37 @@ fn a_stamp_sets_the_default_release_and_the_commit() {
     assert!(fresh.get("m:0", "/metrics").lines().any(|line| line == metric));
 }
 
+/// Waits for a log record, stops the member, and starts another one in its directory.
+fn restart_after(mut run: Run, message: &str, wrapper: &[&str], args: &[&str]) -> Run {
+    run.wait_for("ready to serve client requests");
+    run.wait_for(message);
+    run.signal(run.child.id(), "-TERM");
+    run.wait_end();
+    Run::start_in(run.dir.clone(), "log", wrapper, &[&ON_SOCKETS[..], args].concat())
+}
+
+#[test]
+fn the_cluster_version_skips_a_minor_version_only_on_request() {
+    const HELD: &str = "not raising the cluster version, because that would skip a minor version";
+    let old = Run::member(&[], &["--compat-version=3.5"]);
+    let held = restart_after(old, "set initial cluster version", &[], &[]);
+    // This start fails if the cluster version or the storage version has risen.
+    let rolled_back = restart_after(held, HELD, &[], &["--compat-version=3.5"]);
+
+    let wrapper = ["env", "ETCD_COMPAT_VERSION=3.7"];
+    let mut upgraded = restart_after(rolled_back, "ready to serve client requests", &wrapper, &[]);
+    upgraded.wait_for("updated cluster version");
+    assert_eq!(upgraded.records("updated cluster version")[0]["to"], "3.7");
+}
+
+#[test]
+fn the_cluster_version_rises_by_one_minor_version_automatically() {
+    let old = Run::member(&[], &["--compat-version=3.6"]);
+    let mut upgraded = restart_after(old, "set initial cluster version", &[], &[]);
+    upgraded.wait_for("updated cluster version");
+    assert_eq!(upgraded.records("updated cluster version")[0]["to"], "3.7");
+}
+
 #[test]
 fn refusals_that_etcd_does_not_make_are_not_fatal() {
     let mut first = Run::member(&[], &[]);

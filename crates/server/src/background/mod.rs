@@ -16,6 +16,7 @@ pub(crate) mod health;
 mod prefix_quotas;
 pub(crate) mod quota_file;
 pub mod space;
+pub(crate) mod version_hold;
 pub mod versions;
 
 use std::rc::Rc;

@@ -9,7 +9,7 @@
 //! Upgrades are automatic: the cluster version follows the oldest server. For a downgrade, an administrator starts a
 //! job. The leader lowers the cluster version, then each member lowers its storage version and logs that it is ready.
 //! When all servers run the target version, the leader ends the job. If the job is cancelled before that, both versions
-//! rise again.
+//! rise again. An upgrade that would skip a minor version is not automatic: see `version_hold`.
 //!
 //! A member counts as a server of the release that it emulates (`--compat-version`). So restarting it with a lower
 //! value is equivalent to replacing the binary.
@@ -67,6 +67,10 @@ pub async fn settle_cluster_version(node: Rc<Node>, settling: Rc<tokio::sync::Se
         return log::warn!(
             "ignoring a downgrade below 3.5; etcd 3.5 members cannot restart until you run etcdctl downgrade cancel",
             "target-version" => target.to_string());
+    }
+    if current.is_some_and(|current| node.progress().version_hold.holds(current, target, node.clock().now()))
+    {
+        return;
     }
     let is_v2 = v2_entries::is_needed(current, &servers);
     let api = if is_v2 { "v2" } else { "v3" };
@@ -136,7 +140,7 @@ pub fn log_cluster_version(node: &Node, previous: Option<Version>, current: Vers
 }
 
 /// Formats a version without its patch level, for example `3.6`.
-fn minor(version: Version) -> String {
+pub(super) fn minor(version: Version) -> String {
     format!("{}.{}", version.major, version.minor)
 }
 

@@ -152,6 +152,19 @@ pub fn start(
     listeners: Vec<Listener>,
     security: Option<Arc<dyn peer::net::Security>>,
 ) -> Result<Running, StartError> {
+    start_with(disk, clock, options, listeners, security, true)
+}
+
+/// Like [`start`]. `is_compat_chosen` is whether the user has set the emulated release. Only then may the cluster version
+/// skip a minor version.
+pub(crate) fn start_with(
+    disk: Arc<dyn Disk>,
+    clock: Arc<dyn Clock>,
+    options: &Options,
+    listeners: Vec<Listener>,
+    security: Option<Arc<dyn peer::net::Security>>,
+    is_compat_chosen: bool,
+) -> Result<Running, StartError> {
     let mut options = options.clone();
     let setup = &options.bootstrap;
     let dialer = Dialer::new(setup.election_timeout() + Duration::from_secs(1), security)
@@ -198,7 +211,11 @@ pub fn start(
     // Each worker needs its own request queue (lane), so there can be at most `LANE_COUNT` workers.
     let workers = Arc::new(Workers::start(count.min(usize::from(LANE_COUNT)), "worker")?);
     let network = Network { dialer, client, listeners, existing };
-    assemble(Common::new(disk, clock, parts.member_id), options, parts, workers, network, versions)
+    let (common, work) = Common::new(disk, clock, parts.member_id);
+    if !is_compat_chosen {
+        common.progress.version_hold.enable();
+    }
+    assemble((common, work), options, parts, workers, network, versions)
 }
 
 /// The checks that a restart must pass before it writes to the data directory.
