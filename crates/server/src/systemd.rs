@@ -1,8 +1,8 @@
-//! Notifies systemd that the member is ready.
+//! Notifies systemd that the member is ready, or needs more time to start.
 //!
 //! Sends one datagram, `READY=1`, to `$NOTIFY_SOCKET`. That is a path or, with a leading `@`, a name in the abstract
 //! namespace. No stopping, watchdog or status messages are sent. If the environment variable is not set, nothing is
-//! sent, but both log records are still written.
+//! sent, but both log records are still written. A repair at startup also sends `EXTEND_TIMEOUT_USEC`.
 //!
 //! Source: behaviour of etcd 3.7 `server/etcdmain/main.go`; sd_notify(3).
 
@@ -10,17 +10,65 @@ use std::ffi::{OsStr, OsString};
 use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
+use std::sync::mpsc::{self, RecvTimeoutError, Sender};
+use std::time::Duration;
 
 use crate::log;
 
+const READY: &[u8] = b"READY=1\n";
+/// Asks for five minutes from now. The last such message must also cover the rest of the start.
+const EXTEND_TIMEOUT: &[u8] = b"EXTEND_TIMEOUT_USEC=300000000\n";
+/// The interval between two extensions of the start timeout.
+const EXTEND_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Keeps extending the service's start timeout until it is dropped.
+#[must_use]
+pub(crate) struct TimeoutExtension {
+    /// Dropping this ends the thread that sends the messages.
+    _stop: Sender<()>,
+}
+
+impl TimeoutExtension {
+    /// Returns `None` if there is no service manager to notify.
+    pub(crate) fn start() -> Option<Self> {
+        socket_name().map(|socket| Self::start_on(socket, EXTEND_INTERVAL))
+    }
+
+    fn start_on(socket: OsString, interval: Duration) -> Self {
+        let (stop, stopped) = mpsc::channel::<()>();
+        let extend = move || {
+            loop {
+                if let Err(error) = send(&socket, EXTEND_TIMEOUT) {
+                    warn_not_extended(&error);
+                }
+                if stopped.recv_timeout(interval) != Err(RecvTimeoutError::Timeout) {
+                    break;
+                }
+            }
+        };
+        if let Err(error) = std::thread::Builder::new().name("systemd".to_owned()).spawn(extend) {
+            warn_not_extended(&error);
+        }
+        Self { _stop: stop }
+    }
+}
+
+fn warn_not_extended(error: &io::Error) {
+    log::warn("failed to extend systemd's start timeout", &[("error", error.to_string().into())]);
+}
+
 /// Sends the readiness notification. Call it once, when the member serves clients.
 pub fn notify_ready() {
-    notify(std::env::var_os("NOTIFY_SOCKET").filter(|name| !name.is_empty()));
+    notify(socket_name());
+}
+
+fn socket_name() -> Option<OsString> {
+    std::env::var_os("NOTIFY_SOCKET").filter(|name| !name.is_empty())
 }
 
 fn notify(socket: Option<OsString>) {
     log::info("notifying init daemon", &[]);
-    match socket.map_or(Ok(()), |name| send(&name)) {
+    match socket.map_or(Ok(()), |name| send(&name, READY)) {
         Ok(()) => log::info("successfully notified init daemon", &[]),
         Err(error) => {
             log::error("failed to notify systemd for readiness", &[("error", error.to_string().into())]);
@@ -28,8 +76,8 @@ fn notify(socket: Option<OsString>) {
     }
 }
 
-fn send(name: &OsStr) -> io::Result<()> {
-    UnixDatagram::unbound()?.send_to_addr(b"READY=1\n", &address(name)?).map(drop)
+fn send(name: &OsStr, message: &[u8]) -> io::Result<()> {
+    UnixDatagram::unbound()?.send_to_addr(message, &address(name)?).map(drop)
 }
 
 fn address(name: &OsStr) -> io::Result<SocketAddr> {
@@ -51,6 +99,23 @@ mod tests {
         assert_eq!(messages, ["notifying init daemon", "successfully notified init daemon"]);
     }
 
+    #[test]
+    fn the_start_timeout_is_extended_at_once_and_then_repeatedly() {
+        for (interval, messages) in [(Duration::from_secs(1000), 1), (Duration::from_millis(1), 3)] {
+            let dir = tempfile::tempdir().unwrap();
+            let path = dir.path().join("notify");
+            let manager = UnixDatagram::bind(&path).unwrap();
+            manager.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
+
+            let _extension = TimeoutExtension::start_on(path.into_os_string(), interval);
+            for _ in 0..messages {
+                let mut buffer = [0; 64];
+                let length = manager.recv(&mut buffer).unwrap();
+                assert_eq!(&buffer[..length], b"EXTEND_TIMEOUT_USEC=300000000\n");
+            }
+        }
+    }
+
     env::linux_only! {
         #[test]
         fn a_socket_may_have_a_path_or_a_name() {
@@ -60,12 +125,12 @@ mod tests {
             name.push(&path);
             for socket in [path, name] {
                 let manager = UnixDatagram::bind_addr(&address(&socket).unwrap()).unwrap();
-                send(&socket).unwrap();
+                send(&socket, READY).unwrap();
                 let mut buffer = [0; 64];
                 let length = manager.recv(&mut buffer).unwrap();
                 assert_eq!(&buffer[..length], b"READY=1\n", "{socket:?}");
             }
-            assert!(send(OsStr::new("/nowhere/notify")).is_err());
+            assert!(send(OsStr::new("/nowhere/notify"), READY).is_err());
         }
     }
 }

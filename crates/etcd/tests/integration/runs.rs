@@ -7,7 +7,7 @@ use std::fs;
 use std::io::{Read, Write};
 use std::net::TcpListener;
 use std::os::fd::FromRawFd;
-use std::os::unix::net::UnixStream;
+use std::os::unix::net::{UnixDatagram, UnixStream};
 use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
@@ -661,6 +661,25 @@ fn the_cluster_version_rises_by_one_minor_version_automatically() {
     let mut upgraded = restart_after(old, "set initial cluster version", &[], &[]);
     upgraded.wait_for("updated cluster version");
     assert_eq!(upgraded.records("updated cluster version")[0]["to"], "3.7");
+}
+
+#[test]
+fn a_repair_extends_the_start_timeout_of_systemd() {
+    let mut first = Run::member(&[], &[]);
+    first.wait_for("ready to serve client requests");
+    first.signal(first.child.id(), "-TERM");
+    first.wait_end();
+    let database = fs::OpenOptions::new().write(true).open(first.path("default.etcd/member/snap/db"));
+    database.expect("the database").write_all(&[0; 8192]).expect("zeroed meta pages");
+
+    let manager = UnixDatagram::bind(first.path("notify")).expect("a socket");
+    manager.set_read_timeout(Some(WAIT_TIMEOUT)).expect("a timeout");
+    let mut repaired = Run::start_in(first.dir.clone(), "log", &["env", "NOTIFY_SOCKET=notify"], &ON_SOCKETS);
+    repaired.wait_for("ready to serve client requests");
+    let mut buffer = [0; 64];
+    while !buffer.starts_with(b"EXTEND_TIMEOUT_USEC=") {
+        manager.recv(&mut buffer).expect("an extension of the timeout");
+    }
 }
 
 #[test]

@@ -325,6 +325,8 @@ impl Repair<'_> {
         let member_dir = self.options.member_dir();
         self.check_limit()?;
         let lock = lock_wal(&**self.disk, &self.options.wal_dir())?;
+        // A repair that systemd interrupts starts again from the beginning.
+        let _extension = crate::systemd::TimeoutExtension::start();
 
         let states = self.stored_states()?;
         let evidence = Evidence::at_start(*self, file, &states)?;
