@@ -132,8 +132,9 @@ pub fn load(
         loaded.failure = Some(Failure::Invalid(with_advice(message, why)));
         return Outcome::Start(Box::new(loaded));
     }
+    let requested = requested_version(&loaded.config, &read, variables);
     if loaded.config.show_version {
-        return Outcome::Version(claimed_version(&loaded.config, &read, variables));
+        return Outcome::Version(requested.unwrap_or_else(stamp::default_compat));
     }
     let from_variable = environment::get(variables, "ETCD_CONFIG_FILE").map_or("", environment::strip_quotes);
     let path = match loaded.config.config_file.as_str() {
@@ -142,10 +143,15 @@ pub fn load(
     };
     let result = match path.as_str() {
         "" => loaded.read_words_and_variables(read, variables),
-        path => loaded.read_path(path, read_file),
+        path => loaded.read_path(path, read_file).map(|()| loaded.warn_if_ignored(requested)),
     };
     if !(loaded.from_file && result.is_err()) {
         loaded.late.extend(loaded.deprecations());
+    }
+    if loaded.config.compat_version == CompatVersion::V3_5 {
+        for notices in [&mut loaded.early, &mut loaded.late] {
+            notices.retain(|notice| notice.msg != removed::REPLACED_IN_3_6);
+        }
     }
     loaded.failure = result.err();
     Outcome::Start(Box::new(loaded))
@@ -159,15 +165,12 @@ pub(super) fn with_advice(message: String, advice: Option<String>) -> String {
     }
 }
 
-/// Returns the etcd release that `--version` reports. It comes from `--compat-version`, or else from
-/// `ETCD_COMPAT_VERSION`, or else is the default.
-fn claimed_version(config: &Config, read: &flags::Read, variables: &Variables) -> CompatVersion {
+/// Returns the etcd release that `--compat-version` names, or else `ETCD_COMPAT_VERSION`.
+fn requested_version(config: &Config, read: &flags::Read, variables: &Variables) -> Option<CompatVersion> {
     if read.given.contains("compat-version") {
-        return config.compat_version;
+        return Some(config.compat_version);
     }
-    environment::get(variables, "ETCD_COMPAT_VERSION")
-        .and_then(|text| text.parse().ok())
-        .unwrap_or_else(stamp::default_compat)
+    environment::get(variables, "ETCD_COMPAT_VERSION").and_then(|text| text.parse().ok())
 }
 
 impl Loaded {
@@ -226,6 +229,19 @@ impl Loaded {
             .field("path", path.to_owned()),
         );
         Ok(())
+    }
+
+    /// Warns if the configuration file does not set the release that a flag or an environment variable has requested.
+    fn warn_if_ignored(&mut self, requested: Option<CompatVersion>) {
+        let Some(requested) = requested else { return };
+        let used = self.config.compat_version;
+        if requested != used || !self.config.is_given("compat-version") {
+            let notice = Notice::warn(
+                "--compat-version and ETCD_COMPAT_VERSION are ignored with a configuration file; set compat-version in \
+                 the file",
+            );
+            self.late.push(notice.field("ignored", requested.to_string()).field("used", used.to_string()));
+        }
     }
 
     /// Applies the defaults and validation that are common to all sources of configuration.

@@ -138,10 +138,20 @@ pub(super) fn old_default(name: &str, value: &str) -> Notice {
         .field("value", value.to_owned())
 }
 
+/// The warning about a flag whose replacement etcd 3.5 does not have. A member that emulates 3.5 omits it.
+pub(super) const REPLACED_IN_3_6: &str = "setting was removed from etcd but is still accepted; use its replacement \
+    once you no longer need to roll back to etcd 3.5";
+
+/// Whether etcd 3.5 knows a replaced flag only by this name.
+fn is_needed_by_3_5(name: &str) -> bool {
+    name.starts_with("experimental-") && name != "experimental-backend-bbolt-freelist-type"
+}
+
 /// Returns the warning that a removed flag was mapped to its replacement, or has no effect.
 pub(super) fn notice(name: &str, used_as: &str) -> Notice {
     let msg = match used_as {
         NOTHING => "setting was removed from etcd and has no effect; remove it",
+        _ if is_needed_by_3_5(name) => REPLACED_IN_3_6,
         _ => "setting was removed from etcd but is still accepted; use its replacement",
     };
     Notice::warn(msg).field("setting", name.to_owned()).field("used-as", used_as.to_owned())

@@ -781,3 +781,48 @@ fn an_empty_kind_of_tokens_is_given_by_flag_or_file() {
     };
     assert_eq!(refused, "invalid value \"maybe\" for flag -auth-recovery: invalid value");
 }
+
+fn has_warning_about(loaded: &Loaded, text: &str) -> bool {
+    assert_eq!(loaded.failure, None);
+    loaded
+        .early
+        .iter()
+        .chain(&loaded.late)
+        .any(|notice| notice.level == Level::Warn && notice.msg.contains(text))
+}
+
+#[test]
+fn advice_does_not_break_the_rollback_to_3_5() {
+    for (version, is_advised) in [("3.5", false), ("3.6", true), ("3.7", true)] {
+        let compat = format!("--compat-version={version}");
+        for loaded in [
+            start(&["--experimental-initial-corrupt-check", compat.as_str()], &[], ""),
+            start(&[compat.as_str()], &[("ETCD_EXPERIMENTAL_CORRUPT_CHECK_TIME", "1h")], ""),
+            from_file(&format!("experimental-compaction-batch-limit: 10\ncompat-version: {version}\n")),
+        ] {
+            assert_eq!(has_warning_about(&loaded, "use its replacement"), is_advised, "{version}");
+            assert_eq!(has_warning_about(&loaded, "roll back to etcd 3.5"), is_advised, "{version}");
+        }
+    }
+
+    // etcd 3.5 has the replacements of these flags.
+    for word in ["--debug", "--experimental-backend-bbolt-freelist-type=map"] {
+        assert!(has_warning_about(&start(&["--compat-version=3.5", word], &[], ""), "use its replacement"));
+    }
+}
+
+#[test]
+fn a_compat_version_beside_a_configuration_file_is_reported() {
+    const WARNING: &str = "ignored with a configuration file";
+    for (file, is_reported) in
+        [("name: a\n", true), ("compat-version: 3.6\n", true), ("compat-version: 3.5\n", false)]
+    {
+        for loaded in [
+            start(&["--config-file=f.yml", "--compat-version=3.5"], &[], file),
+            start(&["--config-file=f.yml"], &[("ETCD_COMPAT_VERSION", "3.5")], file),
+        ] {
+            assert_eq!(has_warning_about(&loaded, WARNING), is_reported, "{file}");
+        }
+        assert!(!has_warning_about(&from_file(file), WARNING), "{file}");
+    }
+}
