@@ -102,8 +102,9 @@ pub enum StartError {
     Join(#[from] peer::ClusterError),
     /// The cluster knows this member, but its data is gone.
     #[error(
-        "member {0} has already been bootstrapped, and its data are gone. Replace it: etcdctl member remove {0}; empty the \
-         data directory; etcdctl member add; start with --initial-cluster-state=existing"
+        "member {0} has already been bootstrapped, but its data was not found. Check --data-dir, --wal-dir and their \
+         mounts. If the data is lost, replace the member: etcdctl member remove {0}; empty the data directory; \
+         etcdctl member add; start with --initial-cluster-state=existing"
     )]
     AlreadyBootstrapped(MemberId),
     /// The member has run in the cluster before but its data is gone, and it was started with

@@ -33,9 +33,18 @@ pub fn warn_of_settings(config: &Config) {
             log::warn!("check file permission", "error" => text);
         }
     }
+    if let Some(parent) = parent_with_database(data) {
+        log::warn!("the parent of the data directory holds another database; if keys are missing, check --data-dir",
+            "data-dir" => &config.data_dir, "other-data-dir" => parent.display().to_string());
+    }
     if !matches!(config.metrics.as_str(), "basic" | "extensive") {
         log::warn!("unknown value of --metrics; using basic", "metrics" => &config.metrics);
     }
+}
+
+/// Many guides keep the data in `/var/lib/etcd`, while the packaged service uses a subdirectory of it.
+fn parent_with_database(data_dir: &Path) -> Option<&Path> {
+    data_dir.parent().filter(|parent| *parent != Path::new("") && parent.join("member/snap/db").is_file())
 }
 
 fn permission_fault(dir: &Path) -> Option<String> {
@@ -77,5 +86,18 @@ mod tests {
             dir.path().display()
         );
         assert_eq!(permission_fault(dir.path()), Some(want));
+    }
+
+    #[test]
+    fn a_database_in_the_parent_directory_is_found() {
+        let dir = tempfile::tempdir().unwrap();
+        std::fs::create_dir_all(dir.path().join("member/snap")).unwrap();
+        assert_eq!(parent_with_database(&dir.path().join("default")), None);
+
+        std::fs::write(dir.path().join("member/snap/db"), "").unwrap();
+        for name in ["default", "default.etcd/"] {
+            assert_eq!(parent_with_database(&dir.path().join(name)), Some(dir.path()));
+        }
+        assert_eq!(parent_with_database(dir.path()), None);
     }
 }
