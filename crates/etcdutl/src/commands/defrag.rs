@@ -2,6 +2,8 @@
 //!
 //! **Source**: etcd `etcdutl/etcdutl/defrag_command.go`.
 
+use std::fs::Metadata;
+use std::os::unix::fs::{MetadataExt, lchown};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -45,8 +47,15 @@ fn defragment(disk: Arc<dyn Disk>, db: &Path, timeout: Duration) -> Result<(), F
     );
     let start = Instant::now();
     let progress = Watched::start("defragmenting", in_use, new_file_bytes(db));
+    let original = std::fs::metadata(db);
     backend.defragment()?;
     drop(progress);
+    if let Err(error) = original.and_then(|original| restore_owner(db, &original)) {
+        log::warn(
+            "failed to keep the owner of the database; run chown before you start the member",
+            &[("path", db.into()), ("error", error.to_string().into())],
+        );
+    }
     let (new_size, new_in_use) = (backend.size_bytes(), backend.size_in_use_bytes());
     let difference = |new: u64, old: u64| i64::try_from(new).unwrap_or(0) - i64::try_from(old).unwrap_or(0);
     log::info(
@@ -63,6 +72,14 @@ fn defragment(disk: Arc<dyn Disk>, db: &Path, timeout: Duration) -> Result<(), F
         ],
     );
     Ok(())
+}
+
+/// Gives the new database to the owner of the original. The member could not open a file that root has created.
+fn restore_owner(db: &Path, original: &Metadata) -> std::io::Result<()> {
+    if std::fs::metadata(db)?.uid() == original.uid() {
+        return Ok(());
+    }
+    lchown(db, Some(original.uid()), Some(original.gid()))
 }
 
 /// Returns a function that reports the current size of the temporary file that the defragmentation writes.
@@ -93,5 +110,20 @@ mod tests {
         let names: Vec<_> =
             std::fs::read_dir(dir.path()).unwrap().map(|entry| entry.unwrap().file_name()).collect();
         assert_eq!(names, ["db"], "nothing is left behind");
+    }
+
+    #[test]
+    fn defragmentation_keeps_the_owner() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("db");
+        std::fs::write(&path, &snapshot()[..122_880]).unwrap();
+        if let Err(error) = lchown(&path, Some(1234), Some(5678)) {
+            eprintln!("skipped, because only root can change a file's owner: {error}");
+            return;
+        }
+
+        defragment(files::disk(), &path, Duration::from_secs(1)).unwrap();
+        let file = std::fs::metadata(&path).unwrap();
+        assert_eq!((file.uid(), file.gid()), (1234, 5678));
     }
 }
