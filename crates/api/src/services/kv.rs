@@ -23,8 +23,8 @@ use types::{CompatVersion, KeyRange};
 use super::{access, parts, prefix_quotas, reserving, validate};
 use crate::error::Error;
 use crate::grpc::{
-    self, CallContext, Code, Found, Permit, Pieces, Reserved, Responses, Rest, SMALL_RESPONSE_BYTES, Stages,
-    Status, note_found, note_stages, wants_stages, write_prefix,
+    self, CallContext, Code, Found, Permit, Pieces, Reserved, Responses, Rest, Stages, Status, note_found,
+    note_stages, wants_stages, write_prefix,
 };
 use crate::member::{Headers, Member, ReadKind, ReadOutcome, ReadRequest, ReadTimes, SlowRead};
 use crate::top;

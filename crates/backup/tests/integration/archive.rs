@@ -391,3 +391,43 @@ async fn an_archive_of_the_first_version_is_read() {
         assert_eq!((mark.line, mark.revision), (1, state.revision));
     }
 }
+
+#[tokio::test]
+async fn a_denied_anonymous_write_is_reported_unless_a_recorded_revision_confirms_it() {
+    for (revisions, target, expected) in [
+        ([None, None], Target::Newest, Some(4)),
+        ([None, Some(1)], Target::Index(4), Some(4)),
+        ([None, Some(1)], Target::Newest, None),
+        ([Some(1), None], Target::Newest, None),
+    ] {
+        let (mut member, store) = (Member::new(), Store::in_memory());
+        member.enable_auth();
+        member.ship();
+        member.copy();
+        for (step, revision) in [Step::Put { key: 0, lease: 0 }, Step::Empty].iter().zip(revisions) {
+            member.step(step);
+            member.ship_with(revision);
+        }
+
+        put_full(&store, full_name(3, 1), &member.copies[0].2).await;
+        for (header, bytes) in &member.shipped {
+            store
+                .put(&Name::Log(log_name(0, header.first(), header.last.index)), bytes.clone())
+                .await
+                .unwrap();
+        }
+
+        let mut catalog = store.catalog().await.unwrap();
+        let plan = catalog.plan(target, None).unwrap();
+        let mut unverified = None;
+        let mut notify = |event: Event<'_>| {
+            if let Event::Unverified { index } = event {
+                unverified = Some(index);
+            }
+        };
+        restore(&store, &mut catalog, plan, Arc::new(SimDisk::new()), Path::new(FILE), &mut notify)
+            .await
+            .unwrap();
+        assert_eq!(unverified, expected, "{revisions:?} {target:?}");
+    }
+}

@@ -90,7 +90,7 @@ pub struct Inference {
 
 /// Follows the whole log. `auth` holds the users and roles after its last entry.
 pub fn infer(evidence: &Evidence, auth: &AuthStore) -> Result<Inference, Error> {
-    let Evidence { database, log, survey, anchors } = evidence;
+    let Evidence { database, log, survey, anchors, .. } = evidence;
     let is_from_start = log.starts_empty();
     let mut start = match (is_from_start, anchors.first()) {
         (true, _) => 1,
@@ -140,7 +140,7 @@ struct Model<'a> {
 
 impl<'a> Model<'a> {
     fn new(evidence: &'a Evidence, auth: &'a AuthStore, start: i64) -> Self {
-        let Evidence { database, log, survey, anchors } = evidence;
+        let Evidence { database, log, survey, anchors, .. } = evidence;
         let is_from_start = log.starts_empty();
         let earlier_gaps = database.history.gaps.iter().filter(|gap| gap.first <= start && !is_from_start);
         // A gap among compacted revisions hides keys, but no change to a key that has survived.

@@ -298,9 +298,26 @@ impl Member {
         }
     }
 
+    pub fn enable_auth(&mut self) {
+        let options = Some(authpb::UserAddOptions { no_password: true });
+        let add = pb::AuthUserAddRequest { name: "root".into(), options, ..Default::default() };
+        let grant = pb::AuthUserGrantRoleRequest { user: "root".into(), role: "root".into() };
+        for request in [
+            pb::InternalRaftRequest { auth_user_add: Some(add.into()), ..Default::default() },
+            pb::InternalRaftRequest { auth_user_grant_role: Some(grant.into()), ..Default::default() },
+            pb::InternalRaftRequest { auth_enable: Some(Default::default()), ..Default::default() },
+        ] {
+            self.apply(request.encode_to_vec().into());
+        }
+    }
+
     pub fn ship(&mut self) {
+        self.ship_with(Some(self.store.current_revision()));
+    }
+
+    pub fn ship_with(&mut self, revision: Option<i64>) {
         if let Some(chunk) = self.chunk.take() {
-            self.shipped.push(chunk.finish(Some(self.store.current_revision()), &self.recipients).unwrap());
+            self.shipped.push(chunk.finish(revision, &self.recipients).unwrap());
         }
     }
 
