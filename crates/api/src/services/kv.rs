@@ -146,12 +146,8 @@ impl grpc::Answer for BegunRange {
     }
 }
 
-/// Sends a `RangeStreamResponse`, which has the range response as field 1, without copying its key-value pairs.
-async fn send_streamed(
-    reply: RangeReply,
-    permit: Option<Permit>,
-    responses: &mut Responses,
-) -> Result<(), Status> {
+/// Encodes a `RangeStreamResponse`, which has the range response as field 1, without copying its key-value pairs.
+fn streamed_pieces(reply: &RangeReply) -> Vec<Bytes> {
     let len = reply.encoded_len();
     let (front, back) = reply.edges();
     let mut first = BytesMut::new();
@@ -160,12 +156,22 @@ async fn send_streamed(
     encode_varint(len as u64, &mut first);
     front.encode_raw(&mut first);
 
+    let mut pieces = vec![first.freeze()];
+    pieces.extend(reply.kvs.range_response_field().cloned());
+    pieces.push(back.encode_to_vec().into());
+    pieces
+}
+
+/// Sends one message of a RangeStream call, and then releases its permit.
+async fn send_streamed(
+    reply: RangeReply,
+    permit: Option<Permit>,
+    responses: &mut Responses,
+) -> Result<(), Status> {
     responses.set_pace(permit.as_ref().map(|permit| permit.pace(grpc::Transfer::Response)));
-    responses.send_frames(first.freeze(), 1).await?;
-    for piece in reply.kvs.range_response_field() {
-        responses.send_frames(piece.clone(), 0).await?;
+    for (number, piece) in streamed_pieces(&reply).into_iter().enumerate() {
+        responses.send_frames(piece, u64::from(number == 0)).await?;
     }
-    responses.send_frames(back.encode_to_vec().into(), 0).await?;
     responses.set_pace(None);
     Ok(())
 }
@@ -735,7 +741,7 @@ mod tests {
         let reply = RangeReply { header: message.header, kvs: EncodedKvs::default(), more: true, count: 7 };
         assert_eq!(reply.clone().into_frame(), message.clone().into_frame());
         let streamed = pb::RangeStreamResponse { range_response: Some(message) };
-        assert_eq!(StreamedRange(reply).into_frame(), streamed.into_frame());
+        assert_eq!(streamed_pieces(&reply).concat(), streamed.into_frame());
     }
 
     #[test]
