@@ -4,7 +4,7 @@
 //! effects that an election timeout would have a little later: the member forgets the leader, which ends its refusal
 //! to vote, and starts a pre-vote. Each voter acts only on its own report, so a leader is replaced only if a quorum has
 //! lost it. Any message from the leader ends the early election. No safety property depends on the delay that is
-//! skipped, because reads and lease renewals are confirmed with ReadIndex and never with a leader lease.
+//! skipped, because reads are confirmed with ReadIndex, and a new leader extends all leases by an election timeout.
 //!
 //! All followers get their reports at about the same time, so randomized timeouts cannot prevent a split vote. These
 //! rules prevent it instead, using only etcd's messages:

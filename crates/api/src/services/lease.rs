@@ -2,7 +2,10 @@
 //!
 //! **Source**: etcd `server/etcdserver/api/v3rpc/lease.go`, `server/etcdserver/v3_server.go`.
 
+use std::time::Instant;
+
 use apply::{Reply, quota};
+use futures_util::future::{join_all, poll_immediate};
 use proto::etcdserverpb as pb;
 use types::LeaseId;
 
@@ -11,6 +14,11 @@ use super::kv::{check_quota, unexpected};
 use crate::error::Error;
 use crate::grpc::{CallContext, Requests, Responses};
 use crate::member::{Headers, Member};
+
+/// How many renewals of one stream the leader runs at a time.
+const RENEWALS_ON_LEADER: usize = 256;
+/// How many a follower forwards at a time. Each needs a connection to the leader.
+const RENEWALS_ON_FOLLOWER: usize = 4;
 
 /// Handles `Lease.LeaseGrant`.
 pub async fn grant<M: Member>(
@@ -51,23 +59,53 @@ pub async fn revoke<M: Member>(
 }
 
 /// Handles `Lease.LeaseKeepAlive`. Sends one response per request, in order, until the client closes its side.
+///
+/// Unlike in etcd, a renewal may have to wait for a quorum. The requests that have already arrived therefore run
+/// together, and share that wait. Otherwise the last leases of a busy stream could expire.
 pub async fn keep_alive<M: Member>(
     member: &M,
     context: &CallContext,
     mut requests: Requests<pb::LeaseKeepAliveRequest>,
     responses: &mut Responses,
 ) -> Result<(), Error> {
-    while let Some(request) = requests.next().await {
-        let request = request.inspect_err(|status| {
-            if status.code != crate::grpc::Code::Canceled {
-                tracing::warn!(error = %status, "failed to receive lease keepalive request from gRPC stream");
-                member.count_broken_stream("lease-keepalive");
+    loop {
+        let mut batch = vec![requests.next().await];
+        let is_leader = member.raft().leader == Some(member.config().member_id);
+        let limit = if is_leader { RENEWALS_ON_LEADER } else { RENEWALS_ON_FOLLOWER };
+        while batch.len() < limit
+            && matches!(batch.last(), Some(Some(Ok(_))))
+            && let Some(next) = poll_immediate(requests.next()).await
+        {
+            batch.push(next);
+        }
+
+        // All renewals end before anything is sent, so that a client that does not read keeps no lock.
+        let timed = async |request| (renew(member, context, request).await, Instant::now());
+        for (outcome, renewed_at) in join_all(batch.iter().flatten().flatten().copied().map(timed)).await {
+            responses.send(&aged(outcome?, renewed_at)).await?;
+        }
+
+        match batch.pop().flatten() {
+            Some(Ok(_)) => {}
+            None => return Ok(()),
+            Some(Err(status)) => {
+                if status.code != crate::grpc::Code::Canceled {
+                    tracing::warn!(error = %status, "failed to receive lease keepalive request from gRPC stream");
+                    member.count_broken_stream("lease-keepalive");
+                }
+                return Err(status.into());
             }
-        })?;
-        let response = renew(member, context, request).await?;
-        responses.send(&response).await?;
+        }
     }
-    Ok(())
+}
+
+/// Deducts the time that a response has waited for others, because clients count the TTL from its arrival. The result
+/// stays above 0, which means that the lease does not exist.
+fn aged(mut response: pb::LeaseKeepAliveResponse, renewed_at: Instant) -> pb::LeaseKeepAliveResponse {
+    if response.ttl > 0 {
+        response.ttl = response.ttl.saturating_sub_unsigned(renewed_at.elapsed().as_secs()).max(1);
+    }
+    response
 }
 
 /// Renews a lease once. For an unknown lease, the response has a TTL of 0.

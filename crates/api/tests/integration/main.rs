@@ -3,6 +3,7 @@
 mod auth;
 mod grpc_layer;
 mod json;
+mod keep_alive;
 mod kv;
 mod secure;
 mod services;

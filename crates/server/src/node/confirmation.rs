@@ -1,7 +1,7 @@
 //! Lets lease renewals share a recent confirmation of leadership.
 //!
-//! The renewals of one keep-alive stream are served in turn. If each waited for a quorum, a client with many leases
-//! would lose them on a slow network.
+//! An etcd follower forwards the renewals of a stream one at a time. If each waited for a quorum, a client with many
+//! leases would lose them on a slow network.
 //!
 //! A successor is elected only after the confirmation was requested, and it gives every lease its TTL plus one election
 //! timeout. A renewal within an election timeout of that request therefore promises nothing that the successor breaks.

@@ -372,7 +372,9 @@ impl Node {
         let needed = Confirmation { term: progress.term(), requested_at: Instant::now() };
         if !progress.confirmation.covers(needed, parts.api.election_timeout) {
             self.read_point(Until::RevocationApplied(id)).await?;
-            progress.confirmation.record(needed);
+            // The request may have queued behind an earlier round, which does not make its answer older.
+            let requested_at = parts.common.reads.confirmed_since().unwrap_or(needed.requested_at);
+            progress.confirmation.record(Confirmation { requested_at, ..needed });
         }
 
         let commit = progress.commit.load(Acquire);

@@ -20,6 +20,7 @@ use std::sync::atomic::{AtomicBool, fence};
 use member::{RaftStatus, ReadState};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
+use tokio::time::Instant;
 use types::{Entry, LeaseId, MemberId};
 
 use super::revocations::Revocations;
@@ -126,6 +127,9 @@ struct State {
     /// Each retry of the request uses the next higher context, so all numbers from this one to `last_context` belong
     /// to it.
     round: Option<(u64, Waiters)>,
+    /// When the latest round began, and when the latest answered one did.
+    begun_at: Option<Instant>,
+    answered_begun_at: Option<Instant>,
     confirmed: Vec<(u64, Waiters)>,
     /// The context of the ReadIndex request that was unanswered at the previous call of [`Reads::count_slow`].
     waited: Option<u64>,
@@ -140,6 +144,7 @@ impl State {
             return None;
         }
         self.last_context += 1;
+        self.begun_at = Some(Instant::now());
         self.round = Some((self.last_context, std::mem::take(&mut self.joining)));
         Some(self.last_context)
     }
@@ -154,6 +159,8 @@ impl Reads {
             last_context,
             joining: Vec::new(),
             round: None,
+            begun_at: None,
+            answered_begun_at: None,
             confirmed: Vec::new(),
             waited: None,
             slow: 0,
@@ -192,6 +199,11 @@ impl Reads {
         self.state.lock().revocations.may_revoke(lease, index)
     }
 
+    /// Returns when the latest answered round began. A quorum has confirmed the leader since.
+    pub(super) fn confirmed_since(&self) -> Option<Instant> {
+        self.state.lock().answered_begun_at
+    }
+
     /// Handles the leader's answer to a read index request. If the next round begins now, returns its context. The
     /// caller must then request a read index with that context.
     pub fn answered(&self, read: ReadState, status: &RaftStatus) -> Option<u64> {
@@ -200,6 +212,7 @@ impl Reads {
             return None;
         }
         let mut waiters = state.round.take().map(|(_, waiters)| waiters).unwrap_or_default();
+        state.answered_begun_at = state.begun_at;
         wake_renewals(&mut waiters, read.index, &state.revocations);
         state.confirmed.push((read.index, waiters));
         self.waits_for_apply.store(true, SeqCst);
@@ -376,5 +389,20 @@ mod tests {
         drop(receiver);
         assert_eq!(reads.unanswered(), None);
         assert!(reads.join().1.is_some());
+    }
+
+    #[test]
+    fn a_confirmation_dates_from_the_start_of_its_round() {
+        let (reads, status) = (Reads::new(MemberId(1), 0), RaftStatus::default());
+        let (_first, context) = reads.join();
+        let _queued = reads.join();
+        assert_eq!(reads.confirmed_since(), None);
+
+        let between = Some(Instant::now());
+        let next = reads.answered(ReadState { ctx: context.unwrap(), index: 0 }, &status);
+        assert!(reads.confirmed_since().is_some() && reads.confirmed_since() <= between);
+
+        reads.answered(ReadState { ctx: next.unwrap(), index: 0 }, &status);
+        assert!(reads.confirmed_since() >= between);
     }
 }

@@ -50,6 +50,8 @@ pub struct FakeMember {
     next_lease: AtomicI64,
     /// While this is set, proposals wait until the caller gives up.
     pub stuck: AtomicBool,
+    /// If this is set, renewals wait at the barrier.
+    pub renewals: OnceLock<tokio::sync::Barrier>,
     passwords: Passwords,
     /// Applies to the connections that are opened after it is set.
     pub budget: OnceLock<Arc<Budget>>,
@@ -120,6 +122,7 @@ impl FakeMember {
             stuck: AtomicBool::new(false),
             passwords: Passwords::new(4),
             budget: OnceLock::new(),
+            renewals: OnceLock::new(),
             serving: tokio::sync::watch::Sender::new(true),
         })
     }
@@ -199,6 +202,9 @@ impl Member for FakeMember {
 
     async fn renew_lease(&self, id: LeaseId) -> Result<i64, Error> {
         self.fail()?;
+        if let Some(barrier) = self.renewals.get() {
+            barrier.wait().await;
+        }
         match self.shared.lessor.lock().renew(id, *self.now.lock()) {
             RenewOutcome::Renewed(ttl_seconds) => Ok(ttl_seconds),
             RenewOutcome::NotFound | RenewOutcome::ExpiredPending | RenewOutcome::ClearCheckpointFirst => {
