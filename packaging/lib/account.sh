@@ -11,7 +11,7 @@ create_account() {
   account_entry passwd > /dev/null ||
     useradd ${root:+--prefix "$root"} --system --gid etcd --home-dir /var/lib/etcd --no-create-home \
       --shell /usr/sbin/nologin etcd
-  [ ! -e "$root/var/lib/etcd" ] || return 0
+  [[ ! -e $root/var/lib/etcd && ! -L $root/var/lib/etcd ]] || return 0
   # Numeric IDs, because the names are unknown outside the root.
   IFS=: read -r _ _ uid gid _ <<< "$(account_entry passwd)"
   install -d -m 0700 -o "$uid" -g "$gid" "$root/var/lib/etcd"

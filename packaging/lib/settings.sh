@@ -3,7 +3,6 @@
 
 declare -A variables=()
 exec_start='' working_directory=/ config_file='' environment_files=() environment_is_reset=no
-service_user='' ambient_capabilities=''
 drop_ins=/etc/systemd/system/etcd.service.d
 
 # Prints a systemd or environment file without comments, carriage returns, outer spaces and line continuations.
@@ -54,8 +53,6 @@ load_settings() {
         ;;
       EnvironmentFile=) environment_files=() ;;
       EnvironmentFile=*) environment_files+=("${value#-}") ;;
-      User=*) service_user=$value ;;
-      AmbientCapabilities=*) ambient_capabilities=$value ;;
       ExecStart=*) exec_start=$value ;;
       WorkingDirectory=*) working_directory=${value#-} ;;
     esac
@@ -92,7 +89,7 @@ flag_or_variable() {
 }
 
 # Prints the value of a setting, such as data-dir. With a configuration file (YAML or JSON), etcd ignores flags
-# and environment variables. A list is printed with commas.
+# and environment variables.
 setting() {
   if [ -z "$config_file" ]; then
     flag_or_variable "$1"
@@ -100,19 +97,11 @@ setting() {
   fi
   [ -f "$root$config_file" ] || return 0
   local text value key="(^|"$'\n'"|[{,])[[:blank:]]*[\"']?$1[\"']?[[:blank:]]*:"
-  local list='^[[:space:]]*\[([^]]*)\]' items=$'^([[:blank:]]*\n[[:space:]]*- [^\n]*)+' scalar=$'^[^,}\n]*'
+  local scalar=$'^[^,}\n]*'
   text=$(sed -E 's/^\xef\xbb\xbf//; s/\r$//; s/(^|[[:space:]])#.*//' "$root$config_file")
   [[ $text =~ $key(.*) ]] || return 0
   text=${BASH_REMATCH[2]}
-  if [[ $text =~ $list ]]; then
-    value=${BASH_REMATCH[1]//[[:space:]]/}
-  elif [[ $text =~ $items ]]; then
-    value=${BASH_REMATCH[0]//- /,}
-    value=${value//[[:space:]]/}
-  elif [[ $text =~ $scalar ]]; then
-    read -r value <<< "${BASH_REMATCH[0]}"
-  fi
-  value=${value#,}
+  [[ $text =~ $scalar ]] && read -r value <<< "${BASH_REMATCH[0]}"
   echo "${value//[\"\']/}"
 }
 

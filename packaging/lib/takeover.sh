@@ -87,32 +87,6 @@ check_chosen_version() { # chosen stored
   fi
 }
 
-# The packaged unit allows no capabilities. The distributions' units have no such limit.
-keep_capabilities() {
-  [[ $service_user == root || $service_user == 0 || -n $ambient_capabilities ]] || return 0
-  write_drop_in 00-retcd-capabilities.conf 'CapabilityBoundingSet=~'
-  say "the service keeps its capabilities, as set in $drop_ins/00-retcd-capabilities.conf"
-}
-
-# The packaged unit can write only to /var/lib/etcd. The distributions' units have no such limit.
-keep_paths_writable() {
-  local outputs output path paths lines=()
-  paths=("$(data_directory)" "$(absolute "$(setting wal-dir)")")
-  IFS=, read -r -a outputs <<< "$(setting log-outputs)"
-  for output in "${outputs[@]}"; do
-    # Log rotation creates files beside the log.
-    [[ $output != /* || $output == /dev/* ]] || paths+=("${output%/*}")
-  done
-  for path in "${paths[@]}"; do
-    [ -n "$path" ] || continue
-    # A symbolic link may lead out of /var/lib/etcd.
-    path=$(realpath -m "$root$path")
-    path=${path#"$root"}
-    [[ $path/ == /var/lib/etcd/* ]] || lines+=("ReadWritePaths=\"-$path\"")
-  done
-  [ ${#lines[@]} = 0 ] || write_drop_in 00-retcd-paths.conf "${lines[@]}"
-}
-
 # The arguments are the versions, such as 3.5, of the installed etcd and of a removed package. Either may be empty.
 take_over() {
   local installed=$1 removed=${2:-} own_unit=$root/etc/systemd/system/etcd.service unit database version='' chosen stored
@@ -139,6 +113,7 @@ take_over() {
     fi
   fi
 
+  # retcd 0.3.0 and earlier wrote the last two.
   rm -f "$root$drop_ins"/00-retcd-{compat,paths,capabilities}.conf
   case $version in
     3.5 | 3.6) keep_cluster_version "$version" ;;
@@ -148,8 +123,6 @@ take_over() {
     say "warning: this machine had an etcd before, but no cluster version was found in $database."
     say "The member will run as etcd ${version:-3.7}. If its cluster is older, set compat-version. See $manual_page."
   fi
-  keep_paths_writable
-  keep_capabilities
   if [ "$unit" != "$own_unit" ]; then
     mkdir -p "${own_unit%/*}"
     cp "$unit" "$own_unit"
