@@ -5,16 +5,17 @@ settings=/etc/default/etcd
 etcd_package=etcd-server
 zsh_directory=vendor-completions
 state_after_fresh_install=started
-own_scenarios=(upgrade_from_first_release beside_etcd_34)
+own_scenarios=(upgrade_from_first_release beside_etcd_34 unattended_apt new_member_that_cannot_start with_backup_mount)
 
 # Builds a package with the layout and the scripts' effects of Debian's etcd-server.
-imitate() { # name version binary
+imitate() { # name version binary directory
   local stage=$scratch/stage
   install -D "$3" "$stage/usr/bin/etcd"
   mkdir -p "$stage"/{DEBIAN,etc/default,usr/lib/systemd/system}
   # shellcheck disable=SC2016 # systemd expands it.
   printf '%s\n' '[Service]' Type=notify User=etcd Environment=ETCD_NAME=%H Environment=ETCD_DATA_DIR=/var/lib/etcd/default \
-    EnvironmentFile=-/etc/default/%p 'ExecStart=/usr/bin/etcd $DAEMON_ARGS' > "$stage/usr/lib/systemd/system/etcd.service"
+    EnvironmentFile=-/etc/default/%p 'ExecStart=/usr/bin/etcd $DAEMON_ARGS' '[Install]' WantedBy=multi-user.target \
+    > "$stage/usr/lib/systemd/system/etcd.service"
   printf '%s\n' "Package: $1" "Version: $2" 'Architecture: all' 'Maintainer: none <none@localhost>' \
     'Description: imitation' > "$stage/DEBIAN/control"
   # retcd 0.1.0 did not own the settings.
@@ -36,78 +37,100 @@ SCRIPT
 [ "$1" != purge ] || rm -rf /var/lib/etcd
 SCRIPT
   chmod +x "$stage"/DEBIAN/p*
-  dpkg-deb -Znone --build "$stage" "$scratch/$1-$2.deb" > /dev/null
+  dpkg-deb -Znone --build "$stage" "$4/$1-$2.deb" > /dev/null
   rm -r "$stage"
 }
 
-prepare_format() {
-  mkdir -p "$scratch"/template/var/lib/dpkg/{info,updates,triggers}
-  touch "$scratch/template/var/lib/dpkg/status"
-  imitate etcd-server 3.4 "$upstream/3.4/etcd"
-  imitate etcd-server 3.5 "$upstream/3.5/etcd"
-  imitate retcd 0.1.0 "$upstream/3.5/etcd"
+build_imitations() { # directory
+  imitate etcd-server 3.4 "$upstream/3.4/etcd" "$1"
+  imitate retcd 0.1.0 "$upstream/3.5/etcd" "$1"
 }
 
-run_dpkg() { dpkg --root="$root" --force-depends --force-unsafe-io --path-include='/usr/share/*' --log=/dev/null "$@"; }
+apt_install() { DEBIAN_FRONTEND=noninteractive apt-get install --yes -o Dpkg::Options::=--force-confold "$@"; }
 
 install_file() {
-  if [ -n "$debian_system" ]; then
-    cp "$1" "$root/tmp/package.deb"
-    DEBIAN_FRONTEND=noninteractive chroot "$root" apt-get install --yes --reinstall \
-      -o Dpkg::Options::=--force-confold /tmp/package.deb
-  else
-    run_dpkg --force-confold --install "$1"
-  fi
+  if [ -n "${use_apt:-}" ]; then apt_install --reinstall "$1"; else dpkg --force-confold --install "$1"; fi
 }
-install_etcd() { install_file "$scratch/etcd-server-$1.deb"; }
+
+# Unlike dpkg, apt removes conflicting packages before the new package's scripts run. It also takes twice as long.
+with_frontend() { use_apt=yes "$@"; }
+
+# Runs a command while Debian's policy forbids packages to start services.
+without_start() {
+  printf '%s\n' '#!/bin/sh' 'exit 101' > /usr/sbin/policy-rc.d
+  chmod +x /usr/sbin/policy-rc.d
+  "$@" && rm /usr/sbin/policy-rc.d
+}
+
+install_etcd() {
+  case $1 in
+    3.4) install_file /check/etcd-server-3.4.deb ;;
+    3.5) without_start install_file /srv/apt/etcd-server.deb ;;
+  esac
+}
 install_retcd() { install_file "$package"; }
 # dpkg runs the same steps for the same version as for a newer one.
 upgrade_retcd() { install_retcd; }
-remove() { run_dpkg --remove "$1"; }
-is_installed() { [ "$(dpkg-query --admindir="$root/var/lib/dpkg" --show --showformat "\${db:Status-Status}" "$1")" = installed ]; }
-clean_up_old_package() { must run_dpkg --purge etcd-server; }
-remove_as_installer_would() { must remove etcd-server; }
+complete_installation() { dpkg --configure retcd; }
+remove() { dpkg --remove "$1"; }
+is_installed() { [ "$(dpkg-query --show --showformat "\${db:Status-Status}" "$1")" = installed ]; }
+clean_up_old_package() { must dpkg --purge etcd-server; }
+check_ignored_script_failure() { fail "the installation succeeded, although the member is down"; }
 
-check_purge() {
-  local path database
-  database=$(cd "$root" && echo var/lib/etcd/*/member/snap/db)
-  # The root has no real /proc. A link to the database is what an open file looks like there.
-  for path in usr/local/bin/etcd etc/systemd/system/etcd.service proc/1/fd/3; do
-    mkdir -p "$root/${path%/*}"
-    if [[ $path == proc/* ]]; then ln -s "/$database" "$root/$path"; else touch "$root/$path"; fi
-    must chroot "$root" /var/lib/dpkg/info/retcd.postrm purge
-    [[ -e $root/$database && -e $root$settings ]] || fail "a purge deleted data or settings despite /$path"
-    rm "$root/$path"
-  done
-  must run_dpkg --purge retcd
-  [[ ! -e $root/var/lib/etcd && ! -e $root$settings ]] || fail "a purge left data or settings"
+expect_purge_to_keep() { # database reason
+  must /var/lib/dpkg/info/retcd.postrm purge
+  [[ -e $1 && -e $settings ]] || fail "a purge deleted data or settings despite $2"
 }
 
-# Unlike dpkg, apt removes conflicting packages before the new package can refuse.
-check_nothing_would_be_removed() {
-  local status=$scratch/status
-  # This machine's packages satisfy the dependencies.
-  dpkg-query --status | awk -v RS= -v ORS='\n\n' '!/^Package: r?etcd/' > "$status"
-  dpkg-query --admindir="$root/var/lib/dpkg" --status etcd-server >> "$status"
-  must apt-get --simulate -o Dir::State::status="$status" -o Dir::Etc::sourcelist=- -o Dir::Etc::sourceparts=- \
-    -o Dir::Cache::pkgcache= -o Dir::Cache::srcpkgcache= install "$package"
-  if grep -q '^Remv' "$scratch/installer.log"; then fail "apt would remove etcd 3.4 before the refusal"; fi
+check_purge() {
+  local path database=/var/lib/etcd/default/member/snap/db
+  must remove retcd
+  for path in /usr/local/bin/etcd /etc/systemd/system/etcd.service; do
+    touch "$path"
+    expect_purge_to_keep "$database" "$path"
+    rm "$path"
+  done
+  { expect_purge_to_keep "$database" 'an open database'; } 3< /var/lib/etcd/default/member/snap/db
+  must dpkg --purge retcd
+  [[ ! -e /var/lib/etcd && ! -e $settings ]] || fail "a purge left data or settings"
+}
+
+# Runs commands from old provisioning scripts, and then the rollback of the manual, with edited settings and no terminal.
+unattended_apt() {
+  local names
+  must without_start apt_install etcd-server etcd-client
+  write_settings
+  start_new_member 3.5
+  must with_frontend install_retcd
+  expect_state started
+  for names in etcd-client etcd-server 'etcd-server etcd-client' etcd; do
+    # shellcheck disable=SC2086 # One argument for each name.
+    must apt_install $names
+    is_installed retcd || fail "installing $names removed retcd"
+    expect_state running
+  done
+
+  must bash -ec "$(sed -n '/^## Roll back/,/^On Fedora/s/^sudo //p' /usr/share/doc/retcd/packages.md)"
+  is_installed etcd-server || fail "the rollback did not install etcd-server"
+  expect_state started
+  expect_service 3.5
+}
+
+# Configuration management may deliver the certificates after the package.
+new_member_that_cannot_start() {
+  write_settings ETCD_LISTEN_CLIENT_URLS=https://127.0.0.1:2379 ETCD_CERT_FILE=/etc/missing ETCD_KEY_FILE=/etc/missing
+  must install_retcd
+  expect_message 'the service failed to start'
 }
 
 # dpkg installs etcd-server 3.4 beside retcd, because the two do not conflict.
 beside_etcd_34() {
   local before
-  # dpkg runs no triggers for a package with unmet dependencies.
-  [ -n "$debian_system" ] ||
-    printf 'Package: %s\nStatus: install ok installed\nVersion: 99\nArchitecture: all\nMaintainer: none\nDescription: imitation\n\n' \
-      passwd libc6 libgcc-s1 >> "$root/var/lib/dpkg/status"
-  # As for a disabled service, nothing is started.
-  install "$(type -P true)" "$root/usr/bin/deb-systemd-invoke"
-  must install_retcd
+  must without_start install_retcd
   expect_message 'systemctl start etcd'
-  touch "$root/var/lib/etcd/data"
+  touch /var/lib/etcd/data
   before=$(fingerprint "$settings" /var/lib/etcd)
-  must run_dpkg --force-confold --install "$scratch/etcd-server-3.4.deb"
+  must dpkg --force-confold --install /check/etcd-server-3.4.deb
   clean_up_old_package
   [ "$(fingerprint "$settings" /var/lib/etcd)" = "$before" ] || fail "the purge of etcd-server deleted settings or data"
 }
@@ -115,12 +138,12 @@ beside_etcd_34() {
 # retcd 0.1.0 left the compatibility version to the user. An upgrade must not choose one, whatever the data says.
 upgrade_from_first_release() {
   local before
-  must install_file "$scratch/retcd-0.1.0.deb"
+  must install_file /check/retcd-0.1.0.deb
   write_settings
   start_new_member 3.5
   stop_service
   before=$(fingerprint "$settings" /var/lib/etcd)
-  must upgrade_retcd
+  must without_start upgrade_retcd
   [ "$(fingerprint "$settings" /var/lib/etcd)" = "$before" ] || fail "the upgrade changed settings or data"
-  [ ! -e "$root/etc/systemd/system/etcd.service.d" ] || fail "the upgrade wrote a drop-in"
+  [ ! -e /etc/systemd/system/etcd.service.d ] || fail "the upgrade wrote a drop-in"
 }

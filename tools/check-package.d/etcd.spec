@@ -17,11 +17,12 @@ install -D %{etcd_binary} %{buildroot}/usr/bin/etcd
 mkdir -p %{buildroot}/etc/etcd %{buildroot}/var/lib/etcd %{buildroot}/usr/lib/systemd/system
 printf '%%s\n' '#[Member]' 'ETCD_DATA_DIR="/var/lib/etcd/default.etcd"' > %{buildroot}/etc/etcd/etcd.conf
 printf '%%s\n' '[Service]' Type=notify User=etcd WorkingDirectory=/var/lib/etcd/ EnvironmentFile=-/etc/etcd/etcd.conf \
-  ExecStart=/usr/bin/etcd > %{buildroot}/usr/lib/systemd/system/etcd.service
+  ExecStart=/usr/bin/etcd '[Install]' WantedBy=multi-user.target > %{buildroot}/usr/lib/systemd/system/etcd.service
 
 %post
 getent passwd etcd || useradd --system --user-group etcd
 install -d -o etcd -g etcd /var/lib/etcd
+systemctl daemon-reload
 
 %preun
 [ "$1" != 0 ] || systemctl --no-reload disable --now etcd.service
