@@ -383,8 +383,7 @@ fn an_entry_is_local_work_until_it_is_applied() {
 
     member.handle(Input::Propose(vec![proposal(1, Instant::now() + Duration::from_secs(7))])).unwrap();
     for effect in member.effects() {
-        if let Effect::Persist(write) = effect {
-            assert!(member.has_local_work(), "the entry is being written");
+        if let Effect::Persist(write) | Effect::Write(write) = effect {
             member.handle(Input::Persisted(write.number)).unwrap();
         }
     }

@@ -563,14 +563,16 @@ fn stalled_followers_stop_asking_for_entries_that_nobody_can_commit() {
     let mut cluster = Cluster::start(3, 10_000);
     (1..3).for_each(|at| cluster.stall(at, 60 * SECOND));
 
+    let mut appends = 0;
     for _ in 0..900 {
+        let before = cluster.nodes[1].received_entries;
         let proposal = cluster.proposal(vec![0; 8]);
         cluster.input(0, Input::Propose(vec![proposal]));
         cluster.step();
+        appends += usize::from(cluster.nodes[1].received_entries > before);
     }
 
-    let received = cluster.nodes[1].received_entries;
-    assert!((512..600).contains(&received), "the leader's window is 512 messages: {received}");
+    assert!((512..600).contains(&appends), "the leader sends 512 messages, and one per heartbeat: {appends}");
 }
 
 #[test]

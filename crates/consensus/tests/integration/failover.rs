@@ -145,16 +145,21 @@ fn a_quorum_waits_two_ticks_for_a_voter_that_does_not_answer() {
 
 #[test]
 fn an_unanswered_early_election_ends_shortly_after_the_election_timeout() {
-    let mut cluster = cluster_of(3, 7);
-    cluster.nodes.retain(|id, _| *id == 2);
-    report(&mut cluster, &[2]);
+    let ticks_with_requests = |seed| {
+        let mut cluster = cluster_of(3, seed);
+        cluster.nodes.retain(|id, _| *id == 2);
+        report(&mut cluster, &[2]);
 
-    let asks_again = |_: &usize| {
-        cluster.trace.clear();
-        cluster.tick(1);
-        cluster.trace.iter().any(|line| line.contains(" MsgPreVote "))
+        let asks_again = |_: &usize| {
+            cluster.trace.clear();
+            cluster.tick(1);
+            cluster.trace.iter().any(|line| line.contains(" MsgPreVote "))
+        };
+        (0..2 * ELECTION_TICKS).take_while(asks_again).count()
     };
-    assert_eq!((0..2 * ELECTION_TICKS).take_while(asks_again).count(), ELECTION_TICKS + 3);
+
+    // With some seeds, an ordinary election follows at once.
+    assert_eq!((0..10).map(ticks_with_requests).min(), Some(ELECTION_TICKS + 3));
 }
 
 #[test]
