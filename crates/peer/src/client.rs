@@ -1,11 +1,13 @@
 //! The client for requests to other members that are not Raft messages: member lists, versions, hashes, leases and
 //! learner promotion.
 //!
-//! These requests are rare, so each one opens its own connection, on the caller's runtime. Every request has a timeout.
+//! Lease requests reuse connections, because a busy follower would otherwise run out of ports. Other requests are rare,
+//! so each one opens its own connection, on the caller's runtime. Every request has a timeout.
 //! Methods that take several URLs try them in order and apply the timeout to each URL.
 //!
 //! **Source**: etcd `server/etcdserver/{cluster_util,corrupt}.go`, `server/lease/leasehttp/http.go`.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -23,7 +25,7 @@ use crate::handler::{HashKv, HashKvError, LeaseError, LeaseTimes, PromoteError};
 use crate::identity::{
     APPLIED_INDEX, CLUSTER_ID, CLUSTER_MISMATCH, SERVER_FROM, SPACE_SETTINGS, bare_request, text as header,
 };
-use crate::link::{Body, Link, LinkError, LinkLimits, full, read_body};
+use crate::link::{Body, IdleLinks, Link, LinkError, LinkLimits, full, read_body};
 use crate::log::Log;
 use crate::net::Dialer;
 use crate::repair::{self, CopyError, CopyRequest};
@@ -38,6 +40,7 @@ pub const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
 pub struct Client {
     dialer: Dialer,
     log: Log,
+    lease_links: Arc<IdleLinks>,
 }
 
 /// The ID and member list of a cluster, as reported by one of its members.
@@ -143,7 +146,7 @@ impl PeerResponse {
 impl Client {
     /// Creates a client that reports failures to `log`.
     pub fn new(dialer: Dialer, log: Log) -> Self {
-        Self { dialer, log }
+        Self { dialer, log, lease_links: Arc::default() }
     }
 
     /// Returns a copy of the client that does not log, for requests that are expected to fail at times.
@@ -532,11 +535,21 @@ impl Client {
                 .body(full(body.clone()))
                 .expect("the URL and headers were validated earlier")
         };
-        let mut link = Link::new(self.dialer.clone(), LinkLimits { write: limit, response: limit });
+
+        let limits = LinkLimits { write: limit, response: limit };
+        let idle = path.starts_with("/leases").then_some(&self.lease_links);
+        let mut link = match idle {
+            Some(idle) => idle.take(&peer, &self.dialer, limits),
+            None => Link::new(self.dialer.clone(), limits),
+        };
+
         let exchange = async {
             let response = link.send(&peer, request).await?;
             let (head, body) = response.into_parts();
             let body = read_body(body, MAX_RESPONSE_BYTES, limit, &peer).await?;
+            if let Some(idle) = idle {
+                idle.give_back(link);
+            }
             Ok(PeerResponse {
                 url: format!("{peer}{path}"),
                 status: head.status,

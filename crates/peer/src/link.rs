@@ -10,6 +10,7 @@ use http_body_util::combinators::UnsyncBoxBody;
 use hyper::body::Incoming;
 use hyper::client::conn::http1::{Builder, SendRequest};
 use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
 use tokio::time::{Instant, timeout};
 
 use crate::net::{Dialer, Timed};
@@ -17,6 +18,9 @@ use crate::url::PeerUrl;
 
 /// A connection that has been idle for this long is not reused, because the peer closes it after 5 s.
 const MAX_IDLE: Duration = Duration::from_millis(4500);
+
+/// The most links that [`IdleLinks`] keeps.
+const MAX_IDLE_LINKS: usize = 256;
 
 /// The body of a request.
 pub(crate) type Body = UnsyncBoxBody<Bytes, io::Error>;
@@ -154,6 +158,33 @@ impl Link {
     /// Closes the connection, if there is one.
     pub(crate) fn close(&mut self) {
         self.open = None;
+    }
+}
+
+/// Links whose last response was read completely. The most recently used one is reused first, so the others expire.
+#[derive(Default)]
+pub(crate) struct IdleLinks(Mutex<Vec<Link>>);
+
+impl IdleLinks {
+    /// Returns an idle link to `url`, or else a new one.
+    pub(crate) fn take(&self, url: &PeerUrl, dialer: &Dialer, limits: LinkLimits) -> Link {
+        let mut idle = self.0.lock();
+        let found = idle.iter().rposition(|link| link.open.as_ref().is_some_and(|open| open.url == *url));
+        Link { dialer: dialer.clone(), limits, open: found.and_then(|position| idle.remove(position).open) }
+    }
+
+    pub(crate) fn give_back(&self, link: Link) {
+        let mut idle = self.0.lock();
+        if idle.len() == MAX_IDLE_LINKS {
+            idle.remove(0);
+        }
+        idle.push(link);
+    }
+}
+
+impl std::fmt::Debug for IdleLinks {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("IdleLinks").finish_non_exhaustive()
     }
 }
 

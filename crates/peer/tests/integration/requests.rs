@@ -99,6 +99,25 @@ async fn leases() {
 }
 
 #[tokio::test]
+async fn lease_requests_share_a_connection() {
+    let (node, client, _) = one_member();
+    let relay = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let urls = [UNREACHABLE_URL.to_owned(), format!("http://{}", relay.local_addr().unwrap())];
+    let mut to_member = tokio::net::TcpStream::connect(node.url.trim_start_matches("http://")).await.unwrap();
+    tokio::spawn(async move {
+        let (mut only_connection, _) = relay.accept().await.unwrap();
+        drop(relay);
+        tokio::io::copy_bidirectional(&mut only_connection, &mut to_member).await
+    });
+
+    for _ in 0..20 {
+        assert_eq!(client.renew_lease(&urls, LeaseId(7), LIMIT).await, Ok(30));
+        assert_eq!(client.renew_lease(&urls, LeaseId(1), LIMIT).await, Err(LeaseError::NotFound));
+        assert!(client.lease_times(&urls, LeaseId(7), true, LIMIT).await.is_ok());
+    }
+}
+
+#[tokio::test]
 async fn promotion() {
     let (node, client, members) = one_member();
     let urls = [UNREACHABLE_URL, &node.url];
