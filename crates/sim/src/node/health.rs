@@ -46,6 +46,7 @@ pub(super) struct Peers<'a> {
     pub(super) barrier: Option<u64>,
     /// Set if the repair needs a barrier and has none. A start is one event, so it fails and is repeated later.
     pub(super) wants_barrier: Cell<bool>,
+    pub(super) was_asked: Cell<bool>,
 }
 
 impl Sources for Peers<'_> {
@@ -55,6 +56,7 @@ impl Sources for Peers<'_> {
         request: &CopyRequest,
         write: &mut dyn FnMut(&[u8]) -> io::Result<()>,
     ) -> Result<(), CopyError> {
+        self.was_asked.set(true);
         let unavailable = |reason: &dyn std::fmt::Display| CopyError::Unavailable(reason.to_string());
         let ctx = self.ctx;
         let found = ctx.contacts.iter().find(|(_, contact)| url(contact.slot) == peer_url);
@@ -103,6 +105,39 @@ impl Node {
             ctx.fail(format!("{} was repaired, but its files were never damaged", self.name));
         }
         Ok(self.disk.remove_file(&ledger)?)
+    }
+
+    /// Acts as the operator of a member that tries no repair, because its WAL is torn or damaged as well as its database.
+    pub(super) fn help_repair(&self, ctx: &mut Context) -> Result<(), StopReason> {
+        let options = self.options(ctx);
+        let dir = options.wal_dir();
+        if self.has_asked_peer || !wal::exists(&self.disk, &dir)? {
+            return Ok(());
+        }
+
+        let snapshot = wal::newest_valid_snapshot(&self.disk, &dir, |_| true)
+            .ok()
+            .flatten()
+            .unwrap_or_default()
+            .position;
+        let snap_files = wal::snap::list(&self.disk, &options.snap_dir())?;
+        let is_clean = wal::read(&self.disk, &dir, snapshot).is_ok_and(|log| {
+            let last = snapshot.index + log.entries.len() as u64;
+            !log.torn && snap_files.iter().all(|file| file.index <= last)
+        });
+        if is_clean && !self.has_damaged_wal && !wal::survey(&self.disk, &dir)?.has_gap {
+            return Ok(());
+        }
+
+        ctx.note("helped", &[self.slot as u64], || self.name.clone());
+        if ctx.profile.nodes > 1 {
+            return Ok(Marker::LostEntries.save(&self.disk, Path::new(MEMBER_DIR))?);
+        }
+
+        // This removes the torn end. It stands for a salvage, which would start a new cluster.
+        let settings = wal::Options { segment_bytes: options.wal_segment_bytes, ..Default::default() };
+        wal::Wal::open(Arc::new(self.disk.clone()), &dir, snapshot, settings)?;
+        Ok(())
     }
 
     /// A repair from the WAL may be the first to apply a committed entry. The oracle must see every entry, so this
@@ -221,7 +256,13 @@ impl Node {
         };
         let (options, clock) = (self.options(ctx), FixedClock(self.clock(ctx)));
         let disk: Arc<dyn Disk> = Arc::new(self.disk.clone());
-        let sources = Peers { ctx, slot: self.slot, barrier: None, wants_barrier: Cell::new(false) };
+        let sources = Peers {
+            ctx,
+            slot: self.slot,
+            barrier: None,
+            wants_barrier: Cell::new(false),
+            was_asked: Cell::new(false),
+        };
         let integrity = Integrity::default();
         let repair = Repair { disk: &disk, clock: &clock, options: &options, integrity, sources: &sources };
         let prepared = repair.prepare_from(&need, &running.backend.committed_state());

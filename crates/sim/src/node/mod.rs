@@ -176,6 +176,8 @@ pub(crate) struct Node {
     starts: u64,
     /// See [`health::Peers::barrier`].
     barrier: Option<u64>,
+    /// Whether the last start asked a peer for a copy.
+    has_asked_peer: bool,
     pub(crate) running: Option<Box<Running>>,
     /// The ID of the member on this node, known after its first start.
     pub(crate) member_id: Option<MemberId>,
@@ -332,6 +334,7 @@ impl Node {
             older_db: None,
             starts: 0,
             barrier: None,
+            has_asked_peer: false,
             running: None,
             member_id: None,
             removed: false,
@@ -417,8 +420,15 @@ impl Node {
             if !self.disk_fault && !self.is_victim(ctx) {
                 return ctx.fail(format!("{} cannot start: {reason}", self.name));
             }
+            let was_interrupted = self.disk_fault;
             ctx.note("no start", &[self.slot as u64], || format!("{}: {reason}", self.name));
             self.crash(ctx, survival);
+            if self.is_victim(ctx) && !was_interrupted {
+                let helped = self.help_repair(ctx);
+                ctx.check(
+                    helped.map_err(|error| format!("{} cannot be helped to start: {error}", self.name)),
+                );
+            }
             ctx.after(SECOND, Event::Start(self.slot));
         }
     }
@@ -436,8 +446,13 @@ impl Node {
             }
             _ => None,
         };
-        let peers =
-            health::Peers { ctx, slot: self.slot, barrier: self.barrier, wants_barrier: Cell::new(false) };
+        let peers = health::Peers {
+            ctx,
+            slot: self.slot,
+            barrier: self.barrier,
+            wants_barrier: Cell::new(false),
+            was_asked: Cell::new(false),
+        };
         let settings = bootstrap::Settings {
             options: &options,
             integrity: Integrity::default(),
@@ -446,6 +461,7 @@ impl Node {
         };
         let no_wait = Arc::new(|| {});
         let parts = bootstrap::bootstrap_with(disk, &clock, settings, existing.as_ref(), no_wait);
+        self.has_asked_peer = peers.was_asked.get();
         if peers.wants_barrier.get() {
             if !self.is_victim(ctx) {
                 ctx.fail(format!("{} wants to replace its WAL, but its files were never damaged", self.name));

@@ -21,6 +21,8 @@ pub(super) struct Evidence {
     pub wal: WalState,
     /// What the WAL's records show, including those after damage.
     pub survey: wal::Survey,
+    /// Whether [`Marker::LostEntries`] asks for a copy from the cluster.
+    pub has_lost_entries: bool,
     /// The highest index in the name of a `.snap` file.
     pub newest_snap_file: u64,
     /// The auth revision that `etcdutl auth` has recorded after its last change.
@@ -102,6 +104,7 @@ impl Evidence {
             applied: last_commit.and_then(|state| state.position().ok()),
             wal: log.map(Box::new).map_or(WalState::Damaged, WalState::Readable),
             survey: wal::survey(disk, &wal_dir)?,
+            has_lost_entries,
             newest_snap_file: snap_files.iter().map(|position| position.index).max().unwrap_or(0),
             offline_auth_revision: backend::offline::recorded_auth_revision(disk, &member_dir),
             has_unused_restore: old_wal::has_unused_restore(disk, repair.options),
@@ -120,6 +123,7 @@ impl Evidence {
             database,
             wal: WalState::InUse,
             survey: wal::Survey::default(),
+            has_lost_entries: false,
             newest_snap_file: 0,
             offline_auth_revision: backend::offline::recorded_auth_revision(
                 &**repair.disk,
@@ -136,6 +140,17 @@ impl Evidence {
             WalState::Readable(log) => Some(log),
             WalState::InUse | WalState::Damaged => None,
         }
+    }
+
+    /// Returns whether the WAL shows no sign of having lost records. On a disk that is known to be damaged, a torn write
+    /// cannot be told from damage.
+    pub fn has_clean_wal(&self) -> bool {
+        self.log().is_some_and(|log| !log.is_torn) && !self.survey.has_gap
+    }
+
+    /// Returns whether etcd would start on these files. It needs no database until the first Raft snapshot.
+    pub fn needs_no_database(&self) -> bool {
+        self.file == DatabaseFile::Missing && self.log().is_some_and(|log| log.snapshot.position.index == 0)
     }
 
     /// Returns the position at which a candidate is compared with the database.

@@ -13,6 +13,7 @@ use membership::ConfChange;
 use types::{HardState, LogPosition, MemberId, Snapshot};
 
 use super::evidence::{DatabaseFile, Evidence, WalState};
+use super::own_log::OwnLog;
 use super::summary::{Members, Records, Summary};
 
 /// Where a candidate came from.
@@ -83,13 +84,18 @@ pub(super) enum Objection {
     #[error("the WAL is damaged or incomplete")]
     WalDamaged,
     #[error(
-        "the WAL is readable up to index {last}, but a later record or a .snap file shows that index {commit} was committed"
+        "the WAL is readable up to index {last}, but a later record shows that index {commit} was committed"
     )]
     WalHasGap { last: u64, commit: u64 },
     #[error(
         "this member cannot verify that its WAL holds all that it acknowledged, so it needs a quorum of the other members"
     )]
     WalUnconfirmed,
+    #[error(
+        "both the last commit of the database and the WAL are damaged, so nothing shows what this member had. If the \
+         other members hold the data that you want, create the empty file member/quarantine and start again"
+    )]
+    NoWitness,
     #[error("it ends at index {found}, but this member had reached index {needed}")]
     Behind { found: u64, needed: u64 },
     #[error("it does not continue this member's Raft log at index {0}")]
@@ -191,13 +197,15 @@ pub(super) fn check(evidence: &Evidence, candidate: Candidate) -> Result<Approve
     let mut report = compare(evidence, &candidate)?;
     check_replay(evidence, &candidate)?;
 
+    let applied =
+        evidence.applied.or(recovers_last_commit(evidence, &candidate).then_some(candidate.supplied_at));
+    check_witness(evidence, applied)?;
+
     if candidate.source.replaces_wal() {
         report.verified.push("a quorum committed a new entry before the copy was made".to_owned());
         return Ok(Approved { candidate, wal: WalChange::Replace(evidence.ids), report });
     }
 
-    let applied =
-        evidence.applied.or(recovers_last_commit(evidence, &candidate).then_some(candidate.supplied_at));
     check_wal(evidence, applied)?;
     report.add("the WAL has the last applied entry", applied.map(|_| true))?;
     if applied.is_none() {
@@ -225,11 +233,22 @@ fn recovers_last_commit(evidence: &Evidence, candidate: &Candidate) -> bool {
 /// The part of [`check`] that rules out every candidate.
 pub(super) fn check_not_restored(evidence: &Evidence) -> Result<(), Objection> {
     // If the restore's own commit is unreadable, the file's older state is that of the snapshot.
-    let has_restored_wal = evidence.log().is_some_and(|log| log.is_restored() && !evidence.survey.has_gap);
+    let has_restored_wal = evidence.log().is_some_and(OwnLog::is_restored);
     let may_be_restored = (evidence.has_unused_restore || has_restored_wal) && evidence.applied.is_none();
     require(
         !may_be_restored && !evidence.database.as_ref().is_some_and(Summary::is_restored),
         Objection::Restored,
+    )
+}
+
+/// The part of [`check`] that requires the database or the WAL to show the member's last state. What both have lost may
+/// be a restore, `--force-new-cluster`, or writes that only salvage can find.
+pub(super) fn check_witness(evidence: &Evidence, applied: Option<LogPosition>) -> Result<(), Objection> {
+    let is_readable = evidence.has_clean_wal() || (evidence.needs_no_database() && !evidence.survey.has_gap);
+    let is_complete = evidence.log().is_some_and(|log| log.last_index() >= evidence.newest_snap_file);
+    require(
+        applied.is_some() || (is_readable && is_complete) || evidence.has_lost_entries,
+        Objection::NoWitness,
     )
 }
 
@@ -245,25 +264,18 @@ pub(super) fn check_wal(evidence: &Evidence, applied: Option<LogPosition>) -> Re
     let commit = evidence.survey.commit;
     require(commit <= last, Objection::WalHasGap { last, commit })?;
 
-    // A WAL that has lost its end looks complete, and only the database can show the loss. The exception is etcd's: it
-    // starts without a database until the first Raft snapshot.
-    let snapshot = log.snapshot.position.index;
-    let starts_in_etcd = evidence.file == DatabaseFile::Missing && snapshot == 0;
-    // On a disk that is known to be damaged, a torn write cannot be told from damage.
-    let ends_cleanly = !log.is_torn && !evidence.survey.has_gap;
-
-    // The only voter cannot outvote a member that knows more. But salvage may find what its WAL has lost.
+    // The only voter cannot outvote a member that knows more.
     if evidence.is_forced || log.is_only_voter(evidence.database.as_ref()) {
-        let commit = evidence.newest_snap_file;
-        require(applied.is_some() || commit <= last, Objection::WalHasGap { last, commit })?;
-        return require(evidence.database.is_some() || ends_cleanly || starts_in_etcd, Objection::WalDamaged);
+        return Ok(());
     }
-    if starts_in_etcd {
+
+    // A WAL that has lost its end looks complete, and only the database can show the loss. The exception is etcd's.
+    if evidence.needs_no_database() {
         return require(!evidence.survey.has_gap, Objection::WalUnconfirmed);
     }
 
-    let is_confirmed = applied.is_some_and(|applied| applied.index >= snapshot);
-    require(is_confirmed && ends_cleanly, Objection::WalUnconfirmed)
+    let is_confirmed = applied.is_some_and(|applied| applied.index >= log.snapshot.position.index);
+    require(is_confirmed && evidence.has_clean_wal(), Objection::WalUnconfirmed)
 }
 
 fn check_position(evidence: &Evidence, candidate: &Candidate) -> Result<(), Objection> {

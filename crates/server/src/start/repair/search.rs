@@ -39,6 +39,8 @@ impl Search<'_> {
 
     fn try_exact_sources(&self) -> Result<Approved, Refusal> {
         let Self { repair, evidence, states, .. } = *self;
+        gate::check_witness(evidence, evidence.applied).map_err(Refusal::because)?;
+
         let urls = repair.peer_urls(evidence.ids.member, states, evidence.log());
         let agreeing: Option<Vec<MemberId>> =
             Marker::outvoted_by(&**repair.disk, &repair.options.member_dir());

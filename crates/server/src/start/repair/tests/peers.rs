@@ -85,6 +85,11 @@ pub(super) fn write_and_stop(mut member: Member) -> (SimDisk, u64) {
     (member.stop(), offset)
 }
 
+/// Does what the manual tells an operator to do if both the database and the WAL are damaged.
+fn ask_for_copy(disk: &SimDisk) {
+    disk.open(&Marker::path(Path::new("d/member")), OpenMode::CreateNew(0o600)).unwrap();
+}
+
 #[test]
 fn a_member_that_cannot_confirm_its_wal_waits_for_a_quorum() {
     let (sound, offset) = write_and_stop(one_of_three());
@@ -99,6 +104,11 @@ fn a_member_that_cannot_confirm_its_wal_waits_for_a_quorum() {
             destroy(&disk);
 
             assert_refused(&disk, &lagging);
+            if zeros == 1024 {
+                assert_refused(&disk, &with_quorum);
+                ask_for_copy(&disk);
+                assert_refused(&disk, &lagging);
+            }
             with_quorum.assert_repair(&disk);
         }
     }
@@ -198,6 +208,13 @@ fn the_members_that_a_forced_member_has_removed_supply_no_copy() {
         disk.overwrite(segment(), offset, &[0; 1024]);
         destroy(&disk);
         assert_refused(&disk, &old_cluster);
+        ask_for_copy(&disk);
+        assert_refused(&disk, &old_cluster);
+
+        let without_removals = sound.crash(Survival::Everything);
+        without_removals.open(segment(), OpenMode::ReadWrite).unwrap().set_len(offset + 100).unwrap();
+        destroy(&without_removals);
+        assert_refused(&without_removals, &old_cluster);
     }
 }
 
@@ -206,7 +223,8 @@ fn a_single_member_is_not_rebuilt_from_a_wal_that_has_visibly_lost_its_end() {
     let (sound, offset) = write_and_stop(Member::with_marked_value());
     let snapshot = types::Snapshot { position: LogPosition { index: 20, term: 2 }, ..Default::default() };
 
-    for destroy in &DESTRUCTIONS[1..] {
+    let truncate: fn(&SimDisk) = |disk| replace_db(disk, &read(disk, db())[..2 * PAGE as usize]);
+    for destroy in [DESTRUCTIONS[2], truncate] {
         let torn = sound.crash(Survival::Everything);
         torn.open(segment(), OpenMode::ReadWrite).unwrap().set_len(offset + 100).unwrap();
         let zeroed = sound.crash(Survival::Everything);
