@@ -11,6 +11,7 @@ use lease::Lessor;
 use membership::ConfChange;
 use mvcc::{CompactionJob, Store};
 use prost::Message as _;
+use proto::etcdserverpb::InternalRaftRequest;
 use types::{ClusterId, CompatVersion, Entry, EntryKind, MemberId};
 
 use crate::restore::{self, RestoreError};
@@ -32,6 +33,7 @@ pub struct Replayer {
     applier: Applier,
     uncommitted_bytes: usize,
     last_ambiguous: Option<u64>,
+    last_ambiguous_auth: Option<u64>,
     /// The term of the last entry that enabled authentication. It cannot have been disabled offline in that term,
     /// because that requires a restart of all members.
     auth_enabled_in_term: Option<u64>,
@@ -61,8 +63,13 @@ impl Replayer {
             bcrypt_cost: settings.bcrypt_cost,
         };
         let applier = Applier::new(options, backend, Arc::new(store), Arc::new(shared));
-        let replayer =
-            Self { applier, uncommitted_bytes: 0, last_ambiguous: None, auth_enabled_in_term: None };
+        let replayer = Self {
+            applier,
+            uncommitted_bytes: 0,
+            last_ambiguous: None,
+            last_ambiguous_auth: None,
+            auth_enabled_in_term: None,
+        };
         restored.resume_compaction.map_or(Ok(()), |job| replayer.compact(job))?;
         Ok(replayer)
     }
@@ -78,6 +85,11 @@ impl Replayer {
     /// Returns the index of the last entry that may have had another outcome when a member first applied it.
     pub fn last_ambiguous(&self) -> Option<u64> {
         self.last_ambiguous
+    }
+
+    /// Returns the last ambiguous entry that puts the users and roles in doubt. The revision cannot confirm them.
+    pub fn last_ambiguous_auth(&self) -> Option<u64> {
+        self.last_ambiguous_auth
     }
 
     /// Applies an entry. The database is committed only if the entry is a compaction, which creates no revision.
@@ -102,8 +114,8 @@ impl Replayer {
 
     fn apply_in_memory(&mut self, entry: &Entry) -> Result<Option<FollowUp>, FatalApplyError> {
         let had_auth = self.applier.shared.auth().is_enabled();
-        let is_ambiguous =
-            self.adds_further_learner(entry) || (had_auth && self.has_later_auth_revision(entry));
+        let adds_learner = self.adds_further_learner(entry);
+        let has_later_auth = had_auth && self.has_later_auth_revision(entry);
         let applied = self.applier.apply(entry, Duration::ZERO)?;
         self.uncommitted_bytes += entry.data.len();
 
@@ -112,8 +124,14 @@ impl Replayer {
         }
         // A request without a user succeeded if authentication had been disabled offline.
         let lacks_user = matches!(applied.result, Err(ApplyError::Auth(auth::AuthError::UserEmpty)));
-        if is_ambiguous || (lacks_user && self.auth_enabled_in_term != Some(entry.term)) {
+        let may_have_succeeded = lacks_user && self.auth_enabled_in_term != Some(entry.term);
+        if adds_learner || has_later_auth || may_have_succeeded {
             self.last_ambiguous = Some(entry.index);
+        }
+
+        let request = || membership::decode_entry(entry.data.clone()).ok().flatten();
+        if has_later_auth || (may_have_succeeded && request().as_ref().is_some_and(changes_auth)) {
+            self.last_ambiguous_auth = Some(entry.index);
         }
         Ok(applied.follow_up)
     }
@@ -148,4 +166,19 @@ impl Replayer {
 pub fn conf_change(entry: &Entry) -> Option<ConfChange> {
     let data = (entry.kind == EntryKind::ConfChange).then_some(&entry.data[..])?;
     ConfChange::decode(&proto::raftpb::ConfChange::decode(data).ok()?).ok()
+}
+
+/// Returns whether a request changes users or roles, or enables or disables authentication.
+pub fn changes_auth(request: &InternalRaftRequest) -> bool {
+    request.auth_enable.is_some()
+        || request.auth_disable.is_some()
+        || request.auth_user_add.is_some()
+        || request.auth_user_delete.is_some()
+        || request.auth_user_change_password.is_some()
+        || request.auth_user_grant_role.is_some()
+        || request.auth_user_revoke_role.is_some()
+        || request.auth_role_add.is_some()
+        || request.auth_role_delete.is_some()
+        || request.auth_role_grant_permission.is_some()
+        || request.auth_role_revoke_permission.is_some()
 }

@@ -32,6 +32,7 @@ pub struct Replay {
     /// See [`Replay::revision_after_batch`].
     revision_after_batch: Option<i64>,
     last_ambiguous: Option<u64>,
+    last_ambiguous_auth: Option<u64>,
 }
 
 /// The state of the replay after a batch of entries.
@@ -115,6 +116,7 @@ impl Replay {
             revision,
             revision_after_batch: None,
             last_ambiguous: None,
+            last_ambiguous_auth: None,
         })
     }
 
@@ -134,9 +136,9 @@ impl Replay {
         self.revision_after_batch
     }
 
-    /// See [`Replayer::last_ambiguous`].
-    pub(crate) fn last_ambiguous(&self) -> Option<u64> {
-        self.last_ambiguous
+    /// Returns the last ambiguous entry that an equal revision after entry `compared` does not confirm.
+    pub(crate) fn last_unverified(&self, compared: u64) -> Option<u64> {
+        self.last_ambiguous.filter(|index| *index > compared).or(self.last_ambiguous_auth)
     }
 
     /// Applies the entries up to the target, skipping those that are already applied.
@@ -191,6 +193,7 @@ impl Replay {
             }
             (self.position, self.revision) = (LogPosition { index, term: entry.term }, revision);
             self.last_ambiguous = self.last_ambiguous.max(machine.last_ambiguous());
+            self.last_ambiguous_auth = self.last_ambiguous_auth.max(machine.last_ambiguous_auth());
             machine.commit_if_full()?;
         }
         self.machine = Some(machine);

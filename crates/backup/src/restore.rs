@@ -51,7 +51,7 @@ pub enum Event<'a> {
         /// Why the object is unusable.
         error: &'a Damage,
     },
-    /// The result is wrong if `etcdutl auth` was run before an entry, and no recorded revision shows whether it was.
+    /// The result is wrong if `etcdutl auth` was run before an entry, and the archive does not show whether it was.
     Unverified {
         /// The index of that entry.
         index: u64,
@@ -325,7 +325,7 @@ pub(crate) async fn replay_logs(
     let index = work.restored.index;
     work.restored.is_short = progress == Progress::More && !is_reached(index) && index < end;
     if let Some(replay) = work.replay {
-        if let Some(index) = replay.last_ambiguous().filter(|index| *index > work.revisions.compared_index) {
+        if let Some(index) = replay.last_unverified(work.revisions.compared_index) {
             notify(Event::Unverified { index });
         }
         replay.finish()?;

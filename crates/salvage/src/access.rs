@@ -66,10 +66,9 @@ pub fn settle(
 fn may_lack_offline_change(evidence: &Evidence, method: Method, store: &AuthStore) -> bool {
     let Evidence { database, survey, offline_auth_revision, .. } = evidence;
     let confirmed = if database.has_complete_auth() { database.applied() } else { 0 };
-    *offline_auth_revision > Some(store.revision())
-        || (method == Method::ReplayAll
-            && store.is_enabled()
-            && survey.last_anonymous_auth_change > Some(confirmed))
+    let is_unconfirmed = (offline_auth_revision.is_some() && confirmed == 0)
+        || (store.is_enabled() && survey.last_anonymous_auth_change > Some(confirmed));
+    *offline_auth_revision > Some(store.revision()) || (method == Method::ReplayAll && is_unconfirmed)
 }
 
 /// Returns whether there is reason to doubt `store`, in which authentication is disabled.

@@ -98,7 +98,9 @@ impl Root {
     /// interrupted commit is later too, but may lead to pages that were never written.
     fn supersedes(&self, other: &Self, pages: &Pages<'_>) -> bool {
         let progress = |root: &Self| (root.position().map(|position| position.index), root.compactions());
-        if progress(self) <= progress(other) {
+        // A restore lowers the index, and starts again in term 1.
+        let is_restored = other.position().is_some_and(|position| position.term == 1);
+        if is_restored || progress(self) <= progress(other) {
             return false;
         }
 

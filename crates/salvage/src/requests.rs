@@ -3,6 +3,7 @@
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::ops::RangeInclusive;
 
+use apply::replay::changes_auth;
 use backend::BucketId;
 use bytes::Bytes;
 use membership::{ConfChange, EntryError};
@@ -56,21 +57,6 @@ pub fn may_write(operations: &[RequestOp]) -> bool {
         Some(Op::RequestTxn(txn)) => may_write(&txn.success) || may_write(&txn.failure),
         _ => false,
     })
-}
-
-/// Returns whether a request changes users or roles, or enables or disables authentication.
-pub fn changes_auth(request: &InternalRaftRequest) -> bool {
-    request.auth_enable.is_some()
-        || request.auth_disable.is_some()
-        || request.auth_user_add.is_some()
-        || request.auth_user_delete.is_some()
-        || request.auth_user_change_password.is_some()
-        || request.auth_user_grant_role.is_some()
-        || request.auth_user_revoke_role.is_some()
-        || request.auth_role_add.is_some()
-        || request.auth_role_delete.is_some()
-        || request.auth_role_grant_permission.is_some()
-        || request.auth_role_revoke_permission.is_some()
 }
 
 /// Facts about all requests in the log.

@@ -394,17 +394,20 @@ async fn an_archive_of_the_first_version_is_read() {
 
 #[tokio::test]
 async fn a_denied_anonymous_write_is_reported_unless_a_recorded_revision_confirms_it() {
-    for (revisions, target, expected) in [
-        ([None, None], Target::Newest, Some(4)),
-        ([None, Some(1)], Target::Index(4), Some(4)),
-        ([None, Some(1)], Target::Newest, None),
-        ([Some(1), None], Target::Newest, None),
+    let put = Step::Put { key: 0, lease: 0 };
+    for (denied, revisions, target, expected) in [
+        (&put, [None, None], Target::Newest, Some(4)),
+        (&put, [None, Some(1)], Target::Index(4), Some(4)),
+        (&put, [None, Some(1)], Target::Newest, None),
+        (&put, [Some(1), None], Target::Newest, None),
+        (&Step::User { name: 0 }, [Some(1); 2], Target::Newest, Some(4)),
+        (&Step::Role { name: 0 }, [Some(1); 2], Target::Newest, Some(4)),
     ] {
         let (mut member, store) = (Member::new(), Store::in_memory());
         member.enable_auth();
         member.ship();
         member.copy();
-        for (step, revision) in [Step::Put { key: 0, lease: 0 }, Step::Empty].iter().zip(revisions) {
+        for (step, revision) in [denied, &Step::Empty].into_iter().zip(revisions) {
             member.step(step);
             member.ship_with(revision);
         }

@@ -110,7 +110,13 @@ impl Node {
         let options = bootstrap::Options { force_new_cluster: true, ..self.options(ctx) };
         let disk = Arc::new(self.disk.crash(Survival::Everything));
         let clock: Arc<dyn env::Clock> = Arc::new(FixedClock(self.clock(ctx)));
-        let peers = Peers { ctx, slot: self.slot, barrier: None, wants_barrier: Cell::new(false) };
+        let peers = Peers {
+            ctx,
+            slot: self.slot,
+            barrier: None,
+            wants_barrier: Cell::new(false),
+            was_asked: Cell::new(false),
+        };
         let settings = bootstrap::Settings {
             options: &options,
             integrity: Integrity::default(),

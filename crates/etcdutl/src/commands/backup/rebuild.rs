@@ -29,6 +29,8 @@ pub struct Outcome {
     /// the keys counted.
     keys: Result<usize, &'static str>,
     gaps: Vec<String>,
+    /// See [`Event::Unverified`].
+    is_unverified: bool,
 }
 
 /// Writes the database to `db`.
@@ -37,6 +39,7 @@ pub fn rebuild(choice: &Choice, disk: &Arc<dyn Disk>, db: &Path) -> Result<Outco
     let total = plan.full.bytes + plan.logs.iter().map(|log| log.bytes).sum::<u64>();
     let mut progress = Progress::start("restoring", total);
     let mut copied = 0;
+    let mut is_unverified = false;
     let mut notify = |event: Event<'_>| match event {
         // `bytes` is the total so far for one full backup. It restarts at 0 if that backup is damaged and the restore
         // falls back to an older one.
@@ -44,7 +47,10 @@ pub fn rebuild(choice: &Choice, disk: &Arc<dyn Disk>, db: &Path) -> Result<Outco
             progress.advance(bytes.saturating_sub(std::mem::replace(&mut copied, bytes)))
         }
         Event::Applied { bytes } => progress.advance(bytes),
-        Event::Unverified { index } => warn_unverified(index),
+        Event::Unverified { index } => {
+            is_unverified = true;
+            warn_unverified(index);
+        }
         Event::Damaged { object, error } => log::warn(
             "skipping a damaged or missing object",
             &[("object", object.to_string().into()), ("error", error.to_string().into())],
@@ -74,13 +80,13 @@ pub fn rebuild(choice: &Choice, disk: &Arc<dyn Disk>, db: &Path) -> Result<Outco
     for gap in &gaps {
         log::warn("the archive has a gap", &[("gap", gap.as_str().into())]);
     }
-    Ok(Outcome { restored, keys: Ok(count_keys(disk, db)?), gaps })
+    Ok(Outcome { restored, keys: Ok(count_keys(disk, db)?), gaps, is_unverified })
 }
 
 pub(super) fn warn_unverified(index: u64) {
     log::warn(
-        "THE RESULT IS NOT VERIFIED: it lacks writes if etcdutl auth was run on the cluster since the full backup. In \
-         that case, restore a point before that change or after the next full backup",
+        "THE RESULT IS NOT VERIFIED: it may lack writes and changes to users if etcdutl auth was run since the full \
+         backup. In that case, restore a point before that change or after the next full backup",
         &[("index", index.into())],
     );
 }
@@ -139,7 +145,7 @@ impl Outcome {
             Target::Time(time) => restored.time = time.min(end.time),
             Target::Index(index) => restored.index = index,
         }
-        Self { restored, keys: Err(advice), gaps: choice.gaps.clone() }
+        Self { restored, keys: Err(advice), gaps: choice.gaps.clone(), is_unverified: false }
     }
 
     pub fn report(&self, is_dry_run: bool) -> Report {
@@ -151,6 +157,7 @@ impl Outcome {
             Err(advice) => ("at most ", format!("keys not counted ({advice})")),
         };
         let gaps = match self.gaps.len() {
+            0 if self.is_unverified => "NOT VERIFIED".to_owned(),
             0 => "no gaps".to_owned(),
             1..=NAMED_GAPS => format!("GAP: {}", self.gaps.join("; GAP: ")),
             // Show the first gap and the last ones. The last gaps matter most, because they affect the newest changes.
@@ -166,6 +173,9 @@ impl Outcome {
         let mut json = json.raw("index", index).text("time", time.to_string());
         if let Ok(keys) = self.keys {
             json = json.raw("keys", keys);
+        }
+        if self.is_unverified {
+            json = json.raw("unverified", true);
         }
         Report { text, json: json.raw("gaps", texts(&self.gaps)), errors: Vec::new() }
     }
