@@ -9,7 +9,7 @@ use types::{LogPosition, MemberId, Snapshot};
 use super::evidence::{DatabaseFile, Evidence, newest_readable};
 use super::gate::{self, Approved, Candidate, Objection, Source};
 use super::summary::{Records, Summary};
-use super::{Marker, Need, Refusal, Repair, or_else};
+use super::{Marker, Need, OwnLog, Refusal, Repair, or_else};
 
 /// One attempt to find a database that the gate approves.
 pub(super) struct Search<'a> {
@@ -41,7 +41,10 @@ impl Search<'_> {
         let Self { repair, evidence, states, .. } = *self;
         gate::check_witness(evidence, evidence.applied).map_err(Refusal::because)?;
 
-        let urls = repair.peer_urls(evidence.ids.member, states, evidence.log());
+        // A WAL that has lost entries may still list the peers.
+        let untrusted =
+            if evidence.has_lost_entries { OwnLog::read(&**repair.disk, repair.options)? } else { None };
+        let urls = repair.peer_urls(evidence.ids.member, states, evidence.log().or(untrusted.as_ref()));
         let agreeing: Option<Vec<MemberId>> =
             Marker::outvoted_by(&**repair.disk, &repair.options.member_dir());
         let ask_peers =
