@@ -161,6 +161,7 @@ pub async fn restore(
     file: &Path,
     notify: &mut dyn FnMut(Event<'_>),
 ) -> Result<Restored, RestoreError> {
+    let first_choice = plan.full.name.index;
     let (mut plan, mut first_damage) = (plan, None);
     loop {
         match download_full(store, &plan.full, &*disk, file, notify).await? {
@@ -185,7 +186,10 @@ pub async fn restore(
         }
     }
 
-    let (restored, mismatch) = replay_logs(store, catalog, &plan, disk, file, notify).await?;
+    let (mut restored, mismatch) = replay_logs(store, catalog, &plan, disk, file, notify).await?;
+    // A damaged full backup may have been ahead of the last log object.
+    restored.is_short |= restored.index < first_choice;
+
     match mismatch.filter(|mismatch| plan.target != Target::Revision(mismatch.confirmed)) {
         Some(mismatch) => Err(mismatch.into_error(file).into()),
         None => Ok(restored),

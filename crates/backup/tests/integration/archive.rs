@@ -434,3 +434,14 @@ async fn a_denied_anonymous_write_is_reported_unless_a_recorded_revision_confirm
         assert_eq!(unverified, expected, "{revisions:?} {target:?}");
     }
 }
+
+#[tokio::test]
+async fn a_restore_is_short_if_it_does_not_reach_a_damaged_full_backup() {
+    for (index, is_short) in [(13, false), (14, true), (30, true)] {
+        let (_, store) = shipped().await;
+        store.put(&Name::Full(full_name(index, index as i64)), "damaged".into()).await.unwrap();
+
+        let (_, restored, damaged) = restore_to(&store, Target::Newest).await.unwrap();
+        assert_eq!((restored.index, restored.is_short, damaged.len()), (13, is_short, 1));
+    }
+}
