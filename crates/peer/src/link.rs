@@ -19,8 +19,7 @@ use crate::url::PeerUrl;
 /// A connection that has been idle for this long is not reused, because the peer closes it after 5 s.
 const MAX_IDLE: Duration = Duration::from_millis(4500);
 
-/// The most links that [`IdleLinks`] keeps. Those of all members together must not fill the 1,024 connections that the
-/// leader serves on its peer port.
+/// The most links that [`IdleLinks`] keeps. Each one holds a file descriptor on the leader.
 const MAX_IDLE_LINKS: usize = 64;
 
 /// The body of a request.

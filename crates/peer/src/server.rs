@@ -32,8 +32,9 @@ use crate::reply::{Reply, empty, not_found, text, typed, wrong_method};
 use crate::transport::{Inner, UrlSource};
 use crate::{prober, repair, snapshot};
 
-/// The maximum number of concurrent connections per listener. Each peer normally uses four or five.
-const MAX_CONNECTIONS: usize = 1024;
+/// The maximum number of concurrent connections per listener. Each peer normally uses four or five, and one more for
+/// each lease request that it is forwarding. Those must not keep Raft's connections out.
+const MAX_CONNECTIONS: usize = 65_536;
 /// The maximum number of concurrent TLS handshakes per listener. Handshakes are limited separately from established
 /// connections, so a client that stalls in its handshake cannot affect connected peers and is unlikely to block new
 /// peers.
