@@ -151,9 +151,10 @@ impl Source {
             log.add_broken_copy(name, reader, report);
         }
 
-        // Term 1 has no requests, so only a restore leaves keys in it.
-        let is_restored =
-            database.position.is_some_and(|position| position.term == 1) && database.last_revision() > 1;
+        // Term 1 has no requests, so only a restore leaves keys in it. A restore also writes a `.snap` file of that term.
+        let position =
+            database.position.or_else(|| self.snapshots.iter().copied().max_by_key(|snap| snap.index));
+        let is_restored = position.is_some_and(|position| position.term == 1) && database.last_revision() > 1;
         if is_restored && log.starts_empty() {
             let text = "the WAL was ignored, because it is older than the restore that wrote the database";
             report.add(Finding::doubt(Code::FilesDisagree, text));

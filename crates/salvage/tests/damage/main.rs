@@ -387,6 +387,28 @@ fn a_snap_file_shows_that_the_wal_lost_its_end() {
 }
 
 #[test]
+fn an_old_wal_is_not_replayed_over_a_restore_whose_root_is_lost() {
+    let before_deletion = || {
+        let mut workload = Workload::new(15);
+        let lease = workload.grant();
+        (0..60).for_each(|number| workload.put(&format!("key/{number}"), 150, lease));
+        workload
+    };
+    let (restored, mut old) = (before_deletion(), before_deletion());
+    old.revoke_oldest();
+
+    let mut files = Files { segments: old.files(0).segments, ..restored.files(0) };
+    files.find(b"authUsers").into_iter().for_each(|offset| files.zero(offset / PAGE));
+    let disk = files.disk();
+    let name = wal::snap::file_name(types::LogPosition { index: 1, term: 1 });
+    disk.open(&Path::new("d").join(name), env::OpenMode::CreateNew(0o600)).unwrap();
+
+    let salvaged = support::salvage(disk).unwrap();
+    assert_all_keys(&restored, &salvaged, "restored keys");
+    assert!(doubts(&salvaged).contains(&Code::FilesDisagree), "{:?}", salvaged.report);
+}
+
+#[test]
 fn the_wal_of_another_cluster_is_noticed() {
     let segments = Workload::mixed(17, 90, false).files(0).segments;
     let salvaged = Files { segments, ..Workload::mixed(18, 40, false).files(0) }.salvage();
