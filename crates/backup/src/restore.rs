@@ -186,14 +186,24 @@ pub async fn restore(
         }
     }
 
-    let (mut restored, mismatch) = replay_logs(store, catalog, &plan, disk, file, notify).await?;
+    let (mut restored, mismatch) = replay_logs(store, catalog, &plan, disk.clone(), file, notify).await?;
     // A damaged full backup may have been ahead of the last log object.
     restored.is_short |= restored.index < first_choice;
+    // It may also have been the only record of a run of `etcdutl auth`.
+    if first_damage.is_some() && has_root_user(disk, file)? {
+        notify(Event::Unverified { index: first_choice });
+    }
 
     match mismatch.filter(|mismatch| plan.target != Target::Revision(mismatch.confirmed)) {
         Some(mismatch) => Err(mismatch.into_error(file).into()),
         None => Ok(restored),
     }
+}
+
+fn has_root_user(disk: Arc<dyn Disk>, file: &Path) -> Result<bool, ReplayError> {
+    let options = backend::Options { read_only: true, ..backend::Options::default() };
+    let backend = backend::Backend::open(disk, file, options)?;
+    Ok(backend::offline::auth_checksum(&backend.view())? != 0)
 }
 
 /// Downloads and unpacks a full backup to `file`. The inner error means that the backup itself is unusable.

@@ -445,3 +445,25 @@ async fn a_restore_is_short_if_it_does_not_reach_a_damaged_full_backup() {
         assert_eq!((restored.index, restored.is_short, damaged.len()), (13, is_short, 1));
     }
 }
+
+#[tokio::test]
+async fn a_restore_past_a_damaged_full_backup_is_unverified_if_there_is_a_root_user() {
+    for has_root in [false, true] {
+        let (mut member, store) = (Member::new(), Store::in_memory());
+        if has_root {
+            member.enable_auth();
+        }
+        member.copy();
+        put_full(&store, full_name(3, 1), &member.copies[0].2).await;
+        store.put(&Name::Full(full_name(4, 1)), "damaged".into()).await.unwrap();
+
+        let mut catalog = store.catalog().await.unwrap();
+        let plan = catalog.plan(Target::Newest, None).unwrap();
+        let mut is_unverified = false;
+        let mut notify = |event: Event<'_>| is_unverified |= matches!(event, Event::Unverified { .. });
+        restore(&store, &mut catalog, plan, Arc::new(SimDisk::new()), Path::new(FILE), &mut notify)
+            .await
+            .unwrap();
+        assert_eq!(is_unverified, has_root);
+    }
+}

@@ -157,7 +157,6 @@ impl Outcome {
             Err(advice) => ("at most ", format!("keys not counted ({advice})")),
         };
         let gaps = match self.gaps.len() {
-            0 if self.is_unverified => "NOT VERIFIED".to_owned(),
             0 => "no gaps".to_owned(),
             1..=NAMED_GAPS => format!("GAP: {}", self.gaps.join("; GAP: ")),
             // Show the first gap and the last ones. The last gaps matter most, because they affect the newest changes.
@@ -167,8 +166,10 @@ impl Outcome {
                 self.gaps[count + 1 - NAMED_GAPS..].join("; ")
             ),
         };
-        let text =
-            format!("{verb} timeline {line} to {bound}revision {revision} at {time} (UTC): {keys}, {gaps}\n");
+        let doubt = if self.is_unverified { "NOT VERIFIED, " } else { "" };
+        let text = format!(
+            "{verb} timeline {line} to {bound}revision {revision} at {time} (UTC): {keys}, {doubt}{gaps}\n"
+        );
         let json = Object::new().raw("dryRun", is_dry_run).raw("line", line).raw("revision", revision);
         let mut json = json.raw("index", index).text("time", time.to_string());
         if let Ok(keys) = self.keys {
