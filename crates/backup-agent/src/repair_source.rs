@@ -58,14 +58,8 @@ impl Settings {
                     continue;
                 };
                 let plan = catalog.plan(Target::Index(last.index), Some(line)).map_err(text)?;
-                // A damaged full backup may be the only one that holds an offline change.
                 let mut is_verified = true;
-                let mut notify = |event: Event<'_>| {
-                    is_verified &= !matches!(
-                        event,
-                        Event::Unverified { .. } | Event::Damaged { object: Name::Full(_), .. }
-                    )
-                };
+                let mut notify = |event: Event<'_>| is_verified &= !matches!(event, Event::Unverified { .. });
                 restore(&store, &mut catalog, plan, disk.clone(), file, &mut notify).await.map_err(text)?;
                 if !is_verified {
                     return Err(

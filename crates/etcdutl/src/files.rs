@@ -97,6 +97,20 @@ pub fn open_to_read(disk: Arc<dyn Disk>, path: &Path, timeout: Duration) -> Resu
     bolt::Db::open(disk, path, options).map_err(open_failure)
 }
 
+/// Commits the current state once more. If the last commit is damaged, a member falls back to the one before it, and that
+/// must not undo an offline change.
+pub(crate) fn repeat_commit(db: &bolt::Db) -> Result<(), Failure> {
+    let mut tx = db.write()?;
+    let mut meta = tx.create_bucket_if_missing(backend::BucketId::Meta.name())?;
+    // Rewriting a value gives this commit a root page of its own.
+    if let Some((key, Some(value))) = meta.seek(b"")? {
+        meta.put(&key, &value)?;
+    }
+
+    tx.commit()?;
+    Ok(())
+}
+
 /// Opens a member's database as a backend.
 pub fn open_backend(
     disk: Arc<dyn Disk>,

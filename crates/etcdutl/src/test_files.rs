@@ -62,6 +62,18 @@ pub fn place(disk: &SimDisk, path: &str, bytes: &[u8]) {
     disk.sync_dir(&disk.parent_of(path)).unwrap();
 }
 
+/// Returns two copies of `disk`, each with one meta page of the database destroyed.
+pub fn without_one_meta_page(disk: &SimDisk) -> [SimDisk; 2] {
+    [0, 4096].map(|offset| {
+        let disk = disk.crash(env::sim::Survival::Everything);
+        disk.open("d/member/snap/db".as_ref(), OpenMode::ReadWrite)
+            .unwrap()
+            .write_at(b"damage", offset + 40)
+            .unwrap();
+        disk
+    })
+}
+
 /// Returns a simulated disk with the killed member in the directory `d`.
 pub fn killed() -> SimDisk {
     let disk = SimDisk::new();

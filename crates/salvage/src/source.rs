@@ -9,7 +9,7 @@ use types::LogPosition;
 use wal::SegmentName;
 
 use crate::Error;
-use crate::database::Database;
+use crate::database::{Database, RootSource};
 use crate::log::{BROKEN_SUFFIX, Log};
 use crate::reader::Reader;
 use crate::report::{Code, Finding, Report};
@@ -151,10 +151,17 @@ impl Source {
             log.add_broken_copy(name, reader, report);
         }
 
-        // Term 1 has no requests, so only a restore leaves keys in it. A restore also writes a `.snap` file of that term.
-        let position =
-            database.position.or_else(|| self.snapshots.iter().copied().max_by_key(|snap| snap.index));
-        let is_restored = position.is_some_and(|position| position.term == 1) && database.last_revision() > 1;
+        // Term 1 has no requests, so only a restore leaves keys in it. A restored file also holds roots of the old cluster,
+        // so the restore's `.snap` file counts if the newest root is lost.
+        let snapshot = self.snapshots.iter().copied().max_by_key(|snapshot| snapshot.index);
+        let snapshot = snapshot.filter(|_| database.root != RootSource::NewestMeta);
+        let is_restored = [database.position, snapshot].iter().flatten().any(|position| position.term == 1)
+            && database.last_revision() > 1;
+        if is_restored && database.root == RootSource::Search {
+            let text = "the root that was found may be from before the restore of this member, so later changes to users, roles \
+                        and leases may be missing";
+            report.add(Finding::doubt(Code::FilesDisagree, text));
+        }
         if is_restored && log.starts_empty() {
             let text = "the WAL was ignored, because it is older than the restore that wrote the database";
             report.add(Finding::doubt(Code::FilesDisagree, text));

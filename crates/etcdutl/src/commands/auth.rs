@@ -150,6 +150,8 @@ fn reset_root(disk: Arc<dyn Disk>, path: &Path, hash: &str, timeout: Duration) -
     } else {
         tx.commit()?;
     }
+    files::repeat_commit(&db)?;
+
     log::warn(
         "THE ROOT PASSWORD WAS RESET OFFLINE without the old password; investigate if this is unexpected",
         &[("path", path.into()), ("members", members.into())],
@@ -181,6 +183,8 @@ fn disable(
     }
     auth.put(schema::AUTH_ENABLED, &[0])?;
     commit_with_next_revision(tx, &*disk, path)?;
+    files::repeat_commit(&db)?;
+
     log::warn(
         "AUTHENTICATION WAS DISABLED OFFLINE: any client that can reach the member can read and write all keys",
         &[("path", path.into()), ("members", members.into())],
@@ -218,7 +222,7 @@ mod tests {
     use env::sim::SimDisk;
 
     use super::*;
-    use crate::test_files::{killed_db, place};
+    use crate::test_files::{killed_db, place, without_one_meta_page};
 
     const DB: &str = "d/member/snap/db";
 
@@ -273,6 +277,18 @@ mod tests {
             assert_eq!(revision(&disk), before + raised, "{members} members");
             let alice = User::decode(&stored(&disk, b"authUsers", b"alice")[..]).unwrap();
             assert_eq!(alice.roles, ["reader"], "other users are unchanged");
+        }
+    }
+
+    #[test]
+    fn a_damaged_meta_page_does_not_undo_a_change() {
+        let (disabled, reset) = (with_auth(1), with_auth(1));
+        let before = revision(&reset);
+        disable(Arc::new(disabled.clone()), Path::new(DB), false, timeout()).unwrap();
+        reset_root(Arc::new(reset.clone()), Path::new(DB), "new", timeout()).unwrap();
+
+        for disk in [disabled, reset].iter().flat_map(without_one_meta_page) {
+            assert_eq!(revision(&disk), before + 1);
         }
     }
 

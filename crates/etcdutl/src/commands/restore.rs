@@ -313,6 +313,8 @@ impl Restore {
             meta.put(&change.key, change.value.as_deref().unwrap_or_default())?;
         }
         tx.commit()?;
+        crate::files::repeat_commit(&db)?;
+
         for member in cluster.members() {
             log::info(
                 "added member",

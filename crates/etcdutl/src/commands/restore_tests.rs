@@ -1,7 +1,7 @@
 use env::sim::{Fault, SimDisk, Survival};
 
 use super::*;
-use crate::test_files::{gzip, snapshot, zip};
+use crate::test_files::{gzip, snapshot, without_one_meta_page, zip};
 
 const ONE: &str = "m1=http://127.0.0.1:22380";
 const THREE: &str = "m1=http://127.0.0.1:1,m2=http://127.0.0.1:2,m3=http://127.0.0.1:3";
@@ -328,5 +328,17 @@ fn a_compressed_snapshot_gives_the_same_database() {
     let whole = snapshot();
     for packed in [gzip(&whole), zip(&[("snapshot", &whole)]), zstd::encode_all(&whole[..], 1).unwrap()] {
         assert!(restored(&packed) == restored(&whole));
+    }
+}
+
+#[test]
+fn a_damaged_meta_page_does_not_undo_the_restore() {
+    let disk = disk_with(&snapshot());
+    run(&disk, &restore(THREE, &[])).unwrap();
+
+    for disk in without_one_meta_page(&disk) {
+        let options = backend::Options { initial_map_bytes: 1 << 20, ..backend::Options::default() };
+        let backend = backend::Backend::open(Arc::new(disk), Path::new("d/member/snap/db"), options).unwrap();
+        assert_eq!(backend.stored_consistent_position(), LogPosition { index: 3, term: 1 });
     }
 }

@@ -397,15 +397,19 @@ fn an_old_wal_is_not_replayed_over_a_restore_whose_root_is_lost() {
     let (restored, mut old) = (before_deletion(), before_deletion());
     old.revoke_oldest();
 
-    let mut files = Files { segments: old.files(0).segments, ..restored.files(0) };
-    files.find(b"authUsers").into_iter().for_each(|offset| files.zero(offset / PAGE));
-    let disk = files.disk();
-    let name = wal::snap::file_name(types::LogPosition { index: 1, term: 1 });
-    disk.open(&Path::new("d").join(name), env::OpenMode::CreateNew(0o600)).unwrap();
+    // Without the meta pages, the search finds a root of the old cluster.
+    for has_meta_pages in [true, false] {
+        let mut files = Files { segments: old.files(0).segments, ..restored.files(0) };
+        let lost = if has_meta_pages { files.find(b"authUsers") } else { vec![0, PAGE] };
+        lost.into_iter().for_each(|offset| files.zero(offset / PAGE));
+        let disk = files.disk();
+        let name = wal::snap::file_name(types::LogPosition { index: 1, term: 1 });
+        disk.open(&Path::new("d").join(name), env::OpenMode::CreateNew(0o600)).unwrap();
 
-    let salvaged = support::salvage(disk).unwrap();
-    assert_all_keys(&restored, &salvaged, "restored keys");
-    assert!(doubts(&salvaged).contains(&Code::FilesDisagree), "{:?}", salvaged.report);
+        let salvaged = support::salvage(disk).unwrap();
+        assert_all_keys(&restored, &salvaged, "restored keys");
+        assert!(doubts(&salvaged).contains(&Code::FilesDisagree), "{:?}", salvaged.report);
+    }
 }
 
 #[test]

@@ -28,9 +28,13 @@ async fn verify_all(archive: &Archive, scratch: &Scratch) -> Result<Report, Refu
     archive.require_data()?;
     let (store, catalog) = (&archive.store, &archive.catalog);
     let (mut verifications, mut damage, mut gaps) = (Vec::new(), Vec::new(), catalog.unexpected_gaps());
+    let mut is_unverified = false;
     let mut notify = |event: Event<'_>| match event {
         Event::Damaged { object, error } => damage.push(format!("{object}: {error}")),
-        Event::Unverified { index } => super::rebuild::warn_unverified(index),
+        Event::Unverified { index } => {
+            is_unverified = true;
+            super::rebuild::warn_unverified(index);
+        }
         Event::Copied { .. } | Event::Applied { .. } => {}
     };
     for line in catalog.restorable_lines() {
@@ -39,7 +43,7 @@ async fn verify_all(archive: &Archive, scratch: &Scratch) -> Result<Report, Refu
             verify(store, &mut catalog.clone(), line, &scratch.disk, &scratch.dir, &mut notify).await?,
         );
     }
-    let text =
+    let mut text: String =
         damage.iter().map(|found| format!("{found}\n")).chain(verifications.iter().map(line)).collect();
     let mut errors = damage;
     if verifications.is_empty() {
@@ -65,7 +69,13 @@ async fn verify_all(archive: &Archive, scratch: &Scratch) -> Result<Report, Refu
     let records = records.chain((!catalog.has_manifest).then_some(Name::Manifest));
     errors.extend(records.map(|name| format!("{name} is missing")));
     errors.extend(archive.errors());
-    let json = Object::new().raw("ok", errors.is_empty()).raw("runs", array(verifications.iter().map(json)));
+
+    let mut json =
+        Object::new().raw("ok", errors.is_empty()).raw("runs", array(verifications.iter().map(json)));
+    if is_unverified {
+        text += "NOT VERIFIED: the archive does not show whether etcdutl auth was run\n";
+        json = json.raw("unverified", true);
+    }
     Ok(Report { text, json, errors })
 }
 
