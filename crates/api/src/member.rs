@@ -22,7 +22,7 @@ use proto::retcdpb::{
 use types::{ClusterId, CompatVersion, LeaseId, MemberId, Version};
 
 use crate::error::Error;
-use crate::grpc::{Budget, Stages, Status};
+use crate::grpc::{Bounds, Budget, Stages, Status};
 use crate::services::Passwords;
 use crate::top::Accounting;
 
@@ -168,6 +168,12 @@ pub trait Member: Send + Sync + 'static {
 
     /// Returns the budget for large requests and responses, if the member has a memory limit.
     fn budget(&self) -> Option<&Arc<Budget>> {
+        None
+    }
+
+    /// Returns the bounds on what clients can accumulate.
+    #[doc(hidden)]
+    fn bounds(&self) -> Option<&Arc<Bounds>> {
         None
     }
 

@@ -48,6 +48,11 @@ impl Cgroup {
         Ok(group)
     }
 
+    /// Moves a running process into the group.
+    pub fn add(&self, pid: u32) -> anyhow::Result<()> {
+        fs::write(self.dir.join("cgroup.procs"), pid.to_string()).context("cannot join the cgroup")
+    }
+
     /// Returns a command that joins the group before it executes `program`, so that the program sees its limit at once.
     pub fn command(&self, program: &Path) -> Command {
         let mut command = Command::new("sh");

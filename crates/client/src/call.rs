@@ -93,6 +93,7 @@ rpcs! {
     "/v3electionpb.Election/Leader": election::LeaderRequest => election::LeaderResponse, true;
     "/v3electionpb.Election/Resign": election::ResignRequest => election::ResignResponse, false;
     "/retcdpb.Top/Traffic": retcd::TopTrafficRequest => retcd::TopTrafficResponse, true;
+    "/retcdpb.Top/Report": retcd::TopReportRequest => retcd::TopReportResponse, true;
     "/retcdpb.Top/Space": retcd::TopSpaceRequest => retcd::TopSpaceResponse, true;
     "/retcdpb.Backup/Status": retcd::BackupStatusRequest => retcd::BackupStatusResponse, true;
     "/retcdpb.Backup/Now": retcd::BackupNowRequest => retcd::BackupNowResponse, false;

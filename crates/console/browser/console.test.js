@@ -153,6 +153,13 @@ test("Top shows the heaviest prefix first, with its history and with odd names a
     assert.equal(await page.locator("main img").count(), 0);
     const [titleEdge, cellEdge] = await page.evaluate(() => ["thead th", "tbody td"].map((cell) => document.querySelector(`${cell}:last-child`)?.getBoundingClientRect().left));
     assert.equal(cellEdge, titleEdge, "the values are under their headings");
+
+    await first.getByRole("button").click();
+    await page.getByRole("columnheader", { name: "Namespace" }).waitFor();
+    assert.match(await shownCommand(page), /--by=namespace .*--filter=many\//);
+    await page.getByLabel("Filter by name").fill("no such prefix");
+    await first.getByText("(total)").waitFor();
+
     await page.getByRole("button", { name: "5 min" }).click();
     await page.getByRole("button", { name: "Call", exact: true }).click();
     await page.getByRole("row", { name: /KV\.Put/ }).getByRole("img", { name: /Peak load/ }).waitFor();

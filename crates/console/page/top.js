@@ -37,6 +37,8 @@ const COLUMNS = [
   { name: "keys", title: "Live keys", of: (row) => row.live_keys, write: number, isSpace: true },
   { name: "bytes", title: "Live bytes", of: (row) => row.live_bytes, write: bytes, isSpace: true },
   { name: "history", title: "History", of: (row) => row.history_bytes, write: bytes, isSpace: true },
+  { name: "errors", title: "Errors/s", of: (row) => row.errors_per_second, write: number },
+  { name: "quota", title: "Quota", of: (row) => row.quota_percent, write: (percent) => `${Math.floor(percent)} %`, isSpace: true },
 ];
 
 /** @param {string} by */
@@ -44,7 +46,9 @@ const columnsOf = (by) => COLUMNS.filter(({ isSpace }) => !isSpace || by === "pr
 
 /** @param {HTMLElement} main */
 export function top(main) {
-  const view = { by: "prefix", sort: "weight", seconds: 5 };
+  const view = { by: "prefix", sort: "weight", seconds: 5, filter: "" };
+  const filter = h("input", { type: "search", placeholder: "Filter", "aria-label": "Filter by name" });
+  filter.addEventListener("input", () => choose({ filter: filter.value }));
   const [choices, notes, graph, equivalent] = [h("div", { class: "row choices" }), h("div", { class: "stack" }), h("div"), h("div")];
   const [heading, body] = [h("tr"), h("tbody")];
   const results = h("div", { class: "stack", hidden: true }, h("div", { class: "card" }, graph), h("div", { class: "card table" }, h("table", { class: "ranking" }, h("thead", {}, heading), body)));
@@ -59,8 +63,9 @@ export function top(main) {
     Object.assign(view, change);
     if (!columnsOf(view.by).some(({ name }) => name === view.sort)) view.sort = "weight";
     for (const [button, isChosen] of buttons) button.ariaPressed = String(isChosen());
-    getSelection()?.removeAllRanges();
-    fill(equivalent, command("top", `--by=${view.by}`, `--sort=${view.sort}`, `--window=${view.seconds}s`));
+    if (filter.value !== view.filter) filter.value = view.filter;
+    if (document.activeElement !== filter) getSelection()?.removeAllRanges();
+    fill(equivalent, command("top", `--by=${view.by}`, `--sort=${view.sort}`, `--window=${view.seconds}s`, ...(view.filter ? [`--filter=${view.filter}`] : [])));
     void refresh();
   }
 
@@ -104,9 +109,13 @@ export function top(main) {
       });
       // A long prefix wraps after a slash.
       const name = row.name.split(/(?<=.\/)/).map((part) => [part, h("wbr")]);
-      return h("tr", { class: row.kind }, h("td", { class: row.kind === "named" ? "mono" : "soft" }, name), h("td", {}, sparkline(row.load_history ?? [])), cells);
+      const canOpen = report.by === "prefix" && row.kind === "named";
+      const label = canOpen ? h("button", { title: "Show its children", onclick: () => choose({ by: "namespace", filter: row.name }) }, name) : name;
+      return h("tr", { class: row.kind }, h("td", { class: row.kind === "named" ? "mono" : "soft" }, label), h("td", {}, sparkline(row.load_history ?? [])), cells);
     };
+    const focused = body.contains(document.activeElement) ? document.activeElement?.textContent : null;
     fill(body, [...report.rows, report.total].map(line));
+    [...body.querySelectorAll("button")].find((button) => button.textContent === focused)?.focus({ preventScroll: true });
     const points = (report.total.load_history ?? []).map((value, age) => ({ at: -age * STEP, value })).reverse();
     fill(graph, chart({ label: "Total load, in small reads per second", points, minutes: (STEPS * STEP) / 60_000, write: number }));
     fill(notes, describe(report, count));
@@ -124,7 +133,8 @@ export function top(main) {
   fill(
     choices,
     h("h1", { class: "grow" }, "Top"),
-    h("div", { class: "row", role: "group", "aria-label": "Group by" }, h("span", { class: "soft" }, "Group by"), Object.entries(GROUPINGS).map(([by, label]) => choice(label, { by }, () => view.by === by))),
+    filter,
+    h("div", { class: "row", role: "group", "aria-label": "Group by" }, h("span", { class: "soft" }, "Group by"), Object.entries(GROUPINGS).map(([by, label]) => choice(label, { by, filter: "" }, () => view.by === by))),
     h("div", { class: "row", role: "group", "aria-label": "Average over" }, h("span", { class: "soft" }, "Average over"), WINDOWS.map(([seconds, label]) => choice(label, { seconds }, () => view.seconds === seconds))),
   );
   fill(notes, h("p", { class: "soft", role: "status" }, "Loading …"));

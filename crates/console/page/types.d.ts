@@ -134,6 +134,8 @@ export interface TopRow {
   live_keys: number | null;
   live_bytes: number | null;
   history_bytes: number | null;
+  errors_per_second: number;
+  quota_percent: number | null;
   load_history?: number[];
 }
 

@@ -46,6 +46,7 @@ pub enum Event {
 
 fn main() {
     signals::ignore_like_go();
+    raise_descriptor_limit();
     server::abort_on_panic();
     env::read_errors::explain_bus_errors();
     cli::name_service::use_built_in_services();
@@ -66,7 +67,7 @@ fn main() {
     disable_huge_pages();
     server::profile::set_allocator(allocator_statistics);
     let (mut config, is_interactive) = configure(&words);
-    purge::start(server::memory::Limit::of(&config).shares().map(|shares| shares.limit_bytes()));
+    purge::start(server::memory::Limit::of(&config).shares());
     apply_host_defaults(&mut config);
     let (mut stop, greeting) = start(&config, &signals, events.clone());
     systemd::notify_ready();
@@ -106,6 +107,13 @@ fn main() {
             }
         }
     }
+}
+
+/// Raises the soft limit on open files to the hard limit, as Go programs do. If that fails, the limit stays.
+fn raise_descriptor_limit() {
+    use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+    let maximum = getrlimit(Resource::Nofile).maximum;
+    let _ = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum });
 }
 
 /// Disables transparent huge pages. They double the resident memory of a store with small values. Also, the first

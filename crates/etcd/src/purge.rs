@@ -9,6 +9,8 @@
 
 use std::time::{Duration, Instant};
 
+use server::memory::Shares;
+
 /// `mi_option_purge_delay` in mimalloc's header, in milliseconds.
 const PURGE_DELAY: libmimalloc_sys::mi_option_t = 15;
 /// A purge delay of twenty days. It is so long that mimalloc in practice never returns memory to the kernel on its own,
@@ -23,11 +25,11 @@ const GROWTH_DIVISOR: u64 = 32;
 const NICENESS: i32 = 10;
 
 /// Starts the thread, unless the user has configured the allocator's own purging.
-pub fn start(limit_bytes: Option<u64>) {
+pub fn start(limit: Option<Shares>) {
     if std::env::var_os("MIMALLOC_PURGE_DELAY").is_some() {
         return;
     }
-    if std::thread::Builder::new().name("memory".to_owned()).spawn(move || run(limit_bytes)).is_ok() {
+    if std::thread::Builder::new().name("memory".to_owned()).spawn(move || run(limit)).is_ok() {
         // SAFETY: options may be set at any time, and an unknown option number is ignored.
         unsafe { libmimalloc_sys::mi_option_set_default(PURGE_DELAY, NEVER_MILLIS) }
         server::eager_purge::set_switch(|is_eager| {
@@ -37,17 +39,17 @@ pub fn start(limit_bytes: Option<u64>) {
     }
 }
 
-fn run(limit_bytes: Option<u64>) {
-    if limit_bytes.is_none() {
+fn run(limit: Option<Shares>) {
+    if limit.is_none() {
         env::platform::lower_thread_priority(NICENESS);
     }
     // SAFETY: `mi_thread_init` may be called at any time. The call is needed because `mi_collect` does nothing on a
     // thread that has never allocated.
     unsafe { libmimalloc_sys::mi_thread_init() }
     loop {
-        match limit_bytes {
+        match limit {
             None => std::thread::sleep(PURGE_INTERVAL),
-            Some(limit_bytes) => wait_for_growth(limit_bytes),
+            Some(limit) => wait_for_growth(limit.refreshed().limit_bytes()),
         }
         // SAFETY: this may be called at any time, from any thread.
         unsafe { libmimalloc_sys::mi_collect(true) }

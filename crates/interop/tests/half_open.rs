@@ -13,9 +13,9 @@ use bench::wire::{Channel, Method};
 use interop::block_on;
 use interop::ctl::Ctl;
 use interop::member::Member;
-use interop::programs::{ours, subject};
+use interop::programs::{Program, ours, subject};
 use proto::etcdserverpb::{PutRequest, PutResponse};
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use rustix::process::{Resource, getrlimit};
 use tls::ca::{Ca, Leaf};
 
 /// The member's file descriptor limit.
@@ -39,18 +39,21 @@ fn resident(member: &Member) -> anyhow::Result<u64> {
     Ok(kib << 10)
 }
 
-fn set_descriptors(current: u64) -> anyhow::Result<()> {
-    let maximum = getrlimit(Resource::Nofile).maximum;
-    let raised = Rlimit { current: Some(current), maximum: maximum.map(|maximum| maximum.max(current)) };
-    setrlimit(Resource::Nofile, raised).with_context(|| format!("{current} descriptors are not to be had"))
+/// Returns a wrapper that sets the hard limit on open files, because a member raises the soft one.
+fn subject_with_descriptors(limit: u64, dir: &Path) -> anyhow::Result<Program> {
+    let (subject, path) = (subject(), dir.join("limited"));
+    std::os::unix::fs::symlink(std::fs::canonicalize(&subject.path)?, dir.join("limited-etcd"))?;
+    std::fs::write(&path, format!("#!/bin/sh\nulimit -n {limit} && exec \"$0-etcd\" \"$@\"\n"))?;
+    std::fs::set_permissions(&path, std::os::unix::fs::PermissionsExt::from_mode(0o700))?;
+    Ok(Program { path, ..subject })
 }
 
-fn encrypted_member(dir: &Path) -> anyhow::Result<Member> {
+fn encrypted_member(dir: &Path, descriptors: u64) -> anyhow::Result<Member> {
     let issuer = Ca::new("ca")?;
     let (cert, key) = issuer.issue(&Leaf::new("server", &["127.0.0.1"]))?.write(dir, "server")?;
     let ca = issuer.write(dir, "ca")?;
     bench::wire::encrypt(&tls::Settings { trusted_ca_file: ca, ..tls::Settings::default() })?;
-    let mut member = Member::prepare(&subject(), &[], &dir.join("member"))?;
+    let mut member = Member::prepare(&subject_with_descriptors(descriptors, dir)?, &[], &dir.join("member"))?;
     let url = format!("https://{}", member.authority());
     member.add_args(&["--listen-client-urls", &url, "--advertise-client-urls", &url]);
     member.add_args(&["--cert-file", &cert, "--key-file", &key]);
@@ -72,10 +75,7 @@ fn half_open_connections_make_room() -> anyhow::Result<()> {
     let count = many.unwrap_or(HALF_OPEN);
     let usual = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
     let member_limit = if many.is_some() { usual } else { MEMBER_DESCRIPTORS };
-    // A child process inherits the limit that is in effect when it starts.
-    set_descriptors(member_limit)?;
-    let member = encrypted_member(dir.path())?;
-    set_descriptors(usual)?;
+    let member = encrypted_member(dir.path(), member_limit)?;
     let authority = member.authority();
     let ca = dir.path().join("ca.crt");
     let tool = Ctl { program: ours("etcdctl"), endpoint: format!("https://{authority}") };

@@ -19,8 +19,8 @@ use crate::url::PeerUrl;
 /// A connection that has been idle for this long is not reused, because the peer closes it after 5 s.
 const MAX_IDLE: Duration = Duration::from_millis(4500);
 
-/// The most links that [`IdleLinks`] keeps. Each one holds a file descriptor on the leader.
-const MAX_IDLE_LINKS: usize = 64;
+/// The most links that [`IdleLinks`] keeps. Each one that is closed blocks a local port for a minute.
+const MAX_IDLE_LINKS: usize = 1024;
 
 /// The body of a request.
 pub(crate) type Body = UnsyncBoxBody<Bytes, io::Error>;

@@ -9,14 +9,17 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use client::proto::etcdserverpb::MemberListRequest;
-use client::proto::retcdpb::{TopSpaceRequest, TopSpaceResponse, TopTrafficRequest, TopTrafficResponse};
+use client::proto::retcdpb::{
+    QuotaListRequest, TopReportRequest, TopSpaceRequest, TopSpaceResponse, TopTrafficRequest,
+};
 use client::{Client, Code, Credentials, Error, Options, Rpc};
 use futures_util::StreamExt as _;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::merge::merge;
+use crate::merge::{Traffic, merge};
+use crate::quotas;
 use crate::report::{Column, Grouping, Missing, Report, Space, escape};
 
 /// How long a member list is used before it is fetched again.
@@ -64,7 +67,7 @@ struct Member {
 struct Answer<'a> {
     member: &'a Member,
     url: &'a str,
-    traffic: TopTrafficResponse,
+    traffic: Traffic,
 }
 
 /// Why a request failed.
@@ -116,7 +119,9 @@ impl Cluster {
         {
             match answer {
                 Ok(answer)
-                    if answers.iter().any(|known| known.traffic.member_id == answer.traffic.member_id) => {}
+                    if answers.iter().any(|known| {
+                        known.traffic.response.member_id == answer.traffic.response.member_id
+                    }) => {}
                 Ok(answer) => answers.push(answer),
                 Err(reason) => report.missing.push(Missing { member: member.name.clone(), reason }),
             }
@@ -128,19 +133,24 @@ impl Cluster {
         }
         for Answer { member, traffic, .. } in &answers {
             report.members.push(member.name.clone());
-            report.seconds = report.seconds.max(traffic.seconds);
-            if traffic.watches_missing {
+            report.seconds = report.seconds.max(traffic.response.seconds);
+            if traffic.response.watches_missing {
                 report.warnings.push(format!("{} was too busy to count its watches.", member.name));
             }
         }
         // A member without a leader may be far behind.
-        let source = answers.iter().find(|answer| answer.traffic.has_leader).or(answers.first());
-        let space = match source.filter(|_| query.by.is_by_key()) {
+        let source = answers.iter().find(|answer| answer.traffic.response.has_leader).or(answers.first());
+        let source = source.filter(|_| query.by.is_by_key());
+        let space = match source {
             Some(source) => self.space(source, query, &mut report).await,
             None => None,
         };
         let traffic: Vec<_> = answers.iter().map(|answer| &answer.traffic).collect();
         (report.rows, report.total) = merge(query.by, &traffic, space.as_ref());
+        if let Some(source) = source {
+            self.add_quotas(source.url, &mut report).await;
+        }
+
         report.sort_by(Column::Weight);
         report
     }
@@ -153,10 +163,10 @@ impl Cluster {
         let safe_urls = self.options.safe_urls(&member.urls)?;
         for url in member.urls.iter().filter(|url| safe_urls.contains(url)) {
             let problem = match self
-                .ask(url, request, if is_final { FLUSH_WAIT } else { Duration::ZERO })
+                .ask_traffic(url, request, if is_final { FLUSH_WAIT } else { Duration::ZERO })
                 .await
             {
-                Ok(traffic) if member.id.is_none_or(|id| id == traffic.member_id) => {
+                Ok(traffic) if member.id.is_none_or(|id| id == traffic.response.member_id) => {
                     return Ok(Answer { member, url, traffic });
                 }
                 Ok(_) => format!("{} leads to another member; add this member to --endpoints", escape(url)),
@@ -168,6 +178,31 @@ impl Cluster {
             first_problem.get_or_insert(problem);
         }
         Err(first_problem.unwrap_or_else(|| "it has not started yet".to_owned()))
+    }
+
+    async fn ask_traffic(
+        &self,
+        url: &str,
+        request: TopTrafficRequest,
+        wait: Duration,
+    ) -> Result<Traffic, Problem> {
+        match self.ask(url, TopReportRequest { traffic: Some(request) }, wait).await {
+            Ok(report) => Ok(Traffic { response: report.traffic.unwrap_or_default(), errors: report.errors }),
+            Err(Problem::Failed(error)) if error.code() == Some(Code::Unimplemented) => {
+                Ok(Traffic { response: self.ask(url, request, wait).await?, errors: Vec::new() })
+            }
+            Err(problem) => Err(problem),
+        }
+    }
+
+    async fn add_quotas(&self, url: &str, report: &mut Report) {
+        let request = QuotaListRequest { max_children: u32::MAX, serializable: true };
+        match self.ask(url, request, Duration::ZERO).await {
+            Ok(list) => quotas::add_use(&mut report.rows, &list.rules),
+            Err(problem) => {
+                report.warnings.push(format!("The quota rules are not known: {}.", problem.describe(url)))
+            }
+        }
     }
 
     /// Returns a member's scan, and records in `report` where it comes from or why there is none.

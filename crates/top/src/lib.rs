@@ -9,6 +9,7 @@
 
 mod cluster;
 mod merge;
+mod quotas;
 mod report;
 
 pub use cluster::{Cluster, Query};

@@ -25,21 +25,24 @@ const NOTABLE_SHARE: f64 = 0.1;
 
 type Rows<'a> = BTreeMap<(Kind, &'a [u8]), Row>;
 
+/// What one member has reported.
+pub(crate) struct Traffic {
+    pub response: TopTrafficResponse,
+    /// The failed calls of each row, if the member counts them.
+    pub errors: Vec<u64>,
+}
+
 /// Returns the rows, in no particular order, and their total.
-pub(crate) fn merge(
-    by: Grouping,
-    traffic: &[&TopTrafficResponse],
-    space: Option<&TopSpaceResponse>,
-) -> (Vec<Row>, Row) {
+pub(crate) fn merge(by: Grouping, traffic: &[&Traffic], space: Option<&TopSpaceResponse>) -> (Vec<Row>, Row) {
     let mut rows = Rows::new();
-    for response in traffic {
-        for row in &response.rows {
+    for Traffic { response, errors } in traffic {
+        for (row, errors) in response.rows.iter().zip(errors.iter().chain(std::iter::repeat(&0))) {
             let kind = match row.kind() {
                 top_traffic_row::Kind::Named => Kind::Named,
                 top_traffic_row::Kind::Unnamed => Kind::Unnamed,
                 top_traffic_row::Kind::Other => Kind::Other,
             };
-            add(rows.entry((kind, &row.name)).or_default(), &rates(row, response.seconds));
+            add(rows.entry((kind, &row.name)).or_default(), &rates(row, *errors, response.seconds));
         }
     }
     if let Some(space) = space {
@@ -79,7 +82,7 @@ fn name(by: Grouping, kind: Kind, key: &[u8]) -> String {
     format!("({description})")
 }
 
-fn rates(row: &TopTrafficRow, seconds: u32) -> Row {
+fn rates(row: &TopTrafficRow, errors: u64, seconds: u32) -> Row {
     let rate = |count: u64| count as f64 / f64::from(seconds.max(1));
     Row {
         load: rate(row.load) / REQUEST_LOAD,
@@ -88,6 +91,7 @@ fn rates(row: &TopTrafficRow, seconds: u32) -> Row {
         bytes_in_per_second: rate(row.bytes_in),
         bytes_out_per_second: rate(row.bytes_out),
         keys_visited_per_second: rate(row.keys_visited),
+        errors_per_second: rate(errors),
         watches: row.watches,
         events_per_second: rate(row.events),
         load_history: row.load_history.iter().map(|load| *load as f64 / REQUEST_LOAD).collect(),
@@ -104,6 +108,7 @@ fn add(sum: &mut Row, row: &Row) {
     sum.keys_visited_per_second += row.keys_visited_per_second;
     sum.watches = sum.watches.saturating_add(row.watches);
     sum.events_per_second += row.events_per_second;
+    sum.errors_per_second += row.errors_per_second;
     let known =
         |sum: Option<u64>, more: Option<u64>| more.map(|more| more.saturating_add(sum.unwrap_or(0))).or(sum);
     sum.live_keys = known(sum.live_keys, row.live_keys);
@@ -175,14 +180,16 @@ mod tests {
     use super::*;
     use crate::{Column, Report};
 
-    fn traffic(seconds: u32, rows: &[(&str, u64)]) -> TopTrafficResponse {
+    fn traffic(seconds: u32, rows: &[(&str, u64)]) -> Traffic {
         let row = |(name, requests): &(&str, u64)| TopTrafficRow {
             name: name.to_string().into(),
             requests: *requests,
             load: requests * 10_000,
             ..Default::default()
         };
-        TopTrafficResponse { seconds, rows: rows.iter().map(row).collect(), ..Default::default() }
+        let response =
+            TopTrafficResponse { seconds, rows: rows.iter().map(row).collect(), ..Default::default() };
+        Traffic { response, errors: Vec::new() }
     }
 
     /// Prefixes with four slashes are namespaces.
@@ -198,7 +205,7 @@ mod tests {
     }
 
     /// Returns the name, the request rate and the live bytes of each row, heaviest first.
-    fn ranked(by: Grouping, traffic: &[&TopTrafficResponse], space: &TopSpaceResponse) -> Vec<String> {
+    fn ranked(by: Grouping, traffic: &[&Traffic], space: &TopSpaceResponse) -> Vec<String> {
         let mut report = Report { rows: merge(by, traffic, Some(space)).0, ..Report::default() };
         report.sort_by(Column::Weight);
         let line = |row: &Row| format!("{} {} {:?}", row.name, row.requests_per_second, row.live_bytes);
@@ -247,7 +254,7 @@ mod tests {
     #[test]
     fn a_row_that_is_idle_now_keeps_its_history() {
         let mut traffic = traffic(5, &[("alice", 0), ("bob", 0)]);
-        traffic.rows[0].load_history = vec![0, 70_000];
+        traffic.response.rows[0].load_history = vec![0, 70_000];
         let (rows, total) = merge(Grouping::User, &[&traffic, &traffic], None);
         assert_eq!(rows.iter().map(|row| &row.name).collect::<Vec<_>>(), ["alice"]);
         assert_eq!(total.load_history, [0.0, 14.0]);

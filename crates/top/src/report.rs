@@ -56,10 +56,12 @@ pub enum Column {
     LiveKeys,
     LiveBytes,
     HistoryBytes,
+    Errors,
+    Quota,
 }
 
 impl Column {
-    pub const ALL: [Self; 11] = [
+    pub const ALL: [Self; 13] = [
         Self::Weight,
         Self::Requests,
         Self::Writes,
@@ -71,11 +73,13 @@ impl Column {
         Self::LiveKeys,
         Self::LiveBytes,
         Self::HistoryBytes,
+        Self::Errors,
+        Self::Quota,
     ];
     /// The names of [`Column::ALL`], in the same order.
-    pub const NAMES: [&str; 11] = [
+    pub const NAMES: [&str; 13] = [
         "weight", "requests", "writes", "in", "out", "visited", "watches", "events", "keys", "bytes",
-        "history",
+        "history", "errors", "quota",
     ];
 
     pub fn name(self) -> &'static str {
@@ -84,7 +88,7 @@ impl Column {
 
     /// Returns whether the rows of a grouping have this column.
     pub fn applies_to(self, by: Grouping) -> bool {
-        by.is_by_key() || !matches!(self, Self::LiveKeys | Self::LiveBytes | Self::HistoryBytes)
+        by.is_by_key() || !matches!(self, Self::LiveKeys | Self::LiveBytes | Self::HistoryBytes | Self::Quota)
     }
 
     /// Returns a row's value, or `None` if it is not known.
@@ -98,6 +102,8 @@ impl Column {
             Self::KeysVisited => Some(row.keys_visited_per_second),
             Self::Watches => Some(row.watches as f64),
             Self::Events => Some(row.events_per_second),
+            Self::Errors => Some(row.errors_per_second),
+            Self::Quota => row.quota_percent,
             Self::LiveKeys => row.live_keys.map(|keys| keys as f64),
             Self::LiveBytes => row.live_bytes.map(|bytes| bytes as f64),
             Self::HistoryBytes => row.history_bytes.map(|bytes| bytes as f64),
@@ -133,6 +139,11 @@ impl Report {
             let order = |column| key(other, column).total_cmp(&key(one, column));
             order(column).then(order(Column::Weight)).then_with(|| one.name.cmp(&other.name))
         });
+    }
+
+    /// Keeps the rows whose names contain `text`. The total and the weights still refer to all rows.
+    pub fn filter(&mut self, text: &str) {
+        self.rows.retain(|row| row.name.contains(text));
     }
 }
 
@@ -189,6 +200,10 @@ pub struct Row {
     pub live_keys: Option<u64>,
     pub live_bytes: Option<u64>,
     pub history_bytes: Option<u64>,
+    /// Failed calls. Members that run retcd 0.3.0 report none.
+    pub errors_per_second: f64,
+    /// The use of the fullest quota rule that affects this row.
+    pub quota_percent: Option<f64>,
     /// The load in each 10-second step of the last five minutes, newest first, if the query asked for it.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub load_history: Vec<f64>,

@@ -1,4 +1,4 @@
-//! Reads the request of a unary call within the member's [`Budget`].
+//! Keeps the request and the response of a unary call within the member's [`Budget`].
 //!
 //! The prefix of a gRPC message announces its size, so a large request waits for its permit before the rest of it is
 //! read. Its flow-control window is then widened, so that the client sends the rest without further round trips.
@@ -9,9 +9,15 @@ use std::task::Poll;
 
 use bytes::Bytes;
 
-use super::budget::{Budget, Permit, SMALL_REQUEST_BYTES, Transfer};
-use super::message::MessageReader;
+use super::bounds::{Hold, Kind};
+use super::budget::{Budget, Permit, SMALL_REQUEST_BYTES, SMALL_RESPONSE_BYTES, Transfer};
+use super::message::{MessageReader, Pieces, guarded};
+use super::pace::Pace;
+use super::shared::Shared;
 use super::status::Status;
+
+/// A connection may have this many unread responses of medium size, whatever other connections hold.
+const FREE_UNREAD_RESPONSES: usize = 8;
 
 /// Like [`MessageReader::next`] for the first message. Stores the permit, if the message needs one, in `permit`.
 pub(super) async fn read(
@@ -28,7 +34,7 @@ pub(super) async fn read(
     // The size of a compressed message is known only now.
     let len = message.as_ref()?.as_ref().map_or(0, Bytes::len);
     match permit {
-        Some(permit) => permit.resize(len),
+        Some(permit) => permit.resize_request(len),
         None if len > SMALL_REQUEST_BYTES => match budget.admit_received(len) {
             Ok(admitted) => *permit = Some(admitted),
             Err(status) => return Some(Err(status)),
@@ -62,4 +68,28 @@ async fn read_large(
             Err(status) => return Some(Err(status)),
         }
     }
+}
+
+/// Charges a response that was built without a permit. Returns the pace at which the client must read a large one.
+pub(super) fn charge_response(shared: &Shared, pieces: &mut Pieces) -> Result<Option<Pace>, Status> {
+    let Some(budget) = &shared.budget else { return Ok(None) };
+    let bytes = pieces.len();
+    if bytes <= SMALL_REQUEST_BYTES {
+        return Ok(None);
+    }
+    if bytes > SMALL_RESPONSE_BYTES {
+        return Ok(Some(budget.admit_response(bytes)?.pace(Transfer::Response)));
+    }
+
+    // This response fits into the stream's send buffer, so no task will see how long it stays there.
+    let bounds = shared.bounds.as_ref().filter(|_| Arc::strong_count(&shared.unread) > FREE_UNREAD_RESPONSES);
+    let hold = Hold::new(bounds, Kind::UnreadResponse, bytes).map_err(|_| budget.refuse_response())?;
+    let largest = match pieces {
+        Pieces::Whole(frame) => Some(frame),
+        Pieces::Several(pieces) => pieces.iter_mut().max_by_key(|piece| piece.len()),
+    };
+    if let Some(piece) = largest {
+        *piece = guarded(std::mem::take(piece), (hold, shared.unread.clone()));
+    }
+    Ok(None)
 }

@@ -9,6 +9,7 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 
+use super::admission;
 use super::budget::Permit;
 use super::message::{Answer, PREFIX_LEN, Pieces};
 use super::metrics::{MethodId, Shard};
@@ -77,10 +78,17 @@ impl Answering {
     }
 
     pub(super) fn finish(self, outcome: Result<impl Answer, Status>, notes: Notes) {
-        let (pace, (pieces, rest)) = match outcome {
+        let (mut pace, (mut pieces, rest)) = match outcome {
             Ok(answer) => (answer.pace(), answer.begin()),
             Err(status) => return self.refuse(&status, notes),
         };
+        if pace.is_none() {
+            match admission::charge_response(&self.running.shared, &mut pieces) {
+                Ok(charged) => pace = charged,
+                Err(status) => return self.refuse(&status, notes),
+            }
+        }
+
         let Self { running, observed, respond, .. } = self;
         if let Some(observed) = observed {
             observed.end_unary(running.observation(), Ok(&pieces), notes);
@@ -95,7 +103,7 @@ impl Answering {
         match pieces {
             // Send a small, complete response at once, without waiting for flow control. It is already in memory, so
             // letting the stream buffer it costs nothing extra.
-            Pieces::Whole(frame) if frame.len() <= TURN_BYTES && rest.is_none() => {
+            Pieces::Whole(frame) if frame.len() <= TURN_BYTES && rest.is_none() && pace.is_none() => {
                 respond.send_all(&running.shared.heads, frame);
                 running.end(Code::Ok);
             }
@@ -170,6 +178,11 @@ impl Running {
 
     pub(super) fn end(mut self, code: Code) {
         self.code = code;
+        if let Some(account) =
+            self.shared.account.as_ref().filter(|_| !matches!(code, Code::Ok | Code::Canceled))
+        {
+            account.count_error(self.method.0, self.labels);
+        }
     }
 }
 

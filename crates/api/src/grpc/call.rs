@@ -27,6 +27,7 @@ use tokio::time::{Instant, Sleep, sleep_until};
 
 use super::admission;
 use super::answering::{Answering, Ending, Running};
+use super::bounds::{Hold, Kind};
 use super::budget::Permit;
 use super::inner::InnerCall;
 use super::message::{Accept, Answer, MessageReader, decode};
@@ -39,6 +40,9 @@ use super::status::{Code, Status};
 use super::stream::{Sink, Source, send_headers_only};
 use super::task::begin;
 use crate::top::{self, Tab};
+
+/// How many copies of its request a long-running handler keeps.
+const KEPT_COPIES: usize = 4;
 
 /// A call whose headers are valid and that has not been given to a handler yet.
 pub struct Call {
@@ -56,7 +60,7 @@ impl Call {
     pub(crate) fn accept(request: Request, shared: &Rc<Shared>) -> Option<Self> {
         let Request { head, body, respond } = request;
         let (body, respond) = (Source::Http2(body), Sink::Http2(respond));
-        match check_head(&head) {
+        match check_head(&head).and_then(|checked| check_in_flight(shared).map(|()| checked)) {
             Ok((deadline, gzip)) => Some(Self {
                 context: CallContext { headers: head, deadline, peer: shared.peer.clone() },
                 body,
@@ -152,11 +156,19 @@ impl Call {
             Some(Err(Status::deadline_exceeded()))
         } else {
             let mut work = pin!(async {
-                let message = read_only_message(body, accept, &running.shared, &mut permit).await?;
-                if CANCELABLE {
+                let reader = MessageReader::new(body, accept);
+                let message = read_only_message(reader, &running.shared, &mut permit).await?;
+                let _hold = if CANCELABLE {
                     // Such a call may wait for hours, for example for a lock.
                     permit = None;
-                }
+                    Some(Hold::new(
+                        running.shared.bounds.as_ref(),
+                        Kind::Waiter,
+                        KEPT_COPIES * message.len(),
+                    )?)
+                } else {
+                    None
+                };
                 running.metrics().received(method);
                 running.metrics().bytes_received(message.len());
                 top::note_received(message.len());
@@ -195,20 +207,16 @@ impl Call {
         Req: Message + Default + 'static,
         H: AsyncFnOnce(Req, CallContext, &mut Responses) -> Result<(), Status> + 'static,
     {
-        self.spawn_stream(
-            method,
-            async move |mut requests: RawRequests, context, responses: &mut Responses| {
-                let message = match requests.reader.next().await {
-                    Some(message) => message?,
-                    None => return Err(Status::new(Code::Internal, "unexpected EOF")),
-                };
-                requests.shared.metrics.received(method);
-                requests.shared.metrics.bytes_received(message.len());
-                top::note_received(message.len());
-                drop(requests);
-                handler(decode(message)?, context, responses).await
-            },
-        );
+        self.spawn_stream(method, async move |requests: RawRequests, context, responses: &mut Responses| {
+            let RawRequests { reader, shared, mut buffer } = requests;
+            let message = read_only_message(reader, &shared, &mut None).await?;
+            buffer.resize_buffer(KEPT_COPIES * message.len())?;
+
+            shared.metrics.received(method);
+            shared.metrics.bytes_received(message.len());
+            top::note_received(message.len());
+            handler(decode(message)?, context, responses).await
+        });
     }
 
     /// Runs a handler with independent streams of requests and responses.
@@ -227,12 +235,23 @@ impl Call {
     where
         H: AsyncFnOnce(RawRequests, CallContext, &mut Responses) -> Result<(), Status> + 'static,
     {
+        let kind = if self.path().ends_with("/LeaseKeepAlive") { Kind::RenewalStream } else { Kind::Stream };
+        let hold = match Hold::new(self.shared.bounds.as_ref(), kind, 0) {
+            Ok(hold) => hold,
+            Err(status) => return self.refuse(&status),
+        };
+
         let Self { context, body, respond, gzip, shared, .. } = self;
         tokio::task::spawn_local(async move {
+            let _hold = hold;
             let mut running = Running::start(shared.clone(), method, false);
             let observed = ObservedCall::begin(running.observation(), &context);
             let accept = Accept { max_bytes: shared.max_receive_bytes, gzip };
-            let requests = RawRequests { reader: MessageReader::new(body, accept), shared: shared.clone() };
+            let requests = RawRequests {
+                reader: MessageReader::new(body, accept),
+                shared: shared.clone(),
+                buffer: Hold::empty(shared.bounds.as_ref(), Kind::StreamBuffer),
+            };
             let mut responses = Responses::new(respond, method, shared.clone());
             let mut timer = Timer::new(context.deadline);
             let outcome = if timer.has_expired() {
@@ -307,6 +326,11 @@ fn check_head(head: &Head) -> Result<(Option<Instant>, bool), Refusal> {
     Ok((deadline, gzip))
 }
 
+fn check_in_flight(shared: &Shared) -> Result<(), Refusal> {
+    let Some(bounds) = &shared.bounds else { return Ok(()) };
+    bounds.check(Kind::Call, shared.in_flight.get()).map_err(|status| (200, status))
+}
+
 fn is_grpc_content_type(content_type: &[u8]) -> bool {
     match content_type.strip_prefix(b"application/grpc") {
         Some(rest) => matches!(rest.first(), None | Some(b'+' | b';')),
@@ -316,13 +340,11 @@ fn is_grpc_content_type(content_type: &[u8]) -> bool {
 
 /// Reads the single request message of a unary call.
 async fn read_only_message(
-    body: Source,
-    accept: Accept,
+    mut reader: MessageReader,
     shared: &Shared,
     permit: &mut Option<Permit>,
 ) -> Result<Bytes, Status> {
-    let budget = shared.budget.as_ref().filter(|_| !body.is_inner());
-    let mut reader = MessageReader::new(body, accept);
+    let budget = shared.budget.as_ref().filter(|_| !reader.is_inner());
     let message = match budget {
         None => reader.next().await,
         Some(budget) => admission::read(&mut reader, budget, permit).await,
@@ -359,6 +381,7 @@ impl Timer {
 struct RawRequests {
     reader: MessageReader,
     shared: Rc<Shared>,
+    buffer: Hold,
 }
 
 /// The request stream of a call.
@@ -376,7 +399,10 @@ impl<Req: Message + Default> Requests<Req> {
 
     /// The polling form of [`Requests::next`], for handlers that wait for several events.
     pub fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Req, Status>>> {
-        let message = ready!(self.raw.reader.poll_next(cx));
+        let polled = self.raw.reader.poll_next(cx);
+        self.raw.buffer.resize_buffer(self.raw.reader.partial_len())?;
+
+        let message = ready!(polled);
         // Count a received message even if this read found the end of the stream, because etcd's metrics do so.
         self.raw.shared.metrics.received(self.method);
         if let Some(Ok(message)) = &message {

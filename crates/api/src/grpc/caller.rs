@@ -11,6 +11,7 @@ use std::task::{Context, Poll, Waker};
 use http2::Head;
 use tokio::time::Instant;
 
+use super::bounds::{Hold, Kind};
 use super::budget::Budget;
 use super::call::Call;
 use super::inner::InnerCall;
@@ -52,6 +53,11 @@ impl Caller {
     /// Returns the budget for large requests, if the member has a memory limit.
     pub(crate) fn budget(&self) -> Option<&Arc<Budget>> {
         self.shared.budget.as_ref()
+    }
+
+    /// Returns a hold for the incomplete requests of a stream.
+    pub(crate) fn stream_buffer(&self) -> Hold {
+        Hold::empty(self.shared.bounds.as_ref(), Kind::StreamBuffer)
     }
 
     /// Aborts a response whose status has been sent, so that the client cannot mistake it for a complete one. This

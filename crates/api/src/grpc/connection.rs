@@ -88,6 +88,8 @@ pub(crate) async fn serve_connection<IO, S>(
             .accounting()
             .map(|all| Account::open(all, peer.address, peer.common_name.as_deref())),
         budget: service.budget().cloned(),
+        bounds: service.bounds().cloned(),
+        unread: Arc::default(),
         peer: Rc::new(peer),
         metrics,
         heads: Heads::new(),

@@ -21,7 +21,8 @@ use futures_util::stream::{self, LocalBoxStream};
 use http2::Broken;
 use prost::Message;
 
-use super::budget::{Pace, Permit, Transfer};
+use super::budget::{Permit, Transfer};
+use super::pace::Pace;
 use super::status::{Code, Status};
 use super::stream::Source;
 
@@ -96,27 +97,37 @@ pub struct Rest {
     pub pieces: LocalBoxStream<'static, Result<Bytes, Status>>,
 }
 
-/// The response to a request without side effects, with the permit for its memory if it has one. The permit is held
-/// until the response has been sent.
+/// The response to a request without side effects, with the permit for its memory if it has one. Its [`Pace`] holds the
+/// permit until the response has been sent.
 pub(crate) struct Reserved<A>(pub A, pub Option<Permit>);
 
 impl<A: Answer> Answer for Reserved<A> {
     fn begin(self) -> (Pieces, Option<Rest>) {
         let (begun, rest) = self.0.begin();
-        let Some(permit) = self.1 else { return (begun, rest) };
-        let Rest { bytes, pieces } =
-            rest.unwrap_or_else(|| Rest { bytes: 0, pieces: stream::empty().boxed_local() });
-        let pieces = pieces
-            .inspect(move |_| {
-                let _held = &permit;
-            })
-            .boxed_local();
-        (begun, Some(Rest { bytes, pieces }))
+        // An empty `Rest` marks the response as one that the client may request again.
+        let empty = |_| Rest { bytes: 0, pieces: stream::empty().boxed_local() };
+        (begun, rest.or_else(|| self.1.map(empty)))
     }
 
     fn pace(&self) -> Option<Pace> {
         self.1.as_ref().map(|permit| permit.pace(Transfer::Response))
     }
+}
+
+/// Returns `data` as a buffer that drops `guard` when the connection has written or discarded all of it.
+pub(crate) fn guarded(data: Bytes, guard: impl Send + 'static) -> Bytes {
+    struct Guarded<G> {
+        data: Bytes,
+        _guard: G,
+    }
+
+    impl<G> AsRef<[u8]> for Guarded<G> {
+        fn as_ref(&self) -> &[u8] {
+            &self.data
+        }
+    }
+
+    Bytes::from_owner(Guarded { data, _guard: guard })
 }
 
 /// A framed message.
@@ -243,6 +254,10 @@ impl MessageReader {
     /// Returns how much of an incomplete message has been received.
     pub(super) fn partial_len(&self) -> usize {
         self.partial.len()
+    }
+
+    pub(super) fn is_inner(&self) -> bool {
+        self.body.is_inner()
     }
 
     /// Removes the prefix of the announced message, so that its content can be read with [`MessageReader::next_piece`].

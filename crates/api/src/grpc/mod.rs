@@ -20,7 +20,8 @@
 //!
 //! | layer | modules |
 //! |---|---|
-//! | building blocks | `status`, `metadata`, `queue`, `task`, `bulk`, `signal`, `lifecycle`, `leftover`, `body`, `budget` |
+//! | building blocks | `status`, `metadata`, `queue`, `task`, `bulk`, `signal`, `lifecycle`, `leftover`, `body` |
+//! | memory | `budget`, `pace`, `bounds` |
 //! | bytes and messages | `stream`, `message`, `inner`, `admission` |
 //! | state and settings | `metrics`, `observe`, `options`, `shared` |
 //! | one call | `responses`, `answering`, `call`, `caller`, `service` |
@@ -30,6 +31,7 @@
 mod admission;
 mod answering;
 mod body;
+mod bounds;
 mod budget;
 mod bulk;
 mod call;
@@ -45,6 +47,7 @@ mod metadata;
 mod metrics;
 mod observe;
 mod options;
+mod pace;
 mod queue;
 mod responses;
 mod secure;
@@ -59,8 +62,11 @@ mod web;
 
 pub use answering::{Answering, Ending, Eventually};
 pub use body::{HttpBody, RequestBody};
-pub use budget::{Budget, Pace, SMALL_REQUEST_BYTES};
-pub(crate) use budget::{Permit, Pool, SMALL_RESPONSE_BYTES, Transfer};
+#[doc(hidden)]
+pub use bounds::Bounds;
+pub(crate) use bounds::{Hold, Kind};
+pub use budget::{Budget, SMALL_REQUEST_BYTES};
+pub(crate) use budget::{Permit, SMALL_RESPONSE_BYTES, Transfer};
 pub(crate) use bulk::BULK_TURN_BYTES;
 pub use call::{Call, Requests};
 pub use caller::Caller;
@@ -70,6 +76,7 @@ pub(crate) use inner::loopback;
 pub use inner::{InnerCall, InnerRequests};
 pub use leftover::Http1Body;
 pub(crate) use message::Reserved;
+pub(crate) use message::guarded;
 pub use message::{Answer, PREFIX_LEN, Pieces, Reply, Rest, write_prefix};
 pub(crate) use metadata::nanos_in;
 pub use metadata::{CallContext, Peer};
@@ -79,6 +86,7 @@ pub use observe::{
     wants_stages,
 };
 pub use options::{Options, Protocols, Security};
+pub use pace::Pace;
 pub use responses::Responses;
 pub use server::{Listener, Serving, Workers, serve, serve_counted, serve_io};
 pub use service::Service;

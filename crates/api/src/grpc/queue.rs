@@ -8,7 +8,7 @@ use std::task::{Context, Poll, Waker};
 use bytes::Bytes;
 use http2::Broken;
 
-use super::budget::Pace;
+use super::pace::Pace;
 
 /// The number of bytes that a queue holds before its writer has to wait.
 pub(super) const QUEUE_BYTES: usize = 256 << 10;

@@ -7,12 +7,14 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use futures_util::StreamExt;
+use futures_util::future::poll_immediate;
 use tokio::time::timeout;
 
-use super::budget::Pace;
+use super::budget::{SMALL_RESPONSE_BYTES, Transfer};
 use super::bulk::{self, BULK_TURN_BYTES};
 use super::message::{PREFIX_LEN, Pieces, Reply, Rest};
 use super::metrics::MethodId;
+use super::pace::Pace;
 use super::shared::Shared;
 use super::status::{Code, Status};
 use super::stream::{Sink, send_headers_only};
@@ -81,7 +83,14 @@ impl Responses {
     pub async fn send(&mut self, reply: &impl Reply) -> Result<(), Status> {
         let mut buffer = BytesMut::new();
         reply.write_framed(&mut buffer);
-        self.send_frames(buffer.freeze(), 1).await
+        if let Some(budget) = self.shared.budget.as_ref().filter(|_| buffer.len() > SMALL_RESPONSE_BYTES) {
+            // The caller holds the other copy.
+            self.pace = Some(budget.admit_response(2 * buffer.len())?.pace(Transfer::Response));
+        }
+
+        self.send_frames(buffer.freeze(), 1).await?;
+        self.pace = None;
+        Ok(())
     }
 
     /// Sends `count` messages that are already framed and concatenated.
@@ -97,10 +106,14 @@ impl Responses {
     /// Passes bytes to the connection as flow control allows, and yields to other tasks after about every `turn_bytes`
     /// bytes.
     async fn send_in_turns(&mut self, mut frames: Bytes) -> Result<(), Status> {
+        let is_large = frames.len() > TURN_BYTES;
         while !frames.is_empty() {
             let most = if self.is_bulk { self.turn_bytes - self.turn_sent_bytes } else { TURN_BYTES };
             let part = frames.split_to(self.room().await?.min(frames.len()).min(most));
             let bytes = part.len();
+            // The last parts stay in the send buffer after the permit is returned, and must not keep the whole message.
+            let is_tail = self.pace.is_some() && is_large && frames.len() < SMALL_RESPONSE_BYTES;
+            let part = if is_tail { Bytes::copy_from_slice(&part) } else { part };
             if self.stream()?.send_data(part).is_err() {
                 self.state = State::Gone;
                 return Err(Status::canceled());
@@ -131,6 +144,12 @@ impl Responses {
 
     /// Waits until the stream's send buffer has free space, and returns the number of free bytes.
     async fn room(&mut self) -> Result<usize, Status> {
+        if self.pace.is_some()
+            && let Some(room) = poll_immediate(self.room_before_timeout()).await
+        {
+            return room;
+        }
+
         let Some(mut pace) = self.pace.take() else { return self.room_before_timeout().await };
         // The box keeps the futures of other calls small.
         let room = Box::pin(pace.wait(self.room_before_timeout())).await;
@@ -159,15 +178,17 @@ impl Responses {
         if bytes > LARGE_BYTES {
             self.send_as_bulk();
         }
+        let is_repeatable = rest.is_some();
         match (self.send_pieces(pieces, rest).await, self.state) {
             // The client canceled the call or disconnected. That is not a server error, so the metrics count the call
             // as successful.
             (_, State::Gone) => Code::Ok,
-            (Err(status), State::Streaming(stream)) if status.code == Code::Unavailable => {
+            (Err(status), State::Streaming(stream)) if is_repeatable && status.code == Code::Unavailable => {
                 stream.abort_for_retry(status);
                 Code::Unavailable
             }
-            (outcome, state) => Self { state, ..self }.finish(outcome),
+            // The request may have been a write, so the client must not be told that it was not processed.
+            (outcome, state) => Self { state, pace: None, ..self }.finish(outcome),
         }
     }
 

@@ -18,6 +18,7 @@ use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 use tokio::runtime::{Builder, LocalOptions};
 use tokio::sync::{Semaphore, mpsc};
 
+use super::bounds::{Hold, Kind};
 use super::connection::serve_connection;
 use super::lifecycle::{Lifecycle, Phase, WarningLimiter};
 use super::metadata::Peer;
@@ -284,11 +285,23 @@ where
                     continue;
                 }
             };
+            let hold = match Hold::new(service.bounds(), Kind::Connection, 0) {
+                Ok(hold) => hold,
+                Err(status) => {
+                    if limit_warning.is_due(Instant::now()) {
+                        tracing::warn!(error = %status, "closed a new client connection");
+                    }
+                    lifecycle.evict_silent();
+                    continue;
+                }
+            };
+
             let ticket = lifecycle.admit(permit);
             let worker = turn % pool.count();
             turn = turn.wrapping_add(1);
             let (service, options, shards) = (service.clone(), options.clone(), shards.clone());
             pool.spawn_on(worker, move || async move {
+                let _hold = hold;
                 let (service, metrics) = (Rc::new(service), shards[worker].clone());
                 match socket {
                     Socket::Tcp(socket, address) => {

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use http::{Request, Response};
 
 use super::body::{HttpBody, RequestBody};
+use super::bounds::Bounds;
 use super::budget::Budget;
 use super::call::Call;
 use super::caller::Caller;
@@ -28,6 +29,12 @@ pub trait Service: 'static {
 
     /// Returns the budget for large requests and responses. Without one, they never wait.
     fn budget(&self) -> Option<&Arc<Budget>> {
+        None
+    }
+
+    /// Returns the bounds on what clients can accumulate.
+    #[doc(hidden)]
+    fn bounds(&self) -> Option<&Arc<Bounds>> {
         None
     }
 

@@ -5,6 +5,7 @@ use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use super::bounds::Bounds;
 use super::budget::Budget;
 use super::metadata::Peer;
 use super::metrics::Shard;
@@ -20,6 +21,9 @@ pub(crate) struct Shared {
     pub(crate) metrics: Arc<Shard>,
     pub(crate) account: Option<Account>,
     pub(crate) budget: Option<Arc<Budget>>,
+    pub(crate) bounds: Option<Arc<Bounds>>,
+    /// Each unread response of medium size holds a reference to this.
+    pub(crate) unread: Arc<()>,
     pub(crate) heads: Heads,
     pub(crate) observation: Option<Observation>,
     /// The number of unfinished unary calls and plain HTTP responses. A graceful shutdown waits for these.

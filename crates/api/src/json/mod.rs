@@ -25,6 +25,7 @@ mod upload;
 mod websocket;
 
 use std::rc::Rc;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use gateway::answer::Generation;
@@ -39,7 +40,10 @@ use tokio::time::Instant;
 use types::CompatVersion;
 
 use self::upload::Upload;
-use crate::grpc::{Caller, Code, HttpBody, InnerCall, Permit, RequestBody, Service, Status};
+use crate::grpc::{
+    Budget, Caller, Code, HttpBody, InnerCall, Pace, Permit, RequestBody, SMALL_RESPONSE_BYTES, Service,
+    Status, Transfer,
+};
 use crate::http::{body, error, unescape_path};
 use crate::member::Member;
 use crate::services::EtcdService;
@@ -221,7 +225,7 @@ async fn only_message(
     while let Ok(Some(_)) = upload.next(wrong).await {}
     let (_, mut permit) = upload.into_parts();
     if let Some(permit) = &mut permit {
-        permit.resize(message.len());
+        permit.resize_request(message.len());
     }
     Ok((message, permit))
 }
@@ -277,7 +281,8 @@ async fn only_answer(
     caller: Caller,
 ) -> Result<HttpBody, Status> {
     send_only(&mut call, message).await;
-    if let Some(len) = call.next_len().await.filter(|len| *len > TURN_BYTES)
+    let whole_bytes = if caller.budget().is_some() { SMALL_RESPONSE_BYTES } else { TURN_BYTES };
+    if let Some(len) = call.next_len().await.filter(|len| *len > whole_bytes)
         && let Some(streaming) = target.generation.streaming(target.route.response, len)
     {
         return Ok(download::body(call.into_pieces(), streaming, caller));
@@ -287,6 +292,18 @@ async fn only_answer(
         Some(answer) => target.to_json(answer).await.map(body_of),
         None => Err(call.outcome().err().unwrap_or_else(Status::canceled)),
     }
+}
+
+/// Returns the next response of a stream. A large one first waits for the memory to convert it, which its pace holds.
+async fn next_response(call: &mut InnerCall, budget: Option<&Arc<Budget>>) -> (Option<Bytes>, Option<Pace>) {
+    let mut pace = None;
+    if let Some(budget) = budget
+        && let Some(len) = call.next_len().await.filter(|len| *len > SMALL_RESPONSE_BYTES)
+    {
+        // The message, and its text, which is at least a third larger.
+        pace = Some(budget.take(Transfer::Json, len / 3 * 7).await.pace(Transfer::Json));
+    }
+    (call.next().await, pace)
 }
 
 /// Sends the single request message of a call and closes the request stream. Sending fails if the handler has already

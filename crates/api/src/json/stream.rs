@@ -6,6 +6,7 @@
 
 use std::convert::Infallible;
 use std::rc::Rc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use gateway::answer::Generation;
@@ -21,16 +22,21 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use super::upload::Upload;
 use super::{
-    GRPC_CONTENT_TYPE, PendingCall, Target, first_message, http_status, max_json_bytes, refusal, send_only,
-    typed,
+    GRPC_CONTENT_TYPE, PendingCall, Target, first_message, http_status, max_json_bytes, next_response,
+    refusal, send_only, typed,
 };
-use crate::grpc::{Caller, Code, HttpBody, InnerCall, InnerRequests, RequestBody, Status};
+use crate::grpc::{
+    Caller, Code, Hold, HttpBody, InnerCall, InnerRequests, Pace, RequestBody, Status, guarded,
+};
 use crate::member::Member;
 use crate::services::EtcdService;
 
 /// The number of lines buffered for the connection. It is small, so that a slow client applies backpressure to the
 /// handler.
 const BUFFERED_LINES: usize = 4;
+
+/// The rate at which a client must read a large line while other calls wait for memory.
+const LINE_BYTES_PER_SECOND: u64 = 512 << 10;
 
 /// The maximum number of body bytes that are drained after an invalid value.
 const DISCARDED_BYTES: usize = 256 << 10;
@@ -53,7 +59,7 @@ pub(super) async fn bidirectional<M: Member>(
 ) -> Response<HttpBody> {
     let target = pending.target;
     let mut values = Values::default();
-    let mut upload = Upload::stream(body);
+    let mut upload = Upload::stream(body, &caller);
     let first = match target.generation {
         // The gateway of etcd 3.5 waits for the first message before it starts the call.
         Generation::First => {
@@ -69,7 +75,7 @@ pub(super) async fn bidirectional<M: Member>(
     let mut call = pending.call(service, &caller);
     let (gone, client) = client();
     let pump = call.requests().map(|requests| {
-        let incoming = Incoming { target, body, first, values };
+        let incoming = Incoming { target, body, first, values, buffer: caller.stream_buffer() };
         let carry = incoming.carry(requests, max_json_bytes(caller.max_receive_bytes()), gone);
         AbortOnDrop(tokio::task::spawn_local(carry).abort_handle())
     });
@@ -88,12 +94,12 @@ pub(super) async fn responses(
     answer(call, target, None, client, caller).await
 }
 
-/// Lets the task that reads the request body report that the client has disconnected. Only an explicit call of
-/// `report` counts as a disconnect; dropping this value does not.
-struct Gone(oneshot::Sender<()>);
+/// Lets the task that reads the request body report that the client has disconnected, or has sent more than the
+/// member has memory for. Dropping this value reports nothing.
+struct Gone(oneshot::Sender<Status>);
 
 /// Receives the report that the client has disconnected.
-struct Client(oneshot::Receiver<()>);
+struct Client(oneshot::Receiver<Status>);
 
 fn client() -> (Gone, Client) {
     let (sender, receiver) = oneshot::channel();
@@ -101,19 +107,22 @@ fn client() -> (Gone, Client) {
 }
 
 impl Gone {
-    fn report(self) {
+    fn report(self, status: Status) {
         // Sending fails only if the response has already ended.
-        let _ = self.0.send(());
+        let _ = self.0.send(status);
     }
 }
 
 impl Client {
     /// Waits until the task that reads the request body reports that the client has disconnected. If that task ends
     /// without such a report, this future never completes.
-    async fn gone(&mut self) {
-        if self.0.is_terminated() || (&mut self.0).await.is_err() {
-            std::future::pending().await
+    async fn gone(&mut self) -> Status {
+        if !self.0.is_terminated()
+            && let Ok(status) = (&mut self.0).await
+        {
+            return status;
         }
+        std::future::pending().await
     }
 }
 
@@ -125,6 +134,7 @@ struct Incoming {
     /// `values`.
     first: Option<Vec<u8>>,
     values: Values,
+    buffer: Hold,
 }
 
 impl Incoming {
@@ -132,7 +142,13 @@ impl Incoming {
     /// event closes the request stream without an error. The rest of the body is then read and discarded, because on
     /// HTTP/1 that is the only way to notice a disconnect.
     async fn carry(mut self, requests: InnerRequests, max_bytes: usize, gone: Gone) {
-        self.carry_values(requests, max_bytes).await;
+        let outcome = self.carry_values(requests, max_bytes).await;
+        self.values = Values::default();
+        drop(self.buffer);
+        if let Err(status) = outcome {
+            return gone.report(status);
+        }
+
         let mut left = DISCARDED_BYTES;
         loop {
             match self.body.frame().await {
@@ -142,37 +158,41 @@ impl Incoming {
                 }
                 // Either reading failed, or the client keeps sending more data than the server is willing to discard.
                 // Treat both as a disconnect.
-                Some(Ok(_) | Err(_)) => return gone.report(),
+                Some(Ok(_) | Err(_)) => return gone.report(Status::canceled()),
             }
         }
     }
 
-    async fn carry_values(&mut self, mut requests: InnerRequests, max_bytes: usize) {
+    async fn carry_values(&mut self, mut requests: InnerRequests, max_bytes: usize) -> Result<(), Status> {
         if let Some(first) = self.first.take()
             && requests.send(&first).await.is_err()
         {
-            return;
+            return Ok(());
         }
         let mut has_ended = false;
         loop {
+            self.buffer.resize_buffer(self.values.held())?;
             let next = if has_ended { self.values.finish() } else { self.values.next_value() };
             match next {
                 Ok(Some(value)) => {
-                    let Ok(message) = self.target.decode(&value) else { return requests.close() };
+                    let Ok(message) = self.target.decode(&value) else { break };
                     if requests.send(&message).await.is_err() {
-                        return;
+                        return Ok(());
                     }
                 }
                 Ok(None) if !has_ended && self.values.held() <= max_bytes => match self.body.frame().await {
                     Some(Ok(frame)) => {
                         self.values.push(frame.data_ref().map(Bytes::as_ref).unwrap_or_default());
                     }
-                    Some(Err(_)) => return,
+                    Some(Err(_)) => return Ok(()),
                     None => has_ended = true,
                 },
-                Ok(None) | Err(_) => return requests.close(),
+                Ok(None) | Err(_) => break,
             }
         }
+
+        requests.close();
+        Ok(())
     }
 }
 
@@ -185,8 +205,8 @@ async fn answer(
 ) -> Response<HttpBody> {
     let first = tokio::select! {
         biased;
-        first = next_line(&mut call, target) => first,
-        () = client.gone() => Some(Err(Status::canceled())),
+        status = client.gone() => Some(Err(status)),
+        first = next_line(&mut call, target, &caller) => first,
         () = caller.stopping() => Some(Err(Status::canceled())),
     };
     let (status, starts_ok) = match &first {
@@ -212,18 +232,40 @@ async fn answer(
     response
 }
 
+/// One response as JSON.
+struct Line {
+    text: Bytes,
+    pace: Option<Pace>,
+}
+
+impl Line {
+    /// Passes the line to the connection. Returns `None` if the client has gone or reads too slowly.
+    async fn send(self, lines: &mpsc::Sender<Bytes>) -> Option<()> {
+        let Some(mut pace) = self.pace else { return lines.send(self.text).await.ok() };
+
+        // Some clients expect one HTTP chunk per line. The line is therefore not split, and only its end shows progress.
+        let allowance = Duration::from_secs(self.text.len() as u64 / LINE_BYTES_PER_SECOND);
+        let (guard, mut written) = oneshot::channel::<()>();
+        pace.wait(lines.send(guarded(self.text, guard))).await.ok()?.ok()?;
+        match tokio::time::timeout(allowance, &mut written).await {
+            Ok(_) => Some(()),
+            Err(_) => pace.wait(written).await.ok().map(drop),
+        }
+    }
+}
+
 /// Returns the next line or the call's error, or `None` if the call ended successfully.
-async fn next_line(call: &mut InnerCall, target: Target) -> Option<Result<Bytes, Status>> {
-    match call.next().await {
-        Some(wire) => Some(target.to_line(wire).await),
-        None => call.outcome().err().map(Err),
+async fn next_line(call: &mut InnerCall, target: Target, caller: &Caller) -> Option<Result<Line, Status>> {
+    match next_response(call, caller.budget()).await {
+        (Some(wire), pace) => Some(target.to_line(wire).await.map(|text| Line { text, pace })),
+        (None, _) => call.outcome().err().map(Err),
     }
 }
 
 async fn carry_lines(
     mut call: InnerCall,
     target: Target,
-    first: Option<Result<Bytes, Status>>,
+    first: Option<Result<Line, Status>>,
     lines: mpsc::Sender<Bytes>,
     mut client: Client,
     caller: Caller,
@@ -233,7 +275,10 @@ async fn carry_lines(
         match next {
             None => return,
             Some(Ok(line)) => {
-                if lines.send(line).await.is_err() {
+                if line.send(&lines).await.is_none() {
+                    if !lines.is_closed() {
+                        caller.abort();
+                    }
                     return;
                 }
             }
@@ -247,12 +292,12 @@ async fn carry_lines(
         let line = async {
             // Convert the next message only when the connection can take it.
             drop(lines.reserve().await.ok()?);
-            next_line(&mut call, target).await
+            next_line(&mut call, target, &caller).await
         };
         next = tokio::select! {
             biased;
             () = lines.closed() => return,
-            () = client.gone() => return,
+            status = client.gone() => (status.code != Code::Canceled).then_some(Err(status)),
             next = line => next,
             () = caller.stopping() => return,
         };

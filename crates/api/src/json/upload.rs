@@ -11,10 +11,9 @@ use http::header::CONTENT_LENGTH;
 use http_body_util::BodyExt;
 
 use super::{max_json_bytes, turn};
-use crate::grpc::{Budget, Caller, Code, Pace, Permit, RequestBody, SMALL_REQUEST_BYTES, Status, Transfer};
-
-/// The memory that a body needs while it is converted, as a multiple of its size.
-const MEMORY_FACTOR: usize = 2;
+use crate::grpc::{
+    Budget, Caller, Code, Hold, Pace, Permit, RequestBody, SMALL_REQUEST_BYTES, Status, Transfer,
+};
 
 /// A request body that is being read.
 pub(super) struct Upload {
@@ -25,6 +24,8 @@ pub(super) struct Upload {
     is_announced: bool,
     budget: Option<Arc<Budget>>,
     admitted: Option<(Permit, Pace)>,
+    /// Counts what a stream has sent.
+    buffer: Option<Hold>,
 }
 
 impl Upload {
@@ -36,20 +37,31 @@ impl Upload {
             expected: announced.unwrap_or(most).min(max_json_bytes(most)),
             is_announced: announced.is_some(),
             budget: caller.budget().cloned(),
-            ..Self::stream(body)
+            body,
+            received: 0,
+            admitted: None,
+            buffer: None,
         }
     }
 
     /// Prepares to read a stream of messages, such as lease renewals, which never waits for a permit.
-    pub(super) fn stream(body: RequestBody) -> Self {
-        Self { body, received: 0, expected: 0, is_announced: false, budget: None, admitted: None }
+    pub(super) fn stream(body: RequestBody, caller: &Caller) -> Self {
+        Self {
+            body,
+            received: 0,
+            expected: 0,
+            is_announced: false,
+            budget: None,
+            admitted: None,
+            buffer: Some(caller.stream_buffer()),
+        }
     }
 
     /// Returns the next piece, or `None` at the end of the body. A failure to read gets the status code `wrong`.
     pub(super) async fn next(&mut self, wrong: Code) -> Result<Option<Bytes>, Status> {
         let known_bytes = if self.is_announced { self.expected } else { self.received };
         if let Some(budget) = self.budget.take_if(|_| known_bytes > SMALL_REQUEST_BYTES) {
-            let permit = budget.admit_request(self.expected.saturating_mul(MEMORY_FACTOR)).await?;
+            let permit = budget.admit_request(self.expected).await?;
             let pace = permit.pace(Transfer::Request);
             self.admitted = Some((permit, pace));
             self.body.widen_window(self.expected);
@@ -62,6 +74,9 @@ impl Upload {
         let piece =
             frame.map_err(|error| Status::new(wrong, error.to_string()))?.into_data().unwrap_or_default();
         self.received += piece.len();
+        if let Some(buffer) = &mut self.buffer {
+            buffer.resize_buffer(self.received)?;
+        }
         if let Some((_, pace)) = &mut self.admitted {
             pace.advance(piece.len());
         }

@@ -13,6 +13,7 @@
 use std::io;
 use std::pin::pin;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -31,8 +32,10 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
-use super::{PendingCall, Target, generation, max_json_bytes, metadata};
-use crate::grpc::{Caller, Code, HttpBody, InnerCall, InnerRequests, RequestBody, Status};
+use super::{PendingCall, Target, generation, max_json_bytes, metadata, next_response};
+use crate::grpc::{
+    Budget, Caller, Code, Hold, HttpBody, InnerCall, InnerRequests, Pace, RequestBody, Status,
+};
 use crate::http::{body, error, unescape_path};
 use crate::member::Member;
 use crate::services::EtcdService;
@@ -103,7 +106,12 @@ pub(super) fn accept<M: Member>(
             let target = Target { route, generation };
             let head = metadata::pairs(Head::request("POST", "http", "", &route.method), &forwarded);
             let call = PendingCall { target, head, deadline: None }.call(&service, &call_maker);
-            serve(io, target, call, max_json_bytes(call_maker.max_receive_bytes())).await;
+            let limits = Limits {
+                max_bytes: max_json_bytes(call_maker.max_receive_bytes()),
+                budget: call_maker.budget().cloned(),
+                buffer: call_maker.stream_buffer(),
+            };
+            serve(io, target, call, limits).await;
         }
     });
     response
@@ -141,7 +149,7 @@ async fn refuse(mut io: impl AsyncWrite + Unpin, generation: Generation) {
         Generation::Second => generation.error(Code::NotFound as u8, "Not Found"),
     };
     let bytes = [websocket::text(&json), websocket::close(CLOSE_NORMAL)].concat();
-    let _ = write(&mut io, &bytes).await;
+    let _ = write(&mut io, &bytes, None).await;
 }
 
 /// A control frame that the reading side asks the writing side to send.
@@ -159,12 +167,21 @@ enum ReadingEnd {
     CloseQueued,
 }
 
+/// The limits on the memory of one connection.
+struct Limits {
+    /// The size limit of an incomplete JSON value.
+    max_bytes: usize,
+    budget: Option<Arc<Budget>>,
+    buffer: Hold,
+}
+
 /// Forwards messages between the WebSocket and the gRPC call until either of them ends.
 ///
 /// Reading and writing run concurrently. A single loop could deadlock: it could wait for the call to accept a
 /// request, while the call waits for the loop to take a response. Memory use is bounded, because the only buffers are
 /// the call's queues and up to [`QUEUED_CONTROL_FRAMES`] small frames.
-async fn serve(io: impl AsyncRead + AsyncWrite, target: Target, mut call: InnerCall, max_bytes: usize) {
+async fn serve(io: impl AsyncRead + AsyncWrite, target: Target, mut call: InnerCall, limits: Limits) {
+    let Limits { max_bytes, budget, buffer } = limits;
     let (reader, writer) = tokio::io::split(io);
     let (controls, queued) = mpsc::channel(QUEUED_CONTROL_FRAMES);
     let incoming = Incoming {
@@ -173,9 +190,11 @@ async fn serve(io: impl AsyncRead + AsyncWrite, target: Target, mut call: InnerC
         requests: call.requests(),
         frames: Frames::new(max_bytes),
         max_bytes,
+        buffer,
+        unframed_bytes: 0,
     };
     let mut reading = pin!(read_all(reader, incoming, controls));
-    let mut writing = pin!(write_all(writer, target, call, queued));
+    let mut writing = pin!(write_all(writer, target, call, queued, budget));
     tokio::select! {
         end = &mut reading => if let ReadingEnd::CloseQueued = end {
             writing.await;
@@ -196,6 +215,7 @@ async fn read_all(
             Ok(0) | Err(_) => return ReadingEnd::Gone,
             Ok(_) => incoming.frames.push(&buffer),
         }
+        incoming.unframed_bytes += buffer.len();
         buffer.clear();
         if let Err(last) = incoming.take(&controls).await {
             // Sending fails only if the writing side has already ended.
@@ -211,38 +231,52 @@ async fn write_all(
     target: Target,
     mut call: InnerCall,
     mut controls: mpsc::Receiver<Control>,
+    budget: Option<Arc<Budget>>,
 ) {
     let last = loop {
-        let bytes = tokio::select! {
+        let (bytes, pace) = tokio::select! {
             biased;
             control = controls.recv() => match control {
-                Some(Control::Frame(bytes)) => bytes,
+                Some(Control::Frame(bytes)) => (bytes, None),
                 Some(Control::Last(bytes)) => break bytes,
                 // The future that reads from the client has ended and did not ask for a close frame, so there is
                 // nothing more to write.
                 None => return,
             },
-            wire = call.next() => match text_of(&call, target, wire).await {
-                Some(Ok(text)) => websocket::text(without_newline(&text)),
+            (wire, pace) = next_response(&mut call, budget.as_ref()) => match text_of(&call, target, wire).await {
+                Some(Ok(text)) => (websocket::text(without_newline(&text)), pace),
                 Some(Err(status)) => break [error_text(target, &status), websocket::close(CLOSE_NORMAL)].concat(),
                 None => break websocket::close(CLOSE_NORMAL),
             },
         };
-        if write(&mut writer, &bytes).await.is_err() {
+        if write(&mut writer, &bytes, pace).await.is_err() {
             return;
         }
     };
     // Ignore errors, because the client may already have gone.
-    let _ = write(&mut writer, &last).await;
+    let _ = write(&mut writer, &last, None).await;
     let _ = timeout(WRITE_TIMEOUT, writer.shutdown()).await;
 }
 
 /// Writes all bytes. Fails if the client reads nothing for [`WRITE_TIMEOUT`].
-async fn write(writer: &mut (impl AsyncWrite + Unpin), mut bytes: &[u8]) -> io::Result<()> {
+async fn write(
+    writer: &mut (impl AsyncWrite + Unpin),
+    mut bytes: &[u8],
+    mut pace: Option<Pace>,
+) -> io::Result<()> {
     while !bytes.is_empty() {
-        match timeout(WRITE_TIMEOUT, writer.write(bytes)).await?? {
-            0 => return Err(io::ErrorKind::WriteZero.into()),
-            written => bytes = &bytes[written..],
+        let writing = timeout(WRITE_TIMEOUT, writer.write(bytes));
+        let written = match &mut pace {
+            Some(pace) => pace.wait(writing).await.map_err(|_| io::ErrorKind::TimedOut)???,
+            None => writing.await??,
+        };
+        if written == 0 {
+            return Err(io::ErrorKind::WriteZero.into());
+        }
+
+        bytes = &bytes[written..];
+        if let Some(pace) = &mut pace {
+            pace.advance(written);
         }
     }
     timeout(WRITE_TIMEOUT, writer.flush()).await?
@@ -276,6 +310,9 @@ struct Incoming {
     values: Values,
     /// The size limit of an incomplete JSON value.
     max_bytes: usize,
+    buffer: Hold,
+    /// What has been received since the last complete message or control frame.
+    unframed_bytes: usize,
     /// The request stream of the gRPC call, or `None` after it has been closed.
     requests: Option<InnerRequests>,
 }
@@ -284,7 +321,15 @@ impl Incoming {
     /// Processes the received frames. If the connection must be closed, returns the close frame as the error.
     async fn take(&mut self, controls: &mpsc::Sender<Control>) -> Result<(), Vec<u8>> {
         loop {
-            match self.frames.next_event().map_err(FrameError::close_code).map_err(websocket::close)? {
+            let event = self.frames.next_event().map_err(FrameError::close_code).map_err(websocket::close)?;
+            if event.is_some() {
+                self.unframed_bytes = 0;
+            }
+            self.buffer
+                .resize_buffer(self.unframed_bytes + self.values.held())
+                .map_err(|_| websocket::close(CLOSE_TOO_BIG))?;
+
+            match event {
                 None => return Ok(()),
                 Some(Event::Ping(payload)) => {
                     let _ = controls.send(Control::Frame(websocket::pong(&payload))).await;
@@ -334,6 +379,14 @@ mod tests {
     use super::*;
     use crate::grpc::loopback::answered_with;
 
+    fn limits() -> Limits {
+        Limits {
+            max_bytes: 1 << 20,
+            budget: None,
+            buffer: Hold::empty(None, crate::grpc::Kind::StreamBuffer),
+        }
+    }
+
     /// Enough requests to overflow the call's queues and the pipe.
     const REQUESTS: usize = 10_000;
     const ANSWER_BYTES: usize = 1000;
@@ -362,7 +415,7 @@ mod tests {
     async fn answers_leave_while_requests_come() {
         let work = async {
             let (client, server) = tokio::io::duplex(1 << 10);
-            spawn_local(serve(server, watch(), call(), 1 << 20));
+            spawn_local(serve(server, watch(), call(), limits()));
             let (mut from, mut to) = tokio::io::split(client);
             spawn_local(async move {
                 for _ in 0..REQUESTS {
@@ -388,7 +441,7 @@ mod tests {
     async fn a_client_that_reads_nothing_is_disconnected() {
         let work = async {
             let (client, server) = tokio::io::duplex(1 << 10);
-            let serving = spawn_local(serve(server, watch(), call(), 1 << 20));
+            let serving = spawn_local(serve(server, watch(), call(), limits()));
             let (_unread, mut to) = tokio::io::split(client);
             while to.write_all(&request()).await.is_ok() {}
             serving.await.unwrap();

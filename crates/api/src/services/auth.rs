@@ -174,6 +174,7 @@ pub async fn authenticate<M: Member>(
             tracing::info!("revision when password checked became stale; retrying");
             continue;
         }
+        crate::top::note_login(request.name.as_bytes());
         let who = Identity { username: request.name, revision };
         let unix = std::time::Duration::from_secs(member.unix_seconds());
         response.token = auth.tokens.sign(response.token, &who, unix)?;
@@ -207,7 +208,8 @@ async fn check_password<M: Member>(member: &M, request: &pb::AuthenticateRequest
 }
 
 fn has_too_many_tokens<M: Member>(member: &M, user: &str) -> bool {
+    // This is about a sixteenth of the memory limit.
     let max_tokens =
-        member.budget().map_or(MAX_TOKENS, |budget| MAX_TOKENS.min(budget.token_bytes() / TOKEN_BYTES));
+        member.budget().map_or(MAX_TOKENS, |budget| MAX_TOKENS.min(budget.capacity() / 16 * 3 / TOKEN_BYTES));
     matches!(&member.shared().auth().tokens, ::auth::Tokens::Simple(tokens) if tokens.has_too_many(user, max_tokens))
 }

@@ -176,7 +176,7 @@ async fn follow_leaders<M: Member>(
     loop {
         let reply = kv::range(member, context, oldest_under(&prefix)).await.map_err(as_client_error)?;
         let read_revision = reply.header.map_or(0, |header| header.revision);
-        let (revision, kv) = match reply.decode_kvs()?.pop() {
+        let (revision, kv) = match reply.into_message()?.kvs.pop() {
             Some(kv) => (read_revision, kv),
             None => {
                 let end = prefix_end(&prefix);
@@ -189,7 +189,8 @@ async fn follow_leaders<M: Member>(
                 }
             }
         };
-        let key = kv.key.clone();
+        // A slice of the record would keep its value in memory.
+        let key = Bytes::copy_from_slice(&kv.key);
         let header = Some(member.header_at(revision));
         responses.send(&electionpb::LeaderResponse { header, kv: Some(kv) }).await?;
         let mut changes = watcher(member, context, key, Bytes::new(), revision + 1).await?;
@@ -425,7 +426,10 @@ fn missing_leader() -> Error {
 /// services call the server through an internal client that loses the code.
 fn as_client_error(error: Error) -> Error {
     match error {
-        Error::Status(status) if status.code == Code::Canceled => Error::Status(status),
+        // Prefix quotas and memory bounds exist only in retcd, so they keep their code.
+        Error::Status(status) if matches!(status.code, Code::Canceled | Code::ResourceExhausted) => {
+            Error::Status(status)
+        }
         error => Error::Other(error.to_string()),
     }
 }

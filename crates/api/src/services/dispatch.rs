@@ -16,12 +16,12 @@ use super::kv::Begun;
 use super::methods::{METHODS, id, path};
 use super::{
     auth, backup, cluster, concurrency, health, kv, lease, maintenance, prefix_quotas, quarantine,
-    reflection, top, watch,
+    reflection, reserving, top, watch,
 };
 use crate::error::Error;
 use crate::grpc::{
-    Answer, Answering, Budget, Call, CallContext, Caller, Eventually, HttpBody, MethodId, MethodInfo, Reply,
-    Requests, Reserved, Responses, Service, Stages,
+    Answer, Answering, Bounds, Budget, Call, CallContext, Caller, Eventually, HttpBody, MethodId, MethodInfo,
+    Permit, Reply, Requests, Reserved, Responses, Service, Stages,
 };
 use crate::http::HttpSide;
 use crate::json;
@@ -123,10 +123,11 @@ impl<M: Member> EtcdService<M> {
                 Begun::Answered(response) => return Ok(Eventually::Now(response)),
                 Begun::Entry(request) => request,
             };
+            let permit = reserving::before_write(member, &request).await;
             let reservation = prefix_quotas::admit(member, &context, &request).await;
             let _reservation = reservation.map_err(|error| error.status_for(member.config().compat))?;
             Ok(Eventually::Later(move |call: Answering| {
-                let waiter = Write { call, service: this.clone(), respond, _reservation };
+                let waiter = Write { call, service: this.clone(), respond, _reservation, permit };
                 this.member.propose_then(request, context.deadline, waiter);
             }))
         });
@@ -195,6 +196,8 @@ struct Write<M, Res> {
     respond: fn(&M, apply::Reply) -> Result<Res, Error>,
     /// Released when the write is answered or dropped.
     _reservation: Reservation,
+    /// Covers a large response until it is charged at its real size.
+    permit: Option<Permit>,
 }
 
 impl<M: Member, Res: Answer + 'static> Waiter for Write<M, Res> {
@@ -210,6 +213,7 @@ impl<M: Member, Res: Answer + 'static> Waiter for Write<M, Res> {
         self.call.set_keys_visited(outcome.as_ref().map_or(0, keys_in_reply));
         let member = &*self.service.member;
         let outcome = outcome.and_then(|reply| (self.respond)(member, reply));
+        drop(self.permit);
         self.call.answer(outcome.map_err(|error| error.status_for(member.config().compat)), stages);
     }
 }
@@ -305,6 +309,9 @@ impl<M: Member> Service for EtcdService<M> {
             path::TOP_TRAFFIC => {
                 self.unary_on(call, id::TOP_TRAFFIC, |_: &retcdpb::TopTrafficRequest| true, top::traffic)
             }
+            path::TOP_REPORT => {
+                self.unary_on(call, id::TOP_REPORT, |_: &retcdpb::TopReportRequest| true, top::report)
+            }
             path::TOP_SPACE => {
                 self.unary_on(call, id::TOP_SPACE, |_: &retcdpb::TopSpaceRequest| true, top::space)
             }
@@ -337,6 +344,10 @@ impl<M: Member> Service for EtcdService<M> {
 
     fn budget(&self) -> Option<&Arc<Budget>> {
         self.member.budget()
+    }
+
+    fn bounds(&self) -> Option<&Arc<Bounds>> {
+        self.member.bounds()
     }
 
     async fn http(

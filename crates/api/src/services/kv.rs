@@ -217,9 +217,7 @@ async fn look_up<M: Member>(
         Ok(()) => {
             let read = async {
                 match (member.budget(), extent) {
-                    (Some(budget), Extent::Begin) => {
-                        reserving::begin_range(budget, member.store(), query).await
-                    }
+                    (Some(budget), Extent::Begin) => reserving::begin_range(member, budget, query).await,
                     _ => read_extent(member.store(), query, extent)
                         .await
                         .map(|(result, rest)| (result, rest, None)),
@@ -337,8 +335,15 @@ async fn read_extent(
 pub(super) async fn off_thread<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, Error> {
+    let timed = move || {
+        let before = top::thread_cpu_time();
+        (work(), top::thread_cpu_time().saturating_sub(before))
+    };
+
     // The task fails if the runtime is shutting down or the work panicked. The thread has already reported a panic.
-    tokio::task::spawn_blocking(work).await.map_err(|_| Error::Stopped)
+    let (result, cpu_time) = tokio::task::spawn_blocking(timed).await.map_err(|_| Error::Stopped)?;
+    top::note_cpu_time(cpu_time);
+    Ok(result)
 }
 
 /// Handles `KV.RangeStream`.
@@ -377,7 +382,7 @@ pub async fn range_stream<M: Member>(
         if !whole {
             return stream_parts(member, query, responses).await;
         }
-        let (result, permit) = reserving::read_message(member.budget(), member.store(), query, 0).await?;
+        let (result, permit) = reserving::read_message(member, query, 0).await?;
         top::renew_key(&request.key);
         note_range(&request, &result, result.kvs.len());
         let header = Some(member.header_at(result.revision));
@@ -400,8 +405,7 @@ async fn stream_parts<M: Member>(
     let mut estimate = 0;
     loop {
         let part = RangeQuery { limit: chunk_keys, without_total: true, ..query.clone() };
-        let (result, permit) =
-            reserving::read_message(member.budget(), member.store(), part, estimate).await?;
+        let (result, permit) = reserving::read_message(member, part, estimate).await?;
         let header_revision = *pinned.get_or_insert(result.revision);
         if query.revision <= 0 {
             query.revision = header_revision;
@@ -489,6 +493,7 @@ async fn propose<M: Member>(
     context: &CallContext,
     request: pb::InternalRaftRequest,
 ) -> Result<Reply, Error> {
+    let _permit = reserving::before_write(member, &request).await;
     let _reservation = prefix_quotas::admit(member, context, &request).await?;
     member.propose(request).await
 }
@@ -614,7 +619,7 @@ async fn read_txn<M: Member>(
         Ok(()) => {
             let running = async {
                 match member.budget() {
-                    Some(budget) => reserving::read_txn(budget, member.store(), &request, compat).await,
+                    Some(budget) => reserving::read_txn(member, budget, &request).await,
                     None => Ok((run_read_txn(member.store(), &request, compat, MOST_BYTES).await??, None)),
                 }
             };

@@ -7,18 +7,22 @@ use std::time::Instant;
 use apply::{Reply, quota};
 use futures_util::future::{join_all, poll_immediate};
 use proto::etcdserverpb as pb;
+use tokio::sync::Semaphore;
 use types::LeaseId;
 
 use super::access::{self, LeaseKeys};
 use super::kv::{check_quota, unexpected};
 use crate::error::Error;
-use crate::grpc::{CallContext, Requests, Responses};
+use crate::grpc::{CallContext, Kind, Requests, Responses};
 use crate::member::{Headers, Member};
 
 /// How many renewals of one stream the leader runs at a time.
 const RENEWALS_ON_LEADER: usize = 256;
 /// How many a follower forwards at a time. Each needs a connection to the leader.
 const RENEWALS_ON_FOLLOWER: usize = 4;
+/// The connections that all streams share, beyond the one per stream that etcd needs too. Those of all followers must
+/// fit into the file descriptors that the leader keeps in reserve.
+static EXTRA_CONNECTIONS: Semaphore = Semaphore::const_new(16);
 
 /// Handles `Lease.LeaseGrant`.
 pub async fn grant<M: Member>(
@@ -28,6 +32,10 @@ pub async fn grant<M: Member>(
 ) -> Result<pb::LeaseGrantResponse, Error> {
     check_quota(member, quota::lease_grant_cost()).await?;
     access::require(member, context).await?;
+    if let Some(bounds) = member.bounds() {
+        bounds.check(Kind::Lease, member.shared().lessor.lock().len())?;
+    }
+
     if request.id == 0 {
         request.id = member.new_lease_id().0;
     }
@@ -71,17 +79,22 @@ pub async fn keep_alive<M: Member>(
     loop {
         let mut batch = vec![requests.next().await];
         let is_leader = member.raft().leader == Some(member.config().member_id);
-        let limit = if is_leader { RENEWALS_ON_LEADER } else { RENEWALS_ON_FOLLOWER };
+        let wanted = if is_leader { 0 } else { RENEWALS_ON_FOLLOWER - 1 };
+        let mut extra: Vec<_> = (0..wanted).map_while(|_| EXTRA_CONNECTIONS.try_acquire().ok()).collect();
+        let limit = if is_leader { RENEWALS_ON_LEADER } else { 1 + extra.len() };
         while batch.len() < limit
             && matches!(batch.last(), Some(Some(Ok(_))))
             && let Some(next) = poll_immediate(requests.next()).await
         {
             batch.push(next);
         }
+        extra.truncate(batch.len() - 1);
 
         // All renewals end before anything is sent, so that a client that does not read keeps no lock.
         let timed = async |request| (renew(member, context, request).await, Instant::now());
-        for (outcome, renewed_at) in join_all(batch.iter().flatten().flatten().copied().map(timed)).await {
+        let outcomes = join_all(batch.iter().flatten().flatten().copied().map(timed)).await;
+        drop(extra);
+        for (outcome, renewed_at) in outcomes {
             responses.send(&aged(outcome?, renewed_at)).await?;
         }
 

@@ -17,7 +17,7 @@ use types::{CompatVersion, MemberId, Version};
 use super::access;
 use super::kv::{off_thread, unexpected};
 use crate::error::Error;
-use crate::grpc::{CallContext, Code, Responses, Status};
+use crate::grpc::{CallContext, Code, Hold, Kind, Responses, Status};
 use crate::member::{Headers, Member, Work};
 
 /// The amount of data in one snapshot message, which is the same as in etcd.
@@ -173,6 +173,8 @@ pub async fn snapshot<M: Member>(
     responses: &mut Responses,
 ) -> Result<(), Error> {
     access::maintain(member, context).await?;
+    let _hold = Hold::new(member.bounds(), Kind::StreamBuffer, 2 * SNAPSHOT_READ_BYTES)?;
+
     let version = match member.config().compat {
         CompatVersion::V3_5 => String::new(),
         _ => member.storage_version().map(|version| version.to_string()).unwrap_or_default(),

@@ -90,6 +90,7 @@ methods! {
     BACKUP_MARK = "retcdpb.Backup" "Mark" Unary;
     BACKUP_READ = "retcdpb.Backup" "Read" ServerStream;
     QUOTA_LIST = "retcdpb.Quota" "List" Unary;
+    TOP_REPORT = "retcdpb.Top" "Report" Unary;
 }
 
 /// The methods of etcd's client API, which a proxy forwards.

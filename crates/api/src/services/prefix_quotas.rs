@@ -91,6 +91,8 @@ pub async fn list<M: Member>(
     request: pb::QuotaListRequest,
 ) -> Result<pb::QuotaListResponse, Error> {
     access::administrate(member, context).await?;
+    // `etcdctl top` calls this every second.
+    crate::top::note_exempt();
     if !request.serializable {
         member.read_index().await?;
     }

@@ -1,6 +1,6 @@
 //! The Top service, which only retcd has. It reports this member's traffic and space from [`crate::top`].
 //!
-//! Both methods require the root role, because key prefixes and user names are confidential. They need no leader, and
+//! All methods require the root role, because key prefixes and user names are confidential. They need no leader, and
 //! they are not counted in the traffic that they report.
 
 use std::sync::Arc;
@@ -29,6 +29,17 @@ pub async fn traffic<M: Member>(
     context: &CallContext,
     request: pb::TopTrafficRequest,
 ) -> Result<pb::TopTrafficResponse, Error> {
+    let request = pb::TopReportRequest { traffic: Some(request) };
+    Ok(report(member, context, request).await?.traffic.unwrap_or_default())
+}
+
+/// Handles `Top.Report`.
+pub(super) async fn report<M: Member>(
+    member: &M,
+    context: &CallContext,
+    request: pb::TopReportRequest,
+) -> Result<pb::TopReportResponse, Error> {
+    let request = request.traffic.unwrap_or_default();
     let accounting = authorize(member, context).await?;
     if Grouping::try_from(request.by).is_err() {
         return Err(Status::new(Code::InvalidArgument, format!("unknown grouping {}", request.by)).into());
@@ -41,11 +52,12 @@ pub async fn traffic<M: Member>(
         member.hub().sample_watchers(SAMPLED_WATCHERS, move |sample| drop(sender.send(sample)));
         tokio::time::timeout(SAMPLE_TIMEOUT, sample).await.ok()?.ok()
     };
-    Ok(pb::TopTrafficResponse {
-        member_id: member.config().member_id.0,
-        has_leader: member.raft().leader.is_some(),
-        ..accounting.traffic(request, watchers).await?
-    })
+
+    let mut response = accounting.traffic(request, watchers).await?;
+    let traffic = response.traffic.get_or_insert_default();
+    traffic.member_id = member.config().member_id.0;
+    traffic.has_leader = member.raft().leader.is_some();
+    Ok(response)
 }
 
 /// Handles `Top.Space`.

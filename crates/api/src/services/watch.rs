@@ -8,9 +8,10 @@
 //!
 //! **Source**: etcd `server/etcdserver/api/v3rpc/watch.go`.
 
-use std::collections::VecDeque;
+use std::collections::{HashMap, VecDeque};
 use std::future::poll_fn;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Instant;
 
@@ -24,7 +25,9 @@ use types::KeyRange;
 
 use super::access;
 use crate::error::Error;
-use crate::grpc::{CallContext, PREFIX_LEN, Requests, Responses, Signal, write_prefix};
+use crate::grpc::{
+    CallContext, Hold, Kind, PREFIX_LEN, Pace, Requests, Responses, Signal, Transfer, write_prefix,
+};
 use crate::member::{Headers, Member, WatchSent};
 use crate::top::{self, WatchOwner};
 
@@ -151,6 +154,7 @@ impl<'a, M: Member> Session<'a, M> {
             Some(RequestUnion::CancelRequest(request)) => {
                 // An unknown watch ID gets no response.
                 self.stream.cancel(request.watch_id);
+                self.out.watchers.remove(&request.watch_id);
             }
             Some(RequestUnion::ProgressRequest(_)) => self.stream.request_progress(),
             None => {}
@@ -191,8 +195,16 @@ impl<'a, M: Member> Session<'a, M> {
             let owner = WatchOwner::of_current_call(peer.address, peer.common_name.as_deref());
             self.stream.set_label(self.owner.insert(owner).0.clone());
         }
-        if let Err(error) = self.stream.create(hub_request(request)) {
-            self.refuse(error.to_string());
+
+        let hold =
+            match Hold::new(self.member.bounds(), Kind::Watcher, request.key.len() + request.range_end.len())
+            {
+                Ok(hold) => hold,
+                Err(status) => return self.refuse(status.message.to_string()),
+            };
+        match self.stream.create(hub_request(request)) {
+            Ok(id) => drop(self.out.watchers.insert(id, hold)),
+            Err(error) => self.refuse(error.to_string()),
         }
     }
 
@@ -227,6 +239,9 @@ impl<'a, M: Member> Session<'a, M> {
         self.stream.take_into(&mut taken);
         self.owner.iter().for_each(WatchOwner::note);
         top::note_events(&taken);
+
+        responses
+            .set_pace(self.member.budget().map(|budget| Pace::new(budget.clone(), None, Transfer::Events)));
         let mut waiting = taken.drain(..);
         loop {
             let next = self.out.reserve_batch(waiting.as_slice());
@@ -238,9 +253,15 @@ impl<'a, M: Member> Session<'a, M> {
             }
             let Some((frames, count)) = self.out.take() else { break };
             let (sent, start) = (std::mem::take(&mut self.out.sent), Instant::now());
-            responses.send_frames(frames, count).await.map_err(|_| Error::WatchCanceled)?;
+            responses.send_frames(frames, count).await.map_err(|status| match status.code {
+                crate::grpc::Code::Unavailable => Error::Status(status),
+                _ => Error::WatchCanceled,
+            })?;
             self.member.count_sent(&sent, start.elapsed());
         }
+
+        responses.set_pace(None);
+        self.out.batches.clear();
         drop(waiting);
         self.out.taken = taken;
         Ok(())
@@ -284,6 +305,10 @@ struct Outbox {
     fragment_bytes: usize,
     /// An empty vector that is kept to reuse its allocation.
     taken: Vec<Outgoing>,
+    /// The batches that `pieces` refers to. They are charged to the member's budget until they are dropped.
+    batches: Vec<Arc<Batch>>,
+    /// The watchers that can still get responses.
+    watchers: HashMap<WatchId, Hold>,
 }
 
 impl Outbox {
@@ -296,6 +321,8 @@ impl Outbox {
             sent: WatchSent::default(),
             fragment_bytes,
             taken: Vec::new(),
+            batches: Vec::new(),
+            watchers: HashMap::new(),
         }
     }
 
@@ -339,13 +366,21 @@ impl Outbox {
         if !matches!(outgoing, Outgoing::Events { .. } | Outgoing::Progress { .. }) {
             self.sent.controls += 1;
         }
+        if let Outgoing::Compacted { id, .. } = &outgoing {
+            self.watchers.remove(id);
+        }
+
         let response = match outgoing {
             Outgoing::Events { id, revision, fragment, batch } => {
                 self.sent.batches += 1;
                 self.sent.events += batch.len() as u64;
                 let head =
                     pb::WatchResponse { header: Some(member.header_at(revision)), watch_id: id, ..plain };
-                return self.push_events(head, fragment, &batch);
+                self.push_events(head, fragment, &batch);
+                if batch.encoded().len() >= self.shared_bytes {
+                    self.batches.push(batch);
+                }
+                return;
             }
             Outgoing::Created { id, revision } => pb::WatchResponse {
                 header: Some(member.header_at(revision)),

@@ -145,6 +145,14 @@ impl Account {
         with_meter(|meter| self.add(meter, method, labels, &counts));
     }
 
+    /// Counts the failure of a call whose tab has been settled.
+    pub fn count_error(&self, method: u8, labels: Labels) {
+        let prefix = if labels.prefix == RowId::NONE { RowId::UNNAMED } else { labels.prefix };
+        with_meter(|meter| {
+            self.add(meter, method, Labels { prefix, ..labels }, &Counts { errors: 1, ..Counts::ZERO })
+        });
+    }
+
     // Inlining removes the additions of the counters that a response leaves at zero.
     #[inline(always)]
     fn add(&self, meter: &mut Meter, method: u8, labels: Labels, counts: &Counts) {
@@ -223,6 +231,12 @@ pub(crate) fn note_visited(keys: u64) {
     note(|tab| tab.counts.add(&Counts { keys_visited: keys, ..Counts::ZERO }));
 }
 
+/// Counts the CPU time of work that the call has done on another thread.
+pub(crate) fn note_cpu_time(time: Duration) {
+    let cpu_micros = u32::try_from(time.as_micros()).unwrap_or(u32::MAX);
+    note(|tab| tab.counts.add(&Counts { cpu_micros, ..Counts::ZERO }));
+}
+
 /// Counts the call under the prefix of `key`.
 pub(crate) fn note_key(key: &[u8]) {
     if let Some(row) = with_meter(|meter| meter.tables.prefixes.row(prefixes(key).full)) {
@@ -276,6 +290,8 @@ pub(crate) fn keys_in_reply(reply: &Reply) -> u64 {
 pub(crate) fn keys_in_txn(response: &pb::TxnResponse) -> u64 {
     let keys = |response: &Response| match response {
         Response::ResponsePut(_) => 1,
+        // This is usually the search for the oldest key of a lock, which sorts the whole range.
+        Response::ResponseRange(range) if range.more && range.kvs.len() == 1 => range.count as u64,
         Response::ResponseRange(range) => range.kvs.len() as u64,
         Response::ResponseDeleteRange(delete) => delete.deleted as u64,
         Response::ResponseTxn(nested) => keys_in_txn(nested),
@@ -288,6 +304,12 @@ pub(crate) fn note_user(name: &[u8]) {
     if let Some(row) = with_meter(|meter| meter.tables.users.row(name)) {
         note(|tab| tab.labels.user = row);
     }
+}
+
+/// Counts a successful login as a write by its user, because it is a Raft entry.
+pub(crate) fn note_login(name: &[u8]) {
+    note_user(name);
+    note(|tab| tab.counts.writes = 1);
 }
 
 /// Excludes the call from accounting.

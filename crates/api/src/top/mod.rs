@@ -33,14 +33,15 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use rustix::time::{ClockId, clock_gettime};
 use tokio::time::Instant;
 
 use crate::grpc::{Code, Status};
 
 pub(crate) use meter::{
-    Account, Labels, Tab, WatchOwner, keys_in_reply, keys_in_txn, note_events, note_exempt, note_key,
-    note_received, note_sent, note_txn, note_user, note_visited, note_watch_request, note_watch_stream,
-    note_write, renew_key,
+    Account, Labels, Tab, WatchOwner, keys_in_reply, keys_in_txn, note_cpu_time, note_events, note_exempt,
+    note_key, note_login, note_received, note_sent, note_txn, note_user, note_visited, note_watch_request,
+    note_watch_stream, note_write, renew_key,
 };
 
 /// How long after the end of a second the workers are expected to have flushed its counts.
@@ -102,4 +103,8 @@ fn spawn_thread(work: impl FnOnce() + Send + 'static) -> Result<(), Status> {
         work();
     });
     spawned.map(drop).map_err(|error| Status::new(Code::Internal, format!("cannot start a thread: {error}")))
+}
+
+pub(crate) fn thread_cpu_time() -> Duration {
+    Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).unwrap_or_default()
 }

@@ -14,12 +14,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use mvcc::{KeyUsage, Store};
 use proto::retcdpb::{TopSpaceResponse, TopSpaceRow};
-use rustix::time::{ClockId, clock_gettime};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::prefix::{MAX_NAME_BYTES, directory_ends, prefixes};
-use super::{Accounting, spawn_thread};
+use super::{Accounting, spawn_thread, thread_cpu_time};
 use crate::grpc::Status;
 
 /// The maximum number of prefixes in a result.
@@ -73,12 +72,11 @@ impl Accounting {
 }
 
 fn scan(store: &Store) -> Scan {
-    let cpu_time = || Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).unwrap_or_default();
-    let (started, cpu_before, revision) = (Instant::now(), cpu_time(), store.current_revision());
+    let (started, cpu_before, revision) = (Instant::now(), thread_cpu_time(), store.current_revision());
     let mut totals = Totals::default();
     store.visit_usage(MAX_NAME_BYTES, |key, usage| totals.add(key, usage));
     let response = TopSpaceResponse { revision, ..totals.finish() };
-    let pause = MIN_PAUSE.max(cpu_time().saturating_sub(cpu_before) * PAUSE_FACTOR);
+    let pause = MIN_PAUSE.max(thread_cpu_time().saturating_sub(cpu_before) * PAUSE_FACTOR);
     Scan { started, reused_until: Instant::now() + pause, response }
 }
 

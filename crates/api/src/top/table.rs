@@ -17,11 +17,22 @@ pub(super) struct Counts {
     pub bytes_out: u64,
     pub keys_visited: u64,
     pub events: u64,
+    pub errors: u32,
+    /// The measured CPU time of scans and other work on blocking threads.
+    pub cpu_micros: u32,
 }
 
 impl Counts {
-    pub const ZERO: Self =
-        Self { requests: 0, writes: 0, bytes_in: 0, bytes_out: 0, keys_visited: 0, events: 0 };
+    pub const ZERO: Self = Self {
+        requests: 0,
+        writes: 0,
+        bytes_in: 0,
+        bytes_out: 0,
+        keys_visited: 0,
+        events: 0,
+        errors: 0,
+        cpu_micros: 0,
+    };
 
     #[inline]
     pub fn add(&mut self, other: &Self) {
@@ -31,9 +42,11 @@ impl Counts {
         self.bytes_out = self.bytes_out.wrapping_add(other.bytes_out);
         self.keys_visited = self.keys_visited.wrapping_add(other.keys_visited);
         self.events = self.events.wrapping_add(other.events);
+        self.errors = self.errors.saturating_add(other.errors);
+        self.cpu_micros = self.cpu_micros.saturating_add(other.cpu_micros);
     }
 
-    /// Combines the counters into one number for ranking. The weights are rough relative costs, not measurements.
+    /// Combines the counters into one number for ranking. The weights are rough costs in nanoseconds of CPU time.
     /// Writes and received bytes weigh more, because every member stores them. `docs/top.md` lists the weights.
     pub fn load(&self) -> u64 {
         (self.requests.saturating_mul(10_000))
@@ -42,6 +55,7 @@ impl Counts {
             .saturating_add(self.bytes_out)
             .saturating_add(self.keys_visited.saturating_mul(200))
             .saturating_add(self.events.saturating_mul(2_000))
+            .saturating_add(u64::from(self.cpu_micros) * 1_000)
     }
 }
 

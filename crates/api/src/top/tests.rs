@@ -108,7 +108,9 @@ fn windows_cover_whole_seconds_and_whole_steps() {
     // A worker flushes two old seconds late.
     count(&mut history.tables_of(397).prefixes, "/registry/pods/prod/a");
     count(&mut history.tables_of(205).prefixes, "/old/a");
-    let ask = |now, by, seconds| report(&history, now, &request(by, seconds), &WatcherSample::default());
+    let ask = |now, by, seconds| {
+        report(&history, now, &request(by, seconds), &WatcherSample::default()).traffic.unwrap()
+    };
 
     let recent = ask(399, Grouping::Namespace, 0);
     assert_eq!(
@@ -132,7 +134,8 @@ fn the_history_shows_an_earlier_spike_in_full() {
         count(&mut history.tables_of(100 + job / 200).prefixes, &format!("/jobs/{job}/state"));
     }
     count(&mut history.tables_of(198).prefixes, "/now/a");
-    let response = report(&history, 200, &request(Grouping::Prefix, 5), &WatcherSample::default());
+    let response =
+        report(&history, 200, &request(Grouping::Prefix, 5), &WatcherSample::default()).traffic.unwrap();
     assert_eq!(rows(&response)[..2], [("/now/", 1), ("/jobs/", 0)]);
     let spike: u64 = response.rows.iter().map(|row| row.load_history[9]).sum();
     assert_eq!(spike, 2_000 * ONE.load() / 10);
@@ -146,7 +149,7 @@ fn watches_are_estimated_from_the_sample() {
     for (by, name) in
         [(Grouping::Prefix, "/a/"), (Grouping::User, "apiserver"), (Grouping::Client, "192.0.2.7")]
     {
-        let response = report(&History::default(), 9, &request(by, 0), &sample);
+        let response = report(&History::default(), 9, &request(by, 0), &sample).traffic.unwrap();
         let found: Vec<_> =
             response.rows.iter().map(|row| (row.kind(), &row.name[..], row.watches)).collect();
         assert_eq!(found, [(Kind::Named, name.as_bytes(), 200), (Kind::Unnamed, &[][..], 100)]);
@@ -172,7 +175,7 @@ async fn ten_thousand_connections_are_counted_once_each() {
         accounting.wait_for_flush().await;
     };
     tokio::task::LocalSet::new().run_until(work).await;
-    let ask = async |by| accounting.traffic(request(by, 60), async { None }).await.unwrap();
+    let ask = async |by| accounting.traffic(request(by, 60), async { None }).await.unwrap().traffic.unwrap();
     let clients = ask(Grouping::Client).await;
     assert_eq!((clients.rows[0].kind(), rows(&clients)[1]), (Kind::Other, ("0.0.0.1", 500)));
     assert_eq!(clients.rows.iter().map(|row| row.requests).sum::<u64>(), 10_500);
@@ -199,7 +202,8 @@ async fn calls_that_wait_stay_in_their_directory_while_rows_are_removed() {
         accounting.wait_for_flush().await;
     };
     tokio::task::LocalSet::new().run_until(work).await;
-    let response = accounting.traffic(request(Grouping::Prefix, 5), async { None }).await.unwrap();
+    let response =
+        accounting.traffic(request(Grouping::Prefix, 5), async { None }).await.unwrap().traffic.unwrap();
     assert_eq!(rows(&response), [("/registry/pods/", 2_000)]);
 }
 

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use mvcc::watch::WatcherSample;
 use proto::retcdpb::top_traffic_request::Grouping;
 use proto::retcdpb::top_traffic_row::Kind;
-use proto::retcdpb::{TopTrafficRequest, TopTrafficResponse, TopTrafficRow};
+use proto::retcdpb::{TopReportResponse, TopTrafficRequest, TopTrafficResponse, TopTrafficRow};
 use tokio::sync::oneshot;
 
 use super::history::{History, KEPT_SECONDS, STEP_SECONDS};
@@ -34,7 +34,7 @@ impl Accounting {
         self: &Arc<Self>,
         request: TopTrafficRequest,
         watchers: impl Future<Output = Option<WatcherSample>>,
-    ) -> Result<TopTrafficResponse, Status> {
+    ) -> Result<TopReportResponse, Status> {
         let reporting = self.reporting.clone().lock_owned().await;
         let watchers = watchers.await;
         let (this, now, watches_missing) = (self.clone(), self.completed_seconds(), watchers.is_none());
@@ -43,7 +43,10 @@ impl Accounting {
             let response = report(&this.history.lock(), now, &request, &watchers.unwrap_or_default());
             drop((sender.send(response), reporting));
         })?;
-        Ok(TopTrafficResponse { watches_missing, ..response.await.map_err(|_| Status::canceled())? })
+
+        let mut response = response.await.map_err(|_| Status::canceled())?;
+        response.traffic.get_or_insert_default().watches_missing = watches_missing;
+        Ok(response)
     }
 }
 
@@ -53,7 +56,7 @@ pub(super) fn report(
     now: u64,
     request: &TopTrafficRequest,
     watchers: &WatcherSample,
-) -> TopTrafficResponse {
+) -> TopReportResponse {
     let by = request.by();
     let wanted =
         if request.seconds == 0 { DEFAULT_SECONDS } else { KEPT_SECONDS.min(request.seconds.into()) };
@@ -74,9 +77,16 @@ pub(super) fn report(
         }
         add_history(&mut rows, history, now, by);
     }
-    let mut rows: Vec<_> = rows.into_iter().map(|(name, row)| named(row, name, by)).collect();
-    rows.sort_by_key(|row| std::cmp::Reverse(row.load));
-    TopTrafficResponse { seconds: (now - from) as u32, rows, ..Default::default() }
+
+    let mut rows: Vec<_> = rows.into_iter().collect();
+    rows.sort_by_key(|(_, row)| std::cmp::Reverse(row.load));
+    let counts: BTreeMap<_, _> = sum.iter().collect();
+    let errors =
+        rows.iter().map(|(name, _)| counts.get(name).map_or(0, |counts| counts.errors.into())).collect();
+
+    let rows = rows.into_iter().map(|(name, row)| named(row, name, by)).collect();
+    let traffic = TopTrafficResponse { seconds: (now - from) as u32, rows, ..Default::default() };
+    TopReportResponse { traffic: Some(traffic), errors }
 }
 
 fn is_by_key(by: Grouping) -> bool {
@@ -149,7 +159,7 @@ fn add_history<'a>(rows: &mut Rows<'a>, history: &'a History, now: u64, by: Grou
 }
 
 fn row(counts: &Counts) -> TopTrafficRow {
-    let Counts { requests, writes, bytes_in, bytes_out, keys_visited, events } = *counts;
+    let Counts { requests, writes, bytes_in, bytes_out, keys_visited, events, .. } = *counts;
     let load = counts.load();
     TopTrafficRow { requests, writes, bytes_in, bytes_out, keys_visited, events, load, ..Default::default() }
 }

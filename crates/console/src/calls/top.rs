@@ -17,11 +17,13 @@ pub struct Top {
     /// One of [`Column::NAMES`].
     sort: String,
     seconds: u32,
+    #[serde(default)]
+    filter: String,
 }
 
 /// Returns the report. Fails if no member reports because the user must log in or is not root.
 pub async fn top(connection: &Connection, input: Top) -> Result<Value, Refusal> {
-    let Top { by, sort, seconds } = input;
+    let Top { by, sort, seconds, filter } = input;
     let column = Column::ALL.into_iter().find(|column| column.name() == sort);
     let column = column.ok_or_else(|| Refusal::new("input", format!("there is no column {sort:?}")))?;
     let mut report = connection.top.report(Query { by, seconds, history: true, is_final: false }).await;
@@ -34,6 +36,7 @@ pub async fn top(connection: &Connection, input: Top) -> Result<Value, Refusal> 
         Some(("login", reason)) => return Err(Refusal::new("login", reason.clone())),
         _ => {}
     }
+    report.filter(&filter);
     report.sort_by(column);
     let count = report.rows.len();
     report.rows.truncate(MAX_ROWS);

@@ -358,6 +358,13 @@ fn too_few_descriptors_end_the_start() {
     assert_eq!((&records[0]["limit"], &records[0]["recommended-limit"]), (&150.into(), &150.into()));
 }
 
+#[test]
+fn a_low_soft_limit_on_descriptors_is_raised() {
+    let mut run = Run::member(&["sh", "-c", "ulimit -S -n 150; exec \"$0\" \"$@\""], &[]);
+    run.wait_for("ready to serve client requests");
+    assert!(!run.log().contains("file descriptor limit"));
+}
+
 /// Returns the locked memory of a process in KiB.
 fn locked_kib(pid: u32) -> u64 {
     let status = fs::read_to_string(format!("/proc/{pid}/status")).expect("its status");

@@ -1,10 +1,10 @@
 //! Batches of encoded events, shared by all responses that contain the same events.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use bytes::{BufMut, Bytes};
 
-use super::{History, HistoryError};
+use super::{Charge, History, HistoryError};
 use crate::event::{Event, EventKind, RevisionEvents};
 use crate::record::{put_bytes_field, put_varint, varint_len};
 
@@ -24,6 +24,7 @@ pub struct Batch {
     encoded: Bytes,
     /// The end offset of each event in `encoded`. Empty if the batch has only one event.
     ends: Vec<usize>,
+    pub(super) charge: OnceLock<Charge>,
 }
 
 impl Batch {
@@ -79,7 +80,7 @@ impl Batch {
                 ends.push(encoded.len());
             }
         }
-        Ok(Self { encoded: encoded.into(), ends })
+        Ok(Self { encoded: encoded.into(), ends, charge: OnceLock::new() })
     }
 }
 
@@ -135,7 +136,7 @@ pub(crate) fn single(
 ) -> Result<Arc<Batch>, HistoryError> {
     let mut encoded = Vec::new();
     append(&mut encoded, history, event, prev_kv)?;
-    Ok(Arc::new(Batch { encoded: encoded.into(), ends: Vec::new() }))
+    Ok(Arc::new(Batch { encoded: encoded.into(), ends: Vec::new(), charge: OnceLock::new() }))
 }
 
 /// Returns an upper bound for the size of `event` in a batch, without reading its previous value.

@@ -38,12 +38,15 @@ mod history;
 mod hub;
 mod interval;
 mod matcher;
+mod memory;
 mod stream;
 mod worker;
 
 pub use batch::Batch;
 pub use history::{History, HistoryError};
 pub use hub::{Hub, HubStats, WatcherSample};
+#[doc(hidden)]
+pub use memory::Charge;
 pub use stream::Stream;
 pub use worker::{HubWorker, Step};
 

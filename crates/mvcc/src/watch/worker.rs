@@ -19,6 +19,7 @@ use super::batch::{self, BatchMaker, EventPosition};
 use super::catch_up::{CatchUp, Extent};
 use super::hub::{Command, HubShared, WatcherSample};
 use super::matcher::Matcher;
+use super::memory::Memory;
 use super::stream::{Offer, Slot, StreamShared, Uid};
 use super::{Batch, Filters, HistoryError, Outgoing, WatchId, WatchRequest, scatter};
 use crate::event::RevisionEvents;
@@ -111,6 +112,7 @@ pub struct HubWorker {
     ticks: BTreeSet<(Duration, u64)>,
     progress_requested: BTreeSet<u64>,
     pub(crate) catch_up: CatchUp,
+    pub(crate) memory: Memory,
     stalled: usize,
     /// The number of events queued in this step.
     delivered: u64,
@@ -152,6 +154,7 @@ impl HubWorker {
             ticks: BTreeSet::new(),
             progress_requested: BTreeSet::new(),
             catch_up: CatchUp::default(),
+            memory: Memory::default(),
             stalled: 0,
             delivered: 0,
             wake: Vec::new(),
@@ -180,7 +183,10 @@ impl HubWorker {
     /// Returns whether delivering one more event is likely to be quick. That is the case if the last delivery woke few
     /// streams, no events are waiting, and no watcher is catching up from history.
     pub fn is_lightly_loaded(&self) -> bool {
-        self.reached <= FEW_STREAMS && self.done == self.backlog.len() && self.catch_up.is_empty()
+        self.reached <= FEW_STREAMS
+            && self.done == self.backlog.len()
+            && self.catch_up.is_empty()
+            && !self.memory.is_short()
     }
 
     /// Returns an upper bound for the number of streams that have fallen behind.
@@ -196,6 +202,9 @@ impl HubWorker {
     /// Does a bounded amount of work. `now` is a monotonic time with an arbitrary origin.
     pub fn step(&mut self, now: Duration) -> Step {
         let closed = self.take_inbox(now);
+        for stream in self.memory.take_due(now) {
+            self.handle_command(Command::Drained(stream), now);
+        }
         if self.done < self.backlog.len() {
             self.deliver_backlog();
             self.reached = self.wake.len();
@@ -210,8 +219,10 @@ impl HubWorker {
         let retry = self.catch_up.not_before.filter(|_| !self.catch_up.is_empty());
         let tick = self.ticks.first().map(|(tick, _)| *tick);
         Step {
-            busy: self.done < self.backlog.len() || (!self.catch_up.is_empty() && retry.is_none()),
-            next: retry.into_iter().chain(tick).min(),
+            busy: self.done < self.backlog.len()
+                || (!self.catch_up.is_empty() && retry.is_none())
+                || (self.memory.is_short() && self.memory.retry_at.is_none()),
+            next: retry.into_iter().chain(tick).chain(self.memory.retry_at).min(),
             error,
             closed,
         }
@@ -507,9 +518,13 @@ impl HubWorker {
         }
     }
 
-    /// Queues events for a watcher. Returns `false` if the stream's queue is full.
+    /// Queues events for a watcher. Returns `false` if the stream's queue is full, or there is no memory for them.
     pub(crate) fn queue_events(&mut self, at: u32, revision: i64, batch: Arc<Batch>) -> bool {
         let Some(watcher) = self.watchers[at as usize].as_mut() else { return true };
+        if !self.memory.try_charge(&batch, watcher.stream.number) {
+            return false;
+        }
+
         let (bytes, count) = (batch.encoded().len(), batch.len());
         let response = Outgoing::Events { id: watcher.id, revision, fragment: watcher.fragment, batch };
         match watcher.stream.offer(watcher.slot, response, bytes) {

@@ -159,6 +159,19 @@ pub struct TopTrafficResponse {
     pub watches_missing: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TopReportRequest {
+    #[prost(message, optional, tag = "1")]
+    pub traffic: ::core::option::Option<TopTrafficRequest>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct TopReportResponse {
+    #[prost(message, optional, tag = "1")]
+    pub traffic: ::core::option::Option<TopTrafficResponse>,
+    /// The number of failed calls in each row of `traffic`.
+    #[prost(uint64, repeated, tag = "2")]
+    pub errors: ::prost::alloc::vec::Vec<u64>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TopSpaceRequest {
     /// How long to wait for a new scan if the last one is out of date. After that time the member answers with the last
     /// scan, and the new one continues.

@@ -118,10 +118,8 @@ pub(crate) fn start(
     workers.spawn_on(0, move || prefix_quotas::run(own));
     let (own, settings) = (node.clone(), options.clone());
     workers.spawn_on(0, move || health::watch(own, settings));
-    if let Some(shares) = options.memory {
-        let own = node.clone();
-        workers.spawn_on(0, move || crate::memory::index::watch(own, shares));
-    }
+    let (own, shares) = (node.clone(), options.memory);
+    workers.spawn_on(0, move || crate::memory::monitor::run(own, shares));
     if let Some(path) = options.config_file.clone() {
         let own = node.clone();
         workers.spawn_on(0, move || quota_file::watch(own, path));

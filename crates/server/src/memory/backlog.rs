@@ -30,8 +30,9 @@ const MIN_FULL_REQUESTS: u64 = 4;
 /// The size of the unapplied entries, and the decisions that depend on it.
 #[derive(Debug)]
 pub(crate) struct Backlog {
-    pause_bytes: u64,
-    full_bytes: u64,
+    pause_bytes: AtomicU64,
+    full_bytes: AtomicU64,
+    min_full_bytes: u64,
     has_hard_limit: bool,
     backend: BackendSignal,
     unapplied_bytes: AtomicU64,
@@ -42,14 +43,21 @@ pub(crate) struct Backlog {
 impl Backlog {
     pub(crate) fn new(shares: Shares, max_request_bytes: usize, backend: BackendSignal) -> Self {
         Self {
-            pause_bytes: shares.pause_bytes(),
-            full_bytes: shares.full_bytes().max((max_request_bytes as u64).saturating_mul(MIN_FULL_REQUESTS)),
+            pause_bytes: shares.pause_bytes().into(),
+            full_bytes: shares.full_bytes().into(),
+            min_full_bytes: (max_request_bytes as u64).saturating_mul(MIN_FULL_REQUESTS),
             has_hard_limit: shares.hard().is_some(),
             backend,
             unapplied_bytes: AtomicU64::new(0),
             has_local_work: AtomicBool::new(false),
             refused: AtomicU64::new(0),
         }
+    }
+
+    /// Follows a changed memory limit.
+    pub(super) fn resize(&self, shares: Shares) {
+        self.pause_bytes.store(shares.pause_bytes(), Relaxed);
+        self.full_bytes.store(shares.full_bytes(), Relaxed);
     }
 
     /// Publishes the state of the Raft thread; see [`member::Member::has_local_work`].
@@ -60,11 +68,12 @@ impl Backlog {
 
     /// Returns whether to stop reading entries from the leader for now.
     pub(crate) fn should_pause(&self) -> bool {
-        self.unapplied_bytes.load(Relaxed) > self.pause_bytes && self.has_local_work.load(Relaxed)
+        self.unapplied_bytes.load(Relaxed) > self.pause_bytes.load(Relaxed)
+            && self.has_local_work.load(Relaxed)
     }
 
     fn is_full(&self) -> bool {
-        self.unapplied_bytes.load(Relaxed) > self.full_bytes
+        self.unapplied_bytes.load(Relaxed) > self.full_bytes.load(Relaxed).max(self.min_full_bytes)
     }
 
     /// Returns whether a client's write of `bytes` may be proposed, and counts it if not.

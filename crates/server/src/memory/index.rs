@@ -6,41 +6,43 @@
 use std::time::{Duration, Instant};
 
 use gotext::size;
-use tokio::time::{MissedTickBehavior, interval};
 
 use super::Shares;
 use crate::log;
 use crate::node::Node;
 
-const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 const WARNING_INTERVAL: Duration = Duration::from_secs(10 * 60);
 /// The keys are measured again when their number has changed by more than that number divided by this.
 const REMEASURE_DIVISOR: usize = 16;
 /// The memory that the index needs for an older revision of a key.
 const REVISION_BYTES: u64 = 16;
 
-/// Updates the metric and logs the warning, for as long as the member runs.
-pub(crate) async fn watch(node: Node, shares: Shares) {
-    let store = &node.parts().store;
-    let (mut measured_keys, mut key_bytes) = (0, 0);
-    let mut warned_at: Option<Instant> = None;
-    let mut tick = interval(CHECK_INTERVAL);
-    tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    loop {
-        tick.tick().await;
+/// The latest measurement of the key index.
+#[derive(Default)]
+pub(super) struct IndexSize {
+    measured_keys: usize,
+    key_bytes: u64,
+    warned_at: Option<Instant>,
+}
+
+impl IndexSize {
+    /// Updates the metric and logs the warning. Returns the size in bytes, or `None` if the member is stopping.
+    pub(super) async fn update(&mut self, node: &Node, shares: Shares) -> Option<u64> {
+        let store = &node.parts().store;
         let keys = store.indexed_keys();
-        if keys.abs_diff(measured_keys) > measured_keys / REMEASURE_DIVISOR {
+        if keys.abs_diff(self.measured_keys) > self.measured_keys / REMEASURE_DIVISOR {
             let store = store.clone();
-            // The task fails if the member is stopping.
-            let Ok(bytes) = tokio::task::spawn_blocking(move || store.index_memory()).await else { return };
-            (measured_keys, key_bytes) = (keys, bytes as u64);
+            self.key_bytes = tokio::task::spawn_blocking(move || store.index_memory()).await.ok()? as u64;
+            self.measured_keys = keys;
         }
+
         let revisions = (store.current_revision() - store.compacted_revision().max(0)).max(0) as u64;
-        let bytes = key_bytes + revisions.saturating_sub(keys as u64).saturating_mul(REVISION_BYTES);
+        let bytes = self.key_bytes + revisions.saturating_sub(keys as u64).saturating_mul(REVISION_BYTES);
         node.metrics().memory_index.set_count(bytes);
-        if bytes > shares.index_warning_bytes() && warned_at.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL)
+        if bytes > shares.index_warning_bytes()
+            && self.warned_at.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL)
         {
-            warned_at = Some(Instant::now());
+            self.warned_at = Some(Instant::now());
             log::warn!(
                 "the key index takes more than half of the memory limit, and the member may run out of memory; raise the \
                  limit, or delete keys and compact the history",
@@ -51,5 +53,6 @@ pub(crate) async fn watch(node: Node, shares: Shares) {
                 "uncompacted-revisions" => revisions
             );
         }
+        Some(bytes)
     }
 }

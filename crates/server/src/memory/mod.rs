@@ -1,7 +1,8 @@
 //! Keeps a member within its memory limit.
 //!
-//! The limit is determined once, at startup. Every buffer that grows with the load gets a fixed share of it
-//! (`shares.rs`), and applies backpressure when its share is used up:
+//! Large requests, responses and watch events share one [`api::grpc::Budget`], which follows the size of the key index and
+//! the limit of the cgroup (`monitor.rs`). The buffers behind Raft get fixed shares at startup (`shares.rs`). Each applies
+//! backpressure when it is full:
 //!
 //! | buffer | when it is full |
 //! |---|---|
@@ -15,11 +16,12 @@
 //! The key index cannot shrink, so the member only warns about its size (`index.rs`).
 //!
 //! A wrong limit never stops a member. A value that cannot be parsed is ignored, and one below [`MIN_LIMIT_BYTES`] is
-//! raised to that. Without a limit, none of this module's code runs on a request's path.
+//! raised to that.
 
 pub(crate) mod backlog;
 mod cgroup;
-pub(crate) mod index;
+mod index;
+pub(crate) mod monitor;
 pub(crate) mod replay;
 mod shares;
 
@@ -36,11 +38,17 @@ const FLAG: &str = "--memory-limit";
 const VARIABLE: &str = "GOMEMLIMIT";
 const CGROUP: &str = "cgroup";
 
+/// A limit that the user has set.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Setting {
+    size: Size,
+    source: &'static str,
+}
+
 /// The memory limit of a member, and how it was determined.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Limit {
-    /// The limit in bytes, and the name of the setting that it comes from.
-    found: Option<(u64, &'static str)>,
+    setting: Option<Setting>,
     /// The limit of the cgroup, which the kernel enforces.
     cgroup: Option<u64>,
     /// The settings that were ignored, each with the reason.
@@ -58,34 +66,40 @@ impl Limit {
     /// enforces it.
     fn choose(flag: &str, variable: &str, cgroup: Option<u64>) -> Self {
         let is = |text: &str, word: &str| text.trim().eq_ignore_ascii_case(word);
-        let mut limit = Self { cgroup, ..Self::default() };
         if is(flag, "off") {
-            return limit;
+            return Self::default();
         }
-        let given = [(FLAG, flag), (VARIABLE, variable)]
+
+        let mut ignored = Vec::new();
+        let setting = [(FLAG, flag), (VARIABLE, variable)]
             .into_iter()
             .filter(|(_, text)| !["", "auto", "off"].iter().any(|word| is(text, word)))
             .find_map(|(source, text)| match parse(text, cgroup) {
-                Ok(bytes) => Some((bytes, source)),
+                Ok(size) => Some(Setting { size, source }),
                 Err(reason) => {
-                    limit.ignored.push((source, reason));
+                    ignored.push((source, reason));
                     None
                 }
             });
-        limit.found =
-            given.into_iter().chain(cgroup.map(|bytes| (bytes, CGROUP))).min_by_key(|(bytes, _)| *bytes);
-        limit
+        Self { setting, cgroup, ignored }
+    }
+
+    /// Returns the limit in bytes, and the name of the setting that it comes from.
+    fn found(&self) -> Option<(u64, &'static str)> {
+        let given =
+            self.setting.map(|setting| (setting.size.of(self.cgroup.unwrap_or_default()), setting.source));
+        given.into_iter().chain(self.cgroup.map(|bytes| (bytes, CGROUP))).min_by_key(|(bytes, _)| *bytes)
     }
 
     /// Returns the shares of the buffers, or `None` if there is no limit.
     pub fn shares(&self) -> Option<Shares> {
-        let (bytes, source) = self.found?;
+        let (bytes, source) = self.found()?;
         // As in Go, `GOMEMLIMIT` is a soft limit.
         let hard = if source == VARIABLE { self.cgroup } else { Some(bytes) };
-        Some(
-            Shares::of(bytes.max(MIN_LIMIT_BYTES))
-                .with_hard_limit(hard.map(|bytes| bytes.max(MIN_LIMIT_BYTES))),
-        )
+        let mut shares = Shares::of(bytes.max(MIN_LIMIT_BYTES))
+            .with_hard_limit(hard.map(|bytes| bytes.max(MIN_LIMIT_BYTES)));
+        shares.setting = self.setting;
+        Some(shares)
     }
 
     /// Logs the limit, and warns about settings that have no effect.
@@ -93,7 +107,7 @@ impl Limit {
         for (setting, reason) in &self.ignored {
             log::warn!("ignored an invalid memory limit", "setting" => *setting, "error" => reason);
         }
-        let Some((bytes, source)) = self.found else { return };
+        let Some((bytes, source)) = self.found() else { return };
         log::info!("sizing buffers for the memory limit",
             "memory-limit-bytes" => bytes, "memory-limit" => size(bytes), "source" => source);
         if bytes < MIN_LIMIT_BYTES {
@@ -103,14 +117,28 @@ impl Limit {
     }
 }
 
-fn parse(text: &str, cgroup: Option<u64>) -> Result<u64, String> {
+impl Shares {
+    /// Returns the shares under the limit that the cgroup has now. They stay as they are if it has none, because a limit
+    /// that cannot be read looks the same.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn refreshed(self) -> Self {
+        cgroup::limit_bytes().map_or(self, |bytes| self.in_cgroup(bytes))
+    }
+
+    fn in_cgroup(self, bytes: u64) -> Self {
+        Limit { setting: self.setting, cgroup: Some(bytes), ignored: Vec::new() }.shares().unwrap_or(self)
+    }
+}
+
+fn parse(text: &str, cgroup: Option<u64>) -> Result<Size, String> {
     match (Size::parse(text)?, cgroup) {
         (Size::Share { .. }, None) => {
             Err("a percentage needs a cgroup with a memory limit: write a size such as 512MiB".to_owned())
         }
         // Other tools take 0 to mean no limit, so it must not select the lowest one.
-        (size, cgroup) => Some(size.of(cgroup.unwrap_or_default()))
-            .filter(|bytes| *bytes > 0)
+        (size, cgroup) => Some(size)
+            .filter(|size| size.of(cgroup.unwrap_or_default()) > 0)
             .ok_or_else(|| "0 is not a limit: write a size such as 512MiB, or off".to_owned()),
     }
 }
@@ -135,11 +163,7 @@ mod tests {
             ("50%", "", Some(2 * GIB), Some((GIB, FLAG))),
         ] {
             let limit = Limit::choose(flag, variable, cgroup);
-            assert_eq!(
-                limit,
-                Limit { found: expected, cgroup, ignored: Vec::new() },
-                "{flag:?} {variable:?}"
-            );
+            assert_eq!((limit.found(), limit.ignored), (expected, Vec::new()), "{flag:?} {variable:?}");
         }
     }
 
@@ -147,11 +171,11 @@ mod tests {
     fn invalid_settings_are_ignored() {
         let sources = |limit: &Limit| limit.ignored.iter().map(|(source, _)| *source).collect::<Vec<_>>();
         let limit = Limit::choose("much", "-1", Some(GIB));
-        assert_eq!((limit.found, sources(&limit)), (Some((GIB, CGROUP)), vec![FLAG, VARIABLE]));
+        assert_eq!((limit.found(), sources(&limit)), (Some((GIB, CGROUP)), vec![FLAG, VARIABLE]));
         let limit = Limit::choose("0", "0MiB", None);
-        assert_eq!((limit.found, sources(&limit)), (None, vec![FLAG, VARIABLE]));
+        assert_eq!((limit.found(), sources(&limit)), (None, vec![FLAG, VARIABLE]));
         let limit = Limit::choose("50%", "1GiB", None);
-        assert_eq!((limit.found, sources(&limit)), (Some((GIB, VARIABLE)), vec![FLAG]));
+        assert_eq!((limit.found(), sources(&limit)), (Some((GIB, VARIABLE)), vec![FLAG]));
     }
 
     #[test]
@@ -167,7 +191,20 @@ mod tests {
     #[test]
     fn a_tiny_limit_is_raised() {
         for flag in ["1", "512", "1MiB"] {
-            assert_eq!(Limit::choose(flag, "", None).shares(), Some(Shares::of(MIN_LIMIT_BYTES)));
+            assert_eq!(
+                Limit::choose(flag, "", None).shares().and_then(Shares::hard),
+                Some(Shares::of(MIN_LIMIT_BYTES))
+            );
+        }
+    }
+
+    #[test]
+    fn the_limit_follows_the_cgroup() {
+        for (flag, cgroup, expected) in
+            [("auto", 8, 8), ("auto", 1, 1), ("50%", 8, 4), ("2GiB", 8, 2), ("2GiB", 1, 1)]
+        {
+            let shares = Limit::choose(flag, "", Some(4 * GIB)).shares().unwrap();
+            assert_eq!(shares.in_cgroup(cgroup * GIB).limit_bytes(), expected * GIB, "{flag}");
         }
     }
 }

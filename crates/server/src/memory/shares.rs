@@ -7,8 +7,12 @@
 use api::grpc::Budget;
 use member::LogWindow;
 
+use super::Setting;
+
 /// The approximate size of a full Raft append message.
 const APPEND_BYTES: usize = 1 << 20;
+/// A member without a hard limit bounds its watchers, leases and so on as if it had this one.
+const ASSUMED_LIMIT_BYTES: u64 = 64 << 30;
 
 /// The sizes of the buffers of a member that has a memory limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -16,11 +20,13 @@ pub struct Shares {
     limit_bytes: u64,
     /// The limit for whose sake requests may fail. It is higher or absent if `limit_bytes` is only `GOMEMLIMIT`.
     hard_limit_bytes: Option<u64>,
+    /// What the user has set, to combine with a changed limit of the cgroup.
+    pub(super) setting: Option<Setting>,
 }
 
 impl Shares {
     pub(super) fn of(limit_bytes: u64) -> Self {
-        Self { limit_bytes, hard_limit_bytes: Some(limit_bytes) }
+        Self { limit_bytes, hard_limit_bytes: Some(limit_bytes), setting: None }
     }
 
     pub(super) fn with_hard_limit(self, hard_limit_bytes: Option<u64>) -> Self {
@@ -41,10 +47,21 @@ impl Shares {
         usize::try_from(self.limit_bytes / divisor).unwrap_or(usize::MAX)
     }
 
-    /// Returns the pools for large requests and responses.
+    /// Returns the budget for large messages.
     pub(crate) fn budget(self) -> Budget {
-        let pools = |shares: Self| Budget::new(shares.fraction(16), shares.fraction(8));
-        self.hard().map_or_else(|| pools(self).soft(), pools)
+        let budget = Budget::new(self.budget_bytes(0), 0);
+        if self.hard().is_some() { budget } else { budget.soft() }
+    }
+
+    /// Returns the size of that budget: a third of what the key index leaves.
+    pub(crate) fn budget_bytes(self, index_bytes: u64) -> usize {
+        let limit = self.hard_limit_bytes.unwrap_or(self.limit_bytes);
+        Self::of(limit.saturating_sub(index_bytes).max(limit / 4)).fraction(3)
+    }
+
+    /// Returns the limit from which the [`api::grpc::Bounds`] of a member are derived.
+    pub(crate) fn bounded_bytes(shares: Option<Self>) -> usize {
+        shares.and_then(Self::hard).unwrap_or(Self::of(ASSUMED_LIMIT_BYTES)).fraction(1)
     }
 
     /// Returns the size of the in-memory Raft log while no follower is catching up.

@@ -65,10 +65,12 @@ fn refresh(node: &Node, metrics: &Metrics) {
     metrics.mvcc_delete.set(done.deletes.load(Relaxed));
     metrics.mvcc_txn.set(done.txns.load(Relaxed));
     metrics.put_size_bytes.set_count(done.put_bytes.load(Relaxed));
+    let mut refused = parts.bounds.refused();
     if let (Some(budget), Some(backlog)) = (&parts.budget, &parts.inbox.backlog) {
         metrics.memory_delayed_requests.set(budget.delayed());
-        metrics.memory_refused_requests.set(budget.refused() + backlog.refused());
+        refused += budget.refused() + backlog.refused();
     }
+    metrics.memory_refused_requests.set(refused);
     refresh_cluster(node, metrics);
     super::prefix_quotas::refresh(node, metrics);
 }

@@ -180,6 +180,10 @@ impl Member for Node {
         self.parts().budget.as_ref()
     }
 
+    fn bounds(&self) -> Option<&Arc<api::grpc::Bounds>> {
+        Some(&self.parts().bounds)
+    }
+
     fn count_client(&self, kind: ClientCall, version: &str) {
         let kind = match kind {
             ClientCall::Unary => "unary",

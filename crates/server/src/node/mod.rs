@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::{Acquire, Relaxed};
 use std::time::{Duration, Instant};
 
-use api::grpc::{Budget, Stages, note_stages, wants_stages};
+use api::grpc::{Bounds, Budget, Stages, note_stages, wants_stages};
 use api::member::Backups;
 use api::services::Passwords;
 use apply::{ApplyError, Quota, Reply, RequestKind, Shared};
@@ -67,6 +67,7 @@ pub(crate) struct Inner {
     pub accounting: Arc<api::top::Accounting>,
     /// The budget for large requests and responses, if the member has a memory limit.
     pub budget: Option<Arc<Budget>>,
+    pub bounds: Arc<Bounds>,
     /// What waits for the Raft thread and the apply thread.
     pub inbox: Arc<peers::Inbox>,
     /// The name and client URLs that the member publishes.
@@ -265,6 +266,7 @@ impl Node {
             api,
             accounting: Arc::default(),
             budget: options.memory.map(|shares| Arc::new(shares.budget())),
+            bounds: Arc::new(Bounds::new(crate::memory::Shares::bounded_bytes(options.memory))),
             inbox: peers.inbox.clone(),
             attributes: Attributes { name: setup.name.clone(), client_urls },
             store: parts.store.clone(),

@@ -328,6 +328,12 @@ fn assemble(
         options.archive().map(|backup| Shipper::new(backup, &common, setup, &parts, peers.transport.clone()));
     let backups = shipper.as_ref().map(Shipper::calls);
     let node = Node::new(&common, options, &parts, &hub, &peers, last_compacted, backups);
+    // Under a soft limit, nothing would take memory back from a watcher that has stopped reading.
+    if let (Some(budget), Some(_)) =
+        (node.parts().budget.clone(), options.memory.and_then(|shares| shares.hard()))
+    {
+        hub_worker.charge_batches(move |bytes| budget.admit_events(bytes));
+    }
     let scrubbed = (parts.backend.clone(), parts.wal.scrubber());
     let (log, preparer) = LogWriter::start(parts.wal, common.metrics.clone())?;
     if let Some(job) = parts.resume_compaction {

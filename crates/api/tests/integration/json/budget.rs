@@ -4,7 +4,7 @@ use std::io::Write;
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::grpc::Budget;
+use api::grpc::{Bounds, Budget};
 use bytes::Bytes;
 use futures_util::future::join_all;
 use gateway::answer::Generation;
@@ -28,7 +28,7 @@ const LAST_CHUNK: &[u8] = b"\r\n0\r\n\r\n";
 
 /// Starts a member that admits one large request and one large response of each kind at a time.
 fn limited() -> (Fixture, Arc<Budget>) {
-    let (fixture, budget) = (start(), Arc::new(Budget::new(MIB, MIB)));
+    let (fixture, budget) = (start(), Arc::new(Budget::new(0, 0)));
     fixture.member.budget.set(budget.clone()).unwrap();
     (fixture, budget)
 }
@@ -132,19 +132,19 @@ async fn small_requests_pass_while_large_ones_wait_or_are_refused() {
     // This write keeps its permit, because its proposal is never answered.
     fixture.member.stuck.store(true, std::sync::atomic::Ordering::SeqCst);
     let _stuck = open(&client, PUT, frame(&put("a", MIB))).await;
-    until(|| budget.reserved_bytes() == MIB).await;
+    until(|| budget.reserved_bytes() >= MIB).await;
     let mut waiting = Vec::new();
     for _ in 0..32 {
-        waiting.push(open(&client, PUT, frame(&put("a", 100_000))).await);
+        waiting.push(open(&client, PUT, frame(&put("a", 500_000))).await);
     }
     until(|| budget.delayed() == 32).await;
 
-    let refused = client.unary(PUT, &put("a", 100_000)).await;
+    let refused = client.unary(PUT, &put("a", 500_000)).await;
     assert_eq!((refused.code(), refused.text().as_str()), (8, "etcdserver: too many requests"));
-    let mut socket = begin_post(&fixture, "/v3/kv/put", 100_000, "{").await;
+    let mut socket = begin_post(&fixture, "/v3/kv/put", 500_000, "{").await;
     assert_eq!(read_until(&mut socket, "\r\n").await, "HTTP/1.1 429 Too Many Requests\r\n");
     let mut bomb = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::best());
-    bomb.write_all(&put("a", 100_000).encode_to_vec()).unwrap();
+    bomb.write_all(&put("a", 500_000).encode_to_vec()).unwrap();
     let compressed = vec![raw_frame(1, &bomb.finish().unwrap())];
     assert_eq!(client.call(request(PUT).header("grpc-encoding", "gzip"), compressed).await.code(), 8);
 
@@ -165,8 +165,8 @@ async fn a_compressed_request_waits_until_there_is_memory_for_its_content() {
     let client = fixture.client().await;
     let mut whole = frame(&put("a", MIB));
     let (response, mut body) = open(&client, PUT, whole.split_to(1000)).await;
-    until(|| budget.reserved_bytes() == MIB).await;
-    // The compressed size alone would fit into the pool for medium requests, which is free.
+    until(|| budget.reserved_bytes() >= MIB).await;
+    // The compressed size alone would belong to the queue of medium requests, which is empty.
     let mut encoder = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::none());
     encoder.write_all(&put("b", 10_000).encode_to_vec()).unwrap();
     let compressed = vec![raw_frame(1, &encoder.finish().unwrap())];
@@ -186,7 +186,7 @@ async fn a_grpc_client_that_stops_sending_loses_its_permit() {
     let (fixture, budget) = limited();
     let client = fixture.client().await;
     let (response, _body) = open(&client, PUT, frame(&put("a", MIB)).slice(..1000)).await;
-    until(|| budget.reserved_bytes() == MIB).await;
+    until(|| budget.reserved_bytes() >= MIB).await;
     client.unary(PUT, &put("b", MIB)).await.only::<pb::PutResponse>();
     let aborted = collect(within(response).await.unwrap()).await.unwrap();
     assert!(aborted.code() == 14 && aborted.text().contains("too slowly"), "{aborted:?}");
@@ -196,8 +196,8 @@ async fn a_grpc_client_that_stops_sending_loses_its_permit() {
 async fn a_json_client_that_stops_sending_loses_its_permit() {
     let (fixture, budget) = limited();
     let mut stalled = begin_post(&fixture, "/v3/kv/put", MIB, r#"{"key":""#).await;
-    until(|| budget.reserved_bytes() == MIB).await;
-    assert_eq!(post(&fixture, "/v3/kv/put", "", &json_put(100_000)).await.status, 200);
+    until(|| budget.reserved_bytes() >= MIB).await;
+    assert_eq!(post(&fixture, "/v3/kv/put", "", &json_put(500_000)).await.status, 200);
     assert_eq!(read_until(&mut stalled, "\r\n").await, "HTTP/1.1 503 Service Unavailable\r\n");
 }
 
@@ -246,7 +246,7 @@ async fn an_aborted_range_stream_can_be_retried() {
     let (stalled, client) = (fixture.client().await, fixture.client().await);
     let unread = within(open(&stalled, RANGE_STREAM, frame(&list())).await.0).await.unwrap();
 
-    assert_eq!(client.unary(RANGE, &list()).await.only::<pb::RangeResponse>().kvs.len(), 12);
+    assert_eq!(client.unary(RANGE, &descending()).await.only::<pb::RangeResponse>().kvs.len(), 12);
     assert_eq!(within(collect(unread)).await.unwrap_err().reason(), Some(h2::Reason::REFUSED_STREAM));
 }
 
@@ -256,10 +256,10 @@ async fn a_grpc_client_that_stops_reading_loses_its_permit_and_delays_no_small_r
     fill(&fixture, 300, 10_000);
     let (stalled, client) = (fixture.client().await, fixture.client().await);
     let mut unread = Vec::new();
-    for (path, message) in [(RANGE, frame(&list())), (TXN, frame(&txn(list())))] {
+    for (path, message) in [(TXN, frame(&txn(list()))), (RANGE, frame(&list()))] {
         unread.push(within(open(&stalled, path, message).await.0).await.unwrap());
     }
-    assert_eq!(budget.reserved_bytes(), MIB + MIB / 2);
+    assert_eq!(budget.reserved_bytes() / 1_000_000, 4);
 
     let keys = pb::RangeRequest { keys_only: true, ..list() };
     assert_eq!(client.unary(RANGE, &keys).await.only::<pb::RangeResponse>().kvs.len(), 300);
@@ -337,4 +337,53 @@ async fn large_and_small_watch_events_keep_their_order() {
         received.extend(events.into_iter().map(|event| event.kv.unwrap().value.len()));
     }
     assert_eq!(received, sizes);
+}
+
+#[tokio::test]
+async fn the_unread_response_to_a_write_is_charged_and_is_not_marked_as_repeatable() {
+    let (fixture, budget) = limited();
+    fill(&fixture, 6, 1_000_000);
+    let (stalled, client) = (fixture.client().await, fixture.client().await);
+    let delete = pb::DeleteRangeRequest { key: "k".into(), range_end: "k0003".into(), prev_kv: true };
+    let unread =
+        within(open(&stalled, "/etcdserverpb.KV/DeleteRange", frame(&delete)).await.0).await.unwrap();
+    assert_eq!(budget.reserved_bytes() / 1_000_000, 3);
+
+    client.unary(RANGE, &descending()).await.only::<pb::RangeResponse>();
+    let mut body = unread.into_body();
+    while let Some(data) = within(body.data()).await {
+        body.flow_control().release_capacity(data.unwrap().len()).unwrap();
+    }
+    assert_eq!(body.trailers().await.unwrap().unwrap()["grpc-status"], "14");
+}
+
+#[tokio::test]
+async fn leases_watchers_and_streams_are_bounded() {
+    const WATCH: &str = "/etcdserverpb.Watch/Watch";
+    use pb::watch_request::RequestUnion::{CancelRequest, CreateRequest};
+
+    // This allows one stream of each kind, 16 leases and 7 watchers.
+    let fixture = start();
+    fixture.member.bounds.set(Arc::new(Bounds::new(16 << 10))).unwrap();
+    let client = fixture.client().await;
+    for id in 1..=17 {
+        let answer =
+            client.unary("/etcdserverpb.Lease/LeaseGrant", &pb::LeaseGrantRequest { id, ttl: 60 }).await;
+        assert_eq!(answer.text().contains("too many leases"), id == 17);
+    }
+
+    let framed = |request| frame(&pb::WatchRequest { request_union: Some(request) }).to_vec();
+    let create = framed(CreateRequest(pb::WatchCreateRequest { key: "k".into(), ..Default::default() }));
+    let requests = [create.repeat(8), framed(CancelRequest(Default::default())), create].concat();
+    let (response, _body) = open(&client, WATCH, requests.into()).await;
+    let mut responses = Incoming::new(within(response).await.unwrap().into_body());
+    for number in 1..=10 {
+        let response = responses.next::<pb::WatchResponse>().await.unwrap();
+        assert_eq!(response.cancel_reason.contains("too many watchers"), number == 8);
+    }
+
+    assert!(client.unary(RANGE_STREAM, &list()).await.text().contains("too many streams"));
+    let renewal =
+        client.unary("/etcdserverpb.Lease/LeaseKeepAlive", &pb::LeaseKeepAliveRequest { id: 7 }).await;
+    assert_eq!(renewal.only::<pb::LeaseKeepAliveResponse>().ttl, 60);
 }

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use api::Error;
 use api::error::PREFIX;
-use api::grpc::{self, Budget, Listener, Options, Serving, Workers};
+use api::grpc::{self, Bounds, Budget, Listener, Options, Serving, Workers};
 use api::http::HttpSide;
 use api::member::{ClientCall, Config, LeaseTimes, Member, RaftStatus};
 use api::services::{EtcdService, Passwords};
@@ -54,6 +54,7 @@ pub struct FakeMember {
     pub renewals: OnceLock<tokio::sync::Barrier>,
     passwords: Passwords,
     /// Applies to the connections that are opened after it is set.
+    pub bounds: OnceLock<Arc<Bounds>>,
     pub budget: OnceLock<Arc<Budget>>,
     /// The status that the health service reports.
     pub serving: tokio::sync::watch::Sender<bool>,
@@ -121,6 +122,7 @@ impl FakeMember {
             next_lease: AtomicI64::new(0x7000),
             stuck: AtomicBool::new(false),
             passwords: Passwords::new(4),
+            bounds: OnceLock::new(),
             budget: OnceLock::new(),
             renewals: OnceLock::new(),
             serving: tokio::sync::watch::Sender::new(true),
@@ -176,6 +178,10 @@ impl Drop for FakeMember {
 impl Member for FakeMember {
     fn budget(&self) -> Option<&Arc<Budget>> {
         self.budget.get()
+    }
+
+    fn bounds(&self) -> Option<&Arc<Bounds>> {
+        self.bounds.get()
     }
 
     async fn propose(&self, request: pb::InternalRaftRequest) -> Result<Reply, Error> {

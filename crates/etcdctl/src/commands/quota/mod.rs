@@ -70,6 +70,7 @@ pub async fn set(session: &mut Session) -> Result<(), Failure> {
         ));
     }
     refuse_excess(&settings, &client, &rule).await?;
+    warn_of_likely_mistakes(&settings, &client, &rule).await;
     let previous = store(&settings, &client, &rule, waits).await?;
     let previous = previous.and_then(|kv| Rule::decode(&kv.key, &kv.value).ok()).filter(|old| *old != rule);
     if format != Format::Json {
@@ -218,6 +219,26 @@ fn format(settings: &Settings) -> Result<Format, Failure> {
 
 fn all_rules() -> pb::RangeRequest {
     pb::RangeRequest { range_end: RULE_RANGE_END.into(), ..client::get(RULE_PREFIX) }
+}
+
+async fn warn_of_likely_mistakes(settings: &Settings, client: &Client, rule: &Rule) {
+    if let Some(bytes @ 1..=100) = rule.max_bytes {
+        warn(format!("the limit is only {bytes} bytes. For a share of the database quota, write {bytes}%"));
+    }
+    if rule.each_child {
+        return;
+    }
+
+    let marker =
+        [rule.prefix.strip_suffix(b"/").unwrap_or(&rule.prefix), b"/namespaces/kube-system"].concat();
+    if rule.prefix.is_empty() {
+        warn(
+            "the prefix is empty, so this rule limits all keys. To undo that, run `etcdctl quota delete ''`"
+                .to_owned(),
+        );
+    } else if settings.limited(client).get(marker).await.is_ok_and(|found| found.count > 0) {
+        warn("this rule limits a whole Kubernetes cluster, including its pods and leases. Limit one resource instead".to_owned());
+    }
 }
 
 /// Refuses a new rule if members already read as many as they can. It could displace a rule that sorts after it.

@@ -9,20 +9,17 @@ use std::time::Duration;
 use cli::terminal::{self, FullScreen};
 use tokio::signal::unix::SignalKind;
 use tokio::sync::mpsc;
-use top::{Cluster, Column, Grouping, Report};
+use top::{Cluster, Report};
 
 use super::View;
+use super::keys::after_input;
 use super::table::{Layout, cells, leading, summary};
 use crate::commands::signals::catch;
 use crate::failure::{ERROR, Failure};
 
 const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
-/// The lengths of the window, in seconds, that the key `w` steps through.
-const WINDOWS: [u32; 3] = [5, 60, 300];
 /// The size that is assumed if the terminal does not report one.
 const DEFAULT_SIZE: (usize, usize) = (80, 24);
-const CTRL_C: u8 = 3;
-const CTRL_D: u8 = 4;
 
 /// Shows `report` and the reports that follow, until the user quits.
 pub async fn run(cluster: &Cluster, mut view: View, mut report: Report) -> Result<(), Failure> {
@@ -37,16 +34,19 @@ pub async fn run(cluster: &Cluster, mut view: View, mut report: Report) -> Resul
             cluster.report(query).await
         });
         pause = loop {
-            report.sort_by(view.sort);
+            let mut shown = report.clone();
+            shown.filter(&view.filter);
+            shown.sort_by(view.sort);
+
             let size =
                 (terminal::columns().unwrap_or(DEFAULT_SIZE.0), terminal::rows().unwrap_or(DEFAULT_SIZE.1));
-            draw(&frame(&report, view, size))?;
+            draw(&frame(&shown, &view, size))?;
             tokio::select! {
                 collected = &mut next => {
                     report = collected;
                     break REFRESH_INTERVAL;
                 }
-                Some(input) = keys.recv() => match after_input(view, &input) {
+                Some(input) = keys.recv() => match after_input(view, &input, &shown) {
                     Some(changed) => view = changed,
                     None => return Ok(()),
                 },
@@ -80,44 +80,6 @@ fn read_keys() -> mpsc::Receiver<Vec<u8>> {
     keys
 }
 
-/// Returns the view after the user has typed `input`, or `None` to quit.
-fn after_input(mut view: View, mut input: &[u8]) -> Option<View> {
-    while let Some((key, rest)) = input.split_first() {
-        // The last byte of an escape sequence tells the arrow keys apart. Other sequences are ignored.
-        let (key, rest) = match (key, rest) {
-            (0x1b, [b'[' | b'O', sequence @ ..]) => match sequence.iter().position(|byte| *byte >= b'@') {
-                Some(end) if sequence[end] == b'C' => (b'>', &sequence[end + 1..]),
-                Some(end) if sequence[end] == b'D' => (b'<', &sequence[end + 1..]),
-                Some(end) => (0, &sequence[end + 1..]),
-                None => break,
-            },
-            _ => (key.to_ascii_lowercase(), rest),
-        };
-        input = rest;
-        let columns: Vec<_> = Column::ALL.into_iter().filter(|column| column.applies_to(view.by)).collect();
-        let sorted = columns.iter().position(|column| *column == view.sort).unwrap_or(0);
-        match key {
-            b'q' | CTRL_C | CTRL_D => return None,
-            b'p' => view.by = Grouping::Prefix,
-            b'n' => view.by = Grouping::Namespace,
-            b'u' => view.by = Grouping::User,
-            b'a' => view.by = Grouping::Client,
-            b'c' => view.by = Grouping::Call,
-            b'>' | b's' => view.sort = columns[(sorted + 1) % columns.len()],
-            b'<' => view.sort = columns[(sorted + columns.len() - 1) % columns.len()],
-            b'w' => {
-                view.seconds =
-                    WINDOWS.into_iter().find(|seconds| *seconds > view.seconds).unwrap_or(WINDOWS[0])
-            }
-            _ => {}
-        }
-        if !view.sort.applies_to(view.by) {
-            view.sort = Column::Weight;
-        }
-    }
-    Some(view)
-}
-
 /// Breaks a line between words, so that the end of a message stays visible. A word that does not fit is cut.
 fn wrapped(line: &str, width: usize) -> Vec<String> {
     let mut lines: Vec<String> = Vec::new();
@@ -132,17 +94,27 @@ fn wrapped(line: &str, width: usize) -> Vec<String> {
 }
 
 /// Returns the escape sequences and the text that redraw a terminal of this size.
-fn frame(report: &Report, view: View, (width, height): (usize, usize)) -> String {
+fn frame(report: &Report, view: &View, (width, height): (usize, usize)) -> String {
     const HELP: &str = "q quit  p prefix  n namespace  u user  a address  c call  < > sort  w window";
     let styled = |style: &str, text: &str| format!("\x1b[{style}m{text}\x1b[m");
     let mut lines: Vec<_> = summary(report).iter().flat_map(|line| wrapped(line, width)).collect();
-    // The other lines are an empty line, the heading, the total and the help.
-    let shown = &report.rows[..report.rows.len().min(height.saturating_sub(lines.len() + 4))];
+
+    // The other lines are the status, the heading, the total and the help.
+    let count = report.rows.len().min(height.saturating_sub(lines.len() + 4));
+    let is_selected = |row: &top::Row| view.selected.as_ref() == Some(&row.name);
+    let end = report.rows.iter().position(is_selected).map_or(count, |position| count.max(position + 1));
+    let shown = &report.rows[end - count..end];
+    let status = format!("{count} of {} rows  {}", report.rows.len(), filter_help(view));
+
     let layout = Layout::new(report, shown, view.sort, Some(width));
     let heading = layout
         .heading(|column, title| if column == view.sort { format!("\x1b[7m{title}\x1b[27m") } else { title });
-    lines.extend([String::new(), styled("1", &heading)]);
-    lines.extend(shown.iter().map(|row| layout.line(row)));
+    lines.extend([styled("2", &leading(status.chars(), width)), styled("1", &heading)]);
+    lines.extend(
+        shown
+            .iter()
+            .map(|row| if is_selected(row) { styled("7", &layout.line(row)) } else { layout.line(row) }),
+    );
     lines.push(styled("1", &layout.line(&report.total)));
     lines.resize(height.saturating_sub(1), String::new());
     lines.push(styled("2", &leading(HELP.chars(), width)));
@@ -150,23 +122,19 @@ fn frame(report: &Report, view: View, (width, height): (usize, usize)) -> String
     lines.iter().zip(1..).map(|(line, row)| format!("\x1b[{row}H\x1b[K{line}")).collect()
 }
 
+fn filter_help(view: &View) -> String {
+    let filter = gotext::quote(&view.filter);
+    match (view.is_typing, view.filter.is_empty()) {
+        (true, _) => format!("type a filter: {filter}  Enter done"),
+        (false, false) => format!("contain {filter}  Esc back"),
+        (false, true) => "/ filter  ↑ ↓ select  Enter open a prefix".to_owned(),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    const VIEW: View = View { by: Grouping::Prefix, sort: Column::Weight, seconds: 5 };
-
-    #[test]
-    fn keys_change_the_view() {
-        assert_eq!(after_input(VIEW, b"Nww"), Some(View { by: Grouping::Namespace, seconds: 300, ..VIEW }));
-        assert_eq!(after_input(VIEW, b"\x1b[D"), Some(View { sort: Column::HistoryBytes, ..VIEW }));
-        assert_eq!(after_input(VIEW, b">\x1bOC"), Some(View { sort: Column::Writes, ..VIEW }));
-        // Users take no space, so the order returns to the default.
-        assert_eq!(after_input(VIEW, b"<u"), Some(View { by: Grouping::User, ..VIEW }));
-        // The up arrow and F2 end in the letters A and Q.
-        assert_eq!(after_input(VIEW, b"\x1b[A\x1bOQ\x1b"), Some(VIEW));
-        assert_eq!((after_input(VIEW, b"q"), after_input(VIEW, b"u\x03")), (None, None));
-    }
+    use crate::commands::top::keys::tests::VIEW;
 
     #[test]
     fn long_messages_are_wrapped() {
@@ -179,7 +147,7 @@ mod tests {
     fn a_frame_has_one_line_per_row_of_the_terminal() {
         let report = Report { rows: vec![top::Row::default(); 50], ..Report::default() };
         for size in [(1, 1), (10, 3), (80, 24), (200, 100)] {
-            assert_eq!(frame(&report, VIEW, size).matches("\x1b[K").count(), size.1);
+            assert_eq!(frame(&report, &VIEW, size).matches("\x1b[K").count(), size.1);
         }
     }
 }

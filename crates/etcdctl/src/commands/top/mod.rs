@@ -2,6 +2,7 @@
 //!
 //! The `top` crate collects the report. [`table`] lays it out as text, and [`live`] keeps it up to date in a terminal.
 
+mod keys;
 mod live;
 mod table;
 
@@ -29,21 +30,27 @@ pub static FLAGS: &[FlagSpec] = &[
     FlagSpec::new(
         "sort",
         Kind::Text,
-        "column to sort by: weight, requests, writes, in, out, visited, watches, events, keys, bytes or history",
+        "column to sort by: weight, requests, writes, in, out, visited, watches, events, keys, bytes, history, errors or quota",
     )
     .default("weight")
     .choices(&Column::NAMES),
+    FlagSpec::new("filter", Kind::Text, "show only the rows whose names contain this text"),
     FlagSpec::new("window", Kind::Duration, "time over which rates are averaged, from 1s to 5m").default("5s"),
     FlagSpec::new("once", Kind::Bool, "print the table once and exit; implied by -w json, or if the output is not a terminal"),
     FlagSpec::new("limit", Kind::Int, "maximum number of rows to print once; 0 prints all").default("20"),
 ];
 
 /// The choices that the user can change while the table is live.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 struct View {
     by: Grouping,
     sort: Column,
     seconds: u32,
+    filter: String,
+    /// Whether keys go to the filter.
+    is_typing: bool,
+    /// The name of the highlighted row.
+    selected: Option<String>,
 }
 
 impl View {
@@ -59,10 +66,17 @@ impl View {
         if !(Duration::from_secs(1)..=MAX_WINDOW).contains(&window) {
             return Err(Failure::arguments("--window must be between 1s and 5m"));
         }
-        Ok(Self { by, sort, seconds: window.as_secs() as u32 })
+        Ok(Self {
+            by,
+            sort,
+            seconds: window.as_secs() as u32,
+            filter: flags.text("filter"),
+            is_typing: false,
+            selected: None,
+        })
     }
 
-    fn query(self, is_final: bool) -> Query {
+    fn query(&self, is_final: bool) -> Query {
         Query { by: self.by, seconds: self.seconds, history: false, is_final }
     }
 }
@@ -102,6 +116,7 @@ pub async fn top(session: &mut Session) -> Result<(), Failure> {
     if is_live {
         return live::run(&cluster, view, report).await;
     }
+    report.filter(&view.filter);
     report.sort_by(view.sort);
     if format == Format::Json {
         report.rows.truncate(limit);

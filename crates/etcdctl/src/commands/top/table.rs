@@ -6,7 +6,7 @@ use cli::text::size;
 use top::{Column, Report, Row};
 
 /// The columns that a narrow terminal leaves out, in this order. The sort column is always shown.
-const DISPENSABLE: [Column; 10] = [
+const DISPENSABLE: [Column; 12] = [
     Column::Writes,
     Column::KeysVisited,
     Column::Watches,
@@ -16,6 +16,8 @@ const DISPENSABLE: [Column; 10] = [
     Column::BytesIn,
     Column::BytesOut,
     Column::LiveBytes,
+    Column::Quota,
+    Column::Errors,
     Column::Requests,
 ];
 /// The width that names get before any dispensable column is shown, if they need it. They get at most two thirds of the
@@ -87,7 +89,8 @@ impl Layout {
             width.map_or(usize::MAX, |width| width.saturating_sub(used))
         };
         let wanted = longest.min(NAME_WIDTH).min(width.map_or(usize::MAX, |width| width * 2 / 3));
-        for dispensable in DISPENSABLE {
+        let is_blank = |column: &Column| rows.iter().all(|row| column.of(row).unwrap_or(0.0) == 0.0);
+        for dispensable in [Column::Quota, Column::Errors].into_iter().filter(is_blank).chain(DISPENSABLE) {
             if dispensable != sort && room(&columns) < wanted {
                 columns.retain(|column| *column != dispensable);
             }
@@ -120,6 +123,8 @@ fn title(column: Column) -> &'static str {
         Column::LiveKeys => "KEYS",
         Column::LiveBytes => "BYTES",
         Column::HistoryBytes => "HISTORY",
+        Column::Errors => "ERR/s",
+        Column::Quota => "QUOTA",
     }
 }
 
@@ -139,6 +144,7 @@ fn value(column: Column, row: &Row) -> String {
     match column.of(row) {
         None => "-".to_owned(),
         Some(percent) if column == Column::Weight => format!("{percent:.1}%"),
+        Some(percent) if column == Column::Quota => format!("{:.0}%", percent.floor().min(9_999.0)),
         Some(0.0) => "0".to_owned(),
         Some(bytes) if is_size(column) => size(bytes.ceil() as u64),
         Some(..0.1) => "<0.1".to_owned(),
@@ -223,9 +229,9 @@ mod tests {
             "Space: 1000 MB live, 0 B history, quota 2.1 GB (on a, 2s ago)",
             "Not included: b: it has not started yet",
             "",
-            "PREFIX                                         WEIGHT REQ/s WRITE/s    IN/s   OUT/s VISIT/s WATCHES EVENT/s  KEYS   BYTES HISTORY",
-            "/registry/wgpolicyk8s.io/clusterpolicyreports/ 100.0%   12k     0.4  2.5 MB       0       0       3       0  1.6M 1000 MB       -",
-            "(total)                                        100.0%   12k     0.4  2.5 MB       0       0       3       0  1.6M 1000 MB       -",
+            "PREFIX                                         WEIGHT REQ/s WRITE/s    IN/s   OUT/s VISIT/s WATCHES EVENT/s  KEYS   BYTES HISTORY ERR/s QUOTA",
+            "/registry/wgpolicyk8s.io/clusterpolicyreports/ 100.0%   12k     0.4  2.5 MB       0       0       3       0  1.6M 1000 MB       -     0     -",
+            "(total)                                        100.0%   12k     0.4  2.5 MB       0       0       3       0  1.6M 1000 MB       -     0     -",
             "Showing 1 of 2 rows. Pass --limit 0 to see all.",
         ];
         assert_eq!(printed(&report(), Column::Weight, 1, None), expected);
@@ -241,7 +247,8 @@ mod tests {
             r#""total":{"name":"(total)","kind":"total","weight_percent":100.0,"load":0.0,"#,
             r#""requests_per_second":12345.0,"writes_per_second":0.4,"bytes_in_per_second":2500000.0,"#,
             r#""bytes_out_per_second":0.0,"keys_visited_per_second":0.0,"watches":3,"events_per_second":0.0,"#,
-            r#""live_keys":1600000,"live_bytes":999999999,"history_bytes":null},"rows":[]}"#,
+            r#""live_keys":1600000,"live_bytes":999999999,"history_bytes":null,"#,
+            r#""errors_per_second":0.0,"quota_percent":null},"rows":[]}"#,
         );
         assert_eq!(serde_json::to_string(&report).unwrap(), expected);
     }

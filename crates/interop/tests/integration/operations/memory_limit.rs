@@ -17,7 +17,7 @@ const PUT: &str = "/etcdserverpb.KV/Put";
 /// Keeps the leader, and the requests, from timing out on a loaded machine.
 const LONG_TIMEOUT: &str = "--election-timeout=5000";
 
-fn metric(member: &Member, name: &str) -> anyhow::Result<u64> {
+pub(super) fn metric(member: &Member, name: &str) -> anyhow::Result<u64> {
     let page = String::from_utf8(http::request(&member.authority(), "GET", "/metrics", &[], "")?.body)?;
     let value = page.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
     Ok(value.context("the metric is missing")?.parse::<f64>()? as u64)

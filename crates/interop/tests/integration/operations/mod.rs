@@ -10,6 +10,7 @@ mod memory;
 mod memory_limit;
 mod missing_files;
 mod offline_changes;
+mod overload;
 mod power_failures;
 mod prefix_quotas;
 mod quota_tools;

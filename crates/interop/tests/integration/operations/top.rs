@@ -352,3 +352,25 @@ fn the_live_table_reacts_to_keys_and_restores_the_terminal() -> anyhow::Result<(
     }
     Ok(())
 }
+
+#[test]
+fn a_row_shows_its_refused_writes_and_its_quota() -> anyhow::Result<()> {
+    let member = Member::start(&subject(), &[])?;
+    let ctl = etcdctl(&member);
+    let put = |key: &str| {
+        let request = bench::heavy::put(key.to_owned(), 1);
+        interop::cluster::ask::<proto::etcdserverpb::PutResponse>(&member, "/etcdserverpb.KV/Put", &request)
+    };
+    ctl.run(&["quota", "set", "/app/", "--max-keys=1"])?.success()?;
+    put("/other/a/1")?;
+    put("/app/a/1")?;
+    ensure!(put("/app/a/2").is_err() && put("/app/a/3").is_err());
+
+    let report = totals(&ctl, &["--filter=/app/"])?;
+    ensure!(counts(&report, "/app/a/", ["writes", "errors"])? == [3, 2], "{report}");
+    ensure!(
+        row(&report, "/app/a/")?["quota_percent"] == 100.0 && row(&report, "/other/a/").is_err(),
+        "{report}"
+    );
+    Ok(())
+}

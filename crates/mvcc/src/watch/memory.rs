@@ -1,0 +1,120 @@
+//! Charges large batches to a memory budget. A watcher whose batch is not admitted stalls, and reads it from history later.
+
+use std::collections::BTreeSet;
+use std::fmt::Debug;
+use std::panic::{RefUnwindSafe, UnwindSafe};
+use std::time::Duration;
+
+use super::batch::Batch;
+use super::worker::{HubWorker, RETRY_INTERVAL};
+
+/// A batch of at most this size is not charged.
+const SMALL_BATCH_BYTES: usize = 4 << 10;
+
+/// A value that does its work when it is dropped.
+#[doc(hidden)]
+pub trait Guard: Debug + Send + Sync + UnwindSafe + RefUnwindSafe {}
+
+impl<T: Debug + Send + Sync + UnwindSafe + RefUnwindSafe> Guard for T {}
+
+/// Returns a batch's memory to the budget when it is dropped.
+#[doc(hidden)]
+pub type Charge = Box<dyn Guard>;
+
+type Admit = Box<dyn Fn(usize) -> Option<Charge> + Send + Sync>;
+
+#[derive(Default)]
+pub(crate) struct Memory {
+    admit: Option<Admit>,
+    /// The streams with a watcher that waits for memory.
+    waiting: BTreeSet<u64>,
+    pub(crate) retry_at: Option<Duration>,
+}
+
+impl Memory {
+    /// Charges `batch`, unless another watcher shares it already. Returns `false` if `stream` has to wait.
+    pub(crate) fn try_charge(&mut self, batch: &Batch, stream: u64) -> bool {
+        let Some(admit) = &self.admit else { return true };
+        let bytes = batch.encoded().len();
+        if bytes <= SMALL_BATCH_BYTES || batch.charge.get().is_some() {
+            return true;
+        }
+
+        let Some(charge) = admit(bytes) else {
+            self.waiting.insert(stream);
+            return false;
+        };
+        batch.charge.get_or_init(|| charge);
+        true
+    }
+
+    pub(crate) fn is_short(&self) -> bool {
+        !self.waiting.is_empty()
+    }
+
+    /// Schedules the next attempt, and returns the streams whose attempt is due.
+    pub(crate) fn take_due(&mut self, now: Duration) -> BTreeSet<u64> {
+        if !self.is_short() || now < *self.retry_at.get_or_insert(now + RETRY_INTERVAL) {
+            return BTreeSet::new();
+        }
+
+        self.retry_at = None;
+        std::mem::take(&mut self.waiting)
+    }
+}
+
+impl HubWorker {
+    /// Queues a large batch only if `admit` returns a charge for its size.
+    #[doc(hidden)]
+    pub fn charge_batches(&mut self, admit: impl Fn(usize) -> Option<Charge> + Send + Sync + 'static) {
+        self.memory.admit = Some(Box::new(admit));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::Store;
+    use crate::watch::{Hub, Options, Outgoing, WatchRequest};
+
+    #[test]
+    fn watchers_that_wait_for_memory_miss_no_event() {
+        let disk = Arc::new(env::sim::SimDisk::new());
+        let backend = backend::Backend::open(disk, "db".as_ref(), backend::Options::default()).unwrap();
+        let store = Arc::new(Store::open(backend).unwrap().0);
+        let keys = ["a", "b", "c"];
+        for key in keys.repeat(5) {
+            let mut txn = store.write();
+            txn.put(key.into(), vec![7; 10_000].into(), types::LeaseId(0)).unwrap();
+            txn.commit(backend::WriteSet::default());
+        }
+
+        let (hub, mut worker) = Hub::new(store, Options::default());
+        let only_charge = Arc::new(());
+        worker.limit_catch_up(1);
+        worker.charge_batches(move |_| {
+            (Arc::strong_count(&only_charge) == 1).then(|| Box::new(only_charge.clone()) as Charge)
+        });
+        let stream = hub.stream(|| ());
+        for key in keys {
+            let range = types::KeyRange::Single(key.into());
+            stream.create(WatchRequest { start_revision: 1, ..WatchRequest::new(range) }).unwrap();
+        }
+
+        let mut received = [0; 3];
+        for round in 0..100 {
+            while worker.step(RETRY_INTERVAL * round).busy {}
+
+            let before: usize = received.iter().sum();
+            for response in stream.take() {
+                if let Outgoing::Events { id, batch, .. } = response {
+                    received[id as usize] += batch.len();
+                }
+            }
+            assert!(received.iter().sum::<usize>() <= before + 1);
+        }
+        assert_eq!(received, [5; 3]);
+    }
+}
