@@ -68,7 +68,10 @@ impl Backend {
             bolt::Db::open_with(self.shared.disk.clone(), path, options, self.shared.protection.checksums)?;
         to.enable_periodic_writeback();
         bolt::compact_into(from, &to)?;
+        // If the last meta page is damaged, the file opens at the one before it. That must not be a partial copy.
+        to.write()?.commit_even_if_empty()?;
         drop(to);
+
         let sync = || self.shared.disk.open(path, OpenMode::ReadWrite)?.sync_all();
         sync().map_err(|source| Error::Io { action: "sync", path: path.to_owned(), source })
     }
@@ -81,7 +84,7 @@ mod tests {
 
     use env::sim::SimDisk;
 
-    use crate::{Backend, Options};
+    use crate::{Backend, BucketId, Change, Options, WriteSet};
 
     /// Regression test: during a defragmentation, the old and the new file must not be locked in memory at the same
     /// time.
@@ -96,5 +99,24 @@ mod tests {
         backend.defragment().unwrap();
         let after = disk.locked_bytes();
         assert!(after > 0 && after <= before, "{after} of {before}");
+    }
+
+    #[test]
+    fn either_meta_page_leads_to_all_data() {
+        for offset in [0, 4096] {
+            let disk: Arc<dyn env::Disk> = Arc::new(SimDisk::new());
+            let open = || Backend::open(disk.clone(), Path::new("db"), Options::default()).unwrap();
+            let backend = open();
+            let changes = vec![Change::put(BucketId::Auth, &b"key"[..], vec![1])];
+            backend.append(WriteSet { changes, ..WriteSet::default() });
+            backend.defragment().unwrap();
+            drop(backend);
+
+            disk.open(Path::new("db"), env::OpenMode::ReadWrite)
+                .unwrap()
+                .write_at(b"damage", offset + 40)
+                .unwrap();
+            assert!(open().view().get(BucketId::Auth, b"key").unwrap().is_some());
+        }
     }
 }
