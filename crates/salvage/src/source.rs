@@ -152,9 +152,9 @@ impl Source {
         }
 
         // Term 1 has no requests, so only a restore leaves keys in it. A restored file also holds roots of the old cluster,
-        // so the restore's `.snap` file counts if the newest root is lost.
+        // so the restore's `.snap` file counts if no meta page leads to a root.
         let snapshot = self.snapshots.iter().copied().max_by_key(|snapshot| snapshot.index);
-        let snapshot = snapshot.filter(|_| database.root != RootSource::NewestMeta);
+        let snapshot = snapshot.filter(|_| matches!(database.root, RootSource::Search | RootSource::Lost));
         let is_restored = [database.position, snapshot].iter().flatten().any(|position| position.term == 1)
             && database.last_revision() > 1;
         if is_restored && database.root == RootSource::Search {
@@ -163,7 +163,12 @@ impl Source {
             report.add(Finding::doubt(Code::FilesDisagree, text));
         }
         if is_restored && log.starts_empty() {
-            let text = "the WAL was ignored, because it is older than the restore that wrote the database";
+            let text = if snapshot.is_some() {
+                "the WAL was ignored, because it may be older than the restore that wrote the database. If the member has \
+                 run on it since then, move the .snap files away and salvage again"
+            } else {
+                "the WAL was ignored, because it is older than the restore that wrote the database"
+            };
             report.add(Finding::doubt(Code::FilesDisagree, text));
             log = Log::read(Vec::new(), report);
         }
