@@ -37,8 +37,9 @@ use crate::server::{BodyError, read_whole};
 const PROMOTE: &str = "/members/promote/";
 /// The size limit for a request body on these endpoints.
 const MAX_REQUEST_BYTES: u64 = 64 << 10;
-/// The maximum time that a lease request waits for the member to apply its committed entries.
-const LEASE_REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
+/// The maximum time that a lease request waits for the member. etcd allows one second, but retcd may need two round trips
+/// to confirm its leadership.
+const LEASE_REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
 
 pub(crate) async fn handle(shared: &Arc<Shared>, request: Request<Incoming>) -> Response<Reply> {
     let path = request.uri().path().to_owned();

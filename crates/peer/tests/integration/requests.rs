@@ -86,6 +86,7 @@ async fn leases() {
     let (node, client, _) = one_member();
     let urls = [UNREACHABLE_URL, &node.url];
     assert_eq!(client.renew_lease(&urls, LeaseId(7), LIMIT).await, Ok(30));
+    assert_eq!(client.renew_lease(&urls, LeaseId(10), LIMIT).await, Ok(30));
     assert_eq!(client.renew_lease(&urls, LeaseId(1), LIMIT).await, Err(LeaseError::NotFound));
     assert_eq!(client.renew_lease(&urls, LeaseId(8), LIMIT).await, Err(LeaseError::Timeout));
     let error = client.renew_lease(&urls, LeaseId(9), LIMIT).await.unwrap_err();

@@ -303,6 +303,21 @@ impl Node {
         }
     }
 
+    /// Serves a forwarded lease request, but only while this member leads. An etcd follower asks the successor only after
+    /// it has an answer.
+    pub(super) async fn while_leader<T>(&self, request: impl Future<Output = T>) -> Result<T, LeaseError> {
+        let deposed = async {
+            while self.progress().is_leader() {
+                tokio::time::sleep(POLL).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            answer = request => Ok(answer),
+            () = deposed => Err(LeaseError::NotPrimary),
+        }
+    }
+
     /// Renews a lease if this member is the leader. Returns `None` if it is not.
     ///
     /// # Errors

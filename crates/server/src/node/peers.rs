@@ -241,7 +241,7 @@ impl Handler for PeerSide {
             if !node.progress().is_leader() {
                 return Err(LeaseError::NotPrimary);
             }
-            match node.renew_as_leader(id).await {
+            match node.while_leader(node.renew_as_leader(id)).await? {
                 Ok(Some(0)) => Err(LeaseError::NotFound),
                 Ok(Some(ttl)) => Ok(ttl),
                 Ok(None) => Err(LeaseError::NotPrimary),
@@ -256,7 +256,7 @@ impl Handler for PeerSide {
             if !node.progress().is_leader() {
                 return Err(LeaseError::NotPrimary);
             }
-            match node.lease_times_as_leader(id, keys).await {
+            match node.while_leader(node.lease_times_as_leader(id, keys)).await? {
                 Ok(Some(times)) => Ok(LeaseTimes {
                     granted_seconds: times.granted_seconds,
                     remaining_seconds: times.remaining_seconds,
