@@ -31,7 +31,8 @@ impl Kind {
     /// Returns the approximate memory of one item, without its keys and values.
     fn bytes(self) -> usize {
         match self {
-            Self::Connection | Self::Call | Self::Stream | Self::RenewalStream => 4 << 10,
+            Self::Call => 2 << 10,
+            Self::Connection | Self::Stream | Self::RenewalStream => 4 << 10,
             Self::Waiter => 8 << 10,
             Self::Watcher | Self::UnreadResponse => 512,
             Self::Lease | Self::StreamBuffer => 256,

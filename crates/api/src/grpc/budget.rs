@@ -246,7 +246,9 @@ impl Budget {
     #[doc(hidden)]
     pub fn admit_events(self: &Arc<Self>, bytes: usize) -> Option<mvcc::watch::Charge> {
         let Some(permit) = self.try_take(Transfer::Events, bytes) else {
-            self.state().short_at = Some(Instant::now());
+            let mut state = self.state();
+            state.short_at = Some(Instant::now());
+            state.delayed += 1;
             return None;
         };
         Some(Box::new(permit))

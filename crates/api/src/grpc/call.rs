@@ -60,7 +60,7 @@ impl Call {
     pub(crate) fn accept(request: Request, shared: &Rc<Shared>) -> Option<Self> {
         let Request { head, body, respond } = request;
         let (body, respond) = (Source::Http2(body), Sink::Http2(respond));
-        match check_head(&head).and_then(|checked| check_in_flight(shared).map(|()| checked)) {
+        match check_head(&head) {
             Ok((deadline, gzip)) => Some(Self {
                 context: CallContext { headers: head, deadline, peer: shared.peer.clone() },
                 body,
@@ -156,6 +156,10 @@ impl Call {
             Some(Err(Status::deadline_exceeded()))
         } else {
             let mut work = pin!(async {
+                if let Some(bounds) = &running.shared.bounds {
+                    bounds.check(Kind::Call, running.shared.in_flight.get() - 1)?;
+                }
+
                 let reader = MessageReader::new(body, accept);
                 let message = read_only_message(reader, &running.shared, &mut permit).await?;
                 let _hold = if CANCELABLE {
@@ -324,11 +328,6 @@ fn check_head(head: &Head) -> Result<(Option<Instant>, bool), Refusal> {
         }
     };
     Ok((deadline, gzip))
-}
-
-fn check_in_flight(shared: &Shared) -> Result<(), Refusal> {
-    let Some(bounds) = &shared.bounds else { return Ok(()) };
-    bounds.check(Kind::Call, shared.in_flight.get()).map_err(|status| (200, status))
 }
 
 fn is_grpc_content_type(content_type: &[u8]) -> bool {

@@ -11,7 +11,9 @@
 //! - Each queue holds at most [`QUEUE_BYTES`](super::queue::QUEUE_BYTES) plus one piece.
 //! - Dropping an [`InnerCall`] cancels the call, like a client that resets its stream.
 
+use std::cell::Cell;
 use std::future::poll_fn;
+use std::rc::Rc;
 
 use bytes::{Bytes, BytesMut};
 use http2::Broken;
@@ -26,6 +28,8 @@ pub struct InnerCall {
     requests: Option<QueueWriter>,
     responses: MessageReader,
     outcome: Outcome,
+    /// Set this while waiting for memory instead of reading responses.
+    pub(crate) lacks_memory: Rc<Cell<bool>>,
 }
 
 /// The request stream of an [`InnerCall`], which can be moved to a separate task.
@@ -39,7 +43,12 @@ impl InnerCall {
         let outcome = Outcome::default();
         let accept = Accept { max_bytes: usize::MAX, gzip: false };
         let responses = MessageReader::new(Source::Inner(response_reader), accept);
-        let call = Self { requests: Some(request_writer), responses, outcome: outcome.clone() };
+        let call = Self {
+            requests: Some(request_writer),
+            responses,
+            outcome: outcome.clone(),
+            lacks_memory: response_writer.reader_lacks_memory(),
+        };
         (Source::Inner(request_reader), Sink::Inner(response_writer, outcome), call)
     }
 

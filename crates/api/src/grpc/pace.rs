@@ -42,13 +42,24 @@ impl Pace {
 
     /// Waits for `client`, which completes when the client makes progress. Fails if the call must give up its permit.
     pub(crate) async fn wait<F: Future>(&mut self, client: F) -> Result<F::Output, Status> {
+        self.wait_unless(client, || false).await
+    }
+
+    /// Like [`Pace::wait`], but the time does not count while `is_excused` returns true.
+    pub(crate) async fn wait_unless<F: Future>(
+        &mut self,
+        client: F,
+        is_excused: impl Fn() -> bool,
+    ) -> Result<F::Output, Status> {
         let mut client = pin!(client);
         while self.behind < MAX_PAUSE || !self.budget.is_contended() {
             let begun = Instant::now();
             let outcome = timeout(CHECK_INTERVAL, client.as_mut()).await;
             // A longer wait means that this thread did not run, which is not the client's fault.
             let waited = begun.elapsed().min(CHECK_INTERVAL);
-            self.behind = (self.behind + waited).min(MAX_PAUSE + CHECK_INTERVAL);
+            if !is_excused() {
+                self.behind = (self.behind + waited).min(MAX_PAUSE + CHECK_INTERVAL);
+            }
             if let Ok(output) = outcome {
                 return Ok(output);
             }

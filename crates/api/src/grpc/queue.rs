@@ -1,6 +1,6 @@
 //! A bounded, single-threaded queue of bytes. In an in-process call, it replaces one direction of the HTTP/2 stream.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
@@ -25,6 +25,8 @@ struct Queue {
     abandoned: bool,
     /// Set if the reader must give up when its own client is too slow.
     pace: Option<Pace>,
+    /// Whether the reader waits for memory, which is not the fault of its client.
+    lacks_memory: Rc<Cell<bool>>,
     reader: Option<Waker>,
     writer: Option<Waker>,
 }
@@ -88,6 +90,10 @@ impl QueueWriter {
 
     pub(super) fn require_pace(&self, pace: Pace) {
         self.0.borrow_mut().pace = Some(pace);
+    }
+
+    pub(super) fn reader_lacks_memory(&self) -> Rc<Cell<bool>> {
+        self.0.borrow().lacks_memory.clone()
     }
 
     pub(super) fn check_wanted(&self) -> Result<(), Broken> {

@@ -44,6 +44,8 @@ pub struct Responses {
     send_timeout: Option<Duration>,
     /// Set while the call holds a permit of the member's budget.
     pace: Option<Pace>,
+    /// A watch stream that holds memory only if its queue does.
+    watch_queue: Option<Rc<mvcc::watch::Stream>>,
 }
 
 enum State {
@@ -66,12 +68,20 @@ impl Responses {
             turn_sent_bytes: 0,
             send_timeout: None,
             pace: None,
+            watch_queue: None,
         }
     }
 
     /// Declares whether the call holds a permit. If so, it fails if the client reads too slowly while other calls wait.
     pub(crate) fn set_pace(&mut self, pace: Option<Pace>) {
         self.pace = pace;
+        self.watch_queue = None;
+    }
+
+    /// Requires a pace of a call that holds charged watch events. With `queue`, it applies only while that queue has some.
+    pub(crate) fn pace_events(&mut self, queue: Option<Rc<mvcc::watch::Stream>>) {
+        self.pace = self.shared.budget.clone().map(|budget| Pace::new(budget, None, Transfer::Events));
+        self.watch_queue = queue;
     }
 
     /// Marks the rest of the response as bulk data, which yields to the worker's other calls more often.
@@ -151,8 +161,18 @@ impl Responses {
         }
 
         let Some(mut pace) = self.pace.take() else { return self.room_before_timeout().await };
+        let watch_queue = self.watch_queue.clone();
+        let gateway_waits = match self.stream()? {
+            Sink::Inner(queue, _) => Some(queue.reader_lacks_memory()),
+            Sink::Http2(_) => None,
+        };
+        let is_excused = move || {
+            gateway_waits.as_ref().is_some_and(|waits| waits.get())
+                || watch_queue.as_ref().is_some_and(|queue| !queue.has_charged_events())
+        };
+
         // The box keeps the futures of other calls small.
-        let room = Box::pin(pace.wait(self.room_before_timeout())).await;
+        let room = Box::pin(pace.wait_unless(self.room_before_timeout(), is_excused)).await;
         self.pace = Some(pace);
         room?
     }

@@ -300,8 +300,10 @@ async fn next_response(call: &mut InnerCall, budget: Option<&Arc<Budget>>) -> (O
     if let Some(budget) = budget
         && let Some(len) = call.next_len().await.filter(|len| *len > SMALL_RESPONSE_BYTES)
     {
+        call.lacks_memory.set(true);
         // The message, and its text, which is at least a third larger.
         pace = Some(budget.take(Transfer::Json, len / 3 * 7).await.pace(Transfer::Json));
+        call.lacks_memory.set(false);
     }
     (call.next().await, pace)
 }

@@ -1,7 +1,7 @@
 //! Reads the body of a JSON request, taking turns with other calls, and within the member's budget if it has one.
 //!
 //! A large body waits for its permit before it is read. Without a `Content-Length`, it is assumed to have the maximum
-//! size of a request as soon as it is no longer small.
+//! size of a request as soon as it outgrows [`FIRST_GUESS_BYTES`].
 
 use std::sync::Arc;
 
@@ -15,6 +15,8 @@ use crate::grpc::{
     Budget, Caller, Code, Hold, Pace, Permit, RequestBody, SMALL_REQUEST_BYTES, Status, Transfer,
 };
 
+const FIRST_GUESS_BYTES: usize = 64 << 10;
+
 /// A request body that is being read.
 pub(super) struct Upload {
     body: RequestBody,
@@ -22,6 +24,8 @@ pub(super) struct Upload {
     /// The size that the client has announced, or else the size to assume for a large body.
     expected: usize,
     is_announced: bool,
+    /// The size up to which the body needs no further permit.
+    covered: usize,
     budget: Option<Arc<Budget>>,
     admitted: Option<(Permit, Pace)>,
     /// Counts what a stream has sent.
@@ -39,6 +43,7 @@ impl Upload {
             budget: caller.budget().cloned(),
             body,
             received: 0,
+            covered: SMALL_REQUEST_BYTES,
             admitted: None,
             buffer: None,
         }
@@ -49,6 +54,7 @@ impl Upload {
         Self {
             body,
             received: 0,
+            covered: SMALL_REQUEST_BYTES,
             expected: 0,
             is_announced: false,
             budget: None,
@@ -60,11 +66,15 @@ impl Upload {
     /// Returns the next piece, or `None` at the end of the body. A failure to read gets the status code `wrong`.
     pub(super) async fn next(&mut self, wrong: Code) -> Result<Option<Bytes>, Status> {
         let known_bytes = if self.is_announced { self.expected } else { self.received };
-        if let Some(budget) = self.budget.take_if(|_| known_bytes > SMALL_REQUEST_BYTES) {
-            let permit = budget.admit_request(self.expected).await?;
+        if let Some(budget) = self.budget.as_ref().filter(|_| known_bytes.min(self.expected) > self.covered) {
+            let is_guess = !self.is_announced && known_bytes <= FIRST_GUESS_BYTES;
+            self.covered = if is_guess { FIRST_GUESS_BYTES } else { self.expected };
+            self.admitted = None;
+
+            let permit = budget.admit_request(self.covered).await?;
             let pace = permit.pace(Transfer::Request);
             self.admitted = Some((permit, pace));
-            self.body.widen_window(self.expected);
+            self.body.widen_window(self.covered);
         }
         let frame = match &mut self.admitted {
             Some((_, pace)) => pace.wait(self.body.frame()).await?,

@@ -20,7 +20,7 @@ use types::{KeyRange, LeaseId};
 use super::watch::Watcher;
 use super::{access, kv, lease};
 use crate::error::Error;
-use crate::grpc::{CallContext, Code, Responses, Status};
+use crate::grpc::{CallContext, Code, Responses, SMALL_REQUEST_BYTES, Status};
 use crate::member::{Headers, Member};
 
 /// The TTL of the lease that the server grants if the request has none. The server does not renew it.
@@ -199,6 +199,7 @@ async fn follow_leaders<M: Member>(
             if event.kind == EventKind::Delete {
                 break;
             }
+            responses.pace_events(None);
             let header = Some(member.header_at(event.revision));
             responses.send(&electionpb::LeaderResponse { header, kv: Some(event.kv) }).await?;
         }
@@ -294,6 +295,13 @@ async fn contend<M: Member>(
     if_there.insert(0, op(Request::RequestRange(get)));
     let txn =
         pb::TxnRequest { compare: vec![created_at(key.clone(), 0)], success: if_new, failure: if_there };
+
+    // The call holds no permit while it waits, and the transaction repeats the name several times.
+    let len = prost::Message::encoded_len(&txn);
+    let _permit = match member.budget().filter(|_| len > SMALL_REQUEST_BYTES) {
+        Some(budget) => Some(budget.admit_request(len).await?),
+        None => None,
+    };
     kv::txn(member, context, txn).await
 }
 

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use apply::ReadTxnError;
 use apply::range::MOST_BYTES;
 use mvcc::watch::History;
-use mvcc::{RangeQuery, RangeResult, ReadError, Store, UnreadRange};
+use mvcc::{RangeQuery, RangeResult, ReadError, UnreadRange};
 use prost::Message;
 use proto::etcdserverpb as pb;
 
@@ -118,7 +118,7 @@ pub(super) async fn read_txn<M: Member>(
 /// Waits for the memory of the stored values that a write will return. Once it is proposed, it can no longer wait.
 pub(super) async fn before_write<M: Member>(member: &M, request: &pb::InternalRaftRequest) -> Option<Permit> {
     let budget = member.budget()?;
-    let stored = StoredBytes(member.store());
+    let stored = StoredBytes(member);
     let bytes = request.put.as_ref().map_or(0, |put| stored.of_put(put))
         + request.delete_range.as_ref().map_or(0, |delete| stored.of_delete(delete))
         + request.txn.as_ref().map_or(0, |txn| stored.of_txn(txn));
@@ -130,11 +130,12 @@ pub(super) async fn before_write<M: Member>(member: &M, request: &pb::InternalRa
 }
 
 /// Estimates what a write reads from the store. Of a range, only the start key is counted.
-struct StoredBytes<'a>(&'a Store);
+struct StoredBytes<'a, M>(&'a M);
 
-impl StoredBytes<'_> {
+impl<M: Member> StoredBytes<'_, M> {
     fn of_key(&self, key: &bytes::Bytes) -> usize {
-        self.0.record_len_at(key, self.0.current_revision())
+        let store = self.0.store();
+        store.record_len_at(key, store.current_revision())
     }
 
     fn of_put(&self, put: &pb::PutRequest) -> usize {
@@ -156,7 +157,17 @@ impl StoredBytes<'_> {
             Some(Request::RequestTxn(nested)) => self.of_txn(nested),
             _ => 0,
         };
-        usize::max(txn.success.iter().map(of_op).sum(), txn.failure.iter().map(of_op).sum())
+        let [success, failure] = [&txn.success, &txn.failure].map(|ops| ops.iter().map(of_op).sum::<usize>());
+        if success.max(failure) <= SMALL_RESPONSE_BYTES
+            || txn.compare.iter().any(|compare| !compare.range_end.is_empty())
+        {
+            return success.max(failure);
+        }
+
+        // Count the branch that would run now.
+        let compares = pb::TxnRequest { compare: txn.compare.clone(), ..Default::default() };
+        let response = apply::read_txn_within(self.0.store(), &compares, self.0.config().compat, MOST_BYTES);
+        if response.is_ok_and(|response| response.succeeded) { success } else { failure }
     }
 }
 

@@ -11,6 +11,7 @@
 use std::collections::{HashMap, VecDeque};
 use std::future::poll_fn;
 use std::pin::Pin;
+use std::rc::Rc;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Instant;
@@ -25,9 +26,7 @@ use types::KeyRange;
 
 use super::access;
 use crate::error::Error;
-use crate::grpc::{
-    CallContext, Hold, Kind, PREFIX_LEN, Pace, Requests, Responses, Signal, Transfer, write_prefix,
-};
+use crate::grpc::{CallContext, Hold, Kind, PREFIX_LEN, Requests, Responses, Signal, write_prefix};
 use crate::member::{Headers, Member, WatchSent};
 use crate::top::{self, WatchOwner};
 
@@ -59,7 +58,7 @@ pub async fn watch<M: Member>(
     top::note_watch_stream();
     let signal = Signal::default();
     let notified = signal.clone();
-    let stream = member.hub().stream(move || notified.raise());
+    let stream = Rc::new(member.hub().stream(move || notified.raise()));
     let shared_bytes = if member.budget().is_some() { SHARED_BYTES } else { usize::MAX };
     let out = Outbox::new(member.config().max_request_bytes + FRAGMENT_OVERHEAD_BYTES, shared_bytes);
     let mut session = Session {
@@ -81,7 +80,7 @@ pub async fn watch<M: Member>(
 struct Session<'a, M> {
     member: &'a M,
     context: &'a CallContext,
-    stream: Stream,
+    stream: Rc<Stream>,
     signal: Signal,
     /// `None` after the client has closed its side.
     requests: Option<Requests<pb::WatchRequest>>,
@@ -240,8 +239,7 @@ impl<'a, M: Member> Session<'a, M> {
         self.owner.iter().for_each(WatchOwner::note);
         top::note_events(&taken);
 
-        responses
-            .set_pace(self.member.budget().map(|budget| Pace::new(budget.clone(), None, Transfer::Events)));
+        responses.pace_events((!taken.iter().any(Outgoing::is_charged)).then(|| self.stream.clone()));
         let mut waiting = taken.drain(..);
         loop {
             let next = self.out.reserve_batch(waiting.as_slice());

@@ -98,6 +98,8 @@ pub(crate) struct BatchMaker {
 }
 
 const CACHED_BATCHES: usize = 32;
+/// A larger batch that no stream holds is dropped before the next one is built.
+const MAX_UNUSED_BYTES: usize = 256 << 10;
 
 impl BatchMaker {
     /// Returns the batch of the events at `positions`, which must be ascending and not empty.
@@ -113,6 +115,9 @@ impl BatchMaker {
         if let Some((_, _, batch)) = self.cache.iter().find(known) {
             return Ok(batch.clone());
         }
+        self.cache
+            .retain(|(_, _, batch)| batch.encoded.len() <= MAX_UNUSED_BYTES || Arc::strong_count(batch) > 1);
+
         let event =
             |(revision, event): &EventPosition| &revisions[*revision as usize].events[*event as usize];
         let events: Vec<_> = positions.iter().map(event).collect();

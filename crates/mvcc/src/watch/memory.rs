@@ -5,6 +5,7 @@ use std::fmt::Debug;
 use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::time::Duration;
 
+use super::Outgoing;
 use super::batch::Batch;
 use super::worker::{HubWorker, RETRY_INTERVAL};
 
@@ -63,6 +64,14 @@ impl Memory {
     }
 }
 
+impl Outgoing {
+    /// Returns whether this response is charged to the memory budget.
+    #[doc(hidden)]
+    pub fn is_charged(&self) -> bool {
+        matches!(self, Self::Events { batch, .. } if batch.charge.get().is_some())
+    }
+}
+
 impl HubWorker {
     /// Queues a large batch only if `admit` returns a charge for its size.
     #[doc(hidden)]
@@ -77,7 +86,7 @@ mod tests {
 
     use super::*;
     use crate::Store;
-    use crate::watch::{Hub, Options, Outgoing, WatchRequest};
+    use crate::watch::{Hub, Options, WatchRequest};
 
     #[test]
     fn watchers_that_wait_for_memory_miss_no_event() {

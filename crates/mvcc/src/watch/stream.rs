@@ -263,6 +263,12 @@ impl Stream {
     pub fn waiting(&self) -> usize {
         self.shared.state.lock().queue.len()
     }
+
+    /// Returns whether any waiting response is charged to the memory budget.
+    #[doc(hidden)]
+    pub fn has_charged_events(&self) -> bool {
+        self.shared.state.lock().queue.iter().any(Outgoing::is_charged)
+    }
 }
 
 impl Drop for Stream {

@@ -387,3 +387,39 @@ async fn leases_watchers_and_streams_are_bounded() {
         client.unary("/etcdserverpb.Lease/LeaseKeepAlive", &pb::LeaseKeepAliveRequest { id: 7 }).await;
     assert_eq!(renewal.only::<pb::LeaseKeepAliveResponse>().ttl, 60);
 }
+
+#[tokio::test]
+async fn a_paused_watcher_of_small_events_outlasts_a_shortage_of_memory() {
+    let (fixture, budget) = limited();
+    let create = pb::WatchCreateRequest { key: "k".into(), range_end: "l".into(), ..Default::default() };
+    let create =
+        pb::WatchRequest { request_union: Some(pb::watch_request::RequestUnion::CreateRequest(create)) };
+    let (response, _body) = open(&fixture.client().await, "/etcdserverpb.Watch/Watch", frame(&create)).await;
+    let mut responses = Incoming::new(within(response).await.unwrap().into_body());
+    assert!(responses.next::<pb::WatchResponse>().await.unwrap().created);
+    fill(&fixture, 600, 3000);
+
+    let client = fixture.client().await;
+    let _stalled = open(&client, PUT, frame(&put("a", MIB)).slice(..1000)).await;
+    until(|| budget.reserved_bytes() >= MIB).await;
+    client.unary(PUT, &put("b", MIB)).await.only::<pb::PutResponse>();
+
+    let mut events = 0;
+    while events < 600 {
+        events += responses.next::<pb::WatchResponse>().await.unwrap().events.len();
+    }
+    assert_eq!(budget.refused(), 1);
+}
+
+#[tokio::test]
+async fn a_write_does_not_wait_for_the_memory_of_a_branch_that_it_does_not_take() {
+    let (fixture, budget) = limited();
+    fill(&fixture, 3, 1_000_000);
+    let _unread = within(open(&fixture.client().await, RANGE, frame(&list())).await.0).await.unwrap();
+
+    let failure = txn(pb::RangeRequest { key: "k0000".into(), ..Default::default() }).success;
+    let success = vec![pb::RequestOp { request: Some(pb::request_op::Request::RequestPut(put("a", 1))) }];
+    let write = pb::TxnRequest { success, failure, ..Default::default() };
+    assert!(fixture.client().await.unary(TXN, &write).await.only::<pb::TxnResponse>().succeeded);
+    assert_eq!(budget.delayed(), 0);
+}

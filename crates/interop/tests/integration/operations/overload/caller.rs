@@ -42,7 +42,7 @@ impl Call {
         behaviour: Behaviour,
     ) -> anyhow::Result<Self> {
         let withheld = usize::from(behaviour == Behaviour::StopsSending);
-        let mut call = Self::send(authority, route, case.request.to_string(), withheld).await?;
+        let mut call = Self::send(authority, route, case.json(), withheld).await?;
 
         let mut left = match behaviour {
             Behaviour::StopsSending => 0,

@@ -9,12 +9,24 @@ const NAME_BYTES: usize = 99_999;
 pub const LEASE: i64 = 7;
 
 pub struct Case {
-    pub request: Value,
+    request: Value,
     /// A stream that never ends is read up to this size.
     pub enough_bytes: usize,
     /// Whether a member that is not overloaded accepts the request.
     pub is_valid: bool,
     pub max_callers: usize,
+}
+
+impl Case {
+    /// The large fields are inserted last, because serialising them is slow in a test build.
+    pub fn json(&self) -> String {
+        let text = self.request.to_string();
+        match (text.split_once("<value>"), text.split_once("<name>")) {
+            (Some((before, after)), _) => [before, &"dnZ2".repeat(VALUE_BYTES / 3), after].concat(),
+            (_, Some((before, after))) => [before, &"bm5u".repeat(NAME_BYTES / 3), after].concat(),
+            _ => text,
+        }
+    }
 }
 
 fn valid(request: Value) -> Case {
@@ -43,13 +55,13 @@ pub fn of(method: &str, caller: usize) -> Vec<Case> {
     let key = encoded(key_of(caller));
     let election = encoded(format!("large/{caller:04}"));
     let range = json!({"key": key, "range_end": encoded(key_of(caller + 3))});
-    let value = || "dnZ2".repeat(VALUE_BYTES / 3);
-    let name = || "bm5u".repeat(NAME_BYTES / 3) + &encoded(format!("{method}{caller}"));
+    let value = "<value>";
+    let name = "<name>".to_owned() + &encoded(format!("{method}{caller}"));
     let leader = json!({"key": key, "rev": 1, "lease": LEASE});
 
     match method {
         "KV.Put" => vec![
-            valid(json!({"key": key, "value": value(), "prev_kv": true})),
+            valid(json!({"key": key, "value": value, "prev_kv": true})),
             valid(json!({"key": key, "value": "dg==", "prev_kv": true})),
         ],
         "KV.Range" => vec![
@@ -69,7 +81,7 @@ pub fn of(method: &str, caller: usize) -> Vec<Case> {
                 json!({"create_request": {"key": key, "start_revision": 1, "prev_kv": true}}),
                 VALUE_BYTES,
             ),
-            stream(json!({"create_request": {"key": value()}}), 1),
+            stream(json!({"create_request": {"key": value}}), 1),
         ],
         "Lease.LeaseGrant" => vec![valid(json!({"TTL": 600}))],
         "Lease.LeaseKeepAlive" => vec![stream(json!({"ID": LEASE}), 1)],
@@ -78,18 +90,18 @@ pub fn of(method: &str, caller: usize) -> Vec<Case> {
         "Maintenance.Defragment" | "Maintenance.Hash" | "Maintenance.HashKV" => {
             vec![Case { max_callers: 2, ..valid(json!({})) }]
         }
-        "Lock.Lock" => vec![valid(json!({"name": name(), "lease": LEASE}))],
-        "Lock.Unlock" => vec![valid(json!({"key": name()}))],
+        "Lock.Lock" => vec![valid(json!({"name": name, "lease": LEASE}))],
+        "Lock.Unlock" => vec![valid(json!({"key": name}))],
         "Election.Campaign" => {
-            vec![valid(json!({"name": encoded(caller.to_string()), "value": name(), "lease": LEASE}))]
+            vec![valid(json!({"name": encoded(caller.to_string()), "value": name, "lease": LEASE}))]
         }
-        "Election.Proclaim" => vec![invalid(json!({"leader": leader, "value": value()}))],
+        "Election.Proclaim" => vec![invalid(json!({"leader": leader, "value": value}))],
         "Election.Resign" => vec![valid(json!({"leader": leader}))],
         "Election.Leader" => vec![valid(json!({"name": election}))],
         "Election.Observe" => vec![stream(json!({"name": election}), VALUE_BYTES)],
         "Health.Watch" => vec![stream(json!({}), 1)],
-        "ServerReflection.ServerReflectionInfo" => vec![stream(json!({"file_containing_symbol": name()}), 1)],
-        "Auth.Authenticate" => vec![invalid(json!({"name": "user", "password": name()}))],
+        "ServerReflection.ServerReflectionInfo" => vec![stream(json!({"file_containing_symbol": name}), 1)],
+        "Auth.Authenticate" => vec![invalid(json!({"name": "user", "password": name}))],
 
         "Lease.LeaseLeases" | "Cluster.MemberList" | "Maintenance.Alarm" | "Maintenance.Status"
         | "Auth.AuthDisable" | "Auth.AuthStatus" | "Auth.UserList" | "Auth.RoleList" | "Health.Check"

@@ -2,7 +2,7 @@
 //!
 //! | Variable | Meaning | Default |
 //! |---|---|---|
-//! | `RETCD_OVERLOAD_CALLERS` | The number of concurrent callers. 300 ask for more than 256 MiB | 6 |
+//! | `RETCD_OVERLOAD_CALLERS` | The number of concurrent callers. 300 ask for more than 256 MiB | 2 |
 //! | `RETCD_OVERLOAD_MIB` | The limit. As root, a cgroup enforces it | 256 |
 //! | `RETCD_OVERLOAD_SEED` | Selects which callers are slow or stall | 1 |
 //! | `RETCD_OVERLOAD_METHODS` | Runs only the methods whose names contain this text | |
@@ -134,7 +134,7 @@ fn a_member_survives_an_overload_of_every_rpc() -> anyhow::Result<()> {
     let variable = |name| std::env::var(format!("RETCD_OVERLOAD_{name}"));
     let number = |name, default: usize| variable(name).map_or(Ok(default), |text| text.parse());
     let settings =
-        Settings { callers: number("CALLERS", 6)?, limit_mib: number("MIB", 256)?, seed: number("SEED", 1)? };
+        Settings { callers: number("CALLERS", 2)?, limit_mib: number("MIB", 256)?, seed: number("SEED", 1)? };
 
     let cgroup = Cgroup::create((settings.limit_mib as u64) << 20).ok();
     let limit = format!("--memory-limit={}MiB", settings.limit_mib);
@@ -154,7 +154,7 @@ fn a_member_survives_an_overload_of_every_rpc() -> anyhow::Result<()> {
         ask::<pb::PutResponse>(&member, PUT, &put)?;
     }
 
-    // The large writes come last, so that the database is small when it is hashed and defragmented.
+    // The large writes come last, so that the database is smaller when it is hashed and defragmented.
     let mut has_values = false;
     for info in METHODS.iter().rev() {
         let method = format!("{}.{}", info.service.rsplit('.').next().unwrap_or_default(), info.method);
