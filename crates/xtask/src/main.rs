@@ -2,6 +2,7 @@
 
 #![forbid(unsafe_code)]
 
+mod conformance;
 mod process;
 mod report;
 mod requirements;
@@ -41,6 +42,10 @@ enum Task {
         #[arg(allow_hyphen_values = true, trailing_var_arg = true)]
         flags: Vec<String>,
     },
+    /// Run Kubernetes' storage conformance tests (needs `ip` and user namespaces)
+    KubernetesStorage(conformance::Options),
+    /// Run etcd's tests/e2e and tests/common (needs `ip` and user namespaces)
+    EtcdE2e(conformance::Options),
     /// Upgrade a cluster from an earlier retcd release under load, and roll it back
     Upgrade {
         /// The `etcd` binary of that release
@@ -66,6 +71,8 @@ fn run_task(task: Task) -> Result<()> {
         Task::Lint { no_clippy } => lint(no_clippy),
         Task::Generate => generate(),
         Task::Chaos { flags } => chaos(&flags),
+        Task::KubernetesStorage(options) => conformance::kubernetes_storage(&options),
+        Task::EtcdE2e(options) => conformance::etcd_e2e(&options),
         Task::Upgrade { previous } => upgrade(&original_dir.join(previous)),
     }
 }
@@ -88,8 +95,13 @@ fn lint(no_clippy: bool) -> Result<()> {
     run(&mut command("tools/lint-workflows"))?;
 
     run(&mut command("tools/go vet -C tools/chaos"))?;
-    let unformatted = command("gofmt -l tools/chaos").output()?;
-    ensure!(unformatted.status.success() && unformatted.stdout.is_empty(), "run gofmt -w tools/chaos");
+    // This package has few dependencies. The other files in tools/conformance contain only imports.
+    run(&mut command("tools/go vet -C tools/conformance/kubernetes/server ./embed"))?;
+    let unformatted = command("gofmt -l tools/chaos tools/conformance").output()?;
+    ensure!(
+        unformatted.status.success() && unformatted.stdout.is_empty(),
+        "run gofmt -w tools/chaos tools/conformance"
+    );
 
     // The advisory database is hosted on GitHub, which other machines may not be able to reach.
     let advisories = std::env::var_os("GITHUB_ACTIONS").map(|_| "--fetch-advisories");

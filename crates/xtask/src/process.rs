@@ -14,7 +14,7 @@ pub fn target() -> PathBuf {
     root().join(env::var_os("CARGO_TARGET_DIR").unwrap_or_else(|| "target".into()))
 }
 
-fn cache() -> PathBuf {
+pub fn cache() -> PathBuf {
     root().join(env::var_os("RETCD_CACHE").unwrap_or_else(|| ".cache".into()))
 }
 

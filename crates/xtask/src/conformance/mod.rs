@@ -1,0 +1,122 @@
+//! Runs the Go tests of Kubernetes and etcd against retcd's binaries. `tools/conformance/` pins them.
+
+mod expected;
+mod package;
+
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, mpsc};
+
+use anyhow::{Context, Result, ensure};
+
+use crate::process::{cache, command, run, target};
+use expected::{Expected, Verdict};
+use package::Package;
+
+#[derive(clap::Args)]
+pub struct Options {
+    /// Test the etcd, etcdctl and etcdutl in this directory [default: build retcd]
+    #[arg(long, value_name = "DIR", value_parser = |path: &str| std::fs::canonicalize(path))]
+    binaries: Option<PathBuf>,
+    /// The number of tests to run at a time
+    #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u8).range(1..))]
+    jobs: u8,
+    /// Run only the tests whose names contain one of these texts, such as `Watch` or `common/`
+    filters: Vec<String>,
+}
+
+pub fn kubernetes_storage(options: &Options) -> Result<()> {
+    let module = Path::new("tools/conformance/kubernetes");
+    let binaries = prepare(options)?;
+
+    let store = Package::build(module, "k8s.io/apiserver/pkg/storage/etcd3")?;
+    let mut watch_cache = Package::build(module, "k8s.io/apiserver/pkg/storage/cacher")?;
+    // Only this file calls the conformance functions.
+    watch_cache.keep_tests_in("cacher_test.go")?;
+
+    run_tests(&[store, watch_cache], &Expected::default(), &binaries, options)
+}
+
+pub fn etcd_e2e(options: &Options) -> Result<()> {
+    let module = Path::new("tools/conformance/etcd");
+    let table = std::fs::read_to_string(module.join("expected.tsv"))?;
+    let expected = Expected::parse(&table)?;
+    let binaries = prepare(options)?;
+    run(&mut command("tools/fetch-etcd 3.6"))?;
+
+    let mut packages = [
+        Package::build(module, "go.etcd.io/etcd/tests/v3/e2e")?,
+        Package::build(module, "go.etcd.io/etcd/tests/v3/common")?,
+    ];
+    for package in &mut packages {
+        package.link_sibling("fixtures")?;
+        package.flags = vec![
+            format!("-bin-dir={}", binaries.display()),
+            format!("-bin-last-release={}", cache().join("etcd/3.6/etcd").display()),
+        ];
+    }
+
+    run_tests(&packages, &expected, &binaries, options)
+}
+
+/// Checks that this machine can run the tests, and returns the directory of the binaries under test.
+fn prepare(options: &Options) -> Result<PathBuf> {
+    run(package::isolated().arg("true")).context("the tests need `unshare`, `ip` and user namespaces")?;
+
+    let Some(binaries) = &options.binaries else {
+        run(&mut command("tools/test-programs"))?;
+        return Ok(target().join("debug"));
+    };
+    ensure!(binaries.join("etcd").is_file(), "{} contains no etcd binary", binaries.display());
+    Ok(binaries.clone())
+}
+
+fn run_tests(packages: &[Package], expected: &Expected, binaries: &Path, options: &Options) -> Result<()> {
+    let filters = &options.filters;
+    let tests = packages.iter().flat_map(|package| package.tests.iter().map(move |test| (package, test)));
+    let queue = Mutex::new(tests.filter(|(package, test)| {
+        filters.is_empty() || filters.iter().any(|text| format!("{}/{test}", package.name).contains(text))
+    }));
+    let next_test = || queue.lock().expect("filtering does not panic").next();
+
+    let (sender, results) = mpsc::channel();
+    std::thread::scope(|scope| {
+        for _ in 0..options.jobs {
+            scope.spawn(|| {
+                while let Some((package, test)) = next_test() {
+                    let verdict = run_test(package, test, expected, binaries);
+                    sender.send(verdict).expect("the receiver outlives the threads");
+                }
+            });
+        }
+    });
+
+    summarize(&results.try_iter().collect::<Result<Vec<_>>>()?)
+}
+
+fn run_test(package: &Package, test: &str, expected: &Expected, binaries: &Path) -> Result<Verdict> {
+    let verdict = if expected.excludes(test) {
+        Verdict::Excluded
+    } else {
+        expected.judge(test, &package.run(test, binaries)?)
+    };
+
+    println!("{}/{test}: {}", package.name, verdict.label());
+    Ok(verdict)
+}
+
+fn summarize(verdicts: &[Verdict]) -> Result<()> {
+    let count = |wanted| verdicts.iter().filter(|verdict| **verdict == wanted).count();
+    let passed = count(Verdict::Passed);
+    let failed = count(Verdict::Failed) + count(Verdict::PassedUnexpectedly);
+    let different = count(Verdict::FailedAsExpected);
+
+    println!(
+        "\n{passed} passed, {failed} failed, {different} failed as expected, {} skipped, {} excluded",
+        count(Verdict::Skipped),
+        count(Verdict::Excluded),
+    );
+
+    ensure!(failed == 0, "tests failed; their output is in {}", package::output_dir().display());
+    ensure!(passed + different > 0, "no test ran");
+    Ok(())
+}
