@@ -46,6 +46,13 @@ pub fn run(command: &mut Command) -> Result<()> {
     Ok(())
 }
 
+/// Like [`run`], but returns the standard output.
+pub fn stdout(command: &mut Command) -> Result<String> {
+    let output = command.stderr(Stdio::inherit()).output()?;
+    ensure!(output.status.success(), "{} failed: {}", command.get_program().display(), output.status);
+    Ok(String::from_utf8(output.stdout)?)
+}
+
 /// A silent process that uses only idle CPU time. It is killed on drop.
 pub struct Background(Child);
 

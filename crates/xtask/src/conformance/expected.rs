@@ -32,7 +32,7 @@ impl Verdict {
 enum Rule<'a> {
     Exclude,
     Fails(&'a str),
-    MayFail(&'a str),
+    Set(&'a str),
 }
 
 /// The rows of `expected.tsv`, by test or subtest. The file's header describes the columns.
@@ -46,7 +46,9 @@ impl<'a> Expected<'a> {
             match row.split('\t').filter(|cell| !cell.is_empty()).collect::<Vec<_>>()[..] {
                 [test, "exclude", "-", _reason] if !test.contains('/') => rules.insert(test, Rule::Exclude),
                 [test, "fails", message, _reason] => rules.insert(test, Rule::Fails(message)),
-                [test, "may-fail", message, _reason] => rules.insert(test, Rule::MayFail(message)),
+                [test, "set", setting, _reason] if setting.contains('=') => {
+                    rules.insert(test, Rule::Set(setting))
+                }
                 _ => bail!("invalid row in expected.tsv: {row:?}"),
             };
         }
@@ -57,12 +59,18 @@ impl<'a> Expected<'a> {
         matches!(self.0.get(test), Some(Rule::Exclude))
     }
 
+    /// Returns the name and value of the environment variable that a test needs.
+    pub fn setting(&self, test: &str) -> Option<(&str, &str)> {
+        let Rule::Set(setting) = self.0.get(test)? else { return None };
+        setting.split_once('=')
+    }
+
     pub fn judge(&self, test: &str, output: &str) -> Verdict {
         let [passed, failed, skipped] = ["PASS", "FAIL", "SKIP"].map(|result| tests_with(result, output));
         let finished = [&passed[..], &failed, &skipped].concat();
 
         let is_expected_failure = |name: &str| match self.0.get(name) {
-            Some(Rule::Fails(message) | Rule::MayFail(message)) => output.contains(message),
+            Some(Rule::Fails(message)) => output_of(name, output).contains(message),
             _ => has_subtest(name, &failed),
         };
         let crashed = !finished.contains(&test) || output.contains("\npanic: ");
@@ -86,6 +94,11 @@ fn tests_with<'a>(result: &str, output: &'a str) -> Vec<&'a str> {
     output.split(&format!("--- {result}: ")).skip(1).filter_map(|rest| rest.split(' ').next()).collect()
 }
 
+/// Returns the output from the start of a test or subtest to the start of the next one.
+fn output_of<'a>(name: &str, output: &'a str) -> &'a str {
+    output.split("=== RUN   ").find(|part| part.lines().next() == Some(name)).unwrap_or_default()
+}
+
 fn has_subtest(parent: &str, names: &[&str]) -> bool {
     names.iter().any(|name| name.strip_prefix(parent).is_some_and(|rest| rest.starts_with('/')))
 }
@@ -96,7 +109,7 @@ mod tests {
 
     #[test]
     fn a_failure_is_accepted_only_with_the_listed_name_and_message() {
-        let expected = Expected::parse("T/a\tfails\tno metric\twhy\nT/b\tmay-fail\tcompacted\twhy").unwrap();
+        let expected = Expected::parse("T/a\tfails\tno metric\twhy").unwrap();
 
         for (text, results, verdict) in [
             ("", "PASS: T,PASS: T/b,SKIP: T/c", Verdict::Passed),
@@ -104,14 +117,15 @@ mod tests {
             ("", "PASS: T,SKIP: T/c", Verdict::Skipped),
             ("", "SKIP: T", Verdict::Skipped),
             ("no metric", "FAIL: T,FAIL: T/a", Verdict::FailedAsExpected),
-            ("compacted", "FAIL: T,FAIL: T/b", Verdict::FailedAsExpected),
+            ("=== RUN   T/b\nno metric", "FAIL: T,FAIL: T/a", Verdict::Failed),
             ("compacted", "FAIL: T,FAIL: T/a", Verdict::Failed),
             ("no metric", "FAIL: T,FAIL: T/a,FAIL: T/c", Verdict::Failed),
             ("no metric\npanic: nil", "FAIL: T,FAIL: T/a", Verdict::Failed),
             ("", "FAIL: T,PASS: T/c", Verdict::Failed),
             ("killed", "", Verdict::Failed),
         ] {
-            let output = format!("{text}\n--- {} (1s)", results.replace(',', " (1s)\n    --- "));
+            let output =
+                format!("=== RUN   T/a\n{text}\n--- {} (1s)", results.replace(',', " (1s)\n    --- "));
             assert_eq!(expected.judge("T", &output), verdict, "{output}");
         }
     }

@@ -4,11 +4,12 @@ mod expected;
 mod package;
 
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::sync::{Mutex, mpsc};
 
 use anyhow::{Context, Result, ensure};
 
-use crate::process::{cache, command, run, target};
+use crate::process::{cache, command, run, stdout, target};
 use expected::{Expected, Verdict};
 use package::Package;
 
@@ -28,8 +29,10 @@ pub fn kubernetes_storage(options: &Options) -> Result<()> {
     let module = Path::new("tools/conformance/kubernetes");
     let binaries = prepare(options)?;
 
-    let store = Package::build(module, "k8s.io/apiserver/pkg/storage/etcd3")?;
-    let mut watch_cache = Package::build(module, "k8s.io/apiserver/pkg/storage/cacher")?;
+    // Kubernetes compiles faster without optimisation.
+    let build_flags = ["-gcflags=k8s.io/...=-N -l -dwarf=false"];
+    let store = Package::build(module, "k8s.io/apiserver/pkg/storage/etcd3", &build_flags)?;
+    let mut watch_cache = Package::build(module, "k8s.io/apiserver/pkg/storage/cacher", &build_flags)?;
     // Only this file calls the conformance functions.
     watch_cache.keep_tests_in("cacher_test.go")?;
 
@@ -43,9 +46,14 @@ pub fn etcd_e2e(options: &Options) -> Result<()> {
     let binaries = prepare(options)?;
     run(&mut command("tools/fetch-etcd 3.6"))?;
 
+    // Some tests expect the server to have their own patch version.
+    let version = reported_version(&binaries)?;
+    let build_flags =
+        ["-tags=e2e", &format!("-ldflags=-s -X go.etcd.io/etcd/api/v3/version.Version={version}")];
+
     let mut packages = [
-        Package::build(module, "go.etcd.io/etcd/tests/v3/e2e")?,
-        Package::build(module, "go.etcd.io/etcd/tests/v3/common")?,
+        Package::build(module, "go.etcd.io/etcd/tests/v3/e2e", &build_flags)?,
+        Package::build(module, "go.etcd.io/etcd/tests/v3/common", &build_flags)?,
     ];
     for package in &mut packages {
         package.link_sibling("fixtures")?;
@@ -68,6 +76,12 @@ fn prepare(options: &Options) -> Result<PathBuf> {
     };
     ensure!(binaries.join("etcd").is_file(), "{} contains no etcd binary", binaries.display());
     Ok(binaries.clone())
+}
+
+fn reported_version(binaries: &Path) -> Result<String> {
+    let text = stdout(Command::new(binaries.join("etcd")).arg("--version"))?;
+    let version = text.lines().find_map(|line| line.strip_prefix("etcd Version: "));
+    version.map(str::to_owned).with_context(|| format!("etcd --version printed {text:?}"))
 }
 
 fn run_tests(packages: &[Package], expected: &Expected, binaries: &Path, options: &Options) -> Result<()> {
@@ -97,7 +111,7 @@ fn run_test(package: &Package, test: &str, expected: &Expected, binaries: &Path)
     let verdict = if expected.excludes(test) {
         Verdict::Excluded
     } else {
-        expected.judge(test, &package.run(test, binaries)?)
+        expected.judge(test, &package.run(test, binaries, expected.setting(test))?)
     };
 
     println!("{}/{test}: {}", package.name, verdict.label());

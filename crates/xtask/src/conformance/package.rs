@@ -4,12 +4,10 @@ use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 
-use crate::process::{command, run, target};
+use crate::process::{command, run, stdout, target};
 
-/// etcd's `tests/common` starts processes only with this tag. Kubernetes compiles faster without optimisation.
-const BUILD_FLAGS: [&str; 2] = ["-tags=e2e", "-gcflags=k8s.io/...=-N -l -dwarf=false"];
 const TEST_FLAGS: [&str; 2] = ["-test.v", "-test.timeout=10m"];
 
 pub struct Package {
@@ -25,19 +23,15 @@ pub struct Package {
 }
 
 impl Package {
-    pub fn build(module: &Path, import_path: &'static str) -> Result<Self> {
+    pub fn build(module: &Path, import_path: &'static str, build_flags: &[&str]) -> Result<Self> {
         let (_, name) = import_path.rsplit_once('/').context("the import path has no directory")?;
         let work_dir = output_dir().join(name);
         let binary = work_dir.join("tests");
 
         eprintln!("Building the tests of {import_path}");
         let mut build = command("tools/go test -C");
-        run(build
-            .arg(module)
-            .args(BUILD_FLAGS)
-            .args(["-vet=off", "-c", "-o"])
-            .arg(&binary)
-            .arg(import_path))?;
+        build.arg(module).args(build_flags);
+        run(build.args(["-vet=off", "-c", "-o"]).arg(&binary).arg(import_path))?;
 
         let source_dir = stdout(command("tools/go list -C").arg(module).args(["-f={{.Dir}}", import_path]))?;
         let listing = stdout(isolated().arg(binary).arg("-test.list=^Test"))?;
@@ -57,8 +51,8 @@ impl Package {
         run(command("ln -sfn").arg(self.source_dir.with_file_name(name)).arg(link))
     }
 
-    /// Runs a test, and returns its output.
-    pub fn run(&self, test: &str, binaries: &Path) -> Result<String> {
+    /// Runs a test with an optional environment variable, and returns its output.
+    pub fn run(&self, test: &str, binaries: &Path, setting: Option<(&str, &str)>) -> Result<String> {
         let log_path = self.work_dir.join(format!("{test}.log"));
         let log = File::create(&log_path)?;
 
@@ -66,7 +60,7 @@ impl Package {
         process.arg("./tests").args(TEST_FLAGS).args(&self.flags).arg(format!("-test.run=^{test}$"));
         process.current_dir(&self.work_dir).stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
         // etcd's tests parse the server log from a terminal, where retcd's default is plain text.
-        process.env("ETCD_LOG_FORMAT", "json").env("RETCD_BIN_DIR", binaries);
+        process.env("ETCD_LOG_FORMAT", "json").env("RETCD_BIN_DIR", binaries).envs(setting);
 
         // The exit status is ignored: etcd's test binary also fails if a passed test leaks a goroutine.
         process.status()?;
@@ -83,10 +77,4 @@ pub fn isolated() -> Command {
     let mut unshare = command("unshare --map-root-user --net --pid --mount-proc --kill-child sh -c");
     unshare.args([r#"ip link set lo up && exec "$@""#, "sh"]);
     unshare
-}
-
-fn stdout(command: &mut Command) -> Result<String> {
-    let output = command.stderr(Stdio::inherit()).output()?;
-    ensure!(output.status.success(), "{} failed: {}", command.get_program().display(), output.status);
-    Ok(String::from_utf8(output.stdout)?)
 }
