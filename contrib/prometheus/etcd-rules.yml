@@ -3,7 +3,7 @@
 #
 #   rule_files: [etcd-rules.yml]
 #
-# For what to do when an alert fires, see "Alerts" in docs/monitoring.md.
+# For what to do when an alert fires, see "Alerts" in docs/operate/monitoring.md.
 groups:
   - name: etcd-availability
     rules:
@@ -148,7 +148,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }}: {{ $value | humanizePercentage }} of the file descriptor limit is in use"
 
-  # These alerts apply only to retcd members. See docs/quotas.md.
+  # These alerts apply only to retcd members. See docs/operate/quotas.md.
   - name: etcd-prefix-quotas
     rules:
       - alert: EtcdPrefixQuotaNearlyUsed

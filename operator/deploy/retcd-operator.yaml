@@ -1,4 +1,4 @@
-# Installs the operator with `kubectl apply -f`. Apply the CRDs in chart/crds first. See docs/operator-install.md.
+# Installs the operator with `kubectl apply -f`. Apply the CRDs in chart/crds first. See docs/kubernetes/operator-install.md.
 #
 # The image names are the defaults of tools/image. To pull the images from a registry:
 #   sed 's|localhost/retcd|REGISTRY/FOLDER|' retcd-operator.yaml | kubectl apply -f -

@@ -66,7 +66,7 @@ fn page() -> String {
     let mut page = String::from(
         "# CRD reference\n\n\
          <!-- Generated from operator/src/api. Do not edit. operator/README.md explains how to regenerate it. -->\n\n\
-         These are the resources of the [operator](../operator.md). All are namespaced and have `apiVersion: retcd.io/v1`.\n\
+         These are the resources of the [operator](../kubernetes/operator.md). All are namespaced and have `apiVersion: retcd.io/v1`.\n\
          A required field is required only if its parent is present. A boolean without a default is false.\n\
          Capitalized types, such as Affinity, are those of the Kubernetes API.\n",
     );

@@ -2,7 +2,7 @@
 # Prepares the service to continue where the distribution's etcd stopped, or refuses the installation.
 # It runs before the first installation, and never on an upgrade.
 
-manual_page='docs/packages.md in the retcd manual'
+manual_page='docs/start/packages.md in the retcd manual'
 
 say() { echo "retcd: $*" >&2; }
 

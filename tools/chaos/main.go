@@ -1,4 +1,4 @@
-// Runs overlapping faults against a real cluster, and checks the history that its clients saw. See docs/testing.md.
+// Runs overlapping faults against a real cluster, and checks the history that its clients saw. See docs/develop/testing.md.
 package main
 
 import (

@@ -110,7 +110,7 @@ unattended_apt() {
     expect_state running
   done
 
-  must bash -ec "$(sed -n '/^## Roll back/,/^On Fedora/s/^sudo //p' /usr/share/doc/retcd/packages.md)"
+  must bash -ec "$(sed -n '/^## Roll back/,/^On Fedora/s/^sudo //p' /usr/share/doc/retcd/docs/start/packages.md)"
   is_installed etcd-server || fail "the rollback did not install etcd-server"
   expect_state started
   expect_service 3.5

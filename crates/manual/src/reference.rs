@@ -228,7 +228,7 @@ fn metrics_page() -> String {
     page.paragraph(
         "A member exports these metrics at `/metrics`, in addition to etcd's own (`etcd_*`, `grpc_*` and `process_*`). Metrics\n\
          with labels appear once they have a value, and the `retcd_backup_*` metrics only on a member with `--backup-url`. See\n\
-         [Monitoring](../monitoring.md) for alerts and dashboards.",
+         [Monitoring](../operate/monitoring.md) for alerts and dashboards.",
     );
     let mut own: Vec<_> =
         Families::DESCRIPTIONS.iter().filter(|metric| metric.name.starts_with("retcd_")).collect();

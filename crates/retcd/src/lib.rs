@@ -3,7 +3,7 @@
 //! - [`start`] takes a [`Config`] and returns a running [`Member`].
 //! - [`Client`] is the asynchronous client. The [`client`] module has the rest of its API.
 //!
-//! `docs/embedding.md` has complete examples. This crate only re-exports: the other crates of the workspace are
+//! `docs/rust/embedding.md` has complete examples. This crate only re-exports: the other crates of the workspace are
 //! implementation layers that a program should not need to name.
 
 #![forbid(unsafe_code)]
@@ -16,5 +16,5 @@ pub use server::embed::{REMOVED, RunError as StartError, Serving as Member, star
 pub use server::{abort_on_panic, log};
 
 #[cfg(doctest)]
-#[doc = include_str!("../../../docs/embedding.md")]
+#[doc = include_str!("../../../docs/rust/embedding.md")]
 struct EmbeddingGuide;

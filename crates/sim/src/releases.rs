@@ -1,6 +1,6 @@
 //! Upgrades and downgrades: the simulated operator restarts members with another `--compat-version`.
 //!
-//! The operator follows docs/migration.md. A member can be upgraded at any time. It can be rolled back directly as long
+//! The operator follows docs/start/migration.md. A member can be upgraded at any time. It can be rolled back directly as long
 //! as another member still runs the older version, which keeps the cluster version from rising. To go below the cluster
 //! version, the operator enables a downgrade, waits until all members are ready, and restarts them one at a time.
 
