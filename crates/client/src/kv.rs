@@ -8,6 +8,7 @@ use proto::etcdserverpb::request_op::Request as Op;
 
 use crate::client::Client;
 use crate::error::Error;
+use crate::request_options::{DeleteOptions, GetOptions, PutOptions};
 
 /// Returns the `range_end` for a prefix: the first key after all keys that begin with `prefix`.
 ///
@@ -155,6 +156,39 @@ impl Client {
     /// Deletes one key.
     pub async fn delete(&self, key: impl Into<Bytes>) -> Result<pb::DeleteRangeResponse, Error> {
         self.call(delete(key)).await
+    }
+
+    /// Reads the keys that `key` and `options` select.
+    pub async fn get_with(
+        &self,
+        key: impl Into<Bytes>,
+        options: GetOptions,
+    ) -> Result<pb::RangeResponse, Error> {
+        self.call(options.into_request(key)).await
+    }
+
+    /// Writes one key, with options such as a lease.
+    pub async fn put_with(
+        &self,
+        key: impl Into<Bytes>,
+        value: impl Into<Bytes>,
+        options: PutOptions,
+    ) -> Result<pb::PutResponse, Error> {
+        self.call(options.into_request(key, value)).await
+    }
+
+    /// Deletes the keys that `key` and `options` select.
+    pub async fn delete_with(
+        &self,
+        key: impl Into<Bytes>,
+        options: DeleteOptions,
+    ) -> Result<pb::DeleteRangeResponse, Error> {
+        self.call(options.into_request(key)).await
+    }
+
+    /// Discards the history before `revision`.
+    pub async fn compact(&self, revision: i64) -> Result<pb::CompactionResponse, Error> {
+        self.call(pb::CompactionRequest { revision, physical: false }).await
     }
 
     /// Runs a transaction.

@@ -27,20 +27,17 @@
 //!
 //! # Requests and transactions
 //!
-//! Requests and responses are etcd's protobuf messages, re-exported as [`proto`]. [`Client::call`] sends any unary
-//! request, including those of the cluster, auth and maintenance services. [`Txn`], [`Compare`] and functions such as
-//! [`put`] and [`with_prefix`] help to build them.
+//! [`Client`] has named methods for keys, users, roles and members. Requests and responses are etcd's protobuf messages,
+//! re-exported as [`proto`], and [`Client::call`] sends any unary request. [`Txn`] and [`Compare`] build transactions.
 //!
 //! ```no_run
-//! use client::proto::etcdserverpb::RangeRequest;
 //! use client::proto::etcdserverpb::compare::CompareResult;
 //! use client::proto::etcdserverpb::request_op::Request;
-//! use client::{Compare, Txn};
+//! use client::{Compare, GetOptions, Txn};
 //!
 //! # async fn example(client: &client::Client) -> Result<(), client::Error> {
 //! // Read all keys with a prefix.
-//! let (key, range_end) = client::with_prefix("/config/");
-//! let config = client.call(RangeRequest { key, range_end, ..Default::default() }).await?;
+//! let config = client.get_with("/config/", GetOptions::new().with_prefix()).await?;
 //! println!("{} keys", config.count);
 //!
 //! // Create a key only if it does not exist.
@@ -54,21 +51,16 @@
 //!
 //! # Watches
 //!
-//! A [`Watch`] resumes automatically after a connection failure, without losing or repeating events. The server can
-//! still cancel it, for example if the revision it needs has been compacted, so check each response with
-//! [`cancel_error`]. Use a [`Watcher`] to run many watches on one stream.
+//! A [`WatchStream`] resumes automatically after a connection failure, without losing or repeating events. It ends with
+//! an error if the server cancels it, for example after a compaction. Use a [`Watcher`] to run many watches on one gRPC
+//! stream.
 //!
 //! ```no_run
-//! use client::proto::etcdserverpb::WatchCreateRequest;
+//! use client::WatchOptions;
 //!
-//! # async fn example(client: &client::Client) -> Result<(), client::Error> {
-//! let (key, range_end) = client::with_prefix("/config/");
-//! let mut watch = client.watch(WatchCreateRequest { key, range_end, ..Default::default() });
-//! while let Some(response) = watch.next().await {
-//!     let response = response?;
-//!     if let Some(error) = client::cancel_error(&response) {
-//!         return Err(error);
-//!     }
+//! # async fn example(client: &client::Client) -> Result<(), client::WatchError> {
+//! let mut watch = client.watch_stream("/config/", WatchOptions::new().with_prefix()).await?;
+//! while let Some(response) = watch.message().await? {
 //!     for event in &response.events {
 //!         println!("{:?} {:?}", event.r#type(), event.kv);
 //!     }
@@ -108,8 +100,10 @@
 #![warn(missing_docs)]
 
 mod advertised;
+mod auth;
 mod call;
 mod client;
+mod cluster;
 pub mod concurrency;
 mod connection;
 mod discover;
@@ -118,14 +112,18 @@ mod error;
 #[cfg(test)]
 mod fake;
 pub mod http1;
+mod keys;
 mod kv;
 mod lease;
 mod maintenance;
 mod peer_url;
 mod preface;
+mod request_options;
 mod tunnel;
 mod watch;
+mod watch_stream;
 
+pub use auth::Permission;
 pub use call::Rpc;
 pub use client::{Client, Credentials, FailedAttempt, Options, PeerUrlHook};
 pub use connection::{detect_death, dial};
@@ -135,8 +133,12 @@ pub use error::{Code, Error};
 pub use kv::{Compare, Txn, delete, get, prefix_end, put, with_prefix};
 pub use lease::KeepAlive;
 pub use maintenance::Snapshot;
+pub use request_options::{DeleteOptions, GetOptions, PutOptions, WatchOptions};
 pub use watch::{Watch, Watcher, cancel_error, is_progress};
+pub use watch_stream::{WatchError, WatchStream};
 
 pub use proto;
+pub use proto::etcdserverpb::range_request::{SortOrder, SortTarget};
+pub use proto::etcdserverpb::watch_create_request::FilterType;
 pub use tls;
 pub use tonic::Streaming;

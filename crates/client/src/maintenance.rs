@@ -1,4 +1,4 @@
-//! The streaming calls of the Maintenance service.
+//! Calls of the Maintenance service: status, leadership transfer and snapshots.
 
 use bytes::Bytes;
 use proto::etcdserverpb as pb;
@@ -38,6 +38,16 @@ impl Snapshot {
 }
 
 impl Client {
+    /// Returns the status of one of the endpoints. To choose the member, use a client with one endpoint.
+    pub async fn status(&self) -> Result<pb::StatusResponse, Error> {
+        self.call(pb::StatusRequest {}).await
+    }
+
+    /// Transfers leadership to a voting member. The leader must be the client's only endpoint.
+    pub async fn move_leader(&self, target_id: u64) -> Result<pb::MoveLeaderResponse, Error> {
+        self.call(pb::MoveLeaderRequest { target_id }).await
+    }
+
     /// Starts downloading a snapshot. The client's deadline limits the wait for the first chunk; this client does not
     /// enforce it for the rest of the download.
     pub async fn snapshot(&self) -> Result<Snapshot, Error> {

@@ -17,6 +17,7 @@
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::Arc;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use proto::etcdserverpb as pb;
@@ -29,7 +30,7 @@ use tokio_stream::wrappers::UnboundedReceiverStream;
 use crate::client::Client;
 use crate::error::{Code, Error};
 
-const PATH: &str = "/etcdserverpb.Watch/Watch";
+pub(crate) const PATH: &str = "/etcdserverpb.Watch/Watch";
 const MIN_BACKOFF: Duration = Duration::from_millis(10);
 const MAX_BACKOFF: Duration = Duration::from_millis(100);
 
@@ -160,6 +161,10 @@ impl Watch {
     /// [`cancel_error`]). Returns `None` once the watch has ended.
     pub async fn next(&mut self) -> Option<WatchResult> {
         self.responses.recv().await
+    }
+
+    pub(crate) fn poll_response(&mut self, context: &mut Context<'_>) -> Poll<Option<WatchResult>> {
+        self.responses.poll_recv(context)
     }
 }
 

@@ -1,0 +1,92 @@
+//! A watch as a [`Stream`] that reports its cancellation as an error.
+
+use std::pin::Pin;
+use std::task::{Context, Poll};
+
+use bytes::Bytes;
+use proto::etcdserverpb as pb;
+use tokio_stream::{Stream, StreamExt as _};
+
+use crate::client::Client;
+use crate::error::Error;
+use crate::request_options::WatchOptions;
+use crate::watch::{PATH, Watch};
+
+/// The reason why a [`WatchStream`] could not be created, or has ended.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum WatchError {
+    /// Events were compacted before they were delivered. Read the keys again, and watch from the revision after that read.
+    #[error("etcdserver: mvcc: required revision has been compacted")]
+    Compacted {
+        /// The oldest revision that is still available.
+        revision: i64,
+    },
+    /// The server refused or canceled the watch, for example because the user may not read the keys.
+    #[error("the server canceled the watch: {reason}")]
+    Canceled {
+        /// The server's explanation, which may be empty.
+        reason: String,
+    },
+    /// The call failed, and reconnecting would not help.
+    #[error(transparent)]
+    Call(#[from] Error),
+}
+
+/// The responses of a watch. It resumes after a connection failure, without losing or repeating events.
+///
+/// An error is the last item of the stream. Dropping the stream cancels the watch. Unread responses are queued in memory
+/// without a limit.
+#[must_use = "dropping the stream cancels the watch"]
+#[non_exhaustive]
+pub struct WatchStream {
+    watch: Watch,
+}
+
+impl WatchStream {
+    /// Waits for the next response, without the need for a `StreamExt` trait. Returns `None` once the stream has ended.
+    pub async fn message(&mut self) -> Result<Option<pb::WatchResponse>, WatchError> {
+        self.next().await.transpose()
+    }
+}
+
+impl From<Watch> for WatchStream {
+    fn from(watch: Watch) -> Self {
+        Self { watch }
+    }
+}
+
+impl Stream for WatchStream {
+    type Item = Result<pb::WatchResponse, WatchError>;
+
+    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        let next = std::task::ready!(self.watch.poll_response(context));
+        Poll::Ready(next.map(|response| fail_if_canceled(response?)))
+    }
+}
+
+fn fail_if_canceled(response: pb::WatchResponse) -> Result<pb::WatchResponse, WatchError> {
+    if response.compact_revision != 0 {
+        return Err(WatchError::Compacted { revision: response.compact_revision });
+    }
+    if response.canceled {
+        return Err(WatchError::Canceled { reason: response.cancel_reason });
+    }
+    Ok(response)
+}
+
+impl Client {
+    /// Watches the keys that `key` and `options` select. Returns once the server has created the watch, so the stream
+    /// has every write that begins afterwards. The client's deadline limits only that wait.
+    pub async fn watch_stream(
+        &self,
+        key: impl Into<Bytes>,
+        options: WatchOptions,
+    ) -> Result<WatchStream, WatchError> {
+        let mut watch = self.watcher(false).watch_and_notify(options.into_request(key));
+
+        let created = async { watch.next().await.unwrap_or(Err(Error::Canceled)) };
+        fail_if_canceled(self.within_deadline(PATH, created).await?)?;
+        Ok(watch.into())
+    }
+}
