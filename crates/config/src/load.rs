@@ -258,7 +258,7 @@ impl Loaded {
             Err(LogError::Level(error)) => return Err(Failure::Panic(format!("panic: {error}"))),
         }
         self.late.extend(rotation_warnings(&self.config));
-        Ok(validate(&self.config, &mut self.late)?)
+        validate(&self.config, &mut self.late)
     }
 
     fn raise_raft_timeouts(&mut self) {

@@ -5,7 +5,8 @@ use std::net::IpAddr;
 use gotext::{GoDuration, quote, quote_list};
 
 use super::gates::Gate;
-use super::load::Notice;
+use super::load::{Failure, Notice};
+use super::table::{SETTINGS, Slot};
 use super::url::{Url, split_host_port, texts};
 use super::{Config, DEFAULT_NAME, suggest};
 use telemetry::log::{self, Format, Rotation, Settings};
@@ -196,17 +197,47 @@ fn json_kind(value: &serde_json::Value) -> String {
 }
 
 impl Config {
-    /// Validates all settings except the log settings.
+    /// Validates the settings as the `etcd` binary does, except for the log settings.
+    ///
+    /// # Errors
+    /// Returns the first rule that is violated, or the first value that its flag does not accept.
+    pub fn validate(&self) -> Result<(), Failure> {
+        validate(self, &mut Vec::new())
+    }
+
+    /// Checks only etcd's rules. [`Config::validate`] also checks the settings that take one of several words.
     ///
     /// # Errors
     /// Returns the first rule that is violated.
     pub fn check(&self) -> Result<(), RuleError> {
-        validate(self, &mut Vec::new())
+        check_rules(self, &mut Vec::new())
     }
 }
 
 /// Validates all settings except the log settings, and appends any warnings to `notices`.
-pub(super) fn validate(config: &Config, notices: &mut Vec<Notice>) -> Result<(), RuleError> {
+pub(super) fn validate(config: &Config, notices: &mut Vec<Notice>) -> Result<(), Failure> {
+    check_rules(config, notices)?;
+    check_choices(config)
+}
+
+/// Checks the settings that take one of several words. An empty value is accepted, as in the configuration file.
+fn check_choices(config: &Config) -> Result<(), Failure> {
+    for setting in SETTINGS.iter() {
+        let Slot::Choice(_, words) = setting.slot else { continue };
+        let value = setting.text(config);
+        if !value.is_empty() && !words.contains(&value.as_str()) {
+            return Err(Failure::Invalid(format!(
+                "invalid value {} for --{}: must be one of {}",
+                quote(&value),
+                setting.name,
+                words.join(", ")
+            )));
+        }
+    }
+    Ok(())
+}
+
+fn check_rules(config: &Config, notices: &mut Vec<Notice>) -> Result<(), RuleError> {
     check_bind_urls(&config.listen_peer_urls)?;
     check_bind_urls(&config.listen_client_urls)?;
     check_bind_urls(&config.listen_client_http_urls)?;

@@ -17,14 +17,14 @@ use env::slow::{SYNC_DELAY_FILE, SlowDisk};
 use crate::background::{certificate_expiry, deleted_files};
 use crate::config::startup::{self, DataDirError, DirKind};
 use crate::config::url::Url;
-use crate::config::{Config, RuleError};
+use crate::config::{Config, Failure, RuleError};
 use crate::joining::discovery::names::NamesError;
 use crate::joining::{auto_join, discovery};
 use crate::listeners::security::{Security, SecurityError};
 use crate::listeners::{Addresses, Frontend, Listeners, SocketFile};
 use crate::log;
 use crate::otlp::{self, Tracer};
-use crate::start::{self, Options, Running, StartError, ending, warnings};
+use crate::start::{self, Cancellation, Options, Running, StartError, ending, warnings};
 
 pub use crate::node::peers::REMOVED;
 
@@ -79,7 +79,7 @@ pub enum RunError {
     /// The same address is configured for both gRPC and HTTP clients.
     #[error("cannot bind both --listen-client-urls and --listen-client-http-urls on the same url {0}")]
     SameUrl(String),
-    /// The member had to stop.
+    /// The member had to stop, or a setting has an invalid value.
     #[error("{0}")]
     Fatal(String),
 }
@@ -137,7 +137,28 @@ pub fn start_with_hook(
     before_serving: impl FnOnce(),
     ended: impl FnOnce(String) + Send + 'static,
 ) -> Result<Serving, RunError> {
-    config.check()?;
+    launch(&prepare(config)?, &Cancellation::default(), before_serving, ended)
+}
+
+/// Like [`start`], but another thread can cancel it.
+#[doc(hidden)]
+pub fn start_cancellable(
+    config: &Config,
+    cancellation: &Cancellation,
+    ended: impl FnOnce(String) + Send + 'static,
+) -> Result<Serving, RunError> {
+    let config = prepare(config)?;
+    cancellation.await_unlocked(&config.backend_path())?;
+    launch(&config, cancellation, || {}, ended)
+}
+
+/// Validates the configuration and the data directory. Returns the configuration with the directory's name filled in.
+fn prepare(config: &Config) -> Result<Config, RunError> {
+    config.validate().map_err(|failure| match failure {
+        Failure::Rule(rule) => RunError::Settings(rule),
+        other => RunError::Fatal(other.to_string()),
+    })?;
+
     let mut config = config.clone();
     if let Some(notice) = startup::resolve_data_dir(&mut config) {
         notice.write();
@@ -153,7 +174,7 @@ pub fn start_with_hook(
         DirKind::Proxy => return Err(RunError::ProxyData),
     };
     log::info!(message, "data-dir" => &config.data_dir, "dir-type" => kind.name());
-    launch(&config, before_serving, ended)
+    Ok(config)
 }
 
 /// Starts a member with the configuration as given, without validation or defaults. Also exported as `run::start`.
@@ -164,11 +185,12 @@ pub fn start_as_set(
     config: &Config,
     ended: impl FnOnce(String) + Send + 'static,
 ) -> Result<Serving, RunError> {
-    launch(config, || {}, ended)
+    launch(config, &Cancellation::default(), || {}, ended)
 }
 
 fn launch(
     config: &Config,
+    cancellation: &Cancellation,
     before_serving: impl FnOnce(),
     ended: impl FnOnce(String) + Send + 'static,
 ) -> Result<Serving, RunError> {
@@ -183,7 +205,7 @@ fn launch(
     let mut listeners = Listeners::bind(config)?;
     let dialer = peer::net::Dialer::new(config.request_timeout(), Some(peer_security.clone()));
     let peer_client = peer::Client::new(dialer, crate::node::peers::peer_logger());
-    let joined = runtime.block_on(auto_join::begin(config, &peer_client))?;
+    let joined = runtime.block_on(cancellation.run(auto_join::begin(config, &peer_client)))??;
     let config = joined.as_ref().unwrap_or(config);
     let tracer = start_tracing(config)?;
     announce(config)?;
@@ -192,10 +214,19 @@ fn launch(
     let (peers, socket_files) = (listeners.take_peer(&peer_security), listeners.take_files());
     let (disk, clock) = (disk(), Arc::new(RealClock::default()));
     let is_compat_chosen = config.is_given("compat-version");
-    let running =
-        start::start_with(disk, clock, &Options::new(config)?, peers, Some(peer_security), is_compat_chosen)?;
+    let running = start::start_with(
+        disk,
+        clock,
+        &Options::new(config)?,
+        peers,
+        Some(peer_security),
+        is_compat_chosen,
+        cancellation,
+    )?;
+
+    let await_ready = || await_cluster(config, &running, &runtime, cancellation);
     let started =
-        begin_to_serve(config, &running, &runtime, &security, listeners, tracer.clone(), before_serving);
+        begin_to_serve(config, &running, &security, listeners, tracer.clone(), await_ready, before_serving);
     let listeners = match started {
         Ok(listeners) => listeners,
         Err(error) => {
@@ -218,6 +249,7 @@ fn await_cluster(
     config: &Config,
     running: &Running,
     runtime: &tokio::runtime::Runtime,
+    cancellation: &Cancellation,
 ) -> Result<(), RunError> {
     log::info!(
         "now serving peer/client/metrics",
@@ -229,14 +261,14 @@ fn await_cluster(
         "listen-metrics-urls" => &config.listen_metrics_urls
     );
     let mut published = running.published.clone();
-    let failed = runtime.block_on(async {
+    let failed = runtime.block_on(cancellation.run(async {
         tokio::select! {
             // Ignore the result of `wait_for`. It fails only if the channel's sender is dropped, which does not
             // happen while the member runs.
             _ = published.wait_for(|published| *published) => None,
             reason = running.fatal.stopped() => Some(reason),
         }
-    });
+    }))?;
     match failed {
         Some(reason) => {
             log_end(&reason);
@@ -251,15 +283,15 @@ fn await_cluster(
 fn begin_to_serve(
     config: &Config,
     running: &Running,
-    runtime: &tokio::runtime::Runtime,
     security: &Security,
     mut listeners: Listeners,
     tracer: Option<Arc<Tracer>>,
+    await_ready: impl FnOnce() -> Result<(), RunError>,
     before_serving: impl FnOnce(),
 ) -> Result<Vec<api::grpc::Serving>, RunError> {
     let frontend = Frontend::new(config, running, security, tracer);
     let mut serving = listeners.serve_metrics(&frontend)?;
-    await_cluster(config, running, runtime)?;
+    await_ready()?;
     security.announce_client(config);
     before_serving();
     serving.extend(listeners.serve(&frontend)?);
@@ -346,6 +378,12 @@ impl Serving {
         &self.addresses.peer
     }
 
+    /// Returns the handle for requests to the member.
+    #[doc(hidden)]
+    pub fn node(&self) -> &crate::node::Node {
+        &self.running.node
+    }
+
     /// Calls `ready` once the member has found its database damaged and has prepared a sound one. To install it, stop the
     /// member and start it again, without `force_new_cluster`. Until then, the member serves no damaged data.
     pub fn on_repair_prepared(&self, ready: impl FnOnce() + Send + 'static) {
@@ -359,11 +397,18 @@ impl Serving {
     /// Stops the member gracefully: first the requests, then the threads that write. Every acknowledged write is on
     /// disk when this returns.
     pub fn stop(self) {
+        let drain_timeout = self.config.request_timeout();
+        self.stop_after(drain_timeout);
+    }
+
+    /// Like [`Serving::stop`], but gives open requests only `drain_timeout` to finish.
+    #[doc(hidden)]
+    pub fn stop_after(self, drain_timeout: Duration) {
         let Self { config, running, listeners, socket_files, tracer, runtime, .. } = self;
         log::info!("closing etcd server", "name" => &config.name, "data-dir" => &config.data_dir);
         // A member that has failed can neither finish requests nor transfer leadership.
         let is_healthy = running.fatal.reason().is_none();
-        let drain_timeout = if is_healthy { config.request_timeout() } else { Duration::ZERO };
+        let drain_timeout = if is_healthy { drain_timeout } else { Duration::ZERO };
         let stops = listeners.iter().map(|listener| listener.shutdown(drain_timeout));
         runtime.block_on(futures_util::future::join_all(stops));
         if is_healthy {

@@ -13,7 +13,7 @@ use super::discovery::registry;
 use super::old_peers::{self, Known, Outcome};
 use crate::log;
 use crate::start::bootstrap::{self, Existing};
-use crate::start::{Options, StartError};
+use crate::start::{Cancellation, Options, StartError};
 
 /// The lowest cluster version that a member can join.
 const LOWEST: Version = Version::new(3, 0, 0);
@@ -90,8 +90,12 @@ fn has_run(cluster: &Existing, id: MemberId) -> bool {
 /// Gets the initial members of a new cluster from the discovery registry, if one is configured.
 ///
 /// # Errors
-/// Discovery failed.
-pub fn discover(options: &Options, is_restart: bool) -> Result<Option<InitialCluster>, StartError> {
+/// Discovery failed or was cancelled.
+pub fn discover(
+    options: &Options,
+    is_restart: bool,
+    cancellation: &Cancellation,
+) -> Result<Option<InitialCluster>, StartError> {
     let Some(settings) = &options.discovery else { return Ok(None) };
     let setup = &options.bootstrap;
     if is_restart {
@@ -103,7 +107,7 @@ pub fn discover(options: &Options, is_restart: bool) -> Result<Option<InitialClu
     let members = own.members(&setup.initial_cluster_token).map_err(bootstrap::Error::from)?;
     let Some(member) = members.first() else { return Ok(None) };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    Ok(Some(runtime.block_on(registry::join(settings, member.id, &own))?))
+    Ok(Some(runtime.block_on(cancellation.run(registry::join(settings, member.id, &own)))??))
 }
 
 /// Fetches the cluster from a peer and passes it to `check`. Returns both the reported cluster and the result of

@@ -7,6 +7,7 @@
 //! backend with a final commit, watch, scrub, purge.
 
 pub mod bootstrap;
+mod cancellation;
 pub mod damage;
 pub mod ending;
 mod force_new;
@@ -64,6 +65,8 @@ use bootstrap::Parts;
 use lock_holder::warn_of_holder;
 use stored::{History, Origin, Stored};
 
+#[doc(hidden)]
+pub use cancellation::Cancellation;
 pub use options::Options;
 
 /// How long a damaged member waits at startup for a peer that can provide a copy of its database.
@@ -153,7 +156,7 @@ pub fn start(
     listeners: Vec<Listener>,
     security: Option<Arc<dyn peer::net::Security>>,
 ) -> Result<Running, StartError> {
-    start_with(disk, clock, options, listeners, security, true)
+    start_with(disk, clock, options, listeners, security, true, &Cancellation::default())
 }
 
 /// Like [`start`]. `is_compat_chosen` is whether the user has set the emulated release. Only then may the cluster version
@@ -165,6 +168,7 @@ pub(crate) fn start_with(
     listeners: Vec<Listener>,
     security: Option<Arc<dyn peer::net::Security>>,
     is_compat_chosen: bool,
+    cancellation: &Cancellation,
 ) -> Result<Running, StartError> {
     let mut options = options.clone();
     let setup = &options.bootstrap;
@@ -183,7 +187,7 @@ pub(crate) fn start_with(
         }
         false => ask_cluster(&options, &client)?,
     };
-    if let Some(found) = discover(&options, is_restart)? {
+    if let Some(found) = discover(&options, is_restart, cancellation)? {
         options.bootstrap.initial_cluster = found.to_string();
     }
     let options = &options;

@@ -13,7 +13,7 @@ use gotext::{Escapes, write_json_string};
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 
-use super::{Level, Value};
+use super::{Field, Level, Value};
 
 /// The output format of log records.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -104,8 +104,14 @@ fn write_console_record(out: &mut String, record: &Record<'_>, zone: &TimeZone) 
     if record.fields.is_empty() {
         return;
     }
-    out.push_str("\t{");
-    for (position, (key, value)) in record.fields.iter().enumerate() {
+    out.push('\t');
+    write_fields(out, record.fields);
+}
+
+/// Appends the fields of a record as one JSON object.
+pub(super) fn write_fields(out: &mut String, fields: &[Field<'_>]) {
+    out.push('{');
+    for (position, (key, value)) in fields.iter().enumerate() {
         if position > 0 {
             out.push_str(", ");
         }

@@ -31,6 +31,7 @@ mod rotate;
 mod sampler;
 mod sink;
 mod stream;
+mod to_tracing;
 mod value;
 
 use std::cell::RefCell;
@@ -53,6 +54,8 @@ pub use report::tls_report;
 pub use rotate::Rotation;
 pub use sink::OpenSinkError;
 pub use stream::flush;
+#[doc(hidden)]
+pub use to_tracing::default_to_tracing;
 pub use types::{Level, ParseLevelError};
 pub use value::Value;
 
@@ -109,6 +112,7 @@ pub fn configure(settings: &Settings) -> Result<(), OpenSinkError> {
     let logger = Logger { format: settings.format, sinks: Mutex::new(sinks), sampler: Sampler::new() };
     global().store(Arc::new(logger));
     set_level(settings.level);
+    to_tracing::disable();
     events::listen();
     Ok(())
 }
@@ -340,6 +344,10 @@ fn write(level: Level, logger: &str, caller: Caller<'_>, msg: &str, fields: &[Fi
 }
 
 fn write_admitted(record: &Record<'_>) {
+    if to_tracing::is_enabled() {
+        return to_tracing::emit(record);
+    }
+
     let global = global().load();
     thread_local! {
         static LINE: RefCell<String> = const { RefCell::new(String::new()) };

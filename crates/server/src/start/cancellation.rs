@@ -1,0 +1,59 @@
+//! Cancels a start at the points where it can wait indefinitely: for a file lock, for discovery, for the cluster to
+//! accept the member, and for a quorum. All other steps run to their end.
+
+use std::fs::{File, TryLockError};
+use std::io;
+use std::path::Path;
+use std::time::Duration;
+
+use tokio::sync::watch;
+
+use super::StartError;
+use super::lock_holder::warn_of_holder;
+
+const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// Lets another thread cancel a start. Clones share the state.
+#[doc(hidden)]
+#[derive(Clone, Default)]
+pub struct Cancellation {
+    is_cancelled: watch::Sender<bool>,
+}
+
+impl Cancellation {
+    /// Makes the start fail at its current or next wait. A member that has started is not affected.
+    pub fn cancel(&self) {
+        self.is_cancelled.send_replace(true);
+    }
+
+    /// Runs `work` until it finishes or the start is cancelled.
+    pub(crate) async fn run<T>(&self, work: impl Future<Output = T>) -> Result<T, StartError> {
+        let mut is_cancelled = self.is_cancelled.subscribe();
+        tokio::select! {
+            biased;
+            _ = is_cancelled.wait_for(|is_cancelled| *is_cancelled) => Err(cancelled()),
+            output = work => Ok(output),
+        }
+    }
+
+    /// Blocks while another member has locked `database`. Opening it would wait too, but could not be cancelled.
+    pub(crate) fn await_unlocked(&self, database: &Path) -> Result<(), StartError> {
+        warn_of_holder(database);
+        while is_locked(database) {
+            if *self.is_cancelled.borrow() {
+                return Err(cancelled());
+            }
+            std::thread::sleep(LOCK_POLL_INTERVAL);
+        }
+        Ok(())
+    }
+}
+
+fn is_locked(path: &Path) -> bool {
+    File::open(path).is_ok_and(|file| matches!(file.try_lock(), Err(TryLockError::WouldBlock)))
+}
+
+/// A released enum cannot gain a variant. The caller that cancelled the start discards this error.
+fn cancelled() -> StartError {
+    io::Error::new(io::ErrorKind::Interrupted, "the start was cancelled").into()
+}
