@@ -890,9 +890,9 @@ fn a_removed_or_stalled_leader_avoids_a_quarantined_member_and_priority_zero() {
                 let change = ConfChange { r#type, node_id: Some(1), ..ConfChange::default() };
                 let change = cluster.proposal(change.encode_to_vec());
                 cluster.input(0, Input::ProposeConfChange(change));
-                cluster.idle(TICK + FAST);
+                cluster.idle(2 * TICK + FAST);
                 assert_eq!(cluster.leader(), Some(0), "the followers must learn of the removal first");
-                cluster.idle(3 * TICK);
+                cluster.idle(2 * TICK);
             } else {
                 cluster.stall(0, 10 * SECOND);
                 cluster.load(&[0], 100, 2500);
