@@ -156,8 +156,6 @@ impl Handler for Recorder {
             match id.0 {
                 7 => Ok(LeaseTimes { granted_seconds: 60, remaining_seconds: 30, keys }),
                 9 => Err(LeaseError::NotPrimary),
-                // A leader that needs two slow round trips to its quorum.
-                10 => tokio::time::sleep(std::time::Duration::from_millis(1200)).map(|()| Ok(30)).await,
                 _ => Err(LeaseError::NotFound),
             }
         }
