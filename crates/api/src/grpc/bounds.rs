@@ -133,8 +133,8 @@ impl Hold {
         let Some(bounds) = self.bounds.as_ref().filter(|_| bytes != self.bytes) else { return Ok(()) };
 
         // Large items leave room for those of ordinary size.
-        let eighths = if bytes > SMALL_RESPONSE_BYTES { 7 } else { 8 };
-        let most = bounds.bytes_per_kind() / 8 * eighths;
+        let divisor = if bytes > SMALL_RESPONSE_BYTES { 2 } else { 1 };
+        let most = bounds.bytes_per_kind() / divisor;
         let change = |held: usize| {
             Some((held - self.bytes).saturating_add(bytes)).filter(|changed| *changed <= most.max(held))
         };
@@ -168,7 +168,7 @@ mod tests {
 
         let large = fill(Kind::Watcher, (1 << 20) - 512);
         let small = fill(Kind::Watcher, 0);
-        assert_eq!((large.len(), small.len(), fill(Kind::Stream, 0).len()), (14, 4096, 4096));
+        assert_eq!((large.len(), small.len(), fill(Kind::Stream, 0).len()), (8, 16_384, 4096));
 
         drop((large, small));
         assert_eq!(fill(Kind::Watcher, 0).len(), 32_768);

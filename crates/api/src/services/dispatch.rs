@@ -77,6 +77,18 @@ impl<M: Member> EtcdService<M> {
         self.unary_on(call, id, voters_only, handler);
     }
 
+    /// Runs a handler without side effects whose response may be large.
+    fn large_read<Req, Res, H>(self: &Rc<Self>, call: Call, id: MethodId, handler: H)
+    where
+        Req: Message + Default + Clone + 'static,
+        Res: Message + 'static,
+        H: AsyncFn(&M, &CallContext, Req) -> Result<Res, Error> + 'static,
+    {
+        self.unary(call, id, async move |member: &M, context: &CallContext, request: Req| {
+            reserving::reread(member, async || handler(member, context, request.clone()).await).await
+        });
+    }
+
     fn unary_on<Req, Res, H>(
         self: &Rc<Self>,
         call: Call,
@@ -246,8 +258,8 @@ impl<M: Member> Service for EtcdService<M> {
             path::LEASE_GRANT => self.unary(call, id::LEASE_GRANT, lease::grant),
             path::LEASE_REVOKE => self.unary(call, id::LEASE_REVOKE, lease::revoke),
             path::LEASE_KEEP_ALIVE => self.bidi(call, id::LEASE_KEEP_ALIVE, lease::keep_alive),
-            path::LEASE_TIME_TO_LIVE => self.unary(call, id::LEASE_TIME_TO_LIVE, lease::time_to_live),
-            path::LEASE_LEASES => self.unary(call, id::LEASE_LEASES, lease::leases),
+            path::LEASE_TIME_TO_LIVE => self.large_read(call, id::LEASE_TIME_TO_LIVE, lease::time_to_live),
+            path::LEASE_LEASES => self.large_read(call, id::LEASE_LEASES, lease::leases),
             path::MEMBER_LIST => self.unary(call, id::MEMBER_LIST, cluster::member_list),
             path::MEMBER_ADD => self.unary(call, id::MEMBER_ADD, cluster::member_add),
             path::MEMBER_REMOVE => self.unary(call, id::MEMBER_REMOVE, cluster::member_remove),
@@ -280,7 +292,7 @@ impl<M: Member> Service for EtcdService<M> {
             path::UNLOCK => self.unary(call, id::UNLOCK, concurrency::unlock),
             path::CAMPAIGN => self.waiting(call, id::CAMPAIGN, concurrency::campaign::<M>),
             path::PROCLAIM => self.unary(call, id::PROCLAIM, concurrency::proclaim),
-            path::LEADER => self.unary(call, id::LEADER, concurrency::leader),
+            path::LEADER => self.large_read(call, id::LEADER, concurrency::leader),
             path::OBSERVE => self.server_stream(call, id::OBSERVE, false, concurrency::observe),
             path::RESIGN => self.unary(call, id::RESIGN, concurrency::resign),
             path::AUTH_ENABLE => self.unary(call, id::AUTH_ENABLE, auth::enable),

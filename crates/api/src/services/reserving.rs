@@ -16,7 +16,7 @@ use proto::etcdserverpb as pb;
 use super::kv::{INLINE_KEYS, off_thread, read, run_read_txn};
 use super::parts;
 use crate::error::Error;
-use crate::grpc::{Budget, Permit, SMALL_RESPONSE_BYTES, Transfer};
+use crate::grpc::{Budget, Permit, Reserved, SMALL_RESPONSE_BYTES, Transfer};
 use crate::member::Member;
 
 /// The memory that a streamed range needs at a time: one part, and the buffers between it and the socket.
@@ -113,6 +113,27 @@ pub(super) async fn read_txn<M: Member>(
     let (response, permit) = read_growing(member, budget, RETRY_FACTOR * SMALL_RESPONSE_BYTES, read).await?;
     let permit = fitted(permit, response.encoded_len());
     Ok((response, permit))
+}
+
+/// Takes a permit before a response is encoded. If it has to wait, it frees the response and reads it again afterwards.
+pub(super) async fn reread<M: Member, R: Message>(
+    member: &M,
+    read: impl AsyncFn() -> Result<R, Error>,
+) -> Result<Reserved<R>, Error> {
+    let response = read().await?;
+    let bytes = response.encoded_len();
+    let Some(budget) = member.budget().filter(|_| bytes > SMALL_RESPONSE_BYTES) else {
+        return Ok(Reserved(response, None));
+    };
+    if let Some(permit) = budget.try_take(Transfer::Response, bytes) {
+        return Ok(Reserved(response, Some(permit)));
+    }
+
+    drop(response);
+    let permit = budget.take(Transfer::Response, bytes).await;
+    let response = read().await?;
+    let permit = fitted(Some(permit), response.encoded_len());
+    Ok(Reserved(response, permit))
 }
 
 /// Waits for the memory of the stored values that a write will return. Once it is proposed, it can no longer wait.

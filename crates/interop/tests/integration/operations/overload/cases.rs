@@ -90,7 +90,7 @@ pub fn of(method: &str, caller: usize) -> Vec<Case> {
         "Maintenance.Defragment" | "Maintenance.Hash" | "Maintenance.HashKV" => {
             vec![Case { max_callers: 2, ..valid(json!({})) }]
         }
-        "Lock.Lock" => vec![valid(json!({"name": name, "lease": LEASE}))],
+        "Lock.Lock" => vec![valid(json!({"name": name}))],
         "Lock.Unlock" => vec![valid(json!({"key": name}))],
         "Election.Campaign" => {
             vec![valid(json!({"name": encoded(caller.to_string()), "value": name, "lease": LEASE}))]
@@ -110,7 +110,6 @@ pub fn of(method: &str, caller: usize) -> Vec<Case> {
         // These have small messages, and would change the member for the later cases if they succeeded.
         "Lease.LeaseRevoke"
         | "Cluster.MemberAdd"
-        | "Cluster.MemberRemove"
         | "Cluster.MemberUpdate"
         | "Cluster.MemberPromote"
         | "Maintenance.MoveLeader"
@@ -127,6 +126,9 @@ pub fn of(method: &str, caller: usize) -> Vec<Case> {
         | "Auth.RoleDelete"
         | "Auth.RoleGrantPermission"
         | "Auth.RoleRevokePermission" => vec![invalid(json!({}))],
+
+        // Raft drops a membership change while another one is pending, and its call then times out.
+        "Cluster.MemberRemove" => vec![Case { max_callers: 1, ..invalid(json!({})) }],
 
         // The member has no archive.
         "Backup.Status" | "Backup.Now" | "Backup.Mark" | "Backup.Read" => vec![invalid(json!({}))],
