@@ -163,14 +163,16 @@ impl Source {
             report.add(Finding::doubt(Code::FilesDisagree, text));
         }
         if is_restored && log.starts_empty() {
-            let text = if snapshot.is_some() {
-                "the WAL was ignored, because it may be older than the restore that wrote the database. If the member has \
-                 run on it since then, move the .snap files away and salvage again"
-            } else {
-                "the WAL was ignored, because it is older than the restore that wrote the database"
-            };
+            let text = "the WAL was ignored, because it appears to be older than the restore that wrote the database";
             report.add(Finding::doubt(Code::FilesDisagree, text));
             log = Log::read(Vec::new(), report);
+        } else if database.root == RootSource::OtherMeta
+            && log.starts_empty()
+            && self.snapshots.iter().any(|snapshot| snapshot.term == 1)
+        {
+            let text = "the WAL was applied, but it may be older than the restore that wrote the database. If the member has not \
+                        run since that restore, restore again instead";
+            report.add(Finding::doubt(Code::FilesDisagree, text));
         }
 
         self.snapshots.into_iter().for_each(|position| log.add_snapshot_file(position));
