@@ -199,7 +199,7 @@ async fn follow_leaders<M: Member>(
             if event.kind == EventKind::Delete {
                 break;
             }
-            responses.pace_events(None);
+            responses.pace_events(Some(changes.stream.clone()));
             let header = Some(member.header_at(event.revision));
             responses.send(&electionpb::LeaderResponse { header, kv: Some(event.kv) }).await?;
         }

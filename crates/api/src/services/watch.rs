@@ -239,7 +239,8 @@ impl<'a, M: Member> Session<'a, M> {
         self.owner.iter().for_each(WatchOwner::note);
         top::note_events(&taken);
 
-        responses.pace_events((!taken.iter().any(Outgoing::is_charged)).then(|| self.stream.clone()));
+        let holds_memory = !self.out.batches.is_empty() || taken.iter().any(Outgoing::is_charged);
+        responses.pace_events((!holds_memory).then(|| self.stream.clone()));
         let mut waiting = taken.drain(..);
         loop {
             let next = self.out.reserve_batch(waiting.as_slice());
@@ -449,7 +450,7 @@ impl Outbox {
 
 /// An in-process watcher for the Lock and Election services.
 pub(super) struct Watcher {
-    stream: Stream,
+    pub(super) stream: Rc<Stream>,
     signal: Signal,
     /// Events that were received but not returned yet.
     events: VecDeque<WatchedEvent>,
@@ -473,7 +474,7 @@ impl Watcher {
         let notified = signal.clone();
         let stream = member.hub().stream(move || notified.raise());
         stream.create(WatchRequest { start_revision, ..WatchRequest::new(range) })?;
-        Ok(Self { stream, signal, events: Default::default() })
+        Ok(Self { stream: Rc::new(stream), signal, events: Default::default() })
     }
 
     /// Waits for the next event.
