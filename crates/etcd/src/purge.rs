@@ -5,7 +5,7 @@
 //! whichever thread happens to notice. After large reads that takes 10 to 15 ms, which would delay puts.
 //!
 //! Freed memory counts against a memory limit until it is returned. With a limit, the thread therefore also returns it
-//! whenever the process has grown noticeably and uses more than half of the limit.
+//! while the process uses more than half of the limit: every second, and whenever it has grown noticeably.
 
 use std::time::{Duration, Instant};
 
@@ -17,6 +17,8 @@ const PURGE_DELAY: libmimalloc_sys::mi_option_t = 15;
 /// which leaves that work to the background thread.
 const NEVER_MILLIS: std::ffi::c_long = 20 * 24 * 3600 * 1000;
 const PURGE_INTERVAL: Duration = Duration::from_secs(10);
+/// The interval while the process uses more than half of its limit.
+const PRESSURE_INTERVAL: Duration = Duration::from_secs(1);
 /// How often a process with a memory limit checks its size.
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// A process has grown noticeably if it has grown by its limit divided by this number.
@@ -56,13 +58,14 @@ fn run(limit: Option<Shares>) {
     }
 }
 
-/// Sleeps for [`PURGE_INTERVAL`], or until the process has grown too much.
+/// Sleeps for [`PURGE_INTERVAL`], or until the process uses too much.
 fn wait_for_growth(limit_bytes: u64) {
     let begun = Instant::now();
     let threshold = (anonymous_bytes() + limit_bytes / GROWTH_DIVISOR).max(limit_bytes / 2);
     while begun.elapsed() < PURGE_INTERVAL {
         std::thread::sleep(CHECK_INTERVAL);
-        if anonymous_bytes() > threshold {
+        let used = anonymous_bytes();
+        if used > threshold || (used > limit_bytes / 2 && begun.elapsed() >= PRESSURE_INTERVAL) {
             return;
         }
     }

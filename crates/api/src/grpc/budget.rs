@@ -39,6 +39,8 @@ const CLASSES: usize = CLASS_BYTES.len() + 1;
 const QUEUES: usize = (Transfer::Json as usize + 1) * CLASSES;
 /// A queue may always hold the capacity divided by this.
 const OVERDRAFT_DIVISOR: usize = 32;
+/// Slow clients may keep half of the capacity beyond this size, even while other calls wait.
+const AMPLE_BYTES: usize = 256 << 20;
 /// How long a message that could not wait counts as waiting.
 const SHORTAGE: Duration = Duration::from_secs(1);
 
@@ -76,6 +78,8 @@ struct State {
     waiting: [usize; QUEUES],
     /// When a message that cannot wait last found the budget used up.
     short_at: Option<Instant>,
+    /// What slow clients have been allowed to keep.
+    tolerated: usize,
     delayed: u64,
     refused: u64,
 }
@@ -155,7 +159,12 @@ impl Budget {
 
     fn grant(self: &Arc<Self>, state: &mut State, queue: usize, bytes: usize) -> Permit {
         state.held[queue] += bytes;
-        Permit(Arc::new(Charge { budget: self.clone(), queue, bytes: AtomicUsize::new(bytes) }))
+        Permit(Arc::new(Charge {
+            budget: self.clone(),
+            queue,
+            bytes: AtomicUsize::new(bytes),
+            tolerated: AtomicUsize::new(0),
+        }))
     }
 
     /// Counts a call that fails for lack of memory, and returns its status.
@@ -203,7 +212,7 @@ impl Budget {
         }
 
         let queue = Transfer::Request.queue(bytes);
-        let max_waiting = (self.capacity() / 8 * 3).clamp(32 * WINDOW_BYTES, MAX_WAITING_BYTES);
+        let max_waiting = (self.capacity() / 2).clamp(32 * WINDOW_BYTES, MAX_WAITING_BYTES);
         if self.state().waiting[queue] >= max_waiting {
             return self.admit_received(len);
         }
@@ -282,6 +291,8 @@ struct Charge {
     budget: Arc<Budget>,
     queue: usize,
     bytes: AtomicUsize,
+    /// Its part of [`State::tolerated`].
+    tolerated: AtomicUsize,
 }
 
 impl Charge {
@@ -289,6 +300,7 @@ impl Charge {
         let mut state = self.budget.state();
         state.held[self.queue] -= self.bytes.swap(bytes, Relaxed);
         state.held[self.queue] += bytes;
+        state.tolerated -= self.tolerated.swap(0, Relaxed);
         let is_awaited = state.waiting != [0; QUEUES];
         drop(state);
 
@@ -312,6 +324,20 @@ impl Permit {
     /// Returns the pace that the client must keep.
     pub(crate) fn pace(&self, transfer: Transfer) -> Pace {
         Pace::new(self.0.budget.clone(), Some(Self(self.0.clone())), transfer)
+    }
+
+    /// Lets a slow client keep this permit, if the budget is large enough for that not to matter.
+    pub(super) fn try_tolerate(&self) -> bool {
+        let mut state = self.0.budget.state();
+        let bytes = self.0.bytes.load(Relaxed);
+        let total = state.tolerated - self.0.tolerated.load(Relaxed) + bytes;
+        if total > state.capacity.saturating_sub(AMPLE_BYTES) / 2 {
+            return false;
+        }
+
+        state.tolerated = total;
+        self.0.tolerated.store(bytes, Relaxed);
+        true
     }
 
     /// Corrects an estimate once the real size is known.
@@ -409,6 +435,17 @@ mod tests {
         let budget = Arc::new(Budget::new(0, 64 * MIB));
         let held: Vec<_> = std::iter::from_fn(|| budget.admit_response(MIB).ok()).collect();
         assert_eq!((held.len(), budget.refused(), budget.is_contended()), (96, 1, true));
+    }
+
+    #[test]
+    fn slow_clients_may_keep_a_part_of_a_large_budget() {
+        for (mib, expected) in [(64, 0), (256, 0), (1024, 384)] {
+            let budget = Arc::new(Budget::new(0, mib * MIB));
+            for _ in 0..2 {
+                let held: Vec<_> = std::iter::from_fn(|| budget.try_take(Transfer::Request, MIB)).collect();
+                assert_eq!(held.iter().filter(|permit| permit.try_tolerate()).count(), expected);
+            }
+        }
     }
 
     #[tokio::test]

@@ -52,7 +52,14 @@ impl Pace {
         is_excused: impl Fn() -> bool,
     ) -> Result<F::Output, Status> {
         let mut client = pin!(client);
-        while self.behind < MAX_PAUSE || !self.budget.is_contended() {
+        loop {
+            if self.behind >= MAX_PAUSE && self.budget.is_contended() {
+                let is_tolerated = self.permit.as_ref().is_some_and(Permit::try_tolerate);
+                if !is_tolerated {
+                    break;
+                }
+            }
+
             let begun = Instant::now();
             let outcome = timeout(CHECK_INTERVAL, client.as_mut()).await;
             // A longer wait means that this thread did not run, which is not the client's fault.

@@ -147,7 +147,8 @@ pub(super) async fn before_write<M: Member>(member: &M, request: &pb::InternalRa
     if bytes <= SMALL_RESPONSE_BYTES {
         return None;
     }
-    Some(Box::pin(budget.take(Transfer::Response, bytes)).await)
+    // The apply thread reads the values, and a worker encodes a second copy.
+    Some(Box::pin(budget.take(Transfer::Response, 2 * bytes)).await)
 }
 
 /// Estimates what a write reads from the store. Of a range, only the start key is counted.

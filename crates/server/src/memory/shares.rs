@@ -11,6 +11,8 @@ use super::Setting;
 
 /// The approximate size of a full Raft append message.
 const APPEND_BYTES: usize = 1 << 20;
+/// The memory of the process itself, of its connections, and of what the allocator has not returned yet.
+const BASE_BYTES: u64 = 64 << 20;
 /// A member without a hard limit bounds its watchers, leases and so on as if it had this one.
 const ASSUMED_LIMIT_BYTES: u64 = 64 << 30;
 
@@ -53,10 +55,11 @@ impl Shares {
         if self.hard().is_some() { budget } else { budget.soft() }
     }
 
-    /// Returns the size of that budget: a third of what the key index leaves.
+    /// Returns the size of that budget: a third of what the key index and [`BASE_BYTES`] leave.
     pub(crate) fn budget_bytes(self, index_bytes: u64) -> usize {
         let limit = self.hard_limit_bytes.unwrap_or(self.limit_bytes);
-        Self::of(limit.saturating_sub(index_bytes).max(limit / 4)).fraction(3)
+        let taken = index_bytes + BASE_BYTES.min(limit / 4);
+        Self::of(limit.saturating_sub(taken).max(limit / 4)).fraction(3)
     }
 
     /// Returns the limit from which the [`api::grpc::Bounds`] of a member are derived.

@@ -389,16 +389,16 @@ fn the_file_follows_the_data_and_etcd_goes_on_with_it() -> anyhow::Result<()> {
     ctl(&member).run(&["del", "--prefix", "goes/"])?.success()?;
     ctl(&member).run(&["compact", "--physical", "802"])?.success()?;
     let mut number = 0;
+    let db = member.data_dir().join("member/snap/db");
     eventually("the file is shorter", || {
         number += 1;
         // Keep these writes small, so that they do not grow the file.
         write(&member, format!("later/{}", number % 10), "v")?;
-        Ok(size(&member)? < 45e6)
+        // The reported size falls before the file is truncated.
+        Ok(size(&member)? < 45e6 && std::fs::metadata(&db)?.len() < 70_000_000)
     })?;
     let before = block_on(Facts::collect(&member.authority()))?;
     member.kill()?;
-    let db = member.data_dir().join("member/snap/db");
-    ensure!(std::fs::metadata(&db)?.len() < 70_000_000, "the file itself is not cut");
     std::fs::copy(db, member.dir().join("copy.db"))?;
     // `snapshot status` runs bbolt's consistency check.
     let ran =

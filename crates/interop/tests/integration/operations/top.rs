@@ -282,7 +282,8 @@ fn only_root_may_look_and_sees_the_users() -> anyhow::Result<()> {
         ctl.run(&command.split(' ').chain(["--command-timeout=60s"]).collect::<Vec<_>>())?.success()?;
     }
     let report = totals(&ctl, &["--by=user", "--user=root:secret"])?;
-    ensure!(counts(&report, "alice", ["requests", "writes"])? == [2, 1], "{report}");
+    // Each command logs in first, which counts as a write.
+    ensure!(counts(&report, "alice", ["requests", "writes"])? == [4, 3], "{report}");
     for (user, error) in
         [("--user=alice:secret", "permission denied: top needs"), ("--user=", "user name is empty")]
     {
