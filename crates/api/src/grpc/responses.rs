@@ -207,8 +207,13 @@ impl Responses {
                 stream.abort_for_retry(status);
                 Code::Unavailable
             }
-            // The request may have been a write, so the client must not be told that it was not processed.
-            (outcome, state) => Self { state, pace: None, ..self }.finish(outcome),
+            // The request may have been a write, so the client must not be told that it was not processed. Trailers would
+            // wait behind the unsent data, which keeps the whole message in memory.
+            (Err(status), State::Streaming(Sink::Http2(mut sender))) if status.code == Code::Unavailable => {
+                sender.reset(http2::Reason::INTERNAL_ERROR);
+                Code::Unavailable
+            }
+            (outcome, state) => Self { state, ..self }.finish(outcome),
         }
     }
 

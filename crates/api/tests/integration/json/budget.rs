@@ -350,11 +350,7 @@ async fn the_unread_response_to_a_write_is_charged_and_is_not_marked_as_repeatab
     assert_eq!(budget.reserved_bytes() / 1_000_000, 3);
 
     client.unary(RANGE, &descending()).await.only::<pb::RangeResponse>();
-    let mut body = unread.into_body();
-    while let Some(data) = within(body.data()).await {
-        body.flow_control().release_capacity(data.unwrap().len()).unwrap();
-    }
-    assert_eq!(body.trailers().await.unwrap().unwrap()["grpc-status"], "14");
+    assert_eq!(within(collect(unread)).await.unwrap_err().reason(), Some(h2::Reason::INTERNAL_ERROR));
 }
 
 #[tokio::test]
