@@ -28,7 +28,7 @@ const STATUS: &[&str] = &[
 
 /// Read-only commands, without a format flag. `LEASE`, `MEMBER` and `ALL` are placeholders for values from the running
 /// cluster.
-const LOOKS: &[&str] = &[
+const READ_ONLY: &[&str] = &[
     "get k/1",
     "get k/1 --hex",
     "get k/1 --print-value-only",
@@ -247,10 +247,10 @@ fn errors(stderr: &str) -> String {
 }
 
 #[test]
-fn every_look_in_every_format_prints_the_same_bytes() -> anyhow::Result<()> {
+fn every_read_only_command_in_every_format_prints_the_same_bytes() -> anyhow::Result<()> {
     let sweep = Sweep::prepare()?;
     let (mut expected, mut found) = (Vec::new(), Vec::new());
-    for commands in [STATUS, LOOKS, REFUSED] {
+    for commands in [STATUS, READ_ONLY] {
         // Run both tools in parallel, because the state that they show does not change.
         let (theirs, our) = std::thread::scope(|scope| {
             let theirs = scope.spawn(|| sweep.transcript(&real(etcd_version(), "etcdctl"), commands));
@@ -260,6 +260,11 @@ fn every_look_in_every_format_prints_the_same_bytes() -> anyhow::Result<()> {
         expected.extend(theirs?);
         found.extend(our?);
     }
+
+    // Raft drops a membership change while another one is pending, even if both would be refused.
+    expected.extend(sweep.transcript(&real(etcd_version(), "etcdctl"), REFUSED)?);
+    found.extend(sweep.transcript(&ours("etcdctl"), REFUSED)?);
+
     println!("{} entries", expected.len());
     let all = Known::load()?.of(&["sweep", "sweep-3.5"]);
     let names: Vec<_> = expected.iter().map(|entry| entry.name.as_str()).collect();

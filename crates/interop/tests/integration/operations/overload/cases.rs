@@ -1,5 +1,7 @@
 //! The heaviest ordinary requests of each RPC, in the notation of the JSON gateway.
 
+use std::sync::atomic::{AtomicUsize, Ordering};
+
 use base64::Engine as _;
 use serde_json::{Value, json};
 
@@ -90,7 +92,12 @@ pub fn of(method: &str, caller: usize) -> Vec<Case> {
         "Maintenance.Defragment" | "Maintenance.Hash" | "Maintenance.HashKV" => {
             vec![Case { max_callers: 2, ..valid(json!({})) }]
         }
-        "Lock.Lock" => vec![valid(json!({"name": name}))],
+        "Lock.Lock" => {
+            // A lock stays held for a minute, so a later round must not ask for the same one.
+            static LOCKS: AtomicUsize = AtomicUsize::new(0);
+            let number = LOCKS.fetch_add(1, Ordering::Relaxed);
+            vec![valid(json!({"name": "<name>".to_owned() + &encoded(number.to_string())}))]
+        }
         "Lock.Unlock" => vec![valid(json!({"key": name}))],
         "Election.Campaign" => {
             vec![valid(json!({"name": encoded(caller.to_string()), "value": name, "lease": LEASE}))]
