@@ -440,7 +440,7 @@ impl Backend {
         let reader = base.copy_reader();
         let view = View { base, sealed: None, active: Arc::default() };
         let (position, revision) = (schema::stored_position(&view)?, view.stored_revision()?);
-        Ok(Snapshot { size: view.base.size_bytes(), position, revision, reader })
+        Ok(Snapshot { size: view.base.size_bytes(), position, revision, reader, pacer: Default::default() })
     }
 
     /// Commits, then hashes the name, keys and values of every bucket.
@@ -553,6 +553,7 @@ pub struct Snapshot {
     position: LogPosition,
     revision: i64,
     reader: bolt::CopyReader,
+    pacer: env::pacing::Pacer,
 }
 
 impl Snapshot {
@@ -574,6 +575,7 @@ impl Snapshot {
 
 impl io::Read for Snapshot {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        self.pacer.pause();
         self.reader.read(buffer)
     }
 }

@@ -124,6 +124,10 @@ impl Shrink {
             return self.is_in_progress();
         }
         self.counted_at = Some(now);
+        if env::pacing::is_wal_slow() {
+            self.move_budget = MIN_MOVE_BYTES;
+        }
+
         let page_size = u64::from(file.page_size);
         let in_use = file.size_bytes / page_size - file.free_pages;
         self.is_blocked_by_readers = file.pending_pages as f64 > in_use as f64 * MAX_PENDING_RATIO;

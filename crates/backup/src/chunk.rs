@@ -38,8 +38,8 @@
 
 use std::io::Read as _;
 
+use aws_lc_rs::digest::{self, SHA256};
 use bytes::{Buf as _, BufMut as _, Bytes};
-use sha2::{Digest as _, Sha256};
 use types::{ClusterId, CompatVersion, Entry, EntryKind, LogPosition, MemberId};
 
 use crate::age::{self, AgeError, Identity, Recipient};
@@ -272,7 +272,7 @@ impl Builder {
             body = age::seal(recipients, &body)?;
         }
         self.header.body_len = body.len() as u64;
-        self.header.sha256 = Sha256::digest(&body).into();
+        self.header.sha256.copy_from_slice(digest::digest(&SHA256, &body).as_ref());
         let mut out = Vec::with_capacity(HEADER_LEN + body.len());
         self.header.write(&mut out);
         out.extend_from_slice(&body);
@@ -535,7 +535,7 @@ fn read_chunk(rest: &Bytes, at: usize) -> Result<Chunk, ChunkError> {
     }
     let stored = rest.slice(..needed as usize);
     let body = stored.slice(header_len..);
-    if header.sha256 != <[u8; 32]>::from(Sha256::digest(&body)) {
+    if header.sha256 != digest::digest(&SHA256, &body).as_ref() {
         return Err(ChunkError::Body { first: header.first(), last: header.last.index });
     }
     Ok(Chunk { header, stored, body })

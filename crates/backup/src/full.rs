@@ -7,7 +7,7 @@
 
 use std::io::{self, BufReader, Read, Write};
 
-use sha2::{Digest as _, Sha256};
+use aws_lc_rs::digest::{self, SHA256};
 
 use crate::age::AgeError;
 
@@ -26,7 +26,8 @@ impl<R: Read> Packed<R> {
     /// # Errors
     /// The compressor cannot be allocated.
     pub fn new(database: R) -> io::Result<Self> {
-        let signed = WithChecksum { database, hasher: Some(Sha256::new()), digest: Vec::new() };
+        let signed =
+            WithChecksum { database, hasher: Some(digest::Context::new(&SHA256)), digest: Vec::new() };
         let mut encoder = zstd::stream::read::Encoder::with_buffer(
             BufReader::with_capacity(READ_LEN, signed),
             COMPRESSION_LEVEL,
@@ -47,7 +48,7 @@ impl<R: Read> Read for Packed<R> {
 struct WithChecksum<R> {
     database: R,
     /// `None` after the end of the database.
-    hasher: Option<Sha256>,
+    hasher: Option<digest::Context>,
     /// The bytes of the checksum that have not been read yet.
     digest: Vec<u8>,
 }
@@ -60,7 +61,8 @@ impl<R: Read> Read for WithChecksum<R> {
                 hasher.update(&buffer[..count]);
                 return Ok(count);
             }
-            self.digest = self.hasher.take().map_or_else(Vec::new, |hasher| hasher.finalize().to_vec());
+            self.digest =
+                self.hasher.take().map_or_else(Vec::new, |hasher| hasher.finish().as_ref().to_vec());
         }
         let count = self.digest.len().min(buffer.len());
         buffer[..count].copy_from_slice(&self.digest[..count]);
@@ -92,7 +94,7 @@ impl<W: Write> Unpack<W> {
     /// # Errors
     /// The decompressor cannot be allocated.
     pub fn new(database: W) -> io::Result<Self> {
-        let verified = Verified { database, hasher: Sha256::new(), held: Vec::new() };
+        let verified = Verified { database, hasher: digest::Context::new(&SHA256), held: Vec::new() };
         Ok(Self(zstd::stream::write::Decoder::new(verified)?))
     }
 
@@ -116,7 +118,7 @@ impl<W: Write> Unpack<W> {
     pub fn finish(mut self) -> Result<W, UnpackError> {
         self.0.flush()?;
         let Verified { database, hasher, held, .. } = self.0.into_inner();
-        match held == hasher.finalize()[..] {
+        match held == hasher.finish().as_ref() {
             true => Ok(database),
             false => Err(UnpackError::Damaged),
         }
@@ -126,7 +128,7 @@ impl<W: Write> Unpack<W> {
 /// A writer that hashes and forwards its input, except for the trailing checksum, which it holds back.
 struct Verified<W> {
     database: W,
-    hasher: Sha256,
+    hasher: digest::Context,
     held: Vec<u8>,
 }
 
@@ -194,7 +196,7 @@ mod tests {
     #[test]
     fn unpacked_it_is_a_snapshot_file() {
         let unpacked = zstd::stream::decode_all(&pack(b"database")[..]).unwrap();
-        let digest = Sha256::digest(b"database");
+        let digest = digest::digest(&SHA256, b"database").as_ref().to_vec();
         assert_eq!(unpacked, [&b"database"[..], &digest[..]].concat());
     }
 }

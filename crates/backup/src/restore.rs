@@ -11,7 +11,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use env::{Disk, File, OpenMode};
+use env::{Disk, OpenMode};
 use futures_util::StreamExt as _;
 use tokio::task::JoinHandle;
 
@@ -217,7 +217,7 @@ pub(crate) async fn download_full(
     let failed = |source| RestoreError::Io { path: file.display().to_string(), source };
     let target = disk.open(file, OpenMode::Truncate(0o600)).map_err(failed)?;
     let writer =
-        BufWriter::with_capacity(WRITE_LEN, Writer { file: target.clone(), offset: 0, failure: None });
+        BufWriter::with_capacity(WRITE_LEN, Writer { paced: env::pacing::PacedWriter::new(target.clone()), failure: None });
     let mut unpack = Unpack::new(writer).map_err(failed)?;
     let mut opener = full.name.encrypted.then(|| Opener::new(store.identities()));
     let mut pieces = match store.stream(&Name::Full(full.name)).await {
@@ -424,15 +424,13 @@ impl LogReplay<'_> {
 
 /// Writes a file sequentially, and records the kind of a write error.
 struct Writer {
-    file: Arc<dyn File>,
-    offset: u64,
+    paced: env::pacing::PacedWriter,
     failure: Option<io::ErrorKind>,
 }
 
 impl Write for Writer {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.file.write_at(bytes, self.offset).inspect_err(|error| self.failure = Some(error.kind()))?;
-        self.offset += bytes.len() as u64;
+        self.paced.append(bytes).inspect_err(|error| self.failure = Some(error.kind()))?;
         Ok(bytes.len())
     }
 

@@ -189,7 +189,7 @@ struct CompareArgs {
     /// Number of interleaved rounds per scenario.
     #[arg(long, default_value_t = 5)]
     rounds: usize,
-    /// Scenarios to run, comma separated. The default is all of them.
+    /// Scenarios to run, comma separated. The default is all except those with large stores.
     #[arg(long, value_delimiter = ',')]
     scenario: Vec<Scenario>,
     /// Length of each measurement in seconds.
@@ -222,6 +222,8 @@ struct CompareArgs {
     /// Also write all measurements to this file, as JSON.
     #[arg(long)]
     json: Option<PathBuf>,
+    #[command(flatten)]
+    scale: compare::ScaleSettings,
 }
 
 #[derive(Args)]
@@ -368,7 +370,11 @@ fn run_compare(args: CompareArgs) -> anyhow::Result<()> {
         },
         rounds: args.rounds,
         scenarios: match args.scenario.is_empty() {
-            true => Scenario::value_variants().to_vec(),
+            true => Scenario::value_variants()
+                .iter()
+                .copied()
+                .filter(|scenario| !scenario.has_large_store())
+                .collect(),
             false => args.scenario,
         },
         window: seconds(args.seconds)?,
@@ -379,11 +385,13 @@ fn run_compare(args: CompareArgs) -> anyhow::Result<()> {
         tls: args.tls,
         separate_http_port: args.separate_http_port,
         mix: args.mix,
+        scale: args.scale,
     })?;
     if let Some(path) = &args.json {
         std::fs::write(path, serde_json::to_string_pretty(&results)?)
             .with_context(|| format!("cannot write {}", path.display()))?;
     }
-    print!("{}", table::render(&[results]));
+    print!("{}", table::render(std::slice::from_ref(&results)));
+    ensure!(results.failures.is_empty(), "{}", results.failures.join("\n"));
     Ok(())
 }

@@ -94,7 +94,8 @@ pub(crate) fn for_each_span(
                 waiting.push(page.link(index)?);
             }
             // Without readahead, a file that is not in the page cache would be read one page at a time.
-            snapshot.will_need(waiting.iter().rev().take(page.count()).copied());
+            let children = waiting.iter().rev().take(page.count()).copied();
+            snapshot.will_need(children.filter(|child| !child.is_plain_leaf()));
         }
     }
     Ok(())

@@ -25,7 +25,7 @@ use crate::verified::Verified;
 /// little: they are few, and they may be overflow pages that are needed anyway.
 const MAX_READ_AHEAD_GAP: PageId = 16;
 /// A scan reads ahead at most this many pages of one long value. The rest is requested when the page is verified.
-const MAX_READ_AHEAD_SPAN: u64 = 16;
+const MAX_READ_AHEAD_SPAN: u64 = 64;
 /// A page with its overflow pages is requested from the disk in one piece if it has at least this many pages. For fewer
 /// pages, the system call would cost too much when they are cached.
 const MIN_READ_AHEAD_SPAN: u64 = 8;
@@ -308,6 +308,11 @@ mod tests {
         let (meta, seal) = (db.read().snapshot.meta, db.read().snapshot.seal);
         let map = Arc::new(RecordingMap(Image(image), Mutex::default()));
         let snapshot = Snapshot::new(map.clone(), None, (meta, seal), Verified::new(meta.high_water));
+
+        // Opening the file or starting a copy must not read all leaves an extra time.
+        crate::reach::pages_in_use(&snapshot).unwrap();
+        let requested: usize = map.1.lock().drain(..).map(|range| range.len()).sum();
+        assert!(requested < map.len() / 10, "{requested} bytes");
 
         let mut cursor = Bucket::root_of(&snapshot).bucket(b"b").unwrap().unwrap().cursor();
         let mut next = cursor.seek(&100_u32.to_be_bytes()).unwrap();

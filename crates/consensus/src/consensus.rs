@@ -13,6 +13,7 @@
 //! One thread owns the state machine, and no method blocks.
 
 mod ahead;
+mod catch_up;
 mod proposals;
 mod reads;
 
@@ -149,6 +150,10 @@ impl Consensus {
         if let Some(election) = &mut self.early_election {
             election.tick(&mut self.node);
             self.after_input();
+        }
+
+        if !self.is_silent() {
+            self.probe_lagging_followers();
         }
 
         self.vote_wait_ticks = self.vote_wait_ticks.saturating_sub(1);
@@ -517,7 +522,7 @@ impl Consensus {
         self.node.store_mut().compact(index);
     }
 
-    /// Returns the index of the first entry that is still in memory.
+    /// Returns the index of the first entry that is not compacted.
     pub fn first_index(&self) -> u64 {
         self.node.first_index()
     }
@@ -527,7 +532,7 @@ impl Consensus {
         self.node.last_index()
     }
 
-    /// Returns the term of an entry that is still in memory, or of the last compacted entry.
+    /// Returns the term of an entry in the Raft log, or of the last compacted entry.
     pub fn term(&self, index: u64) -> Option<u64> {
         self.node.term_of(index)
     }

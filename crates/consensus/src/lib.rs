@@ -1,7 +1,8 @@
 //! Raft consensus: wraps the `raft` crate in retcd's own types. This crate does no I/O, reads no clock and starts no
 //! thread. Randomness comes from a seed, so the same inputs always produce the same outputs.
 //!
-//! [`Consensus`] keeps the Raft log since its last compaction in memory. Its output is a [`Ready`], which lists the
+//! [`Consensus`] keeps the Raft log since its last compaction in memory, unless the caller evicts entries.
+//! Its output is a [`Ready`], which lists the
 //! state to persist, the messages to send and the committed entries. The caller reports progress with
 //! [`Consensus::persisted`] and [`Consensus::applied`]. Member metadata, entry payloads and the contents of snapshots
 //! are handled by other crates.
@@ -22,6 +23,7 @@ mod check;
 mod config;
 mod consensus;
 mod convert;
+mod evicted;
 mod failover;
 mod injected;
 mod log_lines;
@@ -39,6 +41,8 @@ pub use check::StepError;
 pub use config::{Config, Error, LogState, ProposeError};
 pub use consensus::Consensus;
 pub use convert::snapshot_to_wire;
+#[doc(hidden)]
+pub use evicted::{EvictedBatch, LoadedBatch};
 #[doc(hidden)]
 pub use injected::Injected;
 pub use log_lines::LogLine;

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use env::{Random, SeededRandom};
 use raft::eraftpb::{self, EntryType, Message, MessageType};
 use raft::{RawNode, SnapshotStatus, StateRole};
-use types::raft::{ConfState, HardState};
+use types::raft::{ConfState, Entry, HardState};
 
 use crate::config::Config;
 use crate::convert::{conf_state_from_crate, hard_state_from_crate, role_from_crate};
@@ -185,6 +185,12 @@ impl RaftNode {
     /// Returns the next index that this leader will send to `peer`, if it is probing that peer.
     pub(crate) fn next_probe_index(&self, peer: u64) -> Option<u64> {
         self.probed(peer).map(|progress| progress.next_idx)
+    }
+
+    /// Returns the next index that this leader will send to `peer`, unless flow control or a snapshot holds it back.
+    pub(crate) fn next_to_send(&self, peer: u64) -> Option<u64> {
+        let progress = self.raw.raft.prs().get(peer)?;
+        (self.is_leader() && !progress.is_paused()).then_some(progress.next_idx)
     }
 
     fn probed(&self, peer: u64) -> Option<&raft::Progress> {
@@ -367,6 +373,22 @@ impl RaftNode {
             raft::ProgressState::Probe => progress.next_idx = progress.next_idx.max(index + 1),
             raft::ProgressState::Snapshot => {}
         }
+    }
+
+    /// Makes the crate send appends to `peer` while the store holds these evicted entries. If they do not include the
+    /// peer's next entry, it sends one empty append.
+    pub(crate) fn send_evicted(&mut self, peer: u64, entries: Vec<Entry>) {
+        let last = entries.last().map_or(0, |entry| entry.index);
+        self.store_mut().loaded = Some(entries);
+
+        while let Some(before) = self.next_to_send(peer) {
+            self.raw.raft.send_append(peer);
+            if self.next_to_send(peer).is_some_and(|next| next == before || next > last) {
+                break;
+            }
+        }
+
+        self.store_mut().loaded = None;
     }
 
     /// Steps a follower's rejection of an append on the leader. The rejection has a hint that says where to retry. The

@@ -1,7 +1,7 @@
 //! The in-memory Raft log, which implements the `raft` crate's `Storage` trait.
 //!
 //! It holds every entry after `compacted`. The caller is responsible for writing them to the WAL. Entries are converted
-//! to the crate's type on demand, without copying their payloads.
+//! to the crate's type on demand, without copying their payloads. On a leader, [`Evicted`] entries may precede them.
 
 use std::collections::VecDeque;
 
@@ -11,13 +11,17 @@ use types::LogPosition;
 use types::raft::{ConfState, Entry, HardState, Snapshot};
 
 use crate::convert::{conf_state_to_crate, entry_to_crate, hard_state_to_crate, snapshot_to_crate};
+use crate::evicted::{Evicted, EvictedBatch};
 
 /// The approximate encoded size of an entry in a message, excluding its payload.
 const ENTRY_OVERHEAD: u64 = 12;
 
 #[derive(Debug)]
 pub(crate) struct Store {
-    /// The position of the last entry that was discarded.
+    pub(crate) evicted: Evicted,
+    /// The evicted entries that are being sent.
+    pub(crate) loaded: Option<Vec<Entry>>,
+    /// The position of the last entry that was discarded or evicted.
     compacted: LogPosition,
     /// `entries[i]` has index `compacted.index + 1 + i`.
     entries: VecDeque<Entry>,
@@ -37,10 +41,18 @@ impl Store {
         hard_state: HardState,
         conf_state: ConfState,
     ) -> Self {
-        Self { compacted, entries: entries.into(), hard_state, conf_state, applied: compacted }
+        Self {
+            evicted: Evicted::default(),
+            loaded: None,
+            compacted,
+            entries: entries.into(),
+            hard_state,
+            conf_state,
+            applied: compacted,
+        }
     }
 
-    pub(crate) fn first_index(&self) -> u64 {
+    fn first_in_memory(&self) -> u64 {
         self.compacted.index + 1
     }
 
@@ -49,7 +61,7 @@ impl Store {
     }
 
     pub(crate) fn get(&self, index: u64) -> Option<&Entry> {
-        let offset = index.checked_sub(self.first_index())?;
+        let offset = index.checked_sub(self.first_in_memory())?;
         self.entries.get(usize::try_from(offset).ok()?)
     }
 
@@ -57,26 +69,27 @@ impl Store {
         if index == self.compacted.index {
             return Some(self.compacted.term);
         }
-        self.get(index).map(|entry| entry.term)
+        self.get(index).map(|entry| entry.term).or_else(|| self.evicted.term(index))
     }
 
     /// Appends entries, first truncating the Raft log at the index of the first one.
     pub(crate) fn append(&mut self, entries: &[Entry]) {
         let Some(first) = entries.first() else { return };
         assert!(
-            self.first_index() <= first.index && first.index <= self.last_index() + 1,
+            self.first_in_memory() <= first.index && first.index <= self.last_index() + 1,
             "entry {} cannot be appended to a Raft log with entries {}..={}",
             first.index,
-            self.first_index(),
+            self.first_in_memory(),
             self.last_index()
         );
 
-        self.entries.truncate((first.index - self.first_index()) as usize);
+        self.entries.truncate((first.index - self.first_in_memory()) as usize);
         self.entries.extend(entries.iter().cloned());
     }
 
     /// Replaces the Raft log with a snapshot.
     pub(crate) fn restore(&mut self, snapshot: &Snapshot) {
+        self.evicted = Evicted::default();
         self.entries.clear();
         self.compacted = snapshot.position;
         self.applied = snapshot.position;
@@ -86,6 +99,21 @@ impl Store {
     /// Discards the entries up to `index`, but never unapplied ones.
     pub(crate) fn compact(&mut self, index: u64) {
         let index = index.min(self.applied.index);
+        self.evicted.discard(index, u64::MAX);
+        self.free(index);
+    }
+
+    /// Evicts whole batches until the entries up to `index` have left the memory, but never unapplied ones.
+    pub(crate) fn evict(&mut self, index: u64, batch_bytes: u64) {
+        while self.compacted.index < index.min(self.applied.index) {
+            let applied = self.entries.iter().take_while(|entry| entry.index <= self.applied.index);
+            let batch = EvictedBatch::of(self.compacted, applied, batch_bytes);
+            self.free(*batch.indexes().end());
+            self.evicted.push(batch);
+        }
+    }
+
+    fn free(&mut self, index: u64) {
         let Some(term) = self.term(index) else { return };
         if index > self.compacted.index {
             self.entries.drain(..(index - self.compacted.index) as usize);
@@ -119,29 +147,20 @@ impl Storage for Store {
         max_size: impl Into<Option<u64>>,
         _: GetEntriesContext,
     ) -> raft::Result<Vec<eraftpb::Entry>> {
-        if low < self.first_index() {
-            return Err(StorageError::Compacted.into());
-        }
         if high > self.last_index() + 1 {
             return Err(StorageError::Unavailable.into());
         }
 
-        let range = (low - self.first_index()) as usize..(high - self.first_index()) as usize;
         let limit = max_size.into().unwrap_or(u64::MAX);
-        if limit == u64::MAX {
-            return Ok(self.entries.range(range).cloned().map(entry_to_crate).collect());
+        if low < self.first_in_memory() {
+            self.evicted.batch_of(low).ok_or(StorageError::Compacted)?;
+            let loaded = self.loaded.as_ref().ok_or(StorageError::LogTemporarilyUnavailable)?;
+            let start = loaded.binary_search_by_key(&low, |entry| entry.index).unwrap_or(loaded.len());
+            return Ok(convert_up_to(limit, loaded[start..].iter().take((high - low) as usize)));
         }
 
-        let mut size = 0u64;
-        let mut found = Vec::new();
-        for entry in self.entries.range(range) {
-            size += entry.data.len() as u64 + ENTRY_OVERHEAD;
-            if size > limit && !found.is_empty() {
-                break;
-            }
-            found.push(entry_to_crate(entry.clone()));
-        }
-        Ok(found)
+        let range = (low - self.first_in_memory()) as usize..(high - self.first_in_memory()) as usize;
+        Ok(convert_up_to(limit, self.entries.range(range)))
     }
 
     fn term(&self, index: u64) -> raft::Result<u64> {
@@ -151,7 +170,7 @@ impl Storage for Store {
     }
 
     fn first_index(&self) -> raft::Result<u64> {
-        Ok(Store::first_index(self))
+        Ok(self.evicted.start().unwrap_or(self.compacted).index + 1)
     }
 
     fn last_index(&self) -> raft::Result<u64> {
@@ -167,6 +186,24 @@ impl Storage for Store {
         let conf_state = self.conf_state.clone();
         Ok(snapshot_to_crate(&Snapshot { position: self.applied, conf_state, data: Default::default() }))
     }
+}
+
+/// Converts entries up to a total of `limit` bytes, but at least one.
+fn convert_up_to<'a>(limit: u64, entries: impl Iterator<Item = &'a Entry>) -> Vec<eraftpb::Entry> {
+    if limit == u64::MAX {
+        return entries.cloned().map(entry_to_crate).collect();
+    }
+
+    let mut size = 0u64;
+    let mut found = Vec::new();
+    for entry in entries {
+        size += entry.data.len() as u64 + ENTRY_OVERHEAD;
+        if size > limit && !found.is_empty() {
+            break;
+        }
+        found.push(entry_to_crate(entry.clone()));
+    }
+    found
 }
 
 #[cfg(test)]

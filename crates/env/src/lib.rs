@@ -7,6 +7,8 @@
 mod clock;
 pub mod cpu_cache;
 mod disk;
+#[doc(hidden)]
+pub mod pacing;
 pub mod platform;
 #[doc(hidden)]
 pub mod read_errors;

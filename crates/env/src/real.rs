@@ -199,7 +199,14 @@ impl Mapping for RealMapping {
     }
 
     fn will_need(&self, offset: usize, len: usize) {
-        let _ = self.map.advise_range(memmap2::Advice::WillNeed, offset, len);
+        /// Linux ignores the part of a request that exceeds the device's largest transfer, which is rarely below this.
+        const MAX_REQUEST_BYTES: usize = 256 << 10;
+
+        let end = offset.saturating_add(len).min(self.map.len());
+        for start in (offset..end).step_by(MAX_REQUEST_BYTES) {
+            let _ =
+                self.map.advise_range(memmap2::Advice::WillNeed, start, MAX_REQUEST_BYTES.min(end - start));
+        }
     }
 
     fn cached_blocks(&self, offset: usize, block_bytes: usize) -> u64 {

@@ -5,9 +5,9 @@
 //! The leader therefore retains the Raft log from the follower's position, until the follower is within the most recent
 //! entries, which are always retained (`--snapshot-catchup-entries`).
 //!
-//! An unresponsive follower is ignored after a few ticks. If it has just received a snapshot, the limit is a minute, so
-//! that the transfer is not wasted. A removed member is ignored immediately. [`crate::LogWindow`] bounds the total size
-//! of the retained entries.
+//! An unresponsive follower is ignored after a few ticks, and a removed one immediately. A follower that has received a
+//! snapshot, or that is served from the WAL, gets more time, because starting again would be expensive. It is ignored
+//! when it stops making progress, whether or not it responds. The transport aborts a snapshot that makes no progress.
 
 use std::collections::BTreeMap;
 
@@ -17,15 +17,21 @@ use consensus::Follower;
 /// value must be above 0, because even a healthy follower looks inactive briefly: Raft clears its `recent_active`
 /// flag once per election timeout, and sets it again only when the next heartbeat is answered.
 const INACTIVE_TIMEOUT_TICKS: u32 = 3;
-/// The longer timeout for a follower that has received a snapshot, which gives it time to restart.
-const INACTIVE_AFTER_SNAPSHOT_TIMEOUT_TICKS: u32 = 600;
+/// How long a follower that is catching up may make no progress, in addition to the time for installing its snapshot.
+const STALLED_TIMEOUT_TICKS: u32 = 600;
+/// Installing a snapshot reads the whole database. It may take this many times as long as the transfer.
+const INSTALL_FACTOR: u32 = 4;
 
 #[derive(Clone, Copy, Debug, Default)]
 struct Activity {
     silent_ticks: u32,
-    /// Whether the follower has received a snapshot and is still catching up, meaning that it lags by more than
-    /// `--snapshot-catchup-entries`.
-    had_snapshot: bool,
+    /// The follower's last index, and for how long that has not changed while it was catching up.
+    has: u64,
+    stalled_ticks: u32,
+    /// The duration of the snapshot transfer, if there was one.
+    transfer_ticks: u32,
+    /// Whether the follower has needed a snapshot or the WAL, and still lags by more than `--snapshot-catchup-entries`.
+    is_catching_up: bool,
 }
 
 /// Tracks the activity of each follower. See the module documentation.
@@ -38,34 +44,52 @@ impl Followers {
     /// Updates each follower's activity. Call this once per tick. `kept_from` is the index after which the leader
     /// always retains entries. A follower that has reached it is no longer considered to be catching up after a
     /// snapshot.
-    pub(crate) fn tick(&mut self, followers: impl Iterator<Item = Follower>, kept_from: u64) {
-        let before = std::mem::take(&mut self.known);
-        self.known = followers
-            .map(|follower| {
-                let Activity { silent_ticks, had_snapshot } =
-                    before.get(&follower.id).copied().unwrap_or_default();
-                let now = Activity {
-                    silent_ticks: if follower.recent_active { 0 } else { silent_ticks.saturating_add(1) },
-                    had_snapshot: follower.receives_snapshot || (had_snapshot && follower.has < kept_from),
-                };
-                (follower.id, now)
-            })
-            .collect();
+    pub(crate) fn tick(
+        &mut self,
+        followers: impl Iterator<Item = Follower>,
+        kept_from: u64,
+        is_evicted: impl Fn(u64) -> bool,
+    ) {
+        let known = std::mem::take(&mut self.known);
+        for follower in followers {
+            let before = known.get(&follower.id).copied().unwrap_or_default();
+            let mut now = Activity {
+                silent_ticks: if follower.recent_active { 0 } else { before.silent_ticks.saturating_add(1) },
+                has: follower.has,
+                is_catching_up: follower.receives_snapshot
+                    || is_evicted(follower.has + 1)
+                    || (before.is_catching_up && follower.has < kept_from),
+                ..Activity::default()
+            };
+
+            let is_unchanged = now.has == before.has;
+            if follower.receives_snapshot {
+                now.transfer_ticks = if is_unchanged { before.transfer_ticks.saturating_add(1) } else { 0 };
+            } else if now.is_catching_up {
+                now.transfer_ticks = before.transfer_ticks;
+                now.stalled_ticks = if is_unchanged { before.stalled_ticks.saturating_add(1) } else { 0 };
+            }
+            self.known.insert(follower.id, now);
+        }
     }
 
     /// Returns the highest index that can be compacted without affecting an active follower. `first` is the first index
-    /// still in memory. A follower that needs older entries is ignored, because it needs a snapshot anyway.
+    /// of the Raft log. A follower that needs older entries is ignored, because it needs a snapshot anyway.
     pub(crate) fn compactable_index(&self, followers: impl Iterator<Item = Follower>, first: u64) -> u64 {
         let waited_for = followers.filter(|follower| {
-            follower.receives_snapshot || (follower.has + 1 >= first && self.is_active(follower.id))
+            follower.has + 1 >= first && (follower.receives_snapshot || self.is_active(follower.id))
         });
         waited_for.map(|follower| follower.has).min().unwrap_or(u64::MAX)
     }
 
     fn is_active(&self, id: u64) -> bool {
-        let Activity { silent_ticks, had_snapshot } = self.known.get(&id).copied().unwrap_or_default();
-        silent_ticks
-            <= if had_snapshot { INACTIVE_AFTER_SNAPSHOT_TIMEOUT_TICKS } else { INACTIVE_TIMEOUT_TICKS }
+        let activity = self.known.get(&id).copied().unwrap_or_default();
+        if activity.is_catching_up {
+            let install_ticks = activity.transfer_ticks.saturating_mul(INSTALL_FACTOR);
+            activity.stalled_ticks.saturating_sub(install_ticks) <= STALLED_TIMEOUT_TICKS
+        } else {
+            activity.silent_ticks <= INACTIVE_TIMEOUT_TICKS
+        }
     }
 }
 
@@ -85,7 +109,7 @@ mod tests {
         let silent = Follower { recent_active: false, ..follower };
         let mut ticks = 0;
         while followers.compactable_index([silent].into_iter(), FIRST) == silent.has {
-            followers.tick([silent].into_iter(), KEPT_FROM);
+            followers.tick([silent].into_iter(), KEPT_FROM, |_| false);
             ticks += 1;
         }
         ticks
@@ -109,7 +133,7 @@ mod tests {
     fn an_unresponsive_follower_is_ignored() {
         let mut followers = Followers::default();
         assert_eq!(ticks_until_ignored(&mut followers, at(1500)), INACTIVE_TIMEOUT_TICKS + 1);
-        followers.tick([at(1500)].into_iter(), KEPT_FROM);
+        followers.tick([at(1500)].into_iter(), KEPT_FROM, |_| false);
         assert_eq!(
             followers.compactable_index([at(1500)].into_iter(), FIRST),
             1500,
@@ -118,17 +142,27 @@ mod tests {
     }
 
     #[test]
+    fn a_longer_transfer_allows_a_longer_installation() {
+        let mut followers = Followers::default();
+        for _ in 0..=1000 {
+            followers
+                .tick([Follower { receives_snapshot: true, ..at(1200) }].into_iter(), KEPT_FROM, |_| true);
+        }
+        assert_eq!(ticks_until_ignored(&mut followers, at(1200)), 4601);
+    }
+
+    #[test]
     fn a_follower_gets_more_time_after_a_snapshot() {
         let mut followers = Followers::default();
         let receives = Follower { receives_snapshot: true, ..at(1200) };
-        followers.tick([receives].into_iter(), KEPT_FROM);
-        assert_eq!(ticks_until_ignored(&mut followers, at(1200)), INACTIVE_AFTER_SNAPSHOT_TIMEOUT_TICKS + 1);
+        followers.tick([receives].into_iter(), KEPT_FROM, |_| false);
+        assert_eq!(ticks_until_ignored(&mut followers, at(1200)), STALLED_TIMEOUT_TICKS + 1);
         // The follower is removed and added again.
-        followers.tick(std::iter::empty(), KEPT_FROM);
+        followers.tick(std::iter::empty(), KEPT_FROM, |_| false);
         assert_eq!(ticks_until_ignored(&mut followers, at(1200)), INACTIVE_TIMEOUT_TICKS + 1);
         // The follower catches up to the most recent entries, which the leader always retains.
-        followers.tick([receives].into_iter(), KEPT_FROM);
-        followers.tick([at(KEPT_FROM)].into_iter(), KEPT_FROM);
+        followers.tick([receives].into_iter(), KEPT_FROM, |_| false);
+        followers.tick([at(KEPT_FROM)].into_iter(), KEPT_FROM, |_| false);
         assert_eq!(ticks_until_ignored(&mut followers, at(1500)), INACTIVE_TIMEOUT_TICKS + 1);
     }
 }

@@ -34,6 +34,8 @@
 
 pub mod applying;
 mod bugs;
+#[doc(hidden)]
+pub mod catch_up;
 mod followers;
 pub mod health;
 mod held_messages;
@@ -177,7 +179,7 @@ pub struct Progress {
     /// The highest index known to be committed.
     pub commit: u64,
     pub applied: u64,
-    /// The first and last index of the in-memory Raft log.
+    /// The first and last index of the Raft log.
     pub log: (u64, u64),
 }
 
@@ -188,6 +190,7 @@ pub struct Member {
     proposals: Proposals,
     window: LogWindow,
     followers: Followers,
+    retention: catch_up::WalRetention,
     leadership: Leadership,
     applied: u64,
     /// The time last passed to [`Member::set_time`].
@@ -244,6 +247,7 @@ impl Member {
             proposals: Proposals::default(),
             window,
             followers: Followers::default(),
+            retention: catch_up::WalRetention::default(),
             leadership: Leadership::default(),
             applied,
             now: None,
@@ -370,7 +374,10 @@ impl Member {
 
     fn tick(&mut self) {
         self.consensus.tick();
-        self.followers.tick(self.consensus.followers(), self.window.kept_from(self.applied));
+        self.followers.tick(self.consensus.followers(), self.window.kept_from(self.applied), |index| {
+            self.consensus.is_evicted(index)
+        });
+        self.release_evicted();
 
         let transfer = self.placement.tick(&mut self.consensus);
         self.effects.extend(transfer.map(Effect::Transferring));
@@ -606,7 +613,7 @@ impl Member {
         let Some(index) = self.window.cut(limit, passed) else { return };
 
         debug_assert!(index <= limit, "entry {index} is not applied or not durable");
-        self.consensus.compact(index);
+        self.evict_or_compact(index);
     }
 
     /// Returns the ID of this member.

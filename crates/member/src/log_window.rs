@@ -11,7 +11,7 @@
 //! in the CPU cache.
 //!
 //! For a follower that is catching up, the byte limit grows by [`CATCH_UP_FACTOR`], up to [`MAX_WINDOW_BYTES`], and the
-//! number of entries is not limited. A follower that needs more than that would never catch up.
+//! number of entries is not limited. Older entries that it needs are read from the WAL ([`crate::catch_up`]).
 //!
 //! A member with a memory limit lowers both byte limits with [`LogWindow::limited_to`].
 
@@ -28,6 +28,8 @@ const CATCH_UP_FACTOR: u64 = 4;
 /// On a member without followers, the in-memory Raft log is compacted once at least this many entries can be
 /// discarded.
 const STEP_WITHOUT_FOLLOWERS: u64 = 256;
+/// The most that is evicted, and read back from the WAL, at a time.
+const MAX_EVICTION_BATCH_BYTES: u64 = 4 << 20;
 /// The memory used by an entry in addition to its payload.
 const ENTRY_OVERHEAD_BYTES: u32 = 64;
 
@@ -80,6 +82,11 @@ impl LogWindow {
     pub(crate) fn bytes_after(&self, index: u64) -> u64 {
         let count = (self.first + self.sizes.len() as u64).saturating_sub(index + 1);
         self.sizes.iter().rev().take(count as usize).map(|size| u64::from(*size)).sum()
+    }
+
+    /// Returns the size of a batch of evicted entries. Several batches are in flight at a time.
+    pub(crate) fn eviction_batch_bytes(&self) -> u64 {
+        MAX_EVICTION_BATCH_BYTES.min(self.max_bytes / 8)
     }
 
     /// Sets whether there are other members that could need applied entries.

@@ -1,5 +1,12 @@
 //! Tests of [`Member`] with instant disks. `tests/slow_disks.rs` has those in which time matters.
 
+mod catch_up;
+
+use std::path::Path;
+use std::sync::Arc;
+
+use env::sim::SimDisk;
+
 use super::*;
 
 const MEMBER: u64 = 1;
@@ -268,6 +275,12 @@ struct Trio {
     is_partitioned: bool,
     snapshots: Vec<Message>,
     written: u64,
+    /// The first member's WAL. It holds the entries of up to 1 kB that were sent to the second member.
+    wal: wal::Wal,
+    lookup: wal::EntryLookup,
+    /// After this many appends, the third member receives no more.
+    appends_before_loss: usize,
+    lost_entries: usize,
 }
 
 impl Trio {
@@ -278,7 +291,18 @@ impl Trio {
             Member::new(Config::new(id), log, id, LogWindow::new(100, 10)).unwrap()
         };
         let members = [MEMBER, PEER, THIRD].map(member);
-        let mut trio = Self { members, is_partitioned: false, snapshots: Vec::new(), written: 0 };
+        let disk = Arc::new(SimDisk::new());
+        let options = wal::Options { segment_bytes: 1 << 16, no_sync: true };
+        let mut trio = Self {
+            members,
+            is_partitioned: false,
+            snapshots: Vec::new(),
+            written: 0,
+            wal: wal::Wal::create(disk.clone(), Path::new("wal"), b"", options).unwrap(),
+            lookup: wal::EntryLookup::new(disk, Path::new("wal")),
+            appends_before_loss: usize::MAX,
+            lost_entries: 0,
+        };
         trio.members[0].handle(Input::Campaign).unwrap();
         trio.exchange_messages();
         assert!(trio.members[0].leadership().is_leader);
@@ -288,6 +312,11 @@ impl Trio {
     /// Exchanges messages until there are none left.
     fn exchange_messages(&mut self) {
         loop {
+            for read in self.members[0].take_wal_reads() {
+                // A failed read shows as a further snapshot.
+                let _ = self.members[0].complete_wal_read(read.perform(&mut self.lookup));
+            }
+
             let sent: Vec<_> = self.members.iter_mut().flat_map(|member| run_effects(member).1).collect();
             if sent.is_empty() {
                 return;
@@ -302,6 +331,20 @@ impl Trio {
     }
 
     fn deliver(&mut self, message: Message) {
+        for entry in message.entries.iter().filter(|entry| message.to() == PEER && entry.data().len() <= 1000)
+        {
+            let entry = self.members[0].consensus.entry(entry.index()).unwrap().clone();
+            self.wal.append(&wal::Batch { entries: &[entry], hard_state: None }).unwrap();
+        }
+
+        if message.to() == THIRD && message.r#type() == MessageType::MsgApp {
+            if self.appends_before_loss == 0 {
+                self.lost_entries += message.entries.len();
+                return;
+            }
+            self.appends_before_loss -= 1;
+        }
+
         if !(self.is_partitioned && [message.from(), message.to()].contains(&THIRD)) {
             let to = message.to() as usize - 1;
             self.members[to].handle(Input::Message(message.into())).unwrap();

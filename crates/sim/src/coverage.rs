@@ -31,9 +31,11 @@ pub(crate) enum Situation {
     LivenessWithoutLeader,
     LivenessWithOneWayLink,
     LivenessOnSlowDisks,
+    CatchUpFromWal,
+    WalReadOutlivesLeadership,
 }
 
-const ALL: [Situation; 16] = [
+const ALL: [Situation; 18] = [
     Situation::SnapshotOvertakesMembershipChange,
     Situation::SnapshotPromotesLearner,
     Situation::SnapshotWithSeveralLearners,
@@ -50,6 +52,8 @@ const ALL: [Situation; 16] = [
     Situation::LivenessWithoutLeader,
     Situation::LivenessWithOneWayLink,
     Situation::LivenessOnSlowDisks,
+    Situation::CatchUpFromWal,
+    Situation::WalReadOutlivesLeadership,
 ];
 
 /// How often each rare combination of events was reached.

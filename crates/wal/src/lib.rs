@@ -20,6 +20,7 @@ mod blocks;
 mod committed;
 mod error;
 pub mod format;
+mod lookup;
 mod purge;
 mod repair;
 mod replace;
@@ -34,7 +35,9 @@ mod wal;
 pub use committed::{HistoryError, read_committed};
 pub use error::{Damage, Error};
 pub use format::{Metadata, WalSnapshot};
-pub use purge::purge;
+#[doc(hidden)]
+pub use lookup::EntryLookup;
+pub use purge::{purge, purge_unneeded};
 pub use replace::{find_metadata, set_aside_through, start_over};
 pub use replay::{Replayed, newest_valid_snapshot, read, read_visiting, valid_snapshots};
 pub use scrub::Scrubber;

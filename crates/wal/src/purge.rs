@@ -4,15 +4,29 @@
 
 use std::path::{Path, PathBuf};
 
+use env::pacing::Pacer;
 use env::{Disk, LockKind, OpenMode};
 
 use crate::error::{Context, Error};
+use crate::segment::SegmentName;
 
 /// Removes the oldest files whose names end in `suffix` until `keep` remain, and returns the removed paths. If `keep`
 /// is 0, nothing is removed.
 ///
 /// Purging stops at the first segment (`.wal`) that an open WAL has locked, so newer segments are kept too.
 pub fn purge(disk: &dyn Disk, dir: &Path, suffix: &str, keep: usize) -> Result<Vec<PathBuf>, Error> {
+    purge_unneeded(disk, dir, suffix, keep, None)
+}
+
+/// Like [`purge`], but also keeps the segments with the entries from index `needed` on.
+#[doc(hidden)]
+pub fn purge_unneeded(
+    disk: &dyn Disk,
+    dir: &Path,
+    suffix: &str,
+    keep: usize,
+    needed: Option<u64>,
+) -> Result<Vec<PathBuf>, Error> {
     let mut removed = Vec::new();
     if keep == 0 {
         return Ok(removed);
@@ -24,7 +38,16 @@ pub fn purge(disk: &dyn Disk, dir: &Path, suffix: &str, keep: usize) -> Result<V
         .filter(|entry| !entry.is_dir && entry.name.ends_with(suffix))
         .map(|entry| &entry.name)
         .collect();
-    for name in &names[..names.len().saturating_sub(keep)] {
+    let first_needed = needed.map_or(names.len(), |index| {
+        let starts_in_time =
+            |name: &&String| SegmentName::parse(name).is_some_and(|name| name.first_index <= index);
+        names.iter().rposition(starts_in_time).unwrap_or(0)
+    });
+
+    let mut pacer = Pacer::default();
+    for name in &names[..names.len().saturating_sub(keep).min(first_needed)] {
+        pacer.pause();
+
         let path = dir.join(name);
         if suffix == ".wal" {
             let file = disk.open(&path, OpenMode::ReadWrite).context("open", &path)?;

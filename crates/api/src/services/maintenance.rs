@@ -6,11 +6,11 @@ use std::io::Read;
 use std::time::{Duration, Instant};
 
 use apply::Reply;
+use aws_lc_rs::digest::{self, SHA256};
 use bytes::Bytes;
 use gotext::GoDuration;
 use proto::etcdserverpb as pb;
 use proto::membershippb::DowngradeInfoSetRequest;
-use sha2::{Digest, Sha256};
 use tokio::time::timeout;
 use types::{CompatVersion, MemberId, Version};
 
@@ -191,7 +191,7 @@ pub async fn snapshot<M: Member>(
         "sending database snapshot to client"
     );
     responses.send_as_bulk();
-    let mut digest = Sha256::new();
+    let mut digest = digest::Context::new(&SHA256);
     let mut left = total;
     while left > 0 {
         let wanted = left.min(SNAPSHOT_READ_BYTES as u64);
@@ -218,7 +218,7 @@ pub async fn snapshot<M: Member>(
             })??;
         }
     }
-    let blob = Bytes::copy_from_slice(&digest.finalize());
+    let blob = Bytes::copy_from_slice(digest.finish().as_ref());
     tracing::info!(
         "total-bytes" = total,
         "checksum-size" = blob.len(),

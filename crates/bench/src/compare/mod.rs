@@ -10,6 +10,7 @@ mod failover;
 mod json;
 mod large;
 mod memory;
+mod scale;
 mod slow_disk;
 mod small;
 mod start;
@@ -24,6 +25,8 @@ use clap::ValueEnum;
 use serde::{Deserialize, Serialize};
 
 use crate::process::{Cores, Server, ServerPlan, require_real_disk, wait_serving, warm_memory};
+
+pub use scale::{ScaleRow, ScaleSettings};
 
 /// The cores on which the server runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum, Serialize, Deserialize)]
@@ -96,9 +99,31 @@ pub enum Scenario {
     MemoryCluster,
     /// The latency of small puts while 50 clients fetch large lists from the JSON gateway.
     Json,
+    /// A store of 30 GB: 750,000 values of 20 kB on average, and 1,000 updates per second for 40 minutes.
+    LargeObjects,
+    /// Ten million values of 1 kB, and 10,500 updates per second for 30 minutes.
+    ManyObjects,
+    /// Saves a snapshot of 8 GB under load and restores it, with the etcdctl and etcdutl beside each server.
+    SnapshotRestore,
+    /// Restores 8 GB and 3 GB of log from a backup archive. It runs only for B, which must be retcd.
+    BackupRestore,
+    /// Replaces one of three members with 8 GB each, under load.
+    Replace,
 }
 
 impl Scenario {
+    /// Returns whether the scenario needs many gigabytes, and so runs only on request.
+    pub fn has_large_store(self) -> bool {
+        matches!(
+            self,
+            Self::LargeObjects
+                | Self::ManyObjects
+                | Self::SnapshotRestore
+                | Self::BackupRestore
+                | Self::Replace
+        )
+    }
+
     fn uses_cluster(self) -> bool {
         matches!(self, Self::ClusterPut | Self::ClusterGet | Self::Failover) || self.delays_syncs()
     }
@@ -114,6 +139,7 @@ impl Scenario {
                 Some("its JSON clients do not support --tls".to_owned())
             }
             Self::MemoryBurst | Self::MemoryCluster => memory::obstacle(),
+            _ if plan.tls && self.has_large_store() => Some("it does not support --tls".to_owned()),
             _ => None,
         }
     }
@@ -153,6 +179,8 @@ pub struct ComparePlan {
     /// Makes server B's clusters mixed ones. The values are indexes into `programs`: for the leader, for the follower that
     /// clients use, and for the other follower.
     pub mix: Option<[usize; 3]>,
+    /// The options of the scenarios with large stores.
+    pub scale: ScaleSettings,
 }
 
 /// The offset of the first HTTP port from `base_port`. The six lower ports are the client and peer ports of three
@@ -182,6 +210,12 @@ pub struct Results {
     /// Whether the servers served HTTP on a separate port.
     #[serde(default)]
     pub separate_http_port: bool,
+    /// The figures of the scenarios with large stores.
+    #[serde(default)]
+    pub scale: BTreeMap<Placement, Vec<ScaleRow>>,
+    /// Why any of those scenarios did not complete.
+    #[serde(default)]
+    pub failures: Vec<String>,
 }
 
 impl Results {
@@ -265,6 +299,7 @@ impl Bench<'_> {
             return Ok(());
         }
         let filled = match scenario {
+            _ if scenario.has_large_store() => return scale::run(self, scenario, &name, results),
             Scenario::Start => return start::run(self, results),
             Scenario::Large => Some([large::fill(self, 0)?, large::fill(self, 1)?]),
             _ => None,

@@ -281,6 +281,12 @@ pub fn render(runs: &[Results]) -> String {
                 table.row(&format!("{prefix}{what}"), placement, [a / idle[0], b / idle[1]], "× idle", goals);
             }
         }
+        for (placement, rows) in &results.scale {
+            for row in rows {
+                let [a, b] = row.values.map(|value| value.map(number).unwrap_or_default());
+                let _ = writeln!(table.rows, "| {} | {} | {a} | {b} | |", row.what, placement.name());
+            }
+        }
         let _ = writeln!(
             notes,
             "\nAppending 2,300 bytes and calling fsync on this disk takes {:.0} µs (median).",

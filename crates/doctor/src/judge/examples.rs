@@ -439,6 +439,7 @@ const EXAMPLES: &[(&str, Change)] = &[
         let page = "retcd_wal_unsynced_bytes 0\nretcd_wal_pending_write_age_seconds 12\n";
         o.counts(0, page, page);
     }),
+    ("catching-up", |o| o.counts(0, "retcd_catch_up_wal_bytes 9e9\n", "retcd_catch_up_wal_bytes 8e9\n")),
     ("slow-commit", |o| {
         let name = "etcd_disk_backend_commit_duration_seconds";
         o.counts(0, &histogram(name, 100, 0), &histogram(name, 200, 50));

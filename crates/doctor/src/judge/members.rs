@@ -5,6 +5,7 @@ use cli::text::shell_word;
 use super::{backup, list, machine, network};
 use crate::cause::{Cause, Depth};
 use crate::finding::Finding;
+use crate::metrics::Samples;
 use crate::observed::{Member, Observed};
 
 /// A learner can be promoted once it has applied this fraction of the leader's Raft log.
@@ -89,6 +90,16 @@ pub static CAUSES: &[Cause] = &[
                  its disk or network is too slow.",
         brings: &["even-voters"],
     },
+    Cause {
+        code: "catching-up",
+        title: "a member is catching up with the leader",
+        depth: Depth::Metrics,
+        about: "A retcd leader is sending a snapshot, or the entries that were written during that transfer. It keeps those \
+                entries in its WAL. The follower catches up if its network and disk are faster than the writes.",
+        remedy: "Wait, and do not restart the leader, because the transfer would start again. If the entries keep growing \
+                 after the snapshot, reduce the writes or give the follower a faster network or disk.",
+        brings: &["follower-behind"],
+    },
 ];
 
 /// Runs all checks of this section.
@@ -100,7 +111,28 @@ pub fn judge(observed: &Observed) -> Vec<Finding> {
     found.extend(quorum_at_risk(observed));
     found.extend(even(observed));
     found.extend(observed.roster().iter().filter_map(|member| learner(observed, member)));
+    for (name, _, samples) in observed.samples() {
+        found.extend(catching_up(samples).map(|finding| finding.of(name)));
+    }
     found
+}
+
+fn catching_up(samples: &Samples) -> Option<Finding> {
+    let stages = [
+        ("retcd_catch_up_snapshot_remaining_bytes", "a snapshot"),
+        ("retcd_catch_up_wal_bytes", "entries from its WAL"),
+    ];
+    let (metric, what) = stages.into_iter().find(|(metric, _)| samples.value(metric) > Some(0.0))?;
+
+    let left = samples.value(metric)?;
+    let sent = samples.first.value(metric)? - left;
+    let outlook = match sent > 0.0 {
+        true => format!("about {:.0} s at the current rate", left / sent * samples.seconds),
+        false => "and not decreasing".to_owned(),
+    };
+
+    let text = format!("is sending {what} to a follower: {} left, {outlook}", gotext::size(left as u64));
+    Some(Finding::warning("catching-up", text, "etcdctl doctor --only members # again in a minute"))
 }
 
 fn absent(observed: &Observed, member: &Member) -> Option<Finding> {

@@ -5,12 +5,15 @@
 
 use std::fs::{self, File, OpenOptions};
 use std::io::Write as _;
-use std::os::unix::fs::{FileTypeExt as _, OpenOptionsExt as _};
+use std::os::unix::fs::FileTypeExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
 use client::Snapshot;
 use client::proto::etcdserverpb as pb;
+use env::pacing::PacedWriter;
+use env::real::RealDisk;
+use env::{Disk as _, OpenMode};
 use gotext::GoDuration;
 use types::os_reason;
 
@@ -134,24 +137,25 @@ async fn fetch(settings: &Settings, path: &Path) -> Result<String, Failure> {
     if is_pipe(path) {
         let mut file = OpenOptions::new().write(true).open(path).map_err(failed)?;
         let mut snapshot = client.snapshot().await.map_err(not_opened)?;
-        copy(&mut snapshot, &mut file, settings).await?;
+        copy(&mut snapshot, |bytes| file.write_all(bytes), settings).await?;
         return Ok(snapshot.storage_version().to_owned());
     }
     let mut part_name = path.as_os_str().to_owned();
     part_name.push(".part");
     let part = Part(PathBuf::from(part_name));
     let shown_part = part.0.display().to_string();
-    let mut file =
-        OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&part.0).map_err(
-            |error| failed(format!("could not open {shown_part} (open {shown_part}: {})", os_reason(&error))),
-        )?;
+    let file = RealDisk.open(&part.0, OpenMode::Truncate(0o600)).map_err(|error| {
+        failed(format!("could not open {shown_part} (open {shown_part}: {})", os_reason(&error)))
+    })?;
     log(Level::Info, None, "created temporary db file", &[("path", Field::Text(&shown_part))]);
 
     let start = Instant::now();
     let mut snapshot = client.snapshot().await.map_err(not_opened)?;
     log(Level::Info, Some("client"), "opened snapshot stream; downloading", &[]);
     log(Level::Info, None, "fetching snapshot", &[("endpoint", Field::Text(endpoint))]);
-    let size = copy(&mut snapshot, &mut file, settings).await?;
+    // The file is often on a member's own disk.
+    let mut writer = PacedWriter::new(file.clone());
+    let size = copy(&mut snapshot, move |bytes| writer.append(bytes), settings).await?;
     log(Level::Info, Some("client"), "completed snapshot read; closing", &[]);
     file.sync_all().map_err(|error| failed(format!("could not fsync snapshot: {}", os_reason(&error))))?;
     drop(file);
@@ -175,14 +179,18 @@ async fn fetch(settings: &Settings, path: &Path) -> Result<String, Failure> {
     Ok(version)
 }
 
-/// Copies the stream to `file` and checks that its length includes a checksum. Returns the size.
-async fn copy(snapshot: &mut Snapshot, file: &mut File, settings: &Settings) -> Result<u64, Failure> {
+/// Passes the stream to `write` and checks that its length includes a checksum. Returns the size.
+async fn copy(
+    snapshot: &mut Snapshot,
+    mut write: impl FnMut(&[u8]) -> std::io::Result<()>,
+    settings: &Settings,
+) -> Result<u64, Failure> {
     let cannot = |error: String| failed(format!("could not write snapshot: {error}"));
     let mut size = 0u64;
     let mut progress = Progress::start("saving", snapshot.size_bytes());
     let work = async {
         while let Some(piece) = snapshot.next().await.map_err(|error| cannot(error.to_string()))? {
-            file.write_all(&piece).map_err(|error| cannot(os_reason(&error)))?;
+            write(&piece).map_err(|error| cannot(os_reason(&error)))?;
             size += piece.len() as u64;
             progress.advance(piece.len() as u64);
         }

@@ -26,6 +26,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use aws_lc_rs::digest::{self, SHA256};
 use backend::{BucketId, schema};
 use backup::records::RESTORING;
 use bytes::Bytes;
@@ -33,7 +34,6 @@ use cli::{Flags, Invocation};
 use env::{Disk, File, LockKind, OpenMode};
 use membership::{Cluster, ConfChange, InitialCluster, Member};
 use prost::Message as _;
-use sha2::{Digest as _, Sha256};
 use types::{
     ConfState, Entry, EntryKind, HardState, LogPosition, MemberId, RecordKey, Revision, Snapshot, Version,
 };
@@ -508,7 +508,7 @@ impl Source {
     /// Passes each chunk of the database and its offset to `write`, then compares the checksum.
     fn verify(&self, write: impl Fn(&[u8], u64) -> Result<(), Failure>) -> Result<(), Failure> {
         let mut progress = Progress::start("copying", self.bytes);
-        let mut hasher = Sha256::new();
+        let mut hasher = digest::Context::new(&SHA256);
         let mut buffer = vec![0; CHUNK_BYTES];
         let mut offset = 0;
         while offset < self.bytes {
@@ -517,17 +517,17 @@ impl Source {
             self.read(chunk, offset)?;
             write(chunk, offset)?;
             if self.digest.is_some() {
-                hasher.update(&*chunk);
+                hasher.update(chunk);
             }
             offset += count;
             progress.advance(count);
         }
-        let found: [u8; DIGEST_BYTES as usize] = hasher.finalize().into();
+        let found = hasher.finish();
         match self.digest {
-            Some(expected) if expected != found => Err(Failure::error(format!(
+            Some(expected) if expected != found.as_ref() => Err(Failure::error(format!(
                 "expected sha256 {}, got {}",
                 go_bytes(&expected),
-                go_bytes(&found)
+                go_bytes(found.as_ref())
             ))),
             _ => Ok(()),
         }

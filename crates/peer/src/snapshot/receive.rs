@@ -26,9 +26,6 @@ use crate::reply::{Reply, empty, text};
 
 /// The size limit for the message that precedes the database. It holds only the configuration and the v2 store.
 const MAX_MESSAGE_BYTES: u64 = 64 << 20;
-/// A received database is fsynced each time this many bytes have been written. With a single fsync at the end, the
-/// disk would be busy flushing the whole database at once, which would stall WAL writes on that disk.
-const SYNC_BYTES: u64 = 4 << 20;
 /// The maximum number of attempts to deliver a snapshot message while the Raft thread's queue is full.
 const DELIVERY_ATTEMPTS: u32 = 50;
 /// The delay between two delivery attempts.
@@ -287,24 +284,17 @@ impl Target {
         let path = &self.temporary;
         let file: Arc<dyn File> =
             self.disk.open(path, OpenMode::CreateNew(0o600)).map_err(at("create", path))?;
-        let (mut len, mut synced) = (0, 0);
+        let mut writer = env::pacing::PacedWriter::new(file.clone());
         loop {
             match chunks.blocking_recv() {
-                Some(Chunk::Data(bytes)) => {
-                    file.write_at(&bytes, len).map_err(at("write", path))?;
-                    len += bytes.len() as u64;
-                    if len - synced >= SYNC_BYTES {
-                        file.sync_data().map_err(at("sync", path))?;
-                        synced = len;
-                    }
-                }
+                Some(Chunk::Data(bytes)) => writer.append(&bytes).map_err(at("write", path))?,
                 Some(Chunk::End) => break,
                 None => return Err(SaveError::ReadTimeout),
             }
         }
         let started = Instant::now();
         file.sync_all().map_err(at("sync", path))?;
-        Ok((len, started.elapsed()))
+        Ok((writer.written_bytes(), started.elapsed()))
     }
 
     /// Renames the temporary file to its final name. An existing database with the same index is kept instead, because

@@ -83,6 +83,7 @@ impl LogWriter {
             self.wal.sync()?;
             self.metrics.wal_write_duration.observe(written);
             self.report_fsync(start.elapsed().saturating_sub(written));
+            env::pacing::report_wal_write(start.elapsed());
         }
         self.metrics.wal_written(appended.bytes);
         if appended.cut.is_some() {
@@ -116,7 +117,9 @@ impl LogWriter {
 /// On each request, preallocates WAL space chunk by chunk until there is enough.
 fn prepare_space(mut preparer: Preparer, requests: &Requests<()>) {
     let mut asked = requests.recv();
+    let mut pacer = env::pacing::Pacer::default();
     while asked.is_ok() {
+        pacer.pause();
         match preparer.step() {
             Ok(Prepared::More) => match requests.recv_timeout(PREPARE_PAUSE) {
                 Err(RecvTimeoutError::Disconnected) => break,

@@ -34,6 +34,7 @@
 //! the apply thread after the snapshot.
 
 pub mod apply_thread;
+pub(crate) mod catch_up;
 mod fatal;
 pub mod log_thread;
 pub mod mailbox;
@@ -166,4 +167,9 @@ pub enum Input {
     Campaign,
     /// Stops the thread after it has dispatched the pending effects.
     Stop,
+}
+
+impl Input {
+    /// Only wakes the Raft thread.
+    const WAKE: Self = Self::Advance(0);
 }

@@ -11,6 +11,7 @@ use env::Disk;
 use super::Common;
 use super::threads::Threads;
 use crate::log;
+use crate::node::progress::Progress;
 use crate::start::Options;
 
 /// The interval between two purges.
@@ -24,25 +25,29 @@ pub fn start(
     ending: Receiver<()>,
     threads: &mut Threads,
 ) -> io::Result<()> {
-    let (disk, options) = (common.disk.clone(), options.clone());
-    threads.start("purge", move || run(&*disk, &options, &backend, &ending), || {})
+    let disk = common.disk.clone();
+    let progress = common.progress.clone();
+    let options = options.clone();
+    threads.start("purge", move || run(&*disk, &progress, &options, &backend, &ending), || {})
 }
 
-fn run(disk: &dyn Disk, options: &Options, backend: &Backend, ending: &Receiver<()>) {
+fn run(disk: &dyn Disk, progress: &Progress, options: &Options, backend: &Backend, ending: &Receiver<()>) {
     log_purges(options);
     while ending.recv_timeout(INTERVAL).is_err_and(|error| error.is_timeout()) {
-        purge(disk, options);
+        let needed = *progress.wal_needed_from.lock();
+        purge(disk, options, needed);
+
         // Reduce resident memory. Pages of the memory-mapped database would otherwise stay mapped into this process
         // after a single read. Releasing them is cheap: a page that is read again costs only one minor page fault.
         backend.release_resident();
     }
 }
 
-fn purge(disk: &dyn Disk, options: &Options) {
+fn purge(disk: &dyn Disk, options: &Options, needed: Option<u64>) {
     let setup = &options.bootstrap;
-    remove_old(disk, &setup.wal_dir(), ".wal", options.max_wals);
-    remove_old(disk, &setup.snap_dir(), ".snap", options.max_snapshots);
-    remove_old(disk, &setup.snap_dir(), ".snap.db", options.max_snapshots);
+    remove_old(disk, &setup.wal_dir(), ".wal", options.max_wals, needed);
+    remove_old(disk, &setup.snap_dir(), ".snap", options.max_snapshots, None);
+    remove_old(disk, &setup.snap_dir(), ".snap.db", options.max_snapshots, None);
 }
 
 fn log_purges(options: &Options) {
@@ -64,11 +69,11 @@ fn log_purges(options: &Options) {
     }
 }
 
-fn remove_old(disk: &dyn Disk, dir: &Path, suffix: &str, keep: usize) {
+fn remove_old(disk: &dyn Disk, dir: &Path, suffix: &str, keep: usize, needed: Option<u64>) {
     if keep == 0 {
         return;
     }
-    match wal::purge(disk, dir, suffix, keep) {
+    match wal::purge_unneeded(disk, dir, suffix, keep, needed) {
         Ok(removed) => {
             for path in removed {
                 log::info!("purged", "path" => path.display().to_string());

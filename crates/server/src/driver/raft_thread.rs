@@ -14,6 +14,7 @@ use parking_lot::Mutex;
 use types::{Entry, MemberId};
 
 use super::apply_thread::{ApplyWork, Machine};
+use super::catch_up::CatchUpHandle;
 use super::log_thread::{LogWork, LogWriter};
 use super::mailbox::{Receiver, RecvError};
 use super::threads::Threads;
@@ -52,6 +53,7 @@ pub struct RaftThread {
     pub(crate) durable_index: Option<u64>,
     /// Holds the stored membership.
     pub(crate) shared: Arc<apply::Shared>,
+    pub(crate) catch_up: CatchUpHandle,
     /// The length of a Raft tick.
     pub heartbeat: Duration,
     /// The state shared by all threads of the member.
@@ -95,6 +97,8 @@ impl RaftThread {
                 taken += 1;
                 input = if taken < INPUTS_PER_ROUND { self.inputs.try_recv() } else { None };
             }
+            self.catch_up.exchange(&mut self.member);
+
             if now >= next_tick {
                 self.tick(now)?;
                 // A snapshot that has just arrived counts only once its effects are dispatched.
@@ -131,6 +135,7 @@ impl RaftThread {
         self.member.set_quarantined(progress.health.is_quarantined());
         self.member.set_unreachable_voters(self.unreachable_voters());
         self.member.handle(member::Input::Tick)?;
+        self.catch_up.tick(&mut self.member, &self.common);
 
         let write_age = self.member.pending_write_age(self.heartbeat);
         *progress.write_pending_since.lock() = write_age.and_then(|age| now.checked_sub(age));

@@ -57,7 +57,9 @@ pub(crate) fn start(
     };
     let run = move || {
         let mut pause = STEP_INTERVAL;
+        let mut pacer = env::pacing::Pacer::default();
         while ending.recv_timeout(pause).is_err_and(|error| error.is_timeout()) {
+            pacer.pause();
             pause = if work.step() { STEP_INTERVAL } else { IDLE_INTERVAL };
             work.log_damage();
         }

@@ -279,7 +279,7 @@ pub struct CompactionThread {
     pub backend: BackendSignal,
     /// The queue of compactions.
     pub work: Receiver<CompactionWork>,
-    /// Pause between two batches.
+    /// Pause between two batches. With zero, the thread chooses it.
     pub pause: Duration,
     /// Closing this channel stops the thread. An interrupted compaction resumes at the next start.
     pub ending: crossbeam_channel::Receiver<()>,
@@ -334,8 +334,12 @@ impl CompactionThread {
                 return Ending::Stop;
             }
         }
+
         let mut in_index = Duration::ZERO;
+        let mut pacer = env::pacing::Pacer::default();
+        let begun = Instant::now();
         loop {
+            pacer.pause();
             let start = Instant::now();
             let had_index = !job.is_index_done();
             match self.store.compaction_step(job) {
@@ -365,7 +369,7 @@ impl CompactionThread {
                     return Ending::Stop;
                 }
             }
-            if !self.sleep(self.pause) {
+            if !self.sleep(compaction_pause(self.pause, begun.elapsed(), start.elapsed())) {
                 return Ending::Stop;
             }
         }
@@ -388,6 +392,19 @@ impl CompactionThread {
     /// Sleeps for `length`. Returns `false` if the thread must stop.
     fn sleep(&self, length: Duration) -> bool {
         self.ending.recv_timeout(length) == Err(RecvTimeoutError::Timeout)
+    }
+}
+
+/// Returns the pause after a step of a compaction. With etcd's fixed pause, a compaction of ten million records would
+/// sleep for 100 s. So a long compaction pauses only as long as its last step took, unless the user has set the pause.
+fn compaction_pause(configured: Duration, running_for: Duration, step: Duration) -> Duration {
+    const DEFAULT: Duration = Duration::from_millis(10);
+    const LONG_COMPACTION: Duration = Duration::from_secs(10);
+
+    match configured {
+        Duration::ZERO if running_for > LONG_COMPACTION => step.min(DEFAULT),
+        Duration::ZERO => DEFAULT,
+        _ => configured,
     }
 }
 
@@ -456,6 +473,14 @@ mod tests {
         }
         let mut next = || work.recv().map(|next| without_superseded(next.job, &mut work).revision()).unwrap();
         assert_eq!([next(), next()], [2, 5], "nothing was unfinished when the first began");
+    }
+
+    #[test]
+    fn a_long_compaction_shortens_only_the_default_pause() {
+        for case in [[0, 5000, 1, 10], [0, 20_000, 1, 1], [0, 20_000, 50, 10], [10, 20_000, 1, 10]] {
+            let [configured, running_for, step, pause] = case.map(Duration::from_millis);
+            assert_eq!(compaction_pause(configured, running_for, step), pause);
+        }
     }
 
     #[test]

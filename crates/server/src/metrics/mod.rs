@@ -8,6 +8,7 @@
 //!
 //! Counters start at 0 at each start. Of the v2 store's counters, only the three that are always 0 are exported.
 
+pub(crate) mod catch_up;
 mod operations;
 mod prefix_quotas;
 mod reads;
@@ -42,6 +43,7 @@ pub struct Metrics {
     /// The value of [`Families::WAL_PENDING_WRITE_AGE`], in milliseconds.
     wal_pending_write_millis: kinds::Gauge,
     pub(crate) kept_damaged_bytes: kinds::Gauge,
+    pub(crate) catch_up: catch_up::CatchUpMetrics,
 }
 
 impl Default for Metrics {
@@ -53,6 +55,7 @@ impl Default for Metrics {
             reads: Reads::default(),
             wal_pending_write_millis: kinds::Gauge::default(),
             kept_damaged_bytes: kinds::Gauge::default(),
+            catch_up: Default::default(),
         }
     }
 }
@@ -213,6 +216,7 @@ impl Metrics {
             out.value(age.name, age.kind, age.help, &[], self.wal_pending_write_millis.get() as f64 / 1000.0);
             let kept = Families::KEPT_DAMAGED_BYTES;
             out.value(kept.name, kept.kind, kept.help, &[], self.kept_damaged_bytes.get() as f64);
+            self.catch_up.print(out);
             self.print_operations(out);
             if let Some(peers) = peers {
                 peers.print(out);

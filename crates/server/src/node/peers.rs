@@ -34,6 +34,7 @@ use crate::driver::{Common, Input};
 use crate::joining::restored::StartupGate;
 use crate::log;
 use crate::memory::backlog::Backlog;
+use crate::metrics::catch_up::CountedSnapshot;
 use crate::start::bootstrap::{Existing, Parts};
 use crate::start::{Options, StartError};
 
@@ -225,7 +226,10 @@ impl Handler for PeerSide {
         self.common.to_apply.send(ApplyWork::OpenSnapshot(answer)).map_err(|_| stops())?;
         let image = answered.recv().map_err(|_| stops())?.map_err(|error| error.to_string())?;
         message.snapshot = Some(consensus::snapshot_to_wire(image.snapshot));
-        Ok(OutgoingSnapshot { message, bytes: image.content.size(), content: Box::new(image.content) })
+
+        let bytes = image.content.size();
+        let content = Box::new(CountedSnapshot::new(image.content, self.common.metrics.clone()));
+        Ok(OutgoingSnapshot { message, bytes, content })
     }
 
     fn members(&self) -> (ClusterId, Vec<Member>) {

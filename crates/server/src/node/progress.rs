@@ -34,6 +34,10 @@ pub struct Progress {
     pub(crate) version_hold: VersionHold,
     /// [`member::Member::successors`] as of the last tick or change of leadership. Written by the Raft thread.
     pub(crate) successors: Mutex<Vec<MemberId>>,
+    /// The first index that must stay in the WAL for followers. Written by the Raft thread.
+    pub(crate) wal_needed_from: Mutex<Option<u64>>,
+    /// How much of the WAL may be kept for followers. Written by the catch-up thread.
+    pub(crate) max_catch_up_bytes: AtomicU64,
     /// Written by lease renewals.
     pub(super) confirmation: LatestConfirmation,
     term: AtomicU64,

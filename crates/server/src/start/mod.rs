@@ -4,7 +4,7 @@
 //! member serves clients once it has published itself.
 //!
 //! Shutdown order: client requests (stopped by the caller), Raft, transport, apply, backup, compaction, snapshots, WAL,
-//! backend with a final commit, watch, scrub, purge.
+//! backend with a final commit, watch, scrub, purge, catch-up.
 
 pub mod bootstrap;
 mod cancellation;
@@ -41,6 +41,7 @@ use types::{MemberId, ProxyRules};
 use crate::background::corruption::{self, HashRequester};
 use crate::backup::Shipper;
 use crate::driver::apply_thread::{ApplyThread, Machine, Outputs, ServerHooks};
+use crate::driver::catch_up::CatchUpHandle;
 use crate::driver::log_thread::{LogThread, LogWriter};
 use crate::driver::mailbox::mailbox;
 use crate::driver::raft_thread::RaftThread;
@@ -372,7 +373,10 @@ fn assemble(
     member.set_fast_failover(options.fast_failover);
     member.set_max_unsynced_bytes(options.max_unsynced_bytes);
     member.set_leader_priority(options.leader_priority);
+    let (catch_up, catch_up_thread) =
+        CatchUpHandle::new(common.clone(), setup.wal_dir(), parts.backend.clone());
     let raft_thread = RaftThread {
+        catch_up,
         member,
         inputs: work.raft,
         log,
@@ -423,6 +427,7 @@ fn assemble(
     threads.start("watch", move || watch_thread.run(), move || watching.close())?;
     scrub::start(&common, options, scrubbed, ended.clone(), &mut threads)?;
     purge::start(&common, options, parts.backend, ended, &mut threads)?;
+    threads.start("catch-up", catch_up_thread, || {})?;
     threads.then(|| join(preparer));
     Ok(Running { node, workers, fatal: common.fatal, published: is_published, ending, threads })
 }

@@ -76,6 +76,7 @@ pub struct Options {
     /// The commit interval that applies while little is written.
     pub small_batch_interval: Duration,
     /// Pause between two compaction batches.
+    /// With zero, the member chooses it.
     pub compaction_pause: Duration,
     /// Requests that take longer than this to apply or read are logged.
     pub slow_apply: Duration,
@@ -191,7 +192,10 @@ impl Options {
                 0 => SMALL_BATCH_INTERVAL,
                 _ => config.batch_interval(),
             },
-            compaction_pause: config.compaction_pause(),
+            compaction_pause: match config.compaction_sleep_interval.as_nanos() {
+                0 => Duration::ZERO,
+                _ => config.compaction_pause(),
+            },
             slow_apply: config.warning_apply_duration.to_std(),
             snapshot_count: config.snapshot_count(),
             max_wals: usize::try_from(config.max_wals).unwrap_or_default(),

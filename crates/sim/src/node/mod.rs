@@ -8,6 +8,7 @@
 mod acknowledged;
 mod apply;
 mod background;
+mod catch_up;
 mod health;
 mod log;
 mod restore;
@@ -82,6 +83,8 @@ pub(crate) enum Action {
         to: MemberId,
         packet: Packet,
     },
+    /// Entries for a follower are read from the WAL.
+    ReadWal(member::catch_up::WalRead),
     /// So many writes arrive at once that the Raft log is compacted, and absent followers need a snapshot.
     Burst,
     /// The next step of a compaction.
@@ -221,6 +224,9 @@ pub(crate) struct Running {
     watch_at: Option<u64>,
     preparer: wal::Preparer,
     wal: Wal,
+    lookup: wal::EntryLookup,
+    /// The first index of the oldest segment after the last purge.
+    purged_below: u64,
     log: log::Log,
     work: VecDeque<apply::Work>,
     applying: bool,
@@ -509,6 +515,7 @@ impl Node {
             let progress = parts.member.progress();
             format!("{} as {:x} from snapshot {snapshot}, {progress:?}, revision {revision}", self.name, id.0)
         });
+        let seed = options.seed;
         let options = applying::Options {
             lease_extension: Duration::from_micros(TICK * u64::from(ctx.profile.election_ticks)),
             snapshot_count: ctx.profile.snapshot_count,
@@ -517,6 +524,7 @@ impl Node {
         let (mut member, stored) = (parts.member, parts.applier.position());
         member.set_fast_failover(ctx.failover.is_enabled(self.slot));
         stalls::configure(ctx, self.slot, &mut member);
+        catch_up::configure(&mut member, seed);
         // The WAL is written on this thread, so a commit that waited for it would never end.
         parts.backend.stop_waiting_for_wal();
         let mut rules = Applying::new(options, parts.applier, parts.shared.clone(), snapshot);
@@ -554,6 +562,8 @@ impl Node {
             watch_at: None,
             preparer: parts.wal.preparer(),
             wal: parts.wal,
+            lookup: wal::EntryLookup::new(Arc::new(self.disk.clone()), &Self::wal_dir()),
+            purged_below: 0,
             log: log::Log::new(snapshot, ctx.bug),
             work: VecDeque::new(),
             applying: false,
@@ -747,6 +757,7 @@ impl Node {
                 self.transmit_snapshot(ctx, to, packet);
                 Ok(())
             }
+            Action::ReadWal(read) => self.read_wal(running, ctx, read),
             Action::Burst => self.propose_burst(running, ctx),
             Action::Compact => self.compact_next(running, ctx),
             Action::Watch => {
@@ -783,7 +794,7 @@ impl Node {
             Action::RecoverSpace => self.recover_space(running, ctx),
             Action::Purge => {
                 self.after(ctx, 3 * SECOND, Action::Purge);
-                wal::purge(&self.disk, &Self::wal_dir(), ".wal", 2)?;
+                self.purge_wal(running, ctx)?;
                 wal::purge(&self.disk, &Self::snap_dir(), ".snap", 2)?;
                 Ok(())
             }
@@ -892,6 +903,7 @@ impl Node {
         while !running.log.blocks_raft() {
             let Some(effect) = running.effects.pop_front() else {
                 running.effects.extend(running.member.effects());
+                self.start_wal_reads(running, ctx);
                 running.backend.set_durable_index(running.member.durable_index());
                 if !running.awaiting_wal.is_empty() && !running.commit_would_wait() {
                     running.awaiting_wal.drain(..).for_each(|action| self.after(ctx, 0, action));

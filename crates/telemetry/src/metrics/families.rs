@@ -50,6 +50,9 @@ macro_rules! families {
                 $(Description { name: $labelled_name, kind: <$kind>::KIND, labels: &[$($label),*], help: $labelled_help },)*
                 Self::WAL_PENDING_WRITE_AGE,
                 Self::KEPT_DAMAGED_BYTES,
+                Self::CATCH_UP[0],
+                Self::CATCH_UP[1],
+                Self::CATCH_UP[2],
             ];
 
             fn print(&self, out: &mut Exposition) {
@@ -212,6 +215,29 @@ impl Families {
         labels: &[],
         help: "Size in bytes of the damaged database and WAL files that repairs have kept. They may hold deleted values, and expire after seven days.",
     };
+
+    /// The progress of followers that are catching up, which only a member exports.
+    #[doc(hidden)]
+    pub const CATCH_UP: [Description; 3] = [
+        Description {
+            name: "retcd_catch_up_snapshot_remaining_bytes",
+            kind: Kind::Gauge,
+            labels: &[],
+            help: "Size in bytes of the unsent part of the snapshots that this member is sending to followers.",
+        },
+        Description {
+            name: "retcd_catch_up_wal_bytes",
+            kind: Kind::Gauge,
+            labels: &[],
+            help: "Size in bytes of the Raft entries that a lagging follower needs, and that this leader keeps only in its WAL. It grows during a snapshot transfer, and then falls to 0.",
+        },
+        Description {
+            name: "retcd_catch_up_abandoned_total",
+            kind: Kind::Counter,
+            labels: &[],
+            help: "Number of times that this member, as the leader, stopped keeping WAL segments for a follower before that follower had caught up.",
+        },
+    ];
 
     /// A gauge with fractional values, which only a member exports.
     #[doc(hidden)]

@@ -45,6 +45,16 @@ impl Source for &dyn env::File {
     }
 }
 
+impl Source for env::UncachedFile {
+    fn len(&self) -> io::Result<u64> {
+        self.size_bytes()
+    }
+
+    fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
+        Self::read_at(self, buffer, offset)
+    }
+}
+
 /// The reason why the next record of a segment cannot be read.
 #[derive(Debug, thiserror::Error)]
 pub enum ScanError {
@@ -110,6 +120,11 @@ impl<S: Source> Scan<S> {
             crc,
             count: 0,
         })
+    }
+
+    /// Creates a reader that continues after an entry, at the offset and checksum that another reader has reported.
+    pub(crate) fn resume(source: S, offset: u64, crc: u32) -> io::Result<Self> {
+        Ok(Self { buffer_offset: offset, offset, count: 2, ..Self::new(source, crc)? })
     }
 
     /// Returns the offset of the next frame, which is the end of the last valid record.

@@ -20,8 +20,6 @@ use super::gate::{Approved, Source};
 use super::{OwnLog, Refusal, Repair, Search, failed};
 use crate::{backup, log};
 
-/// A copy is fsynced each time this many bytes have been written, so that it never stalls WAL writes for long.
-const SYNC_BYTES: u64 = 4 << 20;
 /// The pause between two attempts while no peer is available.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// How long a peer may take to answer a simple request. A starting peer accepts connections without answering.
@@ -185,16 +183,8 @@ impl Search<'_> {
 impl Repair<'_> {
     fn download(&self, url: &str, request: &CopyRequest, path: &Path) -> Result<(), CopyError> {
         let file = self.disk.open(path, OpenMode::Truncate(0o600)).map_err(CopyError::Write)?;
-        let (mut written, mut synced) = (0, 0);
-        self.sources.copy_from_peer(url, request, &mut |bytes| {
-            file.write_at(bytes, written)?;
-            written += bytes.len() as u64;
-            if written - synced >= SYNC_BYTES {
-                file.sync_data()?;
-                synced = written;
-            }
-            Ok(())
-        })?;
+        let mut writer = env::pacing::PacedWriter::new(file.clone());
+        self.sources.copy_from_peer(url, request, &mut |bytes| writer.append(bytes))?;
         file.sync_all().map_err(CopyError::Write)
     }
 

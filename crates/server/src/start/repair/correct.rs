@@ -20,12 +20,8 @@ impl Search<'_> {
 
         let path = self.path;
         let file = self.repair.disk.open(path, OpenMode::Truncate(0o600)).map_err(failed("create", path))?;
-        let mut offset = 0;
-        let copied = state.copy_corrected_to(&mut |bytes| {
-            file.write_at(bytes, offset)?;
-            offset += bytes.len() as u64;
-            Ok(())
-        });
+        let mut writer = env::pacing::PacedWriter::new(file.clone());
+        let copied = state.copy_corrected_to(&mut |bytes| writer.append(bytes));
         let pages = copied.map_err(|error| match error {
             backend::Error::Bolt(bolt::Error::Copy(source)) => failed("write", path)(source),
             error => Refusal::NoSource(vec![format!("the damage is not a correctable bit flip: {error}")]),

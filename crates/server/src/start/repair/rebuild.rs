@@ -130,12 +130,8 @@ impl Search<'_> {
         let file = self.repair.disk.open(self.path, OpenMode::Truncate(0o600));
         let file = file.map_err(failed("create", self.path))?;
         if let Some(state) = start {
-            let mut offset = 0;
-            let copied = state.copy_to(&mut |bytes| {
-                file.write_at(bytes, offset)?;
-                offset += bytes.len() as u64;
-                Ok(())
-            });
+            let mut writer = env::pacing::PacedWriter::new(file.clone());
+            let copied = state.copy_to(&mut |bytes| writer.append(bytes));
             copied.map_err(|error| match error {
                 backend::Error::Bolt(bolt::Error::Copy(source)) => failed("write", self.path)(source).into(),
                 error => Unusable::from(error),

@@ -1,0 +1,60 @@
+//! Controls: what the disk itself needs to read or copy a file.
+
+use std::fs::File;
+use std::io::{self, Read, Write};
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use anyhow::ensure;
+use rustix::fs::{Advice, fadvise};
+
+const MIN_FREE_BYTES: u64 = 5_000_000_000;
+
+/// Removes a file from the page cache. No process may have it mapped.
+pub(super) fn drop_from_cache(path: &Path) -> io::Result<()> {
+    let file = File::open(path)?;
+    file.sync_all()?;
+    Ok(fadvise(&file, 0, None, Advice::DontNeed)?)
+}
+
+/// Returns the seconds that it takes to read a file that is not cached. It is not cached afterwards either.
+pub(super) fn time_cold_read(path: &Path) -> io::Result<f64> {
+    drop_from_cache(path)?;
+    let begun = Instant::now();
+    transfer(path, &mut io::sink())?;
+    let seconds = begun.elapsed().as_secs_f64();
+
+    drop_from_cache(path)?;
+    Ok(seconds)
+}
+
+pub(super) fn copy_and_sync(from: &Path, to: &Path) -> io::Result<()> {
+    let mut target = File::create(to)?;
+    transfer(from, &mut target)?;
+    target.sync_all()
+}
+
+/// Reads and writes each byte. [`io::copy`] might let the file system share the blocks instead.
+fn transfer(from: &Path, to: &mut impl Write) -> io::Result<()> {
+    let source = File::open(from)?;
+    let mut source = (&source).take(source.metadata()?.len());
+    let mut buffer = vec![0; 1 << 20];
+    loop {
+        match source.read(&mut buffer)? {
+            0 => return Ok(()),
+            count => to.write_all(&buffer[..count])?,
+        }
+    }
+}
+
+/// Fails when the disk is nearly full.
+pub(super) async fn watch_free_space(dir: &Path) -> anyhow::Result<std::convert::Infallible> {
+    loop {
+        let stats = rustix::fs::statvfs(dir)?;
+        ensure!(
+            stats.f_bavail * stats.f_frsize >= MIN_FREE_BYTES,
+            "less than 5 GB are free; lower --store-gb or --load"
+        );
+        tokio::time::sleep(Duration::from_secs(1)).await;
+    }
+}

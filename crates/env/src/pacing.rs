@@ -1,0 +1,119 @@
+//! Keeps background work from starving the WAL's fsync.
+//!
+//! An fsync waits for whatever is in the disk's queue, and a disk with a throughput limit delays all requests once the
+//! limit is reached. Background work therefore follows two rules:
+//! - It queues little at a time. A [`PacedWriter`] does not let dirty pages pile up in the page cache.
+//! - After a slow WAL write, it leaves the disk alone for a while. It calls [`Pacer::pause`] between its steps.
+//!
+//! A job never pauses for longer than it has worked, so it keeps half of its speed on a disk that is always slow. The
+//! state is per process. In a process without a running member, nothing pauses.
+
+use std::io;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use crate::File;
+
+/// A WAL write counts as slow above etcd's recommended p99 for an fsync.
+const SLOW_WRITE: Duration = Duration::from_millis(10);
+/// Background work pauses for this many times the duration of a slow write.
+const QUIET_FACTOR: u32 = 2;
+/// The longest single pause. It is far below the timeouts of transfers.
+const MAX_PAUSE: Duration = Duration::from_millis(250);
+/// The most dirty data that a [`PacedWriter`] leaves in the page cache.
+const WRITE_STEP_BYTES: u64 = 1 << 20;
+
+static QUIET_UNTIL: Mutex<Option<Instant>> = Mutex::new(None);
+
+/// Reports how long a write to the WAL and its fsync took.
+pub fn report_wal_write(took: Duration) {
+    if took > SLOW_WRITE {
+        let until = Instant::now() + MAX_PAUSE.min(took * QUIET_FACTOR);
+        *QUIET_UNTIL.lock().unwrap_or_else(PoisonError::into_inner) = Some(until);
+    }
+}
+
+/// Returns whether work that cannot pause should do as little as possible now.
+pub fn is_wal_slow() -> bool {
+    quiet_until().is_some_and(|until| until > Instant::now())
+}
+
+fn quiet_until() -> Option<Instant> {
+    *QUIET_UNTIL.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Paces one background job.
+#[derive(Debug)]
+pub struct Pacer {
+    working_since: Instant,
+}
+
+impl Default for Pacer {
+    fn default() -> Self {
+        Self { working_since: Instant::now() }
+    }
+}
+
+impl Pacer {
+    /// Sleeps if a WAL write has just been slow. The caller must hold no lock that a write needs.
+    pub fn pause(&mut self) {
+        let pause = self.length_of_pause(Instant::now(), quiet_until());
+        if !pause.is_zero() {
+            std::thread::sleep(pause);
+            self.working_since = Instant::now();
+        }
+    }
+
+    fn length_of_pause(&self, now: Instant, quiet_until: Option<Instant>) -> Duration {
+        quiet_until.unwrap_or(now).saturating_duration_since(now).min(now - self.working_since)
+    }
+}
+
+/// Writes a large file from its start, and passes the data to the disk in small steps. The caller still has to fsync it.
+pub struct PacedWriter {
+    file: Arc<dyn File>,
+    written: u64,
+    written_out: u64,
+    pacer: Pacer,
+}
+
+impl PacedWriter {
+    pub fn new(file: Arc<dyn File>) -> Self {
+        Self { file, written: 0, written_out: 0, pacer: Pacer::default() }
+    }
+
+    pub fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
+        for step in bytes.chunks(WRITE_STEP_BYTES as usize) {
+            self.file.write_at(step, self.written)?;
+            self.written += step.len() as u64;
+
+            if self.written - self.written_out >= WRITE_STEP_BYTES {
+                self.file.write_out()?;
+                self.written_out = self.written;
+                self.pacer.pause();
+            }
+        }
+        Ok(())
+    }
+
+    pub fn written_bytes(&self) -> u64 {
+        self.written
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_job_pauses_until_the_quiet_time_ends_but_no_longer_than_it_has_worked() {
+        let pacer = Pacer::default();
+        let at = |millis| pacer.working_since + Duration::from_millis(millis);
+
+        for (now, quiet_until, pause) in
+            [(100, None, 0), (100, Some(90), 0), (100, Some(130), 30), (5, Some(130), 5)]
+        {
+            assert_eq!(pacer.length_of_pause(at(now), quiet_until.map(at)), Duration::from_millis(pause));
+        }
+    }
+}
