@@ -49,7 +49,11 @@ impl Disk for RealDisk {
         let mut entries = Vec::new();
         for entry in fs::read_dir(path)? {
             let entry = entry?;
-            let metadata = entry.metadata()?;
+            let metadata = match entry.metadata() {
+                // Another thread has just purged or renamed the file.
+                Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
+                metadata => metadata?,
+            };
             let is_dir = metadata.is_dir();
             let len = if is_dir { 0 } else { metadata.len() };
             entries.push(DirEntry { name: entry.file_name().to_string_lossy().into_owned(), is_dir, len });
@@ -306,5 +310,18 @@ mod tests {
         assert_eq!(unsafe { map.slice(0, 6) }, b"after!");
         map.lock(file.len().unwrap() as usize).unwrap();
         map.unlock();
+    }
+
+    #[test]
+    fn a_directory_can_be_listed_while_its_files_are_removed() {
+        let dir = tempfile::tempdir().unwrap();
+        let paths: Vec<_> = (0..1000).map(|number| dir.path().join(number.to_string())).collect();
+        paths.iter().for_each(|path| fs::write(path, "").unwrap());
+
+        let remover = std::thread::spawn(move || paths.iter().try_for_each(fs::remove_file));
+        while !remover.is_finished() {
+            RealDisk.list(dir.path()).unwrap();
+        }
+        assert_eq!(RealDisk.list(dir.path()).unwrap(), []);
     }
 }

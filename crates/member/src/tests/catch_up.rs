@@ -11,12 +11,20 @@ fn during_transfer(max_wal_bytes: u64) -> Trio {
     trio.members[0].set_max_catch_up_bytes(max_wal_bytes);
 
     trio.is_partitioned = true;
+    tick(&mut trio, 30);
     trio.write(300, BYTES);
     assert_eq!(trio.members[0].catch_up().wal_bytes, 0, "nothing is kept for a member that is down");
 
     trio.is_partitioned = false;
     trio.write(500, BYTES);
     trio
+}
+
+fn tick(trio: &mut Trio, count: usize) {
+    for _ in 0..count {
+        trio.members[0].handle(Input::Tick).unwrap();
+        trio.exchange_messages();
+    }
 }
 
 fn finish_transfer(trio: &mut Trio) {
@@ -68,10 +76,7 @@ fn the_wal_is_released_if_a_follower_answers_heartbeats_but_makes_no_progress() 
     trio.appends_before_loss = 10;
 
     for is_kept in [true, false] {
-        for _ in 0..500 {
-            trio.members[0].handle(Input::Tick).unwrap();
-            trio.exchange_messages();
-        }
+        tick(&mut trio, 500);
         assert_eq!(trio.members[0].catch_up().wal_bytes > 0, is_kept);
     }
 }

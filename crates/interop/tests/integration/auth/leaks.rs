@@ -420,9 +420,10 @@ fn secrets_stay_secret(args: &[&str]) -> anyhow::Result<()> {
             &root,
         ];
         let holds = |content: &[u8]| {
-            let within =
-                |secret: &&&str| content.windows(secret.len()).any(|window| window == secret.as_bytes());
-            secrets.iter().find(within).copied()
+            // Preallocated files are mostly zeros, and searching those is slow in a test build.
+            let blocks: Vec<&[u8]> = content.chunks(4096).filter(|block| *block != [0; 4096]).collect();
+            let text = String::from_utf8_lossy(&blocks.concat()).into_owned();
+            secrets.into_iter().find(|secret| text.contains(secret))
         };
         let authority = server.member.authority();
         let metrics = tokio::task::spawn_blocking(move || {

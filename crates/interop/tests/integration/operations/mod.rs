@@ -1,6 +1,7 @@
 //! Compares cluster bootstrap and maintenance with upstream etcd: discovery, auto-compaction, the quota,
 //! defragmentation, and the related metrics.
 
+mod catch_up;
 mod compaction;
 mod counters;
 mod damage;
