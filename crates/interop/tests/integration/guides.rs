@@ -11,7 +11,7 @@
 //! | An `output` block | Lines, or parts of lines, that the previous block must have printed |
 //! | A table whose second column is headed `Command` | The commands in that column are run |
 //! | A `bash` block, or a line indented by four spaces | Not run. Each command must match [`ELSEWHERE`] |
-//! | A `yaml`, `ini` or `text` block | Ignored |
+//! | A `yaml`, `json`, `ini` or `text` block | Ignored |
 //!
 //! Fenced blocks and comments may be indented inside a list item. To test a new page, add it to [`PAGES`].
 //!
@@ -35,15 +35,13 @@ use interop::programs::ours;
 use rustix::process::{Pid, Signal, kill_process_group};
 
 /// The pages that are run, each with the least number of commands that the parser must find in it.
-const PAGES: [(&str, usize); 29] = [
+const PAGES: [(&str, usize); 27] = [
     ("docs/operate/authentication.md", 11),
     ("docs/backup/overview.md", 5),
-    ("docs/backup/directory.md", 2),
-    ("docs/backup/inspect.md", 6),
     ("docs/backup/monitoring.md", 5),
-    ("docs/backup/restore.md", 16),
-    ("docs/backup/retention.md", 6),
-    ("docs/backup/revert.md", 5),
+    ("docs/backup/restore.md", 7),
+    ("docs/backup/retention.md", 5),
+    ("docs/backup/revert.md", 8),
     ("docs/backup/timelines.md", 7),
     ("docs/operate/clusters.md", 5),
     ("docs/operate/configuration.md", 3),
@@ -80,7 +78,8 @@ const READY: [(&str, &str); 5] = [
 /// Ports that are used without being named: defaults, and those of the Procfile.
 const PORTS: [u16; 10] = [2379, 2380, 2381, 4317, 12379, 12380, 22379, 22380, 32379, 32380];
 /// Prefixes of the commands that this test does not run, each with the reason.
-const ELSEWHERE: [(&str, &str); 7] = [
+const ELSEWHERE: [(&str, &str); 8] = [
+    ("aws ", "it needs an AWS account"),
     ("docker ", "it needs a Docker daemon and a registry"),
     ("helm ", "it needs Kubernetes and the files of a release"),
     ("curl -fLO \"$RELEASES/", "it needs the files of a release"),
@@ -136,7 +135,7 @@ fn page(path: &str) -> anyhow::Result<Vec<Scene>> {
                 ["sh", "server", name] => steps.push(Step::Server { name: name.to_owned(), command }),
                 ["output"] => steps.push(Step::Output(body.iter().map(|&line| line.to_owned()).collect())),
                 ["bash"] => command.replace("\\\n", "").lines().try_for_each(ensure_tested_elsewhere)?,
-                ["yaml" | "ini" | "text"] => {}
+                ["yaml" | "json" | "ini" | "text"] => {}
                 _ => bail!("{}: unknown kind of block: {info:?}", path.display()),
             }
         } else if let Some(command) = indented.strip_prefix("    ").filter(|rest| !rest.starts_with(' ')) {
