@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 
 use gotext::is_printable;
 
-use crate::cause::{Cause, Depth, Section, causes};
+use crate::cause::{Cause, Depth, Section};
 use crate::finding::{Finding, Level};
 use crate::observed::Observed;
 use crate::report::Report;
@@ -157,15 +157,13 @@ pub fn manual() -> String {
     };
     let mut out = "<!-- Generated from crates/doctor/src: cargo run -p doctor --example manual > docs/doctor.md -->\n\n".to_owned();
     out.push_str(include_str!("manual.md"));
-    out.push_str("\n| code | section | problem |\n|---|---|---|\n");
-    for cause in causes() {
-        let _ = writeln!(
-            out,
-            "| [{0}](#{0}) | {1} | {2} |",
-            cause.code,
-            cause.section().name(),
-            capital(cause.title)
-        );
+    out.push_str("\n| section | codes |\n|---|---|\n");
+    for section in Section::ALL {
+        let mut links = Vec::new();
+        for cause in section.causes() {
+            links.push(format!("[{0}](#{0})", cause.code));
+        }
+        let _ = writeln!(out, "| {} | {} |", section.name(), links.join(", "));
     }
     for section in Section::ALL {
         let _ = write!(out, "\n## {}\n", capital(section.name()));

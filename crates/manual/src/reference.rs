@@ -44,14 +44,10 @@ fn server_page() -> String {
          **(retcd)** in the sections below.",
     );
     let defaults = Config::default();
-    let extensions = server::flags().filter(|setting| setting.is_retcd_only()).map(|setting| {
-        [
-            code(&format!("--{}", setting.name)),
-            default(&setting.shown_default(&defaults)),
-            escape(setting.help),
-        ]
-    });
-    page.table(["Flag", "Default", "Description"], extensions);
+    let extensions = server::flags()
+        .filter(|setting| setting.is_retcd_only())
+        .map(|setting| [code(&format!("--{}", setting.name)), code(&setting.variable())]);
+    page.table(["Flag", "Environment variable"], extensions);
 
     for section in Section::LISTED {
         page.heading(2, section.title());
