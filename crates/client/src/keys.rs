@@ -22,6 +22,7 @@ impl Keys {
         match self {
             Self::One => (key, Bytes::new()),
             Self::Prefix => with_prefix(key),
+            Self::Until(end) if key.is_empty() => (ZERO, end),
             Self::Until(end) => (key, end),
             Self::From if key.is_empty() => (ZERO, ZERO),
             Self::From => (key, ZERO),

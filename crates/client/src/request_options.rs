@@ -173,6 +173,7 @@ impl DeleteOptions {
 pub struct WatchOptions {
     request: pb::WatchCreateRequest,
     keys: Keys,
+    pub(crate) requires_leader: bool,
 }
 
 impl WatchOptions {
@@ -204,6 +205,12 @@ impl WatchOptions {
     /// Lets the server split large responses. The client reassembles them.
     pub fn with_fragment(mut self) -> Self {
         self.request.fragment = true;
+        self
+    }
+
+    /// Ends the stream with an error if its member has no leader. Otherwise, a watch on a partitioned member is silent.
+    pub fn with_require_leader(mut self) -> Self {
+        self.requires_leader = true;
         self
     }
 

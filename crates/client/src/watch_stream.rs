@@ -83,7 +83,7 @@ impl Client {
         key: impl Into<Bytes>,
         options: WatchOptions,
     ) -> Result<WatchStream, WatchError> {
-        let mut watch = self.watcher(false).watch_and_notify(options.into_request(key));
+        let mut watch = self.watcher(options.requires_leader).watch_and_notify(options.into_request(key));
 
         let created = async { watch.next().await.unwrap_or(Err(Error::Canceled)) };
         fail_if_canceled(self.within_deadline(PATH, created).await?)?;

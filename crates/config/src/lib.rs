@@ -626,7 +626,9 @@ fn or_default(span: GoDuration, default_millis: u64) -> std::time::Duration {
     }
 }
 
-fn built_in_snapshot_count(compat: CompatVersion) -> u64 {
+/// Returns the default of `--snapshot-count`.
+#[doc(hidden)]
+pub fn built_in_snapshot_count(compat: CompatVersion) -> u64 {
     match compat {
         CompatVersion::V3_5 => SNAPSHOT_COUNT_3_5,
         _ => DEFAULT_SNAPSHOT_COUNT,

@@ -6,7 +6,7 @@ use std::fmt::Display;
 use std::path::Path;
 use std::time::Duration;
 
-use crate::config::table;
+use crate::config::{built_in_snapshot_count, table};
 use crate::{Config, EmbeddedMember, Error, Url};
 
 /// Whether a member frees space automatically when its database nears the quota. See `--space-recovery`.
@@ -118,7 +118,8 @@ impl MemberBuilder {
         self.flag("self-repair", if is_enabled { "on" } else { "off" })
     }
 
-    /// Sets a server flag by its name without leading dashes, as in `flag("max-txn-ops", 256)`.
+    /// Sets a server flag by its name without leading dashes, as in `flag("max-txn-ops", 256)`. To let a cluster of
+    /// version 3.5 rise directly to 3.7, set `compat-version` this way.
     ///
     /// The flags that apply to a whole process are refused: `config-file`, `version`, and those of the server log.
     pub fn flag(mut self, name: &str, value: impl Display) -> Self {
@@ -153,12 +154,23 @@ impl MemberBuilder {
             return Err(Error::Config(error));
         }
 
+        // Derive defaults as the command line does, but keep the fields that a `Config` has changed directly.
+        let defaults = Config::default();
         let mut config = self.config;
-        if !config.is_given("initial-cluster") && config.initial_cluster == Config::default().initial_cluster
-        {
+        if !config.is_given("initial-cluster") && config.initial_cluster == defaults.initial_cluster {
             let uses_discovery = !config.discovery_srv.is_empty() || !config.discovery.endpoints.is_empty();
             config.initial_cluster =
                 if uses_discovery { String::new() } else { config.initial_cluster_from_name(&config.name) };
+        }
+
+        if config.is_given("listen-client-urls")
+            && !config.is_given("advertise-client-urls")
+            && config.advertise_client_urls == defaults.advertise_client_urls
+        {
+            config.advertise_client_urls.clear();
+        }
+        if !config.is_given("snapshot-count") && config.snapshot_count == defaults.snapshot_count {
+            config.snapshot_count = built_in_snapshot_count(config.compat_version);
         }
 
         config.validate().map_err(|failure| Error::Config(failure.to_string()))?;
@@ -168,5 +180,19 @@ impl MemberBuilder {
     fn fail(mut self, error: String) -> Self {
         self.first_error.get_or_insert(error);
         self
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn defaults_are_derived_as_on_the_command_line() {
+        let with = |name, value| MemberBuilder::new(Path::new("data")).flag(name, value).into_config();
+        assert_eq!(with("compat-version", "3.5").unwrap().snapshot_count, 100_000);
+
+        let error = with("listen-client-urls", "http://127.0.0.1:0").err().unwrap();
+        assert!(error.to_string().contains("--advertise-client-urls"), "{error}");
     }
 }

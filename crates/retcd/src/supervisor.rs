@@ -88,7 +88,11 @@ impl Supervisor {
     }
 
     pub fn stop_reason(&self) -> Option<StopReason> {
-        self.stop_reason.borrow().clone()
+        let has_ended = self.stop_reason.has_changed().is_err();
+        self.stop_reason
+            .borrow()
+            .clone()
+            .or_else(|| has_ended.then(|| StopReason::Failed(PANICKED.to_owned())))
     }
 
     pub async fn stopped(&self) -> StopReason {
@@ -140,7 +144,7 @@ impl Task {
             match message {
                 Message::IsLeader(reply) => _ = reply.send(member.node().progress().is_leader()),
                 Message::Stop { reason, drain_timeout } => {
-                    member.stop_after(drain_timeout);
+                    member.stop_after(drain_timeout, &self.cancellation);
                     self.report_stop.send_replace(Some(reason));
                     return;
                 }

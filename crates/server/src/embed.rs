@@ -398,19 +398,24 @@ impl Serving {
     /// disk when this returns.
     pub fn stop(self) {
         let drain_timeout = self.config.request_timeout();
-        self.stop_after(drain_timeout);
+        self.stop_after(drain_timeout, &Cancellation::default());
     }
 
-    /// Like [`Serving::stop`], but gives open requests only `drain_timeout` to finish.
+    /// Like [`Serving::stop`], but gives open requests only `drain_timeout` to finish, or less if cancelled.
     #[doc(hidden)]
-    pub fn stop_after(self, drain_timeout: Duration) {
+    pub fn stop_after(self, drain_timeout: Duration, cancellation: &Cancellation) {
         let Self { config, running, listeners, socket_files, tracer, runtime, .. } = self;
         log::info!("closing etcd server", "name" => &config.name, "data-dir" => &config.data_dir);
         // A member that has failed can neither finish requests nor transfer leadership.
         let is_healthy = running.fatal.reason().is_none();
         let drain_timeout = if is_healthy { drain_timeout } else { Duration::ZERO };
-        let stops = listeners.iter().map(|listener| listener.shutdown(drain_timeout));
-        runtime.block_on(futures_util::future::join_all(stops));
+        let drain = |timeout| {
+            futures_util::future::join_all(listeners.iter().map(|listener| listener.shutdown(timeout)))
+        };
+        if runtime.block_on(cancellation.run(drain(drain_timeout))).is_err() {
+            runtime.block_on(drain(Duration::ZERO));
+        }
+
         if is_healthy {
             runtime.block_on(running.node.transfer_leadership_before_stop());
         }

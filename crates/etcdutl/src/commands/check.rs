@@ -126,8 +126,9 @@ impl Report {
             Severity::Fact => "The member is sound: it can be started.",
             Severity::Note => "The member is sound and can be started; see the notes above.",
             Severity::Fault => {
-                "The member is damaged: do not start it. Restore it from a snapshot, or remove it from its cluster and \
-                 add it again. If no healthy member and no backup is left, run `etcdutl salvage`."
+                "The member is damaged. retcd tries to repair it at the next start, unless --self-repair is off. If that \
+                 fails, remove the member from its cluster and add it again, or restore it from a snapshot. \
+                 If no healthy member and no backup is left, run `etcdutl salvage`."
             }
         }
     }

@@ -23,8 +23,9 @@ fn check_fault(disk: &SimDisk, expected: &str) {
     let faults = texts(&report, Severity::Fault);
     assert!(faults.iter().any(|fault| fault.contains(expected)), "{expected:?} is not among {faults:?}");
     assert!(report.to_text().ends_with(
-        "\nThe member is damaged: do not start it. Restore it from a snapshot, or remove it from its cluster and add it \
-         again. If no healthy member and no backup is left, run `etcdutl salvage`.\n"
+        "\nThe member is damaged. retcd tries to repair it at the next start, unless --self-repair is off. If that \
+         fails, remove the member from its cluster and add it again, or restore it from a snapshot. \
+         If no healthy member and no backup is left, run `etcdutl salvage`.\n"
     ));
 }
 

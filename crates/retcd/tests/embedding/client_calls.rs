@@ -23,6 +23,7 @@ async fn get_options_select_and_order_keys() -> Result<()> {
         ("a", GetOptions::new().with_serializable(), "a"),
         ("a", GetOptions::new().with_prefix(), "a ab"),
         ("a", GetOptions::new().with_range("c"), "a ab b"),
+        ("", GetOptions::new().with_range("b"), "a ab"),
         ("b", GetOptions::new().with_from_key(), "b c"),
         ("", GetOptions::new().with_from_key(), "a ab b c"),
         ("", all().with_revision(3), "a ab"),
@@ -149,5 +150,16 @@ async fn leadership_is_transferred() -> Result<()> {
     let follower = cluster.members().iter().find(|member| member.id() != leader.id()).unwrap();
     client.move_leader(follower.id()).await?;
     assert_eq!(client.status().await?.leader, follower.id());
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_watch_that_requires_a_leader_fails_without_a_quorum() -> Result<()> {
+    let cluster = TestCluster::start(2).await?;
+    let client = cluster.members()[0].client().await?;
+    let mut watch = client.watch_stream("key", WatchOptions::new().with_require_leader()).await?;
+
+    cluster.members()[1].stop().await;
+    assert_eq!(watch.message().await.unwrap_err().to_string(), "etcdserver: no leader");
     Ok(())
 }

@@ -1,5 +1,5 @@
 //! Cancels a start at the points where it can wait indefinitely: for a file lock, for discovery, for the cluster to
-//! accept the member, and for a quorum. All other steps run to their end.
+//! accept the member, for a peer's copy during a repair, and for a quorum. All other steps run to their end.
 
 use std::fs::{File, TryLockError};
 use std::io;
@@ -26,6 +26,10 @@ impl Cancellation {
         self.is_cancelled.send_replace(true);
     }
 
+    pub(crate) fn is_cancelled(&self) -> bool {
+        *self.is_cancelled.borrow()
+    }
+
     /// Runs `work` until it finishes or the start is cancelled.
     pub(crate) async fn run<T>(&self, work: impl Future<Output = T>) -> Result<T, StartError> {
         let mut is_cancelled = self.is_cancelled.subscribe();
@@ -40,7 +44,7 @@ impl Cancellation {
     pub(crate) fn await_unlocked(&self, database: &Path) -> Result<(), StartError> {
         warn_of_holder(database);
         while is_locked(database) {
-            if *self.is_cancelled.borrow() {
+            if self.is_cancelled() {
                 return Err(cancelled());
             }
             std::thread::sleep(LOCK_POLL_INTERVAL);

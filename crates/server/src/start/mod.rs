@@ -192,7 +192,8 @@ pub(crate) fn start_with(
         options.bootstrap.initial_cluster = found.to_string();
     }
     let options = &options;
-    let sources = repair::RemoteSources::new(&client, options.archive(), REPAIR_SOURCE_TIMEOUT);
+    let sources =
+        repair::RemoteSources::new(&client, options.archive(), REPAIR_SOURCE_TIMEOUT).until(cancellation);
     let parts = bootstrap::bootstrap_with(
         disk.clone(),
         &clock,

@@ -141,7 +141,12 @@ impl Wanted {
     pub fn from_flags(flags: &Flags) -> Result<Self, Failure> {
         let refuses_gaps = match flags.is_given("refuse-gaps") {
             true => flags.bool("refuse-gaps"),
-            false => std::env::var(REFUSE_GAPS).is_ok_and(|value| value == "true"),
+            false => match std::env::var(REFUSE_GAPS).unwrap_or_default().trim() {
+                "" => false,
+                value => gotext::parse_bool(value).ok_or_else(|| {
+                    Failure::arguments(format!("{REFUSE_GAPS} must be true or false, not {value:?}"))
+                })?,
+            },
         };
         Ok(Self { point: WantedPoint::from_flags(flags)?, line: named_timeline(flags)?, refuses_gaps })
     }

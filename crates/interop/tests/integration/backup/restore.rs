@@ -221,7 +221,7 @@ fn a_time_after_the_end_of_the_archive_is_refused() -> anyhow::Result<()> {
     }
     let args = ["backup", "restore", &place.url, "--dry-run", "--to-time", &just_after];
     let strict =
-        Utl { program: ours("etcdutl") }.run_with(place.dir(), &args, &[("ETCDUTL_REFUSE_GAPS", "true")])?;
+        Utl { program: ours("etcdutl") }.run_with(place.dir(), &args, &[("ETCDUTL_REFUSE_GAPS", "1")])?;
     ensure!(strict.code == 1 && strict.stderr.contains("may be missing"), "{strict:?}");
     Ok(())
 }

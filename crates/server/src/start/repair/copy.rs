@@ -18,6 +18,7 @@ pub use peer::{CopyError, CopyRequest};
 
 use super::gate::{Approved, Source};
 use super::{OwnLog, Refusal, Repair, Search, failed};
+use crate::start::Cancellation;
 use crate::{backup, log};
 
 /// The pause between two attempts while no peer is available.
@@ -78,12 +79,24 @@ pub(crate) struct RemoteSources {
     archive: Option<backup::Settings>,
     max_wait: Duration,
     waiting_since: std::cell::OnceCell<Instant>,
+    cancellation: Cancellation,
 }
 
 impl RemoteSources {
     /// Creates sources that wait up to `max_wait` for a peer to become available.
     pub fn new(client: &peer::Client, archive: Option<backup::Settings>, max_wait: Duration) -> Self {
-        Self { client: client.quiet(), archive, max_wait, waiting_since: std::cell::OnceCell::new() }
+        Self {
+            client: client.quiet(),
+            archive,
+            max_wait,
+            waiting_since: std::cell::OnceCell::new(),
+            cancellation: Cancellation::default(),
+        }
+    }
+
+    /// Makes the peers count as unavailable once the start is cancelled.
+    pub fn until(self, cancellation: &Cancellation) -> Self {
+        Self { cancellation: cancellation.clone(), ..self }
     }
 }
 
@@ -96,10 +109,11 @@ impl Sources for RemoteSources {
     ) -> Result<(), CopyError> {
         let unavailable = |error: &dyn std::fmt::Display| CopyError::Unavailable(error.to_string());
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        runtime.map_err(|error| unavailable(&error))?.block_on(async {
+        let copy = self.cancellation.run(async {
             self.client.applied_index(url, PROBE_TIMEOUT).await.map_err(|error| unavailable(&error))?;
             self.client.copy_database(url, request, TRANSFER_TIMEOUT, write).await
-        })
+        });
+        runtime.map_err(|error| unavailable(&error))?.block_on(copy).map_err(|error| unavailable(&error))?
     }
 
     fn restore_archive(
@@ -119,7 +133,7 @@ impl Sources for RemoteSources {
             }
             Instant::now()
         });
-        let goes_on = since.elapsed() < self.max_wait;
+        let goes_on = since.elapsed() < self.max_wait && !self.cancellation.is_cancelled();
         if goes_on {
             std::thread::sleep(RETRY_INTERVAL);
         }
