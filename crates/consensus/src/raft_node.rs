@@ -25,6 +25,8 @@ pub(crate) struct RaftNode {
     /// The term and the role at the last call of [`RaftNode::update_election_timeout`].
     seen_term: u64,
     seen_role: Role,
+    /// The last committed entry that has been part of a `Ready`.
+    last_returned: u64,
 }
 
 /// The crate's regular interface.
@@ -48,6 +50,7 @@ impl RaftNode {
         let mut node = Self {
             seen_term: raw.raft.term,
             seen_role: Role::Follower,
+            last_returned: applied,
             raw,
             random: SeededRandom::new(seed),
         };
@@ -102,7 +105,11 @@ impl RaftNode {
     }
 
     pub(crate) fn take_ready(&mut self) -> Option<raft::Ready> {
-        self.raw.has_ready().then(|| self.raw.ready())
+        let ready = self.raw.has_ready().then(|| self.raw.ready())?;
+        if let Some(last) = ready.committed_entries().last() {
+            self.last_returned = last.index;
+        }
+        Some(ready)
     }
 
     /// Reports that the entries and the snapshot of `ready` are in the in-memory store.
@@ -373,6 +380,12 @@ impl RaftNode {
             raft::ProgressState::Probe => progress.next_idx = progress.next_idx.max(index + 1),
             raft::ProgressState::Snapshot => {}
         }
+    }
+
+    /// Evicts entries, except those that the crate has yet to return as committed. It reads them even if they were applied
+    /// ahead of the WAL, and would panic if they were unavailable.
+    pub(crate) fn evict(&mut self, index: u64, batch_bytes: u64) {
+        self.raw.mut_store().evict(index, self.last_returned, batch_bytes);
     }
 
     /// Makes the crate send appends to `peer` while the store holds these evicted entries. If they do not include the

@@ -103,10 +103,12 @@ impl Store {
         self.free(index);
     }
 
-    /// Evicts whole batches until the entries up to `index` have left the memory, but never unapplied ones.
-    pub(crate) fn evict(&mut self, index: u64, batch_bytes: u64) {
-        while self.compacted.index < index.min(self.applied.index) {
-            let applied = self.entries.iter().take_while(|entry| entry.index <= self.applied.index);
+    /// Evicts whole batches until the entries up to `index` have left the memory, but never unapplied ones or
+    /// those after `limit`.
+    pub(crate) fn evict(&mut self, index: u64, limit: u64, batch_bytes: u64) {
+        let limit = limit.min(self.applied.index);
+        while self.compacted.index < index.min(limit) {
+            let applied = self.entries.iter().take_while(|entry| entry.index <= limit);
             let batch = EvictedBatch::of(self.compacted, applied, batch_bytes);
             self.free(*batch.indexes().end());
             self.evicted.push(batch);

@@ -109,7 +109,7 @@ fn build_dir() -> PathBuf {
 /// Returns the etcd release that this run tests against, such as `3.7`.
 pub fn etcd_version() -> &'static str {
     static VERSION: LazyLock<String> =
-        LazyLock::new(|| std::env::var("RETCD_ETCD_VERSION").unwrap_or_else(|_| "3.5".to_owned()));
+        LazyLock::new(|| std::env::var("RETCD_ETCD_VERSION").unwrap_or_else(|_| "3.7".to_owned()));
     &VERSION
 }
 

@@ -55,6 +55,8 @@ pub struct CatchUp {
 #[derive(Debug, Default)]
 pub(crate) struct WalRetention {
     max_bytes: u64,
+    /// The smallest size of the evicted entries since the time for installing the last snapshot ended.
+    lowest_bytes: u64,
     /// The followers for which a read is in progress.
     reading_for: BTreeSet<u64>,
 }
@@ -132,7 +134,15 @@ impl Member {
 
     /// Compacts the evicted entries that no follower needs, or that exceed the limit.
     pub(crate) fn release_evicted(&mut self) {
-        self.consensus.compact_evicted(self.compactable_index(), self.retention.max_bytes);
+        let evicted = self.consensus.evicted_bytes();
+        if evicted < self.retention.lowest_bytes || self.followers.awaits_installation() {
+            self.retention.lowest_bytes = evicted;
+        }
+
+        // A follower that keeps falling behind is better served by a snapshot. If another voter failed, the quorum would
+        // have to wait until it had received everything.
+        let useful_bytes = self.retention.lowest_bytes + self.followers.snapshot_bytes;
+        self.consensus.compact_evicted(self.compactable_index(), self.retention.max_bytes.min(useful_bytes));
     }
 
     fn compactable_index(&self) -> u64 {

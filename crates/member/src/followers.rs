@@ -7,7 +7,8 @@
 //!
 //! An unresponsive follower is ignored after a few ticks, and a removed one immediately. A follower that has received a
 //! snapshot, or that is served from the WAL, gets more time, because starting again would be expensive. It is ignored
-//! when it stops making progress, whether or not it responds. The transport aborts a snapshot that makes no progress.
+//! when it stops responding, or stops making progress outside the time for installing a snapshot. The
+//! transport aborts a snapshot that makes no progress.
 
 use std::collections::BTreeMap;
 
@@ -17,10 +18,10 @@ use consensus::Follower;
 /// value must be above 0, because even a healthy follower looks inactive briefly: Raft clears its `recent_active`
 /// flag once per election timeout, and sets it again only when the next heartbeat is answered.
 const INACTIVE_TIMEOUT_TICKS: u32 = 3;
-/// How long a follower that is catching up may make no progress, in addition to the time for installing its snapshot.
+/// How long a follower that is catching up may be silent or make no progress.
 const STALLED_TIMEOUT_TICKS: u32 = 600;
-/// Installing a snapshot reads the whole database. It may take this many times as long as the transfer.
-const INSTALL_FACTOR: u32 = 4;
+/// Installing a snapshot reads the whole database. It may be as slow as this, which is 20 MB per second by default.
+const INSTALL_BYTES_PER_TICK: u64 = 2_000_000;
 
 #[derive(Clone, Copy, Debug, Default)]
 struct Activity {
@@ -28,8 +29,8 @@ struct Activity {
     /// The follower's last index, and for how long that has not changed while it was catching up.
     has: u64,
     stalled_ticks: u32,
-    /// The duration of the snapshot transfer, if there was one.
-    transfer_ticks: u32,
+    /// The time that is left for installing a snapshot.
+    install_ticks: u64,
     /// Whether the follower has needed a snapshot or the WAL, and still lags by more than `--snapshot-catchup-entries`.
     is_catching_up: bool,
 }
@@ -38,6 +39,8 @@ struct Activity {
 #[derive(Debug, Default)]
 pub(crate) struct Followers {
     known: BTreeMap<u64, Activity>,
+    /// The size of the database.
+    pub(crate) snapshot_bytes: u64,
 }
 
 impl Followers {
@@ -62,12 +65,13 @@ impl Followers {
                 ..Activity::default()
             };
 
-            let is_unchanged = now.has == before.has;
             if follower.receives_snapshot {
-                now.transfer_ticks = if is_unchanged { before.transfer_ticks.saturating_add(1) } else { 0 };
+                now.install_ticks =
+                    u64::from(STALLED_TIMEOUT_TICKS) + self.snapshot_bytes / INSTALL_BYTES_PER_TICK;
             } else if now.is_catching_up {
-                now.transfer_ticks = before.transfer_ticks;
-                now.stalled_ticks = if is_unchanged { before.stalled_ticks.saturating_add(1) } else { 0 };
+                now.install_ticks = before.install_ticks.saturating_sub(1);
+                now.stalled_ticks =
+                    if now.has == before.has { before.stalled_ticks.saturating_add(1) } else { 0 };
             }
             self.known.insert(follower.id, now);
         }
@@ -82,11 +86,16 @@ impl Followers {
         waited_for.map(|follower| follower.has).min().unwrap_or(u64::MAX)
     }
 
+    /// Returns whether a follower receives a snapshot, or may still be installing one.
+    pub(crate) fn awaits_installation(&self) -> bool {
+        self.known.values().any(|activity| activity.install_ticks > 0)
+    }
+
     fn is_active(&self, id: u64) -> bool {
         let activity = self.known.get(&id).copied().unwrap_or_default();
         if activity.is_catching_up {
-            let install_ticks = activity.transfer_ticks.saturating_mul(INSTALL_FACTOR);
-            activity.stalled_ticks.saturating_sub(install_ticks) <= STALLED_TIMEOUT_TICKS
+            activity.silent_ticks <= STALLED_TIMEOUT_TICKS
+                && (activity.install_ticks > 0 || activity.stalled_ticks <= STALLED_TIMEOUT_TICKS)
         } else {
             activity.silent_ticks <= INACTIVE_TIMEOUT_TICKS
         }
@@ -142,13 +151,13 @@ mod tests {
     }
 
     #[test]
-    fn a_longer_transfer_allows_a_longer_installation() {
-        let mut followers = Followers::default();
-        for _ in 0..=1000 {
-            followers
-                .tick([Follower { receives_snapshot: true, ..at(1200) }].into_iter(), KEPT_FROM, |_| true);
+    fn a_large_snapshot_may_take_long_to_install_if_the_follower_responds() {
+        let mut followers = Followers { snapshot_bytes: 30_000_000_000, ..Followers::default() };
+        followers.tick([Follower { receives_snapshot: true, ..at(1200) }].into_iter(), KEPT_FROM, |_| true);
+        for _ in 0..10_000 {
+            followers.tick([at(1200)].into_iter(), KEPT_FROM, |_| true);
         }
-        assert_eq!(ticks_until_ignored(&mut followers, at(1200)), 4601);
+        assert_eq!(ticks_until_ignored(&mut followers, at(1200)), STALLED_TIMEOUT_TICKS + 1);
     }
 
     #[test]

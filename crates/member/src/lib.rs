@@ -322,6 +322,7 @@ impl Member {
     /// needs discarded entries is sent the whole database, so a larger database makes it worthwhile to retain more
     /// entries.
     pub fn set_database_bytes(&mut self, bytes: u64) {
+        self.followers.snapshot_bytes = bytes;
         self.window.set_snapshot_bytes(if self.has_peers() { bytes } else { 0 });
     }
 

@@ -55,6 +55,8 @@ pub(crate) struct Profile {
     pub(crate) apply_ahead: bool,
     /// Whether a leader renews leases before it has applied unrelated entries.
     pub(crate) early_renewals: bool,
+    /// Whether leaders serve lagging followers from the WAL.
+    pub(crate) wal_catch_up: bool,
     pub(crate) segment_bytes: u64,
     pub(crate) snapshot_count: u64,
     pub(crate) catch_up_entries: u64,
@@ -168,6 +170,7 @@ impl Profile {
             fast_failover: true,
             apply_ahead: true,
             early_renewals: true,
+            wal_catch_up: true,
             segment_bytes: random.pick(&[8 << 10, 16 << 10, 64 << 10]),
             snapshot_count: random.pick(&[20, 50, 150, 1000]),
             catch_up_entries: random.pick(&[5, 20, 100, 1000]),

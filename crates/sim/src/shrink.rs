@@ -12,7 +12,7 @@ use crate::run::{Options, run};
 type Part = (&'static str, fn(&mut Profile));
 
 /// The parts that can be disabled in addition to the kinds of faults.
-const OTHERS: [Part; 18] = [
+const OTHERS: [Part; 19] = [
     ("watchers", |profile| profile.watchers = 0),
     ("leases", |profile| profile.lease_clients = 0),
     ("other-clients", |profile| profile.clients = 1),
@@ -31,6 +31,7 @@ const OTHERS: [Part; 18] = [
     ("apply-ahead", |profile| profile.apply_ahead = false),
     ("early-renewals", |profile| profile.early_renewals = false),
     ("episodes", |profile| profile.episodes = false),
+    ("wal-catch-up", |profile| profile.wal_catch_up = false),
 ];
 
 /// A set of disabled parts of a run. Its text form is a comma-separated list of their names.

@@ -23,7 +23,7 @@ pub struct Options {
     /// Install missing Debian packages (needs root), and fail if a suite cannot run
     #[arg(long)]
     ci: bool,
-    /// Test against this etcd release only [default: 3.5, then a subset against 3.6 and 3.7]
+    /// Test against this etcd release only [default: 3.7, then a subset against 3.6 and 3.5]
     #[arg(long, value_name = "VERSION", value_parser = ["3.5", "3.6", "3.7"])]
     etcd: Option<String>,
     /// Parts of test names, such as `migration::`. If there is an option among them, all go to `cargo test`
@@ -70,7 +70,7 @@ struct Plan<'a> {
 impl Plan<'_> {
     fn run(&self, report: &mut Report) -> Result<()> {
         let Options { quick, etcd, arguments, .. } = self.options;
-        let version = etcd.as_deref().unwrap_or("3.5");
+        let version = etcd.as_deref().unwrap_or("3.7");
 
         if self.has_cargo_options() {
             let mut cargo = with_environment(command("cargo test"), version);
@@ -86,10 +86,10 @@ impl Plan<'_> {
         report.run("workspace", self.workspace_tests(version, &["--tests"], &[]))?;
 
         if self.has(&UPSTREAM) {
-            for newer in ["3.6", "3.7"] {
+            for older in ["3.6", "3.5"] {
                 let targets = ["--test=integration", "--test=security"];
-                let tests = self.workspace_tests(newer, &targets, &repeated_against(newer)?);
-                report.run(&format!("against etcd {newer}"), tests)?;
+                let tests = self.workspace_tests(older, &targets, &repeated_against(older)?);
+                report.run(&format!("against etcd {older}"), tests)?;
             }
         }
 
@@ -148,11 +148,15 @@ fn with_environment(mut tests: Command, version: &str) -> Command {
     tests
 }
 
-/// Returns filters for the tests that are repeated against a newer etcd release.
+/// Returns filters for the tests that are repeated against an older etcd release.
 fn repeated_against(version: &str) -> Result<Vec<String>> {
-    let table = std::fs::read_to_string("crates/interop/newer-releases.tsv")?;
+    let table = std::fs::read_to_string("crates/interop/older-releases.tsv")?;
     let rows = table.lines().filter(|line| !line.starts_with('#')).filter_map(|line| line.split_once('\t'));
-    Ok(rows.filter(|(versions, _)| versions.contains(version)).map(|(_, tests)| tests.to_owned()).collect())
+    Ok(rows
+        .filter(|(versions, _)| versions.contains(version))
+        .flat_map(|(_, filter)| filter.split(' '))
+        .map(str::to_owned)
+        .collect())
 }
 
 /// Lets `--test NAME` select a module of `interop`'s integration binary, as if the module were a binary.

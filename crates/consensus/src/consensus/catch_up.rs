@@ -16,7 +16,7 @@ const MAX_UNACKNOWLEDGED_BATCHES: usize = 4;
 impl Consensus {
     /// Like [`Consensus::compact`], but the entries stay in the Raft log. It evicts whole batches of `batch_bytes`.
     pub fn evict(&mut self, index: u64, batch_bytes: u64) {
-        self.node.store_mut().evict(index, batch_bytes);
+        self.node.evict(index, batch_bytes);
     }
 
     /// Compacts the evicted entries up to `index`, and further ones until at most `max_bytes` are left.

@@ -90,3 +90,16 @@ fn a_former_leader_keeps_nothing() {
     }
     assert_eq!(trio.members[0].catch_up(), crate::catch_up::CatchUp::default());
 }
+
+#[test]
+fn a_follower_falls_behind_by_no_more_than_the_size_of_a_snapshot() {
+    let mut trio = during_transfer(u64::MAX);
+    trio.members[0].set_database_bytes(100_000);
+    trio.catch_up(0, BYTES);
+
+    trio.appends_before_loss = 0;
+    for is_kept in [true, false] {
+        trio.write(120, BYTES);
+        assert_eq!(trio.members[0].catch_up().wal_bytes > 0, is_kept);
+    }
+}

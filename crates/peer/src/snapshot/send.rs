@@ -3,7 +3,6 @@
 use std::io::{self, Read};
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -12,10 +11,11 @@ use gotext::size;
 use http::{HeaderValue, Method};
 use http_body_util::BodyExt;
 use hyper::body::{Body, Frame};
+use parking_lot::Mutex;
 use proto::raftpb;
 use telemetry::log::Field;
 use tokio::sync::mpsc;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, timeout_at};
 use types::MemberId;
 
 use super::{BUFFERED_CHUNKS, CHUNK_BYTES, PATH};
@@ -133,8 +133,8 @@ impl SnapshotSender {
         // A slow disk on the receiver can block writes for longer than the normal write timeout.
         let limits = LinkLimits { write: STALL_TIMEOUT, response: Duration::MAX };
         let mut link = Link::new(self.shared.config.dialer.clone(), limits);
-        let chunks_sent = Arc::new(AtomicU64::new(0));
-        let body = parking_lot::Mutex::new(Some(content(snapshot, chunks_sent.clone())));
+        let last_sent = Arc::new(Mutex::new(Instant::now()));
+        let body = Mutex::new(Some(content(snapshot, last_sent.clone())));
         let identity = &self.shared.config.identity;
         let request = || {
             // The snapshot body can be taken only once, which is enough. `Link::send` calls this closure a second
@@ -152,10 +152,10 @@ impl SnapshotSender {
         };
         let mut exchange = std::pin::pin!(exchange);
         loop {
-            let before = chunks_sent.load(Ordering::Relaxed);
-            match timeout(STALL_TIMEOUT, &mut exchange).await {
+            let before = *last_sent.lock();
+            match timeout_at(before + STALL_TIMEOUT, &mut exchange).await {
                 Ok(result) => return result,
-                Err(_) if chunks_sent.load(Ordering::Relaxed) == before => return Err(SendError::Stalled),
+                Err(_) if *last_sent.lock() == before => return Err(SendError::Stalled),
                 Err(_) => {}
             }
         }
@@ -175,13 +175,13 @@ impl SnapshotSender {
 /// A request body that is read from the snapshot on a dedicated thread while it is being sent.
 struct Content {
     chunks: mpsc::Receiver<io::Result<Bytes>>,
-    chunks_sent: Arc<AtomicU64>,
+    last_sent: Arc<Mutex<Instant>>,
 }
 
-fn content(snapshot: OutgoingSnapshot, chunks_sent: Arc<AtomicU64>) -> Content {
+fn content(snapshot: OutgoingSnapshot, last_sent: Arc<Mutex<Instant>>) -> Content {
     let (to_body, chunks) = mpsc::channel(BUFFERED_CHUNKS);
     tokio::task::spawn_blocking(move || read_chunks(snapshot, &to_body));
-    Content { chunks, chunks_sent }
+    Content { chunks, last_sent }
 }
 
 /// Reads the snapshot until it ends or the request body is dropped.
@@ -222,7 +222,7 @@ impl Body for Content {
     ) -> Poll<Option<Result<Frame<Bytes>, io::Error>>> {
         let chunk = self.chunks.poll_recv(cx);
         chunk.map(|chunk| {
-            self.chunks_sent.fetch_add(1, Ordering::Relaxed);
+            *self.last_sent.lock() = Instant::now();
             chunk.map(|chunk| chunk.map(Frame::data))
         })
     }

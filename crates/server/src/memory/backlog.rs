@@ -8,6 +8,9 @@
 //! - Above [`Shares::full_bytes`], it drops appends that still arrive, and the leader sends them again. Large writes are
 //!   refused, or dropped if a peer has forwarded them.
 //!
+//! Without a hard limit, no write is refused. A follower still drops appends at some point, because the leader can send it
+//! many gigabytes while it installs a snapshot.
+//!
 //! A follower does neither unless it is writing or applying entries. Uncommitted entries may need further entries before
 //! they can be committed, so refusing those would be a deadlock. Heartbeats, votes, reads and small writes always pass.
 //!
@@ -27,6 +30,9 @@ use crate::driver::store_threads::BackendSignal;
 /// The member never counts as full with fewer unapplied requests of the maximum size than this.
 const MIN_FULL_REQUESTS: u64 = 4;
 
+/// Without a memory limit, a follower pauses above this size. It is the leader's whole window of appends.
+const DEFAULT_PAUSE_BYTES: u64 = 512 << 20;
+
 /// The size of the unapplied entries, and the decisions that depend on it.
 #[derive(Debug)]
 pub(crate) struct Backlog {
@@ -41,12 +47,12 @@ pub(crate) struct Backlog {
 }
 
 impl Backlog {
-    pub(crate) fn new(shares: Shares, max_request_bytes: usize, backend: BackendSignal) -> Self {
+    pub(crate) fn new(shares: Option<Shares>, max_request_bytes: usize, backend: BackendSignal) -> Self {
         Self {
-            pause_bytes: shares.pause_bytes().into(),
-            full_bytes: shares.full_bytes().into(),
+            pause_bytes: shares.map_or(DEFAULT_PAUSE_BYTES, Shares::pause_bytes).into(),
+            full_bytes: shares.map_or(u64::MAX, Shares::full_bytes).into(),
             min_full_bytes: (max_request_bytes as u64).saturating_mul(MIN_FULL_REQUESTS),
-            has_hard_limit: shares.hard().is_some(),
+            has_hard_limit: shares.and_then(Shares::hard).is_some(),
             backend,
             unapplied_bytes: AtomicU64::new(0),
             has_local_work: AtomicBool::new(false),
@@ -73,7 +79,9 @@ impl Backlog {
     }
 
     fn is_full(&self) -> bool {
-        self.unapplied_bytes.load(Relaxed) > self.full_bytes.load(Relaxed).max(self.min_full_bytes)
+        let ceiling = 2 * self.pause_bytes.load(Relaxed).max(DEFAULT_PAUSE_BYTES);
+        let limit = if self.has_hard_limit { self.full_bytes.load(Relaxed) } else { ceiling };
+        self.unapplied_bytes.load(Relaxed) > limit.max(self.min_full_bytes)
     }
 
     /// Returns whether a client's write of `bytes` may be proposed, and counts it if not.
@@ -127,7 +135,11 @@ mod tests {
     /// Returns a backlog that pauses above 8 MiB and, with small requests, is full above 16 MiB.
     fn backlog(max_request_bytes: usize) -> Backlog {
         let backend = Backend::open(Arc::new(SimDisk::new()), "db".as_ref(), backend::Options::default());
-        Backlog::new(Shares::of(64 * MIB), max_request_bytes, BackendSignal::new(backend.unwrap(), 10_000))
+        Backlog::new(
+            Some(Shares::of(64 * MIB)),
+            max_request_bytes,
+            BackendSignal::new(backend.unwrap(), 10_000),
+        )
     }
 
     /// Returns the number of entries that pass, or `None` if the message is dropped.
@@ -166,6 +178,19 @@ mod tests {
         }
         assert!(backlog.admits_write(SMALL_REQUEST_BYTES) && !backlog.admits_write(LARGE));
         assert_eq!(backlog.refused(), 3);
+    }
+
+    #[test]
+    fn without_a_limit_a_follower_bounds_its_entries_but_refuses_no_write() {
+        let backlog = Backlog::new(None, 1 << 20, backlog(0).backend);
+        for (mib, pauses, append) in [(500, false, Some(1)), (600, true, Some(1)), (1100, true, None)] {
+            backlog.update(mib * MIB, true);
+            assert_eq!(
+                (backlog.should_pause(), passed(&backlog, MessageType::MsgApp, &[10])),
+                (pauses, append)
+            );
+            assert!(backlog.admits_write(LARGE));
+        }
     }
 
     #[test]

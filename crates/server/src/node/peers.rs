@@ -48,7 +48,7 @@ pub const REMOVED: &str = "the member has been permanently removed from the clus
 #[derive(Debug, Default)]
 pub struct Inbox {
     waiting: AtomicUsize,
-    /// The unapplied entries, if the member has a memory limit.
+    /// The unapplied entries of a running member.
     pub(crate) backlog: Option<Backlog>,
 }
 
@@ -99,10 +99,10 @@ impl Network {
         parts: &Parts,
         workers: &Arc<Workers>,
         gate: &StartupGate,
-        backlog: Option<Backlog>,
+        backlog: Backlog,
     ) -> Result<Peers, StartError> {
         let setup = &options.bootstrap;
-        let inbox = Arc::new(Inbox { waiting: AtomicUsize::new(0), backlog });
+        let inbox = Arc::new(Inbox { waiting: AtomicUsize::new(0), backlog: Some(backlog) });
         let side = Arc::new(PeerSide {
             cluster_id: parts.cluster_id,
             shared: parts.shared.clone(),

@@ -319,8 +319,7 @@ fn assemble(
     let (compacted, last_compacted) = watch::channel(parts.store.compacted_revision());
     let (published, is_published) = watch::channel(false);
     let backend = BackendSignal::new(parts.backend.clone(), setup.backend_batch_limit).within(options.memory);
-    let backlog =
-        options.memory.map(|shares| Backlog::new(shares, options.max_request_bytes, backend.clone()));
+    let backlog = Backlog::new(options.memory, options.max_request_bytes, backend.clone());
     let (hub, mut hub_worker) = Hub::new(parts.store.clone(), watch_options(options));
     if let Some(shares) = options.memory {
         hub_worker.limit_catch_up(shares.watch_stream_bytes());

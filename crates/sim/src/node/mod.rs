@@ -524,7 +524,9 @@ impl Node {
         let (mut member, stored) = (parts.member, parts.applier.position());
         member.set_fast_failover(ctx.failover.is_enabled(self.slot));
         stalls::configure(ctx, self.slot, &mut member);
-        catch_up::configure(&mut member, seed);
+        if ctx.profile.wal_catch_up {
+            catch_up::configure(&mut member, seed);
+        }
         // The WAL is written on this thread, so a commit that waited for it would never end.
         parts.backend.stop_waiting_for_wal();
         let mut rules = Applying::new(options, parts.applier, parts.shared.clone(), snapshot);

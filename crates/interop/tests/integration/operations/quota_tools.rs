@@ -6,7 +6,7 @@ use anyhow::{Context as _, ensure};
 use interop::cluster::{Cluster, ask, eventually, status};
 use interop::ctl::{Ctl, Ran};
 use interop::member::Member;
-use interop::programs::{ours, subject, yardstick};
+use interop::programs::{ours, subject, subject_as, upstream, yardstick};
 use interop::utl::Utl;
 use prefix_quota::{MAX_RULES, Rule};
 use proto::etcdserverpb as pb;
@@ -192,13 +192,14 @@ fn rules_travel_with_a_backup() -> anyhow::Result<()> {
 
 #[test]
 fn rules_travel_with_a_snapshot_and_survive_etcd() -> anyhow::Result<()> {
-    let source = Member::start(&subject(), &[])?;
+    // etcd 3.5 does not report its quota.
+    let source = Member::start(&subject_as("3.5"), &[])?;
     run(&source, &["put", "/a/1", "v"])?;
     run(&source, &["quota", "set", "/a/", "--max-keys=1"])?;
     let file = source.dir().join("snapshot.db");
     run(&source, &["snapshot", "save", file.to_str().context("a UTF-8 path")?])?;
 
-    let mut member = Member::prepare(&yardstick(), &[], &source.dir().join("restored"))?;
+    let mut member = Member::prepare(&upstream("3.5"), &[], &source.dir().join("restored"))?;
     let cluster = format!("m1=http://{}", member.peer_authority());
     Utl { program: ours("etcdutl") }.restore(&file, &member, "m1", &cluster, &[])?;
     member.run()?;
@@ -213,7 +214,7 @@ fn rules_travel_with_a_snapshot_and_survive_etcd() -> anyhow::Result<()> {
     run(&member, &["put", "/a/2", "v"])?;
 
     member.stop()?;
-    member.use_program(&subject());
+    member.use_program(&subject_as("3.5"));
     member.run()?;
     eventually("the keys are counted", || Ok(listing(&member)?["rules"][0]["use"]["keys"] == 2))?;
     assert_eq!(rules(&member)?, json!([["/a/", 1], ["/b/", 0]]));

@@ -38,6 +38,12 @@ fn metrics_and_http_are_served_over_tls() -> anyhow::Result<()> {
         member.add_args(&["--cert-file", &cert, "--key-file", &key]);
         member.spawn()?;
         eventually("it serves", || Ok(get(&http, &ca, "/health")?.contains("\"health\":\"true\"")))?;
+
+        let version = interop::programs::etcd_version();
+        let last_set = if version == "3.5" { "etcdcluster" } else { "storage" };
+        let settled = format!(r#""{last_set}":"{version}.0""#);
+        eventually("the versions are set", || Ok(get(&http, &ca, "/version")?.contains(&settled)))?;
+
         let mut seen = Vec::new();
         for (address, path) in
             [(&http, "/version"), (&http, "/health"), (&metrics, "/health"), (&metrics, "/version")]
