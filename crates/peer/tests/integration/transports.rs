@@ -403,14 +403,22 @@ fn messages_of_paused_peers_are_dropped() {
     one.transport.send(vec![message(MessageType::MsgHeartbeat, &one, &two, 1)]);
     // Messages from a paused peer are dropped on arrival.
     let received = one.transport.metrics().peer(two.id);
-    let before = received.received_bytes.get();
-    two.transport.send(vec![message(MessageType::MsgHeartbeat, &two, &one, 2)]);
-    eventually("the message arrives", || received.received_bytes.get() > before);
+    // Bytes are counted before they are handled, so only the arrival of a further message shows that one was dropped.
+    const MARKER: u64 = 9;
+    for commit in [2, MARKER] {
+        let before = received.received_bytes.get();
+        let mut padded = message(MessageType::MsgHeartbeat, &two, &one, commit);
+        padded.context = Some(vec![0; 1000].into());
+        two.transport.send(vec![padded]);
+        eventually("the message arrives", || received.received_bytes.get() > before + 1000);
+    }
+
     one.transport.pause_peer(two.id, false);
     one.transport.send(vec![message(MessageType::MsgHeartbeat, &one, &two, 3)]);
     assert_eq!(two.member.next().commit(), 3);
     two.transport.send(vec![message(MessageType::MsgHeartbeat, &two, &one, 4)]);
-    assert_eq!(one.member.next().commit(), 4);
+    let mut commits = std::iter::repeat_with(|| one.member.next().commit());
+    assert_eq!(commits.find(|commit| *commit != MARKER), Some(4));
 }
 
 #[test]

@@ -73,7 +73,13 @@ pub(super) async fn backup(run: &mut Run<'_>, workload: Workload) -> anyhow::Res
 
     let revision = observed.revision.get();
     run_tool(&plan, "etcdctl", &["backup", "mark", "end", "--command-timeout=10m"]).await?;
-    restore(run, member, revision, &["backup", "restore", &url]).await
+
+    // The mark is uploaded before the entries that it covers.
+    let command = ["backup", "restore", &url, "--to-mark=end"];
+    while run_tool(&plan, "etcdutl", &[&command[..], &["--dry-run"]].concat()).await.is_err() {
+        sleep(Duration::from_secs(1)).await;
+    }
+    restore(run, member, revision, &command).await
 }
 
 /// Replaces the member's data with the result of an `etcdutl` command, and compares the hash at `revision`.

@@ -40,7 +40,7 @@ pub(super) async fn run(run: &mut Run<'_>, workload: Workload, cycles: u32) -> a
     run.record("failed writes", observed.failed_writes.get() as f64);
     run.record("failed watches", observed.failed_watches.get() as f64);
 
-    // The member is killed while writes are in flight.
+    eprintln!("killing the member; the writes in flight will fail");
     let database = member.database();
     drop(member);
     drop(traffic);
