@@ -14,8 +14,8 @@ use std::time::{Duration, Instant};
 
 use crate::File;
 
-/// A WAL write counts as slow above etcd's recommended p99 for an fsync.
-const SLOW_WRITE: Duration = Duration::from_millis(10);
+/// A WAL write counts as slow above this. Waiting for one step of background work takes less.
+const SLOW_WRITE: Duration = Duration::from_millis(25);
 /// Background work pauses for this many times the duration of a slow write.
 const QUIET_FACTOR: u32 = 2;
 /// The longest single pause. It is far below the timeouts of transfers.

@@ -4,8 +4,8 @@
 //! then does the physical work in bounded steps, which the caller spreads over time:
 //!
 //! 1. Prune the index, a few leaves per lock acquisition.
-//! 2. Scan the records up to the compaction revision, 1000 per step by default, and delete those that are no longer in
-//!    the index.
+//! 2. Scan the records up to the compaction revision, 1000 or about 8 MiB per step by default, and delete those that
+//!    are no longer in the index.
 //! 3. In the last step, write `finishedCompactRev` and cache the hash.
 //!
 //! There is no separate set of records to keep: a record stays if and only if the pruned index contains it. The caller
@@ -40,6 +40,8 @@ const LOOKUPS_PER_LOCK: usize = 32;
 const KEYS_PER_LOCK: usize = 1000;
 /// The default number of records scanned per step, the same as etcd's.
 const DEFAULT_BATCH: usize = 1000;
+/// A step also ends after this many bytes of records, because a commit rewrites the neighbours of each deleted record.
+const MAX_STEP_BYTES: usize = 8 << 20;
 
 /// A compaction that was accepted but whose records are not deleted yet.
 #[derive(Debug)]
@@ -65,6 +67,7 @@ pub struct CompactionJob {
     next: RecordKey,
     hasher: Hasher,
     deleted: usize,
+    deleted_bytes: usize,
     blocking_keys: Vec<Vec<u8>>,
 }
 
@@ -97,6 +100,7 @@ impl CompactionJob {
             next: RecordKey::put(Revision::default()),
             hasher: Hasher::new(previous, revision),
             deleted: 0,
+            deleted_bytes: 0,
             blocking_keys: Vec::new(),
         }
     }
@@ -114,6 +118,12 @@ impl CompactionJob {
     /// Returns the number of records deleted so far.
     pub fn deleted(&self) -> usize {
         self.deleted
+    }
+
+    /// Returns the size of the records deleted so far.
+    #[doc(hidden)]
+    pub fn deleted_bytes(&self) -> usize {
+        self.deleted_bytes
     }
 
     /// Returns the keys that still need the damaged leaf at which the job has failed.
@@ -173,13 +183,15 @@ impl Store {
         let view = self.backend.view();
         let mut set = WriteSet::default();
         let mut scanned = 0;
+        let mut scanned_bytes = 0;
+        let mut is_at_end = false;
         let (records, mut failure) = match view.records_from(job.next, Revision::new(job.revision, i64::MAX))
         {
             Ok(records) => (Some(records), None),
             Err(error) => (None, Some(error)),
         };
         let mut records = records.into_iter().flatten();
-        while scanned < job.batch {
+        while !is_at_end && scanned < job.batch && scanned_bytes < MAX_STEP_BYTES {
             let limit = LOOKUPS_PER_LOCK.min(job.batch - scanned);
             let batch = records.by_ref().take(limit);
             let batch: Vec<_> =
@@ -188,27 +200,31 @@ impl Store {
             if state.epoch != job.epoch {
                 return Ok(Step { finished: true, deleted: 0, commit: false });
             }
-            for (key, value) in &batch {
+            let mut are_kept = [false; LOOKUPS_PER_LOCK];
+            for ((key, value), is_kept) in batch.iter().zip(&mut are_kept) {
                 let malformed = |source| ReadError::Malformed { revision: key.revision, source };
                 let entry = state.index.entry(record::key_of(value).map_err(malformed)?);
-                job.hasher.feed(*key, value, || {
-                    let kept = entry.and_then(|entry| entry.kept_by_compaction(job.revision));
-                    kept.is_some_and(|kept| kept.revision() == key.revision)
-                });
+                let kept = entry.and_then(|entry| entry.kept_by_compaction(job.revision));
+                *is_kept = kept.is_some_and(|kept| kept.revision() == key.revision);
                 if !entry.is_some_and(|entry| entry.contains(key.revision)) {
                     set.record_deletes.push(*key);
+                    job.deleted_bytes += value.len();
                 }
                 job.next = RecordKey::put(Revision::new(key.revision.main, key.revision.sub + 1));
             }
             drop(state);
-            scanned += batch.len();
-            if batch.len() < limit {
-                break;
+
+            // Hashing reads all of each value, possibly from the disk. Writes must not wait for that.
+            for ((key, value), is_kept) in batch.iter().zip(are_kept) {
+                job.hasher.feed(*key, value, || is_kept);
+                scanned_bytes += value.len();
             }
+            scanned += batch.len();
+            is_at_end = batch.len() < limit;
         }
 
         let discarded = failure.map(|error| self.pass_damage(job, &view, error)).transpose()?;
-        let finished = scanned < job.batch && discarded.is_none();
+        let finished = is_at_end && discarded.is_none();
         let deleted = set.record_deletes.len();
         job.deleted += deleted;
         if finished {
@@ -282,5 +298,32 @@ impl Store {
             let ControlFlow::Break(next) = rest else { return keys };
             from = next;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use backend::Backend;
+    use env::sim::SimDisk;
+    use types::LeaseId;
+
+    use super::*;
+
+    #[test]
+    fn a_step_covers_fewer_records_if_they_are_large() {
+        let backend = Backend::open(Arc::new(SimDisk::new()), "db".as_ref(), backend::Options::default());
+        let store = Store::open(backend.unwrap()).unwrap().0;
+        for _ in 0..100 {
+            let mut txn = store.write();
+            txn.put("key".into(), vec![7; 150_000].into(), LeaseId(0)).unwrap();
+            txn.commit(WriteSet::default());
+        }
+
+        let mut job = store.compact(101).unwrap().job;
+        let steps = [(); 3].map(|()| store.compaction_step(&mut job).unwrap());
+        assert_eq!(steps.map(|step| (step.deleted, step.finished)), [(0, false), (64, false), (35, true)]);
+        assert_eq!(job.deleted_bytes() / 150_000, 99);
     }
 }

@@ -46,6 +46,8 @@ const PAUSE_LOG_INTERVAL: Duration = Duration::from_secs(3600);
 /// such a read has not reached yet, the read must list those records in memory, at 16 bytes each. If more than this
 /// many records are affected, the compaction first waits for the reads to advance.
 const MAX_LISTED_RECORDS: usize = 4 << 20;
+/// A compaction waits for a commit after it has deleted this much.
+const MAX_UNCOMMITTED_DELETED_BYTES: usize = 2 << 20;
 /// The longest time that a compaction waits for long-running reads.
 const LONG_READ_TIMEOUT: Duration = Duration::from_secs(60);
 const LONG_READ_POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -159,14 +161,9 @@ impl BackendSignal {
         self.backend.view()
     }
 
-    /// Gets the deletions of a running compaction committed. If fewer than `batch_limit` operations are pending, this
-    /// only asks the backend thread for a commit. Otherwise it commits on the calling thread, which slows the
-    /// compaction down. Without that, uncommitted deletions would pile up until the apply thread had to wait for
-    /// them.
+    /// Commits the deletions of a compaction on the calling thread, which slows the compaction down. Without that,
+    /// uncommitted deletions would pile up until the apply thread had to wait for them.
     fn commit_deletions(&self, metrics: &Metrics) {
-        if self.backend.pending() < self.batch_limit {
-            return self.commit_now();
-        }
         let start = Instant::now();
         // Ignore a failed commit here. The backend thread gets the same error and reports it.
         if let Ok(stats) = self.backend.commit()
@@ -338,6 +335,7 @@ impl CompactionThread {
         let mut in_index = Duration::ZERO;
         let mut pacer = env::pacing::Pacer::default();
         let begun = Instant::now();
+        let mut committed_bytes = 0;
         loop {
             pacer.pause();
             let start = Instant::now();
@@ -352,8 +350,14 @@ impl CompactionThread {
                     } else {
                         self.common.metrics.compaction_step(start.elapsed());
                     }
-                    if step.commit {
+
+                    let has_many = self.backend.backend.pending() >= self.backend.batch_limit
+                        || job.deleted_bytes() - committed_bytes >= MAX_UNCOMMITTED_DELETED_BYTES;
+                    if step.commit && has_many {
                         self.backend.commit_deletions(&self.common.metrics);
+                        committed_bytes = job.deleted_bytes();
+                    } else if step.commit {
+                        self.backend.commit_now();
                     }
                     if step.finished {
                         return Ending::Finished;
