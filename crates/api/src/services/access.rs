@@ -164,7 +164,7 @@ pub fn propose<M: Member>(
 ) -> impl Future<Output = Result<Reply, Error>> {
     match member.shared().auth().is_enabled() {
         true => Either::Left(Box::pin(propose_as_caller(member, context, request))),
-        false => Either::Right(member.propose(request)),
+        false => Either::Right(member.propose(with_certificate_name(member, context, request))),
     }
 }
 
@@ -204,12 +204,30 @@ pub async fn sign<M: Member>(
     context: &CallContext,
     mut request: pb::InternalRaftRequest,
 ) -> Result<pb::InternalRaftRequest, Error> {
-    if member.shared().auth().is_enabled()
-        && let Some(Identity { username, revision }) = Box::pin(identity(member, context)).await?
-    {
+    if !member.shared().auth().is_enabled() {
+        return Ok(with_certificate_name(member, context, request));
+    }
+    if let Some(Identity { username, revision }) = Box::pin(identity(member, context)).await? {
         request.header = Some(pb::RequestHeader { id: 0, username, auth_revision: revision });
     }
     Ok(request)
+}
+
+/// Records the common name of the caller's certificate while auth is disabled, as etcd does. The WAL then shows which
+/// client made each change.
+fn with_certificate_name<M: Member>(
+    member: &M,
+    context: &CallContext,
+    mut request: pb::InternalRaftRequest,
+) -> pb::InternalRaftRequest {
+    // `certified` would log a warning for every request of the gateway.
+    if context.peer.common_name.is_some()
+        && context.metadata("grpcgateway-accept").is_none()
+        && let Some(Identity { username, revision }) = certified(member, context)
+    {
+        request.header = Some(pb::RequestHeader { id: 0, username, auth_revision: revision });
+    }
+    request
 }
 
 /// Checks with `check` that the caller is authorized, and then runs the read `get`.
