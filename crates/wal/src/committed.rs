@@ -9,7 +9,7 @@
 //!   that this member never received, and the entries before its record may never have been committed.
 
 use std::collections::VecDeque;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use env::{Disk, OpenMode};
 use types::LogPosition;
@@ -17,9 +17,10 @@ use types::raft::Entry;
 
 use crate::error::{Context, Error};
 use crate::format::{
-    DecodeError, Record, RecordKind, Scan, ScanError, decode_entry, decode_hard_state, decode_wal_snapshot,
+    Bookmark, DecodeError, Record, RecordKind, Scan, ScanError, decode_entry, decode_hard_state,
+    decode_wal_snapshot,
 };
-use crate::segment::{path_of, select};
+use crate::segment::{SegmentName, check_sequence, path_of, segments, select};
 
 /// The reason why the WAL cannot supply the entries between two positions.
 #[derive(Debug, thiserror::Error)]
@@ -58,34 +59,92 @@ pub fn read_committed<E: From<HistoryError>>(
     (from, to): (LogPosition, LogPosition),
     mut visit: impl FnMut(Entry) -> Result<(), E>,
 ) -> Result<(), E> {
-    let names = select(disk, dir, from.index).map_err(HistoryError::from)?;
-    let mut log =
-        Log { from, to, has_from: from.index == 0, last: from, waiting: VecDeque::new(), commit: 0 };
-    let mut crc = 0;
-    for (number, name) in names.iter().enumerate() {
-        let path = path_of(dir, *name);
+    let mut reader = CommittedReader::open(disk, dir, from)?;
+    while reader.read_segment(disk, Some(to), &mut visit)? {}
+    Ok(reader.log.finish()?)
+}
+
+/// The end position of a reader that has none.
+const UNBOUNDED: LogPosition = LogPosition { index: u64::MAX, term: u64::MAX };
+
+/// Reads the committed entries of a WAL that another process may be appending to. It keeps no file open between calls.
+#[doc(hidden)]
+pub struct CommittedReader {
+    dir: PathBuf,
+    segment: SegmentName,
+    bookmark: Bookmark,
+    log: Log,
+}
+
+impl CommittedReader {
+    /// Prepares to read the entries after `from`.
+    pub fn open(disk: &dyn Disk, dir: &Path, from: LogPosition) -> Result<Self, HistoryError> {
+        let segment = select(disk, dir, from.index)?[0];
+        let has_from = from.index == 0;
+        let log = Log { from, to: UNBOUNDED, has_from, last: from, waiting: VecDeque::new(), commit: 0 };
+        Ok(Self { dir: dir.to_owned(), segment, bookmark: Bookmark::default(), log })
+    }
+
+    /// Returns whether the WAL has held exactly the history up to `position`, and all of it has been visited.
+    pub fn has_reached(&self, position: LogPosition) -> bool {
+        self.log.has_from && self.log.last == position
+    }
+
+    /// Visits the new committed entries of the current segment, but none after `to`, which must be committed. Returns
+    /// whether another segment is waiting to be read.
+    ///
+    /// # Errors
+    /// The call may be repeated after [`HistoryError::Wal`], because a record can look damaged while it is being written.
+    pub fn read_segment<E: From<HistoryError>>(
+        &mut self,
+        disk: &dyn Disk,
+        to: Option<LogPosition>,
+        visit: &mut impl FnMut(Entry) -> Result<(), E>,
+    ) -> Result<bool, E> {
+        // A segment is complete only if its successor existed before it was read.
+        let next = self.next_segment(disk)?;
+        let path = path_of(&self.dir, self.segment);
         let file = disk.open(&path, OpenMode::Read).context("open", &path).map_err(HistoryError::Wal)?;
-        let mut scan = Scan::new(&*file, crc).context("read", &path).map_err(HistoryError::Wal)?;
+        let mut scan =
+            Scan::from_bookmark(&*file, self.bookmark).context("read", &path).map_err(HistoryError::Wal)?;
+
+        let log = &mut self.log;
+        log.to = to.unwrap_or(UNBOUNDED);
         loop {
+            log.deliver(visit)?;
+            if log.commit >= log.to.index && log.last.index >= log.to.index && log.has_from {
+                return Ok(false);
+            }
+
             let offset = scan.offset();
             let damaged = |source| HistoryError::Wal(Error::Damaged { path: path.clone(), offset, source });
             match scan.next_record() {
                 Ok(Some(record)) => log.add(record).map_err(|error| damaged(error.into()))??,
                 Ok(None) => break,
-                Err(ScanError::Torn) if number + 1 == names.len() => break,
+                Err(ScanError::Torn) if next.is_none() => break,
                 Err(error) => return Err(damaged(error.into()).into()),
             }
-            log.deliver(&mut visit)?;
-            if log.commit >= to.index && log.last.index >= to.index && log.has_from {
-                return Ok(log.finish()?);
-            }
+            self.bookmark = scan.bookmark();
         }
-        crc = scan.crc();
+
+        if let Some(next) = next {
+            self.segment = next;
+            self.bookmark = self.bookmark.next_segment();
+        } else if log.is_waiting(log.to) {
+            // The commit index is written without fsync, so the last hard state may not cover `to`.
+            log.commit = log.to.index;
+            log.deliver(visit)?;
+        }
+        Ok(next.is_some())
     }
-    // The commit index is written without fsync, so the last hard state may not cover `to`.
-    log.commit = to.index;
-    log.deliver(&mut visit)?;
-    Ok(log.finish()?)
+
+    fn next_segment(&self, disk: &dyn Disk) -> Result<Option<SegmentName>, HistoryError> {
+        let names = segments(disk, &self.dir)?;
+        let current =
+            names.binary_search(&self.segment).map_err(|_| HistoryError::Purged(self.log.last.index))?;
+        check_sequence(&self.dir, &names[current..])?;
+        Ok(names.get(current + 1).copied())
+    }
 }
 
 /// The part of the Raft log that has been read.
@@ -144,14 +203,18 @@ impl Log {
             _ => {
                 // The commit index that follows covers the leader's entries, and says nothing about those that wait
                 // here. They are still the right ones if they include `to`, by Raft's log matching property.
-                let is_to = |entry: &Entry| (entry.index, entry.term) == (self.to.index, self.to.term);
-                if self.last != self.to && !self.waiting.iter().any(is_to) {
+                if self.last != self.to && !self.is_waiting(self.to) {
                     return Err(HistoryError::Gap(self.last.index));
                 }
                 self.commit = self.to.index;
+                self.waiting.retain(|entry| entry.index <= self.to.index);
                 Ok(())
             }
         }
+    }
+
+    fn is_waiting(&self, position: LogPosition) -> bool {
+        self.waiting.iter().any(|entry| (entry.index, entry.term) == (position.index, position.term))
     }
 
     /// Passes on the entries that are committed.

@@ -31,6 +31,8 @@ mod spare;
 mod survey;
 mod wal;
 
+#[doc(hidden)]
+pub use committed::CommittedReader;
 pub use committed::{HistoryError, read_committed};
 pub use error::{Damage, Error};
 pub use format::{Metadata, WalSnapshot};

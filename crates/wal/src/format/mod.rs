@@ -37,6 +37,7 @@ pub use encode::{
     Encoder, encode_conf_state, encode_entry, encode_hard_state, encode_metadata, encode_raft_snapshot,
     encode_snapshot_envelope, encode_wal_snapshot,
 };
+pub(crate) use scan::Bookmark;
 pub use scan::{End, Records, Scan, ScanError, Source, read_records};
 
 use types::LogPosition;

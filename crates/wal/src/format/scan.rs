@@ -77,6 +77,21 @@ pub enum ScanError {
     },
 }
 
+/// The point at which a [`Scan`] stopped.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Bookmark {
+    offset: u64,
+    crc: u32,
+    count: u64,
+}
+
+impl Bookmark {
+    /// Returns the start of the next segment.
+    pub(crate) fn next_segment(self) -> Self {
+        Self { crc: self.crc, ..Self::default() }
+    }
+}
+
 /// A reader of the records of one segment.
 pub struct Scan<S> {
     source: S,
@@ -110,6 +125,15 @@ impl<S: Source> Scan<S> {
             crc,
             count: 0,
         })
+    }
+
+    /// Continues an earlier scan of a segment that may have grown since.
+    pub(crate) fn from_bookmark(source: S, Bookmark { offset, crc, count }: Bookmark) -> io::Result<Self> {
+        Ok(Self { buffer_offset: offset, offset, count, ..Self::new(source, crc)? })
+    }
+
+    pub(crate) fn bookmark(&self) -> Bookmark {
+        Bookmark { offset: self.offset, crc: self.crc, count: self.count }
     }
 
     /// Returns the offset of the next frame, which is the end of the last valid record.
