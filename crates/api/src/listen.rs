@@ -37,6 +37,23 @@ pub fn tcp(text: &str, options: Options) -> io::Result<TcpListener> {
     }
 }
 
+/// Resolves `host:port`, and tries to bind it without listening. Returns the address, and whether a listener has it.
+///
+/// # Errors
+/// [`tcp`] would fail even if the port were free.
+#[doc(hidden)]
+pub fn probe(text: &str) -> io::Result<(SocketAddr, bool)> {
+    let mut address = address_of(text)?;
+    if address.ip().is_unspecified() {
+        address.set_ip(Ipv4Addr::UNSPECIFIED.into());
+    }
+
+    match bind(address, Options::default()) {
+        Err(error) if error.kind() != io::ErrorKind::AddrInUse => Err(error),
+        bound => Ok((address, bound.is_err())),
+    }
+}
+
 fn address_of(text: &str) -> io::Result<SocketAddr> {
     if let Some(port) = text.strip_prefix(':') {
         let invalid = |_| io::Error::new(io::ErrorKind::InvalidInput, "invalid port value");
@@ -52,6 +69,12 @@ pub fn choose(mut addresses: impl Iterator<Item = SocketAddr>) -> Option<SocketA
 }
 
 fn open(address: SocketAddr, options: Options) -> io::Result<TcpListener> {
+    let socket = bind(address, options)?;
+    socket.listen(BACKLOG)?;
+    Ok(socket.into())
+}
+
+fn bind(address: SocketAddr, options: Options) -> io::Result<Socket> {
     let socket = Socket::new(Domain::for_address(address), Type::STREAM, None)?;
     if address.is_ipv6() {
         socket.set_only_v6(false)?;
@@ -61,8 +84,7 @@ fn open(address: SocketAddr, options: Options) -> io::Result<TcpListener> {
     socket.set_reuse_address(true)?;
     socket.set_reuse_port(options.reuse_port)?;
     socket.bind(&address.into())?;
-    socket.listen(BACKLOG)?;
-    Ok(socket.into())
+    Ok(socket)
 }
 
 #[cfg(test)]

@@ -53,6 +53,37 @@ pub fn leave_to_others(signal: c_int) {
     }
 }
 
+/// Runs `clean_up` before a termination signal ends the process. Call this before any other thread is started, so that
+/// all threads inherit the signal mask.
+#[doc(hidden)]
+pub fn before_termination(clean_up: impl FnOnce() + Send + 'static) {
+    // SAFETY: all-zero values of these structures are valid, and they outlive the calls.
+    let signals = unsafe {
+        let mut signals = std::mem::zeroed();
+        libc::sigemptyset(&raw mut signals);
+        for signal in TERMINATION_SIGNALS {
+            let mut action: libc::sigaction = std::mem::zeroed();
+            libc::sigaction(signal, std::ptr::null(), &raw mut action);
+            if action.sa_sigaction != SIG_IGN {
+                libc::sigaddset(&raw mut signals, signal);
+            }
+        }
+        libc::pthread_sigmask(libc::SIG_BLOCK, &raw const signals, std::ptr::null_mut());
+        signals
+    };
+
+    std::thread::spawn(move || {
+        let mut signal = SIGTERM;
+        // SAFETY: both values outlive the call.
+        unsafe { libc::sigwait(&raw const signals, &raw mut signal) };
+        clean_up();
+
+        // SAFETY: the set outlives the call.
+        unsafe { libc::pthread_sigmask(libc::SIG_UNBLOCK, &raw const signals, std::ptr::null_mut()) };
+        end(signal);
+    });
+}
+
 fn is_first_process() -> bool {
     std::process::id() == 1
 }

@@ -23,6 +23,8 @@ mod flags;
 pub mod gates;
 mod load;
 mod removed;
+#[doc(hidden)]
+pub mod rollback;
 pub mod startup;
 mod suggest;
 pub mod table;
@@ -347,6 +349,9 @@ pub struct Config {
     pub quota_in_file: Option<i64>,
     /// The settings that were given explicitly, by flag name or top-level file key.
     pub given: BTreeSet<String>,
+    /// The settings in `given` that were given under both their current and their former name.
+    #[doc(hidden)]
+    pub given_twice: BTreeSet<&'static str>,
 
     /// Whether `--version` was given.
     pub show_version: bool,
@@ -453,6 +458,7 @@ impl Default for Config {
             config_file: String::new(),
             quota_in_file: None,
             given: BTreeSet::new(),
+            given_twice: BTreeSet::new(),
             show_version: false,
         }
     }

@@ -25,6 +25,9 @@ Usage:
     Run a member with the settings in a YAML or JSON file. All other flags and environment variables
     are then ignored. In the file, a duration without a unit (such as s or m) means nanoseconds.
 
+  etcd preflight [--pid PID] [flags]
+    Check whether retcd can replace an etcd member, while that member keeps running.
+
 ";
 
 /// Returns the list of flags with their defaults and descriptions, which `--help` prints to stdout.

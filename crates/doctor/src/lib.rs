@@ -11,18 +11,22 @@
 //!   [`Observed`] into [`Finding`]s.
 //! - [`rank`](mod@rank) puts root causes first and nests their consequences under them.
 //! - [`text`] formats reports and the manual page for the command-line tools. The console does not use it.
+//! - [`migration`] decides from the same observations whether the next member can be switched.
 //!
 //! The doctor deliberately repairs nothing. Each finding gives the commands to run instead.
 
 #![forbid(unsafe_code)]
 
 mod cause;
+mod comparisons;
 mod directory;
 mod finding;
 pub mod gather;
 pub mod judge;
 mod keys;
 mod metrics;
+#[doc(hidden)]
+pub mod migration;
 mod observed;
 pub mod rank;
 mod released_names;

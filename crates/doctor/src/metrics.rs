@@ -63,6 +63,12 @@ impl Metrics {
         sums
     }
 
+    /// Whether the member runs retcd. Every release has exported this metric.
+    #[doc(hidden)]
+    pub fn is_from_retcd(&self) -> bool {
+        self.value("retcd_apply_batch_entries_total").is_some()
+    }
+
     /// Whether the member has a connection to this peer; `None` if it never had one.
     pub fn is_connected(&self, peer: u64) -> Option<bool> {
         let peers = self.by("etcd_network_active_peers", "Remote");

@@ -27,7 +27,7 @@ pub fn report(report: &Report) -> String {
 }
 
 /// Escapes control characters, so that text from a server stays on one line and cannot manipulate the terminal.
-fn plain(text: &str) -> String {
+pub(crate) fn plain(text: &str) -> String {
     let mut out = String::new();
     for character in text.chars() {
         match is_printable(character) {
@@ -66,7 +66,7 @@ fn level(level: Level) -> &'static str {
     }
 }
 
-fn sentence(finding: &Finding) -> String {
+pub(crate) fn sentence(finding: &Finding) -> String {
     match finding.members.as_slice() {
         [] => plain(&finding.text),
         members => plain(&format!("{}: {}", members.join(", "), finding.text)),

@@ -60,6 +60,12 @@ fn main() {
     if words.get(1).is_some_and(|word| word == "play") {
         play::main(&words);
     }
+    if words.get(1).is_some_and(|word| word == "preflight") {
+        check_architecture();
+        disable_huge_pages();
+        // SAFETY: no other thread has been started.
+        exit(unsafe { etcd::preflight::run(&words[2..]) });
+    }
     let (events, next_event) = mpsc::channel();
     // This must run before any other thread is started, so that all threads inherit the signal mask.
     let signals = Signals::catch(events.clone());

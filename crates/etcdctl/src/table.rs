@@ -469,6 +469,34 @@ pub static ROOT: Command = group(
             ],
         )
         .in_full(),
+        command("trial", " --source-wal-dir <dir> [options]", Run::Trial, "Checks that retcd computes the same data as a running etcd member")
+            .under(MAINTENANCE)
+            .in_full()
+            .persistent(etcdutl::offline::TRIAL_FLAGS)
+            .flags(crate::commands::trial::FLAGS)
+            .exactly(0)
+            .long(
+                "Saves a snapshot of an etcd member, applies the member's WAL to it with retcd's state machine, and compares\n\
+                 the result with a second snapshot. Run it on the host of a follower, with that member among the endpoints.\n\
+                 It changes nothing in the cluster or in the member's directories.\n\n\
+                 The exit code is 0 if the data are identical, 1 if they differ, and 2 if the trial is inconclusive, for\n\
+                 example because of a gap or because no key was written. Formats: simple, json.\n",
+            ),
+        group(
+            "migration",
+            MAINTENANCE,
+            "Guides a migration from etcd to retcd, and its rollback",
+            &[command("status", " [options]", Run::MigrationStatus, "Shows which members run retcd, and whether it is safe to stop the next one")
+                .flags(crate::commands::migration::FLAGS)
+                .exactly(0)
+                .long(
+                    "Shows which members run retcd, whether their data agree, whether a rollback is possible, and which member\n\
+                     to stop next. It finds all members through any endpoint, and starts and stops nothing.\n\n\
+                     The exit code is 0 if it is safe to stop the next member or none is left, 1 if it is not safe, and 2 if no\n\
+                     member could be examined. Formats: simple, json.\n",
+                )],
+        )
+        .in_full(),
         command("make-mirror", " [options] <destination>", Run::MakeMirror, "Continuously copies keys to another cluster")
             .under(UTILITY)
             .flags(&[

@@ -52,6 +52,7 @@ from_errors!(
     membership::UrlError,
     mvcc::ReadError,
     salvage::Error,
+    scratch::Error,
     wal::Error,
     wal::snap::Error
 );

@@ -7,7 +7,7 @@
 //! ```
 //!
 //! A running server holds an exclusive lock on its database. Every command also takes the lock, shared for reading and
-//! exclusive for writing, so it never reads files that are being changed. The exception is [`crate::live_copy`].
+//! exclusive for writing, so it never reads files that are being changed. The exception is [`scratch::live_copy`].
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -60,6 +60,11 @@ impl MemberFiles {
 /// Returns the directory for temporary files: `$TMPDIR` or `/tmp`, or `fallback` in a container image that has neither.
 pub fn temporary_dir(fallback: &Path) -> PathBuf {
     Some(std::env::temp_dir()).filter(|dir| dir.is_dir()).unwrap_or_else(|| fallback.to_owned())
+}
+
+/// Creates a directory for the databases that `backup verify` and `backup restore --dry-run` build.
+pub fn scratch(parent: &str) -> Result<scratch::Scratch, Failure> {
+    Ok(scratch::Scratch::new(disk(), Path::new(parent), "etcdutl-verify-")?)
 }
 
 /// Formats an I/O error as Go does, including errors from the simulated disk, which have no OS error code.

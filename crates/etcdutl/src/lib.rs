@@ -21,7 +21,6 @@ mod compressed;
 mod failure;
 mod files;
 mod json;
-mod live_copy;
 mod log;
 pub mod offline;
 mod print;

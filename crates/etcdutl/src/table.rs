@@ -306,6 +306,22 @@ pub static ROOT: Command = Command::group(
              The exit code is 0 if it verified the data and found no loss, and 2 if the new member lacks data or\n\
              holds doubtful or unverified data. Any other code is an error. Formats: simple, json.\n",
         ),
+        command(
+            "trial",
+            " <first snapshot> <second snapshot> --source-wal-dir {dir} [options]",
+            Run::Trial,
+            "Checks that retcd computes the same data as etcd from a copied WAL",
+        )
+        .in_full()
+        .flags(crate::commands::trial::FLAGS)
+        .offers(Arguments::Files)
+        .exactly(2)
+        .long(
+            "Applies the WAL of an etcd member to the first snapshot with retcd's state machine, and compares the result\n\
+             with the second snapshot. Copy the WAL after you have saved both. None of these files is changed.\n\n\
+             The exit code is 0 if the data are identical, 1 if they differ, and 2 if the trial is inconclusive, for\n\
+             example because no key was written. Formats: simple, json.\n",
+        ),
         Command::group(
             "dump",
             "Prints a database or a WAL as JSON, one record per line",

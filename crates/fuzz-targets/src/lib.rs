@@ -25,6 +25,7 @@ pub mod jwt;
 pub mod kube_object;
 pub mod member_json;
 pub mod peer_stream;
+pub mod process_files;
 pub mod quota_rule;
 pub mod raft_message;
 mod read_only_member;
@@ -81,4 +82,5 @@ pub const TARGETS: &[Target] = targets![
     member_json 10_000,
     repair_records 1_000,
     salvage_files 300,
+    process_files 5_000,
 ];

@@ -73,13 +73,16 @@ fn server_page() -> String {
 
     page.heading(2, "Subcommands");
     page.paragraph(
-        "With a subcommand, `etcd` runs that command and does not start its usual server. Subcommands do \
-         not read environment variables or a configuration file.",
+        "With a subcommand, `etcd` runs that command and does not start its usual server. Only `preflight` \
+         reads environment variables or a configuration file.",
     );
     for command in commands(&proxies::ROOT, &|_, _| Origin::Etcd) {
         command.write(&mut page);
     }
-    for command in commands(&play::ROOT, &|_, _| Origin::Retcd) {
+    for command in [&play::ROOT, &etcd::preflight::ROOT]
+        .into_iter()
+        .flat_map(|root| commands(root, &|_, _| Origin::Retcd))
+    {
         command.write(&mut page);
     }
     page.0

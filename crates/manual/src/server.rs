@@ -16,14 +16,14 @@ pub fn page() -> String {
     page.section("SYNOPSIS");
     page.text("etcd [--flag value]...");
     page.text("etcd --config-file PATH");
-    page.text("etcd gateway start | grpc-proxy start | play [--flag value]...");
+    page.text("etcd gateway start | grpc-proxy start | play | preflight [--flag value]...");
     page.text("etcd --version | --help");
     page.section("DESCRIPTION");
     page.text(
         "Runs one member of a cluster. This is retcd, a drop-in replacement for etcd with the same API, flags, files, \
          metrics and logs. By default it listens on localhost only: on port 2379 for clients and on port 2380 for peers. \
          It runs until it receives SIGINT or SIGTERM. The subcommands described below do not start a member. They \
-         have their own flags and do not read environment variables.",
+         have their own flags, and only preflight reads environment variables.",
     );
     page.section("OPTIONS");
     page.text("Flags may have one or two dashes. A value follows a space or an equals sign; a boolean flag takes a value only after an equals sign.");
@@ -55,6 +55,7 @@ pub fn page() -> String {
     page.item("-h, --help", "Print all flags and exit.");
     tools::commands(&mut page, &proxies::ROOT);
     tools::more_commands(&mut page, &play::ROOT);
+    tools::more_commands(&mut page, &etcd::preflight::ROOT);
     page.section("ENVIRONMENT");
     page.text(
         "Each option has an environment variable: ETCD_ followed by its name in upper case with underscores, such as \
@@ -157,7 +158,8 @@ struct Subcommand {
 }
 
 fn subcommands() -> impl Iterator<Item = Subcommand> {
-    proxies::ROOT.children.iter().map(subcommand).chain(play::ROOT.children.iter().map(subcommand))
+    let added = play::ROOT.children.iter().chain(etcd::preflight::ROOT.children);
+    proxies::ROOT.children.iter().map(subcommand).chain(added.map(subcommand))
 }
 
 /// Describes a subcommand. The list of flags includes the flags of its nested subcommands.
@@ -201,7 +203,7 @@ fn bash() -> String {
     let all: Vec<_> = flags().map(|flag| format!("--{}", flag.name)).collect();
     let _ = writeln!(
         out,
-        "    esac\n    COMPREPLY=($(compgen -W \"{} --help gateway grpc-proxy play\" -- \"$current\"))\n}}\n\ncomplete -F _etcd etcd",
+        "    esac\n    COMPREPLY=($(compgen -W \"{} --help gateway grpc-proxy play preflight\" -- \"$current\"))\n}}\n\ncomplete -F _etcd etcd",
         all.join(" ")
     );
     out
@@ -215,7 +217,7 @@ fn zsh() -> String {
         let _ =
             writeln!(out, "    {name}) _arguments '1:command:({name})' {then}{}; return ;;", flags.join(" "));
     }
-    out.push_str("esac\n_arguments '1:command:(gateway grpc-proxy play)' \\\n");
+    out.push_str("esac\n_arguments '1:command:(gateway grpc-proxy play preflight)' \\\n");
     for flag in flags() {
         let value = match words(flag) {
             _ if flag.is_bool() => String::new(),

@@ -153,7 +153,7 @@ pub fn start_cancellable(
 }
 
 /// Validates the configuration and the data directory. Returns the configuration with the directory's name filled in.
-fn prepare(config: &Config) -> Result<Config, RunError> {
+pub(crate) fn prepare(config: &Config) -> Result<Config, RunError> {
     config.validate().map_err(|failure| match failure {
         Failure::Rule(rule) => RunError::Settings(rule),
         other => RunError::Fatal(other.to_string()),
@@ -223,6 +223,7 @@ fn launch(
         is_compat_chosen,
         cancellation,
     )?;
+    running.node.metrics().describe_rollback(config);
 
     let await_ready = || await_cluster(config, &running, &runtime, cancellation);
     let started =

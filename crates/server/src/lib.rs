@@ -14,6 +14,8 @@ pub mod metrics;
 pub mod node;
 mod observe;
 mod panics;
+#[doc(hidden)]
+pub mod preflight;
 mod released_names;
 pub mod start;
 pub mod systemd;

@@ -210,7 +210,7 @@ async fn ask(access: &Arc<Access>, endpoint: &mut Endpoint, scope: Scope) {
 
 /// Measures the duration of a linearizable read. "Permission denied" counts as success, because the member checks
 /// permissions only after it has confirmed the read with a quorum.
-async fn read(client: &Client) -> Result<f64, client::Error> {
+pub async fn read(client: &Client) -> Result<f64, client::Error> {
     let start = Instant::now();
     let request = pb::RangeRequest { count_only: true, ..client::get("doctor") };
     match client.call(request).await {

@@ -38,7 +38,7 @@ const MIN_WINDOW: Duration = Duration::from_millis(100);
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 /// The largest database, in bytes, whose hash is compared by default. A member reads all its data to compute the hash,
 /// so larger databases are hashed only with `--only data`.
-const HASHED_BYTES: u64 = 64 << 20;
+pub(crate) const HASHED_BYTES: u64 = 64 << 20;
 
 /// The settings for connecting to a cluster.
 #[derive(Clone)]
@@ -252,7 +252,7 @@ fn has_same_scheme(access: &Access, one: &str, other: &str) -> bool {
 }
 
 /// Returns the index and URL of one endpoint per member.
-fn member_endpoints(observed: &Observed) -> Vec<(usize, String)> {
+pub(crate) fn member_endpoints(observed: &Observed) -> Vec<(usize, String)> {
     let stands = |url: &String| observed.servers().iter().any(|server| server.endpoint.url == *url);
     let urls = observed.endpoints.iter().map(|endpoint| endpoint.url.clone()).enumerate();
     urls.filter(|(_, url)| stands(url)).collect()
@@ -287,18 +287,51 @@ async fn hashes(
         observed.servers().iter().map(|server| server.status.in_use_bytes).max().unwrap_or_default();
     let is_asked = plan.choice.names("data-differ");
     if largest > HASHED_BYTES && !is_asked {
-        let reason = format!("hashing {} takes a while; {HASH_ON_REQUEST}", gotext::size(largest));
-        return targets.into_iter().map(|(index, _)| (index, Seen::Unseen(reason.clone()))).collect();
+        let reason = |index: usize| {
+            let last = crate::comparisons::last_of(observed, observed.endpoints[index].member_id);
+            let last = last.map(|last| format!(" ({last})")).unwrap_or_default();
+            format!("hashing {} takes a while{last}; {HASH_ON_REQUEST}", gotext::size(largest))
+        };
+        return targets.into_iter().map(|(index, _)| (index, Seen::Unseen(reason(index)))).collect();
     }
+    ask_hashes(access, targets, revision, is_asked).await
+}
+
+/// Returns the cluster version that a member reports, such as `3.5.0`.
+pub(crate) async fn cluster_version(access: &Access, endpoint: &Endpoint) -> Option<String> {
+    let page = http::get(access, &client::Endpoint::parse(&endpoint.url), endpoint.encrypted, "/version")
+        .await
+        .ok()?;
+    let versions: serde_json::Value = serde_json::from_str(&page.body).ok()?;
+    versions["etcdcluster"].as_str().map(str::to_owned)
+}
+
+/// Asks for the hash at `revision`, or at the current revision if that is 0. Upstream etcd blocks its writes while it computes one.
+pub(crate) async fn ask_hashes(
+    access: &Arc<Access>,
+    targets: Vec<(usize, String)>,
+    revision: i64,
+    has_no_timeout: bool,
+) -> Vec<(usize, Seen<Hash>)> {
     each(targets, |url| {
         let access = access.clone();
         async move {
             let hash = async {
                 let client = access.client(&url, access.options.credentials.clone()).await?;
-                let client = if is_asked { client.without_timeout() } else { client };
-                let answer = client.call(pb::HashKvRequest { revision }).await?;
+                let client = if has_no_timeout { client.without_timeout() } else { client };
+                let answer = match client.call(pb::HashKvRequest { revision }).await {
+                    Err(error) if error.to_string().contains("future revision") => {
+                        // After a linearizable read, the member has caught up.
+                        endpoint::read(&client).await?;
+                        client.call(pb::HashKvRequest { revision }).await?
+                    }
+                    answer => answer?,
+                };
                 Ok::<_, client::Error>(Hash {
-                    revision,
+                    revision: answer
+                        .header
+                        .filter(|_| revision == 0)
+                        .map_or(revision, |header| header.revision),
                     compact_revision: answer.compact_revision,
                     hash: answer.hash,
                 })

@@ -157,7 +157,7 @@ pub static CAUSES: &[Cause] = &[
 /// Runs all checks of this section.
 pub fn judge(observed: &Observed) -> Vec<Finding> {
     let mut found = Vec::new();
-    found.extend(hashes(observed));
+    found.extend(hashes(observed).or_else(|| reported_difference(observed)));
     found.extend(corrupt(observed));
     found.extend(damage(observed));
     found.extend(behind(observed));
@@ -210,6 +210,22 @@ fn hashes(observed: &Observed) -> Option<Finding> {
         Finding::error("data-differ", text, next.join("\n"))
     };
     Some(finding.measured(groups.join(", "), "the same hash on all members"))
+}
+
+/// Reports a difference that the members have found themselves, unless the doctor has newer hashes of both.
+fn reported_difference(observed: &Observed) -> Option<Finding> {
+    let is_hashed =
+        |id: &u64| observed.server(*id).is_some_and(|server| server.endpoint.hash.known().is_some());
+    let mut reported = crate::comparisons::reported(observed).into_iter();
+    let different = reported.find(|made| !made.is_same && !made.members.iter().all(is_hashed))?;
+
+    let [one, other] = different.members.map(|id| observed.name(id));
+    let next = "etcdctl doctor --only data # an etcd member blocks its writes while it computes the hash";
+    Some(
+        Finding::error("data-differ", "their hashes differed when they last compared their data", next)
+            .of(one)
+            .and(other),
+    )
 }
 
 fn corrupt(observed: &Observed) -> Option<Finding> {

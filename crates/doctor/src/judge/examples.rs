@@ -23,7 +23,7 @@ fn healthy() -> Observed {
     healthy_of(3)
 }
 
-fn healthy_of(count: u64) -> Observed {
+pub(crate) fn healthy_of(count: u64) -> Observed {
     let member = |id| Member {
         id,
         name: format!("m{id}"),
@@ -58,12 +58,12 @@ fn healthy_of(count: u64) -> Observed {
 }
 
 impl Observed {
-    fn status(&mut self, number: usize) -> &mut Status {
+    pub(crate) fn status(&mut self, number: usize) -> &mut Status {
         let Seen::Known(status) = &mut self.endpoints[number].status else { panic!("no status") };
         status
     }
 
-    fn statuses(&mut self, change: impl Fn(&mut Status)) {
+    pub(crate) fn statuses(&mut self, change: impl Fn(&mut Status)) {
         (0..self.endpoints.len()).for_each(|number| change(self.status(number)));
     }
 
@@ -75,12 +75,12 @@ impl Observed {
         }
     }
 
-    fn counts(&mut self, number: usize, first: &str, last: &str) {
+    pub(crate) fn counts(&mut self, number: usize, first: &str, last: &str) {
         let Seen::Known(samples) = &mut self.endpoints[number].metrics else { panic!("no metrics") };
         (samples.first, samples.last) = (Metrics::parse(first), Metrics::parse(last));
     }
 
-    fn close(&mut self, number: usize, reason: &str) {
+    pub(crate) fn close(&mut self, number: usize, reason: &str) {
         let old = &self.endpoints[number];
         let address = (old.url.clone(), Seen::Unseen(reason.to_owned()));
         let (url, advertised_by) = (old.url.clone(), old.advertised_by);

@@ -112,7 +112,12 @@ pub async fn promote(session: &mut Session) -> Result<(), Failure> {
     let (settings, client) = session.open().await?;
     let client = settings.limited(&client);
     let id = member_id(&client, &member).await?;
-    let response = client.call(pb::MemberPromoteRequest { id }).await?;
+    let response = client.call(pb::MemberPromoteRequest { id }).await.inspect_err(|error| {
+        let is_timeout = matches!(error, client::Error::DeadlineExceeded) || error.to_string().contains("timed out");
+        if is_timeout && !session.flags().text("cert").is_empty() && client.unreachable().is_none() {
+            crate::advice::say("if the certificate is your login, set --endpoints to the leader: a follower cannot forward it");
+        }
+    })?;
     session.print(&settings, Answer::MemberPromote(id, &response))
 }
 

@@ -11,6 +11,7 @@ mod kv;
 mod lease;
 mod lock;
 mod member;
+pub mod migration;
 mod mirror;
 pub mod offline;
 mod program;
@@ -20,6 +21,7 @@ mod revert;
 mod signals;
 mod snapshot;
 pub mod top;
+pub mod trial;
 mod txn;
 mod watch;
 
@@ -94,6 +96,8 @@ pub enum Run {
     QuotaSet,
     QuotaList,
     QuotaDelete,
+    Trial,
+    MigrationStatus,
     Version,
     Options,
     Completion,
@@ -164,6 +168,8 @@ pub async fn run(run: Run, invocation: Invocation) -> Result<(), Failure> {
         Run::QuotaSet => quota::set(session).await,
         Run::QuotaList => quota::list(session).await,
         Run::QuotaDelete => quota::delete(session).await,
+        Run::Trial => trial::trial(session).await,
+        Run::MigrationStatus => migration::status(session).await,
         // These commands need no cluster, and are handled in `lib.rs`.
         Run::Version
         | Run::Options

@@ -24,7 +24,7 @@ use super::restore::{Material, Restore};
 use super::v2store;
 use crate::failure::Failure;
 use crate::files::{self, MemberFiles, refused};
-use crate::{live_copy, log};
+use crate::log;
 
 /// How often reading the WAL is attempted. A read can fail while the running member appends to the WAL or purges it.
 const WAL_ATTEMPTS: usize = 10;
@@ -82,7 +82,7 @@ struct DataDirectory<'a> {
 
 impl Material for DataDirectory<'_> {
     fn place(&self, disk: &Arc<dyn Disk>, db: &Path) -> Result<(), Failure> {
-        live_copy::copy(disk, &self.files.db(), db)?;
+        scratch::live_copy::copy(disk, &self.files.db(), db, &|| Ok(()))?;
         let rules = rules(disk, db)?;
         let mut replay = Replay::open(disk.clone(), db, rules, Target::Newest).map_err(Failure::error)?;
         let entries = with_retries(|| self.entries_after(&**disk, replay.position().index))?;

@@ -12,6 +12,7 @@ mod migrate;
 pub mod restore;
 mod salvage;
 pub mod status;
+pub mod trial;
 mod v2store;
 
 use std::time::Duration;
@@ -49,6 +50,7 @@ pub enum Run {
     Salvage,
     SnapshotRestore,
     SnapshotStatus,
+    Trial,
     Version,
 }
 
@@ -76,6 +78,7 @@ pub fn run(run: Run, invocation: &Invocation) -> Result<(), Failure> {
         Run::Salvage => salvage::run(invocation),
         Run::SnapshotRestore => restore::run(invocation),
         Run::SnapshotStatus => status::run(invocation),
+        Run::Trial => trial::run(invocation),
         Run::Completion | Run::Help | Run::Version => unreachable!("these commands are handled in lib.rs"),
     }
 }

@@ -35,7 +35,7 @@ use interop::programs::ours;
 use rustix::process::{Pid, Signal, kill_process_group};
 
 /// The pages that are run, each with the least number of commands that the parser must find in it.
-const PAGES: [(&str, usize); 29] = [
+const PAGES: [(&str, usize); 30] = [
     ("docs/operate/authentication.md", 11),
     ("docs/backup/overview.md", 5),
     ("docs/backup/directory.md", 2),
@@ -52,7 +52,8 @@ const PAGES: [(&str, usize); 29] = [
     ("docs/doctor.md", 6),
     ("docs/start/install.md", 1),
     ("docs/operate/membership.md", 10),
-    ("docs/start/migration.md", 8),
+    ("docs/start/migration.md", 0),
+    ("docs/start/migration-checks.md", 4),
     ("docs/operate/monitoring.md", 4),
     ("docs/start/playground.md", 6),
     ("docs/operate/proxy.md", 6),

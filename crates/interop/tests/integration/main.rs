@@ -29,5 +29,6 @@ mod output_formats;
 mod play;
 mod proxies;
 mod restore;
+mod rollout;
 mod scripts;
 mod usage_errors;

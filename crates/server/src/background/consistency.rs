@@ -13,6 +13,7 @@
 //! One member runs the check at a time. That is the leader or, because an upstream etcd leader does not run it, a
 //! member that has not been asked for its hash recently. Hashing reads the whole store, so the interval grows with the
 //! store. Upstream etcd members block writes while they hash, so they are skipped if the store is large.
+//! [`super::compaction_hashes`] compares them at any size.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Acquire;
@@ -28,6 +29,7 @@ use types::MemberId;
 use super::corruption::{own_hash, suspects};
 use super::health;
 use crate::log;
+use crate::metrics::migration::Check;
 use crate::node::{self, Node};
 
 /// The minimum interval between two checks.
@@ -70,7 +72,7 @@ struct LocalState {
 
 /// Identifies the data of a member. Members with equal data have equal values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum DataState {
+pub(super) enum DataState {
     /// The member's hash, computed at the same revision and compaction revision as this member's hash.
     Hash(u32),
     /// The member's hash is not comparable, but the revision and compaction revision that it reported already prove
@@ -78,7 +80,7 @@ enum DataState {
     Revisions(i64, i64),
 }
 
-type Holders = BTreeMap<DataState, Vec<MemberId>>;
+pub(super) type Holders = BTreeMap<DataState, Vec<MemberId>>;
 
 /// Postpones this member's own data consistency checks. Call this when another member asks for this member's hash,
 /// which shows that the other member is running the checks. `hashing` is the time that computing the hash took; the
@@ -113,7 +115,7 @@ pub async fn watch(node: Node) {
         let hashing = started.elapsed();
         pause = pause_after(hashing);
         let Ok(holders) = compare(&node, hash, hashing).await else { continue };
-        let suspects = report(&node, &hash, &holders);
+        let suspects = report(&node, Check::Full, &hash, &holders);
         judge_self(&node, hash, hashing, &holders).await;
         // Two suspects would otherwise ask each other without a pause.
         if !is_wanted {
@@ -230,18 +232,30 @@ impl LocalState {
 }
 
 /// Records the result of a check in the server log and the metrics. Returns the suspects.
-fn report(node: &Node, hash: &HashKv, holders: &Holders) -> Vec<MemberId> {
+pub(super) fn report(node: &Node, check: Check, hash: &HashKv, holders: &Holders) -> Vec<MemberId> {
     let cluster = node.shared().cluster();
     let suspects = suspects(holders, cluster.members().len());
     let metrics = node.metrics();
-    metrics.differing_members.replace(suspects.iter().map(|suspect| ([suspect.to_string()], 1)));
     let compared: usize = holders.values().map(Vec::len).sum();
     let result = match (suspects.is_empty(), compared == cluster.members().len()) {
         (false, _) => "different",
         (true, true) => "same",
         (true, false) => "incomplete",
     };
+    match (check, result) {
+        // The member that differed may be the one that could not be compared.
+        (Check::Compaction, "incomplete") => {}
+        (Check::Full, "same") => {
+            [Check::Full, Check::Compaction].into_iter().for_each(|check| metrics.set_suspects(check, &[]))
+        }
+        _ => metrics.set_suspects(check, &suspects),
+    }
+    let results = holders
+        .iter()
+        .flat_map(|(state, ids)| ids.iter().map(|id| (*id, *state == DataState::Hash(hash.hash))));
+    metrics.compared(&cluster, results.filter(|(id, _)| *id != node.id()));
     metrics.data_checks.inc([result]);
+
     if suspects.is_empty() {
         log::debug!("compared the data of the members", "revision" => hash.hash_revision,
             "compared-members" => compared as u64, "members" => cluster.members().len() as u64);
@@ -263,6 +277,11 @@ fn report(node: &Node, hash: &HashKv, holders: &Holders) -> Vec<MemberId> {
             "unknown, because no majority of the members has identical data".to_owned(),
             "determine which member has the correct data, and replace each of the other members: run etcdctl member \
              remove, empty its data directory, then run etcdctl member add",
+        ),
+        _ if check == Check::Compaction => (
+            suspects.iter().map(name).collect::<Vec<_>>().join(", "),
+            "stop the migration, and replace the members that differ: for each one, run etcdctl member remove, empty its \
+             data directory, then run etcdctl member add",
         ),
         _ => (
             suspects.iter().map(name).collect::<Vec<_>>().join(", "),

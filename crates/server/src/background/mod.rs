@@ -7,6 +7,7 @@
 //! **Source**: etcd `server/etcdserver/server.go`: the monitors and `revokeExpiredLeases`.
 
 pub(crate) mod certificate_expiry;
+mod compaction_hashes;
 pub mod compactor;
 pub(crate) mod consistency;
 pub(crate) mod corruption;
@@ -126,6 +127,8 @@ pub(crate) fn start(
     }
     let own = node.clone();
     workers.spawn_on(0, move || consistency::watch(own));
+    let own = node.clone();
+    workers.spawn_on(0, move || compaction_hashes::watch(own));
     let own = node.clone();
     if let Some(period) = options.corrupt_check_interval {
         workers.spawn_on(0, move || corruption::watch(own, period));

@@ -151,6 +151,14 @@ impl Listeners {
     }
 }
 
+pub(crate) fn check_descriptor_limit() -> Result<(), RunError> {
+    let limit = descriptor_limit();
+    if limit <= RESERVED_DESCRIPTORS {
+        return Err(RunError::Descriptors { limit, recommended: RESERVED_DESCRIPTORS });
+    }
+    Ok(())
+}
+
 fn descriptor_limit() -> u64 {
     rustix::process::getrlimit(rustix::process::Resource::Nofile).current.unwrap_or(u64::MAX)
 }
@@ -176,10 +184,7 @@ fn reachable(urls: &[Url], all: &[Bound]) -> Vec<Url> {
 }
 
 fn bind_all(urls: &[Url], config: &Config, files: &mut Vec<SocketFile>) -> Result<Vec<Bound>, RunError> {
-    let limit = descriptor_limit();
-    if limit <= RESERVED_DESCRIPTORS {
-        return Err(RunError::Descriptors { limit, recommended: RESERVED_DESCRIPTORS });
-    }
+    check_descriptor_limit()?;
     let mut all: Vec<Bound> = Vec::new();
     for url in urls {
         let (plain, secure) = (!url.is_tls(), url.is_tls());

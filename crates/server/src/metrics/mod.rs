@@ -8,6 +8,7 @@
 //!
 //! Counters start at 0 at each start. Of the v2 store's counters, only the three that are always 0 are exported.
 
+pub(crate) mod migration;
 mod operations;
 mod prefix_quotas;
 mod reads;
@@ -38,6 +39,7 @@ pub struct Metrics {
     apply_duration: OperationHistograms,
     /// The time from the arrival of a request to its result.
     request_duration: OperationHistograms,
+    migration: parking_lot::Mutex<migration::State>,
     reads: Reads,
     /// The value of [`Families::WAL_PENDING_WRITE_AGE`], in milliseconds.
     wal_pending_write_millis: kinds::Gauge,
@@ -50,6 +52,7 @@ impl Default for Metrics {
             families: Families::default(),
             apply_duration: OperationHistograms::new(&APPLY),
             request_duration: OperationHistograms::new(&kinds::DISK),
+            migration: Default::default(),
             reads: Reads::default(),
             wal_pending_write_millis: kinds::Gauge::default(),
             kept_damaged_bytes: kinds::Gauge::default(),
@@ -209,6 +212,7 @@ impl Metrics {
     /// Renders all metrics in the Prometheus text format.
     pub fn render(&self, methods: &[MethodCounts<'_>], peers: Option<&peer::Metrics>) -> String {
         self.families.render(methods, |out| {
+            self.migration.lock().print(out);
             let age = Families::WAL_PENDING_WRITE_AGE;
             out.value(age.name, age.kind, age.help, &[], self.wal_pending_write_millis.get() as f64 / 1000.0);
             let kept = Families::KEPT_DAMAGED_BYTES;

@@ -294,9 +294,15 @@ impl Handler for PeerSide {
         let gone = Err(HashKvError::Other("etcdserver: server stopped".to_owned()));
         self.on_worker(gone, move |node| async move {
             let (store, started) = (node.parts().store.clone(), Instant::now());
-            let hashed =
-                tokio::task::spawn_blocking(move || corruption::hash_and_release(&store, revision)).await;
-            consistency::suspend_checks(&node, started.elapsed());
+            // The hash of an earlier compaction comes from the cache, and is no substitute for a full check.
+            let hashed = if (1..store.compacted_revision()).contains(&revision) {
+                Ok(store.hash_kv(revision))
+            } else {
+                let hashed =
+                    tokio::task::spawn_blocking(move || corruption::hash_and_release(&store, revision)).await;
+                consistency::suspend_checks(&node, started.elapsed());
+                hashed
+            };
             match hashed {
                 Ok(Ok(hash)) => Ok(HashKv {
                     hash: hash.hash,

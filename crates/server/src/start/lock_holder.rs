@@ -14,14 +14,17 @@ use crate::log;
 
 /// Logs a warning if another process holds the lock on the database.
 pub fn warn_of_holder(db: &Path) {
-    let Ok(inode) = std::fs::metadata(db).map(|metadata| metadata.ino()) else { return };
-    let Ok(locks) = std::fs::read_to_string("/proc/locks") else { return };
-    let Some(process) = holder(&locks, inode) else { return };
+    let Some(process) = holder_of(db) else { return };
     let name = std::fs::read_to_string(format!("/proc/{process}/comm")).unwrap_or_default();
     log::warn!(
         "another process uses this data directory; waiting until it exits. To run both, give this member a different --data-dir",
         "path" => db.display().to_string(), "process-id" => process, "process" => name.trim_end()
     );
+}
+
+/// Returns the ID of the process that holds the lock on the database, if this process can see it.
+pub fn holder_of(db: &Path) -> Option<u64> {
+    holder(&std::fs::read_to_string("/proc/locks").ok()?, std::fs::metadata(db).ok()?.ino())
 }
 
 /// Returns the ID of the process that has locked the inode. The device is ignored: another file system may have the

@@ -13,7 +13,7 @@ pub mod ending;
 mod force_new;
 mod index_threads;
 mod load_progress;
-mod lock_holder;
+pub(crate) mod lock_holder;
 mod old_wal;
 mod options;
 pub(crate) mod recovery_password;
@@ -172,9 +172,7 @@ pub(crate) fn start_with(
 ) -> Result<Running, StartError> {
     let mut options = options.clone();
     let setup = &options.bootstrap;
-    let dialer = Dialer::new(setup.election_timeout() + Duration::from_secs(1), security)
-        .from_address(options.local_address)
-        .through(ProxyRules::from_variables(|name| std::env::var(name).ok()));
+    let dialer = peer_dialer(&options, security);
     let client = Client::new(dialer.clone(), peers::peer_logger());
     let is_restart = wal::exists(&*disk, &setup.wal_dir()).map_err(bootstrap::Error::from)?;
     let lock_wait = Arc::new(|| {
@@ -223,6 +221,12 @@ pub(crate) fn start_with(
     assemble((common, work), options, parts, workers, network, versions)
 }
 
+pub(crate) fn peer_dialer(options: &Options, security: Option<Arc<dyn peer::net::Security>>) -> Dialer {
+    Dialer::new(options.bootstrap.election_timeout() + Duration::from_secs(1), security)
+        .from_address(options.local_address)
+        .through(ProxyRules::from_variables(|name| std::env::var(name).ok()))
+}
+
 /// The checks that a restart must pass before it writes to the data directory.
 fn check_restart(
     stored: Stored<'_>,
@@ -258,7 +262,7 @@ fn check_restart(
 
 /// Warns if a peer is reached through a proxy. `HTTPS_PROXY` is usually meant for other programs, and few proxies are
 /// suitable for peer traffic.
-fn warn_of_proxies(dialer: &Dialer, parts: &Parts) {
+pub(crate) fn warn_of_proxies(dialer: &Dialer, parts: &Parts) {
     let cluster = parts.shared.cluster();
     let others = cluster.members().filter(|member| member.id != parts.member_id);
     for url in others.flat_map(|member| &member.peer_urls) {
@@ -270,7 +274,11 @@ fn warn_of_proxies(dialer: &Dialer, parts: &Parts) {
 }
 
 /// Runs the identity checks that must pass before the member can become the leader.
-fn check_identity(setup: &bootstrap::Options, parts: &Parts, client: &Client) -> Result<(), StartError> {
+pub(crate) fn check_identity(
+    setup: &bootstrap::Options,
+    parts: &Parts,
+    client: &Client,
+) -> Result<(), StartError> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     // `check_owner` detects a data directory that was copied from a member that is still running. Skip it for a
     // single-member cluster: a copy is harmless there, because no peers could confuse it with the original member.

@@ -1,4 +1,4 @@
-//! Captures log records so that tests can inspect them.
+//! Captures log records so that tests and `etcd preflight` can inspect them.
 //!
 //! While a [`Capture`] exists, every record of the process goes to it instead of the normal outputs, regardless of its
 //! level. Only one capture can be active. A second one waits for the first to be dropped, so that capturing tests do

@@ -8,7 +8,7 @@ use percent_encoding::percent_decode_str;
 ///
 /// # Errors
 /// Returns an explanation if the output is a URL that does not name a local file.
-pub(super) fn path_of(output: &str) -> Result<String, String> {
+pub fn path_of(output: &str) -> Result<String, String> {
     let Some((scheme, rest)) = output.split_once(':').filter(|(scheme, _)| !scheme.contains('/')) else {
         return Ok(output.to_owned());
     };

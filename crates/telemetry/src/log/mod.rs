@@ -50,6 +50,8 @@ use sink::Sink;
 
 pub use capture::{Capture, Captured};
 pub use encode::Format;
+#[doc(hidden)]
+pub use file_url::path_of as output_path;
 pub use report::tls_report;
 pub use rotate::Rotation;
 pub use sink::OpenSinkError;

@@ -50,6 +50,8 @@ macro_rules! families {
                 $(Description { name: $labelled_name, kind: <$kind>::KIND, labels: &[$($label),*], help: $labelled_help },)*
                 Self::WAL_PENDING_WRITE_AGE,
                 Self::KEPT_DAMAGED_BYTES,
+                Self::LAST_COMPARED,
+                Self::ROLLBACK_SETTING,
             ];
 
             fn print(&self, out: &mut Exposition) {
@@ -204,6 +206,24 @@ families! {
 }
 
 impl Families {
+    /// A gauge that only a member exports.
+    #[doc(hidden)]
+    pub const LAST_COMPARED: Description = Description {
+        name: "retcd_member_last_compared_timestamp_seconds",
+        kind: Kind::Gauge,
+        labels: &["result", "server_id"],
+        help: "Unix time at which this member last compared its key-value data with that of the member in the server_id label. The result label is same or different.",
+    };
+
+    /// A gauge that only a member exports.
+    #[doc(hidden)]
+    pub const ROLLBACK_SETTING: Description = Description {
+        name: "retcd_rollback_setting_info",
+        kind: Kind::Gauge,
+        labels: &["change", "setting"],
+        help: "Always 1. There is one series for each setting of this member that the emulated etcd release does not have. The change label says what to do before a rollback.",
+    };
+
     /// A gauge that only a member exports.
     #[doc(hidden)]
     pub const KEPT_DAMAGED_BYTES: Description = Description {

@@ -8,7 +8,6 @@ mod output;
 pub mod prune;
 mod rebuild;
 pub mod restore;
-mod scratch;
 pub mod show;
 mod target;
 pub mod verify;

@@ -22,7 +22,6 @@ use types::ClusterId;
 
 use super::output::{self, Reason, Refusal, Report};
 use super::rebuild::{Outcome, rebuild};
-use super::scratch::Scratch;
 use super::target::{Choice, Wanted};
 use super::{block_on, open_with_key, shown};
 use crate::commands::Invocation;
@@ -49,7 +48,7 @@ pub fn run(invocation: &Invocation) -> Result<(), Failure> {
 /// the number of keys.
 fn dry_run(choice: &Choice, flags: &Flags) -> Result<Report, Refusal> {
     let (plan, parent) = (&choice.plan, flags.text("scratch-dir"));
-    let outcome = match Scratch::new(files::disk(), &parent) {
+    let outcome = match files::scratch(&parent) {
         Ok(scratch) => match rebuild(choice, &scratch.disk, &scratch.dir.join("db")) {
             Err(refusal) if refusal.reason == Reason::CannotDecrypt && flags.text("identity").is_empty() => {
                 Outcome::estimate(choice, "pass --identity to count them")

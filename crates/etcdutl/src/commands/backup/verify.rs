@@ -8,7 +8,6 @@ use backup::verify::{Verification, verify};
 
 use super::archive::Archive;
 use super::output::{self, Refusal, Report};
-use super::scratch::Scratch;
 use super::{block_on, open_with_key, point_json, shown};
 use crate::commands::Invocation;
 use crate::failure::Failure;
@@ -19,12 +18,12 @@ use crate::json::{Object, array};
 pub fn run(invocation: &Invocation) -> Result<(), Failure> {
     output::run(invocation, || {
         let store = open_with_key(&invocation.arg_text(0), &invocation.flags)?;
-        let scratch = Scratch::new(files::disk(), &invocation.flags.text("scratch-dir"))?;
+        let scratch = files::scratch(&invocation.flags.text("scratch-dir"))?;
         block_on(async { verify_all(&Archive::read(store).await?, &scratch).await })
     })
 }
 
-async fn verify_all(archive: &Archive, scratch: &Scratch) -> Result<Report, Refusal> {
+async fn verify_all(archive: &Archive, scratch: &scratch::Scratch) -> Result<Report, Refusal> {
     archive.require_data()?;
     let (store, catalog) = (&archive.store, &archive.catalog);
     let (mut verifications, mut damage, mut gaps) = (Vec::new(), Vec::new(), catalog.unexpected_gaps());

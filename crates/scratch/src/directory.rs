@@ -1,16 +1,15 @@
-//! A temporary directory for the databases that `verify` and `restore --dry-run` build.
+//! A temporary directory for whole databases, which may hold secrets.
 
 use std::fs::DirBuilder;
 use std::io::ErrorKind;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
-use env::real::OsRandom;
+use env::real::{OsRandom, RealDisk};
 use env::{Disk, File, LockKind, OpenMode, Random as _};
 
-use crate::failure::Failure;
-use crate::files::refused;
+use crate::{Error, refused};
 
 /// A private temporary directory that is removed on drop.
 pub struct Scratch {
@@ -19,19 +18,53 @@ pub struct Scratch {
     _lock: Arc<dyn File>,
 }
 
-/// The name prefix of scratch directories.
-const SCRATCH: &str = "etcdutl-verify-";
 /// The lock file that marks a scratch directory as in use.
 const LOCK: &str = "verify.lock";
 
+/// Keeps the process from exiting on an error that [`Scratch::remover`] has caused, before the removal is complete.
+static REMOVING: Mutex<()> = Mutex::new(());
+
+/// Returns `$TMPDIR`, or else `/var/tmp`. That is on a disk, whereas `/tmp` often takes memory from the member.
+pub fn default_parent() -> PathBuf {
+    let on_disk = Path::new("/var/tmp");
+    match std::env::var_os("TMPDIR") {
+        None if on_disk.is_dir() => on_disk.to_owned(),
+        _ => std::env::temp_dir(),
+    }
+}
+
 impl Scratch {
-    pub fn new(disk: Arc<dyn Disk>, parent: &str) -> Result<Self, Failure> {
-        let parent = if parent.is_empty() { std::env::temp_dir() } else { PathBuf::from(parent) };
+    /// Like [`Scratch::new`], but fails if `parent` is inside one of the directories of a member.
+    pub fn outside(member_dirs: &[&Path], parent: &Path, prefix: &str) -> Result<Self, Error> {
+        let absolute = std::path::absolute(parent).map_err(refused("resolve", parent))?;
+        let existing = absolute.ancestors().find_map(|dir| dir.canonicalize().ok()).unwrap_or_default();
+        let mut member_dirs = member_dirs.iter().filter_map(|dir| dir.canonicalize().ok());
+
+        match member_dirs.find(|dir| existing.starts_with(dir)) {
+            Some(dir) => Err(Error::InsideSource(dir)),
+            None => Self::new(Arc::new(RealDisk), &absolute, prefix),
+        }
+    }
+
+    /// Returns a function that removes the directory while other threads are still using it.
+    pub fn remover(&self) -> impl FnOnce() + Send + use<> {
+        let dir = self.dir.clone();
+        move || {
+            // After the rename, no thread can create another file in it.
+            let renamed = dir.with_extension("removed");
+            let _removing = REMOVING.lock();
+            let _ = std::fs::rename(&dir, &renamed).and_then(|()| std::fs::remove_dir_all(renamed));
+        }
+    }
+
+    /// Creates a directory whose name starts with `prefix`. An empty `parent` means the system's temporary directory.
+    pub fn new(disk: Arc<dyn Disk>, parent: &Path, prefix: &str) -> Result<Self, Error> {
+        let parent = if parent.as_os_str().is_empty() { std::env::temp_dir() } else { parent.to_owned() };
         disk.create_dir_all(&parent, 0o700).map_err(refused("mkdir", &parent))?;
-        remove_abandoned(&*disk, &parent);
+        remove_abandoned(&*disk, &parent, prefix);
         let dir = loop {
             // The name is random, because process IDs repeat across containers.
-            let dir = parent.join(format!("{SCRATCH}{:016x}", OsRandom.next_u64()));
+            let dir = parent.join(format!("{prefix}{:016x}", OsRandom.next_u64()));
             match DirBuilder::new().mode(0o700).create(&dir) {
                 // Never reuse an existing directory, because another user may own it and could then read the restored
                 // data.
@@ -43,19 +76,16 @@ impl Scratch {
         let lock = disk.open(&path, OpenMode::CreateNew(0o600)).map_err(refused("open", &path))?;
         match lock.try_lock(LockKind::OfdExclusive).map_err(refused("lock", &path))? {
             true => Ok(Self { disk, dir, _lock: lock }),
-            false => Err(Failure::error(format!(
-                "{}: another etcdutl process is removing this scratch directory: try again",
-                dir.display()
-            ))),
+            false => Err(Error::Contended(dir)),
         }
     }
 }
 
 /// Removes the scratch directories that killed commands left in `parent`. They hold whole databases, and nothing else
 /// may ever delete them.
-fn remove_abandoned(disk: &dyn Disk, parent: &Path) {
+fn remove_abandoned(disk: &dyn Disk, parent: &Path, prefix: &str) {
     let found = disk.list(parent).unwrap_or_default();
-    for entry in found.iter().filter(|entry| entry.is_dir && entry.name.starts_with(SCRATCH)) {
+    for entry in found.iter().filter(|entry| entry.is_dir && entry.name.starts_with(prefix)) {
         let dir = parent.join(&entry.name);
         let lock = disk.open(&dir.join(LOCK), OpenMode::ReadWrite);
         if lock.is_ok_and(|lock| lock.try_lock(LockKind::OfdExclusive).unwrap_or(false)) {
@@ -67,6 +97,7 @@ fn remove_abandoned(disk: &dyn Disk, parent: &Path) {
 
 impl Drop for Scratch {
     fn drop(&mut self) {
+        let _removing = REMOVING.lock();
         // If this fails, the next command removes the directory.
         let _ = self.disk.remove_dir_all(&self.dir);
     }
@@ -75,7 +106,6 @@ impl Drop for Scratch {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::files;
 
     #[test]
     fn abandoned_directories_are_removed() {
@@ -86,7 +116,7 @@ mod tests {
             std::fs::write(path(dir).join("made.db"), "keys").unwrap();
         }
         std::fs::write(path("etcdutl-verify-1/verify.lock"), "").unwrap();
-        let new = || Scratch::new(files::disk(), parent.path().to_str().unwrap());
+        let new = || Scratch::new(Arc::new(RealDisk), parent.path(), "etcdutl-verify-");
         let own = new().unwrap();
         assert!(!path("etcdutl-verify-1").exists() && path("etcdutl-verify-x").exists());
         let other = new().unwrap();

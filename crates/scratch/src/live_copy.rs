@@ -24,8 +24,7 @@ use bolt::format::{
 };
 use env::{Disk, File, OpenMode};
 
-use crate::failure::Failure;
-use crate::files::{self, refused};
+use crate::{Error, refused};
 
 /// The number of bytes of the bucket `key` that one step reads.
 const STEP_BYTES: usize = 256 << 10;
@@ -48,24 +47,27 @@ enum Root {
     Inline(Vec<u8>),
 }
 
-/// Copies the database `source` to the new file `target`, without fsync.
-pub fn copy(disk: &Arc<dyn Disk>, source: &Path, target: &Path) -> Result<(), Failure> {
+/// Copies the database `source` to the new file `target`, without fsync. `before_step` can end the copy with an error.
+pub fn copy(
+    disk: &Arc<dyn Disk>,
+    source: &Path,
+    target: &Path,
+    before_step: &dyn Fn() -> Result<(), Error>,
+) -> Result<(), Error> {
     let start = Instant::now();
     loop {
         let file = disk.open(source, OpenMode::Read).map_err(refused("open", source))?;
-        if copy_steps(disk, target, |after| read_step(&*file, source, after, STEP_BYTES))? {
+        if copy_steps(disk, target, |after| {
+            before_step().and_then(|()| read_step(&*file, source, after, STEP_BYTES))
+        })? {
             return Ok(());
         }
         disk.remove_file(target).map_err(refused("remove", target))?;
         if start.elapsed() > COMPACTION_TIMEOUT {
-            return Err(too_busy(source));
+            return Err(Error::TooBusy(source.to_owned()));
         }
         std::thread::sleep(COMPACTION_POLL_INTERVAL);
     }
-}
-
-fn too_busy(source: &Path) -> Failure {
-    Failure::error(format!("{} changes too fast to be copied: use `etcdctl snapshot save`", source.display()))
 }
 
 /// Copies the database to `target` step by step. `read` is called with the last key copied so far, and returns the data
@@ -73,10 +75,10 @@ fn too_busy(source: &Path) -> Failure {
 fn copy_steps(
     disk: &Arc<dyn Disk>,
     target: &Path,
-    mut read: impl FnMut(&[u8]) -> Result<Step, Failure>,
-) -> Result<bool, Failure> {
+    mut read: impl FnMut(&[u8]) -> Result<Step, Error>,
+) -> Result<bool, Error> {
     let options = bolt::Options { no_sync: true, ..bolt::Options::default() };
-    let db = bolt::Db::open(disk.clone(), target, options).map_err(files::open_failure)?;
+    let db = bolt::Db::open(disk.clone(), target, options)?;
     let (mut tx, mut uncommitted) = (db.write()?, 0);
     let mut step = read(&[])?;
     let (first_txid, first_compaction) = (step.txid, step.compaction.clone());
@@ -102,7 +104,7 @@ fn copy_steps(
 }
 
 /// Writes records to a bucket, and returns their total size.
-fn put_all(tx: &mut bolt::WriteTx<'_>, name: &[u8], records: &[Record]) -> Result<usize, Failure> {
+fn put_all(tx: &mut bolt::WriteTx<'_>, name: &[u8], records: &[Record]) -> Result<usize, Error> {
     let mut bucket = tx.create_bucket_if_missing(name)?;
     bucket.set_fill_percent(bolt::COMPACT_FILL_PERCENT);
     for (key, value) in records {
@@ -131,8 +133,8 @@ struct Step {
 }
 
 /// Reads about `bytes` of the records that follow the key `after`.
-fn read_step(file: &dyn File, path: &Path, after: &[u8], bytes: usize) -> Result<Step, Failure> {
-    let failed = |reason| Failure::error(format!("{} cannot be read: {reason}", path.display()));
+fn read_step(file: &dyn File, path: &Path, after: &[u8], bytes: usize) -> Result<Step, Error> {
+    let failed = |reason| Error::Unreadable { path: path.to_owned(), reason };
     for _ in 0..MAX_STEP_ATTEMPTS {
         let (meta, seal) = newest_meta(file).map_err(failed)?;
         let step = Tree { file, meta, seal, pages_read: Cell::new(0) }.step(after, bytes);
@@ -140,13 +142,13 @@ fn read_step(file: &dyn File, path: &Path, after: &[u8], bytes: usize) -> Result
             return step.map_err(failed);
         }
     }
-    Err(too_busy(path))
+    Err(Error::TooBusy(path.to_owned()))
 }
 
 fn newest_meta(file: &dyn File) -> Result<(Meta, Seal), String> {
     let read = |offset: u32| {
         let mut page = [0; MIN_PAGE_SIZE];
-        let count = file.read_at(&mut page, offset.into()).map_err(|error| files::reason(&error))?;
+        let count = file.read_at(&mut page, offset.into()).map_err(|error| types::os_reason(&error))?;
         Meta::parse(&page[..count]).map(|meta| (meta, Seal::parse(&page))).map_err(text)
     };
     // One of the two meta pages may be partly written.
@@ -279,7 +281,7 @@ impl Tree<'_> {
         }
         let page_size = u64::from(self.meta.page_size);
         let mut bytes = vec![0; (count * page_size) as usize];
-        let read = self.file.read_at(&mut bytes, id * page_size).map_err(|error| files::reason(&error))?;
+        let read = self.file.read_at(&mut bytes, id * page_size).map_err(|error| types::os_reason(&error))?;
         if read == bytes.len() { Ok(bytes) } else { Err(outside()) }
     }
 }
@@ -302,9 +304,15 @@ mod tests {
     use proptest::test_runner::RngSeed;
 
     use super::*;
-    use crate::test_files::{place, snapshot};
 
     const SMALL_STEP_BYTES: usize = 4000;
+
+    fn snapshot() -> Vec<u8> {
+        let packed = include_bytes!("../../etcdutl/tests/fixtures/snapshot-3.5.30.db.gz");
+        let mut bytes = Vec::new();
+        std::io::copy(&mut flate2::read::GzDecoder::new(&packed[..]), &mut bytes).unwrap();
+        bytes
+    }
 
     fn source() -> &'static Path {
         Path::new("source")
@@ -312,7 +320,7 @@ mod tests {
 
     fn disk_with(bytes: &[u8]) -> Arc<dyn Disk> {
         let disk = SimDisk::new();
-        place(&disk, "source", bytes);
+        disk.open(source(), OpenMode::CreateNew(0o600)).unwrap().write_at(bytes, 0).unwrap();
         Arc::new(disk)
     }
 
@@ -385,7 +393,7 @@ mod tests {
             let file = disk_with(&bytes).open(source(), OpenMode::Read).unwrap();
             match read_step(&*file, source(), &[], usize::MAX) {
                 Ok(step) => prop_assert!(step.other_buckets.is_some()),
-                Err(failure) => prop_assert!(failure.text.unwrap().starts_with("source cannot be read: ")),
+                Err(failure) => prop_assert!(failure.to_string().starts_with("source cannot be read: ")),
             }
         });
     }

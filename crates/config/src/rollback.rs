@@ -1,0 +1,119 @@
+//! Finds the settings that the emulated etcd release does not have.
+//!
+//! etcd refuses to start with such a flag, and ignores such an environment variable or file key.
+
+use types::CompatVersion;
+
+use super::Config;
+use super::gates::Gate;
+use super::removed::{Handling, REMOVED, Removed};
+use super::table::SETTINGS;
+
+/// The flags that etcd 3.6 added, apart from `--feature-gates`, v3 discovery and renamed experimental flags.
+const NEW_IN_3_6: [&str; 3] = ["log-format", "max-learners", "warning-unary-request-duration"];
+const GATES_NEW_IN_3_7: [Gate; 2] = [Gate::FastLeaseKeepAlive, Gate::PriorityRequest];
+/// The `--discovery-*` flags that are not part of v3 discovery.
+const OLD_DISCOVERY: [&str; 3] = ["discovery-fallback", "discovery-srv", "discovery-srv-name"];
+
+/// What to do with one setting before a rollback.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Change {
+    pub setting: &'static str,
+    /// An instruction such as `remove --self-repair`. It contains no values.
+    pub text: String,
+}
+
+impl Change {
+    fn new(setting: &'static str, replacements: &[&str]) -> Self {
+        let text = match replacements {
+            [] => format!("remove --{setting}"),
+            names => format!("replace --{setting} with --{}", names.join(" and --")),
+        };
+        Self { setting, text }
+    }
+}
+
+/// Returns the changes after which etcd accepts this configuration.
+pub fn changes(config: &Config) -> Vec<Change> {
+    let is_3_5 = config.compat_version == CompatVersion::V3_5;
+    let mut changes = Vec::new();
+
+    for setting in SETTINGS.iter().filter(|setting| is_given_directly(config, setting.name)) {
+        let name = setting.name;
+        let is_v3_discovery = name.starts_with("discovery-") && !OLD_DISCOVERY.contains(&name);
+        let former = former_names(name).find(|former| exists(former, config));
+        match former {
+            Some(former) if is_3_5 => changes.push(Change::new(name, &[former.name])),
+            _ if setting.is_retcd_only() || (is_3_5 && (is_v3_discovery || NEW_IN_3_6.contains(&name))) => {
+                changes.push(Change::new(name, &[]));
+            }
+            _ => {}
+        }
+    }
+
+    for removed in REMOVED.iter().filter(|removed| config.is_given(removed.name) && !exists(removed, config))
+    {
+        let replacement = match removed.handling {
+            Handling::Becomes(name) if is_3_5 && NEW_IN_3_6.contains(&name) => None,
+            Handling::Becomes(name) => {
+                let former = former_names(name).find(|former| is_3_5 && exists(former, config));
+                Some(former.map_or(name, |former| former.name))
+            }
+            Handling::Gate(_) => Some("feature-gates"),
+            Handling::DebugLevel => Some("log-level"),
+            _ => None,
+        };
+        changes.push(Change::new(removed.name, replacement.as_slice()));
+    }
+
+    if config.is_given("feature-gates") {
+        changes.extend(gate_changes(config));
+    }
+    changes
+}
+
+fn gate_changes(config: &Config) -> Vec<Change> {
+    let setting = "feature-gates";
+    let is_chosen = |gate: &Gate| config.feature_gates.is_chosen(*gate);
+    match config.compat_version {
+        CompatVersion::V3_5 => {
+            let sets_gate =
+                |removed: &&Removed| matches!(&removed.handling, Handling::Gate(gate) if is_chosen(gate));
+            let names: Vec<_> = REMOVED.iter().filter(sets_gate).map(|removed| removed.name).collect();
+            vec![Change::new(setting, &names)]
+        }
+        CompatVersion::V3_6 => {
+            let remove =
+                |gate: Gate| Change { setting, text: format!("remove {} from --{setting}", gate.name()) };
+            GATES_NEW_IN_3_7.into_iter().filter(is_chosen).map(remove).collect()
+        }
+        _ => Vec::new(),
+    }
+}
+
+fn former_names(name: &str) -> impl Iterator<Item = &'static Removed> {
+    REMOVED.iter().filter(move |removed| matches!(removed.handling, Handling::Becomes(new) if new == name))
+}
+
+/// Unlike [`Config::is_given`], this is false for a setting that was given only under a former name.
+fn is_given_directly(config: &Config, name: &str) -> bool {
+    let is_implied = former_names(name).any(|former| config.is_given(former.name));
+    config.given_twice.contains(name) || (config.is_given(name) && !is_implied)
+}
+
+/// Returns whether the emulated release still has a setting that etcd 3.7 has removed.
+fn exists(removed: &Removed, config: &Config) -> bool {
+    let name = removed.name;
+    let is_file = !config.config_file.is_empty();
+    match (name, config.compat_version) {
+        (_, CompatVersion::V3_7) => false,
+        ("experimental-snapshot-catch-up-entries", _) => is_file,
+        ("experimental-snapshot-catchup-entries", _) => !is_file,
+        ("experimental-warning-unary-request-duration", release) => release == CompatVersion::V3_6,
+        ("experimental-backend-bbolt-freelist-type", _) => false,
+        (_, release) if name.starts_with("proxy") || name.contains("enable-v2") => {
+            release == CompatVersion::V3_5
+        }
+        _ => name.starts_with("experimental-") || name.starts_with("discovery"),
+    }
+}

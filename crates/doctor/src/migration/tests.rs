@@ -1,0 +1,93 @@
+use super::*;
+use crate::judge::examples::healthy_of;
+use crate::observed::{Alarm, Hash, Seen};
+
+const RETCD: &str = "retcd_apply_batch_entries_total 1\n";
+
+/// Three members. m1 leads, and m2 runs retcd.
+fn mixed() -> Observed {
+    let mut observed = healthy_of(3);
+    observed.counts(1, "", RETCD);
+    observed
+}
+
+/// Returns the next member, `complete`, or the code of the first blocker.
+fn outcome(observed: &Observed, goal: &Goal) -> String {
+    let mut status = Status::without_data(observed, Some("3.6.0"), goal);
+    status.conclude(observed, goal);
+
+    assert_eq!(status.safe, status.complete || status.next.is_some());
+    status
+        .next
+        .unwrap_or_else(|| status.blockers.first().map_or("complete", |blocker| blocker.code).to_owned())
+}
+
+#[test]
+fn the_leader_is_last_and_a_rollback_reverses_the_direction() {
+    let mut observed = mixed();
+    assert_eq!(outcome(&observed, &Goal { is_rollback: true, ..Goal::default() }), "m2");
+    assert_eq!(
+        outcome(&observed, &Goal { expected: vec!["all".to_owned()], ..Goal::default() }),
+        "not-switched"
+    );
+    assert_eq!(
+        outcome(&observed, &Goal { expected: vec!["m9".to_owned()], ..Goal::default() }),
+        "no-such-member"
+    );
+
+    for (number, next) in [(1, "m3"), (2, "m1"), (0, "complete")] {
+        observed.counts(number, "", RETCD);
+        assert_eq!(outcome(&observed, &Goal::default()), next);
+    }
+}
+
+#[test]
+fn each_fault_blocks_the_next_step() {
+    let check = |code, fault: fn(&mut Observed)| {
+        let mut observed = mixed();
+        fault(&mut observed);
+        assert_eq!(outcome(&observed, &Goal::default()), code);
+    };
+
+    check("member-unhealthy", |observed| observed.close(1, "connection refused"));
+    check("member-unhealthy", |observed| observed.status(1).leader = 0);
+    check("member-unhealthy", |observed| observed.endpoints[1].read_seconds = Seen::default());
+    check("member-unhealthy", |observed| observed.endpoints[1].metrics = Seen::default());
+    check("alarm", |observed| observed.status(0).alarms.push(Alarm::default()));
+    check("wrong-variant", |observed| observed.status(1).version = "3.7.1".to_owned());
+    check("mixed-versions", |observed| observed.status(2).version = "3.7.1".to_owned());
+    check("data-differ", |observed| {
+        observed.endpoints[1].hash = Seen::Known(Hash { revision: 500, compact_revision: 100, hash: 6 })
+    });
+    check("data-uncompared", |observed| observed.endpoints[1].hash = Seen::Unseen("timeout".to_owned()));
+    check("downtime", |observed| *observed = healthy_of(2));
+    check("no-members", |observed| observed.endpoints.clear());
+}
+
+#[test]
+fn large_etcd_members_are_judged_by_what_retcd_reports() {
+    let mut observed = mixed();
+    observed.statuses(|status| status.in_use_bytes = 1 << 30);
+    observed.endpoints.iter_mut().for_each(|endpoint| endpoint.hash = Seen::default());
+    observed.counts(2, "", "process_start_time_seconds 100");
+    assert_eq!(observed.servers().iter().map(data::must_not_hash).collect::<Vec<_>>(), [true, false, true]);
+
+    let series = |id, result, time| {
+        format!(
+            "retcd_member_last_compared_timestamp_seconds{{result=\"{result}\",server_id=\"{id}\"}} {time}\n"
+        )
+    };
+    for (of_m3, expected) in [
+        (String::new(), "data-uncompared"),
+        (series(3, "same", 50), "data-uncompared"),
+        (series(3, "same", 200), "m3"),
+        (series(3, "different", 50), "data-differ"),
+    ] {
+        observed.counts(1, "", &format!("{RETCD}{}{of_m3}", series(1, "same", 200)));
+        assert_eq!(outcome(&observed, &Goal::default()), expected, "{of_m3}");
+
+        let is_diagnosed =
+            crate::judge::judge(&observed).iter().any(|finding| finding.cause.code == "data-differ");
+        assert_eq!(is_diagnosed, expected == "data-differ");
+    }
+}

@@ -1,0 +1,112 @@
+//! `etcd preflight`.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::SystemTime;
+
+use anyhow::{Context, ensure};
+use interop::member::Member;
+use interop::programs::{etcd_version, ours, subject, yardstick};
+use interop::utl::Utl;
+use server::config::table::SETTINGS;
+use server::config::{Config, rollback};
+use tls::ca::{Ca, Leaf};
+
+use super::await_cluster_version;
+
+fn expect(member: &Member, flags: &str, code: i32, text: &str) -> anyhow::Result<()> {
+    let pid = member.pid().context("the member runs")?;
+    let line =
+        format!("preflight --pid {pid} --scratch-dir scratch --compat-version {} {flags}", etcd_version());
+    let ran =
+        Utl { program: ours("etcd") }.run(member.dir(), &line.split_whitespace().collect::<Vec<_>>())?;
+
+    ensure!(
+        ran.code == code && ran.stdout.contains(text) && !ran.stdout.contains("hunter2"),
+        "{flags}: {ran:?}"
+    );
+    Ok(())
+}
+
+fn modification_times(path: &Path) -> anyhow::Result<BTreeMap<PathBuf, SystemTime>> {
+    let mut times = BTreeMap::from([(path.to_owned(), path.metadata()?.modified()?)]);
+    for entry in path.read_dir().into_iter().flatten() {
+        times.extend(modification_times(&entry?.path())?);
+    }
+    Ok(times)
+}
+
+#[test]
+fn faults_are_named_and_no_file_changes() -> anyhow::Result<()> {
+    let mut member = Member::start(&yardstick(), &[])?;
+    await_cluster_version(&member)?;
+    member.stop()?;
+    member.set_variables(&[("ETCD_ROOT_PW", "hunter2")]);
+    member.run()?;
+    member.pause()?;
+    let before = modification_times(&member.data_dir())?;
+
+    let expired = Leaf { not_after: SystemTime::UNIX_EPOCH, ..Leaf::new("old", &["127.0.0.1"]) };
+    let (cert, key) = Ca::new("ca")?.issue(&expired)?.write(member.dir(), "old")?;
+    let https = format!("--listen-client-urls https://{}", member.authority());
+    let taken = std::net::TcpListener::bind("127.0.0.1:0")?;
+    let wrong_version = if etcd_version() == "3.7" { "3.6" } else { "3.7" };
+    let dir = member.dir().display();
+
+    expect(&member, "", 0, "ETCD_ROOT_PW")?;
+    expect(&member, &format!("{https} --auto-tls --self-repair=off"), 0, "remove --self-repair")?;
+    for (flags, blocker) in [
+        (format!("--compat-version {wrong_version}"), &*format!("image for etcd v{}.", etcd_version())),
+        (format!("--data-dir {dir}/typo"), "check --data-dir"),
+        (format!("--wal-dir {dir}/typo"), "check --wal-dir"),
+        (format!("--log-outputs {dir}/typo/log"), "cannot write to"),
+        (format!("--listen-metrics-urls http://{}", taken.local_addr()?), "is in use"),
+        (format!("{https} --cert-file {cert} --key-file {key}"), "renew it"),
+        ("--cipher-suites TLS_RSA_WITH_AES_128_CBC_SHA".to_owned(), "cipher suite"),
+        ("--enable-v2".to_owned(), "v2 API"),
+        ("--force-new-cluster".to_owned(), "remove the flag"),
+    ] {
+        expect(&member, &flags, 1, blocker)?;
+    }
+    expect(&member, "--scratch-dir data/member", 2, "must not be inside")?;
+
+    ensure!(modification_times(&member.data_dir())? == before, "a file has changed");
+    ensure!(member.dir().join("scratch").read_dir()?.next().is_none(), "scratch files remain");
+
+    member.kill()?;
+    member.use_program(&subject());
+    member.run()
+}
+
+#[test]
+fn the_rollback_changes_exactly_the_flags_that_etcd_refuses() -> anyhow::Result<()> {
+    let compat_version = etcd_version().parse().ok().context("a version")?;
+    let help = Command::new(yardstick().path).arg("--help").output()?;
+    let help = String::from_utf8([help.stdout, help.stderr].concat())?;
+    let is_accepted = |name: &str| -> anyhow::Result<bool> {
+        if help.contains(&format!("  --{name} '")) {
+            return Ok(true);
+        }
+        // The help omits some flags.
+        let output = Command::new(yardstick().path).args(["--version", &format!("--{name}")]).output()?;
+        Ok(!String::from_utf8(output.stderr)?.contains("flag provided but not defined"))
+    };
+
+    let current = SETTINGS.iter().filter(|setting| setting.is_flag()).map(|setting| setting.name);
+    for name in current.chain([
+        "experimental-initial-corrupt-check",
+        "experimental-memory-mlock",
+        "enable-v2",
+        "log-output",
+    ]) {
+        let config = Config { compat_version, given: [name.to_owned()].into(), ..Config::default() };
+        let changes = rollback::changes(&config);
+        ensure!(changes.is_empty() == is_accepted(name)?, "--{name}: {changes:?}");
+
+        for (_, replacement) in changes.iter().filter_map(|change| change.text.split_once(" with --")) {
+            ensure!(is_accepted(replacement)?, "{changes:?}");
+        }
+    }
+    Ok(())
+}

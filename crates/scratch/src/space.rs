@@ -1,0 +1,98 @@
+//! Keeps temporary files from filling or stalling a disk that a member may be using.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use env::real::RealDisk;
+use env::{Disk as _, File, OpenMode};
+
+use crate::{Error, refused};
+
+/// The free space is checked, and the data is written out, after this many bytes.
+const STEP_BYTES: usize = 1 << 20;
+
+/// A directory whose file system must keep some space free.
+#[derive(Clone, Debug)]
+pub struct Space {
+    dir: PathBuf,
+    reserve: u64,
+}
+
+impl Space {
+    pub fn new(dir: &Path, reserve: u64) -> Self {
+        Self { dir: dir.to_owned(), reserve }
+    }
+
+    pub fn dir(&self) -> &Path {
+        &self.dir
+    }
+
+    /// Fails unless the reserve remains after `needed` more bytes have been written.
+    pub fn require(&self, needed: u64) -> Result<(), Error> {
+        let stats =
+            rustix::fs::statvfs(&self.dir).map_err(|error| refused("stat", &self.dir)(error.into()))?;
+        let free = stats.f_bavail.saturating_mul(stats.f_frsize);
+        if free < needed.saturating_add(self.reserve) {
+            return Err(Error::NoSpace {
+                dir: RealDisk.parent_of(&self.dir),
+                free,
+                needed,
+                reserve: self.reserve,
+            });
+        }
+        Ok(())
+    }
+
+    /// Call this regularly while a file grows. It checks the reserve and writes out the file's dirty pages, so that the
+    /// member's next fsync does not wait behind gigabytes of them.
+    pub fn settle(&self, path: &Path) -> Result<(), Error> {
+        self.require(0)?;
+        RealDisk.open(path, OpenMode::Read).and_then(|file| file.write_out()).map_err(refused("write", path))
+    }
+
+    /// Creates or truncates a file.
+    pub fn create(&self, path: &Path) -> Result<Writer<'_>, Error> {
+        let file = RealDisk.open(path, OpenMode::Truncate(0o600)).map_err(refused("create", path))?;
+        Ok(Writer { space: self, path: path.to_owned(), file, len: 0, unsettled: 0 })
+    }
+
+    /// Copies at most the first `limit` bytes of a file.
+    pub fn copy(&self, source: &Path, target: &Path, limit: u64) -> Result<(), Error> {
+        let file = RealDisk.open(source, OpenMode::Read).map_err(refused("open", source))?;
+        let len = file.len().map_err(refused("stat", source))?.min(limit);
+        self.require(len)?;
+
+        let mut writer = self.create(target)?;
+        let mut buffer = vec![0; STEP_BYTES];
+        loop {
+            let wanted = (len - writer.len).min(STEP_BYTES as u64) as usize;
+            match file.read_at(&mut buffer[..wanted], writer.len).map_err(refused("read", source))? {
+                0 => return Ok(()),
+                count => writer.append(&buffer[..count])?,
+            }
+        }
+    }
+}
+
+/// A new file in a [`Space`].
+pub struct Writer<'a> {
+    space: &'a Space,
+    path: PathBuf,
+    file: Arc<dyn File>,
+    len: u64,
+    unsettled: usize,
+}
+
+impl Writer<'_> {
+    pub fn append(&mut self, bytes: &[u8]) -> Result<(), Error> {
+        self.file.write_at(bytes, self.len).map_err(refused("write", &self.path))?;
+        self.len += bytes.len() as u64;
+        self.unsettled += bytes.len();
+
+        if self.unsettled >= STEP_BYTES {
+            self.unsettled = 0;
+            self.space.settle(&self.path)?;
+        }
+        Ok(())
+    }
+}

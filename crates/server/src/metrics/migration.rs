@@ -1,0 +1,75 @@
+//! The metrics that `etcdctl migration status` reads: the results of comparisons, and what a rollback must change.
+
+use std::collections::BTreeMap;
+
+use membership::Cluster;
+use telemetry::metrics::{Exposition, Families};
+use types::MemberId;
+
+use super::Metrics;
+use crate::config::{Config, rollback};
+
+/// A way to compare the data of members.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Check {
+    /// Hashes that were computed for the comparison.
+    Full,
+    /// Hashes that a compaction has left.
+    Compaction,
+}
+
+#[derive(Debug)]
+struct Comparison {
+    is_same: bool,
+    time: jiff::Timestamp,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct State {
+    suspects: BTreeMap<Check, Vec<MemberId>>,
+    comparisons: BTreeMap<MemberId, Comparison>,
+    rollback_changes: Vec<rollback::Change>,
+}
+
+impl Metrics {
+    pub(crate) fn describe_rollback(&self, config: &Config) {
+        self.migration.lock().rollback_changes = rollback::changes(config);
+    }
+
+    /// Replaces the members that one check suspects. The other check's suspects stay.
+    pub(crate) fn set_suspects(&self, check: Check, suspects: &[MemberId]) {
+        let mut state = self.migration.lock();
+        state.suspects.insert(check, suspects.to_vec());
+        self.differing_members.replace(state.suspects.values().flatten().map(|id| ([id.to_string()], 1)));
+    }
+
+    /// Records, for each peer that has just been compared, whether it has the same data as this member.
+    pub(crate) fn compared(&self, cluster: &Cluster, results: impl Iterator<Item = (MemberId, bool)>) {
+        let time = jiff::Timestamp::now();
+        let comparisons = &mut self.migration.lock().comparisons;
+        comparisons.extend(results.map(|(id, is_same)| (id, Comparison { is_same, time })));
+        comparisons.retain(|id, _| cluster.member(*id).is_some());
+    }
+}
+
+impl State {
+    pub(super) fn print(&self, out: &mut Exposition) {
+        let family = Families::LAST_COMPARED;
+        for (id, Comparison { is_same, time }) in &self.comparisons {
+            let labels =
+                [("result", if *is_same { "same" } else { "different" }), ("server_id", &id.to_string())];
+            out.value(family.name, family.kind, family.help, &labels, time.as_second() as f64);
+        }
+
+        let family = Families::ROLLBACK_SETTING;
+        for change in &self.rollback_changes {
+            out.value(
+                family.name,
+                family.kind,
+                family.help,
+                &[("change", &change.text), ("setting", change.setting)],
+                1.0,
+            );
+        }
+    }
+}

@@ -1,0 +1,65 @@
+//! Checks that the member's files exist, and that this user may write them. Nothing is opened for writing.
+
+use std::path::Path;
+
+use env::real::RealDisk;
+use rustix::fs::{Access, access};
+
+use super::{Report, Stop};
+use crate::config::Config;
+use crate::log;
+
+/// Fails unless the settings name the directories of a member that has run before.
+pub(super) fn require_member(config: &Config) -> Result<(), Stop> {
+    let (database, wal_dir) = (config.backend_path(), config.wal_path());
+    let reason = match (wal::exists(&RealDisk, &wal_dir)?, database.try_exists().unwrap_or(true)) {
+        (true, true) => return Ok(()),
+        (true, false) => format!("{} does not exist: check --data-dir", database.display()),
+        (false, true) => format!("{} holds no WAL: check --wal-dir", wal_dir.display()),
+        (false, false) => format!(
+            "{} holds no member, so retcd would start without your data: check --data-dir, or use --pid",
+            config.data_dir
+        ),
+    };
+    Err(Stop::Blocked(reason))
+}
+
+pub(super) fn check_permissions(config: &Config, report: &mut Report) {
+    let wal_dir = config.wal_path();
+    let segments = wal::segments(&RealDisk, &wal_dir).unwrap_or_default();
+    let mut paths = vec![
+        config.data_dir.clone().into(),
+        config.member_dir(),
+        config.snap_dir(),
+        config.backend_path(),
+        wal_dir.clone(),
+    ];
+    paths.extend(segments.iter().map(|segment| wal_dir.join(segment.file_name())));
+    for path in paths {
+        check_writable(&path, report);
+    }
+
+    let is_file = |output: &&String| {
+        !["default", "stderr", "stdout", "systemd/journal"].contains(&output.as_str())
+            && !output.starts_with("/dev/")
+    };
+    for output in config.log.outputs.iter().filter(is_file) {
+        match log::output_path(output) {
+            Ok(path) => check_writable(Path::new(&path), report),
+            Err(reason) => report.block(format!("invalid --log-outputs: {reason}")),
+        }
+    }
+}
+
+/// Checks that a file can be written or, if it does not exist, created.
+pub(super) fn check_writable(path: &Path, report: &mut Report) {
+    let existing = if path.exists() { path.to_owned() } else { env::Disk::parent_of(&RealDisk, path) };
+    if let Err(error) = access(&existing, Access::WRITE_OK) {
+        report.block(format!(
+            "user {} cannot write to {}: {}. Check its owner and mode, and run preflight as the member's user",
+            rustix::process::getuid().as_raw(),
+            existing.display(),
+            types::os_reason(&error.into())
+        ));
+    }
+}

@@ -1,0 +1,112 @@
+//! `etcd preflight`: predicts whether retcd can take over a member, while that member keeps running.
+//!
+//! It runs the steps of a real start, up to the point at which the member's threads would start. The steps that write
+//! work on a copy of the member's files. The peers are only asked for their version and their member list.
+//!
+//! The warnings of those steps are captured from the server log, so no member may be running in the same process.
+
+mod behaviour;
+mod cluster;
+mod files;
+mod ports;
+pub mod process;
+mod report;
+
+use std::path::Path;
+use std::sync::Arc;
+
+use env::Clock;
+use env::real::{RealClock, RealDisk};
+use scratch::{Space, member_copy};
+
+use crate::config::{Config, Notice};
+use crate::listeners::security::Security;
+use crate::start::bootstrap::{self, Integrity, Parts};
+use crate::start::repair::NoSources;
+use crate::start::{Options, warnings};
+use crate::{embed, error_chain, log};
+pub use report::{Report, Stop};
+
+/// The copy leaves at least this much space, because it may share the member's disk.
+const RESERVE_BYTES: u64 = 512 << 20;
+/// A copy can fail by chance, for example while the member purges its WAL or installs a snapshot.
+const COPY_ATTEMPTS: usize = 3;
+
+/// Checks a configuration. `notices` come from loading it, and `scratch_dir` is an empty private directory.
+pub fn check(config: &Config, notices: &[Notice], scratch_dir: &Path, report: &mut Report) {
+    let capture = log::Capture::start();
+    notices.iter().for_each(Notice::write);
+
+    if let Err(stop) = rehearse(config, &Space::new(scratch_dir, RESERVE_BYTES), report) {
+        report.stop(stop);
+    }
+    report.add_log(&capture.records());
+}
+
+fn rehearse(config: &Config, space: &Space, report: &mut Report) -> Result<(), Stop> {
+    let config = &embed::prepare(config)?;
+    let options = Options::new(config)?;
+    warnings::warn_of_settings(config);
+    files::require_member(config)?;
+    files::check_permissions(config, report);
+    ports::check(config, report);
+    if config.force_new_cluster {
+        report.block("--force-new-cluster would remove all other members: remove the flag");
+    }
+
+    // Self-signed certificates are generated in the data directory.
+    let relocated = Config { data_dir: space.dir().display().to_string(), ..config.clone() };
+    let security = Security::new(&relocated)?.of_peers()?;
+
+    let parts = load_copy(&options, space)?;
+    report.member = Some(format!("{} ({}) in {}", config.name, parts.member_id, config.data_dir));
+    cluster::check_version(config, &parts, report);
+    cluster::check_peers(&options, &parts, security, report)?;
+    behaviour::describe(config, &options, report);
+    Ok(())
+}
+
+/// Copies the member's files, and loads the copy as a start does.
+fn load_copy(options: &Options, space: &Space) -> Result<Parts, Stop> {
+    let real = &options.bootstrap;
+    let copy = bootstrap::Options {
+        data_dir: space.dir().join("data"),
+        wal_dir: None,
+        force_new_cluster: false,
+        no_sync: true,
+        lock_memory: false,
+        defragment_from_bytes: None,
+        wal_segment_bytes: 1 << 20,
+        ..real.clone()
+    };
+    // A member with damaged files should be replaced before a migration, even if retcd could repair them.
+    let integrity = Integrity { self_repair: false, ..options.integrity };
+    let settings =
+        bootstrap::Settings { options: &copy, integrity, sources: &NoSources, memory: options.memory };
+    let clock: Arc<dyn Clock> = Arc::new(RealClock::default());
+
+    let mut attempts = 0;
+    loop {
+        attempts += 1;
+        let loaded = member_copy::copy(&real.snap_dir(), &real.wal_dir(), &copy.data_dir, space)
+            .map(|()| bootstrap::bootstrap_with(Arc::new(RealDisk), &clock, settings, None, Arc::new(|| {})));
+
+        use bootstrap::Error::{BackendBehind, LogBehind, Wal};
+        match loaded {
+            Ok(Ok(parts)) => return Ok(parts),
+            Ok(Err(BackendBehind { .. } | LogBehind { .. } | Wal(_)))
+            | Err(scratch::Error::Wal(_) | scratch::Error::Io { .. })
+                if attempts < COPY_ATTEMPTS && std::fs::remove_dir_all(&copy.data_dir).is_ok() => {}
+            Ok(Err(error)) => return Err(Stop::Blocked(with_real_paths(&error_chain(&error), &copy, real))),
+            Err(error @ (scratch::Error::Wal(_) | scratch::Error::Unreadable { .. })) => {
+                return Err(error.into());
+            }
+            Err(error) => return Err(Stop::Failed(error_chain(&error))),
+        }
+    }
+}
+
+fn with_real_paths(text: &str, copy: &bootstrap::Options, real: &bootstrap::Options) -> String {
+    text.replace(&*copy.wal_dir().to_string_lossy(), &real.wal_dir().to_string_lossy())
+        .replace(&*copy.data_dir.to_string_lossy(), &real.data_dir.to_string_lossy())
+}

@@ -1,0 +1,71 @@
+//! Checks that the listen addresses can be bound once the running member has stopped. No listener is opened.
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::path::Path;
+
+use super::{Report, files, process};
+use crate::config::Config;
+use crate::config::url::Url;
+use crate::listen;
+use crate::listeners::check_descriptor_limit;
+use crate::start::lock_holder::holder_of;
+
+pub(super) fn check(config: &Config, report: &mut Report) {
+    if let Err(error) = check_descriptor_limit() {
+        report.block(error.to_string());
+    }
+
+    // The ports that become free. They are unknown if the member belongs to another user.
+    let released = holder_of(&config.backend_path()).map_or(Some(BTreeSet::new()), process::listening_ports);
+    let lists = [
+        &config.listen_peer_urls,
+        &config.listen_client_urls,
+        &config.listen_client_http_urls,
+        &config.listen_metrics_urls,
+    ];
+    let mut planned: Vec<SocketAddr> = Vec::new();
+
+    for urls in lists {
+        for url in urls.iter().filter(|url| url.is_unix()) {
+            files::check_writable(Path::new(&format!("{}{}", url.host(), url.path())), report);
+        }
+
+        // One list may name an address with both `http` and `https`.
+        let hosts: BTreeSet<_> = urls.iter().filter(|url| !url.is_unix()).map(Url::host).collect();
+        for host in hosts {
+            match listen::probe(host) {
+                Err(error) => report.block(format!(
+                    "cannot listen on {host}: {}. Check the --listen-* flags",
+                    types::os_reason(&error)
+                )),
+                Ok((address, _)) if config.socket_reuse_port || address.port() == 0 => {}
+                Ok((address, _)) if planned.iter().any(|other| overlap(address, *other)) => {
+                    report.block(format!("the --listen-* flags use {host} twice"));
+                }
+                Ok((address, is_taken)) => {
+                    planned.push(address);
+                    if is_taken {
+                        check_released(address, released.as_ref(), report);
+                    }
+                }
+            }
+        }
+    }
+}
+
+fn overlap(one: SocketAddr, other: SocketAddr) -> bool {
+    one.port() == other.port()
+        && (one.ip() == other.ip() || one.ip().is_unspecified() || other.ip().is_unspecified())
+}
+
+fn check_released(address: SocketAddr, released: Option<&BTreeSet<u16>>, report: &mut Report) {
+    match released.filter(|_| cfg!(target_os = "linux")) {
+        Some(ports) if ports.contains(&address.port()) => {}
+        Some(_) => report.block(format!(
+            "{address} is in use, but not by a member on this data directory. Check --data-dir and the --listen-* flags. If \
+             the member runs in another container, run preflight on the host or in that container"
+        )),
+        None => report.not_checked(format!("Whether the process that listens on {address} is this member.")),
+    }
+}

@@ -1,0 +1,50 @@
+//! A trial on two snapshot files and a copy of the WAL.
+
+use std::path::Path;
+
+use backend::schema;
+
+use crate::replay::{Database, Replay};
+use crate::{Error, Report, Settings, compat_of, wal_owner};
+
+/// Replays the WAL from the snapshot `first` to the snapshot `second`. Neither file is modified.
+pub fn run(settings: &Settings, first: &Path, second: &Path) -> Report {
+    Report::of(settings, |report| {
+        let owner = wal_owner(&settings.wal_dir)?;
+        report.set_owner(owner);
+
+        let first = load(settings, first, "first.db", owner)?;
+        let second = load(settings, second, "second.db", owner)?;
+        if second.position().index < first.position().index {
+            return Err(Error::Failed(
+                "the second snapshot is older than the first: swap the arguments".to_owned(),
+            ));
+        }
+
+        let version = schema::cluster_version(&second.backend.view())?;
+        let compat = compat_of(&version.map_or("unknown".to_owned(), |version| version.to_string()))?;
+        report.set_version(&compat.to_string(), compat);
+
+        let mut replay = Replay::start(settings, first, compat)?;
+        replay.reach(second.position())?;
+        replay.compare(&second, report)
+    })
+}
+
+fn load(settings: &Settings, source: &Path, name: &str, owner: wal::Metadata) -> Result<Database, Error> {
+    let path = settings.space.dir().join(name);
+    settings.space.copy(source, &path, u64::MAX)?;
+    let database =
+        Database::open(&path).map_err(|error| Error::Failed(format!("{}: {error}", source.display())))?;
+
+    // A snapshot does not record its cluster ID.
+    let cluster = apply::restore::cluster(&database.backend.view(), owner.cluster, usize::MAX, &[])?;
+    if cluster.members().len() > 0 && cluster.member(owner.member).is_none() {
+        return Err(Error::Failed(format!(
+            "the WAL is from another cluster than {}, which does not list its member {}",
+            source.display(),
+            owner.member
+        )));
+    }
+    Ok(database)
+}
