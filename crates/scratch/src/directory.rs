@@ -72,12 +72,13 @@ impl Scratch {
                 made => break made.map(|()| dir.clone()).map_err(refused("mkdir", &dir))?,
             }
         };
-        let path = dir.join(LOCK);
+
+        // Lock the file before it gets its name. Another command would otherwise take the directory for abandoned.
+        let path = dir.join("new.lock");
         let lock = disk.open(&path, OpenMode::CreateNew(0o600)).map_err(refused("open", &path))?;
-        match lock.try_lock(LockKind::OfdExclusive).map_err(refused("lock", &path))? {
-            true => Ok(Self { disk, dir, _lock: lock }),
-            false => Err(Error::Contended(dir)),
-        }
+        lock.try_lock(LockKind::OfdExclusive).map_err(refused("lock", &path))?;
+        disk.rename(&path, &dir.join(LOCK)).map_err(refused("rename", &path))?;
+        Ok(Self { disk, dir, _lock: lock })
     }
 }
 
@@ -106,6 +107,19 @@ impl Drop for Scratch {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn concurrent_commands_keep_each_others_directories() {
+        let parent = tempfile::tempdir().unwrap();
+        let use_many = || {
+            for _ in 0..200 {
+                let scratch = Scratch::new(Arc::new(RealDisk), parent.path(), "test-").unwrap();
+                std::fs::write(scratch.dir.join("db"), "").unwrap();
+            }
+        };
+
+        std::thread::scope(|scope| (0..4).for_each(|_| drop(scope.spawn(use_many))));
+    }
 
     #[test]
     fn abandoned_directories_are_removed() {

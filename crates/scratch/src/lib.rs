@@ -22,13 +22,11 @@ pub use space::{Space, Writer};
 pub enum Error {
     #[error("{action} {}: {reason}", path.display())]
     Io { action: &'static str, path: PathBuf, reason: String },
-    #[error("{}: another process is removing this scratch directory: try again", .0.display())]
-    Contended(PathBuf),
     #[error("the scratch directory must not be inside {}: choose another --scratch-dir", .0.display())]
     InsideSource(PathBuf),
     #[error(
-        "not enough scratch space in {}: {} is free, {} more is needed, and {} must stay free. Choose another --scratch-dir",
-        dir.display(), gotext::size(*free), gotext::size(*needed), gotext::size(*reserve)
+        "not enough scratch space in {}: {} is free, but {} is needed in order to keep {} free. Choose another --scratch-dir",
+        dir.display(), gotext::size(*free), gotext::size(needed.saturating_add(*reserve)), gotext::size(*reserve)
     )]
     NoSpace { dir: PathBuf, free: u64, needed: u64, reserve: u64 },
     #[error("{} changes too fast to be copied: use `etcdctl snapshot save`", .0.display())]
