@@ -97,6 +97,16 @@ impl Access {
         Ok(Client::connect(options).await?.with_timeout(self.patience))
     }
 
+    /// Exchanges a password for a token at this endpoint. A learner accepts only the token.
+    pub(crate) async fn with_token(&self, url: &str) -> Option<Self> {
+        let Credentials::Password { name, password } = self.options.credentials.clone() else { return None };
+        let client = self.client(url, Credentials::None).await.ok()?;
+        let token = client.call(pb::AuthenticateRequest { name, password }).await.ok()?.token;
+
+        let options = Options { credentials: Credentials::Token(token), ..self.options.clone() };
+        Some(Self { options, ..self.clone() })
+    }
+
     /// Returns the timeout for connecting. A dial timeout of zero means that only the request timeout applies.
     fn dial_timeout(&self) -> Duration {
         match self.options.dial_timeout {

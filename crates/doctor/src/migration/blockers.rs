@@ -70,8 +70,10 @@ pub(super) fn of_health(observed: &Observed) -> Vec<Blocker> {
             Some(server) => fault_of(observed, &server),
             None => {
                 let endpoint = observed.endpoints.iter().find(|endpoint| member.is_at(endpoint));
-                let reason =
-                    endpoint.map_or("it advertises no client URL of its own".to_owned(), Endpoint::reason);
+                let reason = endpoint.map_or(
+                    "it has never started, or has no client URL of its own".to_owned(),
+                    Endpoint::reason,
+                );
                 Some(format!("does not report its status ({reason})"))
             }
         };

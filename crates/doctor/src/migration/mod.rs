@@ -88,6 +88,13 @@ pub struct Status {
 /// Examines the cluster once.
 pub async fn check(access: &Access, goal: &Goal) -> Status {
     let mut observed = gather::glance(access.clone()).await;
+    if observed.roster().iter().any(|member| member.is_learner)
+        && let Some(url) = observed.servers().first().map(|voter| voter.endpoint.url.clone())
+        && let Some(access) = access.with_token(&url).await
+    {
+        observed = gather::glance(access).await;
+    }
+
     let version = match observed.servers().iter().max_by_key(|server| server.status.applied) {
         Some(server) => gather::cluster_version(access, server.endpoint).await,
         None => None,

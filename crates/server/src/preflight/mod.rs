@@ -60,6 +60,9 @@ fn rehearse(config: &Config, space: &Space, report: &mut Report) -> Result<(), S
 
     let parts = load_copy(&options, space)?;
     report.member = Some(format!("{} ({}) in {}", config.name, parts.member_id, config.data_dir));
+    if let Some(own) = parts.members.iter().find(|member| member.id == parts.member_id) {
+        ports::check_advertised(config, own, report);
+    }
     cluster::check_version(config, &parts, report);
     cluster::check_peers(&options, &parts, security, report)?;
     behaviour::describe(config, &options, report);

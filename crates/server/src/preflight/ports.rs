@@ -4,6 +4,8 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::path::Path;
 
+use membership::Member;
+
 use super::{Report, files, process};
 use crate::config::Config;
 use crate::config::url::Url;
@@ -51,6 +53,23 @@ pub(super) fn check(config: &Config, report: &mut Report) {
                 }
             }
         }
+    }
+}
+
+/// Warns if no listener has the port that the peers connect to. This is no blocker, because the port may be forwarded.
+pub(super) fn check_advertised(config: &Config, own: &Member, report: &mut Report) {
+    let mut advertised = own.peer_urls.iter().filter_map(|url| Url::parse(url).ok());
+    let is_served = |url: Url| {
+        config
+            .listen_peer_urls
+            .iter()
+            .any(|listened| (listened.is_tls(), listened.port()) == (url.is_tls(), url.port()))
+    };
+    if !advertised.any(is_served) {
+        report.warn(format!(
+            "peers connect to {}, but --listen-peer-urls has another scheme or port",
+            own.peer_urls.join(",")
+        ));
     }
 }
 
