@@ -349,9 +349,9 @@ pub struct Config {
     pub quota_in_file: Option<i64>,
     /// The settings that were given explicitly, by flag name or top-level file key.
     pub given: BTreeSet<String>,
-    /// The settings in `given` that were given under both their current and their former name.
+    /// The settings in `given` that were given on the command line.
     #[doc(hidden)]
-    pub given_twice: BTreeSet<&'static str>,
+    pub given_as_flags: BTreeSet<&'static str>,
 
     /// Whether `--version` was given.
     pub show_version: bool,
@@ -458,7 +458,7 @@ impl Default for Config {
             config_file: String::new(),
             quota_in_file: None,
             given: BTreeSet::new(),
-            given_twice: BTreeSet::new(),
+            given_as_flags: BTreeSet::new(),
             show_version: false,
         }
     }

@@ -189,6 +189,7 @@ impl Loaded {
         }
         self.config.given =
             words.given.iter().chain(&environment.given).map(|name| (*name).to_owned()).collect();
+        self.config.given_as_flags.clone_from(&words.given);
         for (removed, value) in words.removed.iter().chain(&environment.removed) {
             let used_as = removed.apply(&mut self.config, value).map_err(Failure::Invalid)?;
             self.early.push(removed::notice(removed.name, &used_as));

@@ -212,8 +212,6 @@ impl Removed {
                 if let Some(setting) = table::flag(name).filter(|_| !config.is_given(name)) {
                     setting.set(config, value)?;
                     config.given.insert((*name).to_owned());
-                } else {
-                    config.given_twice.insert(name);
                 }
                 Ok(format!("--{name}"))
             }

@@ -1,6 +1,7 @@
 //! Finds the settings that the emulated etcd release does not have.
 //!
-//! etcd refuses to start with such a flag, and ignores such an environment variable or file key.
+//! etcd refuses to start with such a flag, and ignores such an environment variable or file key. Those need a
+//! change only if the release has the setting under another name.
 
 use types::CompatVersion;
 
@@ -24,12 +25,13 @@ pub struct Change {
 }
 
 impl Change {
-    fn new(setting: &'static str, replacements: &[&str]) -> Self {
+    fn new(setting: &'static str, replacements: &[&str], config: &Config) -> Option<Self> {
         let text = match replacements {
+            [] if !config.given_as_flags.contains(setting) => return None,
             [] => format!("remove --{setting}"),
             names => format!("replace --{setting} with --{}", names.join(" and --")),
         };
-        Self { setting, text }
+        Some(Self { setting, text })
     }
 }
 
@@ -43,9 +45,9 @@ pub fn changes(config: &Config) -> Vec<Change> {
         let is_v3_discovery = name.starts_with("discovery-") && !OLD_DISCOVERY.contains(&name);
         let former = former_names(name).find(|former| exists(former, config));
         match former {
-            Some(former) if is_3_5 => changes.push(Change::new(name, &[former.name])),
+            Some(former) if is_3_5 => changes.extend(Change::new(name, &[former.name], config)),
             _ if setting.is_retcd_only() || (is_3_5 && (is_v3_discovery || NEW_IN_3_6.contains(&name))) => {
-                changes.push(Change::new(name, &[]));
+                changes.extend(Change::new(name, &[], config));
             }
             _ => {}
         }
@@ -63,7 +65,7 @@ pub fn changes(config: &Config) -> Vec<Change> {
             Handling::DebugLevel => Some("log-level"),
             _ => None,
         };
-        changes.push(Change::new(removed.name, replacement.as_slice()));
+        changes.extend(Change::new(removed.name, replacement.as_slice(), config));
     }
 
     if config.is_given("feature-gates") {
@@ -80,7 +82,7 @@ fn gate_changes(config: &Config) -> Vec<Change> {
             let sets_gate =
                 |removed: &&Removed| matches!(&removed.handling, Handling::Gate(gate) if is_chosen(gate));
             let names: Vec<_> = REMOVED.iter().filter(sets_gate).map(|removed| removed.name).collect();
-            vec![Change::new(setting, &names)]
+            Change::new(setting, &names, config).into_iter().collect()
         }
         CompatVersion::V3_6 => {
             let remove =
@@ -98,7 +100,7 @@ fn former_names(name: &str) -> impl Iterator<Item = &'static Removed> {
 /// Unlike [`Config::is_given`], this is false for a setting that was given only under a former name.
 fn is_given_directly(config: &Config, name: &str) -> bool {
     let is_implied = former_names(name).any(|former| config.is_given(former.name));
-    config.given_twice.contains(name) || (config.is_given(name) && !is_implied)
+    config.given_as_flags.contains(name) || (config.is_given(name) && !is_implied)
 }
 
 /// Returns whether the emulated release still has a setting that etcd 3.7 has removed.

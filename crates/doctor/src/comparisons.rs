@@ -3,12 +3,16 @@
 use crate::observed::{Observed, Server};
 
 const METRIC: &str = "retcd_member_last_compared_timestamp_seconds";
+const REVISION_METRIC: &str = "retcd_member_last_compared_revision";
 
 /// The latest comparison of two members' data.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Comparison {
+    /// The member that made the comparison, and its peer.
     pub members: [u64; 2],
     pub is_same: bool,
+    /// The last revision that the hashes cover.
+    pub revision: i64,
     /// In seconds since 1970.
     pub time: i64,
 }
@@ -20,7 +24,10 @@ pub(crate) fn reported(observed: &Observed) -> Vec<Comparison> {
     for (position, one) in servers.iter().enumerate() {
         for other in &servers[position + 1..] {
             found.extend(
-                made_by(one, other).into_iter().chain(made_by(other, one)).max_by_key(|made| made.time),
+                made_by(one, other)
+                    .into_iter()
+                    .chain(made_by(other, one))
+                    .max_by_key(|made| (made.revision, made.time)),
             );
         }
     }
@@ -33,11 +40,17 @@ fn made_by(server: &Server<'_>, peer: &Server<'_>) -> Option<Comparison> {
     let time_of = |result| metrics.labelled(METRIC, &[("result", result), ("server_id", &peer_id)]);
     let time = time_of("different").or(time_of("same"))?;
     let is_same = time_of("different").is_none();
+    let revision = metrics.labelled(REVISION_METRIC, &[("server_id", &peer_id)]).unwrap_or_default() as i64;
 
     // A restart does not remove a difference, but the member may have been switched or given other data.
-    let peer_start = peer.endpoint.metrics.known()?.value("process_start_time_seconds");
-    let is_current = !is_same || peer_start.is_none_or(|start| start <= time);
-    is_current.then_some(Comparison { members: [server.id, peer.id], is_same, time: time as i64 })
+    let is_current = !is_same
+        || peer
+            .endpoint
+            .metrics
+            .known()?
+            .value("process_start_time_seconds")
+            .is_none_or(|start| start <= time);
+    is_current.then_some(Comparison { members: [server.id, peer.id], is_same, revision, time: time as i64 })
 }
 
 /// Says when a member was last compared, as in `last compared with a peer 3m20s ago`.

@@ -64,8 +64,7 @@ impl Metrics {
     }
 
     /// Whether the member runs retcd. Every release has exported this metric.
-    #[doc(hidden)]
-    pub fn is_from_retcd(&self) -> bool {
+    pub(crate) fn is_from_retcd(&self) -> bool {
         self.value("retcd_apply_batch_entries_total").is_some()
     }
 

@@ -313,7 +313,8 @@ pub static ROOT: Command = Command::group(
             "Checks that retcd computes the same data as etcd from a copied WAL",
         )
         .in_full()
-        .flags(crate::commands::trial::FLAGS)
+        .persistent(crate::commands::trial::FLAGS)
+        .flags(&[FlagSpec::new("skip-hash-check", Kind::Bool, "accept snapshots whose checksum is missing or wrong")])
         .offers(Arguments::Files)
         .exactly(2)
         .long(

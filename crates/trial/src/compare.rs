@@ -5,16 +5,19 @@
 use std::cmp::Ordering;
 use std::ops::Deref;
 
-use backend::{Backend, BucketId, View, schema};
+use backend::{Backend, BucketId, RecordValue, View, schema};
 use gotext::quote;
 use prost::Message as _;
 use proto::mvccpb::KeyValue;
 use types::Revision;
 
-use crate::Error;
+use crate::{Error, Settings};
 
 const BUCKETS: [BucketId; 5] =
-    [BucketId::Lease, BucketId::AuthUsers, BucketId::AuthRoles, BucketId::Auth, BucketId::Alarm];
+    [BucketId::AuthUsers, BucketId::AuthRoles, BucketId::Auth, BucketId::Alarm, BucketId::Lease];
+/// etcd's minimum lease TTL in seconds, with the default and with the longest election timeout.
+const DEFAULT_MINIMUM_TTL: i64 = 2;
+const HIGHEST_MINIMUM_TTL: i64 = 75;
 
 /// Finishes a compaction that was running when the snapshot was taken.
 pub fn finish_compaction(
@@ -42,23 +45,15 @@ pub fn finish_compaction(
 }
 
 /// Describes the first record that differs, without its value.
-pub fn first_difference(etcd: &View, retcd: &View) -> Result<Option<String>, Error> {
+pub fn first_difference(etcd: &View, retcd: &View, settings: &Settings) -> Result<Option<String>, Error> {
     let (compacted, replayed) = (compacted_revision(etcd)?, compacted_revision(retcd)?);
     if compacted != replayed {
         return Ok(Some(format!("the compacted revision is {compacted} in etcd and {replayed} in retcd")));
     }
 
-    let [expected, found] = [etcd, retcd].map(|view| {
-        let records = view.records(Revision::default(), Revision::new(i64::MAX, i64::MAX))?;
-        // Older patch releases delete a tombstone at the compacted revision. etcd's own hash ignores it too.
-        let compared = records.filter(
-            move |record| !matches!(record, Ok((key, _)) if key.tombstone && key.revision.main == compacted),
-        );
-        Ok::<_, Error>(
-            compared.map(|record| record.map(|(key, value)| ((key.revision, key.tombstone), value))),
-        )
-    });
-    if let Some(Mismatch { key: (revision, _), value, how }) = first_mismatch(expected?, found?)? {
+    if let Some(Mismatch { key: (revision, _), value, how }) =
+        first_mismatch(records(etcd, 0)?, records(retcd, 0)?)?
+    {
         let name = KeyValue::decode(&*value)
             .map_or("an unreadable key".to_owned(), |record| format!("key {}", quote(record.key)));
         return Ok(Some(format!("{name} at revision {} {how}", revision.main)));
@@ -68,10 +63,61 @@ pub fn first_difference(etcd: &View, retcd: &View) -> Result<Option<String>, Err
         let [expected, found] =
             [etcd.scan(bucket)?, retcd.scan(bucket)?].map(|records| records.into_iter().map(Ok));
         if let Some(Mismatch { key, how, .. }) = first_mismatch(expected, found)? {
+            if bucket == BucketId::Lease {
+                check_lease_settings(&key, [etcd, retcd], settings)?;
+            }
             return Ok(Some(describe(bucket, &key, how)));
         }
     }
     Ok(None)
+}
+
+/// Returns the number of compared records after `revision`.
+pub fn count_records(view: &View, revision: i64) -> Result<usize, Error> {
+    Ok(records(view, revision + 1)?.try_fold(0, |count, record| record.map(|_| count + 1))?)
+}
+
+/// A revision, whether it is a tombstone, and its value.
+type Record<'a> = ((Revision, bool), RecordValue<'a>);
+
+fn records(
+    view: &View,
+    first: i64,
+) -> Result<impl Iterator<Item = Result<Record<'_>, backend::Error>>, Error> {
+    let compacted = compacted_revision(view)?;
+    let all = view.records(Revision::new(first, 0), Revision::new(i64::MAX, i64::MAX))?;
+
+    // Older patch releases delete a tombstone at the compacted revision. etcd's own hash ignores it too.
+    let compared = all.filter(
+        move |record| !matches!(record, Ok((key, _)) if key.tombstone && key.revision.main == compacted),
+    );
+    Ok(compared.map(|record| record.map(|(key, value)| ((key.revision, key.tombstone), value))))
+}
+
+/// Fails if a lease differs in a way that a setting of the member would explain, and the trial has assumed the default.
+fn check_lease_settings(key: &[u8], views: [&View; 2], settings: &Settings) -> Result<(), Error> {
+    let leases = views.map(|view| lease::decode_record(key, &view.get(BucketId::Lease, key).ok()??).ok());
+    let [Some(etcd), Some(retcd)] = leases else { return Ok(()) };
+
+    let ttl = etcd.ttl_seconds;
+    let may_be_minimum = match ttl.cmp(&retcd.ttl_seconds) {
+        Ordering::Less => retcd.ttl_seconds == DEFAULT_MINIMUM_TTL,
+        Ordering::Equal => false,
+        Ordering::Greater => ttl <= HIGHEST_MINIMUM_TTL,
+    };
+    let is_3_5 = schema::cluster_version(views[0])?.is_none_or(|version| version.minor < 6);
+    let flag = if may_be_minimum && settings.minimum_ttl_seconds == DEFAULT_MINIMUM_TTL {
+        format!("--min-lease-ttl={ttl}")
+    } else if ttl == retcd.ttl_seconds && is_3_5 && !settings.persist_checkpoints {
+        "--lease-checkpoint-persist".to_owned()
+    } else {
+        return Ok(());
+    };
+
+    let difference = describe(BucketId::Lease, key, "differs");
+    Err(Error::Failed(format!(
+        "{difference}, as it would with {flag}. If that matches the member, repeat the trial with it"
+    )))
 }
 
 fn compacted_revision(view: &View) -> Result<i64, Error> {
@@ -84,9 +130,7 @@ fn describe(bucket: BucketId, key: &[u8], how: &str) -> String {
     match bucket {
         BucketId::Lease => {
             let id: String = key.iter().map(|byte| format!("{byte:02x}")).collect();
-            format!(
-                "lease {id} {how}; check that --min-lease-ttl and --lease-checkpoint-persist match the member"
-            )
+            format!("lease {id} {how}")
         }
         BucketId::AuthUsers => format!("user {} {how}", quote(key)),
         BucketId::AuthRoles => format!("role {} {how}", quote(key)),

@@ -9,7 +9,7 @@
 //! Invariants:
 //! - The two sides are compared at the same Raft index and term.
 //! - Only entries that a comparison has followed count as covered.
-//! - The verdict is `identical` only without any gap or error, and only if the writes have changed a key.
+//! - The verdict is `identical` only without any gap or error, and only if a newly written record was compared.
 //! - A report holds names of keys, users and roles, but no values and no passwords.
 
 #![forbid(unsafe_code)]

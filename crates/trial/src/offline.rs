@@ -1,17 +1,29 @@
 //! A trial on two snapshot files and a copy of the WAL.
 
+use std::io::{self, Read as _};
 use std::path::Path;
 
 use backend::schema;
+use sha2::{Digest as _, Sha256};
 
 use crate::replay::{Database, Replay};
 use crate::{Error, Report, Settings, compat_of, wal_owner};
 
 /// Replays the WAL from the snapshot `first` to the snapshot `second`. Neither file is modified.
-pub fn run(settings: &Settings, first: &Path, second: &Path) -> Report {
+pub fn run(settings: &Settings, first: &Path, second: &Path, skips_hash_check: bool) -> Report {
     Report::of(settings, |report| {
         let owner = wal_owner(&settings.wal_dir)?;
         report.set_owner(owner);
+        report.assume_etcd();
+
+        for path in [first, second].into_iter().filter(|_| !skips_hash_check) {
+            if !has_valid_hash(path).map_err(scratch::refused("read", path))? {
+                return Err(Error::Failed(format!(
+                    "{} does not match its SHA-256 checksum: copy it again, or pass --skip-hash-check",
+                    path.display()
+                )));
+            }
+        }
 
         let first = load(settings, first, "first.db", owner)?;
         let second = load(settings, second, "second.db", owner)?;
@@ -29,6 +41,18 @@ pub fn run(settings: &Settings, first: &Path, second: &Path) -> Report {
         replay.reach(second.position())?;
         replay.compare(&second, report)
     })
+}
+
+/// A snapshot ends with the SHA-256 checksum of the database.
+fn has_valid_hash(path: &Path) -> io::Result<bool> {
+    let mut file = std::fs::File::open(path)?;
+    let mut stored = [0; 32];
+    let Some(len) = file.metadata()?.len().checked_sub(stored.len() as u64) else { return Ok(false) };
+
+    let mut hasher = Sha256::new();
+    io::copy(&mut (&mut file).take(len), &mut hasher)?;
+    file.read_exact(&mut stored)?;
+    Ok(hasher.finalize()[..] == stored)
 }
 
 fn load(settings: &Settings, source: &Path, name: &str, owner: wal::Metadata) -> Result<Database, Error> {

@@ -24,9 +24,10 @@ const MAX_DOWNLOAD_ATTEMPTS: usize = 3;
 /// The member that writes the WAL. A call that may succeed later fails with [`Error::Unavailable`].
 #[doc(hidden)]
 pub trait Member {
-    /// Fails unless the member has these IDs and runs upstream etcd.
+    /// Fails unless the member has these IDs.
     fn find(&mut self, member_id: u64, cluster_id: u64) -> Result<(), Error>;
     fn status(&mut self) -> Result<StatusResponse, Error>;
+    /// Fails unless the member runs upstream etcd.
     fn snapshot(&mut self, file: &mut Writer<'_>) -> Result<(), Error>;
 }
 

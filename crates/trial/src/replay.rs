@@ -125,7 +125,11 @@ impl<'a> Replay<'a> {
 
         self.database.backend.commit()?;
         compare::finish_compaction(&snapshot.backend, &|| Ok(self.settings.space.settle(&snapshot.path)?))?;
-        let difference = compare::first_difference(&snapshot.backend.view(), &self.database.backend.view())?;
+        let difference = compare::first_difference(
+            &snapshot.backend.view(),
+            &self.database.backend.view(),
+            self.settings,
+        )?;
         self.database.backend.release_resident();
 
         let interval = Interval {
@@ -133,6 +137,7 @@ impl<'a> Replay<'a> {
             to_index: self.index(),
             from_revision: self.compared_revision,
             to_revision: self.machine.revision(),
+            new_records: compare::count_records(&snapshot.backend.view(), self.compared_revision)?,
             equal: difference.is_none(),
         };
         self.compared_index = interval.to_index;

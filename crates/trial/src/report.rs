@@ -57,6 +57,8 @@ pub(crate) struct Interval {
     pub to_index: u64,
     pub from_revision: i64,
     pub to_revision: i64,
+    /// The number of records from these revisions that had not been compacted by the time of the comparison.
+    pub new_records: usize,
     pub equal: bool,
 }
 
@@ -66,6 +68,8 @@ struct Assumed {
     compat_version: Option<String>,
     min_lease_ttl_seconds: i64,
     lease_checkpoint_persist: bool,
+    /// Whether it could not be checked that upstream etcd wrote the files.
+    source_is_etcd: bool,
 }
 
 /// What a trial has covered and found.
@@ -94,6 +98,7 @@ impl Report {
     pub(crate) fn of(settings: &Settings, trial: impl FnOnce(&mut Self) -> Result<(), Error>) -> Self {
         let assumed = Assumed {
             compat_version: None,
+            source_is_etcd: false,
             min_lease_ttl_seconds: settings.minimum_ttl_seconds,
             lease_checkpoint_persist: settings.persist_checkpoints,
         };
@@ -112,6 +117,7 @@ impl Report {
 
         let names = WRITES.into_iter().map(RequestKind::name);
         report.requests_not_seen = names.filter(|name| !report.requests.contains_key(name)).collect();
+        let records: usize = report.intervals.iter().map(|interval| interval.new_records).sum();
         (report.verdict, report.reason) = match (result, report.gaps.first()) {
             (Err(Error::Different(reason)), _) => (Verdict::Different, reason),
             (Ok(()) | Err(Error::Gap(_)), Some(gap)) => {
@@ -122,12 +128,23 @@ impl Report {
                 Verdict::Inconclusive,
                 "no key was written; repeat the trial while clients are writing".to_owned(),
             ),
+            (Ok(()), None) if records == 0 => (
+                Verdict::Inconclusive,
+                "all writes were compacted before they could be compared; compare more often".to_owned(),
+            ),
             (Ok(()), None) => (
                 Verdict::Identical,
-                format!("retcd computed the same data as etcd over {} revisions", report.revisions),
+                format!(
+                    "retcd computed the same data as etcd over {} revisions, of which {records} records remained to compare",
+                    report.revisions
+                ),
             ),
         };
         report
+    }
+
+    pub(crate) fn assume_etcd(&mut self) {
+        self.assumed.source_is_etcd = true;
     }
 
     pub(crate) fn set_owner(&mut self, owner: wal::Metadata) {
@@ -158,7 +175,8 @@ impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut row = |label: &str, text: &str| writeln!(f, "{label:<12}{text}");
         let list = |items: String| if items.is_empty() { "none".to_owned() } else { items };
-        let Assumed { compat_version, min_lease_ttl_seconds, lease_checkpoint_persist } = &self.assumed;
+        let Assumed { compat_version, min_lease_ttl_seconds, lease_checkpoint_persist, source_is_etcd } =
+            &self.assumed;
 
         if let (Some(member), Some(cluster)) = (&self.member_id, &self.cluster_id) {
             row("Member:", &format!("{member} of cluster {cluster}"))?;
@@ -172,11 +190,17 @@ impl fmt::Display for Report {
                 ),
             )?;
         }
+        if *source_is_etcd {
+            row("Assumed:", "upstream etcd wrote these files")?;
+        }
 
-        for Interval { from_index, to_index, from_revision, to_revision, equal } in &self.intervals {
+        for Interval { from_index, to_index, from_revision, to_revision, new_records, equal } in
+            &self.intervals
+        {
             let result = match equal {
                 false => "different",
                 true if from_revision == to_revision => "no key was written",
+                true if *new_records == 0 => "all writes were compacted",
                 true => "identical",
             };
             row(

@@ -94,7 +94,7 @@ fn run(min_revisions: u64, script: Script) -> Report {
     .unwrap();
     let rules = apply::replay::Settings {
         compat: CompatVersion::V3_5,
-        leases: Default::default(),
+        leases: lease::Options { minimum_ttl_seconds: 8, ..Default::default() },
         max_learners: 1,
         bcrypt_cost: 4,
     };
@@ -134,6 +134,24 @@ fn a_trial_without_writes_does_not_pass() {
 }
 
 #[test]
+fn a_trial_whose_writes_were_all_compacted_does_not_pass() {
+    let report = run(0, |member, _| {
+        let delete = pb::DeleteRangeRequest { key: "key".into(), ..Default::default() };
+        let compaction = pb::CompactionRequest { revision: member.machine.revision() + 2, physical: false };
+        member.commit(put("key"));
+        member
+            .commit(InternalRaftRequest { delete_range: Some(delete), ..Default::default() }.encode_to_vec());
+        member.commit(
+            InternalRaftRequest { compaction: Some(Box::new(compaction)), ..Default::default() }
+                .encode_to_vec(),
+        );
+        Ok(())
+    });
+
+    expect(&report, Verdict::Inconclusive, "all writes were compacted");
+}
+
+#[test]
 fn a_gap_starts_a_new_interval_and_prevents_a_pass() {
     let report = run(1, |member, number| {
         (0..10).for_each(|_| member.commit(put("key")));
@@ -158,6 +176,17 @@ fn a_record_that_only_the_member_has_is_named() {
     });
 
     expect(&report, Verdict::Different, "user \"ann\" exists only in etcd");
+}
+
+#[test]
+fn another_minimum_ttl_is_named_and_is_no_difference() {
+    let report = run(0, |member, number| {
+        let grant = pb::LeaseGrantRequest { id: number as i64 + 1, ttl: 5 };
+        member.commit(InternalRaftRequest { lease_grant: Some(grant), ..Default::default() }.encode_to_vec());
+        Ok(())
+    });
+
+    expect(&report, Verdict::Inconclusive, "--min-lease-ttl=8");
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Decides whether the voters hold the same data.
+//! Decides whether the voters hold the same keys.
 //!
 //! A large etcd member is never asked for a hash, because it blocks its writes meanwhile. The evidence is then what the
 //! retcd members report about the hashes of recent compactions.
@@ -16,6 +16,9 @@ use crate::observed::{Observed, Seen, Server};
 
 /// The timeout for hashing a large retcd member.
 const LARGE_HASH_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// An agreement expires after this time, unless nothing has been written since.
+const MAX_AGE_SECONDS: i64 = 3600;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
@@ -41,6 +44,10 @@ fn voters(observed: &Observed) -> Vec<Server<'_>> {
 
 fn is_large(server: &Server<'_>) -> bool {
     server.status.in_use_bytes > HASHED_BYTES
+}
+
+pub(super) fn has_large_etcd_voter(observed: &Observed) -> bool {
+    voters(observed).iter().any(must_not_hash)
 }
 
 pub(super) fn must_not_hash(server: &Server<'_>) -> bool {
@@ -82,26 +89,53 @@ pub(super) fn judge(observed: &Observed) -> Data {
         |id: &u64| observed.server(*id).is_some_and(|server| server.endpoint.hash != Seen::default());
 
     let mut evidence = comparisons::reported(observed);
-    evidence.retain(|made| !made.members.iter().all(was_asked));
+    evidence.retain(|made| {
+        !made.members.iter().all(was_asked) && (!made.is_same || is_conclusive(observed, made))
+    });
     evidence.extend(
         voters.iter().flat_map(|one| voters.iter().filter_map(|other| compare(one, other, observed.now))),
     );
 
     let names = |made: &Comparison| made.members.map(|id| observed.name(id)).join(" and ");
     let different: Vec<_> = evidence.iter().filter(|made| !made.is_same).map(names).collect();
-    let (result, text) = if !different.is_empty() {
+    // The request was repeated after a linearizable read, so the member is not merely lagging.
+    let lacks_writes = |server: &&Server<'_>| {
+        server.endpoint.hash.failure().is_some_and(|reason| reason.contains("future revision"))
+    };
+
+    let (result, text) = if let Some(server) = voters.iter().find(lacks_writes) {
+        (
+            Agreement::Different,
+            format!(
+                "{} has caught up, but lacks revisions that another member has",
+                observed.name(server.id)
+            ),
+        )
+    } else if !different.is_empty() {
         (Agreement::Different, format!("the hashes differ between {}", different.join(", and between ")))
     } else if all.len() == 1 {
         (Agreement::Single, "not compared, because there is only one voter".to_owned())
-    } else if let Some(time) = agreed_since(&all, evidence) {
+    } else if let Some(Comparison { revision, time, .. }) = weakest_link(&all, &evidence) {
+        let age = observed.now.saturating_sub(time).max(0);
         (
             Agreement::Same,
-            format!("the same on all voters, compared {} s ago", observed.now.saturating_sub(time).max(0)),
+            format!(
+                "all voters have the same keys up to revision {revision}, compared {age} s ago (not compared: leases, users, learners)"
+            ),
         )
     } else {
         (Agreement::Unknown, format!("not compared, because {}", obstacle(&voters)))
     };
     Data { result, text }
+}
+
+/// A retcd member reports an agreement only if it covers some of its own writes. It cannot know that of a retcd peer.
+fn is_conclusive(observed: &Observed, agreement: &Comparison) -> bool {
+    observed.server(agreement.members[1]).is_some_and(|peer| {
+        let is_recent = observed.now.saturating_sub(agreement.time) <= MAX_AGE_SECONDS
+            || agreement.revision >= peer.status.revision;
+        is_recent && Product::at(peer.endpoint) == Product::Etcd
+    })
 }
 
 fn compare(one: &Server<'_>, other: &Server<'_>, time: i64) -> Option<Comparison> {
@@ -111,27 +145,28 @@ fn compare(one: &Server<'_>, other: &Server<'_>, time: i64) -> Option<Comparison
     is_comparable.then_some(Comparison {
         members: [one.id, other.id],
         is_same: first.hash == second.hash,
+        revision: first.revision,
         time,
     })
 }
 
-/// If a chain of agreements links all `members`, returns the time of the oldest agreement that it needs.
-fn agreed_since(members: &BTreeSet<u64>, agreements: Vec<Comparison>) -> Option<i64> {
+/// If a chain of agreements links all `members`, returns the one that covers the fewest revisions.
+fn weakest_link(members: &BTreeSet<u64>, agreements: &[Comparison]) -> Option<Comparison> {
     let mut linked = BTreeSet::from([*members.first()?]);
-    let mut oldest = i64::MAX;
+    let mut chain = Vec::new();
     while !linked.is_superset(members) {
         let extends =
             |made: &&Comparison| linked.contains(&made.members[0]) != linked.contains(&made.members[1]);
-        let newest = agreements.iter().filter(extends).max_by_key(|made| made.time)?;
-        oldest = oldest.min(newest.time);
+        let newest = *agreements.iter().filter(extends).max_by_key(|made| made.revision)?;
         linked.extend(newest.members);
+        chain.push(newest);
     }
-    Some(oldest)
+    chain.into_iter().min_by_key(|made| made.revision)
 }
 
 fn obstacle(voters: &[Server<'_>]) -> String {
     if voters.iter().any(must_not_hash) {
-        return "a hash would block the writes of a large etcd member. A retcd member compares the data after its second compaction".to_owned();
+        return "a hash would block the writes of a large etcd member. Each retcd member needs two compactions at revisions that were written after its start".to_owned();
     }
     match voters.iter().find_map(|server| server.endpoint.hash.failure()) {
         Some(reason) => format!("a member returned no hash ({reason})"),

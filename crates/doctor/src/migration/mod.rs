@@ -115,8 +115,15 @@ impl Status {
             observed.roster().iter().map(|member| describe(observed, member.id)).collect();
         members.sort_by(|one, other| one.name.cmp(&other.name));
 
-        // A port that serves only gRPC has no `/version`. The cluster version is at most that of the oldest member.
-        let oldest = || members.iter().filter_map(|member| minor(member.version.as_deref()?)).min();
+        // A port that serves only gRPC has no `/version`. The storage version follows the cluster version, and only 3.5
+        // has none.
+        let servers = observed.servers();
+        let oldest = || {
+            servers
+                .iter()
+                .filter_map(|server| minor(&server.status.storage_version).or(minor(&server.status.version)))
+                .min()
+        };
         let mut status = Self {
             safe: false,
             complete: false,
@@ -137,9 +144,10 @@ impl Status {
     fn conclude(&mut self, observed: &Observed, goal: &Goal) {
         self.data = data::judge(observed);
         // Large etcd members cannot be compared with each other, and a rollback must not wait for compactions.
-        let needs_comparison = self.members.iter().any(|member| member.product == Product::Retcd)
-            && !goal.is_rollback
-            && !goal.allows_uncompared;
+        let has_retcd = self.members.iter().any(|member| member.product == Product::Retcd);
+        let is_waived = data::has_large_etcd_voter(observed) && (!has_retcd || goal.is_rollback);
+        let needs_comparison = !is_waived && !goal.allows_uncompared;
+
         match self.data.result {
             Agreement::Different => self.blockers.push(Blocker::permanent(
                 "data-differ",

@@ -60,8 +60,24 @@ fn each_fault_blocks_the_next_step() {
         observed.endpoints[1].hash = Seen::Known(Hash { revision: 500, compact_revision: 100, hash: 6 })
     });
     check("data-uncompared", |observed| observed.endpoints[1].hash = Seen::Unseen("timeout".to_owned()));
+    check("data-differ", |observed| {
+        observed.endpoints[2].hash = Seen::Unseen("is a future revision".to_owned())
+    });
+    check("data-uncompared", |observed| {
+        *observed = healthy_of(3);
+        observed.endpoints[2].hash = Seen::Unseen("permission denied".to_owned());
+    });
     check("downtime", |observed| *observed = healthy_of(2));
     check("no-members", |observed| observed.endpoints.clear());
+}
+
+#[test]
+fn without_http_the_storage_version_reveals_the_wrong_variant() {
+    let mut observed = healthy_of(1);
+    observed.counts(0, "", RETCD);
+    observed.status(0).storage_version = "3.5.0".to_owned();
+
+    assert_eq!(Status::without_data(&observed, None, &Goal::default()).blockers[0].code, "wrong-variant");
 }
 
 #[test]
@@ -69,6 +85,7 @@ fn large_etcd_members_are_judged_by_what_retcd_reports() {
     let mut observed = mixed();
     observed.statuses(|status| status.in_use_bytes = 1 << 30);
     observed.endpoints.iter_mut().for_each(|endpoint| endpoint.hash = Seen::default());
+    observed.now = 3750;
     observed.counts(2, "", "process_start_time_seconds 100");
     assert_eq!(observed.servers().iter().map(data::must_not_hash).collect::<Vec<_>>(), [true, false, true]);
 
@@ -80,6 +97,7 @@ fn large_etcd_members_are_judged_by_what_retcd_reports() {
     for (of_m3, expected) in [
         (String::new(), "data-uncompared"),
         (series(3, "same", 50), "data-uncompared"),
+        (series(3, "same", 120), "data-uncompared"),
         (series(3, "same", 200), "m3"),
         (series(3, "different", 50), "data-differ"),
     ] {

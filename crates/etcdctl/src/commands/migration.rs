@@ -21,7 +21,7 @@ pub static FLAGS: &[FlagSpec] = &[
         Kind::Bool,
         "repeat the checks until they pass, the data differ, or --wait-timeout expires",
     ),
-    FlagSpec::new("wait-timeout", Kind::Duration, "how long --wait waits").default("20m0s"),
+    FlagSpec::new("wait-timeout", Kind::Duration, "how long --wait waits").default("30m0s"),
     FlagSpec::new(
         "expect",
         Kind::List,

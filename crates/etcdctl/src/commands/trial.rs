@@ -5,15 +5,15 @@ use std::time::Duration;
 use cli::progress::Progress;
 use cli::{FlagSpec, Kind};
 use client::proto::etcdserverpb::StatusResponse;
-use client::{Client, Options};
-use doctor::gather::{Access, metrics};
+use client::proto::retcdpb::BackupStatusRequest;
+use client::{Client, Code, Options};
 use etcdutl::offline::PreparedTrial;
 use tokio::runtime::Handle;
 use tokio::time::timeout;
 use trial::online::{self, Member, Schedule, Writer};
 use trial::{Error, Verdict};
 
-use super::doctor::{require_endpoints, tls_files};
+use super::doctor::require_endpoints;
 use crate::failure::Failure;
 use crate::session::Session;
 
@@ -46,9 +46,12 @@ pub async fn trial(session: &mut Session) -> Result<(), Failure> {
     };
 
     let prepared = PreparedTrial::new(flags)?;
-    let access =
-        Access { options: settings.options, tls: tls_files(flags), patience: settings.command_timeout };
-    let mut member = Remote { runtime: Handle::current(), access, found: None };
+    let mut member = Remote {
+        runtime: Handle::current(),
+        options: settings.options,
+        request_timeout: settings.command_timeout,
+        found: None,
+    };
 
     // The replay blocks, so this thread only drives the connection.
     let work = tokio::task::spawn_blocking(move || {
@@ -60,7 +63,8 @@ pub async fn trial(session: &mut Session) -> Result<(), Failure> {
 
 struct Remote {
     runtime: Handle,
-    access: Access,
+    options: Options,
+    request_timeout: Duration,
     /// A client whose only endpoint is the owner of the WAL.
     found: Option<Client>,
 }
@@ -72,10 +76,10 @@ impl Remote {
 
     /// Returns a client for `url` if the owner of the WAL answers there, and otherwise the reason.
     async fn connect(&self, url: &str, member_id: u64, cluster_id: u64) -> Result<Client, String> {
-        let options = Options { endpoints: vec![url.to_owned()], ..self.access.options.clone() };
+        let options = Options { endpoints: vec![url.to_owned()], ..self.options.clone() };
         let client = Client::connect(options).await.map_err(|error| error.to_string())?;
         let status =
-            client.with_timeout(self.access.patience).status().await.map_err(|error| error.to_string())?;
+            client.with_timeout(self.request_timeout).status().await.map_err(|error| error.to_string())?;
 
         let header = status.header.unwrap_or_default();
         if header.cluster_id != cluster_id {
@@ -84,9 +88,6 @@ impl Remote {
         if header.member_id != member_id {
             return Err(format!("it is another member, {:x}", header.member_id));
         }
-        if metrics(&self.access, url).await.is_ok_and(|metrics| metrics.is_from_retcd()) {
-            return Err("it already runs retcd".to_owned());
-        }
         Ok(client)
     }
 }
@@ -94,7 +95,7 @@ impl Remote {
 impl Member for Remote {
     fn find(&mut self, member_id: u64, cluster_id: u64) -> Result<(), Error> {
         let mut reasons = Vec::new();
-        for url in &self.access.options.endpoints {
+        for url in &self.options.endpoints {
             match self.runtime.block_on(self.connect(url, member_id, cluster_id)) {
                 Ok(client) => {
                     self.found = Some(client);
@@ -111,13 +112,15 @@ impl Member for Remote {
 
     fn status(&mut self) -> Result<StatusResponse, Error> {
         self.runtime
-            .block_on(async { self.client().with_timeout(self.access.patience).status().await })
+            .block_on(async { self.client().with_timeout(self.request_timeout).status().await })
             .map_err(unavailable)
     }
 
     fn snapshot(&mut self, file: &mut Writer<'_>) -> Result<(), Error> {
         self.runtime.block_on(async {
             let client = self.client().without_timeout();
+            require_upstream(&client.with_timeout(self.request_timeout)).await?;
+
             let mut snapshot = unless_stalled(client.snapshot()).await?;
             let mut progress = Progress::start("saving", snapshot.size_bytes());
 
@@ -127,6 +130,17 @@ impl Member for Remote {
             }
             Ok(())
         })
+    }
+}
+
+/// Only retcd has the backup service. Comparing retcd with itself would show nothing.
+async fn require_upstream(client: &Client) -> Result<(), Error> {
+    match client.call(BackupStatusRequest::default()).await {
+        Err(error) if error.code() == Some(Code::Unimplemented) => Ok(()),
+        Err(error) if !error.to_string().contains("ships no backups") => Err(unavailable(error)),
+        _ => Err(Error::Failed(
+            "this member already runs retcd: run the trial beside an etcd member".to_owned(),
+        )),
     }
 }
 

@@ -102,7 +102,12 @@ pub fn run(invocation: &Invocation) -> Result<(), Failure> {
     let (first, second) = (invocation.arg_text(0), invocation.arg_text(1));
 
     let progress = cli::progress::Watched::start("replaying", 0, || 0);
-    let report = trial::offline::run(&prepared.settings, Path::new(&first), Path::new(&second));
+    let report = trial::offline::run(
+        &prepared.settings,
+        Path::new(&first),
+        Path::new(&second),
+        invocation.flags.bool("skip-hash-check"),
+    );
     drop(progress);
 
     prepared.finish(&report)

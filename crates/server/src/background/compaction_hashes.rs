@@ -25,13 +25,18 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Compares the data after each compaction.
 pub async fn watch(node: Node) {
+    // An agreement up to this revision would cover nothing that this process has written.
+    let at_start = node.parts().store.current_revision();
     let mut revision = 0;
     let mut attempts_left = 0;
     loop {
         sleep(POLL_INTERVAL).await;
         let store = &node.parts().store;
         let compacted = store.compacted_revision();
-        let Some(hash) = store.compaction_hashes().into_iter().rfind(|hash| hash.hash_revision < compacted)
+        let Some(hash) = store
+            .compaction_hashes()
+            .into_iter()
+            .rfind(|hash| (at_start + 1..compacted).contains(&hash.hash_revision))
         else {
             continue;
         };

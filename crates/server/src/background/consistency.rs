@@ -253,7 +253,7 @@ pub(super) fn report(node: &Node, check: Check, hash: &HashKv, holders: &Holders
     let results = holders
         .iter()
         .flat_map(|(state, ids)| ids.iter().map(|id| (*id, *state == DataState::Hash(hash.hash))));
-    metrics.compared(&cluster, results.filter(|(id, _)| *id != node.id()));
+    metrics.compared(&cluster, hash.hash_revision, results.filter(|(id, _)| *id != node.id()));
     metrics.data_checks.inc([result]);
 
     if suspects.is_empty() {

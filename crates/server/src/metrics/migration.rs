@@ -21,6 +21,7 @@ pub(crate) enum Check {
 #[derive(Debug)]
 struct Comparison {
     is_same: bool,
+    revision: i64,
     time: jiff::Timestamp,
 }
 
@@ -44,10 +45,20 @@ impl Metrics {
     }
 
     /// Records, for each peer that has just been compared, whether it has the same data as this member.
-    pub(crate) fn compared(&self, cluster: &Cluster, results: impl Iterator<Item = (MemberId, bool)>) {
+    pub(crate) fn compared(
+        &self,
+        cluster: &Cluster,
+        revision: i64,
+        results: impl Iterator<Item = (MemberId, bool)>,
+    ) {
         let time = jiff::Timestamp::now();
         let comparisons = &mut self.migration.lock().comparisons;
-        comparisons.extend(results.map(|(id, is_same)| (id, Comparison { is_same, time })));
+        for (id, is_same) in results {
+            // An agreement says nothing about later revisions.
+            if !is_same || comparisons.get(&id).is_none_or(|last| last.revision <= revision) {
+                comparisons.insert(id, Comparison { is_same, revision, time });
+            }
+        }
         comparisons.retain(|id, _| cluster.member(*id).is_some());
     }
 }
@@ -55,10 +66,21 @@ impl Metrics {
 impl State {
     pub(super) fn print(&self, out: &mut Exposition) {
         let family = Families::LAST_COMPARED;
-        for (id, Comparison { is_same, time }) in &self.comparisons {
+        for (id, Comparison { is_same, time, .. }) in &self.comparisons {
             let labels =
                 [("result", if *is_same { "same" } else { "different" }), ("server_id", &id.to_string())];
             out.value(family.name, family.kind, family.help, &labels, time.as_second() as f64);
+        }
+
+        let family = Families::LAST_COMPARED_REVISION;
+        for (id, comparison) in &self.comparisons {
+            out.value(
+                family.name,
+                family.kind,
+                family.help,
+                &[("server_id", &id.to_string())],
+                comparison.revision as f64,
+            );
         }
 
         let family = Families::ROLLBACK_SETTING;

@@ -60,7 +60,7 @@ pub(super) fn describe(config: &Config, options: &Options, report: &mut Report) 
     let unknown = [
         (has_tls, "The certificates and cipher suites with which clients and peers connect to this member."),
         (
-            options.initial_corrupt_check,
+            report.skips_corruption_check,
             "The initial corruption check, because its hashes would block the peers' writes.",
         ),
         (options.backup_settings.is_some(), "Access to the archive at --backup-url."),

@@ -10,7 +10,10 @@ use types::CompatVersion;
 use super::{Report, Stop};
 use crate::config::Config;
 use crate::start::bootstrap::Parts;
-use crate::start::{Options, check_identity, peer_dialer, warn_of_proxies};
+use crate::start::{Options, check_identity, compare_data, peer_dialer, warn_of_proxies};
+
+/// etcd blocks its writes while it hashes, so larger databases are not compared.
+const MAX_HASHED_BYTES: u64 = 64 << 20;
 
 /// Loading the files has already refused a compatibility version below the cluster version.
 pub(super) fn check_version(config: &Config, parts: &Parts, report: &mut Report) {
@@ -69,6 +72,13 @@ pub(super) fn check_peers(
                 peer.attributes.name,
                 peer.peer_urls.join(",")
             ));
+        }
+    }
+
+    if options.initial_corrupt_check && parts.members.len() > 1 {
+        report.skips_corruption_check = parts.backend.size_in_use_bytes() > MAX_HASHED_BYTES;
+        if !report.skips_corruption_check {
+            compare_data(options, parts, &client)?;
         }
     }
     Ok(())

@@ -4,6 +4,7 @@ use std::path::Path;
 
 use env::real::RealDisk;
 use rustix::fs::{Access, access};
+use scratch::Space;
 
 use super::{Report, Stop};
 use crate::config::Config;
@@ -45,10 +46,27 @@ pub(super) fn check_permissions(config: &Config, report: &mut Report) {
     };
     for output in config.log.outputs.iter().filter(is_file) {
         match log::output_path(output) {
+            Ok(path) if Path::new(&path).is_dir() => {
+                report.block(format!("--log-outputs must name a file, but {path} is a directory"))
+            }
             Ok(path) => check_writable(Path::new(&path), report),
             Err(reason) => report.block(format!("invalid --log-outputs: {reason}")),
         }
     }
+}
+
+/// Copies the certificates that `--auto-tls` and `--peer-auto-tls` have generated, because a start reuses them.
+pub(super) fn copy_generated_certificates(config: &Config, space: &Space) -> Result<(), Stop> {
+    for (dir, tls) in [("fixtures/client", &config.client_tls), ("fixtures/peer", &config.peer_tls)] {
+        let (source, target) = (Path::new(&config.data_dir).join(dir), space.dir().join(dir));
+        for name in ["cert.pem", "key.pem"] {
+            if tls.auto_tls && source.join(name).try_exists().unwrap_or(true) {
+                std::fs::create_dir_all(&target)?;
+                space.copy(&source.join(name), &target.join(name), u64::MAX)?;
+            }
+        }
+    }
+    Ok(())
 }
 
 /// Checks that a file can be written or, if it does not exist, created.

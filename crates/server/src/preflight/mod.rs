@@ -1,7 +1,7 @@
 //! `etcd preflight`: predicts whether retcd can take over a member, while that member keeps running.
 //!
 //! It runs the steps of a real start, up to the point at which the member's threads would start. The steps that write
-//! work on a copy of the member's files. The peers are only asked for their version and their member list.
+//! work on a copy of the member's files. The peers receive only read requests.
 //!
 //! The warnings of those steps are captured from the server log, so no member may be running in the same process.
 
@@ -55,8 +55,11 @@ fn rehearse(config: &Config, space: &Space, report: &mut Report) -> Result<(), S
     }
 
     // Self-signed certificates are generated in the data directory.
+    files::copy_generated_certificates(config, space)?;
     let relocated = Config { data_dir: space.dir().display().to_string(), ..config.clone() };
-    let security = Security::new(&relocated)?.of_peers()?;
+    let security = Security::new(&relocated)
+        .and_then(|security| security.of_peers())
+        .map_err(|error| Stop::Blocked(error_chain(&error).replace(&relocated.data_dir, &config.data_dir)))?;
 
     let parts = load_copy(&options, space)?;
     report.member = Some(format!("{} ({}) in {}", config.name, parts.member_id, config.data_dir));

@@ -30,7 +30,7 @@ pub(super) fn check(config: &Config, report: &mut Report) {
 
     for urls in lists {
         for url in urls.iter().filter(|url| url.is_unix()) {
-            files::check_writable(Path::new(&format!("{}{}", url.host(), url.path())), report);
+            check_socket_file(Path::new(&format!("{}{}", url.host(), url.path())), report);
         }
 
         // One list may name an address with both `http` and `https`.
@@ -41,7 +41,7 @@ pub(super) fn check(config: &Config, report: &mut Report) {
                     "cannot listen on {host}: {}. Check the --listen-* flags",
                     types::os_reason(&error)
                 )),
-                Ok((address, _)) if config.socket_reuse_port || address.port() == 0 => {}
+                Ok((address, _)) if address.port() == 0 => {}
                 Ok((address, _)) if planned.iter().any(|other| overlap(address, *other)) => {
                     report.block(format!("the --listen-* flags use {host} twice"));
                 }
@@ -70,6 +70,17 @@ pub(super) fn check_advertised(config: &Config, own: &Member, report: &mut Repor
             "peers connect to {}, but --listen-peer-urls has another scheme or port",
             own.peer_urls.join(",")
         ));
+    }
+}
+
+fn check_socket_file(path: &Path, report: &mut Report) {
+    match std::os::unix::net::SocketAddr::from_pathname(path) {
+        Err(error) => report.block(format!("cannot listen on {}: {error}", path.display())),
+        Ok(_) if path.is_dir() => {
+            report.block(format!("cannot listen on {}: it is a directory", path.display()))
+        }
+        // A start replaces an existing socket, so it must be able to create a file beside it.
+        Ok(_) => files::check_writable(&path.with_added_extension("new"), report),
     }
 }
 

@@ -45,6 +45,7 @@ pub struct Report {
     pub(super) rollback_to: Option<CompatVersion>,
     pub(super) rollback_changes: Vec<String>,
     pub(super) changes: Vec<String>,
+    pub(super) skips_corruption_check: bool,
     blockers: Vec<String>,
     warnings: Vec<String>,
     not_checked: Vec<String>,
@@ -137,9 +138,14 @@ impl fmt::Display for Report {
         if let Some(failure) = &self.failure {
             writeln!(f, "Incomplete: {failure}")?;
         }
+        let condition =
+            if self.skips_corruption_check { ", if the initial corruption check passes" } else { "" };
         match self.rollback_to.filter(|_| self.exit_status() == 0) {
             Some(version) => {
-                writeln!(f, "Ready: retcd can replace this member, and you can roll back to etcd {version}.")
+                writeln!(
+                    f,
+                    "Ready{condition}: retcd can replace this member, and you can roll back to etcd {version}."
+                )
             }
             None => writeln!(f, "NOT ready: do not replace this member."),
         }

@@ -295,7 +295,7 @@ pub(crate) fn check_identity(
 }
 
 /// Runs the initial corruption check. Only restarting members need it, because a new one has no data.
-fn compare_data(options: &Options, parts: &Parts, client: &Client) -> Result<(), StartError> {
+pub(crate) fn compare_data(options: &Options, parts: &Parts, client: &Client) -> Result<(), StartError> {
     let requester = HashRequester {
         client,
         cluster_id: parts.cluster_id,

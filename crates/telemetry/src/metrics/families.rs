@@ -51,6 +51,7 @@ macro_rules! families {
                 Self::WAL_PENDING_WRITE_AGE,
                 Self::KEPT_DAMAGED_BYTES,
                 Self::LAST_COMPARED,
+                Self::LAST_COMPARED_REVISION,
                 Self::ROLLBACK_SETTING,
             ];
 
@@ -217,11 +218,20 @@ impl Families {
 
     /// A gauge that only a member exports.
     #[doc(hidden)]
+    pub const LAST_COMPARED_REVISION: Description = Description {
+        name: "retcd_member_last_compared_revision",
+        kind: Kind::Gauge,
+        labels: &["server_id"],
+        help: "Revision up to which this member last compared its key-value data with that of the member in the server_id label.",
+    };
+
+    /// A gauge that only a member exports.
+    #[doc(hidden)]
     pub const ROLLBACK_SETTING: Description = Description {
         name: "retcd_rollback_setting_info",
         kind: Kind::Gauge,
         labels: &["change", "setting"],
-        help: "Always 1. There is one series for each setting of this member that the emulated etcd release does not have. The change label says what to do before a rollback.",
+        help: "Always 1. There is one series for each setting of this member that must be removed or renamed before a rollback to etcd. The change label says what to do.",
     };
 
     /// A gauge that only a member exports.

@@ -45,6 +45,10 @@ fn faults_are_named_and_no_file_changes() -> anyhow::Result<()> {
     member.set_variables(&[("ETCD_ROOT_PW", "hunter2")]);
     member.run()?;
     member.pause()?;
+
+    let generated = member.data_dir().join("fixtures/peer");
+    std::fs::create_dir_all(&generated)?;
+    ["cert.pem", "key.pem"].iter().try_for_each(|name| std::fs::write(generated.join(name), ""))?;
     let before = modification_times(&member.data_dir())?;
 
     let expired = Leaf { not_after: SystemTime::UNIX_EPOCH, ..Leaf::new("old", &["127.0.0.1"]) };
@@ -61,7 +65,10 @@ fn faults_are_named_and_no_file_changes() -> anyhow::Result<()> {
         (format!("--data-dir {dir}/typo"), "check --data-dir"),
         (format!("--wal-dir {dir}/typo"), "check --wal-dir"),
         (format!("--log-outputs {dir}/typo/log"), "cannot write to"),
-        (format!("--listen-metrics-urls http://{}", taken.local_addr()?), "is in use"),
+        (format!("--log-outputs {dir}"), "is a directory"),
+        (format!("--listen-metrics-urls unix://{dir}/{}", "x".repeat(200)), "cannot listen"),
+        ("--peer-auto-tls".to_owned(), "data/fixtures/peer"),
+        (format!("--socket-reuse-port --listen-metrics-urls http://{}", taken.local_addr()?), "is in use"),
         (format!("{https} --cert-file {cert} --key-file {key}"), "renew it"),
         ("--cipher-suites TLS_RSA_WITH_AES_128_CBC_SHA".to_owned(), "cipher suite"),
         ("--enable-v2".to_owned(), "v2 API"),
@@ -100,7 +107,12 @@ fn the_rollback_changes_exactly_the_flags_that_etcd_refuses() -> anyhow::Result<
         "enable-v2",
         "log-output",
     ]) {
-        let config = Config { compat_version, given: [name.to_owned()].into(), ..Config::default() };
+        let config = Config {
+            compat_version,
+            given: [name.to_owned()].into(),
+            given_as_flags: [name].into(),
+            ..Config::default()
+        };
         let changes = rollback::changes(&config);
         ensure!(changes.is_empty() == is_accepted(name)?, "--{name}: {changes:?}");
 

@@ -2,7 +2,7 @@
 
 use anyhow::ensure;
 use interop::member::Member;
-use interop::programs::{ours, yardstick};
+use interop::programs::{ours, subject, yardstick};
 use interop::utl::Utl;
 
 use super::{alter, await_cluster_version, etcdctl, revision};
@@ -10,7 +10,7 @@ use super::{alter, await_cluster_version, etcdctl, revision};
 #[test]
 fn a_running_member_is_followed() -> anyhow::Result<()> {
     let member = Member::start(&yardstick(), &[])?;
-    let other = Member::start(&yardstick(), &[])?;
+    let other = Member::start(&subject(), &[])?;
     let (scratch, wal) = (member.dir().join("scratch"), member.data_dir().join("member/wal"));
     let command = format!(
         "trial --for 0s --keep-free 0 --scratch-dir {} --source-wal-dir {}",
@@ -22,6 +22,11 @@ fn a_running_member_is_followed() -> anyhow::Result<()> {
         (&member, "", "no key was written"),
         (&member, "--keep-free 1000TiB", "not enough scratch space"),
         (&other, "", "another cluster"),
+        (
+            &other,
+            &format!("--source-wal-dir {}/member/wal", other.data_dir().display()),
+            "already runs retcd",
+        ),
     ] {
         let ran = etcdctl(endpoint, &format!("{command} {flags}"))?;
         ensure!(ran.code == 2 && ran.stdout.contains(reason), "{}{}", ran.stdout, ran.stderr);
@@ -87,7 +92,7 @@ fn copied_files_are_compared_record_by_record() -> anyhow::Result<()> {
         (b"/readable", "role \"readers\""),
     ] {
         alter(&dir.join("second.db"), &dir.join("altered.db"), pattern)?;
-        check("first.db altered.db", 1, &format!("Different: {name}"))?;
+        check("first.db altered.db --skip-hash-check", 1, &format!("Different: {name}"))?;
     }
-    Ok(())
+    check("first.db altered.db", 2, "checksum")
 }
