@@ -18,8 +18,7 @@ pub(super) fn check(config: &Config, report: &mut Report) {
         report.block(error.to_string());
     }
 
-    // The ports that become free. They are unknown if the member belongs to another user.
-    let released = holder_of(&config.backend_path()).map_or(Some(BTreeSet::new()), process::listening_ports);
+    let released = released_ports(&config.backend_path());
     let lists = [
         &config.listen_peer_urls,
         &config.listen_client_urls,
@@ -71,6 +70,14 @@ pub(super) fn check_advertised(config: &Config, own: &Member, report: &mut Repor
             own.peer_urls.join(",")
         ));
     }
+}
+
+/// Returns the ports that become free when the member stops, or `None` if it belongs to another user.
+fn released_ports(database: &Path) -> Option<BTreeSet<u16>> {
+    // The table of locks alone is not reliable: a reader can miss a line while other processes release locks.
+    let users = process::users_of(database);
+    let is_hidden = users.is_empty() && holder_of(database).is_some();
+    (!is_hidden).then(|| users.into_iter().filter_map(process::listening_ports).flatten().collect())
 }
 
 fn check_socket_file(path: &Path, report: &mut Report) {

@@ -76,6 +76,25 @@ impl Process {
     }
 }
 
+/// Returns the processes that have a database open, among those that this user may inspect.
+pub(super) fn users_of(database: &Path) -> Vec<u64> {
+    let identity = |path: &Path| stat(path).ok().map(|file| (file.st_dev, file.st_ino));
+    let wanted = identity(database);
+    let name =
+        database.canonicalize().ok().and_then(|path| path.file_name().map(PathBuf::from)).unwrap_or_default();
+    // Compare the names first, because `stat` can hang on another process's network file.
+    let is_database = |link: PathBuf| {
+        fs::read_link(&link).is_ok_and(|target| target.ends_with(&name)) && identity(&link) == wanted
+    };
+
+    let list = |dir: String| fs::read_dir(dir).into_iter().flatten().flatten();
+    let pids = list("/proc".to_owned()).filter_map(|entry| entry.file_name().to_str()?.parse().ok());
+    pids.filter(|pid| {
+        wanted.is_some() && list(format!("/proc/{pid}/fd")).any(|entry| is_database(entry.path()))
+    })
+    .collect()
+}
+
 /// Returns the TCP ports on which a process listens, or `None` if it cannot be inspected.
 pub(super) fn listening_ports(pid: u64) -> Option<BTreeSet<u16>> {
     let descriptors = fs::read_dir(format!("/proc/{pid}/fd")).ok()?.flatten();

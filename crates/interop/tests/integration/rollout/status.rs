@@ -15,6 +15,26 @@ fn check(member: &Member, flags: &str) -> anyhow::Result<(i32, Value)> {
     Ok((ran.code, serde_json::from_str(&ran.stdout).context(ran.stderr)?))
 }
 
+/// Writes a key, and waits until every member has compacted up to it.
+fn compact(cluster: &Cluster) -> anyhow::Result<()> {
+    let first = &cluster.members[0];
+    eventually("a key is written", || Ok(etcdctl(first, "put other value")?.code == 0))?;
+
+    let revision = revision(first)?;
+    eventually("the compaction is accepted", || {
+        let ran = etcdctl(first, &format!("compaction {revision}"))?;
+        Ok(ran.code == 0 || ran.stderr.contains("has been compacted"))
+    })?;
+
+    let finished = format!("\"finished scheduled compaction\",\"compact-revision\":{revision},");
+    for member in &cluster.members {
+        eventually("the compaction has finished", || {
+            Ok(std::fs::read_to_string(member.log_file())?.contains(&finished))
+        })?;
+    }
+    Ok(())
+}
+
 #[test]
 fn a_mixed_cluster_is_guided_and_compared() -> anyhow::Result<()> {
     let mut cluster = Cluster::start(&[&yardstick(), &yardstick(), &subject()], &[])?;
@@ -37,11 +57,12 @@ fn a_mixed_cluster_is_guided_and_compared() -> anyhow::Result<()> {
     alter(&database, &database, b"marked-value")?;
     cluster.members[1].run()?;
 
+    compact(&cluster)?;
+    compact(&cluster)?;
+
     // Only the comparison of compaction hashes gives this advice.
     let retcd = &cluster.members[2];
-    eventually("the compaction hashes differ", || {
-        etcdctl(retcd, "put other value")?;
-        etcdctl(retcd, &format!("compaction --physical {}", revision(retcd)?))?;
+    eventually("the hashes differ", || {
         Ok(std::fs::read_to_string(retcd.log_file())?.contains("stop the migration"))
     })?;
     let series = format!("{{result=\"different\",server_id=\"{altered_id:x}\"}}");
