@@ -216,8 +216,10 @@ pub(crate) async fn download_full(
 ) -> Result<Result<(), Damage>, RestoreError> {
     let failed = |source| RestoreError::Io { path: file.display().to_string(), source };
     let target = disk.open(file, OpenMode::Truncate(0o600)).map_err(failed)?;
-    let writer =
-        BufWriter::with_capacity(WRITE_LEN, Writer { paced: env::pacing::PacedWriter::new(target.clone()), failure: None });
+    let writer = BufWriter::with_capacity(
+        WRITE_LEN,
+        Writer { paced: env::pacing::PacedWriter::new(target.clone()), failure: None },
+    );
     let mut unpack = Unpack::new(writer).map_err(failed)?;
     let mut opener = full.name.encrypted.then(|| Opener::new(store.identities()));
     let mut pieces = match store.stream(&Name::Full(full.name)).await {

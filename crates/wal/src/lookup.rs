@@ -9,7 +9,7 @@ use env::{Disk, UncachedFile};
 use types::raft::Entry;
 
 use crate::error::{Context, Damage, Error};
-use crate::format::{RecordKind, Scan, decode_entry};
+use crate::format::{Bookmark, RecordKind, Scan, decode_entry};
 use crate::segment::{SegmentName, path_of, select};
 
 /// Enough for several followers, and for repeating the batches that each has in flight.
@@ -19,15 +19,14 @@ const MAX_BOOKMARKS: usize = 64;
 pub struct EntryLookup {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
-    bookmarks: VecDeque<Bookmark>,
+    bookmarks: VecDeque<EntryEnd>,
 }
 
 /// The end of the record of an entry.
-struct Bookmark {
+struct EntryEnd {
     index: u64,
     segment: SegmentName,
-    offset: u64,
-    crc: u32,
+    bookmark: Bookmark,
 }
 
 impl EntryLookup {
@@ -45,11 +44,10 @@ impl EntryLookup {
                 .map_err(|source| Error::Damaged { path, offset: scan.offset(), source })?;
 
             if is_complete {
-                self.bookmarks.push_front(Bookmark {
+                self.bookmarks.push_front(EntryEnd {
                     index: *indexes.end(),
                     segment,
-                    offset: scan.offset(),
-                    crc: scan.crc(),
+                    bookmark: scan.bookmark(),
                 });
                 self.bookmarks.truncate(MAX_BOOKMARKS);
                 break;
@@ -62,7 +60,7 @@ impl EntryLookup {
         // The WAL is written with direct I/O, and these reads must not evict database pages either.
         let file = UncachedFile::open(&*self.disk, &path_of(&self.dir, segment))?;
         match self.bookmarks.iter().find(|mark| mark.segment == segment && mark.index + 1 == first) {
-            Some(mark) => Scan::resume(file, mark.offset, mark.crc),
+            Some(mark) => Scan::from_bookmark(file, mark.bookmark),
             None => Scan::new(file, 0),
         }
     }

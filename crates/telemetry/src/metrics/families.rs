@@ -53,6 +53,9 @@ macro_rules! families {
                 Self::CATCH_UP[0],
                 Self::CATCH_UP[1],
                 Self::CATCH_UP[2],
+                Self::LAST_COMPARED,
+                Self::LAST_COMPARED_REVISION,
+                Self::ROLLBACK_SETTING,
             ];
 
             fn print(&self, out: &mut Exposition) {
@@ -207,6 +210,33 @@ families! {
 }
 
 impl Families {
+    /// A gauge that only a member exports.
+    #[doc(hidden)]
+    pub const LAST_COMPARED: Description = Description {
+        name: "retcd_member_last_compared_timestamp_seconds",
+        kind: Kind::Gauge,
+        labels: &["result", "server_id"],
+        help: "Unix time at which this member last compared its key-value data with that of the member in the server_id label. The result label is same or different.",
+    };
+
+    /// A gauge that only a member exports.
+    #[doc(hidden)]
+    pub const LAST_COMPARED_REVISION: Description = Description {
+        name: "retcd_member_last_compared_revision",
+        kind: Kind::Gauge,
+        labels: &["server_id"],
+        help: "Revision up to which this member last compared its key-value data with that of the member in the server_id label.",
+    };
+
+    /// A gauge that only a member exports.
+    #[doc(hidden)]
+    pub const ROLLBACK_SETTING: Description = Description {
+        name: "retcd_rollback_setting_info",
+        kind: Kind::Gauge,
+        labels: &["change", "setting"],
+        help: "Always 1. There is one series for each setting of this member that must be removed or renamed before a rollback to etcd. The change label says what to do.",
+    };
+
     /// A gauge that only a member exports.
     #[doc(hidden)]
     pub const KEPT_DAMAGED_BYTES: Description = Description {

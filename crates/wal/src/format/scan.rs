@@ -87,6 +87,21 @@ pub enum ScanError {
     },
 }
 
+/// The point at which a [`Scan`] stopped.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Bookmark {
+    offset: u64,
+    crc: u32,
+    count: u64,
+}
+
+impl Bookmark {
+    /// Returns the start of the next segment.
+    pub(crate) fn next_segment(self) -> Self {
+        Self { crc: self.crc, ..Self::default() }
+    }
+}
+
 /// A reader of the records of one segment.
 pub struct Scan<S> {
     source: S,
@@ -122,9 +137,13 @@ impl<S: Source> Scan<S> {
         })
     }
 
-    /// Creates a reader that continues after an entry, at the offset and checksum that another reader has reported.
-    pub(crate) fn resume(source: S, offset: u64, crc: u32) -> io::Result<Self> {
-        Ok(Self { buffer_offset: offset, offset, count: 2, ..Self::new(source, crc)? })
+    /// Continues an earlier scan of a segment that may have grown since.
+    pub(crate) fn from_bookmark(source: S, Bookmark { offset, crc, count }: Bookmark) -> io::Result<Self> {
+        Ok(Self { buffer_offset: offset, offset, count, ..Self::new(source, crc)? })
+    }
+
+    pub(crate) fn bookmark(&self) -> Bookmark {
+        Bookmark { offset: self.offset, crc: self.crc, count: self.count }
     }
 
     /// Returns the offset of the next frame, which is the end of the last valid record.
