@@ -316,6 +316,22 @@ pub(crate) async fn cluster_version(access: &Access, endpoint: &Endpoint) -> Opt
     versions["etcdcluster"].as_str().map(str::to_owned)
 }
 
+/// Returns each member's revision after a linearizable read.
+pub(crate) async fn settled_revisions(
+    access: &Arc<Access>,
+    targets: Vec<(usize, String)>,
+) -> Vec<(usize, Result<i64, client::Error>)> {
+    each(targets, |url| {
+        let access = access.clone();
+        async move {
+            let client = access.client(&url, access.options.credentials.clone()).await?;
+            endpoint::read(&client).await?;
+            Ok(client.call(pb::StatusRequest {}).await?.header.unwrap_or_default().revision)
+        }
+    })
+    .await
+}
+
 /// Asks for the hash at `revision`, or at the current revision if that is 0. Upstream etcd blocks its writes while it computes one.
 pub(crate) async fn ask_hashes(
     access: &Arc<Access>,

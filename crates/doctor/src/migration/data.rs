@@ -11,11 +11,14 @@ use serde::Serialize;
 
 use super::{Goal, Product};
 use crate::comparisons::{self, Comparison};
-use crate::gather::{Access, HASHED_BYTES, ask_hashes, member_endpoints};
+use crate::gather::{Access, HASHED_BYTES, ask_hashes, member_endpoints, settled_revisions};
 use crate::observed::{Observed, Seen, Server};
 
 /// The timeout for hashing a large retcd member.
 const LARGE_HASH_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// The end of etcd's error for a revision that a member does not have.
+const FUTURE_REVISION: &str = "future revision";
 
 /// An agreement expires after this time, unless nothing has been written since.
 const MAX_AGE_SECONDS: i64 = 3600;
@@ -58,7 +61,8 @@ pub(super) fn must_not_hash(server: &Server<'_>) -> bool {
 pub(super) async fn hash(access: &Access, observed: &mut Observed, goal: &Goal) {
     let voters = voters(observed);
     let takes_long = voters.iter().any(is_large);
-    if voters.len() < 2 || voters.iter().any(must_not_hash) || (takes_long && goal.allows_uncompared) {
+    let skips_hashes = voters.iter().any(must_not_hash) || (takes_long && goal.allows_uncompared);
+    if voters.len() < 2 {
         return;
     }
 
@@ -69,6 +73,18 @@ pub(super) async fn hash(access: &Access, observed: &mut Observed, goal: &Goal) 
 
     let patience = if takes_long { LARGE_HASH_TIMEOUT } else { access.patience };
     let access = Arc::new(Access { patience, ..access.clone() });
+
+    // A missing write shows at any size, without a hash.
+    for (index, settled) in settled_revisions(&access, targets.clone()).await {
+        if settled.is_ok_and(|settled| settled < revision) {
+            observed.endpoints[index].hash = Err::<_, &str>(FUTURE_REVISION).into();
+            return;
+        }
+    }
+    if skips_hashes {
+        return;
+    }
+
     let mut hashes = ask_hashes(&access, targets.clone(), revision, false).await;
 
     // An idle cluster can stay at the revision of a compaction. Members that have not restarted since then answer from
@@ -100,7 +116,7 @@ pub(super) fn judge(observed: &Observed) -> Data {
     let different: Vec<_> = evidence.iter().filter(|made| !made.is_same).map(names).collect();
     // The request was repeated after a linearizable read, so the member is not merely lagging.
     let lacks_writes = |server: &&Server<'_>| {
-        server.endpoint.hash.failure().is_some_and(|reason| reason.contains("future revision"))
+        server.endpoint.hash.failure().is_some_and(|reason| reason.contains(FUTURE_REVISION))
     };
 
     let (result, text) = if let Some(server) = voters.iter().find(lacks_writes) {

@@ -89,11 +89,7 @@ impl Listeners {
         if config.enable_pprof {
             log::info!("pprof is enabled", "path" => "/debug/pprof");
         }
-        let clients = &config.listen_client_urls;
-        let twice = |url: &&Url| clients.iter().any(|other| address_of(other) == address_of(url));
-        if let Some(url) = config.listen_client_http_urls.iter().find(twice) {
-            return Err(RunError::SameUrl(url.to_string()));
-        }
+        check_distinct_urls(config)?;
         Ok(Self {
             client: bind_all(&config.listen_client_urls, config, &mut files)?,
             http: bind_all(&config.listen_client_http_urls, config, &mut files)?,
@@ -166,6 +162,16 @@ fn descriptor_limit() -> u64 {
 /// Returns the address of a URL without its scheme.
 fn address_of(url: &Url) -> String {
     if url.is_unix() { format!("unix:{}{}", url.host(), url.path()) } else { url.host().to_owned() }
+}
+
+/// Fails if an address is listed both for clients and for HTTP only.
+pub(crate) fn check_distinct_urls(config: &Config) -> Result<(), RunError> {
+    let clients = &config.listen_client_urls;
+    let twice = |url: &&Url| clients.iter().any(|other| address_of(other) == address_of(url));
+    if let Some(url) = config.listen_client_http_urls.iter().find(twice) {
+        return Err(RunError::SameUrl(url.to_string()));
+    }
+    Ok(())
 }
 
 /// Returns `urls` with each port 0 replaced by the port that was bound.

@@ -72,7 +72,9 @@ pub(super) fn copy_generated_certificates(config: &Config, space: &Space) -> Res
 /// Checks that a file can be written or, if it does not exist, created.
 pub(super) fn check_writable(path: &Path, report: &mut Report) {
     let existing = if path.exists() { path.to_owned() } else { env::Disk::parent_of(&RealDisk, path) };
-    if let Err(error) = access(&existing, Access::WRITE_OK) {
+    // With a dot at its end, the path must be a directory that the user may search.
+    let checked = if existing == path { existing.clone() } else { existing.join(".") };
+    if let Err(error) = access(&checked, Access::WRITE_OK) {
         report.block(format!(
             "user {} cannot write to {}: {}. Check its owner and mode, and run preflight as the member's user",
             rustix::process::getuid().as_raw(),

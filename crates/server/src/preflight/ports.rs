@@ -10,11 +10,11 @@ use super::{Report, files, process};
 use crate::config::Config;
 use crate::config::url::Url;
 use crate::listen;
-use crate::listeners::check_descriptor_limit;
+use crate::listeners::{check_descriptor_limit, check_distinct_urls};
 use crate::start::lock_holder::holder_of;
 
 pub(super) fn check(config: &Config, report: &mut Report) {
-    if let Err(error) = check_descriptor_limit() {
+    if let Err(error) = check_distinct_urls(config).and(check_descriptor_limit()) {
         report.block(error.to_string());
     }
 

@@ -65,6 +65,11 @@ fn faults_are_named_and_no_file_changes() -> anyhow::Result<()> {
         (format!("--data-dir {dir}/typo"), "check --data-dir"),
         (format!("--wal-dir {dir}/typo"), "check --wal-dir"),
         (format!("--log-outputs {dir}/typo/log"), "cannot write to"),
+        (format!("--log-outputs {dir}/log/below-a-file"), "cannot write to"),
+        (
+            "--listen-client-urls unix://s:1 --listen-client-http-urls unix://s:1".to_owned(),
+            "cannot bind both",
+        ),
         (format!("--log-outputs {dir}"), "is a directory"),
         (format!("--listen-metrics-urls unix://{dir}/{}", "x".repeat(200)), "cannot listen"),
         ("--peer-auto-tls".to_owned(), "data/fixtures/peer"),

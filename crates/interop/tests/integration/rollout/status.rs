@@ -3,7 +3,8 @@
 use anyhow::{Context, ensure};
 use interop::cluster::{Cluster, eventually, status};
 use interop::member::Member;
-use interop::programs::{subject, yardstick};
+use interop::programs::{ours, subject, yardstick};
+use interop::utl::Utl;
 use serde_json::Value;
 use tls::ca::{Ca, Leaf};
 
@@ -71,6 +72,33 @@ fn a_mixed_cluster_is_guided_and_compared() -> anyhow::Result<()> {
     let (code, report) = check(retcd, "--wait")?;
     ensure!(code == 1 && report["data"]["result"] == "different", "{report}");
     ensure!(!status(retcd)?.errors.concat().contains("alarm"));
+    Ok(())
+}
+
+#[test]
+fn a_missing_write_is_found_without_a_hash() -> anyhow::Result<()> {
+    let source = Member::start(&yardstick(), &[])?;
+    await_cluster_version(&source)?;
+    let snapshots = ["older.db", "newer.db"].map(|name| source.dir().join(name));
+    for file in &snapshots {
+        etcdctl(&source, "put key value")?.success()?;
+        etcdctl(&source, &format!("snapshot save {}", file.display()))?.success()?;
+    }
+
+    let restore = |number: usize, member: &Member, initial: &str| {
+        Utl { program: ours("etcdutl") }.restore(
+            &snapshots[number.min(1)],
+            member,
+            &format!("n{number}"),
+            initial,
+            &[],
+        )
+    };
+    let cluster = Cluster::start_from(&[&yardstick(); 3], &[], |_, _| Ok(()), restore)?;
+
+    let (code, report) = check(&cluster.members[1], "--wait --allow-uncompared")?;
+    ensure!(code == 1 && report["data"]["result"] == "different", "{report}");
+    ensure!(page(&cluster.members[1], "/metrics")?.contains("etcd_mvcc_hash_rev_duration_seconds_count 0\n"));
     Ok(())
 }
 
