@@ -350,7 +350,6 @@ pub struct Config {
     /// The settings that were given explicitly, by flag name or top-level file key.
     pub given: BTreeSet<String>,
     /// The settings in `given` that were given on the command line.
-    #[doc(hidden)]
     pub given_as_flags: BTreeSet<&'static str>,
 
     /// Whether `--version` was given.
