@@ -107,7 +107,8 @@ impl Files {
         spoil("short.db", b"junk")?;
         spoil("junk.db", &[7; 100])?;
         let mut flipped = bytes.clone();
-        flipped[bytes.len() - 100] ^= 0xff;
+        // Damage the SHA-256. Whether a page is in use varies, and only retcd would notice damage to one.
+        flipped[bytes.len() - 1] ^= 0xff;
         spoil("flipped.db", &flipped)?;
         Ok(Self { dir })
     }

@@ -366,6 +366,8 @@ fn completion_offers_what_the_real_tool_offers() -> anyhow::Result<()> {
         "console",
         "replace",
         "backup",
+        "migration",
+        "trial",
     ];
     for line in lines {
         let offered = |tool: std::path::PathBuf| -> anyhow::Result<BTreeSet<String>> {
