@@ -150,7 +150,10 @@ impl Passwords {
                 // result.
                 if sender.lock().as_ref().is_some_and(|sender| !sender.is_closed()) {
                     let answer = work();
-                    sender.lock().take().map(|sender| sender.send(answer));
+                    // The thread that the answer wakes preempts this one, possibly for seconds. A helper that runs this
+                    // job again must not find the lock held.
+                    let sender = sender.lock().take();
+                    sender.map(|sender| sender.send(answer));
                 }
             }),
         )?;
@@ -394,6 +397,33 @@ mod tests {
             rest();
             drop(release);
         }
+    }
+
+    #[tokio::test]
+    async fn a_thread_that_stalls_while_it_answers_does_not_block_a_helper() {
+        use std::sync::Barrier;
+        use std::task::{Context, Wake, Waker};
+
+        struct Stalling(Barrier);
+        impl Wake for Stalling {
+            fn wake(self: Arc<Self>) {
+                self.0.wait();
+                self.0.wait();
+            }
+        }
+
+        let passwords = Passwords::new(20);
+        let stalling = Arc::new(Stalling(Barrier::new(2)));
+        let gate = stalling.clone();
+        let answer = std::pin::pin!(passwords.run("u", move || gate.0.wait()));
+        assert!(answer.poll(&mut Context::from_waker(&Waker::from(stalling.clone()))).is_pending());
+
+        // Let the job finish, and wait until its thread wakes the caller.
+        stalling.0.wait();
+        stalling.0.wait();
+        passwords.queue.run_helper(Duration::ZERO);
+        assert!(passwords.queue.state.lock().hashing[0].is_helped);
+        stalling.0.wait();
     }
 
     #[tokio::test]
