@@ -1,10 +1,11 @@
 //! Merges underfull nodes before a commit writes them.
 //!
-//! Source: bbolt `node.go` (`rebalance`). There are two differences:
+//! Source: bbolt `node.go` (`rebalance`). There are three differences:
 //! - A node that is still underfull after a merge is merged again, so that deleting many keys does not leave a chain of
 //!   nearly empty pages.
 //! - Adjacent leaves are joined if that saves a page ([`Trees::pack`]). A compaction deletes a few records from most
 //!   pages. Without joining, these pages would stay a third empty until the next defragmentation.
+//! - A long, unmodified sibling is left alone. A merge saves at most one page, and would rewrite all of the sibling's.
 
 use crate::commit::page_count;
 use crate::error::Error;
@@ -15,6 +16,15 @@ use crate::write::{BucketIndex, Trees};
 /// When modified leaves are joined to save a page, their unmodified right sibling may be joined too. Loading that
 /// sibling is only worthwhile if the modified leaves have at least `1 / MIN_SLACK_DIVISOR` of a page unused in total.
 const MIN_SLACK_DIVISOR: usize = 4;
+/// An unmodified sibling is rewritten to save space only if it has at most this many pages.
+const MAX_SIBLING_PAGES: u64 = 8;
+
+impl BranchEntry {
+    fn is_costly_to_rewrite(&self) -> bool {
+        self.node.is_none()
+            && self.child.checksum.is_some_and(|checksum| checksum.pages() > MAX_SIBLING_PAGES)
+    }
+}
 
 impl Trees {
     /// Merges the underfull nodes of a bucket.
@@ -113,7 +123,8 @@ impl Trees {
             return None;
         }
         // If the sibling is corrupt, skip it. The error is reported when an operation needs that page.
-        let BranchEntry { location, key_len, child, .. } = following?;
+        let BranchEntry { location, key_len, child, .. } =
+            following.filter(|entry| !entry.is_costly_to_rewrite())?;
         let following = self.nodes.load(child).ok()?;
         let (Body::Leaf(entries), Body::Leaf(more)) = (&mut joined, &self.nodes[following].body) else {
             return None;
@@ -147,6 +158,8 @@ impl Trees {
     ) -> Result<usize, PageError> {
         let Body::Branch(entries) = &self.nodes[parent].body else { return Ok(usize::MAX) };
         let siblings = entries.len();
+        let left = index.saturating_sub(1);
+        let is_costly = entries[left..].iter().take(2).any(BranchEntry::is_costly_to_rewrite);
         let Some(child) = entries[index].node.filter(|child| self.nodes[*child].unbalanced) else {
             return Ok(index + 1);
         };
@@ -168,7 +181,10 @@ impl Trees {
             // later if its parent is merged and so gains more children.
             return Ok(index + 1);
         }
-        let left = index.saturating_sub(1);
+        if is_valid && is_costly {
+            return Ok(index + 1);
+        }
+
         let (into, from) = match (self.child_node(parent, left), self.child_node(parent, left + 1)) {
             // Merging only saves space, so a damaged sibling need not fail the commit.
             (Err(_), _) | (_, Err(_)) if is_valid => return Ok(index + 1),
@@ -201,5 +217,33 @@ impl Trees {
             }
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use env::sim::SimDisk;
+
+    use crate::{Db, Options};
+
+    #[test]
+    fn a_deletion_does_not_rewrite_large_values_in_other_leaves() {
+        const VALUE_PAGES: u64 = 10;
+        let db = Db::open(Arc::new(SimDisk::new()), "db".as_ref(), Options::default()).unwrap();
+        let mut tx = db.write().unwrap();
+        let mut bucket = tx.create_bucket_if_missing(b"b").unwrap();
+        (0..20).for_each(|key| bucket.put(&[key], &[key; 37_000]).unwrap());
+        tx.commit().unwrap();
+
+        // Each leaf has two values. A commit also writes a branch, the root and the freelist.
+        for (key, rewritten) in [(0, VALUE_PAGES), (8, VALUE_PAGES), (10, VALUE_PAGES), (9, 0)] {
+            let mut tx = db.write().unwrap();
+            tx.create_bucket_if_missing(b"b").unwrap().delete(&[key]).unwrap();
+            assert!(tx.commit().unwrap().pages <= rewritten + 3, "key {key}");
+        }
+        assert!(db.read().check().is_empty());
+        assert_eq!(db.read().bucket(b"b").unwrap().unwrap().iter().count(), 16);
     }
 }
