@@ -113,6 +113,12 @@ impl View {
         self.reader()?.record(key)
     }
 
+    /// See [`ReadTx::has_missed_cache`].
+    #[doc(hidden)]
+    pub fn has_missed_cache(&self) -> bool {
+        self.base.has_missed_cache()
+    }
+
     /// Returns a reader that opens the `key` bucket once for many lookups.
     pub fn reader(&self) -> Result<RecordReader<'_>, Error> {
         Ok(RecordReader { view: self, bucket: self.base.bucket(BucketId::Key.name())? })

@@ -65,6 +65,12 @@ impl ReadTx {
         self.snapshot.size_bytes()
     }
 
+    /// Returns whether any reader has needed the disk since [`crate::Db::release_resident`].
+    #[doc(hidden)]
+    pub fn has_missed_cache(&self) -> bool {
+        self.snapshot.verified.has_missed_cache()
+    }
+
     /// Returns whether every page in use has a checksum.
     pub fn has_all_checksums(&self) -> bool {
         self.snapshot.root().is_complete()
@@ -232,6 +238,7 @@ impl<'tx> Bucket<'tx> {
                 while let Some((first, others)) = group.split_first() {
                     let (child, bounds) = step.child(key(first))?;
                     self.snapshot.prefetch(child.id);
+                    self.snapshot.request(child);
                     // Find the following keys that lead to the same child. `bounds` is `None` for the last child of a
                     // branch, which has no upper bound, so all greater keys lead to it.
                     let follows = |other: &&Wanted| {

@@ -161,9 +161,13 @@ impl Snapshot {
     /// Reads pages that are not cached with file I/O, because a read error in the map would end the process.
     fn check_readable(&self, id: PageId, pages: u64) -> Result<(), PageError> {
         let Some(file) = &self.file else { return Ok(()) };
-        let look_up = |first: PageId| self.map.cached_blocks(first as usize * self.page_size, self.page_size);
 
-        for page in (id..id + pages).filter(|page| !self.verified.is_cached(*page, look_up)) {
+        for page in (id..id + pages).filter(|page| !self.is_cached(*page)) {
+            // The read below would otherwise fetch either this page alone, or far more than these pages.
+            if page == id && pages < MIN_READ_AHEAD_SPAN {
+                self.map.will_need(id as usize * self.page_size, pages as usize * self.page_size);
+            }
+
             let is_readable = match file.read_at(&mut vec![0; self.page_size], page * self.page_size as u64) {
                 Ok(count) => count == self.page_size,
                 Err(error) => !env::is_media_error(&error),
@@ -173,6 +177,19 @@ impl Snapshot {
             }
         }
         Ok(())
+    }
+
+    fn is_cached(&self, id: PageId) -> bool {
+        self.verified
+            .is_cached(id, |first| self.map.cached_blocks(first as usize * self.page_size, self.page_size))
+    }
+
+    /// Starts reading a page from the disk if it is not cached, so that the reads of several pages overlap.
+    #[inline]
+    pub(crate) fn request(&self, link: Link) {
+        if !self.verified.contains(link.id) && link.id < self.meta.high_water && !self.is_cached(link.id) {
+            self.will_need([link].into_iter());
+        }
     }
 
     /// Returns the length of a page in pages, and checks that they are inside the database. The page is read only if it
@@ -293,9 +310,8 @@ mod tests {
         fn unlock(&self) {}
     }
 
-    /// A compaction scans gigabytes, which would take minutes if each page were read from disk separately.
-    #[test]
-    fn only_long_scans_read_ahead() {
+    /// Returns a database that is not cached, with the keys 0 to 1,999 in bucket `b`.
+    fn recorded() -> (Snapshot, Arc<RecordingMap>) {
         let db = Db::open(Arc::new(SimDisk::new()), Path::new("db"), Options::default()).unwrap();
         let mut tx = db.write().unwrap();
         let mut bucket = tx.create_bucket_if_missing(b"b").unwrap();
@@ -307,7 +323,30 @@ mod tests {
         db.read().copy_reader().read_to_end(&mut image).unwrap();
         let (meta, seal) = (db.read().snapshot.meta, db.read().snapshot.seal);
         let map = Arc::new(RecordingMap(Image(image), Mutex::default()));
-        let snapshot = Snapshot::new(map.clone(), None, (meta, seal), Verified::new(meta.high_water));
+        (Snapshot::new(map.clone(), None, (meta, seal), Verified::new(meta.high_water)), map)
+    }
+
+    #[test]
+    fn a_batch_lookup_requests_its_leaves_from_the_disk_once() {
+        let (snapshot, map) = recorded();
+        let bucket = Bucket::root_of(&snapshot).bucket(b"b").unwrap().unwrap();
+        let keys = [5_u32, 900, 1500].map(u32::to_be_bytes);
+
+        for value in bucket.get_all(&keys).unwrap() {
+            let at = value.unwrap().as_ptr() as usize - map.0.0.as_ptr() as usize;
+            assert!(map.1.lock().iter().any(|range| range.contains(&at)));
+        }
+        assert!(snapshot.verified.has_missed_cache());
+
+        map.1.lock().clear();
+        bucket.get_all(&keys).unwrap();
+        assert!(map.1.lock().is_empty());
+    }
+
+    /// A compaction scans gigabytes, which would take minutes if each page were read from disk separately.
+    #[test]
+    fn only_long_scans_read_ahead() {
+        let (snapshot, map) = recorded();
 
         // Opening the file or starting a copy must not read all leaves an extra time.
         crate::reach::pages_in_use(&snapshot).unwrap();

@@ -12,8 +12,8 @@
 //! page. The owner of the database learns of all damage from [`crate::Db::damage`], whichever thread found it.
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use parking_lot::Mutex;
 
@@ -30,13 +30,19 @@ pub const MAX_DAMAGED_PAGES: usize = 100;
 pub(crate) struct Verified {
     bits: Arc<[AtomicU64]>,
     cached: Arc<[AtomicU64]>,
+    has_missed_cache: Arc<AtomicBool>,
     damage: Arc<Mutex<Vec<PageError>>>,
 }
 
 impl Verified {
     /// Creates the state for a file of `pages` pages, none of which has been verified.
     pub(crate) fn new(pages: u64) -> Self {
-        Self { bits: cleared_bits(pages), cached: cleared_bits(pages), damage: Arc::default() }
+        Self {
+            bits: cleared_bits(pages),
+            cached: cleared_bits(pages),
+            has_missed_cache: Arc::default(),
+            damage: Arc::default(),
+        }
     }
 
     /// Returns the state for the next commit, which has `pages` pages. If the file has outgrown the bits, the new state
@@ -44,9 +50,7 @@ impl Verified {
     pub(crate) fn covering(&self, pages: u64) -> Self {
         match pages <= 64 * self.bits.len() as u64 {
             true => self.clone(),
-            false => {
-                Self { bits: cleared_bits(pages), cached: cleared_bits(pages), damage: self.damage.clone() }
-            }
+            false => Self { bits: cleared_bits(pages), cached: cleared_bits(pages), ..self.clone() },
         }
     }
 
@@ -74,7 +78,15 @@ impl Verified {
 
         let bits = look_up(id - id % 64);
         word.store(bits, Relaxed);
+        if bits & bit == 0 {
+            self.has_missed_cache.store(true, Relaxed);
+        }
         bits & bit != 0
+    }
+
+    /// Returns whether a page was missing from the page cache since the bits were cleared.
+    pub(crate) fn has_missed_cache(&self) -> bool {
+        self.has_missed_cache.load(Relaxed)
     }
 
     #[inline(always)]
@@ -96,6 +108,7 @@ impl Verified {
 
     pub(crate) fn clear(&self) {
         self.bits.iter().chain(&*self.cached).for_each(|word| word.store(0, Relaxed));
+        self.has_missed_cache.store(false, Relaxed);
     }
 
     /// Records a damaged page, and returns the error. Each later use of the page verifies it again.

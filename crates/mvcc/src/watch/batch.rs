@@ -12,6 +12,8 @@ use crate::record::{put_bytes_field, put_varint, varint_len};
 const EVENTS_FIELD: u8 = 11 << 3 | 2;
 /// The most that an event's type, its three field tags and their lengths take.
 const MAX_FRAMING_BYTES: usize = 20;
+/// This many previous values are read from the disk at the same time.
+pub(crate) const OVERLAPPING_READS: usize = 32;
 
 /// One or more events, encoded as they appear in a `WatchResponse`.
 ///
@@ -74,10 +76,16 @@ impl Batch {
     fn new(history: &dyn History, events: &[&Event], prev_kv: bool) -> Result<Self, HistoryError> {
         let mut encoded = Vec::with_capacity(events.iter().map(|event| size(history, event, prev_kv)).sum());
         let mut ends = Vec::with_capacity(if events.len() > 1 { events.len() } else { 0 });
-        for event in events {
-            append(&mut encoded, history, event, prev_kv)?;
-            if events.len() > 1 {
-                ends.push(encoded.len());
+        for group in events.chunks(OVERLAPPING_READS) {
+            if prev_kv && group.len() > 1 && history.is_cold() {
+                history.load_previous(group);
+            }
+
+            for event in group {
+                append(&mut encoded, history, event, prev_kv)?;
+                if events.len() > 1 {
+                    ends.push(encoded.len());
+                }
             }
         }
         Ok(Self { encoded: encoded.into(), ends, charge: OnceLock::new() })

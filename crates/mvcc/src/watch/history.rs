@@ -3,8 +3,9 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use types::RecordKey;
 
-use crate::event::RevisionEvents;
+use crate::event::{Event, RevisionEvents};
 use crate::store::{ReadError, Store};
 
 /// The reason why history cannot be read.
@@ -64,6 +65,16 @@ pub trait History: Send + Sync + 'static {
     fn record_len_at(&self, key: &[u8], revision: i64) -> usize {
         self.record_at(key, revision).map_or(0, |record| record.len())
     }
+
+    /// Returns whether reading a record is likely to wait for the disk.
+    #[doc(hidden)]
+    fn is_cold(&self) -> bool {
+        false
+    }
+
+    /// Brings the previous values of these events into the page cache, with overlapping reads.
+    #[doc(hidden)]
+    fn load_previous(&self, _events: &[&Event]) {}
 }
 
 impl History for Store {
@@ -110,6 +121,21 @@ impl History for Store {
 
     fn record_len_at(&self, key: &[u8], revision: i64) -> usize {
         self.key_size(key, revision).map_or(0, |size| size.record_len as usize)
+    }
+
+    fn is_cold(&self) -> bool {
+        self.backend.view().has_missed_cache()
+    }
+
+    fn load_previous(&self, events: &[&Event]) {
+        let state = self.state.read();
+        let previous = events.iter().filter_map(|event| state.index.get(&event.key, event.revision.main - 1));
+        let keys: Vec<_> = previous.map(|found| RecordKey::put(found.modified)).collect();
+        let view = self.backend.view();
+        drop(state);
+
+        // The read that needs a value meets any error again.
+        let _ = view.reader().and_then(|reader| reader.lend(&keys));
     }
 }
 

@@ -79,6 +79,8 @@ struct StreamEntry {
     changes: u64,
     /// Set while a progress request is pending. The response must be at this revision or later.
     progress_requested: Option<i64>,
+    /// The revision of the latest request. It must not postpone an earlier one, because clients repeat their requests.
+    latest_progress_request: i64,
 }
 
 /// The result of [`HubWorker::step`], which tells the caller when to step again.
@@ -181,12 +183,13 @@ impl HubWorker {
     }
 
     /// Returns whether delivering one more event is likely to be quick. That is the case if the last delivery woke few
-    /// streams, no events are waiting, and no watcher is catching up from history.
+    /// streams, no events are waiting, no watcher is catching up from history, and previous values are cached.
     pub fn is_lightly_loaded(&self) -> bool {
         self.reached <= FEW_STREAMS
             && self.done == self.backlog.len()
             && self.catch_up.is_empty()
             && !self.memory.is_short()
+            && (self.by_uid.is_empty() || !self.shared.history.is_cold())
     }
 
     /// Returns an upper bound for the number of streams that have fallen behind.
@@ -285,6 +288,7 @@ impl HubWorker {
                     interval,
                     changes: 0,
                     progress_requested: None,
+                    latest_progress_request: 0,
                 };
                 self.streams.insert(number, entry);
             }
@@ -309,7 +313,8 @@ impl HubWorker {
             }
             Command::Progress { stream, revision } => {
                 if let Some(entry) = self.streams.get_mut(&stream) {
-                    entry.progress_requested = entry.progress_requested.max(Some(revision));
+                    entry.progress_requested.get_or_insert(revision);
+                    entry.latest_progress_request = revision;
                     self.progress_requested.insert(stream);
                 }
             }
@@ -414,8 +419,13 @@ impl HubWorker {
     /// Delivers the newly committed events in `backlog`, until it is empty or this step has done `RUN_LENGTH` units of
     /// work.
     fn deliver_backlog(&mut self) {
+        let mut end = self.backlog.len();
+        if end - self.done > 1 && self.shared.history.is_cold() {
+            end = self.load_previous_values();
+        }
+
         let mut work = 0;
-        while work < RUN_LENGTH && self.done < self.backlog.len() {
+        while work < RUN_LENGTH && self.done < end {
             let events = self.backlog[self.done].clone();
             self.done += 1;
             assert_eq!(
@@ -426,6 +436,32 @@ impl HubWorker {
             work += events.events.len() + self.deliver(&events);
             self.revision = events.main;
         }
+    }
+
+    /// Reads the next previous values that watchers need from the disk, together. Returns the index of the first revision
+    /// in `backlog` that this does not cover. A revision with several events reads its own.
+    fn load_previous_values(&mut self) -> usize {
+        let mut wanted = Vec::new();
+        let mut end = self.done;
+        let mut work = 0;
+        while end < self.backlog.len() && wanted.len() < batch::OVERLAPPING_READS && work < RUN_LENGTH {
+            if let [event] = &self.backlog[end].events[..] {
+                self.matcher.find(&event.key, &mut self.scratch.found);
+                let mut watchers =
+                    self.scratch.found.iter().filter_map(|at| self.live(*at, event.revision.main));
+                if !event.created
+                    && watchers.any(|watcher| watcher.prev_kv && watcher.filters.pass(event.kind))
+                {
+                    wanted.push(event);
+                }
+                work += self.scratch.found.len();
+            }
+            work += 1;
+            end += 1;
+        }
+
+        self.shared.history.load_previous(&wanted);
+        end
     }
 
     /// Delivers the events of one revision. Returns the number of matching watchers.
@@ -595,8 +631,7 @@ impl HubWorker {
             let states = || entry.watchers.iter().filter_map(|at| self.watchers[*at as usize].as_ref());
             let never = entry.watchers.is_empty()
                 || states().any(|watcher| {
-                    let future =
-                        watcher.start_revision > entry.progress_requested.unwrap_or(0).max(self.revision);
+                    let future = watcher.start_revision > entry.latest_progress_request.max(self.revision);
                     future || matches!(watcher.state, State::Stalled | State::Compacted)
                 });
             // Postpone the response until the worker has reached the requested revision and no watcher is still
@@ -616,8 +651,12 @@ impl HubWorker {
                     None => continue,
                 }
             }
-            entry.progress_requested = None;
-            self.progress_requested.remove(&stream);
+
+            entry.progress_requested =
+                Some(entry.latest_progress_request).filter(|latest| !never && *latest > self.revision);
+            if entry.progress_requested.is_none() {
+                self.progress_requested.remove(&stream);
+            }
         }
     }
 

@@ -249,6 +249,47 @@ fn manual_progress() {
 }
 
 #[test]
+fn a_later_progress_request_does_not_postpone_an_earlier_one() {
+    let mut world = World::new();
+    let stream = world.hub.stream(|| {});
+    stream.create(key("k")).unwrap();
+    let [first, second] = ["1", "2"].map(|value| {
+        let events = world.past.put("k", value);
+        stream.request_progress();
+        events
+    });
+
+    world.hub.publish([first]);
+    assert_eq!(world.take(&stream), ["0 created @1", "0 k=1#2 @2", "-1 progress @2"]);
+    world.hub.publish([second]);
+    assert_eq!(world.take(&stream), ["0 k=2#3 @3", "-1 progress @3"]);
+}
+
+#[test]
+fn cold_previous_values_are_read_in_groups_by_the_watch_thread() {
+    let mut world = World::new();
+    world.put("k", "0");
+    let stream = world.hub.stream(|| {});
+    let request = WatchRequest { prev_kv: true, ..key("k") };
+    stream.create(request.clone()).unwrap();
+    stream.create(key("plain")).unwrap();
+    world.take(&stream);
+    assert!(world.worker.is_lightly_loaded());
+
+    *world.past.loads.lock().unwrap() = Some(Vec::new());
+    assert!(!world.worker.is_lightly_loaded());
+    for _ in 0..40 {
+        world.put("k", "1");
+        world.put("plain", "1");
+    }
+    assert_eq!(world.take(&stream).len(), 80);
+
+    stream.create(from(request, 3)).unwrap();
+    world.settle();
+    assert_eq!(*world.past.loads.lock().unwrap(), Some(vec![32, 8, 32, 8]));
+}
+
+#[test]
 fn progress_notifications() {
     let interval = Duration::from_secs(600);
     let mut world = World::new();

@@ -17,6 +17,8 @@ use types::Revision;
 #[derive(Default)]
 pub struct Past {
     inner: Mutex<Inner>,
+    /// If this is set, the history is cold. It lists the number of events in each request for previous values.
+    pub loads: Mutex<Option<Vec<usize>>>,
 }
 
 struct Inner {
@@ -158,6 +160,14 @@ impl History for Past {
     fn record_at(&self, key: &[u8], revision: i64) -> Option<Bytes> {
         let inner = self.inner.lock().unwrap();
         (revision >= inner.compacted).then(|| inner.record_at(key, revision))?
+    }
+
+    fn is_cold(&self) -> bool {
+        self.loads.lock().unwrap().is_some()
+    }
+
+    fn load_previous(&self, events: &[&Event]) {
+        self.loads.lock().unwrap().as_mut().expect("a cached history needs no loads").push(events.len());
     }
 
     fn try_record_at(&self, key: &[u8], revision: i64) -> Result<Option<Bytes>, HistoryError> {
