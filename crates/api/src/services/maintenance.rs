@@ -193,31 +193,39 @@ pub async fn snapshot<M: Member>(
     responses.send_as_bulk();
     let mut digest = digest::Context::new(&SHA256);
     let mut left = total;
+    let mut data = Bytes::new();
     while left > 0 {
-        let wanted = left.min(SNAPSHOT_READ_BYTES as u64);
-        let (back, hashed, data) = off_thread(move || {
-            let mut data = Vec::with_capacity(wanted as usize);
-            let read = reader.by_ref().take(wanted).read_to_end(&mut data);
-            digest.update(&data);
-            (reader, digest, read.map(|_| Bytes::from(data)))
-        })
-        .await?;
-        (reader, digest) = (back, hashed);
-        let mut data = data.map_err(|error| Error::Other(format!("failed to read the snapshot: {error}")))?;
-        if data.is_empty() {
-            return Err(Error::Other(format!("the snapshot ended {left} bytes early")));
-        }
-        while !data.is_empty() {
-            let blob = data.split_to(SNAPSHOT_BLOB_BYTES.min(data.len()));
-            left -= blob.len() as u64;
-            let part =
-                pb::SnapshotResponse { header: None, remaining_bytes: left, blob, version: version.clone() };
-            let sent = timeout(SNAPSHOT_SEND_TIMEOUT, responses.send(&part)).await;
-            sent.map_err(|_| {
-                Status::new(Code::Unavailable, "timed out waiting for the client to read the snapshot")
-            })??;
-        }
+        // The next part is read and hashed while the previous one is sent.
+        let wanted = (left - data.len() as u64).min(SNAPSHOT_READ_BYTES as u64);
+        let reading = off_thread(move || {
+            let mut next = vec![0; wanted as usize];
+            let read = reader.read_exact(&mut next);
+            digest.update(&next);
+            read.map(|()| (reader, digest, Bytes::from(next)))
+        });
+        let sending = async {
+            while !data.is_empty() {
+                let blob = data.split_to(SNAPSHOT_BLOB_BYTES.min(data.len()));
+                left -= blob.len() as u64;
+                let part = pb::SnapshotResponse {
+                    header: None,
+                    remaining_bytes: left,
+                    blob,
+                    version: version.clone(),
+                };
+                let sent = timeout(SNAPSHOT_SEND_TIMEOUT, responses.send(&part)).await;
+                sent.map_err(|_| {
+                    Status::new(Code::Unavailable, "timed out waiting for the client to read the snapshot")
+                })??;
+            }
+            Ok(())
+        };
+
+        let (read, ()) = futures_util::future::try_join(reading, sending).await?;
+        (reader, digest, data) =
+            read.map_err(|error| Error::Other(format!("failed to read the snapshot: {error}")))?;
     }
+
     let blob = Bytes::copy_from_slice(digest.finish().as_ref());
     tracing::info!(
         "total-bytes" = total,

@@ -10,6 +10,9 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
+use env::real::RealDisk;
+use env::{Disk as _, OpenMode};
+
 use super::list::{Listed, Selection};
 use crate::Moment;
 use crate::layout::{MANIFEST, Name};
@@ -82,6 +85,13 @@ fn may_contain(folder: &str, Selection { prefix, after }: &Selection) -> bool {
 /// `object_store` writes to `NAME#1` and then renames that file to `NAME`.
 pub(super) fn uploaded_name(path: &str) -> Option<&str> {
     path.rsplit_once('#').filter(|(_, number)| number.parse::<u32>().is_ok()).map(|(name, _)| name)
+}
+
+/// Passes the dirty pages of an unfinished upload to the disk. Errors are left to the upload's own fsync: the kernel reports
+/// a failed writeback to each open handle.
+pub(super) async fn write_out(root: &Path, name: &Name) {
+    let path = root.join(format!("{name}#1"));
+    let _ = tokio::task::spawn_blocking(move || RealDisk.open(&path, OpenMode::Read)?.write_out()).await;
 }
 
 pub(super) async fn list(

@@ -14,6 +14,8 @@ use crate::layout::Name;
 /// The size of every part except the last. The parts must be equal, because Cloudflare R2 refuses unequal ones. S3
 /// allows up to 10,000 parts of at least 5 MiB each.
 const PART_BYTES: usize = 16 << 20;
+/// A directory may be on the WAL's disk, so each part is small, and is passed to the disk before the next one.
+const DIRECTORY_PART_BYTES: usize = 1 << 20;
 
 impl Store {
     /// Starts a multipart upload.
@@ -49,7 +51,8 @@ impl Upload {
     /// # Errors
     /// A request to the object storage failed. The caller should [abort](Self::abort) the upload.
     pub async fn write(&mut self, mut bytes: &[u8]) -> Result<(), StoreError> {
-        while let Some((end_of_part, rest)) = bytes.split_at_checked(PART_BYTES - self.waiting.len()) {
+        let part_bytes = if self.store.directory.is_some() { DIRECTORY_PART_BYTES } else { PART_BYTES };
+        while let Some((end_of_part, rest)) = bytes.split_at_checked(part_bytes - self.waiting.len()) {
             self.waiting.extend_from_slice(end_of_part);
             self.flush().await?;
             bytes = rest;
@@ -62,7 +65,12 @@ impl Upload {
         let part = std::mem::take(&mut self.waiting);
         let Some(parts) = &mut self.parts else { return Ok(()) };
         self.written += part.len() as u64;
-        parts.put_part(part.into()).await.map_err(self.store.failed("write", &self.name))
+        parts.put_part(part.into()).await.map_err(self.store.failed("write", &self.name))?;
+
+        if let Some(root) = &self.store.directory {
+            super::directory::write_out(root, &self.name).await;
+        }
+        Ok(())
     }
 
     /// Uploads all pieces, finishes the upload, and returns the object's size.
