@@ -293,6 +293,7 @@ pub fn render(runs: &[Results]) -> String {
             results.sync_us
         );
         echo_lines(results, &mut notes);
+        notes += &super::chart::render(results);
     }
     if !table.missed.is_empty() {
         notes = format!("\nMissed goals:\n{}{notes}", table.missed);
@@ -356,7 +357,7 @@ fn echo_lines(results: &Results, out: &mut String) {
 }
 
 /// Formats a number with at least three significant digits and with thousands separators.
-fn number(value: f64) -> String {
+pub(super) fn number(value: f64) -> String {
     let decimals = match value.abs() {
         0.0..10.0 => 2,
         10.0..100.0 => 1,

@@ -72,6 +72,7 @@ async fn compact_periodically(
     let mut heap_mib: f64 = 0.0;
 
     for cycle in 1..=cycles {
+        let answered = traffic.observed.progress.count();
         sleep_until(begun + run.settings.cycle() * cycle).await;
         heap_mib = heap_mib.max(member.heap_mib()?);
 
@@ -80,7 +81,11 @@ async fn compact_periodically(
         longest = longest.max(seconds);
         worst_p99 = worst_p99.max(p99);
         sizes.push(member.file_gb()?);
-        eprintln!("compaction {cycle}: {seconds:.1} s, write p99 {p99:.1} ms, {:.2} GB", member.file_gb()?);
+        eprintln!(
+            "compaction {cycle}: {seconds:.1} s, write p99 {p99:.1} ms, watch progress p99 {:.0} ms, {:.2} GB",
+            traffic.observed.progress.p99_ms(answered),
+            member.file_gb()?
+        );
     }
 
     let settled = sizes[sizes.len().saturating_sub(SETTLED_CYCLES + 1)];
