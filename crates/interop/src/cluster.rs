@@ -4,9 +4,9 @@
 //! directories and logs.
 
 use std::path::PathBuf;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, ensure};
 use bench::wire::{Channel, Method};
 use prost::Message;
 use proto::etcdserverpb::{HashKvRequest, HashKvResponse, StatusRequest, StatusResponse};
@@ -181,15 +181,8 @@ pub fn ctl(member: &Member) -> Ctl {
 }
 
 /// Polls `done` until it returns true. `what` describes the condition in the timeout error.
-pub fn eventually(what: &str, mut done: impl FnMut() -> anyhow::Result<bool>) -> anyhow::Result<()> {
-    let deadline = Instant::now() + WAIT_TIMEOUT;
-    while !done()? {
-        if Instant::now() > deadline {
-            bail!("timed out after {WAIT_TIMEOUT:?} waiting until {what}");
-        }
-        std::thread::sleep(POLL_INTERVAL);
-    }
-    Ok(())
+pub fn eventually(what: &str, done: impl FnMut() -> anyhow::Result<bool>) -> anyhow::Result<()> {
+    waiting::Wait::up_to(WAIT_TIMEOUT).every(POLL_INTERVAL).block_until(what, done)
 }
 
 /// Returns a member's response to a Status request.

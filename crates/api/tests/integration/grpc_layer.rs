@@ -145,14 +145,6 @@ fn put(key: &str, value: impl Into<Bytes>) -> PutRequest {
     PutRequest { key: Bytes::copy_from_slice(key.as_bytes()), value: value.into(), ..Default::default() }
 }
 
-async fn eventually(what: &str, mut done: impl FnMut() -> bool) {
-    let begun = std::time::Instant::now();
-    while !done() {
-        assert!(begun.elapsed() < TEST_TIMEOUT, "{what}");
-        tokio::time::sleep(Duration::from_millis(2)).await;
-    }
-}
-
 #[tokio::test]
 async fn unary_calls_answer() {
     let fixture = start();
@@ -166,7 +158,7 @@ async fn unary_calls_answer() {
     assert_eq!((answer.code(), answer.text()), (15, "50%25 lost%0A".to_owned()));
     assert!(answer.trailers.is_empty(), "an early failure is a trailers-only answer");
 
-    eventually("the calls are counted", || {
+    WAIT.until("the calls are counted", async || {
         let echo = fixture.serving.metrics().snapshot()[0];
         (echo.started, echo.received, echo.sent, echo.handled[0], echo.handled[15]) == (2, 2, 2, 1, 1)
     })
@@ -294,13 +286,13 @@ async fn deadlines_and_cancellation_end_a_handler() {
     let abandoned = || fixture.service.abandoned.load(std::sync::atomic::Ordering::SeqCst);
     let answer = client.call(request(NEVER).header("grpc-timeout", "20m"), vec![frame(&put("", ""))]).await;
     assert_eq!((answer.code(), answer.text()), (4, "context deadline exceeded".to_owned()));
-    eventually("the handler is dropped at the deadline", || abandoned() == 1).await;
+    WAIT.until("the handler is dropped at the deadline", async || abandoned() == 1).await;
 
     // If the deadline has passed when the call arrives, the handler does not run.
     for (path, counted) in [(ECHO, 0), (CHAT, 2)] {
         let answer = client.call(request(path).header("grpc-timeout", "0n"), vec![frame(&put("", ""))]).await;
         assert_eq!((answer.code(), answer.text()), (4, "context deadline exceeded".to_owned()));
-        eventually("the call is counted", || {
+        WAIT.until("the call is counted", async || {
             let method = fixture.serving.metrics().snapshot()[counted];
             (method.started, method.received, method.handled[4]) == (1, 0, 1)
         })
@@ -310,10 +302,10 @@ async fn deadlines_and_cancellation_end_a_handler() {
     let mut send = client.send.clone().ready().await.unwrap();
     let (response, mut body) = send.send_request(request(NEVER).body(()).unwrap(), false).unwrap();
     body.send_data(frame(&put("", "")), true).unwrap();
-    eventually("the call has begun", || fixture.serving.metrics().snapshot()[3].received == 2).await;
+    WAIT.until("the call has begun", async || fixture.serving.metrics().snapshot()[3].received == 2).await;
     body.send_reset(h2::Reason::CANCEL);
     drop(response);
-    eventually("the handler is dropped with the call", || abandoned() == 2).await;
+    WAIT.until("the handler is dropped with the call", async || abandoned() == 2).await;
 }
 
 #[tokio::test]
@@ -362,7 +354,7 @@ async fn thousands_of_streams_share_a_connection() {
     }
     assert_eq!(client.unary(ECHO, &put("k", "v")).await.code(), 0);
     drop(open);
-    eventually("all streams end", || {
+    WAIT.until("all streams end", async || {
         fixture.serving.metrics().snapshot()[2].handled.iter().sum::<u64>() == 5_000
     })
     .await;
@@ -380,13 +372,13 @@ async fn a_slow_reader_costs_bounded_memory() {
     let mut stalled = within(response).await.unwrap().into_body();
     let sent = || fixture.service.sent.load(std::sync::atomic::Ordering::SeqCst);
     // The server may not send more than HTTP/2's initial window.
-    eventually("the window is full", || stalled.flow_control().used_capacity() == 65_535).await;
+    WAIT.until("the window is full", async || stalled.flow_control().used_capacity() == 65_535).await;
     // Other clients are still served.
     assert_eq!(Client::connect(fixture.address()).await.unary(ECHO, &put("k", "v")).await.code(), 0);
     assert!((32..2_000).contains(&sent()), "{} KiB went out unread", sent());
     drop(stalled);
     drop(body);
-    eventually("the stream ends", || fixture.serving.metrics().snapshot()[1].handled[1] == 1).await;
+    WAIT.until("the stream ends", async || fixture.serving.metrics().snapshot()[1].handled[1] == 1).await;
 }
 
 async fn raw_exchange(address: SocketAddr, bytes: &[u8]) -> Vec<u8> {
@@ -427,7 +419,7 @@ async fn both_protocols_and_garbage_share_the_port() {
     }
     drop(TcpStream::connect(address).await.unwrap());
     assert_eq!(Client::connect(address).await.unary(ECHO, &put("k", "v")).await.code(), 0);
-    eventually("broken connections go away", || fixture.serving.connections() == 0).await;
+    WAIT.until("broken connections go away", async || fixture.serving.connections() == 0).await;
 }
 
 #[tokio::test]
@@ -499,7 +491,8 @@ async fn stopping_waits_for_unary_calls_and_not_for_streams() {
         client.try_call(request(NEVER).header("grpc-timeout", "300m"), vec![frame(&put("", ""))]).await
     };
     let stop = async {
-        eventually("the slow call runs", || fixture.serving.metrics().snapshot()[3].received == 1).await;
+        WAIT.until("the slow call runs", async || fixture.serving.metrics().snapshot()[3].received == 1)
+            .await;
         fixture.serving.shutdown(TEST_TIMEOUT).await;
         assert_eq!(fixture.serving.connections(), 0);
     };

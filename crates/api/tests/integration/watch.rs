@@ -11,7 +11,7 @@ use proto::mvccpb::event::EventType;
 use proto::{etcdserverpb as pb, v3electionpb as electionpb, v3lockpb as lockpb};
 
 use crate::support::member::{CLUSTER, FakeMember, Fixture, MEMBER, TERM, start, start_with, text};
-use crate::support::{Client, Incoming, TEST_TIMEOUT, frame, request, within};
+use crate::support::{Client, Incoming, WAIT, frame, request, within};
 
 const WATCH: &str = "/etcdserverpb.Watch/Watch";
 
@@ -174,23 +174,15 @@ async fn half_close_leaves_the_watchers_alone_and_reset_ends_them() {
     put(&fixture.member, "a", "1");
     assert_eq!(watch.events(1).await.len(), 1);
     let watchers = || fixture.member.hub().stats();
-    eventually(|| watchers().watchers == 1).await;
+    WAIT.until("one watcher is left", async || watchers().watchers == 1).await;
     watch.body.send_reset(h2::Reason::CANCEL);
-    eventually(|| watchers().watchers == 0).await;
-    eventually(|| {
+    WAIT.until("no watcher is left", async || watchers().watchers == 0).await;
+    WAIT.until("the call is counted", async || {
         let counts = fixture.serving.metrics().snapshot();
         let watch = counts.iter().find(|counts| counts.info.method == "Watch").unwrap();
         watch.handled[1] == 1
     })
     .await;
-}
-
-async fn eventually(done: impl Fn() -> bool) {
-    let begun = std::time::Instant::now();
-    while !done() {
-        assert!(begun.elapsed() < TEST_TIMEOUT);
-        tokio::time::sleep(Duration::from_millis(2)).await;
-    }
 }
 
 #[tokio::test]
@@ -312,11 +304,14 @@ async fn a_lock_passes_to_the_next_contender() {
     let head = || request("/v3lockpb.Lock/Lock");
     let impatient = client.call(head().header("grpc-timeout", "1S"), vec![frame(&lock_request(2))]).await;
     assert_eq!((impatient.code(), impatient.text()), (4, "context deadline exceeded".to_owned()));
-    eventually(|| keys(&fixture.member) == ["mutex/1"]).await;
+    WAIT.until("the candidates have their keys", async || keys(&fixture.member) == ["mutex/1"]).await;
 
     let third = client.call(head(), vec![frame(&lock_request(3))]);
     let unlock = async {
-        eventually(|| keys(&fixture.member) == ["mutex/1", "mutex/3"]).await;
+        WAIT.until("the candidates have their keys", async || {
+            keys(&fixture.member) == ["mutex/1", "mutex/3"]
+        })
+        .await;
         client.unary("/v3lockpb.Lock/Unlock", &lockpb::UnlockRequest { key: first.key.clone() }).await
     };
     let (third, unlocked) = tokio::join!(third, unlock);
@@ -329,7 +324,7 @@ async fn a_lock_passes_to_the_next_contender() {
     // Without a lease in the request, the server grants one. Here it expires while the contender waits.
     let waiting = client.call(head(), vec![frame(&lock_request(0))]);
     let expire = async {
-        eventually(|| keys(&fixture.member).len() == 2).await;
+        WAIT.until("the candidates have their keys", async || keys(&fixture.member).len() == 2).await;
         let own = keys(&fixture.member).into_iter().find(|key| key != "mutex/3").unwrap();
         let id = i64::from_str_radix(own.strip_prefix("mutex/").unwrap(), 16).unwrap();
         let lease_revoke = Some(pb::LeaseRevokeRequest { id });
@@ -383,7 +378,7 @@ async fn leaders_are_elected_observed_and_replaced() {
     let head = request(&path("Campaign"));
     let second = client.call(head, vec![frame(&run(2, "heir"))]);
     let resign = async {
-        eventually(|| keys(&fixture.member) == ["e/1", "e/2"]).await;
+        WAIT.until("the candidates have their keys", async || keys(&fixture.member) == ["e/1", "e/2"]).await;
         let harmless = electionpb::ResignRequest { leader: Some(stale) };
         let _: electionpb::ResignResponse = client.unary(&path("Resign"), &harmless).await.only();
         let _: electionpb::ResignResponse =
@@ -431,7 +426,7 @@ async fn a_contender_that_lost_its_key_does_not_win() {
             put(&fixture.member, "mutex/1", "");
             let waiting = client.call(request(path), vec![message.clone()]);
             let release = async {
-                eventually(|| keys(&fixture.member).len() == 2).await;
+                WAIT.until("the candidates have their keys", async || keys(&fixture.member).len() == 2).await;
                 lose_key(&fixture.member);
                 delete(&fixture.member, "mutex/1");
             };

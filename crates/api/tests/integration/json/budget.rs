@@ -15,7 +15,7 @@ use tokio::net::TcpStream;
 
 use crate::json::{connect, post, read_until};
 use crate::support::member::{Fixture, start};
-use crate::support::{Client, Incoming, collect, frame, raw_frame, request, within};
+use crate::support::{Client, Incoming, WAIT, collect, frame, raw_frame, request, within};
 
 const PUT: &str = "/etcdserverpb.KV/Put";
 const RANGE: &str = "/etcdserverpb.KV/Range";
@@ -31,15 +31,6 @@ fn limited() -> (Fixture, Arc<Budget>) {
     let (fixture, budget) = (start(), Arc::new(Budget::new(0, 0)));
     fixture.member.budget.set(budget.clone()).unwrap();
     (fixture, budget)
-}
-
-async fn until(done: impl Fn() -> bool) {
-    within(async {
-        while !done() {
-            tokio::time::sleep(Duration::from_millis(2)).await;
-        }
-    })
-    .await;
 }
 
 fn put(key: &str, bytes: usize) -> pb::PutRequest {
@@ -120,7 +111,7 @@ async fn concurrent_large_requests_all_succeed() {
     let json =
         (0..3).map(|_| async move { assert_eq!(post(fixture, "/v3/kv/put", "", body).await.status, 200) });
     tokio::join!(join_all(grpc), join_all(json));
-    until(|| budget.reserved_bytes() == 0).await;
+    WAIT.until("the budget is free", async || budget.reserved_bytes() == 0).await;
 }
 
 #[tokio::test]
@@ -132,12 +123,12 @@ async fn small_requests_pass_while_large_ones_wait_or_are_refused() {
     // This write keeps its permit, because its proposal is never answered.
     fixture.member.stuck.store(true, std::sync::atomic::Ordering::SeqCst);
     let _stuck = open(&client, PUT, frame(&put("a", MIB))).await;
-    until(|| budget.reserved_bytes() >= MIB).await;
+    WAIT.until("memory is reserved", async || budget.reserved_bytes() >= MIB).await;
     let mut waiting = Vec::new();
     for _ in 0..32 {
         waiting.push(open(&client, PUT, frame(&put("a", 500_000))).await);
     }
-    until(|| budget.delayed() == 32).await;
+    WAIT.until("the calls wait", async || budget.delayed() == 32).await;
 
     let refused = client.unary(PUT, &put("a", 500_000)).await;
     assert_eq!((refused.code(), refused.text().as_str()), (8, "etcdserver: too many requests"));
@@ -165,20 +156,20 @@ async fn a_compressed_request_waits_until_there_is_memory_for_its_content() {
     let client = fixture.client().await;
     let mut whole = frame(&put("a", MIB));
     let (response, mut body) = open(&client, PUT, whole.split_to(1000)).await;
-    until(|| budget.reserved_bytes() >= MIB).await;
+    WAIT.until("memory is reserved", async || budget.reserved_bytes() >= MIB).await;
     // The compressed size alone would belong to the queue of medium requests, which is empty.
     let mut encoder = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::none());
     encoder.write_all(&put("b", 10_000).encode_to_vec()).unwrap();
     let compressed = vec![raw_frame(1, &encoder.finish().unwrap())];
     let finish_the_first = async {
-        until(|| budget.delayed() == 1).await;
+        WAIT.until("the calls wait", async || budget.delayed() == 1).await;
         body.send_data(whole, true).unwrap();
         collect(within(response).await.unwrap()).await.unwrap();
     };
     let (answer, ()) =
         tokio::join!(client.call(request(PUT).header("grpc-encoding", "gzip"), compressed), finish_the_first);
     answer.only::<pb::PutResponse>();
-    until(|| budget.reserved_bytes() == 0).await;
+    WAIT.until("the budget is free", async || budget.reserved_bytes() == 0).await;
 }
 
 #[tokio::test]
@@ -186,7 +177,7 @@ async fn a_grpc_client_that_stops_sending_loses_its_permit() {
     let (fixture, budget) = limited();
     let client = fixture.client().await;
     let (response, _body) = open(&client, PUT, frame(&put("a", MIB)).slice(..1000)).await;
-    until(|| budget.reserved_bytes() >= MIB).await;
+    WAIT.until("memory is reserved", async || budget.reserved_bytes() >= MIB).await;
     client.unary(PUT, &put("b", MIB)).await.only::<pb::PutResponse>();
     let aborted = collect(within(response).await.unwrap()).await.unwrap();
     assert!(aborted.code() == 14 && aborted.text().contains("too slowly"), "{aborted:?}");
@@ -196,7 +187,7 @@ async fn a_grpc_client_that_stops_sending_loses_its_permit() {
 async fn a_json_client_that_stops_sending_loses_its_permit() {
     let (fixture, budget) = limited();
     let mut stalled = begin_post(&fixture, "/v3/kv/put", MIB, r#"{"key":""#).await;
-    until(|| budget.reserved_bytes() >= MIB).await;
+    WAIT.until("memory is reserved", async || budget.reserved_bytes() >= MIB).await;
     assert_eq!(post(&fixture, "/v3/kv/put", "", &json_put(500_000)).await.status, 200);
     assert_eq!(read_until(&mut stalled, "\r\n").await, "HTTP/1.1 503 Service Unavailable\r\n");
 }
@@ -222,7 +213,7 @@ async fn large_reads_return_the_same_with_a_budget() {
         assert!(answer.code() == 0 && answer.messages == wanted.messages, "{path}: {}", answer.text());
     };
     join_all(calls.iter().chain(&calls).map(compare)).await;
-    until(|| budget.reserved_bytes() == 0).await;
+    WAIT.until("the budget is free", async || budget.reserved_bytes() == 0).await;
 }
 
 #[tokio::test]
@@ -397,7 +388,7 @@ async fn a_paused_watcher_of_small_events_outlasts_a_shortage_of_memory() {
 
     let client = fixture.client().await;
     let _stalled = open(&client, PUT, frame(&put("a", MIB)).slice(..1000)).await;
-    until(|| budget.reserved_bytes() >= MIB).await;
+    WAIT.until("memory is reserved", async || budget.reserved_bytes() >= MIB).await;
     client.unary(PUT, &put("b", MIB)).await.only::<pb::PutResponse>();
 
     let mut events = 0;

@@ -13,6 +13,7 @@ use tokio::net::TcpStream;
 
 /// The time limit for anything that a test waits for.
 pub const TEST_TIMEOUT: Duration = Duration::from_secs(60);
+pub const WAIT: waiting::Wait = waiting::Wait::up_to(TEST_TIMEOUT);
 
 pub async fn within<T>(future: impl Future<Output = T>) -> T {
     tokio::time::timeout(TEST_TIMEOUT, future).await.expect("the test timed out")

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::net::TcpListener;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use crossbeam_channel::{Receiver, Sender, bounded, unbounded};
 use futures_util::FutureExt;
@@ -27,11 +27,9 @@ const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Waits until the condition is true.
 pub fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
-    let end = Instant::now() + WAIT_TIMEOUT;
-    while !holds() {
-        assert!(Instant::now() < end, "timed out waiting until {what}");
-        std::thread::sleep(Duration::from_millis(2));
-    }
+    waiting::Wait::up_to(WAIT_TIMEOUT)
+        .block_until(what, || Ok(holds()))
+        .unwrap_or_else(|error| panic!("{error}"));
 }
 
 /// A handler that records the calls it receives.

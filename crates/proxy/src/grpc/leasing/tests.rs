@@ -10,6 +10,7 @@ use tokio::time::timeout;
 use super::*;
 
 const TEST_TIMEOUT: Duration = Duration::from_secs(20);
+const WAIT: waiting::Wait = waiting::Wait::up_to(TEST_TIMEOUT).every(Duration::from_millis(5));
 
 /// A member that runs in this process.
 struct Cluster {
@@ -63,7 +64,7 @@ impl Cluster {
         let upstream = Arc::new(Upstream::new(vec![client.clone()], namespace, false));
         let (leasing, session) = Leasing::with_ttl(upstream, "l/", ttl);
         let owner = Owner { leasing, session, client };
-        eventually("a session", async || owner.leasing.claims.lock().lease() != 0).await;
+        WAIT.until("a session", async || owner.leasing.claims.lock().lease() != 0).await;
         owner
     }
 
@@ -84,15 +85,6 @@ impl Cluster {
         let answer = self.client.put(key.to_owned(), value.to_owned()).await.unwrap();
         answer.header.unwrap().revision
     }
-}
-
-async fn eventually(what: &str, done: impl AsyncFn() -> bool) {
-    let wait = async {
-        while !done().await {
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
-    };
-    timeout(TEST_TIMEOUT, wait).await.unwrap_or_else(|_| panic!("timed out waiting for {what}"));
 }
 
 fn value_of(answer: pb::RangeResponse) -> Option<String> {
@@ -255,7 +247,7 @@ async fn a_claim_is_released_when_another_proxy_writes() {
     assert_eq!(cluster.claims().await, Vec::<String>::new());
     // Swap roles: the second proxy claims the keys, and the first one writes.
     for key in ["a", "b", "c", "d"] {
-        eventually("the second proxy's claim", async || {
+        WAIT.until("the second proxy's claim", async || {
             other.read(get(key)).await.count < 2 && other.is_cached(key)
         })
         .await;
@@ -289,7 +281,7 @@ async fn range_deletions_are_visible_through_all_proxies() {
         for (number, owner) in [&one, &other, &one, &other].into_iter().enumerate() {
             let key = format!("k{}", number + 1);
             owner.put(&key, "v").await;
-            eventually("a claim", async || owner.value(&key).await.is_some() && owner.is_cached(&key)).await;
+            WAIT.until("a claim", async || owner.value(&key).await.is_some() && owner.is_cached(&key)).await;
         }
         one.put("j", "v").await;
         one.value("j").await;
@@ -474,7 +466,7 @@ async fn reads_are_linearizable_while_all_proxies_write() {
     timeout(3 * TEST_TIMEOUT, async { tokio::join!(writers, readers) })
         .await
         .expect("the readers and writers should finish");
-    eventually("reads from memory", async || {
+    WAIT.until("reads from memory", async || {
         owners[0].value("k0").await;
         owners[0].is_cached("k0")
     })
@@ -513,8 +505,8 @@ async fn clearing_the_cache_ends_the_session() {
     owner.leasing.forget();
     assert!(!owner.is_cached("k"));
     assert_eq!(owner.value("k").await, Some("1".into()), "the read should go to the cluster");
-    eventually("another session", async || ![0, lease].contains(&owner.leasing.claims.lock().lease())).await;
-    eventually("a claim", async || owner.value("k").await.is_some() && owner.is_cached("k")).await;
+    WAIT.until("another session", async || ![0, lease].contains(&owner.leasing.claims.lock().lease())).await;
+    WAIT.until("a claim", async || owner.value("k").await.is_some() && owner.is_cached("k")).await;
     cluster.stop().await;
 }
 
@@ -525,7 +517,7 @@ async fn a_write_without_an_outcome_ends_the_claim() {
     let owner = cluster.owner().await;
     for round in 0..20 {
         let value = round.to_string();
-        eventually("a claim", async || {
+        WAIT.until("a claim", async || {
             owner.read(get("k")).await;
             owner.is_cached("k")
         })
@@ -578,13 +570,13 @@ async fn a_lost_session_is_replaced() {
     let lease = owner.leasing.claims.lock().lease();
     cluster.client.revoke(lease).await.unwrap();
     cluster.put("k", "2").await;
-    eventually("the claim to end", async || !owner.is_cached("k")).await;
+    WAIT.until("the claim to end", async || !owner.is_cached("k")).await;
     assert_eq!(owner.value("k").await, Some("2".into()));
-    eventually("a new session", async || {
+    WAIT.until("a new session", async || {
         !matches!(owner.leasing.claims.lock().lease(), 0) && { owner.leasing.claims.lock().lease() != lease }
     })
     .await;
-    eventually("a new claim", async || {
+    WAIT.until("a new claim", async || {
         owner.read(get("k")).await;
         owner.is_cached("k")
     })
@@ -638,7 +630,7 @@ async fn enabling_authentication_ends_the_session() {
     let grant = pb::AuthUserGrantRoleRequest { user: name.clone(), role: name.clone() };
     client.call(grant).await.unwrap();
     client.call(pb::AuthEnableRequest {}).await.unwrap();
-    eventually("the cached value to be dropped", async || !owner.is_cached("k")).await;
+    WAIT.until("the cached value to be dropped", async || !owner.is_cached("k")).await;
     let refused = owner.leasing.range(&owner.client, true, get("k")).await.unwrap_err();
     assert!(refused.is_server("user name is empty"), "{refused}");
     let token = client.call(pb::AuthenticateRequest { name, password }).await.unwrap().token;
