@@ -75,7 +75,7 @@ fn main() {
     let (mut config, is_interactive) = configure(&words);
     purge::start(server::memory::Limit::of(&config).shares());
     apply_host_defaults(&mut config);
-    let (mut stop, greeting) = start(&config, &signals, events.clone());
+    let (mut stop, greeting) = systemd::extending_timeout(|| start(&config, &signals, events.clone()));
     systemd::notify_ready();
     if is_interactive {
         log::flush();

@@ -2,7 +2,7 @@
 //!
 //! Sends one datagram, `READY=1`, to `$NOTIFY_SOCKET`. That is a path or, with a leading `@`, a name in the abstract
 //! namespace. No stopping, watchdog or status messages are sent. If the environment variable is not set, nothing is
-//! sent, but both log records are still written. A repair at startup also sends `EXTEND_TIMEOUT_USEC`.
+//! sent, but both log records are still written. A long start also sends `EXTEND_TIMEOUT_USEC`.
 //!
 //! Source: behaviour of etcd 3.7 `server/etcdmain/main.go`; sd_notify(3).
 
@@ -20,6 +20,8 @@ const READY: &[u8] = b"READY=1\n";
 const EXTEND_TIMEOUT: &[u8] = b"EXTEND_TIMEOUT_USEC=300000000\n";
 /// The interval between two extensions of the start timeout.
 const EXTEND_INTERVAL: Duration = Duration::from_secs(10);
+/// A start is making progress if it reads or writes this much in one interval. Waiting for a quorum needs far less.
+const BUSY_BYTES: u64 = 32 << 20;
 
 /// Keeps extending the service's start timeout until it is dropped.
 #[must_use]
@@ -31,14 +33,20 @@ pub(crate) struct TimeoutExtension {
 impl TimeoutExtension {
     /// Returns `None` if there is no service manager to notify.
     pub(crate) fn start() -> Option<Self> {
-        socket_name().map(|socket| Self::start_on(socket, EXTEND_INTERVAL))
+        socket_name().map(|socket| Self::start_on(socket, EXTEND_INTERVAL, || true))
     }
 
-    fn start_on(socket: OsString, interval: Duration) -> Self {
+    fn start_on(
+        socket: OsString,
+        interval: Duration,
+        mut is_due: impl FnMut() -> bool + Send + 'static,
+    ) -> Self {
         let (stop, stopped) = mpsc::channel::<()>();
         let extend = move || {
             loop {
-                if let Err(error) = send(&socket, EXTEND_TIMEOUT) {
+                if is_due()
+                    && let Err(error) = send(&socket, EXTEND_TIMEOUT)
+                {
                     warn_not_extended(&error);
                 }
                 if stopped.recv_timeout(interval) != Err(RecvTimeoutError::Timeout) {
@@ -50,6 +58,32 @@ impl TimeoutExtension {
             warn_not_extended(&error);
         }
         Self { _stop: stop }
+    }
+}
+
+/// Runs `start`, and extends the start timeout while the process moves much data. Receiving, defragmenting or loading a large
+/// database can exceed any fixed timeout, and would begin again after each restart.
+#[doc(hidden)]
+pub fn extending_timeout<T>(start: impl FnOnce() -> T) -> T {
+    let mut activity = DiskActivity::default();
+    let is_busy = move || activity.is_busy(&std::fs::read_to_string("/proc/self/io").unwrap_or_default());
+    let _extension = socket_name().map(|socket| TimeoutExtension::start_on(socket, EXTEND_INTERVAL, is_busy));
+    start()
+}
+
+#[derive(Default)]
+struct DiskActivity {
+    last_total: Option<u64>,
+}
+
+impl DiskActivity {
+    /// Compares the text of `/proc/self/io` with that of the previous call.
+    fn is_busy(&mut self, counters: &str) -> bool {
+        let values = counters
+            .lines()
+            .filter_map(|line| line.strip_prefix("read_bytes: ").or(line.strip_prefix("write_bytes: ")));
+        let total = values.filter_map(|value| value.parse::<u64>().ok()).sum();
+        self.last_total.replace(total).is_some_and(|last| total >= last + BUSY_BYTES)
     }
 }
 
@@ -107,13 +141,26 @@ mod tests {
             let manager = UnixDatagram::bind(&path).unwrap();
             manager.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
 
-            let _extension = TimeoutExtension::start_on(path.into_os_string(), interval);
+            let _extension = TimeoutExtension::start_on(path.into_os_string(), interval, || true);
             for _ in 0..messages {
                 let mut buffer = [0; 64];
                 let length = manager.recv(&mut buffer).unwrap();
                 assert_eq!(&buffer[..length], b"EXTEND_TIMEOUT_USEC=300000000\n");
             }
         }
+    }
+
+    #[test]
+    fn only_a_start_that_moves_much_data_is_busy() {
+        let mut activity = DiskActivity::default();
+        for (read_mb, written_mb, is_busy) in
+            [(90, 0, false), (190, 0, true), (191, 1, false), (191, 80, true)]
+        {
+            let counters =
+                format!("rchar: 7\nread_bytes: {read_mb}000000\nwrite_bytes: {written_mb}000000\n");
+            assert_eq!(activity.is_busy(&counters), is_busy, "{counters}");
+        }
+        assert!(!activity.is_busy(""));
     }
 
     env::linux_only! {
