@@ -4,6 +4,7 @@
 //! matter. Requests that need the [`Node`], such as lease renewals and promotions, run on a worker thread. Snapshots
 //! are opened by the apply thread, because only it knows exactly what has been applied.
 
+use std::io::{BufRead, BufReader};
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::{Acquire, Relaxed};
 use std::sync::{Arc, Weak, mpsc};
@@ -228,8 +229,10 @@ impl Handler for PeerSide {
         message.snapshot = Some(consensus::snapshot_to_wire(image.snapshot));
 
         let bytes = image.content.size();
-        let content = Box::new(CountedSnapshot::new(image.content, self.common.metrics.clone()));
-        Ok(OutgoingSnapshot { message, bytes, content })
+        let mut content = BufReader::new(CountedSnapshot::new(image.content, self.common.metrics.clone()));
+        // The first read visits every branch page. In a large database, that takes longer than a connected peer would wait.
+        content.fill_buf().map_err(|error| error.to_string())?;
+        Ok(OutgoingSnapshot { message, bytes, content: Box::new(content) })
     }
 
     fn members(&self) -> (ClusterId, Vec<Member>) {
