@@ -536,7 +536,9 @@ impl Backend {
     /// Advises the kernel to drop the pages of the memory-mapped database file from this process's resident memory.
     /// Each page is verified again on its next use.
     pub fn release_resident(&self) {
-        self.shared.state.lock().db.release_resident();
+        // Unmapping gigabytes is slow, and each write needs the lock.
+        let db = self.shared.state.lock().db.clone();
+        db.release_resident();
     }
 
     /// Checks the consistency of the file as of the last commit. Returns a description of each fault.

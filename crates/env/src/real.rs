@@ -197,9 +197,16 @@ impl Mapping for RealMapping {
     }
 
     fn release_resident(&self) {
-        // SAFETY: the mapping is shared, file-backed and never written through, so dropped pages are read back from the
-        // file with the same contents.
-        let _ = unsafe { self.map.unchecked_advise(memmap2::UncheckedAdvice::DontNeed) };
+        /// Other threads of the process cannot map memory during a call, so each call is kept short.
+        const STEP_BYTES: usize = 64 << 20;
+
+        for start in (0..self.map.len()).step_by(STEP_BYTES) {
+            let len = STEP_BYTES.min(self.map.len() - start);
+            // SAFETY: the mapping is shared, file-backed and never written through, so dropped pages are read back from
+            // the file with the same contents.
+            let _ =
+                unsafe { self.map.unchecked_advise_range(memmap2::UncheckedAdvice::DontNeed, start, len) };
+        }
     }
 
     fn will_need(&self, offset: usize, len: usize) {
