@@ -73,6 +73,12 @@ struct Hashing {
     is_helped: bool,
 }
 
+impl Hashing {
+    fn is_starved(&self, timeout: Duration) -> bool {
+        !self.is_helped && self.since.elapsed() >= timeout
+    }
+}
+
 impl Passwords {
     /// Creates a hasher with the given bcrypt cost.
     pub fn new(cost: u32) -> Self {
@@ -244,8 +250,10 @@ impl Queue {
     /// queued jobs.
     fn help(self: &Arc<Self>, starvation_timeout: Duration) {
         let mut state = self.state.lock();
-        // The hashing threads are considered starved if none of them has started a job within the timeout.
-        let is_starving = state.progress.is_none_or(|last| last.elapsed() >= starvation_timeout);
+        // The hashing threads are considered starved if none of them has started a job within the timeout, or if
+        // one of them has not finished its job.
+        let is_starving = state.progress.is_none_or(|last| last.elapsed() >= starvation_timeout)
+            || state.hashing.iter().any(|hashing| hashing.is_starved(starvation_timeout));
         if !is_starving || state.helpers >= thread_limit() {
             return;
         }
@@ -276,9 +284,7 @@ impl State {
     /// Returns it so that the calling helper thread can run it again at normal priority. Each job is returned only
     /// once.
     fn take_starving(&mut self, starvation_timeout: Duration) -> Option<Job> {
-        let starves =
-            |hashing: &&mut Hashing| !hashing.is_helped && hashing.since.elapsed() >= starvation_timeout;
-        let hashing = self.hashing.iter_mut().find(starves)?;
+        let hashing = self.hashing.iter_mut().find(|hashing| hashing.is_starved(starvation_timeout))?;
         hashing.is_helped = true;
         Some(hashing.job.clone())
     }
