@@ -174,7 +174,9 @@ async fn fetch(settings: &Settings, path: &Path) -> Result<String, Failure> {
             os_reason(&error)
         ))
     })?;
-    sync_directory(path);
+    sync_directory(path).map_err(|error| {
+        failed(format!("could not fsync the directory of {shown}: {}", os_reason(&error)))
+    })?;
     log(Level::Info, None, "saved", &[("path", Field::Text(&shown))]);
     Ok(version)
 }
@@ -209,11 +211,14 @@ async fn copy(
     }
 }
 
-/// Fsyncs the parent directory to make the rename durable. Errors are ignored, because some file systems do not support
-/// this.
-fn sync_directory(path: &Path) {
+/// Fsyncs the parent directory to make the rename durable. Only an error of the disk counts, because some
+/// directories cannot be opened, and some file systems do not support this.
+fn sync_directory(path: &Path) -> std::io::Result<()> {
     let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    let _ = File::open(parent).and_then(|directory| directory.sync_all());
+    match File::open(parent).and_then(|directory| directory.sync_all()) {
+        Err(error) if env::is_media_error(&error) => Err(error),
+        _ => Ok(()),
+    }
 }
 
 #[cfg(test)]
