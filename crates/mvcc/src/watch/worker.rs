@@ -419,13 +419,17 @@ impl HubWorker {
     /// Delivers the newly committed events in `backlog`, until it is empty or this step has done `RUN_LENGTH` units of
     /// work.
     fn deliver_backlog(&mut self) {
-        let mut end = self.backlog.len();
-        if end - self.done > 1 && self.shared.history.is_cold() {
-            end = self.load_previous_values();
-        }
-
+        let is_cold = self.backlog.len() - self.done > 1 && self.shared.history.is_cold();
+        let mut loaded = self.done;
         let mut work = 0;
-        while work < RUN_LENGTH && self.done < end {
+        while work < RUN_LENGTH && self.done < self.backlog.len() {
+            if is_cold && self.done == loaded {
+                // Clients must not wait for the disk to receive the events that are already queued.
+                self.wake_services();
+                self.answer_progress_requests();
+                loaded = self.load_previous_values();
+            }
+
             let events = self.backlog[self.done].clone();
             self.done += 1;
             assert_eq!(
