@@ -5,8 +5,7 @@
 //! prefetches the data of later items, so that the misses overlap with each other and with useful work.
 //!
 //! Without prefetching, a range request that lists many keys needs about 1.3 times as much CPU time. Prefetching saves
-//! less for writes: the gain is only measurable when combined with the RELRO linker flag in `.cargo/config.toml`. See
-//! docs/reference/benchmarks.md for the measurements.
+//! less for writes: the gain is only measurable when combined with the RELRO linker flag in `.cargo/config.toml`.
 //!
 //! Prefetching is only a hint. It never changes a result or causes a disk read, and it does nothing on architectures
 //! other than x86-64 and AArch64.
