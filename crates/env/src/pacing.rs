@@ -3,13 +3,13 @@
 //! An fsync waits for whatever is in the disk's queue, and a disk with a throughput limit delays all requests once the
 //! limit is reached. Background work therefore follows two rules:
 //! - It queues little at a time. A [`PacedWriter`] does not let dirty pages pile up in the page cache.
-//! - After a slow WAL write, it leaves the disk alone for a while. It calls [`Pacer::pause`] between its steps.
+//! - During and after a slow WAL write, it leaves the disk alone for a while. It calls [`Pacer::pause`] between its steps.
 //!
 //! A job never pauses for longer than it has worked, so it keeps half of its speed on a disk that is always slow. The
 //! state is per process. In a process without a running member, nothing pauses.
 
 use std::io;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use crate::File;
@@ -23,13 +23,42 @@ const MAX_PAUSE: Duration = Duration::from_millis(250);
 /// The most dirty data that a [`PacedWriter`] leaves in the page cache.
 const WRITE_STEP_BYTES: u64 = 1 << 20;
 
-static QUIET_UNTIL: Mutex<Option<Instant>> = Mutex::new(None);
+/// What background work knows about the WAL.
+struct WalState {
+    writing_since: Option<Instant>,
+    /// The end of the pause after the last slow write.
+    quiet_until: Option<Instant>,
+}
 
-/// Reports how long a write to the WAL and its fsync took.
-pub fn report_wal_write(took: Duration) {
-    if took > SLOW_WRITE {
-        let until = Instant::now() + MAX_PAUSE.min(took * QUIET_FACTOR);
-        *QUIET_UNTIL.lock().unwrap_or_else(PoisonError::into_inner) = Some(until);
+impl WalState {
+    /// A write that is still pending counts too. It consists of several requests, and each could wait for another step.
+    fn quiet_until(&self, now: Instant) -> Option<Instant> {
+        let slow = self.writing_since.map(|since| now - since).filter(|took| *took > SLOW_WRITE);
+        self.quiet_until.max(slow.map(|took| now + MAX_PAUSE.min(took * QUIET_FACTOR)))
+    }
+}
+
+fn wal_state() -> MutexGuard<'static, WalState> {
+    static STATE: Mutex<WalState> = Mutex::new(WalState { writing_since: None, quiet_until: None });
+    STATE.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Marks a write to the WAL and its fsync, until it is dropped.
+#[must_use]
+#[non_exhaustive]
+pub struct WalWrite;
+
+impl WalWrite {
+    pub fn begin(now: Instant) -> Self {
+        wal_state().writing_since = Some(now);
+        Self
+    }
+}
+
+impl Drop for WalWrite {
+    fn drop(&mut self) {
+        let mut state = wal_state();
+        *state = WalState { writing_since: None, quiet_until: state.quiet_until(Instant::now()) };
     }
 }
 
@@ -39,7 +68,7 @@ pub fn is_wal_slow() -> bool {
 }
 
 fn quiet_until() -> Option<Instant> {
-    *QUIET_UNTIL.lock().unwrap_or_else(PoisonError::into_inner)
+    wal_state().quiet_until(Instant::now())
 }
 
 /// Paces one background job.
@@ -104,6 +133,17 @@ impl PacedWriter {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_pending_write_pauses_background_work_once_it_is_slow() {
+        let start = Instant::now();
+        let at = |millis| start + Duration::from_millis(millis);
+        let state = WalState { writing_since: Some(start), quiet_until: None };
+
+        for (now, until) in [(20, None), (40, Some(120)), (1000, Some(1250))] {
+            assert_eq!(state.quiet_until(at(now)), until.map(at));
+        }
+    }
 
     #[test]
     fn a_job_pauses_until_the_quiet_time_ends_but_no_longer_than_it_has_worked() {

@@ -76,6 +76,7 @@ impl LogWriter {
         member::log::assert_continues(&self.wal, persist);
 
         let start = Instant::now();
+        let _write = env::pacing::WalWrite::begin(start);
         let batch = Batch { entries: &persist.entries, hard_state: persist.hard_state };
         let appended = self.wal.append(&batch)?;
         if appended.needs_sync {
@@ -83,7 +84,6 @@ impl LogWriter {
             self.wal.sync()?;
             self.metrics.wal_write_duration.observe(written);
             self.report_fsync(start.elapsed().saturating_sub(written));
-            env::pacing::report_wal_write(start.elapsed());
         }
         self.metrics.wal_written(appended.bytes);
         if appended.cut.is_some() {
