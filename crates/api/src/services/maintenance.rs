@@ -195,13 +195,16 @@ pub async fn snapshot<M: Member>(
     let mut left = total;
     let mut data = Bytes::new();
     while left > 0 {
-        // The next part is read and hashed while the previous one is sent.
+        // The next part is read while the previous one is hashed and sent.
         let wanted = (left - data.len() as u64).min(SNAPSHOT_READ_BYTES as u64);
         let reading = off_thread(move || {
             let mut next = vec![0; wanted as usize];
-            let read = reader.read_exact(&mut next);
-            digest.update(&next);
-            read.map(|()| (reader, digest, Bytes::from(next)))
+            reader.read_exact(&mut next).map(|()| (reader, Bytes::from(next)))
+        });
+        let unhashed = data.clone();
+        let hashing = off_thread(move || {
+            digest.update(&unhashed);
+            digest
         });
         let sending = async {
             while !data.is_empty() {
@@ -221,8 +224,9 @@ pub async fn snapshot<M: Member>(
             Ok(())
         };
 
-        let (read, ()) = futures_util::future::try_join(reading, sending).await?;
-        (reader, digest, data) =
+        let (hashed, read, ()) = futures_util::future::try_join3(hashing, reading, sending).await?;
+        digest = hashed;
+        (reader, data) =
             read.map_err(|error| Error::Other(format!("failed to read the snapshot: {error}")))?;
     }
 
