@@ -178,13 +178,19 @@ impl<'tx> Cursor<'tx> {
 
     /// Moves from the end of the current leaf to the first key of the next leaf.
     fn forward(&mut self) -> Result<Item<'tx>, Error> {
+        let leaf_depth = self.stack.len();
         while let Some(frame) = self.stack.last_mut() {
             if frame.index + 1 < frame.page.count() {
                 let page = frame.page;
                 let next = frame.index + 1;
                 frame.index = next;
                 let child = page.link(next)?;
-                self.read_ahead(page, next);
+                if self.stack.len() + 1 == leaf_depth {
+                    self.read_ahead(page, next);
+                } else {
+                    self.read_branch_ahead(page, next + 1);
+                }
+
                 let page = self.enter(child)?;
                 self.push(page)?;
                 self.descend(|_| Ok(0))?;
@@ -210,6 +216,23 @@ impl<'tx> Cursor<'tx> {
         let children = (read_ahead_end..end).map_while(|index| branch.link(index).ok());
         self.bucket.snapshot().will_need(children);
         self.read_ahead_end = (branch.id(), end);
+    }
+
+    /// Asks the kernel for the first children of the branch at `index` in `parent`, and for the branch after it. A scan
+    /// would otherwise wait for the disk at the start of every branch.
+    fn read_branch_ahead(&self, parent: Page<'tx>, index: usize) {
+        if self.walked < READ_AHEAD_AFTER_PAGES {
+            return;
+        }
+        let snapshot = self.bucket.snapshot();
+        let links =
+            |page: Page<'tx>, first| (first..page.count()).map_while(move |index| page.link(index).ok());
+
+        // The scan meets any error again when it gets there.
+        let branch = links(parent, index).next().and_then(|link| snapshot.page(link).ok());
+        if let Some(branch) = branch.filter(|branch| !branch.is_leaf()) {
+            snapshot.will_need(links(branch, 0).take(PAGES_AHEAD).chain(links(parent, index + 1).take(1)));
+        }
     }
 
     fn backward(&mut self) -> Result<Item<'tx>, Error> {

@@ -400,13 +400,13 @@ impl CompactionThread {
 }
 
 /// Returns the pause after a step of a compaction. With etcd's fixed pause, a compaction of ten million records would
-/// sleep for 100 s. So a long compaction pauses only as long as its last step took, unless the user has set the pause.
+/// sleep for 100 s. So a long compaction pauses for a quarter of its last step's time, unless the user has set the pause.
 fn compaction_pause(configured: Duration, running_for: Duration, step: Duration) -> Duration {
     const DEFAULT: Duration = Duration::from_millis(10);
     const LONG_COMPACTION: Duration = Duration::from_secs(10);
 
     match configured {
-        Duration::ZERO if running_for > LONG_COMPACTION => step.min(DEFAULT),
+        Duration::ZERO if running_for > LONG_COMPACTION => (step / 4).min(DEFAULT),
         Duration::ZERO => DEFAULT,
         _ => configured,
     }
@@ -481,7 +481,7 @@ mod tests {
 
     #[test]
     fn a_long_compaction_shortens_only_the_default_pause() {
-        for case in [[0, 5000, 1, 10], [0, 20_000, 1, 1], [0, 20_000, 50, 10], [10, 20_000, 1, 10]] {
+        for case in [[0, 5000, 1, 10], [0, 20_000, 4, 1], [0, 20_000, 50, 10], [10, 20_000, 1, 10]] {
             let [configured, running_for, step, pause] = case.map(Duration::from_millis);
             assert_eq!(compaction_pause(configured, running_for, step), pause);
         }
