@@ -217,6 +217,8 @@ impl HubWorker {
         self.notify_progress(now);
         self.wake_services();
         let error = self.step_catch_up(now).err();
+        // A watcher may just have caught up, and no further step may follow.
+        self.answer_progress_requests();
         self.wake_services();
         self.update_counters();
         let retry = self.catch_up.not_before.filter(|_| !self.catch_up.is_empty());
@@ -425,8 +427,8 @@ impl HubWorker {
         while work < RUN_LENGTH && self.done < self.backlog.len() {
             if is_cold && self.done == loaded {
                 // Clients must not wait for the disk to receive the events that are already queued.
-                self.wake_services();
                 self.answer_progress_requests();
+                self.wake_services();
                 loaded = self.load_previous_values();
             }
 
@@ -643,7 +645,9 @@ impl HubWorker {
             // Otherwise the progress response would have an older revision than that watcher's `Created` response.
             let later = Some(self.revision) < entry.progress_requested
                 || states().any(|watcher| {
-                    watcher.state == State::Unsynced || watcher.min_revision > self.revision + 1
+                    watcher.state == State::Unsynced
+                        || watcher.start_revision > self.revision
+                        || watcher.min_revision > self.revision + 1
                 });
             if later && !never {
                 continue;

@@ -266,6 +266,32 @@ fn a_later_progress_request_does_not_postpone_an_earlier_one() {
 }
 
 #[test]
+fn a_progress_request_is_answered_when_its_watcher_has_caught_up() {
+    let mut world = World::new();
+    world.put("k", "1");
+    let stream = world.hub.stream(|| {});
+    stream.create(from(key("k"), 1)).unwrap();
+    stream.request_progress();
+    assert_eq!(world.take(&stream), ["0 created @2", "0 k=1#2 @2", "-1 progress @2"]);
+}
+
+#[test]
+fn an_earlier_progress_request_is_not_answered_below_a_start_revision() {
+    let mut world = World::new();
+    let stream = world.hub.stream(|| {});
+    let first = world.past.put("other", "1");
+    stream.request_progress();
+    let second = world.past.put("other", "2");
+    stream.create(from(key("k"), 3)).unwrap();
+    stream.request_progress();
+
+    world.hub.publish([first]);
+    assert_eq!(world.take(&stream), ["0 created @3"]);
+    world.hub.publish([second]);
+    assert_eq!(world.take(&stream), ["-1 progress @3"]);
+}
+
+#[test]
 fn cold_previous_values_are_read_in_groups_by_the_watch_thread() {
     let mut world = World::new();
     world.put("k", "0");
