@@ -22,6 +22,8 @@ const EXTEND_TIMEOUT: &[u8] = b"EXTEND_TIMEOUT_USEC=300000000\n";
 const EXTEND_INTERVAL: Duration = Duration::from_secs(10);
 /// A start is making progress if it reads or writes this much in one interval. Waiting for a quorum needs far less.
 const BUSY_BYTES: u64 = 32 << 20;
+/// Disk activity counts for an hour, because a transfer that fails repeatedly moves data too.
+const MAX_BUSY_INTERVALS: u32 = 360;
 
 /// Keeps extending the service's start timeout until it is dropped.
 #[must_use]
@@ -74,6 +76,7 @@ pub fn extending_timeout<T>(start: impl FnOnce() -> T) -> T {
 #[derive(Default)]
 struct DiskActivity {
     last_total: Option<u64>,
+    intervals: u32,
 }
 
 impl DiskActivity {
@@ -83,7 +86,10 @@ impl DiskActivity {
             .lines()
             .filter_map(|line| line.strip_prefix("read_bytes: ").or(line.strip_prefix("write_bytes: ")));
         let total = values.filter_map(|value| value.parse::<u64>().ok()).sum();
-        self.last_total.replace(total).is_some_and(|last| total >= last + BUSY_BYTES)
+
+        self.intervals += 1;
+        self.intervals <= MAX_BUSY_INTERVALS
+            && self.last_total.replace(total).is_some_and(|last| total >= last + BUSY_BYTES)
     }
 }
 
@@ -161,6 +167,10 @@ mod tests {
             assert_eq!(activity.is_busy(&counters), is_busy, "{counters}");
         }
         assert!(!activity.is_busy(""));
+
+        let extensions =
+            (1..1000).filter(|gb| activity.is_busy(&format!("write_bytes: {gb}000000000"))).count();
+        assert_eq!(extensions, 355, "the extensions end after an hour");
     }
 
     env::linux_only! {
