@@ -515,13 +515,10 @@ impl Source {
             let count = (self.bytes - offset).min(CHUNK_BYTES as u64);
             let chunk = &mut buffer[..count as usize];
             self.read(chunk, offset)?;
-            // Without the CPU's SHA instructions, hashing takes longer than writing.
-            std::thread::scope(|scope| {
-                if self.digest.is_some() {
-                    scope.spawn(|| hasher.update(chunk));
-                }
-                write(chunk, offset)
-            })?;
+            write(chunk, offset)?;
+            if self.digest.is_some() {
+                hasher.update(chunk);
+            }
             offset += count;
             progress.advance(count);
         }
