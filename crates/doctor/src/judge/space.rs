@@ -81,7 +81,7 @@ pub static CAUSES: &[Cause] = &[
                  automatically. If the alarm remains: (1) Compact to the current revision with `etcdctl compaction \
                  --physical`, which discards all older revisions. (2) Run `etcdctl defrag --cluster`. (3) Run `etcdctl \
                  alarm disarm`. Before you raise the quota, find out what filled the database with `etcdctl doctor \
-                 --big-keys --hot-keys`. A larger database takes longer to start and to replace.",
+                 --big-keys --hot-keys`. The recommended maximum quota is 8 GiB.",
         brings: &["quota-near", "failed-calls", "refused-writes", "holes"],
     },
     Cause {
