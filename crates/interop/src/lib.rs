@@ -19,7 +19,7 @@
 //! - [`known`]: the accepted differences, each with its reason.
 //! - [`facts`]: all client-visible data of a member, for comparisons across restarts.
 //! - [`load`]: clients, watchers and lease holders that keep working through faults and record what they see.
-//! - [`traffic`]: puts, reads and watches at a fixed rate while a cluster is changed.
+//! - [`traffic`]: that load with puts at a fixed rate, for measuring outages while a cluster is changed.
 //! - [`linearizability`]: checks recorded responses against the history of the store.
 //! - [`writers`]: clients that remember their acknowledged writes, for crash tests.
 //!

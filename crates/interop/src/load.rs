@@ -6,9 +6,12 @@
 //!   last revision that they received. Their events must equal the history, without gaps or duplicates.
 //! - *Holders* keep a lease with one key alive through all members. The key must not be deleted before the TTL has
 //!   passed since the last acknowledged renewal was sent, and it must be deleted eventually.
+//! - Optionally, *scheduled writers* put at a fixed rate, and a *keeper* renews a lease of the test (`steady.rs`).
 //!
 //! All of them run on one separate thread, so the test may block. Values have the form `client-number` and are
 //! therefore unique.
+
+mod steady;
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -22,6 +25,7 @@ use anyhow::{Context, bail, ensure};
 use bench::load::ops::Draw;
 use bench::wire::{Channel, Duplex, Method, Status};
 use bytes::Bytes;
+use futures_util::future::join_all;
 use proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use proto::etcdserverpb::response_op::Response;
 use proto::etcdserverpb::watch_request::RequestUnion;
@@ -48,8 +52,6 @@ const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
 /// A client moves to the next member after this many calls, so that all members are always in use.
 const CALLS_PER_MEMBER: usize = 20;
-/// A watcher moves to the next member when it receives nothing for this long.
-const WATCH_IDLE_TIMEOUT: Duration = Duration::from_millis(1500);
 
 /// The size and timing of the workload.
 #[derive(Clone, Copy, Debug)]
@@ -66,6 +68,12 @@ pub struct Plan {
     pub pause: Duration,
     /// The timeout of a client's call.
     pub patience: Duration,
+    /// A watcher moves to the next member when it receives nothing for this long, as it must in a network partition.
+    pub watch_idle_timeout: Duration,
+    /// The rate of further puts, which are sent on schedule whether or not earlier ones were answered.
+    pub scheduled_puts_per_second: u32,
+    /// An existing lease that is renewed, and that must not expire.
+    pub kept_lease: Option<i64>,
 }
 
 impl Default for Plan {
@@ -77,6 +85,9 @@ impl Default for Plan {
             keys: 8,
             pause: Duration::from_millis(3),
             patience: Duration::from_secs(2),
+            watch_idle_timeout: Duration::from_millis(1500),
+            scheduled_puts_per_second: 0,
+            kept_lease: None,
         }
     }
 }
@@ -85,10 +96,11 @@ struct Shared {
     plan: Plan,
     begun: Instant,
     members: Mutex<Vec<String>>,
-    /// The number of acknowledged writes, in total and per member.
-    written: AtomicU64,
+    /// The time at which each write was acknowledged.
+    written_at: Mutex<Vec<Duration>>,
+    /// The number of acknowledged writes per member.
     written_by: Mutex<BTreeMap<String, u64>>,
-    /// The number of clients and lease holders that are still running.
+    /// The number of clients, scheduled writers and lease holders that are still running.
     busy: AtomicU64,
     stop: watch::Sender<bool>,
     /// Watchers stop when they have received this revision.
@@ -110,7 +122,7 @@ impl Shared {
     }
 
     fn note_write(&self, member: &str) {
-        self.written.fetch_add(1, Release);
+        self.written_at.lock().unwrap_or_else(PoisonError::into_inner).push(self.now());
         let mut by = self.written_by.lock().unwrap_or_else(PoisonError::into_inner);
         *by.entry(member.to_owned()).or_default() += 1;
     }
@@ -122,6 +134,7 @@ struct Record {
     calls: Vec<Call>,
     watched: Vec<Vec<(Duration, Event)>>,
     leases: Vec<HeldLease>,
+    has_kept_lease_expired: bool,
 }
 
 /// A lease, as seen by its holder.
@@ -138,6 +151,17 @@ struct HeldLease {
 pub struct Load {
     shared: Arc<Shared>,
     thread: JoinHandle<Record>,
+    _stop: StopOnDrop,
+}
+
+/// Keeps the workload of a failed test from disturbing the other tests of the process.
+struct StopOnDrop(Arc<Shared>);
+
+impl Drop for StopOnDrop {
+    fn drop(&mut self) {
+        self.0.stop.send_replace(true);
+        self.0.last.send_replace(Some(0));
+    }
 }
 
 /// The result of the final check, for a test's log.
@@ -151,6 +175,8 @@ pub struct Report {
     pub leases: usize,
     /// All calls.
     pub calls: Vec<Call>,
+    /// The history that every member has, and that every watcher received.
+    pub history: History,
 }
 
 impl Load {
@@ -161,9 +187,9 @@ impl Load {
             plan,
             begun: Instant::now(),
             members: Mutex::new(members),
-            written: AtomicU64::new(0),
+            written_at: Mutex::default(),
             written_by: Mutex::default(),
-            busy: AtomicU64::new((plan.clients + plan.holders) as u64),
+            busy: AtomicU64::new((plan.clients + plan.holders + steady::writers(&plan)) as u64),
             stop: watch::Sender::new(false),
             last: watch::Sender::new(None),
         });
@@ -171,12 +197,17 @@ impl Load {
         let thread = std::thread::Builder::new()
             .name("traffic".to_owned())
             .spawn(move || block_on(run_all(of_thread, seed)))?;
-        Ok(Self { shared, thread })
+        Ok(Self { _stop: StopOnDrop(shared.clone()), shared, thread })
     }
 
     /// Replaces the list of members. Each client uses the new list when it next chooses a member.
     pub fn use_members(&self, members: Vec<String>) {
         *self.shared.members.lock().unwrap_or_else(PoisonError::into_inner) = members;
+    }
+
+    /// Returns the current list of members.
+    pub fn members(&self) -> Vec<String> {
+        self.shared.members.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// Returns the time since the start, on the clock that the recorded calls use.
@@ -186,7 +217,17 @@ impl Load {
 
     /// Returns the number of writes acknowledged so far.
     pub fn written(&self) -> u64 {
-        self.shared.written.load(Acquire)
+        self.shared.written_at.lock().unwrap_or_else(PoisonError::into_inner).len() as u64
+    }
+
+    /// Returns the longest time without an acknowledged write since `since`.
+    pub fn longest_gap(&self, since: Instant) -> Duration {
+        let since = since.saturating_duration_since(self.shared.begun);
+        let written_at = self.shared.written_at.lock().unwrap_or_else(PoisonError::into_inner);
+        let writes = &written_at[written_at.partition_point(|time| *time < since)..];
+
+        let moments = [&[since], writes, &[self.now()]].concat();
+        moments.windows(2).map(|pair| pair[1].saturating_sub(pair[0])).max().unwrap_or_default()
     }
 
     /// Returns the number of writes that one member has acknowledged so far.
@@ -229,21 +270,23 @@ impl Load {
                 .with_context(|| format!("the history of {member}"))?;
             histories.push(History::new(events).with_context(|| format!("the history of {member}"))?);
         }
-        let history = &histories[0];
+        let history = histories.remove(0);
         ensure!(history.revision() == revision, "the history ends at {}, not {revision}", history.revision());
-        for (other, member) in histories.iter().zip(members) {
+        for (other, member) in histories.iter().zip(&members[1..]) {
             ensure!(other.events == history.events, "{member} has a different history than {first}");
         }
         self.shared.last.send_replace(Some(revision));
+        eventually("the watchers catch up", || Ok(self.thread.is_finished()))?;
         let record = self.thread.join().ok().context("the workload panicked")?;
+        ensure!(!record.has_kept_lease_expired, "the lease expired although it was kept alive");
         for (number, watched) in record.watched.iter().enumerate() {
-            check_watched(watched, history).with_context(|| format!("watcher {number}"))?;
+            check_watched(watched, &history).with_context(|| format!("watcher {number}"))?;
         }
         for held in &record.leases {
             check_lease(held, &record.watched)?;
         }
-        let summary = linearizability::check(&record.calls, history, PREFIX)?;
-        Ok(Report { summary, revision, leases: record.leases.len(), calls: record.calls })
+        let summary = linearizability::check(&record.calls, &history, PREFIX)?;
+        Ok(Report { summary, revision, leases: record.leases.len(), calls: record.calls, history })
     }
 }
 
@@ -252,15 +295,20 @@ async fn run_all(shared: Arc<Shared>, seed: u64) -> Record {
     let clients = (0..plan.clients).map(|number| client(&shared, number, seed));
     let watchers = (0..plan.watchers).map(|number| watcher(&shared, number));
     let holders = (0..plan.holders).map(|number| holder(&shared, number));
-    let (calls, watched, leases) = tokio::join!(
-        futures_util::future::join_all(clients),
-        futures_util::future::join_all(watchers),
-        futures_util::future::join_all(holders),
+    let writers = (0..steady::writers(&plan)).map(|number| steady::writer(&shared, plan.clients + number));
+
+    let (calls, scheduled_puts, watched, leases, has_kept_lease_expired) = tokio::join!(
+        join_all(clients),
+        join_all(writers),
+        join_all(watchers),
+        join_all(holders),
+        steady::keeper(&shared),
     );
     Record {
-        calls: calls.into_iter().flatten().collect(),
+        calls: calls.into_iter().chain(scheduled_puts).flatten().collect(),
         watched,
         leases: leases.into_iter().flatten().collect(),
+        has_kept_lease_expired,
     }
 }
 
@@ -467,6 +515,7 @@ async fn open_watch(channel: &Channel, member: &str, start_revision: i64) -> Res
 async fn next_events(stream: &mut Duplex) -> Result<Vec<Event>, Status> {
     let ended = || Status { code: 13, message: "the stream ended".to_owned() };
     let response: WatchResponse = stream.receive().await?.ok_or_else(ended)?;
+    assert_eq!(response.compact_revision, 0, "a watch was cancelled, although nothing compacts the history");
     if response.canceled {
         return Err(Status { code: 13, message: format!("cancelled: {}", response.cancel_reason) });
     }
@@ -502,7 +551,7 @@ async fn watcher(shared: &Shared, number: usize) -> Vec<(Duration, Event)> {
         let mut last = shared.last.subscribe();
         while !done(next) {
             let events = tokio::select! {
-                events = within(WATCH_IDLE_TIMEOUT, next_events(&mut stream)) => events,
+                events = within(shared.plan.watch_idle_timeout, next_events(&mut stream)) => events,
                 _ = last.changed() => continue,
             };
             let Ok(events) = events else { break };

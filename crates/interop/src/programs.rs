@@ -4,7 +4,7 @@
 //! |---|---|---|
 //! | `RETCD_BIN_DIR` | directory with retcd's `etcd` and `etcdctl` | the build directory of this test |
 //! | `RETCD_CACHE` | directory with upstream's binaries in `etcd/3.4/` to `etcd/3.7/` | `.cache` |
-//! | `RETCD_ETCD_VERSION` | the etcd release that retcd emulates and is compared with | `3.5` |
+//! | `RETCD_ETCD_VERSION` | the etcd release that retcd emulates and is compared with | `3.7` |
 //! | `RETCD_SUBJECT` | server binary to test instead of retcd | |
 //! | `RETCD_SUBJECT_ARGS` | its extra arguments, separated by spaces | |
 
