@@ -192,7 +192,7 @@ fn a_lost_pod_gets_the_previous_settings_while_new_ones_fail() {
 }
 
 #[test]
-fn of_two_that_have_settings_which_do_not_run_one_goes_back() {
+fn one_of_two_members_with_failing_settings_is_rolled_back() {
     let mut sim = Sim::new(5);
     settle(&mut sim);
     let pods = |sim: &Sim| (1..=5).map(|number| sim.pod_of(&format!("demo-{number}"))).collect::<Vec<_>>();

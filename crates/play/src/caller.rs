@@ -65,7 +65,10 @@ mod tests {
         let (SocketAddr::V4(local_v4), SocketAddr::V4(remote_v4)) = (local, remote) else { panic!() };
         assert_eq!(look_up(local_v4, remote_v4), Some(inode));
         drop((caller, accepted));
-        assert_eq!(inode_of(local, remote), None);
+
+        // A process that another test is starting holds copies of the descriptors for a moment.
+        let wait = waiting::Wait::up_to(std::time::Duration::from_secs(30));
+        wait.block_until("the socket is gone", || Ok(inode_of(local, remote).is_none())).unwrap();
     }
 
     #[test]

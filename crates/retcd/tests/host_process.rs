@@ -6,7 +6,7 @@
 use std::fmt::Debug;
 use std::fs;
 use std::sync::mpsc::{self, Sender};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::Result;
 use retcd::TestCluster;
@@ -24,11 +24,9 @@ fn a_cluster_logs_through_tracing_and_leaves_nothing_behind() -> Result<()> {
     tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(watch_through_restarts())?;
 
     // The kernel lists a thread for a moment after it was joined, and password threads exit without being joined.
-    let deadline = Instant::now() + Duration::from_secs(60);
-    while thread_names()? != threads_before && Instant::now() < deadline {
-        std::thread::sleep(Duration::from_millis(10));
-    }
-    assert_eq!(thread_names()?, threads_before);
+    let wait = waiting::Wait::up_to(Duration::from_secs(60));
+    let waited = wait.block_until("the threads have exited", || Ok(thread_names()? == threads_before));
+    assert!(waited.is_ok(), "threads are left: {:?}", thread_names()?);
 
     let expected = r#"INFO message=closed etcd server fields={"name": "member-2", "#;
     assert!(log.try_iter().any(|line| line.starts_with(expected)));

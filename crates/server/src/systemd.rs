@@ -135,7 +135,7 @@ mod tests {
     fn both_records_are_written_without_a_socket() {
         let capture = log::Capture::start();
         notify(None);
-        let messages: Vec<String> = capture.records().into_iter().map(|record| record.msg).collect();
+        let messages: Vec<String> = capture.own_records().into_iter().map(|record| record.msg).collect();
         assert_eq!(messages, ["notifying init daemon", "successfully notified init daemon"]);
     }
 

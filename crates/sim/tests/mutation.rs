@@ -1,4 +1,6 @@
 //! Mutation tests. The checks must detect every injected bug; otherwise a run without findings would prove nothing.
+//!
+//! They have a binary of their own, because they replace the panic hook of the process.
 
 use std::sync::Mutex;
 

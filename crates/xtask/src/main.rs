@@ -108,7 +108,7 @@ fn lint(no_clippy: bool) -> Result<()> {
     run(command("tools/check-dependencies").args(advisories))?;
 
     if !no_clippy {
-        run(&mut command("cargo clippy --workspace --all-targets --features=interop/real -- -Dwarnings"))?;
+        run(&mut command("cargo clippy --workspace --all-targets --features=interop/newest -- -Dwarnings"))?;
         run(command("cargo clippy --all-targets").args([test::OPERATOR, "--", "-Dwarnings"]))?;
     }
     Ok(())

@@ -35,24 +35,45 @@ pub const UPSTREAM: Requirement = Requirement {
     tests: &[],
 };
 
-pub const OPENSSL: Requirement = Requirement {
+const OPENSSL: Requirement = Requirement {
     suite: "keys and certificates from OpenSSL",
     provider: "command -v openssl",
     remedy: "apt install openssl",
     tests: &["openssl_files::", "refusals_that_etcd_does_not_make_are_not_fatal"],
 };
 
-pub const USER_NAMESPACES: Requirement = Requirement {
-    suite: "detection of local addresses",
-    provider: "unshare --map-root-user --net true",
-    remedy: "allow user namespaces, so that `unshare --map-root-user --net true` succeeds",
-    tests: &["an_address_that_can_be_bound_is_not_always_local"],
+const USER_NAMESPACES: Requirement = Requirement {
+    suite: "detection of local addresses, and signals to process 1",
+    provider: "unshare --map-root-user --net --pid --fork true",
+    remedy: "allow user namespaces, so that `unshare --map-root-user --net --pid --fork true` succeeds",
+    tests: &["an_address_that_can_be_bound_is_not_always_local", "process_1"],
 };
+
+const LOCKED_MEMORY: Requirement = Requirement {
+    suite: "--memory-mlock",
+    // Bit 14 is CAP_IPC_LOCK.
+    provider: r#"[ "$(ulimit -l)" = unlimited ] || [ "$(ulimit -l)" -gt 32768 ] ||
+        (( 0x$(sed -n 's/^CapEff:\s*//p' /proc/self/status) >> 14 & 1 ))"#,
+    remedy: "raise the limit of locked memory with `ulimit -l 65536`, or run the tests with CAP_IPC_LOCK",
+    tests: &["the_database_is_kept_in_memory"],
+};
+
+const ROOT: Requirement = Requirement {
+    suite: "files of another user",
+    provider: r#"[ "$(id -u)" = 0 ]"#,
+    remedy: "run the tests as root",
+    tests: &["defragmentation_keeps_the_owner"],
+};
+
+/// The requirements of `--quick`. None of them fetches anything.
+pub const QUICK: &[Requirement] = &[OPENSSL, USER_NAMESPACES, LOCKED_MEMORY, ROOT];
 
 pub const ALL: &[Requirement] = &[
     NEXTEST,
     OPENSSL,
     USER_NAMESPACES,
+    LOCKED_MEMORY,
+    ROOT,
     UPSTREAM,
     Requirement {
         suite: "etcd 3.4",
@@ -99,6 +120,12 @@ pub fn provide(requirements: &[Requirement]) -> Vec<&Requirement> {
 
 fn run_provider(requirement: &Requirement) -> Result<()> {
     run(command("bash -c").arg(requirement.provider).env("RETCD_INSTALL", "no").stdout(Stdio::null()))
+}
+
+/// Returns whether CI may run without these. An ordinary user may lack what needs privileges, and root may lack nothing.
+pub fn suffice_for_ci(missing: &[&Requirement]) -> bool {
+    let excused: &[Requirement] = if missing.contains(&&ROOT) { &[ROOT, LOCKED_MEMORY] } else { &[] };
+    missing.iter().all(|requirement| excused.contains(requirement))
 }
 
 /// Lists missing requirements with their remedies.

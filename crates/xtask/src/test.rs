@@ -7,7 +7,7 @@ use anyhow::{Result, ensure};
 
 use crate::process::{Background, command, root, run, target};
 use crate::report::Report;
-use crate::requirements::{self, NEXTEST, OPENSSL, Requirement, UPSTREAM, USER_NAMESPACES};
+use crate::requirements::{self, NEXTEST, Requirement, UPSTREAM};
 
 pub const OPERATOR: &str = "--manifest-path=operator/Cargo.toml";
 /// Most tests wait for timers and other processes, so nextest runs more tests than there are cores.
@@ -35,10 +35,12 @@ pub fn run_tests(options: &Options) -> Result<()> {
     if options.ci {
         requirements::install_packages()?;
     }
-    let missing =
-        requirements::provide(if options.quick { &[OPENSSL, USER_NAMESPACES] } else { requirements::ALL });
+    let missing = requirements::provide(if options.quick { requirements::QUICK } else { requirements::ALL });
     let skipped = requirements::describe(&missing);
-    ensure!(!options.ci || missing.is_empty(), "--ci does not allow skipping:\n{skipped}");
+    ensure!(
+        !options.ci || requirements::suffice_for_ci(&missing),
+        "--ci does not allow skipping:\n{skipped}"
+    );
 
     let plan = Plan { options, missing };
     run(command("cargo build --bins --tests --examples").args(plan.packages()))?;
@@ -52,7 +54,7 @@ pub fn run_tests(options: &Options) -> Result<()> {
         print!("\nNot run on this machine:\n{skipped}");
     }
     ensure!(!report.has_failures(), "tests failed; the members' logs are in {}", member_logs().display());
-    ensure!(report.passed() > 0 || plan.has_cargo_options(), "no test matches {:?}", options.arguments);
+    ensure!(report.passed() > 0 || plan.runs_no_test(), "no test matches {:?}", options.arguments);
 
     let _ = std::fs::remove_dir_all(member_logs());
     Ok(())
@@ -108,6 +110,10 @@ impl Plan<'_> {
         self.options.arguments.iter().any(|argument| argument.starts_with('-'))
     }
 
+    fn runs_no_test(&self) -> bool {
+        self.options.arguments.iter().any(|argument| ["--no-run", "--list", "--help"].contains(&&**argument))
+    }
+
     /// Every command must select the same packages. Another selection changes features, and recompiles most crates.
     fn packages(&self) -> &'static [&'static str] {
         if self.options.quick {
@@ -125,6 +131,10 @@ impl Plan<'_> {
 
         for name in self.missing.iter().flat_map(|requirement| requirement.tests) {
             tests.args(["--skip", name]);
+        }
+        if self.options.ci {
+            // This makes a test fail instead of skipping itself.
+            tests.env("CI", "true");
         }
         with_environment(tests, version)
     }

@@ -1,7 +1,7 @@
 //! Tests that start and stop a member, covering socket types, resource limits and signals.
 //!
 //! Each member listens on Unix sockets in its own directory, so the tests need no ports. A test that needs a namespace
-//! or must drop a capability is skipped with a message if the system does not allow that.
+//! or a capability is skipped with a message if the system does not allow that.
 
 use std::fs;
 use std::io::{Read, Write};
@@ -12,13 +12,15 @@ use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use anyhow::bail;
 use serde_json::Value;
 use tempfile::TempDir;
+use waiting::Wait;
 
 const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
-const POLL_INTERVAL: Duration = Duration::from_millis(10);
+const WAIT: Wait = Wait::up_to(WAIT_TIMEOUT).every(Duration::from_millis(10));
 
 /// A member process with its own directory. It is killed on drop.
 struct Run {
@@ -122,26 +124,23 @@ impl Run {
         records.filter(|record| record["msg"] == message).collect()
     }
 
+    /// Waits for a condition. Fails with the log if the process exits first.
+    fn wait_until(&mut self, what: &str, holds: impl Fn(&Self) -> bool) {
+        let waited = WAIT.block_until(what, || match (self.child.try_wait()?, holds(self)) {
+            (Some(status), false) => bail!("it ended with {status} before {what}"),
+            (_, holds) => Ok(holds),
+        });
+        waited.unwrap_or_else(|error| panic!("{error}:\n{}", self.log()));
+    }
+
     fn wait_for(&mut self, message: &str) {
-        let deadline = Instant::now() + WAIT_TIMEOUT;
-        while self.records(message).is_empty() {
-            if let Some(status) = self.child.try_wait().expect("the process") {
-                panic!("it ended with {status} before {message:?}:\n{}", self.log());
-            }
-            assert!(Instant::now() < deadline, "no record {message:?} in\n{}", self.log());
-            std::thread::sleep(POLL_INTERVAL);
-        }
+        self.wait_until(&format!("it logs {message:?}"), |run| !run.records(message).is_empty());
     }
 
     fn wait_end(&mut self) -> ExitStatus {
-        let deadline = Instant::now() + WAIT_TIMEOUT;
-        loop {
-            if let Some(status) = self.child.try_wait().expect("the process") {
-                return status;
-            }
-            assert!(Instant::now() < deadline, "the process did not exit\n{}", self.log());
-            std::thread::sleep(POLL_INTERVAL);
-        }
+        let waited = WAIT.block_until("the process exits", || Ok(self.child.try_wait()?.is_some()));
+        waited.unwrap_or_else(|error| panic!("{error}:\n{}", self.log()));
+        self.child.wait().expect("the process has exited")
     }
 
     fn signal(&self, pid: u32, name: &str) {
@@ -171,12 +170,16 @@ impl Drop for Run {
 /// Whether this wrapper command works on this machine.
 fn works(wrapper: &[&str]) -> bool {
     let ran = Command::new(wrapper[0]).args(&wrapper[1..]).arg("true").stderr(Stdio::null()).status();
-    let works = ran.is_ok_and(|status| status.success());
-    if !works {
-        assert!(std::env::var_os("CI").is_none(), "{} is not possible here", wrapper.join(" "));
-        eprintln!("skipped: {} is not possible here", wrapper.join(" "));
+    is_available(&wrapper.join(" "), ran.is_ok_and(|status| status.success()))
+}
+
+/// Returns `is_possible`. If it is false, reports that the test is skipped, which is an error in CI.
+fn is_available(what: &str, is_possible: bool) -> bool {
+    if !is_possible {
+        assert!(std::env::var_os("CI").is_none(), "{what} is not possible here");
+        eprintln!("skipped: {what} is not possible here");
     }
-    works
+    is_possible
 }
 
 #[test]
@@ -199,15 +202,7 @@ fn a_signal_ends_the_member_and_then_the_process() {
 fn a_terminal_gets_a_plain_log_and_a_greeting() {
     let greeting = "Ready for clients at unix://c:0, data in default.etcd. Press Ctrl-C to stop.";
     let mut run = Run::member_on_terminal(&[]);
-    let deadline = Instant::now() + WAIT_TIMEOUT;
-    while !run.log().contains(greeting) {
-        assert!(
-            Instant::now() < deadline && run.child.try_wait().is_ok_and(|end| end.is_none()),
-            "{}",
-            run.log()
-        );
-        std::thread::sleep(POLL_INTERVAL);
-    }
+    run.wait_until("it prints the greeting", |run| run.log().contains(greeting));
     let log = run.log();
     assert!(log.contains(" ready to serve client requests") && !log.contains("{\"level\""), "{log}");
     let mut run = Run::member_on_terminal(&["--log-format=json"]);
@@ -372,12 +367,22 @@ fn locked_kib(pid: u32) -> u64 {
     line.split_whitespace().nth(1).and_then(|word| word.parse().ok()).expect("a number")
 }
 
+/// Whether a process may lock a new database, which grows to 16 MiB at once. Ordinary users are usually limited to 8 MiB.
+fn can_lock_a_database() -> bool {
+    let memory = vec![0_u8; 32 << 20];
+    // SAFETY: the range is allocated, and locking does not change its contents.
+    unsafe {
+        libc::mlock(memory.as_ptr().cast(), memory.len()) == 0
+            && libc::munlock(memory.as_ptr().cast(), memory.len()) == 0
+    }
+}
+
 #[test]
 fn the_database_is_kept_in_memory() {
-    if !works(&["prlimit", "--memlock=1048576"]) {
+    if !is_available("locking 32 MiB", can_lock_a_database()) {
         return;
     }
-    let mut run = Run::member(&["prlimit", "--memlock=1048576"], &["--memory-mlock"]);
+    let mut run = Run::member(&[], &["--memory-mlock"]);
     run.wait_for("ready to serve client requests");
     let file = fs::metadata(run.path("default.etcd/member/snap/db")).expect("the database");
     assert!(locked_kib(run.child.id()) * 1024 >= file.len(), "all of it");
@@ -388,8 +393,13 @@ fn the_database_is_kept_in_memory() {
 
 #[test]
 fn too_little_memory_to_lock_ends_the_start() {
-    let wrapper =
-        ["setpriv", "--bounding-set=-ipc_lock", "--inh-caps=-ipc_lock", "prlimit", "--memlock=8192"];
+    // The limit does not apply to root while it has the capability.
+    let without_capability = ["setpriv", "--bounding-set=-ipc_lock", "--inh-caps=-ipc_lock"];
+    let mut wrapper = vec!["prlimit", "--memlock=8192"];
+    // SAFETY: `geteuid` has no preconditions.
+    if unsafe { libc::geteuid() } == 0 {
+        wrapper.extend(without_capability);
+    }
     if !works(&wrapper) {
         return;
     }
@@ -537,12 +547,8 @@ fn a_log_file_may_be_named_by_a_url() {
 fn flood(output: fs::File) -> Run {
     let dir = Arc::new(tempfile::tempdir().expect("a directory"));
     let args = [&ON_SOCKETS[..], &["--log-format=json"]].concat();
-    let run = Run::start_with(output, dir, "log", &[], &args);
-    let deadline = Instant::now() + WAIT_TIMEOUT;
-    while !run.path("c:0").exists() || UnixStream::connect(run.path("c:0")).is_err() {
-        assert!(Instant::now() < deadline, "it does not listen");
-        std::thread::sleep(POLL_INTERVAL);
-    }
+    let mut run = Run::start_with(output, dir, "log", &[], &args);
+    run.wait_until("it listens", |run| UnixStream::connect(run.path("c:0")).is_ok());
     for number in 0..50 {
         let body = format!(r#"{{"name":"{number}{}"}}"#, "x".repeat(20_000));
         let mut stream = UnixStream::connect(run.path("c:0")).expect("the socket");

@@ -4,7 +4,7 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use bench::process::Cores;
@@ -25,10 +25,8 @@ fn kill_under_load(cluster: &mut Cluster, victim: usize) -> anyhow::Result<Vec<L
     let member = &mut cluster.members[victim];
     block_on(async {
         let kill = async {
-            let deadline = Instant::now() + WAIT_TIMEOUT;
-            while total.get() < 400 && Instant::now() < deadline {
-                tokio::time::sleep(POLL_INTERVAL).await;
-            }
+            let wait = waiting::Wait::up_to(WAIT_TIMEOUT).every(POLL_INTERVAL);
+            wait.until("400 writes are acknowledged", async || total.get() >= 400).await;
             is_killed.set(true);
             member.kill()
         };

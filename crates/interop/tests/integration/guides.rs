@@ -67,7 +67,7 @@ const PAGES: [(&str, usize); 28] = [
 ];
 /// How long one block may take.
 const BLOCK_TIMEOUT: Duration = Duration::from_secs(90);
-const POLL_INTERVAL: Duration = Duration::from_millis(10);
+const WAIT: waiting::Wait = waiting::Wait::up_to(BLOCK_TIMEOUT).every(Duration::from_millis(10));
 /// What servers say when they serve: of the one that a command line starts.
 const READY: [(&str, &str); 5] = [
     ("etcdctl console", "/?token="),
@@ -199,18 +199,13 @@ impl Drop for Server {
 
 /// Waits for a process; one that takes too long is killed.
 fn wait(child: &mut Child) -> anyhow::Result<ExitStatus> {
-    let deadline = Instant::now() + BLOCK_TIMEOUT;
-    loop {
-        if let Some(status) = child.try_wait()? {
-            return Ok(status);
-        }
-        if Instant::now() > deadline {
-            let _ = kill_process_group(Pid::from_child(child), Signal::KILL);
-            child.wait()?;
-            bail!("it still ran after {BLOCK_TIMEOUT:?}");
-        }
-        std::thread::sleep(POLL_INTERVAL);
+    let exited = WAIT.block_until("the process exits", || Ok(child.try_wait()?.is_some()));
+    if exited.is_err() {
+        let _ = kill_process_group(Pid::from_child(child), Signal::KILL);
     }
+
+    let status = child.wait()?;
+    exited.map(|()| status)
 }
 
 /// A scene that is played.
@@ -380,14 +375,13 @@ impl Stage {
     }
 
     fn wait_ready(&mut self) -> anyhow::Result<()> {
-        let deadline = Instant::now() + BLOCK_TIMEOUT;
         for server in &mut self.servers {
-            while server.said().matches(server.ready).count() < server.members {
-                let ended = server.child.try_wait()?;
-                ensure!(ended.is_none(), "a server ended: {}", server.said());
-                ensure!(Instant::now() < deadline, "a server does not serve: {}", server.said());
-                std::thread::sleep(POLL_INTERVAL);
-            }
+            let waited = WAIT.block_until("the server is ready", || {
+                let is_ready = server.said().matches(server.ready).count() >= server.members;
+                ensure!(is_ready || server.child.try_wait()?.is_none(), "the server has exited");
+                Ok(is_ready)
+            });
+            waited.with_context(|| server.said())?;
         }
         Ok(())
     }

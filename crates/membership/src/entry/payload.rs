@@ -211,7 +211,7 @@ mod tests {
 
     /// Shows why the client's original bytes are not copied into the Raft log.
     #[test]
-    fn a_message_as_long_as_what_it_decodes_to_may_hold_more() {
+    fn an_unknown_field_can_hide_in_a_message_of_the_expected_length() {
         // Field 1 is -1 encoded in five bytes, followed by an unknown field 99 with two bytes of data.
         let sent = [0x08, 0xff, 0xff, 0xff, 0xff, 0x0f, 0x9a, 0x06, 2, b'a', b'b'];
         let decoded = pb::Compare::decode(&sent[..]).unwrap();

@@ -90,6 +90,6 @@ mod tests {
         for now in [Duration::ZERO, WARNING_INTERVAL / 2, WARNING_INTERVAL] {
             assert!(hold.holds(version(5), version(7), now));
         }
-        assert_eq!(capture.records().len(), 2);
+        assert_eq!(capture.own_records().len(), 2);
     }
 }

@@ -437,7 +437,7 @@ mod tests {
             assert!(entry.is_notable(limit));
             entry.report(limit, &metrics);
         }
-        let records = capture.records();
+        let records = capture.own_records();
         assert_eq!(records.len(), 2);
         assert_eq!(records[0].msg, "apply request took too long");
         assert!(has(&records[0], "request", "header:<ID:9> put:<key:\"k\" value_size:6 >"));
@@ -460,7 +460,7 @@ mod tests {
             outcome: Ok(ReadOutcome::Range { count: 3, bytes: 99 }),
         };
         report_read(&read, Duration::from_millis(1), &metrics);
-        let records = capture.records();
+        let records = capture.own_records();
         assert!(has(&records[0], "prefix", "read-only range "));
         assert!(has(&records[0], "response", "range_response_count:3 size:99"));
         assert_eq!(metrics.slow_apply.get(), 1);
@@ -489,7 +489,7 @@ mod tests {
         let capture = log::Capture::start();
         report_trace(&call);
         report_call(&call, Level::Warn);
-        let records = capture.records();
+        let records = capture.own_records();
         assert!(has(&records[0], "operation", "put"));
         assert!(has(&records[0], "detail", "{key:k; req_size:11; }"));
         assert_eq!(

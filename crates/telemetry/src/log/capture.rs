@@ -5,13 +5,14 @@
 //! not see each other's records.
 
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread::{self, ThreadId};
 
 use parking_lot::{Mutex, MutexGuard};
 
 use super::{Field, Level, Value};
 
 static ACTIVE: AtomicBool = AtomicBool::new(false);
-static RECORDS: Mutex<Vec<Captured>> = Mutex::new(Vec::new());
+static RECORDS: Mutex<Vec<(ThreadId, Captured)>> = Mutex::new(Vec::new());
 static TURN: Mutex<()> = Mutex::new(());
 
 /// A captured log record.
@@ -54,12 +55,19 @@ impl Capture {
 
     /// Returns the records captured so far.
     pub fn records(&self) -> Vec<Captured> {
-        RECORDS.lock().clone()
+        RECORDS.lock().iter().map(|(_, record)| record.clone()).collect()
+    }
+
+    /// Returns the records of the calling thread. Under `cargo test`, other tests log at the same time.
+    #[doc(hidden)]
+    pub fn own_records(&self) -> Vec<Captured> {
+        let own = thread::current().id();
+        RECORDS.lock().iter().filter(|(thread, _)| *thread == own).map(|(_, record)| record.clone()).collect()
     }
 
     /// Returns whether a record with exactly this message was captured.
     pub fn contains(&self, msg: &str) -> bool {
-        RECORDS.lock().iter().any(|record| record.msg == msg)
+        RECORDS.lock().iter().any(|(_, record)| record.msg == msg)
     }
 }
 
@@ -86,6 +94,7 @@ pub(super) fn take(level: Level, logger: &str, msg: &str, fields: &[Field<'_>]) 
         return false;
     }
     let fields = fields.iter().map(|(key, value)| ((*key).to_owned(), value.clone().into_owned())).collect();
-    RECORDS.lock().push(Captured { level, logger: logger.to_owned(), msg: msg.to_owned(), fields });
+    let record = Captured { level, logger: logger.to_owned(), msg: msg.to_owned(), fields };
+    RECORDS.lock().push((thread::current().id(), record));
     true
 }

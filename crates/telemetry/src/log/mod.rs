@@ -401,7 +401,7 @@ mod tests {
         let capture = Capture::start();
         named("raft").debug("tick", &[("term", 2_u64.into())]);
         error!("failed", "error" => "why");
-        let records = capture.records();
+        let records = capture.own_records();
         assert_eq!(records.len(), 2);
         assert_eq!((records[0].level, records[0].logger.as_str()), (Level::Debug, "raft"));
         assert_eq!(records[1].field("error"), Some("\"why\"".to_owned()));

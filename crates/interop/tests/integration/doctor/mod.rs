@@ -14,10 +14,8 @@ mod prefixes;
 mod reach;
 mod space;
 
-use std::time::Instant;
-
-use anyhow::{Context, ensure};
-use interop::cluster::{Cluster, WAIT_TIMEOUT};
+use anyhow::Context;
+use interop::cluster::{Cluster, eventually};
 use interop::ctl::{Ctl, Ran};
 use interop::programs::{Program, ours, subject_as, upstream};
 use serde_json::Value;
@@ -74,26 +72,26 @@ fn examine(endpoints: &str, args: &[&str]) -> anyhow::Result<Diagnosis> {
 
 /// Reruns the doctor until `code` is the first finding, because a fault takes a moment to show.
 fn expect(endpoints: &str, args: &[&str], code: &str) -> anyhow::Result<Diagnosis> {
-    let deadline = Instant::now() + WAIT_TIMEOUT;
-    loop {
-        let seen = examine(endpoints, args)?;
-        if seen.roots().first() == Some(&code) {
-            return Ok(seen);
-        }
-        ensure!(Instant::now() < deadline, "{code} should come first: {:#}", seen.report);
-    }
+    examine_until(endpoints, args, &format!("{code} comes first"), |seen| seen.roots().first() == Some(&code))
 }
 
 /// Reruns the doctor until it reports no findings.
 fn expect_well(endpoints: &str, args: &[&str]) -> anyhow::Result<Diagnosis> {
-    let deadline = Instant::now() + WAIT_TIMEOUT;
-    loop {
-        let seen = examine(endpoints, args)?;
-        if seen.roots().is_empty() && seen.ran.code == 0 {
-            return Ok(seen);
-        }
-        ensure!(Instant::now() < deadline, "nothing is wrong: {:#} {}", seen.report, seen.ran.stderr);
-    }
+    examine_until(endpoints, args, "nothing is wrong", |seen| seen.roots().is_empty() && seen.ran.code == 0)
+}
+
+fn examine_until(
+    endpoints: &str,
+    args: &[&str],
+    what: &str,
+    holds: impl Fn(&Diagnosis) -> bool,
+) -> anyhow::Result<Diagnosis> {
+    let mut last = None;
+    let waited = eventually(what, || Ok(holds(last.insert(examine(endpoints, args)?))));
+
+    let describe = |seen: &Diagnosis| format!("{:#} {}", seen.report, seen.ran.stderr);
+    waited.with_context(|| last.as_ref().map(describe).unwrap_or_default())?;
+    last.context("the doctor has not run")
 }
 
 fn urls(cluster: &Cluster) -> String {

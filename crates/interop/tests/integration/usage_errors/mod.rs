@@ -221,11 +221,9 @@ fn a_deleted_database_is_missed_while_there_is_time_to_save_it() -> anyhow::Resu
     let tool = tool(member.client_url());
     tool.run(&["put", "k", "v"])?.success()?;
     std::fs::remove_file(member.data_dir().join("member/snap/db"))?;
-    let deadline = Instant::now() + Duration::from_secs(30);
-    while !std::fs::read_to_string(member.log_file())?.contains("was deleted while it is running") {
-        ensure!(Instant::now() < deadline, "nobody misses it: {}", member.log_tail());
-        std::thread::sleep(Duration::from_millis(50));
-    }
+    interop::cluster::eventually("the member notices the deletion", || {
+        Ok(std::fs::read_to_string(member.log_file())?.contains("was deleted while it is running"))
+    })?;
     tool.run(&["put", "l", "w"])?.success()?;
     member.stop()?;
     member.run()?;

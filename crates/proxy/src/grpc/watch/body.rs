@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn views_differ_and_equal_ones_share() {
+    fn bodies_are_filtered_per_watcher_and_equal_ones_are_shared() {
         let response =
             response(vec![event(EventType::Put, 5), event(EventType::Delete, 5), event(EventType::Put, 8)]);
         let mut bodies = Bodies::new(&response);
