@@ -13,12 +13,13 @@ const NOW: i64 = 1_893_456_000;
 
 /// Runs a program of the Go toolchain on the sources, and returns its output.
 fn go(program: &str, command: &str, arguments: &[String]) -> anyhow::Result<String> {
-    let output = Command::new(program)
+    // With other compiler flags than those of `tools/go`, the standard library would be compiled a second time.
+    let path = if program == "go" { interop::programs::root().join("tools/go") } else { program.into() };
+    let output = Command::new(path)
         .arg(command)
         .args(SOURCES)
         .args(arguments)
         .current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/certificates"))
-        .env("CGO_ENABLED", "0")
         .env_remove("GODEBUG")
         .output()
         .with_context(|| format!("cannot run {program}; install it with: tools/needs go:golang"))?;
