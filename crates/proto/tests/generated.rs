@@ -100,6 +100,10 @@ fn generate(schemas: &Path) -> Result<Files, Box<dyn std::error::Error>> {
     for field in RARE_REQUESTS {
         config.boxed(format!(".etcdserverpb.InternalRaftRequest.{field}"));
     }
+    for message in ["TopReportRequest", "TopReportResponse"] {
+        // Only `etcdctl top` and the console use these.
+        config.type_attribute(format!(".retcdpb.{message}"), "#[doc(hidden)]");
+    }
     config.compile_fds(descriptors.clone())?;
     let mut files = read(scratch.path())?;
     files.remove(UNUSED);

@@ -158,11 +158,13 @@ pub struct TopTrafficResponse {
     #[prost(bool, tag = "5")]
     pub watches_missing: bool,
 }
+#[doc(hidden)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TopReportRequest {
     #[prost(message, optional, tag = "1")]
     pub traffic: ::core::option::Option<TopTrafficRequest>,
 }
+#[doc(hidden)]
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct TopReportResponse {
     #[prost(message, optional, tag = "1")]
