@@ -1,5 +1,4 @@
-//! Renders results as the Markdown table of `docs/reference/benchmarks.md`, followed by a list of the project's performance goals
-//! that were missed.
+//! Renders results as a Markdown table, followed by a list of the project's performance goals that were missed.
 
 use std::fmt::Write;
 
