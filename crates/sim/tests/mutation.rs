@@ -16,10 +16,14 @@ fn seeds(bug: Bug) -> impl Iterator<Item = u64> {
         // Every sixteenth run concentrates on the message order that this bug needs.
         Bug::Member(member::Bug::RepeatReadContext) => (5470, 16),
         Bug::Member(member::Bug::ReadBeforeCaughtUp) => (693, 1),
-        Bug::Member(member::Bug::SnapshotTooEarly) => (154, 1),
-        Bug::CopyWithoutBarrier => (131, 1),
+        Bug::Member(member::Bug::SnapshotTooEarly) => (157, 1),
+        Bug::CopyWithoutBarrier => (143, 1),
         Bug::ForgetVote => (54, 1),
         Bug::CopyFromQuarantinedPeer => (144, 1),
+        Bug::AdmitRestored => (34, 1),
+        Bug::RenewRevokedLease => (23, 1),
+        Bug::CountRevokedKeysTwice => (19, 1),
+        Bug::ForgetQuarantine => (14, 1),
         _ => (0, 1),
     };
     (first..).step_by(step).take(MAX_SEEDS)

@@ -2,7 +2,7 @@
 
 use std::env;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
 
@@ -51,22 +51,4 @@ pub fn stdout(command: &mut Command) -> Result<String> {
     let output = command.stderr(Stdio::inherit()).output()?;
     ensure!(output.status.success(), "{} failed: {}", command.get_program().display(), output.status);
     Ok(String::from_utf8(output.stdout)?)
-}
-
-/// A silent process that uses only idle CPU time. It is killed on drop.
-pub struct Background(Child);
-
-impl Background {
-    /// Returns `None` if the system cannot run a process at idle priority.
-    pub fn start(line: &str) -> Option<Self> {
-        let mut idle = command(&format!("chrt --idle 0 ionice --class idle --ignore {line}"));
-        idle.stdout(Stdio::null()).stderr(Stdio::null()).spawn().ok().map(Self)
-    }
-}
-
-impl Drop for Background {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
 }

@@ -5,13 +5,13 @@ use std::process::Command;
 
 use anyhow::{Result, ensure};
 
-use crate::process::{Background, command, root, run, target};
+use crate::process::{command, root, run, target};
 use crate::report::Report;
 use crate::requirements::{self, NEXTEST, Requirement, UPSTREAM};
 
 pub const OPERATOR: &str = "--manifest-path=operator/Cargo.toml";
 /// Most tests wait for timers and other processes, so nextest runs more tests than there are cores.
-const TESTS_PER_CORE: usize = 2;
+const TESTS_PER_CORE: usize = 3;
 /// With more tests at a time, the disk and the range of test ports become the limit.
 const MAX_TESTS: usize = 24;
 
@@ -83,8 +83,6 @@ impl Plan<'_> {
             return report.run("workspace", self.workspace_tests(version, &["--tests"], arguments));
         }
 
-        // If this build fails, the operator's test command below shows why.
-        let _operator_build = Background::start(&format!("cargo test --no-run {OPERATOR}"));
         report.run("workspace", self.workspace_tests(version, &["--tests"], &[]))?;
 
         if self.has(&UPSTREAM) {
