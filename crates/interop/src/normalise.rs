@@ -60,8 +60,8 @@ pub fn fresh_lease(text: &str, granted: u64) -> String {
 
 /// Collapses runs of spaces and of horizontal rules in the lines of a table.
 fn narrow_tables(text: &str) -> String {
-    // The ASCII tables of etcdctl 3.5 and 3.6 keep their widths, unless the length of a duration decides them.
-    if !text.contains('│') && !text.contains("<duration> |") {
+    // The ASCII tables of etcdctl 3.5 and 3.6 keep their widths, unless the length of a duration or an ID decides them.
+    if !["│", "<duration> |", "<member> |"].iter().any(|mark| text.contains(mark)) {
         return text.to_owned();
     }
     let mut out = String::with_capacity(text.len());
@@ -132,5 +132,14 @@ mod tests {
         assert_eq!(normaliser.apply("a  b\n│  1.5ms │\n├────┤\n"), "a  b\n│ <duration> │\n├─┤\n");
         assert_eq!(normaliser.apply("|  1.5ms |\n+----+\n"), "| <duration> |\n+-+\n");
         assert_eq!(text, "<member> <member> <member> <long> took <duration>, <duration>, v3.5.30 0.5second");
+    }
+
+    #[test]
+    fn the_length_of_a_member_id_does_not_change_a_table() {
+        for (id, table) in [(0xabc, "+-----+\n| abc |\n"), (0xabcd, "+------+\n| abcd |\n")] {
+            let mut normaliser = Normaliser::default();
+            normaliser.replace_id(id, "<member>");
+            assert_eq!(normaliser.apply(table), "+-+\n| <member> |\n");
+        }
     }
 }
