@@ -83,7 +83,8 @@ fn fetch(install: bool) -> Result<()> {
     }
 
     let missing = requirements::provide(requirements::ALL);
-    ensure!(missing.is_empty(), "some requirements are missing:\n{}", requirements::describe(&missing));
+    let description = requirements::describe(&missing);
+    ensure!(requirements::suffice_for_ci(&missing), "some requirements are missing:\n{description}");
     Ok(())
 }
 

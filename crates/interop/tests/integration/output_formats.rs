@@ -233,7 +233,7 @@ fn without_times(text: &str) -> String {
 /// Removes the column widths and durations from a table.
 fn blurred(table: &str) -> String {
     let words = table.split([' ', '─']).filter(|word| !word.is_empty());
-    let is_time = |word: &str| word.ends_with("ms") && word.starts_with(|c: char| c.is_ascii_digit());
+    let is_time = |word: &str| word.ends_with('s') && word.starts_with(|c: char| c.is_ascii_digit());
     words.map(|word| if is_time(word) { "<time>" } else { word }).collect::<Vec<_>>().join(" ")
 }
 
