@@ -42,8 +42,8 @@ pub static CAUSES: &[Cause] = &[
         depth: Depth::Metrics,
         about: "The member's database is damaged, or its hash differs from that of a quorum. It refuses requests for \
                 data until it has repaired itself, but keeps voting and replicating.",
-        remedy: "Wait for the repair. If the member stays quarantined, its server log says why. Beside upstream etcd \
-                 members it has no source for a repair, so replace it with `etcdctl member replace`.",
+        remedy: "Wait for the repair. If the member stays quarantined, its server log says why. Upstream etcd members \
+                 cannot send it a copy. If it finds no other source, replace it with `etcdctl member replace`.",
         brings: &["failed-calls"],
     },
     Cause {
