@@ -1,6 +1,7 @@
 //! Divides the memory limit among the buffers.
 //!
-//! A share only lowers the size that a buffer has without a limit. Several buffers hold two or three copies of their
+//! A share only lowers the size that a buffer has without a limit, except for the shares of unapplied entries.
+//! Several buffers hold two or three copies of their
 //! data, and the shares leave room for that. If all were full at once, they would take most of the limit. A single kind
 //! of load fills less than half of it, which leaves the rest to the key index and the page cache.
 
