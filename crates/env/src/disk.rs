@@ -121,6 +121,10 @@ pub trait File: Send + Sync {
     fn is_at(&self, _path: &Path) -> io::Result<bool> {
         Ok(true)
     }
+    /// Returns `false` if the file is known to have been removed from every directory. Hard links count as names.
+    fn has_name(&self) -> bool {
+        true
+    }
     /// Returns whether the file is also open through another handle, for example by `cp` or `tar` in another process.
     /// Returns `None` if the system cannot tell. The result may be out of date immediately.
     fn is_open_elsewhere(&self) -> Option<bool> {

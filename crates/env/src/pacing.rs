@@ -2,17 +2,19 @@
 //!
 //! An fsync waits for whatever is in the disk's queue, and a disk with a throughput limit delays all requests once the
 //! limit is reached. Background work therefore follows two rules:
-//! - It queues little at a time. A [`PacedWriter`] does not let dirty pages pile up in the page cache.
+//! - It queues little at a time. A [`PacedWriter`] does not let dirty pages pile up in the page cache, and
+//!   [`Pacer::remove_file`] frees a file in pieces.
 //! - During and after a slow WAL write, it leaves the disk alone for a while. It calls [`Pacer::pause`] between its steps.
 //!
 //! A job never pauses for longer than it has worked, so it keeps half of its speed on a disk that is always slow. The
 //! state is per process. In a process without a running member, nothing pauses.
 
 use std::io;
+use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use crate::File;
+use crate::{Disk, File};
 
 /// A WAL write counts as slow above this. Waiting for one step of background work takes less.
 const SLOW_WRITE: Duration = Duration::from_millis(25);
@@ -22,6 +24,8 @@ const QUIET_FACTOR: u32 = 2;
 const MAX_PAUSE: Duration = Duration::from_millis(250);
 /// The most dirty data that a [`PacedWriter`] leaves in the page cache.
 const WRITE_STEP_BYTES: u64 = 1 << 20;
+/// The most space that [`Pacer::remove_file`] frees at once.
+const FREE_STEP_BYTES: u64 = 4 << 20;
 
 /// What background work knows about the WAL.
 struct WalState {
@@ -93,6 +97,40 @@ impl Pacer {
         }
     }
 
+    /// Removes `path`, which `file` has open for writing, and frees its space in steps. With the mount option `discard`,
+    /// a disk can block all requests for a time that is proportional to the space that is freed.
+    ///
+    /// The contents stay intact if the file has another name, or may be open elsewhere.
+    pub fn remove_file(&mut self, disk: &dyn Disk, path: &Path, file: &dyn File) -> io::Result<()> {
+        disk.remove_file(path)?;
+
+        // After an error, closing the file frees the rest.
+        let _ = self.free(disk, &disk.parent_of(path), file);
+        Ok(())
+    }
+
+    fn free(&mut self, disk: &dyn Disk, dir: &Path, file: &dyn File) -> io::Result<()> {
+        let mut len = file.len()?;
+        if len <= FREE_STEP_BYTES {
+            return Ok(());
+        }
+
+        // After a crash, the file must not reappear truncated.
+        disk.sync_dir(dir)?;
+        if file.has_name() || file.is_open_elsewhere() != Some(false) {
+            return Ok(());
+        }
+
+        while len > 0 {
+            self.pause();
+            len = len.saturating_sub(FREE_STEP_BYTES);
+            file.set_len(len)?;
+            // A file system with a journal would otherwise discard several steps in one commit.
+            file.sync_all()?;
+        }
+        Ok(())
+    }
+
     fn length_of_pause(&self, now: Instant, quiet_until: Option<Instant>) -> Duration {
         quiet_until.unwrap_or(now).saturating_duration_since(now).min(now - self.working_since)
     }
@@ -133,6 +171,62 @@ impl PacedWriter {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::OpenMode;
+    use crate::real::RealDisk;
+    use crate::sim::{Fault, SimDisk, Survival};
+
+    const LARGE_BYTES: u64 = 2 * FREE_STEP_BYTES + 1;
+
+    fn large_file(disk: &dyn Disk, path: &Path) -> Arc<dyn File> {
+        let file = disk.open(path, OpenMode::CreateNew(0o600)).unwrap();
+        file.set_len(LARGE_BYTES).unwrap();
+        file.sync_all().unwrap();
+        disk.sync_dir(&disk.parent_of(path)).unwrap();
+        file
+    }
+
+    #[test]
+    fn a_removed_file_is_emptied_only_if_it_has_no_other_name_or_reader() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("old");
+        let remove = |file: Arc<dyn File>| {
+            Pacer::default().remove_file(&RealDisk, &path, &*file).unwrap();
+            assert!(!path.exists());
+            file.len().unwrap()
+        };
+
+        let file = large_file(&RealDisk, &path);
+        std::fs::hard_link(&path, dir.path().join("copy")).unwrap();
+        assert_eq!(remove(file), LARGE_BYTES);
+
+        let file = large_file(&RealDisk, &path);
+        let reader = std::fs::File::open(&path).unwrap();
+        assert_eq!(remove(file), LARGE_BYTES);
+        drop(reader);
+
+        let file = large_file(&RealDisk, &path);
+        let can_tell = file.is_open_elsewhere().is_some();
+        assert_eq!(remove(file), if can_tell { 0 } else { LARGE_BYTES });
+    }
+
+    #[test]
+    fn a_fault_and_a_crash_during_a_removal_leave_the_whole_file_or_none() {
+        let path = Path::new("old");
+        for fault in [Fault::PowerLoss, Fault::OneError] {
+            for operation in 1..=9 {
+                let disk = SimDisk::new();
+                let file = large_file(&disk, path);
+                disk.fail_after(disk.operations() + operation, fault);
+                let result = Pacer::default().remove_file(&disk, path, &*file);
+                assert_eq!(result.is_ok(), operation > 1, "only the removal of the name can fail");
+
+                for seed in 0..8 {
+                    let left = disk.crash(Survival::Random(seed)).open(path, OpenMode::Read);
+                    assert!(left.ok().is_none_or(|file| file.len().unwrap() == LARGE_BYTES));
+                }
+            }
+        }
+    }
 
     #[test]
     fn a_pending_write_pauses_background_work_once_it_is_slow() {

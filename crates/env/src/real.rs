@@ -144,6 +144,10 @@ impl File for RealFile {
         }
     }
 
+    fn has_name(&self) -> bool {
+        !self.file.metadata().is_ok_and(|metadata| metadata.nlink() == 0)
+    }
+
     fn is_open_elsewhere(&self) -> Option<bool> {
         platform::is_open_elsewhere(&self.file)
     }

@@ -674,6 +674,11 @@ impl File for SimFile {
         Ok(matches!(state.live.get(path), Some(Node::File(inode)) if Arc::ptr_eq(inode, &self.inode)))
     }
 
+    fn has_name(&self) -> bool {
+        let is_this_file = |node: &Node| matches!(node, Node::File(inode) if Arc::ptr_eq(inode, &self.inode));
+        self.disk.state.lock().live.values().any(is_this_file)
+    }
+
     fn map(&self, len: usize) -> io::Result<Arc<dyn Mapping>> {
         let live = self.inode.content.lock().live.clone();
         let len = len.min(FILE_CAPACITY);

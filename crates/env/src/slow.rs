@@ -141,6 +141,10 @@ impl File for SlowFile {
         self.file.is_at(path)
     }
 
+    fn has_name(&self) -> bool {
+        self.file.has_name()
+    }
+
     fn is_open_elsewhere(&self) -> Option<bool> {
         self.file.is_open_elsewhere()
     }

@@ -54,7 +54,7 @@ pub fn purge_unneeded(
             if !file.try_lock(LockKind::OfdExclusive).context("lock", &path)? {
                 break;
             }
-            disk.remove_file(&path).context("remove", &path)?;
+            pacer.remove_file(disk, &path, &*file).context("remove", &path)?;
         } else {
             disk.remove_file(&path).context("remove", &path)?;
         }

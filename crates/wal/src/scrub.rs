@@ -70,7 +70,13 @@ impl Scrubber {
             return Ok(true);
         }
         if let Some(mut segment) = self.current.take() {
-            match segment.read(bytes)? {
+            let result = segment.read(bytes);
+            // A purge truncates a segment after removing it, and does not notice a reader that is still opening it.
+            if matches!(self.disk.exists(&segment.path), Ok(false)) {
+                return Ok(false);
+            }
+
+            match result? {
                 true => self.next.1 = segment.scan.crc(),
                 false => self.current = Some(segment),
             }

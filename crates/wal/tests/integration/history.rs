@@ -4,6 +4,7 @@ use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 
 use env::sim::SimDisk;
+use env::{Disk, OpenMode};
 use types::{ConfState, LogPosition};
 use wal::{Batch, Error, HistoryError, Options, Scrubber, Wal, WalSnapshot};
 
@@ -99,6 +100,28 @@ fn appends_cuts_and_purges_during_a_scrub_raise_no_alarm() {
         });
         assert_eq!(damaged, Vec::<PathBuf>::new());
     }
+}
+
+/// A simulated disk does not report other readers of a file, so the purge truncates it under the scrubber.
+#[test]
+fn a_segment_that_a_purge_truncates_during_a_scrub_raises_no_alarm() {
+    let (shared, disk) = sim();
+    let options = Options { segment_bytes: 5 << 20, no_sync: false };
+    let mut log = Wal::create(shared, Path::new(DIR), b"meta", options).unwrap();
+    for index in 1..=14 {
+        let entries = [entry(index, 1, vec![7; 1 << 20])];
+        log.append(&Batch { entries: &entries, hard_state: Some(state(1, 1, index)) }).unwrap();
+    }
+    log.sync().unwrap();
+    log.release_to(14);
+
+    let oldest = disk.open(&segment_paths(&disk)[0], OpenMode::Read).unwrap();
+    let mut scrubber = log.scrubber();
+    assert!(!scrubber.step(1000).unwrap());
+    wal::purge(&disk, Path::new(DIR), ".wal", 2).unwrap();
+
+    assert_eq!(oldest.len().unwrap(), 0);
+    assert_eq!(scrub(&mut scrubber, || {}), Vec::<PathBuf>::new());
 }
 
 fn read(disk: &SimDisk, from: LogPosition, to: LogPosition) -> Result<Vec<(u64, u64)>, String> {
