@@ -29,6 +29,7 @@ pub(crate) struct Slot {
 }
 
 /// The result of offering a response to a stream.
+#[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Offer {
     /// The response was queued.
     Queued {
@@ -118,7 +119,7 @@ impl StreamShared {
         state.push(Outgoing::Progress { id, revision }, RESPONSE_COST)
     }
 
-    /// Queues a progress response for all watchers of the stream, and returns whether to wake the gRPC service.
+    /// Queues a progress response for all watchers of the stream, unless the queue is full.
     ///
     /// `changes` is the number of watcher creations and cancellations that the worker has processed. If the stream has
     /// created or cancelled more watchers than that, nothing is queued and the result is `None`. The worker should
@@ -126,15 +127,18 @@ impl StreamShared {
     /// - The worker does not know whether a watcher that it has not seen yet is up to date.
     /// - The client may have replaced a cancelled watcher with one that starts at an earlier revision, and would apply
     ///   the progress response to that new watcher.
-    pub(crate) fn offer_progress_of_all(&self, changes: u64, revision: i64) -> Option<bool> {
+    pub(crate) fn offer_progress_of_all(&self, changes: u64, revision: i64) -> Option<Offer> {
         let mut state = self.state.lock();
         if state.changes != changes {
             return None;
         }
         if state.queue.len() >= state.bound() {
-            return Some(false);
+            state.starved = true;
+            return Some(Offer::Full);
         }
-        Some(state.push(Outgoing::Progress { id: ALL_WATCHERS, revision }, RESPONSE_COST))
+        Some(Offer::Queued {
+            wake: state.push(Outgoing::Progress { id: ALL_WATCHERS, revision }, RESPONSE_COST),
+        })
     }
 
     pub(crate) fn notify(&self) {
@@ -231,8 +235,7 @@ impl Stream {
     }
 
     /// Requests one [`Outgoing::Progress`] response for all watchers of the stream. It is queued once they have all
-    /// caught up. No response is sent if the queue is full, or if any watcher starts at a future revision or needs a
-    /// compacted revision.
+    /// caught up. No response is sent if any watcher starts at a future revision or needs a compacted revision.
     pub fn request_progress(&self) {
         let revision = self.hub.history.current_revision();
         self.hub.send(Command::Progress { stream: self.shared.number, revision }, 0);
@@ -334,11 +337,11 @@ mod tests {
         assert_eq!(stream.shared.offer_progress_of_all(0, 1), None);
         assert_eq!(
             stream.shared.offer_progress_of_all(1, 1),
-            Some(false),
+            Some(Offer::Queued { wake: false }),
             "the creation already woke the service"
         );
         stream.take();
-        assert_eq!(stream.shared.offer_progress_of_all(1, 1), Some(true));
+        assert_eq!(stream.shared.offer_progress_of_all(1, 1), Some(Offer::Queued { wake: true }));
     }
 
     /// Regression test. A client applied the progress response of a cancelled watcher to the watcher that replaced it.

@@ -112,6 +112,7 @@ pub struct HubWorker {
     matcher: Matcher,
     streams: HashMap<u64, StreamEntry>,
     ticks: BTreeSet<(Duration, u64)>,
+    /// The streams whose progress request is checked in each step. A full stream is left out until it is drained.
     progress_requested: BTreeSet<u64>,
     pub(crate) catch_up: CatchUp,
     pub(crate) memory: Memory,
@@ -309,6 +310,9 @@ impl HubWorker {
             }
             Command::Drained(stream) => {
                 let Some(entry) = self.streams.get_mut(&stream) else { return };
+                if entry.progress_requested.is_some() {
+                    self.progress_requested.insert(stream);
+                }
                 for at in std::mem::take(&mut entry.stalled) {
                     self.unstall(at);
                 }
@@ -638,8 +642,13 @@ impl HubWorker {
             let never = entry.watchers.is_empty()
                 || states().any(|watcher| {
                     let future = watcher.start_revision > entry.latest_progress_request.max(self.revision);
-                    future || matches!(watcher.state, State::Stalled | State::Compacted)
+                    future || watcher.state == State::Compacted
                 });
+            if !never && !entry.stalled.is_empty() {
+                self.progress_requested.remove(&stream);
+                continue;
+            }
+
             // Postpone the response until the worker has reached the requested revision and no watcher is still
             // catching up. Also wait if a watcher was created at a revision that the worker has not reached yet.
             // Otherwise the progress response would have an older revision than that watcher's `Created` response.
@@ -654,8 +663,12 @@ impl HubWorker {
             }
             if !never {
                 match entry.shared.offer_progress_of_all(entry.changes, self.revision) {
-                    Some(true) => self.wake.push(entry.shared.clone()),
-                    Some(false) => {}
+                    Some(Offer::Queued { wake: true }) => self.wake.push(entry.shared.clone()),
+                    Some(Offer::Queued { wake: false } | Offer::Gone) => {}
+                    Some(Offer::Full) => {
+                        self.progress_requested.remove(&stream);
+                        continue;
+                    }
                     None => continue,
                 }
             }

@@ -276,6 +276,33 @@ fn a_progress_request_is_answered_when_its_watcher_has_caught_up() {
 }
 
 #[test]
+fn a_progress_request_outlasts_a_full_queue() {
+    let mut world = World::with(Options { queue_bytes: 1, ..Options::default() });
+    let stream = world.hub.stream(|| {});
+    stream.create(key("k")).unwrap();
+    assert_eq!(world.take(&stream), ["0 created @1"]);
+
+    world.put("k", "1");
+    world.put("k", "2");
+    stream.request_progress();
+    assert_eq!(world.take(&stream), ["0 k=1#2 @2"]);
+    assert_eq!(world.take(&stream), ["0 k=2#3 @3", "-1 progress @3"]);
+    assert_eq!(world.take(&stream), [] as [&str; 0]);
+}
+
+#[test]
+fn a_progress_request_waits_for_a_place_in_the_queue() {
+    let mut world = World::with(Options { queue_responses: 0, ..Options::default() });
+    let stream = world.hub.stream(|| {});
+    stream.create(key("k")).unwrap();
+    world.put("k", "1");
+    stream.request_progress();
+
+    assert_eq!(world.take(&stream), ["0 created @1", "0 k=1#2 @2"]);
+    assert_eq!(world.take(&stream), ["-1 progress @2"]);
+}
+
+#[test]
 fn an_earlier_progress_request_is_not_answered_below_a_start_revision() {
     let mut world = World::new();
     let stream = world.hub.stream(|| {});
