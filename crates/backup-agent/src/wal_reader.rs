@@ -44,6 +44,11 @@ fn collect(
     let (mut found, mut committed) = (Found { first, entries: Vec::new(), bytes: 0 }, 0);
     for segment in &segments[start..] {
         let file = disk.open(&dir.join(segment.file_name()), OpenMode::Read).ok()?;
+        // A segment that was purged while it was being opened may be truncated, which would look like its end.
+        if !file.has_name() {
+            return None;
+        }
+
         let mut scan = Scan::new(&*file, 0).ok()?;
         // The last record may be partly written. The complete records before it are valid.
         while let Ok(Some(record)) = scan.next_record() {

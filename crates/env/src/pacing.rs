@@ -100,23 +100,18 @@ impl Pacer {
     /// Removes `path`, which `file` has open for writing, and frees its space in steps. With the mount option `discard`,
     /// a disk can block all requests for a time that is proportional to the space that is freed.
     ///
-    /// The contents stay intact if the file has another name, or may be open elsewhere.
+    /// The contents stay intact if the file has another name, or may be open elsewhere. A reader is certain to be noticed
+    /// only if the file still [has a name](File::has_name) after the reader has opened it.
     pub fn remove_file(&mut self, disk: &dyn Disk, path: &Path, file: &dyn File) -> io::Result<()> {
         disk.remove_file(path)?;
 
-        // After an error, closing the file frees the rest.
-        let _ = self.free(disk, &disk.parent_of(path), file);
-        Ok(())
-    }
-
-    fn free(&mut self, disk: &dyn Disk, dir: &Path, file: &dyn File) -> io::Result<()> {
         let mut len = file.len()?;
         if len <= FREE_STEP_BYTES {
             return Ok(());
         }
 
         // After a crash, the file must not reappear truncated.
-        disk.sync_dir(dir)?;
+        disk.sync_dir(&disk.parent_of(path))?;
         if file.has_name() || file.is_open_elsewhere() != Some(false) {
             return Ok(());
         }
@@ -124,9 +119,11 @@ impl Pacer {
         while len > 0 {
             self.pause();
             len = len.saturating_sub(FREE_STEP_BYTES);
-            file.set_len(len)?;
-            // A file system with a journal would otherwise discard several steps in one commit.
-            file.sync_all()?;
+            // Without the fsync, a file system with a journal would discard several steps in one commit.
+            if file.set_len(len).and_then(|()| file.sync_all()).is_err() {
+                // Truncation can need space. Closing the file frees the rest.
+                break;
+            }
         }
         Ok(())
     }
@@ -218,7 +215,7 @@ mod tests {
                 let file = large_file(&disk, path);
                 disk.fail_after(disk.operations() + operation, fault);
                 let result = Pacer::default().remove_file(&disk, path, &*file);
-                assert_eq!(result.is_ok(), operation > 1, "only the removal of the name can fail");
+                assert_eq!(result.is_ok(), operation > 2, "only the removal and its fsync can fail");
 
                 for seed in 0..8 {
                     let left = disk.crash(Survival::Random(seed)).open(path, OpenMode::Read);

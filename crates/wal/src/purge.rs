@@ -10,6 +10,9 @@ use env::{Disk, LockKind, OpenMode};
 use crate::error::{Context, Error};
 use crate::segment::SegmentName;
 
+/// One purge frees only this many segments in steps, because a member that stops waits for it.
+const MAX_PACED_SEGMENTS: usize = 32;
+
 /// Removes the oldest files whose names end in `suffix` until `keep` remain, and returns the removed paths. If `keep`
 /// is 0, nothing is removed.
 ///
@@ -54,7 +57,11 @@ pub fn purge_unneeded(
             if !file.try_lock(LockKind::OfdExclusive).context("lock", &path)? {
                 break;
             }
-            pacer.remove_file(disk, &path, &*file).context("remove", &path)?;
+            if removed.len() < MAX_PACED_SEGMENTS {
+                pacer.remove_file(disk, &path, &*file).context("remove", &path)?;
+            } else {
+                disk.remove_file(&path).context("remove", &path)?;
+            }
         } else {
             disk.remove_file(&path).context("remove", &path)?;
         }
