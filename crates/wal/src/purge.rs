@@ -69,3 +69,27 @@ pub fn purge_unneeded(
     }
     Ok(removed)
 }
+
+#[cfg(test)]
+mod tests {
+    use env::sim::SimDisk;
+
+    use super::*;
+
+    /// A simulated disk does not report the handles of this test, so they show which files were truncated.
+    #[test]
+    fn one_purge_frees_a_limited_number_of_segments_in_steps() {
+        let disk = SimDisk::new();
+        let dir = Path::new("wal");
+        disk.create_dir_all(dir, 0o700).unwrap();
+        let create = |number| {
+            let file = disk.open(&dir.join(format!("{number:02}.wal")), OpenMode::CreateNew(0o600)).unwrap();
+            file.set_len(5 << 20).unwrap();
+            file
+        };
+        let files: Vec<_> = (0..MAX_PACED_SEGMENTS + 3).map(create).collect();
+
+        assert_eq!(purge(&disk, dir, ".wal", 1).unwrap().len(), MAX_PACED_SEGMENTS + 2);
+        assert_eq!(files.iter().filter(|file| file.is_empty().unwrap()).count(), MAX_PACED_SEGMENTS);
+    }
+}
