@@ -151,10 +151,23 @@ fn a_member_left_out_of_a_restore_does_not_take_over() -> anyhow::Result<()> {
     put(&cluster.members[0], 5)?;
     cluster.members.iter_mut().try_for_each(|member| member.stop().map(drop))?;
     (0..2).try_for_each(|number| restore(&cluster, number, &file))?;
-    // The old member starts first, when no peer can reject it yet.
+
+    // A restored member that hears only from the old one cannot tell which of them is wrong.
+    let old_peer = cluster.members[2].peer_authority();
     cluster.members[2].spawn()?;
+    cluster.members[0].spawn()?;
+    refuses_with(&mut cluster.members[0], &["was restored from a backup", &old_peer])?;
+
+    // The old member starts first, when no peer can reject it yet. It is paused so that it cannot answer a restored
+    // member before the other one listens.
+    cluster.members[2].kill()?;
+    cluster.members[2].spawn()?;
+    eventually("the old member answers", || Ok(request(&old_peer, "GET", "/members", &[], "").is_ok()))?;
+    cluster.members[2].pause()?;
     cluster.members[..2].iter_mut().try_for_each(Member::spawn)?;
     cluster.members[..2].iter_mut().try_for_each(Member::wait_serving)?;
+
+    cluster.members[2].resume()?;
     refuses_with(
         &mut cluster.members[2],
         &["from before the other members were restored", "etcdctl member remove"],

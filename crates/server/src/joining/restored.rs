@@ -344,6 +344,17 @@ mod tests {
         url
     }
 
+    #[test]
+    fn an_old_peer_stops_a_restored_member_unless_a_restored_peer_contradicts_it() {
+        let url = || "http://old:2380".to_owned();
+        let with = |other| combine_verdicts(vec![PeerVerdict::Known(url()), other], 3);
+
+        assert_eq!(with(PeerVerdict::None), Err(url()));
+        assert_eq!(with(PeerVerdict::Known(url())), Err(url()));
+        assert_eq!(with(PeerVerdict::New), Ok(PeerVerdict::Disputed(url())));
+        assert_eq!(with(PeerVerdict::SeemsNew), Ok(PeerVerdict::Disputed(url())));
+    }
+
     #[tokio::test]
     async fn a_peer_slower_than_the_election_timeout_is_heard() {
         let query = PeerQuery {
