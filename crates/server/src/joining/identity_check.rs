@@ -104,7 +104,7 @@ pub struct NotRestored {
 /// have the longest Raft log, so it could win an election and overwrite the restored data.
 async fn confirm_identity(query: PeerQuery, client: Client, gate: StartupGate, fatal: Fatal) {
     let (voters, quiet) = (query.voters(), client.quiet());
-    let mut left_behind_since = None;
+    let mut evidence = RestoreEvidence::default();
     let mut warned_at = Instant::now();
     let mut pause = INTERVAL;
     loop {
@@ -116,19 +116,17 @@ async fn confirm_identity(query: PeerQuery, client: Client, gate: StartupGate, f
                 return gate.open();
             }
         }
-        if quorum::is_reached(count.new, voters) {
-            // A quorum has never seen this member run, which suggests that it was restored without this member. Stop
-            // only if that answer persists. The peers may simply not have applied the entry with this member's client
-            // URLs yet, which they do once they have a leader.
-            let since = *left_behind_since.get_or_insert_with(Instant::now);
-            if since.elapsed() >= STARTUP_TIMEOUT {
-                return fatal.stop(query.left_behind().to_string());
-            }
-        } else if !count.may_be_new(voters) && gate.dropping_for() >= GATE_TIMEOUT {
+
+        evidence.add(&count, voters, Instant::now());
+        if evidence.is_conclusive {
+            return fatal.stop(query.left_behind().to_string());
+        }
+        if !evidence.suggests_restore && gate.dropping_for() >= GATE_TIMEOUT {
             // Raft messages are arriving, but too few peers answer this member's queries, probably because
-            // connections work in only one direction. Nothing suggests a restore, so stop waiting.
+            // connections work in only one direction.
             return gate.open();
         }
+
         if warned_at.elapsed() >= WARNING_INTERVAL {
             query.warn_of_waiting(&client).await;
             warned_at = Instant::now();
@@ -205,6 +203,27 @@ impl Count {
     /// peers were restored from a backup and this member was not.
     fn may_be_new(&self, voters: usize) -> bool {
         quorum::is_reached(self.new + self.seems_new, voters)
+    }
+}
+
+/// What all rounds of queries so far say about a restore that left this member out.
+#[derive(Default)]
+struct RestoreEvidence {
+    /// Stays set if the peers stop answering. Otherwise one slow round would open the gate.
+    suggests_restore: bool,
+    /// When a quorum of retcd peers first reported that it has never seen this member run.
+    first_reported_at: Option<Instant>,
+    /// The quorum has repeated its report after [`STARTUP_TIMEOUT`]. One report is not enough: the peers may not have
+    /// applied the entry with this member's client URLs yet, which they do once they have a leader.
+    is_conclusive: bool,
+}
+
+impl RestoreEvidence {
+    fn add(&mut self, count: &Count, voters: usize, now: Instant) {
+        self.suggests_restore |= count.may_be_new(voters);
+        if quorum::is_reached(count.new, voters) {
+            self.is_conclusive = now - *self.first_reported_at.get_or_insert(now) >= STARTUP_TIMEOUT;
+        }
     }
 }
 
@@ -329,6 +348,26 @@ mod tests {
             !count(&[PeerVerdict::SeemsNew]).may_be_new(3),
             "an etcd member that has not replayed its WAL yet"
         );
+    }
+
+    #[test]
+    fn a_round_without_answers_neither_refutes_nor_proves_a_restore() {
+        let (one, both) = (Count { new: 1, ..Count::default() }, Count { new: 2, ..Count::default() });
+        let start = Instant::now();
+        let mut evidence = RestoreEvidence::default();
+
+        for (count, elapsed, suggests_restore, is_conclusive) in [
+            (&one, Duration::ZERO, false, false),
+            (&both, STARTUP_TIMEOUT, true, false),
+            (&Count::default(), 2 * STARTUP_TIMEOUT, true, false),
+            (&both, 2 * STARTUP_TIMEOUT, true, true),
+        ] {
+            evidence.add(count, 3, start + elapsed);
+            assert_eq!(
+                (evidence.suggests_restore, evidence.is_conclusive),
+                (suggests_restore, is_conclusive)
+            );
+        }
     }
 
     #[test]
