@@ -11,7 +11,7 @@
 use std::ops::RangeInclusive;
 use std::path::Path;
 
-use env::{Disk, OpenMode};
+use env::Disk;
 use types::{Entry, LogPosition};
 use wal::format::{RecordKind, Scan, decode_entry, decode_hard_state, decode_wal_snapshot, entry_index};
 
@@ -43,12 +43,7 @@ fn collect(
     let start = segments.iter().rposition(|segment| segment.first_index <= first)?;
     let (mut found, mut committed) = (Found { first, entries: Vec::new(), bytes: 0 }, 0);
     for segment in &segments[start..] {
-        let file = disk.open(&dir.join(segment.file_name()), OpenMode::Read).ok()?;
-        // A segment that was purged while it was being opened may be truncated, which would look like its end.
-        if !file.has_name() {
-            return None;
-        }
-
+        let file = wal::open_segment(disk, &dir.join(segment.file_name())).ok()?;
         let mut scan = Scan::new(&*file, 0).ok()?;
         // The last record may be partly written. The complete records before it are valid.
         while let Ok(Some(record)) = scan.next_record() {

@@ -11,7 +11,7 @@
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
 
-use env::{Disk, OpenMode};
+use env::Disk;
 use types::LogPosition;
 use types::raft::Entry;
 
@@ -20,7 +20,7 @@ use crate::format::{
     Bookmark, DecodeError, Record, RecordKind, Scan, ScanError, decode_entry, decode_hard_state,
     decode_wal_snapshot,
 };
-use crate::segment::{SegmentName, check_sequence, path_of, segments, select};
+use crate::segment::{SegmentName, check_sequence, open_segment, path_of, segments, select};
 
 /// The reason why the WAL cannot supply the entries between two positions.
 #[derive(Debug, thiserror::Error)]
@@ -104,7 +104,7 @@ impl CommittedReader {
         // A segment is complete only if its successor existed before it was read.
         let next = self.next_segment(disk)?;
         let path = path_of(&self.dir, self.segment);
-        let file = disk.open(&path, OpenMode::Read).context("open", &path).map_err(HistoryError::Wal)?;
+        let file = open_segment(disk, &path).context("open", &path).map_err(HistoryError::Wal)?;
         let mut scan =
             Scan::from_bookmark(&*file, self.bookmark).context("read", &path).map_err(HistoryError::Wal)?;
 

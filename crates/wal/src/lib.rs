@@ -43,6 +43,8 @@ pub use purge::{purge, purge_unneeded};
 pub use replace::{find_metadata, set_aside_through, start_over};
 pub use replay::{Replayed, newest_valid_snapshot, read, read_visiting, valid_snapshots};
 pub use scrub::Scrubber;
+#[doc(hidden)]
+pub use segment::open_segment;
 pub use segment::{SegmentName, exists, segments};
 pub use spare::{Prepared, Preparer};
 pub use survey::{Survey, survey};

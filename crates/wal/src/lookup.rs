@@ -10,7 +10,7 @@ use types::raft::Entry;
 
 use crate::error::{Context, Damage, Error};
 use crate::format::{Bookmark, RecordKind, Scan, decode_entry};
-use crate::segment::{SegmentName, path_of, select};
+use crate::segment::{SegmentName, open_uncached, path_of, select};
 
 /// Enough for several followers, and for repeating the batches that each has in flight.
 const MAX_BOOKMARKS: usize = 64;
@@ -58,7 +58,7 @@ impl EntryLookup {
 
     fn open(&self, segment: SegmentName, first: u64) -> std::io::Result<Scan<UncachedFile>> {
         // The WAL is written with direct I/O, and these reads must not evict database pages either.
-        let file = UncachedFile::open(&*self.disk, &path_of(&self.dir, segment))?;
+        let file = open_uncached(&*self.disk, &path_of(&self.dir, segment))?;
         match self.bookmarks.iter().find(|mark| mark.segment == segment && mark.index + 1 == first) {
             Some(mark) => Scan::from_bookmark(file, mark.bookmark),
             None => Scan::new(file, 0),

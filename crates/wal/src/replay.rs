@@ -11,7 +11,7 @@
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use env::{Disk, File, OpenMode};
+use env::{Disk, File};
 use types::LogPosition;
 use types::raft::{Entry, HardState};
 
@@ -20,7 +20,7 @@ use crate::format::{Record, entry_index};
 use crate::format::{
     RecordKind, Scan, ScanError, WalSnapshot, decode_entry, decode_hard_state, decode_wal_snapshot,
 };
-use crate::segment::{SegmentName, check_sequence, path_of, segments, select};
+use crate::segment::{SegmentName, check_sequence, open_segment, path_of, segments, select};
 
 /// The contents of a WAL after a given snapshot.
 #[derive(Clone, Debug, Default)]
@@ -74,7 +74,7 @@ pub fn read_visiting(
     replay.on_entry = Some(on_entry);
     for (position, name) in names.iter().enumerate() {
         let path = path_of(dir, *name);
-        let file = disk.open(&path, OpenMode::Read).context("open", &path)?;
+        let file = open_segment(disk, &path).context("open", &path)?;
         replay.segment(&*file, &path, position + 1 == names.len())?;
     }
     replay.check_snapshot()?;
@@ -260,7 +260,7 @@ impl Marks {
         last: bool,
     ) -> Result<u32, Error> {
         let path = path_of(dir, name);
-        let file = disk.open(&path, OpenMode::Read).context("open", &path)?;
+        let file = open_segment(disk, &path).context("open", &path)?;
         let mut scan = Scan::new(&*file, crc).context("read", &path)?;
         loop {
             let offset = scan.offset();

@@ -1,8 +1,10 @@
-//! Segment file names, and the selection of the segments that a replay needs.
+//! Names, lists, selects and opens segment files.
 
+use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
-use env::Disk;
+use env::{Disk, File, OpenMode, UncachedFile};
 
 use crate::error::{Context, Error};
 
@@ -83,9 +85,41 @@ pub(crate) fn path_of(dir: &Path, name: SegmentName) -> PathBuf {
     dir.join(name.file_name())
 }
 
+/// Opens a segment for reading. Its contents stay intact while it is open, even if it is purged.
+#[doc(hidden)]
+pub fn open_segment(disk: &dyn Disk, path: &Path) -> io::Result<Arc<dyn File>> {
+    unless_purged(disk, path, disk.open(path, OpenMode::Read)?)
+}
+
+/// Like [`open_segment`], but reads bypass the page cache.
+pub(crate) fn open_uncached(disk: &dyn Disk, path: &Path) -> io::Result<UncachedFile> {
+    unless_purged(disk, path, UncachedFile::open(disk, path)?)
+}
+
+/// Returns a file that has just been opened at `path`. A purge truncates a segment after removing it, unless it is open
+/// elsewhere, and can miss a reader that is still opening it. That reader would take the truncation for damage, or for
+/// the end of the records.
+fn unless_purged<F>(disk: &dyn Disk, path: &Path, file: F) -> io::Result<F> {
+    if disk.exists(path)? { Ok(file) } else { Err(io::ErrorKind::NotFound.into()) }
+}
+
 #[cfg(test)]
 mod tests {
+    use env::sim::SimDisk;
+
     use super::*;
+
+    #[test]
+    fn a_segment_that_is_purged_while_it_is_opened_is_not_found() {
+        let disk = SimDisk::new();
+        let path = Path::new("old.wal");
+        disk.open(path, OpenMode::CreateNew(0o600)).unwrap();
+        let file = open_segment(&disk, path).unwrap();
+
+        disk.remove_file(path).unwrap();
+        let error = unless_purged(&disk, path, file).err().unwrap();
+        assert_eq!(error.kind(), io::ErrorKind::NotFound);
+    }
 
     #[test]
     fn names_have_upstreams_form() {

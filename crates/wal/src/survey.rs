@@ -4,7 +4,7 @@
 use std::io;
 use std::path::Path;
 
-use env::{Disk, File, OpenMode};
+use env::{Disk, File};
 use types::{Entry, EntryKind};
 
 use crate::WalSnapshot;
@@ -12,7 +12,7 @@ use crate::error::{Context, Error};
 use crate::format::{
     Record, RecordKind, Scan, ScanError, Source, decode_entry, decode_hard_state, decode_wal_snapshot,
 };
-use crate::segment::{path_of, segments};
+use crate::segment::{open_segment, path_of, segments};
 
 /// What the valid records of a WAL show.
 #[doc(hidden)]
@@ -35,7 +35,7 @@ pub fn survey(disk: &dyn Disk, dir: &Path) -> Result<Survey, Error> {
     let mut survey = Survey::default();
     for name in segments(disk, dir)? {
         let path = path_of(dir, name);
-        let file = disk.open(&path, OpenMode::Read).context("open", &path)?;
+        let file = open_segment(disk, &path).context("open", &path)?;
         survey.read(&*file).context("read", &path)?;
     }
     Ok(survey)
