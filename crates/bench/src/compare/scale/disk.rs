@@ -1,4 +1,4 @@
-//! Controls: what the disk itself needs to read or copy a file.
+//! Controls: what the disk itself needs to read, write or copy a file.
 
 use std::fs::File;
 use std::io::{self, Read, Write};
@@ -7,6 +7,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::ensure;
 use rustix::fs::{Advice, fadvise};
+
+use super::workload;
 
 const MIN_FREE_BYTES: u64 = 5_000_000_000;
 
@@ -21,11 +23,25 @@ pub(super) fn drop_from_cache(path: &Path) -> io::Result<()> {
 pub(super) fn time_cold_read(path: &Path) -> io::Result<f64> {
     drop_from_cache(path)?;
     let begun = Instant::now();
-    transfer(path, &mut io::sink())?;
+    read(path)?;
     let seconds = begun.elapsed().as_secs_f64();
 
     drop_from_cache(path)?;
     Ok(seconds)
+}
+
+pub(super) fn read(path: &Path) -> io::Result<()> {
+    transfer(path, &mut io::sink())
+}
+
+/// Creates a file with this much incompressible data.
+pub(super) fn write_and_sync(path: &Path, bytes: u64) -> io::Result<()> {
+    let mut file = File::create(path)?;
+    let noise = workload::noise();
+    for written in (0..bytes).step_by(noise.len()) {
+        file.write_all(&noise[..noise.len().min((bytes - written) as usize)])?;
+    }
+    file.sync_all()
 }
 
 pub(super) fn copy_and_sync(from: &Path, to: &Path) -> io::Result<()> {

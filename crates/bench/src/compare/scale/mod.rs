@@ -4,6 +4,7 @@
 
 mod disk;
 mod member;
+mod plain_log;
 mod recovery;
 mod steady;
 mod traffic;

@@ -1,10 +1,12 @@
 //! One member under a steady load, through several compactions, a long list, a crash and a cold start.
 
+use std::path::Path;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::member::Member;
+use super::plain_log::PlainLog;
 use super::traffic::Traffic;
 use super::workload::Workload;
 use super::{Run, disk};
@@ -53,7 +55,26 @@ pub(super) async fn run(run: &mut Run<'_>, workload: Workload, cycles: u32) -> a
 
     if run.settings.roll_back && run.which == 1 {
         roll_back(run, member).await?;
+    } else {
+        drop(member);
     }
+    measure_disk_alone(run, &workload, &database)
+}
+
+/// The controls for the write latency during a compaction and after the bulk load. Removes the database.
+fn measure_disk_alone(run: &mut Run<'_>, workload: &Workload, database: &Path) -> anyhow::Result<()> {
+    let log = PlainLog::create(&run.dir, workload.updated_bytes_per_second())?;
+    disk::drop_from_cache(database)?;
+    run.record("plain log's p99 during a plain read, ms", log.p99_ms_during(|| disk::read(database))?);
+
+    std::fs::remove_file(database)?;
+    disk::write_and_sync(&run.dir.join("plain-load"), workload.keys * workload.mean_value_bytes())?;
+    let after_load = AFTER_LOAD.min(run.settings.cycle());
+    let p99 = log.p99_ms_during(|| {
+        std::thread::sleep(after_load);
+        Ok(())
+    })?;
+    run.record("plain log's p99 after a plain bulk write, ms", p99);
     Ok(())
 }
 

@@ -26,7 +26,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
 pub(super) struct Latencies(RefCell<Vec<f32>>);
 
 impl Latencies {
-    fn record(&self, since: Instant) {
+    pub fn record(&self, since: Instant) {
         self.0.borrow_mut().push(since.elapsed().as_secs_f32() * 1e3);
     }
 

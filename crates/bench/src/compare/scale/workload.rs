@@ -54,7 +54,11 @@ impl Workload {
     }
 
     pub fn mean_value_bytes(&self) -> u64 {
-        (self.sizes.iter().sum::<usize>() / self.sizes.len()) as u64
+        mean(self.sizes)
+    }
+
+    pub fn updated_bytes_per_second(&self) -> f64 {
+        self.updates.iter().map(|updates| updates.per_second * mean(updates.sizes) as f64).sum()
     }
 
     /// Writes every key once, as fast as possible. Returns the revision of each.
@@ -83,14 +87,22 @@ pub(super) fn key(number: u64) -> Bytes {
     format!("{PREFIX}objects/namespace-{:06}/object-{number:010}", number / 1000).into()
 }
 
-/// Returns a put of an incompressible value with one of these sizes.
-pub(super) fn put(number: u64, sizes: &[usize], random: &mut SeededRandom) -> PutRequest {
+/// Returns incompressible data.
+pub(super) fn noise() -> &'static Bytes {
     static NOISE: LazyLock<Bytes> = LazyLock::new(|| {
         let mut random = SeededRandom::new(1);
         (0..NOISE_BYTES / 8).flat_map(|_| random.next_u64().to_le_bytes()).collect()
     });
+    &NOISE
+}
 
+fn mean(sizes: &[usize]) -> u64 {
+    (sizes.iter().sum::<usize>() / sizes.len()) as u64
+}
+
+/// Returns a put of an incompressible value with one of these sizes.
+pub(super) fn put(number: u64, sizes: &[usize], random: &mut SeededRandom) -> PutRequest {
     let size = sizes[random.below(sizes.len() as u64) as usize];
     let start = random.below((NOISE_BYTES - size) as u64) as usize;
-    PutRequest { key: key(number), value: NOISE.slice(start..start + size), ..Default::default() }
+    PutRequest { key: key(number), value: noise().slice(start..start + size), ..Default::default() }
 }
