@@ -152,7 +152,7 @@ fn a_member_left_out_of_a_restore_does_not_take_over() -> anyhow::Result<()> {
     cluster.members.iter_mut().try_for_each(|member| member.stop().map(drop))?;
     (0..2).try_for_each(|number| restore(&cluster, number, &file))?;
 
-    // A restored member that hears only from the old one cannot tell which of them is wrong.
+    // If only the old member answers, a restored member must assume that the old cluster is still running.
     let old_peer = cluster.members[2].peer_authority();
     cluster.members[2].spawn()?;
     cluster.members[0].spawn()?;

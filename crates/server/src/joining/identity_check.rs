@@ -7,6 +7,10 @@
 //!   quorum reports another cluster ID.
 //! - **A directory from before a restore.** The other members were restored from a backup, but this one was not. This
 //!   is detected if the member has run before, but a quorum has never seen it run.
+//!
+//! **Limit.** The last check needs answers from a quorum. A single restored peer looks like one that lags, and may need
+//! this member's vote, so the member enters Raft after [`GATE_TIMEOUT`]. Once a quorum has suggested a restore, the
+//! member waits for its peers even if they only lagged and one of them has failed since. A restart ends that wait.
 
 use std::collections::BTreeMap;
 use std::pin::pin;
@@ -102,7 +106,7 @@ pub struct NotRestored {
 ///
 /// This protects a cluster that was restored from a backup while this member kept its old data. This member would
 /// have the longest Raft log, so it could win an election and overwrite the restored data.
-async fn confirm_identity(query: PeerQuery, client: Client, gate: StartupGate, fatal: Fatal) {
+pub(super) async fn confirm_identity(query: PeerQuery, client: Client, gate: StartupGate, fatal: Fatal) {
     let (voters, quiet) = (query.voters(), client.quiet());
     let mut evidence = RestoreEvidence::default();
     let mut warned_at = Instant::now();

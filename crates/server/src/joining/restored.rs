@@ -114,7 +114,8 @@ impl StartupGate {
     "member {member} was restored from a backup, but its cluster is still running: {witness} has seen this member run \
      before, so the cluster's Raft log would be applied on top of the restored data. Replace the member instead: \
      etcdctl member remove {member}; empty {data_dir}; etcdctl member add; start with --initial-cluster-state=existing. \
-     (To roll the whole cluster back to the backup, stop all its members and restore each of them.)"
+     (If you are rolling the whole cluster back to the backup, keep this data directory. Stop the members that run on \
+     old data, restore each of them, and start this member again.)"
 )]
 pub struct StillRunning {
     member: MemberId,
@@ -325,23 +326,73 @@ mod tests {
     use std::net::TcpListener;
 
     use super::*;
+    use crate::joining::identity_check::confirm_identity;
 
-    /// A restored peer that answers each request after `delay`.
-    fn slow_peer(delay: Duration) -> String {
+    /// Starts a peer that reports `next()` as its only member for each request. For `None`, it closes the connection.
+    fn mock_peer(mut next: impl FnMut() -> Option<Member> + Send + 'static) -> Vec<String> {
+        const HEAD: &str = "HTTP/1.1 200 OK\r\nX-Etcd-Cluster-ID: c1\r\nX-Retcd-Applied-Index: 2";
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
-        let body = format!("[{}]", Member::new(MemberId(1), Vec::new()).to_json());
-        let head = "HTTP/1.1 200 OK\r\nX-Etcd-Cluster-ID: c1\r\nX-Retcd-Applied-Index: 2";
-        let answer = format!("{head}\r\nContent-Length: {}\r\n\r\n{body}", body.len());
+
         std::thread::spawn(move || {
             for mut stream in listener.incoming().flatten() {
                 BufReader::new(&stream).lines().map_while(Result::ok).find(String::is_empty);
-                std::thread::sleep(delay);
+                let Some(member) = next() else { continue };
+                let body = format!("[{}]", member.to_json());
                 // The client may have given up.
-                let _ = stream.write_all(answer.as_bytes());
+                let _ = write!(stream, "{HEAD}\r\nContent-Length: {}\r\n\r\n{body}", body.len());
             }
         });
-        url
+        vec![url]
+    }
+
+    fn member_that_never_ran() -> Member {
+        Member::new(MemberId(1), Vec::new())
+    }
+
+    fn query(others: Vec<Vec<String>>, timeout: Duration) -> PeerQuery {
+        PeerQuery {
+            member: MemberId(1),
+            cluster: ClusterId(0xc1),
+            others,
+            timeout,
+            max_timeout: Duration::from_secs(7),
+            data_dir: String::new(),
+        }
+    }
+
+    fn client() -> Client {
+        Client::new(peer::net::Dialer::new(Duration::from_secs(7), None), peer::Log::silent())
+    }
+
+    #[tokio::test]
+    async fn peers_that_fall_silent_after_suggesting_a_restore_do_not_open_the_gate() {
+        let has_confirmed = Arc::new(AtomicBool::new(false));
+        let scripted_peer = || {
+            let has_confirmed = has_confirmed.clone();
+            let mut requests = 0;
+            mock_peer(move || {
+                requests += 1;
+                let mut member = member_that_never_ran();
+                match requests {
+                    // The first verdict takes two requests.
+                    1..=2 => {}
+                    3..=5 => return None,
+                    _ => {
+                        has_confirmed.store(true, Ordering::SeqCst);
+                        member.attributes.client_urls = vec!["http://a:1".to_owned()];
+                    }
+                }
+                Some(member)
+            })
+        };
+        let query = query(vec![scripted_peer(), scripted_peer()], Duration::from_secs(60));
+        let gate = StartupGate::new(false);
+        gate.0.first_dropped_at.set(Instant::now().checked_sub(Duration::from_secs(10)).unwrap()).unwrap();
+
+        confirm_identity(query, client(), gate.clone(), Fatal::default()).await;
+        assert!(gate.is_open());
+        assert!(has_confirmed.load(Ordering::SeqCst));
     }
 
     #[test]
@@ -357,17 +408,13 @@ mod tests {
 
     #[tokio::test]
     async fn a_peer_slower_than_the_election_timeout_is_heard() {
-        let query = PeerQuery {
-            member: MemberId(1),
-            cluster: ClusterId(0xc1),
-            others: vec![vec![slow_peer(Duration::from_millis(150))]],
-            timeout: Duration::from_millis(50),
-            max_timeout: Duration::from_secs(7),
-            data_dir: String::new(),
-        };
-        let client = Client::new(peer::net::Dialer::new(Duration::from_secs(7), None), peer::Log::silent());
+        let slow_peer = mock_peer(|| {
+            std::thread::sleep(Duration::from_millis(150));
+            Some(member_that_never_ran())
+        });
+        let query = query(vec![slow_peer], Duration::from_millis(50));
         let gate = StartupGate::new(false);
-        let settled = query.settle(client, gate.clone(), Fatal::default());
+        let settled = query.settle(client(), gate.clone(), Fatal::default());
         tokio::time::timeout(Duration::from_secs(60), settled).await.unwrap();
         assert!(gate.is_open());
     }
