@@ -1,4 +1,4 @@
-//! A control for write latency: what the disk alone does to a log, without a server.
+//! A control for write latency: records are appended to a file and fsynced as in a WAL, but without a server.
 
 use std::fs::File;
 use std::io;
@@ -44,6 +44,8 @@ impl PlainLog {
 
             loop {
                 thread::sleep(due.saturating_duration_since(Instant::now()));
+                // One more batch follows the work, for the records that the work has held up.
+                let is_last = worker.is_finished();
                 let records = 1 + due.elapsed().div_duration_f64(INTERVAL) as u32;
                 for _ in 0..records {
                     offset = if offset + self.record_bytes > RING_BYTES { 0 } else { offset };
@@ -57,7 +59,7 @@ impl PlainLog {
                     latencies.record(due.into());
                     due += INTERVAL;
                 }
-                if worker.is_finished() {
+                if is_last {
                     worker.join().expect("the work does not panic")?;
                     return Ok(latencies.p99_ms(0));
                 }

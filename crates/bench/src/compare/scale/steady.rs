@@ -65,7 +65,7 @@ pub(super) async fn run(run: &mut Run<'_>, workload: Workload, cycles: u32) -> a
 fn measure_disk_alone(run: &mut Run<'_>, workload: &Workload, database: &Path) -> anyhow::Result<()> {
     let log = PlainLog::create(&run.dir, workload.updated_bytes_per_second())?;
     disk::drop_from_cache(database)?;
-    run.record("plain log's p99 during a plain read, ms", log.p99_ms_during(|| disk::read(database))?);
+    run.record("p99 without a server, during a plain read, ms", log.p99_ms_during(|| disk::read(database))?);
 
     std::fs::remove_file(database)?;
     disk::write_and_sync(&run.dir.join("plain-load"), workload.keys * workload.mean_value_bytes())?;
@@ -74,7 +74,7 @@ fn measure_disk_alone(run: &mut Run<'_>, workload: &Workload, database: &Path) -
         std::thread::sleep(after_load);
         Ok(())
     })?;
-    run.record("plain log's p99 after a plain bulk write, ms", p99);
+    run.record("p99 without a server, after a plain bulk write, ms", p99);
     Ok(())
 }
 
