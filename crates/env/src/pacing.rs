@@ -101,7 +101,7 @@ impl Pacer {
     /// a disk can block all requests for a time that is proportional to the space that is freed.
     ///
     /// The contents stay intact if the file has another name, or may be open elsewhere. A reader is certain to be noticed
-    /// only if the file still [has a name](File::has_name) after the reader has opened it.
+    /// only if `path` still exists after the reader has opened it.
     pub fn remove_file(&mut self, disk: &dyn Disk, path: &Path, file: &dyn File) -> io::Result<()> {
         disk.remove_file(path)?;
 

@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use backend::Backend;
 use env::real::RealDisk;
-use env::{Disk, OpenMode};
+use env::{Disk, File};
 use wal::format::{RecordKind, Scan, ScanError, decode_wal_snapshot};
 
 use crate::{Error, Space, live_copy, refused};
@@ -42,8 +42,10 @@ pub fn copy(snap_dir: &Path, wal_dir: &Path, target: &Path, space: &Space) -> Re
         segments.iter().rposition(|segment| segment.first_index <= snapshot.index).unwrap_or_default();
     for segment in &segments[first..] {
         let path = wal_dir.join(segment.file_name());
+        // While the segment is open, a purge does not truncate it.
+        let file = wal::open_segment(&RealDisk, &path).map_err(refused("read", &path))?;
         let end =
-            end_of_copy(&path, limit, Some(segment) == segments.last()).map_err(refused("read", &path))?;
+            end_of_copy(&*file, limit, Some(segment) == segments.last()).map_err(refused("read", &path))?;
         space.copy(&path, &new_wal_dir.join(segment.file_name()), end.unwrap_or(u64::MAX))?;
         if end.is_some() {
             break;
@@ -65,9 +67,8 @@ fn copy_database(source: &Path, target: &Path, space: &Space) -> Result<u64, Err
 }
 
 /// Returns the offset at which the copy of the WAL ends, or `None` if it needs the whole segment, including any damage.
-fn end_of_copy(path: &Path, snapshot_limit: u64, is_last: bool) -> io::Result<Option<u64>> {
-    let file = RealDisk.open(path, OpenMode::Read)?;
-    let mut scan = Scan::new(&*file, 0)?;
+fn end_of_copy(file: &dyn File, snapshot_limit: u64, is_last: bool) -> io::Result<Option<u64>> {
+    let mut scan = Scan::new(file, 0)?;
     let is_later =
         |data: &[u8]| decode_wal_snapshot(data).is_ok_and(|record| record.position.index > snapshot_limit);
 

@@ -11,7 +11,7 @@ use std::io::{BufWriter, Write as _};
 use std::path::{Path, PathBuf};
 
 use backend::{BucketId, schema};
-use env::{Disk, OpenMode};
+use env::Disk;
 use prost::Message as _;
 use proto::etcdserverpb::{self as pb, InternalRaftRequest};
 use types::{ConfState, Entry, EntryKind, RecordKey};
@@ -175,7 +175,7 @@ fn dump_wal(disk: &dyn Disk, dir: &Path, sink: Sink<'_>) -> Result<(), Failure> 
     let mut crc = 0;
     for (number, name) in names.iter().enumerate() {
         let path = dir.join(name.file_name());
-        let file = disk.open(&path, OpenMode::Read).map_err(refused("open", &path))?;
+        let file = wal::open_segment(disk, &path).map_err(refused("open", &path))?;
         sink(Object::new().text("segment", name.file_name()).end())?;
         let mut scan = Scan::new(&*file, crc).map_err(refused("read", &path))?;
         loop {
