@@ -41,7 +41,7 @@ const MAX_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a restarting member drops incoming Raft messages while it waits for its peers to confirm that they know
 /// it. After that it accepts the messages without confirmation, unless the answers so far suggest that a quorum was
 /// restored from a backup without this member.
-const GATE_TIMEOUT: Duration = Duration::from_secs(3);
+pub(super) const GATE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The data directory belongs to another member that is running.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

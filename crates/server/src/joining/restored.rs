@@ -112,10 +112,10 @@ impl StartupGate {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "member {member} was restored from a backup, but its cluster is still running: {witness} has seen this member run \
-     before, so the cluster's Raft log would be applied on top of the restored data. Replace the member instead: \
-     etcdctl member remove {member}; empty {data_dir}; etcdctl member add; start with --initial-cluster-state=existing. \
-     (If you are rolling the whole cluster back to the backup, keep this data directory. Stop the members that run on \
-     old data, restore each of them, and start this member again.)"
+     before, so the cluster's Raft log would be applied on top of the restored data. If you are restoring the whole cluster, \
+     stop the members that run on old data, restore each of them, and start this member again. To repair only this member, \
+     replace it instead: etcdctl member remove {member}; empty {data_dir}; etcdctl member add; start with \
+     --initial-cluster-state=existing"
 )]
 pub struct StillRunning {
     member: MemberId,
@@ -326,7 +326,7 @@ mod tests {
     use std::net::TcpListener;
 
     use super::*;
-    use crate::joining::identity_check::confirm_identity;
+    use crate::joining::identity_check::{GATE_TIMEOUT, confirm_identity};
 
     /// Starts a peer that reports `next()` as its only member for each request. For `None`, it closes the connection.
     fn mock_peer(mut next: impl FnMut() -> Option<Member> + Send + 'static) -> Vec<String> {
@@ -388,9 +388,10 @@ mod tests {
         };
         let query = query(vec![scripted_peer(), scripted_peer()], Duration::from_secs(60));
         let gate = StartupGate::new(false);
-        gate.0.first_dropped_at.set(Instant::now().checked_sub(Duration::from_secs(10)).unwrap()).unwrap();
+        gate.0.first_dropped_at.set(Instant::now().checked_sub(GATE_TIMEOUT).unwrap()).unwrap();
 
-        confirm_identity(query, client(), gate.clone(), Fatal::default()).await;
+        let confirmed = confirm_identity(query, client(), gate.clone(), Fatal::default());
+        tokio::time::timeout(Duration::from_secs(60), confirmed).await.unwrap();
         assert!(gate.is_open());
         assert!(has_confirmed.load(Ordering::SeqCst));
     }
