@@ -149,6 +149,13 @@ impl Sweep {
         // Make sure that the endpoint used by the commands is not the leader.
         sweep.cluster.move_leader(1)?;
         sweep.transferee = id(&sweep, 2)?;
+
+        // The status changes until the new leader's first entry is applied. A linearizable read waits for that.
+        for member in &sweep.cluster.members {
+            Ctl { program: tool.program.clone(), endpoint: member.client_url() }
+                .run(&["get", "k/1"])?
+                .success()?;
+        }
         Ok(sweep)
     }
 
