@@ -45,6 +45,11 @@ impl Trimmer {
         }
     }
 
+    /// Treats all entries up to `index` as discarded. They must have been applied.
+    pub(crate) fn discard_through(&mut self, index: u64) {
+        self.trimmed = self.trimmed.max(index);
+    }
+
     /// Makes the Raft log start after the last entry whose payload was discarded.
     pub(crate) fn finish(self, state: &mut LogState) {
         let count = state.entries.partition_point(|entry| entry.index <= self.trimmed);

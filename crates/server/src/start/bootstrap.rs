@@ -513,7 +513,7 @@ fn load(
     if let Some(threshold) = options.defragment_from_bytes {
         defragment_at_start(&backend, &db_path, threshold)?;
     }
-    assemble(options, backend, log, memory)
+    assemble(&*disk, options, backend, log, memory)
 }
 
 /// Returns whether opening the database would create a new one.
@@ -945,9 +945,10 @@ fn load_snapshot(disk: &dyn Disk, snap_dir: &Path, record: &wal::WalSnapshot) ->
 }
 
 fn assemble(
+    disk: &dyn Disk,
     options: &Options,
     backend: Backend,
-    log: OpenLog,
+    mut log: OpenLog,
     memory: Option<Shares>,
 ) -> Result<Parts, Error> {
     if matches!(options.tokens, auth::tokens::TokenOptions::Simple { .. }) {
@@ -1035,6 +1036,9 @@ fn assemble(
         conf_state,
         snapshot: log.snapshot.position,
     };
+    if may_differ_from_replay(disk, options, &shared, state.snapshot) {
+        log.trimmer.discard_through(applied);
+    }
     log.trimmer.finish(&mut state);
     let step = options.catch_up_entries.clamp(1, 1000);
     let mut window = LogWindow::new(options.catch_up_entries, step);
@@ -1059,6 +1063,19 @@ fn assemble(
             .resume_compaction
             .map(|job| job.with_batch(options.compaction_batch_limit)),
     })
+}
+
+/// Returns whether `etcdutl auth` may have changed the database since `snapshot`. Another member would not reach this
+/// state by applying the same entries, so it must get the database instead.
+fn may_differ_from_replay(
+    disk: &dyn Disk,
+    options: &Options,
+    shared: &Shared,
+    snapshot: LogPosition,
+) -> bool {
+    // Releases before 0.4.0 left no record. After the first Raft snapshot, a new member gets the database in any case.
+    let may_lack_record = snapshot.term <= 1 && shared.auth().revision() > 1;
+    may_lack_record || backend::offline::recorded_auth_revision(disk, &options.member_dir()).is_some()
 }
 
 /// Returns the members that the conf changes in `entries` add. This is needed during the first second of a new cluster,

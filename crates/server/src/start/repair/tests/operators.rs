@@ -388,3 +388,27 @@ fn the_separate_wal_of_an_earlier_restore_is_refused() {
     restored.iter().for_each(|(bytes, path)| place(bytes, path));
     assert!(start().is_err_and(|error| error.to_string().contains("older than the restore")));
 }
+
+#[test]
+fn the_raft_log_has_no_entry_from_before_an_offline_change() {
+    let disable_with_record = |disk: &SimDisk| {
+        disable_auth(disk);
+        record_offline_change(disk);
+    };
+    let reset_root = |disk: &SimDisk| edit_offline(disk, vec![new_root_password(), raised_auth_revision()]);
+    let changes: [fn(&SimDisk); 3] = [disable_with_record, disable_auth, reset_root];
+
+    for change in changes {
+        let mut disk = with_auth().stop();
+        change(&disk);
+
+        for _ in 0..2 {
+            let member = Member::start(&disk).unwrap();
+            assert_eq!(member.parts.member.progress().log.0, member.parts.applied + 1);
+            disk = member.stop();
+        }
+    }
+
+    let unchanged = Member::start(&Member::with_marked_value().stop()).unwrap();
+    assert_eq!(unchanged.parts.member.progress().log.0, 1);
+}
