@@ -90,6 +90,12 @@ impl Backend {
         self.shared.withholds_snapshots.store(true, Ordering::Relaxed);
     }
 
+    /// Reverses [`Backend::withhold_snapshots`].
+    #[doc(hidden)]
+    pub fn allow_snapshots(&self) {
+        self.shared.withholds_snapshots.store(false, Ordering::Relaxed);
+    }
+
     pub(crate) fn check_not_withheld(&self) -> Result<(), Error> {
         if !self.shared.withholds_snapshots.load(Ordering::Relaxed) {
             return Ok(());

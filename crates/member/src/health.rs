@@ -13,14 +13,14 @@
 
 use types::MemberId;
 
-/// Why a member's database must be replaced.
+/// What is wrong with a member's database.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Cause {
     /// A page fails its checksum.
     Pages,
-    /// The member's hash differs from that of a quorum.
+    /// The member's hash or revision differs from that of a quorum. Only an operator can tell which side is wanted.
     Hash {
-        /// The members of that quorum. Only their databases may replace this member's.
+        /// The members of that quorum.
         agreeing: Vec<MemberId>,
     },
 }

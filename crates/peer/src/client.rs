@@ -23,7 +23,8 @@ use types::{ClusterId, LeaseId, MemberId, Version};
 
 use crate::handler::{HashKv, HashKvError, LeaseError, LeaseTimes, PromoteError};
 use crate::identity::{
-    APPLIED_INDEX, CLUSTER_ID, CLUSTER_MISMATCH, SERVER_FROM, SPACE_SETTINGS, bare_request, text as header,
+    APPLIED_INDEX, CLUSTER_ID, CLUSTER_MISMATCH, KEY_COUNT, ORIGIN, SERVER_FROM, SPACE_SETTINGS,
+    bare_request, text as header,
 };
 use crate::link::{Body, IdleLinks, Link, LinkError, LinkLimits, full, read_body};
 use crate::log::Log;
@@ -48,6 +49,17 @@ pub struct Client {
 pub struct RemoteCluster {
     pub id: ClusterId,
     pub members: Vec<Member>,
+}
+
+/// Everything that a member reports at `/members`.
+#[doc(hidden)]
+#[derive(Clone, Debug)]
+pub struct Description {
+    pub cluster: RemoteCluster,
+    pub is_retcd: bool,
+    /// See [`crate::Handler::origin`]. It is empty if the member reports none.
+    pub origin: String,
+    pub key_count: Option<u64>,
 }
 
 /// The versions that a member reports at `/version`.
@@ -166,7 +178,7 @@ impl Client {
     ) -> Result<RemoteCluster, ClusterError> {
         for url in urls {
             let address = format!("{}/members", url.as_ref());
-            match self.cluster_from(url.as_ref(), per_url_timeout).await {
+            match self.describe(url.as_ref(), per_url_timeout).await.map(|found| found.cluster) {
                 Ok(cluster) if cluster.members.is_empty() => return Err(ClusterError::NoMembers),
                 Ok(cluster) => return Ok(cluster),
                 Err(error) => {
@@ -181,11 +193,19 @@ impl Client {
         Err(ClusterError::NoAnswer)
     }
 
-    async fn cluster_from(&self, url: &str, limit: Duration) -> Result<RemoteCluster, AskError> {
+    /// Asks the member at this URL about its cluster and itself.
+    #[doc(hidden)]
+    pub async fn describe(&self, url: &str, limit: Duration) -> Result<Description, AskError> {
         let answer = self.get(url, "/members", limit).await?;
         let members = members_of(&answer)?;
         let id = header(&answer.headers, &CLUSTER_ID).parse().map_err(|error| answer.invalid(error))?;
-        Ok(RemoteCluster { id, members })
+
+        Ok(Description {
+            cluster: RemoteCluster { id, members },
+            is_retcd: answer.applied_index().is_some(),
+            origin: header(&answer.headers, &ORIGIN).to_owned(),
+            key_count: header(&answer.headers, &KEY_COUNT).parse().ok(),
+        })
     }
 
     /// Returns whether the cluster at these URLs knows client URLs of member `id`, which means that the member has

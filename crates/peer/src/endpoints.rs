@@ -29,7 +29,9 @@ use types::{CompatVersion, LeaseId, MemberId, Version};
 
 use crate::context::Shared;
 use crate::handler::{HashKv, LeaseError, PromoteError};
-use crate::identity::{APPLIED_INDEX, CLUSTER_ID, CLUSTER_MISMATCH, SPACE_SETTINGS, text as header};
+use crate::identity::{
+    APPLIED_INDEX, CLUSTER_ID, CLUSTER_MISMATCH, KEY_COUNT, ORIGIN, SPACE_SETTINGS, text as header,
+};
 use crate::repair::DAMAGED;
 use crate::reply::{JSON, PROTOBUF, Reply, not_found, text, typed, wrong_method};
 use crate::server::{BodyError, read_whole};
@@ -75,6 +77,12 @@ pub(crate) async fn handle(shared: &Arc<Shared>, request: Request<Incoming>) -> 
             }
             if let Some(settings) = shared.handler().space_settings().and_then(|text| text.try_into().ok()) {
                 response.headers_mut().insert(SPACE_SETTINGS, settings);
+            }
+            if let Some(count) = shared.handler().key_count() {
+                response.headers_mut().insert(KEY_COUNT, count.into());
+            }
+            if let Some(origin) = shared.handler().origin().and_then(|text| text.try_into().ok()) {
+                response.headers_mut().insert(ORIGIN, origin);
             }
             if shared.handler().is_damaged() {
                 response.headers_mut().insert(DAMAGED, HeaderValue::from_static("true"));

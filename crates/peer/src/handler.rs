@@ -100,6 +100,18 @@ pub trait Handler: Send + Sync + 'static {
         None
     }
 
+    /// Returns the number of keys in this member's store.
+    #[doc(hidden)]
+    fn key_count(&self) -> Option<u64> {
+        None
+    }
+
+    /// Identifies the data from which this member began, as an HTTP header value.
+    #[doc(hidden)]
+    fn origin(&self) -> Option<String> {
+        None
+    }
+
     /// Returns whether this member knows of damage to its data.
     fn is_damaged(&self) -> bool {
         false

@@ -28,6 +28,10 @@ pub(crate) const APPLIED_INDEX: HeaderName = HeaderName::from_static("x-retcd-ap
 /// The header with the responding member's settings for automatic compaction near the backend quota, such as
 /// `--space-recovery`. Only retcd sends this header.
 pub(crate) const SPACE_SETTINGS: HeaderName = HeaderName::from_static("x-retcd-space-settings");
+/// The header with the number of keys in the responding member's store. Only retcd sends this header.
+pub(crate) const KEY_COUNT: HeaderName = HeaderName::from_static("x-retcd-key-count");
+/// The header that identifies the data from which the responding member began. Only retcd sends this header.
+pub(crate) const ORIGIN: HeaderName = HeaderName::from_static("x-retcd-origin");
 pub(crate) const CLUSTER_ID: HeaderName = HeaderName::from_static("x-etcd-cluster-id");
 pub(crate) const PEER_URLS: HeaderName = HeaderName::from_static("x-peerurls");
 pub(crate) const RAFT_TO: HeaderName = HeaderName::from_static("x-raft-to");

@@ -58,7 +58,7 @@ mod status;
 mod transport;
 mod url;
 
-pub use client::{AskError, Client, ClusterError, JOIN_TIMEOUT, RemoteCluster, Versions};
+pub use client::{AskError, Client, ClusterError, Description, JOIN_TIMEOUT, RemoteCluster, Versions};
 pub use context::Config;
 pub use handler::{
     Handler, HashKv, HashKvError, LeaseError, LeaseTimes, OutgoingSnapshot, PromoteError, StepError,

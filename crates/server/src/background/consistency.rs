@@ -8,7 +8,8 @@
 //! 3. Members that agree with a quorum are considered correct. The others are reported in the server log and in a
 //!    metric. This check never raises the CORRUPT alarm, because that would stop writes on the correct members too.
 //! 4. Each reported member runs the check too, because a member judges only itself. It is quarantined if a quorum of
-//!    voters has another hash, twice at the same revision and compaction revision.
+//!    voters has another hash or revision after the same entries, and released if a quorum agrees with it. Each change
+//!    needs the same result twice ([`super::divergence`]).
 //!
 //! One member runs the check at a time. That is the leader or, because an upstream etcd leader does not run it, a
 //! member that has not been asked for its hash recently. Hashing reads the whole store, so the interval grows with the
@@ -24,13 +25,13 @@ use membership::Member;
 use mvcc::HashKv;
 use peer::HashKvError;
 use tokio::time::{Instant, sleep, timeout};
-use types::MemberId;
+use types::{MemberId, quorum};
 
 use super::corruption::{own_hash, suspects};
-use super::health;
+use super::divergence::{self, Opposition};
 use crate::log;
 use crate::metrics::migration::Check;
-use crate::node::{self, Node};
+use crate::node::Node;
 
 /// The minimum interval between two checks.
 const INTERVAL: Duration = Duration::from_secs(20);
@@ -54,7 +55,7 @@ struct HashReport {
     /// The revision that the hash covers.
     revision: i64,
     /// A Raft index that the other member had already applied when it computed the hash. Upstream etcd does not report
-    /// this index.
+    /// this index, so it is known only after a linearizable read on that member.
     applied: Option<u64>,
 }
 
@@ -82,6 +83,27 @@ pub(super) enum DataState {
 
 pub(super) type Holders = BTreeMap<DataState, Vec<MemberId>>;
 
+/// The result of one check.
+struct Comparison {
+    hash: HashKv,
+    /// How long computing `hash` took.
+    hashing: Duration,
+    holders: Holders,
+    /// The group in `holders` whose members agree with each other, and have another revision than this member.
+    other_revision: Option<DataState>,
+    /// Whether this member has any key.
+    has_keys: bool,
+}
+
+/// What a check says about the member that ran it.
+#[derive(Debug, PartialEq, Eq)]
+enum Standing {
+    /// A quorum of voters has its data.
+    Confirmed,
+    Outvoted(Opposition),
+    Undecided,
+}
+
 /// Postpones this member's own data consistency checks. Call this when another member asks for this member's hash,
 /// which shows that the other member is running the checks. `hashing` is the time that computing the hash took; the
 /// delay grows with it.
@@ -95,28 +117,32 @@ fn pause_after(hashing: Duration) -> Duration {
 
 /// Compares the data of all members periodically.
 pub async fn watch(node: Node) {
+    let health = &node.progress().health;
+    divergence::preserve(&node, None).await;
+
     let mut pause = INTERVAL;
     let mut suspected = Vec::new();
     loop {
-        let is_wanted = timeout(pause, node.progress().health.comparison_wanted.notified()).await.is_ok();
+        let is_wanted = timeout(pause, health.comparison_wanted.notified()).await.is_ok();
         pause = INTERVAL;
-        let is_alone = node.shared().cluster().members().len() < 2;
-        if is_alone || !(is_wanted || node.progress().is_leader() || node.progress().may_check()) {
+        let has_peers = node.shared().cluster().members().len() > 1;
+        let is_due = is_wanted || node.progress().is_leader() || node.progress().may_check();
+        if !(has_peers && is_due) && health.outvoted_by().is_none() {
             suspected.clear();
             continue;
         }
-        // Skip the check if there are no live keys. The hash then depends on how many deleted records each member's
-        // compaction has removed so far, so even correct members can have different hashes.
-        if node.parts().store.live_keys() == 0 {
-            continue;
-        }
-        let started = Instant::now();
-        let Ok(hash) = own_hash(&node).await else { continue };
-        let hashing = started.elapsed();
+
+        let Some(comparison) = compare(&node).await else { continue };
+        let hashing = comparison.hashing;
         pause = pause_after(hashing);
-        let Ok(holders) = compare(&node, hash, hashing).await else { continue };
-        let suspects = report(&node, Check::Full, &hash, &holders);
-        judge_self(&node, hash, hashing, &holders).await;
+        let suspects = match comparison.has_keys || comparison.holders.len() > 1 {
+            true => report(&node, Check::Full, &comparison.hash, &comparison.holders),
+            false => Vec::new(),
+        };
+        if health.is_enabled() {
+            judge_self(&node, &comparison).await;
+        }
+
         // Two suspects would otherwise ask each other without a pause.
         if !is_wanted {
             join_all(suspects.iter().map(|suspect| request_comparison(&node, *suspect))).await;
@@ -128,31 +154,45 @@ pub async fn watch(node: Node) {
     }
 }
 
-/// Quarantines this member if a quorum of voters contradicts `hash`, and does so again when all hashes are recomputed.
-async fn judge_self(node: &Node, hash: HashKv, hashing: Duration, holders: &Holders) {
-    let outvoted = |holders: &Holders| {
-        let voters: Vec<MemberId> = node.shared().cluster().voters().map(|voter| voter.id).collect();
-        let mut hashes = Vec::new();
-        for (state, ids) in holders {
-            if let DataState::Hash(hash) = state {
-                hashes.extend(ids.iter().map(|id| (*id, *hash)));
+/// Begins or ends this member's quarantine, if a second check confirms `first`.
+async fn judge_self(node: &Node, first: &Comparison) {
+    let voters = || node.shared().cluster().voters().map(|voter| voter.id).collect::<Vec<_>>();
+    let repeat = async || compare(node).await.map(|second| second.standing(&voters()));
+    let is_quarantined = node.progress().health.outvoted_by().is_some();
+
+    match first.standing(&voters()) {
+        Standing::Outvoted(opposition) if is_quarantined => divergence::explain(node, &opposition).await,
+        Standing::Outvoted(_) => {
+            if let Some(Standing::Outvoted(opposition)) = repeat().await {
+                divergence::convict(node, &opposition).await;
             }
         }
-        member::health::outvoted_by(hash.hash, &voters, &hashes)
-    };
-    // At the compaction revision itself, a member may answer with the hash that it computed while compacting.
-    let is_comparable = hash.hash_revision > hash.compact_revision;
-    if !is_comparable || !node.progress().health.awaits_verdict() || outvoted(holders).is_none() {
-        return;
+        Standing::Confirmed if is_quarantined && repeat().await == Some(Standing::Confirmed) => {
+            divergence::acquit(node).await;
+        }
+        Standing::Confirmed | Standing::Undecided => {}
     }
-    let store = node.parts().store.clone();
-    let again = tokio::task::spawn_blocking(move || store.hash_kv(hash.hash_revision)).await;
-    let Ok(Ok(again)) = again else { return };
-    if (again.hash, again.compact_revision) == (hash.hash, hash.compact_revision)
-        && let Ok(holders) = compare(node, hash, hashing).await
-        && let Some(agreeing) = outvoted(&holders)
-    {
-        health::convict(node, agreeing).await;
+}
+
+impl Comparison {
+    fn standing(&self, voters: &[MemberId]) -> Standing {
+        let HashKv { hash, hash_revision, compact_revision, .. } = self.hash;
+        for (state, ids) in &self.holders {
+            let group: Vec<MemberId> = voters.iter().filter(|voter| ids.contains(voter)).copied().collect();
+            if !quorum::is_reached(group.len(), voters.len()) {
+                continue;
+            }
+
+            let revision = match *state {
+                DataState::Hash(theirs) if theirs == hash => return Standing::Confirmed,
+                // At the compaction revision itself, a member may answer with the hash that it computed while compacting.
+                DataState::Hash(_) if hash_revision > compact_revision => hash_revision,
+                DataState::Revisions(revision, _) if self.other_revision == Some(*state) => revision,
+                DataState::Hash(_) | DataState::Revisions(..) => continue,
+            };
+            return Standing::Outvoted(Opposition { voters: group, revision });
+        }
+        Standing::Undecided
     }
 }
 
@@ -170,25 +210,65 @@ async fn request_comparison(node: &Node, suspect: MemberId) {
 
 /// Asks all other members for their hashes, and groups the members by the data that they hold. Members whose hash
 /// cannot be compared are left out.
-async fn compare(node: &Node, hash: HashKv, hashing: Duration) -> Result<Holders, node::Error> {
-    node.read_index().await?;
+async fn compare(node: &Node) -> Option<Comparison> {
+    let store = &node.parts().store;
+    let has_keys = store.live_keys() > 0;
+    let started = Instant::now();
+    let hash = own_hash(node).await.ok()?;
+    let hashing = started.elapsed();
+
+    node.read_index().await.ok()?;
     let applied = node.progress().applied.load(Acquire);
     sleep(LAG).await;
     let cluster = node.shared().cluster();
     let others = cluster.members().filter(|member| member.id != node.id());
-    let common = &hash;
-    let requests = others.map(|member| async move { (member.id, ask(node, member, common, hashing).await) });
-    let reports = join_all(requests).await;
-    node.read_index().await?;
-    let store = &node.parts().store;
+    let reports = join_all(others.clone().map(|member| ask(node, member, &hash, hashing))).await;
+    node.read_index().await.ok()?;
+
     let own = LocalState { hash, applied, later: (store.current_revision(), store.compacted_revision()) };
+    let reports: Vec<_> =
+        others.zip(reports).filter_map(|(member, report)| Some((member, report?))).collect();
+    let differing: Vec<_> =
+        reports.iter().filter(|(_, report)| own.has_other_revision(report)).copied().collect();
+    let group = largest_group(node, &differing, hashing).await;
+
     let mut holders = Holders::from([(DataState::Hash(hash.hash), vec![node.id()])]);
-    for (id, reported) in reports {
-        if let Some(state) = reported.and_then(|reported| own.evaluate(&reported)) {
-            holders.entry(state).or_default().push(id);
+    for (member, report) in reports {
+        let is_grouped = group.as_ref().is_some_and(|(_, ids)| ids.contains(&member.id));
+        match own.evaluate(&report) {
+            // Without keys, the hash depends on how many deleted records each member's compaction has removed so far.
+            Some(DataState::Hash(theirs)) if !has_keys && theirs != hash.hash => {}
+            Some(state) if !is_grouped => holders.entry(state).or_default().push(member.id),
+            _ => {}
         }
     }
-    Ok(holders)
+
+    let other_revision = group.as_ref().map(|(state, _)| *state);
+    holders.extend(group);
+    Some(Comparison { hash, hashing, holders, other_revision, has_keys })
+}
+
+/// Returns the most members in `differing` that agree with each other. Writes continue, so their reports are of different
+/// moments. They are asked again for the highest revision that one of them reported.
+async fn largest_group(
+    node: &Node,
+    differing: &[(&Member, HashReport)],
+    hashing: Duration,
+) -> Option<(DataState, Vec<MemberId>)> {
+    let peer::HashKv { current_revision, compact_revision, .. } =
+        differing.iter().map(|(_, report)| report.data).max_by_key(|data| data.current_revision)?;
+    let wanted = HashKv { hash: 0, hash_revision: current_revision, current_revision, compact_revision };
+    let reports = join_all(differing.iter().map(|(member, _)| ask(node, member, &wanted, hashing))).await;
+
+    let mut groups = BTreeMap::<_, Vec<MemberId>>::new();
+    for ((member, _), report) in differing.iter().zip(reports) {
+        let Some(HashReport { data, revision, .. }) = report else { continue };
+        groups
+            .entry((DataState::Revisions(revision, data.compact_revision), data.hash))
+            .or_default()
+            .push(member.id);
+    }
+    groups.into_iter().map(|((state, _), ids)| (state, ids)).max_by_key(|(_, ids)| ids.len())
 }
 
 /// Asks a member for its hash, if possible at the revision of `hash`.
@@ -211,18 +291,33 @@ async fn ask(node: &Node, member: &Member, hash: &HashKv, hashing: Duration) -> 
             Err(_) => return None,
         }
     }
+
+    // This is etcd's only linearizable read on the peer port. After it, the peer has applied all that this member had.
+    let own_applied = node.progress().applied.load(Acquire);
+    let has_caught_up = client.quiet().downgrade_enabled(member.id, &[url], timeout).await.is_ok();
     let (data, applied) = ask(0).await.ok()?;
+    let applied = applied.or(has_caught_up.then_some(own_applied));
     Some(HashReport { data, revision: data.current_revision, applied })
 }
 
 impl LocalState {
+    /// Returns whether the other member had applied every entry that the local hash covers.
+    fn has_all(&self, reported: &HashReport) -> bool {
+        reported.applied.is_some_and(|applied| applied >= self.applied)
+    }
+
+    /// Returns whether the same entries have brought the other member to a higher or a lower revision.
+    fn has_other_revision(&self, reported: &HashReport) -> bool {
+        let revision = reported.data.current_revision;
+        revision > self.later.0 || (self.has_all(reported) && revision < self.hash.hash_revision)
+    }
+
     /// Evaluates a report. Returns `None` if it cannot be compared with the local hash.
     fn evaluate(&self, reported: &HashReport) -> Option<DataState> {
         let (revision, compacted) = (reported.data.current_revision, reported.data.compact_revision);
-        let is_ahead = revision > self.later.0 || compacted > self.later.1;
-        let has_all = reported.applied.is_some_and(|applied| applied >= self.applied);
-        let lacks = revision < self.hash.hash_revision || compacted < self.hash.compact_revision;
-        if is_ahead || (has_all && lacks) {
+        let has_other_compaction =
+            compacted > self.later.1 || (self.has_all(reported) && compacted < self.hash.compact_revision);
+        if self.has_other_revision(reported) || has_other_compaction {
             return Some(DataState::Revisions(revision, compacted));
         }
         let is_comparable =
@@ -272,23 +367,13 @@ pub(super) fn report(node: &Node, check: Check, hash: &HashKv, holders: &Holders
             format!("{}: {state}", ids.join(", "))
         })
         .collect();
-    let (who, remedy) = match suspects[..] {
-        [MemberId(0)] => (
-            "unknown, because no majority of the members has identical data".to_owned(),
-            "determine which member has the correct data, and replace each of the other members: run etcdctl member \
-             remove, empty its data directory, then run etcdctl member add",
-        ),
-        _ if check == Check::Compaction => (
-            suspects.iter().map(name).collect::<Vec<_>>().join(", "),
-            "stop the migration, and replace the members that differ: for each one, run etcdctl member remove, empty its \
-             data directory, then run etcdctl member add",
-        ),
-        _ => (
-            suspects.iter().map(name).collect::<Vec<_>>().join(", "),
-            "a retcd member repairs itself unless --self-repair is off. Otherwise replace the members that differ: for \
-             each one, run etcdctl member remove, empty its data directory, then run etcdctl member add",
-        ),
+    let who = match suspects[..] {
+        [MemberId(0)] => "unknown, because no majority of the members has identical data".to_owned(),
+        _ => suspects.iter().map(name).collect::<Vec<_>>().join(", "),
     };
+    let remedy = "the majority may be the wrong side. Stop any migration, keep a copy of each side's data, and determine which \
+        side you want. To keep the majority's data, replace each other member: run etcdctl member remove, move its data \
+        directory away, then run etcdctl member add. Otherwise restore all members from a snapshot of the wanted side";
     log::error!("members hold different data", "members-that-differ" => who, "revision" => hash.hash_revision,
         "compact-revision" => hash.compact_revision, "found" => &groups, "remedy" => remedy);
     suspects
@@ -345,6 +430,33 @@ mod tests {
         );
         assert_eq!(OWN.evaluate(&applied(60, reported(8, 11, 2, 11))), Some(DataState::Revisions(11, 2)));
         assert_eq!(OWN.evaluate(&applied(60, reported(7, 9, 3, 12))), Some(DataState::Hash(7)));
+    }
+
+    #[test]
+    fn a_member_is_judged_only_by_a_quorum_of_voters_that_agree() {
+        let ids = |ids: &[u64]| ids.iter().copied().map(MemberId).collect::<Vec<_>>();
+        let standing = |state, others: &[u64], other_revision| {
+            let mut holders = Holders::from([(DataState::Hash(OWN.hash.hash), ids(&[1]))]);
+            holders.entry(state).or_default().extend(ids(others));
+            Comparison { hash: OWN.hash, hashing: Duration::ZERO, holders, other_revision, has_keys: true }
+                .standing(&ids(&[1, 2, 3]))
+        };
+        let outvoted = |revision| Standing::Outvoted(Opposition { voters: ids(&[2, 3]), revision });
+
+        assert_eq!(standing(DataState::Hash(7), &[2], None), Standing::Confirmed);
+        assert_eq!(standing(DataState::Hash(7), &[4], None), Standing::Undecided, "a learner agrees");
+        assert_eq!(standing(DataState::Hash(8), &[2, 3], None), outvoted(9));
+        assert_eq!(standing(DataState::Hash(8), &[2, 4], None), Standing::Undecided, "a learner differs");
+        assert_eq!(
+            standing(DataState::Revisions(9, 4), &[2, 3], None),
+            Standing::Undecided,
+            "only a compaction differs"
+        );
+        for revision in [5, 100] {
+            let state = DataState::Revisions(revision, 3);
+            assert_eq!(standing(state, &[2, 3], Some(state)), outvoted(revision));
+            assert_eq!(standing(state, &[2], Some(state)), Standing::Undecided);
+        }
     }
 
     #[test]

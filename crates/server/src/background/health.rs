@@ -2,7 +2,8 @@
 //!
 //! | Damage | What the member does |
 //! |---|---|
-//! | A page, or a hash that differs from a quorum's | [`member::health`] decides on quarantine. Meanwhile the member prepares a sound database, and then asks for a restart, which installs it ([`crate::start::repair`]) |
+//! | A page | [`member::health`] decides on quarantine. Meanwhile the member prepares a sound database, and then asks for a restart, which installs it ([`crate::start::repair`]) |
+//! | Data that differ from a quorum's | It is quarantined, and not repaired ([`super::divergence`]) |
 //! | A WAL segment | Nothing is lost yet. The member starts a new segment, saves a Raft snapshot in it, and takes the damaged one out of the WAL |
 //!
 //! No failure here stops the member.
@@ -24,7 +25,7 @@ use crate::driver::log_thread::LogWork;
 use crate::log;
 use crate::node::Node;
 use crate::start::Options;
-use crate::start::repair::{Marker, Need, RemoteSources, Repair, kept, or_else};
+use crate::start::repair::{Need, RemoteSources, Repair, kept, or_else};
 
 /// How often the member looks for reported damage and, while there is some, asks its peers for their health.
 const INTERVAL: Duration = Duration::from_millis(500);
@@ -32,8 +33,8 @@ const INTERVAL: Duration = Duration::from_millis(500);
 const RETRY_DELAYS: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(300));
 /// A member with peers corrects flipped bits only after this many attempts, because a peer's copy is exact.
 const ATTEMPTS_BEFORE_CORRECTING: u32 = 3;
-/// The free disk space that preparing a database must leave for the running member.
-const MIN_FREE_BYTES: u64 = 256 << 20;
+/// The free disk space that a second database must leave for the running member.
+pub(super) const MIN_FREE_BYTES: u64 = 256 << 20;
 /// How long a member that has asked for a copy gets to report that it needs none.
 const REQUESTER_TIMEOUT: Duration = Duration::from_secs(1);
 /// How many times the member looks for a Raft snapshot that it has asked for.
@@ -56,15 +57,6 @@ pub(super) async fn watch(node: Node, settings: Options) {
     } else {
         tokio::join!(set_state(&node), watch_kept_files(&node, &settings));
     }
-}
-
-/// Quarantines the member until it is repaired, because the hash of the quorum `agreeing` differs from its own.
-pub(super) async fn convict(node: &Node, agreeing: Vec<MemberId>) {
-    node.progress().health.set_outvoted(agreeing.clone(), node.backend());
-    let common = node.parts().common.clone();
-    let record = move || common.progress.health.record(&*common.disk, &Marker::WrongHash(agreeing));
-    // This fails only if the member is stopping.
-    let _ = tokio::task::spawn_blocking(record).await;
 }
 
 /// Opens a copy of this member's database for the damaged member `to`.
@@ -109,10 +101,10 @@ pub(crate) async fn has_sound_voter(node: &Node) -> bool {
     node.shared().cluster().voters().any(|voter| peers.contains(&(voter.id, PeerHealth::Sound)))
 }
 
-/// Returns why the database must be replaced, if it must.
+/// Returns what is wrong with the database, if anything is.
 fn cause(node: &Node) -> Option<Cause> {
     match node.progress().health.outvoted_by() {
-        Some(agreeing) => Some(Cause::Hash { agreeing: agreeing.clone() }),
+        Some(agreeing) => Some(Cause::Hash { agreeing }),
         None => (!node.backend().damage().is_empty()).then_some(Cause::Pages),
     }
 }
@@ -157,14 +149,14 @@ async fn set_state(node: &Node) {
 
 fn log_state(state: State, is_outvoted: bool) {
     match state {
-        State::Sound => log::info!("the database no longer has damaged pages"),
+        State::Sound => log::info!("this member serves all its data again"),
         State::Degraded => log::warn!(
             "this member keeps serving its undamaged data, because the other members are not a sound quorum or \
              --self-repair is off"
         ),
         State::Quarantined => log::error!(
-            "this member is quarantined: it serves no data until it is repaired, but keeps voting and replicating",
-            "reason" => if is_outvoted { "its hash differs from that of a quorum" } else { "a page is damaged" }
+            "this member is quarantined: it serves no data while the reason lasts",
+            "reason" => if is_outvoted { "its data differ from those of a quorum" } else { "a page is damaged" }
         ),
     }
 }
@@ -195,8 +187,11 @@ async fn repair_database(node: &Node, settings: &Arc<Options>) {
         sleep(INTERVAL).await;
         // A peer sends its database only once this member reports damage.
         let is_due = retry.is_due() && node.progress().health.is_damaged();
-        let Some(cause) = cause(node).filter(|_| is_due) else { continue };
-        match prepare(node, settings, cause, retry.failures).await {
+        if !is_due || cause(node) != Some(Cause::Pages) {
+            continue;
+        }
+
+        match prepare(node, settings, retry.failures).await {
             Ok(index) => {
                 // The next start accepts the new database only if the WAL has its last entry.
                 while node.wait_applied(index).await.is_err() {
@@ -210,25 +205,16 @@ async fn repair_database(node: &Node, settings: &Arc<Options>) {
     }
 }
 
-async fn prepare(
-    node: &Node,
-    settings: &Arc<Options>,
-    mut cause: Cause,
-    failures: u32,
-) -> Result<u64, String> {
+async fn prepare(node: &Node, settings: &Arc<Options>, failures: u32) -> Result<u64, String> {
     check_free_space(node, settings).await?;
     check_free_memory(node, settings).await?;
     let (cluster, peers) = (node.shared().cluster(), ask_peers(node).await);
-    if let Cause::Hash { agreeing } = &mut cause {
-        // If all members of that quorum have been replaced since, any sound member is a source.
-        agreeing.retain(|id| cluster.member(*id).is_some());
-    }
     // Followers come first, to spare the leader.
     let mut sound: Vec<_> =
         cluster.members().filter(|member| peers.contains(&(member.id, PeerHealth::Sound))).collect();
     sound.sort_by_key(|member| member.id == node.progress().leader());
     let need = Need {
-        cause,
+        cause: Cause::Pages,
         ids: wal::Metadata { member: node.id(), cluster: node.cluster_id() },
         applied: node.backend().consistent_position(),
         peer_urls: sound.iter().flat_map(|member| member.peer_urls.clone()).collect(),
@@ -237,9 +223,7 @@ async fn prepare(
     while !node.backend().is_durable_in_wal(need.applied.index) {
         sleep(INTERVAL).await;
     }
-    // Corrected bits would not make a wrong hash right.
-    let may_correct = need.cause == Cause::Pages
-        && (cluster.members().count() == 1 || failures >= ATTEMPTS_BEFORE_CORRECTING);
+    let may_correct = cluster.members().count() == 1 || failures >= ATTEMPTS_BEFORE_CORRECTING;
     // Candidates are compared with this state, so its pages must be verified again when they are read.
     node.backend().release_resident();
     let state = node.backend().committed_state();

@@ -13,6 +13,7 @@ pub(crate) mod consistency;
 pub(crate) mod corruption;
 pub(crate) mod defragment;
 pub(crate) mod deleted_files;
+mod divergence;
 pub(crate) mod health;
 mod prefix_quotas;
 pub(crate) mod quota_file;

@@ -134,7 +134,10 @@ impl RaftThread {
         self.member.set_database_bytes(self.backend.size_bytes());
         self.member.set_quarantined(progress.health.is_quarantined());
         self.member.set_unreachable_voters(self.unreachable_voters());
-        self.member.handle(member::Input::Tick)?;
+        // A frozen member hears no leader, and must not disturb it with elections. A frozen leader must step down.
+        if !progress.health.is_frozen() || progress.is_leader() {
+            self.member.handle(member::Input::Tick)?;
+        }
         self.catch_up.tick(&mut self.member, &self.common);
 
         let write_age = self.member.pending_write_age(self.heartbeat);

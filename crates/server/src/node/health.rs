@@ -28,8 +28,10 @@ pub(crate) struct Health {
     /// The same as the value of `quarantine`. Requests read this, because it needs no lock.
     is_quarantined: AtomicBool,
     quarantine: watch::Sender<bool>,
-    /// The quorum whose hash differs from this member's.
-    outvoted_by: OnceLock<Vec<MemberId>>,
+    /// The quorum whose data differ from this member's.
+    outvoted_by: Mutex<Option<Vec<MemberId>>>,
+    /// See [`Health::is_frozen`].
+    is_frozen: AtomicBool,
     /// The newest WAL segment in which the scrub has found damage.
     damaged_segment: Mutex<Option<SegmentName>>,
     /// The revision of the last compaction that stopped at a damaged page.
@@ -53,6 +55,11 @@ impl Health {
     /// Returns whether `--self-repair` is on.
     pub fn is_enabled(&self) -> bool {
         self.member_dir.get().is_some()
+    }
+
+    /// Returns the directory for records of damage, if `--self-repair` is on.
+    pub fn member_dir(&self) -> Option<&Path> {
+        self.member_dir.get().map(PathBuf::as_path)
     }
 
     pub fn is_damaged(&self) -> bool {
@@ -79,20 +86,31 @@ impl Health {
         }
     }
 
-    /// Returns whether a differing hash would change the member's state.
-    pub fn awaits_verdict(&self) -> bool {
-        self.is_enabled() && self.outvoted_by().is_none()
+    pub fn outvoted_by(&self) -> Option<Vec<MemberId>> {
+        self.outvoted_by.lock().clone()
     }
 
-    pub fn outvoted_by(&self) -> Option<&Vec<MemberId>> {
-        self.outvoted_by.get()
-    }
-
-    /// Quarantines the member until it is repaired, because the hash of `agreeing` differs from its own.
-    pub fn set_outvoted(&self, agreeing: Vec<MemberId>, backend: &Backend) {
+    /// Quarantines and freezes the member, because the data of `quorum` differ from its own.
+    pub fn set_outvoted(&self, quorum: Vec<MemberId>, backend: &Backend) {
+        self.is_frozen.store(true, Release);
         backend.withhold_snapshots();
-        self.outvoted_by.get_or_init(|| agreeing);
+        *self.outvoted_by.lock() = Some(quorum);
         self.set(State::Quarantined);
+    }
+
+    /// Lets the next call of [`Health::set`] end the quarantine.
+    pub fn clear_outvoted(&self, backend: &Backend) {
+        *self.outvoted_by.lock() = None;
+        backend.allow_snapshots();
+    }
+
+    /// Returns whether the member takes no part in Raft, so that nothing changes a database that is not preserved yet.
+    pub fn is_frozen(&self) -> bool {
+        self.is_frozen.load(Acquire)
+    }
+
+    pub fn unfreeze(&self) {
+        self.is_frozen.store(false, Release);
     }
 
     /// Adds advice to the reason why the member must stop, if the next start may repair the cause. The Kubernetes

@@ -177,7 +177,7 @@ impl PeerSide {
 
 impl Handler for PeerSide {
     fn step(&self, mut message: raftpb::Message) -> Result<(), StepError> {
-        if !self.gate.accepts_message() {
+        if !self.gate.accepts_message() || self.common.progress.health.is_frozen() {
             return Ok(());
         }
         let has_memory = self.inbox.backlog.as_ref().is_none_or(|backlog| backlog.filter(&mut message));
@@ -332,6 +332,10 @@ impl Handler for PeerSide {
     fn space_settings(&self) -> Option<String> {
         let known = self.node().map_or(Known::Unreported, |node| Known::Retcd(node.space_report()));
         Some(known.to_string())
+    }
+
+    fn key_count(&self) -> Option<u64> {
+        Some(self.node()?.parts().store.live_keys() as u64)
     }
 
     fn is_damaged(&self) -> bool {

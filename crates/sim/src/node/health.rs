@@ -111,6 +111,11 @@ impl Node {
     pub(super) fn help_repair(&self, ctx: &mut Context) -> Result<(), StopReason> {
         let options = self.options(ctx);
         let dir = options.wal_dir();
+        if matches!(Marker::load(&self.disk, Path::new(MEMBER_DIR)), Some(Marker::WrongHash(_)))
+            || self.disk.exists(&options.member_dir().join("quarantine.hash"))?
+        {
+            return self.discard_outvoted_data();
+        }
         if self.has_asked_peer || !wal::exists(&self.disk, &dir)? {
             return Ok(());
         }
@@ -137,6 +142,21 @@ impl Node {
         // This removes the torn end. It stands for a salvage, which would start a new cluster.
         let settings = wal::Options { segment_bytes: options.wal_segment_bytes, ..Default::default() };
         wal::Wal::open(Arc::new(self.disk.clone()), &dir, snapshot, settings)?;
+        Ok(())
+    }
+
+    /// Acts as an operator who keeps the quorum's data. The membership is fixed, so the member is not replaced: it loses its
+    /// database, and is told to get a peer's.
+    fn discard_outvoted_data(&self) -> Result<(), StopReason> {
+        let member_dir = Path::new(MEMBER_DIR);
+        Marker::LostEntries.save(&self.disk, member_dir)?;
+
+        for path in ["snap/db", "quarantine.hash"].map(|name| member_dir.join(name)) {
+            if self.disk.exists(&path)? {
+                self.disk.remove_file(&path)?;
+                self.disk.sync_dir(&self.disk.parent_of(&path))?;
+            }
+        }
         Ok(())
     }
 
@@ -240,7 +260,13 @@ impl Node {
             Some(index) if running.applied() >= index => {
                 return Err("it restarts to install a sound database".into());
             }
-            None if is_prompt(ctx) => running.health.prepared = self.prepare(running, ctx, cause),
+            None if is_prompt(ctx) => {
+                if cause != Cause::Pages {
+                    self.discard_outvoted_data()?;
+                    return Err("the operator discards its data".into());
+                }
+                running.health.prepared = self.prepare(running, ctx, cause);
+            }
             _ => {}
         }
         Ok(())

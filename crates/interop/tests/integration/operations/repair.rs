@@ -259,7 +259,7 @@ fn a_member_with_a_cut_wal_waits_for_a_quorum_of_the_others() -> anyhow::Result<
 }
 
 #[test]
-fn a_member_with_a_wrong_hash_is_quarantined_until_it_has_a_source() -> anyhow::Result<()> {
+fn a_member_with_a_wrong_hash_is_quarantined_until_a_quorum_agrees_with_it() -> anyhow::Result<()> {
     let mut without_repair = subject();
     without_repair.args.push("--self-repair=off".to_owned());
     // Enabling etcd's check must not disable the comparison that leads to quarantine.
@@ -303,12 +303,16 @@ fn a_member_with_a_wrong_hash_is_quarantined_until_it_has_a_source() -> anyhow::
     ensure!(!written.is_served_by(victim)? && value_of(victim, "retcd_member_quarantined ")? == 1.0);
     ensure!(status(victim)?.errors.iter().any(|error| error.contains("quarantined")));
 
-    other.stop()?;
-    other.use_program(&subject());
-    // This needs the quarantined member's vote or the third member's.
-    other.run()?;
-    written.await_repair(victim, 1)?;
-    ensure!(!marker.exists());
+    // The value that differs is overwritten, and leaves the history.
+    written.write(other, 0)?;
+    let revision = status(other)?.header.context("a header")?.revision.to_string();
+    ctl(other).run(&["compaction", "--physical", &revision, "--command-timeout=60s"])?.success()?;
+    written.write(other, 1)?;
+    eventually("the quarantine ends", || {
+        request(&victim.peer_authority(), "POST", "/retcd/compare", &headers, "")?;
+        written.is_served_by(victim)
+    })?;
+    ensure!(!marker.exists() && count_records(victim, REPAIRED) == 0);
     cluster.settle()
 }
 

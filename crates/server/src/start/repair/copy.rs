@@ -141,16 +141,19 @@ impl Sources for RemoteSources {
     }
 }
 
+/// See [`CopyRequest::after_barrier`].
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Barrier {
+    Needed,
+    NotNeeded,
+}
+
 impl Search<'_> {
-    /// Presents a copy from each of `urls` until one is approved. See [`CopyRequest`] for the other arguments.
-    pub(super) fn try_peers(
-        &self,
-        urls: &[String],
-        after_barrier: bool,
-        sources: &[MemberId],
-    ) -> Result<Approved, Refusal> {
+    /// Presents a copy from each of `urls` until one is approved.
+    pub(super) fn try_peers(&self, urls: &[String], barrier: Barrier) -> Result<Approved, Refusal> {
         let wal::Metadata { member, cluster } = self.evidence.ids;
-        let request = CopyRequest { cluster, member, after_barrier, sources: sources.to_vec() };
+        let after_barrier = barrier == Barrier::Needed;
+        let request = CopyRequest { cluster, member, after_barrier, sources: Vec::new() };
 
         let mut urls = urls.to_vec();
         let mut refused = Vec::new();

@@ -13,10 +13,8 @@ impl Search<'_> {
     /// Presents a corrected copy of the database's last commit.
     pub(super) fn try_correction(&self) -> Result<Approved, Refusal> {
         let not_applicable = || Refusal::NoSource(Vec::new());
-        // Corrected bits would not make a wrong hash right.
         let state =
-            self.states.first().filter(|state| state.has_all_checksums() && !self.evidence.is_outvoted);
-        let state = state.ok_or_else(not_applicable)?;
+            self.states.first().filter(|state| state.has_all_checksums()).ok_or_else(not_applicable)?;
 
         let path = self.path;
         let file = self.repair.disk.open(path, OpenMode::Truncate(0o600)).map_err(failed("create", path))?;

@@ -1,12 +1,11 @@
 //! Collects what a damaged member's files still show about the data that it had. No file is changed.
 
 use backend::StoredState;
-use member::health::Cause;
 use types::LogPosition;
 
 use super::own_log::OwnLog;
 use super::summary::Summary;
-use super::{Marker, Need, Refusal, Repair};
+use super::{Marker, Need, Refusal, Repair, outvoted};
 use crate::start::{bootstrap, old_wal};
 
 /// What a candidate must agree with.
@@ -29,8 +28,8 @@ pub(super) struct Evidence {
     pub offline_auth_revision: Option<u64>,
     /// See [`old_wal::has_unused_restore`].
     pub has_unused_restore: bool,
-    /// Whether a quorum has another hash, so that the member's own keys prove nothing.
-    pub is_outvoted: bool,
+    /// See [`outvoted::is_unpreserved`].
+    pub is_only_copy: bool,
     /// Whether `--force-new-cluster` is set.
     pub is_forced: bool,
 }
@@ -108,7 +107,9 @@ impl Evidence {
             newest_snap_file: snap_files.iter().map(|position| position.index).max().unwrap_or(0),
             offline_auth_revision: backend::offline::recorded_auth_revision(disk, &member_dir),
             has_unused_restore: old_wal::has_unused_restore(disk, repair.options),
-            is_outvoted: !repair.is_overridden() && Marker::outvoted_by(disk, &member_dir).is_some(),
+            is_only_copy: !repair.is_overridden()
+                && !states.is_empty()
+                && outvoted::is_unpreserved(disk, &member_dir),
             is_forced: repair.options.force_new_cluster,
         })
     }
@@ -130,7 +131,7 @@ impl Evidence {
                 &repair.options.member_dir(),
             ),
             has_unused_restore: false,
-            is_outvoted: matches!(need.cause, Cause::Hash { .. }),
+            is_only_copy: false,
             is_forced: false,
         }
     }

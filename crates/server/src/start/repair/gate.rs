@@ -81,6 +81,11 @@ pub(super) enum Objection {
          from before, move that WAL away. Then restore again, with the member's --wal-dir"
     )]
     Restored,
+    #[error(
+        "this member's data differ from a quorum's, and may be the wanted ones. Copy its data directory elsewhere before \
+         you replace the member"
+    )]
+    Outvoted,
     #[error("the WAL is damaged or incomplete")]
     WalDamaged,
     #[error(
@@ -185,6 +190,9 @@ impl Report {
 /// Approves `candidate` if it agrees with all of `evidence`.
 pub(super) fn check(evidence: &Evidence, candidate: Candidate) -> Result<Approved, Objection> {
     check_not_restored(evidence)?;
+    let is_own_data = matches!(candidate.source, Source::OwnWal { .. } | Source::Corrected);
+    require(is_own_data || !evidence.is_only_copy, Objection::Outvoted)?;
+
     if candidate.source == Source::Corrected {
         // Only a restore gives the last commit a lower index than the one before it.
         let follows =
@@ -357,7 +365,7 @@ fn compare(evidence: &Evidence, candidate: &Candidate) -> Result<Report, Objecti
     let known = evidence.database.as_ref().unwrap_or(&nothing);
     let found = &candidate.compared;
     let is_newer_commit = recovers_last_commit(evidence, candidate);
-    let must_be_equal = found.position == known.position && !evidence.is_outvoted && !is_newer_commit;
+    let must_be_equal = found.position == known.position && !is_newer_commit;
 
     let mut report = Report::default();
     let LogPosition { index, term } = evidence.checkpoint();
@@ -379,11 +387,6 @@ fn compare(evidence: &Evidence, candidate: &Candidate) -> Result<Report, Objecti
 
     let accounts = known.accounts.as_ref().filter(|_| known.auth == found.auth && !is_newer_commit);
     report.add("users and roles", both(accounts, found.accounts.as_ref(), |known, found| known == found))?;
-
-    if evidence.is_outvoted {
-        report.unverified.push("keys, which were replaced because a quorum had another hash".to_owned());
-        return Ok(report);
-    }
 
     let revision = both(known.revision, found.revision, |known, found| match must_be_equal {
         true => found == known,

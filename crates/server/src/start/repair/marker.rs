@@ -21,7 +21,8 @@ const EARLIER_NAME: &str = "quarantine.hash";
 /// The damage that a member has recorded.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Marker {
-    /// The WAL lacks entries that the member has acknowledged. It must not start before it is repaired.
+    /// The WAL cannot be trusted: a repair is replacing it, or the operator has asked for a peer's copy. The member must
+    /// not start before it is repaired.
     LostEntries,
     /// The member's hash differs from that of these members, which are a quorum. It starts quarantined.
     WrongHash(Vec<MemberId>),
@@ -65,6 +66,18 @@ impl Marker {
             small_file::replace(disk, &member_dir.join(EARLIER_NAME), earlier.text().as_bytes())?;
         }
         small_file::replace(disk, &Self::path(member_dir), self.text().as_bytes())
+    }
+
+    /// Ends [`Marker::LostEntries`]. A wrong hash stays recorded, because only a comparison can refute it.
+    pub(super) fn clear_lost_entries(disk: &dyn Disk, member_dir: &Path) -> io::Result<()> {
+        match (Self::load(disk, member_dir), Self::outvoted_by(disk, member_dir)) {
+            (Some(Self::WrongHash(_)), _) => Ok(()),
+            (_, None) => Self::remove(disk, member_dir),
+            (_, Some(_)) => {
+                disk.rename(&member_dir.join(EARLIER_NAME), &Self::path(member_dir))?;
+                disk.sync_dir(member_dir)
+            }
+        }
     }
 
     pub(super) fn remove(disk: &dyn Disk, member_dir: &Path) -> io::Result<()> {

@@ -7,6 +7,8 @@
 //! 3. **Check it** against the evidence (`gate`). If it is rejected, try the next source. If all are, change nothing.
 //! 4. **Install it** (`install`). This happens only at startup, so no other code sees the data change.
 //!
+//! Only visible damage is repaired. Sound files that differ from a quorum's are left to the operator (`outvoted`).
+//!
 //! A member that cannot trust its WAL may have forgotten votes and acknowledgements, so it must not take part in Raft. It
 //! stays down, and asks a peer to commit a new entry (the *barrier*) and to send its database afterwards. That copy
 //! replaces the database and the WAL. This is safe because a quorum without this member has the barrier:
@@ -22,6 +24,7 @@ mod install;
 pub(crate) mod kept;
 mod ledger;
 mod marker;
+pub(crate) mod outvoted;
 mod own_log;
 mod rebuild;
 mod search;
@@ -182,7 +185,7 @@ impl Repair<'_> {
     /// restart it once it has applied that index.
     ///
     /// # Errors
-    /// No source can be used now. The member's files are unchanged.
+    /// No source can be used now, or the cause is not a damaged page. The member's files are unchanged.
     pub fn prepare(&self, need: &Need) -> Result<u64, Refusal> {
         self.prepare_with(need, &[], |search| search.while_running(need))
     }
@@ -206,6 +209,9 @@ impl Repair<'_> {
         find: impl FnOnce(&Search<'_>) -> Result<Approved, Refusal>,
     ) -> Result<u64, Refusal> {
         self.check_limit()?;
+        if need.cause != Cause::Pages {
+            return Err(Refusal::because(Objection::Outvoted));
+        }
 
         let path = self.building_while_running();
         let evidence = Evidence::while_running(*self, need, states);
@@ -337,7 +343,8 @@ impl Repair<'_> {
 
         self.count()?;
         let kept = self.install(&approved, lock)?;
-        Marker::remove(&**self.disk, &member_dir).map_err(failed("remove", &Marker::path(&member_dir)))?;
+        Marker::clear_lost_entries(&**self.disk, &member_dir)
+            .map_err(failed("update", &Marker::path(&member_dir)))?;
         self.discard(&self.prepared());
 
         log::warn!(

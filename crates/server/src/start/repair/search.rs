@@ -3,13 +3,13 @@
 use std::path::Path;
 
 use backend::StoredState;
-use member::health::Cause;
-use types::{LogPosition, MemberId, Snapshot};
+use types::{LogPosition, Snapshot};
 
+use super::copy::Barrier;
 use super::evidence::{DatabaseFile, Evidence, newest_readable};
 use super::gate::{self, Approved, Candidate, Objection, Source};
 use super::summary::{Records, Summary};
-use super::{Marker, Need, OwnLog, Refusal, Repair, or_else};
+use super::{Need, OwnLog, Refusal, Repair, or_else};
 
 /// One attempt to find a database that the gate approves.
 pub(super) struct Search<'a> {
@@ -45,27 +45,23 @@ impl Search<'_> {
         let untrusted =
             if evidence.has_lost_entries { OwnLog::read(&**repair.disk, repair.options)? } else { None };
         let urls = repair.peer_urls(evidence.ids.member, states, evidence.log().or(untrusted.as_ref()));
-        let agreeing: Option<Vec<MemberId>> =
-            Marker::outvoted_by(&**repair.disk, &repair.options.member_dir());
-        let ask_peers =
-            |after_barrier| self.try_peers(&urls, after_barrier, agreeing.as_deref().unwrap_or_default());
 
-        match gate::check_wal(evidence, evidence.applied) {
-            Err(objection) => or_else(Err(Refusal::because(objection)), || ask_peers(true)),
-            Ok(()) if evidence.is_outvoted => ask_peers(false),
-            Ok(()) => or_else(or_else(self.try_own_wal(states), || ask_peers(false)), || self.try_archive()),
+        if let Err(objection) = gate::check_wal(evidence, evidence.applied) {
+            return or_else(Err(Refusal::because(objection)), || self.try_peers(&urls, Barrier::Needed));
         }
+        self.try_keeping_wal(states, &urls)
     }
 
     /// Searches on behalf of a running member.
     pub fn while_running(&self, need: &Need) -> Result<Approved, Refusal> {
-        match &need.cause {
-            Cause::Hash { agreeing } => self.try_peers(&need.peer_urls, false, agreeing),
-            Cause::Pages => {
-                let found = or_else(self.try_own_wal(&[]), || self.try_peers(&need.peer_urls, false, &[]));
-                or_else(found, || self.try_archive())
-            }
-        }
+        self.try_keeping_wal(&[], &need.peer_urls)
+    }
+
+    /// Tries the exact sources of a member that can trust its WAL.
+    fn try_keeping_wal(&self, states: &[StoredState], peer_urls: &[String]) -> Result<Approved, Refusal> {
+        let found = self.try_own_wal(states);
+        let found = or_else(found, || self.try_peers(peer_urls, Barrier::NotNeeded));
+        or_else(found, || self.try_archive())
     }
 
     /// Presents the database that `source` has written to [`Search::path`].

@@ -183,14 +183,51 @@ fn without_a_database_the_wal_rejects_another_history() {
 }
 
 #[test]
-fn an_outvoted_member_that_has_also_lost_entries_accepts_other_keys() {
+fn an_outvoted_member_gets_a_copy_only_if_it_is_preserved_and_has_the_same_keys() {
+    let member_dir = Path::new("d/member");
+    let quorum = vec![MemberId(2), MemberId(3)];
     let (disk, _) = write_and_stop(one_of_three());
-    for marker in [Marker::WrongHash(vec![MemberId(2), MemberId(3)]), Marker::LostEntries] {
-        marker.save(&disk, Path::new("d/member")).unwrap();
+    let same = Peers::continuing(&disk);
+    outvoted::record(&disk, member_dir, quorum.clone()).unwrap();
+
+    let unpreserved = disk.crash(Survival::Everything);
+    Marker::LostEntries.save(&unpreserved, member_dir).unwrap();
+    assert_refused(&unpreserved, &same);
+
+    let member = Member::start(&disk).unwrap();
+    outvoted::preserve(&disk, member_dir, &member.parts.backend).unwrap();
+    let disk = member.stop();
+    Marker::LostEntries.save(&disk, member_dir).unwrap();
+    assert_refused(&disk, &Peers::like(diverged(one_of_three(), 30)));
+
+    same.assert_repair(&disk);
+    assert_eq!(Marker::load(&disk, member_dir), Some(Marker::WrongHash(quorum)));
+    assert!(!disk.exists(Path::new("d/member/quarantine.hash")).unwrap());
+}
+
+#[test]
+fn a_later_quarantine_keeps_the_databases_of_earlier_ones() {
+    let member_dir = Path::new("d/member");
+    let mut member = one_of_three();
+    let disk = member.disk.clone();
+
+    let mut preserved = Vec::new();
+    for _ in 0..3 {
+        member.put("key", b"value");
+        outvoted::record(&disk, member_dir, vec![MemberId(2)]).unwrap();
+        assert!(outvoted::is_unpreserved(&disk, member_dir));
+
+        outvoted::preserve(&disk, member_dir, &member.parts.backend).unwrap();
+        outvoted::record(&disk, member_dir, vec![MemberId(3)]).unwrap();
+        assert!(!outvoted::is_unpreserved(&disk, member_dir));
+
+        preserved.push(read(&disk, &outvoted::path(member_dir)));
+        outvoted::forget(&disk, member_dir).unwrap();
     }
 
-    Peers::like(diverged(one_of_three(), 30)).assert_repair(&disk);
-    assert!(!disk.exists(Path::new("d/member/quarantine.hash")).unwrap());
+    let kept =
+        ["outvoted.1.db", "outvoted.2.db", "outvoted.db"].map(|name| read(&disk, &member_dir.join(name)));
+    assert!(preserved == kept && kept[0] != kept[1]);
 }
 
 #[test]
