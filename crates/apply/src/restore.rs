@@ -109,8 +109,8 @@ fn stored_cluster(view: &View, id: ClusterId, max_learners: usize) -> Result<Clu
     Ok(Cluster::load(id, max_learners, slices(&members), slices(&removed), slices(&versions))?)
 }
 
-/// Corrects the members in the backend if the cluster version is below 3.6. Returns the number of records that were
-/// wrong.
+/// Corrects the members in the backend if the cluster version is below 3.6, or an old tool has just restored it.
+/// Returns the number of records that were wrong.
 ///
 /// etcd before 3.6 derives the membership from the Raft snapshot and the entries after it, and often leaves stale
 /// member records in the backend. `log` must hold the entries after `snapshot`. Call this before anything else reads
@@ -120,11 +120,17 @@ fn stored_cluster(view: &View, id: ClusterId, max_learners: usize) -> Result<Clu
 /// Fails if the backend, the snapshot or the entries cannot be read. The membership is then unknown.
 pub fn correct_members(backend: &Backend, snapshot: &Snapshot, log: &[Entry]) -> Result<usize, RestoreError> {
     let mut cluster = stored_cluster(&backend.view(), ClusterId::default(), usize::MAX)?;
-    if cluster.version().is_some_and(|version| version >= Version::new(3, 6, 0)) {
-        return Ok(0);
-    }
     let applied = log.partition_point(|entry| entry.index <= backend.consistent_position().index);
-    let writes = cluster.correct(snapshot, &log[..applied])?;
+
+    let mut writes = Vec::new();
+    // Only a restore writes a snapshot of term 1.
+    if snapshot.position.term == 1 && applied == 0 {
+        writes = cluster.correct_restored(snapshot)?;
+    }
+    if cluster.version().is_none_or(|version| version < Version::new(3, 6, 0)) {
+        writes.extend(cluster.correct(snapshot, &log[..applied])?);
+    }
+
     let count = writes.len();
     if count > 0 {
         let mut set = WriteSet::default();

@@ -340,6 +340,8 @@ pub struct Config {
     pub unsafe_no_fsync: bool,
     /// Whether to restart as a single-member cluster with the existing data.
     pub force_new_cluster: bool,
+    /// The tokens of the refusals to override, separated by commas.
+    pub override_refusal: String,
 
     /// The path of the configuration file that was read, or empty if there was none.
     pub config_file: String,
@@ -454,6 +456,7 @@ impl Default for Config {
             backup: Backup::default(),
             unsafe_no_fsync: false,
             force_new_cluster: false,
+            override_refusal: String::new(),
             config_file: String::new(),
             quota_in_file: None,
             given: BTreeSet::new(),

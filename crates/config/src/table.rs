@@ -165,7 +165,7 @@ const fn row(
 }
 
 /// The flags outside [`Section::Backup`] that etcd does not have.
-const RETCD_ONLY: [&str; 11] = [
+const RETCD_ONLY: [&str; 12] = [
     "auth-recovery",
     "backend-checksums",
     "compat-version",
@@ -174,6 +174,7 @@ const RETCD_ONLY: [&str; 11] = [
     "leader-priority",
     "max-unsynced-bytes",
     "memory-limit",
+    "override-refusal",
     "scrub-interval",
     "self-repair",
     "space-recovery",
@@ -511,6 +512,9 @@ pub static SETTINGS: &[Setting] = &[
     row(Section::Backup, "backup-encrypt-to", File::Same, Slot::List(at!(backup.encrypt_to)), None, "Comma-separated age public keys (age1...) to encrypt the archive to. A restore then needs one of the private keys. If empty, the archive is not encrypted."),
     row(Section::Backup, "backup-spool-bytes", File::Same, Slot::Uint(at!(backup.spool_bytes)), None, "Memory limit in bytes for changes that have not been uploaded yet. Changes beyond this limit are read back from the WAL."),
     row(Section::Unsafe, "force-new-cluster", File::Same, Slot::Bool(at!(force_new_cluster)), None, "Restart as a single-member cluster with this member's data. All other members are removed."),
+    row(Section::Unsafe, "override-refusal", File::Same, Slot::Text(at!(override_refusal)), None,
+        "Comma-separated tokens from the server log. Each lets the member take part in Raft despite the one refusal that \
+         printed it, which can lose acknowledged writes. A token has no effect on a later refusal."),
     row(Section::Unsafe, "unsafe-no-fsync", File::Same, Slot::Bool(at!(unsafe_no_fsync)), None, "Disable fsync. A crash or power loss can then lose data."),
     row(Section::Hidden, "config-file", File::No, Slot::Text(at!(config_file)), None, "Path of a YAML or JSON configuration file. If set, all other flags and environment variables are ignored."),
     row(Section::Hidden, "version", File::No, Slot::Bool(at!(show_version)), None, "Print the version and exit."),

@@ -94,6 +94,21 @@ impl Cluster {
         Ok(writes)
     }
 
+    /// Corrects a membership that was loaded from a restored database on which no member has run. `etcdctl` 3.4 leaves the
+    /// members of the old cluster in it, with their client URLs. `snapshot` is the one that the restore wrote.
+    #[doc(hidden)]
+    pub fn correct_restored(&mut self, snapshot: &Snapshot) -> Result<Vec<BucketWrite>, HistoryError> {
+        if self.client_urls().is_empty() {
+            return Ok(Vec::new());
+        }
+        let Some(restored) = read_snapshot(snapshot)? else { return Ok(Vec::new()) };
+
+        let corrected = self.with_members(restored.members().cloned(), restored.removed(), None);
+        let writes = corrected.save_over(self);
+        *self = corrected;
+        Ok(writes)
+    }
+
     /// Checks that the voters and learners in the backend's buckets match Raft's configuration. This is the fallback
     /// for a snapshot that has no v2 store. Names and URLs cannot be verified in that case.
     fn check_votes(&self, snapshot: &Snapshot, log: &[Entry]) -> Result<(), HistoryError> {

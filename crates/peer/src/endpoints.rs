@@ -92,7 +92,7 @@ pub(crate) async fn handle(shared: &Arc<Shared>, request: Request<Incoming>) -> 
     }
 }
 
-fn members_json(members: &[Member]) -> String {
+pub(crate) fn members_json(members: &[Member]) -> String {
     let members: Vec<_> = members.iter().map(Member::to_json).collect();
     format!("[{}]\n", members.join(","))
 }

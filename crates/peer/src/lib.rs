@@ -31,6 +31,7 @@
 
 #![forbid(unsafe_code)]
 
+mod callers;
 mod client;
 pub mod codec;
 mod context;
@@ -58,6 +59,7 @@ mod status;
 mod transport;
 mod url;
 
+pub use callers::{Caller, listen_for_callers};
 pub use client::{AskError, Client, ClusterError, Description, JOIN_TIMEOUT, RemoteCluster, Versions};
 pub use context::Config;
 pub use handler::{

@@ -65,6 +65,15 @@ impl Listener {
         Self { socket, security: None, name: name.into() }
     }
 
+    /// Returns another handle to the same socket.
+    pub(crate) fn try_clone(&self) -> io::Result<Self> {
+        let socket = match &self.socket {
+            Socket::Tcp(listener) => Socket::Tcp(listener.try_clone()?),
+            Socket::Unix(listener) => Socket::Unix(listener.try_clone()?),
+        };
+        Ok(Self { socket, security: self.security.clone(), name: self.name.clone() })
+    }
+
     /// Registers the socket with the current Tokio runtime.
     pub(crate) fn start(self) -> io::Result<Acceptor> {
         let socket = match self.socket {

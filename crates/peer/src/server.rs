@@ -40,7 +40,7 @@ const MAX_CONNECTIONS: usize = 65_536;
 /// peers.
 const MAX_HANDSHAKES: usize = 8192;
 /// The delay after a failed `accept`, which usually means that the process is out of file descriptors.
-const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
+pub(crate) const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Accepts connections until the runtime shuts down.
 pub(crate) async fn serve(inner: Arc<Inner>, acceptor: Acceptor) {

@@ -24,6 +24,7 @@ use crate::listeners::security::{Security, SecurityError};
 use crate::listeners::{Addresses, Frontend, Listeners, SocketFile};
 use crate::log;
 use crate::otlp::{self, Tracer};
+use crate::start::admission::Overrides;
 use crate::start::{self, Cancellation, Options, Running, StartError, ending, warnings};
 
 pub use crate::node::peers::REMOVED;
@@ -213,14 +214,18 @@ fn launch(
     let addresses = listeners.addresses(config);
     let (peers, socket_files) = (listeners.take_peer(&peer_security), listeners.take_files());
     let (disk, clock) = (disk(), Arc::new(RealClock::default()));
-    let is_compat_chosen = config.is_given("compat-version");
+    let extra = start::ExtraOptions {
+        is_compat_chosen: config.is_given("compat-version"),
+        has_fixed_peer_port: config.listen_peer_urls.iter().any(|url| url.port() != "0"),
+        overrides: Overrides(config.override_refusal.clone()),
+    };
     let running = start::start_with(
         disk,
         clock,
         &Options::new(config)?,
         peers,
         Some(peer_security),
-        is_compat_chosen,
+        extra,
         cancellation,
     )?;
     running.node.metrics().describe_rollback(config);

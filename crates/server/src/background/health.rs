@@ -114,7 +114,9 @@ async fn set_state(node: &Node) {
     let (shared, mut before) = (&node.progress().health, State::Sound);
     let mut transfers = 0;
     loop {
+        let rival = shared.rival(node.request_timeout());
         let state = match cause(node) {
+            _ if rival.is_some() => State::Quarantined,
             None => State::Sound,
             Some(_) if !shared.is_enabled() => State::Degraded,
             Some(cause) => {
@@ -141,10 +143,22 @@ async fn set_state(node: &Node) {
         };
         shared.set(state);
         if std::mem::replace(&mut before, state) != state {
-            log_state(state, shared.outvoted_by().is_some());
+            match rival {
+                Some(leader) => log_rival(leader),
+                None => log_state(state, shared.outvoted_by().is_some()),
+            }
         }
         sleep(INTERVAL).await;
     }
+}
+
+fn log_rival(leader: MemberId) {
+    log::error!(
+        "this member is quarantined: it knows no other voter, but other members with its cluster ID have a leader, so it was \
+         emptied, restored or reverted without them. To keep this member's data, stop those members, and add them as new \
+         members. To keep their data, replace this member through their endpoints: etcdctl member remove; stop it and move \
+         its data directory away; etcdctl member add; start with --initial-cluster-state=existing",
+        "reason-code" => "unknown-members", "remote-leader-id" => leader);
 }
 
 fn log_state(state: State, is_outvoted: bool) {

@@ -6,12 +6,15 @@
 use std::time::{Duration, Instant};
 
 use membership::{InitialCluster, Member};
-use peer::{Client, JOIN_TIMEOUT};
+use peer::net::Listener;
+use peer::{Client, JOIN_TIMEOUT, RemoteCluster};
 use types::{MemberId, Version};
 
 use super::discovery::registry;
 use super::old_peers::{self, Known, Outcome};
+use super::refusals::refuse;
 use crate::log;
+use crate::start::admission::{self, Answer, Directory, Notice, Survey, Verdict};
 use crate::start::bootstrap::{self, Existing};
 use crate::start::{Cancellation, Options, StartError};
 
@@ -31,11 +34,15 @@ const LAG_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 ///
 /// # Errors
 /// The cluster did not answer, cannot be joined, or has seen this member run before.
-pub fn ask_cluster(options: &Options, client: &Client) -> Result<(Option<Existing>, Outcome), StartError> {
+pub fn ask_cluster(
+    options: &Options,
+    settings: Directory,
+    client: &Client,
+    listeners: &[Listener],
+) -> Result<(Option<Existing>, Outcome), StartError> {
     let setup = &options.bootstrap;
     let initial = InitialCluster::parse(&setup.initial_cluster).map_err(bootstrap::Error::from)?;
-    let others = initial.iter().filter(|(name, _)| *name != setup.name);
-    let other_urls: Vec<_> = others.map(|(_, urls)| urls.to_vec()).collect();
+    let other_urls = settings.configured_peers.clone();
     let mut urls = other_urls.concat();
     urls.sort_unstable();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
@@ -56,35 +63,42 @@ pub fn ask_cluster(options: &Options, client: &Client) -> Result<(Option<Existin
         if !is_compatible {
             return Err(StartError::Incompatible);
         }
-        let own = existing.members.iter().find(|member| member.attributes.name == setup.name);
-        if let Some(own) = own.filter(|own| has_run(&reported, own.id)) {
-            return Err(StartError::Emptied(own.id));
-        }
+
+        admit_joining(settings.with_no_data(existing.clone()), reported, urls)?;
         return Ok((Some(existing), outcome));
     }
+
     bootstrap::check_initial_cluster(setup)?;
     // Ignore an invalid member list here, because `bootstrap` reports it later.
     let members = initial.members(&setup.initial_cluster_token).unwrap_or_default();
-    let Some(own) = members.iter().find(|member| member.attributes.name == setup.name) else {
+    // With v3 discovery, the other members are not known yet. They are asked once the member has started.
+    if members.is_empty() || options.discovery.is_some() {
         return Ok((None, Outcome::Unverified));
-    };
-    let timeout = setup.election_timeout();
-    let versions = old_peers::check(client, &other_urls, Known::Nothing, timeout);
-    let (versions, is_bootstrapped) =
-        runtime.block_on(async { tokio::join!(versions, client.is_bootstrapped(&urls, own.id, timeout)) });
-    if is_bootstrapped {
-        return Err(StartError::AlreadyBootstrapped(own.id));
     }
-    // With v3 discovery, the other members are not known yet, so it could not be checked that none of them runs etcd
-    // 3.4 or older.
-    let outcome = versions?;
-    Ok((None, if options.discovery.is_some() { Outcome::Unverified } else { outcome }))
+
+    let cluster_id = membership::cluster_id(members.iter().map(|member| member.id));
+    let directory = settings.with_no_data(Existing { cluster_id, members });
+    let versions = old_peers::check(client, &other_urls, Known::Nothing, setup.election_timeout());
+    let (versions, admitted) =
+        runtime.block_on(async { tokio::join!(versions, admission::check(&directory, client, listeners)) });
+
+    match admitted.map_err(refuse) {
+        Err(StartError::Emptied(id)) if !other_urls.is_empty() => Err(StartError::AlreadyBootstrapped(id)),
+        Err(error) => Err(error),
+        Ok(()) => Ok((None, versions?)),
+    }
 }
 
-/// Returns whether the cluster has seen this member run. A member publishes its client URLs when it first runs.
-fn has_run(cluster: &Existing, id: MemberId) -> bool {
-    let member = cluster.members.iter().find(|member| member.id == id);
-    member.is_some_and(|member| !member.attributes.client_urls.is_empty())
+/// Decides on a joining member from the one answer that it has.
+fn admit_joining(directory: Directory, reported: Existing, urls: Vec<String>) -> Result<(), StartError> {
+    let cluster = RemoteCluster { id: reported.cluster_id, members: reported.members };
+    // The origin is left out, because this member gets all its data through Raft.
+    let answer = Answer { urls, cluster, is_retcd: false, origin: None, steady_for: Duration::ZERO };
+
+    match admission::decide(&directory, &Survey { answers: vec![answer], ..Survey::default() }) {
+        Verdict::Refuse(objection) => Err(refuse(Notice::new(&directory, &objection))),
+        Verdict::Join | Verdict::Wait(_) => Ok(()),
+    }
 }
 
 /// Gets the initial members of a new cluster from the discovery registry, if one is configured.

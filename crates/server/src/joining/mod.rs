@@ -2,9 +2,10 @@
 
 pub mod auto_join;
 pub mod discovery;
-pub mod forced;
-pub mod identity_check;
+pub mod gate;
 pub mod join;
 pub mod old_peers;
+pub mod refusals;
+pub mod restart;
 pub mod restored;
 pub(crate) mod v2_entries;

@@ -1,127 +1,25 @@
-//! Keeps a member that was restored from a backup out of Raft until it knows that its peers were restored too.
+//! Lets a program ask whether a restored member's peers were restored too.
 //!
-//! `etcdutl snapshot restore` creates the initial WAL of a new cluster. With the names, URLs and token of the original
-//! cluster, all IDs and the first entries are identical to the original ones. If the original cluster is still running,
-//! Raft notices nothing, and would apply that cluster's whole log on top of the restored data.
-//!
-//! The peers can tell the two cases apart, because every member publishes its client URLs when it runs. If the whole
-//! cluster was restored, no peer knows the client URLs of a member that has not run yet. If the original cluster is
-//! still running, every peer knows them. Until the peers have answered, the [`StartupGate`] drops their Raft messages.
-//! So the member neither votes nor appends entries, and its WAL stays as the restore left it, which makes the next
-//! start repeat the check.
-//!
-//! A member that is the only voter has no peers to wait for. It queries the members in `--initial-cluster` before it
-//! becomes the leader.
-//!
-//! **Limit.** A peer that has been down or partitioned since before this member first ran has never seen its client
-//! URLs. If only such peers answer, the member is admitted, as it always is in etcd. Waiting for more peers is no
-//! remedy: it would keep a properly restored cluster without a quorum when one member has failed and another starts
-//! late.
+//! A member does not use these queries. It makes one admission decision for every kind of data directory.
 
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock};
-use std::time::{Duration, Instant};
+use std::sync::atomic::Ordering;
 
 use futures_util::stream::FuturesUnordered;
 use futures_util::{Stream, StreamExt};
 use member::RaftStatus;
-use membership::{Cluster, InitialCluster, Member};
+use membership::{Cluster, Member};
 use peer::Client;
-use types::{ClusterId, MemberId, Version, quorum};
+use types::{ClusterId, MemberId, quorum};
 
-use super::identity_check::NotRestored;
-use super::old_peers::Guard;
+pub use super::gate::StartupGate;
+use super::refusals::NotRestored;
+pub use super::refusals::StillRunning;
 use crate::driver::Fatal;
-use crate::log;
+use crate::start::admission::{Directory, Notice, Objection, Overrides, Reason, State};
 use crate::start::bootstrap;
 
 #[doc(hidden)]
 pub use crate::released_names::{Door, Question, Word, weigh};
-
-/// The interval between two rounds of peer queries.
-const INTERVAL: Duration = Duration::from_millis(200);
-/// How long upstream etcd peers must keep reporting that they have never seen this member run before this member
-/// believes them. A single report is unreliable, because etcd 3.5 gives that answer about every member until it has
-/// replayed its WAL.
-const CONFIRMATION_PERIOD: Duration = Duration::from_secs(3);
-/// Time between two warnings of a member that is still waiting for its peers.
-pub(super) const WARNING_INTERVAL: Duration = Duration::from_secs(10);
-
-/// Drops incoming Raft messages until the peers have confirmed this member's identity. Clones share the state.
-#[derive(Clone, Debug)]
-pub struct StartupGate(Arc<GateState>);
-
-#[derive(Debug)]
-struct GateState {
-    is_open: AtomicBool,
-    /// The arrival time of the first message that was dropped.
-    first_dropped_at: OnceLock<Instant>,
-    old_peer_guard: Option<Guard>,
-}
-
-impl StartupGate {
-    /// Creates a gate that is initially open or closed.
-    pub fn new(open: bool) -> Self {
-        Self::guarded(open, None)
-    }
-
-    /// Like [`StartupGate::new`], but the gate also drops messages once `old_peer_guard` has found a peer of etcd 3.4
-    /// or older.
-    pub(crate) fn guarded(open: bool, old_peer_guard: Option<Guard>) -> Self {
-        Self(Arc::new(GateState {
-            is_open: AtomicBool::new(open),
-            first_dropped_at: OnceLock::new(),
-            old_peer_guard,
-        }))
-    }
-
-    /// Reports that peer `id` runs etcd 3.4 or older. If this member was started with a guard against such peers, the
-    /// guard decides whether the member must stop.
-    pub(crate) fn report_old_peer(&self, id: MemberId, version: Version) {
-        if let Some(guard) = &self.0.old_peer_guard {
-            guard.report(id, version);
-        }
-    }
-
-    /// Returns whether the gate has been opened.
-    pub fn is_open(&self) -> bool {
-        self.0.is_open.load(Ordering::Relaxed)
-    }
-
-    /// Returns whether to accept a message that has just arrived, and records the time of the first dropped one.
-    pub fn accepts_message(&self) -> bool {
-        let is_open = self.is_open();
-        if !is_open {
-            self.0.first_dropped_at.get_or_init(Instant::now);
-        }
-        is_open && !self.0.old_peer_guard.as_ref().is_some_and(Guard::has_refused)
-    }
-
-    /// Returns the time since the first message was dropped, or zero if none was.
-    pub fn dropping_for(&self) -> Duration {
-        self.0.first_dropped_at.get().map_or(Duration::ZERO, Instant::elapsed)
-    }
-
-    /// Opens the gate permanently.
-    pub fn open(&self) {
-        self.0.is_open.store(true, Ordering::Relaxed);
-    }
-}
-
-/// The cluster that the backup was taken from is still running.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error(
-    "member {member} was restored from a backup, but its cluster is still running: {witness} has seen this member run \
-     before, so the cluster's Raft log would be applied on top of the restored data. If you are restoring the whole cluster, \
-     stop the members that run on old data, restore each of them, and start this member again. To repair only this member, \
-     replace it instead: etcdctl member remove {member}; empty {data_dir}; etcdctl member add; start with \
-     --initial-cluster-state=existing"
-)]
-pub struct StillRunning {
-    member: MemberId,
-    witness: String,
-    data_dir: String,
-}
 
 /// What the peers report about this member. The variants are ordered from least to most conclusive.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -186,45 +84,28 @@ pub fn may_publish(status: &RaftStatus) -> bool {
 
 /// Asks the peers whether they have seen this member run.
 pub struct PeerQuery {
-    member: MemberId,
-    cluster: ClusterId,
-    /// The peer URLs of each peer.
-    others: Vec<Vec<String>>,
-    /// The timeout for each URL.
-    timeout: Duration,
-    /// The upper limit for `timeout`, which doubles after each inconclusive round of queries.
-    max_timeout: Duration,
-    /// The data directory, for use in error messages.
-    data_dir: String,
+    directory: Directory,
 }
 
 impl PeerQuery {
     /// Creates a query to the other voters of the stored membership. Learners are not asked: they may have applied
     /// nothing yet, and they do not count toward a quorum.
     pub fn to_members(member: MemberId, cluster: &Cluster, options: &bootstrap::Options) -> Self {
-        let others = cluster.voters().filter(|other| other.id != member);
-        Self {
-            member,
-            cluster: cluster.id(),
-            others: others.map(|member| member.peer_urls.clone()).collect(),
-            timeout: options.election_timeout(),
-            max_timeout: options.request_timeout(),
-            data_dir: options.data_dir.display().to_string(),
-        }
+        let others = cluster.voters().filter(|other| other.id != member).map(|other| other.peer_urls.clone());
+        Self::to(others.collect(), member, cluster.id(), Directory::new(options, Overrides::default()))
     }
 
     /// Creates a query to the other members in `--initial-cluster`, if there are any.
     pub fn to_initial_cluster(member: MemberId, cluster: ClusterId, options: &bootstrap::Options) -> Self {
-        let initial = InitialCluster::parse(&options.initial_cluster).unwrap_or_default();
-        let others = initial.iter().filter(|(name, _)| *name != options.name);
-        Self {
-            member,
-            cluster,
-            others: others.map(|(_, urls)| urls.to_vec()).collect(),
-            timeout: options.election_timeout(),
-            max_timeout: options.request_timeout(),
-            data_dir: options.data_dir.display().to_string(),
-        }
+        let settings = Directory::new(options, Overrides::default());
+        Self::to(settings.configured_peers.clone(), member, cluster, settings)
+    }
+
+    fn to(others: Vec<Vec<String>>, id: MemberId, cluster: ClusterId, settings: Directory) -> Self {
+        // The IDs of the peers only have to differ from this member's.
+        let others = others.into_iter().map(|urls| Member::new(MemberId(!id.0), urls));
+        let members = others.chain([Member::new(id, settings.advertised_urls.clone())]).collect();
+        Self { directory: Directory { state: State::Restored, id, cluster, members, ..settings } }
     }
 
     /// Asks each peer once and combines the verdicts.
@@ -233,90 +114,38 @@ impl PeerQuery {
     /// The original cluster is still running.
     pub async fn ask(&self, client: &Client) -> Result<PeerVerdict, StillRunning> {
         let verdicts: Vec<_> = self.verdicts(client).collect().await;
-        combine_verdicts(verdicts, self.voters()).map_err(|witness| StillRunning {
-            member: self.member,
-            witness,
-            data_dir: self.data_dir.clone(),
+        combine_verdicts(verdicts, self.directory.members.len()).map_err(|witnesses| {
+            let objection = Objection { reason: Reason::ClusterRunning, witnesses };
+            StillRunning { notice: Notice::new(&self.directory, &objection) }
         })
-    }
-
-    /// Returns the number of peers that are asked, plus one for this member.
-    pub(super) fn voters(&self) -> usize {
-        self.others.len() + 1
-    }
-
-    /// Logs that the member is still waiting for its peers to confirm its identity. Then queries the peers once more
-    /// with `client`, only so that the client logs the error for each unreachable peer.
-    pub(super) async fn warn_of_waiting(&self, client: &Client) {
-        log::warn!("this member takes no part in Raft until enough peers confirm that its data belongs to their cluster; \
-            start the other members, and check that this member can reach their peer URLs",
-            "local-member-id" => self.member, "remote-peer-urls" => &self.others.concat());
-        self.verdicts(client).count().await;
     }
 
     /// Returns the error for a member whose peers were restored without it.
     pub fn left_behind(&self) -> NotRestored {
-        NotRestored { data_dir: self.data_dir.clone(), member: self.member }
+        NotRestored { data_dir: self.directory.path.clone(), member: self.directory.id }
     }
 
     /// Asks all peers concurrently, and yields their verdicts as they arrive.
     pub fn verdicts(&self, client: &Client) -> impl Stream<Item = PeerVerdict> {
-        self.others.iter().map(|urls| self.ask_one(client, urls)).collect::<FuturesUnordered<_>>()
+        let others = self.directory.other_voters();
+        others.map(|other| self.ask_one(client, &other.peer_urls)).collect::<FuturesUnordered<_>>()
     }
 
     async fn ask_one(&self, client: &Client, urls: &[String]) -> PeerVerdict {
-        let Ok(reported) = client.cluster(urls, self.timeout).await else { return PeerVerdict::None };
-        let members = reported.members.iter().filter(|_| reported.id == self.cluster);
-        let verdict = PeerVerdict::of(self.member, members, || urls.join(","));
-        if verdict != PeerVerdict::New {
-            return verdict;
-        }
         for url in urls {
-            if let Ok(index) = client.applied_index(url, self.timeout).await {
-                return if index.is_some() { PeerVerdict::New } else { PeerVerdict::SeemsNew };
-            }
+            let Ok(found) = client.describe(url, self.directory.election_timeout).await else { continue };
+            let members = found.cluster.members.iter().filter(|_| found.cluster.id == self.directory.cluster);
+            return match PeerVerdict::of(self.directory.id, members, || urls.join(",")) {
+                PeerVerdict::New if !found.is_retcd => PeerVerdict::SeemsNew,
+                verdict => verdict,
+            };
         }
         PeerVerdict::None
     }
 
     /// Repeats the query until the result is conclusive, then opens the gate or stops the member.
-    pub async fn settle(mut self, client: Client, gate: StartupGate, fatal: Fatal) {
-        log::info!("this member was restored from a backup; waiting for its peers to confirm that they were restored too",
-            "local-member-id" => self.member, "cluster-id" => self.cluster);
-        let mut seems_new_since = None;
-        let mut disputed_by = String::new();
-        let (quiet, mut warned_at) = (client.quiet(), Instant::now());
-        loop {
-            if warned_at.elapsed() >= WARNING_INTERVAL {
-                self.warn_of_waiting(&client).await;
-                warned_at = Instant::now();
-            }
-            match self.ask(&quiet).await {
-                Err(error) => return fatal.stop(error.to_string()),
-                Ok(PeerVerdict::New) => return gate.open(),
-                Ok(PeerVerdict::SeemsNew) => {
-                    let since = *seems_new_since.get_or_insert_with(Instant::now);
-                    if since.elapsed() >= CONFIRMATION_PERIOD {
-                        return gate.open();
-                    }
-                }
-                Ok(PeerVerdict::Disputed(witness)) => {
-                    seems_new_since = None;
-                    if witness != disputed_by {
-                        log::warn!("this member was restored from a backup, but a peer still runs on its old data; \
-                                    stop that peer and restore it from the same backup",
-                            "remote-peer-urls" => &witness);
-                        disputed_by = witness;
-                    }
-                }
-                Ok(_) => {
-                    seems_new_since = None;
-                    // Double the timeout, so that the answers of slow peers eventually arrive in time.
-                    self.timeout = self.max_timeout.min(2 * self.timeout);
-                }
-            }
-            tokio::time::sleep(INTERVAL).await;
-        }
+    pub async fn settle(self, client: Client, gate: StartupGate, fatal: Fatal) {
+        gate.open_when_admitted(self.directory, client, fatal).await;
     }
 }
 
@@ -324,9 +153,12 @@ impl PeerQuery {
 mod tests {
     use std::io::{BufRead, BufReader, Write};
     use std::net::TcpListener;
+    use std::sync::Arc;
+    use std::sync::atomic::{AtomicBool, AtomicUsize};
+    use std::time::Duration;
 
     use super::*;
-    use crate::joining::identity_check::{GATE_TIMEOUT, confirm_identity};
+    use crate::start::admission::await_peers;
 
     /// Starts a peer that reports `next()` as its only member for each request. For `None`, it closes the connection.
     fn mock_peer(mut next: impl FnMut() -> Option<Member> + Send + 'static) -> Vec<String> {
@@ -351,14 +183,12 @@ mod tests {
     }
 
     fn query(others: Vec<Vec<String>>, timeout: Duration) -> PeerQuery {
-        PeerQuery {
-            member: MemberId(1),
-            cluster: ClusterId(0xc1),
-            others,
-            timeout,
-            max_timeout: Duration::from_secs(7),
-            data_dir: String::new(),
-        }
+        let settings = Directory {
+            election_timeout: timeout,
+            request_timeout: Duration::from_secs(60),
+            ..Directory::default()
+        };
+        PeerQuery::to(others, MemberId(1), ClusterId(0xc1), settings)
     }
 
     fn client() -> Client {
@@ -368,31 +198,32 @@ mod tests {
     #[tokio::test]
     async fn peers_that_fall_silent_after_suggesting_a_restore_do_not_open_the_gate() {
         let has_confirmed = Arc::new(AtomicBool::new(false));
+        // A peer's second request shows that its first answer has arrived.
+        let heard = Arc::new(AtomicUsize::new(0));
+        let mut has_run = member_that_never_ran();
+        has_run.attributes.client_urls = vec!["http://a:1".to_owned()];
+
         let scripted_peer = || {
-            let has_confirmed = has_confirmed.clone();
-            let mut requests = 0;
+            let (has_confirmed, heard, has_run) = (has_confirmed.clone(), heard.clone(), has_run.clone());
+            let (mut requests, mut silences) = (0, 0);
             mock_peer(move || {
                 requests += 1;
-                let mut member = member_that_never_ran();
-                match requests {
-                    // The first verdict takes two requests.
-                    1..=2 => {}
-                    3..=5 => return None,
-                    _ => {
-                        has_confirmed.store(true, Ordering::SeqCst);
-                        member.attributes.client_urls = vec!["http://a:1".to_owned()];
-                    }
+                if heard.fetch_add(usize::from(requests == 2), Ordering::SeqCst) < 2 {
+                    return Some(member_that_never_ran());
                 }
-                Some(member)
+                silences += 1;
+                has_confirmed.fetch_or(silences > 3, Ordering::SeqCst);
+                (silences > 3).then(|| has_run.clone())
             })
         };
-        let query = query(vec![scripted_peer(), scripted_peer()], Duration::from_secs(60));
-        let gate = StartupGate::new(false);
-        gate.0.first_dropped_at.set(Instant::now().checked_sub(GATE_TIMEOUT).unwrap()).unwrap();
+        let mut directory = query(vec![scripted_peer(), scripted_peer()], Duration::from_secs(60)).directory;
+        directory.state = State::Continued;
+        directory.members[2] = has_run;
 
-        let confirmed = confirm_identity(query, client(), gate.clone(), Fatal::default());
-        tokio::time::timeout(Duration::from_secs(60), confirmed).await.unwrap();
-        assert!(gate.is_open());
+        let dropping_for = || if heard.load(Ordering::SeqCst) < 2 { Duration::ZERO } else { Duration::MAX };
+        let client = client();
+        let admitted = await_peers(&directory, &client, dropping_for);
+        tokio::time::timeout(Duration::from_secs(60), admitted).await.unwrap().unwrap();
         assert!(has_confirmed.load(Ordering::SeqCst));
     }
 

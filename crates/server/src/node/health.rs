@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::{Acquire, Release};
+use std::time::{Duration, Instant};
 
 use backend::Backend;
 use env::Disk;
@@ -32,6 +33,8 @@ pub(crate) struct Health {
     outvoted_by: Mutex<Option<Vec<MemberId>>>,
     /// See [`Health::is_frozen`].
     is_frozen: AtomicBool,
+    /// The last leader that had this cluster's ID and another history, and when it was heard.
+    rival: Mutex<Option<(MemberId, Instant)>>,
     /// The newest WAL segment in which the scrub has found damage.
     damaged_segment: Mutex<Option<SegmentName>>,
     /// The revision of the last compaction that stopped at a damaged page.
@@ -76,9 +79,11 @@ impl Health {
         let _ = self.quarantine.subscribe().wait_for(|is_quarantined| *is_quarantined).await;
     }
 
-    /// Sets the state. A member whose hash is wrong stays quarantined.
+    /// Sets the state. A member that is outvoted or has a rival stays quarantined.
     pub fn set(&self, state: State) {
-        let state = if self.outvoted_by().is_some() { State::Quarantined } else { state };
+        // The lock also orders concurrent calls.
+        let rival = self.rival.lock();
+        let state = if rival.is_some() || self.outvoted_by().is_some() { State::Quarantined } else { state };
         let is_quarantined = state == State::Quarantined;
         self.is_damaged.store(state != State::Sound, Release);
         if self.is_quarantined.swap(is_quarantined, Release) != is_quarantined {
@@ -111,6 +116,19 @@ impl Health {
 
     pub fn unfreeze(&self) {
         self.is_frozen.store(false, Release);
+    }
+
+    /// Quarantines a sole voter, because `leader` leads its cluster too.
+    pub fn report_rival(&self, leader: MemberId) {
+        *self.rival.lock() = Some((leader, Instant::now()));
+        self.set(State::Quarantined);
+    }
+
+    /// Returns the rival leader, and forgets one that has been silent for `timeout`.
+    pub fn rival(&self, timeout: Duration) -> Option<MemberId> {
+        let mut rival = self.rival.lock();
+        rival.take_if(|(_, heard_at)| heard_at.elapsed() >= timeout);
+        rival.map(|(leader, _)| leader)
     }
 
     /// Adds advice to the reason why the member must stop, if the next start may repair the cause. The Kubernetes

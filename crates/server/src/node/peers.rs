@@ -32,10 +32,11 @@ use crate::background::space::Known;
 use crate::background::{consistency, corruption, health};
 use crate::driver::apply_thread::ApplyWork;
 use crate::driver::{Common, Input};
-use crate::joining::restored::StartupGate;
+use crate::joining::gate::StartupGate;
 use crate::log;
 use crate::memory::backlog::Backlog;
 use crate::metrics::catch_up::CountedSnapshot;
+use crate::start::admission::Origin;
 use crate::start::bootstrap::{Existing, Parts};
 use crate::start::{Options, StartError};
 
@@ -78,6 +79,8 @@ pub struct Network {
     pub listeners: Vec<Listener>,
     /// The existing cluster, if the member is joining one.
     pub existing: Option<Existing>,
+    /// What the member tells its peers about the data from which it began.
+    pub origin: Option<Origin>,
 }
 
 /// The running peer transport and its handler.
@@ -111,6 +114,7 @@ impl Network {
             common: common.clone(),
             workers: Arc::downgrade(workers),
             gate: gate.clone(),
+            origin: self.origin,
             node: Mutex::default(),
         });
         let own = parts.shared.cluster().member(parts.member_id).map(|own| own.peer_urls.clone());
@@ -142,6 +146,7 @@ pub struct PeerSide {
     workers: Weak<Workers>,
     /// Drops incoming Raft messages during startup, until the peers have confirmed this member's identity.
     gate: StartupGate,
+    origin: Option<Origin>,
     /// Set once the member is fully assembled, and cleared when it stops.
     node: Mutex<Option<Node>>,
 }
@@ -155,6 +160,19 @@ impl PeerSide {
 
     fn node(&self) -> Option<Node> {
         self.node.lock().clone()
+    }
+
+    /// Returns whether this member leads as the only voter, and a member that it has never known leads too. A sole voter
+    /// commits every addition itself, so that leader has another history, which Raft would mix with this one.
+    fn is_from_rival_leader(&self, message: &raftpb::Message) -> bool {
+        use raftpb::MessageType::{MsgApp, MsgHeartbeat, MsgSnap};
+        if !matches!(message.r#type(), MsgApp | MsgHeartbeat | MsgSnap) || !self.common.progress.is_leader() {
+            return false;
+        }
+
+        let cluster = self.shared.cluster();
+        let sender = MemberId(message.from());
+        cluster.voters().count() == 1 && cluster.member(sender).is_none() && !cluster.is_removed(sender)
     }
 
     /// Runs `work` on a worker thread. Returns `gone` if the member is starting or stopping.
@@ -180,6 +198,11 @@ impl Handler for PeerSide {
         if !self.gate.accepts_message() || self.common.progress.health.is_frozen() {
             return Ok(());
         }
+        if self.is_from_rival_leader(&message) {
+            self.common.progress.health.report_rival(MemberId(message.from()));
+            return Ok(());
+        }
+
         let has_memory = self.inbox.backlog.as_ref().is_none_or(|backlog| backlog.filter(&mut message));
         if !has_memory || !self.inbox.admit() {
             return Err(StepError::Full);
@@ -332,6 +355,10 @@ impl Handler for PeerSide {
     fn space_settings(&self) -> Option<String> {
         let known = self.node().map_or(Known::Unreported, |node| Known::Retcd(node.space_report()));
         Some(known.to_string())
+    }
+
+    fn origin(&self) -> Option<String> {
+        self.origin.map(|origin| origin.to_string())
     }
 
     fn key_count(&self) -> Option<u64> {

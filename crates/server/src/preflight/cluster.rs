@@ -9,8 +9,9 @@ use types::CompatVersion;
 
 use super::{Report, Stop};
 use crate::config::Config;
+use crate::start::admission::{Directory, Overrides};
 use crate::start::bootstrap::Parts;
-use crate::start::{Options, check_identity, compare_data, peer_dialer, warn_of_proxies};
+use crate::start::{Options, check_admission, compare_data, peer_dialer, warn_of_proxies};
 
 /// etcd blocks its writes while it hashes, so larger databases are not compared.
 const MAX_HASHED_BYTES: u64 = 64 << 20;
@@ -59,7 +60,10 @@ pub(super) fn check_peers(
     let dialer = peer_dialer(options, Some(security));
     warn_of_proxies(&dialer, parts);
     let client = Client::new(dialer, peer::Log::silent());
-    check_identity(&options.bootstrap, parts, &client)?;
+    let setup = &options.bootstrap;
+    let directory =
+        Directory::new(setup, Overrides::default()).with_parts(&env::real::RealDisk, setup, parts);
+    check_admission(&directory, &client, &[])?;
 
     let others = parts.members.iter().filter(|member| member.id != parts.member_id);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;

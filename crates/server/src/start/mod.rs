@@ -6,6 +6,8 @@
 //! Shutdown order: client requests (stopped by the caller), Raft, transport, apply, backup, compaction, snapshots, WAL,
 //! backend with a final commit, watch, scrub, purge, catch-up.
 
+#[doc(hidden)]
+pub mod admission;
 pub mod bootstrap;
 mod cancellation;
 pub mod damage;
@@ -19,7 +21,8 @@ mod options;
 pub(crate) mod recovery_password;
 pub mod repair;
 mod resolve;
-mod stored;
+#[doc(hidden)]
+pub mod stored;
 pub(crate) mod warnings;
 
 use std::sync::Arc;
@@ -52,19 +55,20 @@ use crate::driver::threads::{Threads, join};
 use crate::driver::watching::Watching;
 use crate::driver::{Common, Fatal, Work, purge, scrub};
 use crate::joining::discovery::registry::DiscoveryError;
-use crate::joining::forced::{self, ClusterNotLost};
-use crate::joining::identity_check::{self, DirectoryInUse};
+use crate::joining::gate::StartupGate;
 use crate::joining::join::{ask_cluster, discover};
-use crate::joining::old_peers::{self, Guard, Known, OldCluster, Outcome};
-use crate::joining::restored::{PeerQuery, StillRunning};
+use crate::joining::old_peers::{Guard, OldCluster, Outcome};
+use crate::joining::refusals::{ClusterNotLost, DirectoryInUse, StillRunning, refuse};
+use crate::joining::restart;
 use crate::memory::backlog::Backlog;
 use crate::node::Node;
 use crate::node::lanes::{self, LANE_COUNT};
 use crate::node::peers::{self, Network};
 use crate::{background, log};
+use admission::{Directory, Overrides, State};
 use bootstrap::Parts;
 use lock_holder::warn_of_holder;
-use stored::{History, Origin, Stored};
+use stored::Stored;
 
 #[doc(hidden)]
 pub use cancellation::Cancellation;
@@ -107,13 +111,12 @@ pub enum StartError {
     /// The cluster knows this member, but its data is gone.
     #[error(
         "member {0} has already been bootstrapped, but its data was not found. Check --data-dir, --wal-dir and their \
-         mounts. If the data is lost, replace the member: etcdctl member remove {0}; empty the data directory; \
+         mounts. If the data is lost, replace the member: etcdctl member remove {0}; move the data directory away; \
          etcdctl member add; start with --initial-cluster-state=existing"
     )]
     AlreadyBootstrapped(MemberId),
-    /// The member has run in the cluster before but its data is gone, and it was started with
-    /// `--initial-cluster-state=existing`. The message is that of `AlreadyBootstrapped`. The variant is separate
-    /// because etcd reports that error only for a new cluster.
+    /// The member has run in the cluster before but its data is gone. The message is that of `AlreadyBootstrapped`.
+    /// The variant is separate because etcd reports that error only at the first start in a new cluster of several.
     #[error("{}", StartError::AlreadyBootstrapped(*.0))]
     Emptied(MemberId),
     /// The cluster has members of etcd 3.4 or older.
@@ -131,7 +134,7 @@ pub enum StartError {
     /// The initial corruption check failed.
     #[error(transparent)]
     Corrupt(#[from] corruption::InitialError),
-    /// The member was restored from a backup of a cluster that is still running.
+    /// Other members run on data that this member does not share, for example after it was restored without them.
     #[error(transparent)]
     StillRunning(#[from] StillRunning),
     /// The data directory belongs to another member that is running.
@@ -157,18 +160,28 @@ pub fn start(
     listeners: Vec<Listener>,
     security: Option<Arc<dyn peer::net::Security>>,
 ) -> Result<Running, StartError> {
-    start_with(disk, clock, options, listeners, security, true, &Cancellation::default())
+    let extra =
+        ExtraOptions { is_compat_chosen: true, has_fixed_peer_port: true, overrides: Overrides::default() };
+    start_with(disk, clock, options, listeners, security, extra, &Cancellation::default())
 }
 
-/// Like [`start`]. `is_compat_chosen` is whether the user has set the emulated release. Only then may the cluster version
-/// skip a minor version.
+/// The settings that the released [`Options`] cannot gain.
+pub(crate) struct ExtraOptions {
+    /// Whether the user has set the emulated release. Only then may the cluster version skip a minor version.
+    pub is_compat_chosen: bool,
+    /// Whether other members can know the address on which this one listens.
+    pub has_fixed_peer_port: bool,
+    pub overrides: Overrides,
+}
+
+/// Like [`start`], with more settings.
 pub(crate) fn start_with(
     disk: Arc<dyn Disk>,
     clock: Arc<dyn Clock>,
     options: &Options,
     listeners: Vec<Listener>,
     security: Option<Arc<dyn peer::net::Security>>,
-    is_compat_chosen: bool,
+    extra: ExtraOptions,
     cancellation: &Cancellation,
 ) -> Result<Running, StartError> {
     let mut options = options.clone();
@@ -180,12 +193,24 @@ pub(crate) fn start_with(
         log::info!("db file is flocked by another process, or taking too long");
     });
     warn_of_holder(&setup.snap_dir().join("db"));
-    let (existing, versions) = match is_restart {
-        true => {
-            (None, check_restart(Stored::open(&disk, setup, lock_wait.clone()), setup, &client, &listeners)?)
-        }
-        false => ask_cluster(&options, &client)?,
+
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let settings = Directory::new(setup, extra.overrides);
+    let known_listeners = if extra.has_fixed_peer_port { &listeners[..] } else { &[] };
+    let (checked, existing, versions) = if is_restart {
+        let stored = Stored::open(&disk, setup, lock_wait.clone());
+        let versions = runtime.block_on(restart::check_versions(&stored, setup, &client))?;
+        let checked =
+            runtime.block_on(restart::admit(&stored, setup, settings.clone(), &client, known_listeners))?;
+        (checked, None, versions)
+    } else {
+        let (existing, versions) = ask_cluster(&options, settings.clone(), &client, known_listeners)?;
+        let state = if existing.is_some() { State::Continued } else { State::New };
+        (Some(Directory { state, ..settings.clone() }), existing, versions)
     };
+    // This closes the connections of the checks, without waiting for a name lookup.
+    runtime.shutdown_background();
+
     if let Some(found) = discover(&options, is_restart, cancellation)? {
         options.bootstrap.initial_cluster = found.to_string();
     }
@@ -205,61 +230,33 @@ pub(crate) fn start_with(
         lock_wait,
     )?;
     warn_of_proxies(&dialer, &parts);
-    if is_restart {
-        check_identity(&options.bootstrap, &parts, &client)?;
+
+    let is_checked = checked.is_some();
+    let directory = checked.unwrap_or(settings).with_parts(&*disk, &options.bootstrap, &parts);
+    if !is_checked {
+        check_admission(&directory, &client, known_listeners)?;
     }
     if is_restart && options.initial_corrupt_check {
         compare_data(options, &parts, &client)?;
     }
+
+    let origin = directory.record_origin(&*disk, &options.bootstrap);
     let cores = api::cores::usable();
     let count = if options.workers == 0 { cores } else { options.workers };
     // Each worker needs its own request queue (lane), so there can be at most `LANE_COUNT` workers.
     let workers = Arc::new(Workers::start(count.min(usize::from(LANE_COUNT)), "worker")?);
-    let network = Network { dialer, client, listeners, existing };
+    let network = Network { dialer, client, listeners, existing, origin };
     let (common, work) = Common::new(disk, clock, parts.member_id);
-    if !is_compat_chosen {
+    if !extra.is_compat_chosen {
         common.progress.version_hold.enable();
     }
-    assemble((common, work), options, parts, workers, network, versions)
+    assemble((common, work), options, parts, workers, network, versions, directory)
 }
 
 pub(crate) fn peer_dialer(options: &Options, security: Option<Arc<dyn peer::net::Security>>) -> Dialer {
     Dialer::new(options.bootstrap.election_timeout() + Duration::from_secs(1), security)
         .from_address(options.local_address)
         .through(ProxyRules::from_variables(|name| std::env::var(name).ok()))
-}
-
-/// The checks that a restart must pass before it writes to the data directory.
-fn check_restart(
-    stored: Stored<'_>,
-    setup: &bootstrap::Options,
-    client: &Client,
-    listeners: &[Listener],
-) -> Result<Outcome, StartError> {
-    if !setup.force_new_cluster
-        && stored.cluster_version().is_some_and(|version| version >= peer::MIN_CLUSTER)
-    {
-        return Ok(Outcome::Safe);
-    }
-    let history = stored.history();
-    let others = history.as_ref().map(History::others).unwrap_or_default();
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    if setup.force_new_cluster {
-        runtime.block_on(forced::check_loss(&client.quiet(), setup, others, listeners))?;
-        return Ok(Outcome::Safe);
-    }
-    // The data directory may list no members, for example if this member joined a cluster but received no entries. It
-    // then has no peers to ask whether they run etcd 3.4 or older.
-    let Some(history) = history.filter(|history| history.cluster.members().len() > 0) else {
-        return Ok(Outcome::Unverified);
-    };
-    let (known, timeout) = match (history.origin, history.cluster.version()) {
-        (Origin::Upgraded, _) => return Ok(Outcome::Safe),
-        (_, Some(version)) if version >= peer::MIN_CLUSTER => return Ok(Outcome::Safe),
-        (Origin::Upstream, Some(version)) => (Known::Stored(version), setup.request_timeout()),
-        _ => (Known::Nothing, setup.election_timeout()),
-    };
-    Ok(runtime.block_on(old_peers::check(client, &others, known, timeout))?)
 }
 
 /// Warns if a peer is reached through a proxy. `HTTPS_PROXY` is usually meant for other programs, and few proxies are
@@ -275,25 +272,14 @@ pub(crate) fn warn_of_proxies(dialer: &Dialer, parts: &Parts) {
     }
 }
 
-/// Runs the identity checks that must pass before the member can become the leader.
-pub(crate) fn check_identity(
-    setup: &bootstrap::Options,
-    parts: &Parts,
+/// Asks for the admission of a directory that is already open.
+pub(crate) fn check_admission(
+    directory: &Directory,
     client: &Client,
+    listeners: &[Listener],
 ) -> Result<(), StartError> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    // `check_owner` detects a data directory that was copied from a member that is still running. Skip it for a
-    // single-member cluster: a copy is harmless there, because no peers could confuse it with the original member.
-    let is_alone = parts.members.len() < 2 || setup.force_new_cluster;
-    let owner = parts.members.iter().find(|member| member.id == parts.member_id);
-    if let Some(owner) = owner.filter(|_| !is_alone) {
-        runtime.block_on(identity_check::check_owner(client, parts.cluster_id, owner, setup))?;
-    }
-    if parts.is_restored && !parts.member.has_peers() {
-        let query = PeerQuery::to_initial_cluster(parts.member_id, parts.cluster_id, setup);
-        runtime.block_on(query.ask(&client.quiet()))?;
-    }
-    Ok(())
+    runtime.block_on(admission::check(directory, client, listeners)).map_err(refuse)
 }
 
 /// Runs the initial corruption check. Only restarting members need it, because a new one has no data.
@@ -317,6 +303,7 @@ fn assemble(
     workers: Arc<Workers>,
     network: Network,
     versions: Outcome,
+    directory: Directory,
 ) -> Result<Running, StartError> {
     let setup = &options.bootstrap;
     initialize_state(&common, options, &parts);
@@ -335,7 +322,7 @@ fn assemble(
     }
     let guard =
         (versions == Outcome::Unverified).then(|| Guard::new(is_published.clone(), common.fatal.clone()));
-    let gate = identity_check::gate(&parts, setup, guard);
+    let gate = StartupGate::guarded(!directory.needs_confirmation(), guard);
     let peers = network.open(&common, options, &parts, &workers, &gate, backlog)?;
     let shipper =
         options.archive().map(|backup| Shipper::new(backup, &common, setup, &parts, peers.transport.clone()));
@@ -412,7 +399,10 @@ fn assemble(
     lanes::start(&workers, &common);
     peers.side.set_node(Some(node.clone()));
     background::start(&node, &workers, options, task_events, published);
-    identity_check::start(&node, &workers, setup, gate, parts.is_restored, is_published.clone());
+    if !gate.is_open() {
+        let (client, fatal) = (peers.client.clone(), common.fatal.clone());
+        workers.spawn_on(0, move || gate.open_when_admitted(directory, client, fatal));
+    }
 
     let mut threads = Threads::default();
     raft_thread.start(&mut threads)?;

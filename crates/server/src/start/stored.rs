@@ -10,15 +10,19 @@ use env::Disk;
 use membership::{Cluster, Member};
 use types::{ClusterId, Entry, EntryKind, MemberId, Snapshot, Version};
 
+use super::admission::State;
 use super::bootstrap::Options;
 use crate::joining::v2_entries;
 use crate::memory::replay::discard_write;
 
+/// The Raft log of a new or restored directory has one entry per member, and so no more than this.
+const MAX_INITIAL_INDEX: u64 = 100;
+
 /// The database of a member that has run before, opened read-only.
 pub struct Stored<'a> {
-    disk: &'a dyn Disk,
-    options: &'a Options,
-    backend: Option<Backend>,
+    pub(super) disk: &'a dyn Disk,
+    pub(super) options: &'a Options,
+    pub(super) backend: Option<Backend>,
 }
 
 /// The cluster as of the last committed entry of the WAL.
@@ -28,12 +32,14 @@ pub struct History {
     /// The members of the cluster and the cluster version.
     pub cluster: Cluster,
     /// Which etcd releases have run on this data directory, as far as its contents show.
-    pub origin: Origin,
+    pub releases: Releases,
+    pub(super) state: State,
+    pub(super) last_index: u64,
 }
 
 /// What a data directory reveals about the releases that have run in its cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Origin {
+pub enum Releases {
     /// etcd 3.5 or older ran on this data directory, and there is no trace of a newer release.
     Upstream,
     /// The Raft log has an entry in which a member running retcd, or etcd 3.6 or newer, published its name and client
@@ -65,6 +71,22 @@ impl<'a> Stored<'a> {
         backend::schema::cluster_version(&self.backend.as_ref()?.view()).ok()?
     }
 
+    /// Estimates [`Stored::history`] without replaying the WAL, if the database shows that the member has run. The result
+    /// may lack the last changes.
+    pub fn estimate(&self) -> Option<History> {
+        let last_index = self.backend.as_ref()?.consistent_position().index;
+        let metadata = wal::find_metadata(self.disk, &self.options.wal_dir()).ok()??;
+        let ids = wal::format::decode_metadata(&metadata).ok()?;
+
+        (last_index > MAX_INITIAL_INDEX).then(|| History {
+            own: ids.member,
+            cluster: self.cluster_in_database(ids.cluster, &Snapshot::default()),
+            releases: Releases::Unknown,
+            state: State::Continued,
+            last_index,
+        })
+    }
+
     /// Returns the cluster according to the database and the committed WAL entries, or `None` if the WAL cannot be
     /// read.
     pub fn history(&self) -> Option<History> {
@@ -81,7 +103,16 @@ impl<'a> Stored<'a> {
         let commit = log.hard_state.commit.max(applied.index);
         let committed = &log.entries[..log.entries.partition_point(|entry| entry.index <= commit)];
 
+        let last_index = record.position.index + log.entries.len() as u64;
+        let is_restored = record.position.term == 1 && log.entries.is_empty();
+        // A WAL that has lost its entries can look unused, but the database then shows the loss.
+        let may_be_unused = self.backend.is_some() && applied.index <= last_index;
+
         let mut cluster = self.cluster_in_database(ids.cluster, &snapshot);
+        if is_restored && may_be_unused {
+            // Opening the directory reports an unreadable snapshot.
+            let _ = cluster.correct_restored(&snapshot);
+        }
         if cluster.version().is_none_or(|version| version < Version::new(3, 6, 0)) {
             // Releases before 3.6 do not keep the members in the database up to date, so correct them from the snapshot
             // and the WAL. If that fails, the members stay unchanged.
@@ -93,17 +124,25 @@ impl<'a> Stored<'a> {
             let _ = cluster.apply(&change);
         }
 
-        let is_restored = record.position.term == 1 && log.entries.is_empty();
         // etcd 3.5 and later store the Raft term in the database. If the term is missing and the directory was not
         // just restored, an older release wrote the database.
         let predates_terms = applied.term == 0 && !is_restored;
-        let origin = match committed.iter().filter_map(is_newer_publication).max() {
-            Some(true) => Origin::Upgraded,
-            Some(false) => Origin::Upstream,
-            None if predates_terms => Origin::Upstream,
-            None => Origin::Unknown,
+        let releases = match committed.iter().filter_map(is_newer_publication).max() {
+            Some(true) => Releases::Upgraded,
+            Some(false) => Releases::Upstream,
+            None if predates_terms => Releases::Upstream,
+            None => Releases::Unknown,
         };
-        Some(History { own: ids.member, cluster, origin })
+
+        // The first elected leader has term 2.
+        let is_new =
+            log.entries.last().is_some_and(|entry| entry.term == 1) && cluster.member(ids.member).is_some();
+        let state = match may_be_unused {
+            true if is_restored => State::Restored,
+            true if is_new => State::New,
+            _ => State::Continued,
+        };
+        Some(History { own: ids.member, cluster, releases, state, last_index })
     }
 
     fn cluster_in_database(&self, id: ClusterId, snapshot: &Snapshot) -> Cluster {

@@ -11,7 +11,8 @@ use member::{Input, Proposal};
 use membership::Attributes;
 use proto::etcdserverpb as pb;
 use server::compactor::Compactor;
-use server::restored::{self, PeerVerdict};
+use server::restored;
+use server::start::admission::{self, Answer, Directory, Survey, Verdict};
 use server::versions::{self, VERSION_INTERVAL};
 use types::RequestId;
 
@@ -128,18 +129,23 @@ impl Node {
         ctx: &mut Context,
     ) -> Result<(), StopReason> {
         let cluster = running.shared.cluster();
-        let others = cluster.members().filter(|other| other.id != running.id);
-        let verdicts = others.map(|other| {
-            let view = ctx.contact(self.slot, other.id).map(|contact| contact.shared.cluster());
-            match view.filter(|view| view.id() == cluster.id()) {
-                Some(view) => PeerVerdict::of(running.id, view.members(), || other.peer_urls.join(",")),
-                None => PeerVerdict::None,
-            }
+        let directory = Directory::default().with_cluster(admission::State::Restored, running.id, &cluster);
+        let answers = directory.other_voters().filter_map(|other| {
+            let view = ctx.contact(self.slot, other.id)?.shared.cluster();
+            Some(Answer {
+                urls: other.peer_urls.clone(),
+                cluster: peer::RemoteCluster { id: view.id(), members: view.members().cloned().collect() },
+                is_retcd: true,
+                origin: None,
+                steady_for: std::time::Duration::ZERO,
+            })
         });
-        match restored::combine_verdicts(verdicts.collect(), cluster.members().len()) {
-            Err(witness) => return Err(AdmissionRefused(witness).into()),
-            Ok(PeerVerdict::New) => running.is_admitted = true,
-            Ok(_) => self.after(ctx, ADMISSION_RETRY_INTERVAL, Action::AskForAdmission),
+
+        let survey = Survey { answers: answers.collect(), is_complete: true, ..Survey::default() };
+        match admission::decide(&directory, &survey) {
+            Verdict::Refuse(objection) => return Err(AdmissionRefused(objection.witnesses).into()),
+            Verdict::Join => running.is_admitted = true,
+            Verdict::Wait(_) => self.after(ctx, ADMISSION_RETRY_INTERVAL, Action::AskForAdmission),
         }
         Ok(())
     }

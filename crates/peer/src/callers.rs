@@ -1,0 +1,104 @@
+//! Listens on the peer port before a member starts, to learn which members expect a peer there.
+//!
+//! Every running member dials each of its peers ten times a second, and names itself and its cluster in the headers. Only
+//! `GET /members` is answered here. No Raft message is accepted, and nothing is written.
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use http::{HeaderValue, Request, Response, StatusCode};
+use hyper::body::Incoming;
+use hyper::service::service_fn;
+use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+use types::{ClusterId, MemberId};
+
+use crate::RemoteCluster;
+use crate::endpoints::members_json;
+use crate::identity::{CLUSTER_ID, PEER_URLS, SERVER_FROM, text as header};
+use crate::net::{Accepted, Acceptor, Listener};
+use crate::reply::{JSON, Reply, text, typed};
+use crate::server::ACCEPT_RETRY_DELAY;
+
+/// No cluster has more members than this.
+const MAX_CALLERS: usize = 64;
+
+/// A member that has tried to exchange Raft messages.
+#[doc(hidden)]
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Caller {
+    pub id: MemberId,
+    pub cluster: ClusterId,
+    /// Its peer URLs, separated by commas.
+    pub peer_urls: String,
+}
+
+struct Recorder {
+    own: RemoteCluster,
+    callers: Mutex<BTreeMap<MemberId, Caller>>,
+}
+
+/// Returns the members that connect to `listeners` within `period`. The sockets stay open for the transport.
+#[doc(hidden)]
+pub async fn listen_for_callers(
+    listeners: &[Listener],
+    own: RemoteCluster,
+    period: Duration,
+) -> io::Result<Vec<Caller>> {
+    let acceptors: Vec<Acceptor> =
+        listeners.iter().map(|listener| listener.try_clone()?.start()).collect::<io::Result<_>>()?;
+    let recorder = Arc::new(Recorder { own, callers: Mutex::default() });
+
+    // The timeout is the normal end, and closes all connections.
+    let _ = timeout(period, join_all(acceptors.iter().map(|acceptor| recorder.accept(acceptor)))).await;
+    Ok(recorder.callers.lock().values().cloned().collect())
+}
+
+impl Recorder {
+    async fn accept(self: &Arc<Self>, acceptor: &Acceptor) {
+        let mut connections = JoinSet::new();
+        loop {
+            match acceptor.accept().await {
+                Ok(accepted) => drop(connections.spawn(self.clone().serve(accepted))),
+                Err(_) => sleep(ACCEPT_RETRY_DELAY).await,
+            }
+        }
+    }
+
+    async fn serve(self: Arc<Self>, accepted: Accepted) {
+        let Some(io) = accepted.secure().await else { return };
+        let service = service_fn(|request| std::future::ready(Ok::<_, Infallible>(self.answer(&request))));
+
+        // A member whose connection fails dials again.
+        let _ = hyper::server::conn::http1::Builder::new()
+            .keep_alive(false)
+            .serve_connection(TokioIo::new(io), service)
+            .await;
+    }
+
+    fn answer(&self, request: &Request<Incoming>) -> Response<Reply> {
+        if request.uri().path() == "/members" {
+            let mut response = typed(JSON, members_json(&self.own.members));
+            let id = HeaderValue::from_str(&self.own.id.to_string()).expect("an ID is hexadecimal");
+            response.headers_mut().insert(CLUSTER_ID, id);
+            return response;
+        }
+
+        let headers = request.headers();
+        let mut callers = self.callers.lock();
+        if let Ok(id) = header(headers, &SERVER_FROM).parse()
+            && let Ok(cluster) = header(headers, &CLUSTER_ID).parse()
+            && request.uri().path().starts_with("/raft")
+            && callers.len() < MAX_CALLERS
+        {
+            callers.insert(id, Caller { id, cluster, peer_urls: header(headers, &PEER_URLS).to_owned() });
+        }
+        text(StatusCode::SERVICE_UNAVAILABLE, "the member is starting")
+    }
+}

@@ -1,0 +1,50 @@
+//! The errors with which a start reports that the member was not admitted.
+
+use types::MemberId;
+
+use crate::start::StartError;
+use crate::start::admission::{Notice, Reason};
+
+/// Other members run on data that this member does not share, for example after it was restored without them.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{notice}")]
+pub struct StillRunning {
+    pub(super) notice: Notice,
+}
+
+/// The data directory belongs to another member that is running.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{notice}")]
+pub struct DirectoryInUse {
+    pub(super) notice: Notice,
+}
+
+/// The cluster is running without this member.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{notice}")]
+pub struct ClusterNotLost {
+    pub(super) notice: Notice,
+}
+
+/// The other members were restored from a backup, but this one was not.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "{data_dir} holds the data from before the other members were restored from a backup. Keep a copy of it if it may contain the newest \
+     data. Then restore this member from the same backup, or replace it: etcdctl member remove {member}, empty the directory, etcdctl \
+     member add, start with --initial-cluster-state=existing"
+)]
+pub struct NotRestored {
+    pub data_dir: String,
+    pub member: MemberId,
+}
+
+/// Logs a refusal, and returns the error with which the start fails.
+pub fn refuse(notice: Notice) -> StartError {
+    notice.log();
+    match notice.reason {
+        Reason::Emptied => StartError::Emptied(notice.member),
+        Reason::DirectoryInUse => DirectoryInUse { notice }.into(),
+        Reason::NotLost => ClusterNotLost { notice }.into(),
+        _ => StillRunning { notice }.into(),
+    }
+}

@@ -1,0 +1,27 @@
+//! Decides whether a data directory may take part in Raft with the members around it.
+//!
+//! Raft assumes that members with the same IDs share one history. Restoring, emptying or reverting a directory breaks
+//! that assumption without changing any ID.
+//!
+//! 1. Collect what the directory is ([`Directory`]), and what the peers say ([`Survey`]).
+//! 2. [`decide`] answers join, wait or refuse. Its documentation has the table.
+//! 3. [`Notice`] explains a wait or a refusal, and says what to do.
+//!
+//! The question is asked twice. [`check`] asks before the directory is opened, so that its refusal changes no file. It does
+//! not wait for peers that are down. The member then starts, and drops all Raft messages until [`await_peers`] returns.
+//! Its Raft log does not change meanwhile, so the next start repeats the decision.
+
+mod decision;
+mod directory;
+mod local_address;
+mod notice;
+mod origin;
+mod survey;
+#[cfg(test)]
+mod tests;
+
+pub use decision::{Answer, Objection, Reason, Survey, Verdict, decide};
+pub use directory::{Directory, Overrides, State};
+pub use notice::Notice;
+pub use origin::Origin;
+pub use survey::{await_peers, check};

@@ -1,0 +1,250 @@
+//! Asks the peers, and repeats [`decide`] as their answers arrive.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use futures_util::future::{BoxFuture, join_all};
+use futures_util::stream::FuturesUnordered;
+use peer::net::Listener;
+use peer::{Caller, Client, RemoteCluster};
+use tokio::time::{Instant, sleep, timeout};
+
+use super::local_address::listens_at;
+use super::{Answer, Directory, Notice, Origin, Reason, State, Survey, Verdict, decide};
+use crate::log;
+
+/// The pause between two queries to one peer.
+const QUERY_INTERVAL: Duration = Duration::from_millis(100);
+/// How long a restarting member gives the others before it opens its directory. Members dial each other twice in that time.
+const RESTART_PERIOD: Duration = Duration::from_millis(200);
+/// How long an objection must last before it is logged. A peer that is starting can cause one briefly.
+const FIRST_WARNING_DELAY: Duration = Duration::from_secs(3);
+const WARNING_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Asks the peers that are running, before the member serves on `listeners`. Fails if the verdict is to refuse.
+pub async fn check(directory: &Directory, client: &Client, listeners: &[Listener]) -> Result<(), Notice> {
+    let mut poller = Poller::new(directory, client);
+    if let Some(owner) = directory.other_owner() {
+        poller.survey.owner = ask(directory, client, owner.peer_urls.clone()).await;
+    }
+
+    match directory.state {
+        State::Forced => ask_former_cluster(directory, client, listeners, &mut poller.survey).await,
+        state if directory.is_sole_voter() => {
+            if state == State::Restored {
+                poller.add(directory.configured_peers.iter().cloned());
+            }
+            let (callers, ()) = tokio::join!(listen(directory, listeners), poller.complete());
+            poller.survey.callers = callers;
+        }
+        State::New | State::Restored => {
+            poller.add_other_voters();
+            poller.complete().await;
+        }
+        State::Continued => {
+            poller.add_other_voters();
+            // `await_peers` hears the peers that answer later.
+            let _ = timeout(RESTART_PERIOD, poller.complete_or_decide()).await;
+        }
+    }
+
+    match decide(directory, &poller.survey) {
+        Verdict::Refuse(objection) => Err(Notice::new(directory, &objection)),
+        Verdict::Join | Verdict::Wait(_) => Ok(()),
+    }
+}
+
+/// Asks the other voters until the verdict is to join or to refuse. `dropping_for` supplies [`Survey::dropping_for`].
+pub async fn await_peers(
+    directory: &Directory,
+    client: &Client,
+    dropping_for: impl Fn() -> Duration,
+) -> Result<(), Notice> {
+    if directory.state == State::Restored {
+        log::info!("this member was restored from a backup; waiting for its peers to confirm that they were restored too",
+            "local-member-id" => directory.id, "cluster-id" => directory.cluster);
+    }
+
+    let mut poller = Poller::new(directory, client);
+    poller.add_other_voters();
+    let mut last_reason = Reason::Unconfirmed;
+    let mut next_warning = Instant::now() + WARNING_INTERVAL;
+    loop {
+        poller.advance().await;
+        poller.survey.dropping_for = dropping_for();
+        let objection = match decide(directory, &poller.survey) {
+            Verdict::Join => return Ok(()),
+            Verdict::Refuse(objection) => return Err(Notice::new(directory, &objection)),
+            Verdict::Wait(objection) => objection,
+        };
+        poller.survey.seemed_left_out |= objection.reason == Reason::LeftOut;
+
+        if std::mem::replace(&mut last_reason, objection.reason) != objection.reason {
+            next_warning = next_warning.min(Instant::now() + FIRST_WARNING_DELAY);
+        }
+        if Instant::now() >= next_warning {
+            next_warning = Instant::now() + WARNING_INTERVAL;
+            log::warn!("this member takes no part in Raft until enough peers confirm that its data belongs to their cluster",
+                "local-member-id" => directory.id, "errors" => &poller.errors());
+            Notice::new(directory, &objection).log();
+        }
+    }
+}
+
+/// Returns the members that dial a sole voter. It would otherwise elect itself and acknowledge writes before they reach it.
+async fn listen(directory: &Directory, listeners: &[Listener]) -> Vec<Caller> {
+    let period = match directory.state {
+        State::Continued => RESTART_PERIOD,
+        // On average, etcd waits as long before it elects itself.
+        _ => (directory.election_timeout / 2).max(2 * RESTART_PERIOD),
+    };
+
+    let own = RemoteCluster { id: directory.cluster, members: directory.members.clone() };
+    peer::listen_for_callers(listeners, own, period).await.unwrap_or_else(|error| {
+        log::warn!("failed to check whether other members expect a peer at this address", "error" => error.to_string());
+        Vec::new()
+    })
+}
+
+/// Asks the members that the directory and `--initial-cluster` name, and then the members that their answers name.
+async fn ask_former_cluster(
+    directory: &Directory,
+    client: &Client,
+    listeners: &[Listener],
+    survey: &mut Survey,
+) {
+    let stored = directory.members.iter().filter(|member| member.id != directory.id);
+    let mut named: Vec<_> = stored.map(|member| member.peer_urls.clone()).collect();
+    named.extend_from_slice(&directory.configured_peers);
+
+    let mut asked = BTreeSet::new();
+    for _ in 0..2 {
+        let is_own =
+            |url: &String| directory.advertised_urls.contains(url) || survey.local_urls.contains(url);
+        named.retain(|urls| !urls.iter().any(is_own) && asked.insert(urls.clone()));
+        let answers = join_all(named.into_iter().map(|urls| ask(directory, client, urls))).await;
+        survey.answers.extend(answers.into_iter().flatten());
+
+        let listed = survey.answers.iter().flat_map(|answer| &answer.cluster.members);
+        named = listed.map(|member| member.peer_urls.clone()).collect();
+        let urls = BTreeSet::from_iter(named.concat());
+        survey.local_urls = urls.into_iter().filter(|url| listens_at(listeners, url)).collect();
+    }
+}
+
+async fn ask(directory: &Directory, client: &Client, urls: Vec<String>) -> Option<Answer> {
+    query(directory, client, urls).await.ok()
+}
+
+/// Returns the first answer at any of a peer's URLs, or the last error.
+async fn query(directory: &Directory, client: &Client, urls: Vec<String>) -> Result<Answer, String> {
+    let mut queries: FuturesUnordered<_> =
+        urls.iter().map(|url| client.describe(url, directory.request_timeout)).collect();
+
+    let mut last_error = peer::AskError::NoUrl.to_string();
+    while let Some(result) = queries.next().await {
+        match result {
+            Ok(peer::Description { cluster, is_retcd, origin, .. }) => {
+                let origin = Origin::parse(&origin);
+                return Ok(Answer {
+                    urls: urls.clone(),
+                    cluster,
+                    is_retcd,
+                    origin,
+                    steady_for: Duration::ZERO,
+                });
+            }
+            Err(error) => last_error = error.to_string(),
+        }
+    }
+    Err(last_error)
+}
+
+/// The outcome of one query.
+struct Reply {
+    urls: Vec<String>,
+    result: Result<Answer, String>,
+    at: Instant,
+}
+
+/// Keeps asking each peer independently, so that a silent one delays no other.
+struct Poller<'a> {
+    directory: &'a Directory,
+    client: &'a Client,
+    started: Instant,
+    /// One query for each peer.
+    queries: FuturesUnordered<BoxFuture<'a, Reply>>,
+    latest: BTreeMap<Vec<String>, Reply>,
+    survey: Survey,
+}
+
+impl<'a> Poller<'a> {
+    fn new(directory: &'a Directory, client: &'a Client) -> Self {
+        Self {
+            directory,
+            client,
+            started: Instant::now(),
+            queries: FuturesUnordered::new(),
+            latest: BTreeMap::new(),
+            survey: Survey::default(),
+        }
+    }
+
+    fn add(&mut self, peers: impl Iterator<Item = Vec<String>>) {
+        self.started = Instant::now();
+        peers.for_each(|urls| self.schedule(urls, Duration::ZERO));
+    }
+
+    fn add_other_voters(&mut self) {
+        self.add(self.directory.other_voters().map(|voter| voter.peer_urls.clone()));
+    }
+
+    fn schedule(&self, urls: Vec<String>, delay: Duration) {
+        let Self { directory, client, .. } = *self;
+        self.queries.push(Box::pin(async move {
+            sleep(delay).await;
+            let result = query(directory, client, urls.clone()).await;
+            Reply { urls, result, at: Instant::now() }
+        }));
+    }
+
+    async fn complete(&mut self) {
+        while !self.survey.is_complete {
+            self.advance().await;
+        }
+    }
+
+    async fn complete_or_decide(&mut self) {
+        while !self.survey.is_complete && matches!(decide(self.directory, &self.survey), Verdict::Wait(_)) {
+            self.advance().await;
+        }
+    }
+
+    /// Updates the survey after the next reply, or after [`QUERY_INTERVAL`].
+    async fn advance(&mut self) {
+        if let Ok(Some(reply)) = timeout(QUERY_INTERVAL, self.queries.next()).await {
+            self.schedule(reply.urls.clone(), QUERY_INTERVAL);
+            self.record(reply);
+        }
+
+        self.survey.answers = self.latest.values().filter_map(|reply| reply.result.clone().ok()).collect();
+        self.survey.is_complete = self.latest.len() == self.queries.len()
+            || self.started.elapsed() >= self.directory.election_timeout;
+    }
+
+    fn record(&mut self, mut reply: Reply) {
+        let gist = |answer: &Answer| (answer.cluster.id, answer.has_seen_run(self.directory.id));
+        if let Ok(answer) = &mut reply.result
+            && let Some(Reply { result: Ok(earlier), at, .. }) = self.latest.get(&reply.urls)
+            && gist(earlier) == gist(answer)
+        {
+            answer.steady_for = earlier.steady_for + (reply.at - *at);
+        }
+        self.latest.insert(reply.urls.clone(), reply);
+    }
+
+    fn errors(&self) -> Vec<String> {
+        self.latest.values().filter_map(|reply| reply.result.clone().err()).collect()
+    }
+}
