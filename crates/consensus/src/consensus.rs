@@ -12,6 +12,7 @@
 //!
 //! One thread owns the state machine, and no method blocks.
 
+mod abstention;
 mod ahead;
 mod catch_up;
 mod proposals;
@@ -73,6 +74,8 @@ pub struct Consensus {
     early_election: Option<EarlyElection>,
     /// See [`Consensus::early_term`].
     early_term: u64,
+    /// See [`Consensus::abstains_through`].
+    lost_term: Option<u64>,
     injected: Injected<Bug>,
 }
 
@@ -132,6 +135,7 @@ impl Consensus {
             fast_failover: false,
             early_election: None,
             early_term: 0,
+            lost_term: None,
             injected: Injected::NONE,
         })
     }
@@ -184,7 +188,9 @@ impl Consensus {
             }
             Role::Candidate => self.unsynced.is_empty() && self.vote_wait_ticks == 0,
             Role::Follower | Role::PreCandidate => {
-                self.unsynced.is_empty() && !self.node.has_unpersisted_entries()
+                self.unsynced.is_empty()
+                    && !self.node.has_unpersisted_entries()
+                    && self.abstains_through().is_none()
             }
         }
     }
@@ -238,10 +244,14 @@ impl Consensus {
     /// Processes a message from a peer.
     pub fn step(&mut self, message: raftpb::Message) -> Result<(), StepError> {
         let message = message_to_crate(message)?;
-        check(
-            &message,
-            Receiver { term: self.node.term(), last: self.last_index(), is_leader: self.is_leader() },
-        )?;
+        let receiver =
+            Receiver { term: self.node.term(), last: self.last_index(), is_leader: self.is_leader() };
+        if let Err(error) = check(&message, receiver) {
+            if matches!(error, StepError::LostEntries { .. }) {
+                self.note_lost_entries(&message);
+            }
+            return Err(error);
+        }
 
         let result = self.dispatch(message);
         self.after_input();
@@ -256,6 +266,12 @@ impl Consensus {
 
     /// Passes a valid message to the `raft` crate. The `match` lists every type that needs more than that.
     fn dispatch(&mut self, mut message: eraftpb::Message) -> raft::Result<()> {
+        if let Some(lost_term) = self.abstains_through()
+            && !self.accepts_while_abstaining(&message, lost_term)?
+        {
+            return Ok(());
+        }
+
         if let Some(election) = &mut self.early_election {
             match election.receive(&mut self.node, &message) {
                 Verdict::Step => {}
@@ -312,8 +328,10 @@ impl Consensus {
 
     /// Starts an election immediately, if this member is a voter and its Raft log is fully persisted.
     pub fn campaign(&mut self) {
-        self.node.campaign();
-        self.after_input();
+        if self.abstains_through().is_none() {
+            self.node.campaign();
+            self.after_input();
+        }
     }
 
     /// Transfers leadership to `to` as soon as that member's Raft log is up to date. Does nothing unless this member is
@@ -341,7 +359,8 @@ impl Consensus {
     /// Reports that a peer's process appears to be gone. If fast failover is enabled and that peer is the leader, this
     /// member forgets the leader and starts a pre-vote. A false report is safe.
     pub fn report_down(&mut self, id: u64) {
-        if self.fast_failover && self.node.role() == Role::Follower && id != 0 && self.node.leader() == id {
+        let may_campaign = self.fast_failover && self.abstains_through().is_none();
+        if may_campaign && self.node.role() == Role::Follower && id != 0 && self.node.leader() == id {
             self.early_term = self.node.term() + 1;
             self.early_election = Some(EarlyElection::start(&mut self.node));
             self.after_input();

@@ -307,6 +307,18 @@ impl Member {
         self.placement.own.unreachable_voters = count as u64;
     }
 
+    /// See [`Consensus::abstain_through`].
+    #[doc(hidden)]
+    pub fn abstain_through(&mut self, term: u64) {
+        self.consensus.abstain_through(term);
+    }
+
+    /// See [`Consensus::abstains_through`].
+    #[doc(hidden)]
+    pub fn abstains_through(&self) -> Option<u64> {
+        self.consensus.abstains_through()
+    }
+
     /// Sets whether [`Input::PeerDown`] can start an election. The default is `false`. It has no effect without
     /// pre-vote.
     pub fn set_fast_failover(&mut self, is_enabled: bool) {

@@ -1,5 +1,6 @@
 //! The integration tests of `consensus`. They share one binary, which is faster to build than one for each file.
 
+mod abstention;
 mod chaos;
 mod cluster;
 mod failover;

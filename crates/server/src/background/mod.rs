@@ -6,6 +6,7 @@
 //!
 //! **Source**: etcd `server/etcdserver/server.go`: the monitors and `revokeExpiredLeases`.
 
+pub(crate) mod abstention;
 pub(crate) mod certificate_expiry;
 mod compaction_hashes;
 pub mod compactor;

@@ -9,6 +9,8 @@ use std::time::{Duration, Instant};
 use apply::FatalApplyError;
 use backend::Backend;
 use consensus::StepError;
+use env::Random;
+use env::real::OsRandom;
 use member::{Effect, Member, Transfer, TransferReason};
 use parking_lot::Mutex;
 use types::{Entry, MemberId};
@@ -21,7 +23,7 @@ use super::threads::Threads;
 use super::{Common, Input};
 use crate::log;
 use crate::node::peers::Inbox;
-use crate::start::repair::Marker;
+use crate::start::admission::LostEntries;
 
 /// An unanswered read index request is repeated after this time.
 pub(crate) const READ_INDEX_RETRY: Duration = Duration::from_millis(500);
@@ -287,16 +289,11 @@ impl RaftThread {
                             self.member.handle(member::Input::ReadIndex(round))?;
                         }
                     }
-                    Effect::Dropped(error @ StepError::LostEntries { .. }) => {
-                        // One of two voters cannot be repaired, and need not be: every quorum contains the other one.
-                        let voters = self.member.conf_state().voters;
-                        let health = &self.common.progress.health;
-                        if !health.is_enabled() || (voters.len() == 2 && voters.contains(&self.member.id().0))
-                        {
-                            return Err(RaftError::LostEntries(error));
-                        }
-                        health.record(&*self.common.disk, &Marker::LostEntries);
-                        return Err(RaftError::RepairableLoss(error));
+                    Effect::Dropped(error @ StepError::LostEntries { from, .. })
+                        if self.member.peers().any(|peer| peer.0 == from) =>
+                    {
+                        self.record_lost_entries();
+                        return Err(RaftError::LostEntries(error));
                     }
                     Effect::Dropped(error) => {
                         log::warn!("dropped a Raft message from a peer", "error" => error.to_string());
@@ -310,6 +307,18 @@ impl RaftThread {
             backlog.update(self.member.unapplied_bytes(), self.member.has_local_work());
         }
         Ok(())
+    }
+
+    /// Keeps the next start out of elections, unless `--self-repair` is off.
+    fn record_lost_entries(&self) {
+        log::warn!("the leader counts on entries that this member no longer has", "reason-code" => "lost-entries");
+        let Some(term) = self.member.abstains_through() else { return };
+        let Some(member_dir) = self.common.progress.health.member_dir() else { return };
+
+        let lost = LostEntries { term, nonce: OsRandom.next_u64() as u32 };
+        if let Err(error) = lost.record(&*self.common.disk, member_dir) {
+            log::error!("failed to record the lost entries for the next start", "error" => error.to_string());
+        }
     }
 
     fn report_transfer(&self, Transfer { to, reason }: Transfer) {
@@ -391,16 +400,12 @@ impl RaftThread {
 enum RaftError {
     #[error("raft: {0}")]
     Consensus(#[from] consensus::Error),
-    /// The member has lost entries that it acknowledged. If it kept running, it could vote for a candidate that lacks
-    /// them.
-    #[error("{0} Remove this member from the cluster, empty its data directory and add it again")]
-    LostEntries(StepError),
-    /// The same, if the next start attempts a repair. The Kubernetes operator recognises the advice.
+    /// The member has lost entries that it acknowledged. The current leader will not send them again.
     #[error(
-        "{0} Start the member again: it then tries to repair itself. If that fails, remove it from the cluster, empty its \
-         data directory and add it again"
+        "{0} If you are reverting the whole cluster, stop all members, and revert each before you start any. Otherwise \
+         restart the leader or run etcdctl move-leader, and start this member again: it catches up from the next leader"
     )]
-    RepairableLoss(StepError),
+    LostEntries(StepError),
     #[error(transparent)]
     Wal(#[from] wal::Error),
     #[error(transparent)]

@@ -8,7 +8,6 @@ use std::sync::atomic::Ordering::{Acquire, Release};
 use std::time::{Duration, Instant};
 
 use backend::Backend;
-use env::Disk;
 use member::health::State;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
@@ -17,7 +16,6 @@ use wal::SegmentName;
 
 use super::peers::REMOVED;
 use crate::driver::Common;
-use crate::log;
 use crate::start::repair::Marker;
 
 /// See the module documentation.
@@ -139,13 +137,6 @@ impl Health {
                 format!("{reason}. First start it again: it then tries to repair itself")
             }
             _ => reason,
-        }
-    }
-
-    /// Saves a marker for the next start, unless `--self-repair` is off.
-    pub fn record(&self, disk: &dyn Disk, marker: &Marker) {
-        if let Some(Err(error)) = self.member_dir.get().map(|dir| marker.save(disk, dir)) {
-            log::error!("failed to record damage for the next start", "error" => error.to_string());
         }
     }
 

@@ -65,7 +65,7 @@ use crate::node::Node;
 use crate::node::lanes::{self, LANE_COUNT};
 use crate::node::peers::{self, Network};
 use crate::{background, log};
-use admission::{Directory, Overrides, State};
+use admission::{Directory, LostEntries, Overrides, State};
 use bootstrap::Parts;
 use lock_holder::warn_of_holder;
 use stored::Stored;
@@ -368,6 +368,14 @@ fn assemble(
     member.set_fast_failover(options.fast_failover);
     member.set_max_unsynced_bytes(options.max_unsynced_bytes);
     member.set_leader_priority(options.leader_priority);
+    let member_dir = setup.member_dir();
+    if let Some(lost) =
+        LostEntries::resume(&*common.disk, &member_dir, &directory, options.integrity.self_repair)
+    {
+        member.abstain_through(lost.term);
+        let node = node.clone();
+        workers.spawn_on(0, move || background::abstention::watch(node, lost, member_dir));
+    }
     let (catch_up, catch_up_thread) =
         CatchUpHandle::new(common.clone(), setup.wal_dir(), parts.backend.clone());
     let raft_thread = RaftThread {

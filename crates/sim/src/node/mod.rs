@@ -962,6 +962,7 @@ impl Node {
                     }
                 }
                 Effect::Dropped(error @ consensus::StepError::LostEntries { .. }) if self.has_damaged_wal => {
+                    // The simulated operator asks for a peer's copy, instead of waiting for another leader.
                     Marker::LostEntries.save(&self.disk, Path::new(MEMBER_DIR))?;
                     return Err(error.into());
                 }

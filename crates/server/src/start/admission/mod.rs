@@ -14,6 +14,7 @@
 mod decision;
 mod directory;
 mod local_address;
+mod lost_entries;
 mod notice;
 mod origin;
 mod survey;
@@ -22,6 +23,7 @@ mod tests;
 
 pub use decision::{Answer, Objection, Reason, Survey, Verdict, decide};
 pub use directory::{Directory, Overrides, State};
+pub use lost_entries::LostEntries;
 pub use notice::Notice;
 pub use origin::Origin;
 pub use survey::{await_peers, check};
