@@ -44,6 +44,11 @@ impl Source {
         matches!(self, Self::OwnWal { .. } | Self::Archive)
     }
 
+    /// Returns whether the candidate was certainly built from this member's files alone.
+    fn is_own_data(&self) -> bool {
+        matches!(self, Self::OwnWal { .. } | Self::Corrected)
+    }
+
     pub fn describe(&self) -> String {
         match self {
             Self::OwnWal { from } => format!("its own WAL after index {from}"),
@@ -147,6 +152,30 @@ pub(super) struct Approved {
 }
 
 impl Approved {
+    /// Asserts what an installation relies on, whichever checks led here.
+    fn new(evidence: &Evidence, candidate: Candidate, wal: WalChange, report: Report) -> Self {
+        let position = candidate.snapshot.position;
+        assert!(position.index >= evidence.target().index, "a repair must keep every applied entry");
+        assert!(candidate.records.first_difference.is_none(), "a repair must keep every readable record");
+
+        match (&wal, &evidence.wal) {
+            (WalChange::Replace(_), _) => {
+                assert!(candidate.source.replaces_wal(), "only a copy after a barrier may replace the WAL");
+                assert!(
+                    position.index >= evidence.survey.commit,
+                    "a new WAL must cover every committed entry"
+                );
+            }
+            (_, WalState::Damaged) => unreachable!("a damaged WAL must be replaced"),
+            (WalChange::None, WalState::Readable(log)) => {
+                assert!(log.has(position), "the WAL must continue the database")
+            }
+            (WalChange::Extend { .. }, WalState::InUse) => unreachable!("a running member owns its WAL"),
+            (WalChange::None, WalState::InUse) | (WalChange::Extend { .. }, WalState::Readable(_)) => {}
+        }
+        Self { candidate, wal, report }
+    }
+
     pub fn path(&self) -> &Path {
         &self.candidate.path
     }
@@ -190,8 +219,7 @@ impl Report {
 /// Approves `candidate` if it agrees with all of `evidence`.
 pub(super) fn check(evidence: &Evidence, candidate: Candidate) -> Result<Approved, Objection> {
     check_not_restored(evidence)?;
-    let is_own_data = matches!(candidate.source, Source::OwnWal { .. } | Source::Corrected);
-    require(is_own_data || !evidence.is_only_copy, Objection::Outvoted)?;
+    require(candidate.source.is_own_data() || !evidence.is_only_copy, Objection::Outvoted)?;
 
     if candidate.source == Source::Corrected {
         // Only a restore gives the last commit a lower index than the one before it.
@@ -211,10 +239,16 @@ pub(super) fn check(evidence: &Evidence, candidate: Candidate) -> Result<Approve
 
     if candidate.source.replaces_wal() {
         report.verified.push("a quorum committed a new entry before the copy was made".to_owned());
-        return Ok(Approved { candidate, wal: WalChange::Replace(evidence.ids), report });
+        return Ok(Approved::new(evidence, candidate, WalChange::Replace(evidence.ids), report));
     }
 
-    check_wal(evidence, applied)?;
+    if is_corrected_within_torn_wal(evidence, &candidate) {
+        report
+            .unverified
+            .push("the torn record at the end of the WAL, which is dropped as after any crash".to_owned());
+    } else {
+        check_wal(evidence, applied)?;
+    }
     report.add("the WAL has the last applied entry", applied.map(|_| true))?;
     if applied.is_none() {
         report.unverified.push("offline changes after the last readable commit".to_owned());
@@ -227,7 +261,20 @@ pub(super) fn check(evidence: &Evidence, candidate: Candidate) -> Result<Approve
         }
         Some(_) => return Err(Objection::OtherLog(candidate.snapshot.position.index)),
     };
-    Ok(Approved { candidate, wal, report })
+    Ok(Approved::new(evidence, candidate, wal, report))
+}
+
+/// Returns whether a correction has restored the last commit, and the WAL covers it and has only a torn last record. The files
+/// are then those of an ordinary crash. Every page of a candidate has been verified.
+fn is_corrected_within_torn_wal(evidence: &Evidence, candidate: &Candidate) -> bool {
+    let covers = |log: &OwnLog| {
+        let newest_known = evidence.survey.commit.max(evidence.newest_snap_file);
+        log.is_torn && log.has(candidate.supplied_at) && newest_known <= log.last_index()
+    };
+    candidate.source == Source::Corrected
+        && evidence.applied == Some(candidate.supplied_at)
+        && !evidence.survey.has_gap
+        && evidence.log().is_some_and(covers)
 }
 
 /// Returns whether a correction has made the last commit readable again. It is newer than [`Evidence::database`], and may
@@ -386,7 +433,17 @@ fn compare(evidence: &Evidence, candidate: &Candidate) -> Result<Report, Objecti
     report.add("auth status", auth)?;
 
     let accounts = known.accounts.as_ref().filter(|_| known.auth == found.auth && !is_newer_commit);
-    report.add("users and roles", both(accounts, found.accounts.as_ref(), |known, found| known == found))?;
+    // Under etcd 3.4, each member salted a password itself.
+    let may_be_from_peer = !candidate.source.is_own_data()
+        && found.members.as_ref().is_some_and(|members| members.current.len() > 1);
+    let accounts = both(accounts, found.accounts.as_ref(), |known, found| match may_be_from_peer {
+        true => known.without_passwords() == found.without_passwords(),
+        false => known == found,
+    });
+    report.add("users and roles", accounts)?;
+    if may_be_from_peer {
+        report.unverified.push("passwords".to_owned());
+    }
 
     let revision = both(known.revision, found.revision, |known, found| match must_be_equal {
         true => found == known,

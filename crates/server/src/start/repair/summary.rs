@@ -5,6 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use backend::{BucketId, StoredState, View, schema};
 use bytes::Bytes;
 use membership::Member;
+use prost::Message;
+use proto::authpb::User;
 use types::{ClusterId, LogPosition, MemberId, Revision};
 
 /// One state of a database, without its keys. A part that cannot be read is `None`.
@@ -36,6 +38,17 @@ pub(super) struct AuthStatus {
 pub(super) struct Accounts {
     users: Vec<(Bytes, Bytes)>,
     roles: Vec<(Bytes, Bytes)>,
+}
+
+impl Accounts {
+    /// Returns the accounts without their password hashes.
+    pub fn without_passwords(&self) -> Self {
+        let strip = |(name, record): &(Bytes, Bytes)| match User::decode(record.clone()) {
+            Ok(user) => (name.clone(), User { password: Bytes::new(), ..user }.encode_to_vec().into()),
+            Err(_) => (name.clone(), record.clone()),
+        };
+        Self { users: self.users.iter().map(strip).collect(), roles: self.roles.clone() }
+    }
 }
 
 impl Summary {

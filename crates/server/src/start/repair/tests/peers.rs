@@ -274,3 +274,50 @@ fn a_single_member_is_not_rebuilt_from_a_wal_that_has_visibly_lost_its_end() {
         }
     }
 }
+
+#[test]
+fn a_peer_may_have_salted_a_password_differently_but_must_have_the_same_roles() {
+    let (sound, _) = write_and_stop(operators::enable_auth(one_of_three()));
+
+    for (password, role, is_accepted) in
+        [("salted", "root", true), ("", "root", true), ("old", "other", false)]
+    {
+        let peer = sound.crash(Survival::Everything);
+        let stored =
+            Member::start(&peer).unwrap().parts.backend.view().get(backend::BucketId::AuthUsers, b"root");
+        let stored = proto::authpb::User::decode(stored.unwrap().unwrap()).unwrap();
+        let root = proto::authpb::User { password: password.into(), roles: vec![role.into()], ..stored };
+        operators::edit_offline(
+            &peer,
+            vec![backend::Change::put(backend::BucketId::AuthUsers, "root", root.encode_to_vec())],
+        );
+
+        let disk = sound.crash(Survival::Everything);
+        ask_for_copy(&disk);
+        match is_accepted {
+            true => Peers::continuing(&peer).assert_repair(&disk),
+            false => assert_refused(&disk, &Peers::continuing(&peer)),
+        }
+    }
+}
+
+#[test]
+fn a_flipped_bit_is_corrected_beside_a_torn_record_only_if_the_wal_covers_the_database() {
+    let (sound, before_writes) = write_and_stop(one_of_three());
+    let end = wal::format::read_records(&read(&sound, segment())).end.offset;
+    let data = Member::start(&sound.crash(Survival::Everything)).unwrap().data();
+    let torn_at = |offset| {
+        let disk = sound.crash(Survival::Everything);
+        disk.overwrite(segment(), offset, &[0; 4096]);
+        disk.overwrite(
+            segment(),
+            offset,
+            &[&2000_u64.to_le_bytes()[..], b"\x08\x02\x10\x05\x1azzzz"].concat(),
+        );
+        damage_marked_value(&disk, 0);
+        disk
+    };
+
+    assert_eq!(Member::start(&torn_at(end)).unwrap().data(), data);
+    assert_refused(&torn_at(before_writes), &NoSources);
+}
