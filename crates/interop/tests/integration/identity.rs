@@ -1,14 +1,20 @@
 //! Tests a member's identity checks: it starts on a restored, emptied, copied or swapped data directory while its
 //! cluster keeps running.
 
+mod divergence;
+mod first_member;
+mod restores;
+mod reverts;
+
 use std::path::PathBuf;
 
 use anyhow::{Context, ensure};
-use interop::cluster::{Cluster, WAIT_TIMEOUT, ctl, entry, eventually, status};
+use interop::cluster::{Cluster, WAIT_TIMEOUT, ask, ctl, entry, eventually, status};
 use interop::http::request;
 use interop::member::Member;
 use interop::programs::{Program, ours, subject, subject_as, upstream, yardstick};
 use interop::utl::Utl;
+use proto::etcdserverpb::{RangeRequest, RangeResponse};
 
 fn log_of(member: &Member) -> anyhow::Result<String> {
     Ok(std::fs::read_to_string(member.log_file())?)
@@ -54,6 +60,61 @@ fn restore(cluster: &Cluster, number: usize, file: &std::path::Path) -> anyhow::
     let _ = std::fs::remove_dir_all(member.data_dir());
     let tool = Utl { program: ours("etcdutl") };
     tool.restore(file, member, &format!("n{number}"), cluster.initial(), &[])
+}
+
+/// Returns the number of keys that [`put`] has written and that the member serves.
+fn served_keys(member: &Member) -> anyhow::Result<i64> {
+    let range = RangeRequest { key: "key/".into(), range_end: "key0".into(), ..Default::default() };
+    Ok(ask::<RangeResponse>(member, "/etcdserverpb.KV/Range", &range)?.count)
+}
+
+fn await_keys(member: &Member, count: i64) -> anyhow::Result<()> {
+    eventually("the keys are served", || Ok(served_keys(member).ok() == Some(count)))
+        .with_context(|| member.log_tail())
+}
+
+/// Waits for a record with this reason code and this field, and returns the field of the last one.
+fn await_notice(member: &Member, code: &str, field: &str) -> anyhow::Result<String> {
+    let mut found = serde_json::Value::Null;
+    let waited = eventually(code, || {
+        let mut records = crate::operations::records(member).into_iter();
+        found = records.rfind(|record| record["reason-code"] == code).unwrap_or_default()[field].take();
+        Ok(!found.is_null())
+    });
+    waited.with_context(|| member.log_tail())?;
+    Ok(found.as_str().map_or_else(|| found.to_string(), str::to_owned))
+}
+
+/// Starts a member twice, and checks that it refuses for this reason without changing its directory.
+fn is_refused_unchanged(member: &mut Member, code: &str) -> anyhow::Result<()> {
+    // The time that a starting member gives its peers depends on the election timeout.
+    member.add_args(&["--election-timeout=5000"]);
+    let before = listing(member).ok();
+    for _ in 0..2 {
+        std::fs::write(member.log_file(), "")?;
+        member.spawn()?;
+        refuses_with(member, &[])?;
+        await_notice(member, code, "msg")?;
+        ensure!(listing(member).ok() == before, "the data directory was modified");
+    }
+
+    member.add_args(&["--election-timeout=1000"]);
+    Ok(())
+}
+
+fn start_all(members: &mut [Member]) -> anyhow::Result<()> {
+    members.iter_mut().try_for_each(Member::spawn)?;
+    members.iter_mut().try_for_each(Member::wait_serving)
+}
+
+/// Copies the directory of a stopped member for [`revert`].
+fn take_image(member: &Member) -> anyhow::Result<()> {
+    copy(&member.data_dir(), &member.dir().join("image"))
+}
+
+fn revert(member: &Member) -> anyhow::Result<()> {
+    member.empty()?;
+    copy(&member.dir().join("image"), &member.data_dir())
 }
 
 /// Regression test: a member that was restored from a snapshot of a running cluster looked as if it were at the start
@@ -249,7 +310,8 @@ fn directories_of_others_are_not_used() -> anyhow::Result<()> {
     cluster.members[2].spawn()?;
     refuses_with(&mut cluster.members[2], &["belongs to cluster", "but the other members run cluster"])?;
 
-    std::fs::remove_dir_all(&own)?;
+    // The directory exists only if the peers answered after the member had opened it.
+    let _ = std::fs::remove_dir_all(&own);
     std::fs::rename(&kept, &own)?;
     cluster.members[2].run()?;
     cluster.settle()
@@ -260,7 +322,7 @@ fn directories_of_others_are_not_used() -> anyhow::Result<()> {
 fn other_data_are_noticed_within_a_minute() -> anyhow::Result<()> {
     const MARKER: &[u8] = b"this text is exchanged on one disk";
     let mut cluster = Cluster::start(&[&yardstick(), &subject(), &subject()], &[])?;
-    // Otherwise the member repairs itself, and the report ends.
+    // The report must not depend on a quarantine.
     cluster.members[2].add_args(&["--self-repair=off"]);
     ctl(&cluster.members[0]).run(&["put", "marked", std::str::from_utf8(MARKER)?])?.success()?;
     cluster.settle()?;

@@ -26,7 +26,7 @@ mod top;
 use interop::member::Member;
 
 /// Returns the records of a member's server log.
-fn records(member: &Member) -> Vec<serde_json::Value> {
+pub fn records(member: &Member) -> Vec<serde_json::Value> {
     let text = std::fs::read(member.log_file()).unwrap_or_default();
     String::from_utf8_lossy(&text).lines().filter_map(|line| serde_json::from_str(line).ok()).collect()
 }

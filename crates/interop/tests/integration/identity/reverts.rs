@@ -1,0 +1,73 @@
+//! Members are reverted to earlier copies of their directories.
+
+use super::*;
+
+/// Returns a cluster with three keys and images with one. The last member was reverted, and has exited on a heartbeat.
+fn with_reverted_follower(others: &Program) -> anyhow::Result<Cluster> {
+    let mut cluster = Cluster::start(&[others, others, &subject()], &[])?;
+    put(&cluster.members[2], 1)?;
+    cluster.settle()?;
+    cluster.move_leader(0)?;
+    cluster.members.iter_mut().rev().try_for_each(Member::kill)?;
+    cluster.members.iter().try_for_each(take_image)?;
+
+    // Only the first member campaigns, and its leadership survives a busy machine.
+    for (member, timeout) in cluster.members.iter_mut().zip(["4000", "50000", "50000"]) {
+        member.add_args(&["--election-timeout", timeout, "--initial-election-tick-advance=false"]);
+    }
+    start_all(&mut cluster.members)?;
+    cluster.members.iter_mut().for_each(|member| member.add_args(&["--election-timeout=1000"]));
+
+    let follower = &mut cluster.members[2];
+    put(follower, 3)?;
+    follower.kill()?;
+    revert(follower)?;
+    for _ in 0..2 {
+        follower.spawn()?;
+        ends_with(follower, &["truncated or lost?", "etcdctl move-leader"])?;
+    }
+    Ok(cluster)
+}
+
+#[test]
+fn a_reverted_member_catches_up_from_the_next_etcd_leader() -> anyhow::Result<()> {
+    let mut cluster = with_reverted_follower(&yardstick())?;
+    cluster.move_leader(1)?;
+
+    let follower = &mut cluster.members[2];
+    let record = follower.data_dir().join("member/lost-entries");
+    ensure!(record.exists());
+    follower.run()?;
+    await_keys(follower, 3)?;
+    eventually("the record is deleted", || Ok(!record.exists()))?;
+    cluster.move_leader(2)
+}
+
+#[test]
+fn a_member_that_was_reverted_too_early_does_not_undo_the_rollback() -> anyhow::Result<()> {
+    let mut cluster = with_reverted_follower(&subject())?;
+    cluster.members[..2].iter_mut().try_for_each(Member::kill)?;
+    cluster.members[..2].iter().try_for_each(revert)?;
+
+    start_all(&mut cluster.members)?;
+    cluster.members.iter().try_for_each(|member| await_keys(member, 1))
+}
+
+#[test]
+fn a_reverted_member_completes_a_quorum_only_with_its_override() -> anyhow::Result<()> {
+    let mut cluster = with_reverted_follower(&subject())?;
+    cluster.members[..2].iter_mut().try_for_each(Member::kill)?;
+    let [survivor, _, reverted] = &mut cluster.members[..] else { unreachable!() };
+
+    reverted.spawn()?;
+    let flag = await_notice(reverted, "lost-entries", "override")?;
+    std::fs::write(survivor.log_file(), "")?;
+    survivor.spawn()?;
+    eventually("three elections fail", || Ok(log_of(survivor)?.matches("became pre-candidate").count() > 3))?;
+    ensure!(!log_of(survivor)?.contains("became leader"));
+
+    reverted.kill()?;
+    reverted.add_args(&[&flag]);
+    reverted.run()?;
+    await_keys(reverted, 3)
+}
