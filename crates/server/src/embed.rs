@@ -10,6 +10,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use datadir::admission::Overrides;
 use env::Disk;
 use env::real::{RealClock, RealDisk};
 use env::slow::{SYNC_DELAY_FILE, SlowDisk};
@@ -24,7 +25,6 @@ use crate::listeners::security::{Security, SecurityError};
 use crate::listeners::{Addresses, Frontend, Listeners, SocketFile};
 use crate::log;
 use crate::otlp::{self, Tracer};
-use crate::start::admission::Overrides;
 use crate::start::{self, Cancellation, Options, Running, StartError, ending, warnings};
 
 pub use crate::node::peers::REMOVED;

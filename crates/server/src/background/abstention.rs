@@ -3,11 +3,11 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use datadir::admission::LostEntries;
 use tokio::time::{Instant, sleep};
 
 use crate::log;
 use crate::node::Node;
-use crate::start::admission::LostEntries;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);

@@ -3,76 +3,24 @@
 //! Reads and writes continue during a defragmentation, so clients need not avoid the member. The feature gate
 //! `StopGRPCServiceOnDefrag` exists for load balancers that were set up for etcd, which does block.
 //!
-//! **Source**: etcd `server/storage/backend/backend.go` (`defrag`), `server/etcdserver/bootstrap.go`
-//! (`maybeDefragBackend`), `server/etcdserver/api/v3rpc/{maintenance,health}.go`.
+//! **Source**: etcd `server/etcdserver/api/v3rpc/{maintenance,health}.go`.
 
 use std::path::Path;
 use std::time::Instant;
 
 use backend::Backend;
-use gotext::size;
 
-use crate::log::{self, Field};
+use crate::log;
 use crate::metrics::Metrics;
 use crate::node::Node;
 
-/// Defragments the database and blocks until it is done.
-///
-/// # Errors
-/// The backend failed.
-pub fn defragment(backend: &Backend, path: &Path, metrics: Option<&Metrics>) -> Result<(), backend::Error> {
+fn defragment(backend: &Backend, path: &Path, metrics: &Metrics) -> Result<(), backend::Error> {
     let start = Instant::now();
-    if let Some(metrics) = metrics {
-        metrics.defrag_inflight.set(1);
-    }
-    let before = (backend.size_bytes(), backend.size_in_use_bytes());
-    let mut fields: Vec<Field<'_>> = vec![("path", path.display().to_string().into())];
-    fields.extend(sizes(before));
-    log::info("defragmenting", &fields);
-    let done = backend.defragment();
-    if let Some(metrics) = metrics {
-        metrics.defrag_inflight.set(0);
-        metrics.backend_defrag_duration.observe(start.elapsed());
-    }
-    done?;
-    let after = (backend.size_bytes(), backend.size_in_use_bytes());
-    let [total, total_text, used, used_text] = sizes(after);
-    let change = |before: u64, after: u64| after as i64 - before as i64;
-    log::info(
-        "finished defragmenting directory",
-        &[
-            ("path", path.display().to_string().into()),
-            ("current-db-size-bytes-diff", change(before.0, after.0).into()),
-            total,
-            total_text,
-            ("current-db-size-in-use-bytes-diff", change(before.1, after.1).into()),
-            used,
-            used_text,
-            ("took", start.elapsed().into()),
-        ],
-    );
-    Ok(())
-}
-
-/// Implements `--bootstrap-defrag-threshold-megabytes`: defragments at startup if that frees at least
-/// `threshold_bytes`.
-///
-/// # Errors
-/// The backend failed.
-pub fn defragment_at_start(
-    backend: &Backend,
-    path: &Path,
-    threshold_bytes: u64,
-) -> Result<(), backend::Error> {
-    let (total, used) = (backend.size_bytes(), backend.size_in_use_bytes());
-    if total.saturating_sub(used) >= threshold_bytes {
-        return defragment(backend, path, None);
-    }
-    let mut fields: Vec<Field<'_>> = sizes((total, used)).into();
-    fields.push(("bootstrap-defrag-threshold-bytes", threshold_bytes.into()));
-    fields.push(("bootstrap-defrag-threshold", size(threshold_bytes).into()));
-    log::info("Skipping defragmentation", &fields);
-    Ok(())
+    metrics.defrag_inflight.set(1);
+    let done = datadir::defragment::defragment(backend, path);
+    metrics.defrag_inflight.set(0);
+    metrics.backend_defrag_duration.observe(start.elapsed());
+    done
 }
 
 /// Handles a client's Defragment request.
@@ -92,7 +40,7 @@ pub async fn on_request(node: Node) -> Result<(), api::error::Error> {
     // disconnects, this future is dropped while the task keeps running.
     let done = tokio::task::spawn_blocking(move || {
         let parts = running.parts();
-        let done = defragment(&parts.backend, &parts.db_path, Some(&parts.common.metrics));
+        let done = defragment(&parts.backend, &parts.db_path, &parts.common.metrics);
         parts.serving.send_replace(true);
         log::info!("grpc service status changed", "service" => "", "status" => "SERVING");
         done
@@ -108,13 +56,4 @@ pub async fn on_request(node: Node) -> Result<(), api::error::Error> {
         }
         Err(_) => Err(api::error::Error::Stopped),
     }
-}
-
-fn sizes((total, used): (u64, u64)) -> [Field<'static>; 4] {
-    [
-        ("current-db-size-bytes", total.into()),
-        ("current-db-size", size(total).into()),
-        ("current-db-size-in-use-bytes", used.into()),
-        ("current-db-size-in-use", size(used).into()),
-    ]
 }

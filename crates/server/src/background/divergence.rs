@@ -6,6 +6,7 @@
 use std::path::Path;
 use std::time::Duration;
 
+use datadir::repair::{kept, outvoted};
 use env::Disk;
 use futures_util::future::join_all;
 use tokio::time::sleep;
@@ -14,7 +15,6 @@ use types::MemberId;
 use super::health::MIN_FREE_BYTES;
 use crate::log;
 use crate::node::Node;
-use crate::start::repair::{kept, outvoted};
 
 /// The pause between two attempts to preserve the database.
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);

@@ -11,6 +11,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use datadir::repair::{Need, Repair, kept, or_else};
 use futures_util::future::join_all;
 use member::health::{self, Cause, PeerHealth, State};
 use peer::{CopyError, OutgoingCopy};
@@ -25,7 +26,7 @@ use crate::driver::log_thread::LogWork;
 use crate::log;
 use crate::node::Node;
 use crate::start::Options;
-use crate::start::repair::{Need, RemoteSources, Repair, kept, or_else};
+use crate::start::repair::RemoteSources;
 
 /// How often the member looks for reported damage and, while there is some, asks its peers for their health.
 const INTERVAL: Duration = Duration::from_millis(500);

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use apply::FatalApplyError;
 use backend::Backend;
 use consensus::StepError;
+use datadir::admission::LostEntries;
 use env::Random;
 use env::real::OsRandom;
 use member::{Effect, Member, Transfer, TransferReason};
@@ -23,7 +24,6 @@ use super::threads::Threads;
 use super::{Common, Input};
 use crate::log;
 use crate::node::peers::Inbox;
-use crate::start::admission::LostEntries;
 
 /// An unanswered read index request is repeated after this time.
 pub(crate) const READ_INDEX_RETRY: Duration = Duration::from_millis(500);

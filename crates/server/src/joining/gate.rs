@@ -4,12 +4,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
+use datadir::admission::{self, Directory};
 use peer::Client;
 use types::{MemberId, Version};
 
 use super::old_peers::Guard;
 use crate::driver::Fatal;
-use crate::start::admission::{self, Directory};
 
 /// Drops incoming Raft messages until the peers have confirmed this member's identity. Clones share the state.
 #[derive(Clone, Debug)]

@@ -5,6 +5,7 @@
 
 use std::time::{Duration, Instant};
 
+use datadir::admission::{self, Answer, Directory, Notice, Survey, Verdict};
 use membership::{InitialCluster, Member};
 use peer::net::Listener;
 use peer::{Client, JOIN_TIMEOUT, RemoteCluster};
@@ -14,7 +15,6 @@ use super::discovery::registry;
 use super::old_peers::{self, Known, Outcome};
 use super::refusals::refuse;
 use crate::log;
-use crate::start::admission::{self, Answer, Directory, Notice, Survey, Verdict};
 use crate::start::bootstrap::{self, Existing};
 use crate::start::{Cancellation, Options, StartError};
 

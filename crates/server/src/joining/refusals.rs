@@ -1,9 +1,9 @@
 //! The errors with which a start reports that the member was not admitted.
 
+use datadir::admission::{Notice, Reason};
 use types::MemberId;
 
 use crate::start::StartError;
-use crate::start::admission::{Notice, Reason};
 
 /// Other members run on data that this member does not share, for example after it was restored without them.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -1,14 +1,14 @@
 //! The checks that a member with a data directory must pass before it writes to that directory.
 
+use datadir::admission::{self, Directory, State};
+use datadir::stored::{Releases, Stored};
 use peer::Client;
 use peer::net::Listener;
 
 use super::old_peers::{self, Known, OldCluster, Outcome};
 use super::refusals::refuse;
 use crate::start::StartError;
-use crate::start::admission::{self, Directory, State};
 use crate::start::bootstrap::Options;
-use crate::start::stored::{Releases, Stored};
 
 /// Asks for admission. Returns `None` if the files must be repaired before they show what the directory is.
 pub async fn admit(

@@ -4,6 +4,7 @@
 
 use std::sync::atomic::Ordering;
 
+use datadir::admission::{Directory, Notice, Objection, Overrides, Reason, State};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{Stream, StreamExt};
 use member::RaftStatus;
@@ -15,7 +16,6 @@ pub use super::gate::StartupGate;
 use super::refusals::NotRestored;
 pub use super::refusals::StillRunning;
 use crate::driver::Fatal;
-use crate::start::admission::{Directory, Notice, Objection, Overrides, Reason, State};
 use crate::start::bootstrap;
 
 #[doc(hidden)]
@@ -158,7 +158,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::start::admission::await_peers;
+    use datadir::admission::await_peers;
 
     /// Starts a peer that reports `next()` as its only member for each request. For `None`, it closes the connection.
     fn mock_peer(mut next: impl FnMut() -> Option<Member> + Send + 'static) -> Vec<String> {

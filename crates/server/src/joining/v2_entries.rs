@@ -10,7 +10,6 @@
 
 use membership::Attributes;
 use peer::MIN_CLUSTER;
-use prost::Message;
 use proto::etcdserverpb::legacy::Request;
 use types::{MemberId, Version};
 
@@ -40,14 +39,11 @@ fn put(path: String, value: String) -> Request {
     Request { method: Some("PUT".to_owned()), path: Some(path), val: Some(value), ..Request::default() }
 }
 
-/// Whether the data of an entry is a v2 request written by upstream etcd. etcd encodes the `dir` field even if it is
-/// false, whereas retcd omits the field.
-pub fn is_from_upstream(data: &[u8]) -> bool {
-    Request::decode(data).is_ok_and(|request| request.method.is_some() && request.dir.is_some())
-}
-
 #[cfg(test)]
 mod tests {
+    use datadir::stored::is_from_upstream;
+    use prost::Message;
+
     use super::*;
 
     /// `?` stands for an unknown version.

@@ -22,7 +22,6 @@ pub(crate) mod backlog;
 mod cgroup;
 mod index;
 pub(crate) mod monitor;
-pub(crate) mod replay;
 mod shares;
 
 use gotext::{Size, size};

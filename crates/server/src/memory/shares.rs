@@ -6,7 +6,7 @@
 //! of load fills less than half of it, which leaves the rest to the key index and the page cache.
 
 use api::grpc::Budget;
-use member::LogWindow;
+use datadir::bootstrap::RaftMemory;
 
 use super::Setting;
 
@@ -68,21 +68,10 @@ impl Shares {
         shares.and_then(Self::hard).unwrap_or(Self::of(ASSUMED_LIMIT_BYTES)).fraction(1)
     }
 
-    /// Returns the size of the in-memory Raft log while no follower is catching up.
-    pub(crate) fn raft_log_bytes(self) -> usize {
-        self.fraction(8)
-    }
-
-    pub(crate) fn limit_log_window(self, window: LogWindow) -> LogWindow {
-        window.limited_to(self.raft_log_bytes() as u64, self.fraction(4) as u64)
-    }
-
-    /// Limits the appends that wait for a slow follower, because they keep their entries in memory.
-    pub(crate) fn limit_raft(self, config: member::Config) -> member::Config {
-        member::Config {
-            max_inflight: config.max_inflight.min(self.raft_log_bytes() / APPEND_BYTES),
-            ..config
-        }
+    /// Returns the limits of the in-memory Raft log.
+    pub(crate) fn raft(self) -> RaftMemory {
+        let log_bytes = self.fraction(8);
+        RaftMemory { log_bytes, catch_up_bytes: self.fraction(4), max_inflight: log_bytes / APPEND_BYTES }
     }
 
     /// Returns the size of the unapplied entries above which a follower stops reading entries.
@@ -152,10 +141,7 @@ mod tests {
     fn a_generous_limit_changes_no_default() {
         let watch = mvcc::watch::Options::default();
         for shares in [4 << 30, u64::MAX].map(Shares::of) {
-            assert_eq!(
-                shares.limit_raft(member::Config::new(1)).max_inflight,
-                member::Config::new(1).max_inflight
-            );
+            assert!(shares.raft().max_inflight >= member::Config::new(1).max_inflight);
             let limited = shares.limit_watch(watch);
             assert_eq!((limited.inbox_bytes, limited.queue_bytes), (watch.inbox_bytes, watch.queue_bytes));
             assert_eq!(shares.budget().reserved_bytes(), 0);
@@ -164,6 +150,6 @@ mod tests {
 
     #[test]
     fn the_lowest_limit_still_pipelines_appends() {
-        assert_eq!(Shares::of(MIN_LIMIT_BYTES).limit_raft(member::Config::new(1)).max_inflight, 8);
+        assert_eq!(Shares::of(MIN_LIMIT_BYTES).raft().max_inflight, 8);
     }
 }

@@ -14,6 +14,7 @@ use api::error::Error as ApiError;
 use api::grpc::Workers;
 use api::member::Member as _;
 use apply::Shared;
+use datadir::admission::Origin;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use membership::Member;
@@ -36,7 +37,6 @@ use crate::joining::gate::StartupGate;
 use crate::log;
 use crate::memory::backlog::Backlog;
 use crate::metrics::catch_up::CountedSnapshot;
-use crate::start::admission::Origin;
 use crate::start::bootstrap::{Existing, Parts};
 use crate::start::{Options, StartError};
 

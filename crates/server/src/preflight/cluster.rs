@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use datadir::admission::{Directory, Overrides};
 use futures_util::future::join_all;
 use membership::Member;
 use peer::Client;
@@ -9,7 +10,6 @@ use types::CompatVersion;
 
 use super::{Report, Stop};
 use crate::config::Config;
-use crate::start::admission::{Directory, Overrides};
 use crate::start::bootstrap::Parts;
 use crate::start::{Options, check_admission, compare_data, peer_dialer, warn_of_proxies};
 

@@ -21,7 +21,7 @@ use scratch::{Space, member_copy};
 
 use crate::config::{Config, Notice};
 use crate::listeners::security::Security;
-use crate::start::bootstrap::{self, Integrity, Parts};
+use crate::start::bootstrap::{self, Parts};
 use crate::start::repair::NoSources;
 use crate::start::{Options, warnings};
 use crate::{embed, error_chain, log};
@@ -86,7 +86,8 @@ fn load_copy(options: &Options, space: &Space) -> Result<Parts, Stop> {
         ..real.clone()
     };
     // A member with damaged files should be replaced before a migration, even if retcd could repair them.
-    let integrity = Integrity { self_repair: false, ..options.integrity };
+    let mut integrity = options.integrity;
+    integrity.self_repair = false;
     let settings =
         bootstrap::Settings { options: &copy, integrity, sources: &NoSources, memory: options.memory };
     let clock: Arc<dyn Clock> = Arc::new(RealClock::default());

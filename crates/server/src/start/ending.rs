@@ -14,7 +14,6 @@ use wal::format::ScanError;
 
 use super::StartError;
 use super::bootstrap::Error as BootstrapError;
-use super::old_wal::OldWal;
 use crate::config::startup::DataDirError;
 use crate::embed::RunError;
 use crate::listeners::security::SecurityError;
@@ -94,7 +93,7 @@ fn is_etcd_bootstrap_error(error: &BootstrapError) -> bool {
     // the cause is a wrong `--compat-version`, and etcd has no such flag.
     let newest = CompatVersion::default().cluster_version();
     match error {
-        BootstrapError::Io { source, .. } => !source.get_ref().is_some_and(|source| source.is::<OldWal>()),
+        BootstrapError::Io { .. } => !error.is_old_wal(),
         BootstrapError::Snap(_)
         | BootstrapError::InitialCluster(_)
         | BootstrapError::Join { .. }

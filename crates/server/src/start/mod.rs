@@ -6,23 +6,14 @@
 //! Shutdown order: client requests (stopped by the caller), Raft, transport, apply, backup, compaction, snapshots, WAL,
 //! backend with a final commit, watch, scrub, purge, catch-up.
 
-#[doc(hidden)]
-pub mod admission;
 pub mod bootstrap;
 mod cancellation;
 pub mod damage;
 pub mod ending;
-mod force_new;
-mod index_threads;
-mod load_progress;
 pub(crate) mod lock_holder;
-mod old_wal;
 mod options;
 pub(crate) mod recovery_password;
 pub mod repair;
-mod resolve;
-#[doc(hidden)]
-pub mod stored;
 pub(crate) mod warnings;
 
 use std::sync::Arc;
@@ -31,6 +22,8 @@ use std::time::Duration;
 
 use api::grpc::Workers;
 use crossbeam_channel::{Sender as Ending, bounded};
+use datadir::admission::{self, Directory, LostEntries, Overrides, State};
+use datadir::stored::Stored;
 use env::{Clock, Disk};
 use member::applying::Applying;
 use mvcc::watch::Hub;
@@ -65,10 +58,8 @@ use crate::node::Node;
 use crate::node::lanes::{self, LANE_COUNT};
 use crate::node::peers::{self, Network};
 use crate::{background, log};
-use admission::{Directory, LostEntries, Overrides, State};
 use bootstrap::Parts;
 use lock_holder::warn_of_holder;
-use stored::Stored;
 
 #[doc(hidden)]
 pub use cancellation::Cancellation;
@@ -447,7 +438,7 @@ fn initialize_state(common: &Common, options: &Options, parts: &Parts) {
     if let Some(agreed) = parts.shared.cluster().version() {
         common.metrics.agree_on_cluster_version(agreed);
     }
-    common.metrics.self_repairs.set(repair::total(&*common.disk, setup));
+    common.metrics.self_repairs.set(datadir::repair::total(&*common.disk, setup));
     if options.integrity.self_repair {
         common.progress.health.enable(common, setup.member_dir(), &parts.backend);
     }

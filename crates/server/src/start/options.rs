@@ -209,13 +209,13 @@ impl Options {
                 "off" => Recovery::Off,
                 _ => Recovery::Auto,
             },
-            integrity: bootstrap::Integrity {
-                checksums: match config.backend_checksums.as_str() {
+            integrity: bootstrap::Integrity::new(
+                match config.backend_checksums.as_str() {
                     "off" => bolt::Checksums::Off,
                     _ => bolt::Checksums::On,
                 },
-                self_repair: config.self_repair != "off",
-            },
+                config.self_repair != "off",
+            ),
             scrub_interval: interval(config.scrub_interval),
             feature_gates: config.feature_gates.clone(),
             initial_corrupt_check: config.feature_gates.enabled(Gate::InitialCorruptCheck),

@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering::Acquire;
 use std::time::Duration;
 
 use apply::{ApplyError, Reply};
+use datadir::admission::{self, Answer, Directory, Survey, Verdict};
 use member::health::State;
 use member::leases::{self, Decided};
 use member::{Input, Proposal};
@@ -12,7 +13,6 @@ use membership::Attributes;
 use proto::etcdserverpb as pb;
 use server::compactor::Compactor;
 use server::restored;
-use server::start::admission::{self, Answer, Directory, Survey, Verdict};
 use server::versions::{self, VERSION_INTERVAL};
 use types::RequestId;
 

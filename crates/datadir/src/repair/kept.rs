@@ -19,19 +19,19 @@ struct KeptFile {
 }
 
 /// Deletes the kept files in `dir` whose retention has ended at the Unix time `now`.
-pub(crate) fn expire(dir: &Path, now: Duration) {
+pub fn expire(dir: &Path, now: Duration) {
     for file in list(dir).iter().filter(|file| now.saturating_sub(file.kept_at) >= RETENTION) {
         delete(file, "it has expired");
     }
 }
 
 /// Returns the total size of the kept files in `dir`.
-pub(crate) fn size_bytes(dir: &Path) -> u64 {
+pub fn size_bytes(dir: &Path) -> u64 {
     list(dir).iter().map(|file| file.bytes).sum()
 }
 
 /// Returns whether `dir` has `needed` bytes of free space. Deletes kept files if that is what it takes.
-pub(crate) fn ensure_free_space(dir: &Path, needed: u64) -> bool {
+pub fn ensure_free_space(dir: &Path, needed: u64) -> bool {
     match rustix::fs::statvfs(dir) {
         Ok(stats) if stats.f_blocks > 0 => {
             release(dir, needed.saturating_sub(stats.f_bavail * stats.f_frsize))

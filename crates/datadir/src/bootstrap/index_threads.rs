@@ -7,11 +7,13 @@ const MAX_THREADS: usize = 16;
 
 /// One thread per usable core, including the calling thread.
 #[derive(Debug)]
-pub struct IndexThreads;
+pub struct IndexThreads {
+    pub cores: usize,
+}
 
 impl mvcc::Threads for IndexThreads {
     fn count(&self) -> usize {
-        api::cores::usable().min(MAX_THREADS)
+        self.cores.min(MAX_THREADS)
     }
 
     fn run(&self, count: usize, work: &(dyn Fn() + Sync)) {

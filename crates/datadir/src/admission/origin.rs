@@ -91,7 +91,7 @@ impl fmt::Display for Origin {
 mod tests {
     use super::*;
 
-    const VERSION_1: &str = include_str!("../../../tests/data/origin-1");
+    const VERSION_1: &str = include_str!("../../tests/data/origin-1");
 
     #[test]
     fn version_1_is_read_and_written_and_no_part_of_it_is_accepted() {

@@ -3,8 +3,6 @@
 use backend::{BucketId, Change, WriteSet, schema};
 
 use super::*;
-use crate::embed::RunError;
-use crate::start::ending::etcd_refuses_too;
 
 /// Changes the database of a stopped member without leaving a mark.
 pub(super) fn edit_offline(disk: &SimDisk, changes: Vec<Change>) {
@@ -210,7 +208,7 @@ fn a_prepared_database_does_not_undo_a_later_offline_change() {
 #[test]
 fn a_changed_learner_limit_neither_drops_nor_adds_a_member() {
     let start = |disk: &SimDisk, max_learners| {
-        start_from(disk, Integrity::default(), Config { max_learners, ..Config::default() })
+        start_from(disk, Integrity::default(), Options { max_learners, ..Options::example() })
     };
     for (earlier, later) in [(2, 1), (1, 2)] {
         let disk = Member::with_marked_value().stop();
@@ -241,8 +239,11 @@ fn a_restored_database_is_not_continued_from_the_old_wal() {
         edit_offline(&disk, schema::overwrite_position(LogPosition { index: 1, term: 1 }).to_vec());
         assert_refused(&disk, &NoSources);
 
-        let error = RunError::Start(Member::start(&disk).err().unwrap().into());
-        assert!(!etcd_refuses_too(&error), "a start script could delete the restored data");
+        let error = Member::start(&disk).err().unwrap();
+        assert!(
+            error.is_old_wal() || matches!(error, bootstrap::Error::BackendBehind { .. }),
+            "after a fatal record, a start script could delete the restored data: {error}"
+        );
 
         damage_marked_value(&disk, 0);
         assert_refused(&disk, &NoSources);
@@ -274,7 +275,7 @@ fn a_forced_start_overrides_recorded_damage_during_a_repair() {
         marker.save(&disk, Path::new("d/member")).unwrap();
         damage_marked_value(&disk, 0);
 
-        start_from(&disk, Integrity::default(), Config { force_new_cluster: true, ..Config::default() })
+        start_from(&disk, Integrity::default(), Options { force_new_cluster: true, ..Options::example() })
             .unwrap();
         assert_eq!(repairs(&disk), 1);
     }
@@ -290,7 +291,7 @@ fn damage_to_the_commit_of_an_offline_change_does_not_undo_it() {
     record_offline_change(&disk);
     assert_eq!(
         read(&disk, Path::new("d/member/offline-auth")),
-        include_bytes!("../../../../tests/data/offline-auth-1")
+        include_bytes!("../../../tests/data/offline-auth-1")
     );
     for destroy in DESTRUCTIONS {
         let disk = disk.crash(Survival::Everything);
@@ -345,7 +346,7 @@ fn the_archive_replaces_a_lost_database_with_users() {
 
     let archive = Archive(read(&disk, db()));
     disk.remove_file(db()).unwrap();
-    let parts = start_beside(&disk, Integrity::default(), Config::default(), &archive).unwrap();
+    let parts = start_beside(&disk, Integrity::default(), Options::example(), &archive).unwrap();
     assert_eq!(Member { disk, parts }.data(), data);
 }
 
@@ -377,8 +378,9 @@ fn the_separate_wal_of_an_earlier_restore_is_refused() {
         env::small_file::replace(&disk, path, bytes).unwrap();
     };
     place(&read(&disk, peers::segment()), &Path::new("w").join(peers::segment().file_name().unwrap()));
-    let start =
-        || start_from(&disk, Integrity::default(), Config { wal_dir: "w".into(), ..Config::default() });
+    let start = || {
+        start_from(&disk, Integrity::default(), Options { wal_dir: Some("w".into()), ..Options::example() })
+    };
 
     // The member is killed before its first commit, so its database still looks restored.
     Member { disk: disk.clone(), parts: start().unwrap() }.put("mistake", b"");

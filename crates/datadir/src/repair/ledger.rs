@@ -83,7 +83,7 @@ impl Ledger {
 mod tests {
     use super::*;
 
-    const VERSION_1: &str = include_str!("../../../tests/data/repairs-1");
+    const VERSION_1: &str = include_str!("../../tests/data/repairs-1");
 
     #[test]
     fn version_1_is_read_and_written() {

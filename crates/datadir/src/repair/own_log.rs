@@ -10,7 +10,7 @@ use types::{Entry, EntryKind, HardState, LogPosition, MemberId, Snapshot};
 
 use super::Refusal;
 use super::summary::Summary;
-use crate::start::bootstrap::{Options, has_outdated_entry};
+use crate::bootstrap::{Options, has_outdated_entry};
 
 /// The part of the WAL that a start reads.
 pub(super) struct OwnLog {
@@ -30,8 +30,7 @@ impl OwnLog {
         let dir = options.wal_dir();
         let read = wal::newest_valid_snapshot(disk, &dir, |_| true).and_then(|record| {
             let record = record.unwrap_or_default();
-            let log =
-                wal::read_visiting(disk, &dir, record.position, &mut crate::memory::replay::discard_write)?;
+            let log = wal::read_visiting(disk, &dir, record.position, &mut crate::replay::discard_write)?;
             Ok((record, log))
         });
         let (wal::WalSnapshot { position, conf_state }, log) = match read {

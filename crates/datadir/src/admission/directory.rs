@@ -9,9 +9,9 @@ use membership::{Cluster, InitialCluster, Member};
 use types::{ClusterId, MemberId};
 
 use super::{Objection, Origin, Reason};
+use crate::bootstrap::{Existing, Options, Parts};
 use crate::log;
-use crate::start::bootstrap::{Existing, Options, Parts};
-use crate::start::stored::{History, Stored};
+use crate::stored::{History, Stored};
 
 /// How a data directory came to be.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -21,10 +21,10 @@ mod correct;
 mod evidence;
 mod gate;
 mod install;
-pub(crate) mod kept;
+pub mod kept;
 mod ledger;
 mod marker;
-pub(crate) mod outvoted;
+pub mod outvoted;
 mod own_log;
 mod rebuild;
 mod search;
@@ -44,7 +44,6 @@ use types::LogPosition;
 
 use super::bootstrap::{self, Integrity, Options};
 use crate::log;
-pub(crate) use copy::RemoteSources;
 pub use copy::{CopyError, CopyRequest, NoSources, Sources};
 use evidence::{DatabaseFile, Evidence};
 use gate::{Approved, Objection, Source};
@@ -198,7 +197,8 @@ impl Repair<'_> {
     }
 
     /// Like [`Repair::prepare_from`], for when that has found no source: corrects the flipped bits in `state`.
-    pub(crate) fn prepare_corrected(&self, need: &Need, state: &StoredState) -> Result<u64, Refusal> {
+    #[doc(hidden)]
+    pub fn prepare_corrected(&self, need: &Need, state: &StoredState) -> Result<u64, Refusal> {
         self.prepare_with(need, std::slice::from_ref(state), |search| search.try_correction())
     }
 
@@ -224,7 +224,8 @@ impl Repair<'_> {
 
     /// Fails if the WAL is damaged, because a start would then reject a prepared database. A record that is being written
     /// can look like damage, so a running member must try again.
-    pub(crate) fn check_wal(&self) -> Result<(), Refusal> {
+    #[doc(hidden)]
+    pub fn check_wal(&self) -> Result<(), Refusal> {
         let log = OwnLog::read(&**self.disk, self.options)?.filter(|log| !log.is_torn);
         log.map(drop).ok_or_else(|| Refusal::because(Objection::WalDamaged))
     }
@@ -332,7 +333,7 @@ impl Repair<'_> {
         self.check_limit()?;
         let lock = lock_wal(&**self.disk, &self.options.wal_dir())?;
         // A repair that systemd interrupts starts again from the beginning.
-        let _extension = crate::systemd::TimeoutExtension::start();
+        let _extension = self.sources.extend_start_timeout();
 
         let states = self.stored_states()?;
         let evidence = Evidence::at_start(*self, file, &states)?;
@@ -374,7 +375,8 @@ impl Repair<'_> {
     }
 
     /// Fails if repairs are disabled or the daily limit is reached.
-    pub(crate) fn check_limit(&self) -> Result<(), Refusal> {
+    #[doc(hidden)]
+    pub fn check_limit(&self) -> Result<(), Refusal> {
         let member_dir = self.options.member_dir();
         match self.integrity.self_repair {
             false => Err(Refusal::Off),
@@ -384,7 +386,8 @@ impl Repair<'_> {
     }
 
     /// Records a repair, and returns the number of repairs of this data directory.
-    pub(crate) fn count(&self) -> Result<u64, Refusal> {
+    #[doc(hidden)]
+    pub fn count(&self) -> Result<u64, Refusal> {
         let member_dir = self.options.member_dir();
         let mut ledger = Ledger::load(&**self.disk, &member_dir);
         ledger.add(self.clock.unix());
@@ -409,7 +412,7 @@ impl Repair<'_> {
 }
 
 /// Tries `next` if `first` has found no source, and keeps the reasons of both.
-pub(crate) fn or_else<T>(
+pub fn or_else<T>(
     first: Result<T, Refusal>,
     next: impl FnOnce() -> Result<T, Refusal>,
 ) -> Result<T, Refusal> {
@@ -435,7 +438,7 @@ fn lock_wal(disk: &dyn Disk, dir: &Path) -> Result<Arc<dyn File>, Refusal> {
 }
 
 /// Returns the number of repairs of this data directory.
-pub(crate) fn total(disk: &dyn Disk, options: &Options) -> u64 {
+pub fn total(disk: &dyn Disk, options: &Options) -> u64 {
     Ledger::load(disk, &options.member_dir()).total()
 }
 

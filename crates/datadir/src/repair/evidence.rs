@@ -6,7 +6,7 @@ use types::LogPosition;
 use super::own_log::OwnLog;
 use super::summary::Summary;
 use super::{Marker, Need, Refusal, Repair, outvoted};
-use crate::start::{bootstrap, old_wal};
+use crate::{bootstrap, old_wal};
 
 /// What a candidate must agree with.
 pub(super) struct Evidence {

@@ -8,12 +8,13 @@ use apply::replay::conf_change;
 use backend::Backend;
 use env::Disk;
 use membership::{Cluster, Member};
+use prost::Message;
+use proto::etcdserverpb::legacy::Request;
 use types::{ClusterId, Entry, EntryKind, MemberId, Snapshot, Version};
 
 use super::admission::State;
 use super::bootstrap::Options;
-use crate::joining::v2_entries;
-use crate::memory::replay::discard_write;
+use crate::replay::discard_write;
 
 /// The Raft log of a new or restored directory has one entry per member, and so no more than this.
 const MAX_INITIAL_INDEX: u64 = 100;
@@ -165,5 +166,11 @@ impl History {
 fn is_newer_publication(entry: &Entry) -> Option<bool> {
     let data = (entry.kind == EntryKind::Normal).then(|| entry.data.clone())?;
     membership::decode_entry(data.clone()).ok()??.cluster_member_attr_set?;
-    Some(!v2_entries::is_from_upstream(&data))
+    Some(!is_from_upstream(&data))
+}
+
+/// Whether the data of an entry is a v2 request written by upstream etcd. etcd encodes the `dir` field even if it is
+/// false, whereas retcd omits the field.
+pub fn is_from_upstream(data: &[u8]) -> bool {
+    Request::decode(data).is_ok_and(|request| request.method.is_some() && request.dir.is_some())
 }

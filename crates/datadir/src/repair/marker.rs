@@ -114,7 +114,7 @@ impl Marker {
 mod tests {
     use super::*;
 
-    const VERSION_1: &str = include_str!("../../../tests/data/quarantine-1");
+    const VERSION_1: &str = include_str!("../../tests/data/quarantine-1");
 
     #[test]
     fn version_1_is_read_and_written() {

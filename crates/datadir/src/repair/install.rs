@@ -16,9 +16,9 @@ use wal::{Wal, WalSnapshot};
 
 use super::gate::{Approved, WalChange};
 use super::{Marker, Refusal, Repair, failed};
+use crate::bootstrap::wal_options;
 use crate::log;
-use crate::memory::replay::discard_write;
-use crate::start::bootstrap::wal_options;
+use crate::replay::discard_write;
 
 const READY_NAME: &str = "db.tmp.repaired";
 pub(super) const DAMAGED_PREFIX: &str = "db.damaged.";
@@ -109,7 +109,7 @@ fn replace_database(disk: &dyn Disk, dir: &Path, building: &Path) -> Result<Opti
 }
 
 /// Completes a repair that a crash interrupted after the damaged database had been moved aside.
-pub(in crate::start) fn finish_interrupted(disk: &dyn Disk, snap_dir: &Path) -> io::Result<()> {
+pub(crate) fn finish_interrupted(disk: &dyn Disk, snap_dir: &Path) -> io::Result<()> {
     let (ready, db) = (snap_dir.join(READY_NAME), snap_dir.join("db"));
     if disk.exists(&ready)? && !disk.exists(&db)? {
         disk.rename(&ready, &db)?;

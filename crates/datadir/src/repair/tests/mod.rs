@@ -17,8 +17,7 @@ use proto::etcdserverpb as pb;
 use types::{Entry, EntryKind, HardState, LogPosition, MemberId};
 
 use super::*;
-use crate::config::Config;
-use crate::start::bootstrap::{Parts, Settings, bootstrap_with};
+use crate::bootstrap::{Parts, Settings};
 
 const DB: &str = "d/member/snap/db";
 const PAGE: u64 = 4096;
@@ -36,33 +35,24 @@ fn db() -> &'static Path {
 }
 
 fn start_with(disk: &SimDisk, integrity: Integrity) -> Result<Parts, bootstrap::Error> {
-    start_from(disk, integrity, Config::default())
+    start_from(disk, integrity, Options::example())
 }
 
-fn start_from(disk: &SimDisk, integrity: Integrity, config: Config) -> Result<Parts, bootstrap::Error> {
-    start_beside(disk, integrity, config, &NoSources)
-}
-
-fn options(config: Config) -> Options {
-    let config = Config { data_dir: "d".into(), ..config };
-    let mut options = crate::start::Options::new(&config).unwrap().bootstrap;
-    (options.name, options.initial_cluster) = ("m".into(), "m=http://127.0.0.1:2380".into());
-    options.wal_segment_bytes = 16 << 10;
-    options
+fn start_from(disk: &SimDisk, integrity: Integrity, options: Options) -> Result<Parts, bootstrap::Error> {
+    start_beside(disk, integrity, options, &NoSources)
 }
 
 fn start_beside(
     disk: &SimDisk,
     integrity: Integrity,
-    config: Config,
+    options: Options,
     sources: &dyn Sources,
 ) -> Result<Parts, bootstrap::Error> {
-    let options = options(config);
     let clock: Arc<dyn Clock> = Arc::new(env::real::RealClock::default());
-    bootstrap_with(
+    bootstrap::open(
         Arc::new(disk.clone()),
         &clock,
-        Settings { options: &options, integrity, sources, memory: None },
+        Settings { options: &options, integrity, sources, memory: None, cores: 1 },
         None,
         Arc::new(|| {}),
     )
@@ -129,7 +119,7 @@ impl Member {
         let repair = Repair {
             disk: &disk,
             clock: &env::real::RealClock::default(),
-            options: &options(Config::default()),
+            options: &Options::example(),
             integrity: Integrity::default(),
             sources: &NoSources,
         };
@@ -257,7 +247,7 @@ fn damage_marked_value(disk: &SimDisk, bit: u8) {
 #[track_caller]
 fn assert_refused(disk: &SimDisk, sources: &dyn Sources) {
     let before = files(disk);
-    assert!(start_beside(disk, Integrity::default(), Config::default(), sources).is_err(), "it has started");
+    assert!(start_beside(disk, Integrity::default(), Options::example(), sources).is_err(), "it has started");
     assert!(files(disk) == before, "a file was changed");
 }
 
@@ -497,7 +487,7 @@ fn a_forced_start_does_not_undo_an_older_database() {
     let used = used(false);
     let disk = used.copy();
     replace_db(&disk, &used.older_db);
-    let forced = Config { force_new_cluster: true, ..Config::default() };
+    let forced = Options { force_new_cluster: true, ..Options::example() };
     let error = start_from(&disk, Integrity::default(), forced).err();
     assert!(matches!(error, Some(bootstrap::Error::BackendBehind { .. })), "{error:?}");
     assert_eq!(Member::start(&disk).unwrap().data(), used.data);

@@ -112,10 +112,10 @@ impl Scenario {
     }
 
     fn start(&self, disk: &SimDisk, self_repair: bool) -> Option<Started> {
-        let config =
-            Config { force_new_cluster: self.action == Action::ForceNewCluster, ..Config::default() };
+        let options =
+            Options { force_new_cluster: self.action == Action::ForceNewCluster, ..Options::example() };
         let parts =
-            start_beside(disk, Integrity { self_repair, ..Integrity::default() }, config, &self.peers)
+            start_beside(disk, Integrity { self_repair, ..Integrity::default() }, options, &self.peers)
                 .ok()?;
         Some(Started::read(&Member::resume(disk, parts).unwrap()))
     }

@@ -22,7 +22,7 @@ impl Peers {
     }
 
     pub(super) fn assert_repair(&self, disk: &SimDisk) {
-        let parts = start_beside(disk, Integrity::default(), Config::default(), self).unwrap();
+        let parts = start_beside(disk, Integrity::default(), Options::example(), self).unwrap();
         assert_eq!(Member { disk: disk.clone(), parts }.data(), self.data);
     }
 }
@@ -234,8 +234,9 @@ fn a_later_quarantine_keeps_the_databases_of_earlier_ones() {
 fn the_members_that_a_forced_member_has_removed_supply_no_copy() {
     let old_cluster = Peers::like(diverged(one_of_three(), 30));
     let (disk, offset) = write_and_stop(one_of_three());
-    let config = Config { force_new_cluster: true, ..Config::default() };
-    let mut forced = Member::resume(&disk, start_from(&disk, Integrity::default(), config).unwrap()).unwrap();
+    let options = Options { force_new_cluster: true, ..Options::example() };
+    let mut forced =
+        Member::resume(&disk, start_from(&disk, Integrity::default(), options).unwrap()).unwrap();
     forced.put("after", b"");
     let sound = forced.stop();
 

@@ -129,14 +129,13 @@ pub fn start_over(
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
     use std::time::Duration;
 
     use env::sim::{SimDisk, Survival};
 
     use super::*;
-    use crate::config::Config;
-    use crate::start::{self, bootstrap};
+    use crate::bootstrap::Options;
+    use crate::bootstrap::tests::open_with;
 
     fn entry(index: u64, change: Option<ConfChange>) -> Entry {
         let (kind, data) = match change {
@@ -220,13 +219,9 @@ mod tests {
 
     #[test]
     fn applied_entries_are_kept_although_the_wal_does_not_show_them_as_committed() {
-        let initial_cluster = "default=http://localhost:2380,other=http://localhost:2381".to_owned();
-        let config = Config { data_dir: "d".into(), initial_cluster, ..Config::default() };
         let open = |disk: SimDisk, force_new_cluster| {
-            let defaults = start::Options::new(&config).unwrap().bootstrap;
-            let options = bootstrap::Options { force_new_cluster, wal_segment_bytes: 1 << 16, ..defaults };
-            let clock: Arc<dyn env::Clock> = Arc::new(env::real::RealClock::default());
-            bootstrap::bootstrap(Arc::new(disk), &clock, &options, None, Arc::new(|| {})).unwrap()
+            let initial_cluster = "m=http://localhost:2380,other=http://localhost:2381".to_owned();
+            open_with(&disk, &Options { initial_cluster, force_new_cluster, ..Options::example() }).unwrap()
         };
 
         // Entries 1 and 2 add the members. The database has applied entry 3, but not entry 4.

@@ -2,10 +2,12 @@
 
 use env::OpenMode;
 use env::sim::SimDisk;
+use membership::ConfChange;
+use prost::Message;
+use types::CompatVersion;
 
 use super::*;
-use crate::config::Config;
-use crate::start;
+use crate::repair::NoSources;
 
 const SNAP: &str = "d/member/snap/0000000000000002-0000000000000015.snap";
 const WAL: &str = "d/member/wal/0000000000000000-0000000000000000.wal";
@@ -48,11 +50,16 @@ fn left_by_etcd() -> SimDisk {
 }
 
 fn open(disk: &SimDisk, compat: CompatVersion, change: impl FnOnce(&mut Options)) -> Result<Parts, Error> {
-    let config = Config { data_dir: "d".into(), compat_version: compat, ..Config::default() };
-    let mut options = start::Options::new(&config).unwrap().bootstrap;
+    let mut options = Options { compat, wal_segment_bytes: wal::SEGMENT_BYTES, ..Options::example() };
     change(&mut options);
+    open_with(disk, &options)
+}
+
+pub(super) fn open_with(disk: &SimDisk, options: &Options) -> Result<Parts, Error> {
     let clock: Arc<dyn Clock> = Arc::new(env::real::RealClock::default());
-    bootstrap(Arc::new(disk.clone()), &clock, &options, None, Arc::new(|| {}))
+    let settings =
+        Settings { options, integrity: Integrity::default(), sources: &NoSources, memory: None, cores: 1 };
+    super::open(Arc::new(disk.clone()), &clock, settings, None, Arc::new(|| {}))
 }
 
 fn members(parts: &Parts) -> Vec<String> {

@@ -95,7 +95,7 @@ mod tests {
     use super::super::Overrides;
     use super::*;
 
-    const VERSION_1: &str = include_str!("../../../tests/data/lost-entries-1");
+    const VERSION_1: &str = include_str!("../../tests/data/lost-entries-1");
 
     #[test]
     fn version_1_is_kept_until_its_own_token_overrides_it() {
