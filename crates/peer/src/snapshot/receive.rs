@@ -30,6 +30,8 @@ const MAX_MESSAGE_BYTES: u64 = 64 << 20;
 const DELIVERY_ATTEMPTS: u32 = 50;
 /// The delay between two delivery attempts.
 const DELIVERY_RETRY_DELAY: std::time::Duration = std::time::Duration::from_millis(100);
+/// How often a transfer checks whether the disk is stalled.
+const STALL_POLL_INTERVAL: std::time::Duration = std::time::Duration::from_millis(100);
 
 /// An error saving a received database.
 #[derive(Debug, thiserror::Error)]
@@ -42,6 +44,8 @@ enum SaveError {
     Io { action: &'static str, path: PathBuf, source: io::Error },
     #[error("the thread that writes the snapshot file stopped unexpectedly")]
     Writer,
+    #[error("the disk of this member is stalled")]
+    Stalled,
 }
 
 /// Handles `POST /raft/snapshot`. The caller has already checked the identity headers.
@@ -101,7 +105,12 @@ impl Reception<'_> {
         }
         let index = snapshot_index(&message);
         self.log("receiving database snapshot", index, None);
-        let bytes = match self.save(index, rest, body).await {
+        let saved = tokio::select! {
+            biased;
+            () = self.stalled() => Err(SaveError::Stalled),
+            saved = self.save(index, rest, body) => saved,
+        };
+        let bytes = match saved {
             Ok(bytes) => bytes,
             Err(error) => {
                 self.metrics.snapshot_receive_failures.inc();
@@ -128,6 +137,12 @@ impl Reception<'_> {
         self.metrics.snapshot_receive_success.inc();
         self.metrics.snapshot_receive_duration.observe(self.started.elapsed());
         empty(StatusCode::NO_CONTENT)
+    }
+
+    async fn stalled(&self) {
+        while !self.shared.handler().abandons_snapshot() {
+            tokio::time::sleep(STALL_POLL_INTERVAL).await;
+        }
     }
 
     /// Delivers the message to Raft. Retries while the queue is full, so that a brief overload does not waste the

@@ -5,10 +5,10 @@
 //! are opened by the apply thread, because only it knows exactly what has been applied.
 
 use std::io::{BufRead, BufReader};
-use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::{Acquire, Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::sync::{Arc, Weak, mpsc};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use api::error::Error as ApiError;
 use api::grpc::Workers;
@@ -42,6 +42,9 @@ use crate::start::{Options, StartError};
 
 /// The maximum number of peer messages that may wait for the Raft thread.
 const MAX_WAITING_MESSAGES: usize = 4096;
+
+/// After so many election timeouts without a completed WAL write, a member receives no snapshot.
+const STALLED_AFTER: u32 = 3;
 
 /// The reason with which a removed member stops. The text is etcd's.
 pub const REMOVED: &str = "the member has been permanently removed from the cluster";
@@ -115,6 +118,8 @@ impl Network {
             workers: Arc::downgrade(workers),
             gate: gate.clone(),
             origin: self.origin,
+            stalled_after: STALLED_AFTER * setup.election_timeout(),
+            has_abandoned_snapshot: AtomicBool::new(false),
             node: Mutex::default(),
         });
         let own = parts.shared.cluster().member(parts.member_id).map(|own| own.peer_urls.clone());
@@ -147,6 +152,9 @@ pub struct PeerSide {
     /// Drops incoming Raft messages during startup, until the peers have confirmed this member's identity.
     gate: StartupGate,
     origin: Option<Origin>,
+    stalled_after: Duration,
+    /// Set until the stall ends. The member answers nothing meanwhile, like etcd, so the leader sends no further snapshot.
+    has_abandoned_snapshot: AtomicBool,
     /// Set once the member is fully assembled, and cleared when it stops.
     node: Mutex<Option<Node>>,
 }
@@ -196,6 +204,9 @@ impl PeerSide {
 impl Handler for PeerSide {
     fn step(&self, mut message: raftpb::Message) -> Result<(), StepError> {
         if !self.gate.accepts_message() || self.common.progress.health.is_frozen() {
+            return Ok(());
+        }
+        if self.has_abandoned_snapshot.load(Relaxed) && self.abandons_snapshot() {
             return Ok(());
         }
         if self.is_from_rival_leader(&message) {
@@ -355,6 +366,12 @@ impl Handler for PeerSide {
     fn space_settings(&self) -> Option<String> {
         let known = self.node().map_or(Known::Unreported, |node| Known::Retcd(node.space_report()));
         Some(known.to_string())
+    }
+
+    fn abandons_snapshot(&self) -> bool {
+        let is_stalled = self.common.progress.pending_write_age() >= self.stalled_after;
+        self.has_abandoned_snapshot.store(is_stalled, Relaxed);
+        is_stalled
     }
 
     fn origin(&self) -> Option<String> {

@@ -365,3 +365,25 @@ fn a_leader_that_stops_skips_a_member_with_priority_zero() -> anyhow::Result<()>
     ensure!(metric(&cluster.members[2], "etcd_server_is_leader")? == 1.0);
     Ok(())
 }
+
+/// An etcd leader's database grows for as long as a transfer lasts.
+#[test]
+fn a_stalled_follower_takes_no_snapshot_until_its_disk_responds() -> anyhow::Result<()> {
+    let (retcd, etcd) = (interop::programs::subject_as("3.7"), interop::programs::upstream("3.7"));
+    let cluster = start(&[&retcd, &etcd, &etcd], &["--snapshot-catchup-entries=10"])?;
+    let (follower, leader) = (&cluster.members[STALLED], &cluster.members[1]);
+    stall(&cluster, 1)?;
+    fs::write(delay_file(follower), "600000")?;
+
+    eventually("a snapshot is abandoned", || {
+        (0..50).try_for_each(|_| write(leader, "key", "value"))?;
+        Ok(fs::read_to_string(follower.log_file())?.contains("failed to save incoming database snapshot"))
+    })?;
+    eventually("the leader's transfer ends", || {
+        let logs = cluster.members[1..].iter().map(|member| fs::read_to_string(member.log_file()));
+        Ok(logs.collect::<Result<String, _>>()?.contains("failed to send database snapshot"))
+    })?;
+
+    resume(&cluster)?;
+    cluster.settle()
+}
