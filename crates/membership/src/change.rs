@@ -24,7 +24,7 @@ pub enum ConfChange {
     Add(Member),
     /// Promotes a learner to a voter.
     Promote(MemberId),
-    /// Updates a member's peer URLs. Only the `id` and `peer_urls` fields are used.
+    /// Updates a member's peer URLs. Only `id` and `peer_urls` are used. Older etcd releases also store `is_learner`.
     UpdatePeerUrls(Member),
     /// Removes a member permanently.
     Remove(MemberId),

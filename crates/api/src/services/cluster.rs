@@ -44,7 +44,10 @@ pub async fn member_update<M: Member>(
     context: &CallContext,
     request: pb::MemberUpdateRequest,
 ) -> Result<pb::MemberUpdateResponse, Error> {
-    let updated = membership::Member::new(MemberId(request.id), checked(&request.peer_ur_ls)?);
+    let mut updated = membership::Member::new(MemberId(request.id), checked(&request.peer_ur_ls)?);
+    // Older etcd releases store this flag. If they took a learner for a voter, they alone would reject its promotion.
+    updated.is_learner = member.shared().cluster().member(updated.id).is_some_and(|known| known.is_learner);
+
     change(member, context, ConfChange::UpdatePeerUrls(updated)).await?;
     Ok(pb::MemberUpdateResponse { header: Some(member.header_at(0)), members: members(member) })
 }

@@ -232,3 +232,23 @@ fn a_quorum_always_works() -> anyhow::Result<()> {
     );
     Ok(())
 }
+
+/// Older etcd releases copy the flag from the entry, and would otherwise reject the promotion that retcd applies.
+#[test]
+fn the_entry_that_updates_a_learner_keeps_it_a_learner() -> anyhow::Result<()> {
+    use interop::cluster::{ask, ctl};
+    use interop::member::{Member, free_port};
+    use proto::etcdserverpb::{MemberAddRequest, MemberAddResponse};
+
+    let mut member = Member::start(&interop::programs::subject(), &[])?;
+    let [typo, url] = [free_port()?, free_port()?].map(|port| format!("http://127.0.0.1:{port}"));
+    let request = MemberAddRequest { peer_ur_ls: vec![typo], is_learner: true };
+    let added: MemberAddResponse = ask(&member, "/etcdserverpb.Cluster/MemberAdd", &request)?;
+    let id = format!("{:x}", added.member.unwrap_or_default().id);
+    ctl(&member).run(&["member", "update", &id, "--peer-urls", &url])?.success()?;
+    member.stop()?;
+
+    let wal = std::fs::read(member.data_dir().join("member/wal/0000000000000000-0000000000000000.wal"))?;
+    anyhow::ensure!(String::from_utf8_lossy(&wal).contains(&format!(r#"["{url}"],"isLearner":true"#)));
+    Ok(())
+}

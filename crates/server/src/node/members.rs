@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use api::error::Error;
 use api::member::LeaseTimes;
+use futures_util::future::join_all;
 use lease::RenewOutcome;
 use member::Proposal;
 use membership::{ConfChange, Link, ReconfigError};
@@ -164,7 +165,39 @@ impl Node {
                 "learner-id" => id, "learner-match" => learner, "leader-match" => own);
             return Err(Error::LearnerNotReady);
         }
+
+        self.check_learner_everywhere(id).await?;
         self.change_members(ConfChange::Promote(id)).await
+    }
+
+    /// Refuses a promotion that only some members would apply. Older etcd releases list a learner as a voter once its peer
+    /// URLs were updated through an etcd member.
+    async fn check_learner_everywhere(&self, id: MemberId) -> Result<(), Error> {
+        let cluster = self.shared().cluster();
+        if !cluster.member(id).is_some_and(|member| member.is_learner) {
+            return Ok(());
+        }
+
+        let client = self.parts().client.quiet();
+        let others = cluster.members().filter(|member| member.id != self.id());
+        let answers = join_all(
+            others.map(|member| client.cluster(&member.peer_urls, self.parts().api.election_timeout)),
+        )
+        .await;
+        let mut listed = answers
+            .iter()
+            .flatten()
+            .filter(|answer| answer.id == cluster.id())
+            .flat_map(|answer| &answer.members);
+        if !listed.any(|member| member.id == id && !member.is_learner) {
+            return Ok(());
+        }
+
+        log::warn!(
+            "rejecting a promotion, because another member lists the learner as a voter; if etcdctl member list on this member \
+             still shows a learner, remove it and add it again",
+            "learner-id" => id);
+        Err(Error::MemberNotLearner)
     }
 
     /// Fetches the Raft status from the Raft thread.
