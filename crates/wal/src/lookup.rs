@@ -14,12 +14,16 @@ use crate::segment::{SegmentName, open_uncached, path_of, select};
 
 /// Enough for several followers, and for repeating the batches that each has in flight.
 const MAX_BOOKMARKS: usize = 64;
+/// A follower that cannot accept entries asks for the same range after every heartbeat. This is enough for four of them.
+const MAX_RECENT_RANGES: usize = 4;
 
 /// Reads ranges of entries. A range that follows a recently read one needs no search. No file stays open or locked.
 pub struct EntryLookup {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
     bookmarks: VecDeque<EntryEnd>,
+    /// The last complete results, newest first.
+    recent: VecDeque<Vec<Entry>>,
 }
 
 /// The end of the record of an entry.
@@ -31,11 +35,26 @@ struct EntryEnd {
 
 impl EntryLookup {
     pub fn new(disk: Arc<dyn Disk>, dir: &Path) -> Self {
-        Self { disk, dir: dir.to_owned(), bookmarks: VecDeque::new() }
+        Self { disk, dir: dir.to_owned(), bookmarks: VecDeque::new(), recent: VecDeque::new() }
+    }
+
+    /// Frees the entries that are kept for repeated reads.
+    #[doc(hidden)]
+    pub fn forget_recent(&mut self) {
+        self.recent.clear();
     }
 
     /// Returns the entries with these indexes and this term, or as many as the WAL has.
     pub fn read(&mut self, indexes: &RangeInclusive<u64>, term: u64) -> Result<Vec<Entry>, Error> {
+        let wanted = || indexes.clone().map(|index| (index, term));
+        if let Some(recent) = self
+            .recent
+            .iter()
+            .find(|entries| entries.iter().map(|entry| (entry.index, entry.term)).eq(wanted()))
+        {
+            return Ok(recent.clone());
+        }
+
         let mut found = Vec::new();
         for segment in select(&*self.disk, &self.dir, *indexes.start())? {
             let path = path_of(&self.dir, segment);
@@ -50,6 +69,8 @@ impl EntryLookup {
                     bookmark: scan.bookmark(),
                 });
                 self.bookmarks.truncate(MAX_BOOKMARKS);
+                self.recent.push_front(found.clone());
+                self.recent.truncate(MAX_RECENT_RANGES);
                 break;
             }
         }
@@ -127,5 +148,12 @@ mod tests {
 
         assert_eq!(lookup.read(&(99..=105), 2).unwrap(), entries(99..=100, 2));
         assert!(matches!(lookup.read(&(70..=71), 2), Err(Error::NoSegmentFor { .. })));
+
+        // Only the same indexes of the same term are repeated without the disk.
+        disk.remove_dir_all(dir).unwrap();
+        assert_eq!(lookup.read(&(91..=95), 2).unwrap(), entries(91..=95, 2));
+        assert!(lookup.read(&(91..=95), 1).is_err() && lookup.read(&(91..=96), 2).is_err());
+        lookup.forget_recent();
+        assert!(lookup.read(&(91..=95), 2).is_err());
     }
 }

@@ -48,7 +48,7 @@ impl CatchUpHandle {
                         let _ = complete.send(read.perform(&mut wal));
                         let _ = common.to_raft.send(Input::WAKE);
                     }
-                    Err(RecvTimeoutError::Timeout) => {}
+                    Err(RecvTimeoutError::Timeout) => wal.forget_recent(),
                     Err(RecvTimeoutError::Disconnected) => return,
                 }
             }
