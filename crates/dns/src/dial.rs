@@ -11,8 +11,10 @@ use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
-use tokio::net::{TcpStream, lookup_host};
+use tokio::net::TcpStream;
 use tokio::time::timeout;
+
+pub use crate::resolve::resolve;
 
 /// How long to wait for one address before also trying the next.
 const FALLBACK_DELAY: Duration = Duration::from_millis(300);
@@ -22,7 +24,7 @@ const FALLBACK_DELAY: Duration = Duration::from_millis(300);
 /// # Errors
 /// If the host cannot be resolved, or none of its addresses accepts a connection.
 pub async fn connect(host: &str) -> io::Result<TcpStream> {
-    connect_with(lookup_host(host).await?, TcpStream::connect).await
+    connect_with(resolve(host).await?, TcpStream::connect).await
 }
 
 /// Like [`connect`], but takes resolved addresses and a function that connects to one of them.

@@ -23,6 +23,7 @@ use tokio::time::timeout;
 
 pub mod dial;
 pub mod message;
+mod resolve;
 mod settings;
 
 pub use message::Srv;

@@ -191,7 +191,7 @@ impl Dialer {
 
     async fn connect_tcp(&self, authority: &str) -> io::Result<TcpStream> {
         let Some(source) = self.source else { return dns::dial::connect(authority).await };
-        let addresses = tokio::net::lookup_host(authority).await?;
+        let addresses = dns::dial::resolve(authority).await?;
         let connect = move |address: SocketAddr| async move {
             let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
             socket.bind(SocketAddr::new(source, 0))?;
