@@ -44,6 +44,8 @@ const DATA: [&str; 11] = [
 ];
 /// Part of the error of a member that has found damage while running. Its data is lost only if its next start fails too.
 const REPAIRS: &str = "it then tries to repair itself";
+/// Part of the error of a member whose volume was reverted. Its files are sound, and may hold the wanted data.
+const CATCHES_UP: &str = "it catches up from the next leader";
 /// Part of the error that a restore prints if its data directory is not empty. This happens if an earlier pod wrote the
 /// data and the operator did not see that pod complete.
 const FULL: &str = "not empty or could not be read";
@@ -187,7 +189,7 @@ fn trouble_of(end: &ContainerStateTerminated, run: Run) -> Trouble {
         () if run == Run::Restore && word.contains(FULL) => TroubleKind::Data,
         () if run == Run::Restore => TroubleKind::Crash,
         () if word.contains(NEWER) => TroubleKind::Newer,
-        () if word.contains(REPAIRS) => TroubleKind::Crash,
+        () if word.contains(REPAIRS) || word.contains(CATCHES_UP) => TroubleKind::Crash,
         () if DATA.iter().any(|text| word.contains(text)) => TroubleKind::Data,
         () if run == Run::Member && word.contains(EMPTY) => TroubleKind::Data,
         () => TroubleKind::Crash,
@@ -290,6 +292,15 @@ mod tests {
         let said = "member stopped: checksum mismatch. First start it again: it then tries to repair itself";
         let record = r#"{"level":"error","msg":"member stopped","error":"checksum mismatch. First start it again: it then tries to repair itself","exit-status":1}"#;
         check(ended("Error", record), &down(TroubleKind::Crash, said));
+    }
+
+    #[test]
+    fn a_reverted_member_has_not_lost_its_data() {
+        let error =
+            "was the log of this member corrupted, truncated or lost? it catches up from the next leader";
+        let record =
+            format!(r#"{{"level":"error","msg":"member stopped","error":"{error}","exit-status":1}}"#);
+        check(ended("Error", &record), &down(TroubleKind::Crash, &format!("member stopped: {error}")));
     }
 
     /// The condition must show the error, and not the usage text that follows it.

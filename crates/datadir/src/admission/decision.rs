@@ -91,7 +91,7 @@ pub enum Reason {
 /// | | A member of another cluster calls | Refuse: `AddressInUse` |
 /// | Restored, sole voter | `--initial-cluster` names several members, and the stored peer URL is not this one's | Refuse: `RestoredAlone` |
 /// | | Any member calls, or one in `--initial-cluster` runs | Refuse: `AddressInUse` |
-/// | Continued, sole voter | Two members of its cluster call that it has never known | Refuse: `UnknownMembers` |
+/// | Continued, sole voter | Two members of its cluster call, and it has never known one of them | Refuse: `UnknownMembers` |
 /// | New | A peer has seen it run | Refuse: `Emptied` |
 /// | | A peer has another origin | Refuse: `OtherData` |
 /// | | A quorum has another cluster ID | Refuse: `OtherCluster` |
@@ -197,7 +197,7 @@ impl Facts<'_> {
         let directory = self.directory;
         let own = directory
             .own()
-            .filter(|own| !directory.configured_peers.is_empty() && !directory.advertises(own))?;
+            .filter(|own| directory.configured_elsewhere().next().is_some() && !directory.advertises(own))?;
         refuse(Reason::RestoredAlone, own.peer_urls.join(","))
     }
 
@@ -211,15 +211,18 @@ impl Facts<'_> {
         refuse(Reason::AddressInUse(*clusters.first()?), urls.join(", "))
     }
 
-    /// One such member cannot be a quorum without this one.
+    /// A single caller cannot be a quorum without this member. A known one is a learner that may have been promoted.
     fn unknown_members(&self) -> Option<Verdict> {
         let Directory { cluster, members, removed, .. } = self.directory;
-        let is_known = |id| removed.contains(&id) || members.iter().any(|member| member.id == id);
-        let unknown =
-            self.survey.callers.iter().filter(|caller| caller.cluster == *cluster && !is_known(caller.id));
+        let callers = self
+            .survey
+            .callers
+            .iter()
+            .filter(|caller| caller.cluster == *cluster && !removed.contains(&caller.id));
+        let has_unknown = callers.clone().any(|caller| members.iter().all(|member| member.id != caller.id));
 
-        let urls: Vec<&str> = unknown.map(|caller| caller.peer_urls.as_str()).collect();
-        refuse(Reason::UnknownMembers, urls.join(", ")).filter(|_| urls.len() > 1)
+        let urls: Vec<&str> = callers.map(|caller| caller.peer_urls.as_str()).collect();
+        refuse(Reason::UnknownMembers, urls.join(", ")).filter(|_| has_unknown && urls.len() > 1)
     }
 
     fn listed_by_other_cluster(&self) -> Option<Verdict> {

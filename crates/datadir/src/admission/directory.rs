@@ -36,6 +36,12 @@ impl Overrides {
     pub fn contains(&self, token: &str) -> bool {
         self.0.split(',').any(|given| given.trim().eq_ignore_ascii_case(token))
     }
+
+    /// Returns the flag that adds `token` to the given ones, because a repeated flag replaces the earlier one.
+    pub(super) fn flag_with(&self, token: &str) -> String {
+        let given = self.0.split(',').map(str::trim).filter(|given| !given.is_empty());
+        format!("--override-refusal={}", given.chain([token]).collect::<Vec<_>>().join(","))
+    }
 }
 
 /// The facts about a data directory, and about the member that is to run on it.
@@ -190,6 +196,11 @@ impl Directory {
     /// Returns the peers whose answers count. A learner may have applied nothing yet, and is no part of a quorum.
     pub fn other_voters(&self) -> impl Iterator<Item = &Member> {
         self.members.iter().filter(|member| member.id != self.id && !member.is_learner)
+    }
+
+    /// Returns the configured peers that are not this member under another name.
+    pub(super) fn configured_elsewhere(&self) -> impl Iterator<Item = &Vec<String>> {
+        self.configured_peers.iter().filter(|urls| !urls.iter().any(|url| self.advertised_urls.contains(url)))
     }
 
     /// Returns whether this member would elect itself.

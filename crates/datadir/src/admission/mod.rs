@@ -24,6 +24,6 @@ mod tests;
 pub use decision::{Answer, Objection, Reason, Survey, Verdict, decide};
 pub use directory::{Directory, Overrides, State};
 pub use lost_entries::LostEntries;
-pub use notice::Notice;
+pub use notice::{Notice, REGROW, REPLACE};
 pub use origin::Origin;
 pub use survey::{await_peers, check};

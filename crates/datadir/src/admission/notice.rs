@@ -5,11 +5,14 @@ use types::MemberId;
 use super::{Directory, Objection, Reason, State};
 use crate::log;
 
-const REPLACE: &str = "etcdctl member remove; move its data directory away; etcdctl member add; start with \
-    --initial-cluster-state=existing";
+/// The steps that replace a member. Once it is removed, no peer dials it, and a restart could make it a cluster of its own.
+pub const REPLACE: &str = "stop it and keep it from restarting; etcdctl member remove; move its data directory away; etcdctl \
+    member add; start it with the printed --initial-cluster and --initial-cluster-state=existing";
+/// The steps that grow a cluster again from its only member.
+pub const REGROW: &str = "move the data directories of the others away, and add them one at a time: etcdctl member add; start \
+    with the printed --initial-cluster and --initial-cluster-state=existing";
 const RESTORE_ALL: &str = "stop all members, move their data directories away, and restore each from the same snapshot, with \
     its own --name and --initial-advertise-peer-urls, the same --initial-cluster and a new --initial-cluster-token";
-const FORCE: &str = "stop all members, start the one with the wanted data once with --force-new-cluster, and add the others again";
 
 /// A wait or a refusal, with its advice.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -43,7 +46,7 @@ impl Reason {
 
 impl Notice {
     pub fn new(directory: &Directory, objection: &Objection) -> Self {
-        let flag = directory.token(objection).map(|token| format!("--override-refusal={token}"));
+        let flag = directory.token(objection).map(|token| directory.overrides.flag_with(&token));
         let mut message = explain(directory, objection);
         if let Some(flag) = &flag {
             message += &format!(
@@ -64,7 +67,10 @@ impl Notice {
 
 fn explain(directory: &Directory, Objection { reason, witnesses }: &Objection) -> String {
     let Directory { id, cluster, path, name, .. } = directory;
-    let replace = format!("{REPLACE}. If the other members have no quorum for that, {FORCE}");
+    let force = format!(
+        "stop all members, start the one with the wanted data once with --force-new-cluster, {REGROW}"
+    );
+    let replace = format!("{REPLACE}. If the other members have no quorum for that, {force}");
     let is_restored = directory.state == State::Restored;
 
     match reason {
@@ -86,7 +92,7 @@ fn explain(directory: &Directory, Objection { reason, witnesses }: &Objection) -
         Reason::AddressInUse(other) if is_restored => format!(
             "this member was restored from a backup as a cluster of one, but members of cluster {other} are running \
              ({witnesses}), and clients would see two clusters. To keep the restored data, stop those members, start this one \
-             again, and add them as new members. To keep their data, replace this member: {replace}"
+             again, {REGROW}. To keep their data, replace this member: {replace}"
         ),
         Reason::AddressInUse(other) => format!(
             "{path} has no data, but members of cluster {other} expect a peer at this address ({witnesses}). Check --data-dir, \
@@ -100,8 +106,8 @@ fn explain(directory: &Directory, Objection { reason, witnesses }: &Objection) -
         ),
         Reason::UnknownMembers => format!(
             "{path} lists no other voter, but other members of cluster {cluster} are running ({witnesses}), so it was emptied, \
-             restored or reverted without them. To keep this member's data, stop those members, start this one again, and add \
-             them as new members. To keep their data, replace this member: {replace}"
+             restored or reverted without them. To keep this member's data, stop those members, start this one again, \
+             {REGROW}. To keep their data, replace this member: {replace}"
         ),
         Reason::ClusterRunning => format!(
             "member {id} was restored from a backup, but its cluster is still running: {witnesses} has seen this member run \
@@ -110,14 +116,15 @@ fn explain(directory: &Directory, Objection { reason, witnesses }: &Objection) -
         ),
         Reason::OtherData => format!(
             "the members did not begin from the same data: this member from revision {}, and {witnesses}. Revision 1 is an \
-             empty store. Initial members do not copy data from each other. Save a snapshot of any member that has served \
-             clients since. Then {RESTORE_ALL}",
+             empty store. Initial members do not copy data from each other. If a quorum of the others serves the wanted \
+             data, stop this member, move its data directory away, and start it with --initial-cluster-state=existing. \
+             Otherwise {RESTORE_ALL}",
             directory.origin.map_or(0, |origin| origin.revision)
         ),
         Reason::LeftOut => format!(
             "{path} seems to hold the data from before the other members were restored or emptied ({witnesses}). Start any \
-             member that is down. To keep this member's data, {FORCE}. To keep the data of the others, replace this member: \
-             {replace}"
+             member that is down. To keep this member's data, {force}. To keep the data of the others, replace this member: \
+             {REPLACE}"
         ),
         Reason::OtherCluster(other) if is_restored => format!(
             "this member was restored from a backup as part of cluster {cluster}, and the other members still run another \
@@ -127,11 +134,11 @@ fn explain(directory: &Directory, Objection { reason, witnesses }: &Objection) -
         Reason::OtherCluster(other) => format!(
             "{path} belongs to cluster {cluster}, but the other members run cluster {other} ({witnesses}): their data \
              directories, or --initial-cluster-token, differ. To keep their data, start this member with its directory of that \
-             cluster, or replace it: {REPLACE}. To keep this member's data, {FORCE}"
+             cluster, or replace it: {REPLACE}. To keep this member's data, {force}"
         ),
         Reason::TwoClusters(other) => format!(
             "this member belongs to cluster {cluster} and {witnesses} to cluster {other}, and no quorum shows which cluster is \
-             the right one. Start any member that is down. If that does not help, {FORCE}"
+             the right one. Start any member that is down. If that does not help, {force}"
         ),
         Reason::Unconfirmed => format!(
             "too few peers have answered. Start the other members, and check that this member can reach their peer URLs: {}",

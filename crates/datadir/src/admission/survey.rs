@@ -33,7 +33,8 @@ pub async fn check(directory: &Directory, client: &Client, listeners: &[Listener
         State::Forced => ask_former_cluster(directory, client, listeners, &mut poller.survey).await,
         state if directory.is_sole_voter() => {
             if state == State::Restored {
-                poller.add(directory.configured_peers.iter().cloned());
+                let is_remote = |urls: &&Vec<String>| !urls.iter().any(|url| listens_at(listeners, url));
+                poller.add(directory.configured_elsewhere().filter(is_remote).cloned());
             }
             let (callers, ()) = tokio::join!(listen(directory, listeners), poller.complete());
             poller.survey.callers = callers;

@@ -165,10 +165,17 @@ fn sole_voters() {
     let shrunk = Directory { removed: vec![MemberId(2), MemberId(3)], ..directory(Continued, 1) };
     assert_eq!(verdict(&shrunk, &called(CLUSTER, 2)), "join");
 
+    let mut with_learners = directory(Continued, 3);
+    with_learners.members[1..].iter_mut().for_each(|member| member.is_learner = true);
+    assert_eq!(verdict(&with_learners, &called(CLUSTER, 2)), "join");
+    assert_eq!(verdict(&with_learners, &called(CLUSTER, 3)), "refuse unknown-members");
+
     let mut restored = Directory { configured_peers: vec![urls(2)], ..directory(Restored, 1) };
     assert_eq!(verdict(&restored, &Survey::default()), "join");
     restored.advertised_urls = urls(9);
     assert_eq!(verdict(&restored, &Survey::default()), "refuse restored-alone");
+    restored.advertised_urls = urls(2);
+    assert_eq!(verdict(&restored, &Survey::default()), "join", "only its name differs");
 }
 
 #[test]
@@ -208,6 +215,8 @@ fn an_override_admits_one_directory_despite_one_objection() {
     assert_eq!(verdict(&restored, &running), "join");
     assert_eq!(verdict(&restored, &survey(3, &[])), "wait unconfirmed");
     assert_eq!(verdict(&restored, &survey(3, &[Old, Unused(Origin::EMPTY)])), "wait other-data");
+
+    assert_eq!(Overrides("a, b".to_owned()).flag_with("c"), "--override-refusal=a,b,c");
 
     restored.fingerprint = "restored again".to_owned();
     assert_eq!(verdict(&restored, &running), "refuse cluster-running");

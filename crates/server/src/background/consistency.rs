@@ -372,7 +372,7 @@ pub(super) fn report(node: &Node, check: Check, hash: &HashKv, holders: &Holders
         _ => suspects.iter().map(name).collect::<Vec<_>>().join(", "),
     };
     let remedy = "the majority may be the wrong side. Stop any migration, keep a copy of each side's data, and determine which \
-        side you want. To keep the majority's data, replace each other member: run etcdctl member remove, move its data \
+        side you want. To keep the majority's data, replace each other member: stop it, run etcdctl member remove, move its data \
         directory away, then run etcdctl member add. Otherwise restore all members from a snapshot of the wanted side";
     log::error!("members hold different data", "members-that-differ" => who, "revision" => hash.hash_revision,
         "compact-revision" => hash.compact_revision, "found" => &groups, "remedy" => remedy);

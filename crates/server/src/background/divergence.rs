@@ -6,6 +6,7 @@
 use std::path::Path;
 use std::time::Duration;
 
+use datadir::admission::REPLACE;
 use datadir::repair::{kept, outvoted};
 use env::Disk;
 use futures_util::future::join_all;
@@ -67,12 +68,10 @@ pub(super) async fn explain(node: &Node, opposition: &Opposition) {
     let message = format!(
         "this member's data differ from those of a quorum, and either side may be the wanted one. Its database is preserved. \
          First copy {} elsewhere, and run etcdctl snapshot save on a member of the quorum. To keep the quorum's data, replace \
-         this member: etcdctl member remove {}; move its data directory away; etcdctl member add; start with \
-         --initial-cluster-state=existing. To keep this member's data, which discards the quorum's and all writes since the \
+         this member: {REPLACE}. To keep this member's data, which discards the quorum's and all writes since the \
          quarantine: stop all members, and restore each from that copy with etcdutl snapshot restore and a new \
          --initial-cluster-token",
-        preserved.display(),
-        node.id()
+        preserved.display()
     );
     log::error!(&message, "reason-code" => "outvoted", "sides" => &sides(node, Some(opposition)).await);
 }

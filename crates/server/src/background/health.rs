@@ -11,6 +11,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use datadir::admission::{REGROW, REPLACE};
 use datadir::repair::{Need, Repair, kept, or_else};
 use futures_util::future::join_all;
 use member::health::{self, Cause, PeerHealth, State};
@@ -154,12 +155,12 @@ async fn set_state(node: &Node) {
 }
 
 fn log_rival(leader: MemberId) {
-    log::error!(
+    let message = format!(
         "this member is quarantined: it knows no other voter, but other members with its cluster ID have a leader, so it was \
-         emptied, restored or reverted without them. To keep this member's data, stop those members, and add them as new \
-         members. To keep their data, replace this member through their endpoints: etcdctl member remove; stop it and move \
-         its data directory away; etcdctl member add; start with --initial-cluster-state=existing",
-        "reason-code" => "unknown-members", "remote-leader-id" => leader);
+         emptied, restored or reverted without them. To keep this member's data, stop those members, {REGROW}. To keep their \
+         data, replace this member: {REPLACE}"
+    );
+    log::error!(&message, "reason-code" => "unknown-members", "remote-leader-id" => leader);
 }
 
 fn log_state(state: State, is_outvoted: bool) {

@@ -400,7 +400,8 @@ impl RaftThread {
 enum RaftError {
     #[error("raft: {0}")]
     Consensus(#[from] consensus::Error),
-    /// The member has lost entries that it acknowledged. The current leader will not send them again.
+    /// The member has lost entries that it acknowledged. The current leader will not send them again. The
+    /// Kubernetes operator recognises the last words.
     #[error(
         "{0} If you are reverting the whole cluster, stop all members, and revert each before you start any. Otherwise \
          restart the leader or run etcdctl move-leader, and start this member again: it catches up from the next leader"

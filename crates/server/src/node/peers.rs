@@ -170,17 +170,20 @@ impl PeerSide {
         self.node.lock().clone()
     }
 
-    /// Returns whether this member leads as the only voter, and a member that it has never known leads too. A sole voter
-    /// commits every addition itself, so that leader has another history, which Raft would mix with this one.
-    fn is_from_rival_leader(&self, message: &raftpb::Message) -> bool {
+    /// Returns whether this member leads as the only voter, and another member leads too. A sole voter commits every
+    /// addition and promotion itself, so that leader has another history, which Raft would mix with this one.
+    fn has_rival_leader(&self, message: &raftpb::Message) -> bool {
         use raftpb::MessageType::{MsgApp, MsgHeartbeat, MsgSnap};
-        if !matches!(message.r#type(), MsgApp | MsgHeartbeat | MsgSnap) || !self.common.progress.is_leader() {
-            return false;
-        }
+        let progress = &self.common.progress;
 
-        let cluster = self.shared.cluster();
-        let sender = MemberId(message.from());
-        cluster.voters().count() == 1 && cluster.member(sender).is_none() && !cluster.is_removed(sender)
+        if matches!(message.r#type(), MsgApp | MsgHeartbeat | MsgSnap) && progress.is_leader() {
+            let cluster = self.shared.cluster();
+            let sender = MemberId(message.from());
+            if cluster.voters().map(|voter| voter.id).eq([progress.leader()]) && !cluster.is_removed(sender) {
+                progress.health.report_rival(sender);
+            }
+        }
+        progress.health.is_quarantined() && progress.health.rival(Duration::MAX).is_some()
     }
 
     /// Runs `work` on a worker thread. Returns `gone` if the member is starting or stopping.
@@ -209,8 +212,7 @@ impl Handler for PeerSide {
         if self.has_abandoned_snapshot.load(Relaxed) && self.abandons_snapshot() {
             return Ok(());
         }
-        if self.is_from_rival_leader(&message) {
-            self.common.progress.health.report_rival(MemberId(message.from()));
+        if self.has_rival_leader(&message) {
             return Ok(());
         }
 

@@ -48,6 +48,7 @@ pub(super) fn check_version(config: &Config, parts: &Parts, report: &mut Report)
 
 /// Connects to every peer with the member's own TLS settings.
 pub(super) fn check_peers(
+    config: &Config,
     options: &Options,
     parts: &Parts,
     security: Arc<dyn peer::net::Security>,
@@ -61,8 +62,11 @@ pub(super) fn check_peers(
     warn_of_proxies(&dialer, parts);
     let client = Client::new(dialer, peer::Log::silent());
     let setup = &options.bootstrap;
-    let directory =
-        Directory::new(setup, Overrides::default()).with_parts(&env::real::RealDisk, setup, parts);
+    let directory = Directory::new(setup, Overrides(config.override_refusal.clone())).with_parts(
+        &env::real::RealDisk,
+        setup,
+        parts,
+    );
     check_admission(&directory, &client, &[])?;
 
     let others = parts.members.iter().filter(|member| member.id != parts.member_id);

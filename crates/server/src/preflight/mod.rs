@@ -67,7 +67,7 @@ fn rehearse(config: &Config, space: &Space, report: &mut Report) -> Result<(), S
         ports::check_advertised(config, own, report);
     }
     cluster::check_version(config, &parts, report);
-    cluster::check_peers(&options, &parts, security, report)?;
+    cluster::check_peers(config, &options, &parts, security, report)?;
     behaviour::describe(config, &options, report);
     Ok(())
 }

@@ -22,7 +22,7 @@ use std::time::Duration;
 
 use api::grpc::Workers;
 use crossbeam_channel::{Sender as Ending, bounded};
-use datadir::admission::{self, Directory, LostEntries, Overrides, State};
+use datadir::admission::{self, Directory, LostEntries, Overrides, REPLACE, State};
 use datadir::stored::Stored;
 use env::{Clock, Disk};
 use member::applying::Applying;
@@ -102,8 +102,7 @@ pub enum StartError {
     /// The cluster knows this member, but its data is gone.
     #[error(
         "member {0} has already been bootstrapped, but its data was not found. Check --data-dir, --wal-dir and their \
-         mounts. If the data is lost, replace the member: etcdctl member remove {0}; move the data directory away; \
-         etcdctl member add; start with --initial-cluster-state=existing"
+         mounts. If the data is lost, replace the member: {REPLACE}"
     )]
     AlreadyBootstrapped(MemberId),
     /// The member has run in the cluster before but its data is gone. The message is that of `AlreadyBootstrapped`.

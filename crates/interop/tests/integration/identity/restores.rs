@@ -67,6 +67,8 @@ fn a_member_that_was_restored_alone_does_not_become_a_second_cluster() -> anyhow
 
     tool.restore(&file, first, "n0", &entry(0, first), &[])?;
     tool.restore(&file, second, "n1", &entry(1, second), &[])?;
+    // `--initial-cluster` now gives the member's own URL another name.
+    first.add_args(&["--name=renamed"]);
     first.run()?;
     is_refused_unchanged(second, "address-in-use")
 }
