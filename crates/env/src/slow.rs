@@ -53,7 +53,6 @@ impl Delay {
 
 impl Disk for SlowDisk {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn File>> {
-        // The first segment is created in `wal.tmp`, which is then renamed.
         let is_wal = path.parent().and_then(Path::file_stem).is_some_and(|directory| directory == "wal");
         Ok(Arc::new(SlowFile { file: self.disk.open(path, mode)?, delay: self.delay.clone(), is_wal }))
     }

@@ -8,6 +8,7 @@
 //! ```text
 //! <dir>/<sequence:016x>-<first index:016x>.wal    segments; the last one is preallocated
 //! <dir>/{0,1}.tmp                                 the next segment, while it is being prepared
+//! <dir>/<segment>.tmp                             the first segment, while it is being created
 //! <dir>/<segment>.broken                          copy of a segment from before a torn write was removed
 //! <dir>/<segment>.damaged                         a segment that a repair took out of the WAL
 //! ```

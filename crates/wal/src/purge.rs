@@ -39,6 +39,7 @@ pub fn purge_unneeded(
     let names: Vec<_> = entries
         .iter()
         .filter(|entry| !entry.is_dir && entry.name.ends_with(suffix))
+        .filter(|entry| suffix != ".wal" || SegmentName::parse(&entry.name).is_some())
         .map(|entry| &entry.name)
         .collect();
     let first_needed = needed.map_or(names.len(), |index| {
@@ -83,7 +84,8 @@ mod tests {
         let dir = Path::new("wal");
         disk.create_dir_all(dir, 0o700).unwrap();
         let create = |number| {
-            let file = disk.open(&dir.join(format!("{number:02}.wal")), OpenMode::CreateNew(0o600)).unwrap();
+            let name = SegmentName { sequence: number as u64, first_index: 0 };
+            let file = disk.open(&dir.join(name.file_name()), OpenMode::CreateNew(0o600)).unwrap();
             file.set_len(5 << 20).unwrap();
             file
         };

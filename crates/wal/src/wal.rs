@@ -6,8 +6,9 @@
 //! - A *cut* follows a write that reaches the segment size. It truncates the segment to its records and fsyncs it. It
 //!   then writes CRC, metadata and hard state records to the spare file, fsyncs and renames that file, and fsyncs the
 //!   directory. Until the rename is durable, the old segment is complete and is still the last one.
-//! - *Creation* builds the WAL in `<dir>.tmp` and then renames it, so a WAL directory always has a first segment with
-//!   its three initial records.
+//! - *Creation* writes the first segment under a temporary name and then renames it, so that segment always has its
+//!   three initial records. The directory is never replaced: it may be a mount point or a symbolic link, or hold other
+//!   files.
 //!
 //! A single thread owns the WAL. A failed write or fsync poisons it, because the contents of the disk are then unknown.
 //!
@@ -140,22 +141,20 @@ pub struct LockedWal {
 }
 
 impl Wal {
-    /// Creates a WAL in `dir`, whose parent directory must exist.
+    /// Creates a WAL in `dir`, whose parent directory must exist. Other files in `dir` are kept.
     pub fn create(disk: Arc<dyn Disk>, dir: &Path, metadata: &[u8], options: Options) -> Result<Wal, Error> {
-        if exists(&*disk, dir)? {
-            return Err(Error::Exists { dir: dir.to_owned() });
-        }
-        let mut building = dir.as_os_str().to_owned();
-        building.push(".tmp");
-        let building = PathBuf::from(building);
-        if disk.exists(&building).context("look up", &building)? {
-            disk.remove_dir_all(&building).context("remove", &building)?;
-        }
-        disk.create_dir_all(&building, 0o700).context("create", &building)?;
+        let dir: &Path = &dir.components().collect::<PathBuf>();
+        check_no_wal(&*disk, dir)?;
+        make_dir(&*disk, dir)?;
+
         let name = SegmentName { sequence: 0, first_index: 0 };
-        let path = path_of(&building, name);
-        let file = disk.open(&path, OpenMode::CreateNew(0o600)).context("create", &path)?;
+        let path = dir.join(name.file_name() + ".tmp");
+        let file = disk.open(&path, OpenMode::CreateIfMissing(0o600)).context("create", &path)?;
         lock(&*file, &path)?;
+        // Another process may have finished a WAL before this one got the lock.
+        check_no_wal(&*disk, dir)?;
+
+        file.set_len(0).context("truncate", &path)?;
         file.allocate(options.segment_bytes).context("preallocate", &path)?;
         let mut encoder = Encoder::new(0);
         encoder.crc_record();
@@ -163,15 +162,11 @@ impl Wal {
         encoder.snapshot(&WalSnapshot::default());
         file.write_at(encoder.bytes(), 0).context("write", &path)?;
         file.sync_all().context("sync", &path)?;
-        disk.sync_dir(&building).context("sync", &building)?;
-        if disk.exists(dir).context("look up", dir)? {
-            disk.remove_dir_all(dir).context("remove", dir)?;
-        }
-        disk.rename(&building, dir).context("rename", &building)?;
-        let parent = disk.parent_of(dir);
-        disk.sync_dir(&parent).context("sync", &parent)?;
 
         let segment = Segment { name, path: path_of(dir, name), file };
+        disk.rename(&path, &segment.path).context("rename", &path)?;
+        disk.sync_dir(dir).context("sync", dir)?;
+
         let metadata = Bytes::copy_from_slice(metadata);
         Self::assemble(disk, dir, options, metadata, encoder, segment)
     }
@@ -528,6 +523,29 @@ impl Wal {
         self.written.set(self.position());
         self.reserved = self.space.set_tail(path.clone(), head_len, Some(spare));
         Ok(path)
+    }
+}
+
+fn check_no_wal(disk: &dyn Disk, dir: &Path) -> Result<(), Error> {
+    if exists(disk, dir)? { Err(Error::Exists { dir: dir.to_owned() }) } else { Ok(()) }
+}
+
+/// Creates `dir` if it is missing, and makes its name durable.
+fn make_dir(disk: &dyn Disk, dir: &Path) -> Result<(), Error> {
+    use std::io::ErrorKind::{InvalidInput, PermissionDenied, ReadOnlyFilesystem};
+
+    let existed = disk.exists(dir).context("look up", dir)?;
+    disk.create_dir_all(dir, 0o700).context("create", dir)?;
+
+    let parent = disk.parent_of(dir);
+    match disk.sync_dir(&parent) {
+        // The parent of a mount point may be unreadable, or on a file system without fsync.
+        Err(error)
+            if existed && matches!(error.kind(), PermissionDenied | ReadOnlyFilesystem | InvalidInput) =>
+        {
+            Ok(())
+        }
+        synced => synced.context("sync", &parent),
     }
 }
 

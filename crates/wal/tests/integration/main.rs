@@ -2,6 +2,7 @@
 
 mod crash;
 mod damage;
+mod directory;
 mod golden;
 mod history;
 mod model;
