@@ -53,7 +53,9 @@ impl Scratch {
             // After the rename, no thread can create another file in it.
             let renamed = dir.with_extension("removed");
             let _removing = REMOVING.lock();
-            let _ = std::fs::rename(&dir, &renamed).and_then(|()| std::fs::remove_dir_all(renamed));
+            // A Windows-backed mount refuses the rename while a file in the directory is open.
+            let is_renamed = std::fs::rename(&dir, &renamed).is_ok();
+            let _ = std::fs::remove_dir_all(if is_renamed { renamed } else { dir });
         }
     }
 

@@ -8,7 +8,8 @@
 //! <data-dir>/member.restoring/           the staging directory
 //!     restoring.lock                     locked by the restoring process
 //!     snap/db, snap/<1>-<n>.snap, wal/   the files of the new member
-//! <wal-dir>.restoring/                   the staged WAL, if --wal-dir is outside the data directory
+//! <wal-dir>.restoring/                   the staged WAL, if --wal-dir is outside `member` and does not exist
+//! <wal-dir>/wal.restoring/               the staged WAL, if --wal-dir exists: it may be a mount point or a link
 //! <data-dir>/member/                     the result: renamed into place after everything is fsynced
 //! ```
 //!
@@ -201,7 +202,10 @@ impl Restore {
             );
             return Err(Failure::error(text));
         }
-        if !wal_dir.starts_with(data_dir) && disk.exists(wal_dir).map_err(refused("stat", wal_dir))? {
+        if !wal_dir.starts_with(data_dir)
+            && disk.exists(wal_dir).map_err(refused("stat", wal_dir))?
+            && !is_vacant(&*disk, wal_dir)
+        {
             let hint = match disk.exists(&data_dir.join(RESTORING)) {
                 Ok(true) => {
                     "\nhint: an interrupted restore may have left this directory: remove it if no member uses it, and try again"
@@ -404,13 +408,14 @@ impl Restore {
     }
 }
 
-/// Whether the data directory is missing, empty, or contains only the leftovers of an interrupted restore.
-fn is_vacant(disk: &dyn Disk, data_dir: &Path) -> bool {
-    match disk.exists(data_dir) {
+/// Whether a directory is missing, empty, a new volume, or contains only the leftovers of an interrupted restore.
+fn is_vacant(disk: &dyn Disk, dir: &Path) -> bool {
+    let is_ignored = |entry: &env::DirEntry| {
+        entry.is_dir && [RESTORING, STAGED_WAL, "lost+found"].contains(&&entry.name[..])
+    };
+    match disk.exists(dir) {
         Ok(false) => true,
-        Ok(true) => disk
-            .list(data_dir)
-            .is_ok_and(|entries| entries.iter().all(|entry| entry.name == RESTORING && entry.is_dir)),
+        Ok(true) => disk.list(dir).is_ok_and(|entries| entries.iter().all(is_ignored)),
         Err(_) => false,
     }
 }
@@ -570,6 +575,8 @@ fn latest_revision(tx: &bolt::ReadTx) -> Result<i64, Failure> {
 
 /// The name of the lock file in the staging directory.
 const LOCK: &str = "restoring.lock";
+/// The name of the staging directory inside an existing WAL directory.
+const STAGED_WAL: &str = "wal.restoring";
 
 /// The staging directories of a restore. They are renamed into place by `finish`, and removed if this is dropped before
 /// that.
@@ -582,6 +589,8 @@ struct Staging {
     wal: PathBuf,
     /// Whether the WAL is outside the `member` directory.
     wal_apart: bool,
+    /// The segments that have been moved into an existing WAL directory.
+    moved_segments: Vec<PathBuf>,
     made_data_dir: bool,
     stage: Stage,
 }
@@ -591,24 +600,38 @@ enum Stage {
     Unlocked,
     /// This restore holds the lock, for as long as the file is open. All staged files are removed on drop.
     Locked(#[expect(dead_code, reason = "the file is kept open only to hold the lock")] Arc<dyn File>),
+    /// The lock file is removed and closed. All staged files are removed on drop.
+    Finishing,
     /// Another restore holds the lock, or this one has finished, so nothing is removed on drop.
     Released,
 }
 
 impl Staging {
     fn begin(disk: Arc<dyn Disk>, files: &MemberFiles) -> Result<Self, Failure> {
-        let MemberFiles { data_dir, wal_dir } = files;
+        let files =
+            MemberFiles { data_dir: normalised(&files.data_dir), wal_dir: normalised(&files.wal_dir) };
+        let MemberFiles { data_dir, wal_dir } = &files;
         let made_data_dir = !disk.exists(data_dir).map_err(refused("stat", data_dir))?;
         make_dir(&*disk, data_dir)?;
         let member = data_dir.join(RESTORING);
-        let inside = wal_dir.strip_prefix(data_dir.join("member")).ok().filter(|rest| *rest != Path::new(""));
-        let (wal, wal_apart) = match inside {
+        let (wal, wal_apart) = match relative_to(wal_dir, &data_dir.join("member")) {
             Some(rest) => (member.join(rest), false),
+            None if disk.exists(wal_dir).map_err(refused("stat", wal_dir))? => {
+                (wal_dir.join(STAGED_WAL), true)
+            }
             None => (with_suffix(wal_dir, ".restoring"), true),
         };
         let found = disk.exists(&member).map_err(refused("stat", &member))?;
-        let files = files.clone();
-        let mut staging = Self { disk, files, member, wal, wal_apart, made_data_dir, stage: Stage::Unlocked };
+        let mut staging = Self {
+            disk,
+            files,
+            member,
+            wal,
+            wal_apart,
+            moved_segments: Vec::new(),
+            made_data_dir,
+            stage: Stage::Unlocked,
+        };
         make_dir(&*staging.disk, &staging.member)?;
         let lock_path = staging.member.join(LOCK);
         let lock = staging
@@ -657,12 +680,13 @@ impl Staging {
         let disk = self.disk.clone();
         let lock_path = self.member.join(LOCK);
         disk.remove_file(&lock_path).map_err(refused("remove", &lock_path))?;
+        // A Windows-backed mount does not rename a directory while a file in it is open.
+        self.stage = Stage::Finishing;
         disk.sync_dir(&self.member).map_err(refused("sync", &self.member))?;
         if self.wal_apart {
             // Rename the WAL first. A server that finds only a WAL refuses to start, whereas one that finds only a
             // database would bootstrap a new cluster with it.
-            disk.rename(&self.wal, &wal_dir).map_err(refused("rename", &self.wal))?;
-            self.wal = wal_dir.clone();
+            self.place_wal(&wal_dir)?;
             sync_up(&*disk, &wal_dir)?;
         }
         let member = data_dir.join("member");
@@ -672,6 +696,29 @@ impl Staging {
         self.stage = Stage::Released;
         disk.sync_dir(&data_dir).map_err(refused("sync", &data_dir))?;
         sync_up(&*disk, &data_dir)
+    }
+
+    /// Moves the staged WAL to `wal_dir`. An existing directory is never replaced.
+    fn place_wal(&mut self, wal_dir: &Path) -> Result<(), Failure> {
+        if self.wal != wal_dir.join(STAGED_WAL) {
+            self.disk.rename(&self.wal, wal_dir).map_err(refused("rename", &self.wal))?;
+            self.wal = wal_dir.to_owned();
+            return Ok(());
+        }
+
+        // A member may have started on the directory since the restore began.
+        if wal::exists(&*self.disk, wal_dir)? {
+            return Err(wal::Error::Exists { dir: wal_dir.to_owned() }.into());
+        }
+        for name in wal::segments(&*self.disk, &self.wal)? {
+            let staged = self.wal.join(name.file_name());
+            let target = wal_dir.join(name.file_name());
+            self.disk.rename(&staged, &target).map_err(refused("rename", &staged))?;
+            self.moved_segments.push(target);
+        }
+
+        self.disk.remove_dir_all(&self.wal).map_err(refused("remove", &self.wal))?;
+        self.disk.sync_dir(wal_dir).map_err(refused("sync", wal_dir))
     }
 }
 
@@ -686,7 +733,10 @@ impl Drop for Staging {
                     let _ = self.disk.remove_dir_all(&self.member);
                 }
             }
-            Stage::Locked(_) => {
+            Stage::Locked(_) | Stage::Finishing => {
+                for segment in &self.moved_segments {
+                    let _ = self.disk.remove_file(segment);
+                }
                 let _ = self.disk.remove_dir_all(&self.member);
                 if self.wal_apart && self.disk.exists(&self.wal).unwrap_or(false) {
                     let _ = self.disk.remove_dir_all(&self.wal);
@@ -699,8 +749,20 @@ impl Drop for Staging {
     }
 }
 
+/// Removes trailing slashes and dots.
+fn normalised(path: &Path) -> PathBuf {
+    path.components().collect()
+}
+
+/// Returns the rest of `path` if it is under `dir`, even if only one of them is absolute.
+fn relative_to(path: &Path, dir: &Path) -> Option<PathBuf> {
+    let absolute = |path: &Path| std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
+    absolute(path).strip_prefix(absolute(dir)).ok().map(Path::to_owned)
+}
+
+/// Appends `suffix` to the last component of `path`.
 pub fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
-    let mut name = path.as_os_str().to_owned();
+    let mut name = normalised(path).into_os_string();
     name.push(suffix);
     name.into()
 }

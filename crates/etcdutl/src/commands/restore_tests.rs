@@ -342,3 +342,36 @@ fn a_damaged_meta_page_does_not_undo_the_restore() {
         assert_eq!(backend.stored_consistent_position(), LogPosition { index: 3, term: 1 });
     }
 }
+
+#[test]
+fn the_wal_directory_may_have_any_spelling_and_may_be_the_data_directory() {
+    for (given, found) in
+        [("w/", "w"), ("w/.", "w"), ("d", "d"), ("d/member", "d/member"), ("./d/member/wal/", "d/member/wal")]
+    {
+        let disk = disk_with(&snapshot());
+        run(&disk, &restore(ONE, &["--wal-dir", given])).unwrap();
+        assert_eq!(inspect(&disk.crash(Survival::Nothing), found).newest, 567, "{given}");
+    }
+}
+
+#[test]
+fn an_empty_volume_for_the_wal_is_kept_whether_or_not_the_restore_fails() {
+    for operation in 1.. {
+        let disk = disk_with(&snapshot());
+        for dir in ["w/lost+found", "w/wal.restoring"] {
+            disk.create_dir_all(Path::new(dir), 0o700).unwrap();
+        }
+
+        disk.fail_after(disk.operations() + operation, Fault::OneError);
+        let result = run(&disk, &restore(ONE, &["--wal-dir", "w"]));
+        disk.clear_fault();
+
+        assert!(disk.exists(Path::new("w/lost+found")).unwrap());
+        assert_eq!(wal::exists(&disk, Path::new("w")).unwrap(), disk.exists(Path::new("d/member")).unwrap());
+        if result.is_ok() {
+            assert_eq!(inspect(&disk, "w").newest, 567);
+            break;
+        }
+        assert!(operation < 1000, "{result:?}");
+    }
+}
