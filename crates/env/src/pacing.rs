@@ -103,10 +103,23 @@ impl Pacer {
     /// The contents stay intact if the file has another name, or may be open elsewhere. A reader is certain to be noticed
     /// only if `path` still exists after the reader has opened it.
     pub fn remove_file(&mut self, disk: &dyn Disk, path: &Path, file: &dyn File) -> io::Result<()> {
+        self.remove_file_until(disk, path, file, &|| false)
+    }
+
+    /// Like [`Pacer::remove_file`], but takes no further step once `is_urgent` returns true. Closing the file then frees
+    /// the rest.
+    #[doc(hidden)]
+    pub fn remove_file_until(
+        &mut self,
+        disk: &dyn Disk,
+        path: &Path,
+        file: &dyn File,
+        is_urgent: &dyn Fn() -> bool,
+    ) -> io::Result<()> {
         disk.remove_file(path)?;
 
         let mut len = file.len()?;
-        if len <= FREE_STEP_BYTES {
+        if len <= FREE_STEP_BYTES || is_urgent() {
             return Ok(());
         }
 
@@ -116,7 +129,7 @@ impl Pacer {
             return Ok(());
         }
 
-        while len > 0 {
+        while len > 0 && !is_urgent() {
             self.pause();
             len = len.saturating_sub(FREE_STEP_BYTES);
             // Without the fsync, a file system with a journal would discard several steps in one commit.

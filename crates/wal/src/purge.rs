@@ -10,7 +10,7 @@ use env::{Disk, LockKind, OpenMode};
 use crate::error::{Context, Error};
 use crate::segment::SegmentName;
 
-/// One purge frees only this many segments in steps, because a member that stops waits for it.
+/// One purge frees only this many segments in steps, so that it keeps up with a WAL that grows fast.
 const MAX_PACED_SEGMENTS: usize = 32;
 
 /// Removes the oldest files whose names end in `suffix` until `keep` remain, and returns the removed paths. If `keep`
@@ -29,6 +29,19 @@ pub fn purge_unneeded(
     suffix: &str,
     keep: usize,
     needed: Option<u64>,
+) -> Result<Vec<PathBuf>, Error> {
+    purge_paced_until(disk, dir, suffix, keep, needed, &|| false)
+}
+
+/// Like [`purge_unneeded`], but removes files without pauses and fsyncs while `is_urgent` returns true.
+#[doc(hidden)]
+pub fn purge_paced_until(
+    disk: &dyn Disk,
+    dir: &Path,
+    suffix: &str,
+    keep: usize,
+    needed: Option<u64>,
+    is_urgent: &dyn Fn() -> bool,
 ) -> Result<Vec<PathBuf>, Error> {
     let mut removed = Vec::new();
     if keep == 0 {
@@ -50,7 +63,9 @@ pub fn purge_unneeded(
 
     let mut pacer = Pacer::default();
     for name in &names[..names.len().saturating_sub(keep).min(first_needed)] {
-        pacer.pause();
+        if !is_urgent() {
+            pacer.pause();
+        }
 
         let path = dir.join(name);
         if suffix == ".wal" {
@@ -59,7 +74,7 @@ pub fn purge_unneeded(
                 break;
             }
             if removed.len() < MAX_PACED_SEGMENTS {
-                pacer.remove_file(disk, &path, &*file).context("remove", &path)?;
+                pacer.remove_file_until(disk, &path, &*file, is_urgent).context("remove", &path)?;
             } else {
                 disk.remove_file(&path).context("remove", &path)?;
             }
@@ -93,5 +108,24 @@ mod tests {
 
         assert_eq!(purge(&disk, dir, ".wal", 1).unwrap().len(), MAX_PACED_SEGMENTS + 2);
         assert_eq!(files.iter().filter(|file| file.is_empty().unwrap()).count(), MAX_PACED_SEGMENTS);
+    }
+
+    #[test]
+    fn a_purge_that_becomes_urgent_only_removes_the_remaining_files() {
+        // Before the purge, within its first file, and within a later one.
+        for paced_operations in [0, 4, 12] {
+            let disk = SimDisk::new();
+            let dir = Path::new("wal");
+            disk.create_dir_all(dir, 0o700).unwrap();
+            for sequence in 0..4 {
+                let path = dir.join(SegmentName { sequence, first_index: 0 }.file_name());
+                disk.open(&path, OpenMode::CreateNew(0o600)).unwrap().set_len(9 << 20).unwrap();
+            }
+
+            let urgent_at = disk.operations() + paced_operations;
+            let removed = purge_paced_until(&disk, dir, ".wal", 1, None, &|| disk.operations() >= urgent_at);
+            assert_eq!(removed.unwrap().len(), 3);
+            assert!((urgent_at..=urgent_at + 3).contains(&disk.operations()), "{paced_operations}");
+        }
     }
 }

@@ -1,12 +1,16 @@
 //! Removes WAL and snapshot files that are no longer needed.
+//!
+//! A purge frees space in small steps, to spare the WAL's fsyncs. It does not if the member is stopping or the disk is
+//! nearly full.
 
 use std::io;
 use std::path::Path;
-use std::time::Duration;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use backend::Backend;
 use crossbeam_channel::Receiver;
-use env::Disk;
+use env::{Disk, OpenMode};
 
 use super::Common;
 use super::threads::Threads;
@@ -16,6 +20,49 @@ use crate::start::Options;
 
 /// The interval between two purges.
 pub const INTERVAL: Duration = Duration::from_secs(30);
+/// The interval between two purges while the WAL's disk has less than [`LOW_SPACE_BYTES`] of free space.
+const LOW_SPACE_INTERVAL: Duration = Duration::from_secs(1);
+const LOW_SPACE_BYTES: u64 = 512 << 20;
+/// How long [`before_start`] waits for another process to release the database.
+const LOCK_TIMEOUT: Duration = Duration::from_millis(100);
+
+/// Purges the WAL of a member that has not opened its files yet, if the disk is nearly full. Opening them needs free
+/// space. Otherwise nothing is removed, because a repair may need the old segments.
+pub(crate) fn before_start(disk: &Arc<dyn Disk>, options: &Options) {
+    let setup = &options.bootstrap;
+    if is_space_low(&setup.wal_dir()) {
+        purge_closed_wal(disk, &setup.snap_dir().join("db"), &setup.wal_dir(), options.max_wals);
+    }
+}
+
+fn purge_closed_wal(disk: &Arc<dyn Disk>, db: &Path, dir: &Path, keep: usize) {
+    let segments = wal::segments(&**disk, dir).unwrap_or_default();
+    let Some(last) = segments.last().filter(|_| keep > 0 && segments.len() > keep) else { return };
+
+    // The start reports or repairs whatever cannot be read here.
+    let read_only = backend::Options {
+        read_only: true,
+        initial_map_bytes: 0,
+        lock_timeout: Some(LOCK_TIMEOUT),
+        ..backend::Options::default()
+    };
+    let Ok(backend) = Backend::open(disk.clone(), db, read_only) else { return };
+    let Ok(Some(snapshot)) = wal::newest_valid_snapshot(&**disk, dir, |_| true) else { return };
+    if backend.consistent_position().index < snapshot.position.index {
+        return;
+    }
+
+    // The last run may have ended before it fsynced the snapshot record or its commit index.
+    if disk.open(&dir.join(last.file_name()), OpenMode::ReadWrite).and_then(|file| file.sync_data()).is_ok() {
+        remove_old(&**disk, dir, ".wal", keep, Some(snapshot.position.index), &|| true);
+    }
+}
+
+fn is_space_low(dir: &Path) -> bool {
+    rustix::fs::statvfs(dir).is_ok_and(|stats| {
+        stats.f_blocks > 0 && stats.f_bavail.saturating_mul(stats.f_frsize) < LOW_SPACE_BYTES
+    })
+}
 
 /// Starts the purge thread, which runs until `ending` is closed.
 pub fn start(
@@ -33,21 +80,33 @@ pub fn start(
 
 fn run(disk: &dyn Disk, progress: &Progress, options: &Options, backend: &Backend, ending: &Receiver<()>) {
     log_purges(options);
-    while ending.recv_timeout(INTERVAL).is_err_and(|error| error.is_timeout()) {
-        let needed = *progress.wal_needed_from.lock();
-        purge(disk, options, needed);
+    let wal_dir = options.bootstrap.wal_dir();
+    let is_urgent =
+        || ending.try_recv().is_err_and(|error| error.is_disconnected()) || is_space_low(&wal_dir);
 
-        // Reduce resident memory. Pages of the memory-mapped database would otherwise stay mapped into this process
-        // after a single read. Releasing them is cheap: a page that is read again costs only one minor page fault.
-        backend.release_resident();
+    purge(disk, progress, options, &is_urgent);
+    let mut purged_at = Instant::now();
+    while ending.recv_timeout(LOW_SPACE_INTERVAL).is_err_and(|error| error.is_timeout()) {
+        let is_due = purged_at.elapsed() >= INTERVAL;
+        if is_due || is_space_low(&wal_dir) {
+            purge(disk, progress, options, &is_urgent);
+        }
+
+        if is_due {
+            // Reduce resident memory. Pages of the memory-mapped database would otherwise stay mapped into this process
+            // after a single read. Releasing them is cheap: a page that is read again costs only one minor page fault.
+            backend.release_resident();
+            purged_at = Instant::now();
+        }
     }
 }
 
-fn purge(disk: &dyn Disk, options: &Options, needed: Option<u64>) {
+fn purge(disk: &dyn Disk, progress: &Progress, options: &Options, is_urgent: &dyn Fn() -> bool) {
     let setup = &options.bootstrap;
-    remove_old(disk, &setup.wal_dir(), ".wal", options.max_wals, needed);
-    remove_old(disk, &setup.snap_dir(), ".snap", options.max_snapshots, None);
-    remove_old(disk, &setup.snap_dir(), ".snap.db", options.max_snapshots, None);
+    let needed = *progress.wal_needed_from.lock();
+    remove_old(disk, &setup.wal_dir(), ".wal", options.max_wals, needed, is_urgent);
+    remove_old(disk, &setup.snap_dir(), ".snap", options.max_snapshots, None, is_urgent);
+    remove_old(disk, &setup.snap_dir(), ".snap.db", options.max_snapshots, None, is_urgent);
 }
 
 fn log_purges(options: &Options) {
@@ -69,16 +128,79 @@ fn log_purges(options: &Options) {
     }
 }
 
-fn remove_old(disk: &dyn Disk, dir: &Path, suffix: &str, keep: usize, needed: Option<u64>) {
+fn remove_old(
+    disk: &dyn Disk,
+    dir: &Path,
+    suffix: &str,
+    keep: usize,
+    needed: Option<u64>,
+    is_urgent: &dyn Fn() -> bool,
+) {
     if keep == 0 {
         return;
     }
-    match wal::purge_unneeded(disk, dir, suffix, keep, needed) {
+    match wal::purge_paced_until(disk, dir, suffix, keep, needed, is_urgent) {
         Ok(removed) => {
             for path in removed {
                 log::info!("purged", "path" => path.display().to_string());
             }
         }
         Err(error) => log::warn!("failed to purge old files", "error" => error.to_string()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use env::sim::{Fault, SimDisk};
+    use types::{ConfState, Entry, EntryKind, HardState, LogPosition};
+    use wal::{Batch, Wal, WalSnapshot};
+
+    use super::*;
+
+    const SNAPSHOT: LogPosition = LogPosition { index: 6, term: 2 };
+
+    /// Writes the entries 1 to 8 into a segment each, and purges on a full disk. Returns the number of segments left.
+    fn left_after_purge(applied: u64, commit: u64, keep: usize) -> usize {
+        let simulated = SimDisk::new();
+        let disk: Arc<dyn Disk> = Arc::new(simulated.clone());
+        let (db, dir) = (Path::new("db"), Path::new("wal"));
+
+        let mut log =
+            Wal::create(disk.clone(), dir, b"", wal::Options { segment_bytes: 4096, no_sync: false })
+                .unwrap();
+        for index in 1..=8 {
+            let entries = [Entry { index, term: 2, kind: EntryKind::Normal, data: vec![1; 5000].into() }];
+            let hard_state = Some(HardState { term: 2, vote: 1, commit: commit.min(index) });
+            log.append(&Batch { entries: &entries, hard_state }).unwrap();
+        }
+        log.save_snapshot(&WalSnapshot {
+            position: SNAPSHOT,
+            conf_state: Some(ConfState::new(vec![1], Vec::new())),
+        })
+        .unwrap();
+        drop(log);
+
+        let options = backend::Options { initial_map_bytes: 1 << 20, ..backend::Options::default() };
+        let backend = Backend::open(disk.clone(), db, options).unwrap();
+        backend.append(backend::WriteSet {
+            applied: Some(LogPosition { index: applied, term: 2 }),
+            ..Default::default()
+        });
+        backend.commit().unwrap();
+        drop(backend);
+
+        simulated.fail_after(simulated.operations() + 1, Fault::DiskFull);
+        purge_closed_wal(&disk, db, dir, keep);
+        assert_eq!(wal::read(&*disk, dir, SNAPSHOT).unwrap().entries.len(), 2);
+        wal::segments(&*disk, dir).unwrap().len()
+    }
+
+    #[test]
+    fn a_start_on_a_full_disk_removes_only_segments_that_it_does_not_need() {
+        assert_eq!(left_after_purge(8, 8, 5), 5);
+        assert_eq!(left_after_purge(8, 8, 1), 4, "the start reads from the snapshot on");
+        assert_eq!(left_after_purge(8, 8, 0), 9, "0 keeps all");
+        assert_eq!(left_after_purge(3, 8, 1), 9, "the database is older than the snapshot");
+        assert_eq!(left_after_purge(8, 5, 1), 9, "the snapshot is not committed");
     }
 }
