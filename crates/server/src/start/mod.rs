@@ -207,6 +207,7 @@ pub(crate) fn start_with(
     let options = &options;
     let sources =
         repair::RemoteSources::new(&client, options.archive(), REPAIR_SOURCE_TIMEOUT).until(cancellation);
+    purge::before_start(&disk, options);
     let parts = bootstrap::bootstrap_with(
         disk.clone(),
         &clock,
