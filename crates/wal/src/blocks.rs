@@ -43,6 +43,8 @@ impl AlignedBuffer {
 /// Appends bytes to a file in whole blocks.
 pub(crate) struct BlockWriter {
     buffer: AlignedBuffer,
+    /// The end of the records, whose last block is in `buffer`.
+    end: u64,
 }
 
 /// Rounds `offset` up to a block boundary.
@@ -74,7 +76,7 @@ impl BlockWriter {
     /// Creates a writer for a file whose records end at `offset`. This makes an unaligned read of the last block, so
     /// call it before enabling direct I/O.
     pub(crate) fn new(file: &dyn File, offset: u64) -> io::Result<Self> {
-        let mut writer = Self { buffer: AlignedBuffer::zeroed(BUFFER_LEN) };
+        let mut writer = Self { buffer: AlignedBuffer::zeroed(BUFFER_LEN), end: offset };
         let kept = in_block(offset);
         let block = &mut writer.buffer.bytes_mut()[..kept];
         if file.read_at(block, offset - kept as u64)? < kept {
@@ -85,6 +87,8 @@ impl BlockWriter {
 
     /// Writes `bytes` at `offset`, which must be the end of the records, and pads the last block with zeros.
     pub(crate) fn append(&mut self, file: &dyn File, mut bytes: &[u8], mut offset: u64) -> io::Result<()> {
+        assert!(offset == self.end || offset == 0, "an append must continue the records or begin a new file");
+
         while !bytes.is_empty() {
             let kept = in_block(offset);
             let block_start = offset - kept as u64;
@@ -100,6 +104,7 @@ impl BlockWriter {
             bytes = &bytes[count..];
             offset += count as u64;
         }
+        self.end = offset;
         Ok(())
     }
 }

@@ -97,6 +97,8 @@ impl Replay<'_> {
 
     /// Reads one segment. A torn write is recorded if this is the last segment, and is an error otherwise.
     pub(crate) fn segment(&mut self, file: &dyn File, path: &Path, last: bool) -> Result<(), Error> {
+        assert!(!self.result.torn, "a replay continues after a torn write");
+
         let mut scan = Scan::new(file, self.crc).context("read", path)?;
         loop {
             let offset = scan.offset();

@@ -27,7 +27,7 @@ impl WrittenEnd {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = position;
     }
 
-    fn get(&self) -> (SegmentName, u64) {
+    pub(crate) fn get(&self) -> (SegmentName, u64) {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -142,6 +142,12 @@ impl Tail {
     fn fill(&mut self, space: &Space, zeros: &[u8]) -> Result<Filled, Error> {
         let file = open_filler(&mut self.filler, space, &self.path)?;
         let start = self.next();
+        assert!(
+            (self.reserved..space.fill_end()).contains(&start),
+            "zeros would be written outside the unused space"
+        );
+        assert_eq!(start, block_end(start), "zeros would share a block with records");
+
         self.zeroed = (start + zeros.len() as u64).min(space.fill_end());
         file.write_at(&zeros[..(self.zeroed - start) as usize], start).context("write", &self.path)?;
         Ok(Filled { file, path: self.path.clone() })
@@ -211,7 +217,8 @@ impl Space {
     pub(crate) fn set_tail(&self, path: PathBuf, offset: u64, spare: Option<Spare>) -> u64 {
         let reserved = self.reserve_end(offset);
         let (filler, zeroed) = spare.map_or((None, 0), |spare| (spare.filler, spare.zeroed));
-        self.lock().tail = Some(Tail { path, filler, reserved, zeroed });
+        let previous = self.lock().tail.replace(Tail { path, filler, reserved, zeroed });
+        assert!(previous.is_none(), "zeros were still being written to a closed segment");
         reserved
     }
 
@@ -224,6 +231,7 @@ impl Space {
     /// creates it now.
     pub(crate) fn take_spare(&self) -> Result<Spare, Error> {
         let mut state = self.lock();
+        assert!(!state.closed, "a closed WAL starts a segment");
         match state.spare.take() {
             Some(spare) => Ok(spare),
             None => self.make_spare(&mut state.spares_made),

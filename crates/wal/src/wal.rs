@@ -185,7 +185,7 @@ impl Wal {
         let blocks = segment.blocks(offset)?;
         let reserved = space.set_tail(segment.path.clone(), offset, None);
         segment.zero_ahead(offset, reserved.min(options.segment_bytes))?;
-        Ok(Wal {
+        let wal = Wal {
             disk,
             dir: dir.to_owned(),
             options,
@@ -201,7 +201,9 @@ impl Wal {
             space,
             reserved,
             poisoned: false,
-        })
+        };
+        wal.assert_invariants();
+        Ok(wal)
     }
 
     /// Opens the WAL for appending, and returns its contents after the snapshot `from`.
@@ -308,6 +310,7 @@ impl Wal {
             wal.write()?;
             wal.sync()?;
         }
+        wal.assert_invariants();
         Ok((wal, copy))
     }
 
@@ -348,6 +351,7 @@ impl Wal {
     pub fn sync(&mut self) -> Result<(), Error> {
         self.check()?;
         self.write()?;
+        assert_eq!(self.buffered_bytes(), 0, "an fsync would miss buffered records");
         if !self.options.no_sync {
             let tail = self.tail_segment();
             let result = tail.file.sync_data().context("sync", &tail.path);
@@ -403,6 +407,12 @@ impl Wal {
         let first_above = self.segments.iter().position(|segment| segment.name.first_index >= index);
         let kept_from = first_above.unwrap_or(self.segments.len()).saturating_sub(1);
         self.segments.drain(..kept_from);
+
+        self.assert_invariants();
+        assert!(
+            kept_from == 0 || self.segments[0].name.first_index < index,
+            "a segment that a restart needs was released"
+        );
     }
 
     /// Returns a worker that prepares disk space for this WAL on another thread.
@@ -444,6 +454,23 @@ impl Wal {
     /// Returns whether an earlier failure has made the WAL unusable.
     pub fn is_poisoned(&self) -> bool {
         self.poisoned
+    }
+
+    /// Checks the state after each change to the list of segments. No content of a file can violate these conditions:
+    /// opening reports a gap between segments as an error, and writes missing initial records.
+    fn assert_invariants(&self) {
+        assert!(!self.segments.is_empty(), "the open segment was released");
+        for (older, newer) in self.segments.iter().zip(self.segments.iter().skip(1)) {
+            assert_eq!(
+                older.name.sequence.wrapping_add(1),
+                newer.name.sequence,
+                "the locked segments have a gap"
+            );
+        }
+
+        assert!(self.offset > 0, "the open segment lacks its initial records");
+        assert!(block_end(self.offset) <= self.reserved, "records lie outside the reserved space");
+        assert_eq!(self.written.get(), self.position(), "a scrub would read to the wrong offset");
     }
 
     fn check(&self) -> Result<(), Error> {
@@ -497,7 +524,7 @@ impl Wal {
     }
 
     fn try_cut(&mut self) -> Result<PathBuf, Error> {
-        debug_assert_eq!(self.buffered_bytes(), 0, "a segment is closed before its last records are written");
+        assert_eq!(self.buffered_bytes(), 0, "a segment is closed before its last records are written");
         self.space.end_tail();
         let tail = self.tail_segment();
         tail.file.set_len(self.offset).context("truncate", &tail.path)?;
@@ -522,6 +549,7 @@ impl Wal {
         self.offset = head_len;
         self.written.set(self.position());
         self.reserved = self.space.set_tail(path.clone(), head_len, Some(spare));
+        self.assert_invariants();
         Ok(path)
     }
 }
