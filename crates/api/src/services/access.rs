@@ -42,14 +42,16 @@ pub async fn identify<M: Member>(member: &M, token: &str) -> Result<Identity, Er
     let auth = member.shared().auth();
     if let Tokens::Simple(_) = auth.tokens {
         // Another member may have just issued this token, and this member may not have applied the Raft entry that
-        // registers it yet. A simple token contains the Raft index that precedes that entry, so wait until this
-        // member has applied that index plus one.
+        // registers it yet. A simple token contains the Raft index that precedes that entry. Do not wait for that index,
+        // which may never come if the token is from before a restore. A read index covers every token issued so far.
         let index = tokens::index_of(token).and_then(|index| index.checked_add(1));
         let index = index.ok_or(Error::InvalidAuthToken)?;
         if index > member.raft().applied_index {
-            let waiting = member.wait_applied(index);
-            let limit = member.config().request_timeout;
-            tokio::time::timeout(limit, waiting).await.map_err(|_| Error::InvalidAuthToken)??;
+            let confirmed = Box::pin(member.read_index()).await;
+            // A failure does not matter if the entry has arrived meanwhile.
+            if index > member.raft().applied_index {
+                confirmed?;
+            }
         }
     }
     let unix = std::time::Duration::from_secs(member.unix_seconds());

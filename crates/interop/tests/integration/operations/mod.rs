@@ -11,6 +11,7 @@ mod memory;
 mod memory_limit;
 mod missing_files;
 mod offline_changes;
+mod old_tokens;
 mod overload;
 mod power_failures;
 mod prefix_quotas;
