@@ -141,13 +141,28 @@ impl Backend {
         // The lock keeps this process from replacing the file during the step. It also keeps a commit from taking the
         // second handle for another process that copies the file.
         let file = self.shared.db.lock();
+        Ok(file.db.scrub(scrub, &self.open_uncached(&file.db)?, pages_of(&file.db, bytes))?)
+    }
+
+    /// Reads the pages in [`Backend::damage`] again, and forgets those that verify or are no longer in use. Returns the
+    /// forgotten errors. Commits continue meanwhile, because a disk can take seconds to fail a read.
+    #[doc(hidden)]
+    pub fn recheck_damage(&self) -> Result<Vec<PageError>, Error> {
+        let (db, uncached) = {
+            let file = self.shared.db.lock();
+            (file.db.clone(), self.open_uncached(&file.db)?)
+        };
+        Ok(db.recheck_damage(&uncached)?)
+    }
+
+    fn open_uncached(&self, db: &bolt::Db) -> Result<UncachedFile, Error> {
         let path = &self.shared.path;
         let failed = |source| Error::Io { action: "scrub", path: path.clone(), source };
         let uncached = UncachedFile::open(&*self.shared.disk, path).map_err(failed)?;
-        if !file.db.is_at(path).map_err(failed)? {
+        if !db.is_at(path).map_err(failed)? {
             return Err(failed(std::io::Error::other("another file has replaced the open database")));
         }
-        Ok(file.db.scrub(scrub, &uncached, pages_of(&file.db, bytes))?)
+        Ok(uncached)
     }
 }
 

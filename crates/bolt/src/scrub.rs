@@ -4,6 +4,8 @@
 //! and saves only a key, so a scrub that takes hours keeps no pages from being reused. The traversal follows the branch
 //! pages in the memory map; the bytes that it verifies come from the disk. It continues after a damaged page, and skips
 //! the pages under a branch that cannot be read.
+//!
+//! A read error may be temporary, so [`Db::recheck_damage`] reads the pages that were recorded as damaged again.
 
 use std::ops::ControlFlow;
 
@@ -65,9 +67,15 @@ impl Db {
             until: scrub.pages + pages.max(1),
             found: Vec::new(),
             nested: Vec::new(),
+            only: None,
+            has_skipped: false,
         };
         if scrub.pages == 0 {
-            self.scrub_meta(file)?;
+            if self.check_meta(file)?.is_err()
+                && let Err(error) = self.check_meta(file)?
+            {
+                tx.snapshot.verified.report(error);
+            }
             step.found.extend(tx.snapshot.freelist().filter(|link| link.checksum.is_some()));
         }
         while step.pages < step.until
@@ -90,7 +98,10 @@ impl Db {
             }
         }
         for link in step.found {
-            if let Err(error) = read_page(&tx.snapshot, file, link)? {
+            // A single failed read must not quarantine the member.
+            if read_page(&tx.snapshot, file, link)?.is_err()
+                && let Err(error) = read_page(&tx.snapshot, file, link)?
+            {
                 tx.snapshot.verified.report(error);
             }
         }
@@ -98,21 +109,60 @@ impl Db {
         Ok(())
     }
 
-    /// Verifies that a restart would open the newest committed state.
-    fn scrub_meta(&self, file: &UncachedFile) -> Result<(), Error> {
+    /// Reads the pages in [`Db::damage`] again, and forgets those that verify or are no longer in use. Returns the forgotten
+    /// errors. `file` must be this database's file. Finding the pages takes a traversal of all branch pages.
+    ///
+    /// # Errors
+    /// If a read fails for a reason that does not indicate damage.
+    #[doc(hidden)]
+    pub fn recheck_damage(&self, file: &UncachedFile) -> Result<Vec<PageError>, Error> {
+        // Reading a page cannot disprove the other faults, which concern the structure of a tree.
+        let mut suspects = self.damage();
+        suspects.retain(|error| {
+            matches!(
+                error.fault,
+                PageFault::Unreadable | PageFault::Checksum { .. } | PageFault::MetaLost { .. }
+            )
+        });
+        if suspects.is_empty() {
+            return Ok(suspects);
+        }
+
+        let tx = self.read();
+        let search = Step::search(&tx.snapshot, &suspects);
+        let mut sound = Vec::new();
+        for error in &suspects {
+            let is_sound = match search.found.iter().find(|link| link.id == error.page) {
+                _ if error.page < 2 => self.check_meta(file)?.is_ok(),
+                // Requests read the cached page, which may differ from the one on the disk.
+                Some(link) => {
+                    read_page(&tx.snapshot, file, *link)?.is_ok() && tx.snapshot.verify(*link).is_ok()
+                }
+                None => !search.has_skipped,
+            };
+            if is_sound {
+                sound.push(error.clone());
+            }
+        }
+
+        self.read().snapshot.verified.forget(&sound);
+        Ok(sound)
+    }
+
+    /// Verifies that a restart would open the newest committed state. The inner result is the verdict.
+    fn check_meta(&self, file: &UncachedFile) -> Result<Result<(), PageError>, Error> {
         // Exclude commits, which overwrite the meta pages in place.
         let _writer = self.shared.writer.lock();
         let snapshot = self.read().snapshot;
         let fault = match choose_meta(&mut |buffer, offset| file.read_at(buffer, offset)) {
-            Ok((meta, _)) if meta == snapshot.meta => return Ok(()),
+            Ok((meta, _)) if meta == snapshot.meta => return Ok(Ok(())),
             Ok(_) | Err(MetaReadError::Meta(_)) => PageFault::MetaLost { txid: snapshot.meta.txid },
             Err(MetaReadError::Io(error)) if env::is_media_error(&error) => PageFault::Unreadable,
             Err(MetaReadError::Io(source)) => {
                 return Err(Error::Io { action: "read the meta pages", source });
             }
         };
-        snapshot.verified.report(fault.on(snapshot.meta.txid % 2));
-        Ok(())
+        Ok(Err(fault.on(snapshot.meta.txid % 2)))
     }
 }
 
@@ -125,16 +175,48 @@ struct Step<'a> {
     found: Vec<Link>,
     /// The names of the buckets that were found in the current bucket, and that have pages of their own.
     nested: Vec<Vec<u8>>,
+    /// If set, only the pages of these errors are selected.
+    only: Option<&'a [PageError]>,
+    /// Whether damage has hidden a part of a tree.
+    has_skipped: bool,
 }
 
-impl Step<'_> {
+impl<'a> Step<'a> {
+    /// Traverses all trees, and selects the pages of `errors`.
+    fn search(snapshot: &'a Snapshot, errors: &'a [PageError]) -> Self {
+        let found = snapshot.freelist().into_iter().collect();
+        let mut step = Self {
+            snapshot,
+            pages: 0,
+            until: 2 * snapshot.meta.high_water,
+            found,
+            nested: Vec::new(),
+            only: Some(errors),
+            has_skipped: false,
+        };
+
+        let mut buckets = vec![BucketPath::new()];
+        while let Some(path) = buckets.pop() {
+            // Only a cycle in a damaged file exceeds the depth or fills the step.
+            if path.len() > MAX_DEPTH || step.bucket(&path, &[]).is_break() {
+                step.has_skipped = true;
+                break;
+            }
+            buckets.extend(step.nested.drain(..).map(|name| [&path[..], &[name]].concat()));
+        }
+        step
+    }
+
     /// Selects the pages of a bucket from the key `from` onwards. If the step is full, returns `Break` with the key at
     /// which to resume.
     fn bucket(&mut self, path: &BucketPath, from: &[u8]) -> ControlFlow<Vec<u8>> {
         let mut bucket = Bucket::root_of(self.snapshot);
         for name in path {
             // The bucket may have been deleted since it was found. Damage on the way to it was reported then.
-            let Ok(Some(nested)) = bucket.bucket(name) else { return ControlFlow::Continue(()) };
+            let Ok(Some(nested)) = bucket.bucket(name) else {
+                self.has_skipped = true;
+                return ControlFlow::Continue(());
+            };
             bucket = nested;
         }
         match bucket.root_link() {
@@ -147,6 +229,7 @@ impl Step<'_> {
     fn tree(&mut self, link: Link, from: &[u8], is_new: bool, depth: usize) -> ControlFlow<Vec<u8>> {
         self.try_tree(link, from, is_new, depth).unwrap_or_else(|error| {
             self.snapshot.verified.report(error);
+            self.has_skipped = true;
             self.pages += 1;
             ControlFlow::Continue(())
         })
@@ -165,7 +248,9 @@ impl Step<'_> {
         let page = if link.is_plain_leaf() { None } else { Some(self.snapshot.page(link)?) };
         if is_new || page.is_none_or(|page| page.is_leaf()) {
             self.pages += self.snapshot.span(link)?;
-            self.found.push(link);
+            if self.only.is_none_or(|errors| errors.iter().any(|error| error.page == link.id)) {
+                self.found.push(link);
+            }
         }
         let Some(page) = page else { return Ok(ControlFlow::Continue(())) };
         if page.is_leaf() {

@@ -122,6 +122,11 @@ impl Verified {
         error
     }
 
+    /// Removes damage that a later read has not confirmed.
+    pub(crate) fn forget(&self, errors: &[PageError]) {
+        self.damage.lock().retain(|known| !errors.contains(known));
+    }
+
     pub(crate) fn damage(&self) -> Vec<PageError> {
         self.damage.lock().clone()
     }

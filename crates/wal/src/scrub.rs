@@ -42,6 +42,8 @@ pub struct Scrubber {
     last: Option<u64>,
     /// The sequence number of the next segment, and the rolling checksum at its start, or 0 if that is unknown.
     next: (u64, u32),
+    /// The same for the segment that was opened last.
+    opened: (u64, u32),
     current: Option<Segment>,
 }
 
@@ -56,7 +58,15 @@ struct Segment {
 
 impl Scrubber {
     pub(crate) fn new(disk: Arc<dyn Disk>, dir: PathBuf, written: WrittenEnd) -> Self {
-        Self { disk, dir, written, last: None, next: (0, 0), current: None }
+        Self { disk, dir, written, last: None, next: (0, 0), opened: (0, 0), current: None }
+    }
+
+    /// Returns a scrubber whose first pass reads only the segment that this one opened last.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn repeat_segment(&self) -> Self {
+        let fresh = Self::new(self.disk.clone(), self.dir.clone(), self.written.clone());
+        Self { last: Some(self.opened.0), next: self.opened, opened: self.opened, ..fresh }
     }
 
     /// Verifies about `bytes` of records. Returns `true` if the pass is complete; the next step then starts a new one.
@@ -93,6 +103,7 @@ impl Scrubber {
             return Ok(false);
         };
         let crc = if name.sequence == self.next.0 { self.next.1 } else { 0 };
+        self.opened = (name.sequence, crc);
         self.next = (name.sequence + 1, 0);
         let path = path_of(&self.dir, name);
         let file = match UncachedFile::open(&*self.disk, &path) {

@@ -116,3 +116,50 @@ fn adding_checksums_keeps_the_data_and_the_buffered_changes() {
     backend.release_resident();
     assert!(backend.view().record(key(50)).is_err());
 }
+
+fn scrub_all(backend: &Backend) {
+    let mut scrub = Scrub::default();
+    while !scrub.is_finished() {
+        backend.scrub(&mut scrub, 1 << 20).unwrap();
+    }
+}
+
+#[test]
+fn a_read_error_on_any_page_is_remembered_only_while_it_lasts() {
+    for checksums in [Checksums::On, Checksums::Off] {
+        let (disk, backend) = filled(checksums);
+        let mut forgotten = 0;
+        for offset in (0..backend.size_bytes()).step_by(4096) {
+            disk.fail_reads(path(), offset..offset + 1);
+            backend.release_resident();
+            scrub_all(&backend);
+            assert_eq!(backend.recheck_damage().unwrap(), [], "{offset}");
+
+            disk.fail_reads(path(), 0..0);
+            forgotten += backend.recheck_damage().unwrap().len();
+            assert_eq!(backend.damage(), [], "{offset}");
+        }
+        assert!(forgotten > 15, "{forgotten}");
+    }
+}
+
+#[test]
+fn lasting_damage_is_remembered_even_while_its_parent_is_unreadable() {
+    let (disk, backend) = filled(Checksums::On);
+    damage(&disk, 50);
+    scrub_all(&backend);
+    let lasting = backend.damage();
+
+    damage(&disk, 150);
+    assert!(backend.view().record(key(150)).is_err());
+    // This flips the bit back.
+    damage(&disk, 150);
+
+    disk.fail_reads(path(), 8192..u64::MAX);
+    backend.release_resident();
+    assert_eq!(backend.recheck_damage().unwrap(), []);
+
+    disk.fail_reads(path(), 0..0);
+    backend.recheck_damage().unwrap();
+    assert_eq!(backend.damage(), lasting);
+}

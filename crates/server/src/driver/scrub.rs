@@ -1,6 +1,9 @@
 //! The scrub thread. It adds checksums to the pages that another writer left without them, reads the database and the
 //! WAL from the disk periodically, and logs each damaged page, whichever thread found it.
 //!
+//! A read error may be temporary, so the thread reads damaged pages and segments again until they verify, whether or not
+//! a scrub is due. A segment is reported only after its second failure, because the report starts a repair.
+//!
 //! None of this is needed to serve requests, so no error here stops the member.
 
 use std::collections::BTreeSet;
@@ -33,6 +36,10 @@ const MAX_STEP_BYTES: u64 = 4 << 20;
 const FIRST_SCRUB_DELAY: Duration = Duration::from_secs(3600);
 /// The pause after an error that does not indicate damage.
 const RETRY_DELAY: Duration = Duration::from_secs(600);
+/// The shortest pause before damaged pages or a damaged segment are read again.
+const RECHECK_DELAY: Duration = Duration::from_secs(2);
+/// That pause is also at least this many times as long as the last such read took.
+const RECHECK_PAUSE_FACTOR: u32 = 10;
 
 /// Starts the thread, which runs until `ending` is closed.
 pub(crate) fn start(
@@ -54,14 +61,19 @@ pub(crate) fn start(
         pass: None,
         paused_until: Duration::ZERO,
         logged: BTreeSet::new(),
+        recheck_pages_at: Duration::ZERO,
+        suspects: Vec::new(),
     };
     let run = move || {
         let mut pause = STEP_INTERVAL;
         let mut pacer = env::pacing::Pacer::default();
         while ending.recv_timeout(pause).is_err_and(|error| error.is_timeout()) {
             pacer.pause();
-            pause = if work.step() { STEP_INTERVAL } else { IDLE_INTERVAL };
+            let is_scrubbing = work.step();
             work.log_damage();
+            work.recheck_pages();
+            let is_rechecking = work.recheck_segments();
+            pause = if is_scrubbing || is_rechecking { STEP_INTERVAL } else { IDLE_INTERVAL };
         }
         // A repair may stop the member before the loop has seen the damage.
         work.log_damage();
@@ -82,6 +94,16 @@ struct Work {
     paused_until: Duration,
     /// The damaged pages of the current file that have been logged.
     logged: BTreeSet<PageId>,
+    recheck_pages_at: Duration,
+    suspects: Vec<Suspect>,
+}
+
+/// A WAL segment that did not verify when it was last read.
+struct Suspect {
+    path: PathBuf,
+    scrubber: wal::Scrubber,
+    recheck_at: Duration,
+    is_reported: bool,
 }
 
 /// One scrub of the database, and then of the WAL.
@@ -127,6 +149,7 @@ impl Work {
         if self.pass.is_none() && self.next_pass_at.is_some_and(|due| now >= due) {
             let (database, damaged_segments) = Default::default();
             self.pass = Some(Pass { started: now, database, damaged_segments, has_skipped: false });
+            self.next_pass_at = now.checked_add(interval);
         }
         let Some(pass) = &mut self.pass else { return Ok(false) };
         let bytes = step_bytes(self.backend.size_in_use_bytes(), interval);
@@ -138,7 +161,6 @@ impl Work {
         match self.wal.step(bytes) {
             Ok(false) => {}
             Ok(true) => {
-                metrics.wal_damaged_segments.set_count(pass.damaged_segments.len() as u64);
                 if !pass.has_skipped {
                     metrics.scrub_last_completed.set_count(self.common.clock.unix().as_secs());
                 }
@@ -149,21 +171,19 @@ impl Work {
                     "damaged-wal-segments" => pass.damaged_segments.len() as u64,
                     "took" => now.saturating_sub(pass.started)
                 );
-                self.next_pass_at = pass.started.checked_add(interval);
                 self.pass = None;
             }
-            Err(wal::Error::Damaged { path, offset, source }) => {
-                log::error!(
-                    "found damage in the WAL. The member keeps running, but may be unable to restart until the damaged \
-                     file has been taken out of use. Check its disk",
-                    "path" => path.display().to_string(),
-                    "offset" => offset,
-                    "error" => types::error_chain(&source)
-                );
-                self.common.progress.health.report_segment(&path);
-                pass.damaged_segments.insert(path);
-                let count = metrics.wal_damaged_segments.get().max(pass.damaged_segments.len() as i64);
-                metrics.wal_damaged_segments.set(count);
+            Err(wal::Error::Damaged { path, .. }) => {
+                pass.damaged_segments.insert(path.clone());
+                if self.suspects.iter().all(|suspect| suspect.path != path) {
+                    let scrubber = self.wal.repeat_segment();
+                    self.suspects.push(Suspect {
+                        path,
+                        scrubber,
+                        recheck_at: now + RECHECK_DELAY,
+                        is_reported: false,
+                    });
+                }
             }
             Err(error) => {
                 log::warn!("failed to scrub the WAL", "error" => error.to_string());
@@ -172,6 +192,44 @@ impl Work {
             }
         }
         Ok(self.pass.is_some())
+    }
+
+    /// Reads the damaged pages again, if that is due.
+    fn recheck_pages(&mut self) {
+        let started = self.common.clock.now();
+        if self.logged.is_empty() || started < self.recheck_pages_at {
+            return;
+        }
+
+        // After an error the damage stays recorded, and it has been logged already.
+        for error in self.backend.recheck_damage().unwrap_or_default() {
+            log::warn!("a database page that was reported as damaged is now intact or no longer in use. Check the disk of this member",
+                "page" => error.page, "earlier-error" => error.fault.to_string());
+            self.logged.remove(&error.page);
+            // The error may have hidden other damage: under this page, or beyond the limit of the list.
+            self.next_pass_at = Some(started);
+        }
+        self.recheck_pages_at = next_recheck(started, self.common.clock.now());
+    }
+
+    /// Continues to read a suspect segment, if one is due. Returns whether one was.
+    fn recheck_segments(&mut self) -> bool {
+        if self.suspects.is_empty() {
+            return false;
+        }
+
+        let now = self.common.clock.now();
+        let due = self.suspects.iter().position(|suspect| now >= suspect.recheck_at);
+        if let Some(position) = due
+            && self.suspects[position].step(&self.common)
+        {
+            self.suspects.remove(position);
+        }
+
+        self.suspects.retain(|suspect| suspect.exists(&self.common));
+        let reported = self.suspects.iter().filter(|suspect| suspect.is_reported).count();
+        self.common.metrics.wal_damaged_segments.set_count(reported as u64);
+        due.is_some()
     }
 
     fn log_damage(&mut self) {
@@ -187,6 +245,46 @@ impl Work {
         }
         self.logged = damage.iter().map(|error| error.page).collect();
     }
+}
+
+impl Suspect {
+    /// Returns false once a purge or a repair has taken the segment out of the WAL.
+    fn exists(&self, common: &Common) -> bool {
+        common.disk.exists(&self.path).unwrap_or(true)
+    }
+
+    /// Reads a part of the segment. Returns true if that completes a read without an error.
+    fn step(&mut self, common: &Common) -> bool {
+        let path = self.path.display().to_string();
+        match self.scrubber.step(MAX_STEP_BYTES) {
+            Ok(is_finished) => {
+                if is_finished && self.exists(common) {
+                    log::warn!("a WAL file that failed verification is now intact. Check the disk of this member", "path" => path);
+                }
+                return is_finished;
+            }
+            Err(wal::Error::Damaged { offset, source, .. }) if !self.is_reported => {
+                log::error!(
+                    "found damage in the WAL. The member keeps running, but may be unable to restart until the damaged \
+                     file has been taken out of use. Check its disk",
+                    "path" => path,
+                    "offset" => offset,
+                    "error" => types::error_chain(&source)
+                );
+                common.progress.health.report_segment(&self.path);
+                self.is_reported = true;
+            }
+            Err(_) => {}
+        }
+
+        self.scrubber = self.scrubber.repeat_segment();
+        self.recheck_at = next_recheck(self.recheck_at, common.clock.now());
+        false
+    }
+}
+
+fn next_recheck(started: Duration, ended: Duration) -> Duration {
+    ended + (ended.saturating_sub(started) * RECHECK_PAUSE_FACTOR).clamp(RECHECK_DELAY, RETRY_DELAY)
 }
 
 /// Returns how many bytes one step of a scrub reads.

@@ -175,3 +175,24 @@ fn committed_entries_need_the_segment_of_their_start() {
     assert_eq!(read(&disk, at(2, 2), at(14, 2)).unwrap_err(), "the WAL no longer reaches back to index 2");
     assert_eq!(read(&disk, at(10, 2), at(14, 2)).unwrap().len(), 4);
 }
+
+#[test]
+fn a_damaged_segment_can_be_read_again_without_the_others() {
+    for number in 0..3 {
+        let (disk, mut log) = create();
+        append(&mut log, 1..=14, 1, 14);
+        let paths = segment_paths(&disk);
+        disk.fail_reads(&paths[number], 1024..1536);
+        let mut scrubber = log.scrubber();
+        while let Ok(is_finished) = scrubber.step(1000) {
+            assert!(!is_finished);
+        }
+
+        paths.iter().for_each(|path| disk.fail_reads(path, 1024..1536));
+        let mut again = scrubber.repeat_segment();
+        assert_eq!(scrub(&mut again, || {}), paths[number..=number]);
+
+        disk.fail_reads(&paths[number], 0..0);
+        assert!(scrub(&mut again.repeat_segment(), || {}).is_empty());
+    }
+}

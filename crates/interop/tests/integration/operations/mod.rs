@@ -22,6 +22,7 @@ mod sockets;
 mod space;
 mod space_settings;
 mod system_interfaces;
+mod temporary_damage;
 mod top;
 
 use interop::member::Member;
