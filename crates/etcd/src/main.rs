@@ -25,7 +25,7 @@ use std::sync::mpsc;
 use etcd::proxies;
 use server::config::startup::{self, DataDirError, DirKind};
 use server::config::{self, Config, Failure, Loaded, Outcome};
-use server::embed::{self, RunError};
+use server::embed::{self, RunError, Serving};
 use server::start::{damage, ending};
 use server::{log, systemd};
 
@@ -75,7 +75,7 @@ fn main() {
     let (mut config, is_interactive) = configure(&words);
     purge::start(server::memory::Limit::of(&config).shares());
     apply_host_defaults(&mut config);
-    let (mut stop, greeting) = systemd::extending_timeout(|| start(&config, &signals, events.clone()));
+    let (mut member, greeting) = systemd::extending_timeout(|| start(&config, &signals, events.clone()));
     systemd::notify_ready();
     if is_interactive {
         log::flush();
@@ -85,12 +85,15 @@ fn main() {
         match next_event.recv() {
             Ok(Event::Signal(signal)) => {
                 log::info!("received signal; shutting down", "signal" => signal.name());
-                stop();
+                stop(member);
                 signals.end_by(signal)
             }
             Ok(Event::RepairPrepared) => {
                 log::warn!("restarting the member in this process to install the repaired database");
-                stop();
+                if let Some(member) = &member {
+                    member.copy_reloaded_settings(&mut config);
+                }
+                stop(member);
                 signals.member_starts();
                 // Of the events of the stopped member, only a signal still matters.
                 for event in next_event.try_iter() {
@@ -100,7 +103,7 @@ fn main() {
                 }
                 // Forcing a new cluster again would remove the members that were added since the first start.
                 config.force_new_cluster = false;
-                (stop, _) = start(&config, &signals, events.clone());
+                (member, _) = start(&config, &signals, events.clone());
             }
             Ok(Event::Ended(Err(reason))) if ending::etcd_stops_too(&reason) => {
                 log::fatal("listener failed", &[("error", reason.into())])
@@ -108,7 +111,7 @@ fn main() {
             Ok(Event::Ended(Err(reason))) => log::exit_with_error("member stopped", &reason),
             Ok(Event::Ended(Ok(()))) | Err(_) => {
                 // Stop the member cleanly, so that its removal from the cluster is recorded in its data directory.
-                stop();
+                stop(member);
                 exit(0)
             }
         }
@@ -239,8 +242,9 @@ fn apply_host_defaults(config: &mut Config) {
     }
 }
 
-/// Starts the member. Returns once it serves clients, with a function that stops it and the greeting for a terminal.
-fn start(config: &Config, signals: &Signals, events: mpsc::Sender<Event>) -> (Box<dyn FnOnce()>, String) {
+/// Starts the member. Returns once it serves clients, with the greeting for a terminal. There is no member if its cluster
+/// has removed it.
+fn start(config: &Config, signals: &Signals, events: mpsc::Sender<Event>) -> (Option<Serving>, String) {
     let (removed, repaired) = (events.clone(), events.clone());
     let ended = move |reason: String| {
         let end = if reason == embed::REMOVED { Ok(()) } else { Err(reason) };
@@ -252,13 +256,19 @@ fn start(config: &Config, signals: &Signals, events: mpsc::Sender<Event>) -> (Bo
         Ok(member) => {
             member.on_repair_prepared(move || drop(repaired.send(Event::RepairPrepared)));
             let greeting = greeting::line(member.config(), member.client_urls());
-            (Box::new(move || member.stop()), greeting)
+            (Some(member), greeting)
         }
         Err(RunError::Fatal(reason)) if reason == embed::REMOVED => {
             let _ = removed.send(Event::Ended(Ok(())));
-            (Box::new(|| {}), reason)
+            (None, reason)
         }
         Err(error) => exit_after_failed_start(config, &error),
+    }
+}
+
+fn stop(member: Option<Serving>) {
+    if let Some(member) = member {
+        member.stop();
     }
 }
 

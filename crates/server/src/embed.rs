@@ -369,6 +369,17 @@ fn announce(config: &Config) -> Result<(), RunError> {
 }
 
 impl Serving {
+    /// Copies the settings that the member has reloaded since its start into `config`, for a restart in this process.
+    #[doc(hidden)]
+    pub fn copy_reloaded_settings(&self, config: &mut Config) {
+        let quota = self.node().quota();
+        if quota != apply::Quota::from_flag(config.quota_backend_bytes) {
+            config.quota_backend_bytes = quota.reported_bytes();
+            // A member watches the file only if these two values are equal.
+            config.quota_in_file = Some(config.quota_backend_bytes);
+        }
+    }
+
     /// Returns the member's configuration, including values that were determined during startup.
     pub fn config(&self) -> &Config {
         &self.config

@@ -16,6 +16,7 @@ mod overload;
 mod power_failures;
 mod prefix_quotas;
 mod quota_tools;
+mod reloaded_quota;
 mod repair;
 mod repair_combined;
 mod sockets;
