@@ -40,10 +40,11 @@ pub static CAUSES: &[Cause] = &[
         code: "quarantined",
         title: "a member is quarantined",
         depth: Depth::Metrics,
-        about: "The member's database is damaged, or its hash differs from that of a quorum. It refuses requests for \
-                data until it has repaired itself, but keeps voting and replicating.",
-        remedy: "Wait for the repair. If the member stays quarantined, its server log says why. Upstream etcd members \
-                 cannot send it a copy. If it finds no other source, replace it with `etcdctl member replace`.",
+        about: "The member's database is damaged, or its data differ from those of a quorum. It refuses requests for \
+                data, but keeps voting and replicating. Only damage is repaired automatically.",
+        remedy: "Read the reason in the member's server log. If its data differ, decide which side to keep: \
+                 `etcdctl doctor --explain data-differ` lists the steps. If it is damaged, wait for the repair. Upstream \
+                 etcd members cannot send it a copy. If it finds no other source, replace it with `etcdctl member replace`.",
         brings: &["failed-calls"],
     },
     Cause {
@@ -73,10 +74,13 @@ pub static CAUSES: &[Cause] = &[
         about: "The members returned different hashes for the same revision, so the result of a read depends on which \
                 member serves it. Databases above 64 MiB are hashed only with `--only data`, because hashing takes a \
                 while.",
-        remedy: "A retcd member that differs from a quorum normally repairs itself within a minute. Otherwise, \
-                 if a majority has the same hash, stop each member that differs, run `etcdctl member replace` for \
-                 it, and start it with an empty data directory. If no majority agrees, first save a snapshot of \
-                 every member. Then decide which member has the correct data, and replace the others.",
+        remedy: "Delete nothing yet: the quorum may be the wrong side, for example if only one member was restored. A retcd \
+                 member that differs from a quorum is quarantined, and preserves its database as the snapshot file \
+                 `member/outvoted.db` in its data directory. Save a snapshot of every other member, and decide which \
+                 side to keep. Writes that only the other side has are lost. To keep the quorum's data, stop the member \
+                 that differs, move its data directory away, and run `etcdctl member replace` for it. To keep that \
+                 member's data, stop all members, and restore each from that member's snapshot file with \
+                 `etcdutl snapshot restore`.",
         brings: &["corrupt", "quarantined"],
     },
     Cause {
@@ -85,7 +89,7 @@ pub static CAUSES: &[Cause] = &[
         depth: Depth::Port,
         about: "The members compared their data and found an inconsistency. The cluster accepts no writes until the \
                 alarm is disarmed.",
-        remedy: "Replace the inconsistent member; `etcdctl doctor --explain data-differ` lists the steps. Only then run \
+        remedy: "Decide which data to keep; `etcdctl doctor --explain data-differ` lists the steps. Only then run \
             `etcdctl alarm disarm`.",
         brings: &["failed-calls"],
     },

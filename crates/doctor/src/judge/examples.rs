@@ -284,6 +284,18 @@ const EXAMPLES: &[(&str, Change)] = &[
     }),
     ("login-wanted", |o| o.endpoints[0].hash = Seen::Unseen("etcdserver: permission denied".to_owned())),
     ("other-cluster", |o| o.endpoints[2].cluster_id = 8),
+    ("duplicate-member", |o| {
+        *o = healthy_of(1);
+        let first = o.endpoints[0].clone();
+        o.endpoints[0].url = url(2);
+        o.lists(|list| list[0].client_urls = vec![url(2)]);
+        o.endpoints.push(first);
+    }),
+    ("duplicate-member", |o| {
+        second_address(o, 1, 100);
+        o.status(3).leader = 2;
+    }),
+    ("duplicate-member", |o| second_address(o, 1, 101)),
     ("advertised-wrong", |o| o.lists(|list| list[1].client_urls = vec!["http://0.0.0.0:22379".to_owned()])),
     ("advertised-wrong", |o| o.lists(|list| list[2].client_urls = vec![url(1)])),
     ("advertised-wrong", |o| {
@@ -913,8 +925,10 @@ fn commands_are_for_the_member_and_its_machine() {
             o.keeper = Some(ServiceManager::Systemd);
         },
         &[
+            "etcdctl doctor --explain data-differ # the quorum may be the wrong side; continue only to keep its data",
             "systemctl stop etcd",
-            "etcdctl member replace 2 # prints how to start it again with an empty data directory",
+            "mv DIR DIR.old # keep the data directory of m2, and its --wal-dir if it has one",
+            "etcdctl member replace 2 # prints how to start it again with a new data directory",
         ],
     );
 }
@@ -1047,4 +1061,24 @@ fn every_cause_has_an_example() {
     // This cause occurs only as a consequence of another one.
     let missing: Vec<_> = causes().map(|cause| cause.code).filter(|code| !shown.contains(code)).collect();
     assert_eq!(missing, ["one-from-standstill"]);
+}
+
+/// Adds an endpoint that responds as m1, which started at second 100. Its metrics have this ID and start time.
+fn second_address(observed: &mut Observed, id: u64, started: u64) {
+    observed.endpoints.push(Endpoint { url: url(4), ..observed.endpoints[0].clone() });
+    for (number, id, started) in [(0, 1, 100), (3, id, started)] {
+        let page = format!("etcd_server_id{{server_id=\"{id}\"}} 1\nprocess_start_time_seconds {started}\n");
+        observed.counts(number, &page, &page);
+    }
+}
+
+#[test]
+fn a_second_address_or_a_load_balancer_is_no_duplicate_member() {
+    for (id, started) in [(1, 100), (2, 101)] {
+        let mut observed = healthy();
+        second_address(&mut observed, id, started);
+        let later = observed.status(3);
+        (later.revision, later.term, later.leader) = (600, 1, 2);
+        assert!(judge(&observed).is_empty(), "{id}");
+    }
 }

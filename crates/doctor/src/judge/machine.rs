@@ -86,10 +86,15 @@ pub fn revive(observed: &Observed, endpoint: &Endpoint) -> String {
     }
 }
 
-/// Returns the commands that replace a member with bad data. It rejoins empty and receives the data of the other
-/// members.
+/// Returns the commands that replace a member whose data differ. Its files are kept, because they may be the only copy of
+/// the wanted data.
 pub fn replace(observed: &Observed, id: u64) -> String {
     let endpoint = observed.endpoints.iter().find(|endpoint| endpoint.member_id == id);
     let stop = endpoint.map(|endpoint| stop(observed, endpoint) + "\n").unwrap_or_default();
-    format!("{stop}etcdctl member replace {id:x} # prints how to start it again with an empty data directory")
+    format!(
+        "etcdctl doctor --explain data-differ # the quorum may be the wrong side; continue only to keep its data\n\
+         {stop}mv DIR DIR.old # keep the data directory of {}, and its --wal-dir if it has one\n\
+         etcdctl member replace {id:x} # prints how to start it again with a new data directory",
+        observed.name(id)
+    )
 }

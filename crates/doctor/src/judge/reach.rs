@@ -53,6 +53,19 @@ pub static CAUSES: &[Cause] = &[
         brings: &["member-lists-differ", "data-differ", "removed-runs"],
     },
     Cause {
+        code: "duplicate-member",
+        title: "several servers have the same member ID",
+        depth: Depth::Port,
+        about: "The endpoints report one member ID, but different client URLs, leaders or start times. Each server may \
+                accept writes that the others never get. Usually a snapshot was restored on several machines without \
+                `--name` and `--initial-cluster`, or a data directory was copied.",
+        remedy: "Stop the clients, and save a snapshot from each endpoint. If one server is a stray copy, stop it. \
+                 Otherwise choose the snapshot to keep, and restore all members from it, each with its own `--name` and \
+                 `--initial-advertise-peer-urls` and with the same `--initial-cluster`. Writes that only the other \
+                 servers accepted are not in the restored cluster.",
+        brings: &["member-lists-differ", "data-differ", "advertised-wrong"],
+    },
+    Cause {
         code: "advertised-wrong",
         title: "a member advertises a client URL at which clients cannot reach it",
         depth: Depth::Port,
@@ -137,6 +150,7 @@ pub fn judge(observed: &Observed) -> Vec<Finding> {
     let mut found = Vec::new();
     found.extend(observed.endpoints.iter().filter_map(|endpoint| connection(observed, endpoint)));
     found.extend(clusters(observed));
+    found.extend(duplicates(observed));
     found.extend(observed.roster().iter().flat_map(|member| advertised(observed, member)));
     found.extend(observed.endpoints.iter().filter_map(addresses));
     found.extend(open_to_all(observed));
@@ -257,6 +271,63 @@ fn clusters(observed: &Observed) -> Option<Finding> {
         text,
         format!("etcdctl --endpoints {} endpoint status -w table", shell_word(urls.join(","))),
     ))
+}
+
+/// Reports servers that share a member ID. All other checks see only one of them.
+fn duplicates(observed: &Observed) -> Vec<Finding> {
+    let mut by_id: BTreeMap<(u64, u64), Vec<&Endpoint>> = BTreeMap::new();
+    for endpoint in observed.endpoints.iter().filter(|endpoint| endpoint.member_id != 0) {
+        by_id.entry((endpoint.cluster_id, endpoint.member_id)).or_default().push(endpoint);
+    }
+
+    let mut found = Vec::new();
+    for ((_, id), endpoints) in by_id {
+        let evidence =
+            endpoints.iter().find_map(|one| endpoints.iter().find_map(|other| difference(one, other)));
+        let Some(evidence) = evidence else { continue };
+
+        let urls: Vec<_> = endpoints.iter().map(|endpoint| endpoint.url.clone()).collect();
+        let text = format!(
+            "{} report the same member ID {id:x}, but are separate servers: their {evidence} differ",
+            list(&urls)
+        );
+        let next =
+            "etcdctl doctor --explain duplicate-member # then decide which server has the correct data";
+        found.push(Finding::error("duplicate-member", text, next));
+    }
+    found
+}
+
+/// Names what shows that two endpoints with one member ID are not two addresses of one server. Revisions and terms show
+/// nothing, because they can change between two requests.
+fn difference(one: &Endpoint, other: &Endpoint) -> Option<&'static str> {
+    if own_client_urls(one).zip(own_client_urls(other)).is_some_and(|(one, other)| one != other) {
+        return Some("advertised client URLs");
+    }
+
+    if let Some((one, other)) = one.status.known().zip(other.status.known())
+        && one.term == other.term
+        && one.leader != other.leader
+        && one.leader != 0
+        && other.leader != 0
+    {
+        return Some("leaders");
+    }
+
+    (start_time(one)? != start_time(other)?).then_some("start times")
+}
+
+fn own_client_urls(endpoint: &Endpoint) -> Option<&Vec<String>> {
+    let own = endpoint.members.known()?.iter().find(|member| member.id == endpoint.member_id)?;
+    Some(&own.client_urls).filter(|urls| !urls.is_empty())
+}
+
+/// Returns when the member's process started. Behind a proxy, the metrics may be those of another process.
+fn start_time(endpoint: &Endpoint) -> Option<f64> {
+    let metrics = &endpoint.metrics.known()?.first;
+    let is_own =
+        metrics.by("etcd_server_id", "server_id").contains_key(&*format!("{:x}", endpoint.member_id));
+    metrics.value("process_start_time_seconds").filter(|_| is_own)
 }
 
 fn advertised(observed: &Observed, member: &Member) -> Vec<Finding> {

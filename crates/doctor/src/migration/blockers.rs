@@ -10,8 +10,9 @@ use crate::observed::{Endpoint, Observed, Server};
 use crate::text::plain;
 
 /// The doctor's findings that block a migration although all members answer.
-const BLOCKING_CODES: [&str; 7] = [
+const BLOCKING_CODES: [&str; 8] = [
     "other-cluster",
+    "duplicate-member",
     "member-lists-differ",
     "member-unreached",
     "follower-behind",

@@ -42,7 +42,7 @@ fn members_with_different_data() -> anyhow::Result<()> {
     ensure!(seen.report["findings"][0]["members"] == serde_json::json!(["n2"]), "{seen:?}");
     // The suggested command works.
     let next = seen.report["findings"][0]["next"].as_str().unwrap_or_default();
-    let replace = next.lines().find_map(|line| line.strip_prefix("etcdctl ")).context("no command")?;
+    let replace = next.lines().rev().find_map(|line| line.strip_prefix("etcdctl ")).context("no command")?;
     let replace = replace.split(" # ").next().unwrap_or_default();
     cluster.members[2].stop()?;
     let tool = Ctl { program: ours("etcdctl"), endpoint: cluster.members[0].client_url() };
