@@ -103,6 +103,12 @@ impl Replayer {
         self.apply_in_memory(entry).map(drop)
     }
 
+    /// Like [`Replayer::preview`], and returns whether authentication or a missing permission made the entry fail.
+    #[doc(hidden)]
+    pub fn preview_is_denied(&mut self, entry: &Entry) -> Result<bool, FatalApplyError> {
+        Ok(matches!(self.applier.apply(entry, Duration::ZERO)?.result, Err(ApplyError::Auth(_))))
+    }
+
     /// Commits the database if many changes are waiting.
     pub fn commit_if_full(&mut self) -> Result<(), backend::Error> {
         if self.uncommitted_bytes >= COMMIT_BYTES || self.backend().is_batch_full() {

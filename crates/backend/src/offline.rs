@@ -14,7 +14,8 @@ use env::{Disk, small_file};
 
 use crate::{BucketId, Error, View, schema};
 
-const FILE_NAME: &str = "offline-auth";
+#[doc(hidden)]
+pub const FILE_NAME: &str = "offline-auth";
 const FIRST_LINE: &str = "retcd-offline-auth 1\n";
 const MAX_BYTES: usize = 64;
 const ROOT: &[u8] = b"root";

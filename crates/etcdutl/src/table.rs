@@ -119,6 +119,7 @@ static FILES: &[FlagSpec] = &[DATA_DIR, WAL_DIR];
 
 static RESET_ROOT_FLAGS: &[FlagSpec] = &[
     DATA_DIR,
+    WAL_DIR,
     FlagSpec::new(
         "new-password",
         Kind::Text,
@@ -130,6 +131,7 @@ static RESET_ROOT_FLAGS: &[FlagSpec] = &[
 
 static AUTH_DISABLE_FLAGS: &[FlagSpec] = &[
     DATA_DIR,
+    WAL_DIR,
     FlagSpec::new(
         "on-every-member",
         Kind::Bool,

@@ -6,14 +6,17 @@
 //! - The stored password is used only at login, never while an entry is applied. So [`reset_root`] may change it on
 //!   just one member of a running cluster. The user then logs in through that member and sets it everywhere with
 //!   `etcdctl user passwd root`. The auth revision is compared with entries, so it is raised only in a single-member
-//!   cluster.
+//!   cluster that has applied all requests, and only after a Raft snapshot ([`raft_log`]).
 //! - Whether authentication is enabled affects how every entry is applied. So [`disable`] must be run on all members
 //!   while all are stopped. It refuses a database with several members unless `--on-every-member` confirms this.
+//!   It also refuses if an entry that is left to apply would have another result.
 //!
 //! Both commands use one transaction, and log a prominent warning. They record a raised auth revision beside the
 //! database, so that a repair does not undo the change ([`backend::offline`]).
 //!
 //! **Source**: etcd `server/auth/store.go` (the data that a login and an apply read).
+
+mod raft_log;
 
 use std::env::VarError;
 use std::path::Path;
@@ -27,6 +30,7 @@ use env::{Disk, Random};
 use prost::Message as _;
 use proto::authpb::{Role, User, UserAddOptions};
 
+use self::raft_log::RaftLog;
 use super::Invocation;
 use crate::failure::Failure;
 use crate::files::{self, MemberFiles};
@@ -47,8 +51,7 @@ pub fn run_reset_root(invocation: &Invocation) -> Result<(), Failure> {
         let text = format!("--bcrypt-cost must be between {} and {}", costs.start(), costs.end());
         return Err(Failure::arguments(text));
     }
-    let db = MemberFiles::new(&flags.text("data-dir"), "").db();
-    files::must_exist(&db)?;
+    let member = member_files(flags)?;
     let new_password = match (flags.is_given("new-password"), std::env::var(NEW_PASSWORD)) {
         (true, _) => flags.text("new-password"),
         (false, Ok(password)) => password,
@@ -60,16 +63,25 @@ pub fn run_reset_root(invocation: &Invocation) -> Result<(), Failure> {
         half.copy_from_slice(&env::real::OsRandom.next_u64().to_ne_bytes());
     }
     let hash = hash(&new_password, cost, salt)?;
-    let members = reset_root(files::disk(), &db, &hash, super::timeout(flags))?;
-    let next = match members {
-        0 | 1 => "Start the member and log in with the new password.",
-        _ => {
+    let is_final = reset_root(files::disk(), &member, &hash, super::timeout(flags))?;
+    let next = match is_final {
+        true => "Start the member and log in with the new password.",
+        false => {
             "Only this member knows the new password. Start it, then connect to this member only and set the password for the cluster:\n  \
              etcdctl --endpoints THIS_MEMBER --user root user passwd root"
         }
     };
-    write_stdout(&format!("The root password was changed in {}.\n{next}\n", db.display()));
+    write_stdout(&format!("The root password was changed in {}.\n{next}\n", member.db().display()));
     Ok(())
+}
+
+fn member_files(flags: &cli::Flags) -> Result<MemberFiles, Failure> {
+    let member = MemberFiles::new(&flags.text("data-dir"), &flags.text("wal-dir"));
+    files::must_exist(&member.db())?;
+    if !flags.text("wal-dir").is_empty() && !wal::exists(&*files::disk(), &member.wal_dir)? {
+        return Err(wal::Error::NoSegments { dir: member.wal_dir }.into());
+    }
+    Ok(member)
 }
 
 /// Prompts for the password twice on a terminal, and otherwise reads the first line of stdin.
@@ -101,9 +113,8 @@ fn hash(new_password: &str, cost: u32, salt: [u8; 16]) -> Result<String, Failure
 /// Runs `auth disable`.
 pub fn run_disable(invocation: &Invocation) -> Result<(), Failure> {
     let flags = &invocation.flags;
-    let db = MemberFiles::new(&flags.text("data-dir"), "").db();
-    files::must_exist(&db)?;
-    let done = disable(files::disk(), &db, flags.bool("on-every-member"), super::timeout(flags))?;
+    let member = member_files(flags)?;
+    let done = disable(files::disk(), &member, flags.bool("on-every-member"), super::timeout(flags))?;
     write_stdout(match done {
         true => "Authentication switched off.\n",
         false => "Authentication was already off.\n",
@@ -116,36 +127,59 @@ fn open(disk: Arc<dyn Disk>, db: &Path, timeout: Duration) -> Result<bolt::Db, F
     bolt::Db::open(disk, db, options).map_err(files::open_failure)
 }
 
-/// Sets the password of root and ensures that root has the root role. Returns the number of members in the cluster.
-fn reset_root(disk: Arc<dyn Disk>, path: &Path, hash: &str, timeout: Duration) -> Result<usize, Failure> {
+/// Records a Raft snapshot at the database's position.
+fn record_snapshot(
+    log: Result<RaftLog, Failure>,
+    db: &bolt::Db,
+    disk: &dyn Disk,
+    member: &MemberFiles,
+) -> Result<(), Failure> {
+    let log = log?;
+    // A killed member may not have fsynced its last commit.
+    files::repeat_commit(db)?;
+    log.record_snapshot(disk, member)
+}
+
+/// Sets the password of root. Returns whether all present and future members will have it. Otherwise nothing else is
+/// changed that affects how entries are applied, and the user must set the password through Raft.
+fn reset_root(
+    disk: Arc<dyn Disk>,
+    member: &MemberFiles,
+    hash: &str,
+    timeout: Duration,
+) -> Result<bool, Failure> {
+    let path: &Path = &member.db();
+    let log = RaftLog::read(&disk, member, &files::open_backend(disk.clone(), path, timeout, true)?);
     let db = open(disk.clone(), path, timeout)?;
     let members = members(&db)?;
-    let mut tx = db.write()?;
-    let mut users = tx.create_bucket_if_missing(BucketId::AuthUsers.name())?;
-    let Some(stored) = users.get(ROOT.as_bytes())? else {
-        let text = format!(
-            "{}: there is no user root, so there is no root password to reset (authentication cannot be enabled \
-             without that user); nothing was changed",
-            path.display()
+    let mut root = root_user(&db, path)?;
+
+    let is_applied = log.as_ref().is_ok_and(RaftLog::is_applied);
+    if log.is_ok() && !is_applied {
+        log::warn(
+            "the WAL has requests that the database has not applied. If one of them sets the root password, the \
+             login will fail: then stop the member with SIGTERM, and run this command again",
+            &[],
         );
-        return Err(Failure::error(text));
-    };
-    let mut root = User::decode(stored).map_err(|error| {
-        Failure::error(format!("{}: the root user's record cannot be decoded: {error}", path.display()))
-    })?;
+    }
+    let is_final = members <= 1 && is_applied && record_snapshot(log, &db, &*disk, member).is_ok();
+
     root.password = hash.to_owned().into();
     root.options = Some(UserAddOptions { no_password: false });
-    if !root.roles.iter().any(|role| role == ROOT) {
+    if (is_final || is_enabled(&db)?) && !root.roles.iter().any(|role| role == ROOT) {
         root.roles.push(ROOT.to_owned());
         root.roles.sort();
     }
-    users.put(ROOT.as_bytes(), &root.encode_to_vec())?;
-    let mut roles = tx.create_bucket_if_missing(BucketId::AuthRoles.name())?;
-    if roles.get(ROOT.as_bytes())?.is_none() {
-        let role = Role { name: ROOT.into(), key_permission: Vec::new() };
-        roles.put(ROOT.as_bytes(), &role.encode_to_vec())?;
-    }
-    if members <= 1 {
+
+    let mut tx = db.write()?;
+    tx.create_bucket_if_missing(BucketId::AuthUsers.name())?.put(ROOT.as_bytes(), &root.encode_to_vec())?;
+    if is_final {
+        // Root does not need this record, but it decides whether a later `role add root` succeeds.
+        let mut roles = tx.create_bucket_if_missing(BucketId::AuthRoles.name())?;
+        if roles.get(ROOT.as_bytes())?.is_none() {
+            let role = Role { name: ROOT.into(), key_permission: Vec::new() };
+            roles.put(ROOT.as_bytes(), &role.encode_to_vec())?;
+        }
         commit_with_next_revision(tx, &*disk, path)?;
     } else {
         tx.commit()?;
@@ -156,16 +190,48 @@ fn reset_root(disk: Arc<dyn Disk>, path: &Path, hash: &str, timeout: Duration) -
         "THE ROOT PASSWORD WAS RESET OFFLINE without the old password; investigate if this is unexpected",
         &[("path", path.into()), ("members", members.into())],
     );
-    Ok(members)
+    Ok(is_final)
+}
+
+fn get(db: &bolt::Db, bucket: BucketId, key: &[u8]) -> Result<Option<Vec<u8>>, Failure> {
+    let tx = db.read();
+    let Some(bucket) = tx.bucket(bucket.name())? else { return Ok(None) };
+    Ok(bucket.get(key)?.map(<[u8]>::to_vec))
+}
+
+fn is_enabled(db: &bolt::Db) -> Result<bool, Failure> {
+    Ok(get(db, BucketId::Auth, schema::AUTH_ENABLED)?.is_some_and(|value| value == [1]))
+}
+
+fn root_user(db: &bolt::Db, path: &Path) -> Result<User, Failure> {
+    let Some(stored) = get(db, BucketId::AuthUsers, ROOT.as_bytes())? else {
+        let text = format!(
+            "{}: there is no user root, so there is no root password to reset (authentication cannot be enabled \
+             without that user); nothing was changed",
+            path.display()
+        );
+        return Err(Failure::error(text));
+    };
+    User::decode(&stored[..]).map_err(|error| {
+        Failure::error(format!("{}: the root user's record cannot be decoded: {error}", path.display()))
+    })
 }
 
 /// Disables authentication. Returns whether it was enabled.
 fn disable(
     disk: Arc<dyn Disk>,
-    path: &Path,
+    member: &MemberFiles,
     on_every_member: bool,
     timeout: Duration,
 ) -> Result<bool, Failure> {
+    let path: &Path = &member.db();
+    let (log, depends_on_auth) = {
+        let backend = files::open_backend(disk.clone(), path, timeout, true)?;
+        let log = RaftLog::read(&disk, member, &backend);
+        let depends_on_auth = log.as_ref().map_or(Ok(false), |log| log.depends_on_auth(backend))?;
+        (log, depends_on_auth)
+    };
+
     let db = open(disk.clone(), path, timeout)?;
     let members = members(&db)?;
     if members > 1 && !on_every_member {
@@ -176,12 +242,36 @@ fn disable(
             path.display()
         )));
     }
-    let mut tx = db.write()?;
-    let mut auth = tx.create_bucket_if_missing(BucketId::Auth.name())?;
-    if auth.get(schema::AUTH_ENABLED)? != Some(&[1]) {
+    if depends_on_auth {
+        return Err(Failure::error(format!(
+            "{}: the WAL has requests that the database has not applied, and disabling authentication could change \
+             their results; nothing was changed. Stop the clients, start the cluster, stop it with SIGTERM once it is \
+             ready, and run this command again. If the command has already succeeded on other members, do not start \
+             them together with this one: keep the side that has a quorum, and replace the other members",
+            path.display()
+        )));
+    }
+    if !is_enabled(&db)? {
         return Ok(false);
     }
-    auth.put(schema::AUTH_ENABLED, &[0])?;
+
+    if log.is_err() {
+        log::warn(
+            "cannot read the WAL, for example because --wal-dir is missing. If the member was killed, requests that \
+             it denied just before may take effect at its next start",
+            &[],
+        );
+    }
+    if let Err(failure) = record_snapshot(log, &db, &*disk, member) {
+        log::warn(
+            "cannot record a Raft snapshot. If upstream etcd runs on this directory, A NEW MEMBER COULD LOSE WRITES. \
+             Before you add or replace a member, run `etcdctl snapshot save`, and restore all members from that file",
+            &[("reason", failure.text.unwrap_or_default().into())],
+        );
+    }
+
+    let mut tx = db.write()?;
+    tx.create_bucket_if_missing(BucketId::Auth.name())?.put(schema::AUTH_ENABLED, &[0])?;
     commit_with_next_revision(tx, &*disk, path)?;
     files::repeat_commit(&db)?;
 
@@ -208,7 +298,10 @@ fn commit_with_next_revision(mut tx: WriteTx<'_>, disk: &dyn Disk, path: &Path) 
     tx.commit()?;
 
     let member_dir = disk.parent_of(&disk.parent_of(path));
-    if let Err(error) = backend::offline::record_auth_revision(disk, &member_dir, revision) {
+    let recorded = backend::offline::record_auth_revision(disk, &member_dir, revision);
+    // The owner matters only if the umask has made the file private.
+    let _ = raft_log::copy_owner(path, &member_dir.join(backend::offline::FILE_NAME));
+    if let Err(error) = recorded {
         log::warn(
             "cannot record the change beside the database; a repair of a lost database may undo it",
             &[("path", member_dir.as_path().into()), ("error", files::reason(&error).into())],
@@ -219,12 +312,16 @@ fn commit_with_next_revision(mut tx: WriteTx<'_>, disk: &dyn Disk, path: &Path) 
 
 #[cfg(test)]
 mod tests {
-    use env::sim::SimDisk;
+    use env::sim::{Fault, SimDisk, Survival};
+    use proto::etcdserverpb as pb;
+    use types::{Entry, EntryKind, HardState, LogPosition};
 
     use super::*;
-    use crate::test_files::{killed_db, place, without_one_meta_page};
+    use crate::test_files::{killed, killed_db, place, without_one_meta_page};
 
     const DB: &str = "d/member/snap/db";
+    const APPLIED: u64 = 603;
+    const SMALL: wal::Options = wal::Options { segment_bytes: 1 << 20, no_sync: false };
 
     /// Returns the fixture with authentication enabled and a root user that has the no-password option.
     fn with_auth(members: usize) -> SimDisk {
@@ -245,7 +342,46 @@ mod tests {
             bucket.put(format!("{number:x}").as_bytes(), b"{}").unwrap();
         }
         tx.commit().unwrap();
+
+        // The WAL ends at the database's last entry. It has no Raft snapshot, and its commit index lags.
+        let old = wal::read(&killed(), &member().wal_dir, LogPosition::default()).unwrap();
+        let mut log =
+            wal::Wal::create(Arc::new(disk.clone()), &member().wal_dir, &old.metadata, SMALL).unwrap();
+        let hard_state = Some(HardState { commit: APPLIED - 1, ..old.hard_state });
+        log.append(&wal::Batch { entries: &old.entries[..APPLIED as usize], hard_state }).unwrap();
+        log.close().unwrap();
         disk
+    }
+
+    fn member() -> MemberFiles {
+        MemberFiles::new("d", "")
+    }
+
+    /// Returns a single member whose WAL ends with a request that the database has not applied.
+    fn with_unapplied(user: &str, mut request: pb::InternalRaftRequest) -> SimDisk {
+        let disk = with_auth(1);
+        reset_root(Arc::new(disk.clone()), &member(), "old", timeout()).unwrap();
+        request.header =
+            Some(pb::RequestHeader { id: 1, username: user.into(), auth_revision: revision(&disk) });
+
+        let (mut log, _) =
+            wal::Wal::open(Arc::new(disk.clone()), &member().wal_dir, LogPosition::default(), SMALL).unwrap();
+        let entries = [Entry {
+            index: APPLIED + 1,
+            term: 3,
+            kind: EntryKind::Normal,
+            data: request.encode_to_vec().into(),
+        }];
+        log.append(&wal::Batch { entries: &entries, hard_state: None }).unwrap();
+        log.close().unwrap();
+        disk
+    }
+
+    fn put() -> pb::InternalRaftRequest {
+        pb::InternalRaftRequest {
+            put: Some(pb::PutRequest { key: "k".into(), ..Default::default() }),
+            ..Default::default()
+        }
     }
 
     fn stored(disk: &SimDisk, bucket: &[u8], key: &[u8]) -> Vec<u8> {
@@ -267,12 +403,19 @@ mod tests {
             let disk = with_auth(members);
             let before = revision(&disk);
             let hash = password::hash("new", password::MIN_COST, [7; 16]).unwrap();
-            assert_eq!(reset_root(Arc::new(disk.clone()), Path::new(DB), &hash, timeout()).unwrap(), members);
+            assert_eq!(
+                reset_root(Arc::new(disk.clone()), &member(), &hash, timeout()).unwrap(),
+                members == 1
+            );
             let root = User::decode(&stored(&disk, b"authUsers", b"root")[..]).unwrap();
             assert!(password::verify(&root.password, "new"));
             assert_eq!(root.roles, ["reader", "root"]);
             assert_eq!(root.options, Some(UserAddOptions { no_password: false }));
-            assert!(!stored(&disk, b"authRoles", b"root").is_empty());
+            assert_eq!(
+                stored(&disk, b"authRoles", b"root").is_empty(),
+                members > 1,
+                "all members keep the same roles"
+            );
             assert_eq!(stored(&disk, b"auth", schema::AUTH_ENABLED), [1]);
             assert_eq!(revision(&disk), before + raised, "{members} members");
             let alice = User::decode(&stored(&disk, b"authUsers", b"alice")[..]).unwrap();
@@ -284,8 +427,8 @@ mod tests {
     fn a_damaged_meta_page_does_not_undo_a_change() {
         let (disabled, reset) = (with_auth(1), with_auth(1));
         let before = revision(&reset);
-        disable(Arc::new(disabled.clone()), Path::new(DB), false, timeout()).unwrap();
-        reset_root(Arc::new(reset.clone()), Path::new(DB), "new", timeout()).unwrap();
+        disable(Arc::new(disabled.clone()), &member(), false, timeout()).unwrap();
+        reset_root(Arc::new(reset.clone()), &member(), "new", timeout()).unwrap();
 
         for disk in [disabled, reset].iter().flat_map(without_one_meta_page) {
             assert_eq!(revision(&disk), before + 1);
@@ -296,7 +439,7 @@ mod tests {
     fn without_root_nothing_changes() {
         let disk = SimDisk::new();
         place(&disk, DB, &killed_db());
-        let failure = reset_root(Arc::new(disk.clone()), Path::new(DB), "h", timeout()).unwrap_err();
+        let failure = reset_root(Arc::new(disk.clone()), &member(), "h", timeout()).unwrap_err();
         assert!(failure.text.unwrap().contains("there is no user root"));
         assert!(stored(&disk, b"authUsers", b"root").is_empty());
     }
@@ -305,7 +448,7 @@ mod tests {
     fn authentication_is_switched_off_on_all_members_or_on_none() {
         let disk = with_auth(1);
         let before = revision(&disk);
-        let off = |disk: &SimDisk, every| disable(Arc::new(disk.clone()), Path::new(DB), every, timeout());
+        let off = |disk: &SimDisk, every| disable(Arc::new(disk.clone()), &member(), every, timeout());
         assert_eq!(off(&disk, false), Ok(true));
         assert_eq!(stored(&disk, b"auth", schema::AUTH_ENABLED), [0]);
         assert_eq!(revision(&disk), before + 1);
@@ -323,7 +466,7 @@ mod tests {
         let disk = with_auth(1);
         let running =
             bolt::Db::open(Arc::new(disk.clone()), Path::new(DB), bolt::Options::default()).unwrap();
-        let failure = disable(Arc::new(disk.clone()), Path::new(DB), false, timeout()).unwrap_err();
+        let failure = disable(Arc::new(disk.clone()), &member(), false, timeout()).unwrap_err();
         assert!(failure.text.unwrap().contains("another process has the file open"));
         drop(running);
     }
@@ -334,5 +477,59 @@ mod tests {
         assert_eq!(hash(""), Err(Failure::new(128, "empty password")));
         assert!(hash(&"x".repeat(73)).is_err());
         assert!(hash(&"x".repeat(72)).is_ok());
+    }
+
+    #[test]
+    fn a_reset_keeps_the_auth_revision_if_entries_may_depend_on_it() {
+        let without_wal = with_auth(1);
+        without_wal.remove_dir_all(&member().wal_dir).unwrap();
+        let torn = with_auth(1);
+        let (segment, end) =
+            wal::Wal::open(Arc::new(torn.clone()), &member().wal_dir, LogPosition::default(), SMALL)
+                .unwrap()
+                .0
+                .position();
+        torn.overwrite(&member().wal_dir.join(segment.file_name()), end + 4096, b"torn");
+
+        for disk in [with_unapplied(ROOT, put()), without_wal, torn] {
+            let before = revision(&disk);
+            assert_eq!(reset_root(Arc::new(disk.clone()), &member(), "new", timeout()), Ok(false));
+            assert_eq!(revision(&disk), before);
+            assert_eq!(User::decode(&stored(&disk, b"authUsers", b"root")[..]).unwrap().password, "new");
+        }
+    }
+
+    #[test]
+    fn authentication_stays_on_if_an_unapplied_entry_depends_on_it() {
+        let enable = pb::InternalRaftRequest { auth_enable: Some(Default::default()), ..Default::default() };
+        for (user, request, is_refused) in
+            [(ROOT, put(), false), ("alice", put(), true), (ROOT, enable, true)]
+        {
+            let disk = with_unapplied(user, request);
+            let result = disable(Arc::new(disk.clone()), &member(), false, timeout());
+            assert_eq!(result.is_err(), is_refused, "{user}: {result:?}");
+            assert_eq!(stored(&disk, b"auth", schema::AUTH_ENABLED), [u8::from(is_refused)]);
+        }
+    }
+
+    #[test]
+    fn no_crash_leaves_the_change_without_its_raft_snapshot() {
+        let original = with_auth(1);
+        for operation in 1.. {
+            let disk = original.crash(Survival::Everything);
+            disk.fail_after(operation, Fault::PowerLoss);
+            let result = disable(Arc::new(disk.clone()), &member(), false, timeout());
+
+            let disk = disk.crash(Survival::Random(operation));
+            let snapshot = crate::commands::v2store::newest_snapshot(&disk, &member()).unwrap();
+            if snapshot.position.index > 0 || stored(&disk, b"auth", schema::AUTH_ENABLED) == [0] {
+                assert_eq!(snapshot.position.index, APPLIED, "{operation}");
+                assert_eq!(membership::read_v2_store(&snapshot.data).unwrap().members.len(), 1);
+            }
+            if result == Ok(true) {
+                break;
+            }
+            assert!(operation < 100, "{result:?}");
+        }
     }
 }

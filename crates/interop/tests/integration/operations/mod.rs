@@ -10,6 +10,7 @@ mod dns_discovery;
 mod memory;
 mod memory_limit;
 mod missing_files;
+mod offline_auth;
 mod offline_changes;
 mod old_tokens;
 mod overload;
