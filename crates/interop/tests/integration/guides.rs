@@ -35,7 +35,7 @@ use interop::programs::ours;
 use rustix::process::{Pid, Signal, kill_process_group};
 
 /// The pages that are run, each with the least number of commands that the parser must find in it.
-const PAGES: [(&str, usize); 28] = [
+const PAGES: [(&str, usize); 30] = [
     ("docs/operate/authentication.md", 11),
     ("docs/backup/overview.md", 5),
     ("docs/backup/monitoring.md", 5),
@@ -47,6 +47,8 @@ const PAGES: [(&str, usize); 28] = [
     ("docs/operate/configuration.md", 3),
     ("docs/operate/console.md", 3),
     ("docs/recover/disaster-recovery.md", 7),
+    ("docs/recover/changed-addresses.md", 4),
+    ("docs/recover/full-volume.md", 0),
     ("docs/doctor.md", 6),
     ("docs/start/install.md", 1),
     ("docs/operate/membership.md", 10),
