@@ -97,8 +97,9 @@ pub async fn await_peers(
 async fn listen(directory: &Directory, listeners: &[Listener]) -> Vec<Caller> {
     let period = match directory.state {
         State::Continued => RESTART_PERIOD,
-        // On average, etcd waits as long before it elects itself.
-        _ => (directory.election_timeout / 2).max(2 * RESTART_PERIOD),
+        // etcd waits for up to one election timeout before it elects itself, and for half of one on average.
+        State::New => (directory.election_timeout / 2).max(2 * RESTART_PERIOD),
+        State::Restored | State::Forced => directory.election_timeout.max(2 * RESTART_PERIOD),
     };
 
     let own = RemoteCluster { id: directory.cluster, members: directory.members.clone() };

@@ -222,6 +222,12 @@ impl Repair<'_> {
         Ok(approved.snapshot().position.index)
     }
 
+    /// Deletes the database that [`Repair::prepare`] has built, because the damage has not lasted.
+    #[doc(hidden)]
+    pub fn cancel(&self) {
+        self.discard(&self.prepared());
+    }
+
     /// Fails if the WAL is damaged, because a start would then reject a prepared database. A record that is being written
     /// can look like damage, so a running member must try again.
     #[doc(hidden)]

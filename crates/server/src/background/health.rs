@@ -213,6 +213,16 @@ async fn repair_database(node: &Node, settings: &Arc<Options>) {
                 while node.wait_applied(index).await.is_err() {
                     sleep(INTERVAL).await;
                 }
+                if cause(node) != Some(Cause::Pages) {
+                    // If this fails, the next start checks the prepared database like any other.
+                    let _ = with_repair(node, settings, |repair| {
+                        repair.cancel();
+                        Ok(())
+                    })
+                    .await;
+                    continue;
+                }
+
                 log::warn!("prepared a sound database; the next start of this member installs it", "index" => index);
                 return node.progress().health.repair_prepared.notify_one();
             }
