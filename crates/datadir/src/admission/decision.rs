@@ -92,6 +92,7 @@ pub enum Reason {
 /// | Restored, sole voter | `--initial-cluster` names several members, and the stored peer URL is not this one's | Refuse: `RestoredAlone` |
 /// | | Any member calls, or one in `--initial-cluster` runs | Refuse: `AddressInUse` |
 /// | Continued, sole voter | Two members of its cluster call, and it has never known one of them | Refuse: `UnknownMembers` |
+/// | | A learner lists an addition or a promotion that it has never known | Refuse: `UnknownMembers` |
 /// | New | A peer has seen it run | Refuse: `Emptied` |
 /// | | A peer has another origin | Refuse: `OtherData` |
 /// | | A quorum has another cluster ID | Refuse: `OtherCluster` |
@@ -116,7 +117,9 @@ pub fn decide(directory: &Directory, survey: &Survey) -> Verdict {
         State::Restored if directory.is_sole_voter() => {
             vec![facts.restored_alone(), facts.expected_by_others()]
         }
-        State::Continued if directory.is_sole_voter() => vec![facts.unknown_members()],
+        State::Continued if directory.is_sole_voter() => {
+            vec![facts.unknown_members(), facts.unknown_change()]
+        }
         State::New => vec![
             facts.objection(Reason::Emptied, |peer| peer.has_seen_run(directory.id)).map(Verdict::Refuse),
             facts.other_data().map(Verdict::Refuse),
@@ -223,6 +226,22 @@ impl Facts<'_> {
 
         let urls: Vec<&str> = callers.map(|caller| caller.peer_urls.as_str()).collect();
         refuse(Reason::UnknownMembers, urls.join(", ")).filter(|_| has_unknown && urls.len() > 1)
+    }
+
+    /// A sole voter stores each membership change before a learner can apply it.
+    fn unknown_change(&self) -> Option<Verdict> {
+        let Directory { members, removed, .. } = self.directory;
+        let is_news =
+            |peer: &Answer, listed: &Member| match members.iter().find(|known| known.id == listed.id) {
+                // Older etcd releases can list a learner as a voter.
+                Some(known) => peer.is_retcd && known.is_learner && !listed.is_learner,
+                None => !removed.contains(&listed.id),
+            };
+
+        let is_ahead = |peer: &Answer| {
+            self.is_in_cluster(peer) && peer.cluster.members.iter().any(|listed| is_news(peer, listed))
+        };
+        self.objection(Reason::UnknownMembers, is_ahead).map(Verdict::Refuse)
     }
 
     fn listed_by_other_cluster(&self) -> Option<Verdict> {

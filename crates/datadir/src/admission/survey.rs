@@ -31,11 +31,16 @@ pub async fn check(directory: &Directory, client: &Client, listeners: &[Listener
 
     match directory.state {
         State::Forced => ask_former_cluster(directory, client, listeners, &mut poller.survey).await,
-        state if directory.is_sole_voter() => {
-            if state == State::Restored {
-                let is_remote = |urls: &&Vec<String>| !urls.iter().any(|url| listens_at(listeners, url));
-                poller.add(directory.configured_elsewhere().filter(is_remote).cloned());
-            }
+        State::Continued if directory.is_sole_voter() => {
+            let learners = directory.members.iter().filter(|member| member.id != directory.id);
+            poller.add(learners.map(|learner| learner.peer_urls.clone()));
+            let (callers, _) =
+                tokio::join!(listen(directory, listeners), timeout(RESTART_PERIOD, poller.complete()));
+            poller.survey.callers = callers;
+        }
+        State::New | State::Restored if directory.is_sole_voter() => {
+            let is_remote = |urls: &&Vec<String>| !urls.iter().any(|url| listens_at(listeners, url));
+            poller.add(directory.configured_elsewhere().filter(is_remote).cloned());
             let (callers, ()) = tokio::join!(listen(directory, listeners), poller.complete());
             poller.survey.callers = callers;
         }

@@ -169,6 +169,10 @@ fn sole_voters() {
     with_learners.members[1..].iter_mut().for_each(|member| member.is_learner = true);
     assert_eq!(verdict(&with_learners, &called(CLUSTER, 2)), "join");
     assert_eq!(verdict(&with_learners, &called(CLUSTER, 3)), "refuse unknown-members");
+    assert_eq!(verdict(&with_learners, &survey(3, &[Old])), "refuse unknown-members", "they were promoted");
+    assert_eq!(verdict(&with_learners, &survey(3, &[Etcd(0)])), "join");
+    assert_eq!(verdict(&with_learners, &survey(4, &[Etcd(0)])), "refuse unknown-members");
+    assert_eq!(verdict(&shrunk, &survey(3, &[Old])), "join", "the peer has not applied the removals yet");
 
     let mut restored = Directory { configured_peers: vec![urls(2)], ..directory(Restored, 1) };
     assert_eq!(verdict(&restored, &Survey::default()), "join");

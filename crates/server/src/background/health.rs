@@ -156,11 +156,11 @@ async fn set_state(node: &Node) {
 
 fn log_rival(leader: MemberId) {
     let message = format!(
-        "this member is quarantined: it knows no other voter, but other members with its cluster ID have a leader, so it was \
+        "this member is quarantined: it knows no other voter, but other members with its cluster ID know another leader, so it was \
          emptied, restored or reverted without them. To keep this member's data, stop those members, {REGROW}. To keep their \
          data, replace this member: {REPLACE}"
     );
-    log::error!(&message, "reason-code" => "unknown-members", "remote-leader-id" => leader);
+    log::error!(&message, "reason-code" => "unknown-members", "remote-member-id" => leader);
 }
 
 fn log_state(state: State, is_outvoted: bool) {

@@ -173,10 +173,16 @@ impl PeerSide {
     /// Returns whether this member leads as the only voter, and another member leads too. A sole voter commits every
     /// addition and promotion itself, so that leader has another history, which Raft would mix with this one.
     fn has_rival_leader(&self, message: &raftpb::Message) -> bool {
-        use raftpb::MessageType::{MsgApp, MsgHeartbeat, MsgSnap};
+        use raftpb::MessageType::{MsgApp, MsgAppResp, MsgHeartbeat, MsgHeartbeatResp, MsgSnap};
         let progress = &self.common.progress;
 
-        if matches!(message.r#type(), MsgApp | MsgHeartbeat | MsgSnap) && progress.is_leader() {
+        let shows_leader = match message.r#type() {
+            MsgApp | MsgHeartbeat | MsgSnap => true,
+            // A learner gets its term only from a leader. Raft would take that term, and then win the next one.
+            MsgAppResp | MsgHeartbeatResp => message.term() > progress.term(),
+            _ => false,
+        };
+        if shows_leader && progress.is_leader() {
             let cluster = self.shared.cluster();
             let sender = MemberId(message.from());
             if cluster.voters().map(|voter| voter.id).eq([progress.leader()]) && !cluster.is_removed(sender) {

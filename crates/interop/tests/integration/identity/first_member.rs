@@ -55,3 +55,40 @@ fn a_reverted_first_member_serves_only_while_the_others_have_no_leader() -> anyh
     others.iter_mut().try_for_each(Member::kill)?;
     await_keys(first, 1)
 }
+
+#[test]
+fn a_first_member_that_was_reverted_to_when_it_had_a_learner_does_not_take_over() -> anyhow::Result<()> {
+    let flags = ["--strict-reconfig-check=false"];
+    let mut cluster = Cluster::start(&[&subject()], &flags)?;
+    cluster.join(&subject(), &["--learner"], &flags)?;
+    let mut learner = None;
+    eventually("the learner starts", || {
+        learner = status(&cluster.members[1]).ok().and_then(|status| status.header);
+        Ok(learner.is_some())
+    })?;
+    cluster.members[0].stop()?;
+    take_image(&cluster.members[0])?;
+    cluster.members[0].run()?;
+
+    let id = format!("{:x}", learner.context("a header")?.member_id);
+    eventually(
+        "it is promoted",
+        || Ok(ctl(&cluster.members[0]).run(&["member", "promote", &id])?.code == 0),
+    )?;
+    cluster.join(&subject(), &[], &flags)?;
+    cluster.members[2].wait_serving()?;
+    cluster.move_leader(2)?;
+    put(&cluster.members[1], 3)?;
+
+    // The others cannot answer while it starts.
+    let [first, others @ ..] = &mut cluster.members[..] else { unreachable!() };
+    others.iter().try_for_each(Member::pause)?;
+    first.kill()?;
+    revert(first)?;
+    first.run()?;
+    others.iter().try_for_each(Member::resume)?;
+
+    await_notice(first, "unknown-members", "msg")?;
+    ensure!(served_keys(first).is_err());
+    others.iter().try_for_each(|member| await_keys(member, 3))
+}
