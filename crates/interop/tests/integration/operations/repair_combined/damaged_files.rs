@@ -6,10 +6,10 @@
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::Read;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, ensure};
+use anyhow::ensure;
 use env::{Random, SeededRandom};
 use interop::cluster::{Cluster, POLL_INTERVAL, ask, eventually};
 use interop::member::Member;
@@ -18,14 +18,13 @@ use interop::scripts::put;
 use interop::utl::Utl;
 use proto::etcdserverpb as pb;
 
-use super::damage::{count_records, database};
-use super::offline_changes::{enable_auth, etcdutl};
-use super::repair::{PAGE, REPAIRED, overwrite};
+use super::{USED_BYTES, copy, seeds};
+use crate::operations::damage::{count_records, database};
+use crate::operations::offline_changes::{enable_auth, etcdutl};
+use crate::operations::repair::{PAGE, REPAIRED, overwrite};
 
 /// How long members may neither serve nor exit before they count as unavailable.
 const OBSERVATION_TIMEOUT: Duration = Duration::from_secs(12);
-/// The files have no data after this offset.
-const USED_BYTES: u64 = 512 << 10;
 const KEYS_PER_PHASE: usize = 8;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -286,8 +285,8 @@ impl Case {
         Ok(outcomes)
     }
 
-    /// Returns a summary of the outcomes.
-    fn check(&self) -> anyhow::Result<String> {
+    /// Returns the number of members that serve after a repair, and a summary of the outcomes.
+    fn check(&self) -> anyhow::Result<(usize, String)> {
         let (mut cluster, held) = self.prepare()?;
         let members = &mut cluster.members[..];
         for (number, damage) in &self.damages {
@@ -322,8 +321,8 @@ impl Case {
 
         let serving =
             |outcomes: &[Outcome]| outcomes.iter().filter(|outcome| outcome.served.is_some()).count();
-        let repaired = on.iter().filter(|outcome| outcome.is_repaired).count();
-        Ok(format!("{repaired} repaired, {} serve, {} without repair", serving(&on), serving(&off)))
+        let repaired = on.iter().filter(|outcome| outcome.is_repaired && outcome.served.is_some()).count();
+        Ok((repaired, format!("{} serve, {} without repair", serving(&on), serving(&off))))
     }
 }
 
@@ -342,7 +341,7 @@ fn write(cluster: &Cluster, phase: &str) -> anyhow::Result<Keys> {
     }
 
     cluster.settle()?;
-    cluster.members.iter().try_for_each(super::repair::commit)?;
+    cluster.members.iter().try_for_each(crate::operations::repair::commit)?;
     Ok(keys)
 }
 
@@ -378,37 +377,25 @@ fn served_keys(member: &Member) -> anyhow::Result<Option<Keys>> {
     Ok(Some(keys))
 }
 
-/// Replaces the directory `to` with a copy of `from`, without the unused ends of the preallocated files.
-fn copy(from: &Path, to: &Path) -> anyhow::Result<()> {
-    if to.exists() {
-        std::fs::remove_dir_all(to)?;
-    }
-    std::fs::create_dir(to)?;
-
-    for entry in std::fs::read_dir(from)? {
-        let name = entry?.file_name();
-        let source = from.join(&name);
-        if source.is_dir() {
-            copy(&source, &to.join(name))?;
-        } else {
-            std::io::copy(&mut File::open(source)?.take(USED_BYTES), &mut File::create(to.join(name))?)?;
-        }
-    }
-    Ok(())
-}
-
 #[test]
 fn a_repair_loses_no_write_and_undoes_no_action() -> anyhow::Result<()> {
-    let seeds = std::env::var("RETCD_REPAIR_SEEDS").unwrap_or_else(|_| "0-2".to_owned());
-    let (first, last) = seeds.split_once('-').context("RETCD_REPAIR_SEEDS=first-last")?;
-
     let mut failures = 0;
-    for seed in first.parse::<u64>()?..=last.parse()? {
+    let mut repairs = 0;
+    for seed in seeds("RETCD_REPAIR_SEEDS", "0-2")? {
         let case = Case::new(seed);
-        let result = case.check();
-        failures += usize::from(result.is_err());
-        println!("seed {seed}: {case:?}: {}", result.unwrap_or_else(|error| format!("FAILED: {error:#}")));
+        match case.check() {
+            Ok((repaired, summary)) => {
+                repairs += repaired;
+                println!("seed {seed}: {case:?}: {repaired} repaired, {summary}");
+            }
+            Err(error) => {
+                failures += 1;
+                println!("seed {seed}: {case:?}: FAILED: {error:#}");
+            }
+        }
     }
+
     ensure!(failures == 0, "{failures} cases have failed");
+    ensure!(repairs > 0, "no member has repaired itself and then served");
     Ok(())
 }
