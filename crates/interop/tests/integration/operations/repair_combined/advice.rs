@@ -26,7 +26,7 @@ impl Recovery<'_> {
     /// [`Site::grow`] completes their replacement.
     pub fn run(&mut self) -> anyhow::Result<()> {
         for _ in 0..=MAX_REMEDIES {
-            let seen = Observation::settled(self.site)?;
+            let seen = Observation::settled(self.site, self.incident.follows_manual())?;
             if seen.is_healthy() {
                 return Ok(());
             }
@@ -35,7 +35,9 @@ impl Recovery<'_> {
             // A reason code comes with more specific advice than one of etcd's errors.
             let refusal = seen.refusals.iter().min_by_key(|(_, refusal)| refusal.reason == ETCD_ERROR);
             if seen.is_divergent() {
-                self.outcome.add(Fault::Divergent, &seen);
+                let fault =
+                    if self.is_second_cluster(&seen)? { Fault::SecondCluster } else { Fault::Divergent };
+                self.outcome.add(fault, &seen);
                 self.keep_wanted_side(&seen)?;
             } else if let Some((number, refusal)) = refusal {
                 self.outcome.reasons.push(refusal.reason.clone());
@@ -47,6 +49,17 @@ impl Recovery<'_> {
             }
         }
         bail!("the cluster is not healthy after {MAX_REMEDIES} remedies")
+    }
+
+    fn is_second_cluster(&mut self, seen: &Observation) -> anyhow::Result<bool> {
+        let [quorum, rest] = &seen.groups[..] else { return Ok(false) };
+        if quorum.len() == 1 || !self.site.nodes[rest[0]].is_started_first {
+            return Ok(false);
+        }
+
+        self.site.command(|site| {
+            Ok(site.nodes[quorum[0]].client.cluster_id()? != site.nodes[rest[0]].client.cluster_id()?)
+        })
     }
 
     fn follow(&mut self, number: usize, refusal: &Refusal, seen: &Observation) -> anyhow::Result<()> {
@@ -62,18 +75,26 @@ impl Recovery<'_> {
                 self.site.await_members(&[number])
             }
             "left-out" if keeps_own_data => self.force_from(number),
-            "cluster-running" | "other-cluster" if keeps_own_data || self.incident.takes_alternative => {
+            "cluster-running" | "other-cluster" | "restored-alone"
+                if keeps_own_data || self.incident.takes_alternative =>
+            {
                 self.restore_all(seen)
             }
-            "restored-alone" | "other-data" => self.restore_all(seen),
+            "other-data"
+                if self.wanted_group(seen).is_some_and(|group| group.len() > 1)
+                    && !self.incident.takes_alternative =>
+            {
+                self.start_empty(number)
+            }
+            "other-data" => self.restore_all(seen),
             "outvoted" if keeps_own_data => {
                 let preserved = self.site.nodes[number].member.data_dir().join("member/outvoted.db");
                 std::fs::copy(preserved, self.site.dir.join(FRESH_SNAPSHOT))?;
                 self.restore_all_from(FRESH_SNAPSHOT)
             }
             "lost-entries" => self.catch_up(number, seen),
-            "emptied" | "cluster-running" | "other-cluster" | "address-in-use" | "unknown-members"
-            | "left-out" | "outvoted" | ETCD_ERROR => self.replace(number, seen),
+            "emptied" | "restored-alone" | "cluster-running" | "other-cluster" | "address-in-use"
+            | "unknown-members" | "left-out" | "outvoted" | ETCD_ERROR => self.replace(number, seen),
             _ => {
                 self.outcome.add(Fault::UnknownRefusal, format!("n{number}: {}", refusal.record.trim()));
                 self.replace(number, seen)
@@ -123,6 +144,17 @@ impl Recovery<'_> {
             Some(_) => self.site.nodes[number].stop(false),
             None => self.rebuild(),
         }
+    }
+
+    fn start_empty(&mut self, number: usize) -> anyhow::Result<()> {
+        let initial = self.site.initial_cluster(0..NODES);
+        let node = &mut self.site.nodes[number];
+        node.stop(false)?;
+        node.wipe()?;
+        node.set_flag(&initial);
+
+        self.restart(number, Some("--initial-cluster-state=existing"))?;
+        self.site.await_members(&[number])
     }
 
     fn catch_up(&mut self, number: usize, seen: &Observation) -> anyhow::Result<()> {

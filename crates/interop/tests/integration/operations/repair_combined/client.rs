@@ -18,7 +18,7 @@ pub const PASSWORD: &str = "secret";
 pub const CALL_TIMEOUT: Duration = Duration::from_secs(20);
 /// Short, because a member drops requests silently during an election.
 pub const WRITE_TIMEOUT: Duration = Duration::from_secs(2);
-const WRITE_INTERVAL: Duration = Duration::from_millis(400);
+const WRITE_INTERVAL: Duration = Duration::from_millis(500);
 /// Short, so that a write reaches a member that serves only for a moment after its start.
 const RECONNECT_INTERVAL: Duration = Duration::from_millis(40);
 const LOGIN_ERRORS: [&str; 3] = ["user name is empty", "invalid auth token", "revision of auth store is old"];
@@ -131,6 +131,11 @@ impl Client {
         let list: pb::MemberListResponse =
             self.call("Cluster/MemberList", &interop::reconfigure::LINEARIZABLE)?;
         Ok((list.header.context("no header")?.member_id, list.members))
+    }
+
+    pub fn cluster_id(&mut self) -> anyhow::Result<u64> {
+        let status: pb::StatusResponse = self.call("Maintenance/Status", &())?;
+        Ok(status.header.context("no header")?.cluster_id)
     }
 
     pub fn snapshot(&mut self) -> anyhow::Result<Vec<u8>> {

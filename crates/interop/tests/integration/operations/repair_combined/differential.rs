@@ -12,7 +12,9 @@ use super::outcome::{Fault, Outcome, Product};
 use super::procedure::{NODES, Procedure};
 use super::{drill, seeds};
 
-const DEFAULT_SEEDS: &str = "0-2";
+/// Procedures whose results depend on no race: growing after each offline auth command (19, 77), one member restored
+/// without identity flags (63), and all members restored with a new token (66).
+const DEFAULT_SEEDS: &str = "19,63,66,77";
 
 struct Report {
     product: Product,
@@ -60,6 +62,17 @@ fn keep_logs(dir: &Path) -> anyhow::Result<PathBuf> {
     Ok(kept)
 }
 
+/// Runs `work` on one thread per input, and returns the results in the order of the inputs.
+fn in_parallel<I: Send, T: Send>(
+    inputs: impl IntoIterator<Item = I>,
+    work: impl Fn(I) -> anyhow::Result<T> + Sync,
+) -> anyhow::Result<Vec<T>> {
+    std::thread::scope(|scope| {
+        let threads: Vec<_> = inputs.into_iter().map(|input| scope.spawn(|| work(input))).collect();
+        threads.into_iter().map(|thread| thread.join().expect("a drill has panicked")).collect()
+    })
+}
+
 fn run_seed(seed: u64, products: &[Product]) -> anyhow::Result<Vec<Report>> {
     let procedure = Procedure::new(seed);
     let Some(incident) = procedure.incidents.last() else { return Ok(Vec::new()) };
@@ -70,24 +83,28 @@ fn run_seed(seed: u64, products: &[Product]) -> anyhow::Result<Vec<Report>> {
     let mut baseline = load_baseline(seed, &procedure);
 
     let mut reports = Vec::new();
-    for product in Product::ALL.into_iter().filter(|product| products.contains(product)) {
-        if let (Product::Etcd, Some(outcome)) = (product, &baseline) {
-            reports.push(Report { product, outcome: outcome.clone(), has_failed: false });
-            continue;
-        }
+    let mut pending: Vec<_> = Product::ALL.into_iter().filter(|product| products.contains(product)).collect();
+    if let (Some(Product::Etcd), Some(outcome)) = (pending.first(), &baseline) {
+        reports.push(Report { product: pending.remove(0), outcome: outcome.clone(), has_failed: false });
+    }
 
-        let name = product.name();
-        let mut dir = tempfile::Builder::new().prefix(&format!("drill-{seed}-{name}-")).tempdir()?;
+    let runs = in_parallel(pending, |product| {
+        let mut dir =
+            tempfile::Builder::new().prefix(&format!("drill-{seed}-{}-", product.name())).tempdir()?;
         dir.disable_cleanup(std::env::var_os("RETCD_KEEP").is_some());
+
         let begun = Instant::now();
         let outcome = drill::run(dir.path(), &procedure, product);
+        Ok((product, outcome, dir, begun.elapsed()))
+    })?;
 
+    for (product, outcome, dir, took) in runs {
         let failure = outcome.failure(product, &procedure, baseline.as_ref());
         let verdict = match &failure {
             Some(failure) => format!("FAILED ({failure}, see {})", keep_logs(dir.path())?.display()),
             None => "passed".to_owned(),
         };
-        println!("seed {seed} on {name} {verdict} in {:.0?}: {title}: {outcome}", begun.elapsed());
+        println!("seed {seed} on {} {verdict} in {took:.0?}: {title}: {outcome}", product.name());
 
         if product == Product::Etcd && failure.is_none() {
             save_baseline(seed, &procedure, &outcome)?;
@@ -119,24 +136,17 @@ fn print_summary(product: Product, reports: &[Report]) {
 fn recovery_drills_end_in_one_cluster_with_the_wanted_data() -> anyhow::Result<()> {
     let seeds = seeds("RETCD_DRILL_SEEDS", DEFAULT_SEEDS)?;
     let products = products()?;
-    let jobs = interop::number("RETCD_DRILL_JOBS", 4)?.max(1);
+    let jobs = interop::number("RETCD_DRILL_JOBS", 2)?.max(1);
 
     let next = AtomicUsize::new(0);
-    let work = || {
+    let by_job = in_parallel(0..jobs, |_| {
         let mut reports = Vec::new();
         while let Some(seed) = seeds.get(next.fetch_add(1, Ordering::Relaxed)) {
             reports.extend(run_seed(*seed, &products)?);
         }
-        anyhow::Ok(reports)
-    };
-
-    let mut reports = Vec::new();
-    std::thread::scope(|scope| {
-        for worker in (0..jobs).map(|_| scope.spawn(work)).collect::<Vec<_>>() {
-            reports.extend(worker.join().expect("a drill has panicked")?);
-        }
-        anyhow::Ok(())
+        Ok(reports)
     })?;
+    let reports: Vec<_> = by_job.into_iter().flatten().collect();
 
     products.iter().for_each(|product| print_summary(*product, &reports));
     let failures = reports.iter().filter(|report| report.has_failed).count();

@@ -151,6 +151,7 @@ impl<'a> Drill<'a> {
             }
             Step::Start(number) => {
                 self.allow_unwitnessed_cluster(number);
+                self.site.nodes[number].is_started_first = self.site.select(Node::has_served).is_empty();
                 self.site.nodes[number].start()
             }
             Step::Change(number) => {

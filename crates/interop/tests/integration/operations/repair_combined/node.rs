@@ -44,6 +44,8 @@ pub struct Node {
     pub is_enabled: bool,
     /// Whether the data directory holds the data that the operator wants.
     pub is_wanted: bool,
+    /// Whether no other member had served in its current run when the procedure started this one.
+    pub is_started_first: bool,
     /// The latest refusal since the operator started the member, unless the member has served since.
     pub refusal: Option<Refusal>,
     pub spawned: Instant,
@@ -75,6 +77,7 @@ impl Node {
             is_upstream,
             is_enabled: false,
             is_wanted: true,
+            is_started_first: false,
             refusal: None,
             spawned: Instant::now(),
             number,
@@ -214,7 +217,10 @@ impl Node {
             let line = std::mem::take(&mut self.partial_record);
             let has_reason = self.refusal.as_ref().is_some_and(|refusal| !refusal.has_exited);
 
-            if line.contains("\"reason-code\"") {
+            if line.contains(r#""reason-code":"unconfirmed""#) {
+                // The advice is to start the peers, which the supervisor does. One of them must give the reason.
+                self.refusal = None;
+            } else if line.contains("\"reason-code\"") {
                 let record: Value = serde_json::from_str(&line)?;
                 self.refuse(
                     record["reason-code"].as_str().unwrap_or(UNKNOWN),

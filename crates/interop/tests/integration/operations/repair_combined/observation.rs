@@ -42,7 +42,7 @@ impl View {
 
 impl Observation {
     /// Waits until the cluster is healthy or the operator has a reason to act, or else until the timeout.
-    pub fn settled(site: &mut Site) -> anyhow::Result<Self> {
+    pub fn settled(site: &mut Site, must_serve: bool) -> anyhow::Result<Self> {
         let begun = Instant::now();
         loop {
             let seen = Self::take(site)?;
@@ -61,7 +61,7 @@ impl Observation {
             } else if seen.refusals.iter().any(|(_, refusal)| !refusal.has_exited || refusal.seen > begun) {
                 // Members without a reason may only need an election.
                 if seen.silent.len() > 1 { 2 * WATCH_TIMEOUT } else { Duration::ZERO }
-            } else if has_retcd(&seen.silent) {
+            } else if must_serve || has_retcd(&seen.silent) {
                 TIMEOUT
             } else {
                 UPSTREAM_TIMEOUT

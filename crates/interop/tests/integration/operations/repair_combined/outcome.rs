@@ -9,7 +9,7 @@ use super::node::ETCD_ERROR;
 use super::procedure::{Incident, Procedure};
 
 /// The refusals that may remain where etcd serves consistently without help. In each case, etcd is safe only by luck.
-const PROTECTIVE_REFUSALS: [&str; 6] = [
+const PROTECTIVE_REFUSALS: [&str; 8] = [
     // The member has forgotten its votes and the entries that it acknowledged.
     "emptied",
     "lost-entries",
@@ -19,6 +19,9 @@ const PROTECTIVE_REFUSALS: [&str; 6] = [
     // The member would serve as a second cluster.
     "address-in-use",
     "restored-alone",
+    "unknown-members",
+    // The member's data differ. Reverted members can reuse a term, depending on how many elections they need.
+    "outvoted",
 ];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,6 +46,9 @@ pub enum Fault {
     Lost,
     /// Members keep serving different data or member lists.
     Divergent,
+    /// The divergence that retcd shares with etcd: a sole voter with another cluster ID has started while no other member
+    /// served, and keeps serving. Another cluster must not be able to stop a running member.
+    SecondCluster,
     /// Writes are back that a restore was to remove.
     Undone,
     /// A member does not serve, although no conflict remains.
@@ -56,9 +62,10 @@ pub enum Fault {
 }
 
 impl Fault {
-    pub const ALL: [Self; 8] = [
+    pub const ALL: [Self; 9] = [
         Self::Lost,
         Self::Divergent,
+        Self::SecondCluster,
         Self::Undone,
         Self::NeedlessRefusal,
         Self::Silent,
@@ -85,7 +92,9 @@ impl Outcome {
     }
 
     pub fn has_wrong_data(&self) -> bool {
-        [Fault::Lost, Fault::Divergent, Fault::Undone].iter().any(|fault| self.faults.contains_key(fault))
+        [Fault::Lost, Fault::Divergent, Fault::SecondCluster, Fault::Undone]
+            .iter()
+            .any(|fault| self.faults.contains_key(fault))
     }
 
     /// Returns why this outcome fails the test, if it does.
@@ -94,7 +103,7 @@ impl Outcome {
         let sound_etcd = etcd.filter(|etcd| etcd.faults.is_empty());
 
         let is_failure = |fault: &&Fault| match product {
-            Product::Retcd => true,
+            Product::Retcd => **fault != Fault::SecondCluster || sound_etcd.is_some(),
             // This checks the drill itself.
             Product::Etcd => follows_manual,
             // retcd cannot keep an upstream member from making etcd's mistakes.

@@ -149,13 +149,26 @@ impl Procedure {
             incidents.splice(..0, earlier);
         }
 
-        Self {
+        let mut procedure = Self {
             size: incidents[0].size(),
             is_kubeadm: dice.one_in(2),
             has_raft_snapshots: dice.one_in(4),
             upstream: dice.shuffled(NODES)[..1 + dice.below(2)].to_vec(),
             incidents,
+        };
+
+        // etcdctl 3.4 leaves the old members in the database, so etcd 3.7 starts only if their IDs stay the same.
+        let first = &mut procedure.incidents[0];
+        if let Action::Restore(restore) = &mut first.action
+            && restore.identity == Identity::Full
+            && !restore.has_new_token
+            && !procedure.is_kubeadm
+            && !first.steps.contains(&Step::NewAddress(0))
+            && dice.one_in(2)
+        {
+            restore.tool = Some("3.4");
         }
+        procedure
     }
 }
 
@@ -163,7 +176,7 @@ impl Action {
     fn new(dice: &mut Dice) -> Self {
         match dice.below(20) {
             0..7 => Self::Restore(Restore {
-                tool: dice.pick(&[None, None, Some("3.4"), Some("3.5"), Some("3.6"), Some("3.7")]),
+                tool: dice.pick(&[None, None, None, Some("3.5"), Some("3.6"), Some("3.7")]),
                 identity: dice.pick(&[Identity::Full, Identity::Full, Identity::Sole, Identity::Omitted]),
                 has_new_token: dice.one_in(3),
             }),

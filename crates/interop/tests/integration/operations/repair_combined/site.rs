@@ -84,7 +84,7 @@ impl Site {
         self.select(|_| true)
     }
 
-    fn initial_cluster(&self, members: impl IntoIterator<Item = usize>) -> String {
+    pub fn initial_cluster(&self, members: impl IntoIterator<Item = usize>) -> String {
         let entries: Vec<_> =
             members.into_iter().map(|number| entry(number, &self.nodes[number].member)).collect();
         format!("--initial-cluster={}", entries.join(","))
