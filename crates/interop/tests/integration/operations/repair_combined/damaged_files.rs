@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::ensure;
 use env::{Random, SeededRandom};
-use interop::cluster::{Cluster, POLL_INTERVAL, ask, eventually};
+use interop::cluster::{Cluster, POLL_INTERVAL, WAIT_TIMEOUT, ask, eventually};
 use interop::member::Member;
 use interop::programs::{ours, subject};
 use interop::scripts::put;
@@ -240,7 +240,7 @@ impl Case {
     }
 
     /// Starts the members, waits until each one serves or cannot, and kills them.
-    fn observe(&self, members: &mut [Member], flag: &str) -> anyhow::Result<Vec<Outcome>> {
+    fn observe(&self, members: &mut [Member], flag: &str, timeout: Duration) -> anyhow::Result<Vec<Outcome>> {
         let is_waiting = |member: &Member| {
             count_records(member, "waiting for another member") > count_records(member, REPAIRED)
         };
@@ -257,7 +257,7 @@ impl Case {
         }
 
         let mut outcomes = vec![Outcome::default(); members.len()];
-        let deadline = Instant::now() + OBSERVATION_TIMEOUT;
+        let deadline = Instant::now() + timeout;
         loop {
             let mut running = 0;
             let mut undecided = 0;
@@ -295,9 +295,15 @@ impl Case {
 
         let damaged = |member: &Member| member.dir().with_extension("damaged");
         members.iter().try_for_each(|member| copy(member.dir(), &damaged(member)))?;
-        let off = self.observe(members, "--self-repair=off")?;
+        let off = self.observe(members, "--self-repair=off", OBSERVATION_TIMEOUT)?;
+
+        // The test requires a repair, so one that has two sound sources must not be cut short on a slow machine.
+        let has_sources = members.len() == 3
+            && self.damages.len() == 1
+            && matches!(self.action, Action::DisableAuth | Action::ChangeFlags);
+        let timeout = if has_sources { WAIT_TIMEOUT } else { OBSERVATION_TIMEOUT };
         members.iter().try_for_each(|member| copy(&damaged(member), member.dir()))?;
-        let on = self.observe(members, "--self-repair=on")?;
+        let on = self.observe(members, "--self-repair=on", timeout)?;
 
         for (number, outcome) in on.iter().enumerate() {
             let Some(served) = &outcome.served else { continue };

@@ -136,7 +136,7 @@ fn print_summary(product: Product, reports: &[Report]) {
 fn recovery_drills_end_in_one_cluster_with_the_wanted_data() -> anyhow::Result<()> {
     let seeds = seeds("RETCD_DRILL_SEEDS", DEFAULT_SEEDS)?;
     let products = products()?;
-    let jobs = interop::number("RETCD_DRILL_JOBS", 2)?.max(1);
+    let jobs = interop::number("RETCD_DRILL_JOBS", 4)?.max(1);
 
     let next = AtomicUsize::new(0);
     let by_job = in_parallel(0..jobs, |_| {

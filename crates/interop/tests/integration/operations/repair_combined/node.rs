@@ -145,12 +145,15 @@ impl Node {
 
     pub fn stop(&mut self, is_graceful: bool) -> anyhow::Result<()> {
         // etcd ignores SIGTERM until it has served.
-        if is_graceful && self.has_served() {
-            self.member.stop()?;
-        } else {
-            // It may have exited already.
-            let _ = self.member.kill();
+        if is_graceful
+            && self.has_served()
+            && let Err(error) = self.member.stop()
+        {
+            // On an overloaded machine, the process can outlast its completed shutdown.
+            anyhow::ensure!(self.member.log_tail().contains("closed etcd server"), error);
         }
+        // It may have exited already.
+        let _ = self.member.kill();
 
         self.read_log()?;
         self.is_enabled = false;

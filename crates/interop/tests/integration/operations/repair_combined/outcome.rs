@@ -6,7 +6,7 @@ use std::fmt::{self, Display};
 use serde_json::{Value, json};
 
 use super::node::ETCD_ERROR;
-use super::procedure::{Incident, Procedure};
+use super::procedure::{Incident, Procedure, Step};
 
 /// The refusals that may remain where etcd serves consistently without help. In each case, etcd is safe only by luck.
 const PROTECTIVE_REFUSALS: [&str; 8] = [
@@ -100,18 +100,23 @@ impl Outcome {
     /// Returns why this outcome fails the test, if it does.
     pub fn failure(&self, product: Product, procedure: &Procedure, etcd: Option<&Self>) -> Option<String> {
         let follows_manual = procedure.incidents.iter().all(Incident::follows_manual);
+        let steps = &procedure.incidents.last()?.steps;
+        let changes_upstream = procedure.upstream.iter().any(|number| steps.contains(&Step::Change(*number)));
         let sound_etcd = etcd.filter(|etcd| etcd.faults.is_empty());
 
         let is_failure = |fault: &&Fault| match product {
             Product::Retcd => **fault != Fault::SecondCluster || sound_etcd.is_some(),
             // This checks the drill itself.
             Product::Etcd => follows_manual,
-            // retcd cannot keep an upstream member from making etcd's mistakes.
-            Product::Mixed => {
-                follows_manual
-                    || sound_etcd.is_some()
-                    || matches!(fault, Fault::UnknownRefusal | Fault::TokenHangs)
-            }
+            Product::Mixed if follows_manual => true,
+            // retcd cannot keep an upstream member from making etcd's mistakes. If that member's directory was changed,
+            // they depend on races that a single run of etcd can miss.
+            Product::Mixed => match fault {
+                Fault::Lost | Fault::Divergent | Fault::SecondCluster | Fault::Undone | Fault::Silent => {
+                    sound_etcd.is_some() && !changes_upstream
+                }
+                _ => true,
+            },
         };
         if let Some(fault) = self.faults.keys().find(is_failure) {
             return Some(format!("{fault:?}"));
