@@ -11,8 +11,8 @@ pub const REPLACE: &str = "stop it and keep it from restarting; etcdctl member r
 /// The steps that grow a cluster again from its only member.
 pub const REGROW: &str = "move the data directories of the others away, and add them one at a time: etcdctl member add; start \
     with the printed --initial-cluster and --initial-cluster-state=existing";
-const RESTORE_ALL: &str = "stop all members, move their data directories away, and restore each from the same snapshot, with \
-    its own --name and --initial-advertise-peer-urls, the same --initial-cluster and a new --initial-cluster-token";
+const RESTORE_ALL: &str = "stop all members, move their data directories away, and restore each from the same snapshot with \
+    etcdutl, its own --name and --initial-advertise-peer-urls, the same --initial-cluster and a new --initial-cluster-token";
 
 /// A wait or a refusal, with its advice.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -126,7 +126,12 @@ impl<'a> Drill<'a> {
         }
 
         let is_retcd = self.site.nodes.iter().all(|node| !node.is_upstream);
+        let is_mixed = !is_retcd && self.site.nodes.iter().any(|node| !node.is_upstream);
+        // An etcd member that this tool has restored looks like one of the old cluster, so retcd must refuse.
+        let is_ambiguous =
+            is_mixed && matches!(incident.action, Action::Restore(restore) if restore.tool == Some("3.4"));
         if (incident.follows_manual() || is_retcd && incident.ends_without_conflict())
+            && !is_ambiguous
             && let Err(error) = self.site.await_serving()
         {
             outcome.add(Fault::NeedlessRefusal, error);
