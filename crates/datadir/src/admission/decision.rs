@@ -91,8 +91,7 @@ pub enum Reason {
 /// | | A member of another cluster calls | Refuse: `AddressInUse` |
 /// | Restored, sole voter | `--initial-cluster` names several members, and the stored peer URL is not this one's | Refuse: `RestoredAlone` |
 /// | | Any member calls, or one in `--initial-cluster` runs | Refuse: `AddressInUse` |
-/// | Continued, sole voter | Two members of its cluster call, and it has never known one of them | Refuse: `UnknownMembers` |
-/// | | A learner lists an addition or a promotion that it has never known | Refuse: `UnknownMembers` |
+/// | Continued, sole voter | A member of its cluster calls, and lists two other voters that it has not removed | Refuse: `UnknownMembers` |
 /// | New | A peer has seen it run | Refuse: `Emptied` |
 /// | | A peer has another origin | Refuse: `OtherData` |
 /// | | A quorum has another cluster ID | Refuse: `OtherCluster` |
@@ -118,7 +117,7 @@ pub fn decide(directory: &Directory, survey: &Survey) -> Verdict {
             vec![facts.restored_alone(), facts.expected_by_others()]
         }
         State::Continued if directory.is_sole_voter() => {
-            vec![facts.unknown_members(), facts.unknown_change()]
+            vec![facts.unknown_members()]
         }
         State::New => vec![
             facts.objection(Reason::Emptied, |peer| peer.has_seen_run(directory.id)).map(Verdict::Refuse),
@@ -214,34 +213,16 @@ impl Facts<'_> {
         refuse(Reason::AddressInUse(*clusters.first()?), urls.join(", "))
     }
 
-    /// A single caller cannot be a quorum without this member. A known one is a learner that may have been promoted.
+    /// Two other voters can commit without this member. One cannot, and may only be a learner that an older etcd release
+    /// lists wrongly.
     fn unknown_members(&self) -> Option<Verdict> {
-        let Directory { cluster, members, removed, .. } = self.directory;
-        let callers = self
-            .survey
-            .callers
-            .iter()
-            .filter(|caller| caller.cluster == *cluster && !removed.contains(&caller.id));
-        let has_unknown = callers.clone().any(|caller| members.iter().all(|member| member.id != caller.id));
-
-        let urls: Vec<&str> = callers.map(|caller| caller.peer_urls.as_str()).collect();
-        refuse(Reason::UnknownMembers, urls.join(", ")).filter(|_| has_unknown && urls.len() > 1)
-    }
-
-    /// A sole voter stores each membership change before a learner can apply it.
-    fn unknown_change(&self) -> Option<Verdict> {
-        let Directory { members, removed, .. } = self.directory;
-        let is_news =
-            |peer: &Answer, listed: &Member| match members.iter().find(|known| known.id == listed.id) {
-                // Older etcd releases can list a learner as a voter.
-                Some(known) => peer.is_retcd && known.is_learner && !listed.is_learner,
-                None => !removed.contains(&listed.id),
-            };
-
-        let is_ahead = |peer: &Answer| {
-            self.is_in_cluster(peer) && peer.cluster.members.iter().any(|listed| is_news(peer, listed))
+        let Directory { id, removed, .. } = self.directory;
+        let is_other_voter =
+            |member: &&Member| !member.is_learner && member.id != *id && !removed.contains(&member.id);
+        let has_grown = |peer: &Answer| {
+            self.is_in_cluster(peer) && peer.cluster.members.iter().filter(is_other_voter).count() >= 2
         };
-        self.objection(Reason::UnknownMembers, is_ahead).map(Verdict::Refuse)
+        self.objection(Reason::UnknownMembers, has_grown).map(Verdict::Refuse)
     }
 
     fn listed_by_other_cluster(&self) -> Option<Verdict> {

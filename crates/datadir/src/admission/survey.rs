@@ -32,11 +32,13 @@ pub async fn check(directory: &Directory, client: &Client, listeners: &[Listener
     match directory.state {
         State::Forced => ask_former_cluster(directory, client, listeners, &mut poller.survey).await,
         State::Continued if directory.is_sole_voter() => {
-            let learners = directory.members.iter().filter(|member| member.id != directory.id);
-            poller.add(learners.map(|learner| learner.peer_urls.clone()));
-            let (callers, _) =
-                tokio::join!(listen(directory, listeners), timeout(RESTART_PERIOD, poller.complete()));
-            poller.survey.callers = callers;
+            // Only a member that is running can delay the restart any further.
+            let callers = listen(directory, listeners).await;
+            let related = callers.iter().filter(|caller| {
+                caller.cluster == directory.cluster && !directory.removed.contains(&caller.id)
+            });
+            poller.add(related.map(|caller| caller.peer_urls.split(',').map(str::to_owned).collect()));
+            poller.complete().await;
         }
         State::New | State::Restored if directory.is_sole_voter() => {
             let is_remote = |urls: &&Vec<String>| !urls.iter().any(|url| listens_at(listeners, url));

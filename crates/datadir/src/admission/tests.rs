@@ -155,24 +155,24 @@ fn sole_voters() {
         (Restored, Survey::default(), "join"),
         (Restored, called(CLUSTER, 1), "refuse address-in-use"),
         (Restored, survey(3, &[Foreign(2)]), "refuse address-in-use"),
-        (Continued, called(CLUSTER, 1), "join"),
-        (Continued, called(CLUSTER, 2), "refuse unknown-members"),
-        (Continued, called(ClusterId(2), 2), "join"),
+        (Continued, called(CLUSTER, 2), "join"),
+        (Continued, survey(2, &[Old]), "join"),
+        (Continued, survey(3, &[Old]), "refuse unknown-members"),
+        (Continued, survey(3, &[Foreign(2)]), "join"),
     ] {
         assert_eq!(verdict(&directory(state, 1), &survey), expected, "{state:?}, {survey:?}");
     }
 
     let shrunk = Directory { removed: vec![MemberId(2), MemberId(3)], ..directory(Continued, 1) };
-    assert_eq!(verdict(&shrunk, &called(CLUSTER, 2)), "join");
+    let mut stray_learners = survey(5, &[Old]);
+    stray_learners.answers[0].cluster.members[3..].iter_mut().for_each(|member| member.is_learner = true);
+    assert_eq!(verdict(&shrunk, &stray_learners), "join");
 
     let mut with_learners = directory(Continued, 3);
     with_learners.members[1..].iter_mut().for_each(|member| member.is_learner = true);
-    assert_eq!(verdict(&with_learners, &called(CLUSTER, 2)), "join");
-    assert_eq!(verdict(&with_learners, &called(CLUSTER, 3)), "refuse unknown-members");
-    assert_eq!(verdict(&with_learners, &survey(3, &[Old])), "refuse unknown-members", "they were promoted");
-    assert_eq!(verdict(&with_learners, &survey(3, &[Etcd(0)])), "join");
-    assert_eq!(verdict(&with_learners, &survey(4, &[Etcd(0)])), "refuse unknown-members");
-    assert_eq!(verdict(&shrunk, &survey(3, &[Old])), "join", "the peer has not applied the removals yet");
+    for promoted in [Old, Etcd(0)] {
+        assert_eq!(verdict(&with_learners, &survey(3, &[promoted])), "refuse unknown-members");
+    }
 
     let mut restored = Directory { configured_peers: vec![urls(2)], ..directory(Restored, 1) };
     assert_eq!(verdict(&restored, &Survey::default()), "join");

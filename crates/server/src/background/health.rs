@@ -158,7 +158,7 @@ fn log_rival(leader: MemberId) {
     let message = format!(
         "this member is quarantined: it knows no other voter, but other members with its cluster ID know another leader, so it was \
          emptied, restored or reverted without them. To keep this member's data, stop those members, {REGROW}. To keep their \
-         data, replace this member: {REPLACE}"
+         data, replace this member, which needs a quorum of them: {REPLACE}"
     );
     log::error!(&message, "reason-code" => "unknown-members", "remote-member-id" => leader);
 }
