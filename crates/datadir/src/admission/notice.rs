@@ -132,8 +132,8 @@ fn explain(directory: &Directory, Objection { reason, witnesses }: &Objection) -
              --initial-cluster-token. To repair only this member, replace it instead: {REPLACE}"
         ),
         Reason::OtherCluster(other) => format!(
-            "{path} belongs to cluster {cluster}, but the other members run cluster {other} ({witnesses}): their data \
-             directories, or --initial-cluster-token, differ. To keep their data, start this member with its directory of that \
+            "cluster ID mismatch: {path} belongs to cluster {cluster}, but the other members run cluster {other} \
+             ({witnesses}). Their data directories, or --initial-cluster-token, differ. To keep their data, start this member with its directory of that \
              cluster, or replace it: {REPLACE}. To keep this member's data, {force}"
         ),
         Reason::TwoClusters(other) => format!(

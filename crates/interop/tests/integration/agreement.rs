@@ -464,13 +464,11 @@ mod bootstrap {
         // A different token gives the member a different cluster ID, so its peers reject it.
         cluster.members[2].add_args(&["--initial-cluster-token", "another"]);
         cluster.members[2].spawn()?;
-        wait_for_log(&cluster.members[2], "cluster ID mismatch")?;
+        ends_with(&mut cluster.members[2], "cluster ID mismatch")?;
         let log = log_of(&cluster.members[2])?;
         ensure!(
             !log.rsplit("starting an etcd server").next().is_some_and(|last| last.contains("ready to serve"))
         );
-        cluster.members[2].check_alive()?;
-        cluster.members[2].kill()?;
         ctl(&cluster.members[0]).run(&["put", "the others", "go on"])?.success()?;
         Ok(())
     }
