@@ -20,6 +20,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Acquire;
 use std::time::Duration;
 
+use datadir::admission::REPLACE;
 use futures_util::future::join_all;
 use membership::Member;
 use mvcc::HashKv;
@@ -371,9 +372,11 @@ pub(super) fn report(node: &Node, check: Check, hash: &HashKv, holders: &Holders
         [MemberId(0)] => "unknown, because no majority of the members has identical data".to_owned(),
         _ => suspects.iter().map(name).collect::<Vec<_>>().join(", "),
     };
-    let remedy = "the majority may be the wrong side. Stop any migration, keep a copy of each side's data, and determine which \
-        side you want. To keep the majority's data, replace each other member: stop it, run etcdctl member remove, move its data \
-        directory away, then run etcdctl member add. Otherwise restore all members from a snapshot of the wanted side";
+    let remedy = format!(
+        "{}keep a copy of each side's data, and determine which side you want. The majority may be the wrong one. To keep its \
+         data, replace each other member: {REPLACE}. Otherwise restore all members from a snapshot of the wanted side",
+        if check == Check::Compaction { "stop the migration, " } else { "" }
+    );
     log::error!("members hold different data", "members-that-differ" => who, "revision" => hash.hash_revision,
         "compact-revision" => hash.compact_revision, "found" => &groups, "remedy" => remedy);
     suspects
