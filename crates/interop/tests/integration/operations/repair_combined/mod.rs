@@ -11,18 +11,18 @@
 //! - [`observation`]: which members serve, refuse or disagree.
 //! - [`advice`]: follows the advice of each refusal.
 //! - [`outcome`]: the result of a drill, and its comparison with etcd's.
-//! - [`differential`]: the test, which runs the drills in parallel.
+//! - [`runner`]: the test, which runs the drills in parallel.
 
 mod advice;
 mod client;
 mod damaged_files;
-mod differential;
 mod drill;
 mod ledger;
 mod node;
 mod observation;
 mod outcome;
 mod procedure;
+mod runner;
 mod site;
 
 use std::fs::File;
