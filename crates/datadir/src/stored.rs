@@ -124,6 +124,12 @@ impl<'a> Stored<'a> {
             // the stored membership already includes it.
             let _ = cluster.apply(&change);
         }
+        // An entry that a sole voter has stored is committed, whatever its stored commit index says.
+        for change in log.entries[committed.len()..].iter().filter_map(conf_change) {
+            if cluster.voters().map(|voter| voter.id).eq([ids.member]) {
+                let _ = cluster.apply(&change);
+            }
+        }
 
         // etcd 3.5 and later store the Raft term in the database. If the term is missing and the directory was not
         // just restored, an older release wrote the database.

@@ -156,7 +156,7 @@ fn sole_voters() {
         (Restored, called(CLUSTER, 1), "refuse address-in-use"),
         (Restored, survey(3, &[Foreign(2)]), "refuse address-in-use"),
         (Continued, called(CLUSTER, 2), "join"),
-        (Continued, survey(2, &[Old]), "join"),
+        (Continued, survey(2, &[Old]), "refuse unknown-members"),
         (Continued, survey(3, &[Old]), "refuse unknown-members"),
         (Continued, survey(3, &[Foreign(2)]), "join"),
     ] {
