@@ -9,7 +9,7 @@ use super::node::ETCD_ERROR;
 use super::procedure::{Incident, Procedure, Step};
 
 /// The refusals that may remain where etcd serves consistently without help. In each case, etcd is safe only by luck.
-const PROTECTIVE_REFUSALS: [&str; 8] = [
+const PROTECTIVE_REFUSALS: [&str; 9] = [
     // The member has forgotten its votes and the entries that it acknowledged.
     "emptied",
     "lost-entries",
@@ -20,6 +20,7 @@ const PROTECTIVE_REFUSALS: [&str; 8] = [
     "address-in-use",
     "restored-alone",
     "unknown-members",
+    "not-lost",
     // The member's data differ. Reverted members can reuse a term, depending on how many elections they need.
     "outvoted",
 ];
