@@ -71,6 +71,8 @@ impl Listing {
             };
 
             for (aspect, old) in aspects {
+                let old =
+                    &old.iter().filter(|value| !current.lists_under_implementor(value)).cloned().collect();
                 match current_aspects.get(aspect) {
                     None => breaks.push(format!("{item} {aspect}: no longer applies")),
                     Some(new) if is_compatible(item, aspect, old, new) => {}
@@ -83,6 +85,16 @@ impl Listing {
             }
         }
         breaks
+    }
+
+    /// Returns whether `value` is `TRAIT for TYPE`, and that type has the implementation. Rustdoc also lists it under the
+    /// trait's arguments, but only while they are in the same crate.
+    fn lists_under_implementor(&self, value: &str) -> bool {
+        let Some((name, implementor)) = value.rsplit_once(" for ") else { return false };
+        self.items
+            .get(implementor)
+            .and_then(|aspects| aspects.get("impls"))
+            .is_some_and(|impls| impls.contains(name))
     }
 }
 
@@ -109,5 +121,21 @@ impl fmt::Display for Listing {
             }
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_conversion_survives_the_move_of_its_source_but_not_its_removal() {
+        let breaks = |current| {
+            let released = Listing::parse("a::Source impls: From<a::Source> for a::Target").unwrap();
+            released.breaks_in(&Listing::parse(current).unwrap()).len()
+        };
+
+        assert_eq!(breaks("a::Source impls:\na::Target impls: From<a::Source>"), 0);
+        assert_eq!(breaks("a::Source impls:\na::Target impls: From<a::Other>"), 1);
     }
 }
