@@ -28,7 +28,8 @@ pub async fn resolve(host: &str) -> io::Result<Vec<SocketAddr>> {
     let look_up = |host: String| {
         tokio::task::spawn_blocking(move || {
             let started = Instant::now();
-            let addresses: Vec<SocketAddr> = host.to_socket_addrs()?.collect();
+            let addresses: Vec<SocketAddr> =
+                host.to_socket_addrs().inspect_err(|_| drop(slow().0.remove(&host)))?.collect();
             slow().record(host, &addresses, started, Instant::now());
             Ok(addresses)
         })
