@@ -11,6 +11,8 @@ mod causes;
 mod ids;
 mod level;
 mod os;
+#[doc(hidden)]
+pub mod patch_releases;
 mod proxy;
 pub mod quorum;
 pub mod raft;
