@@ -1,7 +1,7 @@
 //! The connection pool: one connection per endpoint, maintained in the background and used round-robin.
 //!
 //! ```text
-//! connect ──ok──▶ up (published) ──closed after a second or more──▶ reconnect immediately
+//! connect ──ok──▶ up (published) ──closed after a response or a second──▶ reconnect immediately
 //!    └────fail──▶ wait 50 ms, doubled up to 1 s ◀──closed before that──┘
 //! ```
 //!
@@ -12,7 +12,7 @@
 use std::error::Error as _;
 use std::future::Future;
 use std::pin::Pin;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock, RwLockReadGuard};
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -40,10 +40,11 @@ use crate::{peer_url, tunnel};
 
 const MIN_BACKOFF: Duration = Duration::from_millis(50);
 const MAX_BACKOFF: Duration = Duration::from_secs(1);
-/// The HTTP/2 flow-control window of each stream. It and the connection's window below are large enough to download a
-/// snapshot at full speed over a link with some latency.
+/// The HTTP/2 flow-control window of each stream. It is large enough to download a snapshot at full speed over a link
+/// with some latency.
 const STREAM_WINDOW_BYTES: u32 = 2 << 20;
-const CONNECTION_WINDOW_BYTES: u32 = 4 << 20;
+/// The largest window that HTTP/2 allows. Unread data of a stream counts against it, and must not block the other streams.
+const CONNECTION_WINDOW_BYTES: u32 = (1 << 31) - 1;
 /// The minimum interval between HTTP/2 keepalive pings. Servers close connections that ping too often.
 const MIN_KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
 /// The idle time before the first TCP keepalive probe, and the interval between probes. Go uses the same value.
@@ -91,6 +92,7 @@ pub(crate) struct Connection {
     send: http2::SendRequest<Body>,
     authority: Arc<str>,
     peer: Arc<str>,
+    has_responded: Arc<AtomicBool>,
 }
 
 impl Connection {
@@ -124,9 +126,13 @@ impl tower::Service<Request<Body>> for Connection {
         let agent = HeaderValue::from_static(concat!("retcd/", env!("CARGO_PKG_VERSION")));
         request.headers_mut().insert(header::USER_AGENT, agent);
         let response = self.send.try_send_request(request);
+        let has_responded = self.has_responded.clone();
         Box::pin(async move {
             match response.await {
-                Ok(response) => Ok(response.map(|body| body.map_err(body_error as fn(_) -> _))),
+                Ok(response) => {
+                    has_responded.store(true, Ordering::Relaxed);
+                    Ok(response.map(|body| body.map_err(body_error as fn(_) -> _)))
+                }
                 Err(mut error) => Err(match error.take_message() {
                     Some(_) => Status::unavailable(NOT_SENT),
                     None => call_error(error.into_error()),
@@ -300,12 +306,14 @@ async fn maintain_connection(slot: Arc<Slot>, dial: Dial, changing: Arc<watch::S
         let attempt = tokio::time::timeout(dial.timeout, connect(&slot.endpoint, &dial)).await;
         let failure = match attempt {
             Ok(Ok((connection, driver))) => {
+                let has_responded = connection.has_responded.clone();
                 *slot.state() = State { connection: Some(connection), last_failure: None };
                 changing.send_replace(());
                 let start = Instant::now();
                 driver.await;
                 slot.state().connection = None;
-                if start.elapsed() >= MAX_BACKOFF {
+                // Load balancers retire a working connection after a number of requests.
+                if has_responded.load(Ordering::Relaxed) || start.elapsed() >= MAX_BACKOFF {
                     backoff = MIN_BACKOFF;
                     continue;
                 }
@@ -477,7 +485,12 @@ where
             .keep_alive_while_idle(dial.keepalive_while_idle);
     }
     let (send, driver) = builder.handshake(TokioIo::new(stream)).await.map_err(|error| error.to_string())?;
-    let connection = Connection { send, authority: endpoint.authority.as_str().into(), peer: peer.into() };
+    let connection = Connection {
+        send,
+        authority: endpoint.authority.as_str().into(),
+        peer: peer.into(),
+        has_responded: Arc::default(),
+    };
     // The caller uses `driver` only to detect that the connection has closed. Connection errors reach the affected
     // calls directly.
     Ok((connection, driver))
@@ -499,6 +512,9 @@ impl Pool {
         pool
     }
 }
+
+#[cfg(test)]
+mod flow_tests;
 
 #[cfg(test)]
 mod tests {
