@@ -32,9 +32,9 @@ pub(crate) async fn check(certificate: &Certificate, remote: IpAddr) -> Result<(
         Err(error) => failure = Some(error.to_string()),
     }
     for name in names.iter().filter(|name| !name.starts_with("*.")) {
-        match tokio::net::lookup_host((name.as_str(), 0)).await {
-            Ok(mut found) => {
-                if found.any(|found| found.ip().to_canonical() == remote) {
+        match dns::dial::resolve(&format!("{name}:0")).await {
+            Ok(found) => {
+                if found.iter().any(|found| found.ip().to_canonical() == remote) {
                     return Ok(());
                 }
             }

@@ -147,7 +147,7 @@ async fn connect_to_proxy(access: &Access, proxy: &Proxy) -> io::Result<Box<dyn 
 }
 
 async fn connect(access: &Access, authority: &str) -> io::Result<Box<dyn Io>> {
-    let addresses: Vec<SocketAddr> = tokio::net::lookup_host(authority).await?.collect();
+    let addresses: Vec<SocketAddr> = dns::dial::resolve(authority).await?;
     if !access.instance_credentials && addresses.iter().any(|address| is_metadata_service(address.ip())) {
         return Err(io::Error::other(
             "the instance metadata service is used only with instance-credentials=true",
