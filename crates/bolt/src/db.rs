@@ -230,6 +230,8 @@ impl Db {
         }
         let map = file
             .map(map_len(bytes.max(options.initial_map_bytes)) as usize)
+            // Under `ulimit -v`, the reserve may not fit beside the database that this one replaces.
+            .or_else(|_| file.map(map_len(bytes) as usize))
             .map_err(error("map the file into memory"))?;
         if needed > map.len() as u64 {
             return Err(error("map the file into memory")(io::Error::from(io::ErrorKind::FileTooLarge)));

@@ -225,6 +225,10 @@ impl Mapping for RealMapping {
     }
 
     fn cached_blocks(&self, offset: usize, block_bytes: usize) -> u64 {
+        if !platform::may_call("mincore") {
+            return 0;
+        }
+
         // SAFETY: `sysconf` has no preconditions.
         let page_bytes = unsafe { libc::sysconf(libc::_SC_PAGESIZE) } as usize;
         let len = self.map.len().saturating_sub(offset).min(64 * block_bytes);

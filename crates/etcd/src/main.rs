@@ -73,6 +73,7 @@ fn main() {
     disable_huge_pages();
     server::profile::set_allocator(allocator_statistics);
     let (mut config, is_interactive) = configure(&words);
+    report_call_filter();
     purge::start(server::memory::Limit::of(&config).shares());
     apply_host_defaults(&mut config);
     let (mut member, greeting) = systemd::extending_timeout(|| start(&config, &signals, events.clone()));
@@ -115,6 +116,14 @@ fn main() {
                 exit(0)
             }
         }
+    }
+}
+
+fn report_call_filter() {
+    let forbidden = env::platform::forbidden_calls();
+    if !forbidden.is_empty() {
+        log::info!("a system call filter forbids optional calls; allow them for full speed",
+            "system-calls" => forbidden.join(" "));
     }
 }
 

@@ -106,6 +106,12 @@ pub const ALL: &[Requirement] = &[
         remedy: "apt install iproute2, and allow user namespaces or run the tests as root",
         tests: &["_by_the_dns", "records_reach_the_journal"],
     },
+    Requirement {
+        suite: "the list of system calls",
+        provider: "command -v systemd-analyze && strace -D -o /dev/null true",
+        remedy: "apt install strace systemd",
+        tests: &["system_calls::strace_", "system_calls::systemd_"],
+    },
 ];
 
 /// Installs the Debian packages that the tests need.

@@ -25,6 +25,15 @@ fn unsupported<T>(what: &str) -> io::Result<T> {
     Err(io::Error::new(io::ErrorKind::Unsupported, format!("{what} need Linux")))
 }
 
+/// Returns no names, because system call filters are not examined.
+pub fn forbidden_calls() -> &'static [&'static str] {
+    &[]
+}
+
+pub(crate) fn may_call(_: &str) -> bool {
+    true
+}
+
 /// Does nothing: all writes go through the page cache.
 pub(crate) fn enable_direct_io(_: &File) {}
 

@@ -1,5 +1,6 @@
 //! The implementation for Linux.
 
+mod call_filter;
 mod files;
 mod openers;
 mod process;
@@ -8,6 +9,7 @@ mod socket_table;
 mod sockets;
 mod threads;
 
+pub use call_filter::*;
 pub use files::*;
 pub(crate) use openers::*;
 pub use process::*;

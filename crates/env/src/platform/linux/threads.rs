@@ -6,15 +6,23 @@ use std::time::Duration;
 
 use libc::sched_attr;
 
+use super::may_call;
+
 const SIZE: u32 = size_of::<sched_attr>() as u32;
 
 /// Adds `niceness` to the nice value of this thread. If the kernel refuses, the priority is unchanged.
 pub fn lower_thread_priority(niceness: i32) {
-    let _ = rustix::process::nice(niceness);
+    if may_call("setpriority") {
+        let _ = rustix::process::nice(niceness);
+    }
 }
 
 /// Permanently moves the calling thread to the idle scheduling class. Returns whether that succeeded.
 pub fn become_idle() -> bool {
+    if !may_call("sched_setscheduler") {
+        return false;
+    }
+
     let none = libc::sched_param { sched_priority: 0 };
     // SAFETY: the kernel reads `none` only during the call and does not keep the pointer.
     unsafe { libc::syscall(libc::SYS_sched_setscheduler, 0, libc::SCHED_IDLE, &raw const none) == 0 }
@@ -36,6 +44,10 @@ pub fn major_page_faults() -> u64 {
 
 /// Sets the time slice of this thread and of the threads that it starts. Zero restores the default.
 pub(crate) fn set_time_slice(slice: Duration) {
+    if !may_call("sched_setattr") {
+        return;
+    }
+
     let Some(mut attrs) = attributes() else { return };
     // The operator chose another scheduling policy for the process. Leave that choice alone.
     if attrs.sched_policy != libc::SCHED_OTHER as u32 {

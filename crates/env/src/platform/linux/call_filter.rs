@@ -1,0 +1,66 @@
+//! Finds out which optional system calls a seccomp filter allows.
+//!
+//! A unit that was hardened for etcd kills the process at any call that it does not expect, and a process cannot read its own
+//! filter. So under a filter, a child process tries each optional call first.
+//!
+//! **Source**: seccomp(2), clone(2).
+
+use std::ffi::c_long;
+use std::sync::LazyLock;
+
+/// The calls that etcd does not make, and without which retcd is only slower.
+const OPTIONAL: [(&str, c_long); 4] = [
+    ("mincore", libc::SYS_mincore),
+    ("sched_setattr", libc::SYS_sched_setattr),
+    ("sched_setscheduler", libc::SYS_sched_setscheduler),
+    ("setpriority", libc::SYS_setpriority),
+];
+
+/// Returns the names of the optional system calls that this process must not make. The first call may start child processes,
+/// which is cheapest while the process is small.
+pub fn forbidden_calls() -> &'static [&'static str] {
+    static FORBIDDEN: LazyLock<Vec<&str>> = LazyLock::new(|| {
+        let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+        if status.lines().any(|line| line.split_whitespace().eq(["Seccomp:", "0"])) {
+            return Vec::new();
+        }
+        OPTIONAL.iter().filter(|(_, number)| !works_in_child(*number)).map(|(name, _)| *name).collect()
+    });
+    &FORBIDDEN
+}
+
+/// Returns whether this process may make an optional system call.
+pub(crate) fn may_call(name: &str) -> bool {
+    debug_assert!(OPTIONAL.iter().any(|(optional, _)| *optional == name), "{name} is never tried");
+    !forbidden_calls().contains(&name)
+}
+
+/// Returns whether a call with an invalid first argument reaches the kernel. Any doubt counts as a refusal.
+fn works_in_child(number: c_long) -> bool {
+    const NONE: c_long = 0;
+    const INVALID: c_long = -1;
+
+    // SAFETY: without flags, `clone` is a `fork` that runs no handlers and sends no SIGCHLD, so a host program notices nothing.
+    let child = unsafe { libc::syscall(libc::SYS_clone, NONE, NONE, NONE, NONE, NONE) } as libc::pid_t;
+    if child == 0 {
+        // SAFETY: the child takes no lock and allocates nothing. The kernel rejects the call before it uses any pointer.
+        unsafe {
+            // A child that the filter kills must leave no core dump.
+            libc::prctl(libc::PR_SET_DUMPABLE, NONE);
+            libc::syscall(number, INVALID, NONE, NONE);
+            libc::_exit(*libc::__errno_location());
+        }
+    }
+    if child < 0 {
+        return false;
+    }
+
+    let mut status = 0;
+    // SAFETY: `status` is valid during the call.
+    while unsafe { libc::waitpid(child, &raw mut status, libc::__WALL) } < 0 {
+        if std::io::Error::last_os_error().kind() != std::io::ErrorKind::Interrupted {
+            return false;
+        }
+    }
+    libc::WIFEXITED(status) && libc::WEXITSTATUS(status) == libc::EINVAL
+}
