@@ -7,6 +7,7 @@
 //! - Messages wait in order of arrival, in one queue per [`Transfer`] and size class. So none waits behind a much larger one.
 //! - Each queue may overdraw the budget by [`OVERDRAFT_DIVISOR`], or by one message. So every message is admitted
 //!   eventually, and a call that holds a permit can wait for one of a later [`Transfer`] without a deadlock.
+//! - Watchers that lag get at most half of the budget, so that they do not delay those that keep up.
 //! - Flow control keeps a waiting request at the client, except for its first [`WINDOW_BYTES`].
 //! - A client that holds a permit must keep sending or reading while others wait; see [`Pace`].
 //! - A *soft* budget is exceeded instead of refusing a request or aborting a call.
@@ -50,6 +51,8 @@ pub(crate) enum Transfer {
     Request,
     Response,
     Events,
+    /// Events from history for a client that is not known to read promptly.
+    LaggingEvents,
     /// The JSON text of one response on a stream.
     Json,
 }
@@ -90,7 +93,11 @@ impl State {
     }
 
     fn has_room(&self, queue: usize, bytes: usize) -> bool {
-        self.total().saturating_add(bytes) <= self.capacity
+        let lagging = Transfer::LaggingEvents.queue(0)..=Transfer::LaggingEvents.queue(usize::MAX);
+        let is_within_share = !lagging.contains(&queue)
+            || self.held[lagging].iter().sum::<usize>() + bytes <= self.capacity / 2;
+
+        (is_within_share && self.total().saturating_add(bytes) <= self.capacity)
             || self.held[queue].saturating_add(bytes) <= self.capacity / OVERDRAFT_DIVISOR
             || self.held[queue] == 0
     }
@@ -254,7 +261,17 @@ impl Budget {
     /// Takes a permit for watch events. If there is none, the watch hub asks again later.
     #[doc(hidden)]
     pub fn admit_events(self: &Arc<Self>, bytes: usize) -> Option<mvcc::watch::Charge> {
-        let Some(permit) = self.try_take(Transfer::Events, bytes) else {
+        self.charge_events(Transfer::Events, bytes)
+    }
+
+    /// Like [`Budget::admit_events`], for a watcher that lags.
+    #[doc(hidden)]
+    pub fn admit_lagging_events(self: &Arc<Self>, bytes: usize) -> Option<mvcc::watch::Charge> {
+        self.charge_events(Transfer::LaggingEvents, bytes)
+    }
+
+    fn charge_events(self: &Arc<Self>, transfer: Transfer, bytes: usize) -> Option<mvcc::watch::Charge> {
+        let Some(permit) = self.try_take(transfer, bytes) else {
             let mut state = self.state();
             state.short_at = Some(Instant::now());
             state.delayed += 1;
@@ -418,6 +435,16 @@ mod tests {
                 let held: Vec<_> = std::iter::from_fn(|| budget.try_take(transfer, bytes)).collect();
                 assert_eq!(held.len() * bytes, 64 * MIB);
             }
+        }
+    }
+
+    #[test]
+    fn lagging_watchers_leave_half_of_the_budget_to_the_others() {
+        for bytes in [MIB / 64, MIB, 8 * MIB] {
+            let budget = Arc::new(Budget::new(0, 64 * MIB));
+            let lagging: Vec<_> = std::iter::from_fn(|| budget.admit_lagging_events(bytes)).collect();
+            let current: Vec<_> = std::iter::from_fn(|| budget.admit_events(bytes)).collect();
+            assert_eq!([lagging.len() * bytes, current.len() * bytes], [32 * MIB; 2]);
         }
     }
 

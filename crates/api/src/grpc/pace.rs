@@ -87,7 +87,7 @@ impl Pace {
             Transfer::Request => {
                 "the client sent its request too slowly while other requests waited for memory"
             }
-            Transfer::Response | Transfer::Events | Transfer::Json => {
+            Transfer::Response | Transfer::Events | Transfer::LaggingEvents | Transfer::Json => {
                 "the client read its response too slowly while other requests waited for memory"
             }
         };

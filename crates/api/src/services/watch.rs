@@ -35,6 +35,8 @@ use crate::top::{self, WatchOwner};
 const FRAGMENT_OVERHEAD_BYTES: usize = 512 * 1024;
 /// The amount of data that is encoded before it is passed to the connection.
 const SEND_BYTES: usize = 256 * 1024;
+/// A client that takes longer to read a queue of events counts as lagging; see [`crate::grpc::Budget`].
+const PROMPT_WITHIN: std::time::Duration = std::time::Duration::from_millis(500);
 /// On a member with a memory limit, events of at least this size are sent from the buffer that all watchers share.
 /// Copying them would multiply their size by the number of streams.
 const SHARED_BYTES: usize = 16 << 10;
@@ -241,6 +243,7 @@ impl<'a, M: Member> Session<'a, M> {
 
         let holds_memory = !self.out.batches.is_empty() || taken.iter().any(Outgoing::is_charged);
         responses.pace_events((!holds_memory).then(|| self.stream.clone()));
+        let charged_since = holds_memory.then(Instant::now);
         let mut waiting = taken.drain(..);
         loop {
             let next = self.out.reserve_batch(waiting.as_slice());
@@ -259,6 +262,9 @@ impl<'a, M: Member> Session<'a, M> {
             self.member.count_sent(&sent, start.elapsed());
         }
 
+        if let Some(since) = charged_since {
+            self.stream.set_prompt(since.elapsed() < PROMPT_WITHIN);
+        }
         responses.set_pace(None);
         self.out.batches.clear();
         drop(waiting);

@@ -3,11 +3,12 @@
 use std::collections::BTreeSet;
 use std::fmt::Debug;
 use std::panic::{RefUnwindSafe, UnwindSafe};
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use super::Outgoing;
 use super::batch::Batch;
-use super::worker::{HubWorker, RETRY_INTERVAL};
+use super::worker::{HubWorker, RETRY_INTERVAL, State, Watcher};
 
 /// A batch of at most this size is not charged.
 const SMALL_BATCH_BYTES: usize = 4 << 10;
@@ -27,22 +28,25 @@ type Admit = Box<dyn Fn(usize) -> Option<Charge> + Send + Sync>;
 #[derive(Default)]
 pub(crate) struct Memory {
     admit: Option<Admit>,
+    admit_lagging: Option<Admit>,
     /// The streams with a watcher that waits for memory.
     waiting: BTreeSet<u64>,
     pub(crate) retry_at: Option<Duration>,
 }
 
 impl Memory {
-    /// Charges `batch`, unless another watcher shares it already. Returns `false` if `stream` has to wait.
-    pub(crate) fn try_charge(&mut self, batch: &Batch, stream: u64) -> bool {
+    /// Charges `batch`, unless another watcher shares it already. Returns `false` if `watcher` has to wait.
+    pub(crate) fn try_charge(&mut self, batch: &Batch, watcher: &Watcher) -> bool {
         let Some(admit) = &self.admit else { return true };
         let bytes = batch.encoded().len();
         if bytes <= SMALL_BATCH_BYTES || batch.charge.get().is_some() {
             return true;
         }
 
+        let lags = !matches!(watcher.state, State::Synced) && !watcher.stream.is_prompt.load(Relaxed);
+        let admit = self.admit_lagging.as_ref().filter(|_| lags).unwrap_or(admit);
         let Some(charge) = admit(bytes) else {
-            self.waiting.insert(stream);
+            self.waiting.insert(watcher.stream.number);
             return false;
         };
         batch.charge.get_or_init(|| charge);
@@ -78,6 +82,15 @@ impl HubWorker {
     pub fn charge_batches(&mut self, admit: impl Fn(usize) -> Option<Charge> + Send + Sync + 'static) {
         self.memory.admit = Some(Box::new(admit));
     }
+
+    /// Uses `admit` instead for batches from history, unless their client is known to read promptly.
+    #[doc(hidden)]
+    pub fn charge_lagging_batches(
+        &mut self,
+        admit: impl Fn(usize) -> Option<Charge> + Send + Sync + 'static,
+    ) {
+        self.memory.admit_lagging = Some(Box::new(admit));
+    }
 }
 
 #[cfg(test)]
@@ -88,26 +101,47 @@ mod tests {
     use crate::Store;
     use crate::watch::{Hub, Options, WatchRequest};
 
-    #[test]
-    fn watchers_that_wait_for_memory_miss_no_event() {
+    const KEYS: [&str; 3] = ["a", "b", "c"];
+
+    fn store_with_history() -> Arc<Store> {
         let disk = Arc::new(env::sim::SimDisk::new());
         let backend = backend::Backend::open(disk, "db".as_ref(), backend::Options::default()).unwrap();
         let store = Arc::new(Store::open(backend).unwrap().0);
-        let keys = ["a", "b", "c"];
-        for key in keys.repeat(5) {
+        for key in KEYS.repeat(5) {
             let mut txn = store.write();
             txn.put(key.into(), vec![7; 10_000].into(), types::LeaseId(0)).unwrap();
             txn.commit(backend::WriteSet::default());
         }
+        store
+    }
 
-        let (hub, mut worker) = Hub::new(store, Options::default());
+    #[test]
+    fn a_prompt_client_catches_up_while_lagging_ones_wait() {
+        let (hub, mut worker) = Hub::new(store_with_history(), Options::default());
+        worker.charge_batches(|_| Some(Box::new(())));
+        worker.charge_lagging_batches(|_| None);
+
+        for (key, is_prompt) in [("a", false), ("b", true)] {
+            let stream = hub.stream(|| ());
+            stream.set_prompt(is_prompt);
+            let range = types::KeyRange::Single(key.into());
+            stream.create(WatchRequest { start_revision: 1, ..WatchRequest::new(range) }).unwrap();
+
+            while worker.step(Duration::ZERO).busy {}
+            assert_eq!(stream.has_charged_events(), is_prompt);
+        }
+    }
+
+    #[test]
+    fn watchers_that_wait_for_memory_miss_no_event() {
+        let (hub, mut worker) = Hub::new(store_with_history(), Options::default());
         let only_charge = Arc::new(());
         worker.limit_catch_up(1);
         worker.charge_batches(move |_| {
             (Arc::strong_count(&only_charge) == 1).then(|| Box::new(only_charge.clone()) as Charge)
         });
         let stream = hub.stream(|| ());
-        for key in keys {
+        for key in KEYS {
             let range = types::KeyRange::Single(key.into());
             stream.create(WatchRequest { start_revision: 1, ..WatchRequest::new(range) }).unwrap();
         }

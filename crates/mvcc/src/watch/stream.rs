@@ -5,6 +5,8 @@
 
 use std::collections::HashMap;
 use std::fmt;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
@@ -47,6 +49,8 @@ pub(crate) enum Offer {
 pub(crate) struct StreamShared {
     pub(crate) number: u64,
     pub(crate) label: OnceLock<Bytes>,
+    /// See [`Stream::set_prompt`].
+    pub(crate) is_prompt: AtomicBool,
     notify: Box<dyn Fn() + Send + Sync>,
     state: Mutex<StreamState>,
 }
@@ -170,8 +174,13 @@ impl Stream {
             queue_byte_bound: options.queue_bytes,
             ..StreamState::default()
         };
-        let shared =
-            Arc::new(StreamShared { number, label: OnceLock::new(), notify, state: Mutex::new(state) });
+        let shared = Arc::new(StreamShared {
+            number,
+            label: OnceLock::new(),
+            is_prompt: AtomicBool::new(false),
+            notify,
+            state: Mutex::new(state),
+        });
         hub.send(Command::Register(shared.clone()), 0);
         Self { hub, shared }
     }
@@ -265,6 +274,13 @@ impl Stream {
     /// Returns the number of queued responses.
     pub fn waiting(&self) -> usize {
         self.shared.state.lock().queue.len()
+    }
+
+    /// Records whether the client read its last charged events promptly. Such a client falls behind only in a burst, and
+    /// does not compete for memory with those that lag.
+    #[doc(hidden)]
+    pub fn set_prompt(&self, is_prompt: bool) {
+        self.shared.is_prompt.store(is_prompt, Relaxed);
     }
 
     /// Returns whether any waiting response is charged to the memory budget.

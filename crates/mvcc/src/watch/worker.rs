@@ -567,7 +567,7 @@ impl HubWorker {
     /// Queues events for a watcher. Returns `false` if the stream's queue is full, or there is no memory for them.
     pub(crate) fn queue_events(&mut self, at: u32, revision: i64, batch: Arc<Batch>) -> bool {
         let Some(watcher) = self.watchers[at as usize].as_mut() else { return true };
-        if !self.memory.try_charge(&batch, watcher.stream.number) {
+        if !self.memory.try_charge(&batch, watcher) {
             return false;
         }
 
