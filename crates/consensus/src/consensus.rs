@@ -226,6 +226,12 @@ impl Consensus {
         }
     }
 
+    /// Returns how many ticks an fsync of the local WAL takes.
+    #[doc(hidden)]
+    pub fn fsync_ticks(&self) -> usize {
+        self.wal.fsync_ticks()
+    }
+
     /// Returns the age in ticks of the oldest WAL write that is not durable yet.
     #[doc(hidden)]
     pub fn pending_write_ticks(&self) -> Option<usize> {
@@ -614,6 +620,7 @@ impl Consensus {
         }
 
         self.node.update_election_timeout();
+        debug_assert!(self.node.sends_only_unacknowledged(), "next_idx <= matched: {:?}", self.status());
 
         if let Some(removal) = &self.pending_removal
             && !self.is_leader()

@@ -200,6 +200,11 @@ impl RaftNode {
         (self.is_leader() && !progress.is_paused()).then_some(progress.next_idx)
     }
 
+    /// Returns whether a leader's next index for each peer is above the one that the peer has acknowledged.
+    pub(crate) fn sends_only_unacknowledged(&self) -> bool {
+        !self.is_leader() || self.raw.raft.prs().iter().all(|(_, peer)| peer.next_idx > peer.matched)
+    }
+
     fn probed(&self, peer: u64) -> Option<&raft::Progress> {
         self.raw.raft.prs().get(peer).filter(|progress| progress.state == raft::ProgressState::Probe)
     }

@@ -9,7 +9,7 @@ use consensus::{EvictedBatch, LoadedBatch};
 use types::MemberId;
 use wal::EntryLookup;
 
-use crate::Member;
+use crate::machine::Machine;
 
 /// A request to read evicted entries for a follower.
 #[derive(Debug)]
@@ -18,7 +18,7 @@ pub struct WalRead {
     batch: EvictedBatch,
 }
 
-/// The outcome of a [`WalRead`], for [`Member::complete_wal_read`].
+/// The outcome of a [`WalRead`], for [`crate::machine::Event::WalRead`].
 #[derive(Debug)]
 pub struct CompletedWalRead {
     read: WalRead,
@@ -54,20 +54,14 @@ pub struct CatchUp {
 
 #[derive(Debug, Default)]
 pub(crate) struct WalRetention {
-    max_bytes: u64,
+    pub(crate) max_bytes: u64,
     /// The smallest size of the evicted entries since the time for installing the last snapshot ended.
     lowest_bytes: u64,
     /// The followers for which a read is in progress.
     reading_for: BTreeSet<u64>,
 }
 
-#[doc(hidden)]
-impl Member {
-    /// Sets the size up to which evicted entries are kept in the WAL. With 0, which is the default, none are evicted.
-    pub fn set_max_catch_up_bytes(&mut self, bytes: u64) {
-        self.retention.max_bytes = bytes;
-    }
-
+impl Machine {
     /// See [`crate::LogWindow::limited_to`].
     pub fn limit_log_window(&mut self, bytes: u64, catch_up_bytes: u64) {
         self.window = self.window.clone().limited_to(bytes, catch_up_bytes);
@@ -96,8 +90,8 @@ impl Member {
             .any(|other| other.id == follower.0 && other.has + 1 < self.consensus.first_index())
     }
 
-    /// Returns the reads to start now. Call this after one or more inputs.
-    pub fn take_wal_reads(&mut self) -> Vec<WalRead> {
+    /// Returns the reads to start now.
+    pub(crate) fn take_wal_reads(&mut self) -> Vec<WalRead> {
         if self.consensus.evicted_bytes() == 0 {
             return Vec::new();
         }
@@ -106,11 +100,11 @@ impl Member {
         wanted.map(|(follower, batch)| WalRead { follower, batch: batch.clone() }).collect()
     }
 
-    /// Sends the entries of a completed read. Call [`Member::effects`] afterwards.
+    /// Sends the entries of a completed read.
     ///
     /// # Errors
     /// Entries that a follower still needs could not be read. They are compacted, and the member can continue.
-    pub fn complete_wal_read(
+    pub(crate) fn complete_wal_read(
         &mut self,
         CompletedWalRead { read, result }: CompletedWalRead,
     ) -> Result<(), String> {

@@ -130,7 +130,7 @@ impl LeaderPlacement {
         }
     }
 
-    /// See [`crate::Member::successors`].
+    /// See [`crate::machine::Machine::successors`].
     pub(crate) fn successors(&self, consensus: &Consensus) -> Vec<Successor> {
         if self.is_informed(consensus) {
             self.term.successors.ranked(self.own, &self.backoff)
@@ -142,6 +142,10 @@ impl LeaderPlacement {
     /// Returns whether this member is the leader, and no quorum has answered its recent heartbeats.
     pub(crate) fn lacks_quorum(&self, consensus: &Consensus) -> bool {
         self.is_informed(consensus) && !self.term.successors.have_quorum()
+    }
+
+    pub(crate) fn has_voter_that_answers_after_fsync(&self) -> bool {
+        self.term.successors.any_answers_after_fsync()
     }
 
     /// Returns whether this member has been the leader for long enough to have heard from its followers.

@@ -21,11 +21,18 @@ pub(crate) struct Report {
     pub(crate) is_quarantined: bool,
     /// The number of voters to which it has no connection.
     pub(crate) unreachable_voters: u64,
+    /// Whether its heartbeat responses are independent of its disk. Those of etcd are not.
+    pub(crate) answers_before_fsync: bool,
 }
 
 impl Default for Report {
     fn default() -> Self {
-        Self { priority: DEFAULT_LEADER_PRIORITY, is_quarantined: false, unreachable_voters: 0 }
+        Self {
+            priority: DEFAULT_LEADER_PRIORITY,
+            is_quarantined: false,
+            unreachable_voters: 0,
+            answers_before_fsync: false,
+        }
     }
 }
 
@@ -42,6 +49,7 @@ impl Report {
             response.reject_hint = Some(u64::from(self.priority) + 1);
             response.reject = Some(self.is_quarantined);
             response.log_term = Some(self.unreachable_voters);
+            response.vote = Some(self.answers_before_fsync.into());
         }
     }
 
@@ -51,6 +59,7 @@ impl Report {
             priority: priority.unwrap_or(DEFAULT_LEADER_PRIORITY),
             is_quarantined: response.reject(),
             unreachable_voters: response.log_term(),
+            answers_before_fsync: response.vote() != 0,
         }
     }
 }
@@ -145,6 +154,10 @@ impl Successors {
     pub(crate) fn have_quorum(&self) -> bool {
         let reachable = self.voters.values().filter(|voter| voter.reachable_for > 0).count();
         types::quorum::is_reached(reachable + 1, self.voters.len() + 1)
+    }
+
+    pub(crate) fn any_answers_after_fsync(&self) -> bool {
+        self.voters.values().any(|voter| voter.reachable_for > 0 && !voter.report.answers_before_fsync)
     }
 
     /// Returns all other voters, the best successor first.

@@ -1,13 +1,19 @@
 //! Tests of [`Member`] with instant disks. `tests/slow_disks.rs` has those in which time matters.
 
 mod catch_up;
+mod confirmation;
 
 use std::path::Path;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
+use consensus::StepError;
 use env::sim::SimDisk;
+use proto::raftpb::{Message, MessageType};
+use types::{ConfState, RequestId};
 
 use super::*;
+use crate::machine::FORWARD_AFTER_TRANSFER_TIMEOUT;
 
 const MEMBER: u64 = 1;
 const PEER: u64 = 2;
@@ -333,7 +339,7 @@ impl Trio {
     fn deliver(&mut self, message: Message) {
         for entry in message.entries.iter().filter(|entry| message.to() == PEER && entry.data().len() <= 1000)
         {
-            let entry = self.members[0].consensus.entry(entry.index()).unwrap().clone();
+            let entry = self.members[0].machine.consensus.entry(entry.index()).unwrap().clone();
             self.wal.append(&wal::Batch { entries: &[entry], hard_state: None }).unwrap();
         }
 
@@ -415,7 +421,7 @@ fn a_large_database_makes_the_leader_retain_more_entries() {
         let mut trio = Trio::start();
         trio.members[0].set_database_bytes(database_bytes);
         trio.write(80, 1 << 20);
-        assert_eq!(trio.members[0].consensus.first_index() == 1, retains_all);
+        assert_eq!(trio.members[0].machine.consensus.first_index() == 1, retains_all);
     }
 }
 

@@ -48,11 +48,13 @@ pub enum Bug {
     CopyFromQuarantinedPeer,
     /// A member whose hash differs from a quorum's serves again after a restart.
     ForgetQuarantine,
+    /// Renewals use a confirmation of leadership for several election timeouts.
+    RenewOnOldConfirmation,
 }
 
 impl Bug {
     /// The bugs that are injected into the simulator's driver.
-    const DRIVER: [Self; 21] = [
+    const DRIVER: [Self; 22] = [
         Self::ForgetVote,
         Self::ApplyTwiceAfterCrash,
         Self::IndexBeforeData,
@@ -74,6 +76,7 @@ impl Bug {
         Self::CopyWithoutBarrier,
         Self::CopyFromQuarantinedPeer,
         Self::ForgetQuarantine,
+        Self::RenewOnOldConfirmation,
     ];
 
     /// Returns whether the bug has an effect only in runs that damage files.

@@ -33,9 +33,12 @@ pub(crate) enum Situation {
     LivenessOnSlowDisks,
     CatchUpFromWal,
     WalReadOutlivesLeadership,
+    RenewalByHeartbeatResponses,
+    /// A leader renewed a lease after its successor had been elected.
+    RenewalAtDeposedLeader,
 }
 
-const ALL: [Situation; 18] = [
+const ALL: [Situation; 20] = [
     Situation::SnapshotOvertakesMembershipChange,
     Situation::SnapshotPromotesLearner,
     Situation::SnapshotWithSeveralLearners,
@@ -54,6 +57,8 @@ const ALL: [Situation; 18] = [
     Situation::LivenessOnSlowDisks,
     Situation::CatchUpFromWal,
     Situation::WalReadOutlivesLeadership,
+    Situation::RenewalByHeartbeatResponses,
+    Situation::RenewalAtDeposedLeader,
 ];
 
 /// How often each rare combination of events was reached.

@@ -9,7 +9,7 @@
 use std::collections::BTreeSet;
 
 use env::{Random, SeededRandom};
-use member::{Input, Member};
+use member::machine::{Event as Input, Machine};
 use proto::raftpb::{Message, MessageType};
 use types::MemberId;
 
@@ -113,9 +113,9 @@ impl VoterCheck {
     }
 
     /// Records an input that `member` is about to handle.
-    pub(crate) fn input(&mut self, member: &Member, input: &Input) {
+    pub(crate) fn input(&mut self, member: &Machine, input: &Input) {
         match input {
-            Input::Tick => {
+            Input::Tick(_) => {
                 let ticked = self.protected.map(|(leader, term, ticks)| (leader, term, ticks - 1));
                 self.protected = ticked.filter(|(.., ticks)| *ticks > 0);
             }

@@ -2,13 +2,12 @@
 
 use env::Random;
 use env::sim::{Fault, Survival};
-use member::Input;
+use member::machine::Event as Input;
 
 use crate::context::{Context, Event};
 use crate::node::{Action, Node};
 use crate::profile::{MS, SECOND};
 use crate::random::Draw;
-use crate::stalls;
 
 /// The number of variants of [`Kind`].
 pub(crate) const KINDS: usize = 17;
@@ -168,9 +167,6 @@ pub(crate) fn clear_all(ctx: &mut Context, nodes: &mut [Node]) {
     }
     for node in nodes {
         node.slow_disk = (0, 0);
-        if let Some(running) = &mut node.running {
-            stalls::configure(ctx, node.slot, &mut running.member);
-        }
         node.paused_until = node.paused_until.min(ctx.now);
         if std::mem::take(&mut node.disk_fault) {
             node.disk.clear_fault();

@@ -77,6 +77,8 @@ pub(crate) struct Oracle {
     base: u64,
     entries: BTreeMap<u64, AppliedEntry>,
     leaders: BTreeMap<u64, u64>,
+    /// When the leader of each term committed its first entry. It starts the lease timers no earlier.
+    pub(crate) takeovers: BTreeMap<u64, u64>,
     votes: BTreeMap<(u64, u64), u64>,
     log: BTreeMap<(u64, u64), (u64, u64)>,
     requests: BTreeSet<u64>,
@@ -140,6 +142,7 @@ impl Oracle {
     pub(crate) fn restored(&mut self, state: &StoreState, members: u64, bump: i64) {
         let StoreState { revision: kept, compacted, leases } = state;
         self.keys.values_mut().for_each(|versions| versions.retain(|(revision, _)| revision <= kept));
+        self.takeovers.clear();
         self.history.split_off(&(kept + 1));
         self.revision_times.split_off(&(kept + 1));
         self.written.retain(|_, revision| *revision <= *kept);
@@ -412,6 +415,15 @@ impl Oracle {
             ));
         }
         Ok(())
+    }
+
+    /// Returns when the first successor of the leader of `term` took over the leases.
+    pub(crate) fn takeover_after(&self, term: u64) -> Option<u64> {
+        self.takeovers.range(term + 1..).map(|(_, time)| *time).min()
+    }
+
+    pub(crate) fn was_revoked_by_client(&self, id: i64) -> bool {
+        self.leases.get(&id).is_some_and(|lease| lease.revoked_index.is_some() && lease.expired_at.is_none())
     }
 
     pub(crate) fn live_leases(&self) -> Vec<i64> {

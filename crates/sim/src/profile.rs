@@ -55,6 +55,10 @@ pub(crate) struct Profile {
     pub(crate) apply_ahead: bool,
     /// Whether a leader renews leases before it has applied unrelated entries.
     pub(crate) early_renewals: bool,
+    /// Whether early renewals share a recent confirmation of leadership.
+    pub(crate) shared_confirmations: bool,
+    /// Whether members know and report which voters they cannot reach.
+    pub(crate) link_reports: bool,
     /// Whether leaders serve lagging followers from the WAL.
     pub(crate) wal_catch_up: bool,
     pub(crate) segment_bytes: u64,
@@ -170,6 +174,8 @@ impl Profile {
             fast_failover: true,
             apply_ahead: true,
             early_renewals: true,
+            shared_confirmations: true,
+            link_reports: true,
             wal_catch_up: true,
             segment_bytes: random.pick(&[8 << 10, 16 << 10, 64 << 10]),
             snapshot_count: random.pick(&[20, 50, 150, 1000]),

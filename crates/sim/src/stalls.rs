@@ -8,7 +8,7 @@
 use std::collections::VecDeque;
 
 use env::{Random, SeededRandom};
-use member::{DEFAULT_LEADER_PRIORITY, Member, Persist};
+use member::{DEFAULT_LEADER_PRIORITY, Persist};
 
 use crate::context::{Context, Event};
 use crate::node::{Action, Node};
@@ -44,12 +44,19 @@ impl Stalls {
     }
 }
 
-/// Gives the member in this slot its settings. Priorities apply only during the fault phase, because the final checks
-/// expect all leases to have expired, and each new leader extends them.
-pub(crate) fn configure(ctx: &Context, slot: usize, member: &mut Member) {
-    let (limit, priority) = ctx.stalls.settings[slot % DISTINCT_SETTINGS];
-    member.set_max_unsynced_bytes(limit);
-    member.set_leader_priority(if ctx.in_fault_phase() { priority } else { DEFAULT_LEADER_PRIORITY });
+/// Returns `--max-unsynced-bytes` of the member in this slot. With 0, it answers heartbeats after its fsyncs, like etcd.
+pub(crate) fn max_unsynced_bytes(ctx: &Context, slot: usize) -> u64 {
+    ctx.stalls.settings[slot % DISTINCT_SETTINGS].0
+}
+
+/// Returns `--leader-priority` of the member in this slot. Priorities apply only during the fault phase, because the final
+/// checks expect all leases to have expired, and each new leader extends them.
+pub(crate) fn leader_priority(ctx: &Context, slot: usize) -> u32 {
+    if ctx.in_fault_phase() {
+        ctx.stalls.settings[slot % DISTINCT_SETTINGS].1
+    } else {
+        DEFAULT_LEADER_PRIORITY
+    }
 }
 
 /// Schedules the next stall.

@@ -105,7 +105,7 @@ fn three_hundred_seeds_find_nothing() {
 fn a_mistaken_restore_waits_until_every_peer_knows_the_member() {
     let seed = 1_798_296_003_702;
     // These parts would change the course of this run.
-    let without = "fast-failover,apply-ahead,early-renewals,wal-catch-up";
+    let without = "fast-failover,apply-ahead,early-renewals,wal-catch-up,shared-confirmations,link-reports";
     let options = Options { without: without.parse().unwrap(), ..Options::default() };
     assert_eq!(findings(&run_all(seed..seed + 1, options), &format!(" --without {without}")), "");
 }
@@ -114,7 +114,10 @@ fn a_mistaken_restore_waits_until_every_peer_knows_the_member() {
 #[test]
 fn seeds_of_earlier_findings_find_nothing() {
     // These parts would change the course of these runs.
-    let options = Options { without: "early-renewals,wal-catch-up".parse().unwrap(), ..Options::default() };
+    let options = Options {
+        without: "early-renewals,wal-catch-up,shared-confirmations,link-reports".parse().unwrap(),
+        ..Options::default()
+    };
     for (seed, finding) in [
         (1_798_404_744_129, "a sole voter led the same term twice"),
         (1_798_404_745_711, "a lease checkpoint from before a downgrade came back"),
@@ -124,7 +127,10 @@ fn seeds_of_earlier_findings_find_nothing() {
         (1_798_421_231_577, "two overlapping removals left one voter"),
     ] {
         assert_eq!(
-            findings(&run_all(seed..seed + 1, options), " --without early-renewals,wal-catch-up"),
+            findings(
+                &run_all(seed..seed + 1, options),
+                " --without early-renewals,wal-catch-up,shared-confirmations,link-reports"
+            ),
             "",
             "{finding}"
         );
@@ -155,6 +161,15 @@ fn the_same_seed_gives_the_same_trace() {
 #[test]
 fn a_quarantined_member_does_not_compact_from_its_own_revision() {
     let seed = 1_798_434_313_149;
-    let options = Options { without: "wal-catch-up".parse().unwrap(), ..Options::default() };
-    assert_eq!(findings(&run_all(seed..seed + 1, options), " --without wal-catch-up"), "");
+    let options = Options {
+        without: "wal-catch-up,shared-confirmations,link-reports".parse().unwrap(),
+        ..Options::default()
+    };
+    assert_eq!(
+        findings(
+            &run_all(seed..seed + 1, options),
+            " --without wal-catch-up,shared-confirmations,link-reports"
+        ),
+        ""
+    );
 }

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use backend::Backend;
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, unbounded};
-use member::Member;
 use member::catch_up::{CompletedWalRead, WalRead};
+use member::machine::Machine;
 use types::MemberId;
 
 use super::{Common, Input};
@@ -56,23 +56,17 @@ impl CatchUpHandle {
         (Self { reads, completed, followers: Vec::new() }, run)
     }
 
-    /// Passes the completed reads to `member`, and starts those that it wants next.
-    pub(super) fn exchange(&self, member: &mut Member) {
-        for read in self.completed.try_iter() {
-            if let Err(error) = member.complete_wal_read(read) {
-                log::warn!("failed to read entries from the WAL for a follower; it will get a snapshot", "error" => error);
-            }
-        }
-
-        for read in member.take_wal_reads() {
-            let _ = self.reads.send(read);
-        }
+    pub(super) fn start(&self, read: WalRead) {
+        let _ = self.reads.send(read);
     }
 
-    /// Updates the member's limit, and publishes and logs what it keeps.
-    pub(super) fn tick(&mut self, member: &mut Member, common: &Common) {
+    pub(super) fn take_completed(&self) -> Option<CompletedWalRead> {
+        self.completed.try_recv().ok()
+    }
+
+    /// Publishes and logs what the member keeps.
+    pub(super) fn tick(&mut self, member: &Machine, common: &Common) {
         let limit = common.progress.max_catch_up_bytes.load(Relaxed);
-        member.set_max_catch_up_bytes(limit);
 
         let status = member.catch_up();
         for id in status.followers.iter().filter(|id| !self.followers.contains(id)) {

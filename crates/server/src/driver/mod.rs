@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!  workers (lanes) ──Input──▶ raft thread ──Persist──▶ wal thread ──Persisted──▶ raft thread
-//!     ▲                          │  owns member::Member        owns wal::Wal
+//!     ▲                          │  owns the Raft state        owns wal::Wal
 //!     │       peers ◀──Send──────┤ ◀──Message── peers
 //!     │                          └──Apply──▶ apply thread ──Applied──▶ raft thread
 //!     └──── answers, by lane ────────────────┤  owns apply::Applier

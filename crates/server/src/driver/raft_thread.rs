@@ -1,4 +1,4 @@
-//! The Raft thread owns the member's Raft state, feeds it inputs and dispatches its effects.
+//! The Raft thread owns the member's Raft state, feeds it inputs and dispatches its actions.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -12,7 +12,8 @@ use consensus::StepError;
 use datadir::admission::LostEntries;
 use env::Random;
 use env::real::OsRandom;
-use member::{Effect, Member, Transfer, TransferReason};
+use member::machine::{Action, Actions, Event, Facts, Settings};
+use member::{Member, Transfer, TransferReason};
 use parking_lot::Mutex;
 use types::{Entry, MemberId};
 
@@ -28,14 +29,14 @@ use crate::node::peers::Inbox;
 /// An unanswered read index request is repeated after this time.
 pub(crate) const READ_INDEX_RETRY: Duration = Duration::from_millis(500);
 
-/// The maximum number of inputs that are handled before effects are dispatched. It limits how long an effect is
+/// The maximum number of inputs that are handled before actions are dispatched. It limits how long an action is
 /// delayed.
 const INPUTS_PER_ROUND: usize = 1024;
 
 /// The maximum number of entries that the Raft thread applies itself.
 const FEW_ENTRIES: usize = 8;
 
-/// The state of the Raft thread.
+/// What the Raft thread starts with.
 pub struct RaftThread {
     /// The member's Raft state machine, which does no I/O.
     pub member: Member,
@@ -51,8 +52,8 @@ pub struct RaftThread {
     pub transport: peer::Transport,
     /// Counts the queued peer messages.
     pub inbox: Arc<Inbox>,
-    /// The durable index that was last passed to the database.
-    pub(crate) durable_index: Option<u64>,
+    pub(crate) settings: Settings,
+    pub(crate) leader_priority: u32,
     /// Holds the stored membership.
     pub(crate) shared: Arc<apply::Shared>,
     pub(crate) catch_up: CatchUpHandle,
@@ -69,7 +70,49 @@ impl RaftThread {
     }
 
     /// Runs until it is asked to stop or a fatal error occurs.
-    pub fn run(mut self) {
+    pub fn run(self) {
+        let raft_loop = RaftLoop {
+            member: self.member.into_machine(self.settings),
+            inputs: self.inputs,
+            log: self.log,
+            machine: self.machine,
+            backend: self.backend,
+            transport: self.transport,
+            inbox: self.inbox,
+            leader_priority: self.leader_priority,
+            shared: self.shared,
+            catch_up: self.catch_up,
+            heartbeat: self.heartbeat,
+            common: self.common,
+            durable_index: None,
+            now: Instant::now(),
+        };
+        raft_loop.run();
+    }
+}
+
+/// A running [`RaftThread`]. That type is released, and must hold a [`Member`].
+struct RaftLoop {
+    member: member::machine::Machine,
+    inputs: Receiver<Input>,
+    log: Arc<Mutex<LogWriter>>,
+    machine: Arc<Mutex<Machine>>,
+    backend: Backend,
+    transport: peer::Transport,
+    inbox: Arc<Inbox>,
+    leader_priority: u32,
+    shared: Arc<apply::Shared>,
+    catch_up: CatchUpHandle,
+    heartbeat: Duration,
+    common: Common,
+    /// The durable index that was last passed to the database.
+    durable_index: Option<u64>,
+    /// When this thread last woke up.
+    now: Instant,
+}
+
+impl RaftLoop {
+    fn run(mut self) {
         if let Err(error) = self.run_inner() {
             self.common.fatal.fail(&error);
         }
@@ -91,7 +134,7 @@ impl RaftThread {
                 Err(RecvError::Closed) => return Ok(()),
             };
             let now = Instant::now();
-            self.member.set_time(now);
+            self.now = now;
             while let Some(next) = input {
                 if !self.take(next)? {
                     return self.route();
@@ -99,11 +142,13 @@ impl RaftThread {
                 taken += 1;
                 input = if taken < INPUTS_PER_ROUND { self.inputs.try_recv() } else { None };
             }
-            self.catch_up.exchange(&mut self.member);
+            while let Some(read) = self.catch_up.take_completed() {
+                self.step(Event::WalRead(Box::new(read)))?;
+            }
 
             if now >= next_tick {
                 self.tick(now)?;
-                // A snapshot that has just arrived counts only once its effects are dispatched.
+                // A snapshot that has just arrived counts only once its actions are dispatched.
                 self.route()?;
                 self.check_membership(&mut has_reported_membership);
                 self.report_late_tick(now.duration_since(last_tick));
@@ -131,20 +176,13 @@ impl RaftThread {
 
     /// Passes a tick to the member, and publishes what the other threads need to know about it.
     fn tick(&mut self, now: Instant) -> Result<(), RaftError> {
-        let progress = &self.common.progress;
         let was_silent = self.member.is_silent();
-        self.member.set_database_bytes(self.backend.size_bytes());
-        self.member.set_quarantined(progress.health.is_quarantined());
-        self.member.set_unreachable_voters(self.unreachable_voters());
-        // A frozen member hears no leader, and must not disturb it with elections. A frozen leader must step down.
-        if !progress.health.is_frozen() || progress.is_leader() {
-            self.member.handle(member::Input::Tick)?;
-        }
-        self.catch_up.tick(&mut self.member, &self.common);
+        self.step(Event::Tick(self.facts()))?;
+        self.catch_up.tick(&self.member, &self.common);
 
+        let progress = &self.common.progress;
         let write_age = self.member.pending_write_age(self.heartbeat);
         *progress.write_pending_since.lock() = write_age.and_then(|age| now.checked_sub(age));
-        *progress.lease_pause.lock() += self.member.take_lease_pause(self.heartbeat);
         *progress.successors.lock() = self.member.successors();
         self.common.metrics.wal_unsynced_bytes.set_count(self.member.unsynced_bytes());
 
@@ -157,12 +195,28 @@ impl RaftThread {
         Ok(())
     }
 
+    fn step(&mut self, event: Event) -> Result<(), consensus::Error> {
+        self.member.step(self.now, event)
+    }
+
+    fn facts(&self) -> Facts {
+        let progress = &self.common.progress;
+        Facts {
+            database_bytes: self.backend.size_bytes(),
+            max_catch_up_bytes: progress.max_catch_up_bytes.load(Relaxed),
+            leader_priority: self.leader_priority,
+            is_quarantined: progress.health.is_quarantined(),
+            is_frozen: progress.health.is_frozen(),
+            unreachable_voters: self.unreachable_voters(),
+        }
+    }
+
     fn unreachable_voters(&self) -> usize {
         let voters = self.member.conf_state().voters.into_iter().map(types::MemberId);
         voters.filter(|id| *id != self.member.id() && self.transport.active_since(*id).is_none()).count()
     }
 
-    /// Compares Raft's voters with the stored ones. See [`Member::check_membership`].
+    /// Compares Raft's voters with the stored ones. See [`member::machine::Machine::check_membership`].
     fn check_membership(&self, has_reported: &mut bool) {
         let stored = apply::members::conf_state(&self.shared.cluster());
         if !self.member.check_membership(&stored) && !*has_reported {
@@ -178,51 +232,51 @@ impl RaftThread {
     /// Handles one input. Returns `false` if the thread must stop.
     fn take(&mut self, input: Input) -> Result<bool, RaftError> {
         let input = match input {
-            Input::Propose(proposals) => member::Input::Propose(proposals),
-            Input::ProposeConfChange(change) => member::Input::ProposeConfChange(change),
-            Input::Withdraw(id) => member::Input::Withdraw(id),
+            Input::Propose(proposals) => Event::Propose(proposals),
+            Input::ProposeConfChange(change) => Event::ProposeConfChange(change),
+            Input::Withdraw(id) => Event::Withdraw(id),
             Input::ProposeLeading { term, payload } => {
-                member::Input::ProposeLeading { term, payloads: vec![payload] }
+                Event::ProposeLeading { term, payloads: vec![payload] }
             }
             Input::Message(message) => {
                 self.inbox.taken();
-                member::Input::Message(message)
+                Event::Message(message)
             }
-            Input::ReadIndex(round) => member::Input::ReadIndex(round),
-            Input::TransferLeader(to) => member::Input::TransferLeader(to),
-            Input::PeerUnreachable(peer) => member::Input::PeerUnreachable(peer),
+            Input::ReadIndex(round) => Event::ReadIndex(round),
+            Input::TransferLeader(to) => Event::TransferLeader(to),
+            Input::PeerUnreachable(peer) => Event::PeerUnreachable(peer),
             Input::PeerDown(peer) => return self.peer_down(peer).map(|()| true),
-            Input::SnapshotReport { to, delivered } => member::Input::SnapshotReport { to, delivered },
+            Input::SnapshotReport { to, delivered } => Event::SnapshotReport { to, delivered },
             Input::Status(answer) => {
                 // The requester may have stopped waiting.
                 let _ = answer.send(self.member.status());
                 return Ok(true);
             }
-            Input::Persisted(number) => member::Input::Persisted(number),
-            Input::Applied(index) => member::Input::Applied(index),
-            Input::ConfChangeApplied(change) => member::Input::ConfChangeApplied(change),
+            Input::Persisted(number) => Event::Persisted(number),
+            Input::Applied(index) => Event::Applied(index),
+            Input::ConfChangeApplied(change) => Event::ConfChangeApplied(change),
             Input::Advance(ticks) => {
                 // Skipping ticks is meant to start an election sooner, so a leader skips none. On a leader, ticks
                 // trigger heartbeats and quorum checks, which must not run early.
                 let ticks = if self.common.progress.is_leader() { 0 } else { ticks };
                 for _ in 0..ticks {
-                    self.member.handle(member::Input::Tick)?;
+                    self.step(Event::Tick(self.facts()))?;
                 }
                 return Ok(true);
             }
-            Input::Campaign => member::Input::Campaign,
+            Input::Campaign => Event::Campaign,
             Input::Stop => return Ok(false),
         };
-        self.member.handle(input)?;
+        self.step(input)?;
         Ok(true)
     }
 
     /// Tells the member that a peer is down, and reports the early election if one starts.
     fn peer_down(&mut self, peer: MemberId) -> Result<(), RaftError> {
-        // Dispatch the effects before and after the input, so that a change of leader can only be its result.
+        // Dispatch the actions before and after the input, so that a change of leader can only be its result.
         self.route()?;
         let before = self.member.leadership();
-        self.member.handle(member::Input::PeerDown(peer))?;
+        self.step(Event::PeerDown(peer))?;
         self.route()?;
         if self.member.leadership().leader != before.leader {
             self.common.progress.lost_leader_is_down(self.heartbeat);
@@ -233,30 +287,29 @@ impl RaftThread {
         Ok(())
     }
 
-    /// Dispatches the member's effects until none are left.
+    /// Dispatches the member's actions until none are left.
     fn route(&mut self) -> Result<(), RaftError> {
         loop {
-            let effects = self.member.effects();
-            let durable = self.member.durable_index();
+            let Actions { durable_index: durable, list: actions } = self.member.actions();
             if self.durable_index.replace(durable) != Some(durable) {
                 self.backend.set_durable_index(durable);
             }
-            if effects.is_empty() {
+            if actions.is_empty() {
                 break;
             }
-            for effect in effects {
+            for action in actions {
                 // A closed queue means that its thread has exited because the member is stopping.
-                match effect {
-                    Effect::Persist(persist) => drop(self.common.to_log.send(LogWork::Persist(persist))),
-                    Effect::Write(persist) => {
+                match action {
+                    Action::Persist(persist) => drop(self.common.to_log.send(LogWork::Persist(persist))),
+                    Action::Write(persist) => {
                         // No tick reports this write, because it blocks this thread.
                         *self.common.progress.write_pending_since.lock() = Some(Instant::now());
                         self.log.lock().persist(&persist)?;
                         *self.common.progress.write_pending_since.lock() = None;
-                        self.member.handle(member::Input::Persisted(persist.number))?;
+                        self.step(Event::Persisted(persist.number))?;
                     }
-                    Effect::OnlyMember(alone) => self.common.progress.only_member.store(alone, Release),
-                    Effect::Apply(entries) => {
+                    Action::OnlyMember(alone) => self.common.progress.only_member.store(alone, Release),
+                    Action::Apply(entries) => {
                         if let Some(last) = entries.last() {
                             self.common.progress.handed_out.store(last.index, Release);
                         }
@@ -270,7 +323,7 @@ impl RaftThread {
                             false => drop(self.common.to_apply.send(ApplyWork::Entries(entries))),
                         }
                     }
-                    Effect::Leadership(leadership) => {
+                    Action::Leadership(leadership) => {
                         self.common.progress.early_term.store(self.member.early_term(), Release);
                         *self.common.progress.successors.lock() = self.member.successors();
                         self.common.progress.set_leadership(leadership);
@@ -279,23 +332,29 @@ impl RaftThread {
                             self.ask_for_reads()?;
                         }
                     }
-                    Effect::Transferring(transfer) => self.report_transfer(transfer),
-                    Effect::Send(messages) => self.transport.send(messages),
-                    Effect::Forward(forwarded) => {
+                    Action::Transferring(transfer) => self.report_transfer(transfer),
+                    Action::Send(messages) => self.transport.send(messages),
+                    Action::Forward(forwarded) => {
                         self.transport.send_until(forwarded.messages, forwarded.deadline);
                     }
-                    Effect::ReadReady(read) => {
+                    Action::ReadReady(read) => {
                         if let Some(round) = self.common.reads.answered(read, &self.common.progress) {
-                            self.member.handle(member::Input::ReadIndex(round))?;
+                            self.step(Event::ReadIndex(round))?;
                         }
                     }
-                    Effect::Dropped(error @ StepError::LostEntries { from, .. })
+                    Action::ReadWal(read) => self.catch_up.start(read),
+                    Action::WalReadFailed(error) => {
+                        log::warn!("failed to read entries from the WAL for a follower; it will get a snapshot", "error" => error);
+                    }
+                    Action::PauseLeases => *self.common.progress.lease_pause.lock() += self.heartbeat,
+                    Action::QuorumHeard(heard) => self.common.progress.quorum_heard.record(heard),
+                    Action::Dropped(error @ StepError::LostEntries { from, .. })
                         if self.member.peers().any(|peer| peer.0 == from) =>
                     {
                         self.record_lost_entries();
                         return Err(RaftError::LostEntries(error));
                     }
-                    Effect::Dropped(error) => {
+                    Action::Dropped(error) => {
                         log::warn!("dropped a Raft message from a peer", "error" => error.to_string());
                     }
                 }
@@ -389,7 +448,7 @@ impl RaftThread {
     /// If a batch of reads still waits for its read index, repeats the request.
     fn ask_for_reads(&mut self) -> Result<(), consensus::Error> {
         match self.common.reads.unanswered() {
-            Some(round) => self.member.handle(member::Input::ReadIndex(round)),
+            Some(round) => self.step(Event::ReadIndex(round)),
             None => Ok(()),
         }
     }

@@ -14,6 +14,8 @@ use super::Setting;
 const APPEND_BYTES: usize = 1 << 20;
 /// The memory of the process itself, of its connections, and of what the allocator has not returned yet.
 const BASE_BYTES: u64 = 64 << 20;
+/// The allocator keeps about an eighth of this for each worker that has handled values of many sizes.
+const BYTES_PER_WORKER: u64 = 64 << 20;
 /// A member without a hard limit bounds its watchers, leases and so on as if it had this one.
 const ASSUMED_LIMIT_BYTES: u64 = 64 << 30;
 
@@ -48,6 +50,11 @@ impl Shares {
 
     fn fraction(self, divisor: u64) -> usize {
         usize::try_from(self.limit_bytes / divisor).unwrap_or(usize::MAX)
+    }
+
+    /// Returns how many workers to start on a machine with this many cores.
+    pub(crate) fn workers(self, cores: usize) -> usize {
+        cores.min(self.fraction(BYTES_PER_WORKER).max(2))
     }
 
     /// Returns the budget for large messages.
@@ -136,6 +143,13 @@ impl Shares {
 mod tests {
     use super::*;
     use crate::memory::MIN_LIMIT_BYTES;
+
+    #[test]
+    fn a_small_limit_on_a_large_machine_starts_few_workers() {
+        for (limit_mib, cores, workers) in [(256, 16, 4), (64, 192, 2), (512, 1, 1), (1024, 16, 16)] {
+            assert_eq!(Shares::of(limit_mib << 20).workers(cores), workers);
+        }
+    }
 
     #[test]
     fn a_generous_limit_changes_no_default() {

@@ -4,6 +4,7 @@ mod confirmation;
 mod damaged_keys;
 pub(crate) mod health;
 pub mod lanes;
+mod leases;
 mod member;
 mod members;
 pub(crate) mod peers;

@@ -40,6 +40,8 @@ pub struct Progress {
     pub(crate) max_catch_up_bytes: AtomicU64,
     /// Written by lease renewals.
     pub(super) confirmation: LatestConfirmation,
+    /// The confirmation from heartbeat responses. Written by the Raft thread, and only beside members like etcd.
+    pub(crate) quorum_heard: LatestConfirmation,
     term: AtomicU64,
     leader: AtomicU64,
     is_leader: AtomicBool,

@@ -195,7 +195,8 @@ impl Reads {
     }
 
     /// Returns whether an entry up to `index` may revoke `lease` and may not be applied yet. Only a leader can tell.
-    pub(super) fn may_revoke(&self, lease: LeaseId, index: u64) -> bool {
+    #[doc(hidden)]
+    pub fn may_revoke(&self, lease: LeaseId, index: u64) -> bool {
         self.state.lock().revocations.may_revoke(lease, index)
     }
 

@@ -233,7 +233,8 @@ pub(crate) fn start_with(
 
     let origin = directory.record_origin(&*disk, &options.bootstrap);
     let cores = api::cores::usable();
-    let count = if options.workers == 0 { cores } else { options.workers };
+    let affordable = options.memory.map_or(cores, |shares| shares.workers(cores));
+    let count = if options.workers == 0 { affordable } else { options.workers };
     // Each worker needs its own request queue (lane), so there can be at most `LANE_COUNT` workers.
     let workers = Arc::new(Workers::start(count.min(usize::from(LANE_COUNT)), "worker")?);
     let network = Network { dialer, client, listeners, existing, origin };
@@ -323,7 +324,9 @@ fn assemble(
     if let (Some(budget), Some(_)) =
         (node.parts().budget.clone(), options.memory.and_then(|shares| shares.hard()))
     {
+        let for_laggards = budget.clone();
         hub_worker.charge_batches(move |bytes| budget.admit_events(bytes));
+        hub_worker.charge_lagging_batches(move |bytes| for_laggards.admit_lagging_events(bytes));
     }
     let scrubbed = (parts.backend.clone(), parts.wal.scrubber());
     let (log, preparer) = LogWriter::start(parts.wal, common.metrics.clone())?;
@@ -355,15 +358,17 @@ fn assemble(
     let rules = Applying::new(applying(options), parts.applier, parts.shared.clone(), parts.snapshot_index);
     let machine = Arc::new(Mutex::new(Machine { rules, around, snap_dir: setup.snap_dir() }));
     let apply_thread = ApplyThread { machine: machine.clone(), work: work.apply };
-    let mut member = parts.member;
-    member.set_fast_failover(options.fast_failover);
-    member.set_max_unsynced_bytes(options.max_unsynced_bytes);
-    member.set_leader_priority(options.leader_priority);
+    let mut settings = member::machine::Settings {
+        heartbeat: setup.heartbeat,
+        fast_failover: options.fast_failover,
+        max_unsynced_bytes: options.max_unsynced_bytes,
+        abstains_through: None,
+    };
     let member_dir = setup.member_dir();
     if let Some(lost) =
         LostEntries::resume(&*common.disk, &member_dir, &directory, options.integrity.self_repair)
     {
-        member.abstain_through(lost.term);
+        settings.abstains_through = Some(lost.term);
         let node = node.clone();
         workers.spawn_on(0, move || background::abstention::watch(node, lost, member_dir));
     }
@@ -371,14 +376,15 @@ fn assemble(
         CatchUpHandle::new(common.clone(), setup.wal_dir(), parts.backend.clone());
     let raft_thread = RaftThread {
         catch_up,
-        member,
+        member: parts.member,
         inputs: work.raft,
         log,
         machine,
         backend: parts.backend.clone(),
         transport: peers.transport.clone(),
         inbox: peers.inbox,
-        durable_index: None,
+        settings,
+        leader_priority: options.leader_priority,
         shared: parts.shared.clone(),
         heartbeat: setup.heartbeat,
         common: common.clone(),

@@ -8,7 +8,7 @@ use std::cell::Cell;
 use std::sync::Arc;
 
 use env::sim::Survival;
-use member::Effect;
+use member::machine::{self, Actions};
 use server::bootstrap::{self, Integrity};
 use types::EntryKind;
 
@@ -126,10 +126,10 @@ impl Node {
         let mut parts = bootstrap::bootstrap_with(disk, &clock, settings, None, Arc::new(|| {}))?;
         parts.backend.stop_waiting_for_wal();
 
-        let effects = parts.member.effects();
-        parts.backend.set_durable_index(parts.member.durable_index());
-        for effect in effects {
-            let Effect::Apply(entries) = effect else { continue };
+        let Actions { durable_index, list } = parts.member.into_machine(self.settings(ctx)).actions();
+        parts.backend.set_durable_index(durable_index);
+        for action in list {
+            let machine::Action::Apply(entries) = action else { continue };
             for entry in &entries {
                 parts.applier.apply(entry, clock.now())?;
             }

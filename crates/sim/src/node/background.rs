@@ -6,9 +6,10 @@ use std::time::Duration;
 
 use apply::{ApplyError, Reply};
 use datadir::admission::{self, Answer, Directory, Survey, Verdict};
+use member::Proposal;
 use member::health::State;
 use member::leases::{self, Decided};
-use member::{Input, Proposal};
+use member::machine::Event as Input;
 use membership::Attributes;
 use proto::etcdserverpb as pb;
 use server::compactor::Compactor;
@@ -85,7 +86,7 @@ impl Node {
         if ctx.has(Bug::LeaseExpiresEarly) {
             now += Duration::from_millis(1500);
         }
-        let pause = running.member.take_lease_pause(Duration::from_micros(super::TICK));
+        let pause = std::mem::take(&mut running.lease_pause);
         running.shared.lessor.lock().postpone(pause);
         let decided = leases::decide(&mut running.shared.lessor.lock(), &running.standing, now);
         let Some(Decided { term, over, checkpoint }) = decided else { return Ok(()) };

@@ -1,8 +1,8 @@
 //! Serving followers from the WAL. The members get so little memory for their Raft log that a short lag needs it.
 
 use env::Random;
-use member::Member;
 use member::catch_up::WalRead;
+use member::machine::{Event, Machine};
 
 use super::{Action, Node, Running, StopReason};
 use crate::context::Context;
@@ -10,23 +10,21 @@ use crate::coverage::Situation;
 use crate::profile::MS;
 use crate::random::Draw;
 
-/// Gives half of the members a small Raft log, and some of those a small limit on the kept WAL.
-pub(super) fn configure(member: &mut Member, seed: u64) {
+/// Gives half of the members a small Raft log. Returns the limit on the kept WAL, which is small for some.
+pub(super) fn configure(member: &mut Machine, seed: u64) -> u64 {
     let mut random = env::SeededRandom::new(seed);
     if random.percent(50) {
         let window_bytes = 1024 << random.below(4);
         member.limit_log_window(window_bytes, window_bytes);
     }
-    member.set_max_catch_up_bytes(if random.percent(20) { 4096 } else { u64::MAX });
+    if random.percent(20) { 4096 } else { u64::MAX }
 }
 
 impl Node {
-    pub(super) fn start_wal_reads(&self, running: &mut Running, ctx: &mut Context) {
-        for read in running.member.take_wal_reads() {
-            let longest = if ctx.in_fault_phase() && ctx.random.percent(1) { 1000 * MS } else { MS };
-            let delay = ctx.random.between(20, longest);
-            self.after(ctx, delay, Action::ReadWal(read));
-        }
+    pub(super) fn start_wal_read(&self, ctx: &mut Context, read: WalRead) {
+        let longest = if ctx.in_fault_phase() && ctx.random.percent(1) { 1000 * MS } else { MS };
+        let delay = ctx.random.between(20, longest);
+        self.after(ctx, delay, Action::ReadWal(read));
     }
 
     pub(super) fn read_wal(
@@ -40,13 +38,16 @@ impl Node {
         ctx.stats.coverage.count_if(Situation::WalReadOutlivesLeadership, !running.leadership.is_leader);
 
         // Entries that were only in memory when a follower began to need them may have been purged from the WAL.
-        let may_be_purged = running.member.progress().log.0 < running.purged_below;
-        if let Err(error) = running.member.complete_wal_read(read.perform(&mut running.lookup))
-            && !(may_be_purged || self.disk_fault || self.is_victim(ctx))
-        {
+        running.may_read_purged = running.member.progress().log.0 < running.purged_below;
+        let completed = Box::new(read.perform(&mut running.lookup));
+        running.member.step(ctx.instant(ctx.now), Event::WalRead(completed))?;
+        self.drive(running, ctx)
+    }
+
+    pub(super) fn check_failed_wal_read(&self, running: &Running, ctx: &mut Context, error: &str) {
+        if !(running.may_read_purged || self.disk_fault || self.is_victim(ctx)) {
             ctx.fail(format!("{} cannot read entries that it keeps for a follower: {error}", self.name));
         }
-        self.drive(running, ctx)
     }
 
     /// Purges the WAL, and checks that no entry is removed that a follower is known to need.

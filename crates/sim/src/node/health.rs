@@ -8,8 +8,8 @@ use std::sync::Arc;
 
 use env::Disk;
 use env::sim::SimDisk;
-use member::Input;
 use member::health::{self, Cause, PeerHealth, State};
+use member::machine::Event as Input;
 use proto::etcdserverpb as pb;
 use server::bootstrap::{Integrity, Parts, bootstrap};
 use server::repair::{CopyError, CopyRequest, Marker, Need, Repair, Sources};

@@ -4,8 +4,9 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use member::Persist;
 use member::log::{Round, Step};
-use member::{Input, Persist};
+use member::machine::Event as Input;
 use types::{Entry, HardState, Snapshot};
 use wal::Batch;
 
@@ -207,7 +208,7 @@ impl Node {
     ) -> Result<(), StopReason> {
         let (number, logged) = (persist.number, with_terms(running, &persist));
         if !self.append(running, ctx, persist, logged)? {
-            return Ok(running.member.handle(Input::Persisted(number))?);
+            return Ok(running.member.step(ctx.instant(ctx.now), Input::Persisted(number))?);
         }
         running.log.own = Some(number);
         let latency = self.sync_latency(ctx);
@@ -219,7 +220,7 @@ impl Node {
     pub(super) fn written(&mut self, running: &mut Running, ctx: &mut Context) -> Result<(), StopReason> {
         let Some(number) = running.log.own.take() else { return Ok(()) };
         self.sync(running, ctx)?;
-        running.member.handle(Input::Persisted(number))?;
+        running.member.step(ctx.instant(ctx.now), Input::Persisted(number))?;
         self.drive(running, ctx)?;
         let waiting = std::mem::take(&mut running.deferred_inputs);
         self.inputs(running, ctx, waiting)

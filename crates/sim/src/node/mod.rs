@@ -29,8 +29,10 @@ use bytes::Bytes;
 use env::sim::{SimDisk, Survival};
 use env::{Clock, Disk, Random};
 use member::applying::{self, Applying, DueSnapshot};
+use member::confirmation::Confirmation;
 use member::health::State;
-use member::{Effect, Forwarded, Input, Leadership, Member, RaftStatus, Transfer, TransferReason};
+use member::machine::{Action as Effect, Actions, Event as Input, Facts, Machine, Settings};
+use member::{Forwarded, Leadership, RaftStatus, Transfer, TransferReason};
 use membership::InitialCluster;
 use mvcc::watch::{Hub, HubWorker, Stream};
 use mvcc::{CompactionJob, Store};
@@ -197,7 +199,10 @@ pub(crate) struct Running {
     release: CompatVersion,
     /// Whether the member accepts messages from its peers. A restored member has to pass the admission check first.
     is_admitted: bool,
-    pub(crate) member: Member,
+    pub(crate) member: Machine,
+    max_catch_up_bytes: u64,
+    /// For how long this leader could not renew leases since it last looked for expired ones.
+    lease_pause: Duration,
     /// The apply state machine. It is moved out of this field while it runs.
     rules: Option<Applying>,
     pub(crate) standing: RaftStatus,
@@ -227,6 +232,8 @@ pub(crate) struct Running {
     lookup: wal::EntryLookup,
     /// The first index of the oldest segment after the last purge.
     purged_below: u64,
+    /// Whether the entries of the last WAL read may have been purged before a follower began to need them.
+    may_read_purged: bool,
     log: log::Log,
     work: VecDeque<apply::Work>,
     applying: bool,
@@ -410,6 +417,31 @@ impl Node {
         }
     }
 
+    fn settings(&self, ctx: &Context) -> Settings {
+        Settings {
+            heartbeat: Duration::from_micros(TICK),
+            fast_failover: ctx.failover.is_enabled(self.slot),
+            max_unsynced_bytes: stalls::max_unsynced_bytes(ctx, self.slot),
+            // A simulated member that has lost entries gets a peer's database before it starts again.
+            abstains_through: None,
+        }
+    }
+
+    fn facts(&self, running: &Running, ctx: &Context) -> Facts {
+        let voters = running.member.conf_state().voters.into_iter().map(MemberId);
+        let unreachable = voters.filter(|id| *id != running.id && ctx.contact(self.slot, *id).is_none());
+
+        Facts {
+            database_bytes: running.backend.size_bytes(),
+            max_catch_up_bytes: running.max_catch_up_bytes,
+            leader_priority: stalls::leader_priority(ctx, self.slot),
+            is_quarantined: running.health.state == State::Quarantined,
+            // The server freezes a member only while it preserves an outvoted database, which is not simulated.
+            is_frozen: false,
+            unreachable_voters: if ctx.profile.link_reports { unreachable.count() } else { 0 },
+        }
+    }
+
     /// Draws the drift of the node's clock, which runs slightly fast or slow.
     pub(crate) fn drift(&mut self, ctx: &mut Context) {
         let most = ctx.profile.drift;
@@ -521,12 +553,10 @@ impl Node {
             snapshot_count: ctx.profile.snapshot_count,
             compaction_batch: ctx.profile.compaction_batch,
         };
-        let (mut member, stored) = (parts.member, parts.applier.position());
-        member.set_fast_failover(ctx.failover.is_enabled(self.slot));
-        stalls::configure(ctx, self.slot, &mut member);
-        if ctx.profile.wal_catch_up {
-            catch_up::configure(&mut member, seed);
-        }
+        let stored = parts.applier.position();
+        let mut member = parts.member.into_machine(self.settings(ctx));
+        let max_catch_up_bytes =
+            if ctx.profile.wal_catch_up { catch_up::configure(&mut member, seed) } else { 0 };
         // The WAL is written on this thread, so a commit that waited for it would never end.
         parts.backend.stop_waiting_for_wal();
         let mut rules = Applying::new(options, parts.applier, parts.shared.clone(), snapshot);
@@ -545,6 +575,8 @@ impl Node {
             release: self.release,
             is_admitted,
             member,
+            max_catch_up_bytes,
+            lease_pause: Duration::ZERO,
             rules: Some(rules),
             standing,
             backend: parts.backend,
@@ -566,6 +598,7 @@ impl Node {
             wal: parts.wal,
             lookup: wal::EntryLookup::new(Arc::new(self.disk.clone()), &Self::wal_dir()),
             purged_below: 0,
+            may_read_purged: false,
             log: log::Log::new(snapshot, ctx.bug),
             work: VecDeque::new(),
             applying: false,
@@ -722,10 +755,9 @@ impl Node {
                 running.count_unblocked_leader(ctx);
 
                 running.ticks += 1;
-                running.member.set_database_bytes(running.backend.size_bytes());
-                running.member.set_quarantined(running.health.state == State::Quarantined);
+                let facts = self.facts(running, ctx);
                 self.after(ctx, TICK, Action::Tick);
-                self.input(running, ctx, Input::Tick)?;
+                self.input(running, ctx, Input::Tick(facts))?;
                 if running.ticks.is_multiple_of(5)
                     && let Some(round) = running.serving.unanswered(ctx)
                 {
@@ -892,10 +924,9 @@ impl Node {
             running.deferred_inputs.extend(inputs);
             return Ok(());
         }
-        running.member.set_time(ctx.instant(ctx.now));
         for input in inputs {
             running.voter_check.input(&running.member, &input);
-            running.member.handle(input)?;
+            running.member.step(ctx.instant(ctx.now), input)?;
         }
         self.drive(running, ctx)
     }
@@ -904,9 +935,9 @@ impl Node {
     fn drive(&mut self, running: &mut Running, ctx: &mut Context) -> Result<(), StopReason> {
         while !running.log.blocks_raft() {
             let Some(effect) = running.effects.pop_front() else {
-                running.effects.extend(running.member.effects());
-                self.start_wal_reads(running, ctx);
-                running.backend.set_durable_index(running.member.durable_index());
+                let Actions { durable_index, list } = running.member.actions();
+                running.effects.extend(list);
+                running.backend.set_durable_index(durable_index);
                 if !running.awaiting_wal.is_empty() && !running.commit_would_wait() {
                     running.awaiting_wal.drain(..).for_each(|action| self.after(ctx, 0, action));
                 }
@@ -933,6 +964,10 @@ impl Node {
                     }
                 }
                 Effect::Apply(entries) => {
+                    if let Some(last) = entries.last() {
+                        ctx.oracle.takeovers.entry(last.term).or_insert(ctx.now);
+                    }
+
                     let wakes_renewals = ctx.profile.early_renewals && running.member.leadership().is_leader;
                     if wakes_renewals {
                         serve::note_revocations(running, ctx, &entries);
@@ -952,13 +987,27 @@ impl Node {
                         TransferReason::Priority => ctx.stats.priority_transfers += 1,
                     }
                 }
+                Effect::ReadWal(read) => self.start_wal_read(ctx, read),
+                Effect::WalReadFailed(error) => self.check_failed_wal_read(running, ctx, &error),
+                Effect::PauseLeases => running.lease_pause += Duration::from_micros(TICK),
+                Effect::QuorumHeard(heard) => {
+                    let now = Confirmation { at: ctx.instant(ctx.now), ..heard };
+                    if heard.covers(now, Duration::from_micros(ctx.profile.election_timeout())) {
+                        serve::check_promise(ctx, now);
+                    }
+
+                    running.serving.quorum_heard = Some(heard);
+                    if ctx.profile.shared_confirmations {
+                        self.answer_reads(running, ctx)?;
+                    }
+                }
                 Effect::ReadReady(read) => self.read_ready(running, ctx, read)?,
                 Effect::Leadership(leadership) => {
                     self.lead(running, ctx, leadership);
                     if leadership.leader.0 != 0
                         && let Some(round) = running.serving.unanswered(ctx)
                     {
-                        running.member.handle(Input::ReadIndex(round))?;
+                        running.member.step(ctx.instant(ctx.now), Input::ReadIndex(round))?;
                     }
                 }
                 Effect::Dropped(error @ consensus::StepError::LostEntries { .. }) if self.has_damaged_wal => {

@@ -5,8 +5,10 @@ use std::sync::atomic::Ordering::Acquire;
 use std::time::Duration;
 
 use apply::{ApplyError, Reply};
+use member::confirmation::Confirmation;
 use member::health::State;
-use member::{Input, Proposal, ReadState, leases};
+use member::machine::Event as Input;
+use member::{Proposal, ReadState, leases};
 use membership::ConfChange;
 use prost::Message;
 use proto::etcdserverpb as pb;
@@ -59,6 +61,9 @@ pub(super) struct Serving {
     /// The ReadIndex rounds that linearizable reads wait for.
     pub(super) points: Reads,
     reads: Vec<Read>,
+    /// The latest confirmations of leadership: by a ReadIndex round, and by heartbeat responses.
+    confirmation: Option<Confirmation>,
+    pub(super) quorum_heard: Option<Confirmation>,
 }
 
 /// The party that waits for a proposal to be applied.
@@ -88,6 +93,8 @@ struct Read {
     point: Option<(Confirmed, u64)>,
     /// The condition that `point` waits for.
     until: Until,
+    /// For an early renewal, the term and the time of its arrival.
+    arrival: Option<Confirmation>,
 }
 
 impl Serving {
@@ -95,7 +102,15 @@ impl Serving {
     pub(super) fn new(id: MemberId, slot: usize, epoch: u64, now: Duration) -> Self {
         let base = (id.0 & 0xffff) << 48 | (slot as u64 & 0xff) << 40 | (epoch & 0xffff) << 24;
         let points = Reads::new(id, now.as_millis() as u64);
-        Self { base, count: 0, waiting: BTreeMap::new(), points, reads: Vec::new() }
+        Self {
+            base,
+            count: 0,
+            waiting: BTreeMap::new(),
+            points,
+            reads: Vec::new(),
+            confirmation: None,
+            quorum_heard: None,
+        }
     }
 
     /// Returns a request ID that is unique across all members and restarts.
@@ -122,9 +137,10 @@ impl Serving {
         (client, op, deadline): (usize, u64, u64),
         body: Body,
         until: Until,
+        arrival: Option<Confirmation>,
     ) -> Option<u64> {
         let (confirmed, begun) = self.points.join_until(until);
-        self.reads.push(Read { client, op, body, point: Some((confirmed, deadline)), until });
+        self.reads.push(Read { client, op, body, point: Some((confirmed, deadline)), until, arrival });
         begun
     }
 
@@ -183,17 +199,31 @@ impl Node {
                 Ok(())
             }
             body @ (Body::Range(_) | Body::KeepAlive(_)) if running.standing.reads_locally() => {
-                running.serving.reads.push(Read { client, op, body, point: None, until: Until::Applied });
+                running.serving.reads.push(Read {
+                    client,
+                    op,
+                    body,
+                    point: None,
+                    until: Until::Applied,
+                    arrival: None,
+                });
                 self.answer_reads(running, ctx)
             }
             // Lease renewals wait for a ReadIndex like linearizable reads do. Otherwise a leader that does not yet know
             // that it was replaced could renew leases.
             body @ (Body::Range(_) | Body::KeepAlive(_)) => {
-                let until = match body {
-                    Body::KeepAlive(lease) if ctx.profile.early_renewals => Until::RevocationApplied(lease),
-                    _ => Until::Applied,
+                let (until, arrival) = match body {
+                    Body::KeepAlive(lease) if ctx.profile.early_renewals => {
+                        let arrival =
+                            Confirmation { term: running.leadership.term, at: ctx.instant(ctx.now) };
+                        if is_covered(running, ctx, lease, arrival) {
+                            return self.renew_before_applying(running, ctx, (client, op, deadline), lease);
+                        }
+                        (Until::RevocationApplied(lease), Some(arrival))
+                    }
+                    _ => (Until::Applied, None),
                 };
-                match running.serving.await_read_index((client, op, deadline), body, until) {
+                match running.serving.await_read_index((client, op, deadline), body, until, arrival) {
                     Some(round) => self.input(running, ctx, Input::ReadIndex(round)),
                     None => Ok(()),
                 }
@@ -248,7 +278,7 @@ impl Node {
         let index = if ctx.has(Bug::ReadBeforeApply) { 0 } else { state.index };
         let next = running.serving.points.answered(ReadState { index, ..state }, &running.standing);
         if let Some(round) = next {
-            running.member.handle(Input::ReadIndex(round))?;
+            running.member.step(ctx.instant(ctx.now), Input::ReadIndex(round))?;
         }
         self.answer_reads(running, ctx)
     }
@@ -260,7 +290,16 @@ impl Node {
         ctx: &mut Context,
     ) -> Result<(), StopReason> {
         for mut waiting in std::mem::take(&mut running.serving.reads) {
-            if waiting.point.as_mut().is_some_and(|(confirmed, _)| confirmed.try_recv().is_err()) {
+            let mut is_ready =
+                waiting.point.as_mut().is_none_or(|(confirmed, _)| confirmed.try_recv().is_ok());
+            if is_ready {
+                running.serving.confirmation = running.serving.confirmation.max(waiting.arrival);
+            } else if let (Until::RevocationApplied(lease), Some(arrival)) = (waiting.until, waiting.arrival)
+            {
+                is_ready = is_covered(running, ctx, lease, arrival);
+            }
+
+            if !is_ready {
                 running.serving.reads.push(waiting);
                 continue;
             }
@@ -292,11 +331,21 @@ impl Node {
         let renew = || leases::renew_in_term(&mut running.shared.lessor.lock(), status, term, lease, now);
         if let Some(ttl) = running.leadership.is_leader.then(renew).flatten() {
             ctx.stats.early_renewals += u64::from(running.applied() < running.member.progress().commit);
-            reply(ctx, client, op, Answer::Alive(ttl));
+            let is_deposed = ctx.oracle.takeover_after(term).is_some();
+            ctx.stats.coverage.count_if(Situation::RenewalAtDeposedLeader, is_deposed);
+
+            // Exemption: as in etcd, a deposed leader does not know that a client has revoked the lease at its successor.
+            let is_exempt =
+                is_deposed && ctx.profile.shared_confirmations && ctx.oracle.was_revoked_by_client(lease.0);
+            reply(ctx, client, op, Answer::Alive(if is_exempt { 0 } else { ttl }));
             return Ok(());
         }
-        match running.serving.await_read_index((client, op, deadline), Body::KeepAlive(lease), Until::Applied)
-        {
+        match running.serving.await_read_index(
+            (client, op, deadline),
+            Body::KeepAlive(lease),
+            Until::Applied,
+            None,
+        ) {
             Some(round) => self.input(running, ctx, Input::ReadIndex(round)),
             None => Ok(()),
         }
@@ -354,10 +403,50 @@ impl Node {
             }
             Waiting::Renewal { client, op, lease } => {
                 let body = Body::KeepAlive(lease);
-                running.serving.reads.push(Read { client, op, body, point: None, until: Until::Applied });
+                running.serving.reads.push(Read {
+                    client,
+                    op,
+                    body,
+                    point: None,
+                    until: Until::Applied,
+                    arrival: None,
+                });
             }
             Waiting::Compactor(revision) => self.compacted(running, ctx, revision, &result),
         }
+    }
+}
+
+/// Returns whether a renewal needs no ReadIndex round of its own.
+fn is_covered(running: &Running, ctx: &mut Context, lease: LeaseId, arrival: Confirmation) -> bool {
+    let serving = &running.serving;
+    if !ctx.profile.shared_confirmations || serving.points.may_revoke(lease, running.member.progress().commit)
+    {
+        return false;
+    }
+
+    let factor = if ctx.has(Bug::RenewOnOldConfirmation) { 20 } else { 1 };
+    let election_timeout = Duration::from_micros(factor * ctx.profile.election_timeout());
+    let [by_round, by_heartbeats] = [serving.confirmation, serving.quorum_heard]
+        .map(|latest| latest.is_some_and(|latest| latest.covers(arrival, election_timeout)));
+    ctx.stats.coverage.count_if(Situation::RenewalByHeartbeatResponses, by_heartbeats && !by_round);
+    if by_round || by_heartbeats {
+        check_promise(ctx, arrival);
+    }
+    by_round || by_heartbeats
+}
+
+/// Checks that no successor can expire a lease early if it is renewed at this time. Clients rarely let a lease expire
+/// directly after such a renewal, so waiting for the expiry would miss most faults.
+pub(super) fn check_promise(ctx: &mut Context, renewal: Confirmation) {
+    let Some(takeover) = ctx.oracle.takeover_after(renewal.term) else { return };
+
+    let excess = renewal.at.saturating_duration_since(ctx.instant(takeover + ctx.profile.election_timeout()));
+    if !excess.is_zero() {
+        ctx.fail(format!(
+            "the leader of term {} renews leases that its successor can expire {excess:?} early",
+            renewal.term
+        ));
     }
 }
 

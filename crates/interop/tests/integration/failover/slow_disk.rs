@@ -237,6 +237,51 @@ fn consecutive_renewals_share_one_confirmation_of_leadership() -> anyhow::Result
     Ok(())
 }
 
+/// These followers answer heartbeats only after their fsyncs, as etcd does. Each ReadIndex round is then too slow to share.
+#[test]
+fn renewals_need_no_round_of_their_own_while_followers_have_slow_disks() -> anyhow::Result<()> {
+    const RENEWALS: u64 = 30;
+
+    let flags = ["--max-unsynced-bytes=0", "--election-timeout=2000"];
+    let cluster = start(&[&subject(); 2], &flags)?;
+    transfer(&cluster, 1)?;
+    let (follower, leader) = (&cluster.members[STALLED], &cluster.members[1]);
+    write(leader, "after", "transfer")?;
+    ask::<pb::LeaseGrantResponse>(
+        leader,
+        "/etcdserverpb.Lease/LeaseGrant",
+        &pb::LeaseGrantRequest { id: 7, ttl: 600 },
+    )?;
+    fs::write(delay_file(follower), "1000 wal")?;
+
+    let renew_all = || {
+        write(leader, "during", "slowness")?;
+        // An unknown lease must not hold up its stream either.
+        for (id, ttl) in [(7, 600), (8, 0)] {
+            let fsyncs = || metric(follower, "etcd_disk_wal_fsync_duration_seconds_count");
+            let before = fsyncs()?;
+            for _ in 0..RENEWALS {
+                let request = pb::LeaseKeepAliveRequest { id };
+                let response: pb::LeaseKeepAliveResponse =
+                    ask(follower, "/etcdserverpb.Lease/LeaseKeepAlive", &request)?;
+                ensure!(response.ttl == ttl);
+            }
+            ensure!(fsyncs()? - before < (RENEWALS / 2) as f64, "renewals of lease {id} waited for fsyncs");
+        }
+        Ok(())
+    };
+
+    std::thread::scope(|scope| {
+        let renewing = scope.spawn(renew_all);
+        // The follower must always have another write pending.
+        while !renewing.is_finished() {
+            scope.spawn(|| ask::<pb::PutResponse>(leader, "/etcdserverpb.KV/Put", &put("load", "value")));
+            std::thread::sleep(std::time::Duration::from_millis(50));
+        }
+        renewing.join().expect("the thread does not panic")
+    })
+}
+
 /// A leader drops a membership change until it has applied the previous one, which a follower may apply first.
 #[test]
 fn a_member_is_replaced_through_a_follower_while_the_leader_lags() -> anyhow::Result<()> {

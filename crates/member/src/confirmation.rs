@@ -1,0 +1,103 @@
+//! Lets lease renewals share a recent confirmation of leadership.
+//!
+//! An etcd follower forwards the renewals of a stream one at a time. If each waited for a quorum, a client with many
+//! leases would lose them.
+//!
+//! A successor gives every lease its TTL plus one election timeout. If no successor was elected before some time, a
+//! renewal within an election timeout of that time therefore promises nothing that a successor breaks. There are two
+//! sources of such a time:
+//!
+//! - The start of a ReadIndex round that a quorum has answered. This holds on any network.
+//! - The arrival of a quorum's heartbeat responses. A voter sends no response of this term after a vote in a later one, so
+//!   this holds if they were in transit for less than a quarter of an election timeout. It is used only beside voters that
+//!   answer after their fsyncs, as etcd does. On a slow disk, each of their ReadIndex rounds is too old when it ends.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use consensus::Consensus;
+use proto::raftpb::Message;
+use types::MemberId;
+
+use crate::machine::duration_of;
+
+/// The statement that the leader of `term` had no successor at the time `at`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Confirmation {
+    pub term: u64,
+    pub at: Instant,
+}
+
+impl Confirmation {
+    /// Returns whether a renewal needs no confirmation of its own.
+    pub fn covers(self, renewal: Self, election_timeout: Duration) -> bool {
+        // The last quarter is a margin for the time in transit, and for the difference between the members' clock rates.
+        self.term == renewal.term && renewal.at < self.at + election_timeout * 3 / 4
+    }
+}
+
+#[derive(Debug)]
+struct Arrivals {
+    latest: Instant,
+    /// The responses that arrive before this time may have waited in the network.
+    trusted_from: Instant,
+    latest_trusted: Option<Instant>,
+}
+
+/// When the heartbeat responses of a leader's term arrived.
+#[derive(Debug)]
+pub(crate) struct HeartbeatResponses {
+    election_ticks: usize,
+    heartbeat: Duration,
+    term: u64,
+    peers: BTreeMap<u64, Arrivals>,
+}
+
+impl HeartbeatResponses {
+    pub(crate) fn new(election_ticks: usize) -> Self {
+        Self { election_ticks, heartbeat: Duration::ZERO, term: 0, peers: BTreeMap::new() }
+    }
+
+    pub(crate) fn set_heartbeat(&mut self, heartbeat: Duration) {
+        self.heartbeat = heartbeat;
+    }
+
+    pub(crate) fn hear(&mut self, response: &Message, now: Instant, consensus: &Consensus) {
+        let term = consensus.hard_state().term;
+        if response.term() != term || !consensus.conf_state().voters.contains(&response.from()) {
+            return;
+        }
+        if std::mem::replace(&mut self.term, term) != term {
+            self.peers.clear();
+        }
+
+        let election_timeout = duration_of(self.election_ticks, self.heartbeat);
+        let after_backlog = now + election_timeout / 4;
+        let first = Arrivals { latest: now, trusted_from: after_backlog, latest_trusted: None };
+        let peer = self.peers.entry(response.from()).or_insert(first);
+
+        // After a partition or a pause of this process, old responses arrive together. That is harmless after a shorter
+        // silence, because a voter waits for an election timeout before it votes. The target of a transfer does not wait.
+        // As in the leader's quorum check, a voter's disk may be as slow as the local one.
+        let longest_silence = election_timeout * 5 / 4 + duration_of(consensus.fsync_ticks(), self.heartbeat);
+        if now - peer.latest > longest_silence || consensus.awaits_transferee() {
+            peer.trusted_from = after_backlog;
+        }
+
+        peer.latest = now;
+        if now >= peer.trusted_from {
+            peer.latest_trusted = Some(now);
+        }
+    }
+
+    /// Returns the latest time since which `leader` has heard from enough voters to make a quorum.
+    pub(crate) fn confirmation(&self, leader: MemberId, consensus: &Consensus) -> Option<Confirmation> {
+        let voters = &consensus.conf_state().voters;
+        let needed = types::quorum::size(voters.len()) - usize::from(voters.contains(&leader.0));
+
+        let mut times: Vec<_> = voters.iter().filter_map(|id| self.peers.get(id)?.latest_trusted).collect();
+        times.sort_unstable();
+        let at = *times.get(times.len().checked_sub(needed)?)?;
+        Some(Confirmation { term: self.term, at })
+    }
+}
