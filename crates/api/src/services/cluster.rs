@@ -45,10 +45,14 @@ pub async fn member_update<M: Member>(
     request: pb::MemberUpdateRequest,
 ) -> Result<pb::MemberUpdateResponse, Error> {
     let mut updated = membership::Member::new(MemberId(request.id), checked(&request.peer_ur_ls)?);
-    // Older etcd releases store this flag. If they took a learner for a voter, they alone would reject its promotion.
+    access::administrate(member, context).await?;
+
+    // Older etcd releases store this flag. If they took a learner for a voter, they alone would reject its promotion. This
+    // member may not have applied an acknowledged addition or promotion yet.
+    member.read_index().await?;
     updated.is_learner = member.shared().cluster().member(updated.id).is_some_and(|known| known.is_learner);
 
-    change(member, context, ConfChange::UpdatePeerUrls(updated)).await?;
+    member.change_members(ConfChange::UpdatePeerUrls(updated), context.token()).await?;
     Ok(pb::MemberUpdateResponse { header: Some(member.header_at(0)), members: members(member) })
 }
 

@@ -635,7 +635,7 @@ fn a_v2_write_through_an_etcd_member_does_not_stop_retcd() -> anyhow::Result<()>
 }
 
 /// Responds on a peer port like an upstream learner that has not yet applied any member's client URLs.
-fn imitate_new_learner(port: std::net::TcpListener, cluster_id: u64, voter_id: u64) {
+pub(crate) fn imitate_new_learner(port: std::net::TcpListener, cluster_id: u64, voter_id: u64) {
     use std::io::{BufRead, Write};
     let body = format!(r#"[{{"id":{voter_id},"peerURLs":[]}}]"#);
     let head = format!("HTTP/1.1 200 OK\r\nConnection: close\r\nX-Etcd-Cluster-ID: {cluster_id:x}");

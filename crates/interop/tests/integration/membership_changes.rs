@@ -252,3 +252,34 @@ fn the_entry_that_updates_a_learner_keeps_it_a_learner() -> anyhow::Result<()> {
     anyhow::ensure!(String::from_utf8_lossy(&wal).contains(&format!(r#"["{url}"],"isLearner":true"#)));
     Ok(())
 }
+
+#[test]
+fn a_learner_that_another_member_lists_as_a_voter_is_not_promoted() -> anyhow::Result<()> {
+    use interop::cluster::{Cluster, ask, ctl, eventually, status};
+    use proto::etcdserverpb::{MemberAddRequest, MemberAddResponse};
+
+    let retcd = interop::programs::subject();
+    let flags = ["--max-learners=2", "--strict-reconfig-check=false", "--election-timeout=3000"];
+    let mut cluster = Cluster::start(&[&retcd], &flags)?;
+    cluster.join(&retcd, &["--learner"], &flags)?;
+    let (leader, learner) = (&cluster.members[0], &cluster.members[1]);
+    eventually("the learner serves", || Ok(status(learner).is_ok()))?;
+    let header = status(learner)?.header.unwrap_or_default();
+
+    let port = std::net::TcpListener::bind("127.0.0.1:0")?;
+    let request =
+        MemberAddRequest { peer_ur_ls: vec![format!("http://{}", port.local_addr()?)], is_learner: true };
+    crate::identity::imitate_new_learner(port, header.cluster_id, header.member_id);
+    let dissenter: MemberAddResponse = ask(leader, "/etcdserverpb.Cluster/MemberAdd", &request)?;
+
+    let promote = || ctl(leader).run(&["member", "promote", &format!("{:x}", header.member_id)]);
+    eventually("the promotion is refused for that reason", || {
+        anyhow::ensure!(promote()?.code != 0, "the learner was promoted");
+        Ok(std::fs::read_to_string(leader.log_file())?.contains("lists the learner as a voter"))
+    })?;
+
+    ctl(leader)
+        .run(&["member", "remove", &format!("{:x}", dissenter.member.unwrap_or_default().id)])?
+        .success()?;
+    eventually("the learner is promoted", || Ok(promote()?.code == 0))
+}
