@@ -3,8 +3,8 @@
 //! This is a library so that manual pages and completions can be generated from its command table ([`ROOT`]). The
 //! binary only calls [`main`].
 //!
-//! Output and exit codes match upstream etcdctl 3.7, because scripts depend on them. The binary starts in milliseconds
-//! and runs on one thread.
+//! Output and exit codes match upstream etcdctl 3.7, because scripts depend on them. `etcdutl::output` can select the
+//! output of 3.5 instead. The binary starts in milliseconds and runs on one thread.
 //!
 //! **Source**: etcd `etcdctl/ctlv3`.
 

@@ -14,7 +14,7 @@ use crate::advice;
 use crate::commands::{Invocation, Run};
 use crate::failure::{BAD_CONNECTION, ERROR, Failure};
 use crate::log::{Field, Level, log};
-use crate::print::{self, Answer, Printer};
+use crate::print::{self, Answer, OutputVersion, Printer};
 use cli::Flags;
 pub use cli::terminal::ask;
 use cli::text::lossy;
@@ -134,6 +134,7 @@ impl Session {
         let credentials = credentials(flags)?;
         let printer = Printer {
             format: print::format(&flags.text("write-out"))?,
+            version: OutputVersion::selected()?,
             hex: flags.bool("hex"),
             value_only: false,
             objects: false,

@@ -3,7 +3,7 @@
 //! This is a library so that manual pages and completions can be generated from its command table ([`ROOT`]). The
 //! binary only calls [`main`]. etcdctl links the commands in [`offline`].
 //!
-//! Output and exit codes match upstream etcdutl 3.7, because scripts depend on them. The only extra thread draws
+//! Output and exit codes match upstream etcdutl 3.7 (or 3.5, see `output`), because scripts depend on them. The only extra thread draws
 //! progress bars. Only the commands for backup archives use the network and async code.
 //!
 //! **Source**: etcd `etcdutl`.
@@ -23,6 +23,8 @@ mod files;
 mod json;
 mod log;
 pub mod offline;
+#[doc(hidden)]
+pub mod output;
 mod print;
 mod table;
 #[cfg(test)]

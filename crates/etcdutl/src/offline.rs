@@ -10,6 +10,7 @@ use cli::{Flags, Invocation};
 pub use crate::commands::trial::{FLAGS as TRIAL_FLAGS, Prepared as PreparedTrial};
 use crate::commands::{defrag, directory_backup, restore, status};
 pub use crate::failure::Failure;
+use crate::output::OutputVersion;
 use crate::print::{self, write_stdout};
 pub use crate::table::{BACKUP_FLAGS, RESTORE_FLAGS};
 
@@ -23,8 +24,9 @@ pub fn snapshot_restore<R>(invocation: &Invocation<R>) -> Result<(), Failure> {
 
 /// Runs `snapshot status`. It prints the same fields as etcd 3.5 does. `--write-out` selects the output format.
 pub fn snapshot_status<R>(invocation: &Invocation<R>) -> Result<(), Failure> {
+    let output = OutputVersion::selected()?;
     let (format, found) = status::inspect(invocation, LOCK_TIMEOUT)?;
-    write_stdout(&print::status_of_3_5(format, &found)?);
+    write_stdout(&print::status_of_3_5(format, output, &found)?);
     Ok(())
 }
 

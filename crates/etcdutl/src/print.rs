@@ -10,6 +10,7 @@ use crate::commands::hash_kv::HashKv;
 use crate::commands::status::Status;
 use crate::failure::{BAD_FEATURE, ERROR, Failure};
 use crate::files::reason;
+use crate::output::{OutputVersion, ascii_table};
 
 /// Returns the format with this name.
 pub fn format(name: &str) -> Result<Format, Failure> {
@@ -30,14 +31,14 @@ struct Cell {
 
 /// Formats the result of `snapshot status`.
 pub fn status(format: Format, status: &Status) -> Result<String, Failure> {
-    render(format, &status_cells(status, status.total_keys))
+    render(format, OutputVersion::V3_7, &status_cells(status, status.total_keys))
 }
 
 /// Formats the result of `snapshot status` as etcd 3.5 does: every record counts as a key, and there is no storage
-/// version.
-pub fn status_of_3_5(format: Format, status: &Status) -> Result<String, Failure> {
+/// version. `borders` selects only the style of a table.
+pub fn status_of_3_5(format: Format, borders: OutputVersion, status: &Status) -> Result<String, Failure> {
     let [cells @ .., _version] = status_cells(status, status.total_records);
-    render(format, &cells)
+    render(format, borders, &cells)
 }
 
 fn status_cells(status: &Status, total_keys: usize) -> [Cell; 5] {
@@ -71,6 +72,7 @@ pub fn hash_kv(format: Format, hash: &HashKv) -> Result<String, Failure> {
     };
     render(
         format,
+        OutputVersion::V3_7,
         &[
             cell("Hash", "hash", "HASH", hash.hash.into()),
             cell("Hash revision", "hashRevision", "HASH REVISION", hash.hash_revision),
@@ -79,11 +81,17 @@ pub fn hash_kv(format: Format, hash: &HashKv) -> Result<String, Failure> {
     )
 }
 
-fn render(format: Format, cells: &[Cell]) -> Result<String, Failure> {
+fn render(format: Format, borders: OutputVersion, cells: &[Cell]) -> Result<String, Failure> {
     let shown = || cells.iter().map(|cell| cell.shown.clone()).collect::<Vec<_>>();
     Ok(match format {
         Format::Simple => shown().join(", ") + "\n",
-        Format::Table => table(&cells.iter().map(|cell| cell.heading).collect::<Vec<_>>(), &[shown()]),
+        Format::Table => {
+            let heading: Vec<_> = cells.iter().map(|cell| cell.heading).collect();
+            match borders {
+                OutputVersion::V3_5 => ascii_table(&heading, &[shown()]),
+                OutputVersion::V3_7 => table(&heading, &[shown()]),
+            }
+        }
         Format::Fields => cells.iter().map(|cell| format!("\"{}\" : {}\n", cell.field, cell.value)).collect(),
         Format::Json => {
             let member = |cell: &Cell| {

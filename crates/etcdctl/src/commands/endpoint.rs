@@ -9,7 +9,7 @@ use tokio::task::JoinSet;
 
 use crate::advice;
 use crate::failure::{BAD_CONNECTION, ERROR, Failure};
-use crate::print::{Answer, Format, Health, say};
+use crate::print::{Answer, Format, Health, OutputVersion, say};
 use crate::session::{Session, Settings};
 use cli::progress::Watched;
 
@@ -145,11 +145,17 @@ pub async fn defrag(session: &mut Session) -> Result<(), Failure> {
         let result = defragment(&settings.only(&endpoint)).await?;
         drop(progress);
         let took = GoDuration::from(start.elapsed()).to_string();
-        match result {
-            Ok(_) => say(format!("Finished defragmenting etcd member[{endpoint}]. took {took}")),
-            Err(error) => {
-                failed = true;
-                eprintln!("Failed to defragment etcd member[{endpoint}]. took {took}. ({error})");
+
+        failed |= result.is_err();
+        let member = format!("etcd member[{endpoint}]");
+        match (result, settings.printer.version) {
+            (Ok(()), OutputVersion::V3_5) => say(format!("Finished defragmenting {member}")),
+            (Ok(()), OutputVersion::V3_7) => say(format!("Finished defragmenting {member}. took {took}")),
+            (Err(error), OutputVersion::V3_5) => {
+                eprintln!("Failed to defragment {member} ({error})");
+            }
+            (Err(error), OutputVersion::V3_7) => {
+                eprintln!("Failed to defragment {member}. took {took}. ({error})");
             }
         }
     }

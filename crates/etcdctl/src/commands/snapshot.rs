@@ -20,7 +20,7 @@ use types::os_reason;
 use super::endpoint::ask_each;
 use crate::failure::{Failure, INTERRUPTED};
 use crate::log::{Field, Level, log};
-use crate::print::say;
+use crate::print::{OutputVersion, say};
 use crate::session::{Session, Settings};
 use cli::progress::Progress;
 use cli::text::lossy;
@@ -38,7 +38,7 @@ pub async fn save(session: &mut Session) -> Result<(), Failure> {
     let path = PathBuf::from(<std::ffi::OsStr as std::os::unix::ffi::OsStrExt>::from_bytes(&name));
     let version = fetch(&settings, &path).await?;
     let mut lines = format!("Snapshot saved at {}", lossy(&name));
-    if !version.is_empty() {
+    if !version.is_empty() && settings.printer.version == OutputVersion::V3_7 {
         lines.push_str(&format!("\nServer version {version}"));
     }
     // If the snapshot went to a pipe, that pipe may be stdout. Print to stderr, so that these lines are not appended to

@@ -5,15 +5,17 @@ use client::proto::etcdserverpb::response_op::Response;
 use client::proto::mvccpb::KeyValue;
 use gotext::quote;
 
-use super::{Answer, alarm_name, event_name, permission_name};
+use super::{Answer, OutputVersion, alarm_name, event_name, permission_name};
 
 /// Formats a response. Returns `None` if this format does not support it.
-pub(super) fn render(hex: bool, answer: Answer<'_>) -> Option<String> {
-    let mut out = Out { hex, text: String::new() };
+pub(super) fn render(version: OutputVersion, hex: bool, answer: Answer<'_>) -> Option<String> {
+    // etcd 3.5 ignores `--hex` in this format.
+    let mut out = Out { version, hex: hex && version == OutputVersion::V3_7, text: String::new() };
     out.answer(answer).then_some(out.text)
 }
 
 struct Out {
+    version: OutputVersion,
     hex: bool,
     text: String,
 }
@@ -21,6 +23,13 @@ struct Out {
 impl Out {
     fn field(&mut self, name: &str, value: impl std::fmt::Display) {
         self.text.push_str(&format!("\"{name}\" : {value}\n"));
+    }
+
+    /// Appends a field that etcd 3.5 does not print.
+    fn newer_field(&mut self, name: &str, value: impl std::fmt::Display) {
+        if self.version == OutputVersion::V3_7 {
+            self.field(name, value);
+        }
     }
 
     fn id(&mut self, name: &str, id: u64) {
@@ -41,7 +50,7 @@ impl Out {
         let header = header.unwrap_or_default();
         self.id("ClusterID", header.cluster_id);
         self.id("MemberID", header.member_id);
-        if header.revision > 0 {
+        if header.revision > 0 || self.version == OutputVersion::V3_5 {
             self.field("Revision", header.revision);
         }
         self.field("RaftTerm", header.raft_term);
@@ -138,7 +147,7 @@ impl Out {
                     self.header(&hash.header);
                     self.field("Endpoint", quote(endpoint));
                     self.field("Hash", hash.hash);
-                    self.field("HashRevision", hash.hash_revision);
+                    self.newer_field("HashRevision", hash.hash_revision);
                     self.empty_line();
                 }
             }
@@ -205,18 +214,18 @@ impl Out {
         let downgrade = status.downgrade_info.clone().unwrap_or_default();
         self.header(&status.header);
         self.field("Version", quote(&status.version));
-        self.field("StorageVersion", quote(&status.storage_version));
+        self.newer_field("StorageVersion", quote(&status.storage_version));
         self.field("DBSize", status.db_size);
-        self.field("DBSizeInUse", status.db_size_in_use);
-        self.field("DBSizeQuota", status.db_size_quota);
+        self.newer_field("DBSizeInUse", status.db_size_in_use);
+        self.newer_field("DBSizeQuota", status.db_size_quota);
         self.field("Leader", status.leader);
         self.field("IsLearner", status.is_learner);
         self.field("RaftIndex", status.raft_index);
         self.field("RaftAppliedIndex", status.raft_applied_index);
         self.field("Errors", format_args!("[{}]", status.errors.join(" ")));
         self.field("Endpoint", quote(endpoint));
-        self.field("DowngradeTargetVersion", quote(&downgrade.target_version));
-        self.field("DowngradeEnabled", downgrade.enabled);
+        self.newer_field("DowngradeTargetVersion", quote(&downgrade.target_version));
+        self.newer_field("DowngradeEnabled", downgrade.enabled);
         self.empty_line();
     }
 }

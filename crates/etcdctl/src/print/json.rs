@@ -11,15 +11,44 @@ use client::proto::etcdserverpb::response_op::Response;
 use client::proto::mvccpb::{Event, KeyValue};
 use gotext::json_string as string;
 
-use super::{Answer, Health};
+use super::{Answer, Health, OutputVersion};
 
-pub(super) fn render(hex: bool, answer: Answer<'_>) -> String {
+pub(super) fn render(version: OutputVersion, hex: bool, answer: Answer<'_>) -> String {
+    match version {
+        OutputVersion::V3_5 => render_3_5(hex, answer),
+        OutputVersion::V3_7 => render_3_7(hex, answer),
+    }
+}
+
+/// etcd 3.5 knows fewer fields, prints most empty lists as `[]`, and applies `--hex` only to `member list`.
+fn render_3_5(hex: bool, answer: Answer<'_>) -> String {
+    match answer {
+        Answer::Watch(response) => watch(OutputVersion::V3_5, response),
+        Answer::MemberList(response) if hex => {
+            let header = response.header.map(|header| pb::ResponseHeader { revision: 0, ..header });
+            Object::new()
+                .raw("header", hex_header(&header))
+                .list("members", response.members.iter().map(hex_member_3_5))
+                .end()
+        }
+        Answer::EndpointHealth(list) => array(list.iter().map(health)),
+        Answer::EndpointStatus(list) => array(list.iter().map(|(endpoint, response)| {
+            Object::new().raw("Endpoint", string(endpoint)).raw("Status", status_3_5(response).end()).end()
+        })),
+        Answer::EndpointHashKv(list) => array(list.iter().map(|(endpoint, response)| {
+            Object::new().raw("Endpoint", string(endpoint)).raw("HashKV", hash_3_5(response).end()).end()
+        })),
+        _ => render_3_7(false, answer),
+    }
+}
+
+fn render_3_7(hex: bool, answer: Answer<'_>) -> String {
     match answer {
         Answer::Get(response) => range(response),
         Answer::Put(response) => put(response),
         Answer::Del(response) => delete_range(response),
         Answer::Txn(response) => txn(response),
-        Answer::Watch(response) => watch(response),
+        Answer::Watch(response) => watch(OutputVersion::V3_7, response),
         Answer::Grant(response) => Object::embedding(&response.header)
             .number("ID", response.id)
             .number("TTL", response.ttl)
@@ -60,11 +89,7 @@ pub(super) fn render(hex: bool, answer: Answer<'_>) -> String {
             Object::new().raw("Endpoint", string(endpoint)).raw("Status", status(response)).end()
         })),
         Answer::EndpointHashKv(list) => array_or_null(list.iter().map(|(endpoint, response)| {
-            let hash = Object::with(&response.header)
-                .number("hash", response.hash)
-                .number("compact_revision", response.compact_revision)
-                .number("hash_revision", response.hash_revision)
-                .end();
+            let hash = hash_3_5(response).number("hash_revision", response.hash_revision).end();
             Object::new().raw("Endpoint", string(endpoint)).raw("HashKV", hash).end()
         })),
         Answer::MoveLeader(_, _, response) => header_only(&response.header),
@@ -240,7 +265,7 @@ fn operation(operation: &pb::ResponseOp) -> String {
     Object::new().raw("Response", inner.end()).end()
 }
 
-fn watch(response: &pb::WatchResponse) -> String {
+fn watch(version: OutputVersion, response: &pb::WatchResponse) -> String {
     let event = |event: &Event| {
         Object::new()
             .number("type", event.r#type)
@@ -248,13 +273,22 @@ fn watch(response: &pb::WatchResponse) -> String {
             .option("prev_kv", event.prev_kv.as_ref().map(key_value))
             .end()
     };
+    let events = response.events.iter().map(event);
+
+    // If a watch fails, the client creates a response with an empty header. Even etcd 3.5 prints `null` for its events.
+    let is_from_server = response.header.unwrap_or_default() != pb::ResponseHeader::default();
+    let events = match version {
+        OutputVersion::V3_5 if is_from_server => array(events),
+        _ => array_or_null(events),
+    };
+
     Object::new()
         .raw("Header", response.header.as_ref().map_or("null".to_owned(), response_header))
-        .raw("Events", array_or_null(response.events.iter().map(event)))
+        .raw("Events", events)
         .raw("CompactRevision", response.compact_revision)
         .raw("Canceled", response.canceled)
         .raw("Created", response.created)
-        .raw("CancelReason", string(&response.cancel_reason))
+        .option("CancelReason", (version == OutputVersion::V3_7).then(|| string(&response.cancel_reason)))
         .end()
 }
 
@@ -273,6 +307,16 @@ fn member(member: &pb::Member) -> String {
 
 fn hex_member(member: &pb::Member) -> String {
     member_with(Object::new().raw("ID", format_args!("\"{:x}\"", member.id)), member)
+}
+
+/// etcd 3.5 prints empty fields here, omits `isLearner`, and spells `clientURLS` with a capital S.
+fn hex_member_3_5(member: &pb::Member) -> String {
+    Object::new()
+        .raw("ID", format_args!("\"{:x}\"", member.id))
+        .raw("name", string(&member.name))
+        .raw("peerURLs", array_or_null(member.peer_ur_ls.iter().map(string)))
+        .raw("clientURLS", array_or_null(member.client_ur_ls.iter().map(string)))
+        .end()
 }
 
 fn member_with(object: Object, member: &pb::Member) -> String {
@@ -313,10 +357,15 @@ fn health(health: &Health) -> String {
         .end()
 }
 
-fn status(response: &pb::StatusResponse) -> String {
-    let downgrade = |info: &pb::DowngradeInfo| {
-        Object::new().flag("enabled", info.enabled).text("targetVersion", &info.target_version).end()
-    };
+/// Starts an object with the fields of a hash that etcd 3.5 knows.
+fn hash_3_5(response: &pb::HashKvResponse) -> Object {
+    Object::with(&response.header)
+        .number("hash", response.hash)
+        .number("compact_revision", response.compact_revision)
+}
+
+/// Starts an object with the fields of a status that etcd 3.5 knows.
+fn status_3_5(response: &pb::StatusResponse) -> Object {
     Object::with(&response.header)
         .text("version", &response.version)
         .number("dbSize", response.db_size)
@@ -327,6 +376,13 @@ fn status(response: &pb::StatusResponse) -> String {
         .list("errors", response.errors.iter().map(string))
         .number("dbSizeInUse", response.db_size_in_use)
         .flag("isLearner", response.is_learner)
+}
+
+fn status(response: &pb::StatusResponse) -> String {
+    let downgrade = |info: &pb::DowngradeInfo| {
+        Object::new().flag("enabled", info.enabled).text("targetVersion", &info.target_version).end()
+    };
+    status_3_5(response)
         .text("storageVersion", &response.storage_version)
         .number("dbSizeQuota", response.db_size_quota)
         .option("downgradeInfo", response.downgrade_info.as_ref().map(downgrade))

@@ -11,6 +11,7 @@ use std::io::Write as _;
 pub use cli::print::Format;
 use client::proto::authpb::permission::Type as PermissionType;
 use client::proto::etcdserverpb as pb;
+pub use etcdutl::output::OutputVersion;
 use prost::Message;
 
 use crate::failure::{BAD_FEATURE, ERROR, Failure};
@@ -89,6 +90,7 @@ pub enum Answer<'a> {
 #[derive(Clone, Copy, Debug)]
 pub struct Printer {
     pub format: Format,
+    pub version: OutputVersion,
     /// Whether to print keys, values and IDs in hexadecimal, if the format supports it.
     pub hex: bool,
     /// Whether to print values without their keys.
@@ -102,10 +104,10 @@ impl Printer {
     pub fn render(&self, answer: Answer<'_>, columns: Option<usize>) -> Result<Vec<u8>, Failure> {
         let rendered = match self.format {
             Format::Simple => Some(simple::render(self, answer)),
-            Format::Fields => fields::render(self.hex, answer).map(String::into_bytes),
-            Format::Json => Some((json::render(self.hex, answer) + "\n").into_bytes()),
+            Format::Fields => fields::render(self.version, self.hex, answer).map(String::into_bytes),
+            Format::Json => Some((json::render(self.version, self.hex, answer) + "\n").into_bytes()),
             Format::Protobuf => protobuf(answer),
-            Format::Table => table::render(answer, columns).map(String::into_bytes),
+            Format::Table => table::render(self.version, answer, columns).map(String::into_bytes),
         };
         rendered.ok_or_else(|| {
             Failure::new(BAD_FEATURE, format!("{} not supported as output format", self.format.name()))
@@ -223,40 +225,47 @@ fn member_rows(response: &pb::MemberListResponse) -> Vec<Vec<String>> {
     response.members.iter().map(row).collect()
 }
 
-fn status_rows(list: &[(String, pb::StatusResponse)]) -> Vec<Vec<String>> {
+fn status_rows(version: OutputVersion, list: &[(String, pb::StatusResponse)]) -> Vec<Vec<String>> {
     let row = |(endpoint, status): &(String, pb::StatusResponse)| {
         let member = status.header.unwrap_or_default().member_id;
         let downgrade = status.downgrade_info.clone().unwrap_or_default();
-        let used = match status.db_size {
+        let unused = match status.db_size {
             0 => 0,
             size => 100 - status.db_size_in_use.saturating_mul(100) / size,
         };
         let size = |bytes: i64| gotext::size(bytes as u64);
-        vec![
-            endpoint.clone(),
-            format!("{member:x}"),
-            status.version.clone(),
-            status.storage_version.clone(),
-            size(status.db_size),
-            size(status.db_size_in_use),
-            format!("{used}%"),
-            size(status.db_size_quota),
+
+        let mut cells = vec![endpoint.clone(), format!("{member:x}"), status.version.clone()];
+        match version {
+            OutputVersion::V3_5 => cells.push(size(status.db_size)),
+            OutputVersion::V3_7 => cells.extend([
+                status.storage_version.clone(),
+                size(status.db_size),
+                size(status.db_size_in_use),
+                format!("{unused}%"),
+                size(status.db_size_quota),
+            ]),
+        }
+        cells.extend([
             (status.leader == member).to_string(),
             status.is_learner.to_string(),
             status.raft_term.to_string(),
             status.raft_index.to_string(),
             status.raft_applied_index.to_string(),
             status.errors.join(", "),
-            downgrade.target_version,
-            downgrade.enabled.to_string(),
-        ]
+        ]);
+        if version == OutputVersion::V3_7 {
+            cells.extend([downgrade.target_version, downgrade.enabled.to_string()]);
+        }
+        cells
     };
     list.iter().map(row).collect()
 }
 
-fn hash_rows(list: &[(String, pb::HashKvResponse)]) -> Vec<Vec<String>> {
-    let row = |(endpoint, hash): &(String, pb::HashKvResponse)| {
-        vec![endpoint.clone(), hash.hash.to_string(), hash.hash_revision.to_string()]
+fn hash_rows(version: OutputVersion, list: &[(String, pb::HashKvResponse)]) -> Vec<Vec<String>> {
+    let row = |(endpoint, hash): &(String, pb::HashKvResponse)| match version {
+        OutputVersion::V3_5 => vec![endpoint.clone(), hash.hash.to_string()],
+        OutputVersion::V3_7 => vec![endpoint.clone(), hash.hash.to_string(), hash.hash_revision.to_string()],
     };
     list.iter().map(row).collect()
 }

@@ -7,7 +7,9 @@ use client::proto::etcdserverpb as pb;
 use client::proto::etcdserverpb::response_op::Response;
 use client::proto::mvccpb::KeyValue;
 
-use super::{Answer, Health, Printer, alarm_name, event_name, hash_rows, member_rows, status_rows};
+use super::{
+    Answer, Health, OutputVersion, Printer, alarm_name, event_name, hash_rows, member_rows, status_rows,
+};
 use cli::text::{hex_escaped, lossy};
 
 pub(super) fn render(printer: &Printer, answer: Answer<'_>) -> Vec<u8> {
@@ -22,6 +24,10 @@ struct Out<'a> {
 }
 
 impl Out<'_> {
+    fn is_3_5(&self) -> bool {
+        self.printer.version == OutputVersion::V3_5
+    }
+
     fn line(&mut self, text: impl AsRef<[u8]>) {
         self.bytes.extend_from_slice(text.as_ref());
         self.bytes.push(b'\n');
@@ -75,15 +81,16 @@ impl Out<'_> {
                 response.leases.iter().for_each(|lease| self.line(format!("{:016x}", lease.id)));
             }
             Answer::Alarm(response) => {
+                let end = if self.is_3_5() { " " } else { "" };
                 for alarm in &response.alarms {
                     let member = (alarm.member_id != 0).then(|| format!("memberID:{}", alarm.member_id));
                     let name = (alarm.alarm != 0).then(|| format!("alarm:{}", alarm_name(alarm.alarm)));
-                    self.line(member.into_iter().chain(name).collect::<Vec<_>>().join(" "));
+                    self.line(member.into_iter().chain(name).collect::<Vec<_>>().join(" ") + end);
                 }
             }
             Answer::MemberAdd(response) => {
                 let member = response.member.clone().unwrap_or_default();
-                let learner = if member.is_learner { " as learner " } else { " " };
+                let learner = if member.is_learner && !self.is_3_5() { " as learner " } else { " " };
                 let cluster = cluster(&response.header);
                 self.line(format!("Member {:16x} added{learner}to cluster {cluster}", member.id));
             }
@@ -98,8 +105,8 @@ impl Out<'_> {
             }
             Answer::MemberList(response) => self.rows(member_rows(response)),
             Answer::EndpointHealth(list) => list.iter().for_each(|health| self.health(health)),
-            Answer::EndpointStatus(list) => self.rows(status_rows(list)),
-            Answer::EndpointHashKv(list) => self.rows(hash_rows(list)),
+            Answer::EndpointStatus(list) => self.rows(status_rows(self.printer.version, list)),
+            Answer::EndpointHashKv(list) => self.rows(hash_rows(self.printer.version, list)),
             Answer::MoveLeader(from, to, _) => {
                 self.line(format!("Leadership transferred from {from:x} to {to:x}"));
             }
@@ -182,26 +189,30 @@ impl Out<'_> {
         self.line(format!("Role {role}"));
         for (heading, kind) in [("KV Read:", PermissionType::Read), ("KV Write:", PermissionType::Write)] {
             self.line(heading);
-            if role == "root" && permissions.is_empty() {
+            if role == "root" && permissions.is_empty() && !self.is_3_5() {
                 self.line("\t[, <open ended>");
             }
             for permission in permissions {
                 if [kind, PermissionType::Readwrite].contains(&permission.perm_type()) {
-                    self.line(permission_line(permission));
+                    self.line(permission_line(self.printer.version, permission));
                 }
             }
         }
     }
 }
 
-fn permission_line(permission: &Permission) -> String {
+fn permission_line(version: OutputVersion, permission: &Permission) -> String {
     let (key, end) = (lossy(&permission.key), lossy(&permission.range_end));
     let mut text = match &permission.range_end[..] {
         b"" => return format!("\t{key}"),
         b"\0" => format!("\t[{key}, <open ended>"),
         _ => format!("\t[{key}, {end})"),
     };
-    if !key.is_empty() && prefix_end(&permission.key) == permission.range_end {
+    let is_prefix = match key.is_empty() {
+        true => version == OutputVersion::V3_5 && permission.range_end[..] == [0_u8],
+        false => prefix_end(&permission.key) == permission.range_end,
+    };
+    if is_prefix {
         text.push_str(&format!(" (prefix {key})"));
     }
     text

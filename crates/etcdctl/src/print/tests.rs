@@ -31,7 +31,7 @@ fn key_value() -> KeyValue {
 }
 
 fn rendered(format: Format, hex: bool, answer: Answer<'_>) -> Result<String, Failure> {
-    let printer = Printer { format, hex, value_only: false, objects: false };
+    let printer = Printer { format, version: OutputVersion::V3_7, hex, value_only: false, objects: false };
     printer.render(answer, None).map(|bytes| String::from_utf8(bytes).unwrap())
 }
 
@@ -90,7 +90,13 @@ fn no_match_is_silent() {
 #[test]
 fn values_only() {
     let response = pb::RangeResponse { kvs: vec![key_value()], ..Default::default() };
-    let printer = Printer { format: Format::Simple, hex: false, value_only: true, objects: false };
+    let printer = Printer {
+        format: Format::Simple,
+        version: OutputVersion::V3_7,
+        hex: false,
+        value_only: true,
+        objects: false,
+    };
     assert_eq!(printer.render(Answer::Get(&response), None).unwrap(), "v\"é\n".as_bytes());
 }
 
@@ -99,7 +105,13 @@ fn objects_of_kubernetes_are_shown_if_asked_for() {
     let value = b"k8s\0\x0a\x0f\x0a\x02v1\x12\x09ConfigMap\x12\x05\x0a\x03\x0a\x01a";
     let object = KeyValue { key: "/registry/a".into(), value: (&value[..]).into(), ..Default::default() };
     let response = pb::RangeResponse { kvs: vec![object, key_value()], ..Default::default() };
-    let printer = Printer { format: Format::Simple, hex: false, value_only: false, objects: true };
+    let printer = Printer {
+        format: Format::Simple,
+        version: OutputVersion::V3_7,
+        hex: false,
+        value_only: false,
+        objects: true,
+    };
     assert_eq!(
         String::from_utf8(printer.render(Answer::Get(&response), None).unwrap()).unwrap(),
         r#"/registry/a
@@ -120,7 +132,13 @@ fn objects_of_kubernetes_are_shown_if_asked_for() {
 fn bytes_that_are_not_text_pass_unchanged() {
     let kv = KeyValue { key: (&b"\xff"[..]).into(), value: (&b"\x00\n"[..]).into(), ..Default::default() };
     let response = pb::RangeResponse { kvs: vec![kv], ..Default::default() };
-    let printer = Printer { format: Format::Simple, hex: false, value_only: false, objects: false };
+    let printer = Printer {
+        format: Format::Simple,
+        version: OutputVersion::V3_7,
+        hex: false,
+        value_only: false,
+        objects: false,
+    };
     assert_eq!(printer.render(Answer::Get(&response), None).unwrap(), b"\xff\n\x00\n\n");
 }
 
@@ -183,8 +201,14 @@ fn leases() {
     let json = format!("{{{HEADER_JSON},\"ID\":7034519252120257335,\"TTL\":100,\"Error\":\"\"}}\n");
     check(Format::Json, false, Answer::Grant(&grant), &json);
     // Upstream prints only the header.
-    let encoded = Printer { format: Format::Protobuf, hex: false, value_only: false, objects: false }
-        .render(Answer::Grant(&grant), None);
+    let encoded = Printer {
+        format: Format::Protobuf,
+        version: OutputVersion::V3_7,
+        hex: false,
+        value_only: false,
+        objects: false,
+    }
+    .render(Answer::Grant(&grant), None);
     assert_eq!(encoded.unwrap(), header(6).unwrap().encode_to_vec());
 
     let response = pb::LeaseTimeToLiveResponse {
@@ -346,7 +370,13 @@ fn a_terminal_gets_a_status_that_can_be_read() {
         errors: errors.iter().map(|text| (*text).to_owned()).collect(),
         ..Default::default()
     };
-    let printer = Printer { format: Format::Table, hex: false, value_only: false, objects: false };
+    let printer = Printer {
+        format: Format::Table,
+        version: OutputVersion::V3_7,
+        hex: false,
+        value_only: false,
+        objects: false,
+    };
     let shown = |errors: &[&str]| {
         let list = [("http://127.0.0.1:22379".to_owned(), status(errors))];
         let table = printer.render(Answer::EndpointStatus(&list), Some(100)).unwrap();

@@ -21,6 +21,7 @@ use types::{RecordKey, Version};
 use crate::compressed::Decompressed;
 use crate::failure::Failure;
 use crate::files;
+use crate::output::OutputVersion;
 use crate::print::{self, Format, write_stdout};
 use crate::progress::Progress;
 
@@ -41,8 +42,14 @@ pub struct Status {
 
 /// Runs the command.
 pub fn run(invocation: &super::Invocation) -> Result<(), Failure> {
+    let output = OutputVersion::selected()?;
     let (format, found) = inspect(invocation, super::timeout(&invocation.flags))?;
-    write_stdout(&print::status(format, &found)?);
+
+    let text = match output {
+        OutputVersion::V3_5 => print::status_of_3_5(format, output, &found)?,
+        OutputVersion::V3_7 => print::status(format, &found)?,
+    };
+    write_stdout(&text);
     Ok(())
 }
 

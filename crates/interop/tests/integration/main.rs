@@ -26,6 +26,7 @@ mod migration;
 mod observe;
 mod operations;
 mod output_formats;
+mod output_of_3_5;
 mod play;
 mod proxies;
 mod restore;

@@ -80,6 +80,7 @@ const READ_ONLY: &[&str] = &[
     "role get nothing",
     "auth status",
     "auth disable",
+    // A watch from a compacted revision exits without being stopped.
     "watch k/1 --rev 1",
     "version",
 ];
@@ -181,21 +182,18 @@ impl Sweep {
     /// Returns a tool's output for every command in every format.
     fn transcript(&self, tool: &std::path::Path, commands: &[&str]) -> anyhow::Result<Vec<Entry>> {
         let ctl = self.ctl(tool);
+        let output = if etcd_version() == "3.5" { "3.5" } else { "" };
         let mut entries = Vec::new();
         for command in commands {
             let formats = if REFUSED.contains(command) { &FORMATS[..1] } else { &FORMATS[..] };
             for &format in formats {
                 let mut words = self.words(command);
                 // Pass the endpoint in the environment, because a second `--endpoints` flag would add to the first.
-                let variables = [("ETCDCTL_ENDPOINTS", ctl.endpoint.as_str())];
+                let variables =
+                    [("ETCDCTL_ENDPOINTS", ctl.endpoint.as_str()), ("RETCD_OUTPUT_VERSION", output)];
                 words.extend(["-w".to_owned(), format.to_owned()]);
                 let words: Vec<_> = words.iter().map(String::as_str).collect();
-                let ran = if command.starts_with("watch k/1 --rev") {
-                    // A watch from a compacted revision exits without being stopped.
-                    ctl.run_until(&words, "", Until::End)?
-                } else {
-                    ctl.run_with(&words, &variables, b"")?
-                };
+                let ran = ctl.run_with(&words, &variables, b"")?;
                 let shown = match format {
                     "protobuf" => ran.raw.escape_ascii().to_string(),
                     _ => without_times(&ran.stdout),
@@ -239,7 +237,7 @@ fn without_times(text: &str) -> String {
 
 /// Removes the column widths and durations from a table.
 fn blurred(table: &str) -> String {
-    let words = table.split([' ', '─']).filter(|word| !word.is_empty());
+    let words = table.split([' ', '─', '-']).filter(|word| !word.is_empty());
     let is_time = |word: &str| word.ends_with('s') && word.starts_with(|c: char| c.is_ascii_digit());
     words.map(|word| if is_time(word) { "<time>" } else { word }).collect::<Vec<_>>().join(" ")
 }
@@ -283,11 +281,6 @@ fn every_read_only_command_in_every_format_prints_the_same_bytes() -> anyhow::Re
         _ => Known::load()?.of(&["sweep"]),
     };
 
-    // Difference D54: tables are compared in the run against 3.7.
-    if etcd_version() == "3.5" {
-        let pairs = expected.into_iter().zip(found);
-        (expected, found) = pairs.filter(|(upstream, _)| !upstream.answer.contains("+---")).unzip();
-    }
     compare(&expected, &found, &known)
 }
 
