@@ -20,6 +20,7 @@ mod failover;
 mod faults;
 mod gateway;
 mod guides;
+mod hosts;
 mod identity;
 mod membership_changes;
 mod migration;

@@ -18,6 +18,7 @@ mod divergence;
 pub(crate) mod health;
 mod prefix_quotas;
 pub(crate) mod quota_file;
+pub(crate) mod revocation_pace;
 pub mod space;
 pub(crate) mod version_hold;
 pub mod versions;
@@ -119,6 +120,8 @@ pub(crate) fn start(
     workers.spawn_on(0, move || space::watch(own, recovery, is_history_kept));
     let own = node.clone();
     workers.spawn_on(0, move || prefix_quotas::run(own));
+    let own = node.clone();
+    workers.spawn_on(0, move || revocation_pace::run(own));
     let (own, settings) = (node.clone(), options.clone());
     workers.spawn_on(0, move || health::watch(own, settings));
     let (own, shares) = (node.clone(), options.memory);

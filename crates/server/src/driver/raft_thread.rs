@@ -176,6 +176,9 @@ impl RaftLoop {
 
     /// Passes a tick to the member, and publishes what the other threads need to know about it.
     fn tick(&mut self, now: Instant) -> Result<(), RaftError> {
+        let member::Progress { applied, log: (first_index, _), .. } = self.member.progress();
+        self.inbox.tick(applied + 1 < first_index);
+
         let was_silent = self.member.is_silent();
         self.step(Event::Tick(self.facts()))?;
         self.catch_up.tick(&self.member, &self.common);
@@ -206,7 +209,7 @@ impl RaftLoop {
             max_catch_up_bytes: progress.max_catch_up_bytes.load(Relaxed),
             leader_priority: self.leader_priority,
             is_quarantined: progress.health.is_quarantined(),
-            is_frozen: progress.health.is_frozen(),
+            is_frozen: progress.health.is_frozen() || self.inbox.is_closed(),
             unreachable_voters: self.unreachable_voters(),
         }
     }

@@ -12,7 +12,8 @@
 //! many gigabytes while it installs a snapshot.
 //!
 //! A follower does neither unless it is writing or applying entries. Uncommitted entries may need further entries before
-//! they can be committed, so refusing those would be a deadlock. Heartbeats, votes, reads and small writes always pass.
+//! they can be committed, so refusing those would be a deadlock. Votes, reads, small proposals and one heartbeat per
+//! tick always pass. If the quorum needs this follower, all writes wait until it applies entries again.
 //!
 //! Large writes of the member's own clients are also refused while a defragmentation keeps many writes from being
 //! committed. Otherwise the apply thread would soon have to wait for its end, and so would lease renewals. Forwarded
@@ -43,6 +44,7 @@ pub(crate) struct Backlog {
     backend: BackendSignal,
     unapplied_bytes: AtomicU64,
     has_local_work: AtomicBool,
+    has_passed_heartbeat: AtomicBool,
     refused: AtomicU64,
 }
 
@@ -56,6 +58,7 @@ impl Backlog {
             backend,
             unapplied_bytes: AtomicU64::new(0),
             has_local_work: AtomicBool::new(false),
+            has_passed_heartbeat: AtomicBool::new(false),
             refused: AtomicU64::new(0),
         }
     }
@@ -97,11 +100,27 @@ impl Backlog {
         !is_refused
     }
 
+    fn drops_appends(&self) -> bool {
+        self.is_full() && self.has_local_work.load(Relaxed)
+    }
+
+    /// Returns whether to ignore a heartbeat. The leader sends one for each round of linearizable reads, and repeats a
+    /// dropped append of up to 1 MiB for each response.
+    pub(crate) fn is_surplus_heartbeat(&self, message: &Message) -> bool {
+        message.r#type() == MessageType::MsgHeartbeat
+            && self.drops_appends()
+            && self.has_passed_heartbeat.swap(true, Relaxed)
+    }
+
+    pub(crate) fn tick(&self) {
+        self.has_passed_heartbeat.store(false, Relaxed);
+    }
+
     /// Removes what the member has no memory for from a peer's message. Returns `false` if nothing is left.
     pub(crate) fn filter(&self, message: &mut Message) -> bool {
         match message.r#type() {
             _ if message.entries.is_empty() => true,
-            MessageType::MsgApp => !(self.is_full() && self.has_local_work.load(Relaxed)),
+            MessageType::MsgApp => !self.drops_appends(),
             MessageType::MsgProp => {
                 message.entries.retain(|entry| {
                     entry.r#type() != EntryType::EntryNormal
@@ -162,6 +181,23 @@ mod tests {
             backlog.update(mib * MIB, has_work);
             let append = passed(&backlog, MessageType::MsgApp, &[10]);
             assert_eq!((backlog.should_pause(), append.is_some()), (pauses, passes), "{mib} MiB");
+        }
+    }
+
+    #[test]
+    fn a_follower_that_drops_appends_answers_one_heartbeat_per_tick() {
+        let backlog = backlog(1 << 20);
+        for (mib, kind, expected) in [
+            (9, MessageType::MsgHeartbeat, 5),
+            (17, MessageType::MsgHeartbeat, 1),
+            (90, MessageType::MsgHeartbeat, 1),
+            (17, MessageType::MsgVote, 5),
+        ] {
+            backlog.update(mib * MIB, true);
+            backlog.tick();
+
+            let message = Message { r#type: Some(kind as i32), ..Default::default() };
+            assert_eq!((0..5).filter(|_| !backlog.is_surplus_heartbeat(&message)).count(), expected);
         }
     }
 

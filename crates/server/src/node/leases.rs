@@ -26,7 +26,8 @@ impl Node {
         let deadline = Instant::now() + self.request_timeout();
         loop {
             if self.progress().is_leader()
-                && let Some(ttl) = self.renew_as_leader(id).await?
+                && let Ok(answer) = self.while_leader(self.renew_as_leader(id)).await
+                && let Some(ttl) = answer?
             {
                 return Ok(ttl);
             }
@@ -65,8 +66,8 @@ impl Node {
         }
     }
 
-    /// Serves a forwarded lease request, but only while this member leads. An etcd follower asks the successor only after
-    /// it has an answer.
+    /// Serves a lease request, but only while this member leads, so that the successor is asked at once. An etcd follower
+    /// does that only after it has an answer.
     pub(super) async fn while_leader<T>(&self, request: impl Future<Output = T>) -> Result<T, LeaseError> {
         let deposed = async {
             while self.progress().is_leader() {
@@ -211,8 +212,10 @@ impl Node {
     pub async fn lease_times_anywhere(&self, id: LeaseId, keys: bool) -> Result<Option<LeaseTimes>, Error> {
         let deadline = Instant::now() + self.request_timeout();
         loop {
-            if self.progress().is_leader() {
-                return self.lease_times_as_leader(id, keys).await;
+            if self.progress().is_leader()
+                && let Ok(answer) = self.while_leader(self.lease_times_as_leader(id, keys)).await
+            {
+                return answer;
             }
             let urls = self.leader_urls();
             if !urls.is_empty() {

@@ -13,6 +13,7 @@ use api::services::Passwords;
 use apply::{ApplyError, Reply, Shared};
 use backend::Backend;
 use futures_util::TryFutureExt;
+use futures_util::future::Either;
 use membership::ConfChange;
 use mvcc::Store;
 use mvcc::watch::Hub;
@@ -67,7 +68,17 @@ fn refused(error: ApplyError) -> Error {
 
 impl Member for Node {
     fn propose(&self, request: InternalRaftRequest) -> impl Future<Output = Result<Reply, Error>> {
-        Self::propose(self, request).map_err(Error::from)
+        let is_revocation = request.lease_revoke.is_some();
+        let applied = Self::propose(self, request).map_err(Error::from);
+        if !is_revocation {
+            return Either::Left(applied);
+        }
+
+        Either::Right(Box::pin(async move {
+            let reply = applied.await?;
+            self.progress().revocation_pace.wait(self.parts().api.election_timeout).await;
+            Ok(reply)
+        }))
     }
 
     fn propose_then(

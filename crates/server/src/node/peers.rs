@@ -55,12 +55,30 @@ pub struct Inbox {
     waiting: AtomicUsize,
     /// The unapplied entries of a running member.
     pub(crate) backlog: Option<Backlog>,
+    /// Whether the apply thread had a full backlog or an earlier snapshot at the last tick.
+    is_applying_late: AtomicBool,
+    /// Set until the stall ends. The member answers nothing meanwhile, like etcd, so the leader sends no further snapshot.
+    has_abandoned_snapshot: AtomicBool,
 }
 
 impl Inbox {
     /// Records that the Raft thread has taken a message.
     pub fn taken(&self) {
         self.waiting.fetch_sub(1, Relaxed);
+    }
+
+    /// Publishes the state of the apply thread. The Raft thread calls this on each tick.
+    pub(crate) fn tick(&self, is_installing: bool) {
+        let is_backlogged = self.backlog.as_ref().is_some_and(Backlog::should_pause);
+        self.is_applying_late.store(is_installing || is_backlogged, Relaxed);
+        if let Some(backlog) = &self.backlog {
+            backlog.tick();
+        }
+    }
+
+    /// Returns whether all messages are dropped until the apply thread has caught up.
+    pub(crate) fn is_closed(&self) -> bool {
+        self.has_abandoned_snapshot.load(Relaxed) && self.is_applying_late.load(Relaxed)
     }
 
     fn admit(&self) -> bool {
@@ -109,7 +127,7 @@ impl Network {
         backlog: Backlog,
     ) -> Result<Peers, StartError> {
         let setup = &options.bootstrap;
-        let inbox = Arc::new(Inbox { waiting: AtomicUsize::new(0), backlog: Some(backlog) });
+        let inbox = Arc::new(Inbox { backlog: Some(backlog), ..Inbox::default() });
         let side = Arc::new(PeerSide {
             cluster_id: parts.cluster_id,
             shared: parts.shared.clone(),
@@ -119,7 +137,6 @@ impl Network {
             gate: gate.clone(),
             origin: self.origin,
             stalled_after: STALLED_AFTER * setup.election_timeout(),
-            has_abandoned_snapshot: AtomicBool::new(false),
             node: Mutex::default(),
         });
         let own = parts.shared.cluster().member(parts.member_id).map(|own| own.peer_urls.clone());
@@ -153,8 +170,6 @@ pub struct PeerSide {
     gate: StartupGate,
     origin: Option<Origin>,
     stalled_after: Duration,
-    /// Set until the stall ends. The member answers nothing meanwhile, like etcd, so the leader sends no further snapshot.
-    has_abandoned_snapshot: AtomicBool,
     /// Set once the member is fully assembled, and cleared when it stops.
     node: Mutex<Option<Node>>,
 }
@@ -215,10 +230,13 @@ impl Handler for PeerSide {
         if !self.gate.accepts_message() || self.common.progress.health.is_frozen() {
             return Ok(());
         }
-        if self.has_abandoned_snapshot.load(Relaxed) && self.abandons_snapshot() {
+        if self.inbox.has_abandoned_snapshot.load(Relaxed) && self.abandons_snapshot() {
             return Ok(());
         }
         if self.has_rival_leader(&message) {
+            return Ok(());
+        }
+        if self.inbox.backlog.as_ref().is_some_and(|backlog| backlog.is_surplus_heartbeat(&message)) {
             return Ok(());
         }
 
@@ -377,8 +395,9 @@ impl Handler for PeerSide {
     }
 
     fn abandons_snapshot(&self) -> bool {
-        let is_stalled = self.common.progress.pending_write_age() >= self.stalled_after;
-        self.has_abandoned_snapshot.store(is_stalled, Relaxed);
+        let is_stalled = self.common.progress.pending_write_age() >= self.stalled_after
+            || self.inbox.is_applying_late.load(Relaxed);
+        self.inbox.has_abandoned_snapshot.store(is_stalled, Relaxed);
         is_stalled
     }
 

@@ -13,6 +13,7 @@ use types::MemberId;
 
 use super::confirmation::LatestConfirmation;
 use super::health::Health;
+use crate::background::revocation_pace::RevocationPace;
 use crate::background::version_hold::VersionHold;
 
 /// The member's [`RaftStatus`], plus the commit index and the history of leadership.
@@ -30,6 +31,7 @@ pub struct Progress {
     pub(crate) write_pending_since: Mutex<Option<Instant>>,
     /// For how long this leader could not renew leases. The Raft thread adds to it, and lease expiry takes it.
     pub(crate) lease_pause: Mutex<Duration>,
+    pub(crate) revocation_pace: RevocationPace,
     /// Whether this member, as the leader, keeps the cluster version from skipping a minor version.
     pub(crate) version_hold: VersionHold,
     /// [`member::Member::successors`] as of the last tick or change of leadership. Written by the Raft thread.

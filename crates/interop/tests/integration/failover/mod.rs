@@ -9,6 +9,7 @@
 //! dominate on a busy one. To measure upstream etcd, set `RETCD_SUBJECT=.cache/etcd/3.5/etcd`.
 
 mod early;
+mod etcd_pace;
 mod slow_disk;
 
 use std::time::{Duration, Instant};

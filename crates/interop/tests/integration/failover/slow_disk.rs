@@ -414,14 +414,24 @@ fn a_leader_that_stops_skips_a_member_with_priority_zero() -> anyhow::Result<()>
 /// An etcd leader's database grows for as long as a transfer lasts.
 #[test]
 fn a_stalled_follower_takes_no_snapshot_until_its_disk_responds() -> anyhow::Result<()> {
-    let (retcd, etcd) = (interop::programs::subject_as("3.7"), interop::programs::upstream("3.7"));
+    abandon_snapshot("600000", &[], "value")
+}
+
+#[test]
+fn a_follower_that_cannot_apply_takes_no_snapshot_until_its_disk_responds() -> anyhow::Result<()> {
+    abandon_snapshot("600000 db", &["--memory-limit=128MiB", "--backend-batch-limit=2"], &"v".repeat(100_000))
+}
+
+fn abandon_snapshot(delay: &str, flags: &[&str], value: &str) -> anyhow::Result<()> {
+    let (mut retcd, etcd) = (interop::programs::subject_as("3.7"), interop::programs::upstream("3.7"));
+    retcd.args.extend(flags.iter().map(|flag| flag.to_string()));
     let cluster = start(&[&retcd, &etcd, &etcd], &["--snapshot-catchup-entries=10"])?;
     let (follower, leader) = (&cluster.members[STALLED], &cluster.members[1]);
     stall(&cluster, 1)?;
-    fs::write(delay_file(follower), "600000")?;
+    fs::write(delay_file(follower), delay)?;
 
     eventually("a snapshot is abandoned", || {
-        (0..50).try_for_each(|_| write(leader, "key", "value"))?;
+        (0..50).try_for_each(|_| write(leader, "key", value))?;
         Ok(fs::read_to_string(follower.log_file())?.contains("failed to save incoming database snapshot"))
     })?;
     eventually("the leader's transfer ends", || {
