@@ -228,11 +228,10 @@ impl Db {
         if bytes < needed {
             return Err(OpenError::Truncated { path: path.to_owned(), bytes, needed });
         }
-        let map = file
-            .map(map_len(bytes.max(options.initial_map_bytes)) as usize)
-            // Under `ulimit -v`, the reserve may not fit beside the database that this one replaces.
-            .or_else(|_| file.map(map_len(bytes) as usize))
-            .map_err(error("map the file into memory"))?;
+        // Under `ulimit -v`, a reserve could leave no room for threads, or for the database that replaces this one.
+        let reserve = if env::real::is_address_space_limited() { 0 } else { options.initial_map_bytes };
+        let map =
+            file.map(map_len(bytes.max(reserve)) as usize).map_err(error("map the file into memory"))?;
         if needed > map.len() as u64 {
             return Err(error("map the file into memory")(io::Error::from(io::ErrorKind::FileTooLarge)));
         }

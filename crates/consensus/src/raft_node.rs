@@ -413,7 +413,14 @@ impl RaftNode {
     /// crate would follow a hint even to entries that the follower has acknowledged, which breaks its invariant
     /// `matched < next`. Such a hint is raised to `matched`, and a rejection of acknowledged entries is ignored.
     pub(crate) fn step_rejection(&mut self, mut rejection: Message) -> raft::Result<()> {
-        let Some(progress) = self.probed(rejection.from).filter(|_| rejection.term == self.term()) else {
+        // The crate follows hints while it probes a peer, and while it sends that peer a snapshot.
+        let progress = self
+            .raw
+            .raft
+            .prs()
+            .get(rejection.from)
+            .filter(|peer| peer.state != raft::ProgressState::Replicate);
+        let Some(progress) = progress.filter(|_| rejection.term == self.term()) else {
             return self.step(rejection);
         };
         if rejection.index <= progress.matched {

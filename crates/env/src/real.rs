@@ -179,6 +179,11 @@ impl File for RealFile {
     }
 }
 
+/// Returns whether this process has a limit on its address space.
+pub fn is_address_space_limited() -> bool {
+    rustix::process::getrlimit(rustix::process::Resource::As).current.is_some()
+}
+
 fn lock_acquired(result: rustix::io::Result<()>) -> io::Result<bool> {
     match result {
         Ok(()) => Ok(true),

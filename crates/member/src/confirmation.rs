@@ -39,8 +39,6 @@ impl Confirmation {
 #[derive(Debug)]
 struct Arrivals {
     latest: Instant,
-    /// The responses that arrive before this time may have waited in the network.
-    trusted_from: Instant,
     latest_trusted: Option<Instant>,
 }
 
@@ -51,11 +49,19 @@ pub(crate) struct HeartbeatResponses {
     heartbeat: Duration,
     term: u64,
     peers: BTreeMap<u64, Arrivals>,
+    /// The responses that arrive before this time may have waited in the network.
+    trusted_from: Option<Instant>,
 }
 
 impl HeartbeatResponses {
     pub(crate) fn new(election_ticks: usize) -> Self {
-        Self { election_ticks, heartbeat: Duration::ZERO, term: 0, peers: BTreeMap::new() }
+        Self {
+            election_ticks,
+            heartbeat: Duration::ZERO,
+            term: 0,
+            peers: BTreeMap::new(),
+            trusted_from: None,
+        }
     }
 
     pub(crate) fn set_heartbeat(&mut self, heartbeat: Duration) {
@@ -71,21 +77,25 @@ impl HeartbeatResponses {
             self.peers.clear();
         }
 
-        let election_timeout = duration_of(self.election_ticks, self.heartbeat);
-        let after_backlog = now + election_timeout / 4;
-        let first = Arrivals { latest: now, trusted_from: after_backlog, latest_trusted: None };
-        let peer = self.peers.entry(response.from()).or_insert(first);
-
-        // After a partition or a pause of this process, old responses arrive together. That is harmless after a shorter
-        // silence, because a voter waits for an election timeout before it votes. The target of a transfer does not wait.
         // As in the leader's quorum check, a voter's disk may be as slow as the local one.
+        let election_timeout = duration_of(self.election_ticks, self.heartbeat);
         let longest_silence = election_timeout * 5 / 4 + duration_of(consensus.fsync_ticks(), self.heartbeat);
-        if now - peer.latest > longest_silence || consensus.awaits_transferee() {
-            peer.trusted_from = after_backlog;
+        let voters = &consensus.conf_state().voters;
+        let heard = voters
+            .iter()
+            .filter_map(|id| self.peers.get(id))
+            .filter(|peer| now - peer.latest <= longest_silence);
+
+        // After a partition or a pause of this process, old responses arrive together. That is harmless if the quorum was
+        // silent only briefly, because a voter waits for an election timeout before it votes. In a transfer, it does not wait.
+        if !types::quorum::is_reached(heard.count() + 1, voters.len()) || consensus.awaits_transferee() {
+            self.trusted_from = Some(now + election_timeout / 4);
         }
 
+        let peer =
+            self.peers.entry(response.from()).or_insert(Arrivals { latest: now, latest_trusted: None });
         peer.latest = now;
-        if now >= peer.trusted_from {
+        if Some(now) >= self.trusted_from {
             peer.latest_trusted = Some(now);
         }
     }

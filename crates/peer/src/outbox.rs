@@ -220,7 +220,8 @@ impl Outbox {
 
 /// Returns the timer for link heartbeats. It fires three times per read timeout.
 fn link_ticks(read_timeout: Duration) -> Interval {
-    let period = read_timeout / 3;
+    // The peer may have etcd's default timeout, which takes effect from 3.7.5 on.
+    let period = read_timeout.min(Duration::from_secs(5)) / 3;
     let mut ticks = tokio::time::interval_at(tokio::time::Instant::now() + period, period);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     ticks

@@ -173,3 +173,8 @@ fn a_quarantined_member_does_not_compact_from_its_own_revision() {
         ""
     );
 }
+
+#[test]
+fn a_stale_rejection_during_a_snapshot_keeps_the_next_index_above_the_matched_one() {
+    assert_eq!(findings(&run_all(1056..1057, Options::default()), ""), "");
+}

@@ -130,6 +130,10 @@ fn generate(hosts: &[&str], years: u64) -> Result<(String, String), GenerateErro
     for host in hosts {
         let name = host.rsplit_once(':').map_or(*host, |(name, _)| name);
         let name = name.trim_start_matches('[').trim_end_matches(']');
+        if name.is_empty() {
+            continue;
+        }
+
         params.subject_alt_names.push(match name.parse::<IpAddr>() {
             Ok(address) => SanType::IpAddress(address),
             Err(_) => SanType::DnsName(name.try_into()?),
@@ -166,7 +170,7 @@ MEcCAQAwBQYDK2VxBDsEOawQrelHhOCWAZyK7dWJ9Ha8flCvjeJWzrNXheEQVKU9
     fn files_are_made_once() {
         let dir = tempfile::tempdir().unwrap();
         let at = dir.path().join("fixtures/client");
-        let made = self_signed(&at, &["127.0.0.1:2379", "[::1]:1", "a.example:2"], 2).unwrap();
+        let made = self_signed(&at, &["127.0.0.1:2379", "[::1]:1", ":3", "a.example:2"], 2).unwrap();
         assert!(made.is_new);
         assert_eq!(fs::metadata(&made.key_file).unwrap().mode() & 0o777, 0o600);
         assert_eq!(fs::metadata(&at).unwrap().mode() & 0o777, 0o700);

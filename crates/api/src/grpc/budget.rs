@@ -7,7 +7,7 @@
 //! - Messages wait in order of arrival, in one queue per [`Transfer`] and size class. So none waits behind a much larger one.
 //! - Each queue may overdraw the budget by [`OVERDRAFT_DIVISOR`], or by one message. So every message is admitted
 //!   eventually, and a call that holds a permit can wait for one of a later [`Transfer`] without a deadlock.
-//! - Watchers that lag get at most half of the budget, so that they do not delay those that keep up.
+//! - Slow watchers leave half of the budget free, and new ones that read history a quarter, for those that keep up.
 //! - Flow control keeps a waiting request at the client, except for its first [`WINDOW_BYTES`].
 //! - A client that holds a permit must keep sending or reading while others wait; see [`Pace`].
 //! - A *soft* budget is exceeded instead of refusing a request or aborting a call.
@@ -17,6 +17,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use mvcc::watch::Reader;
 use tokio::sync::{Notify, Semaphore};
 use tokio::time::Instant;
 
@@ -51,8 +52,10 @@ pub(crate) enum Transfer {
     Request,
     Response,
     Events,
-    /// Events from history for a client that is not known to read promptly.
-    LaggingEvents,
+    /// Events for a [`Reader::Unknown`].
+    FirstEvents,
+    /// Events for a [`Reader::Slow`].
+    SlowEvents,
     /// The JSON text of one response on a stream.
     Json,
 }
@@ -93,11 +96,13 @@ impl State {
     }
 
     fn has_room(&self, queue: usize, bytes: usize) -> bool {
-        let lagging = Transfer::LaggingEvents.queue(0)..=Transfer::LaggingEvents.queue(usize::MAX);
-        let is_within_share = !lagging.contains(&queue)
-            || self.held[lagging].iter().sum::<usize>() + bytes <= self.capacity / 2;
+        let usable = match queue / CLASSES {
+            transfer if transfer == Transfer::SlowEvents as usize => self.capacity / 2,
+            transfer if transfer == Transfer::FirstEvents as usize => self.capacity / 4 * 3,
+            _ => self.capacity,
+        };
 
-        (is_within_share && self.total().saturating_add(bytes) <= self.capacity)
+        self.total().saturating_add(bytes) <= usable
             || self.held[queue].saturating_add(bytes) <= self.capacity / OVERDRAFT_DIVISOR
             || self.held[queue] == 0
     }
@@ -261,16 +266,18 @@ impl Budget {
     /// Takes a permit for watch events. If there is none, the watch hub asks again later.
     #[doc(hidden)]
     pub fn admit_events(self: &Arc<Self>, bytes: usize) -> Option<mvcc::watch::Charge> {
-        self.charge_events(Transfer::Events, bytes)
+        self.admit_events_for(Reader::Prompt, bytes)
     }
 
-    /// Like [`Budget::admit_events`], for a watcher that lags.
+    /// Like [`Budget::admit_events`], for any kind of client.
     #[doc(hidden)]
-    pub fn admit_lagging_events(self: &Arc<Self>, bytes: usize) -> Option<mvcc::watch::Charge> {
-        self.charge_events(Transfer::LaggingEvents, bytes)
-    }
+    pub fn admit_events_for(self: &Arc<Self>, reader: Reader, bytes: usize) -> Option<mvcc::watch::Charge> {
+        let transfer = match reader {
+            Reader::Prompt => Transfer::Events,
+            Reader::Unknown => Transfer::FirstEvents,
+            Reader::Slow => Transfer::SlowEvents,
+        };
 
-    fn charge_events(self: &Arc<Self>, transfer: Transfer, bytes: usize) -> Option<mvcc::watch::Charge> {
         let Some(permit) = self.try_take(transfer, bytes) else {
             let mut state = self.state();
             state.short_at = Some(Instant::now());
@@ -442,9 +449,9 @@ mod tests {
     fn lagging_watchers_leave_half_of_the_budget_to_the_others() {
         for bytes in [MIB / 64, MIB, 8 * MIB] {
             let budget = Arc::new(Budget::new(0, 64 * MIB));
-            let lagging: Vec<_> = std::iter::from_fn(|| budget.admit_lagging_events(bytes)).collect();
-            let current: Vec<_> = std::iter::from_fn(|| budget.admit_events(bytes)).collect();
-            assert_eq!([lagging.len() * bytes, current.len() * bytes], [32 * MIB; 2]);
+            let held = [Reader::Slow, Reader::Unknown, Reader::Prompt]
+                .map(|reader| Vec::from_iter(std::iter::from_fn(|| budget.admit_events_for(reader, bytes))));
+            assert_eq!(held.map(|charges| charges.len() * bytes / MIB), [32, 16, 16]);
         }
     }
 

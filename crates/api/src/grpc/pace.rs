@@ -87,7 +87,11 @@ impl Pace {
             Transfer::Request => {
                 "the client sent its request too slowly while other requests waited for memory"
             }
-            Transfer::Response | Transfer::Events | Transfer::LaggingEvents | Transfer::Json => {
+            Transfer::Response
+            | Transfer::Events
+            | Transfer::FirstEvents
+            | Transfer::SlowEvents
+            | Transfer::Json => {
                 "the client read its response too slowly while other requests waited for memory"
             }
         };

@@ -255,7 +255,20 @@ impl<'a, M: Member> Session<'a, M> {
             }
             let Some((frames, count)) = self.out.take() else { break };
             let (sent, start) = (std::mem::take(&mut self.out.sent), Instant::now());
-            responses.send_frames(frames, count).await.map_err(|status| match status.code {
+            let mut sending = std::pin::pin!(responses.send_frames(frames, count));
+            let mut result = None;
+            if let Some(since) = charged_since {
+                // A slow client must not get more memory while it reads these events.
+                let in_time =
+                    tokio::time::timeout(PROMPT_WITHIN.saturating_sub(since.elapsed()), &mut sending);
+                result = in_time.await.inspect_err(|_| self.stream.set_prompt(false)).ok();
+            }
+            let result = match result {
+                Some(result) => result,
+                None => sending.await,
+            };
+
+            result.map_err(|status| match status.code {
                 crate::grpc::Code::Unavailable => Error::Status(status),
                 _ => Error::WatchCanceled,
             })?;

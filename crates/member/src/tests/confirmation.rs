@@ -84,6 +84,15 @@ fn slow_responses_confirm_the_leader_as_of_the_oldest_one_in_the_quorum() {
 }
 
 #[test]
+fn very_slow_followers_that_answer_in_turn_confirm_the_leader() {
+    let mut leader = Leader::of(&[1, 2, 3]);
+
+    for (peer, millis) in [(2, 900), (3, 1800), (2, 2700), (3, 3600)] {
+        assert_eq!(leader.hear(&[peer], millis), Some(millis.into()));
+    }
+}
+
+#[test]
 fn responses_that_may_be_older_than_a_successor_confirm_nothing() {
     let mut leader = Leader::of(&[1, 2, 3]);
     assert_eq!(leader.hear(&[2], 600), Some(600));

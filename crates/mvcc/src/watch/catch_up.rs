@@ -304,7 +304,7 @@ impl HubWorker {
                         continue;
                     }
                 };
-                if !self.queue_events(at, self.revision, batch) {
+                if !self.queue_events(at, self.revision, batch, next > self.revision) {
                     self.stall(at, min_revision);
                     continue;
                 }

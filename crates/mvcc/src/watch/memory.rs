@@ -3,12 +3,12 @@
 use std::collections::BTreeSet;
 use std::fmt::Debug;
 use std::panic::{RefUnwindSafe, UnwindSafe};
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use super::Outgoing;
 use super::batch::Batch;
-use super::worker::{HubWorker, RETRY_INTERVAL, State, Watcher};
+use super::stream::StreamShared;
+use super::worker::{HubWorker, RETRY_INTERVAL};
 
 /// A batch of at most this size is not charged.
 const SMALL_BATCH_BYTES: usize = 4 << 10;
@@ -23,30 +23,45 @@ impl<T: Debug + Send + Sync + UnwindSafe + RefUnwindSafe> Guard for T {}
 #[doc(hidden)]
 pub type Charge = Box<dyn Guard>;
 
-type Admit = Box<dyn Fn(usize) -> Option<Charge> + Send + Sync>;
+/// How soon a client is expected to free the memory of a batch.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Reader {
+    /// It read its last large events promptly, or it has had none and is up to date with this batch.
+    Prompt,
+    /// It has had no large events yet, and has more history to read.
+    Unknown,
+    Slow,
+}
+
+type Admit = Box<dyn Fn(Reader, usize) -> Option<Charge> + Send + Sync>;
 
 #[derive(Default)]
 pub(crate) struct Memory {
     admit: Option<Admit>,
-    admit_lagging: Option<Admit>,
     /// The streams with a watcher that waits for memory.
     waiting: BTreeSet<u64>,
     pub(crate) retry_at: Option<Duration>,
 }
 
 impl Memory {
-    /// Charges `batch`, unless another watcher shares it already. Returns `false` if `watcher` has to wait.
-    pub(crate) fn try_charge(&mut self, batch: &Batch, watcher: &Watcher) -> bool {
+    /// Charges `batch`, unless another watcher shares it already. Returns `false` if `stream` has to wait. `is_last`
+    /// says that the watcher is up to date afterwards.
+    pub(crate) fn try_charge(&mut self, batch: &Batch, stream: &StreamShared, is_last: bool) -> bool {
         let Some(admit) = &self.admit else { return true };
         let bytes = batch.encoded().len();
         if bytes <= SMALL_BATCH_BYTES || batch.charge.get().is_some() {
             return true;
         }
 
-        let lags = !matches!(watcher.state, State::Synced) && !watcher.stream.is_prompt.load(Relaxed);
-        let admit = self.admit_lagging.as_ref().filter(|_| lags).unwrap_or(admit);
-        let Some(charge) = admit(bytes) else {
-            self.waiting.insert(watcher.stream.number);
+        let reader = match *stream.is_prompt.lock() {
+            Some(true) => Reader::Prompt,
+            Some(false) => Reader::Slow,
+            None if is_last => Reader::Prompt,
+            None => Reader::Unknown,
+        };
+        let Some(charge) = admit(reader, bytes) else {
+            self.waiting.insert(stream.number);
             return false;
         };
         batch.charge.get_or_init(|| charge);
@@ -80,16 +95,16 @@ impl HubWorker {
     /// Queues a large batch only if `admit` returns a charge for its size.
     #[doc(hidden)]
     pub fn charge_batches(&mut self, admit: impl Fn(usize) -> Option<Charge> + Send + Sync + 'static) {
-        self.memory.admit = Some(Box::new(admit));
+        self.charge_batches_by_reader(move |_, bytes| admit(bytes));
     }
 
-    /// Uses `admit` instead for batches from history, unless their client is known to read promptly.
+    /// Like [`HubWorker::charge_batches`], and also tells `admit` what kind of client gets the batch.
     #[doc(hidden)]
-    pub fn charge_lagging_batches(
+    pub fn charge_batches_by_reader(
         &mut self,
-        admit: impl Fn(usize) -> Option<Charge> + Send + Sync + 'static,
+        admit: impl Fn(Reader, usize) -> Option<Charge> + Send + Sync + 'static,
     ) {
-        self.memory.admit_lagging = Some(Box::new(admit));
+        self.memory.admit = Some(Box::new(admit));
     }
 }
 
@@ -118,17 +133,22 @@ mod tests {
     #[test]
     fn a_prompt_client_catches_up_while_lagging_ones_wait() {
         let (hub, mut worker) = Hub::new(store_with_history(), Options::default());
-        worker.charge_batches(|_| Some(Box::new(())));
-        worker.charge_lagging_batches(|_| None);
+        worker.limit_catch_up(1);
+        worker
+            .charge_batches_by_reader(|reader, _| (reader == Reader::Prompt).then(|| Box::new(()) as Charge));
 
-        for (key, is_prompt) in [("a", false), ("b", true)] {
+        for (start_revision, is_prompt, is_served) in
+            [(1, None, false), (16, Some(false), false), (1, Some(true), true), (16, None, true)]
+        {
             let stream = hub.stream(|| ());
-            stream.set_prompt(is_prompt);
-            let range = types::KeyRange::Single(key.into());
-            stream.create(WatchRequest { start_revision: 1, ..WatchRequest::new(range) }).unwrap();
+            if let Some(is_prompt) = is_prompt {
+                stream.set_prompt(is_prompt);
+            }
+            let range = types::KeyRange::Single("c".into());
+            stream.create(WatchRequest { start_revision, ..WatchRequest::new(range) }).unwrap();
 
             while worker.step(Duration::ZERO).busy {}
-            assert_eq!(stream.has_charged_events(), is_prompt);
+            assert_eq!(stream.has_charged_events(), is_served, "{start_revision} {is_prompt:?}");
         }
     }
 

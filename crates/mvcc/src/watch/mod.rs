@@ -46,7 +46,7 @@ pub use batch::Batch;
 pub use history::{History, HistoryError};
 pub use hub::{Hub, HubStats, WatcherSample};
 #[doc(hidden)]
-pub use memory::Charge;
+pub use memory::{Charge, Reader};
 pub use stream::Stream;
 pub use worker::{HubWorker, Step};
 

@@ -5,8 +5,6 @@
 
 use std::collections::HashMap;
 use std::fmt;
-use std::sync::atomic::AtomicBool;
-use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
@@ -50,7 +48,7 @@ pub(crate) struct StreamShared {
     pub(crate) number: u64,
     pub(crate) label: OnceLock<Bytes>,
     /// See [`Stream::set_prompt`].
-    pub(crate) is_prompt: AtomicBool,
+    pub(crate) is_prompt: Mutex<Option<bool>>,
     notify: Box<dyn Fn() + Send + Sync>,
     state: Mutex<StreamState>,
 }
@@ -177,7 +175,7 @@ impl Stream {
         let shared = Arc::new(StreamShared {
             number,
             label: OnceLock::new(),
-            is_prompt: AtomicBool::new(false),
+            is_prompt: Mutex::new(None),
             notify,
             state: Mutex::new(state),
         });
@@ -280,7 +278,7 @@ impl Stream {
     /// does not compete for memory with those that lag.
     #[doc(hidden)]
     pub fn set_prompt(&self, is_prompt: bool) {
-        self.shared.is_prompt.store(is_prompt, Relaxed);
+        *self.shared.is_prompt.lock() = Some(is_prompt);
     }
 
     /// Returns whether any waiting response is charged to the memory budget.

@@ -559,15 +559,15 @@ impl HubWorker {
             }
             return;
         };
-        if !self.queue_events(at, revision, batch) {
+        if !self.queue_events(at, revision, batch, true) {
             self.stall(at, revision);
         }
     }
 
     /// Queues events for a watcher. Returns `false` if the stream's queue is full, or there is no memory for them.
-    pub(crate) fn queue_events(&mut self, at: u32, revision: i64, batch: Arc<Batch>) -> bool {
+    pub(crate) fn queue_events(&mut self, at: u32, revision: i64, batch: Arc<Batch>, is_last: bool) -> bool {
         let Some(watcher) = self.watchers[at as usize].as_mut() else { return true };
-        if !self.memory.try_charge(&batch, watcher) {
+        if !self.memory.try_charge(&batch, &watcher.stream, is_last) {
             return false;
         }
 

@@ -324,9 +324,7 @@ fn assemble(
     if let (Some(budget), Some(_)) =
         (node.parts().budget.clone(), options.memory.and_then(|shares| shares.hard()))
     {
-        let for_laggards = budget.clone();
-        hub_worker.charge_batches(move |bytes| budget.admit_events(bytes));
-        hub_worker.charge_lagging_batches(move |bytes| for_laggards.admit_lagging_events(bytes));
+        hub_worker.charge_batches_by_reader(move |reader, bytes| budget.admit_events_for(reader, bytes));
     }
     let scrubbed = (parts.backend.clone(), parts.wal.scrubber());
     let (log, preparer) = LogWriter::start(parts.wal, common.metrics.clone())?;

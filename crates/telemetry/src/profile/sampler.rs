@@ -126,6 +126,9 @@ fn install() -> io::Result<&'static [Slot]> {
     if !platform::CAN_PROFILE {
         return Err(io::Error::new(io::ErrorKind::Unsupported, "profiling needs Linux on amd64 or arm64"));
     }
+    // The signal handler must not be the first to ask.
+    platform::forbidden_calls();
+
     let slots = SLOT_TABLE.get_or_init(|| {
         PROCESS.store(std::process::id(), Ordering::Relaxed);
         let slot = || Slot {

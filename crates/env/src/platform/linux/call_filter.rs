@@ -8,16 +8,17 @@
 use std::ffi::c_long;
 use std::sync::LazyLock;
 
-/// The calls that etcd does not make, and without which retcd is only slower.
-const OPTIONAL: [(&str, c_long); 4] = [
+/// The calls that etcd does not make, and without which retcd is only slower, or has no call stacks in profiles.
+const OPTIONAL: [(&str, c_long); 5] = [
     ("mincore", libc::SYS_mincore),
+    ("process_vm_readv", libc::SYS_process_vm_readv),
     ("sched_setattr", libc::SYS_sched_setattr),
     ("sched_setscheduler", libc::SYS_sched_setscheduler),
     ("setpriority", libc::SYS_setpriority),
 ];
 
 /// Returns the names of the optional system calls that this process must not make. The first call may start child processes,
-/// which is cheapest while the process is small.
+/// which is cheapest while the process is small. Later calls are safe in a signal handler.
 pub fn forbidden_calls() -> &'static [&'static str] {
     static FORBIDDEN: LazyLock<Vec<&str>> = LazyLock::new(|| {
         let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
@@ -35,7 +36,7 @@ pub(crate) fn may_call(name: &str) -> bool {
     !forbidden_calls().contains(&name)
 }
 
-/// Returns whether a call with an invalid first argument reaches the kernel. Any doubt counts as a refusal.
+/// Returns whether a call with invalid arguments reaches the kernel. Any doubt counts as a refusal.
 fn works_in_child(number: c_long) -> bool {
     const NONE: c_long = 0;
     const INVALID: c_long = -1;
@@ -47,7 +48,7 @@ fn works_in_child(number: c_long) -> bool {
         unsafe {
             // A child that the filter kills must leave no core dump.
             libc::prctl(libc::PR_SET_DUMPABLE, NONE);
-            libc::syscall(number, INVALID, NONE, NONE);
+            libc::syscall(number, INVALID, NONE, NONE, NONE, NONE, INVALID);
             libc::_exit(*libc::__errno_location());
         }
     }

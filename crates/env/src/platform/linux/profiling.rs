@@ -87,6 +87,10 @@ pub unsafe fn interrupted_registers(_: *const c_void) -> (u64, [u64; REGISTERS])
 /// Any address is allowed, because the kernel performs the read and reports unmapped memory as an error.
 pub fn copy_stack(process: u32, start: u64, stack: &mut [u8; STACK_BYTES]) -> usize {
     const PARTS: usize = STACK_BYTES / PAGE as usize + 1;
+    if !super::may_call("process_vm_readv") {
+        return 0;
+    }
+
     let local = libc::iovec { iov_base: stack.as_mut_ptr().cast(), iov_len: STACK_BYTES };
     let mut remote = [libc::iovec { iov_base: std::ptr::null_mut(), iov_len: 0 }; PARTS];
     let (mut at, mut left) = (start, STACK_BYTES as u64);

@@ -3,23 +3,33 @@
 use std::time::Duration;
 
 use bench::sync_delay::SyncDelay;
-use interop::cluster::{Cluster, ask, eventually};
+use interop::cluster::{Cluster, ask, eventually, status};
 use interop::member::Member;
 use interop::programs::{subject_as, upstream};
 use proto::etcdserverpb as pb;
 
-/// Grants and revokes a lease through `retcd`, and returns whether `etcd` has applied that by the time of the response.
-fn is_revoked_on_both(retcd: &Member, etcd: &Member) -> anyhow::Result<bool> {
-    let grant = pb::LeaseGrantRequest { id: 0, ttl: 600 };
-    let id = ask::<pb::LeaseGrantResponse>(retcd, "/etcdserverpb.Lease/LeaseGrant", &grant)?.id;
-    ask::<pb::LeaseRevokeResponse>(retcd, "/etcdserverpb.Lease/LeaseRevoke", &pb::LeaseRevokeRequest { id })?;
+/// Revokes leases through `retcd` from several clients, and returns how many entries `etcd` has left to apply afterwards.
+fn lag_after_revocations(retcd: &Member, etcd: &Member) -> anyhow::Result<u64> {
+    let grant_and_revoke = || {
+        let grant = pb::LeaseGrantRequest { id: 0, ttl: 600 };
+        let id = ask::<pb::LeaseGrantResponse>(retcd, "/etcdserverpb.Lease/LeaseGrant", &grant)?.id;
+        ask::<pb::LeaseRevokeResponse>(
+            retcd,
+            "/etcdserverpb.Lease/LeaseRevoke",
+            &pb::LeaseRevokeRequest { id },
+        )
+        .map(drop)
+    };
+    std::thread::scope(|scope| {
+        let clients = [(); 8].map(|()| scope.spawn(|| (0..5).try_for_each(|_| grant_and_revoke())));
+        clients.into_iter().try_for_each(|client| client.join().expect("the thread does not panic"))
+    })?;
 
-    let applied = |member| interop::cluster::status(member).map(|status| status.raft_applied_index);
-    Ok(applied(etcd)? >= applied(retcd)?)
+    Ok(status(retcd)?.raft_applied_index.saturating_sub(status(etcd)?.raft_applied_index))
 }
 
 #[test]
-fn a_revocation_is_answered_once_an_etcd_member_has_applied_it() -> anyhow::Result<()> {
+fn revocations_do_not_outrun_an_etcd_member_that_the_cluster_needs() -> anyhow::Result<()> {
     let mut cluster = Cluster::start(&[&subject_as("3.7"), &upstream("3.7")], &["--election-timeout=3000"])?;
     let etcd = &mut cluster.members[1];
     etcd.kill()?;
@@ -27,16 +37,16 @@ fn a_revocation_is_answered_once_an_etcd_member_has_applied_it() -> anyhow::Resu
     etcd.wait_serving()?;
 
     let [retcd, etcd] = &cluster.members[..] else { unreachable!() };
-    disk.slow_down(Duration::from_millis(50));
+    disk.slow_down(Duration::from_millis(30));
 
     for leader in [1, 0] {
         eventually("leadership is transferred", || {
             Ok(cluster.request_transfer(leader).is_ok() && cluster.leader()? == leader)
         })?;
-        // The first revocations only make the member look for etcd members.
-        eventually("five revocations in a row wait", || {
-            (0..5).try_fold(true, |all, _| Ok(all && is_revoked_on_both(retcd, etcd)?))
-        })?;
+
+        // The window holds four revocations. Their grants may be unapplied too.
+        let lag = lag_after_revocations(retcd, etcd)?;
+        anyhow::ensure!(lag <= 16, "etcd is {lag} entries behind");
     }
     Ok(())
 }

@@ -12,7 +12,8 @@ use interop::ctl::Ctl;
 use interop::member::Member;
 use interop::programs::{Program, ours, subject};
 
-const CLUSTER_FLAGS: [&str; 3] = ["--snapshot-count=5", "--snapshot-catchup-entries=2", "--bcrypt-cost=4"];
+const CLUSTER_FLAGS: [&str; 4] =
+    ["--enable-pprof", "--snapshot-count=5", "--snapshot-catchup-entries=2", "--bcrypt-cost=4"];
 
 /// Returns retcd, started through the shell command `wrapper`.
 fn wrapped(dir: &Path, wrapper: &str) -> anyhow::Result<Program> {
@@ -58,7 +59,7 @@ fn replace_database(cluster: &mut Cluster) -> anyhow::Result<()> {
 
 #[test]
 fn a_database_is_replaced_under_a_limit_on_address_space() -> anyhow::Result<()> {
-    // One map with its reserve of 10 GiB fits into the first limit, and none fits into the second.
+    // One map with a reserve of 10 GiB would fit into the first limit, and none into the second.
     for gib in [16_u64, 8] {
         let dir = tempfile::tempdir()?;
         let limited = wrapped(dir.path(), &format!("env GOMAXPROCS=2 prlimit --as={}", gib << 30))?;

@@ -12,8 +12,9 @@ use interop::programs::{root, subject};
 
 use super::{CLUSTER_FLAGS, replace_database, run, wrapped};
 
-const OPTIONAL: [(&str, libc::c_long); 4] = [
+const OPTIONAL: [(&str, libc::c_long); 5] = [
     ("mincore", libc::SYS_mincore),
+    ("process_vm_readv", libc::SYS_process_vm_readv),
     ("sched_setattr", libc::SYS_sched_setattr),
     ("sched_setscheduler", libc::SYS_sched_setscheduler),
     ("setpriority", libc::SYS_setpriority),
@@ -44,6 +45,10 @@ fn expand(filter: &str) -> anyhow::Result<BTreeSet<String>> {
 
 /// Makes requests that start each kind of thread. Authentication is enabled afterwards.
 fn make_requests(member: &Member) -> anyhow::Result<()> {
+    for path in ["/metrics", "/readyz", "/debug/pprof/profile?seconds=1", "/debug/pprof/goroutine"] {
+        ensure!(!http::request(&member.authority(), "GET", path, &[], "")?.body.is_empty(), "{path}");
+    }
+
     let save = format!("snapshot save {}", member.dir().join("saved").display());
     let data = [
         "put a b",
@@ -63,7 +68,7 @@ fn systemd_allows_every_listed_call() -> anyhow::Result<()> {
     let filters: Vec<_> = unit.lines().filter_map(|line| line.strip_prefix("SystemCallFilter=")).collect();
     assert_eq!(&listed() - &expand(&filters.join(" "))?, BTreeSet::new());
 
-    let hardened = &expand("@system-service")? - &expand("@resources @privileged")?;
+    let hardened = &expand("@system-service")? - &expand("@resources @privileged @ipc")?;
     assert_eq!(&listed() - &hardened, OPTIONAL.map(|(name, _)| name.to_owned()).into());
     Ok(())
 }
@@ -77,7 +82,7 @@ fn strace_shows_only_listed_calls() -> anyhow::Result<()> {
     let mut cluster =
         Cluster::start_with(&[&subject(), &subject(), &traced], &CLUSTER_FLAGS, |number, member| {
             if number == 2 {
-                member.add_args(&[&archive, "--enable-pprof", "--memory-limit=1GiB", "--auto-tls"]);
+                member.add_args(&[&archive, "--memory-limit=1GiB", "--auto-tls"]);
             }
             Ok(())
         })?;
@@ -87,9 +92,6 @@ fn strace_shows_only_listed_calls() -> anyhow::Result<()> {
         Ok(cluster.request_transfer(2).is_ok() && cluster.leader()? == 2)
     })?;
     let member = &mut cluster.members[2];
-    for path in ["/metrics", "/readyz", "/debug/pprof/profile?seconds=1", "/debug/pprof/goroutine"] {
-        ensure!(!http::request(&member.authority(), "GET", path, &[], "")?.body.is_empty(), "{path}");
-    }
     make_requests(member)?;
     member.stop()?;
 
