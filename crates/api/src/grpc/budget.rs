@@ -7,7 +7,7 @@
 //! - Messages wait in order of arrival, in one queue per [`Transfer`] and size class. So none waits behind a much larger one.
 //! - Each queue may overdraw the budget by [`OVERDRAFT_DIVISOR`], or by one message. So every message is admitted
 //!   eventually, and a call that holds a permit can wait for one of a later [`Transfer`] without a deadlock.
-//! - Slow watchers leave half of the budget free, and new ones that read history a quarter, for those that keep up.
+//! - Only watchers that are known to read promptly can use the whole budget, so that the others cannot starve them.
 //! - Flow control keeps a waiting request at the client, except for its first [`WINDOW_BYTES`].
 //! - A client that holds a permit must keep sending or reading while others wait; see [`Pace`].
 //! - A *soft* budget is exceeded instead of refusing a request or aborting a call.
@@ -52,8 +52,10 @@ pub(crate) enum Transfer {
     Request,
     Response,
     Events,
-    /// Events for a [`Reader::Unknown`].
+    /// Events for a [`Reader::New`].
     FirstEvents,
+    /// Events for a [`Reader::Resuming`].
+    ResumedEvents,
     /// Events for a [`Reader::Slow`].
     SlowEvents,
     /// The JSON text of one response on a stream.
@@ -98,7 +100,8 @@ impl State {
     fn has_room(&self, queue: usize, bytes: usize) -> bool {
         let usable = match queue / CLASSES {
             transfer if transfer == Transfer::SlowEvents as usize => self.capacity / 2,
-            transfer if transfer == Transfer::FirstEvents as usize => self.capacity / 4 * 3,
+            transfer if transfer == Transfer::ResumedEvents as usize => self.capacity / 4 * 3,
+            transfer if transfer == Transfer::FirstEvents as usize => self.capacity / 8 * 7,
             _ => self.capacity,
         };
 
@@ -274,7 +277,8 @@ impl Budget {
     pub fn admit_events_for(self: &Arc<Self>, reader: Reader, bytes: usize) -> Option<mvcc::watch::Charge> {
         let transfer = match reader {
             Reader::Prompt => Transfer::Events,
-            Reader::Unknown => Transfer::FirstEvents,
+            Reader::New => Transfer::FirstEvents,
+            Reader::Resuming => Transfer::ResumedEvents,
             Reader::Slow => Transfer::SlowEvents,
         };
 
@@ -449,9 +453,9 @@ mod tests {
     fn lagging_watchers_leave_half_of_the_budget_to_the_others() {
         for bytes in [MIB / 64, MIB, 8 * MIB] {
             let budget = Arc::new(Budget::new(0, 64 * MIB));
-            let held = [Reader::Slow, Reader::Unknown, Reader::Prompt]
+            let held = [Reader::Slow, Reader::Resuming, Reader::New, Reader::Prompt]
                 .map(|reader| Vec::from_iter(std::iter::from_fn(|| budget.admit_events_for(reader, bytes))));
-            assert_eq!(held.map(|charges| charges.len() * bytes / MIB), [32, 16, 16]);
+            assert_eq!(held.map(|charges| charges.len() * bytes / MIB), [32, 16, 8, 8]);
         }
     }
 

@@ -90,6 +90,7 @@ impl Pace {
             Transfer::Response
             | Transfer::Events
             | Transfer::FirstEvents
+            | Transfer::ResumedEvents
             | Transfer::SlowEvents
             | Transfer::Json => {
                 "the client read its response too slowly while other requests waited for memory"

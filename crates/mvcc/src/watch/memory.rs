@@ -27,10 +27,12 @@ pub type Charge = Box<dyn Guard>;
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reader {
-    /// It read its last large events promptly, or it has had none and is up to date with this batch.
+    /// It read its last large events promptly.
     Prompt,
+    /// It has had no large events yet, and is up to date with this batch.
+    New,
     /// It has had no large events yet, and has more history to read.
-    Unknown,
+    Resuming,
     Slow,
 }
 
@@ -57,8 +59,8 @@ impl Memory {
         let reader = match *stream.is_prompt.lock() {
             Some(true) => Reader::Prompt,
             Some(false) => Reader::Slow,
-            None if is_last => Reader::Prompt,
-            None => Reader::Unknown,
+            None if is_last => Reader::New,
+            None => Reader::Resuming,
         };
         let Some(charge) = admit(reader, bytes) else {
             self.waiting.insert(stream.number);
@@ -134,8 +136,9 @@ mod tests {
     fn a_prompt_client_catches_up_while_lagging_ones_wait() {
         let (hub, mut worker) = Hub::new(store_with_history(), Options::default());
         worker.limit_catch_up(1);
-        worker
-            .charge_batches_by_reader(|reader, _| (reader == Reader::Prompt).then(|| Box::new(()) as Charge));
+        worker.charge_batches_by_reader(|reader, _| {
+            matches!(reader, Reader::Prompt | Reader::New).then(|| Box::new(()) as Charge)
+        });
 
         for (start_revision, is_prompt, is_served) in
             [(1, None, false), (16, Some(false), false), (1, Some(true), true), (16, None, true)]

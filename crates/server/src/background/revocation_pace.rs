@@ -1,4 +1,4 @@
-//! Keeps this member's clients from revoking leases faster than the cluster's etcd members apply that.
+//! Keeps this member and its clients from revoking leases faster than the cluster's etcd members apply that.
 //!
 //! etcd fsyncs its database for each revocation, and limits its unapplied entries only by making its own clients wait.
 //! retcd answers without that fsync. Its clients could put etcd members minutes behind, and an etcd leader that lags by a
@@ -16,19 +16,20 @@ use futures_util::future::{join_all, select_ok};
 use membership::Member;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
+use types::MemberId;
 
 use crate::node::Node;
 
 /// How many answered revocations etcd may have left to apply.
 const WINDOW: u64 = 4;
-/// For how long the list of etcd voters is used.
-const LIST_VALID_FOR: Duration = Duration::from_secs(5);
+/// For how long the list of voters is used.
+const LIST_VALID_FOR: Duration = Duration::from_secs(2);
 const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Debug, Default)]
 pub(crate) struct RevocationPace {
     wanted: Notify,
-    /// The number of revocations by this member's clients.
+    /// The number of revocations by this member and its clients.
     applied: AtomicU64,
     /// How many of them etcd has applied, or `None` if there is no etcd member to wait for.
     confirmed: watch::Sender<Option<u64>>,
@@ -47,20 +48,20 @@ impl RevocationPace {
     }
 }
 
-/// Finds out what etcd has applied. It does nothing while no client revokes a lease.
+/// Finds out what etcd has applied. It does nothing while no lease is revoked through this member.
 pub(super) async fn run(node: Node) {
     let pace = &node.progress().revocation_pace;
-    let mut voters = Vec::new();
+    let mut voters = Voters::default();
     let mut valid_until = Instant::now();
 
     loop {
         pace.wanted.notified().await;
         if Instant::now() >= valid_until {
-            voters = etcd_voters(&node).await;
+            voters = Voters::ask(&node).await;
             valid_until = Instant::now() + LIST_VALID_FOR;
         }
 
-        let awaited = awaited_members(&node, &voters);
+        let awaited = voters.awaited(node.progress().leader());
         if awaited.is_empty() {
             pace.confirmed.send_replace(None);
             continue;
@@ -73,37 +74,58 @@ pub(super) async fn run(node: Node) {
     }
 }
 
-/// Returns the members of which one must keep up.
-fn awaited_members<'a>(node: &Node, etcd_voters: &'a [Member]) -> &'a [Member] {
-    if let Some(leader) = etcd_voters.iter().find(|voter| voter.id == node.progress().leader()) {
-        return std::slice::from_ref(leader);
+#[derive(Default)]
+struct Voters {
+    total: usize,
+    /// The number of retcd voters that answered, this member included.
+    retcd: usize,
+    /// The etcd voters that answered.
+    etcd: Vec<Member>,
+}
+
+impl Voters {
+    async fn ask(node: &Node) -> Self {
+        let cluster = node.shared().cluster();
+        let answers = join_all(cluster.voters().map(|voter| runs_retcd(node, voter))).await;
+
+        let mut voters = Self { total: answers.len(), ..Self::default() };
+        for (voter, answer) in cluster.voters().zip(answers) {
+            match answer {
+                Some(true) => voters.retcd += 1,
+                Some(false) => voters.etcd.push(voter.clone()),
+                None => {}
+            }
+        }
+        voters
     }
 
-    let voters = node.shared().cluster().voters().count();
-    if types::quorum::is_reached(voters.saturating_sub(etcd_voters.len()), voters) {
-        &[]
-    } else {
-        etcd_voters
+    /// Returns the members of which one must keep up.
+    fn awaited(&self, leader: MemberId) -> &[Member] {
+        match self.etcd.iter().find(|voter| voter.id == leader) {
+            Some(leader) => std::slice::from_ref(leader),
+            None if types::quorum::is_reached(self.retcd, self.total) => &[],
+            None => &self.etcd,
+        }
     }
 }
 
-async fn etcd_voters(node: &Node) -> Vec<Member> {
-    let parts = node.parts();
-    let client = parts.client.quiet();
-    let keep_if_etcd = async |voter: &Member| {
-        for url in &voter.peer_urls {
-            if let Ok(settings) =
-                client.space_settings(url, parts.api.cluster_id, parts.api.election_timeout).await
-            {
-                return settings.is_none().then(|| voter.clone());
-            }
-        }
-        None
-    };
+/// Returns `None` if the member does not answer.
+async fn runs_retcd(node: &Node, member: &Member) -> Option<bool> {
+    if member.id == node.id() {
+        return Some(true);
+    }
 
-    let cluster = node.shared().cluster();
-    let connected = cluster.voters().filter(|voter| parts.transport.active_since(voter.id).is_some());
-    join_all(connected.map(keep_if_etcd)).await.into_iter().flatten().collect()
+    let parts = node.parts();
+    parts.transport.active_since(member.id)?;
+    let client = parts.client.quiet();
+    for url in &member.peer_urls {
+        if let Ok(settings) =
+            client.space_settings(url, parts.api.cluster_id, parts.api.election_timeout).await
+        {
+            return Some(settings.is_some());
+        }
+    }
+    None
 }
 
 /// Waits until one of `members` has finished a linearizable read, all have failed, or the leader changes.
@@ -123,5 +145,24 @@ async fn read_on_any(node: &Node, members: &[Member]) {
     tokio::select! {
         _ = select_ok(reads) => {}
         () = replaced => {}
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn etcd_sets_the_pace_if_it_leads_or_the_running_retcd_voters_are_no_quorum() {
+        let awaited = |retcd, etcd: &[u64], leader| {
+            let etcd = etcd.iter().map(|id| Member::new(MemberId(*id), Vec::new())).collect();
+            let voters = Voters { total: 3, retcd, etcd };
+            voters.awaited(MemberId(leader)).iter().map(|member| member.id.0).collect::<Vec<_>>()
+        };
+
+        assert_eq!(awaited(1, &[2, 3], 3), [3]);
+        assert_eq!(awaited(1, &[2, 3], 1), [2, 3]);
+        assert_eq!(awaited(1, &[2], 1), [2], "the third voter is down");
+        assert!(awaited(2, &[3], 1).is_empty());
     }
 }
