@@ -18,6 +18,7 @@ use tokio::time::Instant;
 use proto::etcdserverpb::{self as pb, InternalRaftRequest, ResponseHeader};
 use proto::retcdpb::{
     BackupMarkResponse, BackupNowResponse, BackupReadRequest, BackupReadResponse, BackupStatusResponse,
+    MemberReport,
 };
 use types::{ClusterId, CompatVersion, LeaseId, MemberId, Version};
 
@@ -159,6 +160,19 @@ pub trait Member: Send + Sync + 'static {
     #[doc(hidden)]
     fn pending_write_age(&self) -> Duration {
         Duration::ZERO
+    }
+
+    /// Returns whether the member refuses requests because its WAL is stalled.
+    #[doc(hidden)]
+    fn is_blocked_by_wal(&self) -> bool {
+        false
+    }
+
+    /// Returns the member's account of its own state.
+    #[doc(hidden)]
+    fn report(&self, with_rollback: bool) -> impl Future<Output = Option<MemberReport>> {
+        let _ = with_rollback;
+        std::future::ready(None)
     }
 
     /// Completes when the member is quarantined.

@@ -98,6 +98,7 @@ rpcs! {
     "/retcdpb.Backup/Status": retcd::BackupStatusRequest => retcd::BackupStatusResponse, true;
     "/retcdpb.Backup/Now": retcd::BackupNowRequest => retcd::BackupNowResponse, false;
     "/retcdpb.Backup/Mark": retcd::BackupMarkRequest => retcd::BackupMarkResponse, false;
+    "/retcdpb.State/Report": retcd::StateReportRequest => retcd::StateReportResponse, true;
     "/retcdpb.Quota/List": retcd::QuotaListRequest => retcd::QuotaListResponse, true;
 }
 

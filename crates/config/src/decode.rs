@@ -40,6 +40,17 @@ pub(super) fn text(bytes: &[u8]) -> Result<String, SyntaxError> {
     }
 }
 
+/// Returns whether a file that [`text`] accepts has no byte order mark after its start, and has one if it is UTF-16.
+pub(super) fn is_readable_by_etcd(bytes: &[u8]) -> bool {
+    match bytes {
+        [0xff, 0xfe, ..] | [0xfe, 0xff, ..] => true,
+        _ => {
+            !bytes.contains(&0)
+                && !String::from_utf8_lossy(bytes).chars().skip(1).any(|next| next == BYTE_ORDER_MARK)
+        }
+    }
+}
+
 fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, SyntaxError> {
     let (pairs, rest) = bytes.as_chunks::<2>();
     let units: Vec<u16> = pairs.iter().map(|pair| unit(*pair)).collect();

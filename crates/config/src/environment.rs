@@ -14,6 +14,7 @@ use gotext::quote;
 use super::flags::IGNORED;
 use super::load::{Notice, with_advice};
 use super::removed::{self, REMOVED, Removed};
+use super::rollback::LenientValue;
 use super::table::{SETTINGS, flag, variable_name};
 use super::{Config, advice, secrets, suggest};
 
@@ -79,7 +80,12 @@ pub(super) fn read(variables: &Variables, given: &BTreeSet<&'static str>, config
         if given.contains(name) || !used.insert(variable.clone()) {
             continue;
         }
-        let value = read.clean_value(name, &variable, value);
+        let written = value;
+        let value = read.clean_value(name, &variable, written);
+        if value != written && !flag(name).is_some_and(|setting| setting.is_retcd_only()) {
+            let text = format!("remove the quotes or whitespace around the value of {variable}");
+            config.lenient_values.push(LenientValue::new(name, text));
+        }
         if value.is_empty() {
             continue;
         }
@@ -158,6 +164,7 @@ fn apply_variable(
 ) -> Result<bool, String> {
     if let Some(setting) = flag(name) {
         if removed::was_default(name, value) {
+            config.lenient_values.push(LenientValue::old_default(name, &variable_name(name)));
             read.notices.push(removed::old_default(&variable_name(name), value));
             return Ok(false);
         }

@@ -15,6 +15,7 @@ use gotext::{GoDuration, quote};
 use super::Config;
 use super::load::{Failure, Notice, with_advice};
 use super::removed::{self, Removed};
+use super::rollback::LenientValue;
 use super::table::{SETTINGS, Setting, Slot, flag};
 use super::url::Url;
 use super::yaml::{self, Entry, Node, ScalarType, SyntaxError, Value};
@@ -40,12 +41,19 @@ const WITHOUT_EFFECT: &str = "discovery-fallback";
 /// A duration without a unit that is shorter than this was probably meant as seconds, and causes a warning.
 const SUSPICIOUSLY_SHORT: GoDuration = GoDuration::from_millis(1);
 
+const BOOLEAN_FORM: &str = "true or false, without quotes";
+
 /// Reads `bytes`, the content of the file `path`, into `config`, which must hold the defaults. Returns the warnings to
 /// log.
 pub(super) fn read(path: &str, bytes: &[u8], config: &mut Config) -> Result<Vec<Notice>, Failure> {
     let file = FilePath(path);
     let text = decode::text(bytes).map_err(|fault| file.refuse(fault.line, fault.problem))?;
     let document = yaml::parse(&text).map_err(|fault| file.refuse(fault.line, explain(&fault, &text)))?;
+    if !decode::is_readable_by_etcd(bytes) {
+        let text = "save the configuration file as UTF-8 without byte order marks";
+        config.lenient_values.push(LenientValue::new("config-file", text.to_owned()));
+    }
+
     let mut reader = Reader { file, config, notices: Vec::new(), removed: Vec::new(), set: BTreeSet::new() };
     match &document.root.value {
         // Warn about an empty file. It often results from a failed template or copy, and the member would start with
@@ -180,6 +188,9 @@ impl<'r> Reader<'r> {
         }
         if let Some(setting) = setting_at(&path) {
             self.set.insert(setting.name);
+            if !setting.is_retcd_only() {
+                self.note_form(setting.name, &path, form_for_etcd(&setting.slot, &node.value));
+            }
             return self.set(&path, setting, node);
         }
         if let Some(block) = MAPPINGS.into_iter().find(|block| block.eq_ignore_ascii_case(&path)) {
@@ -189,10 +200,24 @@ impl<'r> Reader<'r> {
             };
         }
         match removed::find(&path.to_lowercase()) {
-            Some(removed) => self.removed.push((removed, entry)),
+            Some(removed) => {
+                let form = match removed.successor() {
+                    Some(successor) => form_for_etcd(&successor.slot, &node.value),
+                    None if matches!(node.value, Value::Scalar(_, ScalarType::Bool(_))) => None,
+                    None => removed.is_bool.then_some(BOOLEAN_FORM),
+                };
+                self.note_form(removed.name, &path, form);
+                self.removed.push((removed, entry));
+            }
             None => self.warn_unknown_key(block, entry),
         }
         Ok(())
+    }
+
+    /// Records that etcd needs the value at `path` in another form.
+    fn note_form(&mut self, setting: &'static str, path: &str, form: Option<&str>) {
+        let text = form.map(|form| format!("write {path} in the configuration file as {form}"));
+        self.config.lenient_values.extend(text.map(|text| LenientValue::new(setting, text)));
     }
 
     /// Warns about an unknown key, unless it defines a YAML anchor or is an `x-` extension key.
@@ -240,6 +265,7 @@ impl<'r> Reader<'r> {
             return Ok(());
         }
         if removed::was_default(setting.name, &text) {
+            self.config.lenient_values.push(LenientValue::old_default(setting.name, path));
             self.notices.push(file.add_to(removed::old_default(path, &text), node.line));
             return Ok(());
         }
@@ -296,6 +322,33 @@ impl<'r> Reader<'r> {
         }
         Ok(())
     }
+}
+
+/// Returns how etcd needs a value to be written, unless it is written that way.
+fn form_for_etcd(slot: &Slot, value: &Value) -> Option<&'static str> {
+    let is_text = |value: &Value| matches!(value, Value::Scalar(_, ScalarType::Text) | Value::Null);
+    let is_integer = matches!(value, Value::Scalar(_, ScalarType::Integer(_)));
+
+    let (fits, form) = match slot {
+        Slot::Bool(_) => (matches!(value, Value::Scalar(_, ScalarType::Bool(_))), BOOLEAN_FORM),
+        Slot::Duration(_) => (is_integer, "a number of nanoseconds"),
+        Slot::Uint(_) | Slot::Uint64(_) | Slot::Uint32(_) | Slot::Int(_) | Slot::Int64(_) => {
+            (is_integer, "an integer without quotes")
+        }
+        Slot::List(_) | Slot::SortedList(_) => (
+            matches!(value, Value::List(items) if items.iter().all(|item| is_text(&item.value))),
+            "a list of quoted strings",
+        ),
+        Slot::Text(_)
+        | Slot::Urls(_)
+        | Slot::Origins(_)
+        | Slot::Names(_)
+        | Slot::Choice(..)
+        | Slot::Choices(..)
+        | Slot::Gates(_)
+        | Slot::Compat(_) => (is_text(value), "one quoted string"),
+    };
+    (!fits).then_some(form)
 }
 
 fn mismatch(path: &str, expected_type: &str, value: &Value) -> String {

@@ -351,8 +351,11 @@ pub struct Config {
     pub quota_in_file: Option<i64>,
     /// The settings that were given explicitly, by flag name or top-level file key.
     pub given: BTreeSet<String>,
-    /// The settings in `given` that were given on the command line.
+    /// The settings that were given on the command line, even if a configuration file overrides them.
     pub given_as_flags: BTreeSet<&'static str>,
+    /// The values that were accepted in a form that etcd refuses.
+    #[doc(hidden)]
+    pub lenient_values: Vec<rollback::LenientValue>,
 
     /// Whether `--version` was given.
     pub show_version: bool,
@@ -461,6 +464,7 @@ impl Default for Config {
             quota_in_file: None,
             given: BTreeSet::new(),
             given_as_flags: BTreeSet::new(),
+            lenient_values: Vec::new(),
             show_version: false,
         }
     }

@@ -108,9 +108,13 @@ pub fn read_file(path: &Path) -> io::Result<Vec<u8>> {
 /// # Errors
 /// Fails if the file cannot be read or is not a valid configuration.
 pub fn quota_in_file(path: &str) -> Result<i64, Failure> {
+    Ok(reread(path)?.quota_backend_bytes)
+}
+
+pub(super) fn reread(path: &str) -> Result<Config, Failure> {
     let mut loaded = Loaded::new(Config::default());
     loaded.read_path(path, &read_file)?;
-    Ok(loaded.config.quota_backend_bytes)
+    Ok(loaded.config)
 }
 
 /// Loads the configuration from the arguments after the program name and from the environment. If they name a
@@ -143,7 +147,11 @@ pub fn load(
     };
     let result = match path.as_str() {
         "" => loaded.read_words_and_variables(read, variables),
-        path => loaded.read_path(path, read_file).map(|()| loaded.warn_if_ignored(requested)),
+        path => loaded.read_path(path, read_file).map(|()| {
+            // The flags have no effect, but etcd refuses those that it does not know.
+            loaded.config.given_as_flags = read.given;
+            loaded.warn_if_ignored(requested)
+        }),
     };
     if !(loaded.from_file && result.is_err()) {
         loaded.late.extend(loaded.deprecations());

@@ -1,4 +1,4 @@
-//! Finds the settings that the emulated etcd release does not have.
+//! Finds the settings that an etcd release does not have, and the values that it refuses.
 //!
 //! etcd refuses to start with such a flag, and ignores such an environment variable or file key. Those need a
 //! change only if the release has the setting under another name.
@@ -35,7 +35,54 @@ impl Change {
     }
 }
 
-/// Returns the changes after which etcd accepts this configuration.
+/// A value that the loader has accepted, although etcd refuses it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[doc(hidden)]
+pub struct LenientValue {
+    change: Change,
+    /// The first release that refuses it.
+    since: CompatVersion,
+}
+
+impl LenientValue {
+    pub(super) fn new(setting: &'static str, text: String) -> Self {
+        Self { change: Change { setting, text }, since: CompatVersion::V3_5 }
+    }
+
+    /// Describes a former default of `setting`, which was found in the variable or key `place`.
+    pub(super) fn old_default(setting: &'static str, place: &str) -> Self {
+        let since = if setting == "logger" { CompatVersion::V3_5 } else { CompatVersion::V3_6 };
+        Self { since, ..Self::new(setting, format!("remove {place}")) }
+    }
+}
+
+/// Returns the changes after which `release` accepts this configuration, whichever release the member emulates.
+#[doc(hidden)]
+pub fn changes_for(config: &Config, release: CompatVersion) -> Vec<Change> {
+    changes(&Config { compat_version: release, ..config.clone() })
+}
+
+/// Like [`changes_for`], but reads the configuration file again, as the next start will.
+#[doc(hidden)]
+pub fn current_changes(config: &Config, release: CompatVersion) -> Vec<Change> {
+    if config.config_file.is_empty() {
+        return changes_for(config, release);
+    }
+
+    match super::load::reread(&config.config_file) {
+        Ok(current) => {
+            changes_for(&Config { given_as_flags: config.given_as_flags.clone(), ..current }, release)
+        }
+        // The error may quote a value.
+        Err(_) => vec![Change {
+            setting: "config-file",
+            text: "correct the configuration file, which no longer loads (`etcd preflight` says why)"
+                .to_owned(),
+        }],
+    }
+}
+
+/// Returns the changes after which the emulated release accepts this configuration.
 pub fn changes(config: &Config) -> Vec<Change> {
     let is_3_5 = config.compat_version == CompatVersion::V3_5;
     let mut changes = Vec::new();
@@ -53,7 +100,8 @@ pub fn changes(config: &Config) -> Vec<Change> {
         }
     }
 
-    for removed in REMOVED.iter().filter(|removed| config.is_given(removed.name) && !exists(removed, config))
+    for removed in
+        REMOVED.iter().filter(|removed| is_given_directly(config, removed.name) && !exists(removed, config))
     {
         let replacement = match removed.handling {
             Handling::Becomes(name) if is_3_5 && NEW_IN_3_6.contains(&name) => None,
@@ -68,9 +116,16 @@ pub fn changes(config: &Config) -> Vec<Change> {
         changes.extend(Change::new(removed.name, replacement.as_slice(), config));
     }
 
-    if config.is_given("feature-gates") {
+    if is_given_directly(config, "feature-gates") {
         changes.extend(gate_changes(config));
     }
+
+    if is_3_5 && config.v2_deprecation.iter().any(|stage| stage == "write-only-skip-check") {
+        changes.push(Change { setting: "v2-deprecation", text: "remove --v2-deprecation".to_owned() });
+    }
+
+    let refused = config.lenient_values.iter().filter(|value| value.since <= config.compat_version);
+    changes.extend(refused.map(|value| value.change.clone()));
     changes
 }
 
@@ -117,5 +172,53 @@ fn exists(removed: &Removed, config: &Config) -> bool {
             release == CompatVersion::V3_5
         }
         _ => name.starts_with("experimental-") || name.starts_with("discovery"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Outcome, load};
+
+    fn advice(words: &str, variables: &[(&str, &str)], release: CompatVersion) -> Vec<String> {
+        let words: Vec<_> = words.split_whitespace().map(str::to_owned).collect();
+        let variables: Vec<_> =
+            variables.iter().map(|(name, value)| (name.to_string(), value.to_string())).collect();
+        let Outcome::Start(loaded) = load(&words, &variables, &|_| Ok(b"name: m1".to_vec())) else {
+            panic!("{words:?}")
+        };
+
+        assert_eq!(loaded.failure, None);
+        changes_for(&loaded.config, release).into_iter().map(|change| change.text).collect()
+    }
+
+    #[test]
+    fn the_advice_is_for_the_given_release_and_not_for_the_emulated_one() {
+        for (flag, accepts, refuses) in [
+            ("--experimental-initial-corrupt-check", CompatVersion::V3_5, CompatVersion::V3_7),
+            ("--experimental-compaction-batch-limit=5", CompatVersion::V3_6, CompatVersion::V3_7),
+            ("--max-learners=2", CompatVersion::V3_6, CompatVersion::V3_5),
+        ] {
+            assert_eq!(advice(flag, &[], accepts), [""; 0]);
+            assert_eq!(advice(flag, &[], refuses).len(), 1, "{flag}");
+        }
+    }
+
+    #[test]
+    fn etcd_refuses_unknown_flags_beside_a_configuration_file() {
+        assert_eq!(
+            advice("--config-file=f --self-repair=off", &[], CompatVersion::V3_7),
+            ["remove --self-repair"]
+        );
+    }
+
+    #[test]
+    fn variables_that_only_retcd_accepts_are_named() {
+        let variables =
+            [("ETCD_MAX_WALS", "5\r"), ("ETCD_SELF_REPAIR", "'off'"), ("ETCD_V2_DEPRECATION", "not-yet")];
+        let unquote = "remove the quotes or whitespace around the value of ETCD_MAX_WALS";
+
+        assert_eq!(advice("", &variables, CompatVersion::V3_5), [unquote]);
+        assert_eq!(advice("", &variables, CompatVersion::V3_7), [unquote, "remove ETCD_V2_DEPRECATION"]);
     }
 }

@@ -405,7 +405,7 @@ test("the overview, Members and Backups while members fail", async () => {
       assert.equal(await page.getByText("orders-2").count(), 1);
     });
     await visitUrl(browser, `${one.line}#members`, async (page) => {
-      await page.getByText("2 of 3 voting members could not be queried here").waitFor();
+      await page.getByText("Tolerates no further failure").waitFor();
       await go(page, "overview");
       await page.getByRole("heading", { name: "Production" }).waitFor();
       await card(page, "Health").getByText("Unhealthy").waitFor();
@@ -416,6 +416,28 @@ test("the overview, Members and Backups while members fail", async () => {
   } finally {
     await Promise.all([all.end(), one.end(), cluster.end()]);
     await rm(archive, { recursive: true });
+  }
+});
+
+test("the console outlives its only endpoint", async () => {
+  const cluster = await startCluster(["m1", "m2", "m3"]);
+  const its = await start("etcdctl", [`--endpoints=${cluster.members[0]?.url}`, "console", "--listen=127.0.0.1:0"], /^http/);
+  try {
+    inShell(`etcdctl --endpoints=${cluster.members[0]?.url} put survivor value`);
+    await visitUrl(browser, its.line, async (page) => {
+      await page.getByText("Tolerates 1 more failure").waitFor();
+      await page.getByRole("row", { name: /^m1 \w+ sound retcd .* 0 % of 2/ }).waitFor();
+    });
+
+    await cluster.members[0]?.end();
+    await visitUrl(browser, its.line, async (page) => {
+      await page.getByText("The cluster accepts writes:").waitFor();
+      await page.getByRole("row", { name: /^m1 unknown down/ }).waitFor();
+      await go(page, "keys");
+      await item(page, "survivor").waitFor();
+    });
+  } finally {
+    await Promise.all([its.end(), cluster.end()]);
   }
 });
 

@@ -9,9 +9,10 @@ import { fill, h } from "./dom.js";
 import { tolerance } from "./quorum.js";
 import { attempt, facts, message, problem } from "./session.js";
 
-/** @import { Figures, Member, Members, Metrics, Status } from "./types.d.ts" */
+/** @import { Figures, Member, Members, Metrics, Overview, Status } from "./types.d.ts" */
 
 const POLL_INTERVAL = 3_000;
+const QUORUM_INTERVAL = 10_000;
 const SAMPLES = 60;
 
 /** @typedef {{ at: number, status: Status | null, figures: Figures | null }} Sample */
@@ -46,20 +47,13 @@ function identify(endpoints, members) {
   return found.map((member, place) => member ?? (isDecided && endpoints[place]?.problem ? left[0] : undefined));
 }
 
-/**
- * Shows how many more member failures the cluster tolerates. If some voting members could not be queried, says so
- * instead.
- * @param {Member[]} members
- * @param {Status[]} endpoints
- * @param {(Member | undefined)[]} owners the member at each endpoint
- */
-function quorumNote(members, endpoints, owners) {
-  const voters = members.filter((member) => !member.learner);
-  const statuses = (/** @type {Member} */ member) => endpoints.filter((status, place) => owners[place] === member && !status.denied);
-  const available = voters.filter((member) => statuses(member).some((status) => !status.problem && status.leader)).length;
-  const unasked = voters.filter((member) => statuses(member).length === 0).length;
-  if (unasked > 0) return h("p", { class: "note" }, `${unasked} of ${voters.length} voting members could not be queried here, because they are not among this console's endpoints or they denied access. The `, h("a", { href: "#overview" }, "overview"), " checks them all.");
-  const { level, title, detail } = tolerance(voters.length, available);
+/** Shows how many more member failures the cluster tolerates, according to the overview. */
+async function quorumNote() {
+  /** @type {Overview | null} */
+  const found = await call("overview").catch(() => null);
+  if (!found?.toleranceKnown) return h("p", { class: "note" }, "The fault tolerance is unknown. See the ", h("a", { href: "#overview" }, "overview"), ".");
+
+  const { level, title, detail } = tolerance(found.voters, found.available);
   return h("p", { class: `note ${level}` }, h("strong", {}, `${title}. `), detail);
 }
 
@@ -67,6 +61,7 @@ function quorumNote(members, endpoints, owners) {
 export function cluster(main) {
   const age = h("p", { class: "soft", role: "status" });
   const place = h("div", { class: "stack", "aria-busy": "true" });
+  const quorum = h("div", { class: "contents" });
   let last = 0;
   let isClosed = false;
   let busy = false;
@@ -121,8 +116,12 @@ export function cluster(main) {
     if (isOld) fill(age, h("span", { class: "problem" }, `This data is ${count(seconds)} seconds old.`));
     else fill(age, "Refreshed every 3 seconds.");
   }
-  const timers = [setInterval(() => void poll(), POLL_INTERVAL), setInterval(showAge, 1_000)];
-  const seen = () => void poll();
+  async function pollQuorum() {
+    if (!document.hidden) fill(quorum, await quorumNote());
+  }
+
+  const timers = [setInterval(() => void pollQuorum(), QUORUM_INTERVAL), setInterval(() => void poll(), POLL_INTERVAL), setInterval(showAge, 1_000)];
+  const seen = () => void Promise.all([poll(), pollQuorum()]);
   document.addEventListener("visibilitychange", seen);
 
   /** @param {Members} found */
@@ -141,7 +140,7 @@ export function cluster(main) {
         h("p", { class: "note bad row" }, h("span", { class: "grow" }, kind === "NOSPACE" ? `${named(member)} raised the NOSPACE alarm, so the cluster rejects writes. Compact, defragment, then disarm the alarm.` : `${named(member)} raised the ${kind} alarm.`)),
       ),
       alarms.length > 0 && !facts().readOnly && h("p", { class: "row end" }, h("button", { onclick: () => void disarm(alarms) }, alarms.length > 1 ? "Disarm all" : "Disarm")),
-      members.length > 0 && alive.length > 0 && quorumNote(members, endpoints, owners),
+      members.length > 0 && alive.length > 0 && quorum,
       h("div", { class: "cards" }, endpoints.map((status, place) => card(status, owners[place], leader ?? null))),
       unseen.length > 0 && alive.length > 0 && h("div", { class: "card stack" }, h("h2", {}, "Other members"), h("p", { class: "soft" }, "These members are not in --endpoints, so their state is not shown here."), h("ul", {}, unseen.map((member) => h("li", {}, h("strong", {}, member.name || "not started"), " ", h("span", { class: "mono soft" }, member.clientUrls.join(", ") || member.peerUrls.join(", ")))))),
       !facts().readOnly && alive.length > 0 && maintenance(alive),
@@ -263,7 +262,7 @@ export function cluster(main) {
 
   fill(main, h("div", { class: "stack wide" }, h("div", { class: "row" }, h("h1", { class: "grow" }, "Members"), age), place));
   fill(place, h("p", { class: "soft waiting" }, "Loading …"));
-  void poll();
+  seen();
   return () => {
     isClosed = true;
     timers.forEach(clearInterval);

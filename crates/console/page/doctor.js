@@ -14,8 +14,9 @@ export function doctor(main) {
   const reload = () =>
     void load(place, async () => {
       /** @type {Report} */
-      const { well, members, findings, unseen } = await call("doctor");
+      const { well, cluster_writes, members, findings, unseen } = await call("doctor");
       return [
+        h("p", { class: `note ${cluster_writes.accepted ? "good" : "bad"}` }, cluster_writes.text),
         members.length === 0 ? findings.length === 0 && h("p", { class: "note bad" }, "No member responds.") : h("p", { class: "soft" }, `Checked ${members.join(", ")} at ${clock()}.`),
         well && unseen.length === 0 && h("div", { class: "empty" }, h("h2", {}, "No problems found"), h("p", {}, "All checks that can run from this machine passed.")),
         (!well || unseen.length > 0) && members.length > 0 && findings.length === 0 && h("p", { class: "note warn" }, "No findings, but the check is incomplete."),

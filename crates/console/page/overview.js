@@ -1,6 +1,7 @@
 // The view "Overview": which cluster this is, whether it is healthy, and what can be restored.
 
 import { backupVerdict } from "./backups.js";
+import { size } from "./bytes.js";
 import { call } from "./calls.js";
 import { findingCard } from "./doctor.js";
 import { fill, h } from "./dom.js";
@@ -12,13 +13,13 @@ import { verdict } from "./verdict.js";
 
 const REFRESH_MS = 10_000;
 
-/** @type {Record<Overview["health"], ["good" | "warn" | "bad", string, string]>} */
+/** @type {Record<Overview["health"], ["good" | "warn" | "bad", string]>} */
 const HEALTH = {
-  healthy: ["good", "Healthy", "All members respond, and there is a leader."],
-  warning: ["warn", "Serving, with warnings", "See the findings below."],
-  unhealthy: ["bad", "Unhealthy", "See the findings below."],
-  unavailable: ["bad", "Unavailable", "No member responds, or the cluster has no leader."],
-  unknown: ["warn", "Unknown", "Some checks could not run."],
+  healthy: ["good", "Healthy"],
+  warning: ["warn", "Serving, with warnings"],
+  unhealthy: ["bad", "Unhealthy"],
+  unavailable: ["bad", "Unavailable"],
+  unknown: ["warn", "Unknown"],
 };
 
 /** @param {HTMLElement} main */
@@ -75,8 +76,8 @@ export function overview(main) {
  * @param {HTMLElement} checked the time of the last check
  * @param {HTMLElement} backup the backup verdict
  */
-function draw({ name, id, health, voters, available, members, findings, unseen }, checked, backup) {
-  const [level, title, detail] = HEALTH[health];
+function draw({ name, id, health, cluster_writes, voters, available, toleranceKnown, members, findings, unseen }, checked, backup) {
+  const [level, title] = HEALTH[health];
   const quorum = tolerance(voters, available);
   const isKnown = id !== null && voters > 0;
   return [
@@ -84,11 +85,11 @@ function draw({ name, id, health, voters, available, members, findings, unseen }
     h(
       "div",
       { class: "cards" },
-      verdict("Health", level, title, h("p", {}, detail)),
-      isKnown ? verdict("Fault tolerance", quorum.level, quorum.title, h("p", {}, quorum.detail)) : verdict("Fault tolerance", "none", "Unknown", h("p", {}, "The state of the members could not be read.")),
+      verdict("Health", level, title, h("p", {}, cluster_writes.text)),
+      isKnown && toleranceKnown ? verdict("Fault tolerance", quorum.level, quorum.title, h("p", {}, quorum.detail)) : verdict("Fault tolerance", "none", "Unknown", h("p", {}, "The state of some members or links could not be read.")),
       backup,
     ),
-    isKnown && h("div", { class: "card table" }, h("table", {}, h("thead", {}, h("tr", {}, ["Member", "State", "Version"].map((heading) => h("th", {}, heading)))), h("tbody", {}, members.toSorted((one, other) => one.name.localeCompare(other.name, "en", { numeric: true })).map(row)))),
+    isKnown && h("div", { class: "card table" }, h("table", {}, h("thead", {}, h("tr", {}, ["Member", "Role", "State", "Runs", "Quota used"].map((heading) => h("th", {}, heading)))), h("tbody", {}, members.toSorted((one, other) => one.name.localeCompare(other.name, "en", { numeric: true })).map(row)))),
     findings.map(findingCard),
     unseen.map(({ what, why }) => h("p", { class: "note warn" }, `Not checked: ${what}: ${why}`)),
     h("p", { class: "soft" }, "The ", h("a", { href: "#doctor" }, "doctor"), " also checks disks, the network, peer certificates and data consistency."),
@@ -96,7 +97,13 @@ function draw({ name, id, health, voters, available, members, findings, unseen }
 }
 
 /** @param {Overview["members"][number]} member */
-function row({ name, role, available, version }) {
-  const state = h("span", { class: `tag ${available ? (role === "leader" ? "good" : "") : "bad"}` }, available ? role : "unavailable");
-  return h("tr", {}, h("td", { class: "breaks" }, name), h("td", {}, state), h("td", {}, version ?? "unknown"));
+function row({ name, role, state, text, product, productVersion, version, quotaPercent, quota }) {
+  const level = { sound: "good", unknown: "warn" }[state] ?? "bad";
+  const cells = [
+    version === null && role !== "learner" ? "unknown" : role,
+    [h("span", { class: `tag ${level}` }, state), state !== "sound" && h("p", { class: "soft" }, text)],
+    product === null ? "unknown" : [`${product} ${productVersion}`, product === "retcd" && h("span", { class: "soft" }, ` as etcd ${version}`)],
+    quota === null ? "unknown" : quotaPercent === null ? "no quota" : `${quotaPercent} % of ${size(quota)}`,
+  ];
+  return h("tr", {}, h("td", { class: "breaks" }, name), cells.map((cell) => h("td", {}, cell)));
 }

@@ -100,7 +100,20 @@ export type Overview = {
   health: "healthy" | "warning" | "unhealthy" | "unavailable" | "unknown";
   voters: number;
   available: number;
-  members: { name: string; role: "leader" | "follower" | "learner"; available: boolean; version: string | null }[];
+  toleranceKnown: boolean;
+  cluster_writes: Writes;
+  members: {
+    name: string;
+    role: "leader" | "follower" | "learner";
+    available: boolean;
+    state: string;
+    text: string;
+    product: "etcd" | "retcd" | null;
+    productVersion: string | null;
+    version: string | null;
+    quotaPercent: number | null;
+    quota: number | null;
+  }[];
   findings: Finding[];
   unseen: Report["unseen"];
   backup: BackupVerdict;
@@ -117,7 +130,8 @@ export type Finding = {
   manual: string;
   consequences: Finding[];
 };
-export type Report = { well: boolean; members: string[]; findings: Finding[]; unseen: { what: string; why: string }[] };
+export type Writes = { accepted: boolean | null; text: string };
+export type Report = { well: boolean; cluster_writes: Writes; members: string[]; findings: Finding[]; unseen: { what: string; why: string }[] };
 
 /** One row of `etcdctl top -w json`. The name is already escaped. */
 export interface TopRow {

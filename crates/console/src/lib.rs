@@ -5,7 +5,8 @@
 //! ```
 //!
 //! - The console connects to the endpoints from the command line. The overview, the doctor and top also use the member
-//!   list. It never connects to an address that the page sends.
+//!   list, and so does everything else while no given endpoint serves ([`endpoints`]).
+//!   It never connects to an address that the page sends.
 //! - After a login, requests use that user's credentials, so etcd's own roles decide what the user can see.
 //! - All modifying calls are in [`calls::change`], which `--read-only` disables as a whole.
 //! - Reads are pinned to a revision and paginated, with limits on count, size and time. A cluster of any size therefore
@@ -18,6 +19,7 @@
 #![forbid(unsafe_code)]
 
 mod calls;
+mod endpoints;
 mod errors;
 mod kinds;
 mod sessions;
@@ -64,6 +66,17 @@ impl Console {
     pub fn new(settings: Settings) -> Self {
         let settings = Arc::new(settings);
         Self { sessions: Sessions::new(settings.clone()), settings, tabs: Tabs::default(), name: None }
+    }
+
+    /// Returns a task that finds the other members, in case the given endpoints fail before a page is opened.
+    #[doc(hidden)]
+    pub fn discover(&self) -> impl Future<Output = ()> + Send + use<> {
+        let (settings, endpoints) = (self.settings.clone(), self.sessions.endpoints.clone());
+        async move {
+            if !settings.asks_who {
+                endpoints.observe(&settings.access.options.credentials).await;
+            }
+        }
     }
 
     /// Sets the name that the page shows for the cluster. If `name` is blank, the name is derived from the member

@@ -15,6 +15,7 @@ use web::{Caller, Refusal};
 
 use crate::Settings;
 use crate::calls::authentication;
+use crate::endpoints::Endpoints;
 use crate::errors::{refusal, unreached};
 
 /// The default limit for a response. Scans retry with smaller pages if it is exceeded.
@@ -36,11 +37,28 @@ pub struct Connection {
     pub options: Options,
     /// The user's connections to individual members, opened on demand. Each logs in separately.
     members: Arc<Mutex<HashMap<String, Connection>>>,
-    /// The user's connections for the view "Top", also opened on demand.
-    pub top: Arc<top::Cluster>,
+    pub endpoints: Arc<Endpoints>,
+    route: Arc<Mutex<Route>>,
+}
+
+/// What changes when the console switches to other endpoints.
+struct Route {
+    endpoints: Vec<String>,
+    /// The user's connections for the view "Top", opened on demand.
+    top: Arc<top::Cluster>,
+}
+
+impl Route {
+    fn new(options: Options, settings: &Settings) -> Self {
+        Self {
+            endpoints: options.endpoints.clone(),
+            top: Arc::new(top::Cluster::new(options, settings.patience)),
+        }
+    }
 }
 
 pub struct Sessions {
+    pub endpoints: Arc<Endpoints>,
     settings: Arc<Settings>,
     /// The connection with the command line's credentials. It is opened on first use, because the cluster may be down
     /// at startup.
@@ -53,6 +71,7 @@ pub struct Sessions {
 impl Sessions {
     pub fn new(settings: Arc<Settings>) -> Self {
         Self {
+            endpoints: Arc::new(Endpoints::new(settings.access.clone())),
             settings,
             default_connection: OnceCell::new(),
             known: Mutex::default(),
@@ -63,19 +82,20 @@ impl Sessions {
     /// Returns the caller's connection.
     pub async fn connection(&self, caller: &Caller) -> Result<Connection, Refusal> {
         let known = self.known().get(&caller.visitor).cloned();
-        if let Some(connection) = known
-            && (!self.settings.asks_who || self.is_auth_enabled(&connection).await)
-        {
-            return Ok(connection);
+        if let Some(connection) = known {
+            connection.follow_endpoints().await;
+            if !self.settings.asks_who || self.is_auth_enabled(&connection).await {
+                return Ok(connection);
+            }
         }
         if self.settings.asks_who {
             return Err(Refusal::new("login", "Log in with your etcd user name and password."));
         }
         let Options { credentials, dial_timeout, .. } = self.settings.access.options.clone();
-        self.default_connection
-            .get_or_try_init(|| connect(&self.settings, credentials, dial_timeout))
-            .await
-            .cloned()
+        let connection =
+            self.default_connection.get_or_try_init(|| self.connect(credentials, dial_timeout)).await?;
+        connection.follow_endpoints().await;
+        Ok(connection.clone())
     }
 
     /// Returns whether the cluster still has authentication enabled. If not, logs out all browser sessions, because
@@ -105,7 +125,7 @@ impl Sessions {
             Duration::ZERO => Duration::ZERO,
             limit => limit.max(self.settings.patience),
         };
-        let connection = connect(&self.settings, credentials, dial_timeout).await?;
+        let connection = self.connect(credentials, dial_timeout).await?;
         // If the console requires a login but the cluster has authentication disabled, refuse the login. Otherwise any
         // name and password would be accepted.
         if self.settings.asks_who && !authentication(&connection).await? {
@@ -131,24 +151,39 @@ impl Sessions {
     fn known(&self) -> std::sync::MutexGuard<'_, HashMap<u64, Connection>> {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
-}
 
-async fn connect(
-    settings: &Arc<Settings>,
-    credentials: Credentials,
-    dial_timeout: Duration,
-) -> Result<Connection, Refusal> {
-    let limit = settings.access.options.max_receive_bytes;
-    let max_receive_bytes = if limit == 0 { MAX_RESPONSE_BYTES } else { limit };
-    let options = Options { credentials, dial_timeout, max_receive_bytes, ..settings.access.options.clone() };
-    Connection::open(settings, options).await
+    async fn connect(&self, credentials: Credentials, dial_timeout: Duration) -> Result<Connection, Refusal> {
+        if self.endpoints.has_spares() {
+            Box::pin(self.endpoints.observe(&credentials)).await;
+        }
+
+        let given = self.settings.access.options.clone();
+        let max_receive_bytes =
+            if given.max_receive_bytes == 0 { MAX_RESPONSE_BYTES } else { given.max_receive_bytes };
+        let options = Options {
+            endpoints: self.endpoints.active(),
+            credentials,
+            dial_timeout,
+            max_receive_bytes,
+            ..given
+        };
+        Connection::open(&self.settings, &self.endpoints, options).await
+    }
 }
 
 impl Connection {
-    async fn open(settings: &Arc<Settings>, options: Options) -> Result<Self, Refusal> {
-        let connection = |client, options: Options| {
-            let top = Arc::new(top::Cluster::new(options.clone(), settings.patience));
-            Self { settings: settings.clone(), client, options, members: Arc::default(), top }
+    async fn open(
+        settings: &Arc<Settings>,
+        endpoints: &Arc<Endpoints>,
+        options: Options,
+    ) -> Result<Self, Refusal> {
+        let connection = |client, options: Options| Self {
+            settings: settings.clone(),
+            client,
+            route: Arc::new(Mutex::new(Route::new(options.clone(), settings))),
+            options,
+            members: Arc::default(),
+            endpoints: endpoints.clone(),
         };
         let failed = |error: client::Error| Refusal::new("failed", error.to_string());
         match Client::connect(options.clone()).await {
@@ -171,6 +206,29 @@ impl Connection {
                 }
             }
         }
+    }
+
+    /// Looks at all members with this user's credentials.
+    pub async fn observe(&self) -> doctor::Observed {
+        Box::pin(self.endpoints.observe(&self.options.credentials)).await
+    }
+
+    /// Switches to the active endpoints. If none is connected, it first looks for others.
+    async fn follow_endpoints(&self) {
+        if self.client.unreachable().is_some() && self.endpoints.has_spares() {
+            self.observe().await;
+        }
+
+        let endpoints = self.endpoints.active();
+        let mut route = self.route.lock().unwrap_or_else(PoisonError::into_inner);
+        if route.endpoints != endpoints {
+            self.client.set_endpoints(&endpoints);
+            *route = Route::new(Options { endpoints, ..self.options.clone() }, &self.settings);
+        }
+    }
+
+    pub fn top(&self) -> Arc<top::Cluster> {
+        self.route.lock().unwrap_or_else(PoisonError::into_inner).top.clone()
     }
 
     /// Returns the user name from the login or from the client certificate.
@@ -223,7 +281,7 @@ impl Connection {
 
     /// Returns the same user's connection to one endpoint.
     pub async fn to_endpoint(&self, endpoint: &str) -> Result<Self, Refusal> {
-        if !self.settings.access.options.endpoints.iter().any(|known| known == endpoint) {
+        if !self.endpoints.shown().iter().any(|known| known == endpoint) {
             return Err(Refusal::new("failed", format!("{endpoint} is not in --endpoints")));
         }
         let members = || self.members.lock().unwrap_or_else(PoisonError::into_inner);
@@ -232,7 +290,7 @@ impl Connection {
         }
         let dial_timeout = self.settings.access.options.dial_timeout;
         let options = Options { endpoints: vec![endpoint.to_owned()], dial_timeout, ..self.options.clone() };
-        let member = Self::open(&self.settings, options).await?;
+        let member = Self::open(&self.settings, &self.endpoints, options).await?;
         members().insert(endpoint.to_owned(), member.clone());
         Ok(member)
     }

@@ -1,9 +1,7 @@
 //! The comparisons that retcd members have made themselves. Reading them costs no member a hash.
 
-use crate::observed::{Observed, Server};
-
-const METRIC: &str = "retcd_member_last_compared_timestamp_seconds";
-const REVISION_METRIC: &str = "retcd_member_last_compared_revision";
+use crate::observed::Observed;
+use crate::state::MemberReport;
 
 /// The latest comparison of two members' data.
 #[derive(Clone, Copy, Debug)]
@@ -19,10 +17,10 @@ pub(crate) struct Comparison {
 
 /// Returns the latest comparison of each pair of members. An agreement is valid only until one of the two restarts.
 pub(crate) fn reported(observed: &Observed) -> Vec<Comparison> {
-    let servers = observed.servers();
+    let reports: Vec<_> = observed.reports().map(|(_, report)| report).collect();
     let mut found = Vec::new();
-    for (position, one) in servers.iter().enumerate() {
-        for other in &servers[position + 1..] {
+    for (position, one) in reports.iter().enumerate() {
+        for other in &reports[position + 1..] {
             found.extend(
                 made_by(one, other)
                     .into_iter()
@@ -34,23 +32,17 @@ pub(crate) fn reported(observed: &Observed) -> Vec<Comparison> {
     found
 }
 
-fn made_by(server: &Server<'_>, peer: &Server<'_>) -> Option<Comparison> {
-    let metrics = &server.endpoint.metrics.known()?.last;
-    let peer_id = format!("{:x}", peer.id);
-    let time_of = |result| metrics.labelled(METRIC, &[("result", result), ("server_id", &peer_id)]);
-    let time = time_of("different").or(time_of("same"))?;
-    let is_same = time_of("different").is_none();
-    let revision = metrics.labelled(REVISION_METRIC, &[("server_id", &peer_id)]).unwrap_or_default() as i64;
+fn made_by(report: &MemberReport, peer: &MemberReport) -> Option<Comparison> {
+    let made = report.comparisons.iter().find(|made| made.peer == peer.member_id)?;
 
     // A restart does not remove a difference, but the member may have been switched or given other data.
-    let is_current = !is_same
-        || peer
-            .endpoint
-            .metrics
-            .known()?
-            .value("process_start_time_seconds")
-            .is_none_or(|start| start <= time);
-    is_current.then_some(Comparison { members: [server.id, peer.id], is_same, revision, time: time as i64 })
+    let is_current = !made.is_same || peer.start_time.is_none_or(|start| start <= made.time);
+    is_current.then_some(Comparison {
+        members: [report.member_id, peer.member_id],
+        is_same: made.is_same,
+        revision: made.revision,
+        time: made.time,
+    })
 }
 
 /// Says when a member was last compared, as in `last compared with a peer 3m20s ago`.

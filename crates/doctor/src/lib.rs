@@ -11,6 +11,7 @@
 //!   [`Observed`] into [`Finding`]s.
 //! - [`rank`](mod@rank) puts root causes first and nests their consequences under them.
 //! - [`text`] formats reports and the manual page for the command-line tools. The console does not use it.
+//! - [`state`] turns the observations into each member's state, and decides whether a member may be stopped.
 //! - [`migration`] decides from the same observations whether the next member can be switched.
 //!
 //! The doctor deliberately repairs nothing. Each finding gives the commands to run instead.
@@ -31,6 +32,8 @@ mod observed;
 pub mod rank;
 mod released_names;
 mod report;
+#[doc(hidden)]
+pub mod state;
 pub mod text;
 
 pub use cause::{Cause, Depth, Section, cause, causes};

@@ -7,6 +7,7 @@ use serde::Serialize;
 
 use crate::keys::{Key, Sizes, Writes};
 use crate::metrics::Samples;
+use crate::state::MemberReport;
 
 /// The reason stored in `Seen::Unseen` if the doctor did not try to observe a value. This text appears in the output of
 /// `--bundle`.
@@ -87,6 +88,10 @@ pub struct Observed {
     pub files: Vec<Files>,
     /// The target version of a planned upgrade, such as `3.6`.
     pub upgrade_to: Option<String>,
+    /// Whether a Raft entry was committed just before the observation.
+    pub test_entry: Seen<()>,
+    /// Whether authentication is enabled. It is asked only if no member reports it.
+    pub is_auth_enabled: Option<bool>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
@@ -132,6 +137,20 @@ pub struct Endpoint {
     pub watch_cut_after_seconds: Seen<Option<f64>>,
     /// The state of continuous backup on this member.
     pub backup: Seen<Backup>,
+    /// The member's account of its own state, if it gives one.
+    #[serde(serialize_with = "report_as_text")]
+    pub report: Option<MemberReport>,
+    /// The cluster version from `/version`, or empty.
+    pub cluster_version: String,
+    /// The result of `/readyz` and `/health`. They are asked only if no login was possible.
+    pub readiness: Option<Result<(), String>>,
+}
+
+fn report_as_text<S: serde::Serializer>(
+    report: &Option<MemberReport>,
+    serializer: S,
+) -> Result<S::Ok, S::Error> {
+    report.as_ref().map(|report| format!("{report:?}")).serialize(serializer)
 }
 
 impl Endpoint {
@@ -513,17 +532,14 @@ impl Observed {
         first.answers() || asked.any(Endpoint::answers)
     }
 
-    /// Returns whether every member that serves metrics reports that it has lost its connection to member `id`. Returns
-    /// false if no member serves metrics.
+    /// Returns whether members report their links, and none is connected to member `id`.
     fn is_disconnected(&self, id: u64) -> bool {
-        let mut states = self.samples().map(|(_, _, samples)| samples.last.is_connected(id)).peekable();
-        states.peek().is_some() && states.all(|state| state == Some(false))
+        self.reports().any(|(_, report)| report.links.is_some()) && !self.has_connection_to(id)
     }
 
     /// Returns whether a member is running: it responds, or another member is connected to it.
     pub fn runs(&self, member: &Member) -> bool {
-        let is_connected = |samples: &Samples| samples.last.is_connected(member.id) == Some(true);
-        self.answers(member) || self.samples().any(|(_, _, samples)| is_connected(samples))
+        self.answers(member) || self.has_connection_to(member.id)
     }
 
     /// Returns the number of voting members, and the number of them for which `holds` is true.

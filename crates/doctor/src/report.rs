@@ -9,6 +9,7 @@ use crate::judge::prefixes::is_filling;
 use crate::keys::{Sizes, Writes};
 use crate::observed::{Endpoint, HASH_ON_REQUEST, NOT_REQUESTED, Observed};
 use crate::rank::rank;
+use crate::state::{self, State, Summary};
 
 /// The error for a name that is neither a code nor a section.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -74,8 +75,14 @@ pub struct Unseen {
 /// The doctor's result.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Report {
-    /// Whether the result is a clean pass: all members were examined, all checks ran, and there are no findings.
+    /// Whether the result is a clean pass: writes are accepted, all members are sound, all checks ran, and there are no findings.
     pub well: bool,
+    /// Whether the cluster accepts writes. `None` if only files were examined.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cluster_writes: Option<state::Writes>,
+    /// The state of each member in the member list.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub states: Vec<Summary>,
     /// The names or data directories of the members that were examined.
     pub members: Vec<String>,
     /// The root causes with their consequences, the most urgent first.
@@ -101,8 +108,17 @@ impl Report {
         let members: Vec<_> = running.into_iter().chain(stopped.map(|files| files.path.clone())).collect();
         let unseen = unseen(observed, &findings);
         let is_complete = knows_all && unseen.iter().all(|unseen| unseen.why.ends_with(HASH_ON_REQUEST));
+
+        let cluster = observed.cluster();
+        let cluster_writes = (!observed.endpoints.is_empty()).then(|| cluster.writes());
+        let states = cluster.summaries();
+        let is_sound = cluster_writes.as_ref().is_none_or(|writes| writes.accepted == Some(true))
+            && states.iter().all(|member| member.state == State::Sound);
+
         Self {
-            well: findings.is_empty() && !members.is_empty() && is_complete,
+            well: findings.is_empty() && !members.is_empty() && is_complete && is_sound,
+            cluster_writes,
+            states,
             members,
             findings,
             unseen,

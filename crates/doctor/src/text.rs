@@ -8,10 +8,19 @@ use crate::cause::{Cause, Depth, Section};
 use crate::finding::{Finding, Level};
 use crate::observed::Observed;
 use crate::report::Report;
+use crate::state::State;
 
-/// Formats a report as text: one block per root cause, then a summary.
+/// Formats a report as text: whether the cluster accepts writes, one block per root cause, then a summary.
 pub fn report(report: &Report) -> String {
     let mut out = String::new();
+    if let Some(writes) = &report.cluster_writes {
+        let _ = writeln!(out, "{}", writes.text);
+        for member in report.states.iter().filter(|member| member.state != State::Sound) {
+            let _ = writeln!(out, "  {}", plain(&member.text));
+        }
+        out.push('\n');
+    }
+
     for finding in &report.findings {
         block(&mut out, finding);
     }
@@ -219,6 +228,8 @@ mod tests {
             vec![crate::report::Unseen { what: "this machine".into(), why: "no member runs here".into() }];
         let well = Report {
             well: true,
+            cluster_writes: None,
+            states: Vec::new(),
             members: vec!["m1".to_owned()],
             findings: Vec::new(),
             unseen: Vec::new(),

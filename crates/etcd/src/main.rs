@@ -25,7 +25,8 @@ use std::sync::mpsc;
 use etcd::proxies;
 use server::config::startup::{self, DataDirError, DirKind};
 use server::config::{self, Config, Failure, Loaded, Outcome};
-use server::embed::{self, RunError, Serving};
+use server::embed::{self, RunError, Serving, Standby};
+use server::start::failure::{FailedStart, INVALID_SETTINGS};
 use server::start::{damage, ending};
 use server::{log, systemd};
 
@@ -76,7 +77,8 @@ fn main() {
     report_call_filter();
     purge::start(server::memory::Limit::of(&config).shares());
     apply_host_defaults(&mut config);
-    let (mut member, greeting) = systemd::extending_timeout(|| start(&config, &signals, events.clone()));
+    let (mut member, greeting) =
+        systemd::extending_timeout(|| start(&config, Standby::default(), &signals, events.clone()));
     systemd::notify_ready();
     if is_interactive {
         log::flush();
@@ -94,7 +96,7 @@ fn main() {
                 if let Some(member) = &member {
                     member.copy_reloaded_settings(&mut config);
                 }
-                stop(member);
+                let standby = member.map(Serving::stop_for_repair).unwrap_or_default();
                 signals.member_starts();
                 // Of the events of the stopped member, only a signal still matters.
                 for event in next_event.try_iter() {
@@ -104,7 +106,7 @@ fn main() {
                 }
                 // Forcing a new cluster again would remove the members that were added since the first start.
                 config.force_new_cluster = false;
-                (member, _) = start(&config, &signals, events.clone());
+                (member, _) = start(&config, standby, &signals, events.clone());
             }
             Ok(Event::Ended(Err(reason))) if ending::etcd_stops_too(&reason) => {
                 log::fatal("listener failed", &[("error", reason.into())])
@@ -220,7 +222,7 @@ fn report(words: &[String], loaded: Loaded) -> Config {
     match failure {
         Some(Failure::Conflict(variable)) => log::fatal(
             "conflicting environment variable is shadowed by corresponding command-line flag (either unset environment variable or disable flag))",
-            &[("environment-variable", variable.into())],
+            &[("environment-variable", variable.into()), ("reason-code", INVALID_SETTINGS.into())],
         ),
         Some(Failure::Plain(line)) => {
             eprintln!("{line}");
@@ -234,9 +236,9 @@ fn report(words: &[String], loaded: Loaded) -> Config {
             log::info!("Running: ", "args" => config::secrets::shown_words(words));
             let Some(failure) = failure else { return config };
             let text = failure.to_string();
-            log::warn!("failed to verify flags", "error" => &text);
+            log::warn!("failed to verify flags", "error" => &text, "reason-code" => INVALID_SETTINGS);
             if matches!(failure, Failure::Rule(config::RuleError::AdvertiseMissing(_))) {
-                log::warn!("advertise client URLs are not set", "error" => &text);
+                log::warn!("advertise client URLs are not set", "error" => &text, "reason-code" => INVALID_SETTINGS);
             }
             exit(1)
         }
@@ -253,7 +255,12 @@ fn apply_host_defaults(config: &mut Config) {
 
 /// Starts the member. Returns once it serves clients, with the greeting for a terminal. There is no member if its cluster
 /// has removed it.
-fn start(config: &Config, signals: &Signals, events: mpsc::Sender<Event>) -> (Option<Serving>, String) {
+fn start(
+    config: &Config,
+    standby: Standby,
+    signals: &Signals,
+    events: mpsc::Sender<Event>,
+) -> (Option<Serving>, String) {
     let (removed, repaired) = (events.clone(), events.clone());
     let ended = move |reason: String| {
         let end = if reason == embed::REMOVED { Ok(()) } else { Err(reason) };
@@ -261,17 +268,17 @@ fn start(config: &Config, signals: &Signals, events: mpsc::Sender<Event>) -> (Op
         let _ = events.send(Event::Ended(end));
     };
     // Once the member has answered a client, a signal must stop it gracefully.
-    match embed::start_with_hook(config, || signals.member_serves(), ended) {
+    match embed::start_from(config, standby, || signals.member_serves(), ended) {
         Ok(member) => {
             member.on_repair_prepared(move || drop(repaired.send(Event::RepairPrepared)));
             let greeting = greeting::line(member.config(), member.client_urls());
             (Some(member), greeting)
         }
-        Err(RunError::Fatal(reason)) if reason == embed::REMOVED => {
+        Err(failure) if matches!(&*failure.error, RunError::Fatal(reason) if reason == embed::REMOVED) => {
             let _ = removed.send(Event::Ended(Ok(())));
-            (None, reason)
+            (None, embed::REMOVED.to_owned())
         }
-        Err(error) => exit_after_failed_start(config, &error),
+        Err(FailedStart { error, code }) => exit_after_failed_start(config, &error, code),
     }
 }
 
@@ -282,36 +289,38 @@ fn stop(member: Option<Serving>) {
 }
 
 /// Logs why startup failed, and exits.
-fn exit_after_failed_start(config: &Config, error: &RunError) -> ! {
+fn exit_after_failed_start(config: &Config, error: &RunError, code: &str) -> ! {
+    let coded = ("reason-code", code.into());
     let reason = server::error_chain(error);
     damage::advise(config, error);
     match error.record() {
-        record if !ending::etcd_refuses_too(error) => log::exit_with_error(record, &reason),
+        record if !ending::etcd_refuses_too(error) => log::exit_with_fields(record, &reason, &[coded]),
         embed::TOKEN_USED => {
             let discovery = &config.discovery;
             log::warn!(embed::TOKEN_USED, "discovery-token" => &discovery.token,
                 "discovery-endpoints" => &discovery.endpoints, "error" => reason);
-            log::warn!("do not reuse discovery token; generate a new one to bootstrap a cluster");
+            log::warn!("do not reuse discovery token; generate a new one to bootstrap a cluster", "reason-code" => code);
             exit(1)
         }
         _ if reason.contains("include") && reason.contains("--initial-cluster") => {
-            log::warn!("failed to start", "error" => reason);
+            log::warn!("failed to start", "error" => reason, "reason-code" => code);
             if config.initial_cluster == config.initial_cluster_from_name(&config.name) {
-                log::warn!("forgot to set --initial-cluster?");
+                log::warn!("forgot to set --initial-cluster?", "reason-code" => code);
             }
             exit(1)
         }
         record => match error {
-            RunError::DataDir(DataDirError::List { dir, .. }) => {
-                log::fatal("failed to list data directory", &[("dir", dir.into()), ("error", reason.into())])
-            }
-            RunError::DataDir(DataDirError::Both) => log::fatal(&reason, &[]),
-            RunError::ProxyData => log::panic(&reason, &[("dir-type", DirKind::Proxy.name().into())]),
+            RunError::DataDir(DataDirError::List { dir, .. }) => log::fatal(
+                "failed to list data directory",
+                &[("dir", dir.into()), ("error", reason.into()), coded],
+            ),
+            RunError::DataDir(DataDirError::Both) => log::fatal(&reason, &[coded]),
+            RunError::ProxyData => log::panic(&reason, &[("dir-type", DirKind::Proxy.name().into()), coded]),
             RunError::Descriptors { limit, recommended } => log::fatal(
                 &reason,
-                &[("limit", (*limit).into()), ("recommended-limit", (*recommended).into())],
+                &[("limit", (*limit).into()), ("recommended-limit", (*recommended).into()), coded],
             ),
-            _ => log::fatal(record, &[("error", reason.into())]),
+            _ => log::fatal(record, &[("error", reason.into()), coded]),
         },
     }
 }

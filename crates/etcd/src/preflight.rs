@@ -105,6 +105,23 @@ fn check(arguments: &Arguments, process: Option<&Process>, report: &mut Report) 
     if let Some(failure) = failure {
         return Err(failure.into());
     }
+    let is_ignored = |name: &&&str| **name != "config-file" && !config.config_file.is_empty();
+    let is_appended = |name: &&&str| {
+        arguments
+            .member_flags
+            .iter()
+            .any(|word| word.trim_start_matches('-').split('=').next() == Some(**name))
+    };
+    if let Some(name) = config.given_as_flags.iter().filter(is_ignored).find(is_appended) {
+        let text = format!("--{name} has no effect, because {} overrides all flags", config.config_file);
+        if process.is_some() {
+            return Err(Stop::Failed(format!(
+                "{text}. To check it, set it in a copy of that file, and append --config-file=COPY"
+            )));
+        }
+        report.warn(text);
+    }
+
     report.not_checked(match process {
         Some(_) => "Changes to the unit, manifest or environment file since the member started.".to_owned(),
         None => format!(
@@ -114,8 +131,13 @@ fn check(arguments: &Arguments, process: Option<&Process>, report: &mut Report) 
     });
 
     let member_dirs = [Path::new(&config.data_dir), &config.wal_path()];
-    let scratch = Scratch::outside(&member_dirs, &arguments.scratch_parent, "retcd-preflight-")
-        .map_err(|error| Stop::Failed(format!("cannot use --scratch-dir: {error}")))?;
+    let scratch =
+        Scratch::outside(&member_dirs, &arguments.scratch_parent, "retcd-preflight-").map_err(|error| {
+            let user = process.map(|process| {
+                format!(" as the member's user (ID {}), which --pid selects", process.user.uid)
+            });
+            Stop::Failed(format!("cannot use --scratch-dir{}: {error}", user.unwrap_or_default()))
+        })?;
     cli::signals::before_termination(scratch.remover());
 
     let _progress = cli::progress::Watched::start("checking", 0, || 0);

@@ -400,6 +400,15 @@ pub static ROOT: Command = group(
                         FlagSpec::new("force", Kind::Bool, "replace the member even if it still responds, or if the other members have no quorum \
                             without it"),
                     ]),
+                command("safe-to-stop", " <memberName> [options]", Run::MemberSafeToStop, "Checks whether a member can be stopped now")
+                    .in_full()
+                    .exactly(1)
+                    .long(
+                        "Checks that the other voters are sound, connected and a quorum, and that the member knows no reason why it\n\
+                         could not start again. It works with etcd and retcd members, stops nothing, and takes no lock.\n\n\
+                         The exit code is 0 if it is safe, 1 if it is not, and 2 if no member could be examined. Formats: simple, json.\n",
+                    )
+                    .flags(crate::commands::safe_to_stop::FLAGS),
             ],
         ),
         group(

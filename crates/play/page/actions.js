@@ -40,6 +40,7 @@ export function actions(execute) {
     if (life === "paused") return [button("Resume", `resume ${name}`, "main"), button("Kill", `kill ${name}`, "danger")];
     return [
       button("Kill", `kill ${name}`, "danger"),
+      button("Crash", `crash ${name}`, "danger"),
       button("Stop", `stop ${name}`),
       button("Pause", `pause ${name}`),
       button("Restart", `restart ${name}`),
@@ -103,7 +104,7 @@ export function actions(execute) {
       drawFigures([
         chosen.vote && `voted for ${chosen.vote}`,
         waits(chosen),
-        `revision ${chosen.revision}`,
+        chosen.revision === "0" ? "" : `${chosen.answers ? "revision" : "last seen at revision"} ${chosen.revision}`,
         `commit index ${chosen.committed}`,
         chosen.bytes > 0 ? `${Math.ceil(chosen.bytes / 1024)} KiB` : "",
         chosen.version && `etcd ${chosen.version}`,

@@ -82,7 +82,7 @@ function showMembers(main, about) {
     h(
       "div",
       { class: "play" },
-      h("div", { class: "stack" }, h("section", { class: "card scene", "aria-label": "Members" }, ring.node, buttons.node), time.node, ends.node, client.node),
+      h("div", { class: "stack" }, h("section", { class: "card scene", "aria-label": "Members" }, ring.node, buttons.node), client.node, time.node, ends.node),
       h("div", { class: "stack" }, course.node, news.node),
     ),
   );

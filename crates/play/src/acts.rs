@@ -134,6 +134,13 @@ impl Playground {
                 self.take_process(number)?.kill();
                 format!("{name} was killed. Its data is still on disk.")
             }
+            Act::Crash => {
+                let process = self.take_process(number)?;
+                self.close_proxy(number);
+                process.kill();
+                format!("{name} has crashed, and its peer port refuses connections.")
+            }
+            Act::Log => self.log_end(number),
             Act::Stop => {
                 self.take_process(number)?.stop().await;
                 format!("{name} has stopped.")
@@ -329,10 +336,10 @@ impl Playground {
 fn can(act: Act, life: ProcessState) -> bool {
     match act {
         Act::Start => life == ProcessState::Down,
-        Act::Kill | Act::Stop => life != ProcessState::Down,
+        Act::Kill | Act::Crash | Act::Stop => life != ProcessState::Down,
         Act::Pause => life == ProcessState::Running,
         Act::Resume => life == ProcessState::Paused,
-        Act::Restart | Act::Lead | Act::Wipe | Act::Promote | Act::Remove => true,
+        Act::Log | Act::Restart | Act::Lead | Act::Wipe | Act::Promote | Act::Remove => true,
     }
 }
 

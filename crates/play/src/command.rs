@@ -7,7 +7,8 @@ use gotext::GoDuration;
 
 /// The syntax and description of every command.
 pub const COMMANDS: &[(&str, &str)] = &[
-    ("kill MEMBER", "kill the member with SIGKILL, like a crash"),
+    ("kill MEMBER", "kill the member, as if its machine had failed"),
+    ("crash MEMBER", "kill only its process; peers see refused connections, which allows fast failover"),
     ("stop MEMBER", "stop the member gracefully"),
     ("start MEMBER", "start a stopped member"),
     ("restart MEMBER [--flag=value ...]", "restart the member, optionally with additional etcd flags"),
@@ -32,6 +33,7 @@ pub const COMMANDS: &[(&str, &str)] = &[
     ("put KEY VALUE [at MEMBER]", "write a key"),
     ("get KEY [at MEMBER] [serializable]", "read a key; a serializable read is local and may be stale"),
     ("delete KEY [at MEMBER]", "delete a key"),
+    ("log MEMBER", "show the end of the member's server log"),
     ("show", "show the status of the members"),
     ("lessons", "list the lessons"),
     ("lesson NAME", "start a lesson; this replaces the current cluster"),
@@ -56,6 +58,8 @@ pub enum Target {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Act {
     Kill,
+    Crash,
+    Log,
     Stop,
     Start,
     Restart,
@@ -153,6 +157,8 @@ fn first_word(usage: &str) -> &str {
 fn understand(name: &str, rest: &[&str]) -> Result<Option<Command>, String> {
     let act = match name {
         "kill" => Some(Act::Kill),
+        "crash" => Some(Act::Crash),
+        "log" => Some(Act::Log),
         "stop" => Some(Act::Stop),
         "start" => Some(Act::Start),
         "restart" => Some(Act::Restart),

@@ -33,6 +33,8 @@ struct Seen {
     disk: u32,
     log: Tail,
     status: Option<pb::StatusResponse>,
+    /// The last revision that the member reported.
+    revision: i64,
 }
 
 /// Polls until the playground exits.
@@ -57,6 +59,7 @@ impl Observer {
             let answered = statuses.iter().find(|(answered, _)| *answered == number);
             seen.status = answered.map(|(_, status)| status.clone());
             if let Some(header) = seen.status.as_ref().and_then(|status| status.header) {
+                seen.revision = header.revision;
                 self.names.insert(header.member_id, name(number));
             }
         }
@@ -78,7 +81,9 @@ impl Observer {
         let vote = |seen: &Seen| self.names.get(&seen.log.state.vote).map_or("", String::as_str);
         let members = self.members.iter();
         members
-            .map(|(number, seen)| view::member(play, *number, seen.status.as_ref(), &seen.log, vote(seen)))
+            .map(|(number, seen)| {
+                view::member(play, *number, seen.status.as_ref(), seen.revision, &seen.log, vote(seen))
+            })
             .collect()
     }
 

@@ -10,7 +10,8 @@
 //! ```
 
 use std::cell::{Cell, RefCell};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::path::{Path, PathBuf};
 use std::process::ExitStatus;
 use std::sync::Arc;
@@ -44,6 +45,8 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 /// The members' heartbeat interval and election timeout, in milliseconds.
 const HEARTBEAT: u32 = 100;
 const ELECTION: u32 = 1000;
+/// The number of records that the command `log` shows.
+const LOG_LINES: usize = 10;
 
 /// The settings of a playground.
 #[derive(Clone, Debug, Default)]
@@ -112,8 +115,8 @@ pub struct Playground {
     dir: PathBuf,
     cleaner: RefCell<Option<Cleaner>>,
     members: RefCell<BTreeMap<usize, Member>>,
-    /// The members for which a network proxy was started. A proxy stays open after its member is removed.
-    proxied: RefCell<BTreeSet<usize>>,
+    /// The port of each member's network proxy. A proxy stays open after its member is removed.
+    proxied: RefCell<BTreeMap<usize, u16>>,
     /// The number of clusters created so far. It is part of `--initial-cluster-token`, so that each cluster gets a
     /// different ID.
     clusters: Cell<u32>,
@@ -261,15 +264,35 @@ impl Playground {
 
     /// Registers a member that has no process or data yet.
     pub async fn prepare(&self, number: usize) -> anyhow::Result<()> {
-        if self.proxied.borrow_mut().insert(number) {
-            self.net.add_proxy(number, self.ports.proxy(number)?, self.ports.peer(number))?;
-        }
+        self.open_proxy(number)?;
         let client = Client::connect(client::Options::new([self.client_url(number)])).await?;
         let program = self.options.program.clone().unwrap_or_else(|| OWN_PROGRAM.into());
         let member =
             Member { program, cluster: Vec::new(), args: Vec::new(), process: None, client, disk: 0 };
         self.members.borrow_mut().insert(number, member);
         self.empty(number)
+    }
+
+    fn open_proxy(&self, number: usize) -> anyhow::Result<()> {
+        if let Entry::Vacant(entry) = self.proxied.borrow_mut().entry(number) {
+            entry.insert(self.net.add_proxy(number, self.ports.proxy(number)?, self.ports.peer(number))?);
+        }
+        Ok(())
+    }
+
+    /// Makes a member's peer URL refuse connections until its next start.
+    pub fn close_proxy(&self, number: usize) {
+        if let Some(port) = self.proxied.borrow_mut().remove(&number) {
+            self.net.close(port);
+        }
+    }
+
+    /// Returns the last records of a member's server log.
+    pub fn log_end(&self, number: usize) -> String {
+        let log = std::fs::read(self.member_dir(number).join("log")).unwrap_or_default();
+        let text = String::from_utf8_lossy(&log);
+        let lines: Vec<_> = text.lines().collect();
+        lines[lines.len().saturating_sub(LOG_LINES)..].join("\n")
     }
 
     /// Deletes a member's data and resets its disk to normal speed.
@@ -289,6 +312,7 @@ impl Playground {
         let (program, runs) =
             self.with(number, |member| (member.program.clone(), member.process.is_some()))?;
         ensure!(!runs, "{} is already running", name(number));
+        self.open_proxy(number)?;
         let (dir, delay) = (self.member_dir(number), self.delay_file(number));
         let variable = (SYNC_DELAY_FILE, delay.as_os_str());
         let process = Process::start(&program, &args, variable, &dir.join("log"))?;
@@ -528,8 +552,7 @@ impl Playground {
     }
 
     fn describe_exit(&self, number: usize, status: ExitStatus) -> String {
-        let log = std::fs::read(self.member_dir(number).join("log")).unwrap_or_default();
-        let text = String::from_utf8_lossy(&log[log.len().saturating_sub(2000)..]).into_owned();
+        let text = self.log_end(number);
         let last = text.trim_end().lines().next_back().unwrap_or_default();
         match taken_port(last) {
             Some(port) => format!(

@@ -15,6 +15,7 @@ pub fn member(
     play: &Playground,
     number: usize,
     status: Option<&pb::StatusResponse>,
+    last_revision: i64,
     log: &Tail,
     vote: &str,
 ) -> Value {
@@ -45,7 +46,7 @@ pub fn member(
         "term": status.raft_term.max(log.state.term),
         "vote": vote,
         "committed": status.raft_index.max(log.state.commit),
-        "revision": header.revision.to_string(),
+        "revision": last_revision.to_string(),
         "bytes": status.db_size,
         "version": status.version,
         "alarms": alarms,

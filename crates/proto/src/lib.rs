@@ -54,7 +54,7 @@ pub mod v3electionpb {
 pub mod health {
     include!("generated/grpc.health.v1.rs");
 }
-/// A retcd extension: the RPCs for backups, prefix quotas and `etcdctl top`.
+/// A retcd extension: the RPCs for backups, prefix quotas, `etcdctl top` and a member's state.
 pub mod retcdpb {
     include!("generated/retcdpb.rs");
 }

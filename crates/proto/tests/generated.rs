@@ -26,6 +26,7 @@ const FILES: &[&str] = &[
     "top.proto",
     "backup.proto",
     "quota.proto",
+    "state.proto",
 ];
 
 /// The fields of `InternalRaftRequest` that are boxed. The message is moved several times for each write, and these
@@ -100,8 +101,10 @@ fn generate(schemas: &Path) -> Result<Files, Box<dyn std::error::Error>> {
     for field in RARE_REQUESTS {
         config.boxed(format!(".etcdserverpb.InternalRaftRequest.{field}"));
     }
-    for message in ["TopReportRequest", "TopReportResponse"] {
-        // Only `etcdctl top` and the console use these.
+    for message in
+        ["TopReportRequest", "TopReportResponse", "StateReportRequest", "StateReportResponse", "MemberReport"]
+    {
+        // Only retcd's own tools use these.
         config.type_attribute(format!(".retcdpb.{message}"), "#[doc(hidden)]");
     }
     config.compile_fds(descriptors.clone())?;

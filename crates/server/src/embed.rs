@@ -22,11 +22,14 @@ use crate::config::{Config, Failure, RuleError};
 use crate::joining::discovery::names::NamesError;
 use crate::joining::{auto_join, discovery};
 use crate::listeners::security::{Security, SecurityError};
-use crate::listeners::{Addresses, Frontend, Listeners, SocketFile};
+use crate::listeners::{Addresses, Frontend, Listeners, SocketFile, Spare};
 use crate::log;
 use crate::otlp::{self, Tracer};
+use crate::start::failure::FailedStart;
 use crate::start::{self, Cancellation, Options, Running, StartError, ending, warnings};
 
+#[doc(hidden)]
+pub use crate::listeners::Standby;
 pub use crate::node::peers::REMOVED;
 
 /// The message that etcd logs for every failure of v3 discovery, whatever the cause.
@@ -106,6 +109,7 @@ pub struct Serving {
     running: Running,
     listeners: Vec<api::grpc::Serving>,
     socket_files: Vec<SocketFile>,
+    spares: Vec<Spare>,
     tracer: Option<Arc<Tracer>>,
     runtime: tokio::runtime::Runtime,
 }
@@ -138,7 +142,18 @@ pub fn start_with_hook(
     before_serving: impl FnOnce(),
     ended: impl FnOnce(String) + Send + 'static,
 ) -> Result<Serving, RunError> {
-    launch(&prepare(config)?, &Cancellation::default(), before_serving, ended)
+    start_from(config, Standby::default(), before_serving, ended).map_err(FailedStart::into_error)
+}
+
+/// Like [`start_with_hook`], but takes over the ports of `standby`, and gives a failure its reason code.
+#[doc(hidden)]
+pub fn start_from(
+    config: &Config,
+    standby: Standby,
+    before_serving: impl FnOnce(),
+    ended: impl FnOnce(String) + Send + 'static,
+) -> Result<Serving, FailedStart> {
+    launch(&prepare(config)?, &Cancellation::default(), standby, before_serving, ended)
 }
 
 /// Like [`start`], but another thread can cancel it.
@@ -150,7 +165,7 @@ pub fn start_cancellable(
 ) -> Result<Serving, RunError> {
     let config = prepare(config)?;
     cancellation.await_unlocked(&config.backend_path())?;
-    launch(&config, cancellation, || {}, ended)
+    launch(&config, cancellation, Standby::default(), || {}, ended).map_err(FailedStart::into_error)
 }
 
 /// Validates the configuration and the data directory. Returns the configuration with the directory's name filled in.
@@ -186,15 +201,17 @@ pub fn start_as_set(
     config: &Config,
     ended: impl FnOnce(String) + Send + 'static,
 ) -> Result<Serving, RunError> {
-    launch(config, &Cancellation::default(), || {}, ended)
+    launch(config, &Cancellation::default(), Standby::default(), || {}, ended)
+        .map_err(FailedStart::into_error)
 }
 
 fn launch(
     config: &Config,
     cancellation: &Cancellation,
+    mut standby: Standby,
     before_serving: impl FnOnce(),
     ended: impl FnOnce(String) + Send + 'static,
-) -> Result<Serving, RunError> {
+) -> Result<Serving, FailedStart> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
@@ -203,7 +220,8 @@ fn launch(
     let config = discovered.as_ref().unwrap_or(config);
     let security = Security::new(config)?;
     let peer_security = security.of_peers()?;
-    let mut listeners = Listeners::bind(config)?;
+    let mut listeners = Listeners::bind(config, &mut standby)?;
+    let spares = listeners.spares();
     let dialer = peer::net::Dialer::new(config.request_timeout(), Some(peer_security.clone()));
     let peer_client = peer::Client::new(dialer, crate::node::peers::peer_logger());
     let joined = runtime.block_on(cancellation.run(auto_join::begin(config, &peer_client)))??;
@@ -228,16 +246,22 @@ fn launch(
         extra,
         cancellation,
     )?;
-    running.node.metrics().describe_rollback(config);
+    running.node.parts().config.get_or_init(|| config.clone());
 
-    let await_ready = || await_cluster(config, &running, &runtime, cancellation);
+    runtime.block_on(standby.leave_metrics_ports());
+    let await_ready = || {
+        await_cluster(config, &running, &runtime, cancellation)?;
+        runtime.block_on(standby.leave_client_ports());
+        Ok(())
+    };
     let started =
         begin_to_serve(config, &running, &security, listeners, tracer.clone(), await_ready, before_serving);
     let listeners = match started {
         Ok(listeners) => listeners,
         Err(error) => {
+            let failure = FailedStart::of_running(error, &running);
             running.stop();
-            return Err(error);
+            return Err(failure);
         }
     };
     let (fatal, node) = (running.fatal.clone(), running.node.clone());
@@ -247,7 +271,7 @@ fn launch(
         ended(node.progress().health.advise(reason, node.backend()));
     });
     let config = config.clone();
-    Ok(Serving { config, addresses, running, listeners, socket_files, tracer, runtime })
+    Ok(Serving { config, addresses, running, listeners, socket_files, spares, tracer, runtime })
 }
 
 /// Blocks until the member has published its client URLs to the cluster.
@@ -306,6 +330,8 @@ fn begin_to_serve(
         running.workers.spawn_on(0, move || auto_join::promote_when_ready(node));
     }
     let paths = vec![Path::new(&config.data_dir).join("member/snap/db"), config.wal_path()];
+    let (node, measured) = (running.node.clone(), paths.clone());
+    running.workers.spawn_on(0, move || crate::node::report::watch_free_space(node, measured));
     running.workers.spawn_on(0, move || deleted_files::watch(paths));
     let watched = config.clone();
     running.workers.spawn_on(0, move || certificate_expiry::watch(watched));
@@ -418,10 +444,19 @@ impl Serving {
         self.stop_after(drain_timeout, &Cancellation::default());
     }
 
+    /// Like [`Serving::stop`], but keeps answering liveness probes until [`start_from`] has started the member again.
+    #[doc(hidden)]
+    pub fn stop_for_repair(mut self) -> Standby {
+        let standby = Standby::start(&self.config, std::mem::take(&mut self.spares));
+        self.stop();
+        standby
+    }
+
     /// Like [`Serving::stop`], but gives open requests only `drain_timeout` to finish, or less if cancelled.
     #[doc(hidden)]
     pub fn stop_after(self, drain_timeout: Duration, cancellation: &Cancellation) {
-        let Self { config, running, listeners, socket_files, tracer, runtime, .. } = self;
+        let Self { config, running, listeners, socket_files, spares, tracer, runtime, .. } = self;
+        drop(spares);
         log::info!("closing etcd server", "name" => &config.name, "data-dir" => &config.data_dir);
         // A member that has failed can neither finish requests nor transfer leadership.
         let is_healthy = running.fatal.reason().is_none();

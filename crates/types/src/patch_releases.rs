@@ -102,6 +102,19 @@ pub fn minimum_recommended(version: Version) -> Option<Version> {
         .max()
 }
 
+/// Returns the patch upgrade without which ordinary requests can make an etcd release diverge from retcd, and the last
+/// difference that it removes.
+pub fn required_upgrade(version: Version, is_auth_enabled: bool) -> Option<(Version, &'static Difference)> {
+    let holds = |condition| {
+        condition == Condition::Always || (condition == Condition::Authentication && is_auth_enabled)
+    };
+
+    differences(version)
+        .filter(|difference| difference.consequence == Consequence::Divergence && holds(difference.condition))
+        .filter_map(|difference| Some((difference.fixed_in(version)?, difference)))
+        .max_by_key(|(fixed, _)| *fixed)
+}
+
 /// Returns the releases `3.minor.x` for each `x` in `patches`. The end of the range is the first fixed release.
 const fn patches(minor: u32, patches: std::ops::Range<u32>) -> Releases {
     Releases {

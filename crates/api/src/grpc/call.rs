@@ -103,6 +103,11 @@ impl Call {
         send_headers_only(self.respond, 200, status);
     }
 
+    /// Asks the client to use a new connection for its next calls. Calls that have begun continue.
+    pub(crate) fn release_connection(&self) {
+        self.shared.is_released.set(true);
+    }
+
     /// Rejects a call to an unknown method. `known_service` says whether a service of the given name exists. The
     /// error then reports either an unknown method or an unknown service.
     pub fn refuse_unknown(self, known_service: impl FnOnce(&str) -> bool) {

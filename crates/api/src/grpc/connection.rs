@@ -96,6 +96,7 @@ pub(crate) async fn serve_connection<IO, S>(
         observation: options.observation.clone(),
         in_flight: Cell::new(0),
         stopping: Stopping::default(),
+        is_released: Cell::new(false),
     });
     match protocol {
         // As in etcd, plaintext HTTP/2 carries only gRPC, while HTTP/2 over TLS carries all requests.
@@ -210,6 +211,7 @@ async fn serve_http2<IO, S>(
     let mut pings = PingPolicy::new(options, shared.peer.secure);
     let mut ping_reply = PingReplyTimer::default();
     let mut sent = Phase::Serving;
+    let mut has_released = false;
     poll_fn(|cx| {
         let mut accepted = false;
         loop {
@@ -261,6 +263,11 @@ async fn serve_http2<IO, S>(
                 sent = wanted;
                 continue;
             }
+            if shared.is_released.get() && !has_released {
+                has_released = true;
+                connection.go_away();
+                continue;
+            }
             if pings.are_too_many(&mut connection) {
                 connection.shut_down_with_debug_data(Reason::ENHANCE_YOUR_CALM, b"too_many_pings");
                 continue;
@@ -272,7 +279,7 @@ async fn serve_http2<IO, S>(
     .await;
     // During a shutdown, give the client time to read its last responses. Skip this if the client never made a
     // request: it has nothing to read, and closing at once frees its connection slot.
-    if sent != Phase::Serving && ticket.is_active() {
+    if (sent != Phase::Serving || has_released) && ticket.is_active() {
         let _ = timeout(LINGER_TIMEOUT, linger(&mut connection, &ticket)).await;
     }
 }
@@ -306,12 +313,23 @@ where
     let bodies = leftover.clone();
     let answers = Answers::default();
     let (io, requests) = (HalfClosed::new(io, answers.clone()), answers.clone());
+    let of_handler = shared.clone();
     let handler = hyper::service::service_fn(move |request: http::Request<hyper::body::Incoming>| {
         request_seen.set(true);
         let (service, caller) = (service.clone(), caller.clone());
         let request = request.map(|incoming| RequestBody::Http1(bodies.of(incoming)));
         let answer = answers.begin();
-        async move { Ok::<_, std::convert::Infallible>(answer.until_sent(service.http(request, caller).await)) }
+        let shared = of_handler.clone();
+        async move {
+            let mut response = service.http(request, caller).await;
+            if shared.is_released.get() {
+                response
+                    .headers_mut()
+                    .entry(http::header::CONNECTION)
+                    .or_insert(http::HeaderValue::from_static("close"));
+            }
+            Ok::<_, std::convert::Infallible>(answer.until_sent(response))
+        }
     });
     let mut builder = hyper::server::conn::http1::Builder::new();
     if shared.budget.is_some() {

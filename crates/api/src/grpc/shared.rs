@@ -30,6 +30,8 @@ pub(crate) struct Shared {
     pub(crate) in_flight: Cell<usize>,
     /// Signals that the connection has started to shut down. Streamed HTTP responses end when they see this signal.
     pub(crate) stopping: Stopping,
+    /// Whether the client is asked to reconnect, with GOAWAY or `Connection: close`.
+    pub(crate) is_released: Cell<bool>,
 }
 
 /// Counts a plain HTTP response as in flight until it is dropped.

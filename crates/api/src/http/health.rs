@@ -14,10 +14,7 @@ use super::{HttpSide, NO_SNIFF, PLAIN_TEXT, error, get_only, not_found, query_pa
 use crate::error::Error;
 use crate::grpc::HttpBody;
 use crate::member::Member;
-use crate::services::quarantine;
-
-/// The linearizable check fails once a WAL write has been pending for this many election timeouts.
-const STALLED_AFTER_ELECTIONS: u32 = 5;
+use crate::services::{quarantine, state};
 
 /// The results of health checks, for the metrics `etcd_server_health_*` and `etcd_server_healthcheck*`.
 #[derive(Debug, Default)]
@@ -105,11 +102,8 @@ impl Check {
 /// Checks that the member can serve a read within the request timeout. As in etcd, the read is for the empty key.
 async fn read<M: Member>(member: &M, serializable: bool) -> Result<(), String> {
     // In etcd, this read waits for the WAL. In retcd, it can succeed on a member that completes no write.
-    let age = member.pending_write_age();
-    if !serializable && age > member.config().election_timeout * STALLED_AFTER_ELECTIONS {
-        return Err(format!(
-            "the disk of this member is stalled: a WAL write has been pending for {age:.1?}"
-        ));
+    if !serializable && let Some(reason) = state::stall(member) {
+        return Err(reason);
     }
 
     let check = async {

@@ -7,6 +7,7 @@
 mod access;
 mod debug;
 mod health;
+mod repairing;
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -21,6 +22,8 @@ use types::CompatVersion;
 pub use access::{AccessControl, Allowed};
 pub use debug::{DebugPages, debug_page};
 pub use health::HealthCounters;
+#[doc(hidden)]
+pub use repairing::Repairing;
 pub use telemetry::profile::{DebugPage, DebugRequest};
 
 use crate::grpc::{HttpBody, Peer};

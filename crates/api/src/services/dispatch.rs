@@ -16,7 +16,7 @@ use super::kv::Begun;
 use super::methods::{METHODS, id, path};
 use super::{
     auth, backup, cluster, concurrency, health, kv, lease, maintenance, prefix_quotas, quarantine,
-    reflection, reserving, top, watch,
+    reflection, reserving, state, top, watch,
 };
 use crate::error::Error;
 use crate::grpc::{
@@ -234,10 +234,17 @@ impl<M: Member> Service for EtcdService<M> {
     const METHODS: &'static [MethodInfo] = METHODS;
 
     fn grpc(self: &Rc<Self>, call: Call) {
-        if self.member.is_quarantined() && quarantine::refuses(call.path()) {
-            let refusal = quarantine::refusal(call.path());
-            return call.refuse(&refusal);
+        let is_quarantined = self.member.is_quarantined();
+        if (is_quarantined || self.member.is_blocked_by_wal()) && quarantine::refuses(call.path()) {
+            // Behind a load balancer, only a new connection can lead to another member.
+            call.release_connection();
+
+            if is_quarantined {
+                let refusal = quarantine::refusal(call.path());
+                return call.refuse(&refusal);
+            }
         }
+
         match call.path() {
             path::PUT => self.write(call, id::PUT, kv::begin_put, kv::put_response),
             path::RANGE => {
@@ -323,6 +330,9 @@ impl<M: Member> Service for EtcdService<M> {
             }
             path::TOP_REPORT => {
                 self.unary_on(call, id::TOP_REPORT, |_: &retcdpb::TopReportRequest| true, top::report)
+            }
+            path::STATE_REPORT => {
+                self.unary_on(call, id::STATE_REPORT, |_: &retcdpb::StateReportRequest| true, state::report)
             }
             path::TOP_SPACE => {
                 self.unary_on(call, id::TOP_SPACE, |_: &retcdpb::TopSpaceRequest| true, top::space)

@@ -56,16 +56,21 @@ pub async fn alarm<M: Member>(
     }
 }
 
+/// Requires the permissions that the emulated release requires for `Maintenance.Status`.
+pub(super) async fn authorize_status<M: Member>(member: &M, context: &CallContext) -> Result<(), Error> {
+    match member.config().compat {
+        CompatVersion::V3_5 => access::administrate(member, context).await,
+        _ => access::require(member, context).await,
+    }
+}
+
 /// Handles `Maintenance.Status`.
 pub async fn status<M: Member>(
     member: &M,
     context: &CallContext,
     _: pb::StatusRequest,
 ) -> Result<pb::StatusResponse, Error> {
-    match member.config().compat {
-        CompatVersion::V3_5 => access::administrate(member, context).await?,
-        _ => access::require(member, context).await?,
-    }
+    authorize_status(member, context).await?;
     let (config, raft) = (member.config(), member.raft());
     let mut errors = Vec::new();
     if raft.leader.is_none() {
@@ -74,6 +79,7 @@ pub async fn status<M: Member>(
     if member.is_quarantined() {
         errors.push(super::quarantine::REASON.to_owned());
     }
+    errors.extend(super::state::stall(member));
     let alarms = member.shared().alarms().list(pb::AlarmType::None as i32);
     errors.extend(alarms.iter().map(alarm_text));
     let mut response = pb::StatusResponse {

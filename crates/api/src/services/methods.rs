@@ -91,6 +91,7 @@ methods! {
     BACKUP_READ = "retcdpb.Backup" "Read" ServerStream;
     QUOTA_LIST = "retcdpb.Quota" "List" Unary;
     TOP_REPORT = "retcdpb.Top" "Report" Unary;
+    STATE_REPORT = "retcdpb.State" "Report" Unary;
 }
 
 /// The methods of etcd's client API, which a proxy forwards.

@@ -241,7 +241,7 @@ struct MoveLeader {
 
 /// Finds the leader among the endpoints and sends it the request, because only the leader can transfer leadership.
 async fn move_leader(connection: &Connection, asked: MoveLeader) -> Result<Value, Refusal> {
-    for endpoint in &connection.settings.access.options.endpoints {
+    for endpoint in &connection.endpoints.shown() {
         let Ok(member) = connection.to_endpoint(endpoint).await else { continue };
         let Ok(status) = member.ask(pb::StatusRequest::default()).await else { continue };
         if status.header.is_some_and(|header| header.member_id == status.leader) {

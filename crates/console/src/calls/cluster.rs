@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use client::proto::etcdserverpb as pb;
 use client::proto::retcdpb::BackupStatusRequest;
-use doctor::gather::{Access, Plan, gather, glance};
+use doctor::gather::{Access, Plan, gather};
 use futures_util::future::join_all;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 use web::Refusal;
 
-use super::overview::{access, backup_verdict};
+use super::overview::backup_verdict;
 use crate::sessions::Connection;
 use crate::wire::{Id, Long};
 
@@ -20,7 +20,7 @@ const METRICS_TIMEOUT: Duration = Duration::from_secs(2);
 /// Returns the member list, the status of each endpoint, and the alarms. The parts fail independently, so that a partly
 /// available cluster can still be shown.
 pub async fn members(connection: &Connection) -> Result<Value, Refusal> {
-    let endpoints = &connection.settings.access.options.endpoints;
+    let endpoints = connection.endpoints.shown();
     let statuses = join_all(endpoints.iter().map(|endpoint| status(connection, endpoint)));
     let members = connection.ask(pb::MemberListRequest { linearizable: false });
     let alarms = connection.ask_briefly(pb::AlarmRequest::default());
@@ -101,7 +101,7 @@ pub async fn metrics(connection: &Connection) -> Result<Value, Refusal> {
             }
         }
     };
-    Ok(json!({ "endpoints": join_all(access.options.endpoints.iter().cloned().map(fetch)).await }))
+    Ok(json!({ "endpoints": join_all(connection.endpoints.shown().into_iter().map(fetch)).await }))
 }
 
 /// Returns the data of `etcdctl backup status`. Upstream etcd members and members without `--backup-url` yield an error
@@ -127,14 +127,15 @@ pub async fn backups(connection: &Connection) -> Result<Value, Refusal> {
             }
         }
     };
-    let endpoints = connection.settings.access.options.endpoints.iter().map(fetch);
-    let (endpoints, observed) = tokio::join!(join_all(endpoints), glance(access(connection)));
+    let endpoints = connection.endpoints.shown();
+    let (endpoints, observed) = tokio::join!(join_all(endpoints.iter().map(fetch)), connection.observe());
     Ok(json!({ "endpoints": endpoints, "verdict": backup_verdict(&observed) }))
 }
 
 /// Returns the report of `etcdctl doctor`.
 pub async fn doctor(connection: &Connection) -> Result<Value, Refusal> {
     let plan = Plan::default();
-    let observed = gather(access(connection), &plan).await;
+    let access = connection.endpoints.access(&connection.options.credentials, connection.endpoints.shown());
+    let observed = gather(access, &plan).await;
     Ok(json!(doctor::Report::new(&observed, &plan.choice)))
 }

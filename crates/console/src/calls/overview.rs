@@ -1,9 +1,8 @@
 //! Reports the state of the whole cluster. It uses the doctor's checks, so that the overview never disagrees with
 //! `etcdctl doctor`.
 
-use client::Options;
-use doctor::gather::{Access, glance};
 use doctor::judge::backup;
+use doctor::state::{self, Cluster, Product, State};
 use doctor::{Choice, Endpoint, Finding, Level, Member, Observed, Report};
 use serde_json::{Value, json};
 use web::Refusal;
@@ -20,58 +19,69 @@ const CHECKS: &[&str] = &[
     "leader",
     "member-unreached",
     "space",
+    "disk-full",
     "corrupt",
+    "data-differ",
+    "member-damaged",
+    "quarantined",
     "versions",
     "backup",
 ];
 
 /// Returns health, fault tolerance and the restorable range. Queries all members, including those not in `--endpoints`.
 pub async fn overview(connection: &Connection, given_name: Option<&str>) -> Result<Value, Refusal> {
-    let observed = glance(access(connection)).await;
-    let report = report(&observed, CHECKS);
+    let observed = connection.observe().await;
+    let cluster = observed.cluster();
+    let has = |state| cluster.members.iter().any(|member| member.state() == state);
+    // Without a stall, this check would judge the whole uptime of a member.
+    let stall_check = has(State::Stalled).then_some("slow-sync");
+    let report = report(&observed, &[CHECKS, stall_check.as_slice()].concat());
+
     let id = observed.servers().first().map(|server| server.endpoint.cluster_id);
     let names: Vec<_> = observed.roster().iter().map(|member| member.name.as_str()).collect();
-    let voters = observed.roster().iter().filter(|member| !member.is_learner);
-    let available = voters.clone().filter(|member| is_available(&observed, &report, member)).count();
-    let has_leader = observed.servers().iter().any(|server| server.status.leader != 0);
+    let writes = cluster.writes();
+    let has_fault =
+        cluster.members.iter().any(|member| !matches!(member.state(), State::Sound | State::Unknown));
     let health = match report.worst() {
         _ if id.is_none() && observed.endpoints.iter().any(Endpoint::answers) => "unknown",
-        _ if !has_leader => "unavailable",
+        _ if id.is_none() || writes.accepted == Some(false) => "unavailable",
+        _ if has_fault => "unhealthy",
         Some(Level::Error) => "unhealthy",
-        Some(Level::Warning) => "warning",
+        Some(Level::Warning) if writes.accepted == Some(true) => "warning",
         None if report.well => "healthy",
-        None => "unknown",
+        _ => "unknown",
     };
-    let member = |member: &Member| {
-        let status = observed.server(member.id).map(|server| server.status);
-        let is_leader = status.is_some_and(|status| status.leader == member.id);
-        json!({
-            "name": observed.name(member.id),
-            "role": if member.is_learner { "learner" } else if is_leader { "leader" } else { "follower" },
-            "available": is_available(&observed, &report, member),
-            "version": status.map(|status| &status.version),
-        })
-    };
+
     Ok(json!({
         "name": given_name.map(str::to_owned).or_else(|| Some(cluster_name(&names, id?))),
         "id": id.map(Id),
         "health": health,
-        "voters": voters.count(),
-        "available": available,
-        "members": observed.roster().iter().map(member).collect::<Vec<_>>(),
+        "cluster_writes": writes,
+        "voters": cluster.voters().count(),
+        "available": cluster.voters().filter(|member| cluster.can_rely_on(member)).count(),
+        "toleranceKnown": cluster.is_fully_known(),
+        "members": cluster.members.iter().map(|member| describe(&cluster, member)).collect::<Vec<_>>(),
         "findings": report.findings,
         "unseen": report.unseen,
         "backup": backup_verdict(&observed),
     }))
 }
 
-/// Returns this session's connection settings and credentials, for the doctor.
-pub fn access(connection: &Connection) -> Access {
-    let options = Options {
-        endpoints: connection.settings.access.options.endpoints.clone(),
-        ..connection.options.clone()
-    };
-    Access { options, ..connection.settings.access.clone() }
+fn describe(cluster: &Cluster, member: &state::Member) -> Value {
+    let report = member.report.as_ref();
+    let summary = member.summary();
+    json!({
+        "name": member.name,
+        "role": if member.is_learner { "learner" } else if member.is_leader() { "leader" } else { "follower" },
+        "available": cluster.can_rely_on(member),
+        "state": summary.state,
+        "text": summary.text,
+        "product": (member.product() != Product::Unknown).then(|| member.product().as_str_name().to_lowercase()),
+        "productVersion": report.map(|report| &report.product_version),
+        "version": report.map(|report| &report.etcd_version),
+        "quotaPercent": member.quota_share().map(|share| (share * 100.0) as u64),
+        "quota": report.and_then(|report| report.quota_bytes),
+    })
 }
 
 /// Returns one verdict for the backups of the whole cluster.
@@ -123,21 +133,6 @@ pub fn cluster_name(members: &[&str], id: u64) -> String {
 fn report(observed: &Observed, checks: &[&str]) -> Report {
     let checks: Vec<_> = checks.iter().map(|check| (*check).to_owned()).collect();
     Report::new(observed, &Choice::new(&checks, &[]).expect("the checks are sections and causes"))
-}
-
-/// Whether the cluster can rely on this member for its quorum.
-fn is_available(observed: &Observed, report: &Report, member: &Member) -> bool {
-    let name = observed.name(member.id);
-    let is_cut_off = report.findings.iter().flat_map(Finding::all).any(|finding| {
-        ["member-unreached", "no-answer"].contains(&finding.cause.code) && finding.members.contains(&name)
-    });
-    let takes_part = match observed.server(member.id) {
-        Some(server) => server.status.leader != 0,
-        // The member did not respond to the console. Count it as available if other members are connected to it,
-        // because it may be unreachable only from this machine.
-        None => observed.runs(member),
-    };
-    takes_part && !is_cut_off
 }
 
 #[cfg(test)]

@@ -26,7 +26,7 @@ pub async fn top(connection: &Connection, input: Top) -> Result<Value, Refusal> 
     let Top { by, sort, seconds, filter } = input;
     let column = Column::ALL.into_iter().find(|column| column.name() == sort);
     let column = column.ok_or_else(|| Refusal::new("input", format!("there is no column {sort:?}")))?;
-    let mut report = connection.top.report(Query { by, seconds, history: true, is_final: false }).await;
+    let mut report = connection.top().report(Query { by, seconds, history: true, is_final: false }).await;
     let refused =
         report.missing.iter().find_map(|missing| Some((code_of(&missing.reason)?, &missing.reason)));
     match refused.filter(|_| report.members.is_empty()) {

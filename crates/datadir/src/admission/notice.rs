@@ -27,7 +27,7 @@ pub struct Notice {
 
 impl Reason {
     /// Returns the field `reason-code` of the log record. Scripts match on it.
-    pub(super) fn code(self) -> &'static str {
+    pub fn code(self) -> &'static str {
         match self {
             Self::DirectoryInUse => "directory-in-use",
             Self::NotLost => "not-lost",

@@ -9,9 +9,12 @@ use client::{Address, Client, Code, Credentials, Encryption};
 use tokio::net::{TcpStream, UnixStream, lookup_host};
 use tokio::time::{Instant, timeout};
 
-use super::{Access, Scope, backup, each, http};
+use super::{Access, Scope, backup, each, http, state};
 use crate::metrics::{Metrics, Samples};
-use crate::observed::{Alarm, Certificate, Endpoint, Member, Seen, Status};
+use crate::observed::{Alarm, Certificate, Endpoint, Member, Seen, Status, is_refusal};
+use crate::state::Quarantine;
+
+const LOGIN_FAILED: &str = "login failed";
 
 /// Returns whether connections to this endpoint use TLS.
 pub fn is_encrypted(access: &Access, url: &str) -> bool {
@@ -52,6 +55,8 @@ pub async fn inspect(
     match version {
         Ok(page) => {
             endpoint.handshake = Seen::Known(());
+            let versions: serde_json::Value = serde_json::from_str(&page.body).unwrap_or_default();
+            endpoint.cluster_version = versions["etcdcluster"].as_str().unwrap_or_default().to_owned();
             let ahead = page.date.map(|date| seconds_between(halfway, date));
             endpoint.clock_ahead_seconds = ahead.ok_or("the response has no Date header").into();
         }
@@ -71,6 +76,10 @@ pub async fn inspect(
         }
     }
     ask(access, &mut endpoint, scope).await;
+    let lacks_login = |reason: &str| is_refusal(reason) || reason.starts_with(LOGIN_FAILED);
+    if [endpoint.status.unseen(), endpoint.read_seconds.unseen()].into_iter().flatten().any(lacks_login) {
+        endpoint.readiness = state::readiness(access, &endpoint).await;
+    }
     if !endpoint.answers() {
         endpoint.client_urls = client_urls(access, &parsed, encrypted).await;
     }
@@ -167,7 +176,7 @@ async fn ask(access: &Arc<Access>, endpoint: &mut Endpoint, scope: Scope) {
     let client = match access.client(&url, access.options.credentials.clone()).await {
         Ok(client) => client,
         Err(error) => {
-            endpoint.status = Seen::Unseen(format!("login failed: {error}"));
+            endpoint.status = Seen::Unseen(format!("{LOGIN_FAILED}: {error}"));
             return;
         }
     };
@@ -176,19 +185,38 @@ async fn ask(access: &Arc<Access>, endpoint: &mut Endpoint, scope: Scope) {
         let backup = backup::inspect(&client, metrics.as_ref().ok()).await;
         (metrics.map(Samples::begin), backup)
     };
-    let leases_and_access = async {
-        if scope == Scope::Glance {
-            return (Seen::default(), Seen::default());
+    let data = async {
+        let report = state::report(access, &client, false).await;
+        let health = report.as_ref().and_then(|report| report.health.as_ref());
+        if health.is_some_and(|health| health.is_blocked_by_wal || health.quarantine() != Quarantine::None) {
+            return (
+                report,
+                Seen::Unseen("the member refuses requests for data".to_owned()),
+                Default::default(),
+            );
         }
-        let (leases, open) = tokio::join!(client.call(pb::LeaseLeasesRequest {}), open_to_all(access, &url));
-        (leases.map(|answer| answer.leases.len() as u64).into(), open.into())
+
+        let client = client.with_timeout(access.patience);
+        let leases_and_access = async {
+            if scope != Scope::Full {
+                return (Seen::default(), Seen::default());
+            }
+            let (leases, open) =
+                tokio::join!(client.call(pb::LeaseLeasesRequest {}), open_to_all(access, &url));
+            (leases.map(|answer| answer.leases.len() as u64).into(), open.into())
+        };
+        let (read, leases_and_access) = tokio::join!(read(&client), leases_and_access);
+
+        // After the read, the member has applied the test entry, and reports whether its WAL has it too.
+        let must_repeat = report.is_some() && scope == Scope::Probe;
+        let report = if must_repeat { state::report(access, &client, true).await } else { report };
+        (report, read.into(), leases_and_access)
     };
-    let (status, members, read, (metrics, backup), (leases, open)) = tokio::join!(
+    let (status, members, (metrics, backup), (report, read, (leases, open))) = tokio::join!(
         client.call(pb::StatusRequest::default()),
         client.call(pb::MemberListRequest { linearizable: false }),
-        read(&client),
         metrics_and_backup,
-        leases_and_access,
+        data,
     );
     let headers = [
         status.as_ref().ok().and_then(|answer| answer.header.as_ref()),
@@ -201,7 +229,8 @@ async fn ask(access: &Arc<Access>, endpoint: &mut Endpoint, scope: Scope) {
     let rows =
         |answer: pb::MemberListResponse| answer.members.into_iter().map(Member::from).collect::<Vec<_>>();
     endpoint.members = members.map(rows).into();
-    endpoint.read_seconds = read.into();
+    endpoint.read_seconds = read;
+    endpoint.report = report.filter(|report| report.member_id == endpoint.member_id);
     endpoint.leases = leases;
     endpoint.metrics = metrics.into();
     endpoint.backup = backup.into();
@@ -238,7 +267,7 @@ async fn open_to_all(access: &Arc<Access>, url: &str) -> Result<bool, String> {
     let request = pb::RangeRequest { count_only: true, serializable: true, ..client::get("doctor") };
     match client.call(request).await {
         Ok(_) => Ok(true),
-        Err(error) if crate::observed::is_refusal(&error.to_string()) => Ok(false),
+        Err(error) if is_refusal(&error.to_string()) => Ok(false),
         Err(error) => Err(error.to_string()),
     }
 }

@@ -1,5 +1,5 @@
 //! Collects observations from a running cluster and, on request, from this machine. All requests are read-only, and
-//! none adds an entry to the Raft log.
+//! only logins and [`probe`] add entries to the Raft log.
 //!
 //! Every member in a member list is queried as soon as that list arrives, so a hung member does not delay the others.
 //! Each request has a deadline. A request that misses it is recorded as [`Seen::Unseen`].
@@ -11,6 +11,7 @@ mod http;
 mod keys;
 mod peers;
 mod prefixes;
+mod state;
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -28,6 +29,8 @@ use crate::report::Choice;
 #[doc(hidden)]
 pub use crate::released_names::PATIENCE;
 pub use endpoint::metrics;
+#[doc(hidden)]
+pub use state::probe;
 
 /// The default time between the two metrics samples. `--for` overrides it.
 pub const WINDOW: Duration = Duration::from_secs(2);
@@ -73,6 +76,8 @@ enum Scope {
     Full,
     /// Skips the requests that are expensive for a member or that show up in its log.
     Glance,
+    /// Like `Glance`, and also asks what a rollback must change.
+    Probe,
 }
 
 impl Access {
@@ -205,6 +210,10 @@ async fn cluster(access: &Arc<Access>, plan: &Plan, window: Duration) -> Observe
         quota_rules,
         large_prefix,
     );
+    for (index, report) in second_reports(access, &observed).await {
+        let endpoint = &mut observed.endpoints[index];
+        endpoint.report = report.filter(|report| report.member_id == endpoint.member_id);
+    }
     for (index, hash) in hashes {
         observed.endpoints[index].hash = hash;
     }
@@ -307,15 +316,6 @@ async fn hashes(
     ask_hashes(access, targets, revision, is_asked).await
 }
 
-/// Returns the cluster version that a member reports, such as `3.5.0`.
-pub(crate) async fn cluster_version(access: &Access, endpoint: &Endpoint) -> Option<String> {
-    let page = http::get(access, &client::Endpoint::parse(&endpoint.url), endpoint.encrypted, "/version")
-        .await
-        .ok()?;
-    let versions: serde_json::Value = serde_json::from_str(&page.body).ok()?;
-    versions["etcdcluster"].as_str().map(str::to_owned)
-}
-
 /// Returns each member's revision after a linearizable read.
 pub(crate) async fn settled_revisions(
     access: &Arc<Access>,
@@ -368,6 +368,24 @@ pub(crate) async fn ask_hashes(
     .await
 }
 
+/// Asks for the reports again, so that they cover the whole observation.
+async fn second_reports(
+    access: &Arc<Access>,
+    observed: &Observed,
+) -> Vec<(usize, Option<crate::state::MemberReport>)> {
+    let mut targets = member_endpoints(observed);
+    targets.retain(|(index, _)| observed.endpoints[*index].report.is_some());
+
+    each(targets, |url| {
+        let access = access.clone();
+        async move {
+            let client = access.client(&url, access.options.credentials.clone()).await.ok()?;
+            state::report(&access, &client, false).await
+        }
+    })
+    .await
+}
+
 async fn second_samples(
     access: &Arc<Access>,
     plan: &Plan,
@@ -377,8 +395,17 @@ async fn second_samples(
     if !plan.choice.wants_counters() {
         return Vec::new();
     }
+    sample_again(access, observed, member_endpoints(observed), at).await
+}
+
+async fn sample_again(
+    access: &Arc<Access>,
+    observed: &Observed,
+    targets: Vec<(usize, String)>,
+    at: Instant,
+) -> Vec<(usize, Seen<Samples>)> {
     tokio::time::sleep_until(at.max(Instant::now() + MIN_WINDOW)).await;
-    let probed = each(member_endpoints(observed), |url| {
+    let probed = each(targets, |url| {
         let access = access.clone();
         async move { endpoint::metrics(&access, &url).await }
     });

@@ -8,20 +8,15 @@ use super::{list, machine};
 use crate::cause::{Cause, Depth};
 use crate::finding::{Finding, Level};
 use crate::observed::{Content, Files, Observed, Server};
+use crate::state::Quarantine;
 
 /// A follower is reported if it is more than this many Raft entries behind. A follower that far behind needs a full
 /// snapshot from the leader if its replication is interrupted.
 const BEHIND: u64 = 5_000;
 const FAILED_SNAPSHOTS: f64 = 3.0;
 
-/// The metrics with which a member reports damage to its own files.
-const DAMAGED_PAGES: &str = "retcd_backend_damaged_pages";
-const DAMAGED_SEGMENTS: &str = "retcd_wal_damaged_segments";
-const QUARANTINED: &str = "retcd_member_quarantined";
-const KEPT_BYTES: &str = "retcd_kept_damaged_files_bytes";
-const REPAIRS: &str = "retcd_self_repairs_total";
 /// A member is reported once it has repaired itself this often. A single repair may be due to a power cut.
-const MANY_REPAIRS: f64 = 2.0;
+const MANY_REPAIRS: u64 = 2;
 
 pub static CAUSES: &[Cause] = &[
     Cause {
@@ -268,34 +263,33 @@ fn behind(observed: &Observed) -> Vec<Finding> {
 
 fn damage(observed: &Observed) -> Vec<Finding> {
     let mut found = Vec::new();
-    for (name, _, samples) in observed.samples() {
-        let value = |metric| samples.value(metric).unwrap_or_default();
+    for (name, report) in observed.reports() {
+        let Some(health) = report.health else { continue };
         let explain =
             |code: &str| format!("etcdctl doctor --explain {code} # then read the member's server log");
-        for (metric, part) in [(DAMAGED_PAGES, "database"), (DAMAGED_SEGMENTS, "WAL")] {
-            if value(metric) > 0.0 {
+        for (count, part) in [(health.damaged_pages, "database"), (health.damaged_wal_segments, "WAL")] {
+            if count > 0 {
                 let text = format!("its {part} is damaged, and has not been repaired yet");
                 found.push(Finding::error("member-damaged", text, explain("member-damaged")).of(&name));
             }
         }
-        if value(QUARANTINED) > 0.0 {
+        if health.quarantine() != Quarantine::None {
             let text = "it is quarantined, and serves no data";
             found.push(Finding::error("quarantined", text, explain("quarantined")).of(&name));
         }
-        if value(KEPT_BYTES) > 0.0 {
-            let text =
-                format!("it keeps {} of damaged files from a repair", gotext::size(value(KEPT_BYTES) as u64));
+        if health.kept_damaged_bytes > 0 {
+            let text = format!(
+                "it keeps {} of damaged files from a repair",
+                gotext::size(health.kept_damaged_bytes)
+            );
             let remedy = "etcdctl doctor --explain damaged-files-kept";
             found.push(Finding::warning("damaged-files-kept", text, remedy).of(&name));
         }
-        if value(REPAIRS) >= MANY_REPAIRS {
+        if health.repairs >= MANY_REPAIRS {
             let text = "it has repeatedly repaired damage to its files, so its disk may be failing";
             let finding = Finding::warning("repaired-often", text, explain("repaired-often")).of(&name);
             found.push(
-                finding.measured(
-                    format!("{:.0} repairs", value(REPAIRS)),
-                    format!("fewer than {MANY_REPAIRS:.0}"),
-                ),
+                finding.measured(format!("{} repairs", health.repairs), format!("fewer than {MANY_REPAIRS}")),
             );
         }
     }

@@ -9,6 +9,7 @@ use crate::cause::{Cause, Depth};
 use crate::finding::{Finding, Level};
 use crate::metrics::{Latency, Samples};
 use crate::observed::{DirectoryInfo, Observed, Process};
+use crate::state::{Health, STALL_SECONDS, is_stalled};
 
 /// The limit for the p99 of WAL fsync latency, in seconds, taken from Red Hat's recommendation for etcd. Good disks
 /// stay below 10 ms.
@@ -46,7 +47,8 @@ pub static CAUSES: &[Cause] = &[
         depth: Depth::Host,
         about: "A member exits if it cannot write its WAL. Defragmenting, or receiving a snapshot from the leader, \
                 needs space for a second copy of the database. The doctor reports an error if less than 256 MiB is \
-                free, and a warning if the free space is less than twice the size of the database.",
+                free, and a warning if the free space is less than twice the size of the database. For a retcd member, \
+                it finds the error without `--host` too.",
         remedy: "Free disk space, or stop the member and move its data to a larger disk. Never delete files from the \
                  data directory by hand.",
         brings: &["member-down", "slow-sync"],
@@ -152,6 +154,17 @@ pub fn judge(observed: &Observed) -> Vec<Finding> {
     }
     for (name, _, samples) in observed.samples() {
         found.extend(counters(samples).into_iter().map(|finding| finding.of(&name)));
+    }
+    for (name, report) in observed.reports() {
+        found.extend(report.health.as_ref().and_then(stalled).map(|finding| finding.of(&name)));
+
+        let is_reported =
+            found.iter().any(|finding| finding.cause.code == "disk-full" && finding.members.contains(&name));
+        if let Some(free) = report.free_disk_bytes.filter(|free| *free < MIN_FREE && !is_reported) {
+            let finding =
+                Finding::error("disk-full", "free disk space is low", "df -h # on the member's machine");
+            found.push(finding.of(name).measured(format!("{} free", size(free)), size(MIN_FREE)));
+        }
     }
     for files in &observed.files {
         let size = files.content.known().map_or(0, |content| content.size_bytes);
@@ -281,29 +294,17 @@ fn counters(samples: &Samples) -> Vec<Finding> {
                 .measured(measured, format!("fewer than {SLOW_ENTRIES:.0}")),
         );
     }
-    found.extend(stalled(samples));
     found.extend(waiting(samples));
     found
 }
 
 /// Reports an fsync that has not returned. The latency histogram does not show it yet, and a retcd member keeps serving.
-fn stalled(samples: &Samples) -> Option<Finding> {
-    let seconds = match samples.value("retcd_wal_pending_write_age_seconds") {
-        Some(age) => age,
-        // retcd 0.3.0 shows only the committed entries that wait.
-        None => {
-            let name = "retcd_wal_unsynced_bytes";
-            let bytes = samples.first.value(name)?.min(samples.value(name)?);
-            let syncs = samples.grown("etcd_disk_wal_fsync_duration_seconds_count")?;
-            (bytes > 0.0 && syncs == 0.0).then_some(samples.seconds)?
-        }
-    };
-
-    (seconds > SYNC_ALERT).then(|| {
+fn stalled(health: &Health) -> Option<Finding> {
+    is_stalled(health).then(|| {
         let text = "the WAL is stalled: a write is waiting, and its fsync does not complete";
-        let measured = format!("pending for {seconds:.1} s");
+        let measured = format!("pending for {:.1} s", health.wal_pending_seconds);
         let next = "etcdctl doctor --host # on the member's machine";
-        Finding::new("slow-sync", Level::Error, text, next).measured(measured, milliseconds(SYNC_ALERT))
+        Finding::new("slow-sync", Level::Error, text, next).measured(measured, milliseconds(STALL_SECONDS))
     })
 }
 

@@ -68,7 +68,7 @@ impl Observed {
     }
 
     /// Changes the member list that every member reports.
-    fn lists(&mut self, change: impl Fn(&mut Vec<Member>)) {
+    pub(crate) fn lists(&mut self, change: impl Fn(&mut Vec<Member>)) {
         for endpoint in &mut self.endpoints {
             let Seen::Known(list) = &mut endpoint.members else { panic!("no members") };
             change(list);
@@ -131,7 +131,7 @@ impl Observed {
     }
 
     /// All peer ports are open and have valid certificates. All members are connected, except for these pairs.
-    fn peers(&mut self, broken: &[[u64; 2]]) {
+    pub(crate) fn peers(&mut self, broken: &[[u64; 2]]) {
         let count = self.endpoints.len() as u64;
         for id in 1..=count {
             let line = |other: u64| {
@@ -525,6 +525,10 @@ const EXAMPLES: &[(&str, Change)] = &[
     ("prefix-quota-reached", |o| o.counts(0, &rule(100, 3), &rule(100, 3))),
     ("member-damaged", |o| o.counts(0, "", "retcd_backend_damaged_pages 1\n")),
     ("member-damaged", |o| o.counts(0, "", "retcd_wal_damaged_segments 1\n")),
+    ("old-patch-release", |o| {
+        o.is_auth_enabled = Some(true);
+        o.counts(0, "", "retcd_apply_batch_entries_total 1\n");
+    }),
     ("quarantined", |o| o.counts(0, "", "retcd_member_quarantined 1\n")),
     ("damaged-files-kept", |o| o.counts(0, "", "retcd_kept_damaged_files_bytes 4096\n")),
     ("repaired-often", |o| o.counts(0, "", "retcd_self_repairs_total 2\n")),
@@ -1080,5 +1084,18 @@ fn a_second_address_or_a_load_balancer_is_no_duplicate_member() {
         let later = observed.status(3);
         (later.revision, later.term, later.leader) = (600, 1, 2);
         assert!(judge(&observed).is_empty(), "{id}");
+    }
+}
+
+#[test]
+fn feature_gates_differ_only_between_members_that_have_them() {
+    let gate = |name: &str, on: u8| format!("etcd_server_feature_enabled{{name=\"{name}\"}} {on}\n");
+    for (of_m2, differs) in
+        [(String::new(), false), (gate("A", 1) + &gate("B", 1), false), (gate("A", 0), true)]
+    {
+        let mut observed = healthy();
+        observed.counts(0, "", &gate("A", 1));
+        observed.counts(1, "", &of_m2);
+        assert_eq!(!judge(&observed).is_empty(), differs, "{of_m2}");
     }
 }

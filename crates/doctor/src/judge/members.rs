@@ -1,6 +1,7 @@
 //! Checks that all members are running and that they agree on the cluster's membership.
 
 use cli::text::shell_word;
+use client::proto::retcdpb::member_report::CatchUp;
 
 use super::{backup, list, machine, network};
 use crate::cause::{Cause, Depth};
@@ -111,27 +112,30 @@ pub fn judge(observed: &Observed) -> Vec<Finding> {
     found.extend(quorum_at_risk(observed));
     found.extend(even(observed));
     found.extend(observed.roster().iter().filter_map(|member| learner(observed, member)));
-    for (name, _, samples) in observed.samples() {
-        found.extend(catching_up(samples).map(|finding| finding.of(name)));
+    for server in observed.servers() {
+        let remaining = observed.report(server.id).and_then(|report| report.catch_up).unwrap_or_default();
+        let finding = catching_up(remaining, server.endpoint.metrics.known());
+        found.extend(finding.map(|finding| finding.of(observed.name(server.id))));
     }
     found
 }
 
-fn catching_up(samples: &Samples) -> Option<Finding> {
+fn catching_up(remaining: CatchUp, samples: Option<&Samples>) -> Option<Finding> {
     let stages = [
-        ("retcd_catch_up_snapshot_remaining_bytes", "a snapshot"),
-        ("retcd_catch_up_wal_bytes", "entries from its WAL"),
+        (remaining.snapshot_bytes, "retcd_catch_up_snapshot_remaining_bytes", "a snapshot"),
+        (remaining.wal_bytes, "retcd_catch_up_wal_bytes", "entries from its WAL"),
     ];
-    let (metric, what) = stages.into_iter().find(|(metric, _)| samples.value(metric) > Some(0.0))?;
+    let (left, metric, what) = stages.into_iter().find(|(left, ..)| *left > 0)?;
 
-    let left = samples.value(metric)?;
-    let sent = samples.first.value(metric)? - left;
-    let outlook = match sent > 0.0 {
-        true => format!("about {:.0} s at the current rate", left / sent * samples.seconds),
-        false => "and not decreasing".to_owned(),
+    let progress = samples.and_then(|samples| Some((-samples.grown(metric)?, samples.seconds)));
+    let outlook = match progress {
+        Some((sent, seconds)) if sent > 0.0 => {
+            format!("about {:.0} s at the current rate", left as f64 / sent * seconds)
+        }
+        Some((_, seconds)) if seconds > 0.0 => "and not decreasing".to_owned(),
+        _ => "at an unknown rate".to_owned(),
     };
-
-    let text = format!("is sending {what} to a follower: {} left, {outlook}", gotext::size(left as u64));
+    let text = format!("is sending {what} to a follower: {} left, {outlook}", gotext::size(left));
     Some(Finding::warning("catching-up", text, "etcdctl doctor --only members # again in a minute"))
 }
 
@@ -203,7 +207,7 @@ fn removed(observed: &Observed) -> Vec<Finding> {
     strangers.map(report).collect()
 }
 
-fn lists(observed: &Observed) -> Option<Finding> {
+pub(crate) fn lists(observed: &Observed) -> Option<Finding> {
     let ids = |members: &[Member]| {
         let mut ids: Vec<_> = members.iter().map(|member| (member.id, member.is_learner)).collect();
         ids.sort_unstable();

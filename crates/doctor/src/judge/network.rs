@@ -117,13 +117,18 @@ fn unreached(observed: &Observed) -> Vec<Finding> {
 /// Returns the pairs of members without a connection. Each pair appears once, although both ends usually report it.
 fn broken_pairs(observed: &Observed) -> BTreeSet<[u64; 2]> {
     let mut pairs = BTreeSet::new();
-    for (_, server, samples) in observed.samples() {
-        for other in observed.servers() {
-            // Report the pair only if the connection is missing in both metrics samples. A member that has just started
-            // may not be connected yet in the first one.
-            if [&samples.first, &samples.last]
-                .iter()
-                .all(|metrics| metrics.is_connected(other.id) == Some(false))
+    for server in observed.servers() {
+        let Some(links) = observed.report(server.id).and_then(|report| report.links) else { continue };
+        let is_peer =
+            |id: u64| id != server.id && !observed.was_removed(id) && !observed.was_removed(server.id);
+
+        for other in observed.servers().iter().filter(|other| is_peer(other.id)) {
+            // A connection that has only just ended may be replaced at once.
+            let first =
+                server.endpoint.metrics.known().and_then(|samples| samples.first.is_connected(other.id));
+            if !links.connected.contains(&other.id)
+                && first != Some(true)
+                && other.endpoint.cluster_id == server.endpoint.cluster_id
             {
                 pairs.insert([server.id.min(other.id), server.id.max(other.id)]);
             }

@@ -255,7 +255,7 @@ pub(crate) fn host(url: &str) -> &str {
     address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']'])
 }
 
-fn clusters(observed: &Observed) -> Option<Finding> {
+pub(crate) fn clusters(observed: &Observed) -> Option<Finding> {
     let mut clusters: BTreeMap<u64, Vec<String>> = BTreeMap::new();
     for endpoint in observed.endpoints.iter().filter(|endpoint| endpoint.cluster_id != 0) {
         clusters.entry(endpoint.cluster_id).or_default().push(endpoint.url.clone());
@@ -274,7 +274,7 @@ fn clusters(observed: &Observed) -> Option<Finding> {
 }
 
 /// Reports servers that share a member ID. All other checks see only one of them.
-fn duplicates(observed: &Observed) -> Vec<Finding> {
+pub(crate) fn duplicates(observed: &Observed) -> Vec<Finding> {
     let mut by_id: BTreeMap<(u64, u64), Vec<&Endpoint>> = BTreeMap::new();
     for endpoint in observed.endpoints.iter().filter(|endpoint| endpoint.member_id != 0) {
         by_id.entry((endpoint.cluster_id, endpoint.member_id)).or_default().push(endpoint);

@@ -34,7 +34,7 @@ const MANY_KEYS: u64 = 1_000_000;
 const HOT_RATE: f64 = 10.0;
 const HOT_PART: f64 = 0.2;
 /// The default of `--quota-backend-bytes`.
-const DEFAULT_QUOTA: u64 = 2 << 30;
+pub(crate) const DEFAULT_QUOTA: u64 = 2 << 30;
 
 pub static CAUSES: &[Cause] = &[
     Cause {
@@ -196,25 +196,20 @@ pub fn judge(observed: &Observed) -> Vec<Finding> {
 /// Returns a member's database quota in bytes, from its Status response or else from its metrics. A reported quota of 0
 /// stands for the default quota. Returns `None` if the quota is unknown or disabled.
 pub(crate) fn quota_of(server: &Server<'_>) -> Option<u64> {
-    let counted = || counted_quota(server.endpoint.metrics.known()?);
-    match server.status.quota_bytes.or_else(counted) {
-        Some(0) => Some(DEFAULT_QUOTA),
-        quota => quota.filter(|quota| *quota < 1 << 60),
-    }
+    server.endpoint.member_report()?.quota_bytes.filter(|quota| *quota < 1 << 60)
 }
 
 /// Returns the number of bytes that count against a member's quota. Upstream etcd counts the size of the database file,
-/// whereas retcd counts only the bytes in use. A member is recognised as retcd by a metric that only retcd exports.
+/// whereas retcd counts only the bytes in use.
 pub(super) fn filled(server: &Server<'_>) -> u64 {
-    let samples = server.endpoint.metrics.known();
-    match samples.and_then(|samples| samples.value("retcd_apply_batch_entries_total")) {
-        Some(_) => server.status.in_use_bytes,
-        None => server.status.size_bytes,
+    match server.endpoint.product() {
+        crate::state::Product::Retcd => server.status.in_use_bytes,
+        _ => server.status.size_bytes,
     }
 }
 
 /// Returns the quota from the metrics, or `u64::MAX` if it is disabled, which etcd reports as a negative value.
-pub(super) fn counted_quota(samples: &Samples) -> Option<u64> {
+pub(crate) fn counted_quota(samples: &Samples) -> Option<u64> {
     let bytes = samples.value("etcd_server_quota_backend_bytes")?;
     Some(if bytes < 0.0 { u64::MAX } else { bytes as u64 })
 }

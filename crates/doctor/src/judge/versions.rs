@@ -6,6 +6,7 @@ use super::list;
 use crate::cause::{Cause, Depth};
 use crate::finding::Finding;
 use crate::observed::Observed;
+use crate::state::Product;
 
 /// The first etcd 3.5 release that repairs differences between the two copies of the member list (in the v2 store and
 /// in the v3 backend). Upgrading to 3.6 from an earlier release can bring back removed members.
@@ -30,6 +31,17 @@ pub static CAUSES: &[Cause] = &[
         about: "This is normal during a rolling upgrade. Until the upgrade is complete, the cluster is limited to the \
                 features of the lowest version, and new members may fail to start.",
         remedy: "Complete the upgrade, so that all members run the same minor version.",
+        brings: &[],
+    },
+    Cause {
+        code: "old-patch-release",
+        title: "an etcd member applies some writes differently from the retcd members",
+        depth: Depth::Port,
+        about: "Some patch releases of etcd changed which requests are permitted, mostly with authentication enabled. \
+                retcd follows the newer rules. An older member can apply a write that retcd rejects, and the members \
+                then hold different data.",
+        remedy: "Upgrade the etcd members to the release that the finding names, or complete the migration promptly with \
+                 `etcdctl migration status --allow-old-etcd`.",
         brings: &[],
     },
     Cause {
@@ -59,6 +71,7 @@ pub fn judge(observed: &Observed) -> Vec<Finding> {
     found.extend(mixed(observed));
     found.extend(downgrade(observed));
     found.extend(settings(observed));
+    found.extend(old_patch_releases(observed));
     found
 }
 
@@ -133,7 +146,26 @@ fn mixed(observed: &Observed) -> Option<Finding> {
     })
 }
 
-fn downgrade(observed: &Observed) -> Option<Finding> {
+fn old_patch_releases(observed: &Observed) -> Vec<Finding> {
+    let cluster = observed.cluster();
+    if cluster.is_auth_enabled.is_none()
+        || !cluster.members.iter().any(|member| member.product() == Product::Retcd)
+    {
+        return Vec::new();
+    }
+
+    let findings = cluster.outdated_members().map(|(member, fixed, difference)| {
+        let text = format!(
+            "runs an etcd release before {fixed}, whose data can diverge from retcd's. {}",
+            difference.summary
+        );
+        Finding::warning("old-patch-release", text, "etcdctl doctor --explain old-patch-release")
+            .of(&member.name)
+    });
+    findings.collect()
+}
+
+pub(crate) fn downgrade(observed: &Observed) -> Option<Finding> {
     let target = observed.servers().iter().find_map(|server| server.status.downgrade_to.clone())?;
     let text = format!("a downgrade to {target} is enabled but has not been completed");
     Some(Finding::warning(
@@ -146,15 +178,24 @@ fn downgrade(observed: &Observed) -> Option<Finding> {
 fn settings(observed: &Observed) -> Option<Finding> {
     let mut quotas: BTreeMap<u64, Vec<String>> = BTreeMap::new();
     let mut features: BTreeMap<String, Vec<String>> = BTreeMap::new();
-    for (name, _, samples) in observed.samples() {
-        if let Some(bytes) = super::space::counted_quota(samples) {
-            quotas.entry(bytes).or_default().push(name.clone());
+    for (name, report) in observed.reports() {
+        if let Some(bytes) = report.quota_bytes {
+            quotas.entry(bytes).or_default().push(name);
         }
-        let on =
-            samples.last.by("etcd_server_feature_enabled", "name").into_iter().filter(|(_, on)| *on > 0.0);
-        let on: Vec<_> = on.map(|(feature, _)| feature.to_owned()).collect();
-        features.entry(on.join(",")).or_default().push(name);
     }
+
+    // Compare only the gates that all members have. etcd 3.5 has none, and patch releases add some.
+    let gates = observed
+        .samples()
+        .map(|(name, _, samples)| (name, samples.last.by("etcd_server_feature_enabled", "name")));
+    let gates: Vec<_> = gates.filter(|(_, own)| !own.is_empty()).collect();
+    let is_common = |gate: &str| gates.iter().all(|(_, own)| own.contains_key(gate));
+    for (name, own) in &gates {
+        let on: Vec<_> =
+            own.iter().filter(|(gate, on)| **on > 0.0 && is_common(gate)).map(|(gate, _)| *gate).collect();
+        features.entry(on.join(",")).or_default().push(name.clone());
+    }
+
     let next = "etcdctl doctor --explain settings-differ";
     if quotas.len() > 1 {
         let shown = |bytes: u64| if bytes == u64::MAX { "none".to_owned() } else { gotext::size(bytes) };

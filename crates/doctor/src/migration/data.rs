@@ -9,10 +9,11 @@ use std::time::Duration;
 
 use serde::Serialize;
 
-use super::{Goal, Product};
+use super::Goal;
 use crate::comparisons::{self, Comparison};
 use crate::gather::{Access, HASHED_BYTES, ask_hashes, member_endpoints, settled_revisions};
 use crate::observed::{Observed, Seen, Server};
+use crate::state::Product;
 
 /// The timeout for hashing a large retcd member.
 const LARGE_HASH_TIMEOUT: Duration = Duration::from_secs(600);
@@ -54,7 +55,7 @@ pub(super) fn has_large_etcd_voter(observed: &Observed) -> bool {
 }
 
 pub(super) fn must_not_hash(server: &Server<'_>) -> bool {
-    is_large(server) && Product::at(server.endpoint) != Product::Retcd
+    is_large(server) && server.endpoint.product() != Product::Retcd
 }
 
 /// Adds the voters' hashes to the observations, unless that would block a large etcd member.
@@ -150,7 +151,7 @@ fn is_conclusive(observed: &Observed, agreement: &Comparison) -> bool {
     observed.server(agreement.members[1]).is_some_and(|peer| {
         let is_recent = observed.now.saturating_sub(agreement.time) <= MAX_AGE_SECONDS
             || agreement.revision >= peer.status.revision;
-        is_recent && Product::at(peer.endpoint) == Product::Etcd
+        is_recent && peer.endpoint.product() == Product::Etcd
     })
 }
 
@@ -182,7 +183,7 @@ fn weakest_link(members: &BTreeSet<u64>, agreements: &[Comparison]) -> Option<Co
 
 fn obstacle(voters: &[Server<'_>]) -> String {
     if voters.iter().any(must_not_hash) {
-        return "a hash would block the writes of a large etcd member. Each retcd member needs two compactions at revisions that were written after its start".to_owned();
+        return "a hash would block the writes of a large etcd member. Each retcd member needs two compactions at revisions that were written after its start. With a long history, that takes hours: raise --wait-timeout".to_owned();
     }
     match voters.iter().find_map(|server| server.endpoint.hash.failure()) {
         Some(reason) => format!("a member returned no hash ({reason})"),

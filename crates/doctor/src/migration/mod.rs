@@ -10,11 +10,12 @@ mod tests;
 mod text;
 
 use serde::Serialize;
+use types::patch_releases;
 
 use crate::gather::{self, Access};
 use crate::judge::versions;
-use crate::observed::{Backup, Endpoint, Observed};
-use blockers::Blocker;
+use crate::observed::Observed;
+use crate::state::{self, Action, Cluster, Fact, Obstacle, Risks, State, Writes};
 use data::{Agreement, Data};
 
 /// The direction of the migration, and the risks that the user accepts.
@@ -25,6 +26,8 @@ pub struct Goal {
     pub expected: Vec<String>,
     pub allows_downtime: bool,
     pub allows_uncompared: bool,
+    pub allows_old_etcd: bool,
+    pub allows_unknown: Vec<Fact>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -33,18 +36,6 @@ enum Product {
     Etcd,
     Retcd,
     Unknown,
-}
-
-impl Product {
-    fn at(endpoint: &Endpoint) -> Self {
-        match (endpoint.metrics.known(), endpoint.backup.known()) {
-            (Some(samples), _) if samples.last.is_from_retcd() => Self::Retcd,
-            (Some(_), _) | (None, Some(Backup::Unsupported)) => Self::Etcd,
-            // The port serves only gRPC, and has retcd's backup service.
-            (None, Some(_)) => Self::Retcd,
-            (None, None) => Self::Unknown,
-        }
-    }
 }
 
 /// The roles, in the order in which members are switched.
@@ -61,12 +52,17 @@ enum Role {
 pub struct Member {
     name: String,
     id: String,
+    #[serde(skip)]
+    raw_id: u64,
+    state: State,
     role: Role,
     product: Product,
     /// The etcd version that it runs or emulates.
     version: Option<String>,
     /// What to change in its settings before a rollback, or `None` if that is unknown.
     rollback_changes: Option<Vec<String>>,
+    /// What else to know before a rollback, such as the features that end.
+    rollback_warnings: Vec<String>,
 }
 
 #[derive(Clone, Debug, Serialize)]
@@ -82,27 +78,19 @@ pub struct Status {
     /// The cluster version, which is the oldest etcd release that starts on the data.
     rollback_to: Option<String>,
     data: Data,
-    blockers: Vec<Blocker>,
+    cluster_writes: Writes,
+    /// The etcd release to run beside retcd, if a member runs an older one.
+    recommended_etcd: Option<String>,
+    blockers: Vec<Obstacle>,
 }
 
 /// Examines the cluster once.
 pub async fn check(access: &Access, goal: &Goal) -> Status {
-    let mut observed = gather::glance(access.clone()).await;
-    if observed.roster().iter().any(|member| member.is_learner)
-        && let Some(url) = observed.servers().first().map(|voter| voter.endpoint.url.clone())
-        && let Some(access) = access.with_token(&url).await
-    {
-        observed = gather::glance(access).await;
-    }
-
-    let version = match observed.servers().iter().max_by_key(|server| server.status.applied) {
-        Some(server) => gather::cluster_version(access, server.endpoint).await,
-        None => None,
-    };
+    let mut observed = gather::probe(access).await;
 
     // Hashing is the only expensive request, so it waits until the cluster is healthy.
-    let mut status = Status::without_data(&observed, version.as_deref(), goal);
-    if status.blockers.iter().all(Blocker::is_permanent) {
+    let mut status = Status::without_data(&observed, goal);
+    if status.blockers.iter().all(|blocker| blocker.is_permanent) {
         data::hash(access, &mut observed, goal).await;
     }
     status.conclude(&observed, goal);
@@ -110,33 +98,38 @@ pub async fn check(access: &Access, goal: &Goal) -> Status {
 }
 
 impl Status {
-    fn without_data(observed: &Observed, cluster_version: Option<&str>, goal: &Goal) -> Self {
-        let mut members: Vec<_> =
-            observed.roster().iter().map(|member| describe(observed, member.id)).collect();
+    fn without_data(observed: &Observed, goal: &Goal) -> Self {
+        let cluster = observed.cluster();
+        let risks = Risks { downtime: goal.allows_downtime, unknown: goal.allows_unknown.clone() };
+        let mut members: Vec<_> = cluster.members.iter().map(describe).collect();
         members.sort_by(|one, other| one.name.cmp(&other.name));
 
-        // A port that serves only gRPC has no `/version`. The storage version follows the cluster version, and only 3.5
-        // has none.
-        let servers = observed.servers();
-        let oldest = || {
-            servers
-                .iter()
-                .filter_map(|server| minor(&server.status.storage_version).or(minor(&server.status.version)))
-                .min()
-        };
         let mut status = Self {
             safe: false,
             complete: false,
             target: if goal.is_rollback { Product::Etcd } else { Product::Retcd },
             next: None,
-            rollback_to: cluster_version.map_or_else(oldest, minor),
+            rollback_to: cluster.version().and_then(|version| minor(&version.to_string())),
             members,
             data: Data::default(),
-            blockers: blockers::of_health(observed),
+            cluster_writes: cluster.writes(),
+            recommended_etcd: recommended_etcd(&cluster),
+            blockers: [blockers::of_doctor(observed), cluster.faults(&risks)].concat(),
         };
         if !status.members.is_empty() {
             let found = [blockers::of_versions(&status), blockers::of_goal(&status, goal)];
             status.blockers.extend(found.into_iter().flatten());
+        }
+
+        // While a member is unhealthy or an expected switch is outstanding, the next member is not known yet.
+        if let Some(next) = status.candidate().map(|next| next.raw_id).filter(|_| status.blockers.is_empty())
+        {
+            let action = if goal.is_rollback { Action::Rollback } else { Action::Restart };
+            status.blockers = cluster.obstacles(next, action, &risks);
+
+            if !goal.is_rollback && !goal.allows_old_etcd {
+                status.blockers.extend(blockers::of_patch_releases(&cluster, next));
+            }
         }
         status
     }
@@ -149,12 +142,12 @@ impl Status {
         let needs_comparison = !is_waived && !goal.allows_uncompared;
 
         match self.data.result {
-            Agreement::Different => self.blockers.push(Blocker::permanent(
+            Agreement::Different => self.blockers.push(Obstacle::permanent(
                 "data-differ",
                 format!("{}: see `etcdctl doctor --explain data-differ`", self.data.text),
             )),
             Agreement::Unknown if needs_comparison && self.blockers.is_empty() => {
-                self.blockers.push(Blocker::temporary(
+                self.blockers.push(Obstacle::temporary(
                     "data-uncompared",
                     format!(
                         "the data were {}. To continue without that, pass --allow-uncompared",
@@ -179,28 +172,44 @@ impl Status {
 
     /// Returns the first blocker, if all of them may pass without any action.
     pub fn awaited(&self) -> Option<&str> {
-        let first = self.blockers.first().filter(|_| !self.blockers.iter().any(Blocker::is_permanent));
-        first.map(|blocker| blocker.text.as_str())
+        Obstacle::awaited(&self.blockers)
     }
 }
 
-fn describe(observed: &Observed, id: u64) -> Member {
-    let server = observed.server(id);
-    let metrics = server.and_then(|server| server.endpoint.metrics.known());
-    let changes = metrics.map(|samples| samples.last.by("retcd_rollback_setting_info", "change"));
+fn describe(member: &state::Member) -> Member {
+    let report = member.report.as_ref();
+    let rollback = match member.product() {
+        state::Product::Etcd => Some(Default::default()),
+        _ => report.and_then(|report| report.rollback.clone()),
+    };
+
     Member {
-        name: observed.name(id),
-        id: format!("{id:x}"),
-        role: match server {
+        name: member.name.clone(),
+        id: format!("{:x}", member.id),
+        raw_id: member.id,
+        state: member.state(),
+        role: match report {
             None => Role::Unknown,
-            Some(server) if server.status.is_learner => Role::Learner,
-            Some(server) if server.status.leader == id => Role::Leader,
+            Some(_) if member.is_learner => Role::Learner,
+            Some(_) if member.is_leader() => Role::Leader,
             Some(_) => Role::Follower,
         },
-        product: server.map_or(Product::Unknown, |server| Product::at(server.endpoint)),
-        version: server.map(|server| server.status.version.clone()),
-        rollback_changes: changes.map(|changes| changes.into_keys().map(str::to_owned).collect()),
+        product: match member.product() {
+            state::Product::Etcd => Product::Etcd,
+            state::Product::Retcd => Product::Retcd,
+            state::Product::Unknown => Product::Unknown,
+        },
+        version: report.map(|report| report.etcd_version.clone()),
+        rollback_changes: rollback.as_ref().map(|rollback| rollback.changes.clone()),
+        rollback_warnings: rollback.unwrap_or_default().warnings,
     }
+}
+
+fn recommended_etcd(cluster: &Cluster) -> Option<String> {
+    let of_etcd = cluster.members.iter().filter(|member| member.product() == state::Product::Etcd);
+    let oldest = of_etcd.filter_map(|member| member.report.as_ref()?.etcd_version.parse().ok()).min()?;
+    let minimum = patch_releases::minimum_recommended(oldest)?;
+    (oldest < minimum && cluster.members.len() > 1).then(|| minimum.to_string())
 }
 
 /// Shortens `3.5.16` to `3.5`.

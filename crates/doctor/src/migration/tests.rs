@@ -2,7 +2,11 @@ use super::*;
 use crate::judge::examples::healthy_of;
 use crate::observed::{Alarm, Hash, Seen};
 
-const RETCD: &str = "retcd_apply_batch_entries_total 1\n";
+const RETCD: &str = r#"retcd_apply_batch_entries_total 1
+etcd_network_active_peers{Remote="1"} 1
+etcd_network_active_peers{Remote="2"} 1
+etcd_network_active_peers{Remote="3"} 1
+"#;
 
 /// Three members. m1 leads, and m2 runs retcd.
 fn mixed() -> Observed {
@@ -13,7 +17,9 @@ fn mixed() -> Observed {
 
 /// Returns the next member, `complete`, or the code of the first blocker.
 fn outcome(observed: &Observed, goal: &Goal) -> String {
-    let mut status = Status::without_data(observed, Some("3.6.0"), goal);
+    let is_auth_enabled = observed.is_auth_enabled.or(Some(false));
+    let observed = &Observed { test_entry: Seen::Known(()), is_auth_enabled, ..observed.clone() };
+    let mut status = Status::without_data(observed, goal);
     status.conclude(observed, goal);
 
     assert_eq!(status.safe, status.complete || status.next.is_some());
@@ -53,6 +59,8 @@ fn each_fault_blocks_the_next_step() {
     check("member-unhealthy", |observed| observed.status(1).leader = 0);
     check("member-unhealthy", |observed| observed.endpoints[1].read_seconds = Seen::default());
     check("member-unhealthy", |observed| observed.endpoints[1].metrics = Seen::default());
+    check("member-unhealthy", |observed| observed.counts(1, "", "retcd_wal_pending_write_age_seconds 3"));
+    check("old-patch-release", |observed| observed.is_auth_enabled = Some(true));
     check("alarm", |observed| observed.status(0).alarms.push(Alarm::default()));
     check("wrong-variant", |observed| observed.status(1).version = "3.7.1".to_owned());
     check("mixed-versions", |observed| observed.status(2).version = "3.7.1".to_owned());
@@ -77,7 +85,7 @@ fn without_http_the_storage_version_reveals_the_wrong_variant() {
     observed.counts(0, "", RETCD);
     observed.status(0).storage_version = "3.5.0".to_owned();
 
-    assert_eq!(Status::without_data(&observed, None, &Goal::default()).blockers[0].code, "wrong-variant");
+    assert_eq!(outcome(&observed, &Goal::default()), "wrong-variant");
 }
 
 #[test]
@@ -107,5 +115,24 @@ fn large_etcd_members_are_judged_by_what_retcd_reports() {
         let is_diagnosed =
             crate::judge::judge(&observed).iter().any(|finding| finding.cause.code == "data-differ");
         assert_eq!(is_diagnosed, expected == "data-differ");
+    }
+}
+
+#[test]
+fn an_old_patch_release_blocks_only_a_step_that_leaves_it_beside_retcd() {
+    for (release, is_auth_enabled, voters, expected) in [
+        ("3.5.16", true, 3, "old-patch-release"),
+        ("3.6.10", true, 3, "old-patch-release"),
+        ("3.5.2", false, 3, "old-patch-release"),
+        ("3.5.16", false, 3, "m2"),
+        ("3.5.30", true, 3, "m2"),
+        ("3.5.16", true, 1, "m1"),
+    ] {
+        let mut observed = Observed { is_auth_enabled: Some(is_auth_enabled), ..healthy_of(voters) };
+        observed.statuses(|status| status.version = release.to_owned());
+
+        let goal = Goal { allows_downtime: true, ..Goal::default() };
+        assert_eq!(outcome(&observed, &goal), expected, "{release}");
+        assert_ne!(outcome(&observed, &Goal { allows_old_etcd: true, ..goal }), "old-patch-release");
     }
 }

@@ -59,6 +59,7 @@ pub async fn console(session: &mut Session) -> Result<(), Failure> {
         "Log in as a user of the cluster"
     };
     eprintln!("Open this address in your browser. {access_note}. Press Ctrl-C to stop.");
+    tokio::spawn(page.discover());
     match listener.serve(page).await {}
 }
 

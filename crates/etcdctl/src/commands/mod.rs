@@ -18,6 +18,8 @@ mod program;
 pub mod quota;
 mod replace;
 mod revert;
+pub mod safe_to_stop;
+mod safety;
 mod signals;
 mod snapshot;
 pub mod top;
@@ -63,6 +65,7 @@ pub enum Run {
     MemberPromote,
     MemberList,
     MemberReplace,
+    MemberSafeToStop,
     MoveLeader,
     SnapshotSave,
     SnapshotRestore,
@@ -131,6 +134,7 @@ pub async fn run(run: Run, invocation: Invocation) -> Result<(), Failure> {
         Run::MemberUpdate => member::update(session).await,
         Run::MemberPromote => member::promote(session).await,
         Run::MemberList => member::list(session).await,
+        Run::MemberSafeToStop => safe_to_stop::safe_to_stop(session).await,
         Run::MemberReplace => replace::replace(session).await,
         Run::Defrag => endpoint::defrag(session).await,
         Run::Console => console::console(session).await,

@@ -1,5 +1,6 @@
 //! `trial`: replays a copied WAL between two snapshots. `etcdctl trial` shares its flags and its output.
 
+use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
 use cli::size::Size;
@@ -72,7 +73,15 @@ impl Prepared {
         let source = if is_in_data_dir { wal_dir.join("../..") } else { wal_dir.clone() };
         let scratch = Scratch::outside(&[&source], &parent, "retcd-trial-")
             .map_err(|error| Failure::new(Verdict::Inconclusive as i32, error))?;
-        cli::signals::before_termination(scratch.remover());
+        let remove_scratch = scratch.remover();
+        cli::signals::before_termination(move || {
+            remove_scratch();
+            // The terminal may be gone.
+            let _ = writeln!(
+                std::io::stderr(),
+                "Inconclusive: the trial was interrupted. Only the comparisons printed so far, if any, have passed."
+            );
+        });
 
         let settings = Settings {
             wal_dir,

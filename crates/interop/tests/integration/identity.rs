@@ -94,7 +94,8 @@ fn is_refused_unchanged(member: &mut Member, code: &str) -> anyhow::Result<()> {
         std::fs::write(member.log_file(), "")?;
         member.spawn()?;
         refuses_with(member, &[])?;
-        await_notice(member, code, "msg")?;
+        let last = crate::operations::records(member).pop().unwrap_or_default();
+        ensure!(last["reason-code"] == code, "{last}");
         ensure!(listing(member).ok() == before, "the data directory was modified");
     }
 

@@ -34,3 +34,4 @@ mod restore;
 mod rollout;
 mod scripts;
 mod usage_errors;
+mod verdicts;

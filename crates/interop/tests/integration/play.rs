@@ -228,3 +228,17 @@ fn a_script_rehearses_on_a_snapshot() -> anyhow::Result<()> {
     ensure!(said.contains("no member is running") && said.contains("there is no command"), "{said}");
     Ok(())
 }
+
+#[test]
+fn a_crashed_member_starts_again_and_shows_its_log() -> anyhow::Result<()> {
+    let place = tempfile::tempdir()?;
+    let mut child = play(place.path(), &[]).spawn()?;
+    child.stdin.take().context("its input")?.write_all(b"crash m1\nrestart m1\nlog m1\nquit\n")?;
+
+    let said = String::from_utf8(child.wait_with_output()?.stdout)?;
+    ensure!(
+        ["m1 has crashed", "m1 has restarted", "\"level\":"].iter().all(|text| said.contains(text)),
+        "{said}"
+    );
+    Ok(())
+}

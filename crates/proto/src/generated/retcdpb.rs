@@ -15,17 +15,7 @@ pub struct TopTrafficRequest {
 }
 /// Nested message and enum types in `TopTrafficRequest`.
 pub mod top_traffic_request {
-    #[derive(
-        Clone,
-        Copy,
-        Debug,
-        PartialEq,
-        Eq,
-        Hash,
-        PartialOrd,
-        Ord,
-        ::prost::Enumeration
-    )]
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
     #[repr(i32)]
     pub enum Grouping {
         /// Key prefixes of up to two path segments. For Kubernetes, these are the resources.
@@ -100,17 +90,7 @@ pub struct TopTrafficRow {
 }
 /// Nested message and enum types in `TopTrafficRow`.
 pub mod top_traffic_row {
-    #[derive(
-        Clone,
-        Copy,
-        Debug,
-        PartialEq,
-        Eq,
-        Hash,
-        PartialOrd,
-        Ord,
-        ::prost::Enumeration
-    )]
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
     #[repr(i32)]
     pub enum Kind {
         Named = 0,
@@ -304,17 +284,7 @@ pub struct BackupReadRequest {
 }
 /// Nested message and enum types in `BackupReadRequest`.
 pub mod backup_read_request {
-    #[derive(
-        Clone,
-        Copy,
-        Debug,
-        PartialEq,
-        Eq,
-        Hash,
-        PartialOrd,
-        Ord,
-        ::prost::Enumeration
-    )]
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
     #[repr(i32)]
     pub enum Reply {
         /// The keys. A member cannot read them from an encrypted archive.
@@ -446,4 +416,218 @@ pub struct QuotaUnreadableRule {
     pub key: ::prost::bytes::Bytes,
     #[prost(string, tag = "2")]
     pub reason: ::prost::alloc::string::String,
+}
+#[doc(hidden)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StateReportRequest {
+    /// Whether to fill in `rollback`, for which the member reads its configuration file again.
+    #[prost(bool, tag = "1")]
+    pub with_rollback: bool,
+}
+#[doc(hidden)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct StateReportResponse {
+    #[prost(message, optional, tag = "1")]
+    pub report: ::core::option::Option<MemberReport>,
+}
+/// A part that is absent is unknown.
+#[doc(hidden)]
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct MemberReport {
+    #[prost(uint64, tag = "1")]
+    pub member_id: u64,
+    #[prost(enumeration = "member_report::Product", tag = "2")]
+    pub product: i32,
+    /// The release of that product.
+    #[prost(string, tag = "3")]
+    pub product_version: ::prost::alloc::string::String,
+    /// The etcd release that the member runs or emulates.
+    #[prost(string, tag = "4")]
+    pub etcd_version: ::prost::alloc::string::String,
+    /// Empty until it is decided.
+    #[prost(string, tag = "5")]
+    pub cluster_version: ::prost::alloc::string::String,
+    /// In seconds since 1970.
+    #[prost(int64, optional, tag = "6")]
+    pub start_time: ::core::option::Option<i64>,
+    /// 0 if the member has no leader.
+    #[prost(uint64, tag = "7")]
+    pub leader: u64,
+    #[prost(uint64, tag = "8")]
+    pub commit_index: u64,
+    #[prost(uint64, tag = "9")]
+    pub applied_index: u64,
+    /// The cluster's active alarms: NOSPACE or CORRUPT.
+    #[prost(string, repeated, tag = "10")]
+    pub alarms: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(bool, optional, tag = "11")]
+    pub is_auth_enabled: ::core::option::Option<bool>,
+    #[prost(uint64, tag = "12")]
+    pub file_bytes: u64,
+    #[prost(uint64, tag = "13")]
+    pub in_use_bytes: u64,
+    /// The largest value means that there is no quota.
+    #[prost(uint64, optional, tag = "14")]
+    pub quota_bytes: ::core::option::Option<u64>,
+    /// The free space for the database or for the WAL, whichever is less.
+    #[prost(uint64, optional, tag = "15")]
+    pub free_disk_bytes: ::core::option::Option<u64>,
+    #[prost(message, optional, tag = "16")]
+    pub health: ::core::option::Option<member_report::Health>,
+    #[prost(message, optional, tag = "17")]
+    pub links: ::core::option::Option<member_report::Links>,
+    #[prost(message, optional, tag = "18")]
+    pub catch_up: ::core::option::Option<member_report::CatchUp>,
+    #[prost(message, repeated, tag = "19")]
+    pub comparisons: ::prost::alloc::vec::Vec<member_report::Comparison>,
+    /// These parts need the root role.
+    #[prost(message, optional, tag = "20")]
+    pub backup: ::core::option::Option<member_report::Backup>,
+    #[prost(message, optional, tag = "21")]
+    pub rollback: ::core::option::Option<member_report::Rollback>,
+}
+/// Nested message and enum types in `MemberReport`.
+pub mod member_report {
+    #[doc(hidden)]
+    #[derive(Clone, PartialEq, ::prost::Message)]
+    pub struct Health {
+        /// The age of the oldest WAL write that is not durable yet, or 0 if there is none.
+        #[prost(double, tag = "1")]
+        pub wal_pending_seconds: f64,
+        /// Whether the member refuses requests because its WAL is stalled.
+        #[prost(bool, tag = "2")]
+        pub is_blocked_by_wal: bool,
+        #[prost(uint64, tag = "3")]
+        pub damaged_pages: u64,
+        #[prost(uint64, tag = "4")]
+        pub damaged_wal_segments: u64,
+        #[prost(enumeration = "Quarantine", tag = "5")]
+        pub quarantine: i32,
+        /// Whether an attempt to repair the database is running.
+        #[prost(bool, tag = "6")]
+        pub is_repairing: bool,
+        /// The number of completed repairs, and the size of the damaged files that they have kept.
+        #[prost(uint64, tag = "7")]
+        pub repairs: u64,
+        #[prost(uint64, tag = "8")]
+        pub kept_damaged_bytes: u64,
+        /// Why the member might not start again. Empty if it knows no reason.
+        #[prost(string, tag = "9")]
+        pub restart_obstacle: ::prost::alloc::string::String,
+    }
+    #[doc(hidden)]
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Links {
+        /// The peers to which the member has a connection.
+        #[prost(uint64, repeated, tag = "1")]
+        pub connected: ::prost::alloc::vec::Vec<u64>,
+    }
+    /// What a leader still has to send to followers that are far behind.
+    #[doc(hidden)]
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct CatchUp {
+        #[prost(uint64, tag = "1")]
+        pub snapshot_bytes: u64,
+        #[prost(uint64, tag = "2")]
+        pub wal_bytes: u64,
+    }
+    /// The latest comparison of this member's data with those of a peer.
+    #[doc(hidden)]
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Comparison {
+        #[prost(uint64, tag = "1")]
+        pub peer: u64,
+        #[prost(bool, tag = "2")]
+        pub is_same: bool,
+        /// The last revision that the hashes cover.
+        #[prost(int64, tag = "3")]
+        pub revision: i64,
+        /// In seconds since 1970.
+        #[prost(int64, tag = "4")]
+        pub time: i64,
+    }
+    /// The Backup service has the details.
+    #[doc(hidden)]
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Backup {
+        #[prost(bool, tag = "1")]
+        pub is_enabled: bool,
+    }
+    /// A rollback to the etcd release of the cluster version. The texts contain no values of settings.
+    #[doc(hidden)]
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Rollback {
+        /// What to change before etcd starts.
+        #[prost(string, repeated, tag = "1")]
+        pub changes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+        /// What else to know, such as the features that end.
+        #[prost(string, repeated, tag = "2")]
+        pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    }
+    #[doc(hidden)]
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+    #[repr(i32)]
+    pub enum Product {
+        Unknown = 0,
+        Etcd = 1,
+        Retcd = 2,
+    }
+    impl Product {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Unknown => "UNKNOWN",
+                Self::Etcd => "ETCD",
+                Self::Retcd => "RETCD",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "UNKNOWN" => Some(Self::Unknown),
+                "ETCD" => Some(Self::Etcd),
+                "RETCD" => Some(Self::Retcd),
+                _ => None,
+            }
+        }
+    }
+    #[doc(hidden)]
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+    #[repr(i32)]
+    pub enum Quarantine {
+        None = 0,
+        /// A page of the database is damaged.
+        Damage = 1,
+        /// The data differ from those of a quorum.
+        Outvoted = 2,
+        /// Other members with the same cluster ID follow another leader.
+        Rival = 3,
+    }
+    impl Quarantine {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::None => "NONE",
+                Self::Damage => "DAMAGE",
+                Self::Outvoted => "OUTVOTED",
+                Self::Rival => "RIVAL",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "NONE" => Some(Self::None),
+                "DAMAGE" => Some(Self::Damage),
+                "OUTVOTED" => Some(Self::Outvoted),
+                "RIVAL" => Some(Self::Rival),
+                _ => None,
+            }
+        }
+    }
 }

@@ -200,6 +200,7 @@ async fn ask_peer(node: &Node, urls: &[String], timeout: Duration) -> Option<Pee
 async fn repair_database(node: &Node, settings: &Arc<Options>) {
     let mut retry = Retry::default();
     loop {
+        node.progress().health.set_repairing(false);
         sleep(INTERVAL).await;
         // A peer sends its database only once this member reports damage.
         let is_due = retry.is_due() && node.progress().health.is_damaged();
@@ -207,6 +208,7 @@ async fn repair_database(node: &Node, settings: &Arc<Options>) {
             continue;
         }
 
+        node.progress().health.set_repairing(true);
         match prepare(node, settings, retry.failures).await {
             Ok(index) => {
                 // The next start accepts the new database only if the WAL has its last entry.

@@ -2,7 +2,7 @@
 
 use std::error::Error;
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
 
@@ -15,6 +15,7 @@ pub struct Fatal {
 #[derive(Default)]
 struct State {
     reason: Mutex<Option<String>>,
+    code: OnceLock<&'static str>,
     notify: tokio::sync::Notify,
 }
 
@@ -36,7 +37,19 @@ impl Fatal {
         } else {
             ""
         };
+        if full {
+            self.set_code("disk-full");
+        }
         self.stop(types::error_chain(error) + advice);
+    }
+
+    /// Sets the `reason-code` of the stop that follows.
+    pub(crate) fn set_code(&self, code: &'static str) {
+        self.state.code.get_or_init(|| code);
+    }
+
+    pub(crate) fn code(&self) -> Option<&'static str> {
+        self.state.code.get().copied()
     }
 
     /// Returns the reason why the member must stop, if there is one.

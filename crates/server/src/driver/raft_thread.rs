@@ -373,6 +373,7 @@ impl RaftLoop {
 
     /// Keeps the next start out of elections, unless `--self-repair` is off.
     fn record_lost_entries(&self) {
+        self.common.fatal.set_code("lost-entries");
         log::warn!("the leader counts on entries that this member no longer has", "reason-code" => "lost-entries");
         let Some(term) = self.member.abstains_through() else { return };
         let Some(member_dir) = self.common.progress.health.member_dir() else { return };

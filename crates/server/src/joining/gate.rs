@@ -77,6 +77,7 @@ impl StartupGate {
             Ok(()) => self.open(),
             Err(notice) => {
                 notice.log();
+                fatal.set_code(notice.reason.code());
                 fatal.stop(notice.to_string());
             }
         }

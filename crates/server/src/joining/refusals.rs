@@ -9,21 +9,21 @@ use crate::start::StartError;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{notice}")]
 pub struct StillRunning {
-    pub(super) notice: Notice,
+    pub(crate) notice: Notice,
 }
 
 /// The data directory belongs to another member that is running.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{notice}")]
 pub struct DirectoryInUse {
-    pub(super) notice: Notice,
+    pub(crate) notice: Notice,
 }
 
 /// The cluster is running without this member.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{notice}")]
 pub struct ClusterNotLost {
-    pub(super) notice: Notice,
+    pub(crate) notice: Notice,
 }
 
 /// The other members were restored from a backup, but this one was not.

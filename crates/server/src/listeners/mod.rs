@@ -7,6 +7,7 @@
 
 mod frontend;
 pub mod security;
+mod standby;
 
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -21,6 +22,9 @@ use crate::listen;
 use crate::log;
 pub(crate) use frontend::Frontend;
 use frontend::Purpose;
+pub(crate) use standby::Spare;
+#[doc(hidden)]
+pub use standby::Standby;
 
 /// The number of file descriptors that are reserved for purposes other than client connections.
 pub(crate) const RESERVED_DESCRIPTORS: u64 = 150;
@@ -73,27 +77,28 @@ pub(crate) struct Listeners {
 }
 
 impl Listeners {
-    pub(crate) fn bind(config: &Config) -> Result<Self, RunError> {
+    pub(crate) fn bind(config: &Config, standby: &mut Standby) -> Result<Self, RunError> {
         if config.socket_reuse_address || config.socket_reuse_port {
             log::info!("configuring socket options",
                 "reuse-address" => config.socket_reuse_address, "reuse-port" => config.socket_reuse_port);
         }
         log::info!("configuring peer listeners", "listen-peer-urls" => &config.listen_peer_urls);
         let mut files = Vec::new();
-        let peer = bind_all(&config.listen_peer_urls, config, &mut files).inspect_err(|error| {
-            if matches!(error, RunError::Listen { .. }) {
-                log::error!("creating peer listener failed", "error" => error.to_string());
-            }
-        })?;
+        let peer = bind_all(&config.listen_peer_urls, config, &mut files, &mut Standby::default())
+            .inspect_err(|error| {
+                if matches!(error, RunError::Listen { .. }) {
+                    log::error!("creating peer listener failed", "error" => error.to_string());
+                }
+            })?;
         log::info!("configuring client listeners", "listen-client-urls" => &config.listen_client_urls);
         if config.enable_pprof {
             log::info!("pprof is enabled", "path" => "/debug/pprof");
         }
         check_distinct_urls(config)?;
         Ok(Self {
-            client: bind_all(&config.listen_client_urls, config, &mut files)?,
-            http: bind_all(&config.listen_client_http_urls, config, &mut files)?,
-            metrics: bind_all(&config.listen_metrics_urls, config, &mut files)?,
+            client: bind_all(&config.listen_client_urls, config, &mut files, standby)?,
+            http: bind_all(&config.listen_client_http_urls, config, &mut files, standby)?,
+            metrics: bind_all(&config.listen_metrics_urls, config, &mut files, standby)?,
             peer,
             files,
         })
@@ -104,6 +109,13 @@ impl Listeners {
             client: reachable(&config.listen_client_urls, &self.client),
             peer: reachable(&config.listen_peer_urls, &self.peer),
         }
+    }
+
+    /// Returns second handles to the sockets that serve HTTP, for a [`Standby`].
+    pub(crate) fn spares(&self) -> Vec<Spare> {
+        let clients = if self.http.is_empty() { &self.client } else { &self.http };
+        let metrics = self.metrics.iter().filter_map(|bound| Spare::of(bound, true));
+        clients.iter().filter_map(|bound| Spare::of(bound, false)).chain(metrics).collect()
     }
 
     /// Takes the list of Unix socket files.
@@ -189,7 +201,12 @@ fn reachable(urls: &[Url], all: &[Bound]) -> Vec<Url> {
     urls.iter().map(actual).collect()
 }
 
-fn bind_all(urls: &[Url], config: &Config, files: &mut Vec<SocketFile>) -> Result<Vec<Bound>, RunError> {
+fn bind_all(
+    urls: &[Url],
+    config: &Config,
+    files: &mut Vec<SocketFile>,
+    standby: &mut Standby,
+) -> Result<Vec<Bound>, RunError> {
     check_descriptor_limit()?;
     let mut all: Vec<Bound> = Vec::new();
     for url in urls {
@@ -201,7 +218,7 @@ fn bind_all(urls: &[Url], config: &Config, files: &mut Vec<SocketFile>) -> Resul
         }
         let network = if url.is_unix() { "unix" } else { "tcp" };
         let address = format!("{}{}", url.host(), url.path());
-        let bound = bind(url, config, files);
+        let bound = standby.take(url).map_or_else(|| bind(url, config, files), Ok);
         let listener = bound.map_err(|source| RunError::Listen { network, address, source })?;
         all.push(Bound { url: url.clone(), plain, secure, listener });
     }

@@ -219,6 +219,14 @@ impl Security {
         Ok(Some(encryption(acceptor, false)))
     }
 
+    /// Returns the TLS settings of a [`super::Standby`]. It rejects gRPC clients on purpose, and does not log that.
+    pub(super) fn of_standby(&self, plain_too: bool) -> Result<Option<api::grpc::Security>, SecurityError> {
+        let Some(client) = &self.client else { return Ok(None) };
+        let acceptor =
+            Acceptor::new(client, &["http/1.1"], log::tls_report()).map_err(SecurityError::Client)?;
+        Ok(Some(api::grpc::Security { acceptor, plain_too, on_rejected: Arc::new(|_, _| {}) }))
+    }
+
     /// Returns the TLS layer for incoming and outgoing peer connections.
     ///
     /// # Errors

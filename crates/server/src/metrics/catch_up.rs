@@ -3,6 +3,7 @@
 use std::io::{self, Read};
 use std::sync::Arc;
 
+use proto::retcdpb::member_report::CatchUp;
 use telemetry::metrics::kinds::{Counter, Gauge};
 use telemetry::metrics::{Exposition, Families};
 
@@ -17,6 +18,13 @@ pub(crate) struct CatchUpMetrics {
 }
 
 impl CatchUpMetrics {
+    pub(crate) fn remaining(&self) -> CatchUp {
+        CatchUp {
+            snapshot_bytes: self.snapshot_bytes.get().unsigned_abs(),
+            wal_bytes: self.wal_bytes.get().unsigned_abs(),
+        }
+    }
+
     pub(super) fn print(&self, out: &mut Exposition) {
         let values =
             [self.snapshot_bytes.get() as f64, self.wal_bytes.get() as f64, self.abandoned.get() as f64];

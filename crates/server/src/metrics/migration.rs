@@ -1,13 +1,14 @@
-//! The metrics that `etcdctl migration status` reads: the results of comparisons, and what a rollback must change.
+//! The metrics of a migration: the results of comparisons, and what a rollback must change.
 
 use std::collections::BTreeMap;
 
 use membership::Cluster;
+use proto::retcdpb::member_report::Comparison;
 use telemetry::metrics::{Exposition, Families};
 use types::MemberId;
 
 use super::Metrics;
-use crate::config::{Config, rollback};
+use crate::config::rollback;
 
 /// A way to compare the data of members.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -18,13 +19,6 @@ pub(crate) enum Check {
     Compaction,
 }
 
-#[derive(Debug)]
-struct Comparison {
-    is_same: bool,
-    revision: i64,
-    time: jiff::Timestamp,
-}
-
 #[derive(Debug, Default)]
 pub(super) struct State {
     suspects: BTreeMap<Check, Vec<MemberId>>,
@@ -33,8 +27,13 @@ pub(super) struct State {
 }
 
 impl Metrics {
-    pub(crate) fn describe_rollback(&self, config: &Config) {
-        self.migration.lock().rollback_changes = rollback::changes(config);
+    pub(super) fn set_rollback_changes(&self, changes: Vec<rollback::Change>) {
+        self.migration.lock().rollback_changes = changes;
+    }
+
+    /// Returns the latest comparison with each peer.
+    pub(crate) fn comparisons(&self) -> Vec<Comparison> {
+        self.migration.lock().comparisons.values().copied().collect()
     }
 
     /// Replaces the members that one check suspects. The other check's suspects stay.
@@ -51,12 +50,12 @@ impl Metrics {
         revision: i64,
         results: impl Iterator<Item = (MemberId, bool)>,
     ) {
-        let time = jiff::Timestamp::now();
+        let time = jiff::Timestamp::now().as_second();
         let comparisons = &mut self.migration.lock().comparisons;
         for (id, is_same) in results {
             // An agreement says nothing about later revisions.
             if !is_same || comparisons.get(&id).is_none_or(|last| last.revision <= revision) {
-                comparisons.insert(id, Comparison { is_same, revision, time });
+                comparisons.insert(id, Comparison { peer: id.0, is_same, revision, time });
             }
         }
         comparisons.retain(|id, _| cluster.member(*id).is_some());
@@ -69,7 +68,7 @@ impl State {
         for (id, Comparison { is_same, time, .. }) in &self.comparisons {
             let labels =
                 [("result", if *is_same { "same" } else { "different" }), ("server_id", &id.to_string())];
-            out.value(family.name, family.kind, family.help, &labels, time.as_second() as f64);
+            out.value(family.name, family.kind, family.help, &labels, *time as f64);
         }
 
         let family = Families::LAST_COMPARED_REVISION;

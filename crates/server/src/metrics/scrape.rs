@@ -4,11 +4,13 @@ use std::sync::atomic::Ordering::{Acquire, Relaxed};
 
 use api::http::HealthCounters;
 use proto::etcdserverpb::AlarmType;
+use proto::retcdpb::member_report::Quarantine;
 
 use super::Metrics;
 use super::grpc::MethodCounts;
 use super::kinds::{CALL, Histogram};
-use crate::node::Node;
+use crate::config::rollback;
+use crate::node::{Node, report};
 
 /// Returns the body of `/metrics`.
 pub fn metrics(node: &Node, calls: &api::grpc::Metrics, health: &HealthCounters) -> String {
@@ -35,13 +37,14 @@ fn histogram(handling: api::grpc::Handling) -> Histogram {
 
 fn refresh(node: &Node, metrics: &Metrics) {
     let (parts, progress) = (node.parts(), node.progress());
+    let health = report::health(node);
     metrics.db_total_size.set_count(parts.backend.size_bytes());
     metrics.db_in_use_size.set_count(parts.backend.size_in_use_bytes());
     metrics.db_open_reads.set_count(parts.backend.open_readers() as u64);
-    metrics.db_damaged_pages.set_count(parts.backend.damage().len() as u64);
-    metrics.quarantined.set(i64::from(parts.common.progress.health.is_quarantined()));
+    metrics.db_damaged_pages.set_count(health.damaged_pages);
+    metrics.quarantined.set(i64::from(health.quarantine() != Quarantine::None));
     metrics.db_checksums_complete.set(i64::from(parts.backend.has_all_checksums()));
-    metrics.wal_pending_write_millis.set_count(progress.pending_write_age().as_millis() as u64);
+    metrics.wal_pending_write_millis.set_count((health.wal_pending_seconds * 1e3) as u64);
     metrics.current_revision.set(parts.store.current_revision());
     metrics.compact_revision.set(parts.store.compacted_revision());
     metrics.keys.set_count(parts.store.live_keys() as u64);
@@ -71,6 +74,10 @@ fn refresh(node: &Node, metrics: &Metrics) {
         refused += budget.refused() + backlog.refused();
     }
     metrics.memory_refused_requests.set(refused);
+    if let Some(config) = parts.config.get() {
+        let release = report::rollback_release(node).unwrap_or(config.compat_version);
+        metrics.set_rollback_changes(rollback::changes_for(config, release));
+    }
     refresh_cluster(node, metrics);
     super::prefix_quotas::refresh(node, metrics);
 }

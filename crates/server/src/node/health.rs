@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use backend::Backend;
 use member::health::State;
 use parking_lot::Mutex;
+use proto::retcdpb::member_report::Quarantine;
 use tokio::sync::{Notify, watch};
 use types::MemberId;
 use wal::SegmentName;
@@ -24,6 +25,9 @@ pub(crate) struct Health {
     /// The directory of the [`Marker`]. It is set only if `--self-repair` is on.
     member_dir: OnceLock<PathBuf>,
     is_damaged: AtomicBool,
+    is_repairing: AtomicBool,
+    /// The last measurement of the free space for the database or the WAL, whichever is less.
+    pub free_disk_bytes: Mutex<Option<u64>>,
     /// The same as the value of `quarantine`. Requests read this, because it needs no lock.
     is_quarantined: AtomicBool,
     quarantine: watch::Sender<bool>,
@@ -69,6 +73,28 @@ impl Health {
 
     pub fn is_quarantined(&self) -> bool {
         self.is_quarantined.load(Acquire)
+    }
+
+    /// Returns why the member is quarantined.
+    pub fn quarantine(&self) -> Quarantine {
+        if !self.is_quarantined() {
+            Quarantine::None
+        } else if self.outvoted_by().is_some() {
+            Quarantine::Outvoted
+        } else if self.rival.lock().is_some() {
+            Quarantine::Rival
+        } else {
+            Quarantine::Damage
+        }
+    }
+
+    /// Returns whether a sound database is being prepared, or waits to be installed.
+    pub fn is_repairing(&self) -> bool {
+        self.is_repairing.load(Acquire)
+    }
+
+    pub fn set_repairing(&self, is_repairing: bool) {
+        self.is_repairing.store(is_repairing, Release);
     }
 
     /// Completes when the member is quarantined.

@@ -219,6 +219,14 @@ impl Member for Node {
         self.progress().pending_write_age()
     }
 
+    fn is_blocked_by_wal(&self) -> bool {
+        self.check_disk().is_err()
+    }
+
+    async fn report(&self, with_rollback: bool) -> Option<proto::retcdpb::MemberReport> {
+        Some(super::report::build(self, with_rollback).await)
+    }
+
     fn quarantined(&self) -> impl Future<Output = ()> {
         self.progress().health.quarantined()
     }

@@ -10,6 +10,7 @@ mod members;
 pub(crate) mod peers;
 pub(crate) mod progress;
 pub mod reads;
+pub(crate) mod report;
 mod revocations;
 
 use std::path::PathBuf;
@@ -79,6 +80,9 @@ pub(crate) struct Inner {
     pub db_path: PathBuf,
     /// The `member` subdirectory of the data directory.
     pub member_dir: PathBuf,
+    pub started: jiff::Timestamp,
+    /// The configuration, unless the member was started from [`Options`] alone.
+    pub config: std::sync::OnceLock<crate::config::Config>,
     /// Replicated state other than keys: membership, leases, alarms and auth.
     pub shared: Arc<Shared>,
     /// The watch hub.
@@ -273,6 +277,8 @@ impl Node {
             store: parts.store.clone(),
             backend: parts.backend.clone(),
             member_dir: setup.member_dir(),
+            started: jiff::Timestamp::now(),
+            config: Default::default(),
             db_path: setup.snap_dir().join("db"),
             shared: parts.shared.clone(),
             hub: hub.clone(),

@@ -1,7 +1,7 @@
 //! Lists what retcd would do differently from etcd with these settings, and what preflight cannot know.
 
 use super::Report;
-use crate::config::{Config, rollback};
+use crate::config::Config;
 use crate::space::Recovery;
 use crate::start::Options;
 
@@ -50,11 +50,15 @@ pub(super) fn describe(config: &Config, options: &Options, report: &mut Report) 
         ),
     ];
     for (_, text, switch) in changes.into_iter().filter(|(applies, ..)| *applies) {
+        let switch = match switch.trim_start_matches('-').split_once('=') {
+            Some((key, value)) if !config.config_file.is_empty() => {
+                format!("`{key}: \"{value}\"` in the configuration file")
+            }
+            _ => switch.to_owned(),
+        };
         report.changes.push(format!("{text}. Off: {switch}"));
     }
     report.changes.push("Compares its data with its peers, and transfers leadership if its disk is slow. Neither has a switch.".to_owned());
-
-    report.rollback_changes.extend(rollback::changes(config).into_iter().map(|change| change.text));
 
     let has_tls = config.listen_client_urls.iter().chain(&config.listen_peer_urls).any(|url| url.is_tls());
     let unknown = [

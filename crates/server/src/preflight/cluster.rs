@@ -6,10 +6,10 @@ use datadir::admission::{Directory, Overrides};
 use futures_util::future::join_all;
 use membership::Member;
 use peer::Client;
-use types::CompatVersion;
+use types::{CompatVersion, Version, patch_releases};
 
 use super::{Report, Stop};
-use crate::config::Config;
+use crate::config::{Config, rollback};
 use crate::start::bootstrap::Parts;
 use crate::start::{Options, check_admission, compare_data, peer_dialer, warn_of_proxies};
 
@@ -23,6 +23,9 @@ pub(super) fn check_version(config: &Config, parts: &Parts, report: &mut Report)
     let minor = cluster
         .version()
         .map_or("undecided".to_owned(), |version| format!("{}.{}", version.major, version.minor));
+
+    let changes = rollback::changes_for(config, minor.parse().unwrap_or(own));
+    report.rollback_changes.extend(changes.into_iter().map(|change| change.text));
 
     match minor.parse::<CompatVersion>() {
         Ok(needed) if needed == own => report.rollback_to = Some(own),
@@ -74,12 +77,11 @@ pub(super) fn check_peers(
     let results =
         runtime.block_on(join_all(others.clone().map(|peer| check_peer(&client, options, parts, peer))));
     for (peer, result) in others.zip(results) {
-        if let Err(fault) = result {
-            report.block(format!(
-                "the peer {} at {} {fault}",
-                peer.attributes.name,
-                peer.peer_urls.join(",")
-            ));
+        let name = &peer.attributes.name;
+        match result {
+            Err(fault) => report.block(format!("the peer {name} at {} {fault}", peer.peer_urls.join(","))),
+            Ok(Some(release)) => check_patch_release(name, release, parts.shared.auth().is_enabled(), report),
+            Ok(None) => {}
         }
     }
 
@@ -92,7 +94,28 @@ pub(super) fn check_peers(
     Ok(())
 }
 
-async fn check_peer(client: &Client, options: &Options, parts: &Parts, peer: &Member) -> Result<(), String> {
+fn check_patch_release(name: &str, release: Version, is_auth_enabled: bool, report: &mut Report) {
+    if let Some((fixed, difference)) = patch_releases::required_upgrade(release, is_auth_enabled) {
+        report.block(format!(
+            "the peer {name} runs etcd {release}, whose data can diverge from retcd's. {} First upgrade every member to etcd {fixed} or later",
+            difference.summary
+        ));
+    } else if let Some(minimum) =
+        patch_releases::minimum_recommended(release).filter(|minimum| release < *minimum)
+    {
+        report.warn(format!(
+            "etcd {release} applies some rare requests differently from retcd. If the cluster will stay mixed for long, first upgrade to etcd {minimum} or later"
+        ));
+    }
+}
+
+/// Returns the peer's release, unless it runs retcd.
+async fn check_peer(
+    client: &Client,
+    options: &Options,
+    parts: &Parts,
+    peer: &Member,
+) -> Result<Option<Version>, String> {
     let timeout = options.bootstrap.request_timeout();
     let unreachable = |reason: String| {
         format!("does not answer ({reason}). Start or remove it, or correct the --peer-* TLS flags")
@@ -128,6 +151,12 @@ async fn check_peer(client: &Client, options: &Options, parts: &Parts, peer: &Me
             Err("has never seen this member run, and may have been restored without it: run `etcdctl doctor`"
                 .to_owned())
         }
-        Some(_) => Ok(()),
+        Some(_) => {
+            // Only retcd reports its applied index.
+            let indexes = join_all(peer.peer_urls.iter().map(|url| client.applied_index(url, timeout))).await;
+            Ok(versions
+                .server_version()
+                .filter(|_| !indexes.iter().any(|index| matches!(index, Ok(Some(_))))))
+        }
     }
 }

@@ -142,9 +142,14 @@ impl fmt::Display for Report {
             if self.skips_corruption_check { ", if the initial corruption check passes" } else { "" };
         match self.rollback_to.filter(|_| self.exit_status() == 0) {
             Some(version) => {
+                let first = if self.rollback_changes.is_empty() {
+                    ""
+                } else {
+                    " A rollback needs the changes above."
+                };
                 writeln!(
                     f,
-                    "Ready{condition}: retcd can replace this member, and you can roll back to etcd {version}."
+                    "Ready{condition}: retcd can replace this member, and you can roll back to etcd {version}.{first}"
                 )
             }
             None => writeln!(f, "NOT ready: do not replace this member."),

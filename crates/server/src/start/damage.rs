@@ -22,7 +22,7 @@ pub fn advise(config: &Config, error: &RunError) {
 }
 
 /// Returns `false` for errors that are cured without touching the data, such as a full disk or a locked file.
-fn is_damage(error: &BootstrapError) -> bool {
+pub(super) fn is_damage(error: &BootstrapError) -> bool {
     use apply::restore::RestoreError;
     match error {
         BootstrapError::Wal(error) => error.is_damage(),

@@ -10,6 +10,8 @@ pub mod bootstrap;
 mod cancellation;
 pub mod damage;
 pub mod ending;
+#[doc(hidden)]
+pub mod failure;
 pub(crate) mod lock_holder;
 mod options;
 pub(crate) mod recovery_password;

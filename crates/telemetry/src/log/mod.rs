@@ -234,7 +234,14 @@ pub fn error(msg: &str, fields: &[Field<'_>]) {
 /// marks the record as the reason for the exit.
 #[track_caller]
 pub fn exit_with_error(msg: &str, error: &str) -> ! {
-    let fields = [("error", error.into()), ("exit-status", 1_u64.into())];
+    exit_with_fields(msg, error, &[])
+}
+
+/// Like [`exit_with_error`], with further fields.
+#[doc(hidden)]
+#[track_caller]
+pub fn exit_with_fields<'a>(msg: &str, error: &'a str, more: &[Field<'a>]) -> ! {
+    let fields = [&[("error", error.into()), ("exit-status", 1_u64.into())], more].concat();
     write(Level::Error, "", Location::caller().into(), msg, &fields);
     std::process::exit(1)
 }

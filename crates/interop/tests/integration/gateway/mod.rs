@@ -458,6 +458,7 @@ fn reflection_tells_tools_what_there_is() -> anyhow::Result<()> {
                         "grpc.reflection.v1alpha.ServerReflection",
                         "retcdpb.Backup",
                         "retcdpb.Quota",
+                        "retcdpb.State",
                         "retcdpb.Top",
                         "v3electionpb.Election",
                         "v3lockpb.Lock",

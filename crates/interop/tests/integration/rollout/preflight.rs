@@ -127,3 +127,36 @@ fn the_rollback_changes_exactly_the_flags_that_etcd_refuses() -> anyhow::Result<
     }
     Ok(())
 }
+
+#[test]
+fn the_rollback_names_exactly_the_file_values_that_etcd_refuses() -> anyhow::Result<()> {
+    let dir = tempfile::tempdir()?;
+    let file = dir.path().join("etcd.yml").display().to_string();
+    let release = etcd_version().parse().ok().context("a version")?;
+
+    for line in [
+        "grpc-keepalive-interval: 10m",
+        "grpc-keepalive-interval: 600000000000",
+        "max-wals: '7'",
+        "max-wals: 7",
+        "pre-vote: 'true'",
+        "pre-vote: yes",
+        "auto-compaction-retention: 1",
+        "auto-compaction-retention: '1'",
+        "log-outputs: stderr",
+        "log-outputs: [stderr]",
+        "host-whitelist: [a, b]",
+        "scrub-interval: 10m",
+    ] {
+        std::fs::write(&file, line)?;
+        let changes =
+            rollback::current_changes(&Config { config_file: file.clone(), ..Config::default() }, release);
+
+        // The invalid timeout ends etcd once it has decoded the file.
+        std::fs::write(&file, format!("{line}\nelection-timeout: 1"))?;
+        let output = Command::new(yardstick().path).args(["--config-file", &file]).output()?;
+        let is_refused = String::from_utf8(output.stderr)?.contains("cannot unmarshal");
+        ensure!(changes.is_empty() != is_refused, "{line}: {changes:?}");
+    }
+    Ok(())
+}

@@ -1,0 +1,142 @@
+//! The endpoints that the console uses: those from the command line, or other members' while none of those serves.
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use client::{Credentials, Options};
+use doctor::gather::{Access, glance};
+use doctor::state::State;
+use doctor::{Endpoint, Observed};
+
+/// All sessions share this.
+pub struct Endpoints {
+    given: Access,
+    learned: Mutex<Learned>,
+}
+
+#[derive(Default)]
+struct Learned {
+    /// The cluster that last answered at a given endpoint. An advertised URL, such as localhost, may lead to another.
+    cluster_id: Option<u64>,
+    /// The advertised URLs at which voters of that cluster have answered.
+    spares: Vec<String>,
+    /// The spares that are in use instead of the given endpoints.
+    substitutes: Vec<String>,
+}
+
+impl Endpoints {
+    pub fn new(given: Access) -> Self {
+        Self { given, learned: Mutex::default() }
+    }
+
+    fn learned(&self) -> MutexGuard<'_, Learned> {
+        self.learned.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns the endpoints for requests.
+    pub fn active(&self) -> Vec<String> {
+        let substitutes = self.learned().substitutes.clone();
+        if substitutes.is_empty() { self.given.options.endpoints.clone() } else { substitutes }
+    }
+
+    /// Returns the given endpoints and their substitutes.
+    pub fn shown(&self) -> Vec<String> {
+        [&self.given.options.endpoints[..], &self.learned().substitutes].concat()
+    }
+
+    pub fn has_spares(&self) -> bool {
+        !self.learned().spares.is_empty()
+    }
+
+    /// Returns the doctor's settings for a user.
+    pub fn access(&self, credentials: &Credentials, endpoints: Vec<String>) -> Access {
+        let options = Options { endpoints, credentials: credentials.clone(), ..self.given.options.clone() };
+        Access { options, ..self.given.clone() }
+    }
+
+    /// Looks at all members, and chooses the endpoints again.
+    pub async fn observe(&self, credentials: &Credentials) -> Observed {
+        let mut observed = glance(self.access(credentials, self.shown())).await;
+        if observed.roster().is_empty() && self.has_spares() {
+            let all = [&self.given.options.endpoints[..], &self.learned().spares].concat();
+            observed = glance(self.access(credentials, all)).await;
+        }
+
+        self.learn(&observed);
+        observed
+    }
+
+    fn learn(&self, observed: &Observed) {
+        let options = &self.given.options;
+        let cluster = observed.cluster();
+        let is_given = |endpoint: &&Endpoint| options.endpoints.contains(&endpoint.url);
+        let answering = observed.endpoints.iter().filter(|endpoint| endpoint.member_id != 0);
+
+        let mut learned = self.learned();
+        let cluster_id =
+            answering.clone().find(is_given).map(|endpoint| endpoint.cluster_id).or(learned.cluster_id);
+        if cluster_id != learned.cluster_id {
+            *learned = Learned { cluster_id, ..Learned::default() };
+        }
+        if cluster.members.is_empty() {
+            return;
+        }
+
+        let voter_at = |endpoint: &Endpoint| cluster.voters().find(|voter| voter.id == endpoint.member_id);
+        let usable = answering.filter(|endpoint| {
+            let keeps_tls = options.safe_urls(std::slice::from_ref(&endpoint.url)).is_ok();
+            keeps_tls && Some(endpoint.cluster_id) == cluster_id && voter_at(endpoint).is_some()
+        });
+
+        learned.spares.retain(|url| observed.roster().iter().any(|member| member.advertises(url)));
+        for endpoint in usable.clone().filter(|endpoint| !is_given(endpoint)) {
+            if !learned.spares.contains(&endpoint.url) {
+                learned.spares.push(endpoint.url.clone());
+            }
+        }
+
+        // Prefer sound members, and among equals the given endpoints.
+        let is_sound =
+            |endpoint: &&Endpoint| voter_at(endpoint).is_some_and(|voter| voter.state() == State::Sound);
+        let has_sound = usable.clone().any(|endpoint| is_sound(&endpoint));
+        let best: Vec<_> = usable.filter(|endpoint| is_sound(endpoint) || !has_sound).collect();
+        learned.substitutes = match best.iter().any(is_given) {
+            true => Vec::new(),
+            false => best.iter().map(|endpoint| endpoint.url.clone()).collect(),
+        };
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use doctor::{Member, Seen, Status};
+
+    use super::*;
+
+    #[test]
+    fn a_substitute_keeps_tls_and_belongs_to_the_same_cluster() {
+        let urls = ["https://given:1", "https://spare:1", "http://plain:1", "https://localhost:1"];
+        let member =
+            |(url, id): (&str, u64)| Member { id, client_urls: vec![url.to_owned()], ..Member::default() };
+        let endpoint = |(url, id): (&str, u64)| Endpoint {
+            url: url.to_owned(),
+            member_id: id,
+            cluster_id: if url.contains("localhost") { 8 } else { 7 },
+            status: Seen::Known(Status::default()),
+            members: Seen::Known(urls.into_iter().zip(1..).map(member).collect()),
+            ..Endpoint::default()
+        };
+        let all =
+            Observed { endpoints: urls.into_iter().zip(1..).map(endpoint).collect(), ..Observed::default() };
+        let without_first = Observed { endpoints: all.endpoints[1..].to_vec(), ..Observed::default() };
+
+        let endpoints = Endpoints::new(Access {
+            options: Options::new([urls[0]]),
+            tls: Default::default(),
+            patience: Default::default(),
+        });
+        for (observed, expected) in [(&all, urls[0]), (&without_first, urls[1]), (&all, urls[0])] {
+            endpoints.learn(observed);
+            assert_eq!(endpoints.active(), [expected]);
+        }
+    }
+}

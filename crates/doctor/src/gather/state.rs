@@ -1,0 +1,96 @@
+//! Collects the evidence for the verdicts of [`crate::state`].
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use client::Client;
+use client::proto::etcdserverpb as pb;
+use client::proto::retcdpb::StateReportRequest;
+use tokio::time::Instant;
+use types::Version;
+
+use super::{Access, Scope, first_pass, glance, http, sample_again};
+use crate::observed::{Endpoint, Observed, Seen, is_refusal};
+use crate::state::{MemberReport, Product, State};
+
+/// After this time, the metrics of a retcd member without a report show a write that does not complete.
+const STALL_DELAY: Duration = Duration::from_secs(1);
+
+/// Observes the cluster before an action on a member. Unlike [`glance`], it commits Raft entries that change no data,
+/// because a hung disk shows only when something is written.
+pub async fn probe(access: &Access) -> Observed {
+    let before = glance(access.clone()).await;
+    let cluster = before.cluster();
+    let is_sound = |endpoint: &&Endpoint| {
+        cluster.member(endpoint.member_id).is_some_and(|member| member.state() == State::Sound)
+    };
+    let serves =
+        |endpoint: &&Endpoint| endpoint.read_seconds.known().is_some() || endpoint.readiness == Some(Ok(()));
+    let Some(Endpoint { url, .. }) = before.endpoints.iter().filter(serves).max_by_key(is_sound) else {
+        return Observed { test_entry: Seen::Unseen("no member serves requests".to_owned()), ..before };
+    };
+
+    let client =
+        access.client(url, access.options.credentials.clone()).await.map_err(|error| error.to_string());
+    let (test_entry, is_auth_enabled) = match client {
+        Err(reason) => (Seen::Unseen(reason), None),
+        Ok(client) => {
+            // Listing the alarms goes through Raft.
+            let test_entry = client.call(pb::AlarmRequest::default()).await.map(drop).into();
+            // etcd 3.4 cannot apply the next request.
+            let must_ask =
+                cluster.is_auth_enabled.is_none() && cluster.version() >= Some(Version::new(3, 5, 0));
+            (test_entry, if must_ask { is_auth_enabled(&client).await } else { None })
+        }
+    };
+
+    let has_learner = cluster.members.iter().any(|member| member.is_learner);
+    let with_token = if has_learner { access.with_token(url).await } else { None };
+    let access = Arc::new(with_token.unwrap_or_else(|| access.clone()));
+    let mut observed = Observed { test_entry, is_auth_enabled, ..first_pass(&access, Scope::Probe).await };
+
+    let is_older_retcd =
+        |endpoint: &Endpoint| endpoint.report.is_none() && endpoint.product() == Product::Retcd;
+    let older = observed.endpoints.iter().enumerate().filter(|(_, endpoint)| is_older_retcd(endpoint));
+    let older: Vec<_> = older.map(|(index, endpoint)| (index, endpoint.url.clone())).collect();
+    if !older.is_empty() {
+        for (index, samples) in sample_again(&access, &observed, older, Instant::now() + STALL_DELAY).await {
+            observed.endpoints[index].metrics = samples;
+        }
+    }
+    observed
+}
+
+async fn is_auth_enabled(client: &Client) -> Option<bool> {
+    match client.call(pb::AuthStatusRequest::default()).await {
+        Ok(status) => Some(status.enabled),
+        Err(error) => is_refusal(&error.to_string()).then_some(true),
+    }
+}
+
+/// Asks a member for its report. Without one, the adapter uses the member's status and metrics.
+pub(super) async fn report(access: &Access, client: &Client, with_rollback: bool) -> Option<MemberReport> {
+    client.with_timeout(access.patience).call(StateReportRequest { with_rollback }).await.ok()?.report
+}
+
+/// Runs the health checks that need no login. Returns `None` if the port does not serve them.
+pub(super) async fn readiness(access: &Access, endpoint: &Endpoint) -> Option<Result<(), String>> {
+    let parsed = client::Endpoint::parse(&endpoint.url);
+    let get = |path| http::get(access, &parsed, endpoint.encrypted, path);
+
+    // Only /health covers the NOSPACE alarm, and reports a missing leader without a delay.
+    let (health, ready) = tokio::join!(get("/health"), get("/readyz"));
+    let health: serde_json::Value = serde_json::from_str(&health.ok()?.body).ok()?;
+    if health["health"].as_str()? != "true" {
+        return Some(Err(format!(
+            "/readyz or /health fails: {}",
+            health["reason"].as_str().unwrap_or_default()
+        )));
+    }
+
+    let ready = ready.ok()?;
+    match ready.body.lines().find(|line| line.starts_with("[-]")) {
+        Some(failure) => Some(Err(format!("/readyz fails: {failure}"))),
+        None => ready.is_ok.then_some(Ok(())),
+    }
+}

@@ -1,0 +1,82 @@
+//! Decides whether a cluster accepts writes.
+
+use serde::Serialize;
+use types::quorum;
+
+use super::{Cluster, Contact, Member, State, is_stalled};
+use crate::text::plain;
+
+/// Whether a cluster accepts writes.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct Writes {
+    /// `None` if it is unknown.
+    pub accepted: Option<bool>,
+    /// The answer and its evidence, as one sentence.
+    pub text: String,
+}
+
+impl Writes {
+    fn new(accepted: Option<bool>, evidence: &str) -> Self {
+        let answer = match accepted {
+            Some(true) => "The cluster accepts writes",
+            Some(false) => "The cluster does NOT accept writes",
+            None => "It is unknown whether the cluster accepts writes",
+        };
+        Self { accepted, text: format!("{answer}: {}.", plain(evidence)) }
+    }
+}
+
+impl Cluster {
+    pub fn writes(&self) -> Writes {
+        if !self.conflicts.is_empty() {
+            return Writes::new(None, "the endpoints do not agree on one cluster");
+        }
+        if self.reports().next().is_none() {
+            return self.writes_without_login();
+        }
+
+        if let Some(alarm) = self.alarm() {
+            return Writes::new(Some(false), &format!("the {alarm} alarm is active"));
+        }
+        if let Some(full) = self.members.iter().find(|member| member.quota_share() >= Some(1.0)) {
+            return Writes::new(Some(false), &format!("the database of {} has reached its quota", full.name));
+        }
+
+        // Members with stalled disks can still confirm a read.
+        let cannot_commit = |member: &&Member| {
+            matches!(member.state(), State::Down | State::NoLeader) || member.health().is_some_and(is_stalled)
+        };
+        let voters = self.voters().count();
+        let failed = self.voters().filter(cannot_commit).count();
+        if !quorum::is_reached(voters - failed, voters) {
+            let evidence = format!(
+                "it has no quorum, with {failed} of {voters} voters down, stalled or without a leader"
+            );
+            return Writes::new(Some(false), &evidence);
+        }
+
+        if !self.voters().any(|member| member.contact == Contact::Confirmed) {
+            let are_all_examined = self.voters().all(|member| member.state() != State::Unknown);
+            return Writes::new(
+                are_all_examined.then_some(false),
+                "no member has served a linearizable read",
+            );
+        }
+        match self.test_entry.failure() {
+            Some(reason) => Writes::new(None, &format!("a test entry was not committed ({reason})")),
+            None => Writes::new(Some(true), "a quorum has confirmed a read, and no alarm is active"),
+        }
+    }
+
+    fn writes_without_login(&self) -> Writes {
+        match self.readiness.iter().min_by_key(|(_, result)| result.is_err()) {
+            Some((url, Ok(()))) => {
+                Writes::new(Some(true), &format!("no login was possible, but /readyz passes at {url}"))
+            }
+            Some((url, Err(reason))) => {
+                Writes::new(None, &format!("no login was possible, and at {url}, {reason}"))
+            }
+            None => Writes::new(None, "no endpoint has returned its state and the member list"),
+        }
+    }
+}

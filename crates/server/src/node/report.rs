@@ -1,0 +1,143 @@
+//! The member's account of its own state, for `State.Report` and the metrics. It needs no quorum.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use api::member::Member as _;
+use proto::etcdserverpb::AlarmType;
+use proto::retcdpb::MemberReport;
+use proto::retcdpb::member_report::{Health, Links, Product, Rollback};
+use tokio::task::spawn_blocking;
+use tokio::time::{Instant, sleep};
+use types::CompatVersion;
+
+use super::Node;
+use crate::config::rollback;
+
+/// How long a report waits for the WAL. It is above the age from which the tools call a write stalled.
+const WAL_TIMEOUT: Duration = Duration::from_millis(600);
+const WAL_POLL_INTERVAL: Duration = Duration::from_millis(5);
+const FREE_SPACE_INTERVAL: Duration = Duration::from_secs(2);
+/// A starting member allocates a WAL segment of this size.
+const START_BYTES: u64 = 64_000_000;
+
+pub(super) async fn build(node: &Node, with_rollback: bool) -> MemberReport {
+    let waited = await_wal(node).await;
+    let mut health = health(node);
+    health.wal_pending_seconds = health.wal_pending_seconds.max(waited.as_secs_f64());
+
+    let rollback = if with_rollback { describe_rollback(node).await } else { None };
+
+    let raft = node.raft();
+    let cluster = node.shared().cluster();
+    let connected = cluster.members().filter(|peer| node.parts().transport.active_since(peer.id).is_some());
+    let alarms = [AlarmType::Nospace, AlarmType::Corrupt]
+        .into_iter()
+        .filter(|kind| node.shared().alarms().is_active(*kind));
+
+    MemberReport {
+        member_id: node.id().0,
+        product: Product::Retcd.into(),
+        product_version: stamp::VERSION.to_owned(),
+        etcd_version: node.parts().api.compat.server_version().to_string(),
+        cluster_version: cluster.version().map(|version| version.to_string()).unwrap_or_default(),
+        start_time: Some(node.parts().started.as_second()),
+        leader: raft.leader.unwrap_or_default().0,
+        commit_index: raft.commit_index,
+        applied_index: raft.applied_index,
+        alarms: alarms.map(|kind| kind.as_str_name().to_owned()).collect(),
+        is_auth_enabled: Some(node.shared().auth().is_enabled()),
+        file_bytes: node.backend().size_bytes(),
+        in_use_bytes: node.backend().size_in_use_bytes(),
+        quota_bytes: Some(u64::try_from(node.quota().reported_bytes()).unwrap_or(u64::MAX)),
+        free_disk_bytes: *node.progress().health.free_disk_bytes.lock(),
+        health: Some(health),
+        links: Some(Links { connected: connected.map(|peer| peer.id.0).collect() }),
+        catch_up: Some(node.metrics().catch_up.remaining()),
+        comparisons: node.metrics().comparisons(),
+        backup: None,
+        rollback,
+    }
+}
+
+/// Waits until the applied entries are durable, so that a stall shows with its first write. Returns how long it has
+/// waited in vain.
+async fn await_wal(node: &Node) -> Duration {
+    let started = Instant::now();
+    let applied = node.raft().applied_index;
+
+    while !node.backend().is_durable_in_wal(applied) {
+        if started.elapsed().max(node.pending_write_age()) >= WAL_TIMEOUT {
+            return started.elapsed();
+        }
+        sleep(WAL_POLL_INTERVAL).await;
+    }
+    Duration::ZERO
+}
+
+pub(crate) fn health(node: &Node) -> Health {
+    let (known, metrics) = (&node.progress().health, node.metrics());
+    let damaged_pages = node.backend().damage().len() as u64;
+    let damaged_wal_segments = metrics.wal_damaged_segments.get().unsigned_abs();
+
+    let restart_obstacle = if damaged_pages > 0 {
+        "its database is damaged"
+    } else if damaged_wal_segments > 0 {
+        "its WAL is damaged"
+    } else if known.free_disk_bytes.lock().is_some_and(|free| free < START_BYTES) {
+        "its disk is nearly full"
+    } else {
+        ""
+    };
+
+    Health {
+        wal_pending_seconds: node.pending_write_age().as_secs_f64(),
+        is_blocked_by_wal: node.is_blocked_by_wal(),
+        damaged_pages,
+        damaged_wal_segments,
+        quarantine: known.quarantine().into(),
+        is_repairing: known.is_repairing(),
+        repairs: metrics.self_repairs.get(),
+        kept_damaged_bytes: metrics.kept_damaged_bytes.get().unsigned_abs(),
+        restart_obstacle: restart_obstacle.to_owned(),
+    }
+}
+
+/// Returns the etcd release of the cluster version, to which a rollback leads.
+pub(crate) fn rollback_release(node: &Node) -> Option<CompatVersion> {
+    let version = node.shared().cluster().version()?;
+    format!("{}.{}", version.major, version.minor).parse().ok()
+}
+
+async fn describe_rollback(node: &Node) -> Option<Rollback> {
+    let release = rollback_release(node)?;
+    let config = node.parts().config.get()?.clone();
+    let changes = spawn_blocking(move || rollback::current_changes(&config, release)).await.ok()?;
+
+    let warnings = [
+        node.backups().is_some().then_some("etcd has no continuous backup: schedule snapshots instead"),
+        node.shared().prefix_quotas().has_rules().then_some("etcd does not enforce the prefix quotas"),
+    ];
+    Some(Rollback {
+        changes: changes.into_iter().map(|change| change.text).collect(),
+        warnings: warnings.into_iter().flatten().map(str::to_owned).collect(),
+    })
+}
+
+/// Measures the free disk space for the life of the member. A report does not, because a stalled disk could block it.
+pub(crate) async fn watch_free_space(node: Node, paths: Vec<PathBuf>) {
+    loop {
+        let paths = paths.clone();
+        let measured = spawn_blocking(move || {
+            let all = paths.iter().filter_map(|path| rustix::fs::statvfs(path).ok());
+            // Some file systems report no size.
+            all.filter(|stats| stats.f_blocks > 0)
+                .map(|stats| stats.f_bavail.saturating_mul(stats.f_frsize))
+                .min()
+        });
+
+        let free = measured.await.ok().flatten();
+        *node.progress().health.free_disk_bytes.lock() = free;
+        sleep(FREE_SPACE_INTERVAL).await;
+    }
+}
