@@ -33,8 +33,8 @@ pub async fn overview(connection: &Connection, given_name: Option<&str>) -> Resu
     let observed = connection.observe().await;
     let cluster = observed.cluster();
     let has = |state| cluster.members.iter().any(|member| member.state() == state);
-    // Without a stall, this check would judge the whole uptime of a member.
-    let stall_check = has(State::Stalled).then_some("slow-sync");
+    // Without a stall, these checks would judge the whole uptime of a member.
+    let stall_check = has(State::Stalled).then_some("disk");
     let report = report(&observed, &[CHECKS, stall_check.as_slice()].concat());
 
     let id = observed.servers().first().map(|server| server.endpoint.cluster_id);

@@ -9,7 +9,7 @@ use crate::cause::{Cause, Depth};
 use crate::finding::{Finding, Level};
 use crate::metrics::{Latency, Samples};
 use crate::observed::{DirectoryInfo, Observed, Process};
-use crate::state::{Health, STALL_SECONDS, is_stalled};
+use crate::state::{COMMIT_STALL_SECONDS, Health, STALL_SECONDS, is_stalled};
 
 /// The limit for the p99 of WAL fsync latency, in seconds, taken from Red Hat's recommendation for etcd. Good disks
 /// stay below 10 ms.
@@ -300,12 +300,18 @@ fn counters(samples: &Samples) -> Vec<Finding> {
 
 /// Reports an fsync that has not returned. The latency histogram does not show it yet, and a retcd member keeps serving.
 fn stalled(health: &Health) -> Option<Finding> {
-    is_stalled(health).then(|| {
+    let (code, text, seconds, limit) = if is_stalled(health) {
         let text = "the WAL is stalled: a write is waiting, and its fsync does not complete";
-        let measured = format!("pending for {:.1} s", health.wal_pending_seconds);
-        let next = "etcdctl doctor --host # on the member's machine";
-        Finding::new("slow-sync", Level::Error, text, next).measured(measured, milliseconds(STALL_SECONDS))
-    })
+        ("slow-sync", text, health.wal_pending_seconds, STALL_SECONDS)
+    } else if health.commit_pending_seconds > COMMIT_STALL_SECONDS {
+        let text = "the database is stalled: a commit does not complete";
+        ("slow-commit", text, health.commit_pending_seconds, COMMIT_STALL_SECONDS)
+    } else {
+        return None;
+    };
+
+    let finding = Finding::error(code, text, "etcdctl doctor --host # on the member's machine");
+    Some(finding.measured(format!("pending for {seconds:.1} s"), milliseconds(limit)))
 }
 
 fn waiting(samples: &Samples) -> Option<Finding> {

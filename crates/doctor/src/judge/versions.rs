@@ -179,7 +179,9 @@ fn settings(observed: &Observed) -> Option<Finding> {
     let mut quotas: BTreeMap<u64, Vec<String>> = BTreeMap::new();
     let mut features: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for (name, report) in observed.reports() {
-        if let Some(bytes) = report.quota_bytes {
+        // The status of etcd 3.6 can have 0 for the default, whereas the metric has the quota in effect.
+        let samples = observed.server(report.member_id).and_then(|server| server.endpoint.metrics.known());
+        if let Some(bytes) = samples.and_then(super::space::counted_quota).or(report.quota_bytes) {
             quotas.entry(bytes).or_default().push(name);
         }
     }

@@ -26,6 +26,8 @@ pub use writes::Writes;
 
 /// A WAL write that has been pending for longer than this counts as stalled.
 pub(crate) const STALL_SECONDS: f64 = 0.5;
+/// The same for a commit of the database, which writes much more.
+pub(crate) const COMMIT_STALL_SECONDS: f64 = 3.0;
 
 /// What is known about a cluster.
 #[derive(Clone, Debug, Default)]
@@ -198,6 +200,9 @@ fn own_fault(health: &Health) -> Option<(State, &'static str)> {
         _ if health.damaged_pages > 0 => (State::Damaged, "has a damaged database"),
         _ if health.damaged_wal_segments > 0 => (State::Damaged, "has a damaged WAL"),
         _ if is_stalled(health) => (State::Stalled, "has a stalled disk: a WAL write does not complete"),
+        _ if health.commit_pending_seconds > COMMIT_STALL_SECONDS => {
+            (State::Stalled, "has a stalled disk: a commit of its database does not complete")
+        }
         Quarantine::None => return None,
     })
 }

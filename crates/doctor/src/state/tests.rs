@@ -44,7 +44,8 @@ fn verdict(cluster: &Cluster, id: u64, action: Action, risks: &Risks) -> &'stati
 
 #[test]
 fn a_faulty_voter_may_be_stopped_but_never_counts_towards_the_remaining_quorum() {
-    let faults: [Change; 9] = [
+    let faults: [Change; 10] = [
+        |cluster| health(cluster, 2).commit_pending_seconds = 4.0,
         |cluster| health(cluster, 2).wal_pending_seconds = 0.6,
         |cluster| health(cluster, 2).is_blocked_by_wal = true,
         |cluster| health(cluster, 2).damaged_pages = 1,

@@ -236,7 +236,13 @@ impl Cluster {
             );
             return Some(Obstacle::permanent("data-differ", text));
         }
-        risks.doubt(target).filter(|_| target.state() == State::Unknown)
+
+        // Only the member itself knows whether it is quarantined.
+        let text =
+            format!("{} runs, but does not report whether its data differ from a quorum's", target.name);
+        risks
+            .missing(Fact::Health, &text)
+            .filter(|_| target.health().is_none() && target.state() != State::Down)
     }
 
     fn rollback_obstacles(&self, target: &Member, risks: &Risks) -> Vec<Obstacle> {

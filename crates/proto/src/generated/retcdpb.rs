@@ -514,6 +514,9 @@ pub mod member_report {
         /// Why the member might not start again. Empty if it knows no reason.
         #[prost(string, tag = "9")]
         pub restart_obstacle: ::prost::alloc::string::String,
+        /// For how long the running commit of the database has lasted, or 0 if there is none.
+        #[prost(double, tag = "10")]
+        pub commit_pending_seconds: f64,
     }
     #[doc(hidden)]
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

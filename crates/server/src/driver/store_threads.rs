@@ -209,6 +209,7 @@ impl BackendSignal {
         let (mut last_commit, mut is_shrinking) = (Instant::now(), false);
         let mut pause_logged_at: Option<Instant> = None;
         loop {
+            *metrics.commit_pending_since.lock() = None;
             let (asked, stop) = {
                 let mut wanted = self.state.wanted.lock();
                 let until = Instant::now() + interval;
@@ -219,6 +220,7 @@ impl BackendSignal {
                 }
                 (std::mem::take(&mut wanted.commit_now) || wanted.stop, wanted.stop)
             };
+            *metrics.commit_pending_since.lock() = Some(Instant::now());
             let start = Instant::now();
             let is_light_load = self.state.entry_bytes.load(Relaxed) < LIGHT_LOAD_BYTES;
             if !asked && !is_shrinking && is_light_load && start - last_commit < light_load_interval {

@@ -44,6 +44,8 @@ pub struct Metrics {
     reads: Reads,
     /// The value of [`Families::WAL_PENDING_WRITE_AGE`], in milliseconds.
     wal_pending_write_millis: kinds::Gauge,
+    /// When the backend thread began its current round of work.
+    pub(crate) commit_pending_since: parking_lot::Mutex<Option<std::time::Instant>>,
     pub(crate) kept_damaged_bytes: kinds::Gauge,
     pub(crate) catch_up: catch_up::CatchUpMetrics,
 }
@@ -57,6 +59,7 @@ impl Default for Metrics {
             migration: Default::default(),
             reads: Reads::default(),
             wal_pending_write_millis: kinds::Gauge::default(),
+            commit_pending_since: Default::default(),
             kept_damaged_bytes: kinds::Gauge::default(),
             catch_up: Default::default(),
         }

@@ -90,7 +90,11 @@ pub(crate) fn health(node: &Node) -> Health {
         ""
     };
 
+    // A commit waits for a defragmentation, however fast the disk is.
+    let commit_started = metrics.commit_pending_since.lock().filter(|_| !node.backend().is_defragmenting());
+
     Health {
+        commit_pending_seconds: commit_started.map_or(0.0, |started| started.elapsed().as_secs_f64()),
         wal_pending_seconds: node.pending_write_age().as_secs_f64(),
         is_blocked_by_wal: node.is_blocked_by_wal(),
         damaged_pages,

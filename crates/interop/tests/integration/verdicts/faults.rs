@@ -29,6 +29,7 @@ pub enum Fault {
     /// Nothing listens at the member's advertised client URL.
     Hide,
     Stall,
+    StallDatabase,
     Damage,
     SlowRepair,
     OtherData,
@@ -40,7 +41,7 @@ pub enum Fault {
 }
 
 impl Fault {
-    pub const ALL: [Self; 13] = [
+    pub const ALL: [Self; 14] = [
         Self::Kill,
         Self::Pause,
         Self::Isolate,
@@ -48,6 +49,7 @@ impl Fault {
         Self::BrokenLink,
         Self::Hide,
         Self::Stall,
+        Self::StallDatabase,
         Self::Damage,
         Self::SlowRepair,
         Self::OtherData,
@@ -64,7 +66,7 @@ impl Fault {
             State::Repairing => &[Self::SlowRepair],
             State::Quarantined => &[Self::OtherData],
             State::Damaged => &[Self::Damage],
-            State::Stalled => &[Self::Stall],
+            State::Stalled => &[Self::Stall, Self::StallDatabase],
             State::NoLeader => &[Self::Isolate],
             State::NotReady => &[Self::Delay],
             State::Unknown => &[Self::Hide],
@@ -181,6 +183,11 @@ fn strike(cluster: &mut Cluster, net: &Net, number: usize, fault: Fault) -> anyh
             .for_each(|other| net.set(number, other, Link { delay: Duration::from_secs(2), ..Link::GOOD })),
         Fault::BrokenLink => disconnect(number + 1),
         Fault::Stall => delay_syncs(member, "60000 wal")?,
+        Fault::StallDatabase => {
+            delay_syncs(member, "60000 db")?;
+            // If another fault makes this fail, the member is not sound anyway.
+            let _ = put(member, "uncommitted", b"value");
+        }
         Fault::Damage => damage(member, "")?,
         Fault::SlowRepair => damage(member, "60000 db")?,
         Fault::LostEntries => {

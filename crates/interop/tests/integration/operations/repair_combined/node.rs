@@ -219,11 +219,13 @@ impl Node {
         {
             let line = std::mem::take(&mut self.partial_record);
             let has_reason = self.refusal.as_ref().is_some_and(|refusal| !refusal.has_exited);
+            // Every failed start ends with a reason code, but the advice and the override are in an earlier record.
+            let is_exit = line.contains(r#""exit-status""#) || line.starts_with(r#"{"level":"fatal""#);
 
             if line.contains(r#""reason-code":"unconfirmed""#) {
                 // The advice is to start the peers, which the supervisor does. One of them must give the reason.
                 self.refusal = None;
-            } else if line.contains("\"reason-code\"") {
+            } else if line.contains("\"reason-code\"") && !is_exit {
                 let record: Value = serde_json::from_str(&line)?;
                 self.refuse(
                     record["reason-code"].as_str().unwrap_or(UNKNOWN),
