@@ -331,7 +331,7 @@ fn begin_to_serve(
     }
     let paths = vec![Path::new(&config.data_dir).join("member/snap/db"), config.wal_path()];
     let (node, measured) = (running.node.clone(), paths.clone());
-    running.workers.spawn_on(0, move || crate::node::report::watch_free_space(node, measured));
+    running.workers.spawn_on(0, move || crate::node::report::watch_disk(node, measured));
     running.workers.spawn_on(0, move || deleted_files::watch(paths));
     let watched = config.clone();
     running.workers.spawn_on(0, move || certificate_expiry::watch(watched));

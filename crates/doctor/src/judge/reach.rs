@@ -190,6 +190,10 @@ fn connection(observed: &Observed, endpoint: &Endpoint) -> Option<Finding> {
     if endpoint.refusal().is_some() {
         return None;
     }
+    if let Some(Err(reason)) = &endpoint.readiness {
+        let text = format!("{there}runs, but cannot check a password, which needs a quorum ({reason})");
+        return Some(Finding::error("no-answer", text, machine::log(observed, endpoint)).of(who));
+    }
     if endpoint.is_open() {
         let text = format!(
             "{there}accepts connections but does not respond ({}): either it hangs, or it has not joined its cluster \

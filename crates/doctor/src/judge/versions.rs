@@ -178,11 +178,11 @@ pub(crate) fn downgrade(observed: &Observed) -> Option<Finding> {
 fn settings(observed: &Observed) -> Option<Finding> {
     let mut quotas: BTreeMap<u64, Vec<String>> = BTreeMap::new();
     let mut features: BTreeMap<String, Vec<String>> = BTreeMap::new();
-    for (name, report) in observed.reports() {
-        // The status of etcd 3.6 can have 0 for the default, whereas the metric has the quota in effect.
-        let samples = observed.server(report.member_id).and_then(|server| server.endpoint.metrics.known());
-        if let Some(bytes) = samples.and_then(super::space::counted_quota).or(report.quota_bytes) {
-            quotas.entry(bytes).or_default().push(name);
+    for server in observed.servers() {
+        let reported = server.endpoint.report.as_ref().and_then(|report| report.quota_bytes);
+        let counted = server.endpoint.metrics.known().and_then(super::space::counted_quota);
+        if let Some(bytes) = reported.or(counted) {
+            quotas.entry(bytes).or_default().push(observed.name(server.id));
         }
     }
 

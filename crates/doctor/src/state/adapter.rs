@@ -91,7 +91,11 @@ impl Observed {
                 Contact::Failed(format!("a linearizable read fails: {reason}"))
             }
             _ if has_status => Contact::Untested,
-            _ if endpoint.answers() => Contact::Hidden(endpoint.reason()),
+            _ if endpoint.wanted_login().is_some() => Contact::Hidden(endpoint.reason()),
+            // etcd with a hung database still lists the members.
+            _ if endpoint.answers() => {
+                Contact::Failed(format!("a status request fails: {}", endpoint.reason()))
+            }
             // It hangs, has not been admitted, or abstains after losing entries. Its peer links prove nothing.
             _ if endpoint.is_silent() && !endpoint.reason().contains("does not use TLS") => {
                 Contact::Silent(endpoint.reason())

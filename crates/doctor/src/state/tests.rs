@@ -166,3 +166,11 @@ fn a_learner_is_no_part_of_the_remaining_quorum() {
     assert_eq!(verdict(&observed.cluster(), 2, Action::Stop, &Risks::default()), "downtime");
     assert_eq!(verdict(&observed.cluster(), 3, Action::Stop, &Risks::default()), "safe");
 }
+
+#[test]
+fn a_status_that_times_out_is_a_fault_and_has_no_override() {
+    let mut observed = healthy_of(3);
+    observed.endpoints[2].status = Seen::Unseen("context deadline exceeded".to_owned());
+
+    assert_eq!(verdict(&observed.cluster(), 2, Action::Stop, &all_risks()), "member-unhealthy");
+}

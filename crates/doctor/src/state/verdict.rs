@@ -167,7 +167,7 @@ impl Cluster {
             found.extend(obstacle.map(|text| Obstacle::permanent("login-wanted", text)));
         }
         if self.members.is_empty() {
-            let text = "no endpoint returned the member list: check --endpoints and the credentials";
+            let text = "no endpoint returned the member list: check --endpoints and the credentials, or run `etcdctl doctor`";
             found.push(Obstacle::temporary("no-members", text.to_owned()));
         }
         found
@@ -284,7 +284,7 @@ fn link_obstacles(members: &[&Member], needs_all: bool, risks: &Risks) -> Vec<Ob
                 None if needs_all => found.extend(risks.missing(
                     Fact::Links,
                     &format!(
-                        "the link between {names} is unknown, because their client URLs serve no /metrics. It is needed for \
+                        "the link between {names} is unknown, because neither reports it, as with --listen-client-http-urls. It is needed for \
                          the election, so first run `etcdctl move-leader` with one of them"
                     ),
                 )),

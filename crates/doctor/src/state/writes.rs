@@ -48,6 +48,11 @@ impl Cluster {
         };
         let voters = self.voters().count();
         let failed = self.voters().filter(cannot_commit).count();
+        let is_confirmed = self.voters().any(|member| member.contact == Contact::Confirmed);
+        let down = self.voters().filter(|member| member.state() == State::Down).count();
+        if is_confirmed && !quorum::is_reached(voters - down, voters) {
+            return Writes::new(None, "a quorum has confirmed a read, but too few voters answer from here");
+        }
         if !quorum::is_reached(voters - failed, voters) {
             let evidence = format!(
                 "it has no quorum, with {failed} of {voters} voters down, stalled or without a leader"
@@ -55,7 +60,7 @@ impl Cluster {
             return Writes::new(Some(false), &evidence);
         }
 
-        if !self.voters().any(|member| member.contact == Contact::Confirmed) {
+        if !is_confirmed {
             let are_all_examined = self.voters().all(|member| member.state() != State::Unknown);
             return Writes::new(
                 are_all_examined.then_some(false),

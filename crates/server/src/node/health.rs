@@ -28,6 +28,8 @@ pub(crate) struct Health {
     is_repairing: AtomicBool,
     /// The last measurement of the free space for the database or the WAL, whichever is less.
     pub free_disk_bytes: Mutex<Option<u64>>,
+    /// Whether the database or the WAL was missing at that time.
+    pub are_files_missing: AtomicBool,
     /// The same as the value of `quarantine`. Requests read this, because it needs no lock.
     is_quarantined: AtomicBool,
     quarantine: watch::Sender<bool>,

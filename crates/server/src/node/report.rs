@@ -1,12 +1,15 @@
 //! The member's account of its own state, for `State.Report` and the metrics. It needs no quorum.
 
 use std::path::PathBuf;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use api::member::Member as _;
 use proto::etcdserverpb::AlarmType;
 use proto::retcdpb::MemberReport;
 use proto::retcdpb::member_report::{Health, Links, Product, Rollback};
+use rustix::fs::statvfs;
+use rustix::io::Errno;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 use types::CompatVersion;
@@ -17,7 +20,7 @@ use crate::config::rollback;
 /// How long a report waits for the WAL. It is above the age from which the tools call a write stalled.
 const WAL_TIMEOUT: Duration = Duration::from_millis(600);
 const WAL_POLL_INTERVAL: Duration = Duration::from_millis(5);
-const FREE_SPACE_INTERVAL: Duration = Duration::from_secs(2);
+const DISK_INTERVAL: Duration = Duration::from_secs(2);
 /// A starting member allocates a WAL segment of this size.
 const START_BYTES: u64 = 64_000_000;
 
@@ -84,6 +87,8 @@ pub(crate) fn health(node: &Node) -> Health {
         "its database is damaged"
     } else if damaged_wal_segments > 0 {
         "its WAL is damaged"
+    } else if known.are_files_missing.load(Relaxed) {
+        "its files have been deleted or moved"
     } else if known.free_disk_bytes.lock().is_some_and(|free| free < START_BYTES) {
         "its disk is nearly full"
     } else {
@@ -128,20 +133,23 @@ async fn describe_rollback(node: &Node) -> Option<Rollback> {
     })
 }
 
-/// Measures the free disk space for the life of the member. A report does not, because a stalled disk could block it.
-pub(crate) async fn watch_free_space(node: Node, paths: Vec<PathBuf>) {
+/// Examines the database and the WAL directory for the life of the member. A report does not, because a stalled disk
+/// could block it.
+pub(crate) async fn watch_disk(node: Node, paths: Vec<PathBuf>) {
+    let known = &node.progress().health;
     loop {
         let paths = paths.clone();
-        let measured = spawn_blocking(move || {
-            let all = paths.iter().filter_map(|path| rustix::fs::statvfs(path).ok());
-            // Some file systems report no size.
-            all.filter(|stats| stats.f_blocks > 0)
-                .map(|stats| stats.f_bavail.saturating_mul(stats.f_frsize))
-                .min()
-        });
+        let results =
+            spawn_blocking(move || paths.iter().map(statvfs).collect::<Vec<_>>()).await.unwrap_or_default();
 
-        let free = measured.await.ok().flatten();
-        *node.progress().health.free_disk_bytes.lock() = free;
-        sleep(FREE_SPACE_INTERVAL).await;
+        // Some file systems report no size.
+        let sized = results.iter().flatten().filter(|stats| stats.f_blocks > 0);
+        *known.free_disk_bytes.lock() =
+            sized.map(|stats| stats.f_bavail.saturating_mul(stats.f_frsize)).min();
+        known
+            .are_files_missing
+            .store(results.iter().any(|result| matches!(result, Err(Errno::NOENT))), Relaxed);
+
+        sleep(DISK_INTERVAL).await;
     }
 }

@@ -147,3 +147,12 @@ fn without_a_login_the_tools_use_readyz_and_do_not_wait() -> anyhow::Result<()> 
     }
     Ok(())
 }
+
+#[test]
+fn a_member_whose_files_were_moved_is_not_safe_to_restart() -> anyhow::Result<()> {
+    let member = Member::start(&subject(), &[])?;
+    std::fs::rename(member.data_dir().join("member/snap/db"), member.dir().join("db"))?;
+
+    let verdict = || json(&member.client_url(), "member safe-to-stop m1 --allow-downtime");
+    await_answer(verdict, |verdict| verdict["blockers"][0]["code"] == "cannot-restart")
+}
