@@ -181,9 +181,12 @@ async fn ask(access: &Arc<Access>, endpoint: &mut Endpoint, scope: Scope) {
         }
     };
     let metrics_and_backup = async {
+        if scope == Scope::Survey {
+            return (Seen::default(), Seen::default());
+        }
         let metrics = metrics(access, &url).await;
-        let backup = backup::inspect(&client, metrics.as_ref().ok()).await;
-        (metrics.map(Samples::begin), backup)
+        let backup = backup::inspect(&client.with_timeout(access.patience), metrics.as_ref().ok()).await;
+        (metrics.map(Samples::begin).into(), backup.into())
     };
     let data = async {
         let report = state::report(access, &client, false).await;
@@ -232,8 +235,8 @@ async fn ask(access: &Arc<Access>, endpoint: &mut Endpoint, scope: Scope) {
     endpoint.read_seconds = read;
     endpoint.report = report.filter(|report| report.member_id == endpoint.member_id);
     endpoint.leases = leases;
-    endpoint.metrics = metrics.into();
-    endpoint.backup = backup.into();
+    endpoint.metrics = metrics;
+    endpoint.backup = backup;
     endpoint.open_to_all = open;
 }
 
@@ -277,7 +280,10 @@ pub async fn metrics(access: &Access, url: &str) -> Result<Metrics, String> {
     let page =
         http::get(access, &client::Endpoint::parse(url), is_encrypted(access, url), "/metrics").await?;
     match page.is_ok {
-        true => Ok(Metrics::parse(&page.body)),
+        // On a busy machine, parsing could make the concurrent requests miss their deadlines.
+        true => tokio::task::spawn_blocking(move || Metrics::parse(&page.body))
+            .await
+            .map_err(|error| error.to_string()),
         false => Err("this port does not serve /metrics; see --listen-metrics-urls".to_owned()),
     }
 }

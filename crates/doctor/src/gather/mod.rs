@@ -78,6 +78,8 @@ enum Scope {
     Glance,
     /// Like `Glance`, and also asks what a rollback must change.
     Probe,
+    /// Only finds the members that serve, without their metrics.
+    Survey,
 }
 
 impl Access {

@@ -9,43 +9,45 @@ use client::proto::retcdpb::StateReportRequest;
 use tokio::time::Instant;
 use types::Version;
 
-use super::{Access, Scope, first_pass, glance, http, sample_again};
-use crate::observed::{Endpoint, Observed, Seen, is_refusal};
+use super::{Access, Scope, first_pass, http, sample_again};
+use crate::observed::{Endpoint, Observed, is_refusal};
 use crate::state::{MemberReport, Product, State};
 
 /// After this time, the metrics of a retcd member without a report show a write that does not complete.
 const STALL_DELAY: Duration = Duration::from_secs(1);
 
-/// Observes the cluster before an action on a member. Unlike [`glance`], it commits Raft entries that change no data,
+/// Observes the cluster before an action on a member. Unlike [`super::glance`], it commits Raft entries that change no data,
 /// because a hung disk shows only when something is written.
 pub async fn probe(access: &Access) -> Observed {
-    let before = glance(access.clone()).await;
+    let before = first_pass(&Arc::new(access.clone()), Scope::Survey).await;
     let cluster = before.cluster();
-    let is_sound = |endpoint: &&Endpoint| {
-        cluster.member(endpoint.member_id).is_some_and(|member| member.state() == State::Sound)
-    };
+    if cluster.members.is_empty() {
+        return before;
+    }
+
     let serves =
         |endpoint: &&Endpoint| endpoint.read_seconds.known().is_some() || endpoint.readiness == Some(Ok(()));
-    let Some(Endpoint { url, .. }) = before.endpoints.iter().filter(serves).max_by_key(is_sound) else {
-        return Observed { test_entry: Seen::Unseen("no member serves requests".to_owned()), ..before };
+    let has_no_fault = |endpoint: &&Endpoint| {
+        cluster
+            .member(endpoint.member_id)
+            .is_some_and(|member| matches!(member.state(), State::Sound | State::Unknown))
     };
+    let url =
+        before.endpoints.iter().filter(serves).max_by_key(has_no_fault).map(|endpoint| endpoint.url.as_str());
+    let committed = commit_test_entry(access, url).await;
 
-    let client =
-        access.client(url, access.options.credentials.clone()).await.map_err(|error| error.to_string());
-    let (test_entry, is_auth_enabled) = match client {
-        Err(reason) => (Seen::Unseen(reason), None),
-        Ok(client) => {
-            // Listing the alarms goes through Raft.
-            let test_entry = client.call(pb::AlarmRequest::default()).await.map(drop).into();
-            // etcd 3.4 cannot apply the next request.
-            let must_ask =
-                cluster.is_auth_enabled.is_none() && cluster.version() >= Some(Version::new(3, 5, 0));
-            (test_entry, if must_ask { is_auth_enabled(&client).await } else { None })
-        }
+    // etcd 3.4 cannot apply the request for the authentication status.
+    let must_ask = cluster.is_auth_enabled.is_none() && cluster.version() >= Some(Version::new(3, 5, 0));
+    let is_auth_enabled = match &committed {
+        Ok(client) if must_ask => is_auth_enabled(&client.with_timeout(access.patience)).await,
+        _ => None,
     };
+    let test_entry = committed.map(drop).into();
 
-    let has_learner = cluster.members.iter().any(|member| member.is_learner);
-    let with_token = if has_learner { access.with_token(url).await } else { None };
+    let with_token = match url {
+        Some(url) if cluster.members.iter().any(|member| member.is_learner) => access.with_token(url).await,
+        _ => None,
+    };
     let access = Arc::new(with_token.unwrap_or_else(|| access.clone()));
     let mut observed = Observed { test_entry, is_auth_enabled, ..first_pass(&access, Scope::Probe).await };
 
@@ -59,6 +61,16 @@ pub async fn probe(access: &Access) -> Observed {
         }
     }
     observed
+}
+
+/// Lists the alarms, which goes through Raft. Returns the client for further requests.
+async fn commit_test_entry(access: &Access, url: Option<&str>) -> Result<Client, String> {
+    let url = url.ok_or("no member serves requests")?;
+    let client =
+        access.client(url, access.options.credentials.clone()).await.map_err(|error| error.to_string())?;
+
+    client.call(pb::AlarmRequest::default()).await.map_err(|error| error.to_string())?;
+    Ok(client)
 }
 
 async fn is_auth_enabled(client: &Client) -> Option<bool> {

@@ -28,7 +28,8 @@ pub(super) fn of_patch_releases(cluster: &Cluster, next: u64) -> Vec<Obstacle> {
             "the data of {} can diverge from retcd's. {} First upgrade it to etcd {fixed} or later, or pass --allow-old-etcd",
             member.name, difference.summary
         );
-        Obstacle::permanent("old-patch-release", text)
+        // The next check may find that authentication is disabled.
+        Obstacle { is_permanent: cluster.is_auth_enabled.is_some(), ..Obstacle::temporary("old-patch-release", text) }
     });
     obstacles.collect()
 }

@@ -128,7 +128,10 @@ impl Case {
             self.configure(&net, number, member)
         })?;
 
-        eventually("a key is written", || Ok(put(&cluster.members[0], "marked", MARKER).is_ok()))?;
+        // The padding keeps the marker out of the pages that later writes need.
+        for (key, value) in [MARKER].into_iter().chain([&[b'x'; 3000][..]; 8]).enumerate() {
+            eventually("a key is written", || Ok(put(&cluster.members[0], &key.to_string(), value).is_ok()))?;
+        }
         if self.faults.contains(&Fault::LargeFiles) {
             fill_and_empty(&cluster)?;
         }
@@ -179,8 +182,9 @@ fn strike(cluster: &mut Cluster, net: &Net, number: usize, fault: Fault) -> anyh
         Fault::Kill => member.kill()?,
         Fault::Pause => member.pause()?,
         Fault::Isolate => others.for_each(disconnect),
-        Fault::Delay => others
-            .for_each(|other| net.set(number, other, Link { delay: Duration::from_secs(2), ..Link::GOOD })),
+        Fault::Delay => others.for_each(|other| {
+            net.set(number, other, Link { delay: Duration::from_millis(2500), ..Link::GOOD })
+        }),
         Fault::BrokenLink => disconnect(number + 1),
         Fault::Stall => delay_syncs(member, "60000 wal")?,
         Fault::StallDatabase => {

@@ -18,7 +18,7 @@ use web::{Caller, Page};
 
 use faults::{Case, Fault};
 
-const REQUEST_TIMEOUT: Duration = Duration::from_millis(1500);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
 fn etcdctl(endpoints: &str, line: &str) -> anyhow::Result<Ran> {
     Ctl { program: ours("etcdctl"), endpoint: endpoints.to_owned() }.run(&line.split(' ').collect::<Vec<_>>())

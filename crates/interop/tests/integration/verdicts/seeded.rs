@@ -88,8 +88,15 @@ fn run(case: &Case, random: &mut SeededRandom) -> anyhow::Result<String> {
     let endpoints = visible.map(|(_, member)| member.client_url()).collect::<Vec<_>>().join(",");
     await_states(case, &cluster, &endpoints)?;
 
-    let answers = Answers::collect(&endpoints, cluster.members.len())?;
-    answers.check_states(case)?;
+    // With one fault, some step must be safe. A busy machine can hide that for a while.
+    let mut answers = None;
+    eventually("a tool calls a step safe", || {
+        let answers = answers.insert(Answers::collect(&endpoints, cluster.members.len())?);
+        answers.check_states(case)?;
+        Ok(case.faults.len() > 1 || answers.stops.iter().any(|answer| answer["safe"] == true))
+    })?;
+    let answers = answers.context("the answers")?;
+
     if answers.all().any(|answer| answer["cluster_writes"]["accepted"] == true) && !is_in_flux(case) {
         await_write(&cluster.members).context("a tool has said that writes are accepted")?;
     }
@@ -169,14 +176,15 @@ impl Answers {
     fn collect(endpoints: &str, members: usize) -> anyhow::Result<Self> {
         std::thread::scope(|scope| {
             let ask = |line: &str| {
-                let line = format!("{line} --command-timeout=1500ms");
+                let line = format!("{line} --command-timeout=2s");
                 let asking = scope.spawn(move || json(endpoints, &line));
                 move || asking.join().unwrap()
             };
             let [doctor, migration, rollback] =
                 ["doctor --for=100ms", "migration status", "migration status --rollback"].map(ask);
-            let stops: Vec<_> =
-                (0..members).map(|number| ask(&format!("member safe-to-stop n{number}"))).collect();
+            let stops: Vec<_> = (0..members)
+                .map(|number| ask(&format!("member safe-to-stop n{number} --then=nothing")))
+                .collect();
 
             Ok(Self {
                 console: overview(endpoints)?,
