@@ -91,7 +91,8 @@ fn run(case: &Case, random: &mut SeededRandom) -> anyhow::Result<String> {
     // With one fault, some step must be safe. A busy machine can hide that for a while.
     let mut answers = None;
     eventually("a tool calls a step safe", || {
-        let answers = answers.insert(Answers::collect(&endpoints, cluster.members.len())?);
+        let timeout = if answers.is_none() || case.faults == [Fault::Delay] { "2s" } else { "6s" };
+        let answers = answers.insert(Answers::collect(&endpoints, cluster.members.len(), timeout)?);
         answers.check_states(case)?;
         Ok(case.faults.len() > 1 || answers.stops.iter().any(|answer| answer["safe"] == true))
     })?;
@@ -150,10 +151,22 @@ fn await_states(case: &Case, cluster: &Cluster, endpoints: &str) -> anyhow::Resu
         states = seen.summaries();
         let has_settled = case.faults.len() > 1 || seen.writes().accepted == Some(true);
         Ok(has_settled
+            && shows_broken_link(case, &seen)
             && !states.is_empty()
             && case.faults.iter().zip(&states).all(|(fault, member)| shows(fault, member.state)))
     });
     waited.with_context(|| format!("{states:?}"))
+}
+
+/// A member notices only after some seconds that a link has become silent.
+fn shows_broken_link(case: &Case, seen: &doctor::state::Cluster) -> bool {
+    let Some(first) = case.faults.iter().position(|fault| *fault == Fault::BrokenLink) else { return true };
+    let member = |number: usize| seen.members.iter().find(|member| member.name == format!("n{number}"));
+
+    member(first).zip(member(first + 1)).is_some_and(|(one, other)| match one.is_linked_with(other) {
+        Some(is_linked) => !is_linked,
+        None => case.has_http_ports,
+    })
 }
 
 fn await_write(members: &[Member]) -> anyhow::Result<()> {
@@ -173,10 +186,10 @@ struct Answers {
 }
 
 impl Answers {
-    fn collect(endpoints: &str, members: usize) -> anyhow::Result<Self> {
+    fn collect(endpoints: &str, members: usize, timeout: &str) -> anyhow::Result<Self> {
         std::thread::scope(|scope| {
             let ask = |line: &str| {
-                let line = format!("{line} --command-timeout=2s");
+                let line = format!("{line} --command-timeout={timeout}");
                 let asking = scope.spawn(move || json(endpoints, &line));
                 move || asking.join().unwrap()
             };
