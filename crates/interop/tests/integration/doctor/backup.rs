@@ -81,7 +81,8 @@ fn checks_that_are_refused_do_not_pass() -> anyhow::Result<()> {
             let ran = run(&url, &[user, &["--only", "members"]].concat())?;
             ensure!(!ran.stdout.contains("nothing wrong"), "{ran:?}");
         }
-        ensure!(expect_well(&url, &["--user", "root:secret"])?.report["well"] == true);
+        let is_well = |seen: &super::Diagnosis| seen.report["well"] == true && seen.ran.code == 0;
+        super::examine_until(&url, &["--user", "root:secret"], "all checks pass", is_well)?;
     }
     Ok(())
 }

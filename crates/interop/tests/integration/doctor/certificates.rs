@@ -89,7 +89,10 @@ fn certificates() -> anyhow::Result<()> {
             ensure!(seen.roots().len() == 1, "{seen:?}");
         }
         let plain = run(&url.replace("https", "http"), &[])?;
-        ensure!(plain.code == 2 && plain.stdout.starts_with("ERROR wrong-scheme"), "{plain:?}");
+        ensure!(
+            plain.code == 2 && crate::doctor::findings(&plain).starts_with("ERROR wrong-scheme"),
+            "{plain:?}"
+        );
     }
     Ok(())
 }

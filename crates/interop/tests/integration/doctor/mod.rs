@@ -61,6 +61,11 @@ fn run(endpoints: &str, args: &[&str]) -> anyhow::Result<Ran> {
     ctl.run(&[&["doctor"], args].concat())
 }
 
+/// Returns the output after its first paragraph, which says whether the cluster accepts writes.
+fn findings(ran: &Ran) -> &str {
+    ran.stdout.split_once("\n\n").map_or("", |(_, rest)| rest)
+}
+
 /// Runs the doctor once, with a short sampling interval unless `args` sets one.
 fn examine(endpoints: &str, args: &[&str]) -> anyhow::Result<Diagnosis> {
     let usual: &[&str] = if args.contains(&"--skip") { &[] } else { &["--skip", MACHINE] };

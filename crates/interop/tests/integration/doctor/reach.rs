@@ -20,7 +20,7 @@ fn addresses() -> anyhow::Result<()> {
         expect_well(&member.authority(), &[])?;
         let https = url.replace("http:", "https:");
         let ran = run(&https, &[])?;
-        ensure!(ran.code == 2 && ran.stdout.starts_with("ERROR wrong-scheme"), "{ran:?}");
+        ensure!(ran.code == 2 && crate::doctor::findings(&ran).starts_with("ERROR wrong-scheme"), "{ran:?}");
         let seen = expect(&format!("{url},http://127.0.0.1:{}", free_port()?), &[], "unreachable")?;
         ensure!(seen.ran.code == 1, "{seen:?}");
         let silent = TcpListener::bind("127.0.0.1:0")?;
