@@ -36,9 +36,9 @@ enum Task {
     },
     /// Regenerate the protobuf code, the reference pages and the CRDs
     Generate,
-    /// Check linearizability and availability with etcd's Go client, under overlapping faults (needs root and FUSE)
+    /// Check linearizability, availability, leases and resource use under random faults (needs root and FUSE)
     Chaos {
-        /// Flags of the test, such as `-time 10m`. `-help` lists them
+        /// Flags of the test, such as `-etcd 3.7 -time 10m`. `-help` lists them
         #[arg(allow_hyphen_values = true, trailing_var_arg = true)]
         flags: Vec<String>,
     },
@@ -123,6 +123,7 @@ fn chaos(flags: &[String]) -> Result<()> {
 
     let mut chaos = std::process::Command::new(program);
     chaos.arg("-bin").arg(target.join("debug")).arg("-out").arg(target.join("chaos-logs"));
+    chaos.arg("-releases").arg(process::cache().join("etcd"));
     run(chaos.args(flags))
 }
 

@@ -3,7 +3,6 @@
 mod agreement;
 mod auth;
 mod backup;
-mod chaos;
 mod clients;
 mod clusters;
 mod console;

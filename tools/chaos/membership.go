@@ -1,0 +1,117 @@
+package main
+
+// Replacing members.
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"os/exec"
+	"regexp"
+	"strings"
+	"time"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+)
+
+// listed returns the ID of m, or 0, and whether it is a learner.
+func listed(m *member) (uint64, bool, error) {
+	list, err := anyMember().client.MemberList(within(2 * time.Second))
+	if err != nil {
+		return 0, false, err
+	}
+	for _, entry := range list.Members {
+		if entry.PeerURLs[0] == m.url(2380) {
+			return entry.ID, entry.IsLearner, nil
+		}
+	}
+	return 0, false, nil
+}
+
+// changeMembership repeats a request until the member list shows its effect.
+func changeMembership(what string, m *member, done func(id uint64, isLearner bool) bool, request func(*clientv3.Client, uint64)) {
+	until(fmt.Sprint(what, " ", m), func() error {
+		id, isLearner, err := listed(m)
+		if err != nil {
+			return err
+		}
+		if !done(id, isLearner) {
+			request(anyMember().client, id)
+			return errors.New("not done")
+		}
+		m.id.Store(id)
+		return nil
+	})
+	say("%s %v: done", what, m)
+}
+
+func addMember(p product, asLearner bool) {
+	m := newMember(p, "existing")
+	changeMembership("add", m, func(id uint64, _ bool) bool { return id != 0 }, func(c *clientv3.Client, _ uint64) {
+		add := c.MemberAdd
+		if asLearner {
+			add = c.MemberAddAsLearner
+		}
+		add(within(time.Second), []string{m.url(2380)})
+	})
+
+	launch(m)
+	changeMembership("promote", m, func(id uint64, isLearner bool) bool { return id != 0 && !isLearner },
+		func(c *clientv3.Client, id uint64) { c.MemberPromote(within(time.Second), id) })
+}
+
+func removeMember(m *member) {
+	m.leaving.Store(true)
+	changeMembership("remove", m, func(id uint64, _ bool) bool { return id == 0 },
+		func(c *clientv3.Client, id uint64) { c.MemberRemove(within(time.Second), id) })
+}
+
+// replaceRunning adds a learner, promotes it, and then removes the old member.
+func replaceRunning(old *member) {
+	addMember(old.product(), true)
+	removeMember(old)
+	old.kill(old.retire)
+}
+
+// replaceLost erases a retcd member's disk, removes the member, and then adds another. The member is first started
+// without its data or on a restored snapshot, which it must refuse. etcd makes no such promise.
+func replaceLost(f fault, restores bool) {
+	m := f.victim
+	m.kill(func() {
+		m.disk.erase()
+		f.hold()
+
+		if restores {
+			restoreSnapshot(m)
+		}
+		checkRefusal(m)
+		m.retire()
+	})
+
+	removeMember(m)
+	addMember(retcd, draw(f.random, true, false))
+}
+
+func restoreSnapshot(m *member) {
+	const path = "/run/snapshot.db"
+	mustRun(exec.Command(*retcdDir+"/etcdctl", "--endpoints", without(members(), m)[0].url(2379), "snapshot", "save", path))
+	mustRun(exec.Command(*retcdDir+"/etcdutl", append([]string{"snapshot", "restore", path}, m.identityFlags()...)...))
+}
+
+func checkRefusal(m *member) {
+	var output strings.Builder
+	cmd := m.command()
+	cmd.Stdout = io.MultiWriter(&output, m.log)
+	cmd.Stderr = cmd.Stdout
+	must(cmd.Start())
+
+	timeout := time.AfterFunc(livenessTimeout, func() { cmd.Process.Kill() })
+	cmd.Wait()
+	timeout.Stop()
+
+	count("refusals checked")
+	remedy := regexp.MustCompile("etcdctl member remove|data-dir used by this member must be removed")
+	if !cmd.ProcessState.Exited() || !remedy.MatchString(output.String()) {
+		violation("refusal", "%v lost its data, but did not exit with a remedy (%v); see %s", m, cmd.ProcessState, m.log.Name())
+	}
+}

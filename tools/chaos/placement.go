@@ -1,0 +1,91 @@
+package main
+
+// Which members run etcd, and which product leads.
+
+import (
+	"fmt"
+	"math/rand"
+	"path/filepath"
+	"time"
+)
+
+type product string
+
+const (
+	retcd product = "retcd"
+	etcd  product = "etcd"
+)
+
+func isMixed() bool { return *etcdRelease != "" }
+
+func products() []product {
+	if isMixed() {
+		return []product{retcd, etcd}
+	}
+	return []product{retcd}
+}
+
+func (p product) binary() string {
+	if p == etcd {
+		return filepath.Join(*releasesDir, *etcdRelease, "etcd")
+	}
+	return filepath.Join(*retcdDir, "etcd")
+}
+
+func (p product) members() []*member {
+	return filter(members(), func(m *member) bool { return m.product() == p })
+}
+
+type placement struct {
+	etcdMembers int
+	leader      product
+}
+
+func placements() (all []placement) {
+	if !isMixed() {
+		return []placement{{leader: retcd}}
+	}
+	for n := 1; n < *size; n++ {
+		all = append(all, placement{etcdMembers: n, leader: retcd}, placement{etcdMembers: n, leader: etcd})
+	}
+	return all
+}
+
+func (p placement) hasFollower(of product) bool {
+	number := p.etcdMembers
+	if of == retcd {
+		number = *size - p.etcdMembers
+	}
+	return number > 1 || number == 1 && p.leader != of
+}
+
+// arrange switches binaries and transfers leadership as needed. It returns the leader.
+func (p placement) arrange(parent *rand.Rand) (current *member) {
+	// The number of draws depends on the cluster's state, which must not affect the caller's draws.
+	r := fork(parent)
+	for len(etcd.members()) < p.etcdMembers {
+		switchBinary(draw(r, retcd.members()...), etcd)
+	}
+	for len(etcd.members()) > p.etcdMembers {
+		switchBinary(draw(r, etcd.members()...), retcd)
+	}
+
+	until(fmt.Sprint("a leader that runs ", p.leader), func() error {
+		if current, _ = awaitLeader(); current.product() == p.leader {
+			return nil
+		}
+		target := draw(r, p.leader.members()...)
+		_, err := current.client.MoveLeader(within(3*time.Second), target.id.Load())
+		current = target
+		return err
+	})
+
+	say("retcd on %v, etcd on %v, %v leads", retcd.members(), etcd.members(), current)
+	count(fmt.Sprintf("placements with %d etcd members, led by %s", p.etcdMembers, p.leader))
+	return current
+}
+
+func switchBinary(m *member, to product) {
+	m.stop(2*time.Second, func() { m.runsEtcd.Store(to == etcd) })
+	settle()
+}
