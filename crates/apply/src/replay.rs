@@ -9,13 +9,13 @@ use std::time::Duration;
 use backend::{Backend, WriteSet};
 use lease::Lessor;
 use membership::ConfChange;
-use mvcc::{CompactionJob, Store};
+use mvcc::{CompactionJob, RevisionEvents, Store};
 use prost::Message as _;
 use proto::etcdserverpb::InternalRaftRequest;
 use types::{ClusterId, CompatVersion, Entry, EntryKind, MemberId};
 
 use crate::restore::{self, RestoreError};
-use crate::{Applier, ApplyError, FatalApplyError, FollowUp, Options, Quota, Shared};
+use crate::{Applied, Applier, ApplyError, FatalApplyError, FollowUp, Options, Quota, Shared};
 
 /// The database is committed after this many bytes of entries, to bound memory use.
 const COMMIT_BYTES: usize = 16 << 20;
@@ -78,6 +78,11 @@ impl Replayer {
         &self.applier.backend
     }
 
+    #[doc(hidden)]
+    pub fn store(&self) -> &Store {
+        &self.applier.store
+    }
+
     pub fn revision(&self) -> i64 {
         self.applier.store.current_revision()
     }
@@ -94,8 +99,20 @@ impl Replayer {
 
     /// Applies an entry. The database is committed only if the entry is a compaction, which creates no revision.
     pub fn apply(&mut self, entry: &Entry) -> Result<(), FatalApplyError> {
-        let Some(FollowUp::Compact(job)) = self.apply_in_memory(entry)? else { return Ok(()) };
-        self.compact(job).map_err(|source| FatalApplyError::Store { index: entry.index, source })
+        self.apply_with_events(entry).map(drop)
+    }
+
+    /// Like [`Replayer::apply`], and returns the changes to keys.
+    #[doc(hidden)]
+    pub fn apply_with_events(
+        &mut self,
+        entry: &Entry,
+    ) -> Result<Option<Arc<RevisionEvents>>, FatalApplyError> {
+        let applied = self.apply_in_memory(entry)?;
+        if let Some(FollowUp::Compact(job)) = applied.follow_up {
+            self.compact(job).map_err(|source| FatalApplyError::Store { index: entry.index, source })?;
+        }
+        Ok(applied.events)
     }
 
     /// Applies an entry only to learn its outcome. The caller must not commit afterwards.
@@ -118,7 +135,7 @@ impl Replayer {
         Ok(())
     }
 
-    fn apply_in_memory(&mut self, entry: &Entry) -> Result<Option<FollowUp>, FatalApplyError> {
+    fn apply_in_memory(&mut self, entry: &Entry) -> Result<Applied, FatalApplyError> {
         let had_auth = self.applier.shared.auth().is_enabled();
         let adds_learner = self.adds_further_learner(entry);
         let has_later_auth = had_auth && self.has_later_auth_revision(entry);
@@ -139,7 +156,7 @@ impl Replayer {
         if has_later_auth || (may_have_succeeded && request().as_ref().is_some_and(changes_auth)) {
             self.last_ambiguous_auth = Some(entry.index);
         }
-        Ok(applied.follow_up)
+        Ok(applied)
     }
 
     /// Whether such an entry was accepted depends on `--max-learners` at that time.

@@ -12,12 +12,12 @@ use std::time::Duration;
 
 use backup::Moment;
 use backup::age::AgeError;
-use backup::chunk::{Builder, Header};
+use backup::chunk::{Builder, Header, Provenance};
+use backup::redact::redacted;
 use bytes::Bytes;
 use types::{Entry, LogPosition};
 
 use crate::entry_times::EntryTimes;
-use crate::redact::redacted;
 use crate::shipper::Shipping;
 use crate::tap::Batch;
 use crate::wal_reader;
@@ -26,13 +26,15 @@ use crate::wal_reader;
 const CHUNK_BYTES: usize = 8 << 20;
 /// Entries that cannot be read from the WAL for this long are considered lost.
 const WAL_READ_TIMEOUT: Duration = Duration::from_secs(5);
+/// A time that is less precise than this many milliseconds is archived as a range.
+const PRECISION_MS: u64 = 2000;
 
 /// Tracks the position in the archive, and builds the next chunk.
 pub struct Chunker {
     pub timeline: u64,
     /// The last archived entry.
     pub stored: LogPosition,
-    /// When the last archived entry was applied.
+    /// The entries that are not archived yet were applied after this time.
     time: Moment,
     /// The archive has every entry that was committed before this time.
     pub until: Moment,
@@ -103,8 +105,8 @@ impl Chunker {
     /// Records that the chunk was uploaded. Returns whether more entries are already waiting.
     pub fn mark_uploaded(&mut self) -> bool {
         let Some((header, _)) = self.chunk.take() else { return false };
-        (self.stored, self.time) = (header.last, header.last_time);
-        self.complete_until(header.last_time);
+        (self.stored, self.time) = (header.last, header.provenance.earliest(header.last_time));
+        self.complete_until(self.time);
         header.revision.is_none() || !self.waiting.is_empty()
     }
 
@@ -202,22 +204,28 @@ impl Chunker {
         (builder, revision)
     }
 
-    /// Encodes entries that were read from the WAL, with estimated times.
+    /// Encodes entries that were read from the WAL, as far as their times are equally certain.
     fn encode_from_wal(
         &self,
         shipping: &Shipping,
         entries: &[Entry],
         times: &EntryTimes,
     ) -> (Builder, Option<i64>) {
-        let mut builder = self.builder(shipping);
-        // The entries from the WAL were applied before the first waiting batch, so the time of that batch is the upper
-        // limit for their estimated times.
-        let latest = self.waiting.front().map_or(Moment(u64::MAX), |batch| batch.time);
+        // The entries from the WAL were applied before the first waiting batch.
+        let limit = self.waiting.front().map_or_else(|| shipping.host.wall_clock(), |batch| batch.time);
+        let time_of = |entry: &Entry| {
+            let (earliest, latest) = times.bounds(entry.index);
+            let earliest = earliest.unwrap_or(self.time);
+            let latest = latest.unwrap_or(limit).min(limit);
+            let is_precise = latest.0.saturating_sub(earliest.0) <= PRECISION_MS;
+            (latest, if is_precise { Provenance::Recorded } else { Provenance::Bounded { earliest } })
+        };
+
+        let (_, chunk_provenance) = time_of(&entries[0]);
+        let mut builder = self.builder(shipping).with_provenance(chunk_provenance);
         for entry in entries {
-            // `times` holds samples of when entries were applied. An entry that is older than the first sample gets the
-            // time of the last archived entry.
-            let time = times.time_of(entry.index).unwrap_or(self.time).min(latest);
-            if !builder.takes(time) {
+            let (time, provenance) = time_of(entry);
+            if provenance != chunk_provenance || !builder.takes(time) {
                 break;
             }
             builder.push(time, &redacted(entry));

@@ -1,7 +1,8 @@
 //! Samples when entries were applied. The WAL has no timestamps, so entries that are uploaded from it get their times
-//! from here.
+//! from here. An index has up to two samples: when it was first seen, and when it was last seen. An entry was applied
+//! between the last sample before it and the first that includes it, and no time is ever guessed.
 //!
-//! While there is a backlog, the samples are also saved to a file, in case the member is killed before the object
+//! While there is a backlog, the samples are also saved to a file, in case the member stops before the object
 //! storage is available again. The file is `backup-times` in the member directory. Each sample in it is an index and a
 //! Unix time in milliseconds, both as big-endian 64-bit integers.
 
@@ -13,7 +14,7 @@ use std::time::Duration;
 
 use backend::Backend;
 use backup::Moment;
-use env::{Disk, OpenMode};
+use env::{Clock, Disk, OpenMode};
 use parking_lot::Mutex;
 
 use crate::Host;
@@ -25,9 +26,10 @@ const INTERVAL: Duration = Duration::from_millis(250);
 /// The maximum number of samples. When it is exceeded, every other sample is dropped. Times then become less precise,
 /// and memory use stays at about 3 MiB.
 const MAX_SAMPLES: usize = 200_000;
-/// The samples are saved to the file only if there are more than this many, which corresponds to a backlog of ten
-/// seconds.
-const MAX_UNSAVED_SAMPLES: usize = 40;
+/// The number of samples after which the file is updated.
+const SAMPLES_PER_SAVE: usize = 40;
+/// A running member saves its samples only if an entry has waited this long for its upload, in milliseconds.
+const BACKLOG_MS: u64 = 3000;
 const FILE: &str = "backup-times";
 const SAMPLE_BYTES: usize = 16;
 
@@ -37,43 +39,66 @@ pub struct EntryTimes {
     samples: VecDeque<(u64, Moment)>,
 }
 
-impl EntryTimes {
+/// Takes the samples, and keeps the file up to date.
+pub struct Sampler {
+    pub times: Mutex<EntryTimes>,
+    backend: Backend,
+    clock: Arc<dyn Clock>,
+    file: File,
+}
+
+impl Sampler {
     /// Loads the saved samples and starts a task that adds new ones. The task runs until the runtime shuts down,
     /// regardless of the state of the object storage.
-    pub fn start_sampling(backend: Backend, host: &dyn Host, member_dir: &Path) -> Arc<Mutex<Self>> {
-        let (clock, file) = (host.clock().clone(), File::new(host.disk().clone(), member_dir));
-        let mut times = Self { samples: file.read().unwrap_or_default() };
-        times.resume(backend.consistent_position().index);
-        let times = Arc::new(Mutex::new(times));
-        let kept = times.clone();
+    pub fn start(backend: Backend, host: &dyn Host, member_dir: &Path) -> Arc<Self> {
+        let file = File::new(host.disk().clone(), member_dir);
+        let times = Mutex::new(EntryTimes { samples: file.read().unwrap_or_default() });
+        let sampler = Arc::new(Self { times, backend, clock: host.clock().clone(), file });
+
+        let running = sampler.clone();
         tokio::spawn(async move {
             loop {
-                for _ in 0..MAX_UNSAVED_SAMPLES {
-                    kept.lock().record(backend.consistent_position().index, wall_clock(&*clock));
+                for _ in 0..SAMPLES_PER_SAVE {
+                    running.sample();
                     tokio::time::sleep(INTERVAL).await;
                 }
-                let samples = kept.lock().samples.clone();
-                // Errors are ignored. Without the file, times are only less precise after a crash.
-                let _ =
-                    if samples.len() > MAX_UNSAVED_SAMPLES { file.write(&samples) } else { file.remove() };
+                running.save(BACKLOG_MS);
             }
         });
-        times
+        sampler
     }
 
-    /// Assigns a time to the entries up to `index` that have no sample because the member restarted. The previous
-    /// process applied them shortly after it saved its last sample, so they get the time of that sample.
-    fn resume(&mut self, index: u64) {
-        if let Some((_, last)) = self.samples.back().copied() {
-            self.record(index, last);
-        }
+    /// Saves the times of all entries that are not uploaded.
+    pub fn finish(&self) {
+        self.sample();
+        self.save(0);
     }
 
-    /// Records that every entry up to `index` was applied by `now`.
+    fn sample(&self) {
+        self.times.lock().record(self.backend.consistent_position().index, wall_clock(&*self.clock));
+    }
+
+    fn save(&self, backlog_ms: u64) {
+        let samples = self.times.lock().samples.clone();
+        let oldest = samples.iter().find(|(index, _)| *index > samples[0].0);
+        let has_backlog =
+            oldest.is_some_and(|(_, time)| time.0.abs_diff(wall_clock(&*self.clock).0) >= backlog_ms);
+
+        // Errors are ignored. Without the file, the bounds are only wider after a restart.
+        let _ = if has_backlog { self.file.write(&samples) } else { self.file.remove() };
+    }
+}
+
+impl EntryTimes {
+    /// Records that `index` is the last applied entry at `now`.
     pub fn record(&mut self, index: u64, now: Moment) {
-        if self.samples.back().is_some_and(|(last, _)| *last >= index) {
+        if self.samples.back().is_some_and(|(last, _)| *last > index) {
             return;
         }
+        if self.samples.iter().nth_back(1).is_some_and(|(first_seen, _)| *first_seen == index) {
+            self.samples.pop_back();
+        }
+
         self.samples.push_back((index, now));
         if self.samples.len() > MAX_SAMPLES {
             let mut keep = false;
@@ -84,10 +109,11 @@ impl EntryTimes {
         }
     }
 
-    /// Returns the time of the first sample that includes `index`, or `None` if the entry is outside the sampled range.
-    pub fn time_of(&self, index: u64) -> Option<Moment> {
+    /// Returns the times between which an entry was applied, as far as the samples show.
+    pub fn bounds(&self, index: u64) -> (Option<Moment>, Option<Moment>) {
         let position = self.samples.partition_point(|(sampled, _)| *sampled < index);
-        self.samples.get(position).filter(|_| position > 0).map(|(_, time)| *time)
+        let time = |position: usize| self.samples.get(position).map(|(_, time)| *time);
+        (position.checked_sub(1).and_then(time), time(position))
     }
 
     /// Drops the samples that are needed only for entries up to `index`.
@@ -133,20 +159,23 @@ mod tests {
 
     use super::*;
 
+    fn bounds(times: &EntryTimes, index: u64) -> [u64; 2] {
+        <[_; 2]>::from(times.bounds(index)).map(|time| time.unwrap_or_default().0)
+    }
+
     #[test]
-    fn an_entry_gets_the_time_of_the_next_sample() {
+    fn an_entry_lies_between_two_samples() {
         let mut times = EntryTimes::default();
-        for (index, second) in [(10, 1), (10, 2), (15, 3), (20, 4)] {
+        for (index, second) in [(10, 1), (10, 2), (10, 7), (15, 8), (20, 9)] {
             times.record(index, Moment(second));
         }
-        let all = |times: &EntryTimes| {
-            [10, 11, 15, 16, 21].map(|index| times.time_of(index).map_or(0, |time| time.0))
-        };
-        assert_eq!(all(&times), [0, 3, 3, 4, 0], "the first sample only marks the start");
+
+        let all = |times: &EntryTimes| [10, 11, 15, 16, 21].map(|index| bounds(times, index));
+        assert_eq!(all(&times), [[0, 1], [7, 8], [7, 8], [8, 9], [9, 0]]);
         times.forget(14);
-        assert_eq!(all(&times), [0, 3, 3, 4, 0]);
+        assert_eq!(all(&times)[2..], [[7, 8], [8, 9], [9, 0]]);
         times.forget(17);
-        assert_eq!(all(&times), [0, 0, 0, 4, 0]);
+        assert_eq!(times.samples.len(), 2);
     }
 
     #[test]
@@ -154,7 +183,7 @@ mod tests {
         let mut times = EntryTimes::default();
         (0..1_000_000).for_each(|number| times.record(number, Moment(number)));
         assert!(times.samples.len() <= MAX_SAMPLES);
-        let time = times.time_of(1000).unwrap().0;
+        let [_, time] = bounds(&times, 1000);
         assert!((1000..1000 + 256).contains(&time), "the oldest times are the least precise: {time}");
     }
 
@@ -164,10 +193,13 @@ mod tests {
         assert!(file.read().is_err(), "the file does not exist yet");
         file.write(&VecDeque::from([(10, Moment(1)), (1 << 40, Moment(1_797_751_503_123))])).unwrap();
         let mut times = EntryTimes { samples: file.read().unwrap() };
-        times.resume((1 << 40) + 7);
         times.record((1 << 40) + 9, Moment(1_797_751_600_000));
-        let found = [11, (1 << 40) + 7, (1 << 40) + 8].map(|index| times.time_of(index).unwrap().0);
-        assert_eq!(found, [1_797_751_503_123, 1_797_751_503_123, 1_797_751_600_000]);
+        assert_eq!(bounds(&times, 11), [1, 1_797_751_503_123]);
+        assert_eq!(
+            bounds(&times, (1 << 40) + 7),
+            [1_797_751_503_123, 1_797_751_600_000],
+            "it was not sampled before the crash"
+        );
         file.remove().unwrap();
         file.remove().unwrap();
     }

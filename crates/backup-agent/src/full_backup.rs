@@ -27,6 +27,8 @@ const PIECES_AHEAD: usize = 8;
 /// How long one step of an upload may take. A stalled upload must not keep its snapshot forever, because the database
 /// file grows while a snapshot is held.
 const STEP_TIMEOUT: Duration = Duration::from_secs(300);
+/// Covers the last part, the completion, and the check whether the object exists. The snapshot is released by then.
+const FINISH_TIMEOUT: Duration = STEP_TIMEOUT.saturating_mul(3);
 
 /// The reason why a full backup failed.
 #[derive(Debug, thiserror::Error)]
@@ -114,7 +116,9 @@ impl FullUploader {
             upload.abort().await;
             return Err(error);
         }
-        tokio::time::timeout(STEP_TIMEOUT, upload.finish()).await.map_err(|_| FullBackupError::Stalled)??;
+        tokio::time::timeout(FINISH_TIMEOUT, upload.finish())
+            .await
+            .map_err(|_| FullBackupError::Stalled)??;
         baseline.full_backup_stored();
         Ok(name)
     }

@@ -39,7 +39,7 @@ pub async fn revisions_at(
             let header = chunk.map_err(|error| format!("{name}: {error}"))?.header;
             if header.last.index > plan.full.name.index {
                 spans.push(Span {
-                    first: header.first_time,
+                    first: header.provenance.earliest(header.first_time),
                     last: header.last_time,
                     revision: header.revision,
                 });

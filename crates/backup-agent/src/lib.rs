@@ -8,6 +8,7 @@
 //!             database ──full backups────┘
 //! ```
 //! The member never waits for the object storage. Entries that do not fit into the [`Tap`] are read from the WAL later.
+//! The member keeps them there while its disk has space ([`Agent::archived_index`]).
 //! If the WAL no longer has them, the archive has a gap and the agent takes a full backup. No failure of the backup
 //! stops the member: see [`Agent`] and [`panics`].
 //!
@@ -36,9 +37,9 @@ mod host;
 mod keyless;
 mod leader_contact;
 mod maintenance;
+mod memory_guard;
 pub mod panics;
 mod rate;
-mod redact;
 mod repair_source;
 mod revision_times;
 mod rpc;

@@ -3,11 +3,11 @@
 
 use std::time::Duration;
 
-use backup::Moment;
 use backup::layout::FullName;
 use backup::maintenance::{Pass, maintain};
 use backup::members::Combined;
 use backup::store::StoreError;
+use backup::{Catalog, Moment};
 use telemetry::log;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -295,7 +295,7 @@ impl Maintenance {
         }
         let Some(catalog) = pass.catalog.filter(|_| expected > 0) else { return };
         let run = catalog.runs(timeline).last().copied();
-        reporter.set_window_start(run.map(|run| run.from.time));
+        reporter.set_window_start(window_start(&catalog, timeline, reporter.report().window_start));
         catalog.fulls(timeline).last().into_iter().for_each(|full| reporter.set_last_full(full.name.time));
         // If objects were deleted or damaged, the newest entries cannot be replayed on the last full backup, so a new
         // one is needed.
@@ -329,6 +329,22 @@ impl Maintenance {
                 Some((tokio::task::spawn_blocking(move || scratch_restore.verify(timeline)), now));
         }
     }
+}
+
+/// Returns the time since which every point can be restored. For the period that this pass has not listed, it relies on
+/// `previous`, which earlier passes have established.
+fn window_start(catalog: &Catalog, timeline: u64, previous: Moment) -> Option<Moment> {
+    let runs = catalog.runs(timeline);
+    let listed = runs.last()?.from;
+    let earlier = catalog.fulls(timeline).iter().rfind(|full| full.name.index < listed.index);
+    if previous == Moment::default() || earlier.is_none_or(|full| catalog.lists_logs_after(&full.name)) {
+        return Some(listed.time);
+    }
+
+    // Pruning moves the start to the oldest full backup that log objects still follow.
+    let first_entry = catalog.logs(timeline).first().map_or(listed.index, |log| log.name.first);
+    let oldest = runs.iter().find(|run| run.from.index + 1 >= first_entry).map_or(listed, |run| run.from);
+    Some(previous.max(oldest.time).min(listed.time))
 }
 
 /// Returns the delay after a failed full backup, given the number of consecutive failures before it.

@@ -8,13 +8,13 @@ use std::sync::Arc;
 
 use backup::chunk::Chunks;
 use backup::layout::Name;
+use backup::redact::redacted;
 use backup::restore::{Event, restore};
 use backup::store::{Missing, Store};
 use backup::{Catalog, Target};
 use env::Disk;
 use types::{Entry, LogPosition};
 
-use crate::redact::redacted;
 use crate::{Settings, wal_reader};
 
 /// The number of archived entries that are compared with the WAL.
@@ -48,8 +48,17 @@ impl Settings {
         let wal_start =
             wal::segments(&**disk, wal_dir).map_err(text)?.first().map_or(0, |name| name.first_index);
         runtime.block_on(async {
-            let mut catalog = store.survey().await.map_err(text)?;
-            for line in catalog.restorable_lines().rev().collect::<Vec<_>>() {
+            let outline = store.outline().await.map_err(text)?;
+            for line in outline.restorable_lines().rev() {
+                let mut catalog =
+                    store.survey_for(Target::Index(committed.index), Some(line)).await.map_err(text)?;
+                // The last archived entries may precede the newest full backup.
+                if let Some(full) =
+                    outline.fulls(line).iter().rfind(|full| full.name.index <= committed.index)
+                {
+                    store.extend_before(&mut catalog, &full.name).await.map_err(text)?;
+                }
+
                 let mut archived = last_entries(&store, &catalog, line, committed.index).await?;
                 archived.retain(|entry| entry.index > wal_start);
                 let Some(last) =

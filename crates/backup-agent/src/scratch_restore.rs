@@ -3,6 +3,7 @@
 //!
 //! Replaying entries is slow, so it runs on a blocking thread, in a directory that is deleted afterwards. Only one
 //! restore runs at a time. It is cancelled when free space runs low, because a full disk would stop the member.
+//! [`MemoryGuard`] does the same for memory.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -11,7 +12,7 @@ use std::time::Duration;
 use backend::Backend;
 use backup::layout::{MarkName, Name};
 use backup::records::{self, Mark};
-use backup::restore::{Event, Restored, restore};
+use backup::restore::{Event, Restored, restore_observed};
 use backup::store::Store;
 use backup::timeline::{ChoiceError, Timelines};
 use backup::verify::verify;
@@ -32,6 +33,7 @@ use types::CompatVersion;
 use crate::Host;
 use crate::keyless;
 use crate::leader_contact::LeaderContact;
+use crate::memory_guard::MemoryGuard;
 use crate::tap::Tap;
 
 /// How long to wait for recently committed entries to reach the archive, and for another restore to finish.
@@ -246,24 +248,13 @@ impl ScratchRestore {
     ) -> Result<Restored, String> {
         let (target, timeline) = self.target(timeline, request).await?;
         let (mut catalog, plan) = self.plan(target, timeline).await?;
-        let mut is_verified = true;
-        let mut notify = |event: Event<'_>| is_verified &= !matches!(event, Event::Unverified { .. });
-        let restored = restore(&self.store, &mut catalog, plan, self.disk.clone(), file, &mut notify).await;
-        if !is_verified {
-            return Err("the data at that point depends on whether etcdutl auth was run, which the archive does not show. \
-                        Choose another point, or use etcdutl backup restore".to_owned());
-        }
+        let mut guard = MemoryGuard::new(&*self.host).replaying(&plan);
+        let replayed = restore_observed(&self.store, &mut catalog, plan, self.disk.clone(), file, &mut guard)
+            .await
+            .map_err(text)?;
 
-        // A restore that stops at a gap is still correct if it reached exactly the requested revision.
-        let is_asked =
-            |restored: &Restored| matches!(target, Target::Revision(asked) if asked == restored.revision);
-        match restored.map_err(text)? {
-            restored if restored.is_short && !is_asked(&restored) => Err(format!(
-                "log entries in the archive are damaged or missing, so the restore reaches only revision {}",
-                restored.revision
-            )),
-            restored => Ok(restored),
-        }
+        replayed.require_exact(target, false)?;
+        Ok(replayed.restored)
     }
 
     /// Plans a restore to `target`, in `timeline` or an earlier one. The archive lags slightly behind the cluster, so
@@ -274,7 +265,7 @@ impl ScratchRestore {
         loop {
             let started = Instant::now();
             contact.poll();
-            let catalog = self.store.survey().await.map_err(text)?;
+            let catalog = self.store.survey_for(target, None).await.map_err(text)?;
             // If the cluster is idle, the uploading member confirms only every 30 seconds that the archive is complete.
             // To avoid waiting for that confirmation, check whether the plan includes every entry that this member has
             // applied.
@@ -294,6 +285,9 @@ impl ScratchRestore {
                 found => found,
             };
             let error = match found {
+                Ok(plan) if !catalog.lists_logs_after(&plan.full.name) => {
+                    return Err("the archive is too large for a member to find that point; use etcdutl backup restore, or etcdctl backup undo --archive".to_owned());
+                }
                 // An earlier timeline gets no more entries, so there is nothing to wait for.
                 Ok(plan) if plan.line != timeline || has_all(&plan) => return Ok((catalog, plan)),
                 Ok(plan) if plan.is_complete(&self.store, &catalog).await.map_err(text)? => {
@@ -315,6 +309,9 @@ impl ScratchRestore {
     /// Restores the newest part of a timeline and compares the result with the newest full backup. Returns the first
     /// problem as the error.
     pub fn verify(&self, timeline: u64) -> Result<(), String> {
+        MemoryGuard::new(&*self.host)
+            .require(self.host.metrics().memory_index.get().unsigned_abs())
+            .map_err(text)?;
         let scratch_dir = self.scratch_dir(2)?;
         let mut damage = None;
         let mut on_event = |event: Event<'_>| {
@@ -323,7 +320,10 @@ impl ScratchRestore {
             }
         };
         let results = Handle::current().block_on(self.while_space_remains(async {
-            let mut catalog = self.store.survey().await.map_err(text)?;
+            let mut catalog = self.store.survey_for(Target::Newest, Some(timeline)).await.map_err(text)?;
+            if let Some(newest) = catalog.fulls(timeline).last().copied() {
+                self.store.extend_before(&mut catalog, &newest.name).await.map_err(text)?;
+            }
             keep_newest(&mut catalog, timeline);
             verify(&self.store, &mut catalog, timeline, &self.disk, &scratch_dir.dir, &mut on_event)
                 .await

@@ -18,9 +18,10 @@ use backup::age::AgeError;
 use backup::attach::{AttachError, Attached, Known, Own, Situation, attach_with};
 use backup::chunk::{Header, Rules, fingerprint};
 use backup::claim::{self, Claim, Role};
-use backup::layout::{LogName, Name};
+use backup::layout::Name;
 use backup::members;
 use backup::records::{self, Manifest, Origin, Report, Shipper};
+use backup::redact::redacted;
 use backup::store::{Store, StoreError};
 use env::real::OsRandom;
 use env::{Clock, Random as _};
@@ -38,7 +39,6 @@ use crate::full_backup::FullUploader;
 use crate::holder_link::HolderLink;
 use crate::leader_contact::LeaderContact;
 use crate::maintenance::Maintenance;
-use crate::redact::redacted;
 use crate::scratch_restore::ScratchRestore;
 use crate::status::{Operation, Reporter};
 use crate::tap::Tap;
@@ -443,7 +443,7 @@ impl Shipping {
                     let is_encrypted = match encrypted.get(&attached.line) {
                         Some(is_encrypted) => *is_encrypted,
                         None => {
-                            let catalog = store.survey().await.map_err(AttachError::from)?;
+                            let catalog = store.outline().await.map_err(AttachError::from)?;
                             let newest = catalog.all_fulls().iter().max_by_key(|full| full.name.time);
                             newest.is_some_and(|full| full.name.encrypted)
                         }
@@ -697,14 +697,7 @@ impl Shipping {
             }
         }
         let Some((header, bytes)) = chunker.chunk().cloned() else { return Ok(Shipped::Nothing) };
-        let name = LogName {
-            level: 0,
-            line: header.line,
-            first: header.first(),
-            last: header.last.index,
-            revision: header.revision,
-            time: header.last_time,
-        };
+        let name = header.object_name();
         self.check_mount(state).await?;
         let store = &self.options.store;
         let mut put = pin!(store.put_log(name, bytes));

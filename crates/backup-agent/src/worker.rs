@@ -12,7 +12,7 @@ use crate::Host;
 use crate::baseline::Baseline;
 use crate::clock_check::ClockCheck;
 use crate::destination::Destination;
-use crate::entry_times::EntryTimes;
+use crate::entry_times::Sampler;
 use crate::full_backup::FullUploader;
 use crate::holder_link::HolderLink;
 use crate::rpc::ArchiveHandler;
@@ -74,6 +74,7 @@ impl Worker {
         self.tap.open();
         let baseline = self.baseline.clone();
         baseline.save();
+        let sampler = Sampler::start(self.setup.store.backend().clone(), &*self.host, &self.setup.member_dir);
 
         let (mut stopping, closing) = (self.stopping.clone(), watch::Sender::new(false));
         let stop_deadline = async move {
@@ -82,9 +83,11 @@ impl Worker {
             tokio::time::sleep(LAST_ENTRIES_TIMEOUT).await;
         };
         tokio::select! {
-            () = self.ship(closing.clone()) => {}
+            () = self.ship(&sampler, closing.clone()) => {}
             () = stop_deadline => log::warn!("timed out uploading the last log entries to the backup archive while stopping"),
         }
+        sampler.finish();
+
         // Abort unfinished multipart uploads, because the storage provider charges for their parts until they are
         // aborted.
         closing.send_replace(true);
@@ -92,15 +95,14 @@ impl Worker {
         baseline.save();
     }
 
-    async fn ship(self, closing: watch::Sender<bool>) {
-        let (backend, member_dir) = (self.setup.store.backend().clone(), &self.setup.member_dir);
-        let times = EntryTimes::start_sampling(backend, &*self.host, member_dir);
-        let destination = Destination::new(self.host.disk().clone(), member_dir, &self.settings.url);
+    async fn ship(self, sampler: &Sampler, closing: watch::Sender<bool>) {
+        let destination =
+            Destination::new(self.host.disk().clone(), &self.setup.member_dir, &self.settings.url);
         let Some(store) = self.open(&destination).await else { return };
         let handler = self.handler.clone();
         let shipping = self.into_shipping(store, destination, closing);
         handler.get_or_init(|| Arc::new(ArchiveHandler::new(&shipping)));
-        shipping.run(&times).await;
+        shipping.run(&sampler.times).await;
     }
 
     /// Builds the state of the upload loop for the open archive `store`.

@@ -20,6 +20,7 @@ use std::collections::BTreeMap;
 use types::{ClusterId, LogPosition};
 
 use crate::chunk::{Chunks, Header};
+use crate::focus::Focus;
 use crate::layout::{LogName, Name};
 use crate::records::{self, Cause, Line, LineRecord, Manifest, Origin, Parent, RecordError};
 use crate::store::{Created, Store, StoreError};
@@ -461,8 +462,12 @@ async fn last_chunk(
     }
     // The timeline's last log object was not found among the recent uploads, perhaps because it was merged into a
     // larger object and deleted. Search the merged objects too.
+    let focus = match catalog.fulls(line).last().filter(|_| shipped == 0) {
+        Some(full) => Focus::around(full.name.time, None),
+        None => Focus::around(since, (catalog.all_lines().last() > Some(&line)).then_some(since)),
+    };
     let surveyed = async |limits| {
-        let survey = store.survey_within(limits).await?;
+        let survey = store.survey_focused(store.outline().await?, limits, focus).await?;
         let mut logs: Vec<_> = survey.catalog.logs(line).iter().map(|log| log.name).collect();
         logs.sort_by_key(|log| std::cmp::Reverse((log.last, log.first)));
         first_readable(store, logs).await

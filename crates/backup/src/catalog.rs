@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 use crate::Moment;
+use crate::focus::Scope;
 use crate::layout::{FullName, LogName, MarkName, Name};
 
 /// A stored object and its size.
@@ -63,6 +64,7 @@ pub struct Catalog {
     pub strangers: Vec<String>,
     /// The time of the newest write, by the clock of the object storage.
     pub(crate) written: Option<Moment>,
+    pub(crate) scope: Scope,
 }
 
 impl FullName {

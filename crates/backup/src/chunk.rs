@@ -21,6 +21,8 @@
 //!             length of the content     u64, before compression and encryption
 //!             length of the body        u64
 //!             sha256 of the body        32 bytes
+//!             provenance (optional)     u8 u64; 1: the times are upper bounds, and the number is the lower bound;
+//!                                       2: imported; 3: imported and not verified. 2 and 3 have format number 3
 //!             checksum of the header    u32, crc32c of all preceding bytes
 //! body        records                   kind u8, length u32, content
 //! ```
@@ -43,11 +45,13 @@ use bytes::{Buf as _, BufMut as _, Bytes};
 use types::{ClusterId, CompatVersion, Entry, EntryKind, LogPosition, MemberId};
 
 use crate::age::{self, AgeError, Identity, Recipient};
-use crate::{FORMAT, Moment};
+use crate::layout::LogName;
+use crate::{FORMAT, IMPORT_FORMAT, Moment};
 
 const MAGIC: [u8; 8] = *b"RETCDLOG";
-/// Length of the header as this version writes it.
+/// Length of the header without its optional fields.
 pub const HEADER_LEN: usize = 156;
+const PROVENANCE_LEN: usize = 9;
 const CHECKSUM_LEN: usize = 4;
 /// The length of the kind and length fields that precede each record.
 const FRAME_LEN: usize = 5;
@@ -74,6 +78,50 @@ pub struct Rules {
     pub minimum_ttl_seconds: u32,
 }
 
+/// How the entries of a chunk and their times were obtained.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[doc(hidden)]
+pub enum Provenance {
+    /// A member noted the times while it applied the entries.
+    Recorded,
+    /// Each entry was applied between `earliest` and its stated time.
+    Bounded { earliest: Moment },
+    /// The entries are from a copied WAL, and have the time of the import. They are verified if their replay has matched
+    /// a later snapshot.
+    Imported { is_verified: bool },
+}
+
+impl Provenance {
+    /// Returns the earliest time at which an entry with the stated `time` may have been applied.
+    pub fn earliest(self, time: Moment) -> Moment {
+        match self {
+            Self::Recorded => time,
+            Self::Bounded { earliest } => earliest,
+            Self::Imported { .. } => Moment::default(),
+        }
+    }
+
+    fn read(mut fields: &[u8]) -> Self {
+        match (fields.len() >= PROVENANCE_LEN).then(|| fields.get_u8()) {
+            Some(1) => Self::Bounded { earliest: Moment(fields.get_u64()) },
+            Some(2) => Self::Imported { is_verified: true },
+            Some(3) => Self::Imported { is_verified: false },
+            _ => Self::Recorded,
+        }
+    }
+
+    fn write(self, out: &mut Vec<u8>) {
+        let (kind, number) = match self {
+            Self::Recorded => return,
+            Self::Bounded { earliest } => (1, earliest.0),
+            Self::Imported { is_verified: true } => (2, 0),
+            Self::Imported { is_verified: false } => (3, 0),
+        };
+        out.put_u8(kind);
+        out.put_u64(number);
+    }
+}
+
 /// The metadata of a chunk, which can be read without decrypting it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Header {
@@ -97,6 +145,8 @@ pub struct Header {
     pub first_time: Moment,
     /// When the last entry was applied.
     pub last_time: Moment,
+    #[doc(hidden)]
+    pub provenance: Provenance,
     packing: u8,
     content_len: u64,
     body_len: u64,
@@ -122,7 +172,9 @@ pub enum ChunkError {
         at: usize,
     },
     /// A later version of retcd wrote the chunk.
-    #[error("format {found} is newer than format {FORMAT}, which this version supports: use a newer retcd")]
+    #[error(
+        "format {found} is newer than format {IMPORT_FORMAT}, which this version supports: use a newer retcd"
+    )]
     Newer {
         /// The chunk's format number.
         found: u16,
@@ -188,12 +240,20 @@ impl Builder {
             revision: None,
             first_time: Moment::default(),
             last_time: Moment::default(),
+            provenance: Provenance::Recorded,
             packing: 0,
             content_len: 0,
             body_len: 0,
             sha256: [0; 32],
         };
         Self { header, content: Vec::new(), term: before.term }
+    }
+
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_provenance(mut self, provenance: Provenance) -> Self {
+        self.header.provenance = provenance;
+        self
     }
 
     /// Whether an entry with this time can be added. It cannot if the clock was set back.
@@ -273,7 +333,7 @@ impl Builder {
         }
         self.header.body_len = body.len() as u64;
         self.header.sha256.copy_from_slice(digest::digest(&SHA256, &body).as_ref());
-        let mut out = Vec::with_capacity(HEADER_LEN + body.len());
+        let mut out = Vec::with_capacity(HEADER_LEN + PROVENANCE_LEN + body.len());
         self.header.write(&mut out);
         out.extend_from_slice(&body);
         Ok((self.header, out.into()))
@@ -313,6 +373,19 @@ impl Header {
         self.before.index + 1
     }
 
+    /// Returns the name of an unmerged object that holds only this chunk.
+    #[doc(hidden)]
+    pub fn object_name(&self) -> LogName {
+        LogName {
+            level: 0,
+            line: self.line,
+            first: self.first(),
+            last: self.last.index,
+            revision: self.revision,
+            time: self.last_time,
+        }
+    }
+
     /// Whether reading the entries requires a private key.
     pub fn is_encrypted(&self) -> bool {
         self.packing & ENCRYPTED != 0
@@ -321,9 +394,15 @@ impl Header {
     fn write(&self, out: &mut Vec<u8>) {
         let start = out.len();
         let release = self.rules.compat.cluster_version();
+        let (format, len) = match self.provenance {
+            Provenance::Recorded => (FORMAT, HEADER_LEN),
+            Provenance::Bounded { .. } => (FORMAT, HEADER_LEN + PROVENANCE_LEN),
+            Provenance::Imported { .. } => (IMPORT_FORMAT, HEADER_LEN + PROVENANCE_LEN),
+        };
+
         out.put_slice(&MAGIC);
-        out.put_u16(FORMAT);
-        out.put_u16(HEADER_LEN as u16);
+        out.put_u16(format);
+        out.put_u16(len as u16);
         out.put_u8(self.packing);
         out.put_u8(release.major as u8);
         out.put_u8(release.minor as u8);
@@ -343,8 +422,9 @@ impl Header {
         out.put_u64(self.content_len);
         out.put_u64(self.body_len);
         out.put_slice(&self.sha256);
+        self.provenance.write(out);
         out.put_u32(crc32c::crc32c(&out[start..]));
-        assert_eq!(out.len() - start, HEADER_LEN, "the header must have its declared length");
+        assert_eq!(out.len() - start, len, "the header must have its declared length");
     }
 
     /// Parses the header at the start of `bytes`, and returns it with its length. `at` is the offset in the object, for
@@ -357,10 +437,10 @@ impl Header {
         }
         let mut fields = bytes.get(MAGIC.len()..MAGIC.len() + 4).ok_or_else(|| cut(HEADER_LEN))?;
         let (format, len) = (fields.get_u16(), usize::from(fields.get_u16()));
-        if format > FORMAT {
+        if format > IMPORT_FORMAT {
             return Err(ChunkError::Newer { found: format });
         }
-        if format != FORMAT || len < HEADER_LEN {
+        if format < FORMAT || len < HEADER_LEN {
             return Err(ChunkError::Header { at });
         }
         let (checked, mut checksum) = bytes.get(..len).ok_or_else(|| cut(len))?.split_at(len - CHECKSUM_LEN);
@@ -401,6 +481,7 @@ impl Header {
                 revision,
                 first_time,
                 last_time,
+                provenance: Provenance::read(fields),
                 packing,
                 content_len,
                 body_len,

@@ -86,7 +86,19 @@ impl Catalog {
             }
             Some(_) => None,
         };
-        between.chain(end).map(|(extent, is_expected)| Gap { line, extent, is_expected }).collect()
+
+        let is_listed = |(extent, _): &(Extent, bool)| match extent {
+            Extent::Between { before, .. } | Extent::Unreachable { before, .. } => {
+                let full = self.fulls(line).iter().rfind(|full| full.name.index <= before.index);
+                full.is_none_or(|full| self.lists_logs_after(&full.name))
+            }
+            Extent::Tail { .. } | Extent::NoFullBackup { .. } => true,
+        };
+        between
+            .chain(end)
+            .filter(is_listed)
+            .map(|(extent, is_expected)| Gap { line, extent, is_expected })
+            .collect()
     }
 
     /// Returns the gaps in all timelines, except those that retention or a lifecycle rule explains.
@@ -109,11 +121,13 @@ impl Catalog {
 /// The archive cannot be read.
 pub async fn missing_tail(store: &Store, catalog: &Catalog, line: u64) -> Result<Option<Gap>, StoreError> {
     let recorded = claim::last_shipper(store, catalog, line).await?.map(|record| record.shipped);
-    let Some(last_entry) = recorded.filter(|recorded| *recorded > catalog.last_entry(line)) else {
+    let Some(last_entry) =
+        recorded.filter(|recorded| *recorded > catalog.last_entry(line) && catalog.lists_end_of(line))
+    else {
         return Ok(None);
     };
     // List the archive again, because the missing objects may have been uploaded after `catalog` was built.
-    let catalog = store.survey().await?;
+    let catalog = store.survey_again(catalog).await?;
     let before =
         catalog.runs(line).last().map(|run| run.to).filter(|_| last_entry > catalog.last_entry(line));
     Ok(before.map(|before| Gap { line, extent: Extent::Tail { before, last_entry }, is_expected: false }))

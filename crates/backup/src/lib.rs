@@ -26,6 +26,7 @@ pub mod attach;
 pub mod catalog;
 pub mod chunk;
 pub mod claim;
+mod focus;
 pub mod full;
 pub mod gap;
 pub mod joining;
@@ -35,8 +36,12 @@ pub mod members;
 pub mod merge;
 pub mod mirror;
 mod moment;
+#[doc(hidden)]
+pub mod observer;
 mod plan;
 pub mod records;
+#[doc(hidden)]
+pub mod redact;
 mod released_names;
 mod replay;
 pub mod restore;
@@ -58,3 +63,6 @@ pub use schedule::{Schedule, ScheduleError};
 
 /// The version of the archive format. It starts at 2, because version 1 denotes etcd's own file formats.
 pub const FORMAT: u16 = 2;
+/// The format of the manifest and the log objects of an imported archive, and the newest that this version reads.
+/// Readers of format 2 would take the time of the import for that of the entries, and trust unverified entries.
+const IMPORT_FORMAT: u16 = 3;

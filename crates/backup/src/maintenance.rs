@@ -3,6 +3,7 @@
 use std::collections::HashSet;
 
 use crate::catalog::Stored;
+use crate::focus::Focus;
 use crate::layout::{LogName, Name};
 use crate::merge::{Merge, Merged};
 use crate::records::{self, Mark};
@@ -24,6 +25,7 @@ const MAX_UNUSABLE: usize = 20;
 #[derive(Debug)]
 pub struct Pass {
     /// The usable objects after the pass; `None` if the archive has too many unmerged objects to list them all.
+    /// For a busy archive, it has only the oldest log objects and those since the newest full backup.
     pub catalog: Option<Catalog>,
     /// Log objects that could not be merged because they are damaged.
     pub damaged: Vec<LogName>,
@@ -40,7 +42,11 @@ pub struct Pass {
 /// The archive cannot be listed, or a merge failed. The next pass does the remaining work.
 pub async fn maintain(store: &Store, policy: &Policy, now: Moment, prune: bool) -> Result<Pass, StoreError> {
     let limits = Limits { covered: if prune { MAX_DELETIONS } else { 0 }, ..Limits::MEMBER };
-    let survey = store.survey_within(limits).await?;
+    let outline = store.outline().await?;
+    let focus = Focus::newest(&outline);
+    let survey = store.survey_focused(outline, limits, focus).await?;
+
+    let mut has_more_to_delete = survey.has_more_covered;
     let (mut catalog, mut undeleted) = (survey.catalog, None);
     // Prune before merging. The small objects that this pass merges are then not deleted until a later pass, so that a
     // running restore can still read them.
@@ -49,13 +55,16 @@ pub async fn maintain(store: &Store, policy: &Policy, now: Moment, prune: bool) 
         // If the listing is incomplete, use the default policy, under which nothing expires.
         let policy = if survey.is_partial { &Policy::default() } else { policy };
         match delete(store, &catalog, policy, now).await {
-            Ok(gone) => catalog.forget_all(&gone),
+            Ok(gone) => {
+                has_more_to_delete |= catalog.is_abridged() && gone.len() >= MAX_DELETIONS;
+                catalog.forget_all(&gone);
+            }
             Err(error) => undeleted = Some(error),
         }
     }
     let damaged =
         merge_all(store, &mut catalog, |catalog| catalog.merges_for(now, policy.window.is_none())).await?;
-    let has_more = survey.is_partial || prune && survey.has_more_covered && undeleted.is_none();
+    let has_more = survey.is_partial || prune && has_more_to_delete && undeleted.is_none();
     Ok(Pass { catalog: (!survey.is_partial).then_some(catalog), damaged, undeleted, has_more })
 }
 
@@ -191,7 +200,9 @@ async fn lost_marks(
         };
         // Keep an unreadable mark for an operator to inspect.
         let Ok(mark) = records::read::<Mark>(&bytes) else { continue };
-        if mark.time < start && left.plan(Target::Index(mark.index), Some(mark.line)).is_err() {
+        let full = left.fulls(mark.line).iter().rfind(|full| full.name.index <= mark.index);
+        let is_listed = full.is_none_or(|full| left.lists_logs_after(&full.name));
+        if is_listed && mark.time < start && left.plan(Target::Index(mark.index), Some(mark.line)).is_err() {
             lost.push(object);
         }
     }

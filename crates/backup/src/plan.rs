@@ -171,7 +171,7 @@ pub(crate) fn describe_point(point: &Point) -> String {
 
 impl Target {
     /// Whether `point` is after the target.
-    fn is_passed_by(self, point: Point) -> bool {
+    pub(crate) fn is_passed_by(self, point: Point) -> bool {
         match self {
             Self::Newest => false,
             Self::Revision(revision) => point.revision.is_some_and(|reached| reached > revision),
@@ -234,7 +234,7 @@ impl Catalog {
         for older in self.restorable_lines().take_while(|line| *line < newer) {
             let fulls = self.fulls(older).iter().map(|full| full.name.time);
             let logs = self.logs(older).iter().map(|log| log.name.time);
-            let older_end = fulls.chain(logs).max().unwrap_or_default();
+            let older_end = fulls.chain(logs).chain(self.unlisted_end(older)).max().unwrap_or_default();
             if older_end > newer_start {
                 return Err(PlanError::Ambiguous { older, older_end, newer, newer_start });
             }

@@ -7,7 +7,9 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use types::{ClusterId, MemberId};
 
-use crate::{FORMAT, Moment};
+use crate::layout::Name;
+use crate::store::{Store, StoreError};
+use crate::{Catalog, FORMAT, IMPORT_FORMAT, Moment};
 
 /// The identity and the owner of an archive: `retcd-backup.json`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -193,7 +195,9 @@ pub const RESTORING: &str = "member.restoring";
 #[derive(Debug, thiserror::Error)]
 pub enum RecordError {
     /// A later version of retcd wrote the record.
-    #[error("format {found} is newer than format {FORMAT}, which this version supports: use a newer retcd")]
+    #[error(
+        "format {found} is newer than format {IMPORT_FORMAT}, which this version supports: use a newer retcd"
+    )]
     Newer {
         /// The record's format number.
         found: u16,
@@ -217,7 +221,28 @@ struct Format {
 
 /// Serializes a record together with the format version.
 pub fn write<T: Serialize>(record: &T) -> Bytes {
-    let text = serde_json::to_string_pretty(&Marked { format: FORMAT, record });
+    write_as(FORMAT, record)
+}
+
+/// Serializes the manifest of an archive that `etcdutl backup import` has written.
+#[doc(hidden)]
+pub fn write_imported(manifest: &Manifest) -> Bytes {
+    write_as(IMPORT_FORMAT, manifest)
+}
+
+/// Returns whether an archive was imported, and no member has continued it. Such an archive has no times.
+#[doc(hidden)]
+pub async fn is_imported(store: &Store, catalog: &Catalog) -> Result<bool, StoreError> {
+    if catalog.all_lines().len() > 1 || !catalog.shippers.is_empty() {
+        return Ok(false);
+    }
+
+    let manifest = store.find_object(&Name::Manifest).await?.unwrap_or_default();
+    Ok(matches!(serde_json::from_slice(&manifest), Ok(Format { format: IMPORT_FORMAT })))
+}
+
+fn write_as<T: Serialize>(format: u16, record: &T) -> Bytes {
+    let text = serde_json::to_string_pretty(&Marked { format, record });
     (text.expect("records are serializable as JSON") + "\n").into()
 }
 
@@ -227,7 +252,7 @@ pub fn write<T: Serialize>(record: &T) -> Bytes {
 /// The record is damaged, or has a newer format.
 pub fn read<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, RecordError> {
     match serde_json::from_slice::<Format>(bytes)? {
-        Format { format } if format > FORMAT => Err(RecordError::Newer { found: format }),
+        Format { format } if format > IMPORT_FORMAT => Err(RecordError::Newer { found: format }),
         _ => Ok(serde_json::from_slice(bytes)?),
     }
 }
@@ -310,8 +335,8 @@ mod tests {
         let expected = Origin { archive: "a".to_owned(), parent: line.parent.unwrap() };
         assert_eq!(read::<Origin>(origin.as_bytes()).unwrap(), expected);
         assert_eq!(read::<Origin>(&write(&expected)).unwrap(), expected);
-        let newer = read::<Line>(br#"{"format": 3}"#).unwrap_err();
-        assert!(matches!(newer, RecordError::Newer { found: 3 }), "{newer}");
+        let newer = read::<Line>(br#"{"format": 4}"#).unwrap_err();
+        assert!(matches!(newer, RecordError::Newer { found: 4 }), "{newer}");
         assert!(matches!(read::<Line>(b"{").unwrap_err(), RecordError::Malformed(_)));
     }
 

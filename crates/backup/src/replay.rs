@@ -17,7 +17,8 @@ use env::{Disk, OpenMode};
 use types::LogPosition;
 
 use crate::Target;
-use crate::chunk::{Rules, Timed};
+use crate::chunk::{Provenance, Rules, Timed};
+use crate::observer::{AppliedRevision, Observer};
 
 /// Applies entries to a database.
 pub struct Replay {
@@ -32,7 +33,8 @@ pub struct Replay {
     /// See [`Replay::revision_after_batch`].
     revision_after_batch: Option<i64>,
     last_ambiguous: Option<u64>,
-    last_ambiguous_auth: Option<u64>,
+    /// The last doubtful entry that an equal revision cannot confirm.
+    last_unconfirmable: Option<u64>,
 }
 
 /// The state of the replay after a batch of entries.
@@ -85,6 +87,12 @@ pub enum ReplayError {
     },
 }
 
+impl ReplayError {
+    pub(crate) fn stopped(file: &Path, source: std::io::Error) -> Self {
+        Self::Io { action: "replay the archive into", path: file.to_owned(), source }
+    }
+}
+
 macro_rules! from_errors {
     ($($error:ty),*) => {$(
         impl From<$error> for ReplayError {
@@ -116,7 +124,7 @@ impl Replay {
             revision,
             revision_after_batch: None,
             last_ambiguous: None,
-            last_ambiguous_auth: None,
+            last_unconfirmable: None,
         })
     }
 
@@ -138,7 +146,7 @@ impl Replay {
 
     /// Returns the last ambiguous entry that an equal revision after entry `compared` does not confirm.
     pub(crate) fn last_unverified(&self, compared: u64) -> Option<u64> {
-        self.last_ambiguous.filter(|index| *index > compared).or(self.last_ambiguous_auth)
+        self.last_ambiguous.filter(|index| *index > compared).or(self.last_unconfirmable)
     }
 
     /// Applies the entries up to the target, skipping those that are already applied.
@@ -146,13 +154,23 @@ impl Replay {
     /// # Errors
     /// The entries do not continue the database, or cannot be applied.
     pub fn apply(&mut self, rules: Rules, entries: &[Timed]) -> Result<Progress, ReplayError> {
+        self.apply_observed(rules, Provenance::Recorded, entries, &mut ())
+    }
+
+    pub(crate) fn apply_observed(
+        &mut self,
+        rules: Rules,
+        provenance: Provenance,
+        entries: &[Timed],
+        observer: &mut dyn Observer,
+    ) -> Result<Progress, ReplayError> {
         self.revision_after_batch = None;
         let Some(machine) = self.machine.take() else { return Ok(Progress::Reached) };
         let mut machine = match rules == self.rules {
             true => machine,
             false => self.reopen_with(machine, rules)?,
         };
-        for Timed { time, entry } in entries {
+        for timed @ Timed { time, entry } in entries {
             let (index, wanted) = (entry.index, self.position.index + 1);
             let refused = match index {
                 _ if index > wanted => Some(ReplayError::Hole { wanted, found: index }),
@@ -181,9 +199,7 @@ impl Replay {
             if is_past || may_pass {
                 machine.backend().commit()?;
             }
-            if !is_past {
-                machine.apply(entry)?;
-            }
+            let events = if is_past { None } else { machine.apply_with_events(entry)? };
             let revision = machine.revision();
             if is_past || (may_pass && revision > self.revision) {
                 if machine.last_ambiguous() >= Some(entries[0].entry.index) {
@@ -191,9 +207,17 @@ impl Replay {
                 }
                 return Ok(Progress::Reached);
             }
+
+            if let Some(events) = &events {
+                let applied = AppliedRevision { timed, provenance, events, store: machine.store() };
+                observer.applied(&applied).map_err(|source| ReplayError::stopped(&self.path, source))?;
+            }
+            if provenance == (Provenance::Imported { is_verified: false }) {
+                self.last_unconfirmable = Some(index);
+            }
             (self.position, self.revision) = (LogPosition { index, term: entry.term }, revision);
             self.last_ambiguous = self.last_ambiguous.max(machine.last_ambiguous());
-            self.last_ambiguous_auth = self.last_ambiguous_auth.max(machine.last_ambiguous_auth());
+            self.last_unconfirmable = self.last_unconfirmable.max(machine.last_ambiguous_auth());
             machine.commit_if_full()?;
         }
         self.machine = Some(machine);

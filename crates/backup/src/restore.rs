@@ -20,6 +20,7 @@ use crate::catalog::Stored;
 use crate::chunk::{ChunkError, Chunks};
 use crate::full::{Unpack, UnpackError};
 use crate::layout::{FullName, LogName, Name};
+use crate::observer::{Observer, OnEvent, Replayed, UncertainPeriod};
 use crate::revision_check::{Mismatch, RevisionCheck};
 use crate::store::{Store, StoreError};
 use crate::{Catalog, Moment, Plan, PlanError, Progress, Replay, ReplayError, Target};
@@ -51,7 +52,8 @@ pub enum Event<'a> {
         /// Why the object is unusable.
         error: &'a Damage,
     },
-    /// The result is wrong if `etcdutl auth` was run before an entry, and the archive does not show whether it was.
+    /// The result is wrong if `etcdutl auth` was run before an entry, and the archive does not show whether it was. Or the
+    /// entry was imported, and no snapshot confirms it.
     Unverified {
         /// The index of that entry.
         index: u64,
@@ -161,18 +163,34 @@ pub async fn restore(
     file: &Path,
     notify: &mut dyn FnMut(Event<'_>),
 ) -> Result<Restored, RestoreError> {
+    Ok(restore_observed(store, catalog, plan, disk, file, &mut OnEvent(notify)).await?.restored)
+}
+
+/// Like [`restore`], with an observer.
+#[doc(hidden)]
+pub async fn restore_observed(
+    store: &Store,
+    catalog: &mut Catalog,
+    plan: Plan,
+    disk: Arc<dyn Disk>,
+    file: &Path,
+    observer: &mut dyn Observer,
+) -> Result<Replayed, RestoreError> {
     let first_choice = plan.full.name.index;
     let (mut plan, mut first_damage) = (plan, None);
     loop {
-        match download_full(store, &plan.full, &*disk, file, notify).await? {
+        let downloaded =
+            download_full(store, &plan.full, &*disk, file, &mut |event| observer.notify(event)).await?;
+        match downloaded {
             Ok(()) => break,
             Err(damage) => {
                 let name = Name::Full(plan.full.name);
                 if damage.needs_key_or_upgrade() {
                     return Err(RestoreError::Locked { object: name, damage: Box::new(damage) });
                 }
-                notify(Event::Damaged { object: &name, error: &damage });
+                observer.notify(Event::Damaged { object: &name, error: &damage });
                 catalog.forget(&name);
+                store.extend_before(catalog, &plan.full.name).await?;
                 let (object, damage) = first_damage.take().unwrap_or((name.to_string(), damage));
                 plan = match catalog.plan(plan.target, Some(plan.line)) {
                     Ok(plan) => plan,
@@ -186,17 +204,19 @@ pub async fn restore(
         }
     }
 
-    let (mut restored, mismatch) = replay_logs(store, catalog, &plan, disk.clone(), file, notify).await?;
+    observer.downloaded(file).map_err(|source| ReplayError::stopped(file, source))?;
+    let (mut replayed, mismatch) = replay_logs(store, catalog, &plan, disk.clone(), file, observer).await?;
     // A damaged full backup may have been ahead of the last log object.
-    restored.is_short |= restored.index < first_choice;
+    replayed.restored.is_short |= replayed.restored.index < first_choice;
     // It may also have been the only record of a run of `etcdutl auth`.
     if first_damage.is_some() && has_root_user(disk, file)? {
-        notify(Event::Unverified { index: first_choice });
+        replayed.is_unverified = true;
+        observer.notify(Event::Unverified { index: first_choice });
     }
 
     match mismatch.filter(|mismatch| plan.target != Target::Revision(mismatch.confirmed)) {
         Some(mismatch) => Err(mismatch.into_error(file).into()),
-        None => Ok(restored),
+        None => Ok(replayed),
     }
 }
 
@@ -270,8 +290,8 @@ pub(crate) async fn replay_logs(
     plan: &Plan,
     disk: Arc<dyn Disk>,
     file: &Path,
-    notify: &mut dyn FnMut(Event<'_>),
-) -> Result<(Restored, Option<Mismatch>), RestoreError> {
+    observer: &mut dyn Observer,
+) -> Result<(Replayed, Option<Mismatch>), RestoreError> {
     let FullName { line, index, revision, time, .. } = plan.full.name;
     let restored = Restored { line, index, revision, time, is_short: false };
     let (target, identities) = (plan.target, store.identities());
@@ -281,6 +301,7 @@ pub(crate) async fn replay_logs(
         target,
         identities,
         replay: None,
+        uncertain: None,
         restored,
         revisions: RevisionCheck::new(revision),
     };
@@ -296,15 +317,19 @@ pub(crate) async fn replay_logs(
         _ => catalog.logs(line).iter().map(|log| log.name.last).fold(planned, u64::max),
     };
     let (mut progress, mut unusable) = (Progress::More, Vec::new());
-    let mut has_listed_all = false;
+    let mut upcoming = VecDeque::new();
     let is_reached = |index: u64| matches!(plan.target, Target::Index(wanted) if index >= wanted);
     while progress == Progress::More && !is_reached(work.restored.index) {
-        let Some(log) = catalog.follow(line, work.restored.index).next().copied() else { break };
+        if upcoming.is_empty() {
+            upcoming.extend(catalog.follow(line, work.restored.index).copied());
+        }
+        let Some(log) = upcoming.pop_front() else { break };
+
         let outcome = match prefetcher.get(log.name).await {
-            Ok(object) => work.apply(object, log.name)?,
+            Ok(object) => work.apply(object, log.name, observer)?,
             Err(error) if error.is_missing() => {
-                *catalog = store.survey().await?;
-                has_listed_all = false;
+                *catalog = store.survey_again(catalog).await?;
+                upcoming.clear();
                 unusable.iter().for_each(|name| catalog.forget(name));
                 // If the new listing has a different object with the next entries, the missing object was merged into
                 // that object and then deleted. Continue with the merged object.
@@ -319,7 +344,7 @@ pub(crate) async fn replay_logs(
         };
         match outcome {
             Ok(made) => {
-                notify(Event::Applied { bytes: log.bytes });
+                observer.notify(Event::Applied { bytes: log.bytes });
                 progress = made;
             }
             Err(damage) => {
@@ -327,26 +352,29 @@ pub(crate) async fn replay_logs(
                 if damage.needs_key_or_upgrade() {
                     return Err(RestoreError::Locked { object: name, damage: Box::new(damage) });
                 }
-                notify(Event::Damaged { object: &name, error: &damage });
+                observer.notify(Event::Damaged { object: &name, error: &damage });
                 unusable.push(name);
                 // The damaged object was merged from smaller objects, which may still exist. The usual listing
-                // (`survey`) omits objects that have been merged, so list the whole archive.
-                if log.name.level > 0 && !has_listed_all {
-                    (*catalog, has_listed_all) = (store.catalog().await?, true);
-                }
+                // (`survey`) omits objects that have been merged, so list them now.
+                store.add_parts(catalog, &log.name).await?;
+                upcoming.clear();
                 unusable.iter().for_each(|name| catalog.forget(name));
             }
         }
     }
     let index = work.restored.index;
     work.restored.is_short = progress == Progress::More && !is_reached(index) && index < end;
-    if let Some(replay) = work.replay {
-        if let Some(index) = replay.last_unverified(work.revisions.compared_index) {
-            notify(Event::Unverified { index });
-        }
-        replay.finish()?;
+
+    let unverified =
+        work.replay.as_ref().and_then(|replay| replay.last_unverified(work.revisions.compared_index));
+    if let Some(index) = unverified {
+        observer.notify(Event::Unverified { index });
     }
-    Ok((work.restored, work.revisions.mismatch))
+    work.replay.map_or(Ok(()), Replay::finish)?;
+
+    let replayed =
+        Replayed { restored: work.restored, is_unverified: unverified.is_some(), uncertain: work.uncertain };
+    Ok((replayed, work.revisions.mismatch))
 }
 
 /// The state of a replay across log objects.
@@ -356,6 +384,7 @@ struct LogReplay<'a> {
     target: Target,
     identities: &'a [Identity],
     replay: Option<Replay>,
+    uncertain: Option<UncertainPeriod>,
     restored: Restored,
     revisions: RevisionCheck,
 }
@@ -363,7 +392,12 @@ struct LogReplay<'a> {
 impl LogReplay<'_> {
     /// Applies the new entries of the log object with this name. The inner error means that the object is
     /// damaged; the entries before the damage are applied.
-    fn apply(&mut self, object: Bytes, name: LogName) -> Result<Result<Progress, Damage>, RestoreError> {
+    fn apply(
+        &mut self,
+        object: Bytes,
+        name: LogName,
+        observer: &mut dyn Observer,
+    ) -> Result<Result<Progress, Damage>, RestoreError> {
         let mut damage = None;
         for chunk in Chunks::new(object) {
             let chunk = match chunk {
@@ -394,11 +428,20 @@ impl LogReplay<'_> {
                 let (index, wanted, found) = (position.index, position.term, before.term);
                 return Ok(Err(ReplayError::OtherHistory { index, wanted, found }.into()));
             }
-            let applied = replay.apply(header.rules, &entries);
+            let applied = replay.apply_observed(header.rules, header.provenance, &entries, observer);
             (self.restored.index, self.restored.revision) = (replay.position().index, replay.revision());
             let newest = entries.iter().rfind(|timed| timed.entry.index <= self.restored.index);
             self.restored.time = newest.map_or(self.restored.time, |timed| timed.time);
 
+            if let (Target::Time(wanted), Ok(Progress::Reached)) = (self.target, &applied) {
+                let latest = header.last_time;
+                let earliest = header.provenance.earliest(latest);
+                self.uncertain = (earliest < wanted).then_some(UncertainPeriod {
+                    earliest,
+                    latest,
+                    revision: self.restored.revision,
+                });
+            }
             if let (Some(recorded), Some(replayed)) = (header.revision, replay.revision_after_batch()) {
                 self.revisions.compare(name, header.last.index, recorded, replayed);
             }

@@ -95,13 +95,19 @@ impl Catalog {
         for line in lines {
             let fulls = self.fulls(line);
             // Find the newest full backup from before the window.
-            let is_before = |full: &Stored<FullName>| self.effective_time(&full.name, now) <= start;
+            let is_before = |full: &Stored<FullName>| {
+                let time = self.effective_time(&full.name, now);
+                // Only the log objects before a misdated full backup show its age.
+                let is_misdated = time.0.saturating_sub(full.name.time.0) > HOUR.as_millis() as u64;
+                time <= start && !(is_misdated && self.is_abridged())
+            };
             let base = fulls.iter().rposition(is_before).unwrap_or(0);
             let newest = self
                 .logs(line)
                 .iter()
                 .map(|log| log.name.time)
                 .chain(fulls.iter().map(|full| full.name.time))
+                .chain(self.unlisted_end(line))
                 .max();
             let has_expired = newest.is_none_or(|newest| newest <= start) && newest_line != Some(line);
             // Keep the log objects of a timeline that has no full backup yet, because its first full backup may still

@@ -25,11 +25,7 @@ pub(crate) struct Mismatch {
 
 impl Mismatch {
     pub fn into_error(self, file: &Path) -> ReplayError {
-        ReplayError::Io {
-            action: "replay the archive into",
-            path: file.to_owned(),
-            source: io::Error::other(self),
-        }
+        ReplayError::stopped(file, io::Error::other(self))
     }
 }
 

@@ -7,9 +7,10 @@
 //! Skipping assumes that time grows with the log index. If a clock was set back, objects can hide in a skipped range. The
 //! survey detects this by comparing its result with the shipper records, and then lists without skipping.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 
 use crate::catalog::Stored;
+use crate::focus::Focus;
 use crate::layout::{LogName, Name};
 use crate::store::{Listed, Store, StoreError};
 use crate::{Catalog, Moment, claim};
@@ -30,6 +31,10 @@ const MARGIN: u64 = 60_000;
 const FULL_MARGIN: u64 = 3_600_000;
 /// Objects of at least this size do not count towards [`Limits::unmerged`], because they may be too large to merge.
 const SMALL_BYTES: u64 = 1 << 20;
+/// The number of objects per level that are listed outside the [`Focus`], in addition to [`Limits::covered`].
+const UNFOCUSED_OBJECTS: usize = 2000;
+/// The longest period that one object spans, in milliseconds.
+const DAY: u64 = 24 * 3_600_000;
 
 /// Limits on the number of log objects that a survey (a partial listing of the archive) returns. They bound its memory
 /// use.
@@ -44,8 +49,9 @@ pub struct Limits {
 }
 
 impl Limits {
-    /// The limits for a survey on a member, which may use only a few megabytes of memory.
+    /// The limits for a survey on a member.
     pub const MEMBER: Self = Self { covered: 0, unmerged: 50_000 };
+    pub(crate) const RESTORE: Self = Self { covered: 0, unmerged: usize::MAX };
 }
 
 /// The result of a survey, which is a listing of only those objects that a restore needs.
@@ -66,7 +72,7 @@ impl Store {
     /// # Errors
     /// A request to the object storage failed.
     pub async fn survey(&self) -> Result<Catalog, StoreError> {
-        Ok(self.survey_within(Limits { covered: 0, unmerged: usize::MAX }).await?.catalog)
+        Ok(self.survey_within(Limits::RESTORE).await?.catalog)
     }
 
     /// Like [`survey`](Self::survey), but limits the number of log objects in the result.
@@ -74,19 +80,34 @@ impl Store {
     /// # Errors
     /// The object storage failed.
     pub async fn survey_within(&self, limits: Limits) -> Result<Survey, StoreError> {
-        let mut outline = self.outline().await?;
+        self.survey_focused(self.outline().await?, limits, Focus::default()).await
+    }
+
+    /// Adds the log objects and the marks to an [outline](Self::outline).
+    pub(crate) async fn survey_focused(
+        &self,
+        mut outline: Catalog,
+        limits: Limits,
+        focus: Focus,
+    ) -> Result<Survey, StoreError> {
+        outline.scope.focus = focus;
         outline.marks = Catalog::from_listed(self.list_all("marks/").await?).marks;
         outline.has_manifest = self.find_object(&Name::Manifest).await?.is_some();
         // Each claim record states the last uploaded index. Read the records before listing the log objects, so that
         // all entries up to those indexes are already stored when the listing runs.
         let mut announced = Vec::new();
-        for line in outline.restorable_lines() {
-            let record = claim::last_shipper(self, &outline, line).await?;
-            announced.push((line, record.map_or(0, |record| record.shipped)));
+        for line in outline.restorable_lines().collect::<Vec<_>>() {
+            let record =
+                claim::last_renewal(self, &outline, line).await?.filter(|record| record.shipper.shipped > 0);
+            outline.scope.ends.extend(record.as_ref().map(|record| (line, record.last_log())));
+            announced.push((line, record.map_or(0, |record| record.shipper.shipped)));
         }
+
         let mut scan = Scan::new(self, outline.clone(), limits, true);
         scan.run().await?;
-        let is_whole = |(line, shipped): &(u64, u64)| scan.survey.catalog.reaches(*line, *shipped);
+        let catalog = &scan.survey.catalog;
+        let is_whole =
+            |(line, shipped): &(u64, u64)| !catalog.lists_end_of(*line) || catalog.reaches(*line, *shipped);
         if scan.has_skipped && !scan.survey.is_partial && !announced.iter().all(is_whole) {
             scan = Scan::new(self, outline, limits, false);
             scan.run().await?;
@@ -95,7 +116,8 @@ impl Store {
     }
 
     /// Returns a catalog of only the timelines, the full backups and the newest claim epochs. It lists no log objects.
-    pub(crate) async fn outline(&self) -> Result<Catalog, StoreError> {
+    #[doc(hidden)]
+    pub async fn outline(&self) -> Result<Catalog, StoreError> {
         let mut objects = self.list_all("lines/").await?;
         objects.extend(self.list_all("full/").await?);
         let epochs = self.list("shipper/", None, FIRST_PAGE).await?;
@@ -149,6 +171,25 @@ impl Store {
         }
     }
 
+    /// Adds the objects that `merged` was made from, as far as they still exist.
+    pub(crate) async fn add_parts(&self, catalog: &mut Catalog, merged: &LogName) -> Result<(), StoreError> {
+        let known: HashSet<LogName> = catalog.logs(merged.line).iter().map(|log| log.name).collect();
+        let is_part =
+            |log: &LogName| log.line == merged.line && log.first <= merged.last && log.last >= merged.first;
+
+        for level in 0..merged.level {
+            let mut pages = Pages::new(self, folder(level));
+            pages.skip_to(before(merged.time, DAY));
+            while !pages.is_done {
+                let mut logs: Vec<_> = pages.next().await?.iter().filter_map(log_of).collect();
+                pages.is_done |= logs.last().is_some_and(|log| before(log.name.time, DAY) > merged.time);
+                logs.retain(|log| is_part(&log.name) && !known.contains(&log.name));
+                catalog.add_logs(logs);
+            }
+        }
+        Ok(())
+    }
+
     /// The content of an object, or `None` if it does not exist.
     ///
     /// # Errors
@@ -185,12 +226,15 @@ struct Scan<'a> {
     limits: Limits,
     may_skip: bool,
     has_skipped: bool,
+    /// From this time on, objects outside the focus are left out. It carries over to the lower levels, whose objects
+    /// would otherwise appear to be unmerged.
+    cutoff: Moment,
 }
 
 impl<'a> Scan<'a> {
     fn new(store: &'a Store, catalog: Catalog, limits: Limits, may_skip: bool) -> Self {
         let survey = Survey { catalog, is_partial: false, has_more_covered: false };
-        Self { store, survey, limits, may_skip, has_skipped: false }
+        Self { store, survey, limits, may_skip, has_skipped: false, cutoff: Moment(u64::MAX) }
     }
 
     async fn run(&mut self) -> Result<(), StoreError> {
@@ -210,12 +254,28 @@ impl<'a> Scan<'a> {
             self.has_skipped |= pages.skip_to(coverage.first_needed(&self.survey.catalog));
         }
         let (mut found, mut covered, mut unmerged) = (Vec::new(), 0, 0);
+        let Focus { from, until } = self.survey.catalog.scope.focus;
+        let overhang = if level == TOP_LEVEL { DAY } else { 0 };
+        let mut allowance = UNFOCUSED_OBJECTS.saturating_add(self.limits.covered);
+
         while !pages.is_done {
             let page = pages.next().await?;
             let written = page.iter().map(|object| object.written).max();
             self.survey.catalog.written = self.survey.catalog.written.max(written);
             let mut covered_until = None;
             for log in page.iter().filter_map(log_of) {
+                let time = log.name.time;
+                let is_unfocused = time < from || before(time, overhang) > until;
+                if is_unfocused && (allowance == 0 || time >= self.cutoff) {
+                    self.cutoff = self.cutoff.min(time);
+                    self.survey.catalog.scope.is_abridged = true;
+                    if time > until {
+                        return Ok(found);
+                    }
+                    pages.skip_to(from);
+                    continue;
+                }
+
                 covered_until = coverage.of(log.name.line, log.name.first, log.name.last);
                 match covered_until {
                     Some(_) => covered += 1,
@@ -226,6 +286,7 @@ impl<'a> Scan<'a> {
                     return Ok(found);
                 }
                 if covered_until.is_none() || covered <= self.limits.covered {
+                    allowance -= usize::from(is_unfocused);
                     found.push(log);
                 }
             }

@@ -12,6 +12,7 @@ use mvcc::Store as KeyValues;
 
 use crate::catalog::Stored;
 use crate::layout::{FullName, Name};
+use crate::observer::{OnEvent, Replayed};
 use crate::replay::ReplayError;
 use crate::restore::{Damage, Event, RestoreError, Restored, download_full, replay_logs};
 use crate::store::Store;
@@ -87,7 +88,7 @@ pub async fn verify(
                 return Err(RestoreError::Locked { object, damage: Box::new(damage) });
             }
             // A missing full backup is not damage if retention deleted it after the listing.
-            if matches!(damage, Damage::Gone(_)) && !store.survey().await?.fulls(line).contains(&full) {
+            if matches!(damage, Damage::Gone(_)) && !store.outline().await?.fulls(line).contains(&full) {
                 continue;
             }
             notify(Event::Damaged { object: &object, error: &damage });
@@ -140,8 +141,8 @@ async fn replay_from(
     let logs = catalog.follow(line, index).take_while(|log| is_wanted(log.name.first)).copied().collect();
     let plan = Plan { line, target, full: Stored { name, bytes: 0 }, logs };
 
-    let (restored, mismatch) =
-        replay_logs(store, &mut catalog.clone(), &plan, disk.clone(), file, notify).await?;
+    let (Replayed { restored, .. }, mismatch) =
+        replay_logs(store, &mut catalog.clone(), &plan, disk.clone(), file, &mut OnEvent(notify)).await?;
     let Some(mismatch) = mismatch else { return Ok(restored) };
     notify(Event::Damaged { object: &Name::Log(mismatch.object), error: &mismatch.into_error(file).into() });
     Ok(Restored { is_short: true, ..restored })

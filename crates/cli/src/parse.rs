@@ -38,7 +38,8 @@ enum Value {
 #[derive(Clone, Debug)]
 pub struct Flags {
     known: BTreeMap<&'static str, (&'static FlagSpec, Value)>,
-    changed: BTreeMap<&'static str, ()>,
+    /// The texts of each flag that was given, in order.
+    changed: BTreeMap<&'static str, Vec<Bytes>>,
 }
 
 impl Flags {
@@ -103,6 +104,11 @@ impl Flags {
         }
     }
 
+    /// Returns every value of a flag that may be repeated. Unlike the items of a list, they may hold any bytes.
+    pub fn repeated(&self, name: &str) -> &[Bytes] {
+        self.changed.get(name).map_or(&[], Vec::as_slice)
+    }
+
     /// Returns the required flags that were not given, sorted by name.
     pub fn missing(&self) -> Vec<&'static str> {
         let required = self.specs().filter(|spec| spec.required);
@@ -140,7 +146,7 @@ impl Flags {
             items.splice(..0, old.iter().cloned());
         }
         *value = new;
-        self.changed.insert(spec.name, ());
+        self.changed.entry(spec.name).or_default().push(Bytes::copy_from_slice(text));
         Ok(())
     }
 

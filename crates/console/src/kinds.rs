@@ -1,16 +1,8 @@
 //! Recognises values that are Kubernetes objects.
 
+pub use kubeobject::is_secret;
 use kubeobject::{Object, Stored};
 use serde_json::{Value, json};
-
-/// The prefixes under which Kubernetes and OpenShift store Secrets.
-const SECRETS: [&[u8]; 2] = [b"/registry/secrets/", b"/kubernetes.io/secrets/"];
-
-/// Returns whether a value is hidden by default, because its key or its object kind marks it as a Secret.
-pub fn is_secret(key: &[u8], object: Option<&Object>) -> bool {
-    SECRETS.iter().any(|prefix| key.starts_with(prefix))
-        || object.is_some_and(|object| object.kind == "Secret")
-}
 
 /// Describes the kind and encoding of a Kubernetes object for the page. Other values yield an empty object.
 pub fn describe(object: Option<&Object>) -> Value {

@@ -1,6 +1,6 @@
 //! Decodes the objects that Kubernetes stores in etcd into readable JSON.
 //!
-//! The only entry point is [`read`]. It takes a key and its value, and returns the object's kind, its storage format,
+//! The main entry point is [`read`]. It takes a key and its value, and returns the object's kind, its storage format,
 //! and the same indented JSON that the Kubernetes API would show. It returns `None` for a value that is not a
 //! Kubernetes object, which the caller displays like any other value.
 //!
@@ -26,7 +26,7 @@
 //! The running time and the output size are bounded by the size of the value, and the nesting depth is limited.
 //!
 //! This crate does not encode objects, because writing them to etcd would bypass the API server's validation. It does
-//! not hide secrets either: the caller must check whether `kind` is `Secret`.
+//! not hide secrets either: the caller must check [`is_secret`].
 //!
 //! **Source**: the packages `runtime` and `meta/v1` of `k8s.io/apimachinery`. The JSON matches Go's `encoding/json`,
 //! except that `<`, `>` and `&` are not escaped.
@@ -37,6 +37,8 @@ mod cbor;
 mod envelope;
 mod json;
 mod key;
+mod lifecycle;
+mod location;
 mod message;
 mod numbered;
 mod table;
@@ -44,6 +46,8 @@ mod time;
 mod wire;
 
 use json::Json;
+pub use lifecycle::Lifecycle;
+pub use location::{Location, ROOTS};
 
 /// A decoded Kubernetes object.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -85,6 +89,15 @@ pub fn read(key: &[u8], value: &[u8]) -> Option<Object> {
         (object.namespace, object.name) = key::namespace_and_name(key);
     }
     Some(object)
+}
+
+/// Returns whether the key or the kind of a value marks it as a Secret.
+pub fn is_secret(key: &[u8], object: Option<&Object>) -> bool {
+    ROOTS
+        .iter()
+        .filter_map(|root| key.strip_prefix(root.as_bytes()))
+        .any(|rest| rest.starts_with(b"secrets/"))
+        || object.is_some_and(|object| object.kind == "Secret")
 }
 
 /// The state of a conversion: the JSON written so far, and whether all fields have been recognised.

@@ -21,6 +21,9 @@ use crate::driver::threads::Threads;
 use crate::driver::{Common, Input};
 use crate::start::bootstrap::{self, Parts};
 
+/// See [`Agent::archived_index`].
+pub(crate) type ArchivedIndex = Box<dyn Fn() -> u64 + Send>;
+
 /// The backup agent of a member that is starting.
 pub(crate) struct Shipper(Agent);
 
@@ -59,6 +62,10 @@ impl Shipper {
     /// Returns the handle through which the apply thread passes applied entries to the backup agent.
     pub fn tap(&self) -> Tap {
         self.0.tap()
+    }
+
+    pub fn archived_index(&self) -> ArchivedIndex {
+        self.0.archived_index()
     }
 
     /// Starts the agent. Call this after the apply thread was added to `threads`, so that the agent stops after the

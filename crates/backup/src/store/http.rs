@@ -12,7 +12,7 @@ use object_store::client::{
 };
 
 use super::requests::RequestKind;
-use super::retry::{Retries, is_transient};
+use super::retry::{Retries, TRANSIENT_CODES, is_transient};
 use super::transport::http_error;
 use super::xml;
 
@@ -60,6 +60,9 @@ impl Http {
         if is_redirect || is_transient(status) && self.gives_up(false) {
             return Err(final_error(response).await);
         }
+        if status == StatusCode::BAD_REQUEST {
+            return fail_if_transient(response).await;
+        }
         if kind != RequestKind::List || !status.is_success() {
             return Ok(response);
         }
@@ -68,6 +71,20 @@ impl Http {
         let (head, body) = response.into_parts();
         let listing = xml::without_invalid_keys(&String::from_utf8_lossy(&body.bytes().await?));
         Ok(HttpResponse::from_parts(head, listing.into()))
+    }
+}
+
+/// Turns a response with one of the [`TRANSIENT_CODES`] into an error that is retried.
+async fn fail_if_transient(response: HttpResponse) -> Result<HttpResponse, HttpError> {
+    let (head, body) = response.into_parts();
+    let body = body.bytes().await?;
+    match xml::element(&String::from_utf8_lossy(&body), "Code")
+        .filter(|code| TRANSIENT_CODES.contains(&code.as_str()))
+    {
+        Some(code) => {
+            Err(http_error(HttpErrorKind::Request, format!("the object storage responded with {code}")))
+        }
+        None => Ok(HttpResponse::from_parts(head, body.into())),
     }
 }
 

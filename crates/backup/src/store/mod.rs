@@ -14,6 +14,7 @@ mod open;
 mod requests;
 mod retry;
 mod s3;
+mod sending;
 mod settings;
 mod transport;
 mod unfinished;

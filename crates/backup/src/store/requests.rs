@@ -40,6 +40,16 @@ impl RequestKind {
     }
 }
 
+/// Returns whether a request completes a multipart upload.
+pub(super) fn completes_upload<B>(request: &Request<B>) -> bool {
+    let mut pairs = request.uri().query().unwrap_or_default().split('&');
+    match *request.method() {
+        Method::POST => pairs.any(|pair| pair.starts_with("uploadId=")),
+        Method::PUT => pairs.any(|pair| pair == "comp=blocklist"),
+        _ => false,
+    }
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Counters([AtomicU64; 4]);
 

@@ -50,6 +50,16 @@ pub(super) fn is_transient(status: StatusCode) -> bool {
     status.is_server_error() || matches!(status, StatusCode::TOO_MANY_REQUESTS | StatusCode::REQUEST_TIMEOUT)
 }
 
+/// The error codes that come with status 400, although the request may succeed when it is sent again.
+pub(super) const TRANSIENT_CODES: [&str; 6] = [
+    "RequestTimeout",
+    "RequestThrottled",
+    "Throttling",
+    "ThrottlingException",
+    "KMS.ThrottlingException",
+    "PriorRequestNotComplete",
+];
+
 /// The retry policy for the parts of a multipart upload. Without it, a short outage would abort a full backup and
 /// discard the parts that are already uploaded.
 #[derive(Debug)]

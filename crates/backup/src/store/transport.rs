@@ -7,8 +7,8 @@ use std::future::Future;
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU32};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -19,28 +19,34 @@ use hyper::body::{Body, Frame, Incoming, SizeHint};
 use hyper_util::client::legacy;
 use hyper_util::rt::{TokioExecutor, TokioTimer};
 use object_store::client::{
-    HttpError, HttpErrorKind, HttpRequest, HttpRequestBody, HttpResponse, HttpResponseBody, HttpService,
+    HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpResponseBody, HttpService,
 };
 use tokio::time::{Instant, Sleep};
 
 use super::dial::{Access, Dialer};
-use super::requests::{Counters, RequestKind};
+use super::requests::{Counters, RequestKind, completes_upload};
+use super::sending::{PIECE_BYTES, TrackedBody};
 
 /// The timeout for one page of a listing, if the previous page was slow or timed out. Pages can be slow in a versioned
 /// bucket, where S3 may have to skip millions of delete markers. The first page uses the normal timeout, so that a dead
 /// connection is noticed quickly.
 const SLOW_LIST_TIMEOUT: Duration = Duration::from_secs(180);
-/// The slowest upload that does not time out, in bytes per second.
-const SLOWEST_LINK: u64 = 64 << 10;
+/// The timeout for completing a multipart upload. The server may be silent while it joins the parts.
+const COMPLETION_TIMEOUT: Duration = Duration::from_secs(300);
+/// How often the timeout of large uploads may double. Their last bytes move unseen through socket buffers and proxies,
+/// which takes long on a slow link.
+const MAX_DOUBLINGS: u32 = 3;
 /// How long an idle connection is kept open. This is shorter than the idle timeout of the servers.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
 const AGENT: &str = concat!("retcd/", env!("CARGO_PKG_VERSION"));
 
 pub(super) struct Transport {
-    client: legacy::Client<Dialer, HttpRequestBody>,
+    client: legacy::Client<Dialer, TrackedBody>,
     access: Arc<Access>,
     response_timeout: Duration,
     lists_are_slow: AtomicBool,
+    /// The number of large uploads that have timed out since one was answered promptly.
+    stalled_uploads: AtomicU32,
     counters: Arc<Counters>,
 }
 
@@ -56,7 +62,14 @@ impl Transport {
         let mut builder = legacy::Client::builder(TokioExecutor::new());
         builder.pool_idle_timeout(IDLE_TIMEOUT).pool_timer(TokioTimer::new());
         let client = builder.build(Dialer(access.clone()));
-        Self { client, access, response_timeout, lists_are_slow: AtomicBool::new(false), counters }
+        Self {
+            client,
+            access,
+            response_timeout,
+            lists_are_slow: AtomicBool::new(false),
+            stalled_uploads: AtomicU32::new(0),
+            counters,
+        }
     }
 }
 
@@ -70,15 +83,31 @@ impl HttpService for Transport {
         }
         let kind = RequestKind::of(&request);
         let is_list = kind == RequestKind::List;
-        let is_slow = is_list && self.lists_are_slow.load(Relaxed);
-        let timeout = if is_slow { SLOW_LIST_TIMEOUT } else { self.response_timeout };
-        let upload = Duration::from_secs(request.body().content_length() as u64 / SLOWEST_LINK);
-        let start = Instant::now();
-        let response = tokio::time::timeout(timeout + upload, self.client.request(request)).await;
+        let is_large = request.body().content_length() > PIECE_BYTES;
+        let timeout = if completes_upload(&request) {
+            COMPLETION_TIMEOUT
+        } else if is_list && self.lists_are_slow.load(Relaxed) {
+            SLOW_LIST_TIMEOUT
+        } else if is_large {
+            self.response_timeout * (1 << self.stalled_uploads.load(Relaxed).min(MAX_DOUBLINGS))
+        } else {
+            self.response_timeout
+        };
+
+        let request = request.map(TrackedBody::new);
+        let movement = request.body().movement();
+        let response = movement.unless_stalled(timeout, self.client.request(request)).await;
+
+        let was_slow = movement.idle_time() > self.response_timeout / 2;
         if is_list {
-            self.lists_are_slow.store(start.elapsed() > self.response_timeout / 2, Relaxed);
+            self.lists_are_slow.store(was_slow, Relaxed);
+        } else if is_large && response.is_none() {
+            self.stalled_uploads.fetch_add(1, Relaxed);
+        } else if is_large && !was_slow {
+            self.stalled_uploads.store(0, Relaxed);
         }
-        let response = response.map_err(|_| timed_out())?.map_err(failed)?;
+
+        let response = response.ok_or_else(timed_out)?.map_err(failed)?;
         self.counters.add(kind);
         // Allow more time for the body of a listing, because S3 may send the response headers long before the body.
         let timeout = if is_list { SLOW_LIST_TIMEOUT } else { timeout };

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{Stream, StreamExt as _};
-use object_store::{MultipartUpload, PutMultipartOptions};
+use object_store::{MultipartUpload, ObjectStoreExt as _, PutMultipartOptions};
 
 use super::requests::RequestKind;
 use super::retry::PartRetries;
@@ -111,7 +111,20 @@ impl Upload {
             self.flush().await?;
         }
         let Some(parts) = &mut self.parts else { return Ok(()) };
-        parts.complete().await.map_err(self.store.failed("write", &self.name))?;
+        if let Err(error) = parts.complete().await {
+            // If only the response was lost, the retry fails although the bucket has the object.
+            let is_stored = self.store.pages.is_some()
+                && self
+                    .store
+                    .objects
+                    .head(&self.store.path(&self.name))
+                    .await
+                    .is_ok_and(|found| found.size == self.written);
+            if !is_stored {
+                return Err(self.store.failed("write", &self.name)(error));
+            }
+        }
+
         self.parts = None;
         Ok(())
     }

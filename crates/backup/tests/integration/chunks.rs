@@ -95,8 +95,8 @@ fn errors_describe_the_damage() {
     let second = [&whole[..], &b"other"[..]].concat();
     assert_eq!(text(second.into()), format!("there is no chunk of log entries at byte {}", whole.len()));
     assert_eq!(
-        text(with(9, 3)),
-        "format 3 is newer than format 2, which this version supports: use a newer retcd"
+        text(with(9, 4)),
+        "format 4 is newer than format 3, which this version supports: use a newer retcd"
     );
     assert_eq!(text(with(70, 9)), "the header at byte 0 is damaged");
     let last = whole.len() - 1;

@@ -1,7 +1,6 @@
-//! The catch-up thread reads entries from the WAL for lagging followers ([`member::catch_up`]), and decides how much of
+//! The catch-up thread reads entries from the WAL for lagging followers ([`member::catch_up`]), and publishes how much of
 //! the WAL may be kept for them. No error here stops the member.
 
-use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
@@ -11,14 +10,11 @@ use member::catch_up::{CompletedWalRead, WalRead};
 use member::machine::Machine;
 use types::MemberId;
 
+use super::wal_budget::WalBudget;
 use super::{Common, Input};
 use crate::log;
+use crate::start::bootstrap;
 
-/// The WAL that is kept may be twice as large as the database, or this large if that is more. A link that is faster than
-/// the writes transfers the database before they reach its size. The rest is for the time of the installation.
-const MIN_LIMIT_BYTES: u64 = 4 << 30;
-/// This much of the WAL's disk stays free. It covers the entries that are still in memory, and the writes until a purge.
-const RESERVE_BYTES: u64 = 1 << 30;
 const LIMIT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The Raft thread's side. Dropping it stops the catch-up thread.
@@ -31,17 +27,19 @@ pub(crate) struct CatchUpHandle {
 
 impl CatchUpHandle {
     /// Returns the handle, and the function for the thread to run.
-    pub(crate) fn new(common: Common, wal_dir: PathBuf, backend: Backend) -> (Self, impl FnOnce() + Send) {
+    pub(crate) fn new(
+        common: Common,
+        setup: &bootstrap::Options,
+        backend: Backend,
+    ) -> (Self, impl FnOnce() + Send + use<>) {
         let (reads, requested) = unbounded::<WalRead>();
         let (complete, completed) = unbounded();
-        let mut wal = wal::EntryLookup::new(common.disk.clone(), &wal_dir);
+        let mut wal = wal::EntryLookup::new(common.disk.clone(), &setup.wal_dir());
+        let budget = WalBudget::new(setup);
 
         let run = move || {
             loop {
-                common
-                    .progress
-                    .max_catch_up_bytes
-                    .store(limit_bytes(backend.size_bytes(), free_bytes(&wal_dir)), Relaxed);
+                common.progress.max_catch_up_bytes.store(budget.bytes(backend.size_bytes()), Relaxed);
                 match requested.recv_timeout(LIMIT_INTERVAL) {
                     Ok(read) => {
                         // A send error means that the Raft thread has stopped.
@@ -83,27 +81,5 @@ impl CatchUpHandle {
         *common.progress.wal_needed_from.lock() = status.needed_from;
         common.metrics.catch_up.wal_bytes.set_count(status.wal_bytes);
         self.followers = status.followers;
-    }
-}
-
-/// Returns how much may be kept. What is kept is no longer free, so it takes at most half of the available space.
-fn limit_bytes(database_bytes: u64, free_bytes: u64) -> u64 {
-    (2 * database_bytes).max(MIN_LIMIT_BYTES).min(free_bytes.saturating_sub(RESERVE_BYTES))
-}
-
-/// Returns the free space of the file system, or 0 if it is unknown.
-fn free_bytes(dir: &Path) -> u64 {
-    rustix::fs::statvfs(dir).map_or(0, |stats| stats.f_bavail.saturating_mul(stats.f_frsize))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_limit_follows_the_database_and_leaves_free_space() {
-        for (database, free, limit) in [(0, 100, 4), (30, 100, 60), (30, 11, 10), (30, 1, 0), (30, 0, 0)] {
-            assert_eq!(limit_bytes(database << 30, free << 30), limit << 30);
-        }
     }
 }

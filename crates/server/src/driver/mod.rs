@@ -34,6 +34,7 @@
 //! the apply thread after the snapshot.
 
 pub mod apply_thread;
+mod archive_hold;
 pub(crate) mod catch_up;
 mod fatal;
 pub mod log_thread;
@@ -43,6 +44,7 @@ pub mod raft_thread;
 pub(crate) mod scrub;
 pub mod store_threads;
 pub(crate) mod threads;
+mod wal_budget;
 pub(crate) mod watching;
 
 use std::sync::Arc;

@@ -13,7 +13,10 @@ use crossbeam_channel::Receiver;
 use env::{Disk, OpenMode};
 
 use super::Common;
+use super::archive_hold::{self, ArchiveHold, Hold};
 use super::threads::Threads;
+use super::wal_budget::WalBudget;
+use crate::backup::ArchivedIndex;
 use crate::log;
 use crate::node::progress::Progress;
 use crate::start::Options;
@@ -26,12 +29,20 @@ const LOW_SPACE_BYTES: u64 = 512 << 20;
 /// How long [`before_start`] waits for another process to release the database.
 const LOCK_TIMEOUT: Duration = Duration::from_millis(100);
 
-/// Purges the WAL of a member that has not opened its files yet, if the disk is nearly full. Opening them needs free
-/// space. Otherwise nothing is removed, because a repair may need the old segments.
+/// Purges the WAL of a member that has not opened its files yet, if the disk is nearly full or the segments for the backup
+/// archive exceed their budget. Opening the files needs free space. Otherwise nothing is removed, because a repair may
+/// need the old segments.
 pub(crate) fn before_start(disk: &Arc<dyn Disk>, options: &Options) {
     let setup = &options.bootstrap;
-    if is_space_low(&setup.wal_dir()) {
-        purge_closed_wal(disk, &setup.snap_dir().join("db"), &setup.wal_dir(), options.max_wals);
+    let db = setup.snap_dir().join("db");
+    let exceeds_budget = options.archive().is_some() && {
+        let budget = WalBudget::new(setup).bytes(db.metadata().map_or(0, |file| file.len()));
+        let segments = archive_hold::segments(&**disk, &setup.wal_dir(), options.max_wals);
+        ArchiveHold::default().decide(0, &segments, budget) == Hold::Exceeded
+    };
+
+    if exceeds_budget || is_space_low(&setup.wal_dir()) {
+        purge_closed_wal(disk, &db, &setup.wal_dir(), options.max_wals);
     }
 }
 
@@ -69,27 +80,44 @@ pub fn start(
     common: &Common,
     options: &Options,
     backend: Backend,
+    archived: Option<ArchivedIndex>,
     ending: Receiver<()>,
     threads: &mut Threads,
 ) -> io::Result<()> {
     let disk = common.disk.clone();
     let progress = common.progress.clone();
     let options = options.clone();
-    threads.start("purge", move || run(&*disk, &progress, &options, &backend, &ending), || {})
+    threads.start("purge", move || run(&*disk, &progress, &options, &backend, archived, &ending), || {})
 }
 
-fn run(disk: &dyn Disk, progress: &Progress, options: &Options, backend: &Backend, ending: &Receiver<()>) {
+fn run(
+    disk: &dyn Disk,
+    progress: &Progress,
+    options: &Options,
+    backend: &Backend,
+    archived: Option<ArchivedIndex>,
+    ending: &Receiver<()>,
+) {
     log_purges(options);
     let wal_dir = options.bootstrap.wal_dir();
     let is_urgent =
         || ending.try_recv().is_err_and(|error| error.is_disconnected()) || is_space_low(&wal_dir);
 
-    purge(disk, progress, options, &is_urgent);
+    let budget = WalBudget::new(&options.bootstrap);
+    let mut archive_hold = ArchiveHold::default();
+    let mut decide = || {
+        let Some(archived) = &archived else { return Hold::Nothing };
+        let segments = archive_hold::segments(disk, &wal_dir, options.max_wals);
+        archive_hold.decide(archived(), &segments, budget.bytes(backend.size_bytes()))
+    };
+
+    purge(disk, progress, options, decide(), &is_urgent);
     let mut purged_at = Instant::now();
     while ending.recv_timeout(LOW_SPACE_INTERVAL).is_err_and(|error| error.is_timeout()) {
         let is_due = purged_at.elapsed() >= INTERVAL;
-        if is_due || is_space_low(&wal_dir) {
-            purge(disk, progress, options, &is_urgent);
+        let hold = decide();
+        if is_due || hold == Hold::Exceeded || is_space_low(&wal_dir) {
+            purge(disk, progress, options, hold, &is_urgent);
         }
 
         if is_due {
@@ -101,9 +129,15 @@ fn run(disk: &dyn Disk, progress: &Progress, options: &Options, backend: &Backen
     }
 }
 
-fn purge(disk: &dyn Disk, progress: &Progress, options: &Options, is_urgent: &dyn Fn() -> bool) {
+fn purge(disk: &dyn Disk, progress: &Progress, options: &Options, hold: Hold, is_urgent: &dyn Fn() -> bool) {
     let setup = &options.bootstrap;
-    let needed = *progress.wal_needed_from.lock();
+    let for_followers = *progress.wal_needed_from.lock();
+    let needed = match hold {
+        Hold::From(index) => Some(index.min(for_followers.unwrap_or(index))),
+        Hold::Nothing | Hold::Exceeded => for_followers,
+    };
+
+    let is_urgent = &|| hold == Hold::Exceeded || is_urgent();
     remove_old(disk, &setup.wal_dir(), ".wal", options.max_wals, needed, is_urgent);
     remove_old(disk, &setup.snap_dir(), ".snap", options.max_snapshots, None, is_urgent);
     remove_old(disk, &setup.snap_dir(), ".snap.db", options.max_snapshots, None, is_urgent);

@@ -321,6 +321,7 @@ fn assemble(
     let shipper =
         options.archive().map(|backup| Shipper::new(backup, &common, setup, &parts, peers.transport.clone()));
     let backups = shipper.as_ref().map(Shipper::calls);
+    let archived_index = shipper.as_ref().map(Shipper::archived_index);
     let node = Node::new(&common, options, &parts, &hub, &peers, last_compacted, backups);
     // Under a soft limit, nothing would take memory back from a watcher that has stopped reading.
     if let (Some(budget), Some(_)) =
@@ -372,8 +373,7 @@ fn assemble(
         let node = node.clone();
         workers.spawn_on(0, move || background::abstention::watch(node, lost, member_dir));
     }
-    let (catch_up, catch_up_thread) =
-        CatchUpHandle::new(common.clone(), setup.wal_dir(), parts.backend.clone());
+    let (catch_up, catch_up_thread) = CatchUpHandle::new(common.clone(), setup, parts.backend.clone());
     let raft_thread = RaftThread {
         catch_up,
         member: parts.member,
@@ -429,7 +429,7 @@ fn assemble(
     let watch_thread = watching.clone();
     threads.start("watch", move || watch_thread.run(), move || watching.close())?;
     scrub::start(&common, options, scrubbed, ended.clone(), &mut threads)?;
-    purge::start(&common, options, parts.backend, ended, &mut threads)?;
+    purge::start(&common, options, parts.backend, archived_index, ended, &mut threads)?;
     threads.start("catch-up", catch_up_thread, || {})?;
     threads.then(|| join(preparer));
     Ok(Running { node, workers, fatal: common.fatal, published: is_published, ending, threads })

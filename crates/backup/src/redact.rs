@@ -9,10 +9,11 @@
 
 use std::borrow::Cow;
 
-use backup::chunk::fingerprint;
 use prost::Message as _;
 use proto::etcdserverpb::{InternalAuthenticateRequest, InternalRaftRequest};
 use types::{Entry, EntryKind};
+
+use crate::chunk::fingerprint;
 
 /// The length of the secret part of a simple token.
 const TOKEN_LEN: usize = 16;

@@ -1,0 +1,70 @@
+//! How much of the WAL may be kept beyond `--max-wals`.
+//!
+//! Lagging followers and the backup archive share this budget: each needs the newest part of the same files.
+
+use std::os::unix::fs::MetadataExt as _;
+use std::path::PathBuf;
+
+use crate::start::bootstrap;
+
+/// The WAL that is kept may be twice as large as the database, or this large if that is more. A link that is faster than
+/// the writes transfers the database before they reach its size. The rest is for the time of the installation.
+const MIN_LIMIT_BYTES: u64 = 4 << 30;
+/// This much of the WAL's disk stays free. It covers the entries that are still in memory, and the writes until a purge.
+const RESERVE_BYTES: u64 = 1 << 30;
+
+pub(super) struct WalBudget {
+    wal_dir: PathBuf,
+    shares_disk_with_database: bool,
+}
+
+impl WalBudget {
+    pub fn new(setup: &bootstrap::Options) -> Self {
+        let [wal, database] =
+            [setup.wal_dir(), setup.snap_dir()].map(|dir| dir.metadata().map(|found| found.dev()).ok());
+        Self {
+            wal_dir: setup.wal_dir(),
+            shares_disk_with_database: wal.zip(database).is_none_or(|(wal, database)| wal == database),
+        }
+    }
+
+    /// Returns the current budget, which is 0 if the free space is unknown.
+    pub fn bytes(&self, database_bytes: u64) -> u64 {
+        let free_bytes = rustix::fs::statvfs(&self.wal_dir)
+            .map_or(0, |stats| stats.f_bavail.saturating_mul(stats.f_frsize));
+        self.limit_bytes(database_bytes, free_bytes)
+    }
+
+    /// What is kept is no longer free, so it takes at most half of the available space.
+    fn limit_bytes(&self, database_bytes: u64, free_bytes: u64) -> u64 {
+        // A received snapshot, a defragmentation and a repair each write a copy of the database.
+        let copy_bytes = if self.shares_disk_with_database { database_bytes } else { 0 };
+        (2 * database_bytes).max(MIN_LIMIT_BYTES).min(free_bytes.saturating_sub(copy_bytes + RESERVE_BYTES))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_limit_follows_the_database_and_leaves_free_space() {
+        let budgets = [true, false].map(|shares_disk_with_database| WalBudget {
+            wal_dir: PathBuf::new(),
+            shares_disk_with_database,
+        });
+        for (database, free, limits) in [
+            (0, 100, [4, 4]),
+            (30, 100, [60, 60]),
+            (30, 41, [10, 40]),
+            (30, 11, [0, 10]),
+            (30, 1, [0, 0]),
+            (30, 0, [0, 0]),
+        ] {
+            assert_eq!(
+                budgets.each_ref().map(|budget| budget.limit_bytes(database << 30, free << 30) >> 30),
+                limits
+            );
+        }
+    }
+}
