@@ -37,6 +37,8 @@ const SAMPLE_BYTES: usize = 16;
 #[derive(Debug, Default)]
 pub struct EntryTimes {
     samples: VecDeque<(u64, Moment)>,
+    /// See [`Host::recovered_index`]. A sample of a lower index would be a false lower bound.
+    recovered_index: u64,
 }
 
 /// Takes the samples, and keeps the file up to date.
@@ -52,7 +54,10 @@ impl Sampler {
     /// regardless of the state of the object storage.
     pub fn start(backend: Backend, host: &dyn Host, member_dir: &Path) -> Arc<Self> {
         let file = File::new(host.disk().clone(), member_dir);
-        let times = Mutex::new(EntryTimes { samples: file.read().unwrap_or_default() });
+        let times = Mutex::new(EntryTimes {
+            samples: file.read().unwrap_or_default(),
+            recovered_index: host.recovered_index(),
+        });
         let sampler = Arc::new(Self { times, backend, clock: host.clock().clone(), file });
 
         let running = sampler.clone();
@@ -92,7 +97,7 @@ impl Sampler {
 impl EntryTimes {
     /// Records that `index` is the last applied entry at `now`.
     pub fn record(&mut self, index: u64, now: Moment) {
-        if self.samples.back().is_some_and(|(last, _)| *last > index) {
+        if index < self.recovered_index || self.samples.back().is_some_and(|(last, _)| *last > index) {
             return;
         }
         if self.samples.iter().nth_back(1).is_some_and(|(first_seen, _)| *first_seen == index) {
@@ -192,7 +197,8 @@ mod tests {
         let file = File::new(Arc::new(SimDisk::new()), Path::new(""));
         assert!(file.read().is_err(), "the file does not exist yet");
         file.write(&VecDeque::from([(10, Moment(1)), (1 << 40, Moment(1_797_751_503_123))])).unwrap();
-        let mut times = EntryTimes { samples: file.read().unwrap() };
+        let mut times = EntryTimes { samples: file.read().unwrap(), recovered_index: (1 << 40) + 7 };
+        times.record((1 << 40) + 6, Moment(1_797_751_599_900));
         times.record((1 << 40) + 9, Moment(1_797_751_600_000));
         assert_eq!(bounds(&times, 11), [1, 1_797_751_503_123]);
         assert_eq!(

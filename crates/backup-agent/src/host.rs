@@ -44,6 +44,13 @@ pub trait Host: Send + Sync {
 
     /// Returns whether this member has an active connection to `peer`.
     fn is_connected(&self, peer: MemberId) -> bool;
+
+    /// Returns the last index that the WAL held at startup, or 0 on a new member. An earlier process may have applied
+    /// the entries up to it, so the time at which this process applies them is only an upper bound.
+    #[doc(hidden)]
+    fn recovered_index(&self) -> u64 {
+        0
+    }
 }
 
 impl dyn Host {

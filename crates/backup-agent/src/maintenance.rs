@@ -293,7 +293,10 @@ impl Maintenance {
             log::warn!("a log object in the archive is damaged",
                 "url" => shipping.options.store.url(), "object" => object.to_string());
         }
-        let Some(catalog) = pass.catalog.filter(|_| expected > 0) else { return };
+        let Some(catalog) = pass.catalog.filter(|catalog| expected > 0 && catalog.lists_end_of(timeline))
+        else {
+            return;
+        };
         let run = catalog.runs(timeline).last().copied();
         reporter.set_window_start(window_start(&catalog, timeline, reporter.report().window_start));
         catalog.fulls(timeline).last().into_iter().for_each(|full| reporter.set_last_full(full.name.time));

@@ -92,3 +92,36 @@ impl Observer for MemoryGuard {
         self.require(remaining * (self.record_bytes / self.records))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use backup::Target;
+    use backup::restore::restore_observed;
+    use backup::store::{Missing, Store};
+    use env::real::RealDisk;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn keys_count_whether_they_are_replayed_or_in_the_full_backup() {
+        let golden = Path::new(env!("CARGO_MANIFEST_DIR"))
+            .with_file_name("backup/tests/golden/archive-format-2/plain");
+        let store = Store::open(golden.to_str().unwrap(), Missing::Refused, &|_| None).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("db");
+        let guard =
+            |available| MemoryGuard { disk: Arc::new(RealDisk), available, records: 0, record_bytes: 0 };
+        let restore = async |available| {
+            let mut catalog = store.survey().await.unwrap();
+            let plan = catalog.plan(Target::Newest, None).unwrap();
+            restore_observed(&store, &mut catalog, plan, Arc::new(RealDisk), &file, &mut guard(available))
+                .await
+        };
+
+        assert!(restore(Some(60)).await.unwrap_err().to_string().contains("does not fit"));
+        restore(None).await.unwrap();
+        restore(Some(10_000)).await.unwrap();
+        assert!(guard(Some(60)).downloaded(&file).unwrap_err().to_string().contains("does not fit"));
+        guard(Some(10_000)).downloaded(&file).unwrap();
+    }
+}

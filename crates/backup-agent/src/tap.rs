@@ -41,9 +41,9 @@ pub struct Tap {
 
 struct Shared {
     is_open: AtomicBool,
-    /// The last Raft index that was applied before this process started. At startup, the apply thread replays the
-    /// entries up to this index. They are not buffered for upload, because each batch is labeled with the store's
-    /// current revision, which would be wrong for replayed entries.
+    /// The last Raft index that may have been applied before this process started. At startup, the apply thread replays
+    /// the entries up to this index. They are not buffered for upload, because each batch is labeled with the store's
+    /// current revision and the current time, which would be wrong for replayed entries.
     restored: u64,
     max_bytes: usize,
     store: Arc<Store>,
@@ -64,7 +64,12 @@ struct Waiting {
 
 impl Tap {
     /// Creates a tap that holds at most `max_bytes`. It buffers no entries until `open` is called.
-    pub(crate) fn new(store: Arc<Store>, clock: Arc<dyn Clock>, max_bytes: usize) -> Self {
+    pub(crate) fn new(
+        store: Arc<Store>,
+        clock: Arc<dyn Clock>,
+        max_bytes: usize,
+        recovered_index: u64,
+    ) -> Self {
         let (is_open, waiting) = (AtomicBool::new(false), Mutex::default());
         let restored = store.backend().consistent_position().index;
         let initial_snapshot =
@@ -73,7 +78,7 @@ impl Tap {
         let revision_times = Mutex::default();
         let shared = Shared {
             is_open,
-            restored,
+            restored: restored.max(recovered_index),
             max_bytes,
             store,
             clock,
@@ -98,7 +103,8 @@ impl Tap {
             *self.shared.initial_snapshot.lock() =
                 DbSnapshot::take(self.shared.store.backend(), &*self.shared.clock).ok();
         }
-        if entries.last().is_none_or(|last| last.index <= self.shared.restored) {
+        let entries = &entries[entries.partition_point(|entry| entry.index <= self.shared.restored)..];
+        if entries.is_empty() {
             return;
         }
         let (time, revision) = (wall_clock(&*self.shared.clock), self.shared.store.current_revision());

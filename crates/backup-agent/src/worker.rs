@@ -57,10 +57,14 @@ impl Worker {
 
         let baseline =
             Baseline::at_start(host.disk().clone(), &setup.member_dir, setup.store.backend().clone());
+        let tap =
+            Tap::new(setup.store.clone(), host.clock().clone(), settings.spool_bytes, host.recovered_index());
+        tap.open();
+
         Self {
             baseline: Arc::new(baseline),
             reporter,
-            tap: Tap::new(setup.store.clone(), host.clock().clone(), settings.spool_bytes),
+            tap,
             host,
             handler: Arc::default(),
             settings,
@@ -71,7 +75,6 @@ impl Worker {
 
     /// Runs until shortly after the member has applied its last entry.
     pub async fn run(self) {
-        self.tap.open();
         let baseline = self.baseline.clone();
         baseline.save();
         let sampler = Sampler::start(self.setup.store.backend().clone(), &*self.host, &self.setup.member_dir);

@@ -668,3 +668,40 @@ test("a changed password, and a user without roles", async () => {
     }
   });
 });
+
+test("the archive shows a compacted deletion, and the command that undoes it", async (context) => {
+  const folder = await mkdtemp(join(tmpdir(), "retcd-archive-"));
+  const archived = await startMember(`--backup-url=file://${folder}`, "--backup-interval=50ms");
+  const etcdctl = (/** @type {string} */ words) => inShell(`etcdctl --endpoints=${archived.url} ${words}`).toString();
+  /** @type {typeof server | undefined} */
+  let searching;
+  context.after(async () => {
+    await searching?.end();
+    await archived.end();
+    await rm(folder, { recursive: true });
+  });
+
+  etcdctl("backup now");
+  await archived.call("kv/put", { key: base64(`shop/${MARKUP}`), value: base64("three apples") });
+  // The preview of a revert waits until its revision is archived.
+  ["del shop/ --prefix", "put later 1", "compaction 4", "backup revert --prefix=shop/ --to-revision=3 --dry-run"].forEach(etcdctl);
+  searching = await start("etcdctl", [`--endpoints=${archived.url}`, "console", "--listen=127.0.0.1:0", `--archive=file://${folder}`], /^http/);
+
+  await visit(browser, searching.line, async (page) => {
+    const archive = page.getByRole("region", { name: "Archive" });
+    await go(page, "#changes");
+    await archive.waitFor();
+    await page.getByRole("textbox", { name: "Prefix" }).fill("shop/");
+    await archive.getByRole("button", { name: "Search the archive" }).click();
+    await archive.getByText(`deleted shop/${MARKUP}`).click();
+    await archive.getByText("- three apples").waitFor();
+    assert.match(await archive.innerText(), /\d{4}-\d\d-\d\d \d\d:\d\d:\d\d/);
+
+    const undo = (await archive.locator(".command code").textContent()) ?? "";
+    inShell(undo.replace("--dry-run", "--yes"));
+    await go(page, place(`shop/${MARKUP}`));
+    await page.getByRole("button", { name: "History" }).click();
+    await archive.getByRole("button", { name: "Search the archive" }).click();
+    await archive.getByText(`deleted shop/${MARKUP}`).waitFor();
+  });
+});

@@ -1,5 +1,6 @@
 // The view "Changes": past and live changes under a prefix. Deleted keys can be restored here.
 
+import { archiveSearch } from "./archive.js";
 import { count, identified, identity, name, plainName, size } from "./bytes.js";
 import { call } from "./calls.js";
 import { command, done, restoreLine, spanWords } from "./command.js";
@@ -142,7 +143,8 @@ export function changes(main, place) {
     event.preventDefault();
     void read();
   });
-  fill(main, h("div", { class: "stack wide" }, form, result));
+  const archive = archiveSearch(() => ({ key: isText ? prefix.value : key, prefix: true, deletions: deletions.checked }));
+  fill(main, h("div", { class: "stack wide" }, form, archive, result));
   void read();
   return end;
 }

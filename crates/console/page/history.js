@@ -1,5 +1,6 @@
 // The history of a key: its earlier versions, their diffs, and restoring one of them.
 
+import { archiveSearch } from "./archive.js";
 import { count, size } from "./bytes.js";
 import { call } from "./calls.js";
 import { command, copied, keyWords, restoreLine } from "./command.js";
@@ -96,5 +97,7 @@ export async function history(entry, now, done) {
   // latest revision ("0").
   if (versions.length === 0) await more("0");
   if (versions.length > 0) choose(0);
-  return [h("div", { class: "row" }, h("h2", { class: "grow" }, "History"), h("button", { onclick: done }, "Back to the value")), h("div", { class: "history" }, list, detail)];
+
+  const archive = archiveSearch(() => ({ key, reveal: !entry.hidden }));
+  return [h("div", { class: "row" }, h("h2", { class: "grow" }, "History"), h("button", { onclick: done }, "Back to the value")), h("div", { class: "history" }, list, detail), archive];
 }

@@ -17,6 +17,7 @@ let known = {
   authentication: null,
   spans: [],
   backups: false,
+  archive: false,
   problem: { code: "waiting", text: "Loading …" },
 };
 /** @type {Set<() => void>} */

@@ -10,6 +10,7 @@ export type Facts = {
   name: string | null;
   readOnly: boolean;
   backups: boolean;
+  archive: boolean;
   user: string | null;
   authentication: boolean | null;
   spans: (Span & { prefix: boolean })[];
@@ -163,3 +164,9 @@ export interface TopReport {
   total: TopRow;
   rows: TopRow[];
 }
+
+export type ArchiveQuery = { key: Octets; prefix?: boolean; deletions?: boolean; reveal?: boolean };
+export type ArchiveChange = { key: Octets; isText: boolean; before: string; after: string };
+export type ArchiveRow = { revisions: string; time: string; user: string | null; summary: string; count: number; changes: ArchiveChange[] };
+/** A suggestion is the flags of an undo, or the reason why there is none. */
+export type ArchiveFound = { rows: ArchiveRow[]; count: number; from: string; to: string; hasEarlier: boolean; problems: string[]; suggestions: (Octets[] | string)[] };

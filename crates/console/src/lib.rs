@@ -14,10 +14,12 @@
 //! - Keys and values are sent as strings if they are valid UTF-8, and otherwise in base64 ([`wire::Octets`]). 64-bit
 //!   numbers are sent as strings, because JavaScript would lose precision.
 //!
-//! The console deliberately stores no data, and never saves passwords on disk or in the browser.
+//! The console deliberately stores no data, apart from the temporary database of an archive search. It never
+//! saves passwords on disk or in the browser.
 
 #![forbid(unsafe_code)]
 
+mod archive_search;
 mod calls;
 mod endpoints;
 mod errors;
@@ -33,6 +35,9 @@ use serde_json::Value;
 use tokio::sync::mpsc;
 use web::{Caller, Event, File, Page, Refusal};
 
+use crate::archive_search::ArchiveSearch;
+#[doc(hidden)]
+pub use crate::archive_search::ArchiveSettings;
 use crate::sessions::Sessions;
 use crate::tabs::Tabs;
 
@@ -59,13 +64,27 @@ pub struct Console {
     sessions: Sessions,
     tabs: Tabs,
     name: Option<String>,
+    archive: Option<ArchiveSearch>,
 }
 
 impl Console {
     /// Creates the console. The cluster does not have to be reachable yet.
     pub fn new(settings: Settings) -> Self {
         let settings = Arc::new(settings);
-        Self { sessions: Sessions::new(settings.clone()), settings, tabs: Tabs::default(), name: None }
+        Self {
+            sessions: Sessions::new(settings.clone()),
+            settings,
+            tabs: Tabs::default(),
+            name: None,
+            archive: None,
+        }
+    }
+
+    /// Lets users with the root role search a backup archive.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_archive(self, settings: ArchiveSettings) -> Self {
+        Self { archive: Some(ArchiveSearch::new(settings)), ..self }
     }
 
     /// Returns a task that finds the other members, in case the given endpoints fail before a page is opened.
@@ -89,6 +108,7 @@ impl Console {
 
 static FILES: &[File] = web::files![
     "access.js",
+    "archive.js",
     "backups.js",
     "browse.js",
     "bytes.js",

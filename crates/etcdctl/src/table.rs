@@ -6,6 +6,7 @@
 use cli::{Arguments, CommandSpec, FlagSpec, Kind, complete};
 
 use crate::commands::Run;
+use crate::commands::revert;
 
 const CONSISTENCY: FlagSpec =
     FlagSpec::new("consistency", Kind::Text, "read consistency: linearizable (l) or serializable (s)")
@@ -33,13 +34,11 @@ static REVERT_FLAGS: &[FlagSpec] = &[
         Kind::Text,
         "revert to the state at this mark (named restore point), which `etcdctl backup mark` created",
     ),
-    FlagSpec::path(
-        "identity",
-        "file with the age private key; needed if the target revision is compacted and the archive is encrypted. \
-         The key is not sent to a member",
-    ),
-    FlagSpec::new("dry-run", Kind::Bool, "show what would change, without changing anything"),
-    FlagSpec::new("yes", Kind::Bool, "do not ask for confirmation"),
+    revert::IDENTITY,
+    revert::SCRATCH_DIR,
+    revert::ALLOW_UNVERIFIED,
+    revert::DRY_RUN,
+    revert::YES,
     FlagSpec::new("force", Kind::Bool, "also overwrite keys that other clients write while the revert runs"),
 ];
 
@@ -445,8 +444,18 @@ pub static ROOT: Command = group(
                          --to-revision, --to-time or --to-mark. The command lists the keys that it will re-create (+), change (~) or\n\
                          delete (-), and asks for confirmation. A key that another client writes in the meantime is not reverted,\n\
                          unless you pass --force.\n\n\
-                         If the archive is encrypted and the cluster has compacted the target revision, pass --identity.\n\
-                         etcdctl then downloads the backup through the member and decrypts it in $TMPDIR (default /tmp).\n",
+                         If the cluster has compacted the target revision, etcdctl downloads the backup through the member and\n\
+                         replays it in --scratch-dir. For an encrypted archive, pass --identity.\n",
+                    ),
+                command("undo", " --revisions <range> --prefix <prefix> [options]", Run::BackupUndo, "Reverses a range of revisions, and keeps later writes")
+                    .flags(revert::undo::FLAGS)
+                    .exactly(0)
+                    .long(
+                        "Reverses what a range of revisions did to the selected keys, while the cluster keeps running. Find the\n\
+                         revisions with `etcdutl backup history`. The command lists the keys that it will re-create (+), change (~),\n\
+                         delete (-) or skip (!), and asks for confirmation. Keys that were written after the range are skipped.\n\n\
+                         With --archive, it sends only standard etcd requests, so it also works with upstream etcd. To complete an\n\
+                         interrupted undo, run it again. The exit code is 2 if keys are skipped.\n",
                     ),
             ],
         )

@@ -4,7 +4,7 @@ use types::error_chain;
 
 /// The operation failed.
 pub const ERROR: i32 = 1;
-/// `salvage` has written a new member, but data is missing, doubtful or unverified.
+/// The command has a result, but data is missing, doubtful or unverified.
 pub const INCOMPLETE: i32 = 2;
 /// A flag has an unsupported value.
 pub const BAD_FEATURE: i32 = 4;
@@ -53,6 +53,7 @@ from_errors!(
     mvcc::ReadError,
     salvage::Error,
     scratch::Error,
+    trial::Error,
     wal::Error,
     wal::snap::Error
 );

@@ -1,4 +1,4 @@
-//! The file commands that etcdctl had until etcd 3.5, and the part of `trial` that both tools share.
+//! The file commands that etcdctl had until etcd 3.5, and the parts of `trial` and `backup` that both tools share.
 //!
 //! etcdctl links them instead of running etcdutl, because installers often copy only etcdctl to a host.
 
@@ -6,6 +6,8 @@ use std::time::Duration;
 
 use cli::{Flags, Invocation};
 
+#[doc(hidden)]
+pub use crate::commands::backup::selection;
 #[doc(hidden)]
 pub use crate::commands::trial::{FLAGS as TRIAL_FLAGS, Prepared as PreparedTrial};
 use crate::commands::{defrag, directory_backup, restore, status};

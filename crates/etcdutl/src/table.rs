@@ -139,12 +139,12 @@ static AUTH_DISABLE_FLAGS: &[FlagSpec] = &[
     ),
 ];
 
-const IDENTITY: FlagSpec = FlagSpec::path(
+pub(crate) const IDENTITY: FlagSpec = FlagSpec::path(
     "identity",
     "file with the age private key for an encrypted archive, as written by age-keygen",
 );
 
-const SCRATCH_DIR: FlagSpec =
+pub(crate) const SCRATCH_DIR: FlagSpec =
     FlagSpec::path("scratch-dir", "directory for temporary databases (default: $TMPDIR, or /tmp)");
 
 const TIMELINE: FlagSpec = FlagSpec::new("timeline", Kind::Uint, "alias of --line");
@@ -169,6 +169,10 @@ static TARGET_FLAGS: &[FlagSpec] = &[
         "number of the timeline to restore, as shown by `etcdutl backup list`; also available as --timeline (default: the newest)",
     ),
     TIMELINE,
+    FlagSpec::path(
+        "snapshot-file",
+        "write a snapshot file that upstream etcd can restore, instead of a data directory",
+    ),
     FlagSpec::new(
         "refuse-gaps",
         Kind::Bool,
@@ -413,6 +417,31 @@ pub static ROOT: Command = Command::group(
                      same arguments form one cluster, provided that no member uploads to the archive in the meantime.\n\n\
                      The last line of output gives the timeline, revision, time in UTC, number of keys, and any gap.\n\
                      Formats: simple, json.\n",
+                ),
+                command("history", " <URL> --prefix <prefix> [options]", Run::BackupHistory, "Shows who changed keys, and when")
+                    .exactly(1)
+                    .flags(crate::commands::backup::history::FLAGS)
+                    .long(
+                        "Replays an archive on this machine, lists the revisions that changed the selected keys, and suggests an\n\
+                         `etcdctl backup undo` command. Without --since, --until or --revisions, it searches backwards from one full\n\
+                         backup to the previous one, until it finds a match. It does not modify the archive.\n\n\
+                         The exit code is 2 if part of the period is missing or not verified. Formats: simple, json.\n",
+                    ),
+                command(
+                    "import",
+                    " <URL> <older snapshot> <newer snapshot> --source-wal-dir <directory> [options]",
+                    Run::BackupImport,
+                    "Creates an archive from two snapshots and the WAL of an etcd member",
+                )
+                .exactly(3)
+                .offers(Arguments::Files)
+                .flags(crate::commands::trial::FLAGS)
+                .persistent(&[FlagSpec::new("skip-hash-check", Kind::Bool, "do not verify the checksums of the snapshots")])
+                .long(
+                    "Creates an archive in an empty location, from a snapshot before an accident, a snapshot after it, and a copy\n\
+                     of a member's WAL. The WAL is replayed and compared with the newer snapshot. If the cluster is down, give the\n\
+                     member's member/snap/db as the newer snapshot. The sources are not modified. The archive is not encrypted.\n\n\
+                     The exit code is 2 if the archive has a gap, or entries that are not verified. Formats: simple, json.\n",
                 ),
                 command("show", " <URL>", Run::BackupShow, "Lists the full backups and marks in an archive")
                     .exactly(1)

@@ -32,6 +32,11 @@ pub fn run(data: &[u8]) {
             envelope(kind, input.rest())
         }
     };
+    let key = [&b"/registry/"[..], &value].concat();
+    if let Some(location) = kubeobject::Location::of(&key) {
+        assert!(key.ends_with(location.name.as_bytes()));
+    }
+
     let Some(object) = kubeobject::read(b"/registry/pods/default/a", &value) else { return };
     assert!(object.json.len() <= (1 << 20) + 32 * value.len(), "{} bytes", object.json.len());
     serde_json::from_str::<IgnoredAny>(&object.json).expect("the output is valid JSON");

@@ -50,7 +50,11 @@ impl Shipper {
             wal_dir: setup.wal_dir(),
             store: parts.store.clone(),
         };
-        let host = MemberHost { common: common.clone(), shared: parts.shared.clone(), transport };
+
+        let is_new = parts.backend.consistent_position().index == 0;
+        let recovered_index = if is_new { 0 } else { parts.wal.last_index() };
+        let host =
+            MemberHost { common: common.clone(), shared: parts.shared.clone(), transport, recovered_index };
         Self(Agent::new(settings, member, Arc::new(host)))
     }
 
@@ -81,6 +85,7 @@ struct MemberHost {
     common: Common,
     shared: Arc<Shared>,
     transport: Transport,
+    recovered_index: u64,
 }
 
 impl Host for MemberHost {
@@ -123,6 +128,10 @@ impl Host for MemberHost {
 
     fn members(&self) -> Vec<MemberId> {
         self.shared.cluster().members().map(|member| member.id).collect()
+    }
+
+    fn recovered_index(&self) -> u64 {
+        self.recovered_index
     }
 
     fn is_connected(&self, peer: MemberId) -> bool {

@@ -116,7 +116,7 @@ fn check_lease_settings(key: &[u8], views: [&View; 2], settings: &Settings) -> R
 
     let difference = describe(BucketId::Lease, key, "differs");
     Err(Error::Failed(format!(
-        "{difference}, as it would with {flag}. If that matches the member, repeat the trial with it"
+        "{difference}, as it would with {flag}. If that matches the member, run the command again with it"
     )))
 }
 

@@ -5,6 +5,7 @@
 //! ```
 //!
 //! [`online`] follows a running member, and [`offline`] works on copied files. Both write only to a scratch directory.
+//! [`extract`] also returns the entries, for `etcdutl backup import`.
 //!
 //! Invariants:
 //! - The two sides are compared at the same Raft index and term.
@@ -15,6 +16,8 @@
 #![forbid(unsafe_code)]
 
 mod compare;
+#[doc(hidden)]
+pub mod extract;
 pub mod offline;
 pub mod online;
 mod replay;
@@ -104,6 +107,6 @@ pub fn wal_owner(wal_dir: &Path) -> Result<wal::Metadata, Error> {
 fn compat_of(version: &str) -> Result<CompatVersion, Error> {
     let minor: Vec<_> = version.split('.').take(2).collect();
     let unsupported =
-        |_| Error::Failed(format!("a trial needs etcd 3.5, 3.6 or 3.7, but the version is {version}"));
+        |_| Error::Failed(format!("a replay needs etcd 3.5, 3.6 or 3.7, but the version is {version}"));
     minor.join(".").parse().map_err(unsupported)
 }

@@ -3,11 +3,10 @@
 use std::io::{self, Read as _};
 use std::path::Path;
 
-use backend::schema;
 use sha2::{Digest as _, Sha256};
 
 use crate::replay::{Database, Replay};
-use crate::{Error, Report, Settings, compat_of, wal_owner};
+use crate::{Error, Report, Settings, wal_owner};
 
 /// Replays the WAL from the snapshot `first` to the snapshot `second`. Neither file is modified.
 pub fn run(settings: &Settings, first: &Path, second: &Path, skips_hash_check: bool) -> Report {
@@ -17,12 +16,7 @@ pub fn run(settings: &Settings, first: &Path, second: &Path, skips_hash_check: b
         report.assume_etcd();
 
         for path in [first, second].into_iter().filter(|_| !skips_hash_check) {
-            if !has_valid_hash(path).map_err(scratch::refused("read", path))? {
-                return Err(Error::Failed(format!(
-                    "{} does not match its SHA-256 checksum: copy it again, or pass --skip-hash-check",
-                    path.display()
-                )));
-            }
+            require_valid_hash(path)?;
         }
 
         let first = load(settings, first, "first.db", owner)?;
@@ -33,14 +27,24 @@ pub fn run(settings: &Settings, first: &Path, second: &Path, skips_hash_check: b
             ));
         }
 
-        let version = schema::cluster_version(&second.backend.view())?;
-        let compat = compat_of(&version.map_or("unknown".to_owned(), |version| version.to_string()))?;
+        let compat = second.compat()?;
         report.set_version(&compat.to_string(), compat);
 
         let mut replay = Replay::start(settings, first, compat)?;
         replay.reach(second.position())?;
         replay.compare(&second, report)
     })
+}
+
+#[doc(hidden)]
+pub fn require_valid_hash(path: &Path) -> Result<(), Error> {
+    match has_valid_hash(path).map_err(scratch::refused("read", path))? {
+        true => Ok(()),
+        false => Err(Error::Failed(format!(
+            "{} does not match its SHA-256 checksum: copy it again, or pass --skip-hash-check",
+            path.display()
+        ))),
+    }
 }
 
 /// A snapshot ends with the SHA-256 checksum of the database.
@@ -55,7 +59,12 @@ fn has_valid_hash(path: &Path) -> io::Result<bool> {
     Ok(hasher.finalize()[..] == stored)
 }
 
-fn load(settings: &Settings, source: &Path, name: &str, owner: wal::Metadata) -> Result<Database, Error> {
+pub(crate) fn load(
+    settings: &Settings,
+    source: &Path,
+    name: &str,
+    owner: wal::Metadata,
+) -> Result<Database, Error> {
     let path = settings.space.dir().join(name);
     settings.space.copy(source, &path, u64::MAX)?;
     let database =

@@ -6,14 +6,14 @@ use std::sync::Arc;
 
 use apply::replay::Replayer;
 use apply::{FatalApplyError, RequestKind};
-use backend::Backend;
+use backend::{Backend, schema};
 use env::real::RealDisk;
 use membership::EntryError;
 use types::{CompatVersion, Entry, EntryKind, LogPosition};
 use wal::CommittedReader;
 
 use crate::report::Interval;
-use crate::{Error, Report, Settings, compare};
+use crate::{Error, Report, Settings, compare, compat_of};
 
 /// A snapshot in the scratch directory. Dropping it deletes the file.
 pub struct Database {
@@ -33,6 +33,11 @@ impl Database {
         Ok(database)
     }
 
+    pub fn compat(&self) -> Result<CompatVersion, Error> {
+        let version = schema::cluster_version(&self.backend.view())?;
+        compat_of(&version.map_or("unknown".to_owned(), |version| version.to_string()))
+    }
+
     pub fn position(&self) -> LogPosition {
         self.backend.consistent_position()
     }
@@ -44,6 +49,9 @@ impl Drop for Database {
         let _ = std::fs::remove_file(&self.path);
     }
 }
+
+/// Receives an applied entry, and the revision after it.
+pub type Visitor<'a> = dyn FnMut(&Entry, i64) -> Result<(), Error> + 'a;
 
 /// A replay without gaps.
 pub struct Replay<'a> {
@@ -91,6 +99,15 @@ impl<'a> Replay<'a> {
 
     /// Applies the new committed entries of one segment, but none after `to`. Returns whether more are waiting.
     pub fn advance(&mut self, to: Option<LogPosition>) -> Result<bool, Error> {
+        self.advance_visiting(to, &mut |_, _| Ok(()))
+    }
+
+    /// Like [`Replay::advance`], and passes on each entry.
+    pub fn advance_visiting(
+        &mut self,
+        to: Option<LogPosition>,
+        visit: &mut Visitor<'_>,
+    ) -> Result<bool, Error> {
         let Self { settings, database, machine, requests, .. } = self;
         settings.space.require(0)?;
 
@@ -107,7 +124,7 @@ impl<'a> Replay<'a> {
             if database.backend.stored_consistent_position().index == entry.index {
                 settings.space.settle(&database.path)?;
             }
-            Ok(())
+            visit(&entry, machine.revision())
         })
     }
 
@@ -117,8 +134,12 @@ impl<'a> Replay<'a> {
         Ok(self.reader.has_reached(position))
     }
 
-    /// Compares the result with a snapshot that [`Replay::reach`] has reached, and adds the interval to the report.
-    pub fn compare(&mut self, snapshot: &Database, report: &mut Report) -> Result<(), Error> {
+    pub fn revision(&self) -> i64 {
+        self.machine.revision()
+    }
+
+    /// Describes the first difference from a snapshot that the replay has reached.
+    pub fn difference(&self, snapshot: &Database) -> Result<Option<String>, Error> {
         if !self.reader.has_reached(snapshot.position()) {
             return Err(wal::HistoryError::Missing(snapshot.position()).into());
         }
@@ -131,7 +152,12 @@ impl<'a> Replay<'a> {
             self.settings,
         )?;
         self.database.backend.release_resident();
+        Ok(difference)
+    }
 
+    /// Compares the result with a snapshot that [`Replay::reach`] has reached, and adds the interval to the report.
+    pub fn compare(&mut self, snapshot: &Database, report: &mut Report) -> Result<(), Error> {
+        let difference = self.difference(snapshot)?;
         let interval = Interval {
             from_index: self.compared_index,
             to_index: self.index(),

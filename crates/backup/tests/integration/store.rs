@@ -299,3 +299,23 @@ async fn a_private_ca_is_trusted_only_when_it_is_named() {
         }
     }
 }
+
+#[tokio::test]
+async fn an_upload_succeeds_exactly_if_its_object_is_stored() {
+    for (completion, is_stored) in [
+        (Fault::Lost, true),
+        (Fault::Cut(5), true),
+        (Fault::Status(400, "RequestTimeout"), true),
+        (Fault::Status(404, "NoSuchUpload"), false),
+    ] {
+        let s3 = S3::start().await;
+        let store = open(&s3.archive("a"));
+        store.put(&Name::Line(1), "an older object".into()).await.unwrap();
+        let mut upload = store.upload(Name::Line(1)).await.unwrap();
+        upload.write(b"new").await.unwrap();
+
+        s3.inject([Fault::None, completion]);
+        assert_eq!(upload.finish().await.is_ok(), is_stored, "{completion:?}");
+        assert_eq!(store.get(&Name::Line(1)).await.unwrap() == "new", is_stored);
+    }
+}

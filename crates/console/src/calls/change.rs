@@ -88,6 +88,14 @@ async fn restore(connection: &Connection, asked: Restore) -> Result<Value, Refus
             format!("The key did not exist at revision {}.", asked.revision.0),
         ));
     };
+    if kubeobject::Lifecycle::of(&old.key, &old.value).is_some_and(|object| object.is_terminating) {
+        return Err(Refusal::new(
+            "failed",
+            "Nothing was restored: this value has a deletionTimestamp, so Kubernetes would delete the object again. \
+             Use etcdctl backup undo, from the revision that requested the deletion.",
+        ));
+    }
+
     put(connection, Put { key: asked.key, value: Octets(old.value), seen: asked.seen, lease: None }).await
 }
 

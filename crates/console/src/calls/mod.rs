@@ -1,5 +1,6 @@
 //! Dispatches the page's calls by name. Every call that modifies the cluster is named `change/…` and is in [`change`].
 
+mod archive;
 mod browse;
 mod change;
 mod cluster;
@@ -41,6 +42,9 @@ pub async fn call(console: &Console, caller: &Caller, name: &str, input: Value) 
             )),
             false => change::call(&connection, name, input).await,
         };
+    }
+    if let Some(name) = name.strip_prefix("archive/") {
+        return archive::call(console, &connection, name, input).await;
     }
     match name {
         "now" => browse::now(&connection).await,

@@ -44,6 +44,7 @@ pub async fn hello(console: &Console, caller: &Caller) -> Result<Value, Refusal>
         "user": null,
         "authentication": null,
         "backups": false,
+        "archive": console.archive.is_some(),
         "spans": [],
         "problem": null,
     });

@@ -1,11 +1,15 @@
 //! `console`: serves a web page for viewing and editing the cluster.
 
+use backup::store::{Missing, Store};
 use cli::{FlagSpec, Flags, Kind};
-use console::{Console, Settings};
+use console::{ArchiveSettings, Console, Settings};
 use doctor::gather::Access;
+use etcdutl::offline::selection;
 use web::{Encryption, Listen, Listener};
 
 use super::doctor::{require_endpoints, tls_files};
+use super::revert;
+use super::scratch_dir::ScratchDir;
 use crate::advice;
 use crate::failure::{ERROR, Failure};
 use crate::print::say;
@@ -26,6 +30,10 @@ pub static FLAGS: &[FlagSpec] = &[
         "cluster name to display (default: the common prefix of the member names, or the cluster ID)",
     ),
     FlagSpec::new("read-only", Kind::Bool, "reject all changes to the cluster"),
+    FlagSpec::new("archive", Kind::Text, "URL of the cluster's backup archive, which users with the root role can then search"),
+    selection::TIMELINE,
+    revert::IDENTITY,
+    revert::SCRATCH_DIR,
 ];
 
 /// Serves the console until the process is interrupted.
@@ -52,6 +60,36 @@ pub async fn console(session: &mut Session) -> Result<(), Failure> {
         advise: advice::about,
     })
     .named(&flags.text("cluster-name"));
+    if !flags.is_given("archive") {
+        return match [selection::TIMELINE, revert::IDENTITY, revert::SCRATCH_DIR]
+            .iter()
+            .find(|flag| flags.is_given(flag.name))
+        {
+            Some(flag) => Err(Failure::arguments(format!("--{} requires --archive", flag.name))),
+            None => serve(listener, page).await,
+        };
+    }
+
+    let store =
+        Store::open_patient(&flags.text("archive"), Missing::Refused, &|name| std::env::var(name).ok())
+            .map_err(|error| Failure::arguments(format!("--archive: {error}")))?
+            .with_identities(revert::read_identities(&flags.text("identity"))?);
+    let given = ["archive", "identity", "scratch-dir"].into_iter().filter(|name| flags.is_given(name));
+    let undo_flags = given.map(|name| format!("--{name}={}", flags.text(name))).collect();
+
+    let served = ScratchDir::new(&flags.text("scratch-dir"))?.run(async |dir| {
+        let archive = ArchiveSettings {
+            store,
+            timeline: selection::timeline(flags),
+            scratch_dir: dir.to_owned(),
+            undo_flags,
+        };
+        serve(listener, page.with_archive(archive)).await
+    });
+    served.await
+}
+
+async fn serve(listener: Listener, page: Console) -> Result<(), Failure> {
     say(listener.url());
     let access_note = if listener.is_local() {
         "Anyone who knows the address can use the console"

@@ -17,9 +17,10 @@ pub mod offline;
 mod program;
 pub mod quota;
 mod replace;
-mod revert;
+pub mod revert;
 pub mod safe_to_stop;
 mod safety;
+mod scratch_dir;
 mod signals;
 mod snapshot;
 pub mod top;
@@ -96,6 +97,7 @@ pub enum Run {
     BackupNow,
     BackupMark,
     BackupRevert,
+    BackupUndo,
     QuotaSet,
     QuotaList,
     QuotaDelete,
@@ -169,6 +171,7 @@ pub async fn run(run: Run, invocation: Invocation) -> Result<(), Failure> {
         Run::BackupNow => backup::now(session).await,
         Run::BackupMark => backup::mark(session).await,
         Run::BackupRevert => revert::revert(session).await,
+        Run::BackupUndo => revert::undo::undo(session).await,
         Run::QuotaSet => quota::set(session).await,
         Run::QuotaList => quota::list(session).await,
         Run::QuotaDelete => quota::delete(session).await,

@@ -1,7 +1,7 @@
 //! The implementations of the commands, one per module.
 
 mod auth;
-mod backup;
+pub mod backup;
 mod check;
 pub mod defrag;
 pub mod directory_backup;
@@ -32,6 +32,8 @@ pub enum Run {
     Backup,
     BackupAccept,
     BackupCopy,
+    BackupHistory,
+    BackupImport,
     BackupList,
     BackupPrune,
     BackupRestore,
@@ -62,6 +64,8 @@ pub fn run(run: Run, invocation: &Invocation) -> Result<(), Failure> {
         Run::Backup => directory_backup::run(&invocation.flags),
         Run::BackupAccept => backup::accept::run(invocation),
         Run::BackupCopy => backup::copy::run(invocation),
+        Run::BackupHistory => backup::history::run(invocation),
+        Run::BackupImport => backup::import::run(invocation),
         Run::BackupList => backup::list::run(invocation),
         Run::BackupPrune => backup::prune::run(invocation),
         Run::BackupRestore => backup::restore::run(invocation),

@@ -47,10 +47,10 @@ use crate::log;
 use crate::progress::Progress;
 
 /// The size of the SHA-256 checksum that follows the database.
-const DIGEST_BYTES: u64 = 32;
+pub const DIGEST_BYTES: u64 = 32;
 /// The size of a database is a multiple of this. If dividing a file's size by it leaves a remainder of `DIGEST_BYTES`,
 /// the file ends with a checksum.
-const SECTOR_BYTES: u64 = 512;
+pub const SECTOR_BYTES: u64 = 512;
 /// The size of the copy buffer.
 const CHUNK_BYTES: usize = 1 << 20;
 /// How long to keep retrying the resolution of a host name.
@@ -119,10 +119,7 @@ pub struct Restore {
 impl Restore {
     /// Parses the flags for a restore from `file`.
     pub fn from_flags(file: String, flags: &Flags) -> Result<Self, Failure> {
-        let bump_revision = flags.uint("bump-revision");
-        if (bump_revision > 0) != flags.bool("mark-compacted") {
-            return Err(Failure::arguments("--mark-compacted required if --revision-bump > 0"));
-        }
+        let bump_revision = requested_bump(flags)?;
         let name = flags.text("name");
         let data_dir = match flags.text("data-dir") {
             text if text.is_empty() => format!("{name}.etcd"),
@@ -303,17 +300,11 @@ impl Restore {
         for member in cluster.members() {
             members.put(&schema::member_key(member.id), member.to_json().as_bytes())?;
         }
-        let mut changes: Vec<_> = schema::overwrite_position(position).into();
         if self.bump_revision > 0 {
-            latest = self.bumped(latest)?;
-            // Write an empty record at the bumped revision. It makes the store start at that revision, and clients
-            // never see it.
-            let mut records = tx.create_bucket_if_missing(BucketId::Key.name())?;
-            records.put(&RecordKey::put(Revision::new(latest, 0)).encode(), b"")?;
-            changes.push(schema::set_scheduled_compact_revision(latest));
+            latest = bump(&mut tx, latest, self.bump_revision)?;
         }
         let mut meta = tx.create_bucket_if_missing(BucketId::Meta.name())?;
-        for change in changes {
+        for change in schema::overwrite_position(position) {
             meta.put(&change.key, change.value.as_deref().unwrap_or_default())?;
         }
         tx.commit()?;
@@ -332,31 +323,6 @@ impl Restore {
             );
         }
         Ok(latest)
-    }
-
-    /// Returns the revision after applying `--bump-revision`.
-    fn bumped(&self, latest: i64) -> Result<i64, Failure> {
-        let too_far = || {
-            let text = format!(
-                "--bump-revision={}: revision {latest} cannot be raised by that much",
-                self.bump_revision
-            );
-            Failure::arguments(text)
-        };
-        let amount = i64::try_from(self.bump_revision).map_err(|_| too_far())?;
-        // Refuse a result in the upper half of the `i64` range, so that the cluster cannot run out of revisions.
-        let bumped =
-            latest.checked_add(amount).filter(|bumped| *bumped < i64::MAX / 2).ok_or_else(too_far)?;
-        log::info(
-            "bumping latest revision",
-            &[
-                ("latest-revision", latest.into()),
-                ("bump-amount", amount.into()),
-                ("new-latest-revision", bumped.into()),
-            ],
-        );
-        log::info("marking revision compacted", &[("revision", bumped.into())]);
-        Ok(bumped)
     }
 
     /// Writes the initial WAL, which is the same on all members: one configuration change per member. The request IDs
@@ -406,6 +372,43 @@ impl Restore {
         let text = failure.text.unwrap_or_default();
         Failure { text: Some(format!("{}: {text}", self.file.display())), ..failure }
     }
+}
+
+/// Returns the value of `--bump-revision`.
+pub fn requested_bump(flags: &Flags) -> Result<u64, Failure> {
+    let bump_revision = flags.uint("bump-revision");
+    if (bump_revision > 0) != flags.bool("mark-compacted") {
+        return Err(Failure::arguments("--mark-compacted required if --revision-bump > 0"));
+    }
+    Ok(bump_revision)
+}
+
+/// Applies `--bump-revision` and `--mark-compacted`, and returns the new revision.
+pub fn bump(tx: &mut bolt::WriteTx<'_>, latest: i64, amount: u64) -> Result<i64, Failure> {
+    let too_far = || {
+        let text = format!("--bump-revision={}: revision {latest} cannot be raised by that much", amount);
+        Failure::arguments(text)
+    };
+    let amount = i64::try_from(amount).map_err(|_| too_far())?;
+    // Refuse a result in the upper half of the `i64` range, so that the cluster cannot run out of revisions.
+    let bumped = latest.checked_add(amount).filter(|bumped| *bumped < i64::MAX / 2).ok_or_else(too_far)?;
+    log::info(
+        "bumping latest revision",
+        &[
+            ("latest-revision", latest.into()),
+            ("bump-amount", amount.into()),
+            ("new-latest-revision", bumped.into()),
+        ],
+    );
+    log::info("marking revision compacted", &[("revision", bumped.into())]);
+
+    // Write an empty record at the bumped revision. It makes the store start at that revision, and clients never see it.
+    let mut records = tx.create_bucket_if_missing(BucketId::Key.name())?;
+    records.put(&RecordKey::put(Revision::new(bumped, 0)).encode(), b"")?;
+    let compacted = schema::set_scheduled_compact_revision(bumped);
+    tx.create_bucket_if_missing(BucketId::Meta.name())?
+        .put(&compacted.key, compacted.value.as_deref().unwrap_or_default())?;
+    Ok(bumped)
 }
 
 /// Whether a directory is missing, empty, a new volume, or contains only the leftovers of an interrupted restore.
@@ -545,12 +548,15 @@ fn go_bytes(bytes: &[u8]) -> String {
     format!("[{}]", numbers.join(" "))
 }
 
+pub fn cluster_version(tx: &bolt::ReadTx) -> Result<Option<Version>, Failure> {
+    let Some(bucket) = tx.bucket(BucketId::Cluster.name())? else { return Ok(None) };
+    Ok(bucket.get(schema::CLUSTER_VERSION)?.and_then(|text| String::from_utf8_lossy(text).parse().ok()))
+}
+
 /// Warns if the server from the same archive as this tool would refuse the restored directory. A restore keeps the cluster
 /// version of the snapshot, as etcd's does.
 fn warn_if_newer(tx: &bolt::ReadTx) -> Result<(), Failure> {
-    let Some(bucket) = tx.bucket(BucketId::Cluster.name())? else { return Ok(()) };
-    let stored = bucket.get(schema::CLUSTER_VERSION)?;
-    let stored = stored.and_then(|text| String::from_utf8_lossy(text).parse::<Version>().ok());
+    let stored = cluster_version(tx)?;
     let own = stamp::default_compat();
     if let Some(cluster) = stored.filter(|cluster| *cluster > own.cluster_version()) {
         log::warn(

@@ -22,12 +22,8 @@ pub static FLAGS: &[FlagSpec] = &[
         "scratch-dir",
         "directory with space for two copies of the database (default: $TMPDIR, or /var/tmp)",
     ),
-    FlagSpec::new(
-        "keep-free",
-        Kind::Text,
-        "end the trial if less space than this would remain in --scratch-dir",
-    )
-    .default("1GiB"),
+    FlagSpec::new("keep-free", Kind::Text, "stop if less space than this would remain in --scratch-dir")
+        .default("1GiB"),
     FlagSpec::new(
         "min-lease-ttl",
         Kind::Int,
@@ -53,7 +49,10 @@ impl Prepared {
     pub fn new(flags: &Flags) -> Result<Self, Failure> {
         let format = print::format(&flags.text("write-out"))?;
         if !matches!(format, Format::Simple | Format::Json) {
-            return Err(Failure::new(BAD_FEATURE, "trial supports only the output formats simple and json"));
+            return Err(Failure::new(
+                BAD_FEATURE,
+                "this command supports only the output formats simple and json",
+            ));
         }
         let Ok(Size::Bytes(reserve)) = Size::parse(&flags.text("keep-free")) else {
             return Err(Failure::arguments("--keep-free expects a size such as 10GiB"));

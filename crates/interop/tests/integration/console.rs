@@ -293,3 +293,52 @@ async fn busy(tab: &Tab) -> anyhow::Result<()> {
         }
     }
 }
+
+#[test]
+fn only_root_searches_the_archive_and_secrets_stay_hidden() -> anyhow::Result<()> {
+    let dir = tempfile::tempdir()?;
+    let url = format!("file://{}/archive", dir.path().display());
+    let mut member = Member::start(&subject_as("3.7"), &["--backup-url", &url, "--bcrypt-cost=4"])?;
+    let ctl = Ctl { program: ours("etcdctl"), endpoint: member.client_url() };
+    let key = "/registry/secrets/a/b";
+    let secret = r#"{"apiVersion":"v1","kind":"Secret","metadata":{"name":"hunter2","deletionTimestamp":"2026-01-01T00:00:00Z"}}"#;
+    for words in ["backup now", &format!("put {key} {secret}"), &format!("del {key}")] {
+        ctl.run(&Vec::from_iter(words.split(' ')))?.success()?;
+    }
+    // A member uploads its last entries when it stops.
+    member.stop()?;
+    member.run()?;
+    for words in ["user add root:secret", "user add bob:pw", "auth enable"] {
+        ctl.run(&Vec::from_iter(words.split(' ')))?.success()?;
+    }
+
+    interop::block_on(async {
+        let store = backup::store::Store::open(&url, backup::store::Missing::Refused, &|_| None)?;
+        let archive = console::ArchiveSettings {
+            store,
+            timeline: None,
+            scratch_dir: dir.path().to_owned(),
+            undo_flags: Vec::new(),
+        };
+        let mut tab = Tab::open_to(&member, false, true);
+        tab.page = tab.page.with_archive(archive);
+
+        tab.call("login", json!({ "name": "root", "password": "secret" })).await?;
+        for reveal in [false, true] {
+            let started = tab.call("archive/start", json!({ "key": key, "reveal": reveal })).await?;
+            let mut found = Value::Null;
+            while found.is_null() {
+                found = tab.call("archive/poll", started.clone()).await?["found"].take();
+            }
+            ensure!(found["count"] == 2 && found.to_string().contains("hunter2") == reveal, "{found}");
+        }
+        let restored = tab.call("change/restore", json!({ "key": key, "revision": "2", "seen": "0" })).await;
+        ensure!(restored.is_err_and(|error| error.to_string().contains("deletionTimestamp")));
+
+        tab.call("login", json!({ "name": "bob", "password": "pw" })).await?;
+        for name in ["archive/start", "archive/poll", "archive/cancel"] {
+            assert_eq!(tab.refused(name, json!({ "key": key, "id": 2 })).await?, "denied");
+        }
+        Ok(())
+    })
+}

@@ -35,7 +35,7 @@ use interop::programs::ours;
 use rustix::process::{Pid, Signal, kill_process_group};
 
 /// The pages that are run, each with the least number of commands that the parser must find in it.
-const PAGES: [(&str, usize); 30] = [
+const PAGES: [(&str, usize); 31] = [
     ("docs/operate/authentication.md", 11),
     ("docs/backup/overview.md", 5),
     ("docs/backup/monitoring.md", 5),
@@ -43,6 +43,7 @@ const PAGES: [(&str, usize); 30] = [
     ("docs/backup/retention.md", 5),
     ("docs/backup/revert.md", 8),
     ("docs/backup/timelines.md", 7),
+    ("docs/backup/undo.md", 12),
     ("docs/operate/clusters.md", 2),
     ("docs/operate/configuration.md", 3),
     ("docs/operate/console.md", 3),

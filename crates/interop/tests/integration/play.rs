@@ -69,6 +69,7 @@ lessons! {
     a_member_without_its_disk: "replace",
     a_damaged_member: "damage",
     everything_is_gone_but_a_backup: "restore",
+    a_deletion_is_undone: "undo",
     a_new_version: "upgrade",
 }
 

@@ -4,10 +4,12 @@
 //! - [`elections`]: leader elections and quorum.
 //! - [`operations`]: slow disks, lagging followers, damaged and lost disks, backups, upgrades.
 //! - [`clients`]: revisions, watches, leases, locks, transactions, quotas.
+//! - [`undo`]: finding a deletion and reversing it.
 
 mod clients;
 mod elections;
 mod operations;
+mod undo;
 
 use std::cell::{Cell, RefCell};
 use std::fmt::Write as _;
@@ -78,6 +80,7 @@ pub static LESSONS: &[Lesson] = &[
         ..lesson("damage", "A damaged member repairs itself", 3, |stage| Box::pin(operations::damage(stage)))
     },
     lesson("restore", "Restoring from a snapshot", 3, |stage| Box::pin(operations::restore(stage))),
+    lesson("undo", "Finding and undoing a deletion", 1, |stage| Box::pin(undo::undo(stage))),
     Lesson {
         own_args: &["--compat-version=3.6"],
         ..lesson("upgrade", "A rolling upgrade", 3, |stage| Box::pin(operations::upgrade(stage)))

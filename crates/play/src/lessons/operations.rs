@@ -239,7 +239,7 @@ pub async fn restore(stage: &Stage) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn save(stage: &Stage, at: usize, file: &std::path::Path) -> anyhow::Result<()> {
+pub async fn save(stage: &Stage, at: usize, file: &std::path::Path) -> anyhow::Result<()> {
     let mut snapshot = stage.client(at)?.snapshot().await?;
     let mut file = std::fs::File::create(file)?;
     while let Some(piece) = snapshot.next().await? {

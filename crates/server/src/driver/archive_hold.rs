@@ -53,18 +53,20 @@ impl ArchiveHold {
 
         // A member that takes over compares the last archived chunk with its WAL. It may begin one segment earlier.
         let current = segments.iter().rposition(|segment| segment.first_index <= archived).unwrap_or(0);
-        let kept = &segments[current.saturating_sub(1)..];
-        let kept_bytes: u64 = kept.iter().map(|segment| segment.extra_bytes).sum();
-        if kept_bytes <= budget_bytes {
+        let bytes_from =
+            |first: usize| segments[first..].iter().map(|segment| segment.extra_bytes).sum::<u64>();
+        if let Some(first) =
+            [current.saturating_sub(1), current].into_iter().find(|first| bytes_from(*first) <= budget_bytes)
+        {
             self.exceeded_at = None;
-            return Hold::From(kept[0].first_index);
+            return Hold::From(segments[first].first_index);
         }
 
         if self.exceeded_at.replace(archived).is_none() {
             log::warn!(
                 "stopped keeping WAL segments for the backup archive, which will have a gap unless another member uploads \
                  their entries; check etcdctl backup status, and the free space of this member's WAL disk",
-                "last-stored-index" => archived, "kept-bytes" => kept_bytes, "limit-bytes" => budget_bytes);
+                "last-stored-index" => archived, "kept-bytes" => bytes_from(current), "limit-bytes" => budget_bytes);
         }
         Hold::Exceeded
     }
@@ -85,7 +87,8 @@ mod tests {
     fn unarchived_segments_are_kept_within_the_budget() {
         for (archived, budget, expected) in [
             (450, 3, Hold::From(300)),
-            (450, 2, Hold::Exceeded),
+            (450, 2, Hold::From(400)),
+            (450, 1, Hold::Exceeded),
             (1050, 0, Hold::From(900)),
             (0, 5, Hold::From(100)),
             (0, 4, Hold::Exceeded),

@@ -248,7 +248,9 @@ impl State {
         let upload = query.get("uploadId");
         match (&parts.method, upload) {
             (&Method::GET, _) if key.is_empty() => self.list(&query),
-            (&Method::GET, _) => self.objects.get(&key).map_or_else(missing, |object| range(parts, object)),
+            (&Method::GET | &Method::HEAD, _) => {
+                self.objects.get(&key).map_or_else(missing, |object| range(parts, object))
+            }
             // Amazon's rule for buckets with Object Lock.
             (&Method::PUT, _) if !has_signed_checksum(parts, &body) => reply(
                 400,
@@ -282,7 +284,9 @@ impl State {
                 )
             }
             (&Method::POST, Some(upload)) => {
-                let parts = self.uploads.remove(upload).unwrap();
+                let Some(parts) = self.uploads.remove(upload) else {
+                    return reply(404, "<Error><Code>NoSuchUpload</Code></Error>");
+                };
                 // Cloudflare R2's rule.
                 if parts.values().rev().skip(1).any(|part| part.len() != parts[&1].len()) {
                     return reply(400, "<Error><Code>InvalidPart</Code></Error>");

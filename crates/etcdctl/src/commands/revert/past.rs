@@ -1,23 +1,23 @@
 //! Reads a range of keys as it was at a revision, a time or a mark (a named restore point).
 //!
 //! The cluster's own history is tried first, because that needs no private key even if the backup archive is encrypted.
-//! If the revision has been compacted, the keys come from the archive. etcdctl restores the archive locally if it was
-//! given a private key, and otherwise asks a member to restore it.
+//! If the revision has been compacted, the keys come from the archive. etcdctl replays it locally. It asks a
+//! member to do so only if it has no scratch directory, or the member cannot send objects.
 
-use backup::age::Identity;
-use client::proto::etcdserverpb::RangeRequest;
-use client::proto::mvccpb::KeyValue;
 use client::proto::retcdpb::backup_read_request::Reply;
 use client::proto::retcdpb::{BackupReadRequest, BackupReadResponse};
-use client::{Client, Code, Streaming};
+use client::{Client, Streaming};
+use history::{Keys, Selection};
 
-use super::{decrypt, range};
+use super::live;
+use super::local_replay::LocalReplay;
+use crate::commands::scratch_dir::ScratchDir;
 use crate::failure::Failure;
 
 /// The keys at a revision.
 pub struct Past {
     pub revision: i64,
-    pub kvs: Vec<KeyValue>,
+    pub keys: Keys,
 }
 
 /// The responses of `Backup.Read`.
@@ -37,17 +37,20 @@ impl Pages {
 pub async fn read(
     client: &Client,
     wanted: &BackupReadRequest,
-    identities: Vec<Identity>,
+    selection: &Selection,
+    replay: &LocalReplay,
 ) -> Result<Past, Failure> {
     let (earliest, latest) = revisions(client, wanted).await?;
     let mut advice = String::new();
-    if let Some(past) = history(client, wanted, earliest).await? {
+    if earliest > 0
+        && let Some(keys) = live::at_revision(client, selection, earliest).await?
+    {
         // The wanted revision lies between `earliest` and `latest`. If the keys are the same at both, the exact
         // revision does not matter.
         if earliest == latest
-            || history(client, wanted, latest).await?.is_some_and(|later| later.kvs == past.kvs)
+            || live::at_revision(client, selection, latest).await?.is_some_and(|later| later == keys)
         {
-            return Ok(past);
+            return Ok(Past { revision: earliest, keys });
         }
         advice = format!(
             "\nhint: the archive is encrypted. Without its private key (--identity), the target time can only be \
@@ -55,10 +58,8 @@ pub async fn read(
              to the beginning of the interval, pass --to-revision={earliest}"
         );
     }
-    if !identities.is_empty() {
-        return decrypt::restore(client, wanted, identities).await;
-    }
-    from_member(client, wanted).await.map_err(|mut failure| {
+
+    from_archive(client, wanted, selection, replay).await.map_err(|mut failure| {
         if let Some(text) = failure.text.as_mut().filter(|text| text.contains("--identity")) {
             text.push_str(&advice);
         }
@@ -78,28 +79,35 @@ async fn revisions(client: &Client, wanted: &BackupReadRequest) -> Result<(i64, 
     Ok(page.map_or((0, 0), |page| (page.revision, page.latest_revision)))
 }
 
-/// Reads the keys at `revision` from the cluster's history. Returns `None` if the history does not contain that
-/// revision.
-async fn history(
+async fn from_archive(
     client: &Client,
     wanted: &BackupReadRequest,
-    revision: i64,
-) -> Result<Option<Past>, Failure> {
-    if revision == 0 {
-        return Ok(None);
-    }
-    match client.call(RangeRequest { revision, ..range(wanted) }).await {
-        Err(error) if error.code() == Some(Code::OutOfRange) => Ok(None),
-        found => Ok(Some(Past { revision, kvs: found?.kvs })),
-    }
+    selection: &Selection,
+    replay: &LocalReplay,
+) -> Result<Past, Failure> {
+    let scratch = match ScratchDir::new(&replay.scratch_parent) {
+        // A container may have no writable directory.
+        Err(_) if replay.scratch_parent.is_empty() && replay.identities.is_empty() => {
+            return from_member(client, wanted).await;
+        }
+        scratch => scratch?,
+    };
+
+    let read = scratch.run(async |dir| match replay.restore(client, wanted, dir).await? {
+        Some((database, _)) => {
+            Ok(Past { revision: database.revision(), keys: database.keys(selection, database.revision())? })
+        }
+        None => from_member(client, wanted).await,
+    });
+    read.await
 }
 
 async fn from_member(client: &Client, wanted: &BackupReadRequest) -> Result<Past, Failure> {
     let mut pages = Pages::open(client, wanted, Reply::Keys).await?;
-    let mut past = Past { revision: 0, kvs: Vec::new() };
+    let mut past = Past { revision: 0, keys: Keys::new() };
     while let Some(page) = pages.next().await? {
         past.revision = page.revision;
-        past.kvs.extend(page.kvs);
+        past.keys.extend(page.kvs.into_iter().map(|kv| (kv.key.clone(), kv)));
     }
     Ok(past)
 }

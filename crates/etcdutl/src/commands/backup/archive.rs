@@ -17,6 +17,10 @@ pub struct Archive {
 impl Archive {
     pub async fn read(store: Store) -> Result<Self, Refusal> {
         let catalog = store.survey().await?;
+        Self::with_catalog(store, catalog).await
+    }
+
+    pub async fn with_catalog(store: Store, catalog: Catalog) -> Result<Self, Refusal> {
         let timelines = Timelines::read(&store, &catalog).await?;
         Ok(Self { store, catalog, timelines })
     }

@@ -3,12 +3,17 @@
 pub mod accept;
 mod archive;
 pub mod copy;
+pub mod history;
+mod history_output;
+pub mod import;
 pub mod list;
 mod output;
 pub mod prune;
 mod rebuild;
 pub mod restore;
+pub mod selection;
 pub mod show;
+mod snapshot_file;
 mod target;
 pub mod verify;
 

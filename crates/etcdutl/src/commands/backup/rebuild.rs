@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use backend::BucketId;
 use backup::Target;
-use backup::restore::{Event, Restored, restore};
+use backup::observer::{OnEvent, Replayed};
+use backup::restore::{Event, Restored, restore_observed};
 use cli::progress::Progress;
 use env::Disk;
 use types::RecordKey;
@@ -31,6 +32,7 @@ pub struct Outcome {
     gaps: Vec<String>,
     /// See [`Event::Unverified`].
     is_unverified: bool,
+    has_time: bool,
 }
 
 /// Writes the database to `db`.
@@ -39,7 +41,6 @@ pub fn rebuild(choice: &Choice, disk: &Arc<dyn Disk>, db: &Path) -> Result<Outco
     let total = plan.full.bytes + plan.logs.iter().map(|log| log.bytes).sum::<u64>();
     let mut progress = Progress::start("restoring", total);
     let mut copied = 0;
-    let mut is_unverified = false;
     let mut notify = |event: Event<'_>| match event {
         // `bytes` is the total so far for one full backup. It restarts at 0 if that backup is damaged and the restore
         // falls back to an older one.
@@ -47,18 +48,22 @@ pub fn rebuild(choice: &Choice, disk: &Arc<dyn Disk>, db: &Path) -> Result<Outco
             progress.advance(bytes.saturating_sub(std::mem::replace(&mut copied, bytes)))
         }
         Event::Applied { bytes } => progress.advance(bytes),
-        Event::Unverified { index } => {
-            is_unverified = true;
-            warn_unverified(index);
-        }
+        Event::Unverified { index } => warn_unverified(index),
         Event::Damaged { object, error } => log::warn(
             "skipping a damaged or missing object",
             &[("object", object.to_string().into()), ("error", error.to_string().into())],
         ),
     };
-    let restored = block_on(async {
-        Ok(restore(&archive.store, &mut archive.catalog.clone(), plan.clone(), disk.clone(), db, &mut notify)
-            .await?)
+    let Replayed { restored, is_unverified, uncertain } = block_on(async {
+        Ok(restore_observed(
+            &archive.store,
+            &mut archive.catalog.clone(),
+            plan.clone(),
+            disk.clone(),
+            db,
+            &mut OnEvent(&mut notify),
+        )
+        .await?)
     })?;
     drop(progress);
     let reached = point(Some(restored.revision), restored.index, restored.time);
@@ -70,7 +75,12 @@ pub fn rebuild(choice: &Choice, disk: &Arc<dyn Disk>, db: &Path) -> Result<Outco
             restored.line, restored.revision
         )));
     }
+    if let Some(period) = uncertain.filter(|_| choice.refuses_gaps) {
+        return Err(Reason::Gap.with(period));
+    }
+
     let mut gaps = choice.gaps.clone();
+    gaps.extend(uncertain.map(|period| period.to_string()));
     if restored.is_short && (gaps.is_empty() || restored.index < planned_end(plan).index) {
         gaps.insert(
             0,
@@ -80,13 +90,20 @@ pub fn rebuild(choice: &Choice, disk: &Arc<dyn Disk>, db: &Path) -> Result<Outco
     for gap in &gaps {
         log::warn("the archive has a gap", &[("gap", gap.as_str().into())]);
     }
-    Ok(Outcome { restored, keys: Ok(count_keys(disk, db)?), gaps, is_unverified })
+    Ok(Outcome {
+        restored,
+        keys: Ok(count_keys(disk, db)?),
+        gaps,
+        is_unverified,
+        has_time: !choice.is_imported,
+    })
 }
 
 pub(super) fn warn_unverified(index: u64) {
     log::warn(
         "THE RESULT IS NOT VERIFIED: it may lack writes and changes to users if etcdutl auth was run since the full \
-         backup. In that case, restore a point before that change or after the next full backup",
+         backup. In that case, restore a point before that change or after the next full backup. In an imported \
+         archive, the entries after the newer snapshot are never verified",
         &[("index", index.into())],
     );
 }
@@ -145,7 +162,13 @@ impl Outcome {
             Target::Time(time) => restored.time = time.min(end.time),
             Target::Index(index) => restored.index = index,
         }
-        Self { restored, keys: Err(advice), gaps: choice.gaps.clone(), is_unverified: false }
+        Self {
+            restored,
+            keys: Err(advice),
+            gaps: choice.gaps.clone(),
+            is_unverified: false,
+            has_time: !choice.is_imported,
+        }
     }
 
     pub fn report(&self, is_dry_run: bool) -> Report {
@@ -167,11 +190,12 @@ impl Outcome {
             ),
         };
         let doubt = if self.is_unverified { "NOT VERIFIED, " } else { "" };
-        let text = format!(
-            "{verb} timeline {line} to {bound}revision {revision} at {time} (UTC): {keys}, {doubt}{gaps}\n"
-        );
+        let at = if self.has_time { format!(" at {time} (UTC)") } else { String::new() };
+        let text =
+            format!("{verb} timeline {line} to {bound}revision {revision}{at}: {keys}, {doubt}{gaps}\n");
         let json = Object::new().raw("dryRun", is_dry_run).raw("line", line).raw("revision", revision);
-        let mut json = json.raw("index", index).text("time", time.to_string());
+        let mut json =
+            json.raw("index", index).text("time", time.to_string()).flag("imported", !self.has_time);
         if let Ok(keys) = self.keys {
             json = json.raw("keys", keys);
         }

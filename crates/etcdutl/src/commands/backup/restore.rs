@@ -22,10 +22,11 @@ use types::ClusterId;
 
 use super::output::{self, Reason, Refusal, Report};
 use super::rebuild::{Outcome, rebuild};
+use super::snapshot_file::SnapshotFile;
 use super::target::{Choice, Wanted};
 use super::{block_on, open_with_key, shown};
 use crate::commands::Invocation;
-use crate::commands::restore::{Material, Restore, next_step};
+use crate::commands::restore::{Material, Restore, next_step, requested_bump};
 use crate::failure::Failure;
 use crate::files::{self, refused};
 use crate::log;
@@ -39,8 +40,14 @@ pub fn run(invocation: &Invocation) -> Result<(), Failure> {
     output::run(invocation, || {
         let flags = &invocation.flags;
         let wanted = Wanted::from_flags(flags)?;
+        let file = flags.is_given("snapshot-file").then(|| SnapshotFile::prepare(flags)).transpose()?;
+
         let choice = block_on(wanted.choose(open_with_key(&invocation.arg_text(0), flags)?))?;
-        if flags.bool("dry-run") { dry_run(&choice, flags) } else { make_member(&choice, flags) }
+        match file {
+            _ if flags.bool("dry-run") => dry_run(&choice, flags),
+            Some(file) => file.write(&choice, revision_bump(&choice.archive.catalog, flags)?),
+            None => make_member(&choice, flags),
+        }
     })
 }
 
@@ -73,18 +80,21 @@ fn dry_run(choice: &Choice, flags: &Flags) -> Result<Report, Refusal> {
     Ok(report)
 }
 
+/// Returns the amount by which the flags raise the revision.
+fn revision_bump(catalog: &Catalog, flags: &Flags) -> Result<u64, Failure> {
+    match (requested_bump(flags)?, flags.bool("kubernetes")) {
+        (amount, false) => Ok(amount),
+        (0, true) => Ok(catalog.highest_revision().unsigned_abs() + NOT_ARCHIVED),
+        (_, true) => {
+            Err(Failure::arguments("--kubernetes sets the revision bump automatically: omit --bump-revision"))
+        }
+    }
+}
+
 fn make_member(choice: &Choice, flags: &Flags) -> Result<Report, Refusal> {
     let (store, catalog, plan) = (&choice.archive.store, &choice.archive.catalog, &choice.plan);
-    let mut member = Restore::from_flags(store.url().to_owned(), flags)?;
-    let mut raised_by = flags.uint("bump-revision");
-    if flags.bool("kubernetes") {
-        if flags.uint("bump-revision") > 0 {
-            let text = "--kubernetes sets the revision bump automatically: omit --bump-revision";
-            return Err(Failure::arguments(text).into());
-        }
-        raised_by = catalog.highest_revision().unsigned_abs() + NOT_ARCHIVED;
-        member = member.bumped_by(raised_by);
-    }
+    let raised_by = revision_bump(catalog, flags)?;
+    let member = Restore::from_flags(store.url().to_owned(), flags)?.bumped_by(raised_by);
     let initial = InitialCluster::parse(&flags.text("initial-cluster")).map_err(Failure::from)?;
     let members = initial.members(&flags.text("initial-cluster-token")).map_err(Failure::from)?;
     if members.len() > 1 {

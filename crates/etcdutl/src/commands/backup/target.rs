@@ -36,6 +36,8 @@ pub struct Wanted {
     point: WantedPoint,
     line: Option<u64>,
     refuses_gaps: bool,
+    /// `--kubernetes` needs the highest revision of all timelines.
+    needs_all_ends: bool,
 }
 
 enum WantedPoint {
@@ -55,6 +57,8 @@ pub struct Choice {
     pub has_lost_end: bool,
     /// Whether `--refuse-gaps` is set.
     pub refuses_gaps: bool,
+    /// An imported archive has no times.
+    pub is_imported: bool,
 }
 
 /// Describes where an archive ends, if it ends before the time given with `--to-time`.
@@ -148,7 +152,12 @@ impl Wanted {
                 })?,
             },
         };
-        Ok(Self { point: WantedPoint::from_flags(flags)?, line: named_timeline(flags)?, refuses_gaps })
+        Ok(Self {
+            point: WantedPoint::from_flags(flags)?,
+            line: named_timeline(flags)?,
+            refuses_gaps,
+            needs_all_ends: flags.bool("kubernetes"),
+        })
     }
 
     /// Plans the restore. If the archive ends before `--to-time`, this waits as long as a running member may still
@@ -176,8 +185,34 @@ impl Wanted {
         Ok(choice)
     }
 
+    /// Lists a large archive only around the target, unless that leaves any doubt.
     async fn choose_now(&self, store: Store) -> Result<Choice, Refusal> {
-        let archive = Archive::read(store).await?;
+        let (target, line) = match &self.point {
+            WantedPoint::Target(target) => (*target, self.line),
+            WantedPoint::Mark(name) => {
+                let record = store.find_object(&Name::Mark(name.clone())).await?.unwrap_or_default();
+                records::read(&record)
+                    .map_or((Target::Newest, None), |mark: Mark| (Target::Index(mark.index), Some(mark.line)))
+            }
+        };
+        let catalog = store.survey_for(target, line).await?;
+        let is_whole = !catalog.is_abridged();
+        let has_ends =
+            !self.needs_all_ends || catalog.restorable_lines().all(|line| catalog.lists_end_of(line));
+
+        let chosen = self.choose_in(Archive::with_catalog(store.clone(), catalog).await?).await;
+        let is_certain = |choice: &Choice| {
+            has_ends
+                && !choice.has_lost_end
+                && choice.archive.catalog.lists_logs_after(&choice.plan.full.name)
+        };
+        if is_whole || chosen.as_ref().is_ok_and(is_certain) {
+            return chosen;
+        }
+        self.choose_in(Archive::read(store).await?).await
+    }
+
+    async fn choose_in(&self, archive: Archive) -> Result<Choice, Refusal> {
         archive.require_data()?;
         self.line.map_or(Ok(()), |line| archive.require_timeline(line))?;
         let (target, line) = match &self.point {
@@ -187,6 +222,12 @@ impl Wanted {
                 (Target::Index(mark.index), Some(mark.line))
             }
         };
+        let is_imported = records::is_imported(&archive.store, &archive.catalog).await?;
+        if is_imported && matches!(target, Target::Time(_)) {
+            return Err(Reason::InvalidArgument
+                .with("an imported archive has no times: pass --to-revision instead of --to-time"));
+        }
+
         check_past(&archive, target)?;
         let plan = plan(&archive, target, line)?;
         let is_complete = plan.is_complete(&archive.store, &archive.catalog).await?;
@@ -203,7 +244,15 @@ impl Wanted {
                 "the archive ends at {last}, so changes between then and --to-time may be missing"
             ));
         }
-        Ok(Choice { archive, plan, is_complete, gaps, has_lost_end, refuses_gaps: self.refuses_gaps })
+        Ok(Choice {
+            archive,
+            plan,
+            is_complete,
+            gaps,
+            has_lost_end,
+            refuses_gaps: self.refuses_gaps,
+            is_imported,
+        })
     }
 
     async fn find_mark(&self, archive: &Archive, name: &MarkName) -> Result<Mark, Refusal> {
@@ -322,7 +371,14 @@ mod tests {
                 ] {
                     store.put(&Name::parse(path).unwrap(), "unread".into()).await.unwrap();
                 }
-                Wanted { point: WantedPoint::Target(target), line: Some(1), refuses_gaps }.choose(store).await
+                Wanted {
+                    point: WantedPoint::Target(target),
+                    line: Some(1),
+                    refuses_gaps,
+                    needs_all_ends: false,
+                }
+                .choose(store)
+                .await
             });
             chosen.err().map(|refusal| refusal.reason)
         };

@@ -72,7 +72,7 @@ async fn verify_all(archive: &Archive, scratch: &scratch::Scratch) -> Result<Rep
     let mut json =
         Object::new().raw("ok", errors.is_empty()).raw("runs", array(verifications.iter().map(json)));
     if is_unverified {
-        text += "NOT VERIFIED: the archive does not show whether etcdutl auth was run\n";
+        text += "NOT VERIFIED: the archive does not show whether etcdutl auth was run, or has imported entries that no snapshot confirms\n";
         json = json.raw("unverified", true);
     }
     Ok(Report { text, json, errors })

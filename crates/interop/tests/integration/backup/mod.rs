@@ -3,6 +3,9 @@
 
 mod drill;
 mod faults;
+mod history;
+mod import;
+mod outage;
 mod place;
 mod restore;
 mod revert;
@@ -10,6 +13,7 @@ mod safety;
 mod servers;
 mod settings;
 mod status;
+mod undo;
 
 use std::time::{Duration, Instant};
 
@@ -30,6 +34,27 @@ fn ctl(member: &Member) -> Ctl {
 
 fn run(member: &Member, args: &[&str]) -> anyhow::Result<String> {
     ctl(member).run(args)?.success()
+}
+
+/// Runs etcdctl with the words of `line`. Checks its exit code, and returns all that it printed.
+fn expect(member: &Member, code: i32, line: &str) -> anyhow::Result<String> {
+    let ran = ctl(member).run(&Vec::from_iter(line.split(' ')))?;
+    ensure!(ran.code == code, "{line}: {ran:?}");
+    Ok(ran.stdout + &ran.stderr)
+}
+
+fn with_client<T>(
+    member: &Member,
+    work: impl AsyncFnOnce(client::Client) -> anyhow::Result<T>,
+) -> anyhow::Result<T> {
+    block_on(async {
+        work(client::Client::connect(client::Options::new([member.client_url()])).await?).await
+    })
+}
+
+#[track_caller]
+fn assert_has(text: &str, part: &str) {
+    assert!(text.contains(part), "{part:?} is missing from:\n{text}");
 }
 
 fn facts(member: &Member) -> anyhow::Result<Facts> {

@@ -69,6 +69,15 @@ impl Place {
         Utl { program: ours("etcdutl") }.run_with(Path::new("/"), &words, self.variables())
     }
 
+    /// Runs a command on this archive with the words of `line`. Checks its exit code, and returns all that it printed.
+    pub fn expect(&self, code: i32, line: &str) -> anyhow::Result<String> {
+        let mut words = Vec::from_iter(line.split(' '));
+        words.insert(1, &self.url);
+        let ran = self.run(&words)?;
+        ensure!(ran.code == code, "{line}: exit code {}: {}{}", ran.code, ran.stdout, ran.stderr);
+        Ok(ran.stdout + &ran.stderr)
+    }
+
     /// Returns the JSON output of `etcdutl backup list`.
     pub fn list(&self) -> anyhow::Result<serde_json::Value> {
         let listed = self.run(&["list", &self.url, "-w", "json"])?;

@@ -248,6 +248,9 @@ fn a_released_archive_is_continued_without_tokens() -> anyhow::Result<()> {
     ensure!(entries.contains("new1") && !tokens.iter().any(|token| entries.contains(token)));
     let lines = place.list()?["lines"].clone();
     ensure!(lines[1].is_null() && lines[0]["runs"][1].is_null(), "there is a new timeline or a gap: {lines}");
+
+    let history = place.expect(0, "history --key=old --prefix=new --revisions=1-")?;
+    ensure!(history.contains("root          created new1"), "{history}");
     let mut restored = Member::prepare(&subject_as("3.7"), &[], &place.dir().join("restored"))?;
     place.restore(&restored, "m1", &format!("m1=http://{}", restored.peer_authority()), &[])?;
     restored.spawn()?;

@@ -1,0 +1,248 @@
+//! Decides what to do with each key, from its state before a range of revisions, after it, and now.
+
+use std::collections::BTreeSet;
+
+use base64::prelude::{BASE64_STANDARD, Engine as _};
+use bytes::Bytes;
+use client::proto::mvccpb::KeyValue;
+use history::{Keys, escaped};
+use kubeobject::Lifecycle;
+use prefix_quota::is_rule_key;
+use serde_json::{Value, json};
+
+use super::write::Consent;
+use crate::advice;
+use crate::print::say;
+
+#[derive(Default)]
+pub struct Rules {
+    /// The leases that exist now.
+    pub leases: BTreeSet<i64>,
+    /// Whether a key whose lease is gone is restored without one.
+    pub drops_leases: bool,
+    /// Whether a key that has changed since the range is restored anyway.
+    pub overwrites: bool,
+    /// Whether a Kubernetes object is skipped if its old value has a `deletionTimestamp`.
+    pub skips_terminating: bool,
+}
+
+/// A write that gives a key its earlier state.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Change {
+    pub key: Bytes,
+    /// `None` if the key did not exist then.
+    pub then: Option<KeyValue>,
+    /// The key's current modification revision; 0 if it does not exist.
+    pub mod_revision: i64,
+    /// Whether this discards a change that was made after the range.
+    pub is_forced: bool,
+}
+
+/// Why a key does not get its earlier state.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Skip {
+    Written { revision: i64 },
+    Deleted,
+    LeaseGone,
+    Terminating,
+}
+
+#[derive(Default)]
+pub struct Plan {
+    pub changes: Vec<Change>,
+    pub skipped: Vec<(Bytes, Skip)>,
+    /// Whether quota rules differ. They are left alone.
+    pub has_quota_rules: bool,
+}
+
+impl Plan {
+    pub fn new(before: &Keys, after: &Keys, now: &Keys, rules: &Rules) -> Self {
+        let mut plan = Self::default();
+        for key in before.keys().chain(after.keys()).collect::<BTreeSet<_>>() {
+            match rules.decide(key, before.get(key), after.get(key), now.get(key)) {
+                Ok(None) => {}
+                _ if is_rule_key(key) => plan.has_quota_rules = true,
+                Ok(Some(change)) => plan.changes.push(change),
+                Err(skip) => plan.skipped.push((key.clone(), skip)),
+            }
+        }
+        plan
+    }
+
+    /// Prints the preview. If stdout is reserved for JSON, it is printed only before a question, on stderr.
+    pub fn show(&self, is_json: bool, consent: Consent) {
+        if self.has_quota_rules {
+            advice::say(
+                "Quota rules have changed since that point, and are not reverted. See: etcdctl quota list",
+            );
+        }
+
+        let changes = self.changes.iter().map(|change| {
+            let note = if change.is_forced { "   discards a later change" } else { "" };
+            format!("{} {}{note}", change.action().0, escaped(&change.key))
+        });
+        let skipped =
+            self.skipped.iter().map(|(key, skip)| format!("! {}   {}", escaped(key), skip.describe().1));
+        for line in changes.chain(skipped) {
+            if !is_json {
+                say(line);
+            } else if consent == Consent::Ask {
+                eprintln!("{line}");
+            }
+        }
+    }
+
+    /// Returns the fields `changes` and, if there are any, `skipped`. Keys are in base64, as for other commands.
+    pub fn json_fields(&self) -> String {
+        let change = |change: &Change| {
+            let mut record =
+                json!({ "key": BASE64_STANDARD.encode(&change.key), "action": change.action().1 });
+            if change.is_forced {
+                record["forced"] = true.into();
+            }
+            record
+        };
+        let skip = |(key, skip): &(Bytes, Skip)| json!({ "key": BASE64_STANDARD.encode(key), "reason": skip.describe().0 });
+
+        let mut fields = format!("\"changes\":{}", Value::from_iter(self.changes.iter().map(change)));
+        if !self.skipped.is_empty() {
+            fields += &format!(",\"skipped\":{}", Value::from_iter(self.skipped.iter().map(skip)));
+        }
+        fields
+    }
+}
+
+impl Rules {
+    fn decide(
+        &self,
+        key: &Bytes,
+        before: Option<&KeyValue>,
+        after: Option<&KeyValue>,
+        now: Option<&KeyValue>,
+    ) -> Result<Option<Change>, Skip> {
+        let has_lost_lease = before.is_some_and(|kv| kv.lease != 0 && !self.leases.contains(&kv.lease));
+        let then = before.map(|kv| KeyValue {
+            lease: if has_lost_lease && self.drops_leases { 0 } else { kv.lease },
+            ..kv.clone()
+        });
+        if content(before) == content(after) || content(then.as_ref()) == content(now) {
+            return Ok(None);
+        }
+
+        let has_changed = now != after;
+        if has_changed && !self.overwrites {
+            return Err(now.map_or(Skip::Deleted, |kv| Skip::Written { revision: kv.mod_revision }));
+        }
+        if has_lost_lease && !self.drops_leases {
+            return Err(Skip::LeaseGone);
+        }
+        if self.skips_terminating
+            && before.and_then(|kv| Lifecycle::of(key, &kv.value)).is_some_and(|object| object.is_terminating)
+        {
+            return Err(Skip::Terminating);
+        }
+        Ok(Some(Change {
+            key: key.clone(),
+            then,
+            mod_revision: now.map_or(0, |kv| kv.mod_revision),
+            is_forced: has_changed,
+        }))
+    }
+}
+
+fn content(kv: Option<&KeyValue>) -> Option<(&Bytes, i64)> {
+    kv.map(|kv| (&kv.value, kv.lease))
+}
+
+impl Change {
+    /// Returns the sign in the preview, and the name in JSON.
+    pub fn action(&self) -> (char, &'static str) {
+        match (&self.then, self.mod_revision) {
+            (None, _) => ('-', "delete"),
+            (Some(_), 0) => ('+', "create"),
+            (Some(_), _) => ('~', "update"),
+        }
+    }
+}
+
+impl Skip {
+    /// Returns the name in JSON, and the text in the preview.
+    fn describe(self) -> (&'static str, String) {
+        match self {
+            Self::Written { revision } => {
+                ("written-again", format!("kept: written again at revision {revision}"))
+            }
+            Self::Deleted => ("deleted-later", "skipped: deleted after these revisions".to_owned()),
+            Self::LeaseGone => ("lease-gone", "skipped: its lease has expired or was revoked".to_owned()),
+            Self::Terminating => {
+                ("terminating", "skipped: its deletion was requested before these revisions".to_owned())
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Each key has a value, a lease and a modification revision.
+    fn keys(keys: &[(&'static str, &'static str, i64, i64)]) -> Keys {
+        let kvs = keys.iter().map(|&(key, value, lease, mod_revision)| KeyValue {
+            key: key.into(),
+            value: value.into(),
+            lease,
+            mod_revision,
+            ..KeyValue::default()
+        });
+        kvs.map(|kv| (kv.key.clone(), kv)).collect()
+    }
+
+    fn outline(plan: &Plan) -> String {
+        let changes = plan
+            .changes
+            .iter()
+            .map(|change| format!("{}{}@{}", change.action().0, escaped(&change.key), change.mod_revision));
+        Vec::from_iter(changes.chain(plan.skipped.iter().map(|(key, _)| format!("!{}", escaped(key)))))
+            .join(" ")
+    }
+
+    #[test]
+    fn only_what_differs_is_written() {
+        let then = keys(&[
+            ("a", "1", 0, 2),
+            ("b", "1", 0, 3),
+            ("gone", "1", 7, 4),
+            ("over", "1", 8, 5),
+            ("renewed", "1", 8, 6),
+        ]);
+        let now = keys(&[("a", "1", 0, 2), ("b", "2", 0, 9), ("new", "1", 0, 10), ("renewed", "1", 7, 11)]);
+        let rules = Rules { leases: BTreeSet::from([7]), ..Rules::default() };
+        assert_eq!(outline(&Plan::new(&then, &now, &now, &rules)), "~b@9 +gone@0 -new@10 !over !renewed");
+    }
+
+    #[test]
+    fn later_changes_are_kept_unless_forced() {
+        let before =
+            keys(&[("deleted", "1", 0, 2), ("done", "1", 0, 2), ("outside", "1", 0, 2), ("same", "1", 0, 2)]);
+        let after = keys(&[("deleted", "2", 0, 5), ("outside", "1", 0, 2), ("same", "2", 0, 5)]);
+        let now =
+            keys(&[("done", "1", 0, 9), ("later", "3", 0, 9), ("outside", "3", 0, 9), ("same", "2", 0, 9)]);
+
+        assert_eq!(outline(&Plan::new(&before, &after, &now, &Rules::default())), "!deleted !same");
+        let forced = Rules { overwrites: true, ..Rules::default() };
+        assert_eq!(outline(&Plan::new(&before, &after, &now, &forced)), "+deleted@0 ~same@9");
+    }
+
+    #[test]
+    fn only_a_lease_that_is_gone_is_dropped() {
+        let before = keys(&[("alive", "1", 7, 2), ("done", "1", 8, 2), ("gone", "1", 8, 2)]);
+        let rules = Rules { leases: BTreeSet::from([7]), drops_leases: true, ..Rules::default() };
+        let plan = Plan::new(&before, &Keys::new(), &keys(&[("done", "1", 0, 9)]), &rules);
+
+        assert_eq!(outline(&plan), "+alive@0 +gone@0");
+        assert_eq!(
+            Vec::from_iter(plan.changes.iter().flat_map(|change| &change.then).map(|kv| kv.lease)),
+            [7, 0]
+        );
+    }
+}
