@@ -14,7 +14,7 @@ import { facts, message, notifyOnError } from "./session.js";
  * @param {() => ArchiveQuery} query returns what the view has selected
  */
 export function archiveSearch(query) {
-  if (!facts().archive) return false;
+  if (!facts().archive) return null;
 
   const start = h("button", { onclick: () => void search(false) }, "Search the archive");
   const result = h("div", { class: "stack" });

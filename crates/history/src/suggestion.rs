@@ -61,9 +61,9 @@ impl Suggester {
             match action {
                 // Copy the key, so that it does not keep its whole chunk in memory.
                 Action::RequestDeletion => {
-                    drop(self.requested.insert(key.to_vec().into(), row.revisions.first))
+                    self.requested.insert(key.to_vec().into(), row.revisions.first);
                 }
-                Action::Delete => drop(self.requested.remove(key)),
+                Action::Delete => _ = self.requested.remove(key),
                 Action::Create | Action::Update => {}
             }
         }
