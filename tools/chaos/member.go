@@ -47,7 +47,7 @@ type member struct {
 	leaving        atomic.Bool
 	killed         atomic.Bool
 	gone           atomic.Bool
-	snapshots      atomic.Int64 // how many retcd members have sent to this member
+	snapshots      atomic.Int64 // received from retcd members
 }
 
 var created int
@@ -122,19 +122,24 @@ func (m *member) drawSettings() (flags []string) {
 	return flags
 }
 
+func startWithOutput(cmd *exec.Cmd) io.Reader {
+	output, err := cmd.StdoutPipe()
+	must(err)
+	cmd.Stderr = cmd.Stdout
+	must(cmd.Start())
+	return output
+}
+
 func (m *member) supervise() {
 	for m.Lock(); !m.gone.Load(); m.Lock() {
 		cmd, running := m.command(), m.product()
-		output, err := cmd.StdoutPipe()
-		must(err)
-		cmd.Stderr = cmd.Stdout
-		must(cmd.Start())
+		output := startWithOutput(cmd)
 		m.killed.Store(false)
 		m.process.Store(cmd.Process)
 		m.Unlock()
 
 		m.followLog(output, running)
-		err = cmd.Wait()
+		err := cmd.Wait()
 		m.lastExit.Store(cmd.ProcessState)
 		m.process.Store(nil)
 

@@ -3,6 +3,7 @@ package main
 // Replacing members.
 
 import (
+	"bufio"
 	"errors"
 	"fmt"
 	"io"
@@ -84,7 +85,7 @@ func replaceLost(f fault, restores bool) {
 		if restores {
 			restoreSnapshot(m)
 		}
-		checkRefusal(m)
+		checkRefusal(m, restores)
 		m.retire()
 	})
 
@@ -98,20 +99,28 @@ func restoreSnapshot(m *member) {
 	mustRun(exec.Command(*retcdDir+"/etcdutl", append([]string{"snapshot", "restore", path}, m.identityFlags()...)...))
 }
 
-func checkRefusal(m *member) {
-	var output strings.Builder
-	cmd := m.command()
-	cmd.Stdout = io.MultiWriter(&output, m.log)
-	cmd.Stderr = cmd.Stdout
-	must(cmd.Start())
+var remedy = regexp.MustCompile("etcdctl member remove|data-dir used by this member must be removed")
 
+// checkRefusal checks that a member names a remedy and exits. After a replacement, a restore results in another cluster
+// ID. The member then waits instead, because its peers may be restored next.
+func checkRefusal(m *member, isRestored bool) {
+	cmd := m.command()
+	output := startWithOutput(cmd)
 	timeout := time.AfterFunc(livenessTimeout, func() { cmd.Process.Kill() })
+	defer timeout.Stop()
+
+	namesRemedy, waits := false, false
+	for lines := bufio.NewScanner(io.TeeReader(output, m.log)); lines.Scan(); {
+		namesRemedy = namesRemedy || remedy.MatchString(lines.Text())
+		if isRestored && strings.Contains(lines.Text(), `"reason-code":"other-cluster"`) {
+			waits = true
+			cmd.Process.Kill()
+		}
+	}
 	cmd.Wait()
-	timeout.Stop()
 
 	count("refusals checked")
-	remedy := regexp.MustCompile("etcdctl member remove|data-dir used by this member must be removed")
-	if !cmd.ProcessState.Exited() || !remedy.MatchString(output.String()) {
-		violation("refusal", "%v lost its data, but did not exit with a remedy (%v); see %s", m, cmd.ProcessState, m.log.Name())
+	if !namesRemedy || !waits && !cmd.ProcessState.Exited() {
+		violation("refusal", "%v lost its data, but did not refuse to run with a remedy (%v); see %s", m, cmd.ProcessState, m.log.Name())
 	}
 }

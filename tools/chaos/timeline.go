@@ -80,6 +80,19 @@ func delaysDisk(fault span) bool {
 	return slices.Contains([]string{"slow", "stall", "stall-cut"}, fault.name)
 }
 
+// etcdLeaderWasCutOffFrom reports whether a partition affected m, or the leader, while an etcd member led.
+func etcdLeaderWasCutOffFrom(m *member, p period) bool {
+	for _, term := range etcdLeaders.during(p) {
+		for _, fault := range injected.during(p) {
+			isPartition := fault.name == "isolate" || fault.name == "link"
+			if isPartition && fault.overlaps(term.period) && (fault.member == m || fault.member == term.member) {
+				return true
+			}
+		}
+	}
+	return false
+}
+
 func etcdLeaderSteppedDown(p period) bool {
 	return slices.ContainsFunc(etcdLeaders.during(p), func(term span) bool { return term.to <= p.to })
 }
