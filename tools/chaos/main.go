@@ -17,7 +17,7 @@ import (
 )
 
 var (
-	retcdDir     = flag.String("bin", "", "directory with retcd's binaries")
+	retcdDir     = flag.String("bin", "", "directory with retcd's binaries; one with etcd's after a comma makes a mixed cluster")
 	etcdRelease  = flag.String("etcd", "", "mix retcd members with members of this etcd release: 3.5, 3.6 or 3.7")
 	releasesDir  = flag.String("releases", ".cache/etcd", "directory with a subdirectory for each etcd release")
 	outDir       = flag.String("out", "chaos-logs", "directory for the members' logs")
@@ -38,6 +38,7 @@ var (
 
 func main() {
 	flag.Parse()
+	must(findBinaries())
 	must(checkFlags())
 	enterNamespaces()
 

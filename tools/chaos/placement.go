@@ -5,7 +5,10 @@ package main
 import (
 	"fmt"
 	"math/rand"
+	"os/exec"
 	"path/filepath"
+	"regexp"
+	"strings"
 	"time"
 )
 
@@ -25,11 +28,29 @@ func products() []product {
 	return []product{retcd}
 }
 
-func (p product) binary() string {
-	if p == etcd {
-		return filepath.Join(*releasesDir, *etcdRelease, "etcd")
+var binaries = map[product]string{}
+
+func (p product) binary() string { return binaries[p] }
+
+// findBinaries resolves -etcd and -bin.
+func findBinaries() error {
+	binaries[etcd] = filepath.Join(*releasesDir, *etcdRelease, "etcd")
+
+	for dir := range strings.SplitSeq(*retcdDir, ",") {
+		path := filepath.Join(dir, "etcd")
+		version, err := exec.Command(path, "--version").Output()
+		if err != nil {
+			return fmt.Errorf("%w; check -bin", err)
+		}
+
+		if strings.Contains(string(version), "retcd") {
+			binaries[retcd] = path
+		} else {
+			binaries[etcd] = path
+			*etcdRelease = string(regexp.MustCompile(`3\.\d+`).Find(version))
+		}
 	}
-	return filepath.Join(*retcdDir, "etcd")
+	return nil
 }
 
 func (p product) members() []*member {
