@@ -8,7 +8,7 @@ use history::{Archive, Query, Selection, Selector};
 use super::history_output::Printer;
 use super::output::{self, Reason};
 use super::selection::{self, EXACT_KEY, KUBE_NAMESPACE, PREFIX, TIMELINE};
-use super::{block_on, open_with_key};
+use super::{block_on, named_timeline, open_with_key};
 use crate::commands::Invocation;
 use crate::failure::{Failure, INCOMPLETE};
 use crate::files;
@@ -39,7 +39,11 @@ pub static FLAGS: &[FlagSpec] = &[
     FlagSpec::new("keys", Kind::Bool, "list the keys of each revision"),
     FlagSpec::new("diff", Kind::Bool, "show how each value changed"),
     FlagSpec::new("show-secrets", Kind::Bool, "with --diff, also show Kubernetes Secrets"),
-    TIMELINE,
+    FlagSpec {
+        usage: "timeline of the archive; required if it has several; also available as --line",
+        ..TIMELINE
+    },
+    FlagSpec::new("line", Kind::Uint, "alias of --timeline"),
     IDENTITY,
     SCRATCH_DIR,
 ];
@@ -56,7 +60,7 @@ pub fn run(invocation: &Invocation) -> Result<(), Failure> {
     let searched = block_on(async {
         let failed = |error| Reason::Other.with(error);
         let archive =
-            Archive::open(open_with_key(&url, flags)?, selection::timeline(flags)).await.map_err(failed)?;
+            Archive::open(open_with_key(&url, flags)?, named_timeline(flags)?).await.map_err(failed)?;
         Ok((
             archive.timeline,
             history::search(&archive, &query, &scratch.dir, &mut printer).await.map_err(failed)?,
