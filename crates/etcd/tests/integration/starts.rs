@@ -109,6 +109,10 @@ fn every_refused_start_reads_like_upstream() {
             if record["variable-name"].as_str().is_some_and(|name| name.contains("PASSWORD")) {
                 record["variable-value"] = "***".into();
             }
+            // Known difference K240: the records of the failure have a reason code.
+            if record.get("error").is_some() || record["level"] == "fatal" {
+                record["reason-code"] = "invalid-settings".into();
+            }
         }
         let got = got
             .into_iter()
