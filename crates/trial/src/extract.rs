@@ -89,6 +89,13 @@ impl Verified<'_> {
                 last = entry_index(record.data).unwrap_or(last);
             }
         }
+
+        // A zeroed sector looks like the end of the WAL.
+        if wal::survey(&RealDisk, self.wal_dir)?.has_gap {
+            return Err(Error::Gap(format!(
+                "it is damaged after entry {last}, or is still being written. Try the WAL of another, stopped member"
+            )));
+        }
         Ok(last.saturating_sub(self.replay.index()))
     }
 }

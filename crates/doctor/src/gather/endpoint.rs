@@ -211,8 +211,13 @@ async fn ask(access: &Arc<Access>, endpoint: &mut Endpoint, scope: Scope) {
         let (read, leases_and_access) = tokio::join!(read(&client), leases_and_access);
 
         // After the read, the member has applied the test entry, and reports whether its WAL has it too.
-        let must_repeat = report.is_some() && scope == Scope::Probe;
-        let report = if must_repeat { state::report(access, &client, true).await } else { report };
+        let report = match report {
+            Some(first) if scope == Scope::Probe => {
+                let second = state::report(access, &client, true).await;
+                second.or(Some(crate::state::MemberReport { health: None, ..first }))
+            }
+            report => report,
+        };
         (report, read.into(), leases_and_access)
     };
     let (status, members, (metrics, backup), (report, read, (leases, open))) = tokio::join!(

@@ -53,6 +53,16 @@ pub static CAUSES: &[Cause] = &[
         brings: &[],
     },
     Cause {
+        code: "cannot-restart",
+        title: "a running member may stop and not start again",
+        depth: Depth::Port,
+        about: "Its files have been deleted or moved, or its disk is nearly full. It still serves, but can exit at any \
+                write, so the cluster must not rely on it.",
+        remedy: "Stop no member yet, and run `etcdctl snapshot save`. Then free disk space, or move the files back. If they \
+                 are gone, replace the member once `etcdctl member safe-to-stop NAME --then=replace` succeeds.",
+        brings: &[],
+    },
+    Cause {
         code: "damaged-files-kept",
         title: "a member keeps damaged files from a repair",
         depth: Depth::Metrics,
@@ -272,6 +282,10 @@ fn damage(observed: &Observed) -> Vec<Finding> {
                 let text = format!("its {part} is damaged, and has not been repaired yet");
                 found.push(Finding::error("member-damaged", text, explain("member-damaged")).of(&name));
             }
+        }
+        if !health.restart_obstacle.is_empty() && health.damaged_pages + health.damaged_wal_segments == 0 {
+            let text = format!("it may stop and not start again, because {}", health.restart_obstacle);
+            found.push(Finding::error("cannot-restart", text, explain("cannot-restart")).of(&name));
         }
         if health.quarantine() != Quarantine::None {
             let text = "it is quarantined, and serves no data";

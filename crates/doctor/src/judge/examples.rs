@@ -530,6 +530,12 @@ const EXAMPLES: &[(&str, Change)] = &[
         o.counts(0, "", "retcd_apply_batch_entries_total 1\n");
     }),
     ("quarantined", |o| o.counts(0, "", "retcd_member_quarantined 1\n")),
+    ("cannot-restart", |o| {
+        let mut report =
+            o.cluster().member(o.endpoints[0].member_id).and_then(|member| member.report.clone()).unwrap();
+        report.health.get_or_insert_default().restart_obstacle = "its disk is nearly full".to_owned();
+        o.endpoints[0].report = Some(report);
+    }),
     ("damaged-files-kept", |o| o.counts(0, "", "retcd_kept_damaged_files_bytes 4096\n")),
     ("repaired-often", |o| o.counts(0, "", "retcd_self_repairs_total 2\n")),
     ("prefix-quota-invalid", |o| o.counts(0, "", "retcd_prefix_quota_unreadable_rules 1\n")),

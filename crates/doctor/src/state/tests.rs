@@ -44,7 +44,8 @@ fn verdict(cluster: &Cluster, id: u64, action: Action, risks: &Risks) -> &'stati
 
 #[test]
 fn a_faulty_voter_may_be_stopped_but_never_counts_towards_the_remaining_quorum() {
-    let faults: [Change; 10] = [
+    let faults: [Change; 11] = [
+        |cluster| health(cluster, 2).restart_obstacle = "its files are gone".into(),
         |cluster| health(cluster, 2).commit_pending_seconds = 4.0,
         |cluster| health(cluster, 2).wal_pending_seconds = 0.6,
         |cluster| health(cluster, 2).is_blocked_by_wal = true,
@@ -173,4 +174,12 @@ fn a_status_that_times_out_is_a_fault_and_has_no_override() {
     observed.endpoints[2].status = Seen::Unseen("context deadline exceeded".to_owned());
 
     assert_eq!(verdict(&observed.cluster(), 2, Action::Stop, &all_risks()), "member-unhealthy");
+}
+
+#[test]
+fn no_copy_is_discarded_during_the_corrupt_alarm() {
+    let mut cluster = sound(3);
+    report(&mut cluster, 2).alarms.push("CORRUPT".into());
+
+    assert_eq!(verdict(&cluster, 1, Action::Replace, &all_risks()), "data-differ");
 }

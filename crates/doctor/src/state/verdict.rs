@@ -102,7 +102,8 @@ impl Risks {
     fn doubt(&self, member: &Member) -> Option<Obstacle> {
         let summary = member.summary();
         let code = match summary.state {
-            State::Sound => return None,
+            // A member without its files or without disk space can exit at any write.
+            State::Sound => return restart_obstacle(member, self),
             State::Unknown => return self.missing(Fact::Health, &summary.text),
             State::Quarantined => "quarantined",
             State::Damaged | State::Repairing => "member-damaged",
@@ -219,6 +220,12 @@ impl Cluster {
 
     /// The quorum may be the wrong side, so only a person may discard data that differ.
     fn divergence_obstacle(&self, target: &Member, risks: &Risks) -> Option<Obstacle> {
+        // Among etcd members, this is the only evidence. It does not say reliably which side is wrong.
+        if self.reports().any(|report| report.alarms.iter().any(|alarm| alarm == "CORRUPT")) {
+            let text = "the CORRUPT alarm is active: see `etcdctl doctor --explain data-differ`";
+            return Some(Obstacle::permanent("data-differ", text.to_owned()));
+        }
+
         let is_outvoted = target
             .health()
             .is_some_and(|health| matches!(health.quarantine(), Quarantine::Outvoted | Quarantine::Rival));

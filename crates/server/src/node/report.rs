@@ -11,7 +11,7 @@ use proto::retcdpb::member_report::{Health, Links, Product, Rollback};
 use rustix::fs::statvfs;
 use rustix::io::Errno;
 use tokio::task::spawn_blocking;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 use types::CompatVersion;
 
 use super::Node;
@@ -20,6 +20,8 @@ use crate::config::rollback;
 /// How long a report waits for the WAL. It is above the age from which the tools call a write stalled.
 const WAL_TIMEOUT: Duration = Duration::from_millis(600);
 const WAL_POLL_INTERVAL: Duration = Duration::from_millis(5);
+/// The configuration file may be on a mount that hangs.
+const CONFIG_TIMEOUT: Duration = Duration::from_secs(2);
 const DISK_INTERVAL: Duration = Duration::from_secs(2);
 /// A starting member allocates a WAL segment of this size.
 const START_BYTES: u64 = 64_000_000;
@@ -29,7 +31,7 @@ pub(super) async fn build(node: &Node, with_rollback: bool) -> MemberReport {
     let mut health = health(node);
     health.wal_pending_seconds = health.wal_pending_seconds.max(waited.as_secs_f64());
 
-    let rollback = if with_rollback { describe_rollback(node).await } else { None };
+    let rollback = if with_rollback { describe_rollback(node, &mut health).await } else { None };
 
     let raft = node.raft();
     let cluster = node.shared().cluster();
@@ -118,10 +120,15 @@ pub(crate) fn rollback_release(node: &Node) -> Option<CompatVersion> {
     format!("{}.{}", version.major, version.minor).parse().ok()
 }
 
-async fn describe_rollback(node: &Node) -> Option<Rollback> {
+/// Reads the configuration again. A file that no longer loads is also recorded in `health`.
+async fn describe_rollback(node: &Node, health: &mut Health) -> Option<Rollback> {
     let release = rollback_release(node)?;
     let config = node.parts().config.get()?.clone();
-    let changes = spawn_blocking(move || rollback::current_changes(&config, release)).await.ok()?;
+    let reading = spawn_blocking(move || rollback::current_changes(&config, release));
+    let changes = timeout(CONFIG_TIMEOUT, reading).await.ok()?.ok()?;
+    if health.restart_obstacle.is_empty() && changes.iter().any(|change| change.setting == "config-file") {
+        health.restart_obstacle = "its configuration file no longer loads".to_owned();
+    }
 
     let warnings = [
         node.backups().is_some().then_some("etcd has no continuous backup: schedule snapshots instead"),

@@ -45,6 +45,8 @@ pub async fn check_namespaces(
     before: &Keys,
     first_revision: i64,
 ) -> Result<(), Failure> {
+    check_deleted_namespaces(client, plan).await?;
+
     let objects = plan.changes.iter().flat_map(|change| &change.then).filter(|kv| lifecycle(kv).is_some());
     let namespaces: BTreeSet<Bytes> = objects
         .filter_map(|kv| {
@@ -81,6 +83,25 @@ pub async fn check_namespaces(
             (Some(_), _) => continue,
         };
         return Err(failed(format!("the namespace {} {problem}", escaped(&key))));
+    }
+    Ok(())
+}
+
+/// Fails if the plan would delete a namespace and leave objects in it.
+async fn check_deleted_namespaces(client: &Client, plan: &Plan) -> Result<(), Failure> {
+    let deleted: BTreeSet<_> =
+        plan.changes.iter().filter(|change| change.then.is_none()).map(|change| &change.key).collect();
+
+    for key in &deleted {
+        let Some(namespace) = Location::of(key).filter(|object| object.is_namespace()) else { continue };
+        let contents =
+            history::Selection(vec![history::Selector::Namespace(namespace.name.to_owned().into())]);
+        if super::live::current(client, &contents).await?.keys().any(|key| !deleted.contains(key)) {
+            return Err(failed(format!(
+                "the undo would delete the namespace {} and leave other objects in it: select single objects, or later revisions",
+                escaped(key)
+            )));
+        }
     }
     Ok(())
 }

@@ -77,6 +77,10 @@ impl Plan {
             );
         }
 
+        for kv in self.changes.iter().flat_map(|change| &change.then).filter(|kv| kv.lease != 0) {
+            eprintln!("Warning: {} gets its old lease back, and expires with it.", escaped(&kv.key));
+        }
+
         let changes = self.changes.iter().map(|change| {
             let note = if change.is_forced { "   discards a later change" } else { "" };
             format!("{} {}{note}", change.action().0, escaped(&change.key))

@@ -185,7 +185,30 @@ impl Request {
             Some(url) => self.read_archive(url, cluster_id, dir).await,
             None => self.read_through_member(client, dir).await,
         });
-        read.await
+        let states = read.await?;
+
+        if self.archive.is_some() && self.contradicts(client, &states).await? {
+            return Err(failed(
+                "the archive has another history than the cluster, which was probably restored since: check --archive and --timeline",
+            ));
+        }
+        Ok(states)
+    }
+
+    /// Returns whether what the cluster still knows differs from the archive. A restore can keep the cluster ID, and then
+    /// uses revisions a second time.
+    async fn contradicts(&self, client: &Client, states: &States) -> Result<bool, Failure> {
+        for (revision, keys) in
+            [(self.revisions.first - 1, &states.before), (self.revisions.last, &states.after)]
+        {
+            if live::at_revision(client, &self.selection, revision).await?.is_some_and(|live| live != *keys) {
+                return Ok(true);
+            }
+        }
+
+        let now = live::current(client, &self.selection).await?;
+        let mut unchanged = now.values().filter(|kv| kv.mod_revision <= self.revisions.last);
+        Ok(unchanged.any(|kv| states.after.get(&kv.key) != Some(kv)))
     }
 
     async fn read_archive(&self, url: &str, cluster_id: u64, dir: &Path) -> Result<States, Failure> {
@@ -231,6 +254,11 @@ impl Request {
         let mut database = restore(self.revisions.last).await?;
         let after = database.keys(&self.selection, self.revisions.last)?;
         if !database.has(previous) {
+            if self.revisions.first < self.revisions.last {
+                eprintln!(
+                    "Warning: this range was not checked for gaps in the archive. Pass --archive to check it."
+                );
+            }
             drop(database);
             database = restore(previous).await?;
         }

@@ -120,6 +120,11 @@ fn extract(
     let verified = match extraction.verify(&mut |entry, revision| spool.push(entry, revision)) {
         Ok(verified) => verified,
         Err(error @ trial::Error::Failed(_)) => return Err(error),
+        Err(error @ trial::Error::Different(_)) if reads_rest => {
+            return Err(trial::Error::Failed(format!(
+                "the replay differs from the newer database, which has no checksum and may be damaged: {error}. Use another member's files"
+            )));
+        }
         Err(error) => {
             spool.objects.clear();
             let cause = match error {

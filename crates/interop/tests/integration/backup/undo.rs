@@ -109,3 +109,40 @@ fn a_namespace_returns_as_it_was_before_its_deletion_began() -> anyhow::Result<(
     );
     Ok(())
 }
+
+#[test]
+fn an_undo_leaves_no_object_without_its_namespace() -> anyhow::Result<()> {
+    let place = Place::directory()?;
+    let member = archived_member(&place, &[])?;
+    for key in ["namespaces/shop", "configmaps/shop/later"] {
+        expect(&member, 0, &format!("put /registry/{key} {}", object("uid", false)))?;
+    }
+
+    let undo = |code, revisions| {
+        expect(&member, code, &format!("backup undo --kube-namespace=shop --yes --revisions={revisions}"))
+    };
+    assert_has(&undo(1, "2")?, "leave other objects in it");
+    assert_has(&undo(0, "2-3")?, "Restored 2 keys");
+    Ok(())
+}
+
+#[test]
+fn an_archive_of_another_history_with_the_same_cluster_id_is_refused() -> anyhow::Result<()> {
+    let place = Place::directory()?;
+    let mut member = archived_member(&place, &[])?;
+    for line in ["put a abandoned", "del a"] {
+        expect(&member, 0, line)?;
+    }
+    place.wait_stored(1, 3)?;
+
+    member.stop()?;
+    member.empty()?;
+    member.run()?;
+    for line in ["put a current", "del a"] {
+        expect(&member, 0, line)?;
+    }
+
+    let undo = format!("backup undo --prefix=a --revisions=3 --yes --timeline=1 --archive={}", place.url);
+    assert_has(&expect(&member, 1, &undo)?, "another history");
+    Ok(())
+}
