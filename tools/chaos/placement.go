@@ -45,6 +45,7 @@ func findBinaries() error {
 
 		if strings.Contains(string(version), "retcd") {
 			binaries[retcd] = path
+			*retcdDir = dir
 		} else {
 			binaries[etcd] = path
 			*etcdRelease = string(regexp.MustCompile(`3\.\d+`).Find(version))
