@@ -112,7 +112,9 @@ pub fn of(method: &str, caller: usize) -> Vec<Case> {
 
         "Lease.LeaseLeases" | "Cluster.MemberList" | "Maintenance.Alarm" | "Maintenance.Status"
         | "Auth.AuthDisable" | "Auth.AuthStatus" | "Auth.UserList" | "Auth.RoleList" | "Health.Check"
-        | "Health.List" | "Top.Traffic" | "Top.Report" | "Top.Space" | "Quota.List" => vec![valid(json!({}))],
+        | "Health.List" | "Top.Traffic" | "Top.Report" | "Top.Space" | "Quota.List" | "State.Report" => {
+            vec![valid(json!({}))]
+        }
 
         // These have small messages, and would change the member for the later cases if they succeeded.
         "Lease.LeaseRevoke"
