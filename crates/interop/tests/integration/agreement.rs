@@ -78,7 +78,8 @@ mod corruption {
 
     #[test]
     fn a_follower_with_other_data_is_found_and_nothing_is_served_any_more() -> anyhow::Result<()> {
-        let mut cluster = broken_cluster(&["--corrupt-check-time=1s"], 2)?;
+        // On a slow machine, a quarantine would otherwise begin during the test, and refuse the reads.
+        let mut cluster = broken_cluster(&["--corrupt-check-time=1s", "--self-repair=off"], 2)?;
         cluster.members[2].run()?;
         if cluster.leader()? == 2 {
             cluster.move_leader(0)?;

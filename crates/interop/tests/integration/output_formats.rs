@@ -365,6 +365,7 @@ fn completion_offers_what_the_real_tool_offers() -> anyhow::Result<()> {
         "doctor",
         "console",
         "replace",
+        "safe-to-stop",
         "backup",
         "migration",
         "trial",
