@@ -15,7 +15,17 @@ pub struct TopTrafficRequest {
 }
 /// Nested message and enum types in `TopTrafficRequest`.
 pub mod top_traffic_request {
-    #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
     #[repr(i32)]
     pub enum Grouping {
         /// Key prefixes of up to two path segments. For Kubernetes, these are the resources.
@@ -90,7 +100,17 @@ pub struct TopTrafficRow {
 }
 /// Nested message and enum types in `TopTrafficRow`.
 pub mod top_traffic_row {
-    #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
     #[repr(i32)]
     pub enum Kind {
         Named = 0,
@@ -284,7 +304,17 @@ pub struct BackupReadRequest {
 }
 /// Nested message and enum types in `BackupReadRequest`.
 pub mod backup_read_request {
-    #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
     #[repr(i32)]
     pub enum Reply {
         /// The keys. A member cannot read them from an encrypted archive.
@@ -568,7 +598,17 @@ pub mod member_report {
         pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     }
     #[doc(hidden)]
-    #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
     #[repr(i32)]
     pub enum Product {
         Unknown = 0,
@@ -598,7 +638,17 @@ pub mod member_report {
         }
     }
     #[doc(hidden)]
-    #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
     #[repr(i32)]
     pub enum Quarantine {
         None = 0,
