@@ -7,8 +7,10 @@
 //! **Source**: etcd `client/v3/retry.go`, `retry_interceptor.go`.
 
 use std::future::Future;
+use std::pin::Pin;
 use std::time::Duration;
 
+use bytes::Bytes;
 use http::uri::PathAndQuery;
 use prost::Message;
 use proto::etcdserverpb as pb;
@@ -22,6 +24,7 @@ use tonic_prost::ProstCodec;
 
 use crate::client::{Client, FailedAttempt};
 use crate::connection::Connection;
+use crate::encoded::{BytesCodec, EncodedRequest, decode};
 use crate::error::Error;
 
 /// The request message of a unary RPC. Pass it to [`Client::call`].
@@ -117,14 +120,25 @@ impl Client {
     /// Fails if the server returns an error, the request exceeds
     /// [`Options::max_send_bytes`](crate::Options::max_send_bytes), or the client's deadline passes.
     pub async fn call<R: Rpc>(&self, request: R) -> Result<R::Response, Error> {
-        self.within_deadline(R::PATH, self.attempts(request)).await
-    }
-
-    async fn attempts<R: Rpc>(&self, request: R) -> Result<R::Response, Error> {
         if let Err(error) = self.check_size(&request) {
             self.report(R::PATH, 0, None, &error, None);
             return Err(error);
         }
+
+        let encoded = EncodedRequest::new(&request);
+        drop(request);
+        decode(self.call_encoded(encoded).await?)
+    }
+
+    /// The future is boxed, so that it is compiled here, and not again in each crate that makes a call.
+    fn call_encoded(
+        &self,
+        request: EncodedRequest,
+    ) -> Pin<Box<dyn Future<Output = Result<Bytes, Error>> + Send + '_>> {
+        Box::pin(self.within_deadline(request.path, self.attempts(request)))
+    }
+
+    async fn attempts(&self, request: EncodedRequest) -> Result<Bytes, Error> {
         let mut attempt = 0;
         loop {
             let connection = self.shared.pool.ready().await;
@@ -135,8 +149,8 @@ impl Client {
             attempt += 1;
             let again = error.is_not_sent()
                 || self.should_try_voter(&error)
-                || (R::REPEATABLE && error.code() == Some(Code::Unavailable))
-                || self.renew_token(R::PATH, &error).await?;
+                || (request.is_repeatable && error.code() == Some(Code::Unavailable))
+                || self.renew_token(request.path, &error).await?;
             if !again || attempt == MAX_ATTEMPTS {
                 return Err(error);
             }
@@ -157,29 +171,28 @@ impl Client {
     }
 
     /// Sends a request once over the given connection, without retrying.
-    pub(crate) async fn attempt<R: Rpc>(
+    pub(crate) async fn attempt(
         &self,
         connection: Connection,
-        request: &R,
+        request: &EncodedRequest,
         attempt: usize,
-    ) -> Result<R::Response, Error> {
+    ) -> Result<Bytes, Error> {
         let peer = connection.peer().clone();
-        let mut message = Request::new(request.clone());
+        let mut message = Request::new(request.message.clone());
         self.add_metadata(&mut message, false);
-        let result = self.unary(connection, message, R::PATH).await;
-        result.inspect_err(|error| self.report(R::PATH, attempt, Some(&peer), error, None))
+        let result = self.unary(connection, message, request.path).await;
+        result.inspect_err(|error| self.report(request.path, attempt, Some(&peer), error, None))
     }
 
-    async fn unary<Q: Message + 'static, A: Message + Default + 'static>(
+    async fn unary(
         &self,
         connection: Connection,
-        message: Request<Q>,
+        message: Request<Bytes>,
         path: &'static str,
-    ) -> Result<A, Error> {
+    ) -> Result<Bytes, Error> {
         let mut grpc = self.grpc(connection);
         grpc.ready().await.map_err(Error::from)?;
-        let codec = ProstCodec::<Q, A>::default();
-        Ok(grpc.unary(message, PathAndQuery::from_static(path), codec).await?.into_inner())
+        Ok(grpc.unary(message, PathAndQuery::from_static(path), BytesCodec).await?.into_inner())
     }
 
     /// Opens a server-streaming call to the method at `path`.

@@ -9,6 +9,7 @@ use tonic::metadata::{Ascii, MetadataValue};
 use types::ProxyRules;
 
 use crate::connection::{Connection, Dial, Pool};
+use crate::encoded::{EncodedRequest, decode};
 use crate::endpoint::Endpoint;
 use crate::error::Error;
 
@@ -247,8 +248,11 @@ impl Client {
             Credentials::Password { name, password } => {
                 let request = pb::AuthenticateRequest { name: name.clone(), password: password.clone() };
                 let answer = match connection {
-                    Some(connection) => self.attempt(connection.clone(), &request, 0).await,
-                    None => Box::pin(self.call(request)).await,
+                    Some(connection) => self
+                        .attempt(connection.clone(), &EncodedRequest::new(&request), 0)
+                        .await
+                        .and_then(decode),
+                    None => self.call(request).await,
                 };
                 match answer {
                     Ok(response) => self.shared.set_token(&response.token),

@@ -107,6 +107,7 @@ mod cluster;
 pub mod concurrency;
 mod connection;
 mod discover;
+mod encoded;
 mod endpoint;
 mod error;
 #[cfg(test)]
@@ -119,6 +120,8 @@ mod maintenance;
 mod peer_url;
 mod preface;
 mod request_options;
+#[cfg(test)]
+mod send_tests;
 mod tunnel;
 mod watch;
 mod watch_stream;

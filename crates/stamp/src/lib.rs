@@ -57,7 +57,8 @@ pub fn default_compat() -> CompatVersion {
     FIELDS.compat
 }
 
-/// Returns the stamped commit, or else the value of `RETCD_GIT_SHA` at build time, or else `unknown`.
+/// Returns the stamped commit, or else the value of `RETCD_GIT_SHA` at build time, or else the checkout's commit
+/// in an optimised build, or else `unknown`.
 pub fn commit() -> &'static str {
     FIELDS.commit.as_deref().or(option_env!("RETCD_GIT_SHA")).unwrap_or("unknown")
 }

@@ -11,9 +11,10 @@ use bytes::Bytes;
 
 use super::admission;
 use super::budget::Permit;
-use super::message::{Answer, PREFIX_LEN, Pieces};
+use super::message::{Answer, PREFIX_LEN, Pieces, Rest};
 use super::metrics::{MethodId, Shard};
 use super::observe::{Notes, Observation, ObservedCall, Stages};
+use super::pace::Pace;
 use super::responses::{Responses, TURN_BYTES};
 use super::shared::Shared;
 use super::status::{Code, Status};
@@ -48,6 +49,21 @@ impl<A: Answer, F: FnOnce(Answering)> Ending for Eventually<A, F> {
     }
 }
 
+/// An [`Ending`] of any type.
+pub(super) struct BoxedEnding(Box<dyn FnOnce(Answering)>);
+
+impl BoxedEnding {
+    pub(super) fn new(ending: impl Ending + 'static) -> Self {
+        Self(Box::new(move |call| ending.end(call)))
+    }
+}
+
+impl Ending for BoxedEnding {
+    fn end(self, call: Answering) {
+        (self.0)(call);
+    }
+}
+
 /// A unary call that is waiting for its response. If it is dropped without one, it is counted as canceled.
 pub struct Answering {
     pub(super) running: Running,
@@ -78,10 +94,17 @@ impl Answering {
     }
 
     pub(super) fn finish(self, outcome: Result<impl Answer, Status>, notes: Notes) {
-        let (mut pace, (mut pieces, rest)) = match outcome {
-            Ok(answer) => (answer.pace(), answer.begin()),
-            Err(status) => return self.refuse(&status, notes),
-        };
+        match outcome {
+            Ok(answer) => {
+                let pace = answer.pace();
+                let (pieces, rest) = answer.begin();
+                self.send(pieces, rest, pace, notes);
+            }
+            Err(status) => self.refuse(&status, notes),
+        }
+    }
+
+    fn send(self, mut pieces: Pieces, rest: Option<Rest>, mut pace: Option<Pace>, notes: Notes) {
         if pace.is_none() {
             match admission::charge_response(&self.running.shared, &mut pieces) {
                 Ok(charged) => pace = charged,

@@ -3,7 +3,7 @@
 //! A dispatcher matches on [`Call::path`] and passes an async closure to [`Call::unary`], [`Call::server_stream`] or
 //! [`Call::bidi`]. A unary call starts immediately in the connection's task, and is spawned as a task only if it has to
 //! wait. It needs no task if its handler delegates the response (see [`Ending`]). A streaming call is always spawned.
-//! Each task is only as large as the future of its own method.
+//! Handlers are boxed, so that the code around them is compiled only once. The busiest methods are the exception.
 //!
 //! - A handler is not started after the client's deadline. A running handler is dropped when the deadline passes, and a
 //!   cancelable one also when the client cancels. Work that must finish therefore cannot run in a handler.
@@ -19,6 +19,7 @@ use std::rc::Rc;
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
+use futures_util::future::LocalBoxFuture;
 use gotext::quote;
 use http2::Head;
 use http2::server::Request;
@@ -26,7 +27,7 @@ use prost::Message;
 use tokio::time::{Instant, Sleep, sleep_until};
 
 use super::admission;
-use super::answering::{Answering, Ending, Running};
+use super::answering::{Answering, BoxedEnding, Ending, Running};
 use super::bounds::{Hold, Kind};
 use super::budget::Permit;
 use super::inner::InnerCall;
@@ -43,6 +44,18 @@ use crate::top::{self, Tab};
 
 /// How many copies of its request a long-running handler keeps.
 const KEPT_COPIES: usize = 4;
+
+type UnaryHandler =
+    Box<dyn FnOnce(Bytes, CallContext) -> LocalBoxFuture<'static, Result<BoxedEnding, Status>>>;
+type StreamHandler =
+    Box<dyn FnOnce(RawRequests, CallContext, &mut Responses) -> LocalBoxFuture<'_, Result<(), Status>>>;
+
+/// What happens to a unary handler when the client cancels the call.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum OnCancel {
+    KeepRunning,
+    Drop,
+}
 
 /// A call whose headers are valid and that has not been given to a handler yet.
 pub struct Call {
@@ -131,7 +144,18 @@ impl Call {
         Res: Ending + 'static,
         H: AsyncFnOnce(Req, CallContext) -> Result<Res, Status> + 'static,
     {
-        begin(self.run_unary::<false, _, _, _>(method, handler));
+        self.begin_boxed(method, OnCancel::KeepRunning, box_unary(handler));
+    }
+
+    /// Like [`Call::unary`], but saves three allocations per call. Each use adds about a second to an optimised build.
+    pub(crate) fn unary_unboxed<Req, Res, H>(self, method: MethodId, handler: H)
+    where
+        Req: Message + Default + 'static,
+        Res: Ending + 'static,
+        H: AsyncFnOnce(Req, CallContext) -> Result<Res, Status> + 'static,
+    {
+        let start = move |message, context| Ok(handler(decode(message)?, context));
+        begin(self.run_unary(method, OnCancel::KeepRunning, start));
     }
 
     /// Like [`Call::unary`], but drops the handler if the client cancels the call.
@@ -141,14 +165,22 @@ impl Call {
         Res: Answer + 'static,
         H: AsyncFnOnce(Req, CallContext) -> Result<Res, Status> + 'static,
     {
-        begin(self.run_unary::<true, _, _, _>(method, handler));
+        self.begin_boxed(method, OnCancel::Drop, box_unary(handler));
     }
 
-    async fn run_unary<const CANCELABLE: bool, Req, Res, H>(self, method: MethodId, handler: H)
-    where
-        Req: Message + Default + 'static,
-        Res: Ending + 'static,
-        H: AsyncFnOnce(Req, CallContext) -> Result<Res, Status> + 'static,
+    fn begin_boxed(self, method: MethodId, on_cancel: OnCancel, handler: UnaryHandler) {
+        begin(self.run_unary(method, on_cancel, move |message, context| Ok(handler(message, context))));
+    }
+
+    /// Reads the request, runs the future that `start` makes of it, and responds.
+    async fn run_unary<Res, F>(
+        self,
+        method: MethodId,
+        on_cancel: OnCancel,
+        start: impl FnOnce(Bytes, CallContext) -> Result<F, Status>,
+    ) where
+        Res: Ending,
+        F: Future<Output = Result<Res, Status>>,
     {
         let Self { context, body, mut respond, gzip, shared, mut permit } = self;
         let accept = Accept { max_bytes: shared.max_receive_bytes, gzip };
@@ -167,7 +199,7 @@ impl Call {
 
                 let reader = MessageReader::new(body, accept);
                 let message = read_only_message(reader, &running.shared, &mut permit).await?;
-                let _hold = if CANCELABLE {
+                let _hold = if on_cancel == OnCancel::Drop {
                     // Such a call may wait for hours, for example for a lock.
                     permit = None;
                     Some(Hold::new(
@@ -184,7 +216,8 @@ impl Call {
                 if let Some(observed) = &observed {
                     observed.keep(&message);
                 }
-                handler(decode(message)?, context).await
+                let handling = start(message, context)?;
+                handling.await
             });
             poll_fn(|cx| {
                 Notes::forget();
@@ -194,7 +227,7 @@ impl Call {
                 if timer.poll_expired(cx) {
                     return Poll::Ready(Some(Err(Status::deadline_exceeded())));
                 }
-                if CANCELABLE && respond.poll_gone(cx).is_ready() {
+                if on_cancel == OnCancel::Drop && respond.poll_gone(cx).is_ready() {
                     return Poll::Ready(None);
                 }
                 Poll::Pending
@@ -244,6 +277,13 @@ impl Call {
     where
         H: AsyncFnOnce(RawRequests, CallContext, &mut Responses) -> Result<(), Status> + 'static,
     {
+        self.spawn_boxed_stream(
+            method,
+            Box::new(move |requests, context, responses| Box::pin(handler(requests, context, responses))),
+        );
+    }
+
+    fn spawn_boxed_stream(self, method: MethodId, handler: StreamHandler) {
         let kind = if self.path().ends_with("/LeaseKeepAlive") { Kind::RenewalStream } else { Kind::Stream };
         let hold = match Hold::new(self.shared.bounds.as_ref(), kind, 0) {
             Ok(hold) => hold,
@@ -266,7 +306,7 @@ impl Call {
             let outcome = if timer.has_expired() {
                 Err(Status::deadline_exceeded())
             } else {
-                let mut handler = pin!(handler(requests, context, &mut responses));
+                let mut handler = handler(requests, context, &mut responses);
                 let mut tab = Tab::NEW;
                 poll_fn(|cx| {
                     let polled = tab.during(|| handler.as_mut().poll(cx));
@@ -286,6 +326,17 @@ impl Call {
             running.end(responses.finish(outcome));
         });
     }
+}
+
+fn box_unary<Req, Res, H>(handler: H) -> UnaryHandler
+where
+    Req: Message + Default + 'static,
+    Res: Ending + 'static,
+    H: AsyncFnOnce(Req, CallContext) -> Result<Res, Status> + 'static,
+{
+    Box::new(move |message, context| {
+        Box::pin(async move { handler(decode(message)?, context).await.map(BoxedEnding::new) })
+    })
 }
 
 /// The HTTP status and the gRPC status of a rejected call.

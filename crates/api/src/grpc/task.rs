@@ -2,10 +2,16 @@
 
 use std::task::{Context, Waker};
 
+use futures_util::future::LocalBoxFuture;
+
 /// Polls a call once, while its request is still in the CPU cache, and spawns it as a task only if it has to wait. Many
 /// calls complete in this first poll.
 pub(super) fn begin(call: impl Future<Output = ()> + 'static) {
-    let mut call = Box::pin(call);
+    begin_boxed(Box::pin(call));
+}
+
+/// This function is not generic, so that Tokio's task code is compiled once instead of once for each method.
+fn begin_boxed(mut call: LocalBoxFuture<'static, ()>) {
     // A no-op waker is enough for this first poll. If the call has to wait, it is spawned, and the new task polls it
     // again with a real waker.
     if call.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending() {

@@ -21,7 +21,7 @@ use super::{
 use crate::error::Error;
 use crate::grpc::{
     Answer, Answering, Bounds, Budget, Call, CallContext, Caller, Eventually, HttpBody, MethodId, MethodInfo,
-    Permit, Reply, Requests, Reserved, Responses, Service, Stages,
+    Permit, Reply, Requests, Reserved, Responses, Service, Stages, Status,
 };
 use crate::http::HttpSide;
 use crate::json;
@@ -100,15 +100,27 @@ impl<M: Member> EtcdService<M> {
         Res: Answer + 'static,
         H: AsyncFnOnce(&M, &CallContext, Req) -> Result<Res, Error> + 'static,
     {
+        call.unary(id, self.admitted(on_learner, handler));
+    }
+
+    /// Wraps a unary handler in the checks that apply to every call.
+    fn admitted<Req, Res, H>(
+        self: &Rc<Self>,
+        on_learner: OnLearner<Req>,
+        handler: H,
+    ) -> impl AsyncFnOnce(Req, CallContext) -> Result<Res, Status> + use<M, Req, Res, H>
+    where
+        H: AsyncFnOnce(&M, &CallContext, Req) -> Result<Res, Error>,
+    {
         let this = self.clone();
-        call.unary(id, async move |request: Req, context: CallContext| {
+        async move |request: Req, context: CallContext| {
             let member = &*this.member;
             let outcome = match admit(member, &context, ClientCall::Unary, || on_learner(&request)) {
                 Ok(()) => handler(member, &context, request).await,
                 Err(error) => Err(error),
             };
             outcome.map_err(|error| error.status_for(member.config().compat))
-        });
+        }
     }
 
     /// Runs a write request. `begin` validates it and builds the Raft request, and `respond` builds the response once
@@ -125,7 +137,7 @@ impl<M: Member> EtcdService<M> {
         B: AsyncFnOnce(&M, &CallContext, Req) -> Result<Begun<Res>, Error> + 'static,
     {
         let this = self.clone();
-        call.unary(id, async move |request: Req, context: CallContext| {
+        call.unary_unboxed(id, async move |request: Req, context: CallContext| {
             let member = &*this.member;
             let begun = match admit(member, &context, ClientCall::Unary, || false) {
                 Ok(()) => begin(member, &context, request).await,
@@ -248,12 +260,8 @@ impl<M: Member> Service for EtcdService<M> {
         match call.path() {
             path::PUT => self.write(call, id::PUT, kv::begin_put, kv::put_response),
             path::RANGE => {
-                self.unary_on(
-                    call,
-                    id::RANGE,
-                    |request: &pb::RangeRequest| request.serializable,
-                    kv::begin_range,
-                );
+                let on_learner = |request: &pb::RangeRequest| request.serializable;
+                call.unary_unboxed(id::RANGE, self.admitted(on_learner, kv::begin_range));
             }
             path::TXN => self.write(call, id::TXN, kv::begin_reserved_txn, |member, reply| {
                 Ok(Reserved(kv::txn_response(member, reply)?, None))
