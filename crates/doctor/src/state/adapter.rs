@@ -9,6 +9,9 @@ use crate::judge::{members, reach, space};
 use crate::metrics::{Metrics, Samples};
 use crate::observed::{self, Backup, Endpoint, Observed, Seen, Status, is_refusal};
 
+/// The first retcd release that has a report.
+const REPORTS_SINCE: Version = Version::new(0, 5, 0);
+
 impl Observed {
     /// Returns the input of the verdicts.
     #[doc(hidden)]
@@ -154,6 +157,9 @@ impl Endpoint {
             Product::Etcd => Some(status.version.as_str()),
             _ => metrics.and_then(|metrics| metrics.by("retcd_build_info", "version").into_keys().next()),
         };
+        // The request for the report has failed, and the metrics omit some faults.
+        let lacks_own_report = product == Product::Retcd
+            && product_version.and_then(|version| version.parse().ok()) >= Some(REPORTS_SINCE);
         let quota = status.quota_bytes.or_else(|| space::counted_quota(samples?));
 
         MemberReport {
@@ -175,7 +181,10 @@ impl Endpoint {
             quota_bytes: quota.map(|bytes| if bytes == 0 { space::DEFAULT_QUOTA } else { bytes }),
             free_disk_bytes: None,
             // etcd has no quarantine, and a stalled WAL fails its linearizable reads.
-            health: samples.map(health).or((product == Product::Etcd).then(Health::default)),
+            health: samples
+                .filter(|_| !lacks_own_report)
+                .map(health)
+                .or((product == Product::Etcd).then(Health::default)),
             links: metrics.and_then(links),
             catch_up: metrics.map(|metrics| CatchUp {
                 snapshot_bytes: count(metrics, "retcd_catch_up_snapshot_remaining_bytes"),

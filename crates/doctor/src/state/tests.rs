@@ -183,3 +183,28 @@ fn no_copy_is_discarded_during_the_corrupt_alarm() {
 
     assert_eq!(verdict(&cluster, 1, Action::Replace, &all_risks()), "data-differ");
 }
+
+#[test]
+fn a_stalled_voter_does_not_bridge_a_broken_link() {
+    for (voters, stalled, accepted) in [(3, None, Some(true)), (3, Some(1), None), (5, Some(1), Some(true))] {
+        let mut cluster = sound(voters);
+        report(&mut cluster, 2).links.as_mut().unwrap().connected.retain(|id| *id != 3);
+        if let Some(id) = stalled {
+            health(&mut cluster, id).wal_pending_seconds = 1.0;
+        }
+
+        assert_eq!(cluster.writes().accepted, accepted, "{voters} voters, {stalled:?} stalled");
+    }
+}
+
+#[test]
+fn metrics_replace_the_report_only_for_releases_that_have_none() {
+    for (version, state) in [("0.3.0", State::Sound), ("0.5.0", State::Unknown), ("1.2.0", State::Unknown)] {
+        let mut observed = healthy_of(3);
+        let page =
+            format!("retcd_apply_batch_entries_total 1\nretcd_build_info{{version=\"{version}\"}} 1\n");
+        observed.counts(0, &page, &page);
+
+        assert_eq!(observed.cluster().members[0].state(), state, "{version}");
+    }
+}

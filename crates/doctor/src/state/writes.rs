@@ -67,6 +67,22 @@ impl Cluster {
                 "no member has served a linearizable read",
             );
         }
+
+        // A stalled leader can bridge a broken link for only a few seconds.
+        let working = self.voters().filter(|member| !cannot_commit(member));
+        let reaches_quorum = |one: &Member| {
+            let linked = working
+                .clone()
+                .filter(|other| other.id == one.id || one.is_linked_with(other) != Some(false));
+            quorum::is_reached(linked.count(), voters)
+        };
+        if !working.clone().any(reaches_quorum) {
+            return Writes::new(
+                None,
+                "a read was confirmed, but no voter is connected to a quorum with working disks",
+            );
+        }
+
         match self.test_entry.failure() {
             Some(reason) => Writes::new(None, &format!("a test entry was not committed ({reason})")),
             None => Writes::new(Some(true), "a quorum has confirmed a read, and no alarm is active"),

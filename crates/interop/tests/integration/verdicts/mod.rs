@@ -156,3 +156,28 @@ fn a_member_whose_files_were_moved_is_not_safe_to_restart() -> anyhow::Result<()
     let verdict = || json(&member.client_url(), "member safe-to-stop m1 --allow-downtime");
     await_answer(verdict, |verdict| verdict["blockers"][0]["code"] == "cannot-restart")
 }
+
+#[test]
+fn a_member_whose_configuration_file_no_longer_loads_is_not_safe_to_restart() -> anyhow::Result<()> {
+    let dir = tempfile::tempdir()?;
+    let file = dir.path().join("etcd.yaml");
+    let mut member =
+        Member::prepare(&subject(), &[&format!("--config-file={}", file.display())], dir.path())?;
+    let settings = serde_json::json!({
+        "data-dir": member.data_dir(),
+        "listen-client-urls": member.client_url(),
+        "advertise-client-urls": member.client_url(),
+        "listen-peer-urls": format!("http://{}", member.peer_authority()),
+    });
+    std::fs::write(&file, settings.to_string())?;
+    member.run()?;
+
+    let verdict = || json(&member.client_url(), "member safe-to-stop default --allow-downtime");
+    await_answer(verdict, |verdict| verdict["safe"] == true)?;
+
+    std::fs::write(&file, "name: [")?;
+    ensure!(verdict()?["blockers"][0]["code"] == "cannot-restart");
+    std::fs::remove_file(&file)?;
+    ensure!(verdict()?["blockers"][0]["code"] == "cannot-restart");
+    Ok(())
+}

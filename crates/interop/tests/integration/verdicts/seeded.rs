@@ -94,8 +94,15 @@ fn run(case: &Case, random: &mut SeededRandom) -> anyhow::Result<String> {
         let timeout = if answers.is_none() || case.faults == [Fault::Delay] { "2s" } else { "6s" };
         let answers = answers.insert(Answers::collect(&endpoints, cluster.members.len(), timeout)?);
         answers.check_states(case)?;
-        Ok(case.faults.len() > 1 || answers.stops.iter().any(|answer| answer["safe"] == true))
-    })?;
+
+        let is_done = case.faults.len() > 1 || answers.stops.iter().any(|answer| answer["safe"] == true);
+        if !is_done && answers.stops[0]["blockers"][0]["code"] == "links-unknown" {
+            // The faulty member leads, and the blocker advises this step.
+            cluster.move_leader(1)?;
+        }
+        Ok(is_done)
+    })
+    .with_context(|| answers.as_ref().map_or(Value::Null, |answers| answers.stops[0].clone()))?;
     let answers = answers.context("the answers")?;
 
     if answers.all().any(|answer| answer["cluster_writes"]["accepted"] == true) && !is_in_flux(case) {
