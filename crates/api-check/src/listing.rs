@@ -87,6 +87,17 @@ impl Listing {
         breaks
     }
 
+    /// Returns the types that are new in `current` and could never gain a field or a variant. Protobuf messages are
+    /// exempt, because callers build them with literals.
+    pub fn new_exhaustive_types<'a>(&self, current: &'a Self) -> Vec<&'a str> {
+        let is_frozen = |aspects: &BTreeMap<String, Values>| {
+            aspects.contains_key(PATHS) && (aspects.contains_key(EXHAUSTIVE) || aspects.contains_key(LITERAL))
+        };
+
+        let frozen = current.items.iter().filter(|(_, aspects)| is_frozen(aspects)).map(|(item, _)| &**item);
+        frozen.filter(|item| !self.has_item(item) && !item.starts_with("proto::")).collect()
+    }
+
     /// Returns whether `value` is `TRAIT for TYPE`, and that type has the implementation. Rustdoc also lists it under the
     /// trait's arguments, but only while they are in the same crate.
     fn lists_under_implementor(&self, value: &str) -> bool {
@@ -127,6 +138,16 @@ impl fmt::Display for Listing {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_new_types_must_be_extensible() {
+        let old = "a::Old paths: a::Old\na::Old literal: x\n";
+        let new = "a::Enum paths: a::Enum\na::Enum exhaustive: A\na::Enum::A literal: 0\n\
+            a::Open paths: a::Open\na::Struct paths: a::Struct\na::Struct literal: x";
+        let current = Listing::parse(&format!("{old}{new}")).unwrap();
+
+        assert_eq!(Listing::parse(old).unwrap().new_exhaustive_types(&current), ["a::Enum", "a::Struct"]);
+    }
 
     #[test]
     fn a_conversion_survives_the_move_of_its_source_but_not_its_removal() {

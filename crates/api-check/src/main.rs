@@ -9,12 +9,14 @@
 //!
 //! Limits:
 //! - Signatures must stay equal, so a compatible generalisation or a renamed generic parameter fails too.
-//! - The check does not see the rules of a macro, the value of a constant, the version of a third-party type, or
-//!   whether the result of an `async fn` or an `impl Trait` is `Send`.
+//! - The check does not see the rules of a macro or the value of a constant. Tests cover the versions of third-party
+//!   types (`dependencies.rs`), and that the client's futures are `Send` (`client/src/send_tests.rs`).
 //! - The listing describes the build for Linux.
 
 #![forbid(unsafe_code)]
 
+#[cfg(test)]
+mod dependencies;
 mod describe;
 mod listing;
 mod names;
@@ -54,6 +56,13 @@ fn main() -> Result<()> {
         breaks.is_empty(),
         "the released Rust API is broken (see \"The Rust API\" in CONTRIBUTING.md):\n{}",
         breaks.join("\n")
+    );
+
+    let frozen = released.new_exhaustive_types(&current);
+    ensure!(
+        frozen.is_empty() || released.is_empty(),
+        "these new types need #[non_exhaustive] or #[doc(hidden)]:\n{}",
+        frozen.join("\n")
     );
 
     if should_record {

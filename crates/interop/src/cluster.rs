@@ -15,7 +15,7 @@ use tempfile::TempDir;
 use crate::block_on;
 use crate::ctl::Ctl;
 use crate::member::Member;
-use crate::programs::{Program, real};
+use crate::programs::{Program, etcd_version, real};
 use crate::proxy::Net;
 #[doc(hidden)]
 pub use crate::released_names::cluster::*;
@@ -175,9 +175,9 @@ pub fn entry(number: usize, member: &Member) -> String {
     format!("n{number}=http://{}", member.peer_authority())
 }
 
-/// Returns upstream's etcdctl 3.5 with this member as its endpoint.
+/// Returns upstream's etcdctl of [`etcd_version`] with this member as its endpoint.
 pub fn ctl(member: &Member) -> Ctl {
-    Ctl { program: real("3.5", "etcdctl"), endpoint: member.client_url() }
+    Ctl { program: real(etcd_version(), "etcdctl"), endpoint: member.client_url() }
 }
 
 /// Polls `done` until it returns true. `what` describes the condition in the timeout error.

@@ -13,6 +13,8 @@ use bench::wire::{Channel, Method, Status};
 use proto::etcdserverpb::{PutResponse, RangeRequest, RangeResponse, TxnRequest, TxnResponse};
 use proto::mvccpb::KeyValue;
 
+use crate::cluster::{Cluster, POLL_INTERVAL, WAIT_TIMEOUT};
+use crate::member::Member;
 use crate::scripts::{delete_op, put, put_op};
 
 /// One writer's record of the writes that it has sent and of those that were acknowledged.
@@ -141,6 +143,46 @@ impl Ledger {
 fn last_with_remainder(bound: u64, remainder: u64) -> Option<u64> {
     let back = (bound + 4 - remainder) % 4;
     bound.checked_sub(back).filter(|number| *number > 0)
+}
+
+/// Kills a member while clients write through every member. Returns when the others have acknowledged further writes.
+pub fn kill_under_load(cluster: &mut Cluster, victim: usize) -> anyhow::Result<Vec<Ledger>> {
+    const WRITERS: usize = 6;
+    const WRITES: u64 = 400;
+
+    let authorities: Vec<String> = cluster.members.iter().map(Member::authority).collect();
+    let total = Rc::new(Cell::new(0));
+    let mut ledgers: Vec<Ledger> =
+        (0..WRITERS).map(|number| Ledger { number, ..Ledger::default() }).collect();
+
+    let writers = ledgers.iter_mut().zip(authorities.iter().cycle()).map(async |(ledger, authority)| {
+        // A write that the kill has interrupted fails, and its client connects again.
+        loop {
+            ledger.write(authority, total.clone()).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    });
+    let await_writes = async |what| {
+        let goal = total.get() + WRITES;
+        waiting::Wait::up_to(WAIT_TIMEOUT)
+            .every(POLL_INTERVAL)
+            .until(what, async || total.get() >= goal)
+            .await;
+    };
+    let kill = async {
+        await_writes("writes are acknowledged").await;
+        cluster.members[victim].kill()?;
+        await_writes("writes are acknowledged after the kill").await;
+        anyhow::Ok(())
+    };
+
+    crate::block_on(async {
+        tokio::select! {
+            killed = kill => killed,
+            _ = futures_util::future::join_all(writers) => unreachable!("the writers never end"),
+        }
+    })?;
+    Ok(ledgers)
 }
 
 /// Returns all keys of the writers, and the store's revision.

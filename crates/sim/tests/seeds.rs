@@ -156,6 +156,7 @@ fn the_same_seed_gives_the_same_trace() {
         assert_eq!(one.stats.events, other.stats.events, "seed {}", one.seed);
     }
     assert_ne!(first[0].trace, first[1].trace, "different seeds must give different traces");
+    assert_eq!(findings(&first, ""), "");
 }
 
 #[test]

@@ -14,12 +14,19 @@ pub struct Report {
     /// The relevant output of each command that failed.
     failures: Vec<String>,
     passed: usize,
+    shows_all_output: bool,
 }
 
 impl Report {
-    /// Creates a report that copies all output to the file `log`.
-    pub fn new(log: &Path) -> Result<Self> {
-        Ok(Self { log: File::create(log)?, rows: Vec::new(), failures: Vec::new(), passed: 0 })
+    /// Creates a report that copies all output to the file `log`. Without `shows_all_output`, it prints only progress.
+    pub fn new(log: &Path, shows_all_output: bool) -> Result<Self> {
+        Ok(Self {
+            log: File::create(log)?,
+            rows: Vec::new(),
+            failures: Vec::new(),
+            passed: 0,
+            shows_all_output,
+        })
     }
 
     /// Runs `cargo test` or nextest. A failure is recorded and not returned, so that the other suites still run.
@@ -35,7 +42,9 @@ impl Report {
         let mut results = Results::default();
         for line in BufReader::new(reader).split(b'\n') {
             let line = String::from_utf8_lossy(&line?).into_owned();
-            println!("{line}");
+            if self.shows_all_output || is_progress(&line) {
+                println!("{line}");
+            }
             writeln!(self.log, "{line}")?;
             results.read(&line);
         }
@@ -96,6 +105,22 @@ impl Results {
     }
 }
 
+/// Servers inside a test process write their logs past the test harness, so most other lines are log records.
+fn is_progress(line: &str) -> bool {
+    const STARTS: [&str; 9] = [
+        "Compiling ",
+        "Running ",
+        "test result: ",
+        "error",
+        "PASS [",
+        "FAIL [",
+        "SLOW [",
+        "TIMEOUT [",
+        "Summary [",
+    ];
+    STARTS.iter().any(|start| line.trim_start().starts_with(start))
+}
+
 fn number_before(line: &str, label: &str) -> usize {
     line.split_once(label).and_then(|(before, _)| before.rsplit(' ').next()?.parse().ok()).unwrap_or(0)
 }
@@ -122,6 +147,15 @@ mod tests {
 
         assert_eq!((results.passed, results.failed), (13, 1));
         assert_eq!(results.details, "    broken\n");
+    }
+
+    #[test]
+    fn log_records_are_no_progress() {
+        assert!(
+            is_progress("        PASS [   0.1s] wal reopens") && is_progress("test result: ok. 1 passed")
+        );
+        assert!(!is_progress(r#"{"level":"error","msg":"injected"}"#));
+        assert!(!is_progress(r#"test reopens ... {"level":"info"}"#));
     }
 
     #[test]

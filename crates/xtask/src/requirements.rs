@@ -19,7 +19,7 @@ pub struct Requirement {
 }
 
 /// Without it, the tests run under `cargo test`.
-pub const NEXTEST: Requirement = Requirement {
+const NEXTEST: Requirement = Requirement {
     suite: "nextest, which runs the same tests faster",
     provider: r#"cargo nextest show-config version 2> /dev/null ||
         tools/fetch-conda "$RETCD_CACHE/bin" cargo-nextest=0.9.132 -- cargo-nextest"#,
@@ -120,8 +120,23 @@ pub fn install_packages() -> Result<()> {
 }
 
 /// Fetches what it can without installing a system package. Returns the requirements that are still not met.
-pub fn provide(requirements: &[Requirement]) -> Vec<&Requirement> {
-    requirements.iter().filter(|requirement| run_provider(requirement).is_err()).collect()
+pub fn provide<'a>(requirements: impl IntoIterator<Item = &'a Requirement>) -> Vec<&'a Requirement> {
+    requirements.into_iter().filter(|requirement| run_provider(requirement).is_err()).collect()
+}
+
+/// Returns the requirements of the tests with these names.
+pub fn of_tests(names: &[String], needs_upstream: bool) -> Vec<&'static Requirement> {
+    let is_named = |part: &&str| names.iter().any(|name| name.contains(part));
+    ALL.iter()
+        .filter(|requirement| {
+            (needs_upstream && **requirement == UPSTREAM) || requirement.tests.iter().any(is_named)
+        })
+        .collect()
+}
+
+/// Returns whether a recent enough nextest is installed, or has been fetched earlier.
+pub fn has_nextest() -> bool {
+    run(command("cargo nextest show-config version").stdout(Stdio::null()).stderr(Stdio::null())).is_ok()
 }
 
 fn run_provider(requirement: &Requirement) -> Result<()> {
@@ -140,4 +155,20 @@ pub fn describe(missing: &[&Requirement]) -> String {
         .iter()
         .map(|missing| format!("  {}\n    to enable: {}\n", missing.suite, missing.remedy))
         .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_named_test_needs_only_its_own_requirements() {
+        let suites = |name: &str, needs_upstream| -> Vec<_> {
+            of_tests(&[name.to_owned()], needs_upstream).iter().map(|requirement| requirement.suite).collect()
+        };
+
+        assert_eq!(suites("wal::reopens", false), [""; 0]);
+        assert_eq!(suites("openssl_files::rsa", false), [OPENSSL.suite]);
+        assert_eq!(suites("clients::etcdctl_3_4", true), [UPSTREAM.suite, "etcd 3.4"]);
+    }
 }

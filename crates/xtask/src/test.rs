@@ -5,15 +5,28 @@ use std::process::Command;
 
 use anyhow::{Result, ensure};
 
-use crate::process::{command, root, run, target};
+use crate::process::{command, root, run, stdout, target};
 use crate::report::Report;
-use crate::requirements::{self, NEXTEST, Requirement, UPSTREAM};
+use crate::requirements::{self, Requirement, UPSTREAM};
 
 pub const OPERATOR: &str = "--manifest-path=operator/Cargo.toml";
 /// Most tests wait for timers and other processes, so nextest runs more tests than there are cores.
 const TESTS_PER_CORE: usize = 3;
 /// With more tests at a time, the disk and the range of test ports become the limit.
 const MAX_TESTS: usize = 24;
+/// This feature adds the test binaries that need upstream etcd. It changes no other crate, so nothing is compiled twice.
+const UPSTREAM_FEATURE: &str = "--features=interop/real";
+/// Those binaries, as a nextest filter.
+const UPSTREAM_BINARIES: &str =
+    "package(interop) & kind(test) & not binary(compat) & not binary(three_members)";
+/// `--quick` also leaves out the tests whose names contain one of these texts. They compute for minutes, or need Go.
+const SLOW_TESTS: &[&str] = &[
+    "three_hundred_seeds_find_nothing",
+    "a_thousand_membership_changes_under_load",
+    "every_injected_bug_is_detected",
+    "no_chain_is_accepted_that_go_rejects",
+    "the_generator_passes_gofmt_and_go_vet",
+];
 
 #[derive(clap::Args)]
 pub struct Options {
@@ -23,6 +36,9 @@ pub struct Options {
     /// Install missing Debian packages (needs root), and fail if a suite cannot run
     #[arg(long)]
     ci: bool,
+    /// With --ci: leave out the tests that --quick runs
+    #[arg(long, requires = "ci", conflicts_with = "arguments")]
+    after_quick: bool,
     /// Test against this etcd release only [default: 3.7, then a subset against 3.6 and 3.5]
     #[arg(long, value_name = "VERSION", value_parser = ["3.5", "3.6", "3.7"])]
     etcd: Option<String>,
@@ -31,11 +47,39 @@ pub struct Options {
     arguments: Vec<String>,
 }
 
+impl Options {
+    fn has_cargo_options(&self) -> bool {
+        self.arguments.iter().any(|argument| argument.starts_with('-'))
+    }
+
+    fn requirements(&self) -> Result<Vec<&'static Requirement>> {
+        if self.quick {
+            return Ok(requirements::QUICK.iter().collect());
+        }
+        if self.arguments.is_empty() || self.has_cargo_options() {
+            return Ok(requirements::ALL.iter().collect());
+        }
+
+        let all = self.named_tests(&[UPSTREAM_FEATURE])?;
+        let needs_upstream = all.len() > self.named_tests(&[])?.len();
+        Ok(requirements::of_tests(&all, needs_upstream))
+    }
+
+    /// Builds the tests, and returns the names of those that the arguments select.
+    fn named_tests(&self, features: &[&str]) -> Result<Vec<String>> {
+        run(command("cargo build --workspace --bins --tests").args(features))?;
+
+        let mut list = command("cargo test --quiet --workspace --tests");
+        let listing = stdout(list.args(features).args(["--", "--list"]).args(&self.arguments))?;
+        Ok(listing.lines().filter_map(|line| line.strip_suffix(": test")).map(str::to_owned).collect())
+    }
+}
+
 pub fn run_tests(options: &Options) -> Result<()> {
     if options.ci {
         requirements::install_packages()?;
     }
-    let missing = requirements::provide(if options.quick { requirements::QUICK } else { requirements::ALL });
+    let missing = requirements::provide(options.requirements()?);
     let skipped = requirements::describe(&missing);
     ensure!(
         !options.ci || requirements::suffice_for_ci(&missing),
@@ -43,16 +87,17 @@ pub fn run_tests(options: &Options) -> Result<()> {
     );
 
     let plan = Plan { options, missing };
-    run(command("cargo build --bins --tests --examples").args(plan.packages()))?;
+    let examples = (!options.quick).then_some("--examples");
+    run(command("cargo build --bins --tests").args(examples).args(plan.packages()))?;
 
     let _ = std::fs::remove_dir_all(member_logs());
-    let mut report = Report::new(&target().join("tests.log"))?;
+    let mut report = Report::new(&target().join("tests.log"), options.has_cargo_options())?;
     plan.run(&mut report)?;
 
-    report.print();
     if !skipped.is_empty() {
         print!("\nNot run on this machine:\n{skipped}");
     }
+    report.print();
     ensure!(!report.has_failures(), "tests failed; the members' logs are in {}", member_logs().display());
     ensure!(report.passed() > 0 || plan.runs_no_test(), "no test matches {:?}", options.arguments);
 
@@ -74,9 +119,10 @@ impl Plan<'_> {
         let Options { quick, etcd, arguments, .. } = self.options;
         let version = etcd.as_deref().unwrap_or("3.7");
 
-        if self.has_cargo_options() {
+        if self.options.has_cargo_options() {
             let mut cargo = with_environment(command("cargo test"), version);
-            cargo.args(if *quick { self.packages() } else { &[] }).args(modules_as_filters(arguments));
+            let fast = ["--workspace", "--exclude=interop", "--exclude=sim", "--exclude=fuzz-targets"];
+            cargo.args(if *quick { &fast[..] } else { &[] }).args(modules_as_filters(arguments));
             return report.run("cargo test", cargo);
         }
         if *quick || etcd.is_some() || !arguments.is_empty() {
@@ -85,7 +131,7 @@ impl Plan<'_> {
 
         report.run("workspace", self.workspace_tests(version, &["--tests"], &[]))?;
 
-        if self.has(&UPSTREAM) {
+        if self.has_upstream() {
             for older in ["3.6", "3.5"] {
                 let targets = ["--test=integration", "--test=security"];
                 let tests = self.workspace_tests(older, &targets, &repeated_against(older)?);
@@ -100,12 +146,8 @@ impl Plan<'_> {
         report.run("operator", command(&format!("cargo test --no-fail-fast {OPERATOR}")))
     }
 
-    fn has(&self, requirement: &Requirement) -> bool {
-        !self.options.quick && !self.missing.contains(&requirement)
-    }
-
-    fn has_cargo_options(&self) -> bool {
-        self.options.arguments.iter().any(|argument| argument.starts_with('-'))
+    fn has_upstream(&self) -> bool {
+        !self.options.quick && !self.missing.contains(&&UPSTREAM)
     }
 
     fn runs_no_test(&self) -> bool {
@@ -114,20 +156,20 @@ impl Plan<'_> {
 
     /// Every command must select the same packages. Another selection changes features, and recompiles most crates.
     fn packages(&self) -> &'static [&'static str] {
-        if self.options.quick {
-            &["--workspace", "--exclude=interop", "--exclude=sim", "--exclude=fuzz-targets"]
-        } else if self.has(&UPSTREAM) {
-            &["--workspace", "--features=interop/real"]
-        } else {
-            &["--workspace"]
-        }
+        if self.has_upstream() { &["--workspace", UPSTREAM_FEATURE] } else { &["--workspace"] }
     }
 
     fn workspace_tests(&self, version: &str, targets: &[&str], filters: &[String]) -> Command {
-        let mut tests = if self.has(&NEXTEST) { nextest() } else { command("cargo test --no-fail-fast") };
+        let mut tests =
+            if requirements::has_nextest() { nextest() } else { command("cargo test --no-fail-fast") };
+        if self.options.after_quick {
+            let slow: String = SLOW_TESTS.iter().map(|name| format!(" | test({name})")).collect();
+            tests.arg(format!("--filterset=({UPSTREAM_BINARIES}){slow}"));
+        }
         tests.args(self.packages()).args(targets).arg("--").args(filters);
 
-        for name in self.missing.iter().flat_map(|requirement| requirement.tests) {
+        let slow = if self.options.quick { SLOW_TESTS } else { &[] };
+        for name in self.missing.iter().flat_map(|requirement| requirement.tests).chain(slow) {
             tests.args(["--skip", name]);
         }
         if self.options.ci {

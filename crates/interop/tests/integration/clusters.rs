@@ -1,55 +1,17 @@
 //! Tests multi-process clusters of retcd, alone and mixed with upstream etcd.
 
-use std::cell::Cell;
-use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use bench::process::Cores;
 use bench::wire::{Channel, Method};
 use interop::block_on;
-use interop::cluster::{Cluster, POLL_INTERVAL, WAIT_TIMEOUT, ctl, eventually, status};
+use interop::cluster::{Cluster, WAIT_TIMEOUT, ctl, eventually, status};
 use interop::member::Member;
 use interop::programs::{catch_up_flag, etcd_version, subject, yardstick};
-use interop::writers::{Ledger, read_all};
+use interop::writers::{kill_under_load, read_all};
 use proto::etcdserverpb::{MemberRemoveRequest, MemberRemoveResponse};
-
-/// Kills a member while clients write through every member.
-fn kill_under_load(cluster: &mut Cluster, victim: usize) -> anyhow::Result<Vec<Ledger>> {
-    let authorities: Vec<String> = cluster.members.iter().map(Member::authority).collect();
-    let total = Rc::new(Cell::new(0));
-    let is_killed = Cell::new(false);
-    let mut ledgers: Vec<Ledger> = (0..6).map(|number| Ledger { number, ..Ledger::default() }).collect();
-    let member = &mut cluster.members[victim];
-    block_on(async {
-        let kill = async {
-            let wait = waiting::Wait::up_to(WAIT_TIMEOUT).every(POLL_INTERVAL);
-            wait.until("400 writes are acknowledged", async || total.get() >= 400).await;
-            is_killed.set(true);
-            member.kill()
-        };
-        // The clients of the surviving members keep writing until a new leader has acknowledged their writes.
-        let writers = ledgers.iter_mut().enumerate().map(|(number, ledger)| {
-            let (authority, total) = (&authorities[number % authorities.len()], total.clone());
-            let is_killed = &is_killed;
-            async move {
-                let limit = async {
-                    while !is_killed.get() {
-                        tokio::time::sleep(POLL_INTERVAL).await;
-                    }
-                    tokio::time::sleep(Duration::from_secs(8)).await;
-                };
-                tokio::select! { _ = ledger.write(authority, total) => {}, () = limit => {} }
-            }
-        });
-        let (killed, _) = tokio::join!(kill, futures_util::future::join_all(writers));
-        killed
-    })?;
-    ensure!(total.get() >= 400, "only {} writes were acknowledged", total.get());
-    Ok(ledgers)
-}
 
 #[test]
 fn three_members_serve_anywhere_and_lose_nothing_with_their_leader() -> anyhow::Result<()> {

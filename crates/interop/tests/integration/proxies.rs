@@ -16,7 +16,7 @@ use interop::ctl::{Ctl, Until};
 use interop::front::Front;
 use interop::http;
 use interop::member::Member;
-use interop::programs::{Program, ours, real, subject, upstream};
+use interop::programs::{Program, etcd_version, ours, real, subject, upstream, yardstick};
 use interop::script::{Entry, Script, bytes};
 use interop::{block_on, scripts};
 use proto::etcdserverpb as pb;
@@ -36,7 +36,7 @@ fn proxy(members: &[&Member], args: &[&str]) -> anyhow::Result<Front> {
 }
 
 fn through(front: &Front) -> Ctl {
-    front.ctl(real("3.5", "etcdctl"))
+    front.ctl(real(etcd_version(), "etcdctl"))
 }
 
 fn direct(member: &Member) -> Ctl {
@@ -456,7 +456,7 @@ fn a_script_goes_through_as_through_the_real_proxy() -> anyhow::Result<()> {
     const TRANSPARENT: &str = "--advertise-client-url=";
     macro_rules! answers {
         ($front:expr, $module:ident, $script:ident) => {{
-            let member = Member::start(&upstream("3.5"), &[])?;
+            let member = Member::start(&yardstick(), &[])?;
             let program: Option<Program> = $front;
             let front = match &program {
                 Some(program) => {
@@ -466,7 +466,8 @@ fn a_script_goes_through_as_through_the_real_proxy() -> anyhow::Result<()> {
             };
             let authority = front.as_ref().map_or(member.authority(), Front::authority);
             block_on(async {
-                let mut script = Script::connect_through(&member, authority, real("3.5", "etcdctl")).await?;
+                let mut script =
+                    Script::connect_through(&member, authority, real(etcd_version(), "etcdctl")).await?;
                 scripts::$module::$script(&mut script).await?;
                 anyhow::Ok(script.into_entries())
             })
@@ -493,7 +494,7 @@ fn a_script_goes_through_as_through_the_real_proxy() -> anyhow::Result<()> {
     };
     macro_rules! scripts {
         ($($module:ident $script:ident),*) => {$(
-            let theirs = std::thread::spawn(|| answers!(Some(upstream("3.5")), $module, $script));
+            let theirs = std::thread::spawn(|| answers!(Some(yardstick()), $module, $script));
             let member = std::thread::spawn(|| answers!(None, $module, $script));
             let ours = answers!(Some(our_program()), $module, $script)?;
             let joined = |thread: std::thread::JoinHandle<anyhow::Result<Vec<Entry>>>| {

@@ -142,3 +142,39 @@ fn entries_after_the_database_of_a_dead_member_are_unverified() -> anyhow::Resul
     assert_has(&expect(&member, 0, &format!("{undo} --allow-unverified"))?, "Restored 1 key");
     Ok(())
 }
+
+/// Overwrites `length` bytes with zeros wherever `marker` begins in the file.
+fn erase(file: &Path, marker: &str, length: usize) -> anyhow::Result<()> {
+    let mut bytes = std::fs::read(file)?;
+    let searched = 0..bytes.len().min(1 << 20);
+    let places: Vec<_> = searched.filter(|at| bytes[*at..].starts_with(marker.as_bytes())).collect();
+    ensure!(!places.is_empty(), "{} lacks {marker}", file.display());
+
+    places.into_iter().for_each(|at| bytes[at..at + length].fill(0));
+    Ok(std::fs::write(file, bytes)?)
+}
+
+#[test]
+fn damage_in_the_files_of_a_dead_member_is_reported() -> anyhow::Result<()> {
+    let mut member = Member::start(&yardstick(), &[])?;
+    expect(&member, 0, "put a/1 1")?;
+    let nightly = save(&member, "nightly.db")?;
+    expect(&member, 0, "put a/2 in-the-database")?;
+    member.stop()?;
+    let db = member.dir().join("db").display().to_string();
+    std::fs::copy(member.data_dir().join("member/snap/db"), &db)?;
+
+    member.run()?;
+    for line in [&format!("put a/3 only-in-the-wal{}", "x".repeat(4000)), "put b 1", "put b 2"] {
+        expect(&member, 0, line)?;
+    }
+    member.stop()?;
+
+    let wal = member.data_dir().join("member/wal/0000000000000000-0000000000000000.wal");
+    erase(&wal, "only-in-the-wal", 2048)?;
+    assert_has(&import(&Place::directory()?, 2, [&nightly, &db], &member)?, "damaged after entry");
+
+    erase(Path::new(&db), "in-the-database", 2)?;
+    assert_has(&import(&Place::directory()?, 1, [&nightly, &db], &member)?, "may be damaged");
+    Ok(())
+}
