@@ -19,12 +19,15 @@ jobs:
     # The scripts take packages from Debian, and create namespaces and containers.
     container:
       image: rust:1.95-bookworm
-      options: --privileged
+      # Without --init, no process reaps orphans, so a killed member would still seem to exist.
+      options: --privileged --init
+      # podman cannot keep its overlay file systems on the container's own.
+      volumes:
+        - /var/lib/containers
     timeout-minutes: 120
     steps:
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
-      - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: ./.github/actions/prepare
       - run: .ci/run

@@ -1,4 +1,5 @@
-# Builds the files of a release with tools/release, and keeps them as an artifact of the run. It publishes nothing.
+# Builds the files of a release with tools/release, and tests them. If they pass, they become an artifact of the run.
+# It publishes nothing.
 name: Release
 
 on:
@@ -15,18 +16,32 @@ jobs:
     # The scripts take packages from Debian, and create namespaces and containers.
     container:
       image: rust:1.95-bookworm
-      options: --privileged
-    timeout-minutes: 240
+      # Without --init, no process reaps orphans, so a killed member would still seem to exist.
+      options: --privileged --init
+      # podman cannot keep its overlay file systems on the container's own.
+      volumes:
+        - /var/lib/containers
+    timeout-minutes: 330
     steps:
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
-      - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: ./.github/actions/prepare
       # The repository variable IMAGE_REGISTRY is the registry in the names of the images.
-      - run: tools/release ${REGISTRY:+--registry "$REGISTRY"}
+      - name: Build
+        run: tools/release ${TAG:+--tag "$TAG"} ${REGISTRY:+--registry "$REGISTRY"}
         env:
+          TAG: ${{ github.ref_type == 'tag' && github.ref_name || '' }}
           REGISTRY: ${{ vars.IMAGE_REGISTRY }}
+      # The check `kubernetes` needs cgroup v1, which this runner lacks.
+      - name: Test the archives and images
+        run: tools/check-release target/release-files
+      - name: Test the packages
+        run: |
+          tools/check-package target/release-files/v*/packages/*_amd64.deb
+          tools/check-package target/release-files/v*/packages/*.x86_64.rpm
+      - name: Test the binaries under faults
+        run: tools/check-release target/release-files faults
       - uses: actions/upload-artifact@v4
         with:
           name: release-files
