@@ -16,7 +16,7 @@ use clap::Parser;
 
 use process::{command, run};
 
-/// Development tasks of retcd. CONTRIBUTING.md lists the scripts for packaging, fuzzing and benchmarks.
+/// Development tasks of retcd. tools/README.md lists the scripts for packaging, fuzzing and benchmarks.
 #[derive(Parser)]
 #[command(bin_name = "cargo xtask")]
 enum Task {
