@@ -115,20 +115,21 @@ pub static CAUSES: &[Cause] = &[
         about: "The leader sends its whole database to a member that lags too far behind. If the transfer keeps \
                 failing, the member never catches up.",
         remedy: "Check the network between the two members, and the disk of the receiving member. With a larger \
-                 `--snapshot-count`, the leader keeps more Raft entries, so a lagging member needs a snapshot less \
-                 often.",
+                 `--snapshot-catchup-entries`, the leader keeps more Raft entries, so a lagging member needs a \
+                 snapshot less often.",
         brings: &["follower-behind", "learner-left"],
     },
     Cause {
         code: "files-damaged",
         title: "the files of a stopped member are damaged",
         depth: Depth::Files,
-        about: "The doctor read the database, the WAL and the snapshots, and found damage. The member would fail \
-                to start or would lose data.",
-        remedy: "Do not start the member. If the other members have a quorum, remove the damaged member, empty its \
-                 data directory and add it again. Otherwise, recover from the member with the newest intact files, \
-                 or restore a backup. If neither exists, `etcdutl salvage` creates a new member from what is still \
-                 readable.",
+        about: "The doctor read the database, the WAL and the snapshots, and found damage. Unless it is repaired, \
+                the member would fail to start or would lose data.",
+        remedy: "Copy the data directory, and do not start upstream etcd on it. With its default settings, retcd \
+                 tries a repair when it starts. If the damage remains and the other members have a quorum, stop the \
+                 member, move its data directory away, and run `etcdctl member replace`. Otherwise, recover from \
+                 the member with the newest intact files, or restore a backup. If neither exists, `etcdutl salvage` \
+                 creates a new member from what is still readable.",
         brings: &[],
     },
     Cause {

@@ -49,8 +49,9 @@ pub static CAUSES: &[Cause] = &[
                 needs space for a second copy of the database. The doctor reports an error if less than 256 MiB is \
                 free, and a warning if the free space is less than twice the size of the database. For a retcd member, \
                 it finds the error without `--host` too.",
-        remedy: "Free disk space, or stop the member and move its data to a larger disk. Never delete files from the \
-                 data directory by hand.",
+        remedy: "Free disk space, or stop the member and move its data to a larger disk. You can move \
+                 `db.damaged.*`, `*.wal.damaged` and `*.wal.broken` to another disk. Never delete `*.wal`, \
+                 `*.snap`, `*.snap.db` or `member/snap/db`.",
         brings: &["member-down", "slow-sync"],
     },
     Cause {
@@ -68,7 +69,8 @@ pub static CAUSES: &[Cause] = &[
         title: "part of a member's memory is swapped out",
         depth: Depth::Host,
         about: "Accessing swapped memory takes as long as a disk read, and other requests wait in the meantime.",
-        remedy: "Disable swap, or give the machine more memory: at least twice the database quota.",
+        remedy: "Disable swap, or give the machine more memory. Allow 1 GiB plus the size of the database for \
+                 retcd, and at least twice the quota for upstream etcd.",
         brings: &["cpu-starved", "late-heartbeats", "slow-calls"],
     },
     Cause {

@@ -21,8 +21,8 @@ pub static CAUSES: &[Cause] = &[
                 While it is down, the cluster tolerates fewer failures. The longer it stays down, the more it has to \
                 catch up.",
         remedy: "Read the end of the member's log, and start the member again. `etcdutl doctor --data-dir DIR` \
-                 tells you whether its data is damaged. If the data is lost or damaged, remove the member, empty its \
-                 data directory, add it again, and start it with `--initial-cluster-state existing`.",
+                 tells you whether its data is damaged. If the data is lost or cannot be repaired, and the other \
+                 members have a quorum, move its data directory away and run `etcdctl member replace`.",
         brings: &[
             "no-leader",
             "one-from-standstill",
@@ -48,7 +48,8 @@ pub static CAUSES: &[Cause] = &[
         title: "a removed member is still running",
         depth: Depth::Port,
         about: "The member is no longer part of the cluster, but it still serves stale data to clients.",
-        remedy: "Stop the removed member. To bring it back into the cluster, empty its data directory and add it as a new member.",
+        remedy: "Stop the removed member. To bring it back into the cluster, move its data directory away and add \
+                 it as a new member.",
         brings: &["member-lists-differ"],
     },
     Cause {
