@@ -127,7 +127,7 @@ pub static CAUSES: &[Cause] = &[
                 the member would fail to start or would lose data.",
         remedy: "Copy the data directory, and do not start upstream etcd on it. With its default settings, retcd \
                  tries a repair when it starts. If the damage remains and the other members have a quorum, stop the \
-                 member, move its data directory away, and run `etcdctl member replace`. Otherwise, recover from \
+                 member, move its data directory away, and run `etcdctl member replace`. Without a quorum, recover from \
                  the member with the newest intact files, or restore a backup. If neither exists, `etcdutl salvage` \
                  creates a new member from what is still readable.",
         brings: &[],

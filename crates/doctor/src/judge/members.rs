@@ -22,7 +22,8 @@ pub static CAUSES: &[Cause] = &[
                 catch up.",
         remedy: "Read the end of the member's log, and start the member again. `etcdutl doctor --data-dir DIR` \
                  tells you whether its data is damaged. If the data is lost or cannot be repaired, and the other \
-                 members have a quorum, move its data directory away and run `etcdctl member replace`.",
+                 members have a quorum, stop its service, move its data directory away, and run \
+                 `etcdctl member replace`.",
         brings: &[
             "no-leader",
             "one-from-standstill",
