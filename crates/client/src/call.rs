@@ -373,6 +373,25 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
+    async fn a_stream_that_opens_while_authentication_is_off_keeps_the_login() {
+        let client = fake::client(1, |call| match (call.method, call.header("token")) {
+            ("Authenticate", "") => {
+                say(&pb::AuthenticateResponse { token: "t".into(), ..Default::default() })
+            }
+            ("Authenticate", _) => {
+                Reply::Fail(Code::FailedPrecondition, "etcdserver: authentication is not enabled")
+            }
+            _ => say(&()),
+        })
+        .await;
+
+        for _ in 0..2 {
+            client.range_stream(pb::RangeRequest::default()).await.unwrap();
+            assert_eq!(client.shared.token().unwrap(), "t");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
     async fn a_call_fails_if_all_endpoints_are_learners() {
         for members in [1, 2] {
             let client = with_learners(members, Code::FailedPrecondition).await;

@@ -257,7 +257,11 @@ impl Client {
                 match answer {
                     Ok(response) => self.shared.set_token(&response.token),
                     Err(error) if error.is_server("authentication is not enabled") => {
-                        self.shared.set_token("");
+                        // Keep a token that no member has refused. Without one, the client certificate would name the
+                        // user once authentication is enabled again.
+                        if connection.is_none() {
+                            self.shared.set_token("");
+                        }
                     }
                     Err(error) => return Err(error),
                 }

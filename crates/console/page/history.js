@@ -15,11 +15,12 @@ import { facts, load, notifyOnError } from "./session.js";
 /**
  * @param {Entry} entry
  * @param {string} now the revision at which it was read
+ * @param {boolean} reveal whether the user has asked to see a Secret's value
  * @param {() => void} done shows the key again
  */
-export async function history(entry, now, done) {
+export async function history(entry, now, reveal, done) {
   const { key } = entry;
-  const read = async (/** @type {string} */ revision) => /** @type {Entry | null} */ ((await call("get", { key, revision, reveal: !entry.hidden })).entry);
+  const read = async (/** @type {string} */ revision) => /** @type {Entry | null} */ ((await call("get", { key, revision, reveal })).entry);
   const list = h("ol", { class: "versions" });
   const detail = h("div", { class: "grow stack" });
   /** @type {Version[]} */
@@ -98,6 +99,6 @@ export async function history(entry, now, done) {
   if (versions.length === 0) await more("0");
   if (versions.length > 0) choose(0);
 
-  const archive = archiveSearch(() => ({ key, reveal: !entry.hidden }));
+  const archive = archiveSearch(() => ({ key, reveal }));
   return [h("div", { class: "row" }, h("h2", { class: "grow" }, "History"), h("button", { onclick: done }, "Back to the value")), h("div", { class: "history" }, list, detail), archive];
 }

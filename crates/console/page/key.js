@@ -85,7 +85,7 @@ export function keyPane({ close, changed, open }) {
       );
       const old = stale && h("p", { class: "note warn" }, "This value may be stale. ", stale);
       const past = at && h("p", { class: "note row" }, h("span", { class: "grow" }, `Showing revision ${count(at)}.`), h("button", { onclick: ifFree(() => show(key, reveal)) }, "Show current value"));
-      return [head(entry, at || now), old, past, notice, read(entry, at)];
+      return [head(entry, at || now, reveal), old, past, notice, read(entry, at)];
     }, isWanted);
   }
 
@@ -102,18 +102,19 @@ export function keyPane({ close, changed, open }) {
   /**
    * @param {Entry} entry
    * @param {string} now the revision at which it was read
+   * @param {boolean} reveal whether the user has asked to see a Secret's value
    */
-  function head(entry, now) {
+  function head(entry, now, reveal) {
     const body = () => /** @type {HTMLElement} */ (node.querySelector(".body"));
     const actions = [];
     const edit = ifFree(() => {
       const done = () => {
         changed();
-        show(entry.key, !entry.hidden);
+        show(entry.key, reveal);
       };
-      body().replaceWith(write({ entry, done, cancel: () => show(entry.key, !entry.hidden) }));
+      body().replaceWith(write({ entry, done, cancel: () => show(entry.key, reveal) }));
     });
-    const old = ifFree(() => void load(body(), () => history(entry, now, () => show(entry.key, !entry.hidden))));
+    const old = ifFree(() => void load(body(), () => history(entry, now, reveal, () => show(entry.key, reveal))));
     // Kubernetes objects cannot be edited here, because that would bypass the API server's validation.
     const isKubernetes = Boolean(entry.kind.kubernetes || entry.kind.encrypted);
     if (!facts().readOnly && entry.value !== null && entry.kind.isText !== false && !isKubernetes) {

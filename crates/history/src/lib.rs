@@ -25,7 +25,7 @@ pub use database::{Database, Keys, require_space};
 pub use row::{Action, Cause, Change, Row, When, count_keys};
 pub use search::{Coverage, Query, Sink, search};
 pub use selection::{Revisions, Selection, Selector};
-pub use suggestion::Suggestion;
+pub use suggestion::{Suggestion, container};
 pub use value::{Shown, escaped};
 
 /// Why an archive cannot be searched or read.

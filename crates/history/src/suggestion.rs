@@ -159,7 +159,7 @@ impl Suggester {
 }
 
 /// If the key is that of a Namespace or a CRD, selects it and everything that is deleted with it.
-fn container(key: &[u8]) -> Option<Selection> {
+pub fn container(key: &[u8]) -> Option<Selection> {
     let object = Location::of(key)?;
     if object.is_namespace() {
         return Selection::new(vec![Selector::Namespace(object.name.to_owned().into())]).ok();

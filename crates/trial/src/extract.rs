@@ -84,14 +84,18 @@ impl Verified<'_> {
         let mut scan = Scan::new(&*file, 0).map_err(scratch::refused("read", &path))?;
 
         let mut last = segment.first_index.saturating_sub(1);
-        while let Ok(Some(record)) = scan.next_record() {
-            if matches!(record.kind, RecordKind::Entry) {
-                last = entry_index(record.data).unwrap_or(last);
+        let is_torn = loop {
+            match scan.next_record() {
+                Ok(Some(record)) if matches!(record.kind, RecordKind::Entry) => {
+                    last = entry_index(record.data).unwrap_or(last);
+                }
+                Ok(Some(_)) => {}
+                end => break end.is_err(),
             }
-        }
+        };
 
         // A zeroed sector looks like the end of the WAL.
-        if wal::survey(&RealDisk, self.wal_dir)?.has_gap {
+        if is_torn || wal::survey(&RealDisk, self.wal_dir)?.has_gap {
             return Err(Error::Gap(format!(
                 "it is damaged after entry {last}, or is still being written. Try the WAL of another, stopped member"
             )));

@@ -65,6 +65,10 @@ pub enum Error {
 impl From<wal::HistoryError> for Error {
     fn from(error: wal::HistoryError) -> Self {
         match error {
+            // The error's own advice is for a member, and this may be only a bad copy.
+            wal::HistoryError::Wal(wal::Error::Damaged { path, offset, source }) => {
+                Self::Unavailable(format!("wal: {}: damaged at byte {offset}: {source}", path.display()))
+            }
             wal::HistoryError::Wal(error) => Self::Unavailable(types::error_chain(&error)),
             wal::HistoryError::Purged(_) => {
                 Self::Gap(format!("{error}: the member has purged that segment (see its --max-wals)"))

@@ -45,7 +45,9 @@ pub async fn check_namespaces(
     before: &Keys,
     first_revision: i64,
 ) -> Result<(), Failure> {
-    check_deleted_namespaces(client, plan).await?;
+    if let Some(problem) = find_orphans(client, plan).await? {
+        return Err(failed(format!("{problem}: select single objects, or later revisions")));
+    }
 
     let objects = plan.changes.iter().flat_map(|change| &change.then).filter(|kv| lifecycle(kv).is_some());
     let namespaces: BTreeSet<Bytes> = objects
@@ -87,23 +89,18 @@ pub async fn check_namespaces(
     Ok(())
 }
 
-/// Fails if the plan would delete a namespace and leave objects in it.
-async fn check_deleted_namespaces(client: &Client, plan: &Plan) -> Result<(), Failure> {
+/// Describes a Namespace or a CRD that the plan would delete without all of its objects.
+pub async fn find_orphans(client: &Client, plan: &Plan) -> Result<Option<String>, Failure> {
     let deleted: BTreeSet<_> =
         plan.changes.iter().filter(|change| change.then.is_none()).map(|change| &change.key).collect();
 
     for key in &deleted {
-        let Some(namespace) = Location::of(key).filter(|object| object.is_namespace()) else { continue };
-        let contents =
-            history::Selection(vec![history::Selector::Namespace(namespace.name.to_owned().into())]);
+        let Some(contents) = history::container(key) else { continue };
         if super::live::current(client, &contents).await?.keys().any(|key| !deleted.contains(key)) {
-            return Err(failed(format!(
-                "the undo would delete the namespace {} and leave other objects in it: select single objects, or later revisions",
-                escaped(key)
-            )));
+            return Ok(Some(format!("this would delete {} and leave other objects in it", escaped(key))));
         }
     }
-    Ok(())
+    Ok(None)
 }
 
 fn is_same_object(old: &KeyValue, current: &KeyValue) -> bool {

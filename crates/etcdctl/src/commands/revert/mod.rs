@@ -60,6 +60,11 @@ pub async fn revert(session: &mut Session) -> Result<(), Failure> {
     let plan = Plan::new(&then.keys, &now, &now, &rules);
     let total = plan.changes.len();
     plan.show(is_json, consent);
+    // The user may lack the permission to read beyond the prefix.
+    if let Ok(Some(problem)) = kubernetes::find_orphans(&without_timeout, &plan).await {
+        eprintln!("Warning: {problem}.");
+    }
+
     let mut written = write::Written::default();
     let mut result = Ok(());
     if total > 0 && consent.obtain(&format!("Revert these {total} keys?")).await? {

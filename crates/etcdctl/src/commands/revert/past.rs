@@ -5,7 +5,7 @@
 //! member to do so only if it has no scratch directory, or the member cannot send objects.
 
 use client::proto::retcdpb::backup_read_request::Reply;
-use client::proto::retcdpb::{BackupReadRequest, BackupReadResponse};
+use client::proto::retcdpb::{BackupReadRequest, BackupReadResponse, BackupStatusRequest};
 use client::{Client, Streaming};
 use history::{Keys, Selection};
 
@@ -94,7 +94,13 @@ async fn from_archive(
     };
 
     let read = scratch.run(async |dir| match replay.restore(client, wanted, dir).await? {
-        Some((database, _)) => {
+        Some((database, timeline)) => {
+            if wanted.revision > 0 && client.call(BackupStatusRequest {}).await?.line != timeline {
+                eprintln!(
+                    "Warning: these values are from timeline {timeline}, before the cluster was restored. The cluster \
+                     may have used this revision again for other data."
+                );
+            }
             Ok(Past { revision: database.revision(), keys: database.keys(selection, database.revision())? })
         }
         None => from_member(client, wanted).await,

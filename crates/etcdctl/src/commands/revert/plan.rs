@@ -24,6 +24,8 @@ pub struct Rules {
     pub overwrites: bool,
     /// Whether a Kubernetes object is skipped if its old value has a `deletionTimestamp`.
     pub skips_terminating: bool,
+    /// Whether the archive has a gap in the range. Any write in it may be later than the accident.
+    pub spans_gap: bool,
 }
 
 /// A write that gives a key its earlier state.
@@ -42,6 +44,7 @@ pub struct Change {
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Skip {
     Written { revision: i64 },
+    Gap,
     Deleted,
     LeaseGone,
     Terminating,
@@ -137,6 +140,9 @@ impl Rules {
         if has_changed && !self.overwrites {
             return Err(now.map_or(Skip::Deleted, |kv| Skip::Written { revision: kv.mod_revision }));
         }
+        if self.spans_gap && now.is_some() && !self.overwrites {
+            return Err(Skip::Gap);
+        }
         if has_lost_lease && !self.drops_leases {
             return Err(Skip::LeaseGone);
         }
@@ -176,6 +182,7 @@ impl Skip {
             Self::Written { revision } => {
                 ("written-again", format!("kept: written again at revision {revision}"))
             }
+            Self::Gap => ("gap", "kept: a gap hides whether it was written after the accident".to_owned()),
             Self::Deleted => ("deleted-later", "skipped: deleted after these revisions".to_owned()),
             Self::LeaseGone => ("lease-gone", "skipped: its lease has expired or was revoked".to_owned()),
             Self::Terminating => {

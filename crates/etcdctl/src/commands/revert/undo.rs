@@ -76,6 +76,7 @@ pub async fn undo(session: &mut Session) -> Result<(), Failure> {
         drops_leases: flags.bool("without-leases"),
         overwrites: flags.bool("force"),
         skips_terminating: true,
+        spans_gap,
     };
 
     let mut plan = Plan::new(&before, &after, &now, &rules);
@@ -90,7 +91,7 @@ pub async fn undo(session: &mut Session) -> Result<(), Failure> {
     }
     if spans_gap {
         eprintln!(
-            "Warning: the archive has a gap in this range. The old values may be outdated, and correct writes in the gap are reversed too."
+            "Warning: the archive has a gap in this range. The old values may be outdated, and keys that were rightly deleted in the gap return too."
         );
     }
     if kubernetes::has_objects(&plan, &now) {
@@ -207,8 +208,11 @@ impl Request {
         }
 
         let now = live::current(client, &self.selection).await?;
-        let mut unchanged = now.values().filter(|kv| kv.mod_revision <= self.revisions.last);
-        Ok(unchanged.any(|kv| states.after.get(&kv.key) != Some(kv)))
+        let mut survivors = now.values().filter(|kv| kv.create_revision <= self.revisions.last);
+        Ok(survivors.any(|kv| match states.after.get(&kv.key) {
+            Some(then) if kv.mod_revision > self.revisions.last => then.create_revision != kv.create_revision,
+            then => then != Some(kv),
+        }))
     }
 
     async fn read_archive(&self, url: &str, cluster_id: u64, dir: &Path) -> Result<States, Failure> {
@@ -290,7 +294,7 @@ fn summary(plan: &Plan, consent: Consent, written: &Written, is_ok: bool) -> Str
         format!("Restored {}, skipped {}.{reverse}", count_keys(written.keys), plan.skipped.len())
     } else {
         format!(
-            "The cluster has confirmed only the first {} of {}. Run the command again to complete the undo.",
+            "The cluster has confirmed only the first {} of {}. Once the error below is resolved, run the command again to complete the undo.",
             written.keys,
             count_keys(plan.changes.len())
         )

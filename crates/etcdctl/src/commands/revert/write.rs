@@ -76,7 +76,7 @@ impl Written {
         guard: Guard,
     ) -> Result<(), Failure> {
         for batch in batches(changes) {
-            let answer = settings.limited(client).txn(transaction(batch, guard)).await?;
+            let answer = settings.limited(client).txn(transaction(batch, guard)).await.map_err(explain)?;
             if !answer.succeeded {
                 return Err(failed(format!(
                     "another client modified one of these keys after the preview, so {} of {} keys were not written: run the command again",
@@ -91,6 +91,15 @@ impl Written {
             self.keys += batch.len();
         }
         Ok(())
+    }
+}
+
+fn explain(error: client::Error) -> Failure {
+    match error.is_server("too many operations in txn request") {
+        true => {
+            failed(format!("{error}: select fewer keys at a time, or raise --max-txn-ops to {MAX_TXN_KEYS}"))
+        }
+        false => error.into(),
     }
 }
 

@@ -67,19 +67,24 @@ async fn import(invocation: &Invocation, settings: &trial::Settings) -> Result<I
     let store = open_as(&invocation.arg_text(0), Missing::Made)?;
     require_empty(&store).await?;
 
-    if !invocation.flags.bool("skip-hash-check") {
-        let mut checked = [Some(older), newer.has_checksum().then_some(newer)].into_iter().flatten();
-        checked
-            .try_for_each(|source| trial::offline::require_valid_hash(&source.file.path))
-            .map_err(Failure::from)?;
-    }
+    let is_older_intact = older.check(invocation)?;
+    let is_newer_intact = newer.has_checksum() && newer.check(invocation)?;
+
     let extraction = Extraction::open(settings, &older.file.path, &newer.file.path).map_err(Failure::from)?;
     let points = extraction.points;
     let mut spool = Spool::new(settings, &extraction)?;
-    let imported = extract(extraction, &mut spool, !newer.has_checksum()).map_err(Failure::from)?;
+    // The comparison misses damage in compacted values, which are those that an undo restores.
+    spool.is_verified = is_older_intact;
+    let mut imported = extract(extraction, &mut spool, !is_newer_intact).map_err(Failure::from)?;
+    if !is_older_intact {
+        imported
+            .problems
+            .push("the older snapshot has no valid checksum, so its values are not verified".to_owned());
+    }
 
     require_empty(&store).await?;
-    for (source, Point { position, revision }) in sources.iter().zip(points) {
+    // If the import fails halfway, the older snapshot must not pass for the latest state.
+    for (source, Point { position, revision }) in sources.iter().zip(points).rev() {
         let name =
             FullName { line: TIMELINE, index: position.index, revision, time: spool.time, encrypted: false };
         source.upload(&store, name).await?;
@@ -120,9 +125,9 @@ fn extract(
     let verified = match extraction.verify(&mut |entry, revision| spool.push(entry, revision)) {
         Ok(verified) => verified,
         Err(error @ trial::Error::Failed(_)) => return Err(error),
-        Err(error @ trial::Error::Different(_)) if reads_rest => {
+        Err(error) if reads_rest => {
             return Err(trial::Error::Failed(format!(
-                "the replay differs from the newer database, which has no checksum and may be damaged: {error}. Use another member's files"
+                "the replay does not confirm the newer database, which has no valid checksum and may be damaged: {error}. Use another member's files"
             )));
         }
         Err(error) => {
@@ -199,6 +204,15 @@ impl Source {
 
     fn has_checksum(&self) -> bool {
         !self.metadata.len().is_multiple_of(SECTOR_BYTES)
+    }
+
+    /// Returns whether the file matches its checksum. Fails if it does not, unless the user has accepted that.
+    fn check(&self, invocation: &Invocation) -> Result<bool, Failure> {
+        match trial::offline::require_valid_hash(&self.file.path) {
+            Ok(()) => Ok(true),
+            Err(_) if invocation.flags.bool("skip-hash-check") => Ok(false),
+            Err(error) => Err(error.into()),
+        }
     }
 
     async fn upload(&self, store: &Store, name: FullName) -> Result<(), Refusal> {

@@ -112,6 +112,11 @@ fn a_wal_of_another_history_leaves_a_gap() -> anyhow::Result<()> {
     assert_has(&undone, "may be outdated");
     assert_eq!(expect(&member, 0, "get a/1 --print-value-only")?, "old\n");
 
+    // This key may have been written after the deletion.
+    let undo = format!("backup undo --archive={} --prefix=b --revisions=4-6 --yes", place.url);
+    assert_has(&expect(&member, 2, &undo)?, "Restored 0 keys, skipped 1");
+    assert_has(&expect(&member, 0, &format!("{undo} --force"))?, "Restored 1 key");
+
     restore_upstream(&mut member, &seed)?;
     assert_has(
         &import(&Place::directory()?, 2, [&nightly, &now], &member)?,
@@ -174,7 +179,31 @@ fn damage_in_the_files_of_a_dead_member_is_reported() -> anyhow::Result<()> {
     erase(&wal, "only-in-the-wal", 2048)?;
     assert_has(&import(&Place::directory()?, 2, [&nightly, &db], &member)?, "damaged after entry");
 
+    let zeros = std::fs::read(&wal)?.windows(2048).position(|bytes| bytes == [0; 2048]).unwrap_or_default();
+    std::fs::File::options().write(true).open(&wal)?.set_len(zeros as u64)?;
+    assert_has(&import(&Place::directory()?, 2, [&nightly, &db], &member)?, "damaged after entry");
+
     erase(Path::new(&db), "in-the-database", 2)?;
     assert_has(&import(&Place::directory()?, 1, [&nightly, &db], &member)?, "may be damaged");
+    Ok(())
+}
+
+#[test]
+fn values_of_a_damaged_older_snapshot_are_not_verified() -> anyhow::Result<()> {
+    let member = Member::start(&yardstick(), &[])?;
+    expect(&member, 0, "put a balance=1000")?;
+    let nightly = save(&member, "nightly.db")?;
+    for line in ["del a", "put b 1", "compaction 4 --physical"] {
+        expect(&member, 0, line)?;
+    }
+    let now = save(&member, "now.db")?;
+    erase(Path::new(&nightly), "=1000", 2)?;
+
+    let place = Place::directory()?;
+    assert_has(&import(&place, 1, [&nightly, &now], &member)?, "checksum");
+    assert_has(&import(&place, 2, [&nightly, &format!("{now} --skip-hash-check")], &member)?, "not verified");
+
+    let undo = format!("backup undo --archive={} --prefix=a --revisions=3 --yes", place.url);
+    assert_has(&expect(&member, 1, &undo)?, "--allow-unverified");
     Ok(())
 }

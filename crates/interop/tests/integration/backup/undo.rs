@@ -111,7 +111,7 @@ fn a_namespace_returns_as_it_was_before_its_deletion_began() -> anyhow::Result<(
 }
 
 #[test]
-fn an_undo_leaves_no_object_without_its_namespace() -> anyhow::Result<()> {
+fn an_undo_leaves_no_object_without_its_namespace_or_definition() -> anyhow::Result<()> {
     let place = Place::directory()?;
     let member = archived_member(&place, &[])?;
     for key in ["namespaces/shop", "configmaps/shop/later"] {
@@ -123,6 +123,15 @@ fn an_undo_leaves_no_object_without_its_namespace() -> anyhow::Result<()> {
     };
     assert_has(&undo(1, "2")?, "leave other objects in it");
     assert_has(&undo(0, "2-3")?, "Restored 2 keys");
+
+    let definitions = "/registry/apiextensions.k8s.io/customresourcedefinitions/";
+    for key in [&format!("{definitions}things.example.com"), "/registry/example.com/things/later"] {
+        expect(&member, 0, &format!("put {key} {}", object("uid", false)))?;
+    }
+    for (code, command) in [(1, "undo --revisions=5"), (0, "revert --to-revision=4")] {
+        let printed = expect(&member, code, &format!("backup {command} --prefix={definitions} --dry-run"))?;
+        assert_has(&printed, "leave other objects in it");
+    }
     Ok(())
 }
 
@@ -138,11 +147,14 @@ fn an_archive_of_another_history_with_the_same_cluster_id_is_refused() -> anyhow
     member.stop()?;
     member.empty()?;
     member.run()?;
-    for line in ["put a current", "del a"] {
+    for line in ["put a current", "put a newer"] {
         expect(&member, 0, line)?;
     }
 
     let undo = format!("backup undo --prefix=a --revisions=3 --yes --timeline=1 --archive={}", place.url);
-    assert_has(&expect(&member, 1, &undo)?, "another history");
+    for line in ["get a", "put a newest", "compaction 4"] {
+        expect(&member, 0, line)?;
+        assert_has(&expect(&member, 1, &undo)?, "another history");
+    }
     Ok(())
 }
