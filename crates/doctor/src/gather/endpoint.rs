@@ -214,7 +214,7 @@ async fn ask(access: &Arc<Access>, endpoint: &mut Endpoint, scope: Scope) {
         let report = match report {
             Some(first) if scope == Scope::Probe => {
                 let second = state::report(access, &client, true).await;
-                second.or(Some(crate::state::MemberReport { health: None, ..first }))
+                second.or(Some(crate::state::unconfirmed(first)))
             }
             report => report,
         };

@@ -215,8 +215,7 @@ async fn cluster(access: &Arc<Access>, plan: &Plan, window: Duration) -> Observe
     for (index, report) in second_reports(access, &observed).await {
         let endpoint = &mut observed.endpoints[index];
         // Without any report, the member would be judged by its metrics, which omit some faults.
-        let unconfirmed =
-            endpoint.report.take().map(|first| crate::state::MemberReport { health: None, ..first });
+        let unconfirmed = endpoint.report.take().map(crate::state::unconfirmed);
         endpoint.report = report.filter(|report| report.member_id == endpoint.member_id).or(unconfirmed);
     }
     for (index, hash) in hashes {

@@ -185,6 +185,13 @@ impl Member {
     }
 }
 
+/// Returns what still counts of a report after the member has failed to send a newer one: its faults, but not their absence.
+pub(crate) fn unconfirmed(report: MemberReport) -> MemberReport {
+    let health =
+        report.health.filter(|health| own_fault(health).is_some() || !health.restart_obstacle.is_empty());
+    MemberReport { health, ..report }
+}
+
 fn own_fault(health: &Health) -> Option<(State, &'static str)> {
     Some(match health.quarantine() {
         Quarantine::Outvoted => {

@@ -208,3 +208,27 @@ fn metrics_replace_the_report_only_for_releases_that_have_none() {
         assert_eq!(observed.cluster().members[0].state(), state, "{version}");
     }
 }
+
+#[test]
+fn a_report_that_was_not_confirmed_proves_only_faults() {
+    for (damaged_pages, state) in [(0, State::Unknown), (1, State::Damaged)] {
+        let mut cluster = sound(3);
+        health(&mut cluster, 2).damaged_pages = damaged_pages;
+        cluster.members[1].report = cluster.members[1].report.take().map(unconfirmed);
+
+        assert_eq!(cluster.members[1].state(), state);
+    }
+}
+
+#[test]
+fn an_unusable_configuration_file_blocks_only_the_start_of_its_member() {
+    let mut cluster = sound(3);
+    health(&mut cluster, 2).has_unusable_config = true;
+    let verdicts = |id| {
+        [Action::Stop, Action::Restart, Action::Rollback]
+            .map(|action| verdict(&cluster, id, action, &all_risks()))
+    };
+
+    assert_eq!(verdicts(2), ["safe", "cannot-restart", "cannot-restart"]);
+    assert_eq!(verdicts(3), ["safe"; 3]);
+}

@@ -127,7 +127,9 @@ impl Cluster {
         found.extend(self.quorum_obstacles(target, action, risks));
         match action {
             Action::Stop => {}
-            Action::Restart => found.extend(restart_obstacle(target, risks)),
+            Action::Restart => {
+                found.extend(restart_obstacle(target, risks).or_else(|| config_obstacle(target)))
+            }
             Action::Replace => found.extend(self.divergence_obstacle(target, risks)),
             Action::Rollback => found.extend(self.rollback_obstacles(target, risks)),
         }
@@ -254,7 +256,10 @@ impl Cluster {
 
     fn rollback_obstacles(&self, target: &Member, risks: &Risks) -> Vec<Obstacle> {
         // etcd would serve damaged data, and would vote although it has lost entries.
-        let fault = risks.doubt(target).or_else(|| restart_obstacle(target, risks));
+        let fault = risks
+            .doubt(target)
+            .or_else(|| restart_obstacle(target, risks))
+            .or_else(|| config_obstacle(target));
         if let Some(obstacle) = fault.or_else(|| self.divergence_obstacle(target, risks)) {
             return vec![obstacle];
         }
@@ -313,6 +318,15 @@ fn restart_obstacle(target: &Member, risks: &Risks) -> Option<Obstacle> {
         target.name, health.restart_obstacle
     );
     (!health.restart_obstacle.is_empty()).then(|| Obstacle::temporary("cannot-restart", text))
+}
+
+/// A running member does not need its configuration file, so this concerns only its own next start.
+fn config_obstacle(target: &Member) -> Option<Obstacle> {
+    let text = format!(
+        "{} might not start again, because its configuration file no longer loads. Correct the file that --config-file names",
+        target.name
+    );
+    target.health()?.has_unusable_config.then(|| Obstacle::temporary("cannot-restart", text))
 }
 
 /// etcd counts free pages against the quota, and its alarm stops the writes of all members.

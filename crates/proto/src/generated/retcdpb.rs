@@ -547,6 +547,9 @@ pub mod member_report {
         /// For how long the running commit of the database has lasted, or 0 if there is none.
         #[prost(double, tag = "10")]
         pub commit_pending_seconds: f64,
+        /// Whether the configuration file no longer loads. It is read only for the part about a rollback.
+        #[prost(bool, tag = "11")]
+        pub has_unusable_config: bool,
     }
     #[doc(hidden)]
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -444,7 +444,6 @@ async fn expire_leases(node: Rc<Node>) {
             let node = node.clone();
             tokio::task::spawn_local(async move {
                 revoke(&node, term, id).await;
-                node.progress().revocation_pace.wait(2 * node.parts().api.election_timeout).await;
                 drop(slot);
             });
         }

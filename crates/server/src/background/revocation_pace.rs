@@ -1,4 +1,4 @@
-//! Keeps this member and its clients from revoking leases faster than the cluster's etcd members apply that.
+//! Keeps this member's clients from revoking leases faster than the cluster's etcd members apply that.
 //!
 //! etcd fsyncs its database for each revocation, and limits its unapplied entries only by making its own clients wait.
 //! retcd answers without that fsync. Its clients could put etcd members minutes behind, and an etcd leader that lags by a
@@ -7,6 +7,8 @@
 //! Only a few answered revocations may therefore be unapplied on the leader, if that runs etcd, or else on the fastest etcd
 //! voter. Further responses wait, but never fail. As in etcd, followers that the quorum does not need delay no client of
 //! another member.
+//!
+//! Expiry is not paced. It would release locks late, and block each renewal stream that names an expired lease.
 
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::SeqCst;
@@ -29,7 +31,7 @@ const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(100);
 #[derive(Debug, Default)]
 pub(crate) struct RevocationPace {
     wanted: Notify,
-    /// The number of revocations by this member and its clients.
+    /// The number of revocations by this member's clients.
     applied: AtomicU64,
     /// How many of them etcd has applied, or `None` if there is no etcd member to wait for.
     confirmed: watch::Sender<Option<u64>>,

@@ -111,6 +111,7 @@ pub(crate) fn health(node: &Node) -> Health {
         repairs: metrics.self_repairs.get(),
         kept_damaged_bytes: metrics.kept_damaged_bytes.get().unsigned_abs(),
         restart_obstacle: restart_obstacle.to_owned(),
+        has_unusable_config: false,
     }
 }
 
@@ -125,10 +126,11 @@ async fn describe_rollback(node: &Node, health: &mut Health) -> Option<Rollback>
     let release = rollback_release(node)?;
     let config = node.parts().config.get()?.clone();
     let reading = spawn_blocking(move || rollback::current_changes(&config, release));
-    let changes = timeout(CONFIG_TIMEOUT, reading).await.ok()?.ok()?;
-    if health.restart_obstacle.is_empty() && changes.iter().any(|change| change.setting == "config-file") {
-        health.restart_obstacle = "its configuration file no longer loads".to_owned();
-    }
+    let Ok(Ok(changes)) = timeout(CONFIG_TIMEOUT, reading).await else {
+        health.has_unusable_config = true;
+        return None;
+    };
+    health.has_unusable_config = changes.iter().any(|change| change.setting == "config-file");
 
     let warnings = [
         node.backups().is_some().then_some("etcd has no continuous backup: schedule snapshots instead"),

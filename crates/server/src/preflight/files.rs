@@ -25,6 +25,17 @@ pub(super) fn require_member(config: &Config) -> Result<(), Stop> {
     Err(Stop::Blocked(reason))
 }
 
+/// etcd ignores these records. It would serve a quarantined member's data, and vote although entries are lost.
+pub(super) fn check_fault_records(config: &Config, report: &mut Report) {
+    let records = ["quarantine", "lost-entries"].map(|name| config.member_dir().join(name));
+    for record in records.iter().filter(|record| record.exists()) {
+        report.block(format!(
+            "{} records that this member's data cannot be trusted, which etcd would ignore. Keep retcd on it, and run `etcdctl doctor`",
+            record.display()
+        ));
+    }
+}
+
 pub(super) fn check_permissions(config: &Config, report: &mut Report) {
     let wal_dir = config.wal_path();
     let segments = wal::segments(&RealDisk, &wal_dir).unwrap_or_default();

@@ -49,6 +49,7 @@ fn rehearse(config: &Config, space: &Space, report: &mut Report) -> Result<(), S
     warnings::warn_of_settings(config);
     files::require_member(config)?;
     files::check_permissions(config, report);
+    files::check_fault_records(config, report);
     ports::check(config, report);
     if config.force_new_cluster {
         report.block("--force-new-cluster would remove all other members: remove the flag");

@@ -28,6 +28,21 @@ fn lag_after_revocations(retcd: &Member, etcd: &Member) -> anyhow::Result<u64> {
     Ok(status(retcd)?.raft_applied_index.saturating_sub(status(etcd)?.raft_applied_index))
 }
 
+/// Lets 300 leases expire together, and returns how many entries `etcd` has left to apply afterwards.
+fn lag_after_expiry(retcd: &Member, etcd: &Member) -> anyhow::Result<u64> {
+    interop::block_on(async {
+        let client = client::Client::connect(client::Options::new([retcd.client_url()])).await?;
+        futures_util::future::try_join_all((0..300).map(|_| client.grant(1))).await
+    })?;
+
+    eventually("the leases expire", || {
+        let listed: pb::LeaseLeasesResponse =
+            ask(retcd, "/etcdserverpb.Lease/LeaseLeases", &pb::LeaseLeasesRequest {})?;
+        Ok(listed.leases.is_empty())
+    })?;
+    Ok(status(retcd)?.raft_applied_index.saturating_sub(status(etcd)?.raft_applied_index))
+}
+
 #[test]
 fn revocations_do_not_outrun_an_etcd_member_that_the_cluster_needs() -> anyhow::Result<()> {
     let mut cluster = Cluster::start(&[&subject_as("3.7"), &upstream("3.7")], &["--election-timeout=3000"])?;
@@ -48,5 +63,8 @@ fn revocations_do_not_outrun_an_etcd_member_that_the_cluster_needs() -> anyhow::
         let lag = lag_after_revocations(retcd, etcd)?;
         anyhow::ensure!(lag <= 16, "etcd is {lag} entries behind");
     }
+
+    let lag = lag_after_expiry(retcd, etcd)?;
+    anyhow::ensure!(lag > 40, "expiry has waited for etcd, which is only {lag} entries behind");
     Ok(())
 }

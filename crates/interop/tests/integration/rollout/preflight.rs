@@ -86,6 +86,12 @@ fn faults_are_named_and_no_file_changes() -> anyhow::Result<()> {
     ensure!(modification_times(&member.data_dir())? == before, "a file has changed");
     ensure!(member.dir().join("scratch").read_dir()?.next().is_none(), "scratch files remain");
 
+    for record in ["member/quarantine", "member/lost-entries"].map(|name| member.data_dir().join(name)) {
+        std::fs::write(&record, "")?;
+        expect(&member, "", 1, "cannot be trusted")?;
+        std::fs::remove_file(record)?;
+    }
+
     member.kill()?;
     member.use_program(&subject());
     member.run()
