@@ -18,7 +18,8 @@ fn check_every_member(cluster: &Cluster, ledgers: &[Ledger]) -> anyhow::Result<(
 
 #[test]
 fn acknowledged_writes_survive_a_killed_leader_and_a_restore() -> anyhow::Result<()> {
-    let programs = [&subject(); 3];
+    let retcd = subject();
+    let programs = [&retcd; 3];
     let mut cluster = Cluster::start(&programs, &[])?;
 
     let leader = cluster.leader()?;
