@@ -34,6 +34,8 @@ const SPANS: [Duration; 3] =
 const RETAINED_LEVEL: u8 = 2;
 /// The maximum size of a merged object. A restore holds each object in memory.
 const MAX_MERGED_BYTES: u64 = 16 << 20;
+/// Larger objects stay on their own. Merging them saves few requests, and takes the uploader longer than their upload.
+const MAX_PART_BYTES: u64 = MAX_MERGED_BYTES / 4;
 /// How long an upload may still be in flight after its time span has ended, in milliseconds.
 const UPLOAD_GRACE_MS: u64 = 10_000;
 /// How long log objects are kept although they have been merged into a larger object. The period starts at the end of
@@ -80,7 +82,10 @@ impl Catalog {
             for log in chain(rest, rest[0].name.first - 1) {
                 let bytes = group.iter().map(|part| part.bytes).sum::<u64>() + log.bytes;
                 let is_of_span = |part: &Stored<LogName>| part.name.time.0 / span == log.name.time.0 / span;
-                if !group.last().is_some_and(|last| is_of_span(last) && bytes <= MAX_MERGED_BYTES) {
+                let fits = |last: &Stored<LogName>| {
+                    bytes <= MAX_MERGED_BYTES && last.bytes.max(log.bytes) <= MAX_PART_BYTES
+                };
+                if !group.last().is_some_and(|last| is_of_span(last) && fits(last)) {
                     merges.extend(done.merge(&std::mem::take(&mut group)));
                 }
                 group.push(*log);
@@ -351,5 +356,26 @@ pub(crate) mod tests {
             assert_eq!(merge.attempt(&store).await.unwrap(), Merged::Damaged(merge.parts[1]));
             assert_eq!(store.catalog().await.unwrap().all_logs().len(), 2);
         }
+    }
+
+    #[test]
+    fn large_objects_are_not_merged() {
+        let merged_parts = |mebibytes: &[u64]| -> usize {
+            let objects = (1..).zip(mebibytes).map(|(index, size)| {
+                let name = LogName {
+                    level: 0,
+                    line: 1,
+                    first: index,
+                    last: index,
+                    revision: None,
+                    time: Moment(index),
+                };
+                (Name::Log(name).to_string(), size << 20)
+            });
+            Catalog::new(objects).merges(Moment(100_000)).iter().map(|merge| merge.parts.len()).sum()
+        };
+
+        assert_eq!(merged_parts(&[8, 8, 2, 8, 2]), 0);
+        assert_eq!(merged_parts(&[8, 4, 1, 1, 5]), 3);
     }
 }
