@@ -436,7 +436,6 @@ pub static ROOT: Command = Command::group(
                 .exactly(3)
                 .offers(Arguments::Files)
                 .flags(crate::commands::trial::FLAGS)
-                .persistent(&[FlagSpec::new("skip-hash-check", Kind::Bool, "do not verify the checksums of the snapshots")])
                 .long(
                     "Creates an archive in an empty location, from a snapshot before an accident, a snapshot after it, and a copy\n\
                      of a member's WAL. The WAL is replayed and compared with the newer snapshot. If the cluster is down, give the\n\

@@ -36,8 +36,7 @@ pub fn run(settings: &Settings, first: &Path, second: &Path, skips_hash_check: b
     })
 }
 
-#[doc(hidden)]
-pub fn require_valid_hash(path: &Path) -> Result<(), Error> {
+fn require_valid_hash(path: &Path) -> Result<(), Error> {
     match has_valid_hash(path).map_err(scratch::refused("read", path))? {
         true => Ok(()),
         false => Err(Error::Failed(format!(
@@ -48,7 +47,8 @@ pub fn require_valid_hash(path: &Path) -> Result<(), Error> {
 }
 
 /// A snapshot ends with the SHA-256 checksum of the database.
-fn has_valid_hash(path: &Path) -> io::Result<bool> {
+#[doc(hidden)]
+pub fn has_valid_hash(path: &Path) -> io::Result<bool> {
     let mut file = std::fs::File::open(path)?;
     let mut stored = [0; 32];
     let Some(len) = file.metadata()?.len().checked_sub(stored.len() as u64) else { return Ok(false) };

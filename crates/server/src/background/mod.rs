@@ -441,11 +441,12 @@ async fn expire_leases(node: Rc<Node>) {
             if !leads(&node, term) {
                 break;
             }
-            let node = node.clone();
+            let leader = node.clone();
             tokio::task::spawn_local(async move {
-                revoke(&node, term, id).await;
+                revoke(&leader, term, id).await;
                 drop(slot);
             });
+            revocation_pace::after_expiry(&node).await;
         }
     }
 }

@@ -8,7 +8,8 @@
 //! voter. Further responses wait, but never fail. As in etcd, followers that the quorum does not need delay no client of
 //! another member.
 //!
-//! Expiry is not paced. It would release locks late, and block each renewal stream that names an expired lease.
+//! Expiry waits for no follower, which would release locks later than an etcd leader does. While a quorum needs etcd, it
+//! takes as long as etcd would on this member's disk.
 
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::SeqCst;
@@ -24,6 +25,8 @@ use crate::node::Node;
 
 /// How many answered revocations etcd may have left to apply.
 const WINDOW: u64 = 4;
+/// etcd commits its database for each revocation, which takes this many fsyncs.
+const FSYNCS_PER_REVOCATION: u32 = 2;
 /// For how long the list of voters is used.
 const LIST_VALID_FOR: Duration = Duration::from_secs(2);
 const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -47,6 +50,19 @@ impl RevocationPace {
         let _ =
             timeout(limit, confirmed.wait_for(|count| count.is_none_or(|count| earlier < count + WINDOW)))
                 .await;
+    }
+}
+
+/// Pauses after the revocation of an expired lease has been proposed.
+pub(super) async fn after_expiry(node: &Node) {
+    let pace = &node.progress().revocation_pace;
+    pace.wanted.notify_one();
+
+    let needs_etcd = pace.confirmed.borrow().is_some();
+    let pause = FSYNCS_PER_REVOCATION * *node.metrics().last_wal_fsync.lock();
+    // The timer cannot measure less, and etcd expires at most 1,000 leases per second anyway.
+    if needs_etcd && pause >= Duration::from_millis(1) {
+        sleep(pause.min(node.parts().api.election_timeout)).await;
     }
 }
 

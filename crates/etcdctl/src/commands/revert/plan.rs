@@ -140,7 +140,8 @@ impl Rules {
         if has_changed && !self.overwrites {
             return Err(now.map_or(Skip::Deleted, |kv| Skip::Written { revision: kv.mod_revision }));
         }
-        if self.spans_gap && now.is_some() && !self.overwrites {
+        let may_be_later = self.spans_gap && now.is_some();
+        if may_be_later && !self.overwrites {
             return Err(Skip::Gap);
         }
         if has_lost_lease && !self.drops_leases {
@@ -155,7 +156,7 @@ impl Rules {
             key: key.clone(),
             then,
             mod_revision: now.map_or(0, |kv| kv.mod_revision),
-            is_forced: has_changed,
+            is_forced: has_changed || may_be_later,
         }))
     }
 }

@@ -90,8 +90,12 @@ pub async fn undo(session: &mut Session) -> Result<(), Failure> {
         );
     }
     if spans_gap {
+        let gap = match request.archive {
+            Some(_) => "has a gap in this range",
+            None => "may have a gap in this range (pass --archive to check that)",
+        };
         eprintln!(
-            "Warning: the archive has a gap in this range. The old values may be outdated, and keys that were rightly deleted in the gap return too."
+            "Warning: the archive {gap}. The old values may be outdated, and keys that were rightly deleted in the gap return too."
         );
     }
     if kubernetes::has_objects(&plan, &now) {
@@ -257,16 +261,13 @@ impl Request {
         let previous = self.revisions.first - 1;
         let mut database = restore(self.revisions.last).await?;
         let after = database.keys(&self.selection, self.revisions.last)?;
+        // Two separate restores do not show whether the archive has the revisions between them.
+        let spans_gap = !database.has(previous) && self.revisions.first < self.revisions.last;
         if !database.has(previous) {
-            if self.revisions.first < self.revisions.last {
-                eprintln!(
-                    "Warning: this range was not checked for gaps in the archive. Pass --archive to check it."
-                );
-            }
             drop(database);
             database = restore(previous).await?;
         }
-        Ok(States { before: database.keys(&self.selection, previous)?, after, spans_gap: false })
+        Ok(States { before: database.keys(&self.selection, previous)?, after, spans_gap })
     }
 }
 

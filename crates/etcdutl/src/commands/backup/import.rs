@@ -67,20 +67,16 @@ async fn import(invocation: &Invocation, settings: &trial::Settings) -> Result<I
     let store = open_as(&invocation.arg_text(0), Missing::Made)?;
     require_empty(&store).await?;
 
-    let is_older_intact = older.check(invocation)?;
-    let is_newer_intact = newer.has_checksum() && newer.check(invocation)?;
+    // The comparison misses damage in compacted values, which are those that an undo restores.
+    older.require_intact()?;
+    if newer.has_checksum() {
+        newer.require_intact()?;
+    }
 
     let extraction = Extraction::open(settings, &older.file.path, &newer.file.path).map_err(Failure::from)?;
     let points = extraction.points;
     let mut spool = Spool::new(settings, &extraction)?;
-    // The comparison misses damage in compacted values, which are those that an undo restores.
-    spool.is_verified = is_older_intact;
-    let mut imported = extract(extraction, &mut spool, !is_newer_intact).map_err(Failure::from)?;
-    if !is_older_intact {
-        imported
-            .problems
-            .push("the older snapshot has no valid checksum, so its values are not verified".to_owned());
-    }
+    let imported = extract(extraction, &mut spool, !newer.has_checksum()).map_err(Failure::from)?;
 
     require_empty(&store).await?;
     // If the import fails halfway, the older snapshot must not pass for the latest state.
@@ -127,7 +123,7 @@ fn extract(
         Err(error @ trial::Error::Failed(_)) => return Err(error),
         Err(error) if reads_rest => {
             return Err(trial::Error::Failed(format!(
-                "the replay does not confirm the newer database, which has no valid checksum and may be damaged: {error}. Use another member's files"
+                "the replay does not confirm the newer database, which has no checksum and may be damaged: {error}. Use another member's files"
             )));
         }
         Err(error) => {
@@ -206,12 +202,14 @@ impl Source {
         !self.metadata.len().is_multiple_of(SECTOR_BYTES)
     }
 
-    /// Returns whether the file matches its checksum. Fails if it does not, unless the user has accepted that.
-    fn check(&self, invocation: &Invocation) -> Result<bool, Failure> {
-        match trial::offline::require_valid_hash(&self.file.path) {
-            Ok(()) => Ok(true),
-            Err(_) if invocation.flags.bool("skip-hash-check") => Ok(false),
-            Err(error) => Err(error.into()),
+    fn require_intact(&self) -> Result<(), Refusal> {
+        let path = &self.file.path;
+        match trial::offline::has_valid_hash(path).map_err(refused("read", path))? {
+            true => Ok(()),
+            false => Err(Reason::Other.with(format!(
+                "{} has no valid SHA-256 checksum: copy it again, or use another file from `etcdctl snapshot save`",
+                path.display()
+            ))),
         }
     }
 

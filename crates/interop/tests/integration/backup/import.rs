@@ -189,7 +189,7 @@ fn damage_in_the_files_of_a_dead_member_is_reported() -> anyhow::Result<()> {
 }
 
 #[test]
-fn values_of_a_damaged_older_snapshot_are_not_verified() -> anyhow::Result<()> {
+fn damage_in_a_compacted_value_of_the_older_snapshot_is_refused() -> anyhow::Result<()> {
     let member = Member::start(&yardstick(), &[])?;
     expect(&member, 0, "put a balance=1000")?;
     let nightly = save(&member, "nightly.db")?;
@@ -201,9 +201,5 @@ fn values_of_a_damaged_older_snapshot_are_not_verified() -> anyhow::Result<()> {
 
     let place = Place::directory()?;
     assert_has(&import(&place, 1, [&nightly, &now], &member)?, "checksum");
-    assert_has(&import(&place, 2, [&nightly, &format!("{now} --skip-hash-check")], &member)?, "not verified");
-
-    let undo = format!("backup undo --archive={} --prefix=a --revisions=3 --yes", place.url);
-    assert_has(&expect(&member, 1, &undo)?, "--allow-unverified");
     Ok(())
 }

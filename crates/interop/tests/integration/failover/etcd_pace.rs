@@ -28,11 +28,11 @@ fn lag_after_revocations(retcd: &Member, etcd: &Member) -> anyhow::Result<u64> {
     Ok(status(retcd)?.raft_applied_index.saturating_sub(status(etcd)?.raft_applied_index))
 }
 
-/// Lets 300 leases expire together, and returns how many entries `etcd` has left to apply afterwards.
-fn lag_after_expiry(retcd: &Member, etcd: &Member) -> anyhow::Result<u64> {
+/// Lets `count` leases expire together, and returns how many entries `etcd` has left to apply afterwards.
+fn lag_after_expiry(retcd: &Member, etcd: &Member, count: usize) -> anyhow::Result<u64> {
     interop::block_on(async {
         let client = client::Client::connect(client::Options::new([retcd.client_url()])).await?;
-        futures_util::future::try_join_all((0..300).map(|_| client.grant(1))).await
+        futures_util::future::try_join_all((0..count).map(|_| client.grant(1))).await
     })?;
 
     eventually("the leases expire", || {
@@ -43,13 +43,18 @@ fn lag_after_expiry(retcd: &Member, etcd: &Member) -> anyhow::Result<u64> {
     Ok(status(retcd)?.raft_applied_index.saturating_sub(status(etcd)?.raft_applied_index))
 }
 
+fn control_disk(member: &mut Member) -> anyhow::Result<SyncDelay> {
+    member.kill()?;
+    let ((), disk) = SyncDelay::control(|| member.spawn())?;
+    member.wait_serving()?;
+    Ok(disk)
+}
+
 #[test]
 fn revocations_do_not_outrun_an_etcd_member_that_the_cluster_needs() -> anyhow::Result<()> {
     let mut cluster = Cluster::start(&[&subject_as("3.7"), &upstream("3.7")], &["--election-timeout=3000"])?;
-    let etcd = &mut cluster.members[1];
-    etcd.kill()?;
-    let ((), disk) = SyncDelay::control(|| etcd.spawn())?;
-    etcd.wait_serving()?;
+    let own_disk = control_disk(&mut cluster.members[0])?;
+    let disk = control_disk(&mut cluster.members[1])?;
 
     let [retcd, etcd] = &cluster.members[..] else { unreachable!() };
     disk.slow_down(Duration::from_millis(30));
@@ -64,7 +69,13 @@ fn revocations_do_not_outrun_an_etcd_member_that_the_cluster_needs() -> anyhow::
         anyhow::ensure!(lag <= 16, "etcd is {lag} entries behind");
     }
 
-    let lag = lag_after_expiry(retcd, etcd)?;
+    // The leader's own disk sets the pace of expiry.
+    own_disk.slow_down(Duration::from_millis(80));
+    let lag = lag_after_expiry(retcd, etcd, 80)?;
+    anyhow::ensure!(lag <= 40, "expiry has put etcd {lag} entries behind");
+
+    own_disk.slow_down(Duration::ZERO);
+    let lag = lag_after_expiry(retcd, etcd, 300)?;
     anyhow::ensure!(lag > 40, "expiry has waited for etcd, which is only {lag} entries behind");
     Ok(())
 }
