@@ -7,7 +7,7 @@ use crate::{Client, KeepAlive, Options, Permission, Snapshot, Txn, Watch, WatchS
 
 fn assert_send(_: impl Send) {}
 
-const _KEYS: fn(&Client, Txn) = |client, txn| {
+const _: fn(&Client, Txn) = |client, txn| {
     assert_send((
         client.get("k"),
         client.put("k", "v"),
@@ -23,7 +23,7 @@ const _KEYS: fn(&Client, Txn) = |client, txn| {
     assert_send((client.grant(1), client.revoke(1), client.keep_alive_once(1)));
 };
 
-const _CALLS: fn(&Client, Options) = |client, options| {
+const _: fn(&Client, Options) = |client, options| {
     assert_send((Client::connect(options), crate::dial("h")));
     assert_send((crate::discover("d", "s"), crate::discover_records("d", "s")));
     assert_send(client.call(pb::PutRequest::default()));
@@ -31,13 +31,13 @@ const _CALLS: fn(&Client, Options) = |client, options| {
     assert_send(client.open_stream::<(), (), _>(tokio_stream::empty(), "/p", false));
 };
 
-const _CLUSTER: fn(&Client) = |client| {
+const _: fn(&Client) = |client| {
     assert_send((client.member_list(), client.member_add(["u"]), client.member_add_learner(["u"])));
     assert_send((client.member_promote(1), client.member_update(1, ["u"]), client.member_remove(1)));
     assert_send((client.status(), client.move_leader(1), client.snapshot()));
 };
 
-const _AUTH: fn(&Client, Permission, Permission) = |client, granted, revoked| {
+const _: fn(&Client, Permission, Permission) = |client, granted, revoked| {
     assert_send((client.auth_enable(), client.auth_disable(), client.auth_status()));
     assert_send((client.user_add("u", "p"), client.user_add_without_password("u"), client.user_get("u")));
     assert_send((client.user_list(), client.user_delete("u"), client.user_change_password("u", "p")));
@@ -46,22 +46,21 @@ const _AUTH: fn(&Client, Permission, Permission) = |client, granted, revoked| {
     assert_send((client.role_grant_permission("r", granted), client.role_revoke_permission("r", revoked)));
 };
 
-const _STREAMS: fn(&mut Watch, &mut WatchStream, &mut KeepAlive, &mut Snapshot) =
+const _: fn(&mut Watch, &mut WatchStream, &mut KeepAlive, &mut Snapshot) =
     |watch, stream, renewals, snapshot| {
         assert_send((watch.next(), stream.message(), renewals.next(), snapshot.next()));
     };
 
-const _CONCURRENCY: fn(&Client, Session, &mut Mutex<'_>, &mut Election<'_>) =
-    |client, session, mutex, election| {
-        assert_send((Session::new(client, 1), session.done()));
-        assert_send(session.close());
+const _: fn(&Client, Session, &mut Mutex<'_>, &mut Election<'_>) = |client, session, mutex, election| {
+    assert_send((Session::new(client, 1), session.done()));
+    assert_send(session.close());
 
-        assert_send(mutex.lock());
-        assert_send(mutex.try_lock());
-        assert_send(mutex.unlock());
+    assert_send(mutex.lock());
+    assert_send(mutex.try_lock());
+    assert_send(mutex.unlock());
 
-        assert_send(election.campaign("v".into()));
-        assert_send(election.proclaim("v".into()));
-        assert_send(election.resign());
-        assert_send(election.observe(drop));
-    };
+    assert_send(election.campaign("v".into()));
+    assert_send(election.proclaim("v".into()));
+    assert_send(election.resign());
+    assert_send(election.observe(drop));
+};
