@@ -36,6 +36,7 @@ spec:
         args:
         - --name=$(NAME)
         - --data-dir=/var/lib/etcd/data
+        - --auto-compaction-retention=1h
         - --listen-peer-urls=http://0.0.0.0:2380
         - --listen-client-urls=http://0.0.0.0:2379
         - --advertise-client-urls=http://$(NAME).old.NAMESPACE.svc:2379

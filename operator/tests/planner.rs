@@ -5,6 +5,7 @@
 //! Each step is one write and the planner has no memory, so every turn also simulates an operator restart. In addition,
 //! steps fail, a second operator's steps arrive late, pods and volumes are lost, and users change the spec.
 
+mod safety;
 mod world;
 
 use std::time::{Duration, Instant};
@@ -700,6 +701,7 @@ fn the_cluster_converges_under_random_faults() {
         let mut random = Random(seed);
         let mut sim = Sim::new(random.below(5) + 1);
         sim.seed = seed;
+        sim.dns_turns = seed % 3 * 4;
         let mut late: Vec<(Step, u64)> = Vec::new();
         for turn in 0..250 {
             // An operator that has lost the Lease exits soon.

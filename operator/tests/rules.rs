@@ -108,7 +108,7 @@ fn invalid_specs_are_refused_with_advice() {
 #[test]
 fn immutable_fields_cannot_change() {
     assert_eq!(change(json!({"size": 1}), json!({"size": 3, "storage": {"size": "9Gi"}})), "");
-    assert!(change(json!({}), json!({"storage": {"size": "7Gi"}})).contains("cannot be decreased"));
+    assert_eq!(change(json!({"storage": {"size": "160Ti"}}), json!({"storage": {"size": "16Gi"}})), "");
     assert_eq!(
         change(json!({"storage": {"className": "fsat"}}), json!({"storage": {"className": "fast"}})),
         ""

@@ -121,7 +121,7 @@ pub struct EtcdClusterSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 100), extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["prefix"]))]
     pub quotas: Option<Vec<Quota>>,
-    /// Additional member flags by name, without the leading `--`: `quota-backend-bytes: "8589934592"`.
+    /// Additional member flags by name, without the leading `--`: `quota-backend-bytes: "4294967296"`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     #[schemars(extend("maxProperties" = 64))]
     #[x_kube(validation = Rule::new(format!("{RESERVED_FLAGS}.all(name, !(name in self))"))
@@ -164,11 +164,10 @@ pub enum Program {
 /// The volume of each member. PVCs are kept when the cluster is deleted, and a new cluster with the same name resumes
 /// from them.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq)]
-#[x_kube(validation = Rule::new("quantity(self.size).compareTo(quantity(oldSelf.size)) >= 0").message("storage.size cannot be decreased"))]
 #[serde(rename_all = "camelCase")]
 pub struct Storage {
-    /// The size of each PVC. Raising it expands existing PVCs if their storage class allows that. It cannot be
-    /// decreased.
+    /// The size of each PVC. Raising it expands existing PVCs if their storage class allows that. Lowering it
+    /// corrects an unfinished expansion and applies to new PVCs, but shrinks no volume. Use at least twice the quota.
     #[serde(default = "eight")]
     #[schemars(length(max = 20), regex(pattern = SIZES))]
     #[x_kube(validation = Rule::new(format!("self.matches('{SIZES}')"))
@@ -534,6 +533,14 @@ pub struct EtcdClusterStatus {
     /// spec.epoch has this value run.
     #[serde(default)]
     pub epoch: i32,
+    /// The highest revision that the operator has seen, rounded up to a million. A restore or a promotion continues
+    /// above it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub revision_ceiling: Option<i64>,
+    /// The last epoch in which authentication was seen enabled without spec.auth. It is removed when a user disables
+    /// authentication.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub manual_auth_epoch: Option<i32>,
     /// The program, version and image that members run or are being updated to.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub release: Option<Release>,
@@ -559,11 +566,13 @@ pub struct EtcdClusterStatus {
     pub quotas: Vec<String>,
     /// The conditions of the cluster, each with a reason and a message that names the next step.
     /// `Available` is true if a quorum is serving. If it is false, the reason is `Starting`, `Restoring`, `Recovering`,
-    /// `Hibernated`, `NoQuorum` (the quorum may return), `QuorumLost` (too many members lost their data) or `DataLost`.
+    /// `Hibernated`, `NotServing` (a quorum runs, but refuses requests), `NoQuorum` (the quorum may return),
+    /// `QuorumLost` (too many members lost their data) or `DataLost`.
     /// `Progressing` is true with the reason `Starting`, `Growing`, `Shrinking`, `Replacing`, `Rolling`, `Upgrading`,
-    /// `Restoring`, `Recovering`, `Adopting` or `Waiting`, and false with `Settled`, `Paused` or `Hibernated`.
+    /// `Restoring`, `Recovering`, `Adopting`, `Expanding` or `Waiting`, and false with `Settled`, `Paused` or `Hibernated`.
     /// `Degraded` is true if a member, a volume or a Secret has a problem, with a reason such as `ImageMissing`,
     /// `Unschedulable`, `OutOfMemory`, `DiskFull`, `VolumeLost`, `Crashing`, `NodeLost`, `QuotaExceeded`,
+    /// `NotServing`, `Quarantined`, `Fenced`, `AdoptionRefused`,
     /// `SecretMissing`, `CertificateExpired`, `UpgradeBlocked`, `RestoreFailed` or `RestoreRetrying`. If it is false,
     /// the reason is `Healthy`.
     /// `BackedUp` is present if spec.backup is set. It is true with the reason `Continuous` if the archive has a full
@@ -572,8 +581,9 @@ pub struct EtcdClusterStatus {
     /// `QuotasEnforced` is present if spec.quotas is set. It is true with the reason `Enforced`. If it is false, the
     /// reason is `Pending`, `QuotaRuleFailed`, `QuotaRuleConflict` or `QuotaRulesIgnored`.
     /// `Ready` is true if at least spec.size members are serving.
-    /// Present only while true: `Reconciling` (a change is in progress), `Stalled` (the change needs user action), and
-    /// `SharedNode` (the failure of one node would cost the quorum).
+    /// Present only while true: `Reconciling` (a change is in progress), `Stalled` (the change needs user action),
+    /// `SharedNode` (the failure of one node would cost the quorum), and `SmallVolume` (storage.size is below twice the
+    /// quota).
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["type"]))]
     pub conditions: Vec<Condition>,

@@ -54,7 +54,7 @@ pub struct EtcdMemberSpec {
     /// The UID of the member's PVC. Another PVC with the same name is not accepted in its place.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub volume: Option<String>,
-    /// The data directory on the volume; `data` if absent. Each restore uses a new directory.
+    /// The data directory on the volume; `data` if absent. Each restore or promotion uses a new directory.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub directory: Option<String>,
     /// The UID of the EtcdRestore that restarted the cluster from this member, or `birth` if the data was restored
@@ -67,6 +67,12 @@ pub struct EtcdMemberSpec {
     /// Whether the member must start as a single-member cluster (`--force-new-cluster`).
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub alone: bool,
+    /// Whether a promoted member's data must still be copied to a directory with a raised revision.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub raising: bool,
+    /// Why the member's last promotion could not raise the revision.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub raise_failure: Option<String>,
     /// Whether the member is being removed. This is irreversible: the member leaves the member list, then its pod and
     /// PVC are deleted.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -90,8 +96,9 @@ pub enum Start {
 #[derive(Serialize, Deserialize, schemars::JsonSchema, Clone, Debug, Default, PartialEq)]
 #[serde(rename_all = "camelCase")]
 pub struct EtcdMemberStatus {
-    /// `Serving`, `Joining`, `Starting`, `Waiting`, `Stopping`, `Down`, `DataLost`, `Restoring`, `Hibernated` or
-    /// `LeftBehind`. A `LeftBehind` member is no longer part of the cluster, but keeps its data until its PVC is
+    /// `Serving`, `Joining`, `Starting`, `Waiting`, `Stopping`, `Down`, `DataLost`, `Restoring`, `Hibernated`,
+    /// `Damaged`, `Quarantined`, `NotServing`, `Fenced` or `LeftBehind`.
+    /// A `LeftBehind` member is no longer part of the cluster, but keeps its data until its PVC is
     /// deleted.
     #[serde(default)]
     pub summary: String,
@@ -113,4 +120,7 @@ pub struct EtcdMemberStatus {
     /// The time when the member became `LeftBehind`. Its volume holds the data as of that time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub left_at: Option<Time>,
+    /// The time at which the operator found that this voter does not serve. Absent while it serves.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub not_serving_since: Option<Time>,
 }

@@ -7,7 +7,7 @@ pub use crate::released_names::authority_secret;
 
 /// Label: the cluster that an object belongs to.
 pub const CLUSTER: &str = "retcd.io/cluster";
-/// Pod label: `voter`, `learner`, or `job` for a pod that restores or verifies an archive.
+/// Pod label: `voter`, `learner`, or `job` for a pod that runs `etcdutl`.
 pub const ROLE: &str = "retcd.io/role";
 /// PVC annotation: a copy of the EtcdMember's spec, from which the operator can re-create the EtcdMember.
 pub const MEMBER: &str = "retcd.io/member";
@@ -15,12 +15,18 @@ pub const MEMBER: &str = "retcd.io/member";
 pub const TEMPLATE: &str = "retcd.io/template";
 /// Pod annotation: the fingerprint of the archive's Secret when the pod was created.
 pub const CREDENTIALS: &str = "retcd.io/credentials";
-/// Pod annotation: the pod's purpose, which is `first`, `member`, `alone` or `restore`.
+/// Pod annotation: the pod's purpose, which is `first`, `member`, `alone`, `raise` or `restore`.
 pub const RUN: &str = "retcd.io/run";
 /// EtcdCluster annotation: each new value makes the operator rotate the CA that it generated.
 pub const RENEW_CA: &str = "retcd.io/renew-ca";
 /// The original name of [`RENEW_CA`]. A new value in either annotation rotates the CA.
 pub const RENEW_AUTHORITY: &str = "retcd.io/renew-authority";
+/// EtcdCluster annotation: the comma-separated names of members that must stay stopped and keep their volumes.
+pub const FENCED: &str = "retcd.io/fenced";
+/// Pod annotation: with the value `true`, the operator may stop this pod although that is not known to be safe.
+pub const ALLOW_STOP: &str = "retcd.io/allow-stop";
+/// PodDisruptionBudget annotation: why it currently allows no ready voter to be evicted.
+pub const BLOCKED_BY: &str = "retcd.io/blocked-by";
 
 pub const MANAGER: &str = "retcd-operator";
 

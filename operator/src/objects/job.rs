@@ -22,6 +22,8 @@ const IDENTITY_DIR: &str = "/etc/etcd/identity";
 /// The environment variable that makes a restore fail if the archive has a gap. Without it, the restore would return an
 /// older state than the requested one.
 const REFUSE_GAPS: &str = "ETCDUTL_REFUSE_GAPS";
+/// Covers the revisions that a cluster has created while the operator could not observe it.
+const UNSEEN_REVISIONS: i64 = 1_000_000_000;
 
 /// An archive URL and the Secret with its credentials.
 #[derive(Clone, Copy)]
@@ -68,13 +70,15 @@ pub fn template(cluster: &EtcdCluster, restore: &Restore, tools: Tools<'_>) -> S
     fingerprint(&[&serde_json::to_vec(&parts).unwrap_or_default()])
 }
 
-/// Returns the pod that restores the data directory of a single-member cluster.
+/// Returns the pod that restores the data directory of a single-member cluster. `had_users` says whether the user has
+/// disabled authentication by removing `spec.auth`, so that the restored data must not enable it again.
 pub fn restore(
     cluster: &EtcdCluster,
     member: &EtcdMember,
     restore: &Restore,
     archive: Archive<'_>,
     tools: Tools<'_>,
+    had_users: bool,
 ) -> Pod {
     let (name, namespace) = (cluster.name_any(), cluster.namespace().unwrap_or_default());
     let (member, record) = (member.name_any(), &member.spec);
@@ -87,11 +91,10 @@ pub fn restore(
         format!("--initial-advertise-peer-urls={url}"),
         // Gives the restored cluster a cluster ID that differs from all earlier ones.
         format!("--initial-cluster-token={}-{}", cluster.uid().unwrap_or_default(), record.epoch),
-        // Raises the revision and marks older ones as compacted, so that clients re-list.
-        "--kubernetes".to_owned(),
         // With JSON output, a failed restore reports whether the error is permanent, and whether the archive is empty.
         "--write-out=json".to_owned(),
     ];
+    args.extend(revision_flags(cluster, restore));
     args.extend(restore.line.map(|line| format!("--line={line}")));
     args.extend(restore.to_revision.map(|revision| format!("--to-revision={revision}")));
     args.extend(restore.to_time.as_ref().map(|time| format!("--to-time={}", verbatim(time))));
@@ -109,8 +112,14 @@ pub fn restore(
     for container in &mut spec.containers {
         container.env.get_or_insert_default().push(refuse_gaps.clone());
     }
-    spec.init_containers =
-        Some(std::mem::replace(&mut spec.containers, vec![password(cluster, &directory, tools)]));
+
+    let mut last = password(cluster, &directory, tools);
+    if cluster.spec.auth.is_none() && !had_users {
+        // Authentication stays as it is in the data, but a pod needs a container after its init container.
+        last.args = Some(vec!["version".to_owned()]);
+    }
+    spec.init_containers = Some(std::mem::replace(&mut spec.containers, vec![last]));
+
     // When restoring an existing cluster, the kubelet must not restart a failed restore. If a later attempt succeeded,
     // it would roll back the writes that the cluster has acknowledged in the meantime. The operator's planner decides
     // whether to retry.
@@ -120,6 +129,25 @@ pub fn restore(
     spec.hostname = Some(member);
     spec.subdomain = Some(names::peers(&name));
     pod
+}
+
+/// Returns the flags that raise the revision and mark older ones as compacted, so that clients re-list.
+fn revision_flags(cluster: &EtcdCluster, restore: &Restore) -> Vec<String> {
+    let status = cluster.status.clone().unwrap_or_default();
+    let is_backed_up =
+        status.conditions.iter().any(|condition| condition.type_ == "BackedUp" && condition.status == "True");
+
+    // `--kubernetes` knows only the revisions in the archive.
+    match status.revision_ceiling.is_none() || (is_backed_up && restore.url.is_none()) {
+        true => vec!["--kubernetes".to_owned()],
+        false => vec![format!("--bump-revision={}", revision_bump(cluster)), "--mark-compacted".to_owned()],
+    }
+}
+
+/// Returns the amount that raises any revision above all that the cluster's clients have seen.
+pub(super) fn revision_bump(cluster: &EtcdCluster) -> i64 {
+    let ceiling = cluster.status.as_ref().and_then(|status| status.revision_ceiling);
+    ceiling.unwrap_or(0).saturating_add(UNSEEN_REVISIONS)
 }
 
 /// Returns a fingerprint of the archive and target that a pod restores, or `None` if it has no restore container.
@@ -203,7 +231,16 @@ fn job(
         containers: vec![extras::extend(cluster, container)],
         volumes: Some(volumes),
         restart_policy: Some("OnFailure".to_owned()),
-        ..pod_spec(cluster)
+        ..job_spec(cluster)
     };
     Pod { metadata, spec: Some(spec), status: None }
+}
+
+/// Returns the members' pod settings without the rules that spread them. A job must also run if each node has a member.
+pub(super) fn job_spec(cluster: &EtcdCluster) -> PodSpec {
+    let mut spec = PodSpec { topology_spread_constraints: None, ..pod_spec(cluster) };
+    if let Some(affinity) = &mut spec.affinity {
+        affinity.pod_anti_affinity = None;
+    }
+    spec
 }

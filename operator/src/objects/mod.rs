@@ -6,6 +6,7 @@ pub mod credentials;
 mod extras;
 pub mod job;
 pub mod pod;
+pub mod promotion;
 pub mod services;
 pub mod volume;
 

@@ -12,7 +12,7 @@ use k8s_openapi::api::core::v1::{
     WeightedPodAffinityTerm,
 };
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, LabelSelectorRequirement, ObjectMeta};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use kube::ResourceExt as _;
 
@@ -87,7 +87,11 @@ impl Common<'_> {
             (names::TEMPLATE.to_owned(), self.template()),
             (names::RUN.to_owned(), run_name(own.run).to_owned()),
         ]);
-        Pod { metadata, spec: Some(self.spec(own)), status: None }
+
+        // This is not part of the template, because it is not worth a restart.
+        let mut spec = self.spec(own);
+        tolerate_jobs(&mut spec);
+        Pod { metadata, spec: Some(spec), status: None }
     }
 
     fn spec(&self, own: &Own<'_>) -> PodSpec {
@@ -235,6 +239,20 @@ impl Common<'_> {
     }
 }
 
+/// Exempts jobs from a member's required anti-affinity, which also keeps matching pods off the member's node.
+fn tolerate_jobs(spec: &mut PodSpec) {
+    let rules = spec.affinity.as_mut().and_then(|affinity| affinity.pod_anti_affinity.as_mut());
+    let terms = rules.and_then(|rules| rules.required_during_scheduling_ignored_during_execution.as_mut());
+
+    for selector in terms.into_iter().flatten().filter_map(|term| term.label_selector.as_mut()) {
+        selector.match_expressions.get_or_insert_default().push(LabelSelectorRequirement {
+            key: names::ROLE.to_owned(),
+            operator: "NotIn".to_owned(),
+            values: Some(vec!["job".to_owned()]),
+        });
+    }
+}
+
 /// Escapes `$` as `$$`, so that Kubernetes does not expand `$(NAME)`.
 pub fn verbatim(text: &str) -> String {
     text.replace('$', "$$")
@@ -246,6 +264,7 @@ fn run_name(run: Run) -> &'static str {
         Run::First => "first",
         Run::Alone => "alone",
         Run::Restore => "restore",
+        Run::Raise => "raise",
     }
 }
 
@@ -255,6 +274,7 @@ pub fn run_of(name: &str) -> Run {
         "first" => Run::First,
         "alone" => Run::Alone,
         "restore" => Run::Restore,
+        "raise" => Run::Raise,
         _ => Run::Member,
     }
 }
@@ -271,7 +291,7 @@ pub(super) fn resources(cluster: &EtcdCluster) -> Option<ResourceRequirements> {
 }
 
 /// Returns pod metadata with the user's labels and annotations. The operator's labels take precedence.
-pub(super) fn pod_metadata(cluster: &EtcdCluster, name: &str, role: &str) -> ObjectMeta {
+pub(crate) fn pod_metadata(cluster: &EtcdCluster, name: &str, role: &str) -> ObjectMeta {
     let pod = cluster.spec.pod.clone().unwrap_or_default();
     let mut metadata = metadata(cluster, name);
     let ours = metadata.labels.take().unwrap_or_default().into_iter();

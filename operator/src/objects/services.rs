@@ -54,14 +54,24 @@ fn port(name: &str, port: i32) -> ServicePort {
 pub fn budget(cluster: &EtcdCluster, voters: usize) -> Option<PodDisruptionBudget> {
     let wanted = usize::try_from(cluster.spec.size).unwrap_or(0);
     let members = voters.max(wanted);
-    let majority = i32::try_from(types::quorum::size(members)).unwrap_or(i32::MAX);
+    (members > 2 && wanted > 0).then(|| keeping(cluster, types::quorum::size(members)))
+}
+
+/// Returns a budget that allows no ready voter to be evicted.
+pub fn closed_budget(cluster: &EtcdCluster, voters: usize, reason: &str) -> PodDisruptionBudget {
+    let mut budget = keeping(cluster, voters);
+    budget.annotations_mut().insert(names::BLOCKED_BY.to_owned(), reason.to_owned());
+    budget.spec.get_or_insert_default().unhealthy_pod_eviction_policy = Some("AlwaysAllow".to_owned());
+    budget
+}
+
+fn keeping(cluster: &EtcdCluster, voters: usize) -> PodDisruptionBudget {
     let name = cluster.name_any();
     let labels = [(names::CLUSTER.to_owned(), name.clone()), (names::ROLE.to_owned(), "voter".to_owned())];
     let spec = PodDisruptionBudgetSpec {
-        min_available: Some(IntOrString::Int(majority)),
+        min_available: Some(IntOrString::Int(i32::try_from(voters).unwrap_or(i32::MAX))),
         selector: Some(LabelSelector { match_labels: Some(labels.into()), ..LabelSelector::default() }),
         ..PodDisruptionBudgetSpec::default()
     };
-    let budget = PodDisruptionBudget { metadata: metadata(cluster, &name), spec: Some(spec), status: None };
-    (members > 2 && wanted > 0).then_some(budget)
+    PodDisruptionBudget { metadata: metadata(cluster, &name), spec: Some(spec), status: None }
 }

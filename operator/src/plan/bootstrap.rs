@@ -2,7 +2,7 @@
 
 use super::step::{Change, Note, Step, Why, doing};
 use super::world::{Member, PodState, RestoreRequest, Run, Source, Trouble, TroubleKind, Volume, World};
-use super::{Decision, versions};
+use super::{Decision, adoption, versions};
 use crate::api::Start;
 
 /// The placeholder restore ID of a member that bootstraps a cluster from `spec.restore`. Other restores are identified
@@ -41,7 +41,8 @@ pub fn record_observations(world: &World) -> Option<Decision> {
         return say(Step::Note(Note::Epoch(world.newest_epoch(), versions::for_restored(world))));
     }
     let new_voter = |member: &Member| {
-        let peer = world.peer(member).filter(|peer| !peer.learner && member.begun && !member.voted)?;
+        let is_recorded = member.voted && member.id.is_some();
+        let peer = world.peer(member).filter(|peer| !peer.learner && member.begun && !is_recorded)?;
         Some(Step::ChangeMember { name: member.name.clone(), change: Change::Voted(peer.id) })
     };
     if let Some(step) = world.current().find_map(new_voter) {
@@ -74,7 +75,9 @@ pub fn answer(world: &World) -> Option<Decision> {
     if let Some(member) = world.members.iter().find(is_its) {
         let name = &member.name;
         return match world.peer(member) {
-            Some(peer) if peer.serves => end(Ok(format!("{cluster} is serving from the data of {name}"))),
+            _ if !member.raising && member.epoch == world.epoch() && world.serves(member) => {
+                end(Ok(success(world, member)))
+            }
             None if member.is_lost() => {
                 end(Err(format!("{name} lost its data before {cluster} started serving")))
             }
@@ -93,8 +96,9 @@ pub fn answer(world: &World) -> Option<Decision> {
             end(Err(format!("{cluster} has not served yet, and an EtcdRestore applies only to a cluster that has. Next: create \
                 the EtcdCluster with spec.restore")))
         }
-        _ if order.is_old && !world.has_lost_quorum() && !is_fetching(world, id) => end(Err(
-            "the restore has expired, because it could not run for an hour. Next: create a new EtcdRestore if it is still needed"
+        _ if order.is_old && !world.has_lost_quorum() => end(Err(
+            "the restore has expired, because it could not run for ten minutes, or for an hour in a cluster that is not \
+             available. Next: create a new EtcdRestore if it is still needed"
                 .to_owned(),
         )),
         Source::Archive if order.is_newest && world.roster.is_some() && !is_begun(world, id) => {
@@ -113,6 +117,17 @@ pub fn answer(world: &World) -> Option<Decision> {
             }
             Some(_) => None,
         },
+    }
+}
+
+fn success(world: &World, member: &Member) -> String {
+    let text = format!("{} is serving from the data of {}", world.cluster, member.name);
+    match &member.raise_failure {
+        None => text,
+        Some(error) => format!(
+            "{text}, but its revision could not be raised ({error}). Next: restart all clients, because their watches and \
+             caches may be stale"
+        ),
     }
 }
 
@@ -146,38 +161,6 @@ fn does_not_run(member: &Member) -> bool {
 
 fn is_begun(world: &World, id: &String) -> bool {
     world.members.iter().any(|member| member.restore.as_ref() == Some(id))
-}
-
-fn is_fetching(world: &World, id: &String) -> bool {
-    let runs = |member: &Member| {
-        let state = member.pod.as_ref().map(|pod| &pod.state);
-        matches!(state, Some(PodState::Running { .. } | PodState::Ended { trouble: None, .. }))
-    };
-    world.members.iter().any(|member| member.restore.as_ref() == Some(id) && runs(member))
-}
-
-/// Restarts the cluster from one member's data, as a single-member cluster (`kubectl etcd promote`).
-///
-/// A member of an earlier epoch is promoted immediately. A member of the current epoch is promoted only if the cluster
-/// has no quorum. The operator may be partitioned from the members, so the members' readiness probes must also show
-/// that the quorum is missing.
-pub fn recover(world: &World) -> Option<Decision> {
-    let RestoreRequest { id, source: Source::Member { name, has_waited }, .. } = world.order.as_ref()? else {
-        return None;
-    };
-    let member = world.member(name).filter(|member| member.restore.as_ref() != Some(id))?;
-    let wait = |text: &str| Some(Decision::Background(doing(Why::Recovering, text)));
-    if member.epoch == world.epoch() {
-        if !world.is_without_quorum() {
-            return wait("the members have a quorum, but the operator cannot reach them");
-        }
-        if !has_waited && !world.has_lost_quorum() {
-            return wait("waiting one minute before the promotion, in case the cluster regains its quorum");
-        }
-    }
-    let change = Change::Alone(world.epoch() + 1, id.clone());
-    let step = Step::ChangeMember { name: name.clone(), change };
-    Some(Decision::Do(step, doing(Why::Recovering, format!("{name} restarts as a single-member cluster"))))
 }
 
 /// Returns the ID of the pending restore from an archive, if there is one.
@@ -280,6 +263,9 @@ pub fn birth(world: &World) -> Option<Decision> {
     }
     if open_restore(world).is_some() {
         return Some(Decision::Hold(doing(Why::Restoring, "waiting for the restored data")));
+    }
+    if let Some(refusal) = adoption::check(world) {
+        return Some(refusal);
     }
     let has_others = world.roster.as_ref().is_some_and(|roster| roster.peers.iter().any(|peer| peer.foreign));
     let (start, why) = match world.wanted.adopt {

@@ -1,9 +1,18 @@
 //! Membership changes. They are made one at a time, and never at the cost of the quorum.
 
-use super::Decision;
-use super::step::{Change, Step, Why, doing};
+use std::time::Duration;
+
+use doctor::state::Quarantine;
+
+use super::step::{Change, Doing, Step, Why, doing};
 use super::world::{Member, Peer, Pod, PodState, Roster, Run, Volume, World};
+use super::{Decision, adoption, safety};
 use crate::api::Start;
+
+/// How long a quarantined member has to begin a repair that succeeds.
+const REPAIR_TIMEOUT: Duration = Duration::from_secs(120);
+/// Substrings of the scheduler's message which mean that other pods keep a pod off the nodes.
+const CROWDED: [&str; 2] = ["anti-affinity", "topology spread"];
 
 /// Removes members that are marked as leaving. Each is first removed from the member list, and then its pod, PVC and
 /// EtcdMember are deleted.
@@ -25,8 +34,9 @@ fn remove_leaving(world: &World, member: &Member) -> Option<Decision> {
     let say = |step| Some(Decision::Do(step, doing(why, format!("{name} is being removed"))));
     let wait = |text: &str| Some(Decision::Background(doing(why, format!("{name} {text}"))));
     if let (Some(roster), Some(peer)) = (&world.roster, world.peer(member)) {
-        return remove(roster, peer, why, "is being removed")
-            .or_else(|| wait("cannot be removed yet, because the other members would have no quorum"));
+        return Some(
+            remove(world, roster, peer, why, "is being removed").unwrap_or_else(Decision::Background),
+        );
     }
     // Stop here, and so keep the PVC, if its data may still be needed. The steps below delete the PVC, which is safe
     // only if a quorum confirms that the member was removed, or if the member was never part of the cluster.
@@ -41,6 +51,7 @@ fn remove_leaving(world: &World, member: &Member) -> Option<Decision> {
             say(Step::DeletePod { name, uid })
         }
         (None, Volume::Leaving { .. }) => wait("is waiting for its PVC to be deleted"),
+        (None, Volume::Here { .. } | Volume::Other { .. }) if world.is_fenced(member) => wait("is fenced"),
         (None, Volume::Here { uid: volume, .. } | Volume::Other { uid: volume }) => {
             let (name, uid) = uid(volume);
             say(Step::DeleteVolume { name, uid })
@@ -52,28 +63,25 @@ fn remove_leaving(world: &World, member: &Member) -> Option<Decision> {
 /// Marks a member as leaving in its EtcdMember, provided that the other members keep a quorum without it. The mark is
 /// written before the member is removed from the member list. It later proves that the operator made the removal, and
 /// only then does the operator delete the member's PVC.
-fn dismiss(world: &World, roster: &Roster, peer: &Peer, why: Why, reason: &str) -> Option<Decision> {
-    let Some(member) = world.current().find(|member| world.peer(member) == Some(peer)) else {
-        return remove(roster, peer, why, reason);
-    };
+fn dismiss(world: &World, roster: &Roster, peer: &Peer, why: Why, reason: &str) -> Result<Decision, Doing> {
+    let removal = remove(world, roster, peer, why, reason)?;
+    let Some(member) = world.member_of(peer).filter(|member| !member.leaving) else { return Ok(removal) };
+
     let step = Step::ChangeMember { name: member.name.clone(), change: Change::Leave };
-    let can_go = !member.leaving && (peer.learner || roster.can_do_without(peer.id));
-    can_go.then(|| Decision::Do(step, doing(why, format!("{} {reason}", peer.name))))
+    Ok(Decision::Do(step, doing(why, format!("{} {reason}", peer.name))))
 }
 
-/// Removes a member, transferring leadership first if needed. Returns `None` if the others would lose the quorum.
-fn remove(roster: &Roster, peer: &Peer, why: Why, reason: &str) -> Option<Decision> {
-    if !peer.learner && !roster.can_do_without(peer.id) {
-        return None;
+/// Removes a member, transferring leadership first if needed. The error says what the removal waits for.
+fn remove(world: &World, roster: &Roster, peer: &Peer, why: Why, reason: &str) -> Result<Decision, Doing> {
+    let obstacle =
+        adoption::client_obstacle(world, roster, peer).or_else(|| safety::removal_obstacle(world, peer));
+    if let Some(obstacle) = obstacle {
+        return Err(doing(why, format!("{} cannot be removed yet: {obstacle}", peer.name)));
     }
-    let doing = doing(why, format!("{} {reason}", peer.name));
-    let step = match roster.transferee(peer.id) {
-        Some(transferee) if roster.leader == peer.id => {
-            Step::MoveLeader { to: transferee.id, name: transferee.name.clone() }
-        }
-        _ => Step::RemoveMember { name: peer.name.clone(), id: peer.id },
-    };
-    Some(Decision::Do(step, doing))
+
+    let step = safety::transfer_leadership(world, roster, peer)
+        .unwrap_or_else(|| Step::RemoveMember { name: peer.name.clone(), id: peer.id });
+    Ok(Decision::Do(step, doing(why, format!("{} {reason}", peer.name))))
 }
 
 /// Prepares a new member for its first start: creates its PVC and adds it to the member list.
@@ -161,14 +169,35 @@ pub fn replace_lost(world: &World) -> Option<Decision> {
         let step = Step::ChangeMember { name: member.name.clone(), change: Change::Leave };
         return Some(Decision::Do(step, doing(Why::Shrinking, format!("{} was removed", member.name))));
     }
-    let mut lost = roster.peers.iter().filter(|peer| !peer.serves && is_lost(world, peer));
-    lost.find_map(|peer| dismiss(world, roster, peer, Why::Replacing, "has lost its data"))
+
+    let absent = roster.peers.iter().filter(|peer| !peer.serves);
+    let decisions = absent.filter_map(|peer| {
+        let reason = match world.member_of(peer) {
+            _ if is_lost(world, peer) => "has lost its data",
+            Some(member) if is_beyond_repair(world, member) => "could not repair its damaged database",
+            _ => return None,
+        };
+        Some(dismiss(world, roster, peer, Why::Replacing, reason))
+    });
+    Some(decisions.min_by_key(Result::is_err)?.unwrap_or_else(Decision::Background))
+}
+
+/// Returns whether a member stays quarantined for damage. A member whose data only differs may be the correct one.
+fn is_beyond_repair(world: &World, member: &Member) -> bool {
+    let health = world.state_of(member).and_then(|state| state.health());
+    let is_damaged =
+        health.is_some_and(|health| health.quarantine() == Quarantine::Damage && !health.is_repairing);
+    is_damaged && member.absence >= Some(REPAIR_TIMEOUT)
 }
 
 /// Returns the maximum number of members: the desired size, plus one while a serving member is being replaced.
 fn room(world: &World, roster: &Roster) -> usize {
-    let retires = |peer: &Peer| if peer.foreign { world.wanted.adopt } else { is_lost(world, peer) };
-    world.wanted.size + usize::from(roster.peers.iter().any(retires))
+    world.wanted.size + usize::from(roster.peers.iter().any(|peer| retires(world, peer)))
+}
+
+/// Returns whether a member is to be replaced.
+fn retires(world: &World, peer: &Peer) -> bool {
+    if peer.foreign { world.wanted.adopt } else { is_lost(world, peer) }
 }
 
 /// Promotes a learner that has caught up. No other member joins until then.
@@ -179,9 +208,12 @@ pub fn promote(world: &World) -> Option<Decision> {
     };
     let is_surplus = roster.peers.len() > room(world, roster).max(1) && !world.wanted.adopt;
     if !learner.foreign && (is_surplus || is_lost(world, learner)) {
-        return dismiss(world, roster, learner, Why::Shrinking, "is no longer needed");
+        return Some(
+            dismiss(world, roster, learner, Why::Shrinking, "is no longer needed")
+                .unwrap_or_else(Decision::Hold),
+        );
     }
-    if let Some(say) = replace_first_pod(world, learner) {
+    if let Some(say) = replace_first_pod(world, learner).or_else(|| free_a_node(world, roster, learner)) {
         return Some(say);
     }
     if learner.serves && roster.can_promote(learner.id) {
@@ -194,10 +226,30 @@ pub fn promote(world: &World) -> Option<Decision> {
     Some(Decision::Hold(doing(Why::Growing, format!("{} is catching up", learner.name))))
 }
 
+/// Removes a member before its replacement has joined, if that is the only way to give the replacement a node.
+fn free_a_node(world: &World, roster: &Roster, learner: &Peer) -> Option<Decision> {
+    let trouble = world.member_of(learner)?.trouble()?;
+    if !CROWDED.iter().any(|words| trouble.text.contains(words)) {
+        return None;
+    }
+    if let Some(scale_down) = leave_behind(world, roster) {
+        return Some(scale_down);
+    }
+    if roster.voters().count() < world.wanted.size.max(3)
+        || world.current().any(|member| is_going(world, member))
+    {
+        return None;
+    }
+
+    let old = roster.voters().filter(|peer| retires(world, peer)).max_by_key(|peer| peer.place)?;
+    let reason = format!("is removed first, because {} needs its node", learner.name);
+    Some(dismiss(world, roster, old, Why::Replacing, &reason).unwrap_or_else(Decision::Hold))
+}
+
 /// Replaces the pod of a learner's first start, which the kubelet never restarts, with a pod that the kubelet restarts
 /// after a crash. This is done before the learner is promoted, while the quorum does not depend on it yet.
 fn replace_first_pod(world: &World, learner: &Peer) -> Option<Decision> {
-    let member = world.current().find(|member| world.peer(member) == Some(learner))?;
+    let member = world.member_of(learner)?;
     let pod = member.pod.as_ref().filter(|pod| pod.run == Run::First)?;
     let name = member.name.clone();
     let has_data = member.answer.as_ref().is_some_and(|answer| answer.raft_index > 0);
@@ -254,15 +306,19 @@ pub fn resize(world: &World) -> Option<Decision> {
         return Some(Decision::Do(step, doing));
     }
     if let Some(last) = last_foreign {
-        return remove(roster, last, Why::Adopting, "was replaced by a new member")
-            .or(Some(Decision::Hold(doing(Why::Adopting, "waiting until all members serve"))));
+        return Some(
+            remove(world, roster, last, Why::Adopting, "was replaced by a new member")
+                .unwrap_or_else(Decision::Hold),
+        );
     }
     if ours.len() > size {
         // Prefer removing a member that is not serving or has lost its volume.
         let loss = |peer: &&&Peer| (!peer.serves, is_lost(world, peer), ordinal(&peer.name));
         let last = ours.iter().max_by_key(loss)?;
-        return dismiss(world, roster, last, Why::Shrinking, "is removed to scale down")
-            .or(Some(Decision::Hold(doing(Why::Shrinking, "waiting until enough members serve"))));
+        return Some(
+            dismiss(world, roster, last, Why::Shrinking, "is removed to scale down")
+                .unwrap_or_else(Decision::Hold),
+        );
     }
     None
 }

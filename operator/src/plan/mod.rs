@@ -9,21 +9,30 @@
 //! - Facts that cannot be observed later are persisted first. A member has its `EtcdMember` before it has a PVC, and is
 //!   marked as begun before it has a pod.
 //! - No step removes a member that the quorum depends on: see [`Roster::can_do_without`] and [`Roster::can_spare`].
+//!   Voluntary stops, deletions of data and the advice to delete data also pass the verdicts in [`safety`].
 //! - A PVC that may hold data is deleted only after the operator has removed its member from a working cluster. PVCs
 //!   left by a restore, a manual removal or the deletion of the cluster stay until the user deletes them.
 
+mod adoption;
 mod bootstrap;
+mod fencing;
 pub mod kstatus;
 mod members;
 mod old_members;
 mod pods;
+mod problems;
+mod promotion;
 pub mod report;
 mod rollout_slots;
+pub mod safety;
 mod step;
 pub mod versions;
+mod volumes;
 mod world;
 
+pub use adoption::Adoption;
 pub(crate) use bootstrap::BIRTH;
+pub use promotion::raise_template;
 pub use rollout_slots::RolloutSlots;
 pub use step::{Change, Doing, Next, Note, Step, Why};
 pub use world::*;
@@ -48,17 +57,20 @@ const RULES: &[PlanRule] = &[
     bootstrap::record_observations,
     bootstrap::answer,
     old_members::stop,
-    pods::correct_claims,
+    fencing::stop,
+    volumes::correct_claims,
     members::leave,
     versions::first,
     pods::hibernate,
-    bootstrap::recover,
+    promotion::recover,
     bootstrap::restore,
     bootstrap::birth,
     versions::correct,
+    promotion::raise_revision,
     pods::ensure_pods,
     pods::replace_first_pod,
-    pods::grow_volumes,
+    volumes::grow,
+    adoption::check,
     members::enter,
     members::need_quorum,
     members::replace_lost,
@@ -67,6 +79,7 @@ const RULES: &[PlanRule] = &[
     versions::change,
     pods::roll,
     old_members::delete_records,
+    volumes::await_expansion,
 ];
 
 /// Returns the next step.
@@ -85,7 +98,10 @@ pub fn next(world: &World) -> Next {
 
 /// Describes the progress of the current EtcdRestore.
 pub fn restore_text(world: &World) -> String {
-    match bootstrap::recover(world).or_else(|| bootstrap::restore(world)) {
+    match [promotion::recover, bootstrap::restore, promotion::raise_revision]
+        .iter()
+        .find_map(|rule| rule(world))
+    {
         Some(Decision::Do(_, doing) | Decision::Hold(doing) | Decision::Background(doing)) => doing.text,
         None => format!("{} is restarting from the selected data", world.cluster),
     }

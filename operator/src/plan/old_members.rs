@@ -36,8 +36,7 @@ fn may_serve(world: &World, epoch: Epoch) -> bool {
     // as a single-member cluster, so it forms a quorum by itself.
     let votes = |member: &&Member| {
         member.voted
-            || (member.start == Start::Restore
-                && member.pod.as_ref().is_none_or(|pod| pod.run != Run::Restore))
+            || (member.start == Start::Restore && member.pod.as_ref().is_none_or(|pod| !pod.run.is_job()))
     };
     let members = world.left().filter(|member| member.epoch == epoch).filter(votes).filter(ran);
     let (there, gone): (Vec<_>, Vec<_>) = members.partition(|member| member.pod.is_some());

@@ -1,14 +1,21 @@
-//! Changes to pods and PVCs that need no membership change.
+//! Changes to pods that need no membership change.
 
-use super::Decision;
+use doctor::state::Action;
+
 use super::step::{Change, Step, Why, doing};
-use super::world::{Grow, Member, Peer, Pod, PodState, Roster, Run, TroubleKind, Volume, World};
+use super::world::{Member, Peer, Pod, PodState, Roster, Run, TroubleKind, World};
+use super::{Decision, safety};
 
 /// With size 0, stops all members, the leader last, and keeps their PVCs.
 pub fn hibernate(world: &World) -> Option<Decision> {
     if world.wanted.size > 0 {
         return None;
     }
+    let mut serving = world.current().filter(|member| world.serves(member));
+    if let Some(reason) = serving.find_map(|member| safety::start_obstacle(world, member)) {
+        return Some(Decision::Hold(doing(Why::Waiting, format!("the members are not stopped: {reason}"))));
+    }
+
     let leader = world.roster.as_ref().map_or(0, |roster| roster.leader);
     let leads = |member: &Member| world.peer(member).is_some_and(|peer| peer.id == leader);
     let mut running: Vec<_> = world
@@ -29,7 +36,8 @@ pub fn hibernate(world: &World) -> Option<Decision> {
 /// Ensures that every member with data has a pod, and replaces pods that the kubelet will not restart. Also replaces
 /// outdated pods that fail or find no quorum, because the new settings may fix the problem.
 pub fn ensure_pods(world: &World) -> Option<Decision> {
-    let mut members: Vec<_> = world.current().filter(|member| member.begun).collect();
+    let mut members: Vec<_> =
+        world.current().filter(|member| member.begun && !world.is_fenced(member)).collect();
     // Voters first, because the quorum depends on them.
     members.sort_by_key(|member| !member.voted);
     for member in members {
@@ -74,9 +82,10 @@ fn has_to_go(world: &World, member: &Member, pod: &Pod) -> bool {
     let goes_back = !is_outdated && !pod.uid.is_empty() && are_in_doubt && world.noted.template.is_some();
     match pod.state {
         PodState::Leaving { .. } => false,
-        PodState::Ended { rested, .. } => rested,
+        PodState::Ended { rested, .. } => rested || pod.run.is_job(),
         PodState::Down(_) => pod.run != member.run() || may_get_on || goes_back,
         PodState::Running { .. } if pod.run != Run::Alone && member.run() == Run::Alone => true,
+        PodState::Running { .. } if safety::start_obstacle(world, member).is_some() => false,
         // An outdated pod that is not ready serves no clients, so it can be replaced right away. Do not replace a
         // learner's pod, because it may be unready only while it downloads its data.
         PodState::Running { ready: false } if may_get_on => match (&world.roster, world.peer(member)) {
@@ -100,7 +109,7 @@ fn are_in_doubt(world: &World, member: &Member) -> bool {
         // likelier cause.
         is_new
             && member.trouble().is_some_and(|trouble| match trouble.kind {
-                TroubleKind::Data | TroubleKind::DiskFull => false,
+                TroubleKind::Data | TroubleKind::Refused | TroubleKind::DiskFull => false,
                 TroubleKind::Schedule => world.roster.is_some(),
                 _ => true,
             })
@@ -120,35 +129,6 @@ pub fn replace_first_pod(world: &World) -> Option<Decision> {
         delete(member, pod),
         doing(Why::Starting, format!("restarting {} after bootstrap", member.name)),
     ))
-}
-
-/// Re-creates an unbound PVC after the storage class in the spec has changed. This is safe because an unbound PVC holds
-/// no data. The PVC of a member that once had data is kept even if it is unbound, because a user must have re-created
-/// it in order to bind it to the old volume.
-pub fn correct_claims(world: &World) -> Option<Decision> {
-    let is_wrong = |member: &&Member| matches!(member.volume, Volume::Here { grow: Grow::Never, .. });
-    let may_go = |member: &&Member| !member.leaving && !member.joined && !member.voted;
-    let member = world.members.iter().filter(may_go).find(is_wrong)?;
-    let Volume::Here { uid, .. } = &member.volume else { return None };
-    let (name, uid) = (member.name.clone(), uid.clone());
-    let doing = doing(Why::Replacing, format!("re-creating the PVC {name} with the new storage class"));
-    let step = match member.pod.as_ref().filter(|pod| !pod.uid.is_empty()) {
-        Some(pod) if matches!(pod.state, PodState::Leaving { .. }) => {
-            return Some(Decision::Background(doing));
-        }
-        Some(pod) => delete(member, pod),
-        None if member.begun => Step::ChangeMember { name, change: Change::Anew },
-        None => Step::DeleteVolume { name, uid },
-    };
-    Some(Decision::Do(step, doing))
-}
-
-/// Expands PVCs that are smaller than `storage.size`.
-pub fn grow_volumes(world: &World) -> Option<Decision> {
-    let small = |member: &&Member| matches!(member.volume, Volume::Here { grow: Grow::Wanted, .. });
-    let member = world.current().find(small)?;
-    let step = Step::GrowVolume { name: member.name.clone() };
-    Some(Decision::Do(step, doing(Why::Rolling, format!("expanding the volume of {}", member.name))))
 }
 
 /// Returns the members whose pods must be replaced, with the leader last. A pod must be replaced in two cases:
@@ -176,7 +156,8 @@ pub(super) fn left(world: &World) -> Option<usize> {
     Some(outdated(world, roster).len() + roster.peers.iter().filter(|peer| !peer.serves).count())
 }
 
-/// Performs a rolling restart: replaces one outdated pod at a time, and only while all members are serving.
+/// Performs a rolling restart: replaces one outdated pod at a time, only while all members are serving, and only
+/// if the others can commit writes without it.
 pub fn roll(world: &World) -> Option<Decision> {
     let roster = world.roster.as_ref()?;
     let outdated = outdated(world, roster);
@@ -188,23 +169,31 @@ pub fn roll(world: &World) -> Option<Decision> {
         let doing = doing(Why::Waiting, format!("waiting for {}", away.name));
         return Some(if outdated.is_empty() { Decision::Background(doing) } else { Decision::Hold(doing) });
     }
-    let (member, pod, peer) = outdated.first()?;
+    let (_, _, first) = outdated.first()?;
     if !world.wanted.may_roll {
         return Some(Decision::Background(doing(
             Why::Waiting,
             "waiting for the rolling restarts of other clusters",
         )));
     }
+
     let text = format!("rolling restart: {} of {} members remaining", outdated.len(), roster.peers.len());
-    if peer.id == roster.leader
-        && let Some(transferee) = roster.transferee(peer.id)
-    {
-        let step = Step::MoveLeader { to: transferee.id, name: transferee.name.clone() };
-        return Some(Decision::Do(step, doing(Why::Rolling, text)));
-    }
-    Some(Decision::Do(delete(member, pod), doing(Why::Rolling, text)))
+    let obstacle = |peer| safety::stop_obstacle(world, peer, Action::Restart);
+    let is_due = |peer: &Peer| {
+        peer.id != roster.leader || outdated.len() == 1 || safety::is_allowed(world, &peer.name)
+    };
+
+    Some(match outdated.iter().find(|(_, _, peer)| is_due(peer) && obstacle(peer).is_none()) {
+        Some((_, pod, peer)) => {
+            Decision::Do(safety::stop_step(world, roster, peer, pod), doing(Why::Rolling, text))
+        }
+        None => Decision::Hold(doing(
+            Why::Waiting,
+            format!("{text}. The restart of {} is held: {}", first.name, obstacle(first)?),
+        )),
+    })
 }
 
-fn delete(member: &Member, pod: &Pod) -> Step {
+pub(super) fn delete(member: &Member, pod: &Pod) -> Step {
     Step::DeletePod { name: member.name.clone(), uid: pod.uid.clone() }
 }

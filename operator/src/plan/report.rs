@@ -1,21 +1,8 @@
 //! Derives the conditions of a cluster. Each message states the problem and the next step.
 
 use super::step::{Next, Why};
-use super::world::{Grow, Member, PodState, Trouble, TroubleKind, Volume, World};
-
-/// Substrings of the Kubernetes scheduler's message which mean that a node cannot run the pod because the pod's volume
-/// is not available on that node.
-const BOUND_DISKS: [&str; 2] = ["volume node affinity", "PersistentVolume's node affinity"];
-/// Substrings of the Kubernetes scheduler's message which mean that a node cannot accept the pod at the moment. The
-/// node that holds the member's volume may be such a node.
-const FULL_NODES: [&str; 6] = [
-    "Insufficient",
-    "unschedulable",
-    "Too many pods",
-    "max volume count",
-    "anti-affinity",
-    "topology spread",
-];
+use super::world::{DEFAULT_QUOTA_BYTES, Member, PodState, Volume, World};
+use super::{problems, safety};
 
 /// A condition without its timestamps.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -37,7 +24,21 @@ pub struct Problem {
 pub fn conditions(world: &World, next: &Next, paused: bool, problems: &[Problem]) -> Vec<Finding> {
     let mut all = vec![available(world, paused), progressing(world, next, paused), degraded(world, problems)];
     all.push(ready(world, &all));
+    all.extend(small_volume(world));
     all
+}
+
+/// Warns of volumes that can fill up before the quota is reached. All members hold the same data, so they stop together.
+fn small_volume(world: &World) -> Option<Finding> {
+    let quota = world.wanted.quota_bytes.unwrap_or(DEFAULT_QUOTA_BYTES);
+    let message = "storage.size is less than twice the quota, so all volumes can fill up at once. Next: raise storage.size";
+
+    (world.wanted.volume_bytes / 2 < quota).then(|| Finding {
+        kind: "SmallVolume",
+        holds: true,
+        reason: "BelowTwiceTheQuota",
+        message: message.to_owned(),
+    })
 }
 
 /// Derives `Ready`, the summary condition for generic tools.
@@ -60,6 +61,18 @@ fn available(world: &World, paused: bool) -> Finding {
         return finding(false, "Starting", "The first member is restarting after bootstrap".to_owned());
     }
     if let Some(roster) = &world.roster {
+        if world.state.alarm() == Some("CORRUPT") {
+            return finding(
+                false,
+                "NotServing",
+                "The CORRUPT alarm makes the members refuse requests".to_owned(),
+            );
+        }
+        if !roster.voters().any(|peer| peer.serves) {
+            let reason = if world.current().any(Member::is_overdue) { "NotServing" } else { "Starting" };
+            return finding(false, reason, "The members have a quorum, but none of them is ready".to_owned());
+        }
+
         let serving = roster.peers.iter().filter(|peer| peer.serves).count();
         let text = format!("{serving} of {} members are serving", roster.peers.len());
         return finding(true, "Serving", text);
@@ -88,7 +101,13 @@ fn available(world: &World, paused: bool) -> Finding {
     }
     let good: Vec<_> = world.current().filter(|member| member.begun && !member.is_lost()).collect();
     if good.is_empty() {
+        let has_volume =
+            |member: &Member| matches!(member.volume, Volume::Here { .. } | Volume::Other { .. });
         let text = match world.is_born() {
+            true if world.current().any(has_volume) => {
+                "No member can start on its volume. Next: keep the PVCs, and read the Degraded condition. Restore a \
+                 backup with an EtcdRestore, or fence a member and salvage its files"
+            }
             true => "All volumes are lost. Next: restore the data from a backup with an EtcdRestore",
             false => {
                 "The first member lost its volume before it started serving. Next: delete the EtcdCluster and \
@@ -124,6 +143,7 @@ fn may_serve_soon(world: &World, members: &[&Member], voters: usize) -> bool {
     let (mut starting, mut running) = (0, 0);
     for member in members {
         match member.pod.as_ref().map(|pod| &pod.state) {
+            _ if world.is_fenced(member) => {}
             None if world.wanted.template.is_none() => {}
             None | Some(PodState::Down(None) | PodState::Leaving { stuck: false }) => starting += 1,
             Some(PodState::Running { .. }) => running += 1,
@@ -168,16 +188,17 @@ fn left_behind(world: &World) -> String {
     if names.is_empty() {
         return String::new();
     }
-    format!(
-        ". {} hold data from before the last restore. Next: when that data is no longer needed, delete the PVCs with these names",
-        names.join(", ")
-    )
+
+    let next = match safety::is_sound(world) {
+        true => ". Next: when that data is no longer needed, delete the PVCs with these names",
+        false => "",
+    };
+    format!(". {} hold data from before the last restore{next}", names.join(", "))
 }
 
 fn degraded(world: &World, problems: &[Problem]) -> Finding {
     let finding = |holds, reason, message| Finding { kind: "Degraded", holds, reason, message };
-    let own = world.members.iter().filter_map(|member| trouble(world, member));
-    let all: Vec<_> = problems.iter().cloned().chain(own).collect();
+    let all = [problems, &problems::all(world)].concat();
     match all.first() {
         None => finding(false, "Healthy", "No problems found".to_owned()),
         Some(first) => {
@@ -185,109 +206,6 @@ fn degraded(world: &World, problems: &[Problem]) -> Finding {
             finding(true, first.reason, message)
         }
     }
-}
-
-/// Returns the problem of one member, if it has one.
-fn trouble(world: &World, member: &Member) -> Option<Problem> {
-    let name = &member.name;
-    let problem = |reason, message| Some(Problem { reason, message });
-    if member.leaving {
-        return None;
-    }
-    if member.begun && member.epoch == world.epoch() && !matches!(member.volume, Volume::Here { .. }) {
-        return problem("VolumeLost", format!("{name} has lost its volume"));
-    }
-    if world.was_removed(member) {
-        let text = format!(
-            "{name} was removed from the member list, but not by the operator. Next: when its data is no longer needed, delete the PVC {name}"
-        );
-        return problem("RemovedByOthers", text);
-    }
-    if let Volume::Here { grow: Grow::Refused(reason), .. } = &member.volume {
-        let text = format!(
-            "The volume of {name} cannot be expanded: {reason}. Next: raise the namespace's storage quota, or set \
-             allowVolumeExpansion in the volume's storage class. Alternatively, delete the PVC {name} to have the \
-             member replaced"
-        );
-        return problem("VolumeCannotGrow", text);
-    }
-    if let Some(Trouble { kind, text }) = member.trouble() {
-        // A failed restore does not degrade a cluster that has a quorum. The EtcdRestore reports the failure.
-        if kind.is_failed_restore() && !world.is_without_quorum() {
-            return None;
-        }
-        let says = |words: &[&str]| words.iter().any(|words| text.contains(words));
-        let (reason, next) = match kind {
-            TroubleKind::Image => ("ImageMissing", "correct spec.image or spec.version"),
-            TroubleKind::Schedule if says(&BOUND_DISKS) && says(&FULL_NODES) => (
-                "Unschedulable",
-                "free resources on the node that has the member's disk, uncordon that node, or bring it back online",
-            ),
-            TroubleKind::Schedule if says(&BOUND_DISKS) => (
-                "Unschedulable",
-                "bring back the node that has the member's disk. If that node is permanently lost, delete the PVC with \
-                 the member's name. The operator then replaces the member",
-            ),
-            TroubleKind::Schedule if text.to_lowercase().contains("volume") => (
-                "Unschedulable",
-                "run `kubectl describe pvc`. If the storage class is wrong, correct storage.className",
-            ),
-            TroubleKind::Schedule => ("Unschedulable", "free resources on the nodes, or change spec.pod"),
-            TroubleKind::Config => ("ConfigMissing", "create the missing Secret or ConfigMap"),
-            TroubleKind::Memory => ("OutOfMemory", "raise pod.resources.limits.memory"),
-            TroubleKind::DiskFull if matches!(member.volume, Volume::Here { grow: Grow::UnderWay, .. }) => (
-                "DiskFull",
-                "wait until the member's volume has been expanded: check with `kubectl describe pvc`",
-            ),
-            TroubleKind::DiskFull => {
-                ("DiskFull", "raise storage.size; the member then restarts within five minutes")
-            }
-            TroubleKind::Data => (
-                "DataDamaged",
-                "no action is needed as long as the other members have a quorum: the operator replaces this member",
-            ),
-            TroubleKind::ArchiveEmpty if world.epoch() == 0 || world.order.is_none() => return None,
-            TroubleKind::RestoreRejected | TroubleKind::ArchiveEmpty => (
-                "RestoreFailed",
-                "correct the URL or the recovery target of the restore. If the error says that the latest changes are \
-                 lost, set `line` and `toRevision` to the values in the error, and set no other recovery target. To \
-                 start an empty cluster when the archive is empty, set spec.restore.ifArchiveHasData",
-            ),
-            TroubleKind::RestoreInterrupted => (
-                "RestoreRetrying",
-                "check the archive's URL, its Secret and the network. The restore is retried",
-            ),
-            TroubleKind::Newer => {
-                ("Crashing", "no action is needed: the operator switches to a newer version")
-            }
-            TroubleKind::Crash if text.contains("permission denied") => (
-                "Crashing",
-                "let group 65532 write to the volume, or set `pod.securityContext: {}` so that the image or the \
-                    platform chooses the user",
-            ),
-            TroubleKind::Crash if text.contains("empty password") => {
-                ("Crashing", "set a non-empty 'password' key in the root Secret")
-            }
-            TroubleKind::Crash => (
-                "Crashing",
-                "read the member's log with `kubectl logs`. If a flag is wrong, correct spec.flags",
-            ),
-        };
-        return problem(reason, format!("{name}: {text}. Next: {next}"));
-    }
-    let pod = member.pod.as_ref()?;
-    if pod.is_cut_off {
-        let text = format!("The node of {name} is unreachable. Next: bring the node back");
-        return problem("NodeLost", text);
-    }
-    if pod.state == (PodState::Leaving { stuck: true }) {
-        let text = format!(
-            "{name} is stuck terminating, because its node is unreachable. Next: if the node is powered off, run \
-             `kubectl taint nodes NODE node.kubernetes.io/out-of-service=nodeshutdown:NoExecute`"
-        );
-        return problem("NodeLost", text);
-    }
-    None
 }
 
 /// Returns whether `Available` is false only because the cluster is starting: for the first time, from a restore, or

@@ -17,7 +17,10 @@ pub enum Next {
 impl Next {
     /// Returns whether this step is part of a rolling restart.
     pub fn is_rolling_restart(&self) -> bool {
-        let Self::Do(Step::DeletePod { .. } | Step::MoveLeader { .. }, doing) = self else { return false };
+        let Self::Do(Step::DeletePod { .. } | Step::EvictPod { .. } | Step::MoveLeader { .. }, doing) = self
+        else {
+            return false;
+        };
         doing.why == Why::Rolling
     }
 }
@@ -41,6 +44,7 @@ pub enum Why {
     Restoring,
     Recovering,
     Adopting,
+    Expanding,
     Hibernated,
     Waiting,
 }
@@ -57,6 +61,7 @@ impl Why {
             Self::Restoring => "Restoring",
             Self::Recovering => "Recovering",
             Self::Adopting => "Adopting",
+            Self::Expanding => "Expanding",
             Self::Hibernated => "Hibernated",
             Self::Waiting => "Waiting",
         }
@@ -110,6 +115,11 @@ pub enum Step {
     },
     /// Deletes a pod with its normal grace period.
     DeletePod {
+        name: String,
+        uid: String,
+    },
+    /// Deletes a pod if its PodDisruptionBudget allows that, so that a node drain cannot stop another at the same time.
+    EvictPod {
         name: String,
         uid: String,
     },
@@ -180,6 +190,8 @@ pub enum Change {
     /// Marks the member to restart as a single-member cluster with its own data. Holds the new [`Epoch`], and the name
     /// of the EtcdRestore that requested it.
     Alone(Epoch, String),
+    /// The promoted member continues from the copy with the raised revision or, after this error, from its original data.
+    Raised(Result<(), String>),
     /// Marks the member for removal. The mark is never taken back, so the steps that delete the member's pod and PVC
     /// stay correct even if they are executed late.
     Leave,

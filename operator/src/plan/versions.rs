@@ -52,15 +52,22 @@ pub fn minor(version: &str) -> Option<u32> {
 /// Chooses the initial release. A cluster that adopts a StatefulSet starts with the version of the adopted members. A
 /// cluster that resumes from existing PVCs starts with the release that last ran on them.
 pub(super) fn first(world: &World) -> Option<Decision> {
-    if world.noted.release.is_some() {
+    // A new cluster has the version 3.0 until its members have agreed on one. Older operators recorded that.
+    let is_supported = |minor: &u32| *minor >= NEWEST[0].0;
+    if world.noted.release.as_ref().is_some_and(|release| minor(&release.version) != Some(0)) {
         return None;
     }
     let wanted = &world.wanted;
     let known = world.current().filter(|member| member.begun).filter_map(|member| member.release.as_ref());
+    let known = known.filter(|release| minor(&release.version) != Some(0));
     let known = known.max_by_key(|release| minor(&release.version)).filter(|known| {
         known.program != wanted.release.program || minor(&known.version) != minor(&wanted.release.version)
     });
-    let release = match (known, wanted.adopt, world.roster.as_ref().and_then(|roster| roster.minor)) {
+    let release = match (
+        known,
+        wanted.adopt,
+        world.roster.as_ref().and_then(|roster| roster.minor).filter(is_supported),
+    ) {
         (Some(known), ..) => known.clone(),
         (None, adopt, _) if !adopt || world.current().any(|member| member.begun) => wanted.release.clone(),
         (None, _, Some(minor)) => match between(wanted, &wanted.release, minor) {
@@ -70,7 +77,7 @@ pub(super) fn first(world: &World) -> Option<Decision> {
         (None, _, None) => {
             return Some(Decision::Hold(doing(
                 Why::Adopting,
-                "waiting until the members to adopt are reachable",
+                "waiting until the members to adopt are reachable, and have a cluster version of 3.5 or later",
             )));
         }
     };
@@ -123,12 +130,18 @@ pub(super) fn correct(world: &World) -> Option<Decision> {
         let says = |member: &&&Member| member.trouble().is_some_and(|trouble| kinds.contains(&trouble.kind));
         !tried.is_empty() && tried.iter().all(says)
     };
+    let lower_was_refused = members
+        .iter()
+        .filter_map(|member| member.trouble())
+        .any(|trouble| trouble.kind == TroubleKind::Newer);
     let release = match from.cmp(&to) {
         Ordering::Equal if now != wanted && (!stays || wanted.program == Program::Retcd) => wanted.clone(),
         _ if from < NEWEST[2].0 && all_say(&[TroubleKind::Newer]) => hop(from + 1)?,
         // A downgrade is wanted, and the current release does not start: its image cannot be pulled, or it crashes. Try
         // the next lower minor version.
-        Ordering::Greater if all_say(&[TroubleKind::Image, TroubleKind::Crash]) => hop(from - 1)?,
+        Ordering::Greater if !lower_was_refused && all_say(&[TroubleKind::Image, TroubleKind::Crash]) => {
+            hop(from - 1)?
+        }
         _ => return None,
     };
     let doing = doing(Why::Upgrading, format!("trying {}", describe(&release)));

@@ -1,7 +1,15 @@
 //! The planner's input, as plain data.
 
+use std::time::Duration;
+
+use doctor::state;
+
+use super::adoption::Adoption;
 use super::versions::Images;
 use crate::api::{Release, Start, names};
+
+/// etcd's default for `--quota-backend-bytes`.
+pub const DEFAULT_QUOTA_BYTES: u64 = 2 << 30;
 
 /// A counter that increases whenever the cluster restarts from other data, after a restore or a promotion. Only members
 /// of the current epoch run.
@@ -24,8 +32,11 @@ pub struct World {
     pub stray_pods: Vec<(String, String)>,
     /// The member list from a linearizable read. `None` if there is no quorum or no member is reachable.
     pub roster: Option<Roster>,
+    /// The members' own reports, which decide whether a member may be stopped.
+    pub state: state::Cluster,
     /// The replica count of the StatefulSet that is being adopted.
     pub adopted_pods: Option<i32>,
+    pub adoption: Adoption,
     /// The oldest EtcdRestore that has neither completed nor failed.
     pub order: Option<RestoreRequest>,
 }
@@ -75,6 +86,13 @@ pub struct Wanted {
     pub adopt: bool,
     /// Whether this cluster may proceed with a rolling restart. Only a limited number of clusters restart at a time.
     pub may_roll: bool,
+    /// The members that must stay stopped and keep their volumes.
+    pub fenced: Vec<String>,
+    /// The pods that the user allows to be stopped without a verdict.
+    pub allowed_stops: Vec<String>,
+    /// The quota, if `spec.flags` sets it. `u64::MAX` means that there is none.
+    pub quota_bytes: Option<u64>,
+    pub volume_bytes: u64,
 }
 
 /// The state that is persisted in the cluster's status.
@@ -108,6 +126,9 @@ pub struct Member {
     pub restore: Option<String>,
     pub filling: bool,
     pub alone: bool,
+    /// Whether the member was promoted, and its revision is still to be raised.
+    pub raising: bool,
+    pub raise_failure: Option<String>,
     /// Whether the member is marked for removal.
     pub leaving: bool,
     /// The program, version and image that the member was last started with.
@@ -116,6 +137,8 @@ pub struct Member {
     pub pod: Option<Pod>,
     /// The member's status response, if it is reachable.
     pub answer: Option<Answer>,
+    /// For how long this voter has not served.
+    pub absence: Option<Duration>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -146,8 +169,8 @@ pub enum Grow {
     UnderWay,
     /// The API server rejected the expansion with this message.
     Refused(String),
-    /// The PVC cannot be expanded and must be re-created: it was never bound, and its storage class is no longer the
-    /// one in the spec.
+    /// The PVC cannot be expanded and must be re-created: it was never bound, and its storage class or size is no
+    /// longer the one in the spec.
     Never,
 }
 
@@ -175,6 +198,15 @@ pub enum Run {
     Alone,
     /// Restores an archive onto the volume, and exits.
     Restore,
+    /// Copies the data of a promoted member to a directory with a raised revision, and exits.
+    Raise,
+}
+
+impl Run {
+    /// Returns whether the pod runs a tool instead of a member.
+    pub fn is_job(self) -> bool {
+        matches!(self, Self::Restore | Self::Raise)
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -216,6 +248,8 @@ pub enum TroubleKind {
     DiskFull,
     /// The member's data is damaged or missing.
     Data,
+    /// The member's data does not fit that of its peers. Either side may be the wanted one.
+    Refused,
     /// The member's data comes from a newer version.
     Newer,
     Crash,
@@ -320,6 +354,28 @@ impl World {
         self.roster.as_ref()?.peers.iter().filter(|_| member.epoch == self.epoch()).find(is_its)
     }
 
+    /// Returns the member that an entry of the member list belongs to.
+    pub fn member_of(&self, peer: &Peer) -> Option<&Member> {
+        self.current().find(|member| self.peer(member) == Some(peer))
+    }
+
+    /// Returns what a running member reports about itself.
+    pub fn state_of(&self, member: &Member) -> Option<&state::Member> {
+        self.state.member(member.answer.as_ref()?.id)
+    }
+
+    pub fn is_fenced(&self, member: &Member) -> bool {
+        self.wanted.fenced.contains(&member.name)
+    }
+
+    /// Returns whether the member serves clients. Without a member list, only its readiness probe shows that.
+    pub fn serves(&self, member: &Member) -> bool {
+        match self.roster {
+            Some(_) => self.peer(member).is_some_and(|peer| peer.serves),
+            None => member.is_ready(),
+        }
+    }
+
     /// Returns whether a quorum confirms that the member is no longer in the member list.
     pub fn was_removed(&self, member: &Member) -> bool {
         let is_current = member.epoch == self.epoch() && member.begun;
@@ -331,7 +387,8 @@ impl World {
         let peers = self.roster.iter().flat_map(|roster| &roster.peers).map(|peer| &peer.name);
         let members = self.members.iter().map(|member| &member.name);
         let strays = self.strays.iter().chain(self.stray_pods.iter().map(|(stray, _)| stray));
-        let taken: Vec<_> = peers.chain(members).chain(strays).chain(&self.taken).collect();
+        let taken: Vec<_> =
+            peers.chain(members).chain(strays).chain(&self.taken).chain(&self.wanted.fenced).collect();
         let mut names = (1..).map(|number| names::member(&self.cluster, number));
         names.find(|name| !taken.contains(&name)).expect("there are more numbers than members")
     }
@@ -341,9 +398,7 @@ impl World {
     /// read.
     pub fn is_without_quorum(&self) -> bool {
         let knows_one = |member: &Member| {
-            let is_ready =
-                member.pod.as_ref().is_some_and(|pod| pod.state == PodState::Running { ready: true });
-            is_ready || member.answer.as_ref().is_some_and(|answer| answer.leader != 0)
+            member.is_ready() || member.answer.as_ref().is_some_and(|answer| answer.leader != 0)
         };
         self.roster.is_none() && !self.current().any(knows_one)
     }
@@ -387,6 +442,20 @@ impl World {
 }
 
 impl Member {
+    pub fn is_ready(&self) -> bool {
+        self.pod
+            .as_ref()
+            .is_some_and(|pod| !pod.run.is_job() && pod.state == PodState::Running { ready: true })
+    }
+
+    /// Returns whether this voter has not served for longer than a restart takes. With the time that it takes to notice
+    /// a failure, each limit stays below a minute.
+    pub fn is_overdue(&self) -> bool {
+        // The pod of a lost node stays ready, so only the next periodic reconcile notices it.
+        let limit = if self.is_ready() { 10 } else { 35 };
+        self.absence >= Some(Duration::from_secs(limit))
+    }
+
     /// Returns whether the member's data is permanently lost, with its volume or through corruption.
     pub fn is_lost(&self) -> bool {
         let is_bad = self.trouble().is_some_and(|trouble| trouble.kind == TroubleKind::Data);
@@ -410,6 +479,7 @@ impl Member {
     pub fn run(&self) -> Run {
         match (self.filling, self.alone, self.start) {
             (true, ..) => Run::Restore,
+            _ if self.raising => Run::Raise,
             (_, true, _) => Run::Alone,
             (.., Start::New | Start::Join) if !self.voted && !self.joined => Run::First,
             _ => Run::Member,

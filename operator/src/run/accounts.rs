@@ -16,6 +16,7 @@ use super::context::Operator;
 use super::secrets::{Missing, Then, kept, make_root_password, read, read_own, value, version, write};
 use crate::api::{Access, Accounts, Auth, EtcdCluster, Permission, Role, names};
 use crate::objects::fingerprint;
+use crate::plan::report::Problem;
 
 const ROOT: &str = "root";
 /// A key in the Secret in which the operator keeps the applied root password. After authentication was disabled, this
@@ -60,6 +61,11 @@ async fn last_password(operator: &Operator, cluster: &EtcdCluster) -> Result<Opt
 /// Returns whether data from `epoch` may contain users that the operator created. If it does not, any users in the data
 /// were created by hand and must be kept.
 pub async fn may_have_ours(operator: &Operator, cluster: &EtcdCluster, epoch: i32) -> Result<bool, Failed> {
+    // A user has enabled authentication again since.
+    if cluster.status.as_ref().is_some_and(|status| status.manual_auth_epoch.is_some()) {
+        return Ok(false);
+    }
+
     let secret = kept(&cluster.name_any());
     if version(operator, cluster, &secret).is_none() {
         return Ok(false);
@@ -67,6 +73,33 @@ pub async fn may_have_ours(operator: &Operator, cluster: &EtcdCluster, epoch: i3
     let Some(contents) = read_own(operator, cluster, &secret).await? else { return Ok(false) };
     let ended = contents.get(ENDED).and_then(|ended| ended.parse::<i32>().ok());
     Ok(contents.contains_key("password") || ended.is_some_and(|ended| epoch < ended))
+}
+
+/// Returns the new value of `status.manualAuthEpoch`.
+pub fn manual_auth_epoch(cluster: &EtcdCluster, is_enabled: Option<bool>) -> Option<i32> {
+    let status =
+        cluster.status.as_ref().filter(|status| cluster.spec.auth.is_none() && status.accounts.is_none())?;
+    match is_enabled {
+        Some(true) => Some(status.epoch),
+        // Within one epoch, only a user can have disabled it.
+        Some(false) => status.manual_auth_epoch.filter(|epoch| *epoch < status.epoch),
+        None => status.manual_auth_epoch,
+    }
+}
+
+/// Reports that a restore has disabled authentication that was enabled without `spec.auth`.
+pub fn lost_authentication(cluster: &EtcdCluster, is_enabled: Option<bool>) -> Option<Problem> {
+    let text = "Authentication is disabled, because the restored data is from before it was enabled. Next: create the \
+                users and run `etcdctl auth enable` again, or set spec.auth";
+    let is_lost = is_enabled == Some(false) && manual_auth_epoch(cluster, is_enabled).is_some();
+    is_lost.then(|| Problem { reason: "AuthenticationLost", message: text.to_owned() })
+}
+
+/// Reports that the members require a login for which the operator has no password.
+pub fn missing_password() -> Problem {
+    let text = "Authentication is enabled, and the operator cannot log in. Next: set spec.auth.rootSecret to a Secret \
+                with the password of root";
+    Problem { reason: "MembersRefuse", message: text.to_owned() }
 }
 
 /// Applies the declared users and roles. Returns the new value of `status.accounts`, or `None` if nothing changed.
@@ -289,6 +322,17 @@ mod tests {
         assert!(!is_new("alice", &noted, &made(1, "a")));
         assert!(is_new("alice", &noted, &made(2, "a")) && is_new("alice", &noted, &made(1, "b")));
         assert_ne!(noted, made(2, "a"));
+    }
+
+    #[test]
+    fn authentication_that_a_restore_has_disabled_is_reported() {
+        for (epoch, is_enabled, is_lost) in
+            [(2, Some(false), true), (1, Some(false), false), (2, Some(true), false), (2, None, false)]
+        {
+            let cluster = serde_json::json!({"metadata": {}, "spec": {}, "status": {"epoch": epoch, "manualAuthEpoch": 1}});
+            let cluster = serde_json::from_value(cluster).expect("a cluster");
+            assert_eq!(lost_authentication(&cluster, is_enabled).is_some(), is_lost);
+        }
     }
 
     /// A password change invalidates the login, so any later request would be refused.

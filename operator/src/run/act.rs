@@ -8,7 +8,7 @@ use client::{Client, Error};
 use k8s_openapi::NamespaceResourceScope;
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
-use kube::api::{DeleteParams, Patch, PatchParams, PostParams, Preconditions};
+use kube::api::{DeleteParams, EvictParams, Patch, PatchParams, PostParams, Preconditions};
 use kube::{Api, Resource, ResourceExt as _};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -17,24 +17,24 @@ use std::fmt::Debug;
 
 use super::Failed;
 use super::context::Operator;
-use super::observe::{Objects, Seen, common, holds_data_of, is_of};
+use super::observe::{Objects, Seen, common, expansion, holds_data_of, is_of};
 use super::secrets::{Material, Missing};
 use super::upgrade_check::examine;
 use super::{accounts, credentials, pod_status, restore};
 use crate::api::{EtcdCluster, EtcdMember, EtcdMemberSpec, Program, Release, Settings, Start, names};
 use crate::objects::credentials::ArchiveSecret;
 use crate::objects::job::{self, Archive};
-use crate::objects::metadata;
 use crate::objects::pod::{DATA_DIR, Own};
 use crate::objects::volume::{VolumeRecord, is_copy, volume};
+use crate::objects::{metadata, promotion};
 use crate::plan::report::Problem;
 use crate::plan::versions::minor;
-use crate::plan::{Change, Member, Note, Run, Step};
+use crate::plan::{Change, Member, Note, Run, Step, raise_template};
 
 /// The result of a step.
 pub enum Outcome {
     Done,
-    /// etcd refuses the step for now.
+    /// etcd or a PodDisruptionBudget refuses the step for now.
     NotYet(String),
 }
 
@@ -60,6 +60,7 @@ pub fn name(step: &Step) -> &'static str {
         Step::DeleteVolume { .. } => "DeleteVolume",
         Step::CreatePod { .. } => "CreatePod",
         Step::DeletePod { .. } => "DeletePod",
+        Step::EvictPod { .. } => "EvictPod",
         Step::MarkVoter { .. } => "MarkVoter",
         Step::AddLearner { .. } => "AddLearner",
         Step::Promote { .. } => "Promote",
@@ -96,6 +97,8 @@ impl StepContext<'_> {
                     restore: restore.clone(),
                     filling,
                     alone: false,
+                    raising: false,
+                    raise_failure: None,
                     leaving: false,
                 };
                 return self.create_member(name, spec).await;
@@ -125,6 +128,7 @@ impl StepContext<'_> {
                 self.note_filled(name, uid).await?;
                 self.delete::<Pod>(name, only(uid)).await?;
             }
+            Step::EvictPod { name, uid } => return self.evict(name, uid).await,
             Step::MarkVoter { name } => {
                 let patch = json!({"metadata": {"labels": {names::ROLE: "voter"}}});
                 self.patch::<Pod>(name, patch).await?;
@@ -170,7 +174,7 @@ impl StepContext<'_> {
         let Some(memo) = VolumeRecord::of(volume) else {
             let text = format!(
                 "The contents of the PVC {name} are unknown, because its annotation {} is invalid. Next: run the operator version that wrote it, or \
-                 delete the PVC, which discards its data",
+                 correct the annotation",
                 names::MEMBER
             );
             return problem("NameTaken", text);
@@ -179,7 +183,7 @@ impl StepContext<'_> {
             let (was, next) = if memo.encrypted { ("with", "add") } else { ("without", "remove") };
             let text = format!(
                 "The volumes are from a cluster {was} tls. Next: to keep the data, delete this EtcdCluster, {next} \
-                 spec.tls in its manifest, and create it again. To discard all data instead, delete the PVCs"
+                 spec.tls in its manifest, and create it again. To start without that data, use another name"
             );
             return problem("NameTaken", text);
         }
@@ -221,7 +225,7 @@ impl StepContext<'_> {
             Some(other) if !is_its(&other, self.cluster) => {
                 let kind = K::kind(&());
                 let message = format!(
-                    "The {kind} {name} already exists and does not belong to this cluster. Next: delete it if it is not needed, or rename the cluster"
+                    "The {kind} {name} already exists and does not belong to this cluster. Next: find out what it belongs to, or rename the cluster"
                 );
                 Err(Missing::Problem(Problem { reason: "NameTaken", message }))
             }
@@ -238,6 +242,18 @@ impl StepContext<'_> {
             // The object has changed or was replaced in the meantime.
             Err(kube::Error::Api(status)) if status.code == 409 => Ok(()),
             deleted => Ok(deleted.map(drop)?),
+        }
+    }
+
+    async fn evict(&self, name: &str, uid: &str) -> Result<Outcome, Missing> {
+        let options = DeleteParams { preconditions: Some(only(uid)), ..DeleteParams::default() };
+        let parameters = EvictParams { delete_options: Some(options), ..EvictParams::default() };
+
+        match self.api::<Pod>().evict(name, &parameters).await.map_err(Failed::from) {
+            Err(failed) if failed.code() == 429 => Ok(Outcome::NotYet(failed.to_string())),
+            // The pod is gone or was replaced in the meantime.
+            Err(failed) if matches!(failed.code(), 404 | 409) => Ok(Outcome::Done),
+            evicted => Ok(evicted.map(|_| Outcome::Done)?),
         }
     }
 
@@ -326,6 +342,16 @@ impl StepContext<'_> {
                 spec.data_epoch = Some(spec.epoch);
                 (spec.alone, spec.epoch, spec.start) = (true, *epoch, Start::Recover);
                 spec.restore = Some(restore.clone());
+                spec.raising = true;
+            }
+            Change::Raised(outcome) => {
+                if outcome.is_ok() {
+                    spec.directory = Some(promotion::directory(&spec));
+                }
+                spec.raising = false;
+                spec.raise_failure = outcome.clone().err();
+                // The copy has a new member ID, and so has a directory that the user has salvaged.
+                spec.member_id = None;
             }
             Change::Leave => spec.leaving = true,
             Change::Joinable => spec.alone = false,
@@ -411,7 +437,8 @@ impl StepContext<'_> {
             Err(failed) if matches!(failed.code(), 403 | 422) => {
                 let (uid, refusal) =
                     (self.cluster.uid().unwrap_or_default(), (Instant::now(), failed.to_string()));
-                self.operator.remember(&uid, |memory| memory.refused.insert(name.to_owned(), refusal));
+                self.operator
+                    .remember(&uid, |memory| memory.refused.insert(expansion(self.cluster, name), refusal));
                 Ok(())
             }
             patched => Ok(patched?),
@@ -432,6 +459,14 @@ impl StepContext<'_> {
         if run == Run::Restore {
             return self.fill(record, release).await;
         }
+        if run == Run::Raise {
+            let image =
+                if release.program == Program::Retcd { &release.image } else { &world.wanted.images.retcd };
+            let template =
+                raise_template(&common(self.cluster, release, self.material).template(), record.spec.epoch);
+            return self.create(&promotion::pod(self.cluster, record, image, template), is_of).await;
+        }
+
         let before = Settings::noted(self.cluster).filter(|_| as_before);
         let applied = before.as_ref().map(|before| before.applied(self.cluster));
         let cluster = applied.as_ref().unwrap_or(self.cluster);
@@ -476,7 +511,12 @@ impl StepContext<'_> {
         let (program, version) = (Program::Retcd, release.version.clone());
         let release = Release { program, version, image: tools.image.to_owned() };
         self.update_volume_record(&record.name_any(), |memo| memo.release = Some(release)).await?;
-        let mut pod = job::restore(self.cluster, record, &point, archive, tools);
+
+        // The cluster's own archive may be from any epoch. Another archive holds no users of this cluster.
+        let had_users = point.url.is_none()
+            && self.seen.world.epoch() > 0
+            && accounts::may_have_ours(self.operator, self.cluster, 0).await?;
+        let mut pod = job::restore(self.cluster, record, &point, archive, tools, had_users);
         if let Some(secret) = secret {
             secret.apply(&mut pod, archive.url);
         }

@@ -287,9 +287,9 @@ fn judge(answers: Vec<Result<retcdpb::BackupStatusResponse, Error>>, now: Timest
         let errors = errors.join("; ");
         let next = match errors.contains(OTHER_CLUSTER) {
             true => {
-                "to keep the cluster's current data, change spec.backup.url. To discard the current data and restore \
-                 the archived data instead: (1) Add `restore: {ifArchiveHasData: true}` to the spec in your manifest. \
-                 (2) Delete this EtcdCluster and its PVCs. (3) Apply the manifest again"
+                "to keep the cluster's current data, change spec.backup.url. To return to the archived data \
+                 instead, run `kubectl etcd restore` with --to-time, --to-revision or --to-mark, which keeps the current \
+                 PVCs. With `restore: {ifArchiveHasData: true}`, a re-created cluster gets its data back automatically"
             }
             false if errors.contains(UNACCEPTED_TIMELINE) => {
                 "to keep the current data, use `kubectl exec` to run the `etcdutl backup accept` command above in a \

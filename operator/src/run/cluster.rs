@@ -10,7 +10,7 @@ use super::act::{self, Outcome, StepContext};
 use super::context::Operator;
 use super::observe::{self, Objects, Seen};
 use super::secrets::{self, Material, Missing};
-use super::{Failed, accounts, backup, log, placement, quotas, restore, services, status};
+use super::{Failed, accounts, backup, log, orphans, placement, quotas, restore, services, status};
 use crate::api::EtcdCluster;
 use crate::plan::report::{self, Finding, Problem};
 use crate::plan::{
@@ -19,8 +19,8 @@ use crate::plan::{
 
 /// The maximum number of steps in one reconcile, so that other clusters are not starved.
 const STEPS: usize = 40;
-/// The requeue interval of a settled cluster.
-const QUIET: Duration = Duration::from_secs(60);
+/// The requeue interval of a settled cluster. No event tells the operator of damage or of a member that hangs.
+const QUIET: Duration = Duration::from_secs(30);
 /// The shortest and the longest requeue interval while a change is in progress.
 const SOON: Duration = Duration::from_secs(1);
 const LATER: Duration = Duration::from_secs(15);
@@ -39,25 +39,32 @@ pub async fn reconcile(operator: &Operator, cluster: &EtcdCluster) -> Result<Act
         return Ok(Action::await_change());
     }
     operator.remember(&uid, |memory| memory.refused.retain(|_, (since, _)| since.elapsed() < REFUSED_FOR));
+    orphans::reclaim(operator, cluster).await?;
+
     let objects = Objects::cached(operator, cluster);
     let mut pass = Reconcile::new(operator, cluster.clone(), objects, Carried::default()).await?;
     if let (Next::Do(..), false) = (&pass.next, cluster.spec.paused) {
         pass = pass.again().await?;
         for _ in 0..STEPS {
             let Next::Do(step, doing) = pass.next.clone() else { break };
-            // Update the status first, so that users see why the step happens.
-            pass.report().await?;
-            if let Err(problem) = pass.take(&step, &doing.text).await? {
-                // The step failed. If it can be skipped, plan again without it, because another step may resolve the
-                // problem.
-                if pass.before.set_aside(&step, &problem) {
-                    pass = pass.again().await?;
-                    continue;
-                }
-                pass.problems.push(problem);
+
+            // Update the status first, so that users see why the step happens. But only the end of the reconcile shows
+            // whether a reported problem is gone, because it may be that a step fails.
+            if status::reason(&pass.cluster, "Degraded").is_none_or(|reason| reason == "Healthy") {
                 pass.report().await?;
-                pass.report_members().await?;
-                return Ok(Action::requeue(RETRY));
+            }
+
+            match pass.take(&step, &doing.text).await? {
+                Ok(Outcome::Done) => {}
+                Ok(Outcome::NotYet(_)) => break,
+                // Plan again without the failed step, because another step may resolve the problem.
+                Err(problem) if pass.before.set_aside(&step, &problem) => {}
+                Err(problem) => {
+                    pass.problems.push(problem);
+                    pass.report().await?;
+                    pass.report_members().await?;
+                    return Ok(Action::requeue(RETRY));
+                }
             }
             pass = pass.again().await?;
         }
@@ -78,8 +85,6 @@ struct Carried {
     /// Members whose pod or PVC the API server rejected.
     no_pod: BTreeMap<String, Problem>,
     no_volume: BTreeMap<String, Problem>,
-    /// The last logged message about a step that etcd refused. It is kept so that the same message is not logged again.
-    not_yet: String,
     last: Option<Step>,
 }
 
@@ -182,14 +187,6 @@ impl<'a> Reconcile<'a> {
             }
         };
         let mut seen = observe::observe(operator, &cluster, &objects, material.as_ref()).await?;
-        if !cluster.spec.paused {
-            let voters = seen.world.roster.as_ref().map_or(0, |roster| roster.voters().count());
-            if let Err(missing) = services::keep(operator, &cluster, voters).await {
-                note(missing)?;
-            }
-        }
-        problems.extend(material.iter().flat_map(|material| material.problem.clone()));
-        problems.extend(seen.problems.iter().cloned());
         before.pretend(&mut seen.world);
         let mut next = match (operator.next(&cluster, &mut seen.world), &before.unfit) {
             (Next::Settled, Some(problem)) => {
@@ -197,13 +194,22 @@ impl<'a> Reconcile<'a> {
             }
             (next, _) => next,
         };
+        // This precedes the step, so that the budget is closed before a restarted pod can become ready.
+        if !cluster.spec.paused
+            && let Err(missing) = services::keep(operator, &cluster, &seen.world, &next).await
+        {
+            note(missing)?;
+        }
+        problems.extend(material.iter().flat_map(|material| material.problem.clone()));
+        problems.extend(seen.problems.iter().cloned());
+
         let uid = cluster.uid().unwrap_or_default();
         if let Next::Do(step, doing) = &mut next
             && let Some(reason) = operator.remember(&uid, |memory| memory.lasting_refusal(act::name(step)))
         {
             let cluster = cluster.name_any();
             doing.text +=
-                &format!(". etcd keeps refusing: {reason}. Next: run `kubectl etcd doctor {cluster}`");
+                &format!(". This keeps being refused: {reason}. Next: run `kubectl etcd doctor {cluster}`");
         }
         problems.extend(before.problems().cloned());
         Ok(Self {
@@ -233,7 +239,7 @@ impl<'a> Reconcile<'a> {
     }
 
     /// Executes a step. The inner error is a problem to report to the user.
-    async fn take(&mut self, step: &Step, text: &str) -> Result<Result<(), Problem>, Failed> {
+    async fn take(&mut self, step: &Step, text: &str) -> Result<Result<Outcome, Problem>, Failed> {
         let (operator, cluster) = (self.operator, &self.cluster);
         let context = StepContext {
             operator,
@@ -258,28 +264,29 @@ impl<'a> Reconcile<'a> {
                 // busy loop.
                 if self.before.last.as_ref() == Some(step) {
                     tokio::time::sleep(SOON).await;
-                    return Ok(Ok(()));
+                    return Ok(Ok(Outcome::Done));
                 }
                 log::info(&log::name(cluster), &format!("{name}: {text}"));
                 if !matches!(step, Step::Note(_) | Step::ChangeMember { .. }) {
                     operator.publish_event(cluster, false, name, text).await;
                 }
                 self.before.last = Some(step.clone());
-                return Ok(Ok(()));
+                return Ok(Ok(Outcome::Done));
             }
             Ok(Outcome::NotYet(reason)) => {
-                tokio::time::sleep(SOON / 2).await;
                 let said = format!("{name}: {text}; not yet: {reason}");
-                if self.before.not_yet != said {
+                let uid = cluster.uid().unwrap_or_default();
+                if operator
+                    .remember(&uid, |memory| std::mem::replace(&mut memory.not_yet, said.clone()) != said)
+                {
                     log::info(&log::name(cluster), &said);
-                    self.before.not_yet = said;
                 }
-                return Ok(Ok(()));
+                return Ok(Ok(Outcome::NotYet(reason)));
             }
             Err(Missing::Problem(problem)) => problem,
             // The write conflicted with a concurrent change. This is not an error: the cluster is observed again and
             // the step is planned again.
-            Err(Missing::Failed(failed)) if failed.code() == 409 => return Ok(Ok(())),
+            Err(Missing::Failed(failed)) if failed.code() == 409 => return Ok(Ok(Outcome::Done)),
             Err(Missing::Failed(failed)) if failed.is_namespace_leaving() => return Err(failed),
             Err(Missing::Failed(failed)) => refused(name, &failed),
         };
@@ -307,7 +314,10 @@ impl<'a> Reconcile<'a> {
             }
         }
         self.quotas = quotas::settle(operator, cluster, &link).await;
-        if self.next != Next::Settled || !self.seen.world.is_complete() {
+
+        // An expansion that never finishes must not let the CA expire.
+        let is_settled = matches!(self.next, Next::Settled | Next::Wait(Doing { why: Why::Expanding, .. }));
+        if !is_settled || !self.seen.world.is_complete() {
             return Ok(false);
         }
         let members: Vec<_> = self.seen.world.current().map(|member| member.name.clone()).collect();
@@ -370,6 +380,10 @@ impl<'a> Reconcile<'a> {
 
     /// Returns the requeue interval, which grows the longer the cluster waits for the same thing.
     fn pause(&self) -> Duration {
+        if self.seen.world.current().any(|member| member.absence.is_some() && !member.is_overdue()) {
+            return SOON * 2;
+        }
+
         let text = match &self.next {
             Next::Settled if self.problems.is_empty() && !self.is_behind => return QUIET,
             Next::Settled => "problems".to_owned(),
@@ -388,6 +402,6 @@ impl<'a> Reconcile<'a> {
             memory.waits = Some((text, since));
             since.elapsed()
         });
-        (waited / 8).clamp(SOON, LATER)
+        (waited / 20).clamp(SOON, LATER)
     }
 }

@@ -73,7 +73,7 @@ pub struct Memory {
     pub link: Option<Arc<Link>>,
     /// The fingerprint of the Services and the PodDisruptionBudget that were last applied.
     pub standing: String,
-    /// PVCs whose expansion was rejected, with the time and the reason.
+    /// The expansions of PVCs that were rejected, with the time and the reason.
     pub refused: BTreeMap<String, (Instant, String)>,
     /// The step that etcd currently refuses, the reason, and the time of the first refusal.
     refusal: Option<(&'static str, String, Instant)>,
@@ -92,6 +92,8 @@ pub struct Memory {
     /// Set if another operator installation manages the cluster. It holds the renewal time in that installation's
     /// Lease, and the time at which this process first saw that value.
     pub other: Option<(Option<MicroTime>, Instant)>,
+    /// The last logged message about a refused step, so that it is not logged again.
+    pub not_yet: String,
     /// The message of the last warning event.
     pub told: String,
 }

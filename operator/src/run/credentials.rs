@@ -56,7 +56,7 @@ impl Credentials {
     /// Whether `pod` should be re-created to get the Secret's current contents. `seen` describes the same pod.
     pub fn are_outdated_in(&self, cluster: &EtcdCluster, pod: &Pod, seen: &plan::Pod) -> bool {
         let secret = if seen.run == Run::Restore { &self.restore } else { &self.backup };
-        let Some(secret) = secret else { return false };
+        let Some(secret) = secret.as_ref().filter(|_| seen.run != Run::Raise) else { return false };
         let made_with = pod.annotations().get(names::CREDENTIALS);
         if made_with == Some(&secret.fingerprint) {
             return false;

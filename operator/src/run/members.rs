@@ -24,9 +24,9 @@ use crate::objects::certificate::Pair;
 use crate::plan::versions::minor;
 
 /// The timeout of one request to a member.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
-/// The maximum size of a `/version` response, in bytes.
-const MAX_RESPONSE_BYTES: usize = 4096;
+pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
+/// The maximum size of a `/version` or `/metrics` response, in bytes.
+const MAX_RESPONSE_BYTES: usize = 16 << 20;
 
 /// A member to connect to.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -77,6 +77,8 @@ pub struct Responses {
     pub answers: BTreeMap<String, pb::StatusResponse>,
     /// The member list from a linearizable read.
     pub list: Option<pb::MemberListResponse>,
+    /// Whether the members require a login, and the operator has no password.
+    pub needs_password: bool,
 }
 
 impl Link {
@@ -143,6 +145,10 @@ impl Link {
         if self.config.password.is_some() && self.each.iter().zip(&answers).any(could_check) {
             self.is_old.store(true, Ordering::Relaxed);
         }
+        let mut errors = answers.iter().filter_map(|answer| answer.as_ref().err());
+        let needs_password =
+            self.config.password.is_none() && errors.any(|error| doctor::is_refusal(&error.to_string()));
+
         let answers = self.each.iter().zip(answers).enumerate();
         let answers: Vec<_> =
             answers.filter_map(|(index, (member, answer))| Some((index, member, answer.ok()?))).collect();
@@ -169,7 +175,7 @@ impl Link {
             }
         }
         let answers = answers.into_iter().map(|(_, member, status)| (member.name.clone(), status));
-        Responses { answers: answers.collect(), list }
+        Responses { answers: answers.collect(), list, needs_password }
     }
 
     /// Returns the minor number of the cluster version.
@@ -177,7 +183,7 @@ impl Link {
         let (count, speaker) = (self.config.targets.len(), self.speaker.load(Ordering::Relaxed));
         for step in 0..count {
             let target = &self.config.targets[(speaker + step) % count];
-            if let Ok(Some(minor)) = tokio::time::timeout(REQUEST_TIMEOUT, self.agreed_at(target)).await {
+            if let Some(minor) = self.agreed_at(target).await {
                 return Some(minor);
             }
         }
@@ -185,10 +191,21 @@ impl Link {
     }
 
     async fn agreed_at(&self, target: &Target) -> Option<u32> {
-        match self.config.tls {
-            Some(_) => agreed(self.encrypted(target, "http/1.1").await?, &target.host).await,
-            None => agreed(dial(target).await?, &target.host).await,
-        }
+        let versions: serde_json::Value =
+            serde_json::from_str(&self.page(&target.name, "/version").await?).ok()?;
+        minor(versions["etcdcluster"].as_str()?)
+    }
+
+    /// Fetches an HTTP page from a member's client port.
+    pub(super) async fn page(&self, name: &str, path: &str) -> Option<String> {
+        let target = self.config.targets.iter().find(|target| target.name == name)?;
+        let page = async {
+            match self.config.tls {
+                Some(_) => get(self.encrypted(target, "http/1.1").await?, &target.host, path).await,
+                None => get(dial(target).await?, &target.host, path).await,
+            }
+        };
+        tokio::time::timeout(REQUEST_TIMEOUT, page).await.ok()?
     }
 
     /// Returns the certificate that a member presents.
@@ -253,14 +270,12 @@ async fn dial(target: &Target) -> Option<TcpStream> {
     TcpStream::connect((target.address.as_str(), port)).await.ok()
 }
 
-/// Reads the minor cluster version from a member's `/version` endpoint.
-async fn agreed<S>(stream: S, host: &str) -> Option<u32>
+async fn get<S>(stream: S, host: &str, path: &str) -> Option<String>
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
-    let response = client::http1::get(stream, host, "/version", MAX_RESPONSE_BYTES).await.ok()?;
-    let versions: serde_json::Value = serde_json::from_slice(response.body()).ok()?;
-    minor(versions["etcdcluster"].as_str()?)
+    let response = client::http1::get(stream, host, path, MAX_RESPONSE_BYTES).await.ok()?;
+    response.status().is_success().then(|| String::from_utf8_lossy(response.body()).into_owned())
 }
 
 fn connector(config: &ConnectionSettings, dir: &Path) -> Result<Option<tls::Connector>, String> {

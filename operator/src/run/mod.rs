@@ -5,6 +5,7 @@
 
 mod accounts;
 mod act;
+mod adopted;
 mod backup;
 mod caches;
 mod certificates;
@@ -20,10 +21,12 @@ pub(crate) mod metrics;
 #[cfg(test)]
 mod mock;
 mod observe;
+mod orphans;
 mod ownership;
 mod placement;
 mod pod_status;
 mod quotas;
+mod reports;
 mod restore;
 mod secrets;
 mod services;
@@ -63,7 +66,10 @@ const REST: Duration = Duration::from_secs(10);
 /// # Errors
 /// Fails if the Kubernetes client cannot be configured, the port is in use, or the Lease is lost.
 pub async fn run(settings: Settings, mut stop: watch::Receiver<bool>) -> anyhow::Result<()> {
-    let client = kube::Client::try_default().await?;
+    // The client would repeat a refused eviction for minutes, long after the verdict that allowed it.
+    let mut config = kube::Config::infer().await?;
+    config.default_retry = false;
+    let client = kube::Client::try_from(config)?;
     let metrics = Arc::new(metrics::Metrics::default());
     let web = web::serve(&settings.listen, metrics.clone()).await?;
     tokio::spawn(web);

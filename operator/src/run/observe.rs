@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
+use cli::size::Size;
 use client::proto::etcdserverpb as pb;
 use jiff::Timestamp;
-use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, PersistentVolumeClaimSpec, Pod};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
@@ -13,12 +14,13 @@ use kube::api::ListParams;
 use kube::{Api, Resource, ResourceExt as _};
 
 use super::Failed;
+use super::adopted::{Adopted, adoption};
 use super::context::Operator;
 use super::credentials::Credentials;
 use super::members::{ConnectionSettings, Link, Responses, Target};
 use super::secrets::Material;
-use super::{pod_status, restore};
-use crate::api::{Adopt, EtcdCluster, EtcdMember, EtcdRestore, Program, Release, Settings, names};
+use super::{accounts, pod_status, reports, restore};
+use crate::api::{EtcdCluster, EtcdMember, EtcdRestore, Program, Release, Settings, names};
 use crate::objects::job;
 use crate::objects::pod::{Common, run_of};
 use crate::objects::volume::{VolumeRecord, bytes, is_copy};
@@ -99,12 +101,6 @@ fn is_for(restore: &EtcdRestore, cluster: &EtcdCluster) -> bool {
     restore.namespace() == cluster.namespace() && restore.spec.cluster == cluster.name_any()
 }
 
-/// Returns `spec.adopt` while the adoption is incomplete.
-fn adoption(cluster: &EtcdCluster) -> Option<&Adopt> {
-    let is_finished = cluster.status.as_ref().is_some_and(|status| status.adopted);
-    cluster.spec.adopt.as_ref().filter(|_| !is_finished)
-}
-
 /// Returns whether an object is owned by this cluster, and not by an earlier one with the same name.
 pub fn is_of<K: Resource>(object: &K, cluster: &EtcdCluster) -> bool {
     let uid = cluster.uid();
@@ -145,10 +141,10 @@ pub async fn observe(
     if members.iter().any(needs_password_argument) {
         operator.remember(&cluster.uid().unwrap_or_default(), |memory| memory.has_old_tools = true);
     }
-    let wanted = wanted(operator, cluster, objects, &noted, material);
+    let wanted = wanted(operator, cluster, objects, &adopted, &noted, material);
     members.sort_by_key(|member| names::number(&cluster.name_any(), &member.name));
-    // Members of earlier epochs are not queried.
-    let is_current = |member: &Member| member.epoch == noted.epoch && !member.filling;
+    // Members of earlier epochs are not queried. The pod of a member that has just been promoted still belongs to one.
+    let is_current = |member: &Member| member.epoch == noted.epoch && !member.filling && !member.raising;
     let speaks = |pod: &Pod| members.iter().any(|member| member.name == pod.name_any() && is_current(member));
     let pods = objects.pods.iter().filter(|pod| speaks(pod));
     let mut targets: Vec<_> = pods.filter_map(|pod| target(pod)).collect();
@@ -167,6 +163,17 @@ pub async fn observe(
     };
     problems.extend(discard_other_clusters(cluster, &mut responses));
     problems.extend(alarm(cluster, &responses));
+
+    let mut state = match &link {
+        Some(link) => reports::collect(link, &responses).await,
+        None => doctor::state::Cluster::default(),
+    };
+    if responses.needs_password {
+        state.is_auth_enabled = Some(true);
+        problems.push(accounts::missing_password());
+    }
+    problems.extend(accounts::lost_authentication(cluster, state.is_auth_enabled));
+
     for member in &mut members {
         member.answer = responses.answers.get(&member.name).map(answer);
     }
@@ -200,7 +207,7 @@ pub async fn observe(
         .iter()
         .filter(|pod| !leaving(pod))
         .map(|pod| (pod.name_any(), pod.uid().unwrap_or_default()));
-    let world = World {
+    let mut world = World {
         cluster: cluster.name_any(),
         stray_pods: pods.filter(|(name, _)| is_stray_pod(name)).collect(),
         wanted,
@@ -209,10 +216,28 @@ pub async fn observe(
         strays,
         taken,
         roster,
+        state,
         adopted_pods: adopted.replicas,
-        order: restore::order(cluster, &objects.restores),
+        adoption: adopted.comparison,
+        order: restore::order(cluster, objects),
     };
+    for index in 0..world.members.len() {
+        world.members[index].absence = absence(&world, objects, &world.members[index]);
+    }
     Ok(Seen { world, link, cluster_id, credentials, problems })
+}
+
+/// Returns for how long a voter has not served. The start is in the member's status, so it outlasts pods and operators.
+fn absence(world: &World, objects: &Objects, member: &Member) -> Option<Duration> {
+    let should_serve =
+        member.voted && member.epoch == world.epoch() && world.wanted.size > 0 && !world.was_removed(member);
+    if !should_serve || world.serves(member) {
+        return None;
+    }
+
+    let record = objects.members.iter().find(|record| record.name_any() == member.name)?;
+    let since = record.status.as_ref().and_then(|status| status.not_serving_since.as_ref());
+    Some(since.and_then(|since| Timestamp::now().duration_since(since.0).try_into().ok()).unwrap_or_default())
 }
 
 fn noted(cluster: &EtcdCluster, material: Option<&Material>) -> Noted {
@@ -267,6 +292,7 @@ fn wanted(
     operator: &Operator,
     cluster: &EtcdCluster,
     objects: &Objects,
+    adopted: &Adopted,
     noted: &Noted,
     material: Option<&Material>,
 ) -> Wanted {
@@ -275,6 +301,12 @@ fn wanted(
     let release = images.release(spec.program, &spec.version, spec.image.as_deref());
     let now = noted.release.as_ref().unwrap_or(&release);
     let has_old_tools = operator.remember(&cluster.uid().unwrap_or_default(), |memory| memory.has_old_tools);
+
+    let fenced = cluster.annotations().get(names::FENCED).into_iter().flat_map(|list| list.split(','));
+    let pods = objects.pods.iter().map(|pod| &**pod).chain(&adopted.pods);
+    let allowed =
+        pods.filter(|pod| pod.annotations().get(names::ALLOW_STOP).is_some_and(|value| value == "true"));
+
     Wanted {
         size: usize::try_from(spec.size).unwrap_or(0),
         template: is_complete(cluster, material).then(|| common(cluster, now, material).template()),
@@ -285,8 +317,21 @@ fn wanted(
         restore: spec.restore.is_some(),
         adopt: adoption(cluster).is_some(),
         may_roll: true,
+        fenced: fenced.map(|name| name.trim().to_owned()).filter(|name| !name.is_empty()).collect(),
+        allowed_stops: allowed.map(|pod| pod.name_any()).collect(),
+        quota_bytes: spec.flags.get("quota-backend-bytes").map(|value| quota_bytes(value)),
+        volume_bytes: bytes(&spec.storage.size),
         release,
         images,
+    }
+}
+
+/// Interprets `--quota-backend-bytes`: a negative value means no quota, and 0 the default.
+fn quota_bytes(value: &str) -> u64 {
+    match Size::parse(value) {
+        _ if value.starts_with('-') => u64::MAX,
+        Ok(Size::Bytes(bytes @ 1..)) => bytes,
+        _ => plan::DEFAULT_QUOTA_BYTES,
     }
 }
 
@@ -324,6 +369,8 @@ fn member(
         restore: spec.restore.clone(),
         filling: spec.filling,
         alone: spec.alone,
+        raising: spec.raising,
+        raise_failure: spec.raise_failure.clone(),
         leaving: spec.leaving,
         release: volume.and_then(|volume| VolumeRecord::of(volume)?.release),
         volume: match volume {
@@ -335,6 +382,7 @@ fn member(
         },
         pod: pod.map(|pod| self::pod(cluster, credentials, pod)),
         answer: None,
+        absence: None,
         name,
     }
 }
@@ -355,22 +403,30 @@ fn volume(operator: &Operator, cluster: &EtcdCluster, volume: &PersistentVolumeC
     let requested = size(spec.and_then(|spec| spec.resources.as_ref()?.requests.as_ref())).unwrap_or(0);
     let there = size(volume.status.as_ref().and_then(|status| status.capacity.as_ref()));
     let refusal = operator.remember(&cluster.uid().unwrap_or_default(), |memory| {
-        memory.refused.get(&volume.name_any()).map(|(_, reason)| reason.clone())
+        memory.refused.get(&expansion(cluster, &volume.name_any())).map(|(_, reason)| reason.clone())
     });
+    let wanted = bytes(&cluster.spec.storage.size);
     let grow = match refusal {
-        _ if has_wrong_class(volume, cluster) => Grow::Never,
-        _ if requested >= bytes(&cluster.spec.storage.size) => match there {
-            Some(there) if (1..requested).contains(&there) => Grow::UnderWay,
-            _ => Grow::Done,
-        },
+        _ if is_waiting_for_wrong_volume(volume, cluster, requested != wanted) => Grow::Never,
+        _ if there.filter(|there| *there > 0).unwrap_or(requested) >= wanted => Grow::Done,
+        _ if requested == wanted => Grow::UnderWay,
         Some(reason) => Grow::Refused(reason),
         None => Grow::Wanted,
     };
     Volume::Here { uid, grow }
 }
 
-/// Returns whether a PVC is waiting for an empty volume of a storage class that is no longer the desired one.
-fn has_wrong_class(volume: &PersistentVolumeClaim, cluster: &EtcdCluster) -> bool {
+/// Identifies the expansion of a PVC to the desired size. A refusal says nothing about another size.
+pub fn expansion(cluster: &EtcdCluster, volume: &str) -> String {
+    format!("{volume} to {}", cluster.spec.storage.size)
+}
+
+/// Returns whether a PVC is waiting for an empty volume of a storage class or a size that is no longer the desired one.
+fn is_waiting_for_wrong_volume(
+    volume: &PersistentVolumeClaim,
+    cluster: &EtcdCluster,
+    has_other_size: bool,
+) -> bool {
     let phase = volume.status.as_ref().and_then(|status| status.phase.as_deref());
     let is_empty = |spec: &&PersistentVolumeClaimSpec| {
         spec.volume_name.is_none() && spec.data_source.is_none() && spec.data_source_ref.is_none()
@@ -384,7 +440,7 @@ fn has_wrong_class(volume: &PersistentVolumeClaim, cluster: &EtcdCluster) -> boo
         // difference. The PVC is then re-created needlessly, but only once.
         None => spec.storage_class_name.as_deref() != Some(wanted),
     };
-    phase == Some("Pending") && is_other
+    phase == Some("Pending") && (is_other || has_other_size)
 }
 
 fn pod(cluster: &EtcdCluster, credentials: &Credentials, pod: &Pod) -> plan::Pod {
@@ -443,7 +499,7 @@ async fn link(
         tls: material.map(|material| (material.own.clone(), material.trusted.clone())),
         password: match material {
             Some(Material { is_root: true, .. }) => None,
-            _ => super::accounts::root_password(operator, cluster).await,
+            _ => accounts::root_password(operator, cluster).await,
         },
     };
     if let Some(link) =
@@ -507,45 +563,6 @@ fn roster(
         minor: None,
         storage_minor: statuses().filter_map(|status| minor(&status.storage_version)).max(),
         downgrade: downgrade.and_then(|info| minor(&info.target_version)),
-    }
-}
-
-/// The StatefulSet that is being adopted.
-#[derive(Default)]
-struct Adopted {
-    replicas: Option<i32>,
-    pods: Vec<Pod>,
-    problem: Option<Problem>,
-}
-
-impl Adopted {
-    async fn find(operator: &Operator, cluster: &EtcdCluster) -> Result<Self, Failed> {
-        let Some(adopt) = adoption(cluster) else { return Ok(Self::default()) };
-        let namespace = cluster.namespace().unwrap_or_default();
-        let sets: Api<StatefulSet> = Api::namespaced(operator.client.clone(), &namespace);
-        let Some(set) = sets.get_opt(&adopt.stateful_set).await? else { return Ok(Self::default()) };
-        let spec = set.spec;
-        let retention = spec.persistent_volume_claim_retention_policy.as_ref();
-        if retention.is_some_and(|retention| retention.when_scaled.as_deref() == Some("Delete")) {
-            let name = &adopt.stateful_set;
-            let message = format!(
-                "The StatefulSet {name} deletes volumes when it is scaled down. Next: set its \
-                 persistentVolumeClaimRetentionPolicy.whenScaled to Retain"
-            );
-            let problem = Some(Problem { reason: "StepFailed", message });
-            return Ok(Self { problem, ..Self::default() });
-        }
-        let labels: BTreeMap<_, _> = spec.selector.match_labels.unwrap_or_default();
-        let selector =
-            labels.iter().map(|(key, value)| format!("{key}={value}")).collect::<Vec<_>>().join(",");
-        let pods: Api<Pod> = Api::namespaced(operator.client.clone(), &namespace);
-        let pods = pods.list(&ListParams::default().labels(&selector)).await?.items;
-        let is_its = |pod: &Pod| {
-            pod.owner_references()
-                .iter()
-                .any(|owner| owner.kind == "StatefulSet" && owner.name == adopt.stateful_set)
-        };
-        Ok(Self { replicas: spec.replicas, pods: pods.into_iter().filter(is_its).collect(), problem: None })
     }
 }
 

@@ -1,5 +1,7 @@
 //! Interprets a pod's status: whether it is running and, if not, why.
 
+use std::ops::Range;
+
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{
     ContainerState, ContainerStateTerminated, ContainerStatus, Pod, PodCondition, PodStatus,
@@ -26,9 +28,23 @@ const LONGEST_END: usize = 2040;
 const NO_REASON: &str = "the container exited with code";
 const SLOW: &str = "the node has not started the pod yet: run `kubectl describe pod` to see why";
 /// The containers that the operator puts into pods.
-const CONTAINERS: [&str; 4] = ["restore", "password", "verify", "etcd"];
+const CONTAINERS: [&str; 5] = ["restore", "raise", "password", "verify", "etcd"];
 
-/// Parts of the errors, from retcd and upstream etcd, which mean that a member's data is damaged or missing.
+/// The reason codes of a member whose data does not fit that of its peers.
+const REFUSALS: [&str; 10] = [
+    "address-in-use",
+    "cluster-running",
+    "corruption-check",
+    "directory-in-use",
+    "left-out",
+    "other-cluster",
+    "other-data",
+    "outvoted",
+    "restored-alone",
+    "unknown-members",
+];
+/// Parts of the errors which mean that a member's data is damaged or missing. They apply only to an exit without a reason
+/// code, as of upstream etcd and older retcd releases.
 const DATA: [&str; 11] = [
     "has already been bootstrapped",
     "the database is damaged",
@@ -141,6 +157,17 @@ pub fn has_fetched(pod: &Pod) -> bool {
     before.into_iter().any(|container| container.name == "restore" && is_done(container))
 }
 
+/// Returns the period in which the pod's restore container has run so far.
+pub fn download(pod: &Pod, now: Timestamp) -> Option<Range<Timestamp>> {
+    let mut containers = pod.status.as_ref()?.init_container_statuses.iter().flatten();
+    let state = containers.find(|container| container.name == "restore")?.state.as_ref()?;
+
+    match &state.terminated {
+        Some(end) => Some(end.started_at.as_ref()?.0..end.finished_at.as_ref()?.0),
+        None => Some(state.running.as_ref()?.started_at.as_ref()?.0..now),
+    }
+}
+
 fn is_done(container: &ContainerStatus) -> bool {
     let terminated = container.state.as_ref().and_then(|state| state.terminated.as_ref());
     terminated.is_some_and(|end| end.exit_code == 0)
@@ -178,23 +205,41 @@ fn trouble_of(end: &ContainerStateTerminated, run: Run) -> Trouble {
         return Trouble { kind: TroubleKind::Memory, text };
     }
     let said = end.message.as_deref().unwrap_or_default();
-    let word = if run == Run::Restore { plain(said) } else { exit_cause(said) };
+    let word = if run.is_job() { plain(said) } else { exit_cause(said) };
     // Exit codes 137 and 143 mean SIGKILL and SIGTERM. The last output of a killed process does not explain its exit,
     // so report only the code.
     let Some(word) = word.filter(|_| !matches!(end.exit_code, 137 | 143)) else {
         return Trouble { kind: TroubleKind::Crash, text: format!("{NO_REASON} {}", end.exit_code) };
     };
-    let kind = match () {
-        () if word.to_lowercase().contains("no space left on device") => TroubleKind::DiskFull,
-        () if run == Run::Restore && word.contains(FULL) => TroubleKind::Data,
-        () if run == Run::Restore => TroubleKind::Crash,
-        () if word.contains(NEWER) => TroubleKind::Newer,
-        () if word.contains(REPAIRS) || word.contains(CATCHES_UP) => TroubleKind::Crash,
-        () if DATA.iter().any(|text| word.contains(text)) => TroubleKind::Data,
-        () if run == Run::Member && word.contains(EMPTY) => TroubleKind::Data,
-        () => TroubleKind::Crash,
+    let kind = match reason_code(said).as_deref() {
+        Some("disk-full") => TroubleKind::DiskFull,
+        _ if word.to_lowercase().contains("no space left on device") => TroubleKind::DiskFull,
+        _ if run == Run::Restore && word.contains(FULL) => TroubleKind::Data,
+        _ if run.is_job() => TroubleKind::Crash,
+        Some("damaged" | "emptied") => TroubleKind::Data,
+        Some(code) if REFUSALS.contains(&code) => TroubleKind::Refused,
+        // The codes for these two errors also cover other causes.
+        _ if word.contains(NEWER) => TroubleKind::Newer,
+        Some("join-failed") | None if run == Run::Member && word.contains(EMPTY) => TroubleKind::Data,
+        None if word.contains(REPAIRS) || word.contains(CATCHES_UP) => TroubleKind::Crash,
+        None if DATA.iter().any(|text| word.contains(text)) => TroubleKind::Data,
+        _ => TroubleKind::Crash,
     };
     Trouble { kind, text: shortened(&word) }
+}
+
+/// Returns the reason code in the record with which a member has exited.
+fn reason_code(said: &str) -> Option<String> {
+    Some(exit_record(said)?["reason-code"].as_str()?.to_owned())
+}
+
+fn exit_record(said: &str) -> Option<Value> {
+    let mut records = said.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
+    records.rfind(|record| {
+        matches!(record["level"].as_str(), Some("fatal" | "panic"))
+            || record["msg"] == "failed to verify flags"
+            || record.get("exit-status").is_some()
+    })
 }
 
 /// Classifies a failed restore by the JSON line that `etcdutl backup restore` prints last. Only the end of that line is
@@ -219,13 +264,7 @@ fn restore_failure(end: &ContainerStateTerminated) -> TroubleKind {
 fn exit_cause(said: &str) -> Option<String> {
     // The kubelet keeps the end of the output, so the first line may be incomplete.
     let said = if said.len() < LONGEST_END { said } else { said.split_once('\n')?.1 };
-    let mut records = said.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
-    let is_last = |record: &Value| {
-        matches!(record["level"].as_str(), Some("fatal" | "panic"))
-            || record["msg"] == "failed to verify flags"
-            || record.get("exit-status").is_some()
-    };
-    if let Some(record) = records.rfind(is_last) {
+    if let Some(record) = exit_record(said) {
         let parts = ["msg", "error"].into_iter().filter_map(|name| record[name].as_str());
         return Some(parts.collect::<Vec<_>>().join(": "));
     }
@@ -292,6 +331,23 @@ mod tests {
         let said = "member stopped: checksum mismatch. First start it again: it then tries to repair itself";
         let record = r#"{"level":"error","msg":"member stopped","error":"checksum mismatch. First start it again: it then tries to repair itself","exit-status":1}"#;
         check(ended("Error", record), &down(TroubleKind::Crash, said));
+    }
+
+    #[test]
+    fn a_reason_code_decides_instead_of_the_text() {
+        for (code, error, kind) in [
+            ("damaged", "wal: unexpected EOF", TroubleKind::Data),
+            ("damaged", "file size too small", TroubleKind::Data),
+            ("emptied", "it has run before", TroubleKind::Data),
+            ("disk-full", "disk quota exceeded", TroubleKind::DiskFull),
+            ("damage-found", "checksum mismatch", TroubleKind::Crash),
+            ("of-a-later-release", "invalid database", TroubleKind::Crash),
+            ("cluster-running", "member 1 has already been bootstrapped", TroubleKind::Refused),
+            ("corruption-check", "checksum mismatch", TroubleKind::Refused),
+        ] {
+            let record = json!({"level": "fatal", "error": error, "reason-code": code});
+            check(ended("Error", &record.to_string()), &down(kind, error));
+        }
     }
 
     #[test]

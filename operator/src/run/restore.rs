@@ -15,7 +15,7 @@ use serde_json::json;
 
 use super::context::Operator;
 use super::observe::Objects;
-use super::{Failed, log, status};
+use super::{Failed, log, pod_status, status};
 use crate::api::{DoneRestore, EtcdCluster, EtcdRestore, EtcdRestoreStatus, NoQuorumPeriod, Restore};
 use crate::objects::job::Archive;
 use crate::plan::report::Finding;
@@ -30,6 +30,8 @@ const LATER_SECONDS: i64 = 60;
 const DOWN_SECONDS: i64 = 180;
 /// A restore that has not run for this long expires.
 const OLD_SECONDS: i64 = 3600;
+/// The same for a cluster that is available, and so acknowledges writes that the restore would discard.
+const OLD_WHILE_SERVING_SECONDS: i64 = 600;
 /// An EtcdRestore that was created within this many seconds of its EtcdCluster is assumed to come from the same
 /// re-applied manifests, and is not run.
 const TOGETHER_SECONDS: i64 = 15;
@@ -48,6 +50,23 @@ fn seconds(time: Option<&Time>) -> i64 {
 
 fn is_old(restore: &EtcdRestore) -> bool {
     Timestamp::now().as_second() - seconds(restore.creation_timestamp().as_ref()) > OLD_SECONDS
+}
+
+/// Returns whether a restore has waited too long for its download to begin, or for the operator to use the result.
+fn has_expired(cluster: &EtcdCluster, objects: &Objects, restore: &EtcdRestore) -> bool {
+    let is_serving = status::reason(cluster, "Available") == Some("Serving");
+    let limit = if is_serving { OLD_WHILE_SERVING_SECONDS } else { OLD_SECONDS };
+    let (created, now) = (seconds(restore.creation_timestamp().as_ref()), Timestamp::now());
+
+    let mut members =
+        objects.members.iter().filter(|member| member.spec.restore == restore.uid() && !member.spec.leaving);
+    let pod = members.find_map(|member| objects.pods.iter().find(|pod| pod.name_any() == member.name_any()));
+    match pod.and_then(|pod| pod_status::download(pod, now)) {
+        Some(download) => {
+            download.start.as_second() - created > limit || now.as_second() - download.end.as_second() > limit
+        }
+        None => now.as_second() - created > limit,
+    }
 }
 
 /// Returns whether the restore was probably re-applied from a manifest or a namespace backup, and must not run again.
@@ -76,7 +95,8 @@ pub fn current<'a>(cluster: &EtcdCluster, restores: &'a [Arc<EtcdRestore>]) -> O
     open.min_by_key(age).map(|restore| &**restore)
 }
 
-pub fn order(cluster: &EtcdCluster, restores: &[Arc<EtcdRestore>]) -> Option<RestoreRequest> {
+pub fn order(cluster: &EtcdCluster, objects: &Objects) -> Option<RestoreRequest> {
+    let restores = &objects.restores;
     let restore = current(cluster, restores)?;
     let silence = silence(restore);
     let waited = silence.map_or(0, |silence| seconds(Some(&silence.until)) - seconds(Some(&silence.from)));
@@ -89,7 +109,7 @@ pub fn order(cluster: &EtcdCluster, restores: &[Arc<EtcdRestore>]) -> Option<Res
     Some(RestoreRequest {
         id: restore.uid().unwrap_or_default(),
         source,
-        is_old: is_old(restore),
+        is_old: has_expired(cluster, objects, restore),
         is_newest: restore.spec.point() == Restore::default(),
         is_followed: is_down(cluster) && restores.iter().any(is_later),
     })
@@ -295,7 +315,7 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::super::mock::Server;
-    use super::super::tests::{condition, reconcile_once, server};
+    use super::super::tests::{condition, reconcile_once, secret, server};
 
     fn order(server: &Server, spec: Value) {
         let now = super::Timestamp::now().to_string();
@@ -342,6 +362,84 @@ mod tests {
         // Arguments are visible to every process on the node.
         assert!(!password.contains("$("), "{password}");
         assert_eq!(said(&server).0, "Running");
+    }
+
+    #[tokio::test]
+    async fn a_restore_disables_authentication_only_if_the_user_has_done_so() {
+        for (had_spec, manual_epoch, url, disables) in [
+            (false, None, None, false),
+            (true, Some(1), None, false),
+            (true, None, Some("s3://b/other"), false),
+            (true, None, None, true),
+        ] {
+            let server = born(json!({"backup": {"url": "s3://b/p"}}));
+            server.change("etcdclusters", "demo", &json!({"status": {"manualAuthEpoch": manual_epoch}}));
+            if had_spec {
+                let mut kept = secret("demo-operator", &[("endedInEpoch", "1")]);
+                kept["metadata"]["labels"] =
+                    json!({"retcd.io/cluster": "demo", "app.kubernetes.io/managed-by": "retcd-operator"});
+                server.put("secrets", kept);
+            }
+            order(&server, json!({"cluster": "demo", "url": url}));
+
+            assert!(reconcile_once(&server).await);
+            assert_eq!(server.all("pods")["demo-1"].to_string().contains("disable"), disables);
+        }
+    }
+
+    #[tokio::test]
+    async fn a_restore_continues_above_revisions_that_its_archive_may_lack() {
+        for url in [None, Some("s3://b/other")] {
+            let server = born(json!({"backup": {"url": "s3://b/p"}}));
+            server.change("etcdclusters", "demo", &json!({"status": {"revisionCeiling": 7_000_000_000_i64}}));
+            order(&server, json!({"cluster": "demo", "url": url}));
+
+            assert!(reconcile_once(&server).await);
+            let pod = server.all("pods")["demo-1"].to_string();
+            assert!(pod.contains(r#""--bump-revision=8000000000","--mark-compacted""#), "{pod}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_restore_may_run_beside_a_member() {
+        let term =
+            json!({"topologyKey": "zone", "labelSelector": {"matchLabels": {"retcd.io/cluster": "demo"}}});
+        let pod = json!({
+            "affinity": {"nodeAffinity": {}, "podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [term]}},
+            "topologySpreadConstraints": [{"maxSkew": 1, "topologyKey": "zone", "whenUnsatisfiable": "DoNotSchedule"}],
+        });
+        let server = serving(json!({"size": 1, "backup": {"url": "s3://b/p"}, "pod": pod})).await;
+        order(&server, json!({"cluster": "demo", "toMark": "m"}));
+        assert!(reconcile_once(&server).await);
+
+        let pods = server.all("pods");
+        assert_eq!(pods["demo-2"]["spec"]["affinity"], json!({"nodeAffinity": {}}));
+        assert_eq!(pods["demo-2"]["spec"]["topologySpreadConstraints"], Value::Null);
+        assert!(pods["demo-1"]["spec"]["affinity"].to_string().contains(r#""NotIn","values":["job"]"#));
+    }
+
+    #[tokio::test]
+    async fn a_restore_expires_unless_its_download_began_in_time_and_is_recent() {
+        let ago = |minutes: u64| {
+            (super::Timestamp::now() - std::time::Duration::from_secs(minutes * 60)).to_string()
+        };
+        for (state, expected) in [
+            (json!({"waiting": {}}), "Failed"),
+            (json!({"running": {"startedAt": ago(1)}}), "Failed"),
+            (json!({"terminated": {"exitCode": 0, "startedAt": ago(29), "finishedAt": ago(20)}}), "Failed"),
+            (json!({"running": {"startedAt": ago(29)}}), "Running"),
+        ] {
+            let server = serving(json!({"size": 1, "backup": {"url": "s3://b/p"}})).await;
+            order(&server, json!({"cluster": "demo", "toMark": "m"}));
+            assert!(reconcile_once(&server).await);
+
+            let restore = json!({"name": "restore", "image": "", "imageID": "", "ready": false, "restartCount": 0, "state": state});
+            server.change("pods", "demo-2", &json!({"status": {"initContainerStatuses": [restore]}}));
+            server.change("etcdrestores", "back", &json!({"metadata": {"creationTimestamp": ago(30)}}));
+
+            assert!(reconcile_once(&server).await);
+            assert_eq!(said(&server).0, expected, "{state}");
+        }
     }
 
     #[tokio::test]

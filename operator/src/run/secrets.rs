@@ -14,6 +14,7 @@ use super::Failed;
 pub use super::certificates::{Material, advance, prepare};
 use super::context::Operator;
 use super::observe::is_of;
+use super::orphans::is_orphan;
 use crate::api::{EtcdCluster, names};
 use crate::objects::metadata;
 use crate::plan::report::Problem;
@@ -96,11 +97,7 @@ pub fn version(operator: &Operator, cluster: &EtcdCluster, name: &str) -> Option
 /// Returns whether the operator created the Secret for this cluster, or for an earlier one whose PVCs this cluster
 /// reuses.
 fn is_ours(secret: &Secret, cluster: &EtcdCluster) -> bool {
-    let labels = secret.labels();
-    let is_kept = secret.owner_references().is_empty()
-        && labels.get(names::CLUSTER) == Some(&cluster.name_any())
-        && labels.get("app.kubernetes.io/managed-by").is_some_and(|manager| manager == names::MANAGER);
-    is_kept || is_of(secret, cluster)
+    is_orphan(secret, cluster) || is_of(secret, cluster)
 }
 
 async fn load(operator: &Operator, cluster: &EtcdCluster, name: &str) -> Result<Option<Known>, Failed> {

@@ -16,11 +16,22 @@ use super::secrets::Missing;
 use crate::api::{EtcdCluster, names};
 use crate::objects::{self, fingerprint};
 use crate::plan::report::Problem;
+use crate::plan::{Next, World, safety};
 
-pub async fn keep(operator: &Operator, cluster: &EtcdCluster, voters: usize) -> Result<(), Missing> {
+pub async fn keep(
+    operator: &Operator,
+    cluster: &EtcdCluster,
+    world: &World,
+    next: &Next,
+) -> Result<(), Missing> {
     let (name, uid) = (cluster.name_any(), cluster.uid().unwrap_or_default());
     let services = [objects::services::peers(cluster), objects::services::clients(cluster)];
-    let budget = objects::services::budget(cluster, voters);
+    let voters = world.roster.as_ref().map_or(0, |roster| roster.voters().count());
+    let budget = match safety::drain_obstacle(world, next) {
+        Some(reason) => Some(objects::services::closed_budget(cluster, voters, &reason)),
+        None => objects::services::budget(cluster, voters),
+    };
+
     let text = serde_json::to_vec(&(&services, &budget)).unwrap_or_default();
     let wanted = fingerprint(&[&text]);
     let caches = &operator.caches;
@@ -73,7 +84,7 @@ where
     {
         let kind = K::kind(&());
         let message = format!(
-            "The {kind} {name} already exists and does not belong to this cluster. Next: delete that {kind}, or rename the cluster"
+            "The {kind} {name} already exists and does not belong to this cluster. Next: rename the cluster, or delete that {kind} if nothing uses it"
         );
         return Err(Missing::Problem(Problem { reason: "NameTaken", message }));
     }

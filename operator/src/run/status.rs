@@ -1,19 +1,22 @@
 //! Writes the status of a cluster and its members when it has changed.
 
+use doctor::state::{Quarantine, State};
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use kube::api::{Patch, PatchParams};
 use kube::{Api, ResourceExt as _};
 use serde_json::json;
 
-use super::Failed;
 use super::context::Operator;
 use super::observe::{Objects, Seen};
+use super::{Failed, accounts};
 use crate::api::{Accounts, EtcdCluster, EtcdMember, EtcdMemberStatus, names};
 use crate::plan::report::{Finding, summary};
 use crate::plan::{Member, PodState, World};
 
 const LEFT_BEHIND: &str = "LeftBehind";
+/// The step of `status.revisionCeiling`. The exact revision would change the status with every write.
+const REVISION_STEP: i64 = 1_000_000;
 
 /// Returns the current time in whole seconds, as resources store it.
 pub fn now() -> Time {
@@ -67,6 +70,12 @@ pub async fn write(
     }
     let versions = world.current().filter_map(|member| Some(member.answer.as_ref()?.version.clone()));
     new.version = versions.min_by_key(|version| numbers(version)).or(new.version);
+
+    let revision = world.current().filter_map(|member| Some(member.answer.as_ref()?.revision)).max();
+    new.revision_ceiling =
+        revision.map(|revision| (revision / REVISION_STEP + 1) * REVISION_STEP).max(old.revision_ceiling);
+    new.manual_auth_epoch = accounts::manual_auth_epoch(cluster, world.state.is_auth_enabled);
+
     // Write the cluster ID only once, and with a resource version precondition. It must not be overwritten, because the
     // operator uses it to detect responses from members of other clusters.
     let is_known = old.cluster_id.is_some();
@@ -85,6 +94,13 @@ pub async fn write(
             "leader": new.leader,
             "version": new.version,
         });
+        // `old` may come from an outdated cache, so do not write back what it says about the past.
+        if new.revision_ceiling != old.revision_ceiling {
+            status["revisionCeiling"] = json!(new.revision_ceiling);
+        }
+        if new.manual_auth_epoch != old.manual_auth_epoch {
+            status["manualAuthEpoch"] = json!(new.manual_auth_epoch);
+        }
         let mut metadata = json!({});
         if !is_known && new.cluster_id.is_some() {
             status["clusterId"] = json!(new.cluster_id);
@@ -124,6 +140,7 @@ pub async fn write_members(operator: &Operator, objects: &Objects, world: &World
             "revision": new.revision,
             "raftIndex": new.raft_index,
             "leftAt": new.left_at,
+            "notServingSince": new.not_serving_since,
         });
         let patch = Patch::Merge(json!({"status": status}));
         match records.patch_status(&member.name, &PatchParams::default(), &patch).await {
@@ -157,6 +174,9 @@ fn member_status(world: &World, member: &Member, old: Option<&EtcdMemberStatus>)
     EtcdMemberStatus {
         summary: summary.to_owned(),
         left_at,
+        not_serving_since: member
+            .absence
+            .map(|_| old.and_then(|old| old.not_serving_since.clone()).unwrap_or_else(now)),
         role: role.map(str::to_owned),
         member_id: peer.map(|peer| format!("{:x}", peer.id)),
         version: member.answer.as_ref().map(|answer| answer.version.clone()),
@@ -175,13 +195,24 @@ fn summary_of(world: &World, member: &Member) -> &'static str {
     if member.is_lost() {
         return "DataLost";
     }
+
+    let reported = world.state_of(member);
+    let health = reported.and_then(|reported| reported.health());
     match member.pod.as_ref().map(|pod| &pod.state) {
-        _ if world.peer(member).is_some_and(|peer| peer.serves) => "Serving",
+        _ if health.is_some_and(|health| health.quarantine() != Quarantine::None) => "Quarantined",
+        _ if reported
+            .is_some_and(|reported| matches!(reported.state(), State::Damaged | State::Repairing)) =>
+        {
+            "Damaged"
+        }
+        _ if world.serves(member) => "Serving",
+        None if world.is_fenced(member) => "Fenced",
         None if world.wanted.size == 0 => "Hibernated",
         None => "Waiting",
         _ if member.leaving => "Stopping",
         Some(PodState::Down(None)) => "Starting",
         Some(PodState::Down(Some(_))) => "Down",
+        Some(PodState::Running { .. }) if member.is_overdue() => "NotServing",
         Some(PodState::Running { .. }) => "Joining",
         Some(PodState::Ended { .. } | PodState::Leaving { .. }) => "Stopping",
     }

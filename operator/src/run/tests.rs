@@ -157,6 +157,65 @@ async fn rejected_requests_are_reported_and_retried() {
 }
 
 #[tokio::test]
+async fn a_step_that_keeps_failing_does_not_rewrite_the_status() {
+    for kind in ["persistentvolumeclaims", "pods", "etcdmembers"] {
+        let server = server(json!({}));
+        server.fill(Some(kind));
+        assert!(reconcile_once(&server).await);
+        let before = server.all("etcdclusters");
+
+        assert!(reconcile_once(&server).await);
+        assert_eq!(server.all("etcdclusters"), before, "{kind}");
+
+        server.fill(None);
+        assert!(reconcile_once(&server).await);
+        assert_eq!(condition(&server, "Degraded").0, "Healthy");
+    }
+}
+
+#[tokio::test]
+async fn a_mistyped_size_can_be_corrected_and_no_volume_shrinks() {
+    for (status, expected) in [
+        (json!({"phase": "Bound", "capacity": {"storage": "8Gi"}}), "16Gi"),
+        (json!({"phase": "Pending"}), "16Gi"),
+        (json!({"phase": "Bound", "capacity": {"storage": "160Ti"}}), "160Ti"),
+    ] {
+        let server = server(json!({"storage": {"size": "160Ti"}}));
+        assert!(reconcile_once(&server).await);
+        server.change("persistentvolumeclaims", "demo-1", &json!({"status": status}));
+        server.change("etcdclusters", "demo", &json!({"spec": {"storage": {"size": "16Gi"}}}));
+
+        assert!(reconcile_once(&server).await);
+        assert_eq!(
+            server.all("persistentvolumeclaims")["demo-1"]["spec"]["resources"]["requests"]["storage"],
+            expected
+        );
+    }
+}
+
+#[tokio::test]
+async fn objects_without_an_owner_are_reclaimed() {
+    let server = server(json!({}));
+    assert!(reconcile_once(&server).await);
+    let objects = [
+        ("etcdmembers", "demo-1"),
+        ("pods", "demo-1"),
+        ("services", "demo"),
+        ("poddisruptionbudgets", "demo"),
+    ];
+    for (kind, name) in objects {
+        server.change(kind, name, &json!({"metadata": {"ownerReferences": null}}));
+    }
+    server.change("persistentvolumeclaims", "demo-1", &json!({"metadata": {"uid": "restored"}}));
+
+    assert!(reconcile_once(&server).await);
+    assert_eq!(condition(&server, "Degraded").0, "Healthy");
+    for (kind, name) in objects {
+        assert_eq!(server.all(kind)[name]["metadata"]["ownerReferences"][0]["name"], "demo", "{kind}");
+    }
+}
+
+#[tokio::test]
 async fn a_claim_that_never_got_a_disk_follows_the_class_that_is_wanted() {
     let class = |name: &str| json!({"storage": {"className": name}});
     let server = server(class("fsat"));

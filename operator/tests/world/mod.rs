@@ -1,14 +1,18 @@
 //! A simulation of one cluster: volumes, pods, member lists and versions. Each etcd rule that the planner must obey is
 //! an assertion.
 
-use std::collections::BTreeMap;
-use std::time::Instant;
+mod reports;
 
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use doctor::state::Health;
 use operator::api::{Program, Release, Start};
 use operator::plan::versions::{Images, minor};
 use operator::plan::{
-    Answer, Change, Epoch, Grow, Member, Next, Note, Noted, Peer, Pod, PodState, RestoreRequest,
-    RolloutSlots, Roster, Run, Source, Step, Trouble, TroubleKind, Volume, Wanted, World, next, report,
+    Adoption, Answer, Change, Epoch, Grow, Member, Next, Note, Noted, Peer, Pod, PodState, RestoreRequest,
+    RolloutSlots, Roster, Run, Source, Step, Trouble, TroubleKind, Volume, Wanted, World, next,
+    raise_template, report,
 };
 
 /// A xorshift generator, so that a seed reproduces a run.
@@ -36,6 +40,8 @@ pub struct Record {
     restore: Option<String>,
     filling: bool,
     alone: bool,
+    raising: bool,
+    raise_failure: Option<String>,
     leaving: bool,
 }
 
@@ -73,6 +79,8 @@ struct Process {
     joins: bool,
     /// Whether its node is dead.
     is_dead: bool,
+    /// The turn in which the pod got its address.
+    created: u64,
     state: PodState,
 }
 
@@ -130,6 +138,17 @@ pub struct Sim {
     pub adopted: Option<i32>,
     /// Whether the adopted members are indistinguishable.
     pub are_alike: bool,
+    pub adoption: Adoption,
+    pub fenced: Vec<String>,
+    pub allowed_stops: Vec<String>,
+    /// The faults that members report, by ID.
+    pub faults: BTreeMap<u64, Health>,
+    /// For how many turns DNS still returns the old address of a restarted pod.
+    pub dns_turns: u64,
+    /// For how long members that do not serve have been in that state.
+    pub absence: Duration,
+    pub raise_failure: Option<TroubleKind>,
+    turns: u64,
     is_adopting: bool,
     wanted: Release,
     noted: Noted,
@@ -181,6 +200,14 @@ impl Sim {
             is_late: false,
             adopted: None,
             are_alike: false,
+            adoption: Adoption::default(),
+            fenced: Vec::new(),
+            allowed_stops: Vec::new(),
+            faults: BTreeMap::new(),
+            dns_turns: 0,
+            absence: Duration::ZERO,
+            raise_failure: None,
+            turns: 0,
             is_adopting: false,
             wanted: images().release(Program::Retcd, "3.7", None),
             noted: Noted::default(),
@@ -261,7 +288,7 @@ impl Sim {
         let pod = self.pods.get(name)?;
         let runs = matches!(pod.state, PodState::Running { .. } | PodState::Leaving { .. });
         let is_slow = self.slow_template.is_some_and(|slow| pod.template.starts_with(&format!("{slow} ")));
-        let runs = runs && pod.run != Run::Restore && !is_slow && !pod.is_dead;
+        let runs = runs && !pod.run.is_job() && !is_slow && !pod.is_dead;
         self.volumes.get(name)?.data.filter(|_| runs)
     }
 
@@ -365,6 +392,12 @@ impl Sim {
         self.pods.retain(|_, pod| !matches!(pod.state, PodState::Leaving { .. }));
     }
 
+    /// Makes a member fail at each start.
+    pub fn fail(&mut self, name: &str, kind: TroubleKind) {
+        let trouble = Trouble { kind, text: "it does not start".to_owned() };
+        self.pods.get_mut(name).expect("it exists").state = PodState::Down(Some(trouble));
+    }
+
     /// Deletes a PVC while its pod is running.
     pub fn delete_claim(&mut self, name: &str) {
         self.volumes.get_mut(name).expect("it exists").leaving = true;
@@ -442,6 +475,7 @@ impl Sim {
 
     /// Advances time: pods start, members catch up, and clients write.
     pub fn tick(&mut self) {
+        self.turns += 1;
         for name in self.pods.keys().cloned().collect::<Vec<_>>() {
             self.start(&name);
         }
@@ -520,6 +554,10 @@ impl Sim {
         let gone = || Trouble { kind: TroubleKind::Data, text: "its data are gone".to_owned() };
         let is_filling = self.records.get(name).is_some_and(|record| record.filling);
         let (state, data) = match (pod.run, data) {
+            (Run::Raise, data) => {
+                let trouble = self.raise_failure.map(|kind| Trouble { kind, text: "no copy".to_owned() });
+                (PodState::Ended { trouble, rested: true }, data)
+            }
             (Run::Restore, _) if !self.archive_works => return,
             // A late step for an earlier member with the same name writes to a separate directory.
             (Run::Restore, data) if !is_filling => (PodState::Ended { trouble: None, rested: true }, data),
@@ -653,7 +691,7 @@ impl Sim {
         }
     }
 
-    fn world(&self) -> World {
+    pub fn world(&self) -> World {
         let members = self.records.iter().map(|(name, record)| {
             let disk = self.volumes.get(name);
             let volume = match disk {
@@ -706,6 +744,11 @@ impl Sim {
                 restore: record.restore.clone(),
                 filling: record.filling,
                 alone: record.alone,
+                raising: record.raising,
+                raise_failure: record.raise_failure.clone(),
+                absence: (record.voted
+                    && !self.live(name).is_some_and(|data| self.serves(data.cluster, data.id)))
+                .then_some(self.absence),
                 leaving: record.leaving,
                 release: disk.and_then(|disk| disk.release.clone()),
                 volume,
@@ -729,12 +772,18 @@ impl Sim {
                 restore: self.restore,
                 adopt: self.is_adopting,
                 may_roll: true,
+                fenced: self.fenced.clone(),
+                allowed_stops: self.allowed_stops.clone(),
+                quota_bytes: None,
+                volume_bytes: 8 << 30,
             },
             noted: self.noted.clone(),
             members: members.collect(),
             strays: strays.map(|(name, _)| name.clone()).collect(),
             taken: Vec::new(),
             roster: self.roster(),
+            state: self.reports(),
+            adoption: self.adoption.clone(),
             adopted_pods: self.adopted.filter(|_| self.is_adopting),
             order: self.orders.first().map(|(id, source)| RestoreRequest {
                 id: id.clone(),
@@ -753,7 +802,8 @@ impl Sim {
 
     /// Returns whether the operator queries this member: it is in the current epoch and is not terminating.
     fn is_asked(&self, name: &str) -> bool {
-        let is_current = |record: &Record| record.epoch == self.noted.epoch && !record.filling;
+        let is_current =
+            |record: &Record| record.epoch == self.noted.epoch && !record.filling && !record.raising;
         let is_running = |pod: &Process| matches!(pod.state, PodState::Running { .. });
         self.records.get(name).is_some_and(is_current) && self.pods.get(name).is_some_and(is_running)
     }
@@ -769,7 +819,7 @@ impl Sim {
             foreign: row.foreign,
             place: ordinal(&row.name),
             learner: row.learner,
-            serves: self.is_up(cluster, *id),
+            serves: self.serves(cluster, *id),
         });
         Some(Roster {
             peers: peers.collect(),
@@ -843,6 +893,8 @@ impl Sim {
                     restore: restore.clone(),
                     filling: *start == Start::Restore,
                     alone: false,
+                    raising: false,
+                    raise_failure: None,
                     leaving: false,
                 });
             }
@@ -865,6 +917,11 @@ impl Sim {
                     Change::Alone(epoch, restore) => {
                         (record.alone, record.epoch, record.start) = (true, *epoch, Start::Recover);
                         record.restore = Some(restore.clone());
+                        record.raising = true;
+                    }
+                    Change::Raised(outcome) => {
+                        (record.raising, record.raise_failure, record.id) =
+                            (false, outcome.clone().err(), None);
                     }
                     Change::Leave => record.leaving = true,
                     Change::Joinable => record.alone = false,
@@ -895,6 +952,10 @@ impl Sim {
                 let uid = self.next_id();
                 let (template, release) = match as_before {
                     _ if *run == Run::Restore => (Some(self.filler.to_string()), self.noted.release.clone()),
+                    _ if *run == Run::Raise => (
+                        Some(raise_template(&self.wanted_template(), self.noted.epoch)),
+                        self.noted.release.clone(),
+                    ),
                     true => (self.noted.template.clone(), self.served.clone()),
                     false => (Some(self.wanted_template()), self.noted.release.clone()),
                 };
@@ -917,11 +978,12 @@ impl Sim {
                     begins,
                     joins,
                     is_dead: false,
+                    created: self.turns,
                     state,
                 };
                 self.pods.entry(name.clone()).or_insert(pod);
             }
-            Step::DeletePod { name, uid } => {
+            Step::DeletePod { name, uid } | Step::EvictPod { name, uid } => {
                 let is_it = self.pods.get(name).is_some_and(|pod| pod.uid.to_string() == *uid);
                 if is_it {
                     self.stop(name);
@@ -951,7 +1013,7 @@ impl Sim {
         let epoch = self.records.get(name).map_or(0, |record| record.epoch);
         let begins_anew = self.records.values().any(|record| record.epoch > epoch);
         assert!(
-            voters < 3 || self.is_late || begins_anew || self.leads_to_majority(cluster),
+            voters < 3 || self.is_late || begins_anew || self.has_connected_quorum(cluster),
             "stopping {name} took the majority away: seed {}\n{self:#?}",
             self.seed
         );

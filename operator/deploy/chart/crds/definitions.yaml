@@ -207,7 +207,7 @@ spec:
               flags:
                 additionalProperties:
                   type: string
-                description: 'Additional member flags by name, without the leading `--`: `quota-backend-bytes: "8589934592"`.'
+                description: 'Additional member flags by name, without the leading `--`: `quota-backend-bytes: "4294967296"`.'
                 maxProperties: 64
                 type: object
                 x-kubernetes-validations:
@@ -1794,8 +1794,8 @@ spec:
                   size:
                     default: 8Gi
                     description: |-
-                      The size of each PVC. Raising it expands existing PVCs if their storage class allows that. It cannot be
-                      decreased.
+                      The size of each PVC. Raising it expands existing PVCs if their storage class allows that. Lowering it
+                      corrects an unfinished expansion and applies to new PVCs, but shrinks no volume. Use at least twice the quota.
                     maxLength: 20
                     pattern: ^[1-9][0-9]*(Mi|Gi|Ti|M|G|T)?$
                     type: string
@@ -1803,9 +1803,6 @@ spec:
                     - message: 'size must be a whole number with the unit Mi, Gi, Ti, M, G or T: write 1536Mi for 1.5Gi'
                       rule: self.matches('^[1-9][0-9]*(Mi|Gi|Ti|M|G|T)?$')
                 type: object
-                x-kubernetes-validations:
-                - message: storage.size cannot be decreased
-                  rule: quantity(self.size).compareTo(quantity(oldSelf.size)) >= 0
               tls:
                 description: |-
                   Enables TLS and client certificate checks for clients and between members. With `{}`, the operator generates a
@@ -1911,11 +1908,13 @@ spec:
                 description: |-
                   The conditions of the cluster, each with a reason and a message that names the next step.
                   `Available` is true if a quorum is serving. If it is false, the reason is `Starting`, `Restoring`, `Recovering`,
-                  `Hibernated`, `NoQuorum` (the quorum may return), `QuorumLost` (too many members lost their data) or `DataLost`.
+                  `Hibernated`, `NotServing` (a quorum runs, but refuses requests), `NoQuorum` (the quorum may return),
+                  `QuorumLost` (too many members lost their data) or `DataLost`.
                   `Progressing` is true with the reason `Starting`, `Growing`, `Shrinking`, `Replacing`, `Rolling`, `Upgrading`,
-                  `Restoring`, `Recovering`, `Adopting` or `Waiting`, and false with `Settled`, `Paused` or `Hibernated`.
+                  `Restoring`, `Recovering`, `Adopting`, `Expanding` or `Waiting`, and false with `Settled`, `Paused` or `Hibernated`.
                   `Degraded` is true if a member, a volume or a Secret has a problem, with a reason such as `ImageMissing`,
                   `Unschedulable`, `OutOfMemory`, `DiskFull`, `VolumeLost`, `Crashing`, `NodeLost`, `QuotaExceeded`,
+                  `NotServing`, `Quarantined`, `Fenced`, `AdoptionRefused`,
                   `SecretMissing`, `CertificateExpired`, `UpgradeBlocked`, `RestoreFailed` or `RestoreRetrying`. If it is false,
                   the reason is `Healthy`.
                   `BackedUp` is present if spec.backup is set. It is true with the reason `Continuous` if the archive has a full
@@ -1924,8 +1923,9 @@ spec:
                   `QuotasEnforced` is present if spec.quotas is set. It is true with the reason `Enforced`. If it is false, the
                   reason is `Pending`, `QuotaRuleFailed`, `QuotaRuleConflict` or `QuotaRulesIgnored`.
                   `Ready` is true if at least spec.size members are serving.
-                  Present only while true: `Reconciling` (a change is in progress), `Stalled` (the change needs user action), and
-                  `SharedNode` (the failure of one node would cost the quorum).
+                  Present only while true: `Reconciling` (a change is in progress), `Stalled` (the change needs user action),
+                  `SharedNode` (the failure of one node would cost the quorum), and `SmallVolume` (storage.size is below twice the
+                  quota).
                 items:
                   description: Condition contains details for one aspect of the current state of this API Resource.
                   properties:
@@ -1977,6 +1977,13 @@ spec:
                 description: The name of the Raft leader.
                 nullable: true
                 type: string
+              manualAuthEpoch:
+                description: |-
+                  The last epoch in which authentication was seen enabled without spec.auth. It is removed when a user disables
+                  authentication.
+                format: int32
+                nullable: true
+                type: integer
               members:
                 default: 0
                 description: The number of members.
@@ -2039,6 +2046,13 @@ spec:
                   type: object
                   x-kubernetes-preserve-unknown-fields: true
                 type: array
+              revisionCeiling:
+                description: |-
+                  The highest revision that the operator has seen, rounded up to a million. A restore or a promotion continues
+                  above it.
+                format: int64
+                nullable: true
+                type: integer
               selector:
                 default: ''
                 description: The label selector for the pods of voting members.
@@ -2134,7 +2148,7 @@ spec:
                 nullable: true
                 type: integer
               directory:
-                description: The data directory on the volume; `data` if absent. Each restore uses a new directory.
+                description: The data directory on the volume; `data` if absent. Each restore or promotion uses a new directory.
                 nullable: true
                 type: string
               epoch:
@@ -2156,6 +2170,13 @@ spec:
                 description: The etcd member ID in hexadecimal.
                 nullable: true
                 type: string
+              raiseFailure:
+                description: Why the member's last promotion could not raise the revision.
+                nullable: true
+                type: string
+              raising:
+                description: Whether a promoted member's data must still be copied to a directory with a raised revision.
+                type: boolean
               restore:
                 description: |-
                   The UID of the EtcdRestore that restarted the cluster from this member, or `birth` if the data was restored
@@ -2193,6 +2214,11 @@ spec:
                 description: The etcd member ID in hexadecimal.
                 nullable: true
                 type: string
+              notServingSince:
+                description: The time at which the operator found that this voter does not serve. Absent while it serves.
+                format: date-time
+                nullable: true
+                type: string
               raftIndex:
                 description: The member's Raft index. Reported only while there is no quorum.
                 format: int64
@@ -2210,8 +2236,9 @@ spec:
               summary:
                 default: ''
                 description: |-
-                  `Serving`, `Joining`, `Starting`, `Waiting`, `Stopping`, `Down`, `DataLost`, `Restoring`, `Hibernated` or
-                  `LeftBehind`. A `LeftBehind` member is no longer part of the cluster, but keeps its data until its PVC is
+                  `Serving`, `Joining`, `Starting`, `Waiting`, `Stopping`, `Down`, `DataLost`, `Restoring`, `Hibernated`,
+                  `Damaged`, `Quarantined`, `NotServing`, `Fenced` or `LeftBehind`.
+                  A `LeftBehind` member is no longer part of the cluster, but keeps its data until its PVC is
                   deleted.
                 type: string
               version:

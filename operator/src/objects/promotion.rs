@@ -1,0 +1,90 @@
+//! The pod that raises the revision of a promoted member.
+//!
+//! `--force-new-cluster` cannot do that, and a snapshot restore would omit the writes that only the WAL holds. So the pod
+//! runs `etcdutl salvage`, and accepts its result only if it has found no damage.
+
+use k8s_openapi::api::core::v1::{Container, Pod, PodSpec};
+use kube::ResourceExt as _;
+
+use super::job::{job_spec, revision_bump};
+use super::pod::{DATA_DIR, VOLUME_DIR, claim, container, mount, pod_metadata, resources, verbatim};
+use crate::api::{EtcdCluster, EtcdMember, EtcdMemberSpec, names};
+
+const SCRIPT: &str = include_str!("raise-revision.sh");
+
+/// Returns the directory for the copy. Its name is unique to one promotion.
+pub fn directory(member: &EtcdMemberSpec) -> String {
+    format!("promoted-{}-{:.8}", member.epoch, member.restore.as_deref().unwrap_or_default())
+}
+
+pub fn pod(cluster: &EtcdCluster, member: &EtcdMember, image: &str, template: String) -> Pod {
+    let (name, namespace) = (member.name_any(), cluster.namespace().unwrap_or_default());
+    let url = names::peer_url(&cluster.name_any(), &namespace, &name, cluster.spec.tls.is_some());
+    let args = vec![
+        format!("{VOLUME_DIR}/{}", member.spec.directory.as_deref().unwrap_or(DATA_DIR)),
+        format!("{VOLUME_DIR}/{}", directory(&member.spec)),
+        format!("--name={name}"),
+        format!("--initial-advertise-peer-urls={url}"),
+        format!("--initial-cluster-token={}-{}", cluster.uid().unwrap_or_default(), member.spec.epoch),
+        format!("--bump-revision={}", revision_bump(cluster)),
+    ];
+    let container = Container {
+        name: "raise".to_owned(),
+        image: Some(image.to_owned()),
+        command: Some(["/bin/sh", "-c", SCRIPT, "raise"].map(verbatim).into()),
+        args: Some(args),
+        resources: resources(cluster),
+        volume_mounts: Some(vec![mount("data", VOLUME_DIR)]),
+        ..container()
+    };
+
+    let mut metadata = pod_metadata(cluster, &name, "job");
+    let annotations = [(names::RUN.to_owned(), "raise".to_owned()), (names::TEMPLATE.to_owned(), template)];
+    metadata.annotations.get_or_insert_default().extend(annotations);
+
+    let spec = PodSpec {
+        containers: vec![container],
+        volumes: Some(vec![claim(&name)]),
+        restart_policy: Some("Never".to_owned()),
+        ..job_spec(cluster)
+    };
+    Pod { metadata, spec: Some(spec), status: None }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+    use std::process::Command;
+
+    use serde_json::{Value, json};
+
+    use super::SCRIPT;
+
+    #[test]
+    fn only_an_undamaged_copy_is_accepted_and_may_continue_the_archive() {
+        let dir = std::env::temp_dir().join(format!("raise-revision-{}", std::process::id()));
+        let member = dir.join("member");
+        fs::create_dir_all(&member).unwrap();
+        fs::write(member.join("backup-archive.json"), "{\n \"format\": 1, \"archive\": \"a1\"\n}").unwrap();
+
+        for (severity, code, is_accepted) in [
+            ("loss", "missing-entries", false),
+            ("doubt", "values-may-be-damaged", false),
+            ("doubt", "of-a-later-release", false),
+            ("doubt", "unverified-data", true),
+            ("note", "rebuilt", true),
+        ] {
+            let findings =
+                json!([{"severity": "doubt", "code": "other-members"}, {"severity": severity, "code": code}]);
+            fs::write(member.join("salvage-report.json"), json!({"findings": findings}).to_string()).unwrap();
+
+            let output =
+                Command::new("sh").args(["-c", SCRIPT, "raise"]).args([&dir, &dir]).output().unwrap();
+            assert_eq!(output.status.success(), is_accepted, "{code}: {output:?}");
+        }
+
+        let origin: Value = serde_json::from_slice(&fs::read(member.join("backup.json")).unwrap()).unwrap();
+        assert_eq!(origin, json!({"format": 1, "archive": "a1", "line": 0, "index": 0, "revision": 0}));
+        fs::remove_dir_all(dir).unwrap();
+    }
+}

@@ -1,0 +1,79 @@
+//! Restarts a cluster from the data of one member.
+
+use super::Decision;
+use super::step::{Change, Step, Why, doing};
+use super::world::{PodState, RestoreRequest, Run, Source, TroubleKind, World};
+use crate::api::{Program, names};
+
+/// Restarts the cluster from one member's data, as a single-member cluster (`kubectl etcd promote`).
+///
+/// A member of an earlier epoch is promoted immediately. A member of the current epoch is promoted only if the cluster
+/// has no quorum. The operator may be partitioned from the members, so the members' readiness probes must also show
+/// that the quorum is missing.
+pub fn recover(world: &World) -> Option<Decision> {
+    let RestoreRequest { id, source: Source::Member { name, has_waited }, .. } = world.order.as_ref()? else {
+        return None;
+    };
+    let member = world.member(name).filter(|member| member.restore.as_ref() != Some(id))?;
+    let wait = |text: &str| Some(Decision::Background(doing(Why::Recovering, text)));
+    if member.epoch == world.epoch() {
+        if !world.is_without_quorum() {
+            return wait("the members have a quorum, but the operator cannot reach them");
+        }
+        if !has_waited && !world.has_lost_quorum() {
+            return wait("waiting one minute before the promotion, in case the cluster regains its quorum");
+        }
+    }
+    let change = Change::Alone(world.epoch() + 1, id.clone());
+    let step = Step::ChangeMember { name: name.clone(), change };
+    Some(Decision::Do(step, doing(Why::Recovering, format!("{name} restarts as a single-member cluster"))))
+}
+
+/// Raises the revision of a promoted member before it starts. Clients have seen revisions that it lacks, and their
+/// watches would otherwise get neither events nor an error.
+///
+/// A failure does not stop the recovery: the member starts on its original data, and the EtcdRestore reports that.
+pub fn raise_revision(world: &World) -> Option<Decision> {
+    let member = world.current().find(|member| member.raising && !member.is_lost())?;
+    let name = member.name.clone();
+    if world.is_fenced(member) {
+        let text =
+            format!("{name} is promoted, but fenced. Next: remove it from the annotation {}", names::FENCED);
+        return Some(Decision::Hold(doing(Why::Recovering, text)));
+    }
+
+    let doing = doing(Why::Recovering, format!("raising the revision of {name}"));
+    let Some(template) = &world.wanted.template else { return Some(Decision::Hold(doing)) };
+    let Some(pod) = &member.pod else {
+        let step = Step::CreatePod { name, run: Run::Raise, voter: false, as_before: false };
+        return Some(Decision::Do(step, doing));
+    };
+
+    let delete = Step::DeletePod { name: name.clone(), uid: pod.uid.clone() };
+    let finish = |outcome| Step::ChangeMember { name, change: Change::Raised(outcome) };
+    let is_upstream = world.noted.release.as_ref().is_some_and(|release| release.program == Program::Etcd);
+    let step = match &pod.state {
+        PodState::Leaving { .. } => return Some(Decision::Hold(doing)),
+        _ if pod.run != Run::Raise
+            || pod.template != raise_template(template, member.epoch) && !pod.uid.is_empty() =>
+        {
+            delete
+        }
+        PodState::Ended { trouble: None, .. } => finish(Ok(())),
+        PodState::Ended { trouble: Some(trouble), .. } if trouble.kind != TroubleKind::Schedule => {
+            finish(Err(trouble.text.clone()))
+        }
+        PodState::Ended { rested: true, .. } => delete,
+        // The member itself does not need the image with retcd's tools.
+        PodState::Down(Some(trouble)) if trouble.kind == TroubleKind::Image && is_upstream => {
+            finish(Err(trouble.text.clone()))
+        }
+        _ => return Some(Decision::Hold(doing)),
+    };
+    Some(Decision::Do(step, doing))
+}
+
+/// Returns the fingerprint of the pod that raises the revision. The result of an earlier promotion's pod does not count.
+pub fn raise_template(member_template: &str, epoch: i32) -> String {
+    format!("{member_template} for epoch {epoch}")
+}

@@ -1,0 +1,141 @@
+//! Applies the verdict of `etcdctl member safe-to-stop` to the operator's steps and advice.
+//!
+//! Each check returns the reason to wait, or `None` if the action is safe.
+
+use doctor::state::{Action, Cluster, Obstacle, Risks};
+use types::quorum;
+
+use super::step::{Next, Step};
+use super::world::{Member, Peer, Pod, Roster, TroubleKind, Volume, World};
+
+/// Checks that a member can be stopped or restarted while it stays in the member list.
+pub(super) fn stop_obstacle(world: &World, peer: &Peer, action: Action) -> Option<String> {
+    if is_allowed(world, &peer.name) || peer.learner {
+        return None;
+    }
+    if tolerates_failure(world) {
+        return verdict(&world.state, peer.id, action);
+    }
+
+    // One or two voters are unavailable during any stop, so it only matters that all can start again.
+    let member = world.member_of(peer).filter(|_| action == Action::Restart)?;
+    match world.state_of(member).and_then(|state| state.health()) {
+        Some(_) => world.current().find_map(|member| start_obstacle(world, member)),
+        None => Some(format!("{} has not reported the health of its data", member.name)),
+    }
+}
+
+/// Checks that a running member knows no reason why it would not start again.
+pub(super) fn start_obstacle(world: &World, member: &Member) -> Option<String> {
+    let reason = &world.state_of(member)?.health()?.restart_obstacle;
+    let holds = !reason.is_empty() && !is_allowed(world, &member.name);
+    holds.then(|| format!("{} might not start again, because {reason}", member.name))
+}
+
+/// Checks that a member can be removed from the member list, after which the operator deletes its PVC.
+pub(super) fn removal_obstacle(world: &World, peer: &Peer) -> Option<String> {
+    let has_volume = |member: &&Member| matches!(member.volume, Volume::Here { .. } | Volume::Other { .. });
+    let with_volume = world.member_of(peer).filter(has_volume);
+
+    if with_volume.is_some_and(|member| world.is_fenced(member)) {
+        return Some(format!("{} is fenced", peer.name));
+    }
+    if peer.learner {
+        return None;
+    }
+    // A member that exits at once cannot report this.
+    if with_volume.and_then(Member::trouble).is_some_and(|trouble| trouble.kind == TroubleKind::Refused) {
+        return Some(format!("the data of {} differs from that of its peers", peer.name));
+    }
+    if !world.roster.as_ref().is_some_and(|roster| roster.can_do_without(peer.id)) {
+        return Some("the other members would have no quorum".to_owned());
+    }
+
+    let action = match with_volume {
+        // No annotation stands in for the proof that the data is not needed.
+        Some(_) => Action::Replace,
+        None if peer.serves && !is_allowed(world, &peer.name) => Action::Stop,
+        None => return None,
+    };
+
+    // The member stops only after its removal, when the quorum no longer counts it.
+    let mut after = world.state.clone();
+    after
+        .members
+        .iter_mut()
+        .filter(|member| member.id == peer.id)
+        .for_each(|member| member.is_learner = true);
+    verdict(&after, peer.id, action)
+}
+
+/// Returns whether the status may advise deleting the PVC of a member, or promise its replacement.
+pub(super) fn can_replace(world: &World, member: &Member) -> bool {
+    let is_safe = |peer: &Peer| verdict(&world.state, peer.id, Action::Replace).is_none();
+    has_all_volumes(world) && world.peer(member).is_some_and(is_safe)
+}
+
+/// Returns whether the status may advise deleting the PVCs of former members.
+pub(super) fn is_sound(world: &World) -> bool {
+    world.is_complete() && has_all_volumes(world) && world.state.faults(&Risks::default()).is_empty()
+}
+
+/// A member whose PVC is terminating reports no fault, but loses its data when its pod ends.
+fn has_all_volumes(world: &World) -> bool {
+    let mut serving = world.current().filter(|member| world.serves(member));
+    serving.all(|member| matches!(member.volume, Volume::Here { .. }))
+}
+
+/// Checks that a node drain may evict any ready voter. A PodDisruptionBudget alone counts only ready pods, and a pod is
+/// ready as soon as it reaches the leader.
+pub fn drain_obstacle(world: &World, next: &Next) -> Option<String> {
+    let roster = world.roster.as_ref()?;
+    let serving = || roster.voters().filter(|peer| peer.serves);
+
+    // The operator's own eviction has passed the verdict, and must also pass the budget.
+    if matches!(next, Next::Do(Step::EvictPod { .. }, _)) {
+        return None;
+    }
+    if !tolerates_failure(world) {
+        return world.current().find_map(|member| start_obstacle(world, member));
+    }
+    // The ordinary budget then also protects the voters that are not ready.
+    if !quorum::is_reached(serving().count(), roster.voters().count()) {
+        return None;
+    }
+    serving().find_map(|peer| stop_obstacle(world, peer, Action::Stop))
+}
+
+/// Returns the next step towards stopping a member whose stop is safe.
+pub(super) fn stop_step(world: &World, roster: &Roster, peer: &Peer, pod: &Pod) -> Step {
+    let (name, uid) = (peer.name.clone(), pod.uid.clone());
+    let evicts = peer.serves && tolerates_failure(world) && !is_allowed(world, &name);
+    let stop = if evicts { Step::EvictPod { name, uid } } else { Step::DeletePod { name, uid } };
+
+    transfer_leadership(world, roster, peer).unwrap_or(stop)
+}
+
+/// If `peer` is the leader, returns the step that makes another voter the leader, preferably a reliable one.
+pub(super) fn transfer_leadership(world: &World, roster: &Roster, peer: &Peer) -> Option<Step> {
+    let is_reliable = |id| world.state.member(id).is_some_and(|member| world.state.can_rely_on(member));
+    let reliable = roster.voters().find(|other| other.id != peer.id && other.serves && is_reliable(other.id));
+    let to = reliable.or(roster.transferee(peer.id))?;
+
+    (roster.leader == peer.id).then(|| Step::MoveLeader { to: to.id, name: to.name.clone() })
+}
+
+pub(super) fn is_allowed(world: &World, pod: &String) -> bool {
+    world.wanted.allowed_stops.contains(pod)
+}
+
+fn tolerates_failure(world: &World) -> bool {
+    world.roster.as_ref().is_some_and(|roster| quorum::tolerated_failures(roster.voters().count()) > 0)
+}
+
+fn verdict(state: &Cluster, id: u64, action: Action) -> Option<String> {
+    state.obstacles(id, action, &Risks::default()).first().map(finding)
+}
+
+/// Returns an obstacle's first sentence. The others recommend commands and flags of etcdctl.
+fn finding(obstacle: &Obstacle) -> String {
+    obstacle.text.split(". ").next().unwrap_or_default().to_owned()
+}

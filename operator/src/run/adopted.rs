@@ -1,0 +1,202 @@
+//! Observes the StatefulSet that a cluster adopts: its pods, its settings and its clients' Services.
+
+use std::collections::BTreeMap;
+
+use k8s_openapi::api::apps::v1::StatefulSet;
+use k8s_openapi::api::core::v1::{Container, Pod, Service};
+use kube::api::ListParams;
+use kube::{Api, ResourceExt as _};
+
+use super::Failed;
+use super::context::Operator;
+use crate::api::{Adopt, EtcdCluster};
+use crate::objects::pod::pod_metadata;
+use crate::plan::Adoption;
+use crate::plan::report::Problem;
+
+/// The settings on which clients, the size of the database, security or the timing of Raft depend.
+const KEPT_SETTINGS: [&str; 23] = [
+    "auth-token",
+    "auth-token-ttl",
+    "auto-compaction-mode",
+    "auto-compaction-retention",
+    "bcrypt-cost",
+    "cipher-suites",
+    "client-crl-file",
+    "cors",
+    "corrupt-check-time",
+    "election-timeout",
+    "grpc-keepalive-interval",
+    "grpc-keepalive-min-time",
+    "grpc-keepalive-timeout",
+    "heartbeat-interval",
+    "host-whitelist",
+    "max-concurrent-streams",
+    "max-request-bytes",
+    "max-txn-ops",
+    "peer-crl-file",
+    "quota-backend-bytes",
+    "tls-max-version",
+    "tls-min-version",
+    "watch-progress-notify-interval",
+];
+
+/// Returns `spec.adopt` while the adoption is incomplete.
+pub fn adoption(cluster: &EtcdCluster) -> Option<&Adopt> {
+    let is_finished = cluster.status.as_ref().is_some_and(|status| status.adopted);
+    cluster.spec.adopt.as_ref().filter(|_| !is_finished)
+}
+
+/// The StatefulSet that is being adopted.
+#[derive(Default)]
+pub struct Adopted {
+    pub replicas: Option<i32>,
+    pub pods: Vec<Pod>,
+    pub comparison: Adoption,
+    pub problem: Option<Problem>,
+}
+
+impl Adopted {
+    pub async fn find(operator: &Operator, cluster: &EtcdCluster) -> Result<Self, Failed> {
+        let Some(adopt) = adoption(cluster) else { return Ok(Self::default()) };
+        let namespace = cluster.namespace().unwrap_or_default();
+        let sets: Api<StatefulSet> = Api::namespaced(operator.client.clone(), &namespace);
+        let Some(set) = sets.get_opt(&adopt.stateful_set).await? else { return Ok(Self::default()) };
+        let spec = set.spec;
+        let retention = spec.persistent_volume_claim_retention_policy.as_ref();
+        if retention.is_some_and(|retention| retention.when_scaled.as_deref() == Some("Delete")) {
+            let name = &adopt.stateful_set;
+            let message = format!(
+                "The StatefulSet {name} deletes volumes when it is scaled down. Next: set its \
+                 persistentVolumeClaimRetentionPolicy.whenScaled to Retain"
+            );
+            let problem = Some(Problem { reason: "StepFailed", message });
+            return Ok(Self { problem, ..Self::default() });
+        }
+        let labels: BTreeMap<_, _> = spec.selector.match_labels.unwrap_or_default();
+        let selector =
+            labels.iter().map(|(key, value)| format!("{key}={value}")).collect::<Vec<_>>().join(",");
+        let pods: Api<Pod> = Api::namespaced(operator.client.clone(), &namespace);
+        let pods = pods.list(&ListParams::default().labels(&selector)).await?.items;
+        let is_its = |pod: &Pod| {
+            pod.owner_references()
+                .iter()
+                .any(|owner| owner.kind == "StatefulSet" && owner.name == adopt.stateful_set)
+        };
+        let pods: Vec<_> = pods.into_iter().filter(is_its).collect();
+
+        let services: Api<Service> = Api::namespaced(operator.client.clone(), &namespace);
+        let comparison = compare(cluster, &pods, &services.list(&ListParams::default()).await?.items);
+        Ok(Self { replicas: spec.replicas, pods, comparison, problem: None })
+    }
+}
+
+fn compare(cluster: &EtcdCluster, pods: &[Pod], services: &[Service]) -> Adoption {
+    let containers = || pods.iter().flat_map(|pod| &pod.spec).flat_map(|spec| &spec.containers);
+    let settings: BTreeMap<_, _> = containers().flat_map(settings).collect();
+
+    let is_missing = |name: &str| {
+        let name = name.trim_start_matches("experimental-");
+        KEPT_SETTINGS.contains(&name)
+            && !cluster.spec.flags.keys().any(|flag| flag.trim_start_matches("experimental-") == name)
+    };
+    let missing = settings.iter().filter(|(name, _)| is_missing(name));
+
+    let new_labels = pod_metadata(cluster, "", "voter").labels.unwrap_or_default();
+    let stranded = services.iter().filter(|service| {
+        pods.iter().any(|pod| sends_clients_to(service, pod.labels()))
+            && !sends_clients_to(service, &new_labels)
+    });
+
+    Adoption {
+        missing_flags: missing.map(|(name, value)| format!("{name}: {value:?}")).collect(),
+        has_hidden_settings: settings.contains_key("config-file")
+            || containers()
+                .any(|container| container.env_from.as_ref().is_some_and(|sources| !sources.is_empty())),
+        services: stranded.map(|service| service.name_any()).collect(),
+    }
+}
+
+/// Returns the flags and `ETCD_*` variables of a container, including those in a shell command.
+fn settings(container: &Container) -> BTreeMap<String, String> {
+    let flag_of = |variable: &str| Some(variable.strip_prefix("ETCD_")?.to_lowercase().replace('_', "-"));
+    let variables = container.env.iter().flatten().filter_map(|variable| {
+        let value = variable
+            .value
+            .clone()
+            .or(variable.value_from.as_ref().map(|_| format!("$({})", variable.name)))?;
+        Some((flag_of(&variable.name)?, value))
+    });
+    let mut found: BTreeMap<_, _> = variables.collect();
+
+    let lines = container.command.iter().chain(&container.args).flatten();
+    let mut words = lines
+        .flat_map(|line| line.split_whitespace())
+        .map(|word| word.replace(['"', '\'', ';'], ""))
+        .peekable();
+    while let Some(word) = words.next() {
+        let (name, value) = word.split_once('=').unwrap_or((&word, words.peek().map_or("", String::as_str)));
+        let flag = name.starts_with('-').then(|| name.trim_start_matches('-').to_owned());
+        found.extend(flag.or_else(|| flag_of(name)).map(|flag| (flag, value.to_owned())));
+    }
+    found
+}
+
+/// A headless Service does not count, because the old members need it for their own names.
+fn sends_clients_to(service: &Service, labels: &BTreeMap<String, String>) -> bool {
+    let spec = service.spec.as_ref().filter(|spec| spec.cluster_ip.as_deref() != Some("None"));
+    let selector = spec.and_then(|spec| spec.selector.as_ref()).filter(|selector| !selector.is_empty());
+    selector.is_some_and(|selector| selector.iter().all(|(key, value)| labels.get(key) == Some(value)))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, from_value, json};
+
+    use super::*;
+
+    fn compared(mut container: Value, flags: Value, service: Value) -> Adoption {
+        container["name"] = json!("etcd");
+        let labels = json!({"app": "old", "app.kubernetes.io/name": "etcd"});
+        let pod =
+            from_value(json!({"metadata": {"labels": labels}, "spec": {"containers": [container]}})).unwrap();
+        let service = from_value(json!({"metadata": {"name": "clients"}, "spec": service})).unwrap();
+
+        compare(&EtcdCluster::new("demo", from_value(json!({"flags": flags})).unwrap()), &[pod], &[service])
+    }
+
+    #[test]
+    fn a_setting_is_found_however_it_is_passed() {
+        for container in [
+            json!({"args": ["--name=a", "--max-txn-ops=500"]}),
+            json!({"command": ["etcd", "-max-txn-ops", "500"]}),
+            json!({"command": ["sh", "-c", "exec etcd \\\n --max-txn-ops '500' --name a"]}),
+            json!({"command": ["sh", "-c", "export ETCD_MAX_TXN_OPS=500; etcd"]}),
+            json!({"env": [{"name": "ETCD_MAX_TXN_OPS", "value": "500"}]}),
+        ] {
+            assert_eq!(
+                compared(container.clone(), json!({}), json!({})).missing_flags,
+                [r#"max-txn-ops: "500""#]
+            );
+            assert!(compared(container, json!({"max-txn-ops": "900"}), json!({})).missing_flags.is_empty());
+        }
+
+        for container in
+            [json!({"args": ["--config-file=/c"]}), json!({"envFrom": [{"configMapRef": {"name": "c"}}]})]
+        {
+            assert!(compared(container, json!({}), json!({})).has_hidden_settings);
+        }
+    }
+
+    #[test]
+    fn only_a_client_service_without_new_members_is_stranded() {
+        for (service, stranded) in [
+            (json!({"selector": {"app": "old"}}), 1),
+            (json!({"selector": {"app": "old"}, "clusterIP": "None"}), 0),
+            (json!({"selector": {"app.kubernetes.io/name": "etcd"}}), 0),
+            (json!({"selector": {"app": "other"}}), 0),
+        ] {
+            assert_eq!(compared(json!({}), json!({}), service).services.len(), stranded);
+        }
+    }
+}

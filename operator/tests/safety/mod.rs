@@ -1,0 +1,354 @@
+//! Tests that steps and advice follow the members' reports.
+
+use std::time::Duration;
+
+use doctor::Seen;
+use doctor::state::{Health, MemberReport, Quarantine};
+use operator::plan::safety::drain_obstacle;
+use operator::plan::{Grow, Next, Source, Step, TroubleKind, Volume, World, next, report};
+
+use super::world::Sim;
+use super::{settle, wait};
+
+const LONG: Duration = Duration::from_secs(600);
+
+type Change = fn(&mut World);
+
+fn settled(size: usize) -> Sim {
+    let mut sim = Sim::new(size);
+    settle(&mut sim);
+    sim
+}
+
+fn give(sim: &mut Sim, name: &str, health: Health) {
+    sim.faults.insert(sim.id_of(name), health);
+}
+
+fn quarantined(reason: Quarantine) -> Health {
+    Health { quarantine: reason.into(), ..Health::default() }
+}
+
+fn stalled() -> Health {
+    Health { wal_pending_seconds: 5.0, ..Health::default() }
+}
+
+fn report_of(world: &mut World, index: usize) -> &mut MemberReport {
+    world.state.members[index].report.as_mut().expect("the member runs")
+}
+
+/// Returns all conditions as `kind reason: message`.
+fn status(world: &World) -> String {
+    let conditions = report::conditions(world, &next(world), false, &[]);
+    conditions.iter().map(|found| format!("{} {}: {}\n", found.kind, found.reason, found.message)).collect()
+}
+
+/// The simulation asserts a connected quorum after each stop.
+#[test]
+fn restarts_and_drains_wait_for_links_while_dns_is_cached() {
+    for (size, dns_turns, drains) in [(3, 10, false), (5, 40, false), (3, 25, true), (4, 15, true)] {
+        let mut sim = settled(size);
+        (sim.dns_turns, sim.template) = (dns_turns, 1);
+
+        for _ in 0..100 {
+            sim.turn();
+            let world = sim.world();
+            if drains && world.is_complete() && drain_obstacle(&world, &Next::Settled).is_none() {
+                sim.take(&Step::EvictPod {
+                    name: "demo-1".to_owned(),
+                    uid: sim.pod_of("demo-1").to_string(),
+                });
+            }
+        }
+        settle(&mut sim);
+    }
+}
+
+#[test]
+fn a_restart_is_an_eviction_unless_the_cluster_has_no_budget() {
+    for size in 1..=5 {
+        let mut sim = settled(size);
+        sim.template += 1;
+
+        let Next::Do(step, _) = sim.plan() else { panic!("nothing is restarted") };
+        assert_eq!(matches!(step, Step::EvictPod { .. }), size > 2, "{step:?}");
+    }
+}
+
+#[test]
+fn every_kind_of_stop_needs_evidence_and_only_a_deletion_cannot_be_overridden() {
+    let doubts: [Change; 4] = [
+        |world| report_of(world, 0).links = Some(Default::default()),
+        |world| report_of(world, 0).health = Some(stalled()),
+        |world| report_of(world, 0).health = None,
+        |world| world.state.test_entry = Seen::Unseen("timeout".to_owned()),
+    ];
+    let stops: [(Change, bool); 3] = [
+        (|world| world.wanted.template = Some("new".to_owned()), true),
+        (|world| world.wanted.fenced = vec!["demo-3".to_owned()], true),
+        (|world| world.wanted.size = 2, false),
+    ];
+
+    for (doubt, (stop, can_override)) in doubts.into_iter().flat_map(|doubt| stops.map(|stop| (doubt, stop)))
+    {
+        let mut world = settled(3).world();
+        stop(&mut world);
+        assert!(matches!(next(&world), Next::Do(..)));
+
+        doubt(&mut world);
+        assert!(matches!(next(&world), Next::Wait(_)), "{}", status(&world));
+        assert!(drain_obstacle(&world, &next(&world)).is_some());
+        assert!(!status(&world).contains("--allow"), "{}", status(&world));
+
+        world.wanted.allowed_stops = vec!["demo-3".to_owned()];
+        assert_eq!(matches!(next(&world), Next::Do(..)), can_override);
+    }
+}
+
+#[test]
+fn a_member_that_might_not_start_again_is_reported_and_left_running() {
+    for (size, wanted, obstacle, reason) in [
+        (1, 1, "its database is damaged", "DataDamaged"),
+        (1, 0, "its WAL is damaged", "DataDamaged"),
+        (2, 2, "its files have been deleted or moved", "DataDamaged"),
+        (3, 3, "its disk is nearly full", "DiskFull"),
+    ] {
+        let mut sim = settled(size);
+        let pod = sim.pod_of("demo-1");
+        give(&mut sim, "demo-1", Health { restart_obstacle: obstacle.to_owned(), ..Health::default() });
+        (sim.size, sim.template) = (wanted, 1);
+
+        wait(&mut sim);
+        assert_eq!((sim.pod_of("demo-1"), sim.condition("Degraded").0), (pod, reason));
+        assert!(drain_obstacle(&sim.world(), &Next::Settled).is_some());
+
+        sim.faults.clear();
+        settle(&mut sim);
+    }
+}
+
+#[test]
+fn a_quarantined_member_is_replaced_only_for_lasting_damage_beside_a_sound_quorum() {
+    let repairing = Health { is_repairing: true, ..quarantined(Quarantine::Damage) };
+    for (health, other, is_replaced) in [
+        (quarantined(Quarantine::Damage), Health::default(), true),
+        (quarantined(Quarantine::Damage), stalled(), false),
+        (repairing, Health::default(), false),
+        (quarantined(Quarantine::Outvoted), Health::default(), false),
+        (quarantined(Quarantine::Rival), Health::default(), false),
+    ] {
+        let mut sim = settled(3);
+        let id = sim.id_of("demo-2");
+        give(&mut sim, "demo-2", health);
+        give(&mut sim, "demo-3", other);
+
+        wait(&mut sim);
+        assert_eq!(sim.id_of("demo-2"), id);
+        assert!(sim.condition("Degraded").1.contains("demo-2 is quarantined"));
+
+        sim.absence = LONG;
+        wait(&mut sim);
+        assert_eq!(sim.id_of("demo-2") != id, is_replaced);
+    }
+}
+
+#[test]
+fn scaling_down_deletes_no_data_that_differs_or_is_fenced() {
+    let causes: [fn(&mut Sim); 3] = [
+        |sim| give(sim, "demo-2", quarantined(Quarantine::Outvoted)),
+        |sim| sim.fail("demo-2", TroubleKind::Refused),
+        |sim| sim.fenced = vec!["demo-2".to_owned()],
+    ];
+    for cause in causes {
+        let mut sim = settled(5);
+        cause(&mut sim);
+        sim.size = 3;
+
+        wait(&mut sim);
+        assert!(sim.volumes.contains_key("demo-2"));
+        assert!(sim.condition("Progressing").1.contains("demo-2 cannot be removed yet"));
+    }
+}
+
+#[test]
+fn no_deletion_is_advised_without_a_sound_quorum() {
+    let causes: [fn(&mut Sim); 3] = [
+        |sim| sim.fail("demo-3", TroubleKind::DiskFull),
+        |sim| give(sim, "demo-3", stalled()),
+        |sim| sim.delete_claim("demo-3"),
+    ];
+    let occasions: [fn(&mut Sim); 3] = [
+        |sim| sim.unplace("demo-2", "2 node(s) had volume node affinity conflict"),
+        |sim| sim.fail("demo-2", TroubleKind::Data),
+        |sim| sim.remove_by_hand("demo-2"),
+    ];
+
+    for (cause, occasion) in causes.into_iter().flat_map(|cause| occasions.map(|occasion| (cause, occasion)))
+    {
+        let mut sim = settled(3);
+        occasion(&mut sim);
+        cause(&mut sim);
+        let mut world = sim.world();
+        world.members[0].volume = Volume::Here { uid: "1".to_owned(), grow: Grow::Refused("no".to_owned()) };
+
+        let status = status(&world);
+        assert!(!status.contains("delete") && !status.contains("replaces"), "{status}");
+    }
+}
+
+#[test]
+fn a_voter_that_does_not_serve_is_reported_whatever_the_cause() {
+    let causes: [fn(&mut Sim); 3] = [
+        |sim| sim.lose_pod("demo-2"),
+        |sim| sim.restart("demo-2"),
+        |sim| sim.slow_template = Some(sim.template),
+    ];
+    for cause in causes {
+        let mut sim = settled(3);
+        cause(&mut sim);
+        assert_eq!(sim.condition("Degraded").0, "Healthy");
+
+        sim.absence = Duration::from_secs(40);
+        assert_eq!(sim.condition("Degraded").0, "NotServing");
+    }
+}
+
+#[test]
+fn the_status_names_what_differs_from_the_spec() {
+    let cases: [(Change, &str); 7] = [
+        (|world| report_of(world, 0).alarms = vec!["CORRUPT".to_owned()], "Available NotServing"),
+        (|world| world.roster.as_mut().unwrap().peers[0].serves = false, "Available Starting"),
+        (|world| world.wanted.quota_bytes = Some(8 << 30), "SmallVolume"),
+        (|world| world.wanted.volume_bytes = 1 << 30, "SmallVolume"),
+        (|world| world.wanted.fenced = vec!["demo-9".to_owned()], "There is no member demo-9"),
+        (
+            |world| world.members[0].volume = Volume::Here { uid: String::new(), grow: Grow::UnderWay },
+            "Progressing Expanding",
+        ),
+        (
+            |world| {
+                world.members[0].volume = Volume::Other { uid: String::new() };
+                (world.roster, world.members[0].pod, world.members[0].answer) = (None, None, None);
+            },
+            "kubectl delete etcdmember demo-1",
+        ),
+    ];
+    for (change, expected) in cases {
+        let mut world = settled(1).world();
+        assert!(!status(&world).contains(expected));
+
+        change(&mut world);
+        assert!(status(&world).contains(expected), "{expected}: {}", status(&world));
+    }
+}
+
+#[test]
+fn a_member_makes_way_for_its_replacement_only_if_that_helps_and_is_safe() {
+    for (size, message, makes_way) in [
+        (3, "3 node(s) didn't match pod anti-affinity rules", true),
+        (5, "5 node(s) didn't match pod topology spread constraints", true),
+        (3, "unbound immediate PersistentVolumeClaims", false),
+        (2, "2 node(s) didn't match pod anti-affinity rules", false),
+    ] {
+        let mut sim = settled(size);
+        let new = format!("demo-{}", size + 1);
+        sim.away = vec![new.clone()];
+        sim.delete_claim("demo-1");
+        sim.delete_claim("demo-2");
+        wait(&mut sim);
+
+        sim.unplace(&new, message);
+        wait(&mut sim);
+        assert_eq!(sim.running(), size - usize::from(makes_way), "{message}");
+
+        sim.away.clear();
+        sim.lose_pod(&new);
+        settle(&mut sim);
+    }
+}
+
+#[test]
+fn fenced_members_stop_as_far_as_the_quorum_allows_and_return_with_their_data() {
+    for (size, running) in [(1, 0), (3, 2), (5, 3)] {
+        let mut sim = settled(size);
+        let id = sim.id_of("demo-1");
+        sim.fenced = sim.volumes.keys().cloned().collect();
+        sim.absence = LONG;
+
+        wait(&mut sim);
+        assert_eq!(
+            (sim.running(), sim.volumes.len(), sim.condition("Degraded").0),
+            (running, size, "Fenced")
+        );
+
+        sim.fenced.clear();
+        settle(&mut sim);
+        assert_eq!(sim.id_of("demo-1"), id);
+    }
+}
+
+#[test]
+fn a_promotion_completes_and_warns_if_the_revision_cannot_be_raised() {
+    for failure in [None, Some(TroubleKind::DiskFull), Some(TroubleKind::Memory)] {
+        let mut sim = settled(3);
+        sim.order(Source::Archive);
+        settle(&mut sim);
+
+        sim.raise_failure = failure;
+        sim.order_member("demo-2");
+        settle(&mut sim);
+
+        let message = sim.ended.pop().expect("it has ended").expect("it has succeeded");
+        assert_eq!(message.contains("restart all clients"), failure.is_some(), "{message}");
+    }
+}
+
+#[test]
+fn an_adoption_that_would_lose_something_neither_begins_nor_continues() {
+    let cases: [(Change, &str); 6] = [
+        (|world| report_of(world, 0).file_bytes = 3 << 30, "raise quota-backend-bytes"),
+        (|world| report_of(world, 0).quota_bytes = Some(4 << 30), "4294967296"),
+        (|world| report_of(world, 0).alarms = vec!["NOSPACE".to_owned()], "NOSPACE"),
+        (
+            |world| (report_of(world, 0).file_bytes, world.wanted.volume_bytes) = (1 << 30, 1 << 30),
+            "half of a new volume",
+        ),
+        (|world| world.adoption.missing_flags = vec!["max-txn-ops".to_owned()], "max-txn-ops"),
+        (|world| world.adoption.has_hidden_settings = true, "envFrom"),
+    ];
+
+    let mut sim = Sim::adopting(3, 3);
+    while sim.adopted > Some(1) {
+        sim.turn();
+        for (change, expected) in cases {
+            let mut world = sim.world();
+            change(&mut world);
+
+            let next = next(&world);
+            let continues = matches!(
+                next,
+                Next::Do(Step::CreateMember { .. } | Step::AddLearner { .. } | Step::RemoveMember { .. }, _)
+            );
+            assert!(!continues, "{next:?}");
+            assert!(status(&world).contains("AdoptionRefused") && status(&world).contains(expected));
+        }
+    }
+}
+
+#[test]
+fn an_adoption_waits_for_a_cluster_version_and_for_the_clients() {
+    let mut sim = Sim::adopting(3, 3);
+    for minor in [0, 4] {
+        let mut world = sim.world();
+        world.roster.as_mut().expect("it serves").minor = Some(minor);
+        assert!(matches!(next(&world), Next::Wait(_)));
+    }
+
+    sim.adoption.services = vec!["clients".to_owned()];
+    wait(&mut sim);
+    wait(&mut sim);
+    assert_eq!(sim.adopted, Some(1));
+    assert!(sim.condition("Progressing").1.contains("kubectl set selector service clients"));
+
+    sim.adoption.services.clear();
+    settle(&mut sim);
+}
