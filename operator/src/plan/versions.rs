@@ -11,7 +11,7 @@ use std::cmp::Ordering;
 
 use super::Decision;
 use super::step::{Note, Step, Why, doing};
-use super::world::{Member, TroubleKind, Wanted, World};
+use super::world::{Member, PodState, TroubleKind, Wanted, World};
 use crate::api::{Program, Release, Start};
 
 /// The newest patch release of each minor version, used for intermediate steps.
@@ -130,16 +130,20 @@ pub(super) fn correct(world: &World) -> Option<Decision> {
         let says = |member: &&&Member| member.trouble().is_some_and(|trouble| kinds.contains(&trouble.kind));
         !tried.is_empty() && tried.iter().all(says)
     };
-    let lower_was_refused = members
-        .iter()
-        .filter_map(|member| member.trouble())
-        .any(|trouble| trouble.kind == TroubleKind::Newer);
+    // A member that has refused a lower version, or a pod that is about to be re-created, may still run this release.
+    let may_start = members.iter().any(|member| {
+        member.trouble().is_some_and(|trouble| trouble.kind == TroubleKind::Newer)
+            || member
+                .pod
+                .as_ref()
+                .is_some_and(|pod| matches!(pod.state, PodState::Ended { rested: true, .. }))
+    });
     let release = match from.cmp(&to) {
         Ordering::Equal if now != wanted && (!stays || wanted.program == Program::Retcd) => wanted.clone(),
         _ if from < NEWEST[2].0 && all_say(&[TroubleKind::Newer]) => hop(from + 1)?,
         // A downgrade is wanted, and the current release does not start: its image cannot be pulled, or it crashes. Try
         // the next lower minor version.
-        Ordering::Greater if !lower_was_refused && all_say(&[TroubleKind::Image, TroubleKind::Crash]) => {
+        Ordering::Greater if !may_start && all_say(&[TroubleKind::Image, TroubleKind::Crash]) => {
             hop(from - 1)?
         }
         _ => return None,

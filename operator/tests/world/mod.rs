@@ -1006,14 +1006,17 @@ impl Sim {
             return;
         }
         let before = self.serving();
+        let was_connected = before.is_some_and(|cluster| self.has_connected_quorum(cluster));
         let was_up = self.live(name).is_some();
         self.lose_pod(name);
         let Some(cluster) = before.filter(|_| was_up && self.size > 0) else { return };
         let voters = self.clusters[cluster].peers.values().filter(|row| !row.learner).count();
         let epoch = self.records.get(name).map_or(0, |record| record.epoch);
         let begins_anew = self.records.values().any(|record| record.epoch > epoch);
+        let has_quorum =
+            if was_connected { self.has_connected_quorum(cluster) } else { self.leads_to_majority(cluster) };
         assert!(
-            voters < 3 || self.is_late || begins_anew || self.has_connected_quorum(cluster),
+            voters < 3 || self.is_late || begins_anew || has_quorum,
             "stopping {name} took the majority away: seed {}\n{self:#?}",
             self.seed
         );
