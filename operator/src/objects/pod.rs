@@ -6,7 +6,7 @@
 //! would cause a rolling restart of every cluster.
 
 use k8s_openapi::api::core::v1::{
-    Affinity, Capabilities, Container, ContainerPort, EnvVar, HTTPGetAction, KeyToPath,
+    Affinity, Capabilities, Container, ContainerPort, EnvVar, HTTPGetAction, HostAlias, KeyToPath,
     PersistentVolumeClaimVolumeSource, Pod, PodAffinityTerm, PodAntiAffinity, PodSecurityContext, PodSpec,
     Probe, ResourceRequirements, SeccompProfile, SecretVolumeSource, SecurityContext, Volume, VolumeMount,
     WeightedPodAffinityTerm,
@@ -88,10 +88,19 @@ impl Common<'_> {
             (names::RUN.to_owned(), run_name(own.run).to_owned()),
         ]);
 
-        // This is not part of the template, because it is not worth a restart.
+        // These are not part of the template, because they are not worth a restart.
         let mut spec = self.spec(own);
         tolerate_jobs(&mut spec);
+        spec.host_aliases = Some(vec![self.own_name(own)]);
         Pod { metadata, spec: Some(spec), status: None }
+    }
+
+    /// Resolves the member's name inside its own pod. A joining member and etcdctl would otherwise wait until DNS caches
+    /// have forgotten that the name had no address, or another one.
+    fn own_name(&self, own: &Own<'_>) -> HostAlias {
+        let host =
+            names::host(&self.cluster.name_any(), &self.cluster.namespace().unwrap_or_default(), own.name);
+        HostAlias { ip: "127.0.0.1".to_owned(), hostnames: Some(vec![host]) }
     }
 
     fn spec(&self, own: &Own<'_>) -> PodSpec {

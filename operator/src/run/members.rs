@@ -202,9 +202,16 @@ impl Link {
         let page = async {
             match self.config.tls {
                 Some(_) => get(self.encrypted(target, "http/1.1").await?, &target.host, path).await,
-                None => get(dial(target).await?, &target.host, path).await,
+                None => get(dial(target, names::CLIENT_PORT).await?, &target.host, path).await,
             }
         };
+        tokio::time::timeout(REQUEST_TIMEOUT, page).await.ok()?
+    }
+
+    /// Fetches the page of a member's metrics port, which answers even while the member waits for its first quorum.
+    pub(super) async fn metrics(&self, name: &str) -> Option<String> {
+        let target = self.config.targets.iter().find(|target| target.name == name)?;
+        let page = async { get(dial(target, names::METRICS_PORT).await?, &target.host, "/metrics").await };
         tokio::time::timeout(REQUEST_TIMEOUT, page).await.ok()?
     }
 
@@ -219,7 +226,7 @@ impl Link {
     async fn encrypted(&self, target: &Target, protocol: &str) -> Option<tls::ClientStream<TcpStream>> {
         let connector = tls::Connector::new(&self.tls(), &[protocol], Arc::new(|_| {})).ok()?;
         let host = if self.config.host.is_empty() { &target.host } else { &self.config.host };
-        connector.connect(dial(target).await?, host).await.ok()
+        connector.connect(dial(target, names::CLIENT_PORT).await?, host).await.ok()
     }
 
     /// Returns the TLS file settings, for callers that open their own connections.
@@ -265,8 +272,8 @@ impl MemberClient {
     }
 }
 
-async fn dial(target: &Target) -> Option<TcpStream> {
-    let port = u16::try_from(names::CLIENT_PORT).ok()?;
+async fn dial(target: &Target, port: i32) -> Option<TcpStream> {
+    let port = u16::try_from(port).ok()?;
     TcpStream::connect((target.address.as_str(), port)).await.ok()
 }
 

@@ -177,6 +177,9 @@ pub async fn observe(
     for member in &mut members {
         member.answer = responses.answers.get(&member.name).map(answer);
     }
+    if let Some(link) = link.as_ref().filter(|_| responses.list.is_none()) {
+        reports::add_positions(link, &mut members).await;
+    }
     let mut roster = responses.list.as_ref().map(|list| roster(cluster, list, &responses, &members));
     let cluster_id =
         responses.list.as_ref().and_then(|list| list.header.as_ref()).map(|header| header.cluster_id);

@@ -16,6 +16,7 @@ use futures_util::future::join_all;
 
 use super::members::{Link, REQUEST_TIMEOUT, Responses};
 use crate::plan::versions::minor;
+use crate::plan::{Answer, Member};
 
 /// Examines the members that have returned their status.
 pub async fn collect(link: &Link, responses: &Responses) -> Cluster {
@@ -93,4 +94,45 @@ async fn read(client: &Client, status: &pb::StatusResponse) -> Option<f64> {
     let request = pb::RangeRequest { count_only: true, ..client::get("doctor") };
     client.with_timeout(REQUEST_TIMEOUT).call(request).await.ok()?;
     Some(started.elapsed().as_secs_f64())
+}
+
+/// Finds out how recent the data of members without a status is, so that a user can choose one to promote. Without a
+/// quorum, a member that has restarted serves no clients, and no member accepts a password.
+pub async fn add_positions(link: &Link, members: &mut [Member]) {
+    let silent =
+        members.iter_mut().filter(|member| member.voted && member.answer.is_none() && !member.is_ready());
+    let requests = silent.map(|member| async {
+        member.answer = link.metrics(&member.name).await.and_then(|page| position(&page, member.id?));
+    });
+    join_all(requests).await;
+}
+
+fn position(page: &str, id: u64) -> Option<Answer> {
+    let metrics = Metrics::parse(page);
+    metrics.by("etcd_server_id", "server_id").get(format!("{id:x}").as_str())?;
+
+    Some(Answer {
+        id,
+        leader: 0,
+        revision: metrics.value("etcd_debugging_mvcc_current_revision")? as i64,
+        raft_index: metrics.value("etcd_server_proposals_applied_total")? as u64,
+        version: metrics.by("etcd_server_version", "server_version").into_keys().next()?.to_owned(),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::position;
+
+    #[test]
+    fn a_position_comes_only_from_the_metrics_of_that_member() {
+        let page = "etcd_server_id{server_id=\"a1\"} 1\netcd_server_version{server_version=\"3.7.1\"} 1\n\
+                    etcd_debugging_mvcc_current_revision 1.000008e+06\netcd_server_proposals_applied_total 6\n";
+
+        assert_eq!(
+            position(page, 0xa1).map(|answer| (answer.revision, answer.raft_index)),
+            Some((1_000_008, 6))
+        );
+        assert_eq!(position(page, 0xa2), None);
+    }
 }
