@@ -84,7 +84,7 @@ mod tests {
         }
 
         let origin: Value = serde_json::from_slice(&fs::read(member.join("backup.json")).unwrap()).unwrap();
-        assert_eq!(origin, json!({"format": 1, "archive": "a1", "line": 0, "index": 0, "revision": 0}));
+        assert_eq!(origin, json!({"format": 1, "archive": "a1", "line": 0, "index": 1, "revision": 0}));
         fs::remove_dir_all(dir).unwrap();
     }
 }

@@ -26,8 +26,9 @@ while case $findings in *"$doubt"*) true ;; *) false ;; esac do
   esac
 done
 
-# The copy has a new cluster ID. An origin at an unknown point lets it begin a timeline in the old cluster's archive.
+# The copy has a new cluster ID. An origin lets it begin a timeline in the old cluster's archive, as a restored cluster does.
+# The parent is unknown, so it is timeline 0, which never exists. With index 0, the member would not recognize its new timeline.
 if [ -e "$old/member/backup-archive.json" ]; then
   archive=$(contents "$old/member/backup-archive.json")
-  printf '%s,"line":0,"index":0,"revision":0}\n' "${archive%\}*}" > "$new/member/backup.json"
+  printf '%s,"line":0,"index":1,"revision":0}\n' "${archive%\}*}" > "$new/member/backup.json"
 fi
