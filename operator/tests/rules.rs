@@ -106,6 +106,15 @@ fn invalid_specs_are_refused_with_advice() {
 }
 
 #[test]
+fn certificate_names_can_be_restricted_only_with_a_certificate_of_the_user() {
+    for (tls, is_accepted) in [(json!({}), false), (json!({"secret": "own"}), true)] {
+        let refusal =
+            change(json!({"tls": tls}), json!({"tls": tls, "flags": {"peer-cert-allowed-cn": "etcd"}}));
+        assert_eq!(refusal.is_empty(), is_accepted, "{refusal}");
+    }
+}
+
+#[test]
 fn immutable_fields_cannot_change() {
     assert_eq!(change(json!({"size": 1}), json!({"size": 3, "storage": {"size": "9Gi"}})), "");
     assert_eq!(change(json!({"storage": {"size": "160Ti"}}), json!({"storage": {"size": "16Gi"}})), "");

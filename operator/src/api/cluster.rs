@@ -19,9 +19,9 @@ const RESERVED_FLAGS: &str = "['name','data-dir','wal-dir','config-file','listen
     'initial-cluster-state','initial-cluster-token','force-new-cluster','join','discovery','discovery-srv','discovery-token',\
     'discovery-endpoints','cert-file','key-file','trusted-ca-file','client-cert-auth','client-cert-file','client-key-file',\
     'auto-tls','peer-cert-file','peer-key-file','peer-trusted-ca-file','peer-client-cert-auth','peer-client-cert-file',\
-    'peer-client-key-file','peer-auto-tls','peer-cert-allowed-hostname',\
+    'peer-client-key-file','peer-auto-tls',\
     'peer-skip-client-san-verification','experimental-peer-skip-client-san-verification','compat-version','backup-url','backup-retention','log-outputs',\
-    'version','peer-cert-allowed-cn','client-cert-allowed-hostname']";
+    'version']";
 
 const VERSIONS: &str = r"^3\.([67](\.[0-9]{1,3})?|5(\.(1[1-9]|[2-9][0-9]|[1-9][0-9]{2}))?)$";
 const SIZES: &str = r"^[1-9][0-9]*(Mi|Gi|Ti|M|G|T)?$";
@@ -75,6 +75,8 @@ const SIZES: &str = r"^[1-9][0-9]*(Mi|Gi|Ti|M|G|T)?$";
         .message("spec.program is etcd, but only retcd enforces quotas. Change spec.program, or remove spec.quotas"),
     validation = Rule::new("!has(self.restore) || has(self.restore.url) || has(self.backup)")
         .message("restore needs a url: set restore.url or backup.url"),
+    validation = Rule::new("!has(self.flags) || (has(self.tls) && has(self.tls.secret)) || ['peer-cert-allowed-cn','peer-cert-allowed-hostname','client-cert-allowed-hostname'].all(name, !(name in self.flags))")
+        .message("the names in certificates are set by the operator: to restrict them in spec.flags, use tls.secret"),
     validation = Rule::new("!(has(self.restore) && has(self.adopt))")
         .message("restore and adopt are mutually exclusive"),
     validation = Rule::new("!has(self.adopt) || !has(self.tls) || has(self.tls.secret) || has(self.tls.issuer)")

@@ -9,6 +9,8 @@ pub use crate::released_names::authority_secret;
 pub const CLUSTER: &str = "retcd.io/cluster";
 /// Pod label: `voter`, `learner`, or `job` for a pod that runs `etcdutl`.
 pub const ROLE: &str = "retcd.io/role";
+/// Pod label: the pod's name, by which a PodDisruptionBudget can exempt it. It is set before an eviction.
+pub const POD_NAME: &str = "retcd.io/pod-name";
 /// PVC annotation: a copy of the EtcdMember's spec, from which the operator can re-create the EtcdMember.
 pub const MEMBER: &str = "retcd.io/member";
 /// Pod annotation: the fingerprint of the pod template.

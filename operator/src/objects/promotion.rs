@@ -63,9 +63,10 @@ mod tests {
     #[test]
     fn only_an_undamaged_copy_is_accepted_and_may_continue_the_archive() {
         let dir = std::env::temp_dir().join(format!("raise-revision-{}", std::process::id()));
-        let member = dir.join("member");
-        fs::create_dir_all(&member).unwrap();
-        fs::write(member.join("backup-archive.json"), "{\n \"format\": 1, \"archive\": \"a1\"\n}").unwrap();
+        let old = dir.join("old");
+        fs::create_dir_all(old.join("member")).unwrap();
+        fs::write(old.join("member/backup-archive.json"), "{\n \"format\": 1, \"archive\": \"a1\"\n}")
+            .unwrap();
 
         for (severity, code, is_accepted) in [
             ("loss", "missing-entries", false),
@@ -74,16 +75,25 @@ mod tests {
             ("doubt", "unverified-data", true),
             ("note", "rebuilt", true),
         ] {
+            let new = dir.join(code);
+            let member = new.join("member");
+            fs::create_dir_all(member.join("snap")).unwrap();
+            fs::write(member.join("snap/db"), "data").unwrap();
             let findings =
                 json!([{"severity": "doubt", "code": "other-members"}, {"severity": severity, "code": code}]);
             fs::write(member.join("salvage-report.json"), json!({"findings": findings}).to_string()).unwrap();
 
-            let output =
-                Command::new("sh").args(["-c", SCRIPT, "raise"]).args([&dir, &dir]).output().unwrap();
-            assert_eq!(output.status.success(), is_accepted, "{code}: {output:?}");
+            // A pod that is evicted runs again.
+            for _ in 0..2 {
+                let output =
+                    Command::new("sh").args(["-c", SCRIPT, "raise"]).args([&old, &new]).output().unwrap();
+                assert_eq!(output.status.success(), is_accepted, "{code}: {output:?}");
+                assert_eq!(fs::read(member.join("snap/db")).unwrap().is_empty(), !is_accepted);
+            }
         }
 
-        let origin: Value = serde_json::from_slice(&fs::read(member.join("backup.json")).unwrap()).unwrap();
+        let origin: Value =
+            serde_json::from_slice(&fs::read(dir.join("rebuilt/member/backup.json")).unwrap()).unwrap();
         assert_eq!(origin, json!({"format": 1, "archive": "a1", "line": 0, "index": 1, "revision": 0}));
         fs::remove_dir_all(dir).unwrap();
     }

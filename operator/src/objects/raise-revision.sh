@@ -8,14 +8,28 @@ old=$1 new=$2
 shift 2
 
 contents() { while IFS= read -r line || [ -n "$line" ]; do printf %s "$line"; done < "$1"; }
-refuse() { echo "the copy in $new is not used, because etcdutl salvage reports $1"; exit 1; }
+refuse() { echo "the copy is not used, because etcdutl salvage reports $1"; exit 1; }
+
+# Frees the space of a copy that is not used. The report comes first, so that a partly emptied copy is never accepted.
+discard() {
+  for file in "$new/member/salvage-report.json" "$new.reserve" "$new"/member*/snap/* "$new"/member*/wal*/*; do
+    [ ! -f "$file" ] || : > "$file"
+  done
+}
+
+# The member may have run on an accepted copy.
+[ ! -e "$new.accepted" ] || exit 0
+trap discard EXIT
 
 # The directory appears complete or not at all. Status 2 means that the report has findings.
 [ -d "$new/member" ] || etcdutl salvage "$old" --data-dir "$new" "$@" > /dev/null || [ $? = 2 ]
 
 # Only a person may accept damaged data. The doubts below also apply to the files of a sound member.
 findings=$(contents "$new/member/salvage-report.json")
-case $findings in *'"severity":"loss"'*) refuse "a loss" ;; esac
+case $findings in
+  '') refuse nothing ;;
+  *'"severity":"loss"'*) refuse "a loss" ;;
+esac
 doubt='"severity":"doubt","code":"'
 while case $findings in *"$doubt"*) true ;; *) false ;; esac do
   findings=${findings#*"$doubt"}
@@ -26,9 +40,19 @@ while case $findings in *"$doubt"*) true ;; *) false ;; esac do
   esac
 done
 
+# The member needs space for two more WAL segments. A shell can find that out only by writing.
+megabytes=0
+while [ $((megabytes += 1)) -le 128 ]; do
+  printf %1000000s '' >> "$new.reserve" 2> /dev/null || { echo "the copy leaves too little free space"; exit 1; }
+done
+: > "$new.reserve"
+
 # The copy has a new cluster ID. An origin lets it begin a timeline in the old cluster's archive, as a restored cluster does.
 # The parent is unknown, so it is timeline 0, which never exists. With index 0, the member would not recognize its new timeline.
 if [ -e "$old/member/backup-archive.json" ]; then
   archive=$(contents "$old/member/backup-archive.json")
   printf '%s,"line":0,"index":1,"revision":0}\n' "${archive%\}*}" > "$new/member/backup.json"
 fi
+
+trap - EXIT
+: > "$new.accepted"

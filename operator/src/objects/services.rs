@@ -2,7 +2,7 @@
 
 use k8s_openapi::api::core::v1::{Service, ServicePort, ServiceSpec};
 use k8s_openapi::api::policy::v1::{PodDisruptionBudget, PodDisruptionBudgetSpec};
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, LabelSelectorRequirement};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use kube::ResourceExt as _;
 
@@ -57,11 +57,25 @@ pub fn budget(cluster: &EtcdCluster, voters: usize) -> Option<PodDisruptionBudge
     (members > 2 && wanted > 0).then(|| keeping(cluster, types::quorum::size(members)))
 }
 
-/// Returns a budget that allows no ready voter to be evicted.
-pub fn closed_budget(cluster: &EtcdCluster, voters: usize, reason: &str) -> PodDisruptionBudget {
+/// Returns a budget that allows no ready voter to be evicted, except the pod `exempt`.
+pub fn closed_budget(
+    cluster: &EtcdCluster,
+    voters: usize,
+    reason: &str,
+    exempt: Option<&String>,
+) -> PodDisruptionBudget {
     let mut budget = keeping(cluster, voters);
     budget.annotations_mut().insert(names::BLOCKED_BY.to_owned(), reason.to_owned());
-    budget.spec.get_or_insert_default().unhealthy_pod_eviction_policy = Some("AlwaysAllow".to_owned());
+
+    let spec = budget.spec.get_or_insert_default();
+    spec.unhealthy_pod_eviction_policy = Some("AlwaysAllow".to_owned());
+    spec.selector.get_or_insert_default().match_expressions = exempt.map(|pod| {
+        vec![LabelSelectorRequirement {
+            key: names::POD_NAME.to_owned(),
+            operator: "NotIn".to_owned(),
+            values: Some(vec![pod.clone()]),
+        }]
+    });
     budget
 }
 

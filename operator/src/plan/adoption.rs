@@ -94,8 +94,8 @@ pub(super) fn client_obstacle(world: &World, roster: &Roster, peer: &Peer) -> Op
 
     (is_last && !safety::is_allowed(world, &peer.name)).then(|| {
         format!(
-            "the Service {service} selects only old members. Next: run `kubectl set selector service {service} \
-             retcd.io/cluster={},retcd.io/role=voter`",
+            "the Service {service} reaches only old members. Next: set the targetPort of its client port to 2379, and then run \
+             `kubectl set selector service {service} retcd.io/cluster={},retcd.io/role=voter`",
             world.cluster
         )
     })

@@ -1,8 +1,8 @@
 //! Restarts a cluster from the data of one member.
 
-use super::Decision;
 use super::step::{Change, Step, Why, doing};
 use super::world::{PodState, RestoreRequest, Run, Source, TroubleKind, World};
+use super::{Decision, fencing};
 use crate::api::{Program, names};
 
 /// Restarts the cluster from one member's data, as a single-member cluster (`kubectl etcd promote`).
@@ -16,6 +16,9 @@ pub fn recover(world: &World) -> Option<Decision> {
     };
     let member = world.member(name).filter(|member| member.restore.as_ref() != Some(id))?;
     let wait = |text: &str| Some(Decision::Background(doing(Why::Recovering, text)));
+    if world.is_fenced(member) && !world.is_without_quorum() {
+        return wait(&format!("{name} is fenced. Next: remove it from the annotation {}", names::FENCED));
+    }
     if member.epoch == world.epoch() {
         if !world.is_without_quorum() {
             return wait("the members have a quorum, but the operator cannot reach them");
@@ -39,7 +42,8 @@ pub fn raise_revision(world: &World) -> Option<Decision> {
     if world.is_fenced(member) {
         let text =
             format!("{name} is promoted, but fenced. Next: remove it from the annotation {}", names::FENCED);
-        return Some(Decision::Hold(doing(Why::Recovering, text)));
+        let stop = fencing::stop(world).filter(|decision| matches!(decision, Decision::Do(..)));
+        return stop.or(Some(Decision::Hold(doing(Why::Recovering, text))));
     }
 
     let doing = doing(Why::Recovering, format!("raising the revision of {name}"));

@@ -116,7 +116,7 @@ fn available(world: &World, paused: bool) -> Finding {
         };
         return finding(false, "DataLost", text.to_owned());
     }
-    let held = good.iter().map(|member| held_by(member)).collect::<Vec<_>>().join("; ");
+    let held = good.iter().map(|member| held_by(world, member)).collect::<Vec<_>>().join("; ");
     let next = "recover from one member's data with `kubectl etcd promote MEMBER`, or create an EtcdRestore";
     let members = world.current().filter(|member| member.begun).count();
     if world.has_lost_quorum() {
@@ -153,11 +153,12 @@ fn may_serve_soon(world: &World, members: &[&Member], voters: usize) -> bool {
     starting > 0 && types::quorum::is_reached(starting + running, voters)
 }
 
-fn held_by(member: &Member) -> String {
+fn held_by(world: &World, member: &Member) -> String {
     match &member.answer {
         Some(answer) => {
             format!("{} revision {}, raft index {}", member.name, answer.revision, answer.raft_index)
         }
+        None if world.is_fenced(member) => format!("{} is fenced", member.name),
         None => format!("{} is unreachable", member.name),
     }
 }

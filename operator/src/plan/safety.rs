@@ -5,7 +5,7 @@
 use doctor::state::{Action, Cluster, Obstacle, Risks};
 use types::quorum;
 
-use super::step::{Next, Step};
+use super::step::Step;
 use super::world::{Member, Peer, Pod, Roster, TroubleKind, Volume, World};
 
 /// Checks that a member can be stopped or restarted while it stays in the member list.
@@ -52,6 +52,9 @@ pub(super) fn removal_obstacle(world: &World, peer: &Peer) -> Option<String> {
     }
 
     let action = match with_volume {
+        Some(_) if !has_all_volumes(world) => {
+            return Some("the PVC of a serving member is terminating".to_owned());
+        }
         // No annotation stands in for the proof that the data is not needed.
         Some(_) => Action::Replace,
         None if peer.serves && !is_allowed(world, &peer.name) => Action::Stop,
@@ -70,8 +73,7 @@ pub(super) fn removal_obstacle(world: &World, peer: &Peer) -> Option<String> {
 
 /// Returns whether the status may advise deleting the PVC of a member, or promise its replacement.
 pub(super) fn can_replace(world: &World, member: &Member) -> bool {
-    let is_safe = |peer: &Peer| verdict(&world.state, peer.id, Action::Replace).is_none();
-    has_all_volumes(world) && world.peer(member).is_some_and(is_safe)
+    world.peer(member).is_some_and(|peer| removal_obstacle(world, peer).is_none())
 }
 
 /// Returns whether the status may advise deleting the PVCs of former members.
@@ -82,19 +84,15 @@ pub(super) fn is_sound(world: &World) -> bool {
 /// A member whose PVC is terminating reports no fault, but loses its data when its pod ends.
 fn has_all_volumes(world: &World) -> bool {
     let mut serving = world.current().filter(|member| world.serves(member));
-    serving.all(|member| matches!(member.volume, Volume::Here { .. }))
+    !serving.any(|member| matches!(member.volume, Volume::Leaving { .. } | Volume::None))
 }
 
 /// Checks that a node drain may evict any ready voter. A PodDisruptionBudget alone counts only ready pods, and a pod is
 /// ready as soon as it reaches the leader.
-pub fn drain_obstacle(world: &World, next: &Next) -> Option<String> {
+pub fn drain_obstacle(world: &World) -> Option<String> {
     let roster = world.roster.as_ref()?;
     let serving = || roster.voters().filter(|peer| peer.serves);
 
-    // The operator's own eviction has passed the verdict, and must also pass the budget.
-    if matches!(next, Next::Do(Step::EvictPod { .. }, _)) {
-        return None;
-    }
     if !tolerates_failure(world) {
         return world.current().find_map(|member| start_obstacle(world, member));
     }
@@ -102,7 +100,12 @@ pub fn drain_obstacle(world: &World, next: &Next) -> Option<String> {
     if !quorum::is_reached(serving().count(), roster.voters().count()) {
         return None;
     }
-    serving().find_map(|peer| stop_obstacle(world, peer, Action::Stop))
+
+    // The ordinary budget is sized for the complete cluster, and would refuse the operator's own evictions too.
+    let own = roster.voters().filter(|peer| !peer.foreign).count();
+    let is_incomplete = own <= quorum::size(roster.voters().count().max(world.wanted.size));
+    let obstacle = serving().find_map(|peer| stop_obstacle(world, peer, Action::Stop));
+    obstacle.or_else(|| is_incomplete.then(|| "the cluster has not reached its size".to_owned()))
 }
 
 /// Returns the next step towards stopping a member whose stop is safe.

@@ -42,8 +42,8 @@ pub fn await_expansion(world: &World) -> Option<Decision> {
     let name = &world.current().find(is_small)?.name;
 
     let text = format!(
-        "the volume of {name} is smaller than storage.size. Next: run `kubectl describe pvc {name}`. If the size is wrong, \
-         correct it"
+        "the volume of {name} has not reached the requested size. Next: run `kubectl describe pvc {name}`. If the size is wrong, \
+         set storage.size to a smaller one above the current capacity"
     );
     Some(Decision::Background(doing(Why::Expanding, text)))
 }

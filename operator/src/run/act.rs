@@ -246,6 +246,11 @@ impl StepContext<'_> {
     }
 
     async fn evict(&self, name: &str, uid: &str) -> Result<Outcome, Missing> {
+        match self.patch::<Pod>(name, json!({"metadata": {"labels": {names::POD_NAME: name}}})).await {
+            Err(failed) if failed.code() == 404 => return Ok(Outcome::Done),
+            labelled => labelled?,
+        }
+
         let options = DeleteParams { preconditions: Some(only(uid)), ..DeleteParams::default() };
         let parameters = EvictParams { delete_options: Some(options), ..EvictParams::default() };
 

@@ -4,28 +4,32 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::{Container, Pod, Service};
+use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use kube::api::ListParams;
 use kube::{Api, ResourceExt as _};
 
 use super::Failed;
 use super::context::Operator;
-use crate::api::{Adopt, EtcdCluster};
+use crate::api::{Adopt, EtcdCluster, names};
 use crate::objects::pod::pod_metadata;
 use crate::plan::Adoption;
 use crate::plan::report::Problem;
 
 /// The settings on which clients, the size of the database, security or the timing of Raft depend.
-const KEPT_SETTINGS: [&str; 23] = [
+const KEPT_SETTINGS: [&str; 28] = [
     "auth-token",
     "auth-token-ttl",
     "auto-compaction-mode",
     "auto-compaction-retention",
     "bcrypt-cost",
     "cipher-suites",
+    "client-cert-allowed-hostname",
     "client-crl-file",
     "cors",
     "corrupt-check-time",
     "election-timeout",
+    "enable-lease-checkpoint",
+    "feature-gates",
     "grpc-keepalive-interval",
     "grpc-keepalive-min-time",
     "grpc-keepalive-timeout",
@@ -34,6 +38,8 @@ const KEPT_SETTINGS: [&str; 23] = [
     "max-concurrent-streams",
     "max-request-bytes",
     "max-txn-ops",
+    "peer-cert-allowed-cn",
+    "peer-cert-allowed-hostname",
     "peer-crl-file",
     "quota-backend-bytes",
     "tls-max-version",
@@ -103,9 +109,12 @@ fn compare(cluster: &EtcdCluster, pods: &[Pod], services: &[Service]) -> Adoptio
     let missing = settings.iter().filter(|(name, _)| is_missing(name));
 
     let new_labels = pod_metadata(cluster, "", "voter").labels.unwrap_or_default();
-    let stranded = services.iter().filter(|service| {
-        pods.iter().any(|pod| sends_clients_to(service, pod.labels()))
-            && !sends_clients_to(service, &new_labels)
+    let peer_urls = settings.get("initial-advertise-peer-urls").map_or("", String::as_str);
+    let stranded = services.iter().filter(|service| !is_for_peers(service, peer_urls)).filter(|service| {
+        match sends_clients_to(service, &new_labels) {
+            true => containers().any(|container| needs_port_name_of(service, container)),
+            false => pods.iter().any(|pod| sends_clients_to(service, pod.labels())),
+        }
     });
 
     Adoption {
@@ -140,6 +149,23 @@ fn settings(container: &Container) -> BTreeMap<String, String> {
         found.extend(flag.or_else(|| flag_of(name)).map(|flag| (flag, value.to_owned())));
     }
     found
+}
+
+/// Returns whether the Service may be the address of one old member. Another selector would cut that member off.
+fn is_for_peers(service: &Service, peer_urls: &str) -> bool {
+    let mut selected = service.spec.iter().flat_map(|spec| &spec.selector).flat_map(BTreeMap::keys);
+    selected
+        .any(|label| label == "statefulset.kubernetes.io/pod-name" || label == "apps.kubernetes.io/pod-index")
+        || ['.', ':'].iter().any(|end| peer_urls.contains(&format!("://{}{end}", service.name_any())))
+}
+
+/// Returns whether the Service refers to the old client port by a name that the new members do not use.
+fn needs_port_name_of(service: &Service, old: &Container) -> bool {
+    let port = old.ports.iter().flatten().find(|port| port.container_port == names::CLIENT_PORT);
+    let name =
+        port.and_then(|port| port.name.clone()).filter(|name| name != "client").map(IntOrString::String);
+    name.is_some()
+        && service.spec.iter().flat_map(|spec| &spec.ports).flatten().any(|port| port.target_port == name)
 }
 
 /// A headless Service does not count, because the old members need it for their own names.
@@ -195,8 +221,16 @@ mod tests {
             (json!({"selector": {"app": "old"}, "clusterIP": "None"}), 0),
             (json!({"selector": {"app.kubernetes.io/name": "etcd"}}), 0),
             (json!({"selector": {"app": "other"}}), 0),
+            (
+                json!({"selector": {"retcd.io/cluster": "demo"}, "ports": [{"port": 2379, "targetPort": "grpc"}]}),
+                1,
+            ),
         ] {
-            assert_eq!(compared(json!({}), json!({}), service).services.len(), stranded);
+            let container = json!({"ports": [{"name": "grpc", "containerPort": 2379}]});
+            assert_eq!(compared(container, json!({}), service).services.len(), stranded);
         }
+
+        let behind_it = json!({"args": ["--initial-advertise-peer-urls=http://clients:2380"]});
+        assert!(compared(behind_it, json!({}), json!({"selector": {"app": "old"}})).services.is_empty());
     }
 }

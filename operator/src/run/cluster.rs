@@ -43,6 +43,7 @@ pub async fn reconcile(operator: &Operator, cluster: &EtcdCluster) -> Result<Act
 
     let objects = Objects::cached(operator, cluster);
     let mut pass = Reconcile::new(operator, cluster.clone(), objects, Carried::default()).await?;
+    let mut has_failed = false;
     if let (Next::Do(..), false) = (&pass.next, cluster.spec.paused) {
         pass = pass.again().await?;
         for _ in 0..STEPS {
@@ -61,9 +62,8 @@ pub async fn reconcile(operator: &Operator, cluster: &EtcdCluster) -> Result<Act
                 Err(problem) if pass.before.set_aside(&step, &problem) => {}
                 Err(problem) => {
                     pass.problems.push(problem);
-                    pass.report().await?;
-                    pass.report_members().await?;
-                    return Ok(Action::requeue(RETRY));
+                    has_failed = true;
+                    break;
                 }
             }
             pass = pass.again().await?;
@@ -74,7 +74,7 @@ pub async fn reconcile(operator: &Operator, cluster: &EtcdCluster) -> Result<Act
     }
     pass.report().await?;
     pass.report_members().await?;
-    Ok(Action::requeue(pass.pause()))
+    Ok(Action::requeue(if has_failed { RETRY } else { pass.pause() }))
 }
 
 /// State that is carried from step to step within one reconcile.

@@ -73,6 +73,10 @@ pub struct Memory {
     pub link: Option<Arc<Link>>,
     /// The fingerprint of the Services and the PodDisruptionBudget that were last applied.
     pub standing: String,
+    /// Why the PodDisruptionBudget was closed when the members last answered.
+    pub drain_obstacle: Option<String>,
+    /// When each voter that does not serve was first seen in that state.
+    pub absent_since: BTreeMap<String, Instant>,
     /// The expansions of PVCs that were rejected, with the time and the reason.
     pub refused: BTreeMap<String, (Instant, String)>,
     /// The step that etcd currently refuses, the reason, and the time of the first refusal.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use cli::size::Size;
 use client::proto::etcdserverpb as pb;
@@ -15,7 +15,7 @@ use kube::{Api, Resource, ResourceExt as _};
 
 use super::Failed;
 use super::adopted::{Adopted, adoption};
-use super::context::Operator;
+use super::context::{Memory, Operator};
 use super::credentials::Credentials;
 use super::members::{ConnectionSettings, Link, Responses, Target};
 use super::secrets::Material;
@@ -224,10 +224,22 @@ pub async fn observe(
         adoption: adopted.comparison,
         order: restore::order(cluster, objects),
     };
-    for index in 0..world.members.len() {
-        world.members[index].absence = absence(&world, objects, &world.members[index]);
-    }
+    operator.remember(&cluster.uid().unwrap_or_default(), |memory| add_absences(&mut world, objects, memory));
     Ok(Seen { world, link, cluster_id, credentials, problems })
+}
+
+/// Sets `absence` of each member. It is also measured in memory, because the CRDs of older releases drop its start.
+fn add_absences(world: &mut World, objects: &Objects, memory: &mut Memory) {
+    let recorded: Vec<_> = world.members.iter().map(|member| absence(world, objects, member)).collect();
+    let mut earlier = std::mem::take(&mut memory.absent_since);
+
+    for (member, recorded) in
+        world.members.iter_mut().zip(recorded).filter(|(_, recorded)| recorded.is_some())
+    {
+        let since = earlier.remove(&member.name).unwrap_or_else(Instant::now);
+        memory.absent_since.insert(member.name.clone(), since);
+        member.absence = recorded.max(Some(since.elapsed()));
+    }
 }
 
 /// Returns for how long a voter has not served. The start is in the member's status, so it outlasts pods and operators.
@@ -409,10 +421,12 @@ fn volume(operator: &Operator, cluster: &EtcdCluster, volume: &PersistentVolumeC
         memory.refused.get(&expansion(cluster, &volume.name_any())).map(|(_, reason)| reason.clone())
     });
     let wanted = bytes(&cluster.spec.storage.size);
+    let capacity = there.filter(|there| *there > 0).unwrap_or(requested);
     let grow = match refusal {
         _ if is_waiting_for_wrong_volume(volume, cluster, requested != wanted) => Grow::Never,
-        _ if there.filter(|there| *there > 0).unwrap_or(requested) >= wanted => Grow::Done,
-        _ if requested == wanted => Grow::UnderWay,
+        _ if capacity >= wanted.max(requested) => Grow::Done,
+        // Kubernetes cannot withdraw an expansion altogether.
+        _ if requested == wanted || capacity >= wanted => Grow::UnderWay,
         Some(reason) => Grow::Refused(reason),
         None => Grow::Wanted,
     };

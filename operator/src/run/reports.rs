@@ -75,9 +75,16 @@ async fn examine(link: &Link, name: &str, status: &pb::StatusResponse) -> Option
         members: list.map(|list| list.members.into_iter().map(Into::into).collect::<Vec<_>>()).into(),
         read_seconds,
         report: report.ok().and_then(|answer| answer.report),
-        metrics: page.map(|page| Samples::begin(Metrics::parse(&page))).ok_or("no metrics").into(),
+        metrics: page.map(|page| Samples::begin(parse(&page))).ok_or("no metrics").into(),
         ..Endpoint::default()
     })
+}
+
+/// Skips the call counters and histograms, which are most of the page, and which no verdict uses.
+fn parse(page: &str) -> Metrics {
+    let lines =
+        page.split_inclusive('\n').filter(|line| !line.starts_with("grpc_") && !line.contains("_bucket{"));
+    Metrics::parse(&lines.collect::<String>())
 }
 
 /// Returns the duration of a linearizable read, in seconds.

@@ -16,7 +16,7 @@ use super::secrets::Missing;
 use crate::api::{EtcdCluster, names};
 use crate::objects::{self, fingerprint};
 use crate::plan::report::Problem;
-use crate::plan::{Next, World, safety};
+use crate::plan::{Next, Step, World, safety};
 
 pub async fn keep(
     operator: &Operator,
@@ -26,12 +26,7 @@ pub async fn keep(
 ) -> Result<(), Missing> {
     let (name, uid) = (cluster.name_any(), cluster.uid().unwrap_or_default());
     let services = [objects::services::peers(cluster), objects::services::clients(cluster)];
-    let voters = world.roster.as_ref().map_or(0, |roster| roster.voters().count());
-    let budget = match safety::drain_obstacle(world, next) {
-        Some(reason) => Some(objects::services::closed_budget(cluster, voters, &reason)),
-        None => objects::services::budget(cluster, voters),
-    };
-
+    let budget = budget(operator, cluster, world, next);
     let text = serde_json::to_vec(&(&services, &budget)).unwrap_or_default();
     let wanted = fingerprint(&[&text]);
     let caches = &operator.caches;
@@ -54,6 +49,27 @@ pub async fn keep(
     }
     operator.remember(&uid, |memory| memory.standing = wanted);
     Ok(())
+}
+
+fn budget(
+    operator: &Operator,
+    cluster: &EtcdCluster,
+    world: &World,
+    next: &Next,
+) -> Option<PodDisruptionBudget> {
+    let voters = world.roster.as_ref().map_or(0, |roster| roster.voters().count());
+    let obstacle = operator.remember(&cluster.uid().unwrap_or_default(), |memory| {
+        // A failed request for the member list is no reason to open the budget.
+        if world.roster.is_some() || world.is_without_quorum() {
+            memory.drain_obstacle = safety::drain_obstacle(world);
+        }
+        memory.drain_obstacle.clone()
+    });
+    let Some(reason) = obstacle else { return objects::services::budget(cluster, voters) };
+
+    // The verdict for the operator's own eviction covers only that pod.
+    let exempt = if let Next::Do(Step::EvictPod { name, .. }, _) = next { Some(name) } else { None };
+    Some(objects::services::closed_budget(cluster, voters.max(world.current().count()), &reason, exempt))
 }
 
 fn api<K>(operator: &Operator, cluster: &EtcdCluster) -> Api<K>

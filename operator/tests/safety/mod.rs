@@ -52,7 +52,7 @@ fn restarts_and_drains_wait_for_links_while_dns_is_cached() {
         for _ in 0..100 {
             sim.turn();
             let world = sim.world();
-            if drains && world.is_complete() && drain_obstacle(&world, &Next::Settled).is_none() {
+            if drains && world.is_complete() && drain_obstacle(&world).is_none() {
                 sim.take(&Step::EvictPod {
                     name: "demo-1".to_owned(),
                     uid: sim.pod_of("demo-1").to_string(),
@@ -96,7 +96,7 @@ fn every_kind_of_stop_needs_evidence_and_only_a_deletion_cannot_be_overridden() 
 
         doubt(&mut world);
         assert!(matches!(next(&world), Next::Wait(_)), "{}", status(&world));
-        assert!(drain_obstacle(&world, &next(&world)).is_some());
+        assert!(drain_obstacle(&world).is_some());
         assert!(!status(&world).contains("--allow"), "{}", status(&world));
 
         world.wanted.allowed_stops = vec!["demo-3".to_owned()];
@@ -119,7 +119,7 @@ fn a_member_that_might_not_start_again_is_reported_and_left_running() {
 
         wait(&mut sim);
         assert_eq!((sim.pod_of("demo-1"), sim.condition("Degraded").0), (pod, reason));
-        assert!(drain_obstacle(&sim.world(), &Next::Settled).is_some());
+        assert!(drain_obstacle(&sim.world()).is_some());
 
         sim.faults.clear();
         settle(&mut sim);
@@ -192,6 +192,9 @@ fn no_deletion_is_advised_without_a_sound_quorum() {
 
         let status = status(&world);
         assert!(!status.contains("delete") && !status.contains("replaces"), "{status}");
+
+        wait(&mut sim);
+        assert!(sim.volumes.contains_key("demo-2"));
     }
 }
 
@@ -350,5 +353,20 @@ fn an_adoption_waits_for_a_cluster_version_and_for_the_clients() {
     assert!(sim.condition("Progressing").1.contains("kubectl set selector service clients"));
 
     sim.adoption.services.clear();
+    settle(&mut sim);
+}
+
+#[test]
+fn a_serving_cluster_is_not_stopped_for_the_promotion_of_a_fenced_member() {
+    let mut sim = settled(3);
+    sim.order(Source::Archive);
+    settle(&mut sim);
+
+    sim.fenced = vec!["demo-1".to_owned()];
+    sim.order_member("demo-1");
+    wait(&mut sim);
+    assert_eq!(sim.running(), 3);
+
+    sim.fenced.clear();
     settle(&mut sim);
 }

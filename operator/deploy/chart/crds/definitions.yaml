@@ -212,7 +212,7 @@ spec:
                 type: object
                 x-kubernetes-validations:
                 - message: 'spec.flags contains a flag that is set by the operator: use the corresponding field of spec'
-                  rule: '[''name'',''data-dir'',''wal-dir'',''config-file'',''listen-peer-urls'',''listen-client-urls'',''listen-client-http-urls'',''listen-metrics-urls'',''initial-advertise-peer-urls'',''advertise-client-urls'',''initial-cluster'',''initial-cluster-state'',''initial-cluster-token'',''force-new-cluster'',''join'',''discovery'',''discovery-srv'',''discovery-token'',''discovery-endpoints'',''cert-file'',''key-file'',''trusted-ca-file'',''client-cert-auth'',''client-cert-file'',''client-key-file'',''auto-tls'',''peer-cert-file'',''peer-key-file'',''peer-trusted-ca-file'',''peer-client-cert-auth'',''peer-client-cert-file'',''peer-client-key-file'',''peer-auto-tls'',''peer-cert-allowed-hostname'',''peer-skip-client-san-verification'',''experimental-peer-skip-client-san-verification'',''compat-version'',''backup-url'',''backup-retention'',''log-outputs'',''version'',''peer-cert-allowed-cn'',''client-cert-allowed-hostname''].all(name, !(name in self))'
+                  rule: '[''name'',''data-dir'',''wal-dir'',''config-file'',''listen-peer-urls'',''listen-client-urls'',''listen-client-http-urls'',''listen-metrics-urls'',''initial-advertise-peer-urls'',''advertise-client-urls'',''initial-cluster'',''initial-cluster-state'',''initial-cluster-token'',''force-new-cluster'',''join'',''discovery'',''discovery-srv'',''discovery-token'',''discovery-endpoints'',''cert-file'',''key-file'',''trusted-ca-file'',''client-cert-auth'',''client-cert-file'',''client-key-file'',''auto-tls'',''peer-cert-file'',''peer-key-file'',''peer-trusted-ca-file'',''peer-client-cert-auth'',''peer-client-cert-file'',''peer-client-key-file'',''peer-auto-tls'',''peer-skip-client-san-verification'',''experimental-peer-skip-client-san-verification'',''compat-version'',''backup-url'',''backup-retention'',''log-outputs'',''version''].all(name, !(name in self))'
                 - message: names of flags may contain only lowercase letters, digits and dashes
                   rule: self.all(name, name.matches('^[a-z][a-z0-9-]*$'))
               image:
@@ -1862,6 +1862,8 @@ spec:
               rule: '!has(self.quotas) || size(self.quotas) == 0 || !has(self.program) || self.program != ''etcd'''
             - message: 'restore needs a url: set restore.url or backup.url'
               rule: '!has(self.restore) || has(self.restore.url) || has(self.backup)'
+            - message: 'the names in certificates are set by the operator: to restrict them in spec.flags, use tls.secret'
+              rule: '!has(self.flags) || (has(self.tls) && has(self.tls.secret)) || [''peer-cert-allowed-cn'',''peer-cert-allowed-hostname'',''client-cert-allowed-hostname''].all(name, !(name in self.flags))'
             - message: restore and adopt are mutually exclusive
               rule: '!(has(self.restore) && has(self.adopt))'
             - message: to adopt members that use TLS, set tls.secret or tls.issuer so that the new certificates are signed by the same CA as those of the existing members
