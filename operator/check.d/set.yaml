@@ -42,6 +42,7 @@ spec:
         - --advertise-client-urls=http://$(NAME).old.NAMESPACE.svc:2379
         - --initial-advertise-peer-urls=http://$(NAME).old.NAMESPACE.svc:2380
         - --initial-cluster=old-0=http://old-0.old.NAMESPACE.svc:2380,old-1=http://old-1.old.NAMESPACE.svc:2380,old-2=http://old-2.old.NAMESPACE.svc:2380
+        resources: {requests: {cpu: 100m}}
         readinessProbe:
           httpGet: {path: /readyz, port: 2379}
           periodSeconds: 2

@@ -56,17 +56,14 @@ mod tests {
     use std::fs;
     use std::process::Command;
 
-    use serde_json::{Value, json};
+    use serde_json::json;
 
     use super::SCRIPT;
 
     #[test]
-    fn only_an_undamaged_copy_is_accepted_and_may_continue_the_archive() {
+    fn only_an_undamaged_copy_is_accepted_and_kept() {
         let dir = std::env::temp_dir().join(format!("raise-revision-{}", std::process::id()));
         let old = dir.join("old");
-        fs::create_dir_all(old.join("member")).unwrap();
-        fs::write(old.join("member/backup-archive.json"), "{\n \"format\": 1, \"archive\": \"a1\"\n}")
-            .unwrap();
 
         for (severity, code, is_accepted) in [
             ("loss", "missing-entries", false),
@@ -92,9 +89,6 @@ mod tests {
             }
         }
 
-        let origin: Value =
-            serde_json::from_slice(&fs::read(dir.join("rebuilt/member/backup.json")).unwrap()).unwrap();
-        assert_eq!(origin, json!({"format": 1, "archive": "a1", "line": 0, "index": 1, "revision": 0}));
         fs::remove_dir_all(dir).unwrap();
     }
 }

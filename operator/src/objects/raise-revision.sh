@@ -41,18 +41,12 @@ while case $findings in *"$doubt"*) true ;; *) false ;; esac do
 done
 
 # The member needs space for two more WAL segments. A shell can find that out only by writing.
+: > "$new.reserve"
 megabytes=0
 while [ $((megabytes += 1)) -le 128 ]; do
   printf %1000000s '' >> "$new.reserve" 2> /dev/null || { echo "the copy leaves too little free space"; exit 1; }
 done
 : > "$new.reserve"
-
-# The copy has a new cluster ID. An origin lets it begin a timeline in the old cluster's archive, as a restored cluster does.
-# The parent is unknown, so it is timeline 0, which never exists. With index 0, the member would not recognize its new timeline.
-if [ -e "$old/member/backup-archive.json" ]; then
-  archive=$(contents "$old/member/backup-archive.json")
-  printf '%s,"line":0,"index":1,"revision":0}\n' "${archive%\}*}" > "$new/member/backup.json"
-fi
 
 trap - EXIT
 : > "$new.accepted"

@@ -123,6 +123,10 @@ pub fn answer(world: &World) -> Option<Decision> {
 fn success(world: &World, member: &Member) -> String {
     let text = format!("{} is serving from the data of {}", world.cluster, member.name);
     match &member.raise_failure {
+        None if member.start == Start::Recover => format!(
+            "{text}. Next: if it has a backup, set spec.backup.url to a new path, because backups have stopped. The old \
+             archive is unchanged, and may hold newer writes"
+        ),
         None => text,
         Some(error) => format!(
             "{text}, but its revision could not be raised ({error}). Next: restart all clients, because their watches and \

@@ -52,6 +52,11 @@ fn remove_leaving(world: &World, member: &Member) -> Option<Decision> {
         }
         (None, Volume::Leaving { .. }) => wait("is waiting for its PVC to be deleted"),
         (None, Volume::Here { .. } | Volume::Other { .. }) if world.is_fenced(member) => wait("is fenced"),
+        (None, Volume::Here { .. } | Volume::Other { .. })
+            if member.voted && !safety::has_all_volumes(world) =>
+        {
+            wait("keeps its PVC while that of a serving member is terminating")
+        }
         (None, Volume::Here { uid: volume, .. } | Volume::Other { uid: volume }) => {
             let (name, uid) = uid(volume);
             say(Step::DeleteVolume { name, uid })

@@ -68,6 +68,12 @@ pub fn raise_revision(world: &World) -> Option<Decision> {
             finish(Err(trouble.text.clone()))
         }
         PodState::Ended { rested: true, .. } => delete,
+        // An injected sidecar keeps the pod from ending.
+        PodState::Down(Some(trouble))
+            if matches!(trouble.kind, TroubleKind::Crash | TroubleKind::Memory | TroubleKind::DiskFull) =>
+        {
+            finish(Err(trouble.text.clone()))
+        }
         // The member itself does not need the image with retcd's tools.
         PodState::Down(Some(trouble)) if trouble.kind == TroubleKind::Image && is_upstream => {
             finish(Err(trouble.text.clone()))

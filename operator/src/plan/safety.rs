@@ -52,9 +52,6 @@ pub(super) fn removal_obstacle(world: &World, peer: &Peer) -> Option<String> {
     }
 
     let action = match with_volume {
-        Some(_) if !has_all_volumes(world) => {
-            return Some("the PVC of a serving member is terminating".to_owned());
-        }
         // No annotation stands in for the proof that the data is not needed.
         Some(_) => Action::Replace,
         None if peer.serves && !is_allowed(world, &peer.name) => Action::Stop,
@@ -73,7 +70,7 @@ pub(super) fn removal_obstacle(world: &World, peer: &Peer) -> Option<String> {
 
 /// Returns whether the status may advise deleting the PVC of a member, or promise its replacement.
 pub(super) fn can_replace(world: &World, member: &Member) -> bool {
-    world.peer(member).is_some_and(|peer| removal_obstacle(world, peer).is_none())
+    has_all_volumes(world) && world.peer(member).is_some_and(|peer| removal_obstacle(world, peer).is_none())
 }
 
 /// Returns whether the status may advise deleting the PVCs of former members.
@@ -82,7 +79,7 @@ pub(super) fn is_sound(world: &World) -> bool {
 }
 
 /// A member whose PVC is terminating reports no fault, but loses its data when its pod ends.
-fn has_all_volumes(world: &World) -> bool {
+pub(super) fn has_all_volumes(world: &World) -> bool {
     let mut serving = world.current().filter(|member| world.serves(member));
     !serving.any(|member| matches!(member.volume, Volume::Leaving { .. } | Volume::None))
 }

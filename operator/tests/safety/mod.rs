@@ -192,10 +192,41 @@ fn no_deletion_is_advised_without_a_sound_quorum() {
 
         let status = status(&world);
         assert!(!status.contains("delete") && !status.contains("replaces"), "{status}");
-
-        wait(&mut sim);
-        assert!(sim.volumes.contains_key("demo-2"));
     }
+}
+
+#[test]
+fn a_damaged_member_keeps_its_pvc_until_no_serving_member_is_about_to_lose_one() {
+    for size in [3, 5] {
+        let mut sim = settled(size);
+        sim.fail("demo-2", TroubleKind::Data);
+        sim.delete_claim("demo-3");
+        let (damaged, doomed) = (sim.id_of("demo-2"), sim.id_of("demo-3"));
+
+        for _ in 0..100 {
+            sim.turn();
+            if sim.world().state.member(doomed).is_some() {
+                assert_eq!(sim.id_of("demo-2"), damaged);
+            }
+        }
+        settle(&mut sim);
+    }
+}
+
+#[test]
+fn a_promotion_continues_if_the_copy_fails_in_a_pod_that_does_not_end() {
+    let mut sim = settled(1);
+    sim.order(Source::Archive);
+    settle(&mut sim);
+
+    sim.away = vec!["demo-1".to_owned()];
+    sim.order_member("demo-1");
+    wait(&mut sim);
+    sim.away.clear();
+    sim.fail("demo-1", TroubleKind::Crash);
+
+    settle(&mut sim);
+    assert!(sim.ended[1].as_ref().is_ok_and(|message| message.contains("could not be raised")));
 }
 
 #[test]
