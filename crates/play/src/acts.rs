@@ -138,6 +138,7 @@ impl Playground {
                 let process = self.take_process(number)?;
                 self.close_proxy(number);
                 process.kill();
+                self.await_closed_proxy(number).await?;
                 format!("{name} has crashed, and its peer port refuses connections.")
             }
             Act::Log => self.log_end(number),

@@ -287,6 +287,11 @@ impl Playground {
         }
     }
 
+    /// Waits until the next start can bind the port again. Another thread closes it.
+    pub(crate) async fn await_closed_proxy(&self, number: usize) -> anyhow::Result<()> {
+        self.until("the peer port is free", async || self.ports.proxy(number).ok().map(drop)).await
+    }
+
     /// Returns the last records of a member's server log.
     pub fn log_end(&self, number: usize) -> String {
         let log = std::fs::read(self.member_dir(number).join("log")).unwrap_or_default();
