@@ -80,7 +80,7 @@ pub(crate) async fn serve_connection<IO, S>(
     IO: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     S: Service,
 {
-    let sniffed = ticket.unless_ended(timeout(FIRST_BYTES_TIMEOUT, sniff(&mut io))).await;
+    let sniffed = ticket.while_opening(timeout(FIRST_BYTES_TIMEOUT, sniff(&mut io))).await;
     let Some(Ok(Ok((protocol, first_bytes)))) = sniffed else { return };
     let shared = Rc::new(Shared {
         max_receive_bytes: options.max_receive_bytes,
@@ -350,6 +350,11 @@ where
             return Poll::Ready(());
         }
         if phase == Phase::Draining && !draining {
+            // hyper would close the connection without reading a first request that has already arrived.
+            if !has_request.get() && connection.as_mut().poll(cx).is_ready() {
+                return Poll::Ready(());
+            }
+
             draining = true;
             shared.stopping.begin();
             leftover.close();

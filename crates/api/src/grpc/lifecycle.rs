@@ -181,6 +181,21 @@ impl Ticket {
         !self.silent.get()
     }
 
+    /// Like [`Self::unless_ended`], but a shutdown spares work that has only just begun. A liveness probe that connects at
+    /// that moment is then still answered.
+    pub(crate) async fn while_opening<F: Future>(&self, work: F) -> Option<F::Output> {
+        const GRACE_PERIOD: std::time::Duration = std::time::Duration::from_millis(250);
+
+        let mut work = pin!(work);
+        let mut grace = pin!(tokio::time::sleep(GRACE_PERIOD));
+        poll_fn(|cx| match self.phase(cx) {
+            Phase::Serving => work.as_mut().poll(cx).map(Some),
+            Phase::Draining if grace.as_mut().poll(cx).is_pending() => work.as_mut().poll(cx).map(Some),
+            _ => Poll::Ready(None),
+        })
+        .await
+    }
+
     /// Runs `work`. Returns `None` if a shutdown or an eviction comes first.
     pub(crate) async fn unless_ended<F: Future>(&self, work: F) -> Option<F::Output> {
         let mut work = pin!(work);

@@ -42,7 +42,7 @@ pub(crate) async fn serve_secure<S: Service>(
     let mut first_bytes = Bytes::new();
     if security.plain_too {
         let first = timeout(FIRST_BYTES_TIMEOUT, first_read(&mut socket));
-        let Some(Ok(Ok(bytes))) = ticket.unless_ended(first).await else { return };
+        let Some(Ok(Ok(bytes))) = ticket.while_opening(first).await else { return };
         first_bytes = bytes;
         if first_bytes.first() != Some(&HANDSHAKE_RECORD) {
             let io = Replay { first_bytes, io: socket };
@@ -50,7 +50,7 @@ pub(crate) async fn serve_secure<S: Service>(
         }
     }
     let handshake = security.acceptor.accept(Replay { first_bytes, io: socket }, peer.address);
-    match ticket.unless_ended(handshake).await {
+    match ticket.while_opening(handshake).await {
         None => {}
         Some(Ok((stream, identity))) => {
             peer.secure = true;
