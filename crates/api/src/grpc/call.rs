@@ -147,7 +147,7 @@ impl Call {
         self.begin_boxed(method, OnCancel::KeepRunning, box_unary(handler));
     }
 
-    /// Like [`Call::unary`], but saves three allocations per call. Each use adds about a second to an optimised build.
+    /// Like [`Call::unary`], but saves three allocations per call. Each use compiles the call path again.
     pub(crate) fn unary_unboxed<Req, Res, H>(self, method: MethodId, handler: H)
     where
         Req: Message + Default + 'static,
