@@ -687,6 +687,7 @@ impl Shipping {
             Next::Chunk => {}
             Next::Nothing => {
                 self.reporter.set_archived(chunker.until, chunker.stored.index, None);
+                self.reporter.set_lag(Duration::ZERO);
                 return Ok(Shipped::Nothing);
             }
             Next::Later => return Ok(Shipped::Nothing),
@@ -713,6 +714,8 @@ impl Shipping {
         let is_more = chunker.mark_uploaded();
         times.lock().forget(header.last.index);
         self.reporter.set_archived(chunker.until, header.last.index, header.revision);
+        let age = Duration::from_millis(self.host.wall_clock().0.saturating_sub(header.last_time.0));
+        self.reporter.set_lag(age.saturating_sub(self.options.interval));
         Ok(if is_more { Shipped::Partial } else { Shipped::All })
     }
 }

@@ -17,6 +17,8 @@ use crate::Host;
 const LOG_REPEAT_INTERVAL: Duration = Duration::from_secs(3600);
 /// A step of the worker that takes longer than this is reported as an error.
 const STEP_TIMEOUT: Duration = Duration::from_secs(25);
+/// Uploads that are later than this are reported as an error.
+const MAX_LAG: Duration = Duration::from_secs(60);
 
 /// A part of the backup that fails and recovers independently. Each has at most one current error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,6 +27,8 @@ pub enum Operation {
     Progress,
     /// Uploading log entries, and acquiring the upload claim that makes this member the uploader.
     Log,
+    /// Uploads succeed, but do not keep up with the writes.
+    Lag,
     /// The check that the current timeline descends from the older data in the archive, or has been accepted.
     Timeline,
     /// The archive has a gap, and no full backup has been stored after it yet.
@@ -44,9 +48,10 @@ pub enum Operation {
 }
 
 impl Operation {
-    const ALL: [Self; 10] = [
+    const ALL: [Self; 11] = [
         Self::Progress,
         Self::Log,
+        Self::Lag,
         Self::Timeline,
         Self::Gap,
         Self::Full,
@@ -57,7 +62,8 @@ impl Operation {
         Self::Remote,
     ];
     /// The operations that only the uploading member (the shipper) performs.
-    const OF_SHIPPER: [Self; 5] = [Self::Gap, Self::Full, Self::Maintenance, Self::Verify, Self::Keys];
+    const OF_SHIPPER: [Self; 6] =
+        [Self::Lag, Self::Gap, Self::Full, Self::Maintenance, Self::Verify, Self::Keys];
 
     /// Returns the metric label, the log message for a failure, and the log message for the recovery.
     fn texts(self) -> (&'static str, &'static str, &'static str) {
@@ -69,6 +75,9 @@ impl Operation {
             ),
             Self::Log => {
                 ("log", "backups are not stored; the member keeps serving", "backups are stored again")
+            }
+            Self::Lag => {
+                ("lag", "the backup archive lags behind the cluster", "the backup archive has caught up")
             }
             Self::Timeline => (
                 "timeline",
@@ -298,6 +307,20 @@ impl Reporter {
         }
     }
 
+    /// Records how late the last uploaded entry was.
+    pub fn set_lag(&self, lag: Duration) {
+        if lag <= MAX_LAG {
+            self.clear_error(Operation::Lag);
+            return;
+        }
+        let text = format!(
+            "uploads are more than {} seconds late, so the latest changes cannot be restored yet. Unless this follows an outage, \
+             check the bandwidth to the archive and the CPU limit of the uploading member",
+            MAX_LAG.as_secs()
+        );
+        self.report_error(Operation::Lag, &text);
+    }
+
     /// Sets the number of write requests and read requests per hour.
     pub fn set_request_rate(&self, rate: (u64, u64)) {
         let status = &mut self.state.lock().status;
@@ -401,6 +424,19 @@ pub(super) mod tests {
     pub fn reporter() -> (Reporter, Arc<TestClock>) {
         let clock = Arc::new(TestClock::default());
         (Reporter::new(Arc::new(IsolatedHost::new(clock.clone())), "memory"), clock)
+    }
+
+    #[test]
+    fn late_uploads_are_an_error_until_they_catch_up_or_another_member_takes_over() {
+        let (shipper, _) = reporter();
+        let errors_at = |seconds| {
+            shipper.set_lag(Duration::from_secs(seconds));
+            shipper.report().errors.len()
+        };
+        assert_eq!([60, 61, 0, 420].map(errors_at), [0, 1, 0, 1]);
+
+        shipper.not_shipping();
+        assert!(shipper.status().errors.is_empty());
     }
 
     #[test]
