@@ -8,6 +8,7 @@
 //!   differ, or lie beyond the Raft log        ─▶ the cluster was restored: begin a new timeline
 //!   match, but newer idle timelines exist     ─▶ begin a new timeline, a descendant unless it abandons accepted data
 //! the member was restored from this archive   ─▶ begin a new timeline
+//! it was salvaged from a member that used it  ─▶ begin a new timeline, which needs acceptance
 //! otherwise                                   ─▶ refuse: the archive belongs to another cluster
 //! ```
 //! Attaching lists the timelines, the full backups and the last minute of log objects, not the whole archive.
@@ -198,8 +199,9 @@ pub async fn attach_with(
             lines.insert(line, record);
         }
         let origin = own.origin.as_ref().filter(|origin| origin.archive == manifest.archive);
-        let restored_from = origin.map(|origin| origin.parent);
-        let attempt = Attempt { store, own, situation, catalog, manifest, lines, restored_from };
+        let restored_from = origin.map(|origin| origin.parent).filter(|parent| parent.index > 0);
+        let is_salvaged = origin.is_some() && restored_from.is_none();
+        let attempt = Attempt { store, own, situation, catalog, manifest, lines, restored_from, is_salvaged };
         let (parent, cause) = match attempt.decide(known).await? {
             Decision::Continue(attached) => return Ok(attached),
             Decision::Begin(parent, cause) => (parent, cause),
@@ -224,6 +226,8 @@ struct Attempt<'a> {
     manifest: Manifest,
     lines: BTreeMap<u64, LineRecord>,
     restored_from: Option<Parent>,
+    /// Whether the member's data comes from an unknown point in the history of this archive's cluster.
+    is_salvaged: bool,
 }
 
 enum Decision {
@@ -373,6 +377,9 @@ impl Attempt<'_> {
             (None, Some((line, _))) => (Parent { line: *line, index: 0, revision: 0 }, cause),
             (None, None) if self.manifest.cluster == ours => {
                 return Ok(Decision::Begin(None, Cause::Unknown));
+            }
+            (None, None) if self.is_salvaged => {
+                (Parent { line: self.newest(), index: 0, revision: 0 }, Cause::Diverged)
             }
             (None, None) => return Err(AttachError::Stranger { url, theirs: self.manifest.cluster, ours }),
         };
@@ -622,6 +629,28 @@ mod tests {
         let restored = Own { origin: Some(origin), ..own(7) };
         assert_eq!(attach_as(&store, &restored, Known::Never).await.unwrap().line, 3);
         assert_eq!(attach_as(&store, &own(7), Known::Never).await.unwrap().line, 4);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_salvaged_cluster_begins_one_timeline_that_needs_acceptance() {
+        let store = backed_up().await;
+        let manifest: Manifest = records::read(&store.get(&Name::Manifest).await.unwrap()).unwrap();
+        let salvaged_from = |archive: &str| {
+            let parent = Parent { line: 0, index: 0, revision: 0 };
+            Own { origin: Some(Origin { archive: archive.to_owned(), parent }), ..own(8) }
+        };
+        let salvaged = salvaged_from(&manifest.archive);
+
+        let stranger = attach_as(&store, &salvaged_from("another"), Known::Never).await;
+        assert!(matches!(stranger, Err(AttachError::Stranger { .. })));
+        let beside_the_original = while_shipped(&store, 1, attach_as(&store, &salvaged, Known::Never)).await;
+        assert!(matches!(beside_the_original, Err(AttachError::Alive { .. })));
+
+        for member in [&salvaged, &salvaged, &own(8)] {
+            assert_eq!(attach_as(&store, member, Known::Never).await.unwrap().line, 2);
+        }
+        back_up(&store, 2, 3).await;
+        assert!(reported(&store).await.contains("may lack changes that timeline 1 has"));
     }
 
     #[tokio::test]

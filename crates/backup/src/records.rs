@@ -54,7 +54,7 @@ pub enum Cause {
     /// The members went back to their old data directories, whose data comes from the parent timeline. The timelines
     /// that were created after the parent were never accepted.
     Returned,
-    /// Members continued from older data, and lack changes that the archive has.
+    /// Members continued from older data, and may lack changes that the archive has.
     Diverged,
     /// A new member could not verify that it continues the previous timeline, because the last archived entries were
     /// not in its WAL.
@@ -166,7 +166,7 @@ impl Renewal {
 pub struct Origin {
     /// The ID of the archive, from its [`Manifest`].
     pub archive: String,
-    /// The restored point.
+    /// The restored point. It is all zeros after a salvage, because the point is then unknown.
     #[serde(flatten)]
     pub parent: Parent,
 }

@@ -262,8 +262,8 @@ impl fmt::Display for Unaccepted {
             (Some(began), Cause::Diverged) => {
                 return write!(
                     f,
-                    " began at {began} when members continued from older data (--force-new-cluster, kubectl etcd promote, or older \
-                     data directories), and lacks changes that timeline {previous} has. If that was intended, run {accept}. To \
+                    " began at {began} when members continued from older data (--force-new-cluster, kubectl etcd promote, a salvage, or older \
+                     data directories), and may lack changes that timeline {previous} has. If that was intended, run {accept}. To \
                      recover those changes instead, run {restore}"
                 );
             }

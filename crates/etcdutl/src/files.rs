@@ -15,8 +15,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use backend::Backend;
-use env::Disk;
 use env::real::RealDisk;
+use env::{Disk, OpenMode};
 
 use crate::failure::Failure;
 
@@ -79,6 +79,13 @@ pub fn reason(error: &io::Error) -> String {
 /// Returns a function that converts an I/O error to a message such as `open nosuch.db: no such file or directory`.
 pub fn refused<'a>(action: &'a str, path: &'a Path) -> impl FnOnce(io::Error) -> Failure + 'a {
     move |error| Failure::error(format!("{action} {}: {}", path.display(), reason(&error)))
+}
+
+/// Creates a file that only its owner can read, and syncs it.
+pub fn create(disk: &dyn Disk, path: &Path, contents: &[u8]) -> Result<(), Failure> {
+    let file = disk.open(path, OpenMode::CreateNew(0o600)).map_err(refused("open", path))?;
+    file.write_at(contents, 0).map_err(refused("write", path))?;
+    file.sync_all().map_err(refused("sync", path))
 }
 
 /// Fails unless the path exists.

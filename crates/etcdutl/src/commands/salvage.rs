@@ -7,8 +7,9 @@ use std::cell::RefCell;
 use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
 
+use backup::records::{self, DESTINATION_FILE, Destination, ORIGIN_FILE, Origin, Parent};
 use cli::text::shell_word;
-use env::{Disk, OpenMode};
+use env::{Disk, OpenMode, small_file};
 use gotext::json_string;
 use salvage::{Auth, Code, Finding, Report, Severity, Source, Span};
 use types::MemberId;
@@ -25,6 +26,8 @@ use crate::print::{self, Format, write_stdout};
 const REPORT_FILE: &str = "salvage-report.json";
 /// The number of items that the text report shows of each list. The JSON report has all.
 const SHOWN: usize = 10;
+/// The size up to which a backup record of the damaged member is read, in bytes.
+const MAX_RECORD_BYTES: usize = 16 << 10;
 
 /// Runs the command.
 pub fn run(invocation: &Invocation) -> Result<(), Failure> {
@@ -88,6 +91,18 @@ impl Damaged {
             given => files::must_exist(given).map(|()| given.to_owned())?,
         };
         Ok(Self::Member { dir: path.to_owned(), snap_dir: member.join("snap"), wal_dir })
+    }
+
+    /// Returns the record with which the new cluster may upload to the damaged member's archive despite its new ID.
+    fn backup_origin(&self, disk: &dyn Disk) -> Option<Origin> {
+        let Self::Member { snap_dir, .. } = self else { return None };
+        let read = |name| small_file::read_text(disk, &snap_dir.with_file_name(name), MAX_RECORD_BYTES);
+
+        let archive = match read(DESTINATION_FILE) {
+            Some(text) => records::read::<Destination>(text.as_bytes()).ok()?.manifest.archive,
+            None => records::read::<Origin>(read(ORIGIN_FILE)?.as_bytes()).ok()?.archive,
+        };
+        Some(Origin { archive, parent: Parent { line: 0, index: 0, revision: 0 } })
     }
 
     /// Refuses a target inside the source. Also refuses a source inside the target or its staging directories, which a
@@ -174,10 +189,10 @@ impl Material for &Job {
     }
 
     fn add_files(&self, disk: &dyn Disk, member_dir: &Path) -> Result<(), Failure> {
-        let path = member_dir.join(REPORT_FILE);
-        let file = disk.open(&path, OpenMode::CreateNew(0o600)).map_err(refused("open", &path))?;
-        file.write_at(self.json(&self.report.borrow()).as_bytes(), 0).map_err(refused("write", &path))?;
-        file.sync_all().map_err(refused("sync", &path))
+        if let Some(origin) = self.damaged.backup_origin(disk) {
+            files::create(disk, &member_dir.join(ORIGIN_FILE), &records::write(&origin))?;
+        }
+        files::create(disk, &member_dir.join(REPORT_FILE), self.json(&self.report.borrow()).as_bytes())
     }
 }
 

@@ -15,7 +15,7 @@ use backup::store::Store;
 use backup::{Catalog, Plan, Target};
 use bytes::Bytes;
 use cli::Flags;
-use env::{Disk, OpenMode};
+use env::Disk;
 use gotext::size;
 use membership::{InitialCluster, cluster_id};
 use types::ClusterId;
@@ -28,7 +28,7 @@ use super::{block_on, open_with_key, shown};
 use crate::commands::Invocation;
 use crate::commands::restore::{Material, Restore, next_step, requested_bump};
 use crate::failure::Failure;
-use crate::files::{self, refused};
+use crate::files;
 use crate::log;
 
 /// The safety margin that `--kubernetes` adds to the revision bump. It exceeds the number of revisions that a cluster
@@ -265,11 +265,7 @@ impl Material for &Source<'_> {
     /// cluster may keep uploading to the same archive, even if its members have different names.
     fn add_files(&self, disk: &dyn Disk, member_dir: &Path) -> Result<(), Failure> {
         let Some((archive, parent)) = self.id.clone().zip(self.restored.get()) else { return Ok(()) };
-        let origin = records::write(&Origin { archive, parent });
-        let path = member_dir.join(ORIGIN_FILE);
-        let file = disk.open(&path, OpenMode::CreateNew(0o600)).map_err(refused("open", &path))?;
-        file.write_at(&origin, 0).map_err(refused("write", &path))?;
-        file.sync_all().map_err(refused("sync", &path))
+        files::create(disk, &member_dir.join(ORIGIN_FILE), &records::write(&Origin { archive, parent }))
     }
 }
 

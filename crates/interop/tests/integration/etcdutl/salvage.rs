@@ -105,6 +105,23 @@ fn zeroed_pages_without_a_wal_cost_few_keys_and_each_gap_is_named() -> anyhow::R
 }
 
 #[test]
+fn the_new_member_remembers_the_archive_through_two_salvages() -> anyhow::Result<()> {
+    let (archive, first, second) = (tempfile::tempdir()?, tempfile::tempdir()?, tempfile::tempdir()?);
+    let json = |path: PathBuf| anyhow::Ok(serde_json::from_slice::<Value>(&std::fs::read(path)?)?);
+    let url = format!("--backup-url={}", archive.path().display());
+    let mut old = Member::start(&subject_as("3.5"), &[&url])?;
+    old.stop()?;
+
+    let (_, once) = salvage(&old.data_dir(), first.path())?;
+    let (_, twice) = salvage(&once.data_dir(), second.path())?;
+
+    let origin = json(twice.data_dir().join("member/backup.json"))?;
+    assert_eq!(origin["archive"], json(archive.path().join("retcd-backup.json"))?["archive"]);
+    assert_eq!(origin["index"], 0);
+    Ok(())
+}
+
+#[test]
 fn a_member_that_cannot_start_names_salvage_which_recovers_every_write() -> anyhow::Result<()> {
     let dir = tempfile::tempdir()?;
     let mut old = filled(&subject_as("3.5"))?;
