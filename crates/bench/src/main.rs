@@ -189,7 +189,7 @@ struct CompareArgs {
     /// Number of interleaved rounds per scenario.
     #[arg(long, default_value_t = 5)]
     rounds: usize,
-    /// Scenarios to run, comma separated. The default is all except those with large stores.
+    /// Scenarios to run, comma separated. The default is all except those with large stores or volumes.
     #[arg(long, value_delimiter = ',')]
     scenario: Vec<Scenario>,
     /// Length of each measurement in seconds.
@@ -373,7 +373,7 @@ fn run_compare(args: CompareArgs) -> anyhow::Result<()> {
             true => Scenario::value_variants()
                 .iter()
                 .copied()
-                .filter(|scenario| !scenario.has_large_store())
+                .filter(|scenario| !scenario.has_large_store() && !scenario.has_volumes())
                 .collect(),
             false => args.scenario,
         },

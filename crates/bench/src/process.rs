@@ -18,9 +18,6 @@ use tokio::task::LocalSet;
 use crate::cgroup::Cgroup;
 use crate::wire::{Channel, Method};
 
-/// Kernel clock ticks per second in `/proc/<pid>/stat`. The Linux user-space ABI fixes this at 100.
-const TICKS_PER_SECOND: u64 = 100;
-
 /// A set of CPU cores. An empty set leaves the affinity unchanged.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Cores(pub Vec<usize>);
@@ -234,20 +231,16 @@ fn tail(path: &Path) -> String {
     String::from_utf8_lossy(&text[start..]).into_owned()
 }
 
-/// Returns the user and system CPU time that a process has used so far, with a resolution of 10 ms.
+/// Returns the user and system CPU time that a process has used so far.
 pub fn cpu_time(pid: u32) -> anyhow::Result<Duration> {
-    let stat =
-        fs::read_to_string(format!("/proc/{pid}/stat")).context("the measured process no longer exists")?;
-    parse_cpu_time(&stat).with_context(|| format!("/proc/{pid}/stat has an unexpected format"))
-}
-
-fn parse_cpu_time(stat: &str) -> Option<Duration> {
-    // The second field is the program's name in parentheses, and may contain spaces.
-    let (_, rest) = stat.rsplit_once(") ")?;
-    let mut fields = rest.split_ascii_whitespace().skip(11);
-    let user: u64 = fields.next()?.parse().ok()?;
-    let system: u64 = fields.next()?.parse().ok()?;
-    Some(Duration::from_millis((user + system) * 1000 / TICKS_PER_SECOND))
+    let pid = pid.try_into()?;
+    let (mut clock, mut time) = (0, libc::timespec { tv_sec: 0, tv_nsec: 0 });
+    // SAFETY: each call writes only to the variable that it is given.
+    let exists = unsafe {
+        libc::clock_getcpuclockid(pid, &raw mut clock) == 0 && libc::clock_gettime(clock, &raw mut time) == 0
+    };
+    ensure!(exists, "the measured process no longer exists");
+    Ok(Duration::new(time.tv_sec.try_into()?, time.tv_nsec.try_into()?))
 }
 
 /// Resident memory in bytes.
@@ -320,10 +313,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn cpu_time_is_parsed_after_any_process_name() {
-        let stat = "12 (a) b (c) S 1 2 3 4 5 6 7 8 9 10 150 50 0 0 20 0";
-        assert_eq!(parse_cpu_time(stat), Some(Duration::from_secs(2)));
-        assert_eq!(parse_cpu_time("12 (a"), None);
+    fn only_an_existing_process_has_a_cpu_time() {
+        assert!(cpu_time(std::process::id()).unwrap() > Duration::ZERO);
+        assert!(cpu_time(1 << 23).is_err());
     }
 
     #[test]

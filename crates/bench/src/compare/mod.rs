@@ -6,11 +6,14 @@
 //! core 0, and with `both` it may use both cores.
 
 mod chart;
+mod client;
 mod cluster;
 mod failover;
 mod json;
 mod large;
 mod memory;
+mod production;
+mod resume;
 mod scale;
 mod slow_disk;
 mod small;
@@ -110,6 +113,16 @@ pub enum Scenario {
     BackupRestore,
     /// Replaces one of three members with 8 GB each, under load.
     Replace,
+    /// 200 watches that resume from revision 1, after 200,000 writes.
+    WatchResume,
+    /// Kubernetes' mix on three members with mutual TLS, cloud volumes and 1 ms between them. Needs root and --tls.
+    Production,
+    /// Small puts on one member with such a volume.
+    Volume,
+    /// What that member writes to its volume for 200 puts of 2 kB per second. Use --seconds 600.
+    VolumeBytes,
+    /// Two hours in the production profile, with backup and short-lived clients. It runs only for B, which must be retcd.
+    Soak,
 }
 
 impl Scenario {
@@ -123,6 +136,11 @@ impl Scenario {
                 | Self::BackupRestore
                 | Self::Replace
         )
+    }
+
+    /// Returns whether the scenario mounts volumes, and so runs only on request.
+    pub fn has_volumes(self) -> bool {
+        matches!(self, Self::Production | Self::Volume | Self::VolumeBytes | Self::Soak)
     }
 
     fn uses_cluster(self) -> bool {
@@ -140,6 +158,7 @@ impl Scenario {
                 Some("its JSON clients do not support --tls".to_owned())
             }
             Self::MemoryBurst | Self::MemoryCluster => memory::obstacle(),
+            _ if self.has_volumes() => production::obstacle(plan),
             _ if plan.tls && self.has_large_store() => Some("it does not support --tls".to_owned()),
             _ => None,
         }
@@ -252,7 +271,7 @@ pub fn run(plan: &ComparePlan) -> anyhow::Result<Results> {
     std::fs::create_dir_all(&plan.dir).with_context(|| format!("cannot create {}", plan.dir.display()))?;
     require_real_disk(&plan.dir)?;
     Cores(vec![1]).pin_this_thread().context("a comparison needs two cores")?;
-    let certificate = if plan.tls { Some(certificate(&plan.dir)?) } else { None };
+    let tls = if plan.tls { Some(certificate(&plan.dir)?) } else { None };
     let mut results = Results {
         labels: plan.labels.clone(),
         tls: plan.tls,
@@ -261,7 +280,7 @@ pub fn run(plan: &ComparePlan) -> anyhow::Result<Results> {
     };
     results.sync_us = sync_probe(&plan.dir)?;
     for &placement in &plan.placements {
-        let bench = Bench { plan, placement, certificate: certificate.clone() };
+        let bench = Bench { plan, placement, tls: tls.clone() };
         if plan.echo.is_some() && !plan.tls {
             let figures = small::echo(&bench)?;
             eprintln!("{:<10} echo: {:.0} puts/s, {:.0} reads/s", placement.name(), figures[0], figures[1]);
@@ -278,17 +297,17 @@ pub fn run(plan: &ComparePlan) -> anyhow::Result<Results> {
 struct Bench<'a> {
     plan: &'a ComparePlan,
     placement: Placement,
-    certificate: Option<(String, String)>,
+    tls: Option<tls::Settings>,
 }
 
-/// Creates a CA and a server certificate, and enables TLS for all later connections of this process. Returns the paths
-/// of the certificate and its key.
-fn certificate(dir: &Path) -> anyhow::Result<(String, String)> {
+/// Creates a CA and one certificate for servers and clients, and enables TLS for all later connections of this process.
+fn certificate(dir: &Path) -> anyhow::Result<tls::Settings> {
     let ca = tls::ca::Ca::new("bench")?;
     let leaf = tls::ca::Leaf::new("server", &["127.0.0.1", "localhost"]);
-    let files = ca.issue(&leaf)?.write(dir, "server")?;
-    let trusted_ca_file = ca.write(dir, "ca")?;
-    crate::wire::encrypt(&tls::Settings { trusted_ca_file, ..Default::default() })?;
+    let (cert_file, key_file) = ca.issue(&leaf)?.write(dir, "server")?;
+    let files =
+        tls::Settings { cert_file, key_file, trusted_ca_file: ca.write(dir, "ca")?, ..Default::default() };
+    crate::wire::encrypt(&files)?;
     Ok(files)
 }
 
@@ -301,6 +320,7 @@ impl Bench<'_> {
         }
         let filled = match scenario {
             _ if scenario.has_large_store() => return scale::run(self, scenario, &name, results),
+            _ if scenario.has_volumes() => return production::run(self, scenario, &name, results),
             Scenario::Start => return start::run(self, results),
             Scenario::Large => Some([large::fill(self, 0)?, large::fill(self, 1)?]),
             _ => None,
@@ -311,17 +331,34 @@ impl Bench<'_> {
             }
         }
         let rounds = if scenario == Scenario::MemoryCluster { 1 } else { self.plan.rounds };
+        self.rounds(&name, rounds, results, |which| match &filled {
+            Some(filled) => large::round(self, which, &filled[which].dir),
+            None if scenario.uses_cluster() => cluster::round(self, which, scenario),
+            None if scenario == Scenario::MemoryBurst => memory::bursts(self, which),
+            None if scenario == Scenario::MemoryCluster => memory::steady_writes(self, which),
+            None if scenario == Scenario::Json => json::round(self, which),
+            None if scenario == Scenario::WatchResume => resume::round(self, which),
+            None => small::round(self, which, scenario),
+        })?;
+        for fill in filled.into_iter().flatten() {
+            std::fs::remove_dir_all(&fill.dir)?;
+        }
+        Ok(())
+    }
+
+    /// Measures the two servers in turn, and records their figures.
+    fn rounds(
+        &self,
+        name: &str,
+        rounds: usize,
+        results: &mut Results,
+        measure: impl Fn(usize) -> anyhow::Result<Figures>,
+    ) -> anyhow::Result<()> {
         for round in 0..rounds {
             for which in 0..2 {
-                let figures = match &filled {
-                    Some(filled) => large::round(self, which, &filled[which].dir),
-                    None if scenario.uses_cluster() => cluster::round(self, which, scenario),
-                    None if scenario == Scenario::MemoryBurst => memory::bursts(self, which),
-                    None if scenario == Scenario::MemoryCluster => memory::steady_writes(self, which),
-                    None if scenario == Scenario::Json => json::round(self, which),
-                    None => small::round(self, which, scenario),
-                }
-                .with_context(|| format!("{}, scenario {name}, round {round}", self.plan.labels[which]))?;
+                let figures = measure(which).with_context(|| {
+                    format!("{}, scenario {name}, round {round}", self.plan.labels[which])
+                })?;
                 let text: Vec<_> =
                     figures.iter().map(|(metric, value)| format!("{metric} {value:.1}")).collect();
                 let place = self.placement.name();
@@ -332,9 +369,6 @@ impl Bench<'_> {
                 );
                 results.add(self.placement, which, figures);
             }
-        }
-        for fill in filled.into_iter().flatten() {
-            std::fs::remove_dir_all(&fill.dir)?;
         }
         Ok(())
     }
@@ -358,7 +392,7 @@ impl Bench<'_> {
             name: "bench".into(),
             initial_cluster: String::new(),
             extra_args: extra_args.clone(),
-            certificate: self.certificate.clone(),
+            certificate: self.tls.as_ref().map(|files| (files.cert_file.clone(), files.key_file.clone())),
             data_dir: data_dir.to_owned(),
             log_file: self.plan.dir.join(format!("{}.log", ["a", "b"][which])),
             client_port: self.plan.base_port,

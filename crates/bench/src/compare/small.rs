@@ -53,16 +53,7 @@ pub(super) fn plan_of(scenario: Scenario, window: Duration) -> LoadPlan {
         Scenario::Kube => (Workload::Kube, 100, 1000),
         Scenario::List => (Workload::Range, 8, 8),
         Scenario::Watch => (Workload::Watch, 16, 64),
-        Scenario::MemoryBurst
-        | Scenario::MemoryCluster
-        | Scenario::Json
-        | Scenario::LargeObjects
-        | Scenario::ManyObjects
-        | Scenario::SnapshotRestore
-        | Scenario::BackupRestore
-        | Scenario::Replace => {
-            unreachable!("{scenario:?} generates its own load")
-        }
+        _ => unreachable!("{scenario:?} generates its own load"),
     };
     plan.workload = workload;
     plan.connections = connections;
@@ -122,16 +113,6 @@ pub(super) fn figures_of(scenario: Scenario, report: &Report) -> anyhow::Result<
             ("cluster.get_per_second", class("get")?.per_second),
             ("cluster.get_p99_us", class("get")?.p99_us),
         ],
-        Scenario::MemoryBurst
-        | Scenario::MemoryCluster
-        | Scenario::Json
-        | Scenario::LargeObjects
-        | Scenario::ManyObjects
-        | Scenario::SnapshotRestore
-        | Scenario::BackupRestore
-        | Scenario::Replace => {
-            unreachable!("{scenario:?} reports its own figures")
-        }
         Scenario::Latency
         | Scenario::Failover
         | Scenario::DiskStall
@@ -175,6 +156,7 @@ pub(super) fn figures_of(scenario: Scenario, report: &Report) -> anyhow::Result<
                 ("watch.events", event.count as f64),
             ]
         }
+        _ => unreachable!("{scenario:?} reports its own figures"),
     })
 }
 

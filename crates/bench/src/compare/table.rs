@@ -75,6 +75,7 @@ fn rows(sync_us: f64) -> Vec<Row> {
     let failover = [Absolute(300.0), Absolute(100.0)];
     let (none, twice) = ([Absolute(0.0); 2], [Absolute(2.0); 2]);
     let [all_bursts, whole_quota, all_members] = [4.0, 100.0, 3.0].map(|value| [Reaches(value), None]);
+    let resume = [AtMost(1.0), AtMost(0.3)];
     let json = [Absolute(3.0), None];
     let latency = [AtMost(0.75), Absolute((sync_us + 100.0).round())];
     vec![
@@ -112,6 +113,8 @@ fn rows(sync_us: f64) -> Vec<Row> {
             [AtMost(1.0), Absolute(1000.0)],
             [AtMost(1.0), Absolute(1000.0)],
         ),
+        row("200 watches from revision 1: caught up after", "resume.ms", "ms", no_goals, no_goals),
+        row("200 watches from revision 1: CPU", "resume.cpu_ms", "ms", resume, resume),
         row("watch, events delivered", "watch.events_per_second", "/s", no_goals, no_goals),
         row("three members: put, 1,000 clients", "cluster.put_per_second", "/s", four, four),
         row("three members: failed puts", "cluster.failed_per_second", "/s", no_goals, no_goals),
@@ -245,6 +248,34 @@ fn rows(sync_us: f64) -> Vec<Row> {
     ]
 }
 
+fn production_rows() -> Vec<Row> {
+    let with_goal =
+        |what, metric, unit, goal| row(what, metric, unit, [goal, Goal::None], [goal, Goal::None]);
+    let cost = |what, metric, unit| with_goal(what, metric, unit, Goal::AtMost(1.0));
+    vec![
+        cost("production, fixed rate: update p50", "steady.txn_p50_us", "µs"),
+        cost("production, fixed rate: update p99", "steady.txn_p99_us", "µs"),
+        cost("production, fixed rate: get p99", "steady.get_p99_us", "µs"),
+        cost("production, fixed rate: watch progress p99", "steady.progress_p99_us", "µs"),
+        cost("production, fixed rate: total CPU per request", "steady.cpu_us", "µs"),
+        cost("production, fixed rate: written per volume and update", "steady.bytes", "bytes"),
+        cost("production, fixed rate: per volume and 1,000 updates", "steady.writes", "writes"),
+        cost("production, 300 watches reconnect: caught up after", "reconnect.ms", "ms"),
+        cost("production, 300 watches reconnect: total CPU", "reconnect.cpu_ms", "ms"),
+        with_goal("production, saturated: requests", "peak.per_second", "/s", Goal::AtLeast(1.0)),
+        cost("production, saturated: update p99", "peak.txn_p99_us", "µs"),
+        cost("production, saturated: total CPU per request", "peak.cpu_us", "µs"),
+        cost("production, saturated: written per volume and update", "peak.bytes", "bytes"),
+        cost("production, saturated: per volume and 1,000 updates", "peak.writes", "writes"),
+        cost("volume: put, one client, p50", "volume.alone_p50_us", "µs"),
+        cost("volume: 2,000 puts per second, p99", "volume.equal_p99_us", "µs"),
+        with_goal("volume: put, 64 clients", "volume.per_second", "/s", Goal::AtLeast(3.0)),
+        with_goal("volume: put, 64 clients, p99", "volume.p99_us", "µs", Goal::None),
+        with_goal("volume: written per put of 2 kB", "volume.bytes_per_put", "bytes", Goal::AtMost(1.1)),
+        cost("volume: per put of 2 kB", "volume.writes_per_put", "writes"),
+    ]
+}
+
 /// The table rows that show how much a background operation slows down puts: the p99.9 put latency during the
 /// operation, divided by the p99.9 of the idle server. Each entry is the row's name, its metric, and two goals (the
 /// minimum requirement and the stretch goal).
@@ -265,7 +296,7 @@ pub fn render(runs: &[Results]) -> String {
     let mut notes = String::new();
     for results in runs {
         for &placement in results.values.keys() {
-            for row in rows(results.sync_us) {
+            for row in rows(results.sync_us).into_iter().chain(production_rows()) {
                 let Some(values) = results.medians(placement, row.metric) else { continue };
                 let what = format!("{}{}", row_prefix(results), row.what);
                 let goals = if placement == Placement::One { row.one } else { row.both };

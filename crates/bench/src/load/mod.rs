@@ -132,6 +132,14 @@ const FAILURE_BACKOFF: Duration = Duration::from_millis(10);
 
 /// Runs a workload, and returns its measurements.
 pub fn run(plan: &LoadPlan) -> anyhow::Result<Report> {
+    Ok(run_beside(plan, |_| Ok(()))?.0)
+}
+
+/// Like [`run`], and calls `other` on another thread when the measurement starts. Its argument is the measurement's end.
+pub(crate) fn run_beside<T: Send>(
+    plan: &LoadPlan,
+    other: impl FnOnce(Instant) -> anyhow::Result<T> + Send,
+) -> anyhow::Result<(Report, T)> {
     ensure!(
         plan.clients > 0 && plan.connections > 0 && plan.threads > 0,
         "clients, connections and threads must each be at least 1"
@@ -158,7 +166,15 @@ pub fn run(plan: &LoadPlan) -> anyhow::Result<Report> {
     rendezvous.wait_for_keys();
     rendezvous.wait_for_all();
     let window = shared_window(&rendezvous, plan);
-    let used = (!plan.pids.is_empty()).then(|| measure_servers(&plan.pids, window)).transpose();
+    let (used, result) = std::thread::scope(|scope| {
+        let other = scope.spawn(|| {
+            if !rendezvous.failed.load(Ordering::SeqCst) {
+                std::thread::sleep(window.start.saturating_duration_since(Instant::now()));
+            }
+            other(window.end)
+        });
+        ((!plan.pids.is_empty()).then(|| measure_servers(&plan.pids, window)).transpose(), other.join())
+    });
     let mut samples = Samples::default();
     let mut not_started = 0;
     for worker in workers {
@@ -170,7 +186,8 @@ pub fn run(plan: &LoadPlan) -> anyhow::Result<Report> {
         samples.merge(watching.join().map_err(|_| anyhow::anyhow!("the watcher thread panicked"))??);
     }
     let length = window.end - window.start;
-    Ok(Report::new(&plan.workload.name(), length, samples, not_started, used?))
+    let result = result.map_err(|_| anyhow::anyhow!("the thread beside the load panicked"))??;
+    Ok((Report::new(&plan.workload.name(), length, samples, not_started, used?), result))
 }
 
 fn shared_window(rendezvous: &Rendezvous, plan: &LoadPlan) -> Window {

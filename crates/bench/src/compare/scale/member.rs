@@ -4,12 +4,13 @@ use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use anyhow::{Context, ensure};
+use anyhow::ensure;
 use prost::Message;
 use proto::etcdserverpb as pb;
 
 use super::workload::{PREFIX_END, key};
 use crate::cgroup::Cgroup;
+use crate::compare::client::Client;
 use crate::process::{Server, ServerPlan, memory, spawn_on};
 use crate::wire::{Channel, Method};
 
@@ -52,10 +53,7 @@ impl Member {
         method: &str,
         request: &impl Message,
     ) -> anyhow::Result<R> {
-        let authority = &self.server.authority;
-        let channel = Channel::connect(authority).await?;
-        let path = format!("/etcdserverpb.{method}");
-        channel.call(&Method::new(authority, &path)?, request).await.context(path)
+        Client::connect(&self.server.authority).await?.call(method, request).await
     }
 
     pub async fn status(&self) -> anyhow::Result<pb::StatusResponse> {

@@ -25,7 +25,7 @@ const TIMEOUT: Duration = Duration::from_secs(3600);
 
 /// The options of the scenarios with large stores.
 #[derive(Clone, Debug, clap::Args)]
-#[command(next_help_heading = "Large stores")]
+#[command(next_help_heading = "Large stores and the soak")]
 #[non_exhaustive]
 pub struct ScaleSettings {
     /// Gigabytes of live values. The default is 15 for large-objects, 10 for many-objects, and otherwise 7.
@@ -33,10 +33,10 @@ pub struct ScaleSettings {
     store_gb: Option<f64>,
     /// Multiplies the rate of updates.
     #[arg(long, default_value_t = 1.0)]
-    load: f64,
-    /// Number of compactions. The default is 8 for large-objects, and 6 for many-objects.
+    pub(super) load: f64,
+    /// Number of compactions. The default is 8 for large-objects, 6 for many-objects, and 24 for soak.
     #[arg(long)]
-    cycles: Option<u32>,
+    pub(super) cycles: Option<u32>,
     /// Seconds between two compactions, and of writes in backup-restore.
     #[arg(long, default_value_t = 300)]
     cycle_seconds: u32,
@@ -52,7 +52,7 @@ pub struct ScaleSettings {
 }
 
 impl ScaleSettings {
-    fn cycle(&self) -> Duration {
+    pub(super) fn cycle(&self) -> Duration {
         Duration::from_secs(self.cycle_seconds.into())
     }
 }

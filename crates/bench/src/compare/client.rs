@@ -1,0 +1,62 @@
+//! One connection, for the occasional requests of a scenario.
+
+use anyhow::{Context, ensure};
+use prost::Message;
+use proto::etcdserverpb::{self as pb, watch_request::RequestUnion};
+
+use crate::wire::{Channel, Duplex, Method};
+
+pub(super) struct Client<'a> {
+    authority: &'a str,
+    channel: Channel,
+}
+
+impl<'a> Client<'a> {
+    pub async fn connect(authority: &'a str) -> anyhow::Result<Self> {
+        Ok(Self { authority, channel: Channel::connect(authority).await? })
+    }
+
+    /// Calls a method that is named like `KV/Range`.
+    pub async fn call<R: Message + Default>(
+        &self,
+        method: &str,
+        request: &impl Message,
+    ) -> anyhow::Result<R> {
+        let path = format!("/etcdserverpb.{method}");
+        self.channel.call(&Method::new(self.authority, &path)?, request).await.context(path)
+    }
+
+    /// Returns the current revision, by a linearizable read.
+    pub async fn revision(&self) -> anyhow::Result<i64> {
+        let probe = pb::RangeRequest { key: "probe".into(), ..Default::default() };
+        let response: pb::RangeResponse = self.call("KV/Range", &probe).await?;
+        Ok(response.header.context("the response has no header")?.revision)
+    }
+
+    pub async fn compact(&self, revision: i64) -> anyhow::Result<pb::CompactionResponse> {
+        self.call("KV/Compact", &pb::CompactionRequest { revision, physical: false }).await
+    }
+
+    /// Creates a watch on a stream of its own, and waits until the server has confirmed it.
+    pub async fn watch(&self, create: pb::WatchCreateRequest) -> anyhow::Result<Watch> {
+        let method = Method::new(self.authority, "/etcdserverpb.Watch/Watch")?;
+        let mut watch = Watch(self.channel.open(&method).await?);
+        watch.send(RequestUnion::CreateRequest(create))?;
+        watch.next().await?;
+        Ok(watch)
+    }
+}
+
+pub(super) struct Watch(Duplex);
+
+impl Watch {
+    pub fn send(&mut self, request: RequestUnion) -> anyhow::Result<()> {
+        Ok(self.0.send(&pb::WatchRequest { request_union: Some(request) })?)
+    }
+
+    pub async fn next(&mut self) -> anyhow::Result<pb::WatchResponse> {
+        let response: pb::WatchResponse = self.0.receive().await?.context("the watch stream ended")?;
+        ensure!(!response.canceled, "a watch was cancelled: {}", response.cancel_reason);
+        Ok(response)
+    }
+}
