@@ -16,7 +16,7 @@ const QUOTA: &str = "--quota-backend-bytes=8589934592";
 pub(super) fn run(bench: &Bench<'_>, results: &mut Results) -> anyhow::Result<()> {
     let mut plan = bench.plan.clone();
     plan.programs.iter_mut().for_each(|(_, arguments)| arguments.insert(0, QUOTA.to_owned()));
-    let bench = Bench { plan: &plan, placement: bench.placement, certificate: bench.certificate.clone() };
+    let bench = Bench { plan: &plan, placement: bench.placement, tls: bench.tls.clone() };
     let dirs = [bench.fresh_dir(0, "start")?, bench.fresh_dir(1, "start")?];
     let mut first = 0;
     for (multiple, metric) in SIZES {
