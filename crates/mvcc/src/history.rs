@@ -9,6 +9,7 @@ use types::{RecordKey, Revision};
 use crate::event::{Event, RevisionEvents};
 use crate::record;
 use crate::store::{ReadError, Store};
+use crate::watch::Scanned;
 
 impl Store {
     /// Returns the events of revisions `from..=to`, oldest first, limited to `max_revisions` revisions.
@@ -21,44 +22,53 @@ impl Store {
         to: i64,
         max_revisions: usize,
     ) -> Result<Vec<Arc<RevisionEvents>>, ReadError> {
-        Ok(self.changes_within(from, to, max_revisions, usize::MAX)?.0)
+        Ok(self.scan(from, to, max_revisions, usize::MAX, &|_| true)?.revisions)
     }
 
-    /// Like [`Store::changes`], but also stops after the revision with which the records reach `max_bytes`. The second
-    /// result is `true` if the first is known to be complete up to `to`.
-    pub(crate) fn changes_within(
+    /// See [`crate::watch::History::scan`].
+    pub(crate) fn scan(
         &self,
         from: i64,
         to: i64,
         max_revisions: usize,
         max_bytes: usize,
-    ) -> Result<(Vec<Arc<RevisionEvents>>, bool), ReadError> {
+        is_wanted: &dyn Fn(&[u8]) -> bool,
+    ) -> Result<Scanned, ReadError> {
         let state = self.state.read();
         if from < state.compacted {
             return Err(ReadError::Compacted);
         }
-        let to = to.min(state.current);
+        let end = Revision::new(to.min(state.current), i64::MAX);
         let view = self.backend.view();
         drop(state);
-        let mut revisions: Vec<Arc<RevisionEvents>> = Vec::new();
+
+        let mut scanned = Scanned { revisions: Vec::new(), to, count: 0, bytes: 0 };
         let mut open = RevisionEvents { main: 0, events: Vec::new() };
-        let mut bytes = 0;
-        for item in view.records(Revision::new(from.max(0), 0), Revision::new(to, i64::MAX))? {
-            let (key, value) = item?;
-            let Some(event) = event_of(key, value)? else { continue };
-            if event.revision.main != open.main {
-                close(&mut open, &mut revisions);
-                if revisions.len() == max_revisions || bytes >= max_bytes {
-                    return Ok((revisions, false));
-                }
-                open.main = event.revision.main;
+        for item in view.records(Revision::new(from.max(0), 0), end)? {
+            let (position, value) = item?;
+            let revision = position.revision;
+            let key = record::key_of(&value).map_err(|source| ReadError::Malformed { revision, source })?;
+            // Clients cannot address the empty key.
+            if key.is_empty() {
+                continue;
             }
-            bytes += event.record.len();
-            open.events.push(event);
+
+            if revision.main != open.main {
+                close(&mut open, &mut scanned.revisions);
+                if scanned.count == max_revisions || scanned.bytes >= max_bytes {
+                    return Ok(Scanned { to: revision.main - 1, ..scanned });
+                }
+                open.main = revision.main;
+                scanned.count += 1;
+            }
+
+            scanned.bytes += value.len();
+            if is_wanted(key) {
+                open.events.push(event_of(position, value)?);
+            }
         }
-        close(&mut open, &mut revisions);
-        let is_complete = revisions.len() < max_revisions;
-        Ok((revisions, is_complete))
+        close(&mut open, &mut scanned.revisions);
+        Ok(scanned)
     }
 }
 
@@ -69,18 +79,14 @@ fn close(open: &mut RevisionEvents, revisions: &mut Vec<Arc<RevisionEvents>>) {
     }
 }
 
-/// Converts a record to an event. Returns `None` for the empty key, which clients cannot address.
-fn event_of(key: RecordKey, value: RecordValue<'_>) -> Result<Option<Event>, ReadError> {
+fn event_of(key: RecordKey, value: RecordValue<'_>) -> Result<Event, ReadError> {
     let RecordKey { revision, tombstone } = key;
     let record = value.into_bytes();
     let fields = record::parse(&record).map_err(|source| ReadError::Malformed { revision, source })?;
-    if fields.key.is_empty() {
-        return Ok(None);
-    }
     let key: Bytes = record.slice_ref(fields.key);
     let created = fields.version == 1;
-    Ok(Some(match tombstone {
+    Ok(match tombstone {
         true => Event::delete(revision, key),
         false => Event::put(revision, key, record, created),
-    }))
+    })
 }

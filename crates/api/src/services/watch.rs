@@ -220,7 +220,7 @@ impl<'a, M: Member> Session<'a, M> {
             cancel_reason,
             ..Default::default()
         };
-        self.out.push(&refusal, &Bytes::new());
+        self.out.push(refusal, &Bytes::new());
     }
 
     fn encode_ready(&mut self) {
@@ -327,6 +327,9 @@ struct Outbox {
     batches: Vec<Arc<Batch>>,
     /// The watchers that can still get responses.
     watchers: HashMap<WatchId, Hold>,
+    /// The last response's header, and its encoding as a field. The responses for one revision all have the same.
+    header: Option<pb::ResponseHeader>,
+    encoded_header: Vec<u8>,
 }
 
 impl Outbox {
@@ -341,6 +344,8 @@ impl Outbox {
             taken: Vec::new(),
             batches: Vec::new(),
             watchers: HashMap::new(),
+            header: None,
+            encoded_header: Vec::new(),
         }
     }
 
@@ -424,38 +429,45 @@ impl Outbox {
                 ..plain
             },
         };
-        self.push(&response, &Bytes::new());
+        self.push(response, &Bytes::new());
     }
 
     /// Appends a batch of events, fragmented if necessary. Each fragment has at least one event, and as many as fit.
     fn push_events(&mut self, mut head: pb::WatchResponse, fragment: bool, batch: &Batch) {
-        let whole = head.encoded_len() + batch.encoded().len();
+        let whole = || head.encoded_len() + batch.encoded().len();
         // A response that is too large for any client is fragmented even if the watcher did not request that.
-        let may_cut = fragment || whole > MOST_BYTES;
-        if !may_cut || whole < self.fragment_bytes || batch.len() < 2 {
-            return self.push(&head, batch.encoded());
+        if batch.len() < 2 || whole() < self.fragment_bytes || (!fragment && whole() <= MOST_BYTES) {
+            return self.push(head, batch.encoded());
         }
         head.fragment = true;
         let head_len = head.encoded_len();
         let (mut from, mut to) = (0, 0);
         for entry in batch.entries() {
             if to > from && head_len + (to - from) + entry.len() >= self.fragment_bytes {
-                self.push(&head, &batch.encoded().slice(from..to));
+                self.push(head.clone(), &batch.encoded().slice(from..to));
                 from = to;
             }
             to += entry.len();
         }
         head.fragment = false;
-        self.push(&head, &batch.encoded().slice(from..to));
+        self.push(head, &batch.encoded().slice(from..to));
     }
 
     /// Appends one framed `WatchResponse`. `events` contains the already encoded events. They can be appended directly
     /// after `head`, because `events` (field 11) is the last field of the message.
-    fn push(&mut self, head: &pb::WatchResponse, events: &Bytes) {
-        let len = head.encoded_len() + events.len();
+    fn push(&mut self, mut head: pb::WatchResponse, events: &Bytes) {
+        let header = head.header.take();
+        if header != self.header {
+            self.header = header;
+            self.encoded_header.clear();
+            pb::WatchResponse { header, ..Default::default() }.encode_raw(&mut self.encoded_header);
+        }
+
+        let len = self.encoded_header.len() + head.encoded_len() + events.len();
         let is_shared = events.len() >= self.shared_bytes;
         self.buffer.reserve(PREFIX_LEN + if is_shared { len - events.len() } else { len });
         write_prefix(&mut self.buffer, len);
+        self.buffer.put_slice(&self.encoded_header);
         head.encode_raw(&mut self.buffer);
         self.count += 1;
         if is_shared {

@@ -4,7 +4,8 @@
 //! revision lies in it. Windows are read alternately for the watcher that lags most and for the watcher that lags
 //! least. A watcher that starts at revision 1 therefore does not hold up watchers that have almost caught up.
 //!
-//! A window holds at most 1000 revisions, or fewer if they are large.
+//! A window holds at most 1000 revisions, or fewer if they are large. It leaves out the keys that no unsynced watcher
+//! needs, so it is read again for a watcher of other keys that arrives later.
 //!
 //! If history cannot be read, the read is retried. After [`GIVE_UP_AFTER`], the watchers that need it are cancelled as if
 //! it had been compacted, because that is the response after which clients read the current state and watch again.
@@ -17,6 +18,7 @@ use types::KeyRange;
 
 use super::HistoryError;
 use super::batch::{self, BatchMaker, EventPosition};
+use super::key_set::KeySet;
 use super::worker::{HubWorker, RETRY_INTERVAL, State, Watcher};
 use crate::event::{Event, RevisionEvents};
 
@@ -69,6 +71,11 @@ impl CatchUp {
         self.waiting.len()
     }
 
+    /// Returns the watchers that one step serves from `window`.
+    fn due(&self, window: &Window) -> impl Iterator<Item = &(i64, u32)> {
+        self.waiting.range((window.from, 0)..=(window.to, u32::MAX)).take(WATCHERS_PER_STEP)
+    }
+
     /// Schedules the next attempt after a failure. Returns whether failures have lasted too long.
     fn fail(&mut self, now: Duration) -> bool {
         self.not_before = Some(now + RETRY_INTERVAL);
@@ -87,8 +94,9 @@ impl CatchUp {
     }
 }
 
-/// The events of the revisions `from..=to`.
+/// The events of `keys` in the revisions `from..=to`.
 struct Window {
+    keys: KeySet,
     from: i64,
     to: i64,
     revisions: Vec<Arc<RevisionEvents>>,
@@ -98,14 +106,13 @@ struct Window {
 }
 
 impl Window {
-    fn new(from: i64, to: i64, revisions: Vec<Arc<RevisionEvents>>) -> Self {
-        let positions = |(at, revision): (usize, &Arc<RevisionEvents>)| {
-            (0..revision.events.len()).map(move |event| (at as u32, event as u32)).collect::<Vec<_>>()
-        };
-        let mut by_key: Vec<_> = revisions.iter().enumerate().flat_map(positions).collect();
+    fn new(keys: KeySet, from: i64, to: i64, revisions: Vec<Arc<RevisionEvents>>) -> Self {
+        let positions =
+            |at: usize| (0..revisions[at].events.len()).map(move |event| (at as u32, event as u32));
+        let mut by_key: Vec<_> = (0..revisions.len()).flat_map(positions).collect();
         let key = |position: &EventPosition| &event(&revisions, *position).key;
         by_key.sort_unstable_by(|a, b| key(a).cmp(key(b)).then(a.cmp(b)));
-        Self { from, to, revisions, by_key, batches: BatchMaker::default() }
+        Self { keys, from, to, revisions, by_key, batches: BatchMaker::default() }
     }
 
     fn holds(&self, revision: i64) -> bool {
@@ -212,7 +219,11 @@ impl HubWorker {
             (self.catch_up.window, self.catch_up.failures) = (None, None);
             return Ok(());
         };
-        let window = match self.catch_up.window.take().filter(|window| window.holds(wanted)) {
+        let cached = self.catch_up.window.take().filter(|window| {
+            window.holds(wanted)
+                && self.ranges_of(self.catch_up.due(window)).all(|range| window.keys.covers(range))
+        });
+        let window = match cached {
             Some(window) => window,
             None => match self.read_window(wanted) {
                 Ok(window) => window,
@@ -243,34 +254,41 @@ impl HubWorker {
         }
     }
 
+    fn ranges_of<'a>(
+        &'a self,
+        waiting: impl Iterator<Item = &'a (i64, u32)>,
+    ) -> impl Iterator<Item = &'a KeyRange> {
+        waiting.filter_map(|(_, at)| Some(&*self.watchers[*at as usize].as_ref()?.range))
+    }
+
     fn read_window(&mut self, from: i64) -> Result<Window, HistoryError> {
-        let (mut revisions, mut bytes, mut to) = (Vec::new(), 0, from - 1);
+        // With more watchers, sorting their ranges would cost more than it saves.
+        let keys = match self.catch_up.len() <= WATCHERS_PER_STEP {
+            true => KeySet::union(self.ranges_of(self.catch_up.waiting.iter())),
+            false => KeySet::all(),
+        };
+
+        let (mut revisions, mut count, mut bytes, mut to) = (Vec::new(), 0, 0, from - 1);
         let limit = self.response_bytes();
-        while to < self.revision
-            && revisions.len() < WINDOW_REVISIONS
-            && bytes < limit.unwrap_or(WINDOW_BYTES)
-        {
-            let most = PART_REVISIONS.min(WINDOW_REVISIONS - revisions.len());
+        while to < self.revision && count < WINDOW_REVISIONS && bytes < limit.unwrap_or(WINDOW_BYTES) {
+            let most = PART_REVISIONS.min(WINDOW_REVISIONS - count);
             let room = limit.map_or(usize::MAX, |limit| limit - bytes);
-            let (part, is_complete) =
-                self.shared.history.changes_within(to + 1, self.revision, most, room)?;
-            to = match part.last() {
-                Some(last) if !is_complete => last.main,
-                _ => self.revision,
-            };
-            let records = part.iter().flat_map(|revision| &revision.events).map(|event| event.record.len());
-            bytes += records.sum::<usize>();
-            revisions.extend(part);
+            let part =
+                self.shared.history.scan(to + 1, self.revision, most, room, &|key| keys.contains(key))?;
+
+            to = part.to;
+            count += part.count;
+            bytes += part.bytes;
+            revisions.extend(part.revisions);
         }
-        Ok(Window::new(from, to, revisions))
+        Ok(Window::new(keys, from, to, revisions))
     }
 
     /// Serves the watchers that wait for a revision in `window`. A watcher whose previous values cannot be read keeps
     /// waiting or is cancelled, and the error is returned after the others have been served.
     fn serve(&mut self, mut window: Window, now: Duration) -> Result<(), HistoryError> {
         let mut result = Ok(());
-        let due = (window.from, 0)..=(window.to, u32::MAX);
-        let due: Vec<_> = self.catch_up.waiting.range(due).take(WATCHERS_PER_STEP).copied().collect();
+        let due: Vec<_> = self.catch_up.due(&window).copied().collect();
         for (min_revision, at) in due {
             self.catch_up.waiting.remove(&(min_revision, at));
             let Some(watcher) = self.watchers[at as usize].as_ref() else { continue };
@@ -359,6 +377,35 @@ mod tests {
         assert_eq!(responses(Some(0)), [1; 50]);
         assert_eq!(responses(Some(20_000)), [20, 20, 10]);
         assert_eq!(responses(Some(40_000)), [40, 10]);
+    }
+
+    #[test]
+    fn a_later_watcher_gets_the_events_that_a_window_left_out() {
+        let disk = Arc::new(env::sim::SimDisk::new());
+        let backend = backend::Backend::open(disk, "db".as_ref(), backend::Options::default()).unwrap();
+        let store = Arc::new(Store::open(backend).unwrap().0);
+        for key in ["a", "b", "c"].into_iter().cycle().take(3 * WINDOW_REVISIONS) {
+            let mut txn = store.write();
+            txn.put(key.into(), "v".into(), types::LeaseId(0)).unwrap();
+            txn.commit(backend::WriteSet::default());
+        }
+
+        let (hub, mut worker) = Hub::new(store, Options::default());
+        let streams = ["a", "b", "c"].map(|key| {
+            let stream = hub.stream(|| {});
+            stream
+                .create(WatchRequest { start_revision: 1, ..WatchRequest::new(KeyRange::Single(key.into())) })
+                .unwrap();
+            worker.step(Duration::ZERO);
+            stream
+        });
+        while worker.step(Duration::ZERO).busy {}
+
+        let count = |outgoing| if let Outgoing::Events { batch, .. } = outgoing { batch.len() } else { 0 };
+        assert_eq!(
+            streams.map(|stream| stream.take().into_iter().map(count).sum::<usize>()),
+            [WINDOW_REVISIONS; 3]
+        );
     }
 
     /// Deletes 50 values of 1 KB in revisions of the given sizes, from revision 3 on. Returns the number of events in each

@@ -19,6 +19,18 @@ pub enum HistoryError {
     Unreadable(#[source] Box<dyn std::error::Error + Send + Sync>),
 }
 
+/// The result of [`History::scan`].
+#[doc(hidden)]
+#[derive(Debug)]
+pub struct Scanned {
+    /// All wanted events up to the revision `to`, and possibly others.
+    pub(crate) revisions: Vec<Arc<RevisionEvents>>,
+    pub(crate) to: i64,
+    /// The number of revisions that were read, whether or not they were wanted, and the size of their records.
+    pub(crate) count: usize,
+    pub(crate) bytes: usize,
+}
+
 /// Read access to past revisions. It is used by the thread that delivers watch events and by the threads that create
 /// watchers.
 pub trait History: Send + Sync + 'static {
@@ -49,6 +61,30 @@ pub trait History: Send + Sync + 'static {
         let revisions = self.changes(from, to, max_revisions)?;
         let is_complete = revisions.len() < max_revisions;
         Ok((revisions, is_complete))
+    }
+
+    /// Like [`History::changes_within`], but may leave out the events of keys that are not wanted. They still count
+    /// towards the limits.
+    #[doc(hidden)]
+    fn scan(
+        &self,
+        from: i64,
+        to: i64,
+        max_revisions: usize,
+        max_bytes: usize,
+        _is_wanted: &dyn Fn(&[u8]) -> bool,
+    ) -> Result<Scanned, HistoryError> {
+        let (revisions, is_complete) = self.changes_within(from, to, max_revisions, max_bytes)?;
+        Ok(Scanned {
+            to: revisions.last().filter(|_| !is_complete).map_or(to, |last| last.main),
+            count: revisions.len(),
+            bytes: revisions
+                .iter()
+                .flat_map(|revision| &revision.events)
+                .map(|event| event.record.len())
+                .sum(),
+            revisions,
+        })
     }
 
     /// Returns the encoded `KeyValue` of a key at a revision, or `None` if the key did not exist or the revision is
@@ -102,7 +138,19 @@ impl History for Store {
         max_revisions: usize,
         max_bytes: usize,
     ) -> Result<(Vec<Arc<RevisionEvents>>, bool), HistoryError> {
-        Self::changes_within(self, from, to, max_revisions, max_bytes).map_err(|error| match error {
+        let scanned = History::scan(self, from, to, max_revisions, max_bytes, &|_| true)?;
+        Ok((scanned.revisions, scanned.to == to))
+    }
+
+    fn scan(
+        &self,
+        from: i64,
+        to: i64,
+        max_revisions: usize,
+        max_bytes: usize,
+        is_wanted: &dyn Fn(&[u8]) -> bool,
+    ) -> Result<Scanned, HistoryError> {
+        Self::scan(self, from, to, max_revisions, max_bytes, is_wanted).map_err(|error| match error {
             ReadError::Compacted => HistoryError::Compacted,
             other => HistoryError::Unreadable(Box::new(other)),
         })

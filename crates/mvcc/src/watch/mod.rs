@@ -37,12 +37,15 @@ mod catch_up;
 mod history;
 mod hub;
 mod interval;
+mod key_set;
 mod matcher;
 mod memory;
 mod stream;
 mod worker;
 
 pub use batch::Batch;
+#[doc(hidden)]
+pub use history::Scanned;
 pub use history::{History, HistoryError};
 pub use hub::{Hub, HubStats, WatcherSample};
 #[doc(hidden)]
