@@ -159,11 +159,6 @@ fn requirement(depth: Depth) -> String {
 
 /// Generates `docs/doctor.md`: the usage guide in `manual.md`, an index of all codes, and an entry for each code.
 pub fn manual() -> String {
-    // Consequences are linked by title, so that the reader does not have to look up each code.
-    let consequence = |code: &&str| {
-        let title = crate::cause::cause(code).map_or(*code, |cause| cause.title);
-        format!("[{title}](#{code})")
-    };
     let mut out = "<!-- Generated from crates/doctor/src: cargo run -p doctor --example manual > docs/doctor.md -->\n\n".to_owned();
     out.push_str(include_str!("manual.md"));
     out.push_str("\n| section | codes |\n|---|---|\n");
@@ -177,19 +172,22 @@ pub fn manual() -> String {
     for section in Section::ALL {
         let _ = write!(out, "\n## {}\n", capital(section.name()));
         for Cause { code, title, depth, about, remedy, brings } in section.causes() {
-            let (title, needs) = (capital(title), requirement(*depth));
-            let _ = write!(
-                out,
-                "\n### {code}\n\n**{title}.** {about}\n\n**What to do:** {remedy}\n\nThis check needs {needs}."
-            );
+            let title = capital(title);
+            let _ = write!(out, "\n### {code}\n\n**{title}.** {about}\n\n**What to do:** {remedy}\n");
+
+            // The introduction says that checks use the client port.
+            let mut notes = match depth {
+                Depth::Port => Vec::new(),
+                Depth::Metrics => vec!["This check needs `/metrics`.".to_owned()],
+                _ => vec![format!("This check needs {}.", requirement(*depth))],
+            };
             if !brings.is_empty() {
-                let _ = write!(
-                    out,
-                    " Possible consequences: {}.",
-                    brings.iter().map(consequence).collect::<Vec<_>>().join("; ")
-                );
+                let links: Vec<_> = brings.iter().map(|code| format!("[{code}](#{code})")).collect();
+                notes.push(format!("Possible consequences: {}.", links.join(", ")));
             }
-            out.push('\n');
+            if !notes.is_empty() {
+                let _ = write!(out, "\n{}\n", notes.join(" "));
+            }
         }
     }
     out

@@ -14,6 +14,8 @@ use crate::upstream::{self, Origin, Upstream};
 use crate::{File, server, tools};
 
 const REGENERATE: &str = "RETCD_GENERATE=1 cargo test -p manual";
+/// A command that shares at least this many flags with an earlier one links to it, instead of describing them again.
+const MIN_SHARED_FLAGS: usize = 4;
 
 /// Returns the reference pages, with paths relative to the root of the repository.
 pub fn pages() -> Vec<File> {
@@ -30,6 +32,8 @@ fn server_page() -> String {
     page.paragraph(
         "This page lists the settings of the `etcd` server. You can give each one as a flag, as an environment variable, or as\n\
          a key in the YAML or JSON file that `--config-file` names.\n\n\
+         - The variable is `ETCD_` followed by the flag's name in upper case with underscores, such as `ETCD_DATA_DIR`.\n\
+         - The file key is the flag's name, such as `data-dir`, unless the description says otherwise.\n\
          - If a configuration file is given, all other flags and environment variables are ignored.\n\
          - Giving both a flag and its environment variable is an error. An empty variable is treated as unset.\n\
          - A boolean flag takes its value only after an equals sign, as in `--pre-vote=false`.\n\
@@ -73,13 +77,13 @@ fn server_page() -> String {
          reads environment variables or a configuration file.",
     );
     for command in commands(&proxies::ROOT, &|_, _| Origin::Etcd) {
-        command.write(&mut page);
+        command.write(&mut page, &[]);
     }
     for command in [&play::ROOT, &etcd::preflight::ROOT]
         .into_iter()
         .flat_map(|root| commands(root, &|_, _| Origin::Retcd))
     {
-        command.write(&mut page);
+        command.write(&mut page, &[]);
     }
     page.0
 }
@@ -88,17 +92,22 @@ fn settings_table(page: &mut Markdown, settings: impl Iterator<Item = &'static S
     let defaults = Config::default();
     let row = |setting: &Setting| {
         let origin = if setting.is_retcd_only() { Origin::Retcd } else { Origin::Etcd };
+        let help = escape(&setting.help.replace(" The gates are:", " See [Feature gates](#feature-gates)."));
+        let exception = match setting.file_key {
+            Some(key) if key == setting.name => String::new(),
+            Some(key) => format!(" File key: `{key}`."),
+            // The server ignores `ETCD_VERSION`, because container images set it for other purposes.
+            None if setting.name == "version" => " It has no variable and no file key.".to_owned(),
+            None => " It has no file key.".to_owned(),
+        };
+
         [
             code(&server::term(setting).replace("[=false]", "")) + mark(origin),
-            // `--version` has no environment variable. The server ignores `ETCD_VERSION`, because container images set
-            // it for other purposes.
-            if setting.name == "version" { "none".to_owned() } else { code(&setting.variable()) },
-            setting.file_key.map_or_else(|| "none".to_owned(), code),
             default(&setting.shown_default(&defaults)),
-            escape(&setting.help.replace(" The gates are:", " See [Feature gates](#feature-gates).")),
+            format!("{help}{exception}"),
         ]
     };
-    page.table(["Flag", "Environment variable", "File key", "Default", "Description"], settings.map(row));
+    page.table(["Flag", "Default", "Description"], settings.map(row));
 }
 
 fn etcdctl_page() -> String {
@@ -127,8 +136,7 @@ fn tool_page<R>(
         "Commands and flags marked **(retcd)** do not exist in upstream etcd. Those marked **(etcd 3.5)** were removed in etcd\n\
          3.6, and retcd keeps them for existing scripts. The flags of a marked command are not marked again.",
     );
-    let commands = commands(root, &|command, flag| upstream.origin(command, flag));
-    page.table(["Command", "Description"], commands.iter().map(Command::summary));
+    page.paragraph("A boolean flag is off unless a default is given.");
 
     page.heading(2, "Global flags");
     page.paragraph(global_flags);
@@ -136,8 +144,9 @@ fn tool_page<R>(
     flags_table(&mut page, root.persistent.iter().map(marked).collect(), Origin::Etcd);
 
     page.heading(2, "Commands");
-    for command in &commands {
-        command.write(&mut page);
+    let commands = commands(root, &|command, flag| upstream.origin(command, flag));
+    for (index, command) in commands.iter().enumerate() {
+        command.write(&mut page, &commands[..index]);
     }
     page.0
 }
@@ -186,19 +195,40 @@ fn collect<R>(path: &[&'static CommandSpec<R>], origin: OriginOf<'_>, found: &mu
 }
 
 impl Command {
-    fn summary(&self) -> [String; 2] {
-        let link = format!("[{}](#{})", code(&self.name), self.name.replace(' ', "-"));
-        [link + mark(self.origin), escape(self.short)]
+    /// Returns the sorted names of the flags that `other` has too, with the same type, default and description.
+    fn shared_flags(&self, other: &Self) -> Vec<&'static str> {
+        let definition = |flag: &'static FlagSpec| (flag.name, flag.kind, flag.default, flag.usage);
+        let mut names = Vec::new();
+        for &(flag, _) in &self.flags {
+            if other.flags.iter().any(|&(candidate, _)| definition(candidate) == definition(flag)) {
+                names.push(flag.name);
+            }
+        }
+
+        names.sort_unstable();
+        names
     }
 
-    fn write(&self, page: &mut Markdown) {
+    /// Adds the command's section. It may link to one of the `earlier` commands of the page.
+    fn write(&self, page: &mut Markdown, earlier: &[Self]) {
         page.heading(3, &self.name);
-        page.paragraph(&format!("`{}{}`{}", self.name, self.arguments, mark(self.origin)));
+        if !self.arguments.is_empty() || self.origin != Origin::Etcd {
+            page.paragraph(&format!("`{}{}`{}", self.name, self.arguments, mark(self.origin)));
+        }
         match self.long {
             "" => page.paragraph(&escape(self.short)),
             long => page.help_text(long),
         }
-        flags_table(page, self.flags.clone(), self.origin);
+
+        let mut flags = self.flags.clone();
+        if let Some(other) = earlier.iter().find(|other| self.shared_flags(other).len() >= MIN_SHARED_FLAGS) {
+            let shared = self.shared_flags(other);
+            flags.retain(|(flag, _)| !shared.contains(&flag.name));
+
+            let link = format!("[`{}`](#{})", other.name, other.name.replace(' ', "-"));
+            page.paragraph(&format!("It shares these flags with {link}: `--{}`.", shared.join("`, `--")));
+        }
+        flags_table(page, flags, self.origin);
     }
 }
 
@@ -213,13 +243,17 @@ fn flags_table(page: &mut Markdown, mut flags: Vec<(&'static FlagSpec, Origin)>,
         let (synopsis, _) = flag_rows([flag]).remove(0);
         let suffix = if origin == command_origin { "" } else { mark(origin) };
         // As in `--help`, a zero value is not shown. If it has a special meaning, the description says so.
-        let shown_default = match (flag.kind, flag.default) {
-            (Kind::Int | Kind::Uint | Kind::Uint32, "0") | (Kind::Duration, "0s") | (_, "") => String::new(),
-            (_, value) => code(value),
+        let usage = escape(flag.usage);
+        let description = match (flag.kind, flag.default) {
+            (Kind::Int | Kind::Uint | Kind::Uint32, "0")
+            | (Kind::Duration, "0s")
+            | (Kind::Bool, "false")
+            | (_, "") => usage,
+            (_, value) => format!("{usage} (default: `{value}`)"),
         };
-        [code(synopsis.trim()) + suffix, shown_default, escape(flag.usage)]
+        [code(synopsis.trim()) + suffix, description]
     };
-    page.table(["Flag", "Default", "Description"], flags.into_iter().map(row));
+    page.table(["Flag", "Description"], flags.into_iter().map(row));
 }
 
 fn metrics_page() -> String {
@@ -348,6 +382,18 @@ mod tests {
             let row = rest.lines().find(is_row).unwrap_or_else(|| panic!("{name} is missing"));
             assert_eq!(row.contains("(retcd)"), setting.is_retcd_only(), "{row}");
             assert_eq!(top.lines().any(|line| is_row(&line)), setting.is_retcd_only(), "{name}");
+        }
+    }
+
+    #[test]
+    fn every_flag_is_named_in_the_section_of_its_command() {
+        let page = etcdutl_page();
+        for command in commands(&etcdutl::ROOT, &|_, _| Origin::Etcd) {
+            let heading = format!("{}\n", command.name);
+            let section = page.split("\n### ").find(|section| section.starts_with(&heading)).unwrap();
+            for (flag, _) in command.flags {
+                assert!(section.contains(&format!("--{}", flag.name)), "{}: {section}", flag.name);
+            }
         }
     }
 
