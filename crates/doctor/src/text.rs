@@ -157,22 +157,33 @@ fn requirement(depth: Depth) -> String {
     }
 }
 
-/// Generates `docs/doctor.md`: the usage guide in `manual.md`, an index of all codes, and an entry for each code.
+/// The codes whose remedy is a section of the manual, each with its path under `docs/`. `--explain` prints the remedy itself.
+const RUNBOOKS: [(&str, &str); 11] = [
+    ("catching-up", "operate/large-stores.md#add-or-replace-a-member"),
+    ("corrupt", "recover/disaster-recovery.md#members-hold-different-data"),
+    ("data-differ", "recover/disaster-recovery.md#members-hold-different-data"),
+    ("disk-full", "recover/full-volume.md"),
+    ("files-newest", "recover/disaster-recovery.md#quorum-is-lost"),
+    ("large-prefix", "operate/quotas.md"),
+    ("member-damaged", "recover/damaged-data.md#if-the-member-does-not-repair-itself"),
+    ("never-compacted", "operate/space.md#compact-history"),
+    ("no-space", "operate/space.md#recover-from-nospace"),
+    ("open-to-all", "operate/security.md#hardening-checklist"),
+    ("quarantined", "recover/damaged-data.md#what-you-see-and-what-to-do"),
+];
+
+/// Generates `docs/doctor.md`: the usage guide in `manual.md`, and an entry for each code.
 pub fn manual() -> String {
     let mut out = "<!-- Generated from crates/doctor/src: cargo run -p doctor --example manual > docs/doctor.md -->\n\n".to_owned();
     out.push_str(include_str!("manual.md"));
-    out.push_str("\n| section | codes |\n|---|---|\n");
-    for section in Section::ALL {
-        let mut links = Vec::new();
-        for cause in section.causes() {
-            links.push(format!("[{0}](#{0})", cause.code));
-        }
-        let _ = writeln!(out, "| {} | {} |", section.name(), links.join(", "));
-    }
     for section in Section::ALL {
         let _ = write!(out, "\n## {}\n", capital(section.name()));
         for Cause { code, title, depth, about, remedy, brings } in section.causes() {
             let title = capital(title);
+            let remedy = match RUNBOOKS.iter().find(|(known, _)| known == code) {
+                Some((_, path)) => format!("Follow [the runbook]({path})."),
+                None => (*remedy).to_owned(),
+            };
             let _ = write!(out, "\n### {code}\n\n**{title}.** {about}\n\n**What to do:** {remedy}\n");
 
             // The introduction says that checks use the client port.

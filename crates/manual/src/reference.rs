@@ -16,6 +16,20 @@ use crate::{File, server, tools};
 const REGENERATE: &str = "RETCD_GENERATE=1 cargo test -p manual";
 /// A command that shares at least this many flags with an earlier one links to it, instead of describing them again.
 const MIN_SHARED_FLAGS: usize = 4;
+/// The commands whose long help a guide repeats, each with that guide's path under `docs/`.
+const GUIDES: [(&str, &str); 11] = [
+    ("etcdctl backup revert", "backup/revert.md#revert-a-prefix"),
+    ("etcdctl backup undo", "backup/undo.md"),
+    ("etcdctl console", "operate/console.md"),
+    ("etcdctl member replace", "operate/membership.md#replace-a-failed-member"),
+    ("etcdutl auth disable", "operate/authentication.md#alternative-disable-authentication-offline"),
+    ("etcdutl auth reset-root", "operate/authentication.md#reset-a-lost-root-password"),
+    ("etcdutl backup accept", "backup/timelines.md"),
+    ("etcdutl backup history", "backup/undo.md"),
+    ("etcdutl backup import", "backup/undo.md#without-continuous-backup"),
+    ("etcdutl backup restore", "backup/restore.md"),
+    ("etcdutl salvage", "recover/salvage.md"),
+];
 
 /// Returns the reference pages, with paths relative to the root of the repository.
 pub fn pages() -> Vec<File> {
@@ -215,9 +229,17 @@ impl Command {
         if !self.arguments.is_empty() || self.origin != Origin::Etcd {
             page.paragraph(&format!("`{}{}`{}", self.name, self.arguments, mark(self.origin)));
         }
-        match self.long {
-            "" => page.paragraph(&escape(self.short)),
-            long => page.help_text(long),
+
+        let short = escape(self.short);
+        match GUIDES.iter().find(|(name, _)| *name == self.name) {
+            Some((_, guide)) => page.paragraph(&format!("{short}. Read [its guide](../{guide}) first.")),
+            None if self.long.is_empty() => page.paragraph(&short),
+            None => page.help_text(self.long),
+        }
+
+        if self.name == "etcdctl snapshot restore" {
+            page.paragraph("It takes [the same flags](etcdutl.md#etcdutl-snapshot-restore).");
+            return;
         }
 
         let mut flags = self.flags.clone();

@@ -1,7 +1,7 @@
 //! Finds a sound quorum: voters that run, have no stalled stage, and reach each other in both directions.
 //!
 //! Such a quorum must serve clients whatever happens to the other members. The exemptions below are the cases in which
-//! upstream etcd cannot serve either. `docs/develop/simulation.md` lists them.
+//! upstream etcd cannot serve either.
 
 use crate::context::Context;
 use crate::node::{Node, Stage};
