@@ -158,11 +158,10 @@ fn requirement(depth: Depth) -> String {
 }
 
 /// The codes whose remedy is a section of the manual, each with its path under `docs/`. `--explain` prints the remedy itself.
-const RUNBOOKS: [(&str, &str); 11] = [
+const RUNBOOKS: [(&str, &str); 10] = [
     ("catching-up", "operate/large-stores.md#add-or-replace-a-member"),
     ("corrupt", "recover/disaster-recovery.md#members-hold-different-data"),
     ("data-differ", "recover/disaster-recovery.md#members-hold-different-data"),
-    ("disk-full", "recover/full-volume.md"),
     ("files-newest", "recover/disaster-recovery.md#quorum-is-lost"),
     ("large-prefix", "operate/quotas.md"),
     ("member-damaged", "recover/damaged-data.md#if-the-member-does-not-repair-itself"),

@@ -264,8 +264,8 @@ fn flags_table(page: &mut Markdown, mut flags: Vec<(&'static FlagSpec, Origin)>,
     let row = |(flag, origin): (&'static FlagSpec, Origin)| {
         let (synopsis, _) = flag_rows([flag]).remove(0);
         let suffix = if origin == command_origin { "" } else { mark(origin) };
-        // As in `--help`, a zero value is not shown. If it has a special meaning, the description says so.
         let usage = escape(flag.usage);
+        // As in `--help`, a zero value is not shown. If it has a special meaning, the description says so.
         let description = match (flag.kind, flag.default) {
             (Kind::Int | Kind::Uint | Kind::Uint32, "0")
             | (Kind::Duration, "0s")
