@@ -162,6 +162,7 @@ struct Shared {
     withholds_snapshots: AtomicBool,
     is_defragmenting: AtomicBool,
     is_shrinking_paused: AtomicBool,
+    fsync_time: Mutex<Duration>,
     wal_gate: WalGate,
 }
 
@@ -228,6 +229,7 @@ impl Backend {
                 withholds_snapshots: AtomicBool::new(false),
                 is_defragmenting: AtomicBool::new(false),
                 is_shrinking_paused: AtomicBool::new(false),
+                fsync_time: Mutex::default(),
                 wal_gate: WalGate::default(),
             }),
         })
@@ -272,6 +274,12 @@ impl Backend {
         self.shared.is_shrinking_paused.load(Ordering::Relaxed)
     }
 
+    /// Returns how long the database's disk took to fsync a single page in the last commit.
+    #[doc(hidden)]
+    pub fn fsync_time(&self) -> Duration {
+        *self.shared.fsync_time.lock()
+    }
+
     /// Returns the number of operations that are waiting to be committed.
     pub fn pending(&self) -> usize {
         self.shared.pending.load(Ordering::Relaxed)
@@ -313,6 +321,7 @@ impl Backend {
             self.shared.wal_gate.pass(position.map_or(0, |position| position.index))?;
             let data = segment.read();
             let bolt = write_segment(file, &data)?;
+            *self.shared.fsync_time.lock() = file.db.last_meta_sync();
             self.shared.is_shrinking_paused.fetch_or(file.shrink.is_paused(), Ordering::Relaxed);
             let operations = stats.operations + data.operations;
             stats =

@@ -520,7 +520,10 @@ impl Write<'_> {
         seal.write(&mut page);
         self.writer.freelist.points.write(&mut page);
         file.write_at(&page, id * page_size as u64).map_err(io("write the meta page"))?;
+        let sync_time = self.db.timer();
         self.sync("sync the meta page")?;
+        self.writer.last_meta_sync = sync_time();
+
         buffer.truncate(WRITE_BYTES);
         buffer.shrink_to(WRITE_BYTES);
         self.writer.buffer = buffer;

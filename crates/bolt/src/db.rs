@@ -121,6 +121,8 @@ pub(crate) struct Writer {
     /// The database size in bytes according to the older of the two meta pages. The file must stay at least this long,
     /// because the database is opened from the older meta page if the newer one is corrupt.
     pub(crate) older_bytes: u64,
+    /// See [`Db::last_meta_sync`].
+    pub(crate) last_meta_sync: Duration,
     /// Buffers that are reused between transactions.
     pub(crate) buffer: Vec<u8>,
     pub(crate) arena: Arena,
@@ -382,6 +384,13 @@ impl Db {
         let clock = self.shared.clock.clone();
         let start = clock.as_ref().map(|clock| clock.now()).unwrap_or_default();
         move || clock.as_ref().map(|clock| clock.now().saturating_sub(start)).unwrap_or_default()
+    }
+
+    /// Returns how long the last fsync of a meta page took, or zero without [`Options::clock`]. It waits for an open
+    /// write transaction.
+    #[doc(hidden)]
+    pub fn last_meta_sync(&self) -> Duration {
+        self.shared.writer.lock().last_meta_sync
     }
 
     /// Returns the pages that hold the persisted freelist of `snapshot`, if it has one.

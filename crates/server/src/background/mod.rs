@@ -425,8 +425,7 @@ async fn expire_leases(node: Rc<Node>) {
         tick.tick().await;
         let checkpoint_order = node.parts().checkpoint_order.lock().await;
         let now = node.clock().now();
-        let pause = std::mem::take(&mut *node.progress().lease_pause.lock());
-        node.shared().lessor.lock().postpone(pause);
+        apply_lease_pause(&node);
         let decided = leases::decide(&mut node.shared().lessor.lock(), node.progress(), now);
         let Some(Decided { term, over, checkpoint }) = decided else { continue };
         if let Some(request) = checkpoint
@@ -436,18 +435,34 @@ async fn expire_leases(node: Rc<Node>) {
             log::warn!("failed to checkpoint leases", "error" => error.to_string());
         }
         drop(checkpoint_order);
-        for id in over {
-            let Ok(slot) = slots.clone().acquire_owned().await else { return };
-            if !leads(&node, term) {
-                break;
-            }
-            let leader = node.clone();
-            tokio::task::spawn_local(async move {
-                revoke(&leader, term, id).await;
-                drop(slot);
-            });
-            revocation_pace::after_expiry(&node).await;
+
+        // The revocations can take many intervals. A stall meanwhile must not count against the other leases.
+        let mut revoking = std::pin::pin!(revoke_all(&node, term, over, &slots));
+        while tokio::time::timeout(leases::INTERVAL, &mut revoking).await.is_err() {
+            apply_lease_pause(&node);
         }
+    }
+}
+
+/// Extends all leases by the time for which they could not be renewed.
+fn apply_lease_pause(node: &Node) {
+    let pause = std::mem::take(&mut *node.progress().lease_pause.lock());
+    node.shared().lessor.lock().postpone(pause);
+}
+
+async fn revoke_all(node: &Rc<Node>, term: u64, expired: Vec<LeaseId>, slots: &Arc<tokio::sync::Semaphore>) {
+    for id in expired {
+        let Ok(slot) = slots.clone().acquire_owned().await else { return };
+        if !leads(node, term) {
+            return;
+        }
+
+        let leader = node.clone();
+        tokio::task::spawn_local(async move {
+            revoke(&leader, term, id).await;
+            drop(slot);
+        });
+        revocation_pace::after_expiry(node).await;
     }
 }
 

@@ -9,7 +9,7 @@
 //! another member.
 //!
 //! Expiry waits for no follower, which would release locks later than an etcd leader does. While a quorum needs etcd, it
-//! takes as long as etcd would on this member's disk.
+//! takes as long as etcd would on the disk of this member's database.
 
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::SeqCst;
@@ -59,7 +59,7 @@ pub(super) async fn after_expiry(node: &Node) {
     pace.wanted.notify_one();
 
     let needs_etcd = pace.confirmed.borrow().is_some();
-    let pause = FSYNCS_PER_REVOCATION * *node.metrics().last_wal_fsync.lock();
+    let pause = FSYNCS_PER_REVOCATION * node.backend().fsync_time();
     // The timer cannot measure less, and etcd expires at most 1,000 leases per second anyway.
     if needs_etcd && pause >= Duration::from_millis(1) {
         sleep(pause.min(node.parts().api.election_timeout)).await;

@@ -46,7 +46,6 @@ pub struct Metrics {
     wal_pending_write_millis: kinds::Gauge,
     /// When the backend thread began its current round of work.
     pub(crate) commit_pending_since: parking_lot::Mutex<Option<std::time::Instant>>,
-    pub(crate) last_wal_fsync: parking_lot::Mutex<Duration>,
     pub(crate) kept_damaged_bytes: kinds::Gauge,
     pub(crate) catch_up: catch_up::CatchUpMetrics,
 }
@@ -61,7 +60,6 @@ impl Default for Metrics {
             reads: Reads::default(),
             wal_pending_write_millis: kinds::Gauge::default(),
             commit_pending_since: Default::default(),
-            last_wal_fsync: Default::default(),
             kept_damaged_bytes: kinds::Gauge::default(),
             catch_up: Default::default(),
         }
@@ -121,7 +119,6 @@ impl Metrics {
     /// Records the duration of a WAL fsync.
     pub fn wal_fsync(&self, took: Duration) {
         self.wal_fsync_duration.observe(took);
-        *self.last_wal_fsync.lock() = took;
     }
 
     /// Records the size of a WAL write.
