@@ -1,21 +1,20 @@
 //! The parts of the workload that run on a schedule, so that their outages are those of the cluster and not of a client.
 
+use std::sync::PoisonError;
 use std::sync::atomic::Ordering::Release;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bench::wire::Channel;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 
-use super::{PREFIX, Plan, RETRY_PAUSE, Shared, connect, perform, renew, within};
+use super::{PREFIX, Plan, Shared, connect, perform, renew, within};
 use crate::linearizability::{Call, Op};
 
 /// The number of writers that share the rate.
 const WRITERS: u32 = 10;
 /// This exceeds the servers' own timeout.
-const PUT_TIMEOUT: Duration = Duration::from_secs(10);
-/// This is short, because the keeper may have to try several members without a leader before the lease expires.
-const RENEW_TIMEOUT: Duration = Duration::from_secs(2);
+const TIMEOUT: Duration = Duration::from_secs(10);
 const RENEW_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) fn writers(plan: &Plan) -> usize {
@@ -65,7 +64,7 @@ async fn put(shared: &Shared, client: usize, number: u64, member: String, channe
     };
 
     let called = shared.now();
-    let answer = within(PUT_TIMEOUT, perform(&channel, &member, &op)).await;
+    let answer = within(TIMEOUT, perform(&channel, &member, &op)).await;
     if answer.is_ok() {
         shared.note_write(&member);
     }
@@ -74,15 +73,30 @@ async fn put(shared: &Shared, client: usize, number: u64, member: String, channe
     Call { client, member, op, called, returned: shared.now(), answer }
 }
 
-/// Renews [`Plan::kept_lease`] through each member in turn, until the watchers stop. Returns whether it has expired.
+/// Renews [`Plan::kept_lease`] through every member, until the watchers stop. Returns whether it has expired.
+///
+/// No renewal waits for another one, because an etcd leader that lags fails those that are forwarded to it.
 pub(super) async fn keeper(shared: &Shared) -> bool {
     let Some(lease) = shared.plan.kept_lease else { return false };
+    let renew_on = |member: String| async move { within(TIMEOUT, renew(&member, lease)).await };
+    let mut schedule = tokio::time::interval(RENEW_INTERVAL);
+    let mut pending = FuturesUnordered::new();
+    let mut acknowledged = Instant::now();
 
-    for member_index in (0..).take_while(|_| shared.last.borrow().is_none()) {
-        match within(RENEW_TIMEOUT, renew(&shared.member(member_index), lease)).await {
-            Ok(ttl) if ttl <= 0 => return true,
-            Ok(_) => tokio::time::sleep(RENEW_INTERVAL).await,
-            Err(_) => tokio::time::sleep(RETRY_PAUSE).await,
+    while shared.last.borrow().is_none() {
+        tokio::select! {
+            _ = schedule.tick() => {
+                let members = shared.members.lock().unwrap_or_else(PoisonError::into_inner).clone();
+                pending.extend(members.into_iter().map(&renew_on));
+            }
+            Some(answer) = pending.next() => match answer {
+                Ok(1..) => acknowledged = Instant::now(),
+                Ok(_) => {
+                    eprintln!("the lease expired {:?} after its last renewal", acknowledged.elapsed());
+                    return true;
+                }
+                Err(_) => {}
+            }
         }
     }
     false
