@@ -383,8 +383,9 @@ impl Attempt<'_> {
             }
             (None, None) => return Err(AttachError::Stranger { url, theirs: self.manifest.cluster, ours }),
         };
-        // Refuse if a cluster still uploads to the parent timeline or to a newer one.
-        match claim::is_shipped(self.store, &self.catalog, parent.line).await? {
+        // Refuse if a cluster still uploads to the parent timeline or to a newer one. Salvaged data may come from any.
+        let oldest_parent = if self.is_salvaged { 0 } else { parent.line };
+        match claim::is_shipped(self.store, &self.catalog, oldest_parent).await? {
             true => Err(AttachError::Alive { url }),
             false => Ok(Decision::Begin(Some(parent), cause)),
         }

@@ -119,8 +119,8 @@ pub static CAUSES: &[Cause] = &[
         code: "slow-commit",
         title: "backend commit latency is high",
         depth: Depth::Metrics,
-        about: "A member commits changes to its database every 100 ms, and it cannot apply Raft entries while it \
-                waits for a slow commit. The doctor reports a problem if the p99 of \
+        about: "etcd applies no Raft entries during a database commit. retcd stops only if commits fall far \
+                behind. The doctor reports a problem if the p99 of \
                 `etcd_disk_backend_commit_duration_seconds` is above 250 ms.",
         remedy: "Use a dedicated local SSD, and run `etcdctl doctor --host` on the member's machine to see whether \
                  other processes use the disk. Also check for very large values and transactions, which slow down \

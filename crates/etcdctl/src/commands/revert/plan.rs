@@ -183,7 +183,7 @@ impl Skip {
             Self::Written { revision } => {
                 ("written-again", format!("kept: written again at revision {revision}"))
             }
-            Self::Gap => ("gap", "kept: a gap hides whether it was written after the accident".to_owned()),
+            Self::Gap => ("gap", "kept: a gap may hide whether it was written after the accident".to_owned()),
             Self::Deleted => ("deleted-later", "skipped: deleted after these revisions".to_owned()),
             Self::LeaseGone => ("lease-gone", "skipped: its lease has expired or was revoked".to_owned()),
             Self::Terminating => {
