@@ -19,7 +19,11 @@
 //! | member: update | 16.3 µs | 10.2 µs |
 //!
 //! Tests, tonic and hyper still use `h2`, so it serves as an independent check of this crate. The whole `h2spec` suite
-//! also passes against `cargo run -p http2 --example hello`.
+//! also passes against `cargo run -p http2 --example hello`. A member's client port differs in two ways:
+//! - The first bytes select the protocol, even after ALPN. An invalid preface therefore gets an HTTP/1 response with
+//!   status 400 before the connection is closed (`h2spec` case `http2/3.5/2`). With TLS, all other cases pass.
+//! - Without TLS, HTTP/2 carries only gRPC, as in etcd. The requests of `h2spec` get status 415 and their streams are
+//!   closed at once, so cases that need a response body or an open stream can fail or be skipped.
 //!
 //! Invariants:
 //! - A connection and all its handles stay on one thread (`Rc`, no locks). Handles never block.
