@@ -51,6 +51,9 @@ enum Command {
         /// Files written by `compare --json`.
         #[arg(required = true)]
         files: Vec<PathBuf>,
+        /// Print a chart of the request rates instead, as an SVG image.
+        #[arg(long)]
+        svg: bool,
     },
 }
 
@@ -274,8 +277,9 @@ fn main() -> anyhow::Result<()> {
         Command::Echo { listen, threads, value_size } => echo::serve(listen, threads, value_size),
         Command::Logins(args) => run_logins(args),
         Command::Compare(args) => run_compare(args),
-        Command::Table { files } => {
-            print!("{}", table::render(&files.iter().map(read_results).collect::<anyhow::Result<Vec<_>>>()?));
+        Command::Table { files, svg } => {
+            let runs = files.iter().map(read_results).collect::<anyhow::Result<Vec<_>>>()?;
+            print!("{}", if svg { compare::chart::svg(&runs) } else { table::render(&runs) });
             Ok(())
         }
     }

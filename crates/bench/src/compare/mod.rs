@@ -5,7 +5,7 @@
 //! are medians over all rounds. The load generator always runs on core 1. With placement `one` the server is pinned to
 //! core 0, and with `both` it may use both cores.
 
-mod chart;
+pub mod chart;
 mod client;
 mod cluster;
 mod failover;
