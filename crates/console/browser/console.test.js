@@ -142,6 +142,23 @@ test("unsaved input is kept until the user discards it", () =>
     assert.equal(String(await get("made/here")), "new");
   }));
 
+test("the history of an encrypted Secret hides its earlier plain version", () =>
+  visit(browser, server.line, async (page) => {
+    // Outside the usual prefixes, only the plain version can be recognised as a Secret.
+    const key = "/own-prefix/secrets/default/token";
+    await put(key, JSON.stringify({ apiVersion: "v1", kind: "Secret", metadata: { name: "token" }, data: { token: "aHVudGVyMg==" } }));
+    await put(key, "k8s:enc:aescbc:v1:key1:ciphertext");
+
+    await go(page, place(key));
+    await page.getByRole("button", { name: "History" }).click();
+    await page.getByText("Changes in version 2").waitFor();
+    assert.doesNotMatch(await page.content(), /aHVudGVyMg==/);
+    await page.getByRole("button", { name: /^Version 1/ }).click();
+    await page.getByText("The value is hidden").waitFor();
+
+    await member.call("kv/deleterange", { key: base64(key) });
+  }));
+
 test("Top shows the heaviest prefix first, with its history and with odd names as text", async () => {
   await put(`${MARKUP}\n/key`, "v");
   await visitUrl(browser, `${server.line}#top`, async (page) => {
