@@ -1,10 +1,9 @@
 //! Prepares WAL space in the background, by writing zeros ahead of the write position and creating the next segment.
 //!
-//! An fsync is about 25 % faster on blocks that were written before than on blocks that were only preallocated (125 µs
-//! versus 168 µs), because no file system metadata has to be written. A [`Preparer`] runs on a thread that the caller
-//! provides, and writes zeros in small steps. It first fills the rest of the open segment. It then fills a spare file,
-//! `{0,1}.tmp`, which becomes the next segment when the open segment is full. The preparer is optional: without it, the
-//! WAL writer preallocates each new segment when it starts that segment.
+//! An fsync of blocks that were only preallocated must also commit the file system's journal, which takes further writes
+//! and time. A [`Preparer`] runs on a thread that the caller provides, and writes zeros in small steps. It first fills the
+//! open segment, and then a spare file, `{0,1}.tmp`, which becomes the next segment. The preparer is optional: without it,
+//! the WAL writer preallocates each new segment when it starts that segment.
 //!
 //! Invariants:
 //! - The WAL writer only writes below `Tail::reserved`, and the preparer only at or above it. This boundary is read and
@@ -30,6 +29,8 @@ const MAX_STEP_LEN: u64 = 256 << 10;
 /// The WAL writer reserves space in the open segment before it writes there, so that the background `Preparer` does not
 /// overwrite its records with zeros. It reserves up to this many bytes ahead, so that it rarely needs the lock.
 const MAX_RESERVE_LEN: u64 = 1 << 20;
+/// The space that the writer adds to its reservation at a time.
+const NEXT_RESERVATION_LEN: u64 = 2 * MAX_RESERVE_LEN;
 
 /// Whether a [`Preparer`] has more work to do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -95,6 +96,26 @@ impl Preparer {
     pub(crate) fn new(space: Arc<Space>) -> Self {
         let step_len = block_end(space.segment_bytes / 128).clamp(DIRECT_BLOCK_LEN, MAX_STEP_LEN);
         Self { space, zeros: AlignedBuffer::zeroed(step_len as usize) }
+    }
+
+    /// [`Preparer::step_if_needed`] keeps ahead of the writer if it is called whenever the WAL has grown by this much.
+    #[doc(hidden)]
+    pub const INTERVAL_BYTES: u64 = MAX_RESERVE_LEN;
+
+    /// Like [`Preparer::step`], but is done once the next segment's file exists and the space that the writer will
+    /// reserve next is filled.
+    #[doc(hidden)]
+    pub fn step_if_needed(&mut self) -> Result<Prepared, Error> {
+        let mut state = self.space.lock();
+        if state.spare.is_none() && !state.closed {
+            state.spare = Some(self.space.make_spare(&mut state.spares_made)?);
+        }
+        let is_needed = state.tail.as_ref().zip(state.spare.as_ref()).is_some_and(|(tail, spare)| {
+            tail.next().min(self.space.fill_end()) + spare.zeroed < tail.reserved + NEXT_RESERVATION_LEN
+        });
+        drop(state);
+
+        if is_needed { self.step() } else { Ok(Prepared::Done) }
     }
 
     /// Writes and fsyncs one small chunk of zeros, in the open segment or in the file for the next segment. After an
@@ -258,5 +279,33 @@ impl Space {
             Some(spare) => self.disk.remove_file(&spare.path).context("remove", &spare.path),
             None => Ok(()),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use env::sim::SimDisk;
+
+    use super::*;
+
+    #[test]
+    fn zeros_stay_just_ahead_of_the_writer_across_segments() {
+        const SEGMENT_BYTES: u64 = 34_000_000;
+        let disk = Arc::new(SimDisk::new());
+        disk.create_dir_all("wal".as_ref(), 0o700).unwrap();
+        let space = Space::new(disk, "wal".into(), SEGMENT_BYTES);
+        let mut preparer = Preparer::new(space.clone());
+        let first = space.take_spare().unwrap();
+        let mut reserved = space.set_tail(first.path.clone(), 1, Some(first));
+
+        while reserved < SEGMENT_BYTES {
+            while preparer.step_if_needed().unwrap() == Prepared::More {}
+            reserved = space.reserve(reserved + 1);
+            assert_eq!(space.lock().tail.as_ref().unwrap().zeroed, reserved.min(space.fill_end()));
+        }
+
+        while preparer.step_if_needed().unwrap() == Prepared::More {}
+        let zeroed = space.take_spare().unwrap().zeroed;
+        assert!((space.reserve_end(1)..SEGMENT_BYTES / 4).contains(&zeroed), "{zeroed}");
     }
 }

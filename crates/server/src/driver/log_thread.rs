@@ -27,6 +27,10 @@ use crate::metrics::Metrics;
 /// second. Preallocation makes each fsync cheaper. If the WAL grows faster than this rate, many entries share each
 /// fsync, and writing the zeros would cost more than it saves.
 const PREPARE_PAUSE: Duration = Duration::from_millis(32);
+/// No zeros are written while the batches exceed both of these sizes. The journal commit of each fsync then writes less
+/// than the zeros would, and many clients share its delay.
+const LARGE_BATCH_BYTES: u64 = 16 << 10;
+const LARGE_BATCH_ENTRIES: usize = 8;
 /// An fsync that takes longer than this is logged.
 const SLOW_SYNC: Duration = Duration::from_secs(1);
 /// If the last fsync took longer than this, a commit index gets no fsync of its own, which would delay the next write.
@@ -86,7 +90,10 @@ impl LogWriter {
             self.report_fsync(start.elapsed().saturating_sub(written));
         }
         self.metrics.wal_written(appended.bytes);
-        if appended.cut.is_some() {
+
+        let is_due = self.wal.position().1 % Preparer::INTERVAL_BYTES < appended.bytes;
+        let is_large = appended.bytes > LARGE_BATCH_BYTES && persist.entries.len() > LARGE_BATCH_ENTRIES;
+        if appended.cut.is_some() || (is_due && !is_large) {
             // A full channel means that a request is already pending.
             let _ = self.prepare.try_send(());
         }
@@ -120,7 +127,7 @@ fn prepare_space(mut preparer: Preparer, requests: &Requests<()>) {
     let mut pacer = env::pacing::Pacer::default();
     while asked.is_ok() {
         pacer.pause();
-        match preparer.step() {
+        match preparer.step_if_needed() {
             Ok(Prepared::More) => match requests.recv_timeout(PREPARE_PAUSE) {
                 Err(RecvTimeoutError::Disconnected) => break,
                 Ok(()) | Err(RecvTimeoutError::Timeout) => continue,
