@@ -107,8 +107,10 @@ impl Preparer {
     #[doc(hidden)]
     pub fn step_if_needed(&mut self) -> Result<Prepared, Error> {
         let mut state = self.space.lock();
-        if state.spare.is_none() && !state.closed {
-            state.spare = Some(self.space.make_spare(&mut state.spares_made)?);
+        if state.spare.is_none() && state.tail.is_some() {
+            // On a full disk, each attempt takes all free space. Make no further one during this segment.
+            let made = self.space.make_spare(&mut state.spares_made);
+            state.spare = Some(made.inspect_err(|_| state.tail = None)?);
         }
         let is_needed = state.tail.as_ref().zip(state.spare.as_ref()).is_some_and(|(tail, spare)| {
             tail.next().min(self.space.fill_end()) + spare.zeroed < tail.reserved + NEXT_RESERVATION_LEN
