@@ -115,7 +115,8 @@ pub enum Scenario {
     Replace,
     /// 200 watches that resume from revision 1, after 200,000 writes.
     WatchResume,
-    /// Kubernetes' mix on three members with mutual TLS, cloud volumes and 1 ms between them. Needs root and --tls.
+    /// Kubernetes' mix on three members with mutual TLS, cloud volumes and 1 ms between them. Needs root, --tls
+    /// and --separate-http-port.
     Production,
     /// Small puts on one member with such a volume.
     Volume,

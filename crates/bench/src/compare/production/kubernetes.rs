@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::Context;
+use anyhow::{Context, ensure};
 use proto::etcdserverpb::{self as pb, watch_request::RequestUnion};
 use tokio::time::{sleep, timeout};
 
@@ -20,6 +20,7 @@ const COMPACTION_INTERVAL: Duration = Duration::from_secs(10);
 const PROBE_INTERVAL: Duration = Duration::from_millis(20);
 /// The API server repeats a progress request at this interval.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
+const PROGRESS_TIMEOUT: Duration = Duration::from_secs(20);
 /// Each API server has one watch for each kind of resource.
 const RESOURCES: u64 = 100;
 
@@ -83,7 +84,8 @@ async fn progress_p99(members: &Members<'_>, end: Instant) -> anyhow::Result<Dur
         let wanted = client.revision().await?;
 
         let mut reached = 0;
-        while reached < wanted && Instant::now() < end {
+        while reached < wanted {
+            ensure!(begun.elapsed() < PROGRESS_TIMEOUT, "a progress request got no answer");
             watch.send(RequestUnion::ProgressRequest(pb::WatchProgressRequest {}))?;
             if let Ok(response) = timeout(PROGRESS_INTERVAL, watch.next()).await {
                 reached = response?.header.unwrap_or_default().revision;

@@ -16,7 +16,10 @@ const EQUAL_PUTS_PER_SECOND: f64 = 2000.0;
 
 /// Returns why the profile cannot be used, if so.
 pub(super) fn obstacle(plan: &ComparePlan) -> Option<String> {
-    if plan.tls { volume::obstacle() } else { Some("it needs --tls".to_owned()) }
+    match plan.tls && plan.separate_http_port {
+        true => volume::obstacle(),
+        false => Some("it needs --tls and --separate-http-port".to_owned()),
+    }
 }
 
 /// Runs a scenario. Its rounds share the volumes, and each starts a new cluster on them.

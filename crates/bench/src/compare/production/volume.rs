@@ -3,7 +3,7 @@
 //! The limits are rules of cgroup version 1 for this device alone. Version 2 cannot throttle the journal's thread.
 
 use std::fs::{self, File};
-use std::io::Write;
+use std::io::{ErrorKind, Write};
 use std::os::unix::fs::MetadataExt;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
@@ -11,7 +11,7 @@ use std::process::{Child, Command, Stdio};
 
 use anyhow::{Context, ensure};
 
-const SIZE_MIB: usize = 2048;
+const SIZE_BYTES: u64 = 2 << 30;
 const BLKIO: &str = "/sys/fs/cgroup/blkio";
 /// The baseline of Amazon's gp3 volumes.
 const LIMITS: [(&str, u64); 2] =
@@ -48,7 +48,7 @@ impl Volume {
         let rules = rules()?;
         let image = PathBuf::from(format!("/dev/shm/retcd-bench-{}", std::process::id()));
         let file = File::create_new(&image).with_context(|| format!("cannot create {}", image.display()))?;
-        let mounted = format_and_mount(file, &image, &dir);
+        let mounted = format_and_mount(&file, &image, &dir);
         fs::remove_file(&image)?;
         mounted?;
 
@@ -58,6 +58,7 @@ impl Volume {
         cleaner.args(["-c", CLEAN_UP]).arg(&dir).arg(&device).args(rules.iter().map(|(file, _)| file));
         let volume = Self { dir, device, cleaner: cleaner.stdin(Stdio::piped()).process_group(0).spawn()? };
 
+        touch_all_blocks(&volume.dir).context("each volume needs 2 GiB in /dev/shm")?;
         for (file, limit) in rules {
             fs::write(&file, format!("{} {limit}", volume.device))
                 .with_context(|| format!("cannot write {}", file.display()))?;
@@ -87,18 +88,28 @@ fn rules() -> anyhow::Result<Vec<(PathBuf, u64)>> {
     Ok([of_group(""), of_group(own)].concat())
 }
 
-fn format_and_mount(mut file: File, image: &Path, dir: &Path) -> anyhow::Result<()> {
-    // A sparse file would make the first server pay for the allocation of its memory.
-    let zeros = vec![0; 1 << 20];
-    for _ in 0..SIZE_MIB {
-        file.write_all(&zeros).with_context(|| format!("each volume needs {SIZE_MIB} MiB in /dev/shm"))?;
-    }
-
+fn format_and_mount(file: &File, image: &Path, dir: &Path) -> anyhow::Result<()> {
+    file.set_len(SIZE_BYTES)?;
     fs::create_dir_all(dir)?;
     run(Command::new("mkfs.ext4")
         .args(["-q", "-E", "nodiscard,lazy_itable_init=0,lazy_journal_init=0"])
         .arg(image))?;
     run(Command::new("mount").args(["-o", "loop"]).arg(image).arg(dir))
+}
+
+/// Fills the volume once, so that no server pays for the allocation of its memory.
+fn touch_all_blocks(dir: &Path) -> std::io::Result<()> {
+    let (path, zeros) = (dir.join("filler"), vec![0; 1 << 20]);
+    let mut file = File::create(&path)?;
+    loop {
+        match file.write_all(&zeros) {
+            Err(error) if error.kind() == ErrorKind::StorageFull => break,
+            written => written?,
+        }
+    }
+
+    file.sync_all()?;
+    fs::remove_file(path)
 }
 
 fn run(command: &mut Command) -> anyhow::Result<()> {
