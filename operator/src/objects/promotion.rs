@@ -54,11 +54,55 @@ pub fn pod(cluster: &EtcdCluster, member: &EtcdMember, image: &str, template: St
 #[cfg(test)]
 mod tests {
     use std::fs;
-    use std::process::Command;
+    use std::path::Path;
+    use std::process::{Command, Output};
 
     use serde_json::json;
 
     use super::SCRIPT;
+
+    /// Runs the script, with the shell commands `etcdutl` in place of that binary.
+    fn run(old: &Path, new: &Path, etcdutl: &str) -> Output {
+        let script = format!("etcdutl() {{ {etcdutl}; }}\n{SCRIPT}");
+        Command::new("sh").args(["-c", &script, "raise"]).args([old, new]).output().unwrap()
+    }
+
+    #[test]
+    fn a_copy_that_would_stop_the_backup_is_not_used() {
+        let dir = std::env::temp_dir().join(format!("raise-backup-{}", std::process::id()));
+        let (old, new) = (dir.join("old"), dir.join("new"));
+
+        for (original, copied, is_accepted) in [
+            ("backup-archive.json", "backup.json", true),
+            ("backup-archive.json", "other", false),
+            ("backup.json", "other", false),
+        ] {
+            fs::create_dir_all(old.join("member")).unwrap();
+            fs::write(old.join("member").join(original), "{}").unwrap();
+
+            let salvage = format!(
+                r#"mkdir -p "$4/member"; cd "$4/member"; echo {{}} | tee salvage-report.json {copied}"#
+            );
+            let output = run(&old, &new, &salvage);
+
+            assert_eq!(output.status.success(), is_accepted, "{output:?}");
+            fs::remove_dir_all(&dir).unwrap();
+        }
+    }
+
+    #[test]
+    fn a_copy_that_is_killed_twice_is_discarded() {
+        let dir = std::env::temp_dir().join(format!("raise-killed-{}", std::process::id()));
+        let (old, new) = (dir.join("old"), dir.join("new"));
+        fs::create_dir_all(new.join("member.tmp/snap")).unwrap();
+
+        let salvage = r#"echo data > "$4/member.tmp/snap/db"; kill -KILL $$"#;
+        let codes = [(); 3].map(|()| run(&old, &new, salvage).status.code());
+
+        assert_eq!(codes, [None, None, Some(1)]);
+        assert!(fs::read(new.join("member.tmp/snap/db")).unwrap().is_empty());
+        fs::remove_dir_all(dir).unwrap();
+    }
 
     #[test]
     fn only_an_undamaged_copy_is_accepted_and_kept() {
@@ -82,8 +126,7 @@ mod tests {
 
             // A pod that is evicted runs again.
             for _ in 0..2 {
-                let output =
-                    Command::new("sh").args(["-c", SCRIPT, "raise"]).args([&old, &new]).output().unwrap();
+                let output = run(&old, &new, "false");
                 assert_eq!(output.status.success(), is_accepted, "{code}: {output:?}");
                 assert_eq!(fs::read(member.join("snap/db")).unwrap().is_empty(), !is_accepted);
             }

@@ -21,6 +21,11 @@ discard() {
 [ ! -e "$new.accepted" ] || exit 0
 trap discard EXIT
 
+# A run that is killed cannot discard its copy, so the operator starts another. The third only discards.
+[ ! -e "$new.second-run" ] || { echo "the copy was interrupted twice, possibly for lack of memory"; exit 1; }
+[ ! -e "$new.first-run" ] || : > "$new.second-run"
+: > "$new.first-run"
+
 # The directory appears complete or not at all. Status 2 means that the report has findings.
 [ -d "$new/member" ] || etcdutl salvage "$old" --data-dir "$new" "$@" > /dev/null || [ $? = 2 ]
 
@@ -39,6 +44,11 @@ while case $findings in *"$doubt"*) true ;; *) false ;; esac do
     *) refuse "$code" ;;
   esac
 done
+
+# The archive refuses the copy's new cluster ID unless it has this record, which older releases do not write.
+if [ -e "$old/member/backup-archive.json" ] || [ -e "$old/member/backup.json" ]; then
+  [ -e "$new/member/backup.json" ] || { echo "a copy by this image could not continue the backup"; exit 1; }
+fi
 
 # The member needs space for two more WAL segments. A shell can find that out only by writing.
 : > "$new.reserve"

@@ -14,6 +14,8 @@ pub struct Adoption {
     pub has_hidden_settings: bool,
     /// The clients' Services that select only old members.
     pub services: Vec<String>,
+    /// The Services that have the client port, but may also be the peer address of an old member.
+    pub member_services: Vec<String>,
 }
 
 /// Stops all membership changes while the adoption is refused.
@@ -89,14 +91,22 @@ fn lack_of_space(world: &World, old: &Peer) -> Option<String> {
 
 /// Returns why the last old member must stay: clients would have no member left.
 pub(super) fn client_obstacle(world: &World, roster: &Roster, peer: &Peer) -> Option<String> {
-    let service = world.adoption.services.first()?;
     let is_last = roster.peers.iter().filter(|other| other.foreign).eq([peer]);
+    if !is_last || safety::is_allowed(world, &peer.name) {
+        return None;
+    }
 
-    (is_last && !safety::is_allowed(world, &peer.name)).then(|| {
-        format!(
+    let cluster = &world.cluster;
+    if let Some(service) = world.adoption.services.first() {
+        return Some(format!(
             "the Service {service} reaches only old members. Next: set the targetPort of its client port to 2379, and then run \
-             `kubectl set selector service {service} retcd.io/cluster={},retcd.io/role=voter`",
-            world.cluster
-        )
-    })
+             `kubectl set selector service {service} retcd.io/cluster={cluster},retcd.io/role=voter`"
+        ));
+    }
+
+    let service = world.adoption.member_services.first()?;
+    Some(format!(
+        "the Service {service} reaches only old members. Next: point its clients at the Service {cluster}. Then remove the \
+         client port from {service}, or delete it if it has no other port. Do not change its selector, which peers may need"
+    ))
 }

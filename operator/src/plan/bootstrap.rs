@@ -122,15 +122,14 @@ pub fn answer(world: &World) -> Option<Decision> {
 
 fn success(world: &World, member: &Member) -> String {
     let text = format!("{} is serving from the data of {}", world.cluster, member.name);
+    let backup = "the cluster has a backup, follow its BackedUp condition: the archive may hold writes that this member lacked";
+
     match &member.raise_failure {
-        None if member.start == Start::Recover => format!(
-            "{text}. Next: if it has a backup, set spec.backup.url to a new path, because backups have stopped. The old \
-             archive is unchanged, and may hold newer writes"
-        ),
+        None if member.start == Start::Recover => format!("{text}. Next: if {backup}"),
         None => text,
         Some(error) => format!(
             "{text}, but its revision could not be raised ({error}). Next: restart all clients, because their watches and \
-             caches may be stale"
+             caches may be stale. If {backup}"
         ),
     }
 }

@@ -4,7 +4,7 @@ use doctor::state::Action;
 
 use super::step::{Step, Why, doing};
 use super::world::{Member, PodState, Volume, World};
-use super::{Decision, safety};
+use super::{Decision, adoption, members, safety};
 
 /// Stops a fenced member once the cluster can do without it. The other rules neither start it nor delete its PVC.
 pub fn stop(world: &World) -> Option<Decision> {
@@ -27,6 +27,14 @@ fn stop_member(world: &World, member: &Member) -> Option<Decision> {
         Some((roster, peer)) => safety::stop_step(world, roster, peer, pod),
         None => Step::DeletePod { name: name.clone(), uid: pod.uid.clone() },
     };
+
+    // A budget may refuse the eviction for as long as a lost member counts as a voter.
+    if matches!(step, Step::EvictPod { .. })
+        && adoption::refusal(world).is_none()
+        && let Some(removal @ Decision::Do(..)) = members::replace_lost(world)
+    {
+        return Some(removal);
+    }
     Some(Decision::Do(step, doing(Why::Waiting, format!("fencing {name}"))))
 }
 

@@ -55,7 +55,7 @@ fn remove_leaving(world: &World, member: &Member) -> Option<Decision> {
         (None, Volume::Here { .. } | Volume::Other { .. })
             if member.voted && !safety::has_all_volumes(world) =>
         {
-            wait("keeps its PVC while that of a serving member is terminating")
+            wait("keeps its PVC while that of a voter is terminating or lost")
         }
         (None, Volume::Here { uid: volume, .. } | Volume::Other { uid: volume }) => {
             let (name, uid) = uid(volume);

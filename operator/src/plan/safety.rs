@@ -80,8 +80,9 @@ pub(super) fn is_sound(world: &World) -> bool {
 
 /// A member whose PVC is terminating reports no fault, but loses its data when its pod ends.
 pub(super) fn has_all_volumes(world: &World) -> bool {
-    let mut serving = world.current().filter(|member| world.serves(member));
-    !serving.any(|member| matches!(member.volume, Volume::Leaving { .. } | Volume::None))
+    // A voter that is stopping no longer serves, but may still be part of the quorum.
+    let mut voters = world.current().filter(|member| world.peer(member).is_some_and(|peer| !peer.learner));
+    !voters.any(|member| matches!(member.volume, Volume::Leaving { .. } | Volume::None))
 }
 
 /// Checks that a node drain may evict any ready voter. A PodDisruptionBudget alone counts only ready pods, and a pod is

@@ -31,6 +31,9 @@ use crate::plan::report::Problem;
 use crate::plan::versions::minor;
 use crate::plan::{Change, Member, Note, Run, Step, raise_template};
 
+/// Part of the API server's error for the eviction of a pod that several budgets select. It has no reason code.
+const SEVERAL_BUDGETS: &str = "more than one PodDisruptionBudget";
+
 /// The result of a step.
 pub enum Outcome {
     Done,
@@ -258,6 +261,18 @@ impl StepContext<'_> {
             Err(failed) if failed.code() == 429 => Ok(Outcome::NotYet(failed.to_string())),
             // The pod is gone or was replaced in the meantime.
             Err(failed) if matches!(failed.code(), 404 | 409) => Ok(Outcome::Done),
+            // Nothing can evict this pod, and a drain fails on the members that the same budgets select.
+            Err(failed) if failed.code() == 500 && failed.to_string().contains(SEVERAL_BUDGETS) => {
+                self.delete::<Pod>(name, only(uid)).await?;
+
+                let text = format!(
+                    "{name} was deleted instead of evicted, because several PodDisruptionBudgets select it. That also \
+                     blocks node drains. Next: exclude the members from all budgets except {}",
+                    self.cluster.name_any()
+                );
+                self.operator.publish_event(self.cluster, true, "SeveralBudgets", &text).await;
+                Ok(Outcome::Done)
+            }
             evicted => Ok(evicted.map(|_| Outcome::Done)?),
         }
     }

@@ -110,19 +110,22 @@ fn compare(cluster: &EtcdCluster, pods: &[Pod], services: &[Service]) -> Adoptio
 
     let new_labels = pod_metadata(cluster, "", "voter").labels.unwrap_or_default();
     let peer_urls = settings.get("initial-advertise-peer-urls").map_or("", String::as_str);
-    let stranded = services.iter().filter(|service| !is_for_peers(service, peer_urls)).filter(|service| {
-        match sends_clients_to(service, &new_labels) {
-            true => containers().any(|container| needs_port_name_of(service, container)),
-            false => pods.iter().any(|pod| sends_clients_to(service, pod.labels())),
-        }
+    let stranded = services.iter().filter(|service| match sends_clients_to(service, &new_labels) {
+        true => containers().any(|container| needs_port_name_of(service, container)),
+        false => pods.iter().any(|pod| sends_clients_to(service, pod.labels())),
     });
+    let (for_peers, for_clients): (Vec<_>, Vec<_>) =
+        stranded.partition(|service| is_for_peers(service, peer_urls));
+    let for_both =
+        for_peers.iter().filter(|service| containers().any(|container| has_client_port(service, container)));
 
     Adoption {
         missing_flags: missing.map(|(name, value)| format!("{name}: {value:?}")).collect(),
         has_hidden_settings: settings.contains_key("config-file")
             || containers()
                 .any(|container| container.env_from.as_ref().is_some_and(|sources| !sources.is_empty())),
-        services: stranded.map(|service| service.name_any()).collect(),
+        services: for_clients.iter().map(|service| service.name_any()).collect(),
+        member_services: for_both.map(|service| service.name_any()).collect(),
     }
 }
 
@@ -159,11 +162,21 @@ fn is_for_peers(service: &Service, peer_urls: &str) -> bool {
         || ['.', ':'].iter().any(|end| peer_urls.contains(&format!("://{}{end}", service.name_any())))
 }
 
+fn client_port_name(old: &Container) -> Option<String> {
+    old.ports.iter().flatten().find(|port| port.container_port == names::CLIENT_PORT)?.name.clone()
+}
+
+fn has_client_port(service: &Service, old: &Container) -> bool {
+    service.spec.iter().flat_map(|spec| &spec.ports).flatten().any(|port| match &port.target_port {
+        Some(IntOrString::String(name)) => client_port_name(old).as_ref() == Some(name),
+        Some(IntOrString::Int(number)) => *number == names::CLIENT_PORT,
+        None => port.port == names::CLIENT_PORT,
+    })
+}
+
 /// Returns whether the Service refers to the old client port by a name that the new members do not use.
 fn needs_port_name_of(service: &Service, old: &Container) -> bool {
-    let port = old.ports.iter().flatten().find(|port| port.container_port == names::CLIENT_PORT);
-    let name =
-        port.and_then(|port| port.name.clone()).filter(|name| name != "client").map(IntOrString::String);
+    let name = client_port_name(old).filter(|name| name != "client").map(IntOrString::String);
     name.is_some()
         && service.spec.iter().flat_map(|spec| &spec.ports).flatten().any(|port| port.target_port == name)
 }
@@ -229,8 +242,23 @@ mod tests {
             let container = json!({"ports": [{"name": "grpc", "containerPort": 2379}]});
             assert_eq!(compared(container, json!({}), service).services.len(), stranded);
         }
+    }
 
-        let behind_it = json!({"args": ["--initial-advertise-peer-urls=http://clients:2380"]});
-        assert!(compared(behind_it, json!({}), json!({"selector": {"app": "old"}})).services.is_empty());
+    #[test]
+    fn a_service_in_a_peer_url_counts_only_while_it_has_the_client_port() {
+        for (port, stranded) in [
+            (json!({"port": 2379}), 1),
+            (json!({"port": 80, "targetPort": 2379}), 1),
+            (json!({"port": 80, "targetPort": "grpc"}), 1),
+            (json!({"port": 2380}), 0),
+        ] {
+            let container = json!({
+                "args": ["--initial-advertise-peer-urls=http://clients:2380"],
+                "ports": [{"name": "grpc", "containerPort": 2379}],
+            });
+            let found = compared(container, json!({}), json!({"selector": {"app": "old"}, "ports": [port]}));
+
+            assert_eq!((found.services.len(), found.member_services.len()), (0, stranded));
+        }
     }
 }

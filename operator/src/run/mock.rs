@@ -34,6 +34,8 @@ struct State {
     leaving: bool,
     /// The collection whose quota is exhausted.
     full: Option<&'static str>,
+    /// The status with which evictions are refused.
+    eviction_refusal: Option<(u16, &'static str)>,
 }
 
 /// The parts of `/apis/GROUP/VERSION/namespaces/NAMESPACE/PLURAL/NAME/SUB`.
@@ -87,12 +89,21 @@ impl Server {
             state.writes += 1;
         }
         let body = serde_json::from_slice(body).unwrap_or_default();
-        let (code, answer) = match state.carry_out(&head.method, &ResourcePath::of(head.uri.path()), body) {
+        let refusal = state.eviction_refusal.filter(|_| head.uri.path().ends_with("/eviction"));
+        let result = match refusal {
+            Some((code, _)) => Err(code),
+            None => state.carry_out(&head.method, &ResourcePath::of(head.uri.path()), body),
+        };
+        let (code, answer) = match result {
             Ok(answer) => (200, answer),
             Err(code) => {
                 let causes =
                     if state.leaving { json!([{"reason": "NamespaceTerminating"}]) } else { json!([]) };
-                let text = if code == 403 { "exceeded quota: small" } else { "no" };
+                let text = if code == 403 {
+                    "exceeded quota: small"
+                } else {
+                    refusal.map_or("no", |(_, text)| text)
+                };
                 let (message, details) = (format!("{text} ({code})"), json!({"causes": causes}));
                 let answer =
                     json!({"status": "Failure", "code": code, "message": message, "details": details});
@@ -120,6 +131,10 @@ impl Server {
 
     pub fn fill(&self, collection: Option<&'static str>) {
         self.state.lock().expect("the lock is not poisoned").full = collection;
+    }
+
+    pub fn refuse_evictions(&self, code: u16, text: &'static str) {
+        self.state.lock().expect("the lock is not poisoned").eviction_refusal = Some((code, text));
     }
 
     /// Returns the objects of a collection by name.

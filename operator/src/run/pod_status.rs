@@ -25,6 +25,9 @@ const SOUND_SECONDS: i64 = 60;
 /// A termination message of this length may be truncated: the kubelet keeps 2048 bytes, in whole characters.
 const LONGEST_END: usize = 2040;
 
+/// The exit codes of a container after SIGKILL, SIGTERM and a reboot of its node.
+const KILLED: [i32; 3] = [137, 143, 255];
+
 const NO_REASON: &str = "the container exited with code";
 const SLOW: &str = "the node has not started the pod yet: run `kubectl describe pod` to see why";
 /// The containers that the operator puts into pods.
@@ -101,6 +104,12 @@ pub fn state(pod: &Pod, now: Timestamp) -> PodState {
         Some("Succeeded") => return ended(None),
         _ if run == Run::Restore && last.as_ref().is_some_and(|last| last.text.contains(NO_ROOT)) => {
             return ended(None);
+        }
+        // The next pod repeats the copy or frees its space. The script limits the attempts.
+        _ if run == Run::Raise
+            && container.and_then(last_end).is_some_and(|end| KILLED.contains(&end.exit_code)) =>
+        {
+            return ended(last.map(|trouble| Trouble { kind: TroubleKind::Schedule, ..trouble }));
         }
         Some("Failed") => return ended(Some(last.unwrap_or_else(|| refused(status)))),
         _ => {}
@@ -324,6 +333,25 @@ mod tests {
             ended("Error", &format!("{panic}\n\ngoroutine 1 [running]:\nmain.go:1\n")),
             &down(TroubleKind::Newer, panic),
         );
+    }
+
+    #[test]
+    fn only_a_killed_copy_counts_as_interrupted() {
+        for (phase, code, reason, expected) in [
+            ("Failed", 137, "OOMKilled", TroubleKind::Schedule),
+            ("Running", 255, "Unknown", TroubleKind::Schedule),
+            ("Failed", 1, "OOMKilled", TroubleKind::Memory),
+            ("Failed", 1, "Error", TroubleKind::Crash),
+        ] {
+            let container =
+                json!({"name": "raise", "state": {"terminated": {"exitCode": code, "reason": reason}}});
+            let status = json!({"phase": phase, "containerStatuses": [container]});
+            let pod = json!({"metadata": {"annotations": {names::RUN: "raise"}}, "status": status});
+
+            let found = state(&serde_json::from_value(pod).expect("a pod"), Timestamp::now());
+            let PodState::Ended { trouble: Some(trouble), .. } = found else { panic!("{found:?}") };
+            assert_eq!(trouble.kind, expected);
+        }
     }
 
     #[test]

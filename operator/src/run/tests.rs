@@ -8,12 +8,15 @@ use futures_util::StreamExt as _;
 use kube::runtime::reflector::ObjectRef;
 use serde_json::{Value, json};
 
+use super::act::{Outcome, StepContext};
 use super::context::{Operator, Settings};
 use super::mock::Server;
+use super::observe::{Objects, observe};
 use super::{caches, cluster, metrics, ownership, secrets};
 use crate::api::EtcdCluster;
 use crate::objects::ca::{Ca, CaBundle};
 use crate::objects::certificate::{Holder, is_issued_by, issue};
+use crate::plan::Step;
 use crate::plan::versions::Images;
 
 pub(super) fn settings() -> Settings {
@@ -170,6 +173,30 @@ async fn a_step_that_keeps_failing_does_not_rewrite_the_status() {
         server.fill(None);
         assert!(reconcile_once(&server).await);
         assert_eq!(condition(&server, "Degraded").0, "Healthy");
+    }
+}
+
+#[tokio::test]
+async fn a_refused_eviction_becomes_a_deletion_only_for_a_second_budget() {
+    for (code, text, is_deleted) in [
+        (500, "This pod has more than one PodDisruptionBudget", true),
+        (500, "failed calling webhook", false),
+        (429, "it would violate the pod's disruption budget", false),
+    ] {
+        let server = server(json!({}));
+        assert!(reconcile_once(&server).await);
+        server.refuse_evictions(code, text);
+
+        let operator = &operator(&server).await;
+        let cluster = &demo(operator);
+        let objects = &Objects::cached(operator, cluster);
+        let seen = &observe(operator, cluster, objects, None).await.unwrap();
+        let step =
+            Step::EvictPod { name: "demo-1".to_owned(), uid: objects.pods[0].metadata.uid.clone().unwrap() };
+        let outcome = StepContext { operator, cluster, objects, seen, material: None }.act(&step).await;
+
+        assert_eq!(matches!(outcome, Ok(Outcome::Done)), is_deleted, "{text}");
+        assert_eq!(server.all("pods").is_empty(), is_deleted, "{text}");
     }
 }
 

@@ -214,6 +214,44 @@ fn a_damaged_member_keeps_its_pvc_until_no_serving_member_is_about_to_lose_one()
 }
 
 #[test]
+fn a_removed_member_keeps_its_pvc_while_a_voter_stops_on_a_terminating_one() {
+    let mut sim = settled(3);
+    sim.fail("demo-2", TroubleKind::Data);
+    sim.delete_claim("demo-3");
+    sim.away = vec!["demo-4".to_owned()];
+    wait(&mut sim);
+
+    let mut world = sim.world();
+    assert!(world.was_removed(world.member("demo-2").unwrap()));
+    world.roster.as_mut().unwrap().peers.iter_mut().find(|peer| peer.name == "demo-3").unwrap().serves =
+        false;
+
+    assert!(!matches!(next(&world), Next::Do(Step::DeleteVolume { .. }, _)));
+}
+
+#[test]
+fn a_lost_member_is_removed_although_the_eviction_for_a_fence_is_refused() {
+    let losses: [fn(&mut Sim); 2] =
+        [|sim| sim.fail("demo-2", TroubleKind::Data), |sim| sim.lose_volume("demo-2")];
+    for lose in losses {
+        let mut sim = settled(5);
+        let id = sim.id_of("demo-2");
+        lose(&mut sim);
+        sim.fenced = vec!["demo-3".to_owned()];
+
+        for _ in 0..20 {
+            match sim.plan() {
+                Next::Do(Step::EvictPod { .. }, _) | Next::Wait(_) | Next::Settled => sim.tick(),
+                Next::Do(step, _) => sim.take(&step),
+            }
+        }
+
+        assert!(sim.world().state.member(id).is_none());
+        assert!(matches!(sim.plan(), Next::Do(Step::EvictPod { .. }, _)));
+    }
+}
+
+#[test]
 fn a_promotion_continues_if_the_copy_fails_in_a_pod_that_does_not_end() {
     let mut sim = settled(1);
     sim.order(Source::Archive);
@@ -333,6 +371,7 @@ fn a_promotion_completes_and_warns_if_the_revision_cannot_be_raised() {
 
         let message = sim.ended.pop().expect("it has ended").expect("it has succeeded");
         assert_eq!(message.contains("restart all clients"), failure.is_some(), "{message}");
+        assert!(message.contains("BackedUp"), "{message}");
     }
 }
 
@@ -383,7 +422,12 @@ fn an_adoption_waits_for_a_cluster_version_and_for_the_clients() {
     assert_eq!(sim.adopted, Some(1));
     assert!(sim.condition("Progressing").1.contains("kubectl set selector service clients"));
 
-    sim.adoption.services.clear();
+    sim.adoption.member_services = std::mem::take(&mut sim.adoption.services);
+    wait(&mut sim);
+    assert_eq!(sim.adopted, Some(1));
+    assert!(sim.condition("Progressing").1.contains("remove the client port from clients"));
+
+    sim.adoption.member_services.clear();
     settle(&mut sim);
 }
 
