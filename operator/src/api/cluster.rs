@@ -169,7 +169,8 @@ pub enum Program {
 #[serde(rename_all = "camelCase")]
 pub struct Storage {
     /// The size of each PVC. Raising it expands existing PVCs if their storage class allows that. Lowering it
-    /// corrects an unfinished expansion and applies to new PVCs, but shrinks no volume. Use at least twice the quota.
+    /// corrects an unfinished expansion and applies to new PVCs, but shrinks no volume. Three times the quota plus
+    /// 3Gi leaves space for a repair. Twice the quota is the minimum.
     #[serde(default = "eight")]
     #[schemars(length(max = 20), regex(pattern = SIZES))]
     #[x_kube(validation = Rule::new(format!("self.matches('{SIZES}')"))

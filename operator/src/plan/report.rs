@@ -194,7 +194,8 @@ fn left_behind(world: &World) -> String {
         true => ". Next: when that data is no longer needed, delete the PVCs with these names",
         false => "",
     };
-    format!(". {} hold data from before the last restore{next}", names.join(", "))
+    let hold = if names.len() == 1 { "holds" } else { "hold" };
+    format!(". {} {hold} data from before the last restore{next}", names.join(", "))
 }
 
 fn degraded(world: &World, problems: &[Problem]) -> Finding {

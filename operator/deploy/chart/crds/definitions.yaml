@@ -1795,7 +1795,8 @@ spec:
                     default: 8Gi
                     description: |-
                       The size of each PVC. Raising it expands existing PVCs if their storage class allows that. Lowering it
-                      corrects an unfinished expansion and applies to new PVCs, but shrinks no volume. Use at least twice the quota.
+                      corrects an unfinished expansion and applies to new PVCs, but shrinks no volume. Three times the quota plus
+                      3Gi leaves space for a repair. Twice the quota is the minimum.
                     maxLength: 20
                     pattern: ^[1-9][0-9]*(Mi|Gi|Ti|M|G|T)?$
                     type: string
