@@ -109,6 +109,12 @@ pub fn answer(world: &World) -> Option<Decision> {
         }
         Source::Archive => end(Err(final_failure(world, id)?)),
         Source::Member { name, .. } => match world.member(name).filter(|member| member.has_data()) {
+            None if world.member(name).is_some_and(|member| member.voted && matches!(member.volume, Volume::Here { .. })) => {
+                end(Err(format!(
+                    "{name} cannot be promoted, because it is damaged or is being removed. Next: keep its PVC, whose files may \
+                     be salvaged, and promote another member or restore a backup"
+                )))
+            }
             None => {
                 end(Err(format!("{name} is not a member, or has no data. Next: run `kubectl etcd members` to list the members")))
             }

@@ -53,7 +53,7 @@ fn remove_leaving(world: &World, member: &Member) -> Option<Decision> {
         (None, Volume::Leaving { .. }) => wait("is waiting for its PVC to be deleted"),
         (None, Volume::Here { .. } | Volume::Other { .. }) if world.is_fenced(member) => wait("is fenced"),
         (None, Volume::Here { .. } | Volume::Other { .. })
-            if member.voted && !safety::has_all_volumes(world) =>
+            if member.voted && !safety::has_lasting_copies(world) =>
         {
             wait("keeps its PVC while that of a voter is terminating or lost")
         }

@@ -78,8 +78,17 @@ pub(super) fn is_sound(world: &World) -> bool {
     world.is_complete() && has_all_volumes(world) && world.state.faults(&Risks::default()).is_empty()
 }
 
+/// Returns whether the PVC of a removed member can be deleted, because enough other copies will last.
+pub(super) fn has_lasting_copies(world: &World) -> bool {
+    let Some(roster) = &world.roster else { return false };
+    let serving = roster.voters().filter(|peer| peer.serves).filter_map(|peer| world.member_of(peer));
+    let lasting = serving.filter(|member| !member.is_lost()).count();
+
+    has_all_volumes(world) || quorum::is_reached(lasting, roster.voters().count())
+}
+
 /// A member whose PVC is terminating reports no fault, but loses its data when its pod ends.
-pub(super) fn has_all_volumes(world: &World) -> bool {
+fn has_all_volumes(world: &World) -> bool {
     // A voter that is stopping no longer serves, but may still be part of the quorum.
     let mut voters = world.current().filter(|member| world.peer(member).is_some_and(|peer| !peer.learner));
     !voters.any(|member| matches!(member.volume, Volume::Leaving { .. } | Volume::None))

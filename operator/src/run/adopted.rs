@@ -114,10 +114,14 @@ fn compare(cluster: &EtcdCluster, pods: &[Pod], services: &[Service]) -> Adoptio
         true => containers().any(|container| needs_port_name_of(service, container)),
         false => pods.iter().any(|pod| sends_clients_to(service, pod.labels())),
     });
-    let (for_peers, for_clients): (Vec<_>, Vec<_>) =
-        stranded.partition(|service| is_for_peers(service, peer_urls));
-    let for_both =
-        for_peers.iter().filter(|service| containers().any(|container| has_client_port(service, container)));
+    let has = |service, number| containers().any(|container| has_port(service, container, number));
+    // Unless the peer URLs are known to be under a headless Service, any Service with the peer port may be in them.
+    let mut headless = services.iter().filter(|service| is_headless(service));
+    let has_pod_names = headless.any(|service| peer_urls.contains(&format!(".{}", service.name_any())));
+    let (for_both, for_clients): (Vec<_>, Vec<_>) =
+        stranded.filter(|service| has(*service, names::CLIENT_PORT)).partition(|service| {
+            is_for_peers(service, peer_urls) || !has_pod_names && has(*service, names::PEER_PORT)
+        });
 
     Adoption {
         missing_flags: missing.map(|(name, value)| format!("{name}: {value:?}")).collect(),
@@ -125,7 +129,7 @@ fn compare(cluster: &EtcdCluster, pods: &[Pod], services: &[Service]) -> Adoptio
             || containers()
                 .any(|container| container.env_from.as_ref().is_some_and(|sources| !sources.is_empty())),
         services: for_clients.iter().map(|service| service.name_any()).collect(),
-        member_services: for_both.map(|service| service.name_any()).collect(),
+        member_services: for_both.iter().map(|service| service.name_any()).collect(),
     }
 }
 
@@ -162,28 +166,32 @@ fn is_for_peers(service: &Service, peer_urls: &str) -> bool {
         || ['.', ':'].iter().any(|end| peer_urls.contains(&format!("://{}{end}", service.name_any())))
 }
 
-fn client_port_name(old: &Container) -> Option<String> {
-    old.ports.iter().flatten().find(|port| port.container_port == names::CLIENT_PORT)?.name.clone()
+fn is_headless(service: &Service) -> bool {
+    service.spec.as_ref().is_some_and(|spec| spec.cluster_ip.as_deref() == Some("None"))
 }
 
-fn has_client_port(service: &Service, old: &Container) -> bool {
+fn port_name(old: &Container, number: i32) -> Option<String> {
+    old.ports.iter().flatten().find(|port| port.container_port == number)?.name.clone()
+}
+
+fn has_port(service: &Service, old: &Container, number: i32) -> bool {
     service.spec.iter().flat_map(|spec| &spec.ports).flatten().any(|port| match &port.target_port {
-        Some(IntOrString::String(name)) => client_port_name(old).as_ref() == Some(name),
-        Some(IntOrString::Int(number)) => *number == names::CLIENT_PORT,
-        None => port.port == names::CLIENT_PORT,
+        Some(IntOrString::String(name)) => port_name(old, number).as_ref() == Some(name),
+        Some(IntOrString::Int(target)) => *target == number,
+        None => port.port == number,
     })
 }
 
 /// Returns whether the Service refers to the old client port by a name that the new members do not use.
 fn needs_port_name_of(service: &Service, old: &Container) -> bool {
-    let name = client_port_name(old).filter(|name| name != "client").map(IntOrString::String);
+    let name = port_name(old, names::CLIENT_PORT).filter(|name| name != "client").map(IntOrString::String);
     name.is_some()
         && service.spec.iter().flat_map(|spec| &spec.ports).flatten().any(|port| port.target_port == name)
 }
 
 /// A headless Service does not count, because the old members need it for their own names.
 fn sends_clients_to(service: &Service, labels: &BTreeMap<String, String>) -> bool {
-    let spec = service.spec.as_ref().filter(|spec| spec.cluster_ip.as_deref() != Some("None"));
+    let spec = service.spec.as_ref().filter(|_| !is_headless(service));
     let selector = spec.and_then(|spec| spec.selector.as_ref()).filter(|selector| !selector.is_empty());
     selector.is_some_and(|selector| selector.iter().all(|(key, value)| labels.get(key) == Some(value)))
 }
@@ -194,14 +202,21 @@ mod tests {
 
     use super::*;
 
-    fn compared(mut container: Value, flags: Value, service: Value) -> Adoption {
+    fn compared(mut container: Value, flags: Value, mut service: Value) -> Adoption {
+        service.as_object_mut().unwrap().entry("ports").or_insert(json!([{"port": 2379}]));
         container["name"] = json!("etcd");
         let labels = json!({"app": "old", "app.kubernetes.io/name": "etcd"});
         let pod =
             from_value(json!({"metadata": {"labels": labels}, "spec": {"containers": [container]}})).unwrap();
         let service = from_value(json!({"metadata": {"name": "clients"}, "spec": service})).unwrap();
+        let headless =
+            from_value(json!({"metadata": {"name": "peers"}, "spec": {"clusterIP": "None"}})).unwrap();
 
-        compare(&EtcdCluster::new("demo", from_value(json!({"flags": flags})).unwrap()), &[pod], &[service])
+        compare(
+            &EtcdCluster::new("demo", from_value(json!({"flags": flags})).unwrap()),
+            &[pod],
+            &[service, headless],
+        )
     }
 
     #[test]
@@ -234,6 +249,7 @@ mod tests {
             (json!({"selector": {"app": "old"}, "clusterIP": "None"}), 0),
             (json!({"selector": {"app.kubernetes.io/name": "etcd"}}), 0),
             (json!({"selector": {"app": "other"}}), 0),
+            (json!({"selector": {"app": "old"}, "ports": [{"port": 2381}]}), 0),
             (
                 json!({"selector": {"retcd.io/cluster": "demo"}, "ports": [{"port": 2379, "targetPort": "grpc"}]}),
                 1,
@@ -241,6 +257,20 @@ mod tests {
         ] {
             let container = json!({"ports": [{"name": "grpc", "containerPort": 2379}]});
             assert_eq!(compared(container, json!({}), service).services.len(), stranded);
+        }
+    }
+
+    #[test]
+    fn a_service_with_the_peer_port_gets_a_new_selector_only_if_peers_do_not_need_it() {
+        for (flag, expected) in [
+            ("--initial-advertise-peer-urls=http://$(NAME).peers:2380", (1, 0)),
+            ("--initial-advertise-peer-urls=http://$(NAME):2380", (0, 1)),
+            ("--config-file=/c", (0, 1)),
+        ] {
+            let service = json!({"selector": {"app": "old"}, "ports": [{"port": 2379}, {"port": 2380}]});
+            let found = compared(json!({"args": [flag]}), json!({}), service);
+
+            assert_eq!((found.services.len(), found.member_services.len()), expected, "{flag}");
         }
     }
 

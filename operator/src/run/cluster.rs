@@ -14,7 +14,7 @@ use super::{Failed, accounts, backup, log, orphans, placement, quotas, restore, 
 use crate::api::EtcdCluster;
 use crate::plan::report::{self, Finding, Problem};
 use crate::plan::{
-    Doing, Next, Note, Pod, PodState, Run, Step, Trouble, TroubleKind, Volume, Why, World, kstatus,
+    Doing, Next, Note, Pod, PodState, Run, Step, Trouble, TroubleKind, Volume, Why, World, kstatus, safety,
 };
 
 /// The maximum number of steps in one reconcile, so that other clusters are not starved.
@@ -384,8 +384,10 @@ impl<'a> Reconcile<'a> {
             return SOON * 2;
         }
 
+        // A drain may be waiting for the budget to open.
+        let is_waiting = self.is_behind || safety::drain_obstacle(&self.seen.world).is_some();
         let text = match &self.next {
-            Next::Settled if self.problems.is_empty() && !self.is_behind => return QUIET,
+            Next::Settled if self.problems.is_empty() && !is_waiting => return QUIET,
             Next::Settled => "problems".to_owned(),
             Next::Do(_, doing) | Next::Wait(doing) => doing.text.clone(),
         };

@@ -196,21 +196,38 @@ fn no_deletion_is_advised_without_a_sound_quorum() {
 }
 
 #[test]
-fn a_damaged_member_keeps_its_pvc_until_no_serving_member_is_about_to_lose_one() {
-    for size in [3, 5] {
+fn a_damaged_member_keeps_its_pvc_only_until_a_quorum_has_lasting_ones() {
+    for (size, is_kept) in [(3, true), (5, false)] {
         let mut sim = settled(size);
         sim.fail("demo-2", TroubleKind::Data);
         sim.delete_claim("demo-3");
-        let (damaged, doomed) = (sim.id_of("demo-2"), sim.id_of("demo-3"));
+        let damaged = sim.world().member("demo-2").unwrap().volume.clone();
 
+        let new = format!("demo-{}", size + 1);
+        sim.away = vec![new.clone()];
+        wait(&mut sim);
+        assert_eq!(sim.world().members.iter().any(|member| member.volume == damaged), is_kept);
+
+        // A quota that allows one replacement is enough.
+        sim.away.clear();
+        sim.lose_pod(&new);
         for _ in 0..100 {
             sim.turn();
-            if sim.world().state.member(doomed).is_some() {
-                assert_eq!(sim.id_of("demo-2"), damaged);
-            }
+            assert!(sim.volumes.len() <= size + 1);
         }
         settle(&mut sim);
     }
+}
+
+#[test]
+fn a_refused_promotion_does_not_call_a_kept_pvc_empty() {
+    let mut sim = settled(3);
+    sim.order_member("demo-2");
+    let mut world = sim.world();
+    (world.roster, world.members[1].leaving) = (None, true);
+
+    let Next::Do(Step::EndRestore { outcome, .. }, _) = next(&world) else { panic!("it is not refused") };
+    assert!(outcome.is_err_and(|text| text.contains("keep its PVC")));
 }
 
 #[test]
