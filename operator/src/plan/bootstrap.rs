@@ -109,6 +109,12 @@ pub fn answer(world: &World) -> Option<Decision> {
         }
         Source::Archive => end(Err(final_failure(world, id)?)),
         Source::Member { name, .. } => match world.member(name).filter(|member| member.has_data()) {
+            None if world.member(name).is_some_and(|member| member.voted && matches!(member.volume, Volume::Here { .. })) => {
+                end(Err(format!(
+                    "{name} cannot be promoted, because it is damaged or is being removed. Next: keep its PVC, whose files may \
+                     be salvaged, and promote another member or restore a backup"
+                )))
+            }
             None => {
                 end(Err(format!("{name} is not a member, or has no data. Next: run `kubectl etcd members` to list the members")))
             }
@@ -122,15 +128,14 @@ pub fn answer(world: &World) -> Option<Decision> {
 
 fn success(world: &World, member: &Member) -> String {
     let text = format!("{} is serving from the data of {}", world.cluster, member.name);
+    let backup = "the cluster has a backup, follow its BackedUp condition: the archive may hold writes that this member lacked";
+
     match &member.raise_failure {
-        None if member.start == Start::Recover => format!(
-            "{text}. Next: if it has a backup, set spec.backup.url to a new path, because backups have stopped. The old \
-             archive is unchanged, and may hold newer writes"
-        ),
+        None if member.start == Start::Recover => format!("{text}. Next: if {backup}"),
         None => text,
         Some(error) => format!(
             "{text}, but its revision could not be raised ({error}). Next: restart all clients, because their watches and \
-             caches may be stale"
+             caches may be stale. If {backup}"
         ),
     }
 }
