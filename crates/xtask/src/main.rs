@@ -96,7 +96,7 @@ fn lint(no_clippy: bool) -> Result<()> {
     run(&mut command("tools/lint-workflows"))?;
 
     run(&mut command("tools/go vet -C tools/chaos"))?;
-    // This package has few dependencies. The other files in tools/conformance contain only imports.
+    // The other packages in tools/conformance would need minutes to compile Kubernetes or etcd.
     run(&mut command("tools/go vet -C tools/conformance/kubernetes/server ./embed"))?;
     let unformatted = command("gofmt -l tools/chaos tools/conformance").output()?;
     ensure!(

@@ -3,6 +3,7 @@ package kubernetes
 
 import (
 	_ "k8s.io/apiserver/pkg/storage/cacher"
+	_ "k8s.io/apiserver/pkg/storage/cacher/delegator"
 	_ "k8s.io/apiserver/pkg/storage/etcd3"
 	_ "k8s.io/apiserver/pkg/storage/etcd3/testing"
 )

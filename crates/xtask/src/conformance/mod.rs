@@ -32,11 +32,12 @@ pub fn kubernetes_storage(options: &Options) -> Result<()> {
     // Kubernetes compiles faster without optimisation.
     let build_flags = ["-gcflags=k8s.io/...=-N -l -dwarf=false"];
     let store = Package::build(module, "k8s.io/apiserver/pkg/storage/etcd3", &build_flags)?;
+    let delegator = Package::build(module, "k8s.io/apiserver/pkg/storage/cacher/delegator", &build_flags)?;
     let mut watch_cache = Package::build(module, "k8s.io/apiserver/pkg/storage/cacher", &build_flags)?;
-    // Only this file calls the conformance functions.
-    watch_cache.keep_tests_in("cacher_test.go")?;
+    // In this package, only this file calls the conformance functions.
+    watch_cache.keep_tests_in("watcher_test.go")?;
 
-    run_tests(&[store, watch_cache], &Expected::default(), &binaries, options)
+    run_tests(&[store, delegator, watch_cache], &Expected::default(), &binaries, options)
 }
 
 pub fn etcd_e2e(options: &Options) -> Result<()> {

@@ -24,6 +24,9 @@ type Process struct {
 	exit      chan error
 }
 
+// Etcd is the name by which Kubernetes refers to a server.
+type Etcd = Process
+
 // StartEtcd returns when the server accepts requests, or has exited.
 func StartEtcd(config *Config) (*Process, error) {
 	running, kill := context.WithCancel(context.Background())
