@@ -234,7 +234,7 @@ pub struct Results {
     /// The figures of the scenarios with large stores.
     #[serde(default)]
     pub scale: BTreeMap<Placement, Vec<ScaleRow>>,
-    /// Why any of those scenarios did not complete.
+    /// Why any of those scenarios did not complete, and which figures of the soak were not flat.
     #[serde(default)]
     pub failures: Vec<String>,
 }

@@ -2,10 +2,10 @@
 
 use std::fs;
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::ensure;
-use proto::etcdserverpb as pb;
+use proto::{etcdserverpb as pb, retcdpb};
 
 use super::members::Members;
 use super::volume::Volume;
@@ -14,15 +14,35 @@ use crate::compare::small::plan_of;
 use crate::compare::{Bench, Results, ScaleRow, Scenario, median};
 use crate::load::LoadPlan;
 use crate::process::memory;
+use crate::wire::{Channel, Method};
 
 const CYCLES: u32 = 24;
 const REQUESTS_PER_SECOND: f64 = 200.0;
 const VISIT_INTERVAL: Duration = Duration::from_millis(200);
 const LEASE_SECONDS: i64 = 10;
-/// The figures of a cycle. All but the latency are sums over the members.
-const FIGURES: [&str; 5] = ["heap, MiB", "descriptors", "threads", "files", "update p99, ms"];
+/// How far the archive may be behind the cluster at the end of a cycle.
+const MAX_BACKUP_LAG: Duration = Duration::from_secs(60);
 
-/// Runs server B, and reports the median of each figure in the last two quarters of the run.
+/// Something that is measured once in each cycle.
+struct Figure {
+    name: &'static str,
+    /// The figure is flat if it grows by at most this factor from the third quarter of the run to the fourth.
+    max_growth: f64,
+}
+
+/// All but the latency are sums over the members.
+const FIGURES: [Figure; 5] = [
+    Figure { name: "heap, MiB", max_growth: 1.1 },
+    Figure { name: "descriptors", max_growth: 1.05 },
+    Figure { name: "threads", max_growth: 1.1 },
+    Figure { name: "files", max_growth: 1.1 },
+    Figure { name: "update p99, ms", max_growth: 1.5 },
+];
+
+type Sample = [f64; FIGURES.len()];
+
+/// Runs server B, and reports the median of each figure in the last two quarters of the run. A figure that is not flat
+/// is recorded as a failure.
 pub(super) fn run(bench: &Bench<'_>, volumes: &[Volume], results: &mut Results) -> anyhow::Result<()> {
     let settings = &bench.plan.scale;
     let cycles = settings.cycles.unwrap_or(CYCLES) as usize;
@@ -46,27 +66,57 @@ pub(super) fn run(bench: &Bench<'_>, volumes: &[Volume], results: &mut Results) 
             let held = resources(&members)?;
             client.compact(revision).await?;
             churn(&members, end).await?;
+            check_backup(&members).await?;
             Ok(held)
         })?;
 
         let sample = [heap, descriptors, threads, files, measured.class("txn")?.p99_us / 1e3];
         let shown: Vec<_> =
-            FIGURES.iter().zip(sample).map(|(name, value)| format!("{name} {value:.0}")).collect();
+            FIGURES.iter().zip(sample).map(|(figure, value)| format!("{} {value:.0}", figure.name)).collect();
         eprintln!("soak cycle {cycle}: {}", shown.join("; "));
         samples.push(sample);
     }
 
-    let (third, fourth) = samples[cycles / 2..].split_at(cycles / 4);
-    for (at, figure) in FIGURES.iter().enumerate() {
-        for (name, quarter) in [("third", third), ("fourth", fourth)] {
-            let value = median(&quarter.iter().map(|sample| sample[at]).collect::<Vec<_>>());
-            let row = ScaleRow { what: format!("soak, {name} quarter: {figure}"), values: [None, value] };
-            results.scale.entry(bench.placement).or_default().push(row);
-        }
-    }
+    judge(&samples, results.scale.entry(bench.placement).or_default(), &mut results.failures);
 
     drop(members);
     Ok(fs::remove_dir_all(archive)?)
+}
+
+fn judge(samples: &[Sample], rows: &mut Vec<ScaleRow>, failures: &mut Vec<String>) {
+    let (third, fourth) = samples[samples.len() / 2..].split_at(samples.len() / 4);
+    for (at, Figure { name, max_growth }) in FIGURES.iter().enumerate() {
+        let [before, after] = [third, fourth].map(|quarter| {
+            let values: Vec<_> = quarter.iter().map(|sample| sample[at]).collect();
+            median(&values).expect("a quarter has at least one cycle")
+        });
+
+        for (quarter, value) in [("third", before), ("fourth", after)] {
+            rows.push(ScaleRow {
+                what: format!("soak, {quarter} quarter: {name}"),
+                values: [None, Some(value)],
+            });
+        }
+        if after > before * max_growth {
+            failures.push(format!("scenario soak: {name} grew from {before:.0} to {after:.0}"));
+        }
+    }
+}
+
+/// Fails unless every member reports a backup that is healthy and up to date.
+async fn check_backup(members: &Members<'_>) -> anyhow::Result<()> {
+    for server in &members.servers {
+        let channel = Channel::connect(&server.authority).await?;
+        let method = Method::new(&server.authority, "/retcdpb.Backup/Status")?;
+        let status: retcdpb::BackupStatusResponse =
+            channel.call(&method, &retcdpb::BackupStatusRequest {}).await?;
+        ensure!(status.errors.is_empty(), "the backup fails: {}", status.errors.join("; "));
+
+        let stored_until = SystemTime::UNIX_EPOCH + Duration::from_millis(status.stored_until);
+        let lag = stored_until.elapsed().unwrap_or_default();
+        ensure!(lag <= MAX_BACKUP_LAG, "the backup is {} s behind", lag.as_secs());
+    }
+    Ok(())
 }
 
 /// Runs short-lived clients. Each writes and watches a key with a lease, and leaves without cleaning up.
@@ -101,4 +151,25 @@ fn resources(members: &Members<'_>) -> anyhow::Result<[f64; 4]> {
         }
     }
     Ok([heap, descriptors, threads, files])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn failures(descriptors: [f64; 8]) -> Vec<String> {
+        let samples = descriptors.map(|descriptors| [100.0, descriptors, 60.0, 40.0, 12.0]);
+        let mut failures = Vec::new();
+        judge(&samples, &mut Vec::new(), &mut failures);
+        failures
+    }
+
+    #[test]
+    fn only_growth_in_the_second_half_fails() {
+        assert_eq!(failures([50.0, 100.0, 150.0, 200.0, 200.0, 201.0, 199.0, 202.0]), [""; 0]);
+        assert_eq!(
+            failures([100.0, 110.0, 120.0, 130.0, 140.0, 150.0, 160.0, 170.0]),
+            ["scenario soak: descriptors grew from 145 to 165"]
+        );
+    }
 }
