@@ -16,6 +16,7 @@
 //! **Source**: etcd `server/storage/wal/file_pipeline.go` for the file names and locks.
 
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use env::{DIRECT_BLOCK_LEN, Disk, File, LockKind, OpenMode};
@@ -55,6 +56,8 @@ pub(crate) struct Space {
     dir: PathBuf,
     segment_bytes: u64,
     state: Mutex<State>,
+    /// See [`crate::Wal::skip_zeros`].
+    skips_zeros: AtomicBool,
 }
 
 #[derive(Default)]
@@ -103,7 +106,7 @@ impl Preparer {
     pub const INTERVAL_BYTES: u64 = MAX_RESERVE_LEN;
 
     /// Like [`Preparer::step`], but is done once the next segment's file exists and the space that the writer will
-    /// reserve next is filled.
+    /// reserve next is filled. It fills nothing while [`crate::Wal::skip_zeros`] is in effect.
     #[doc(hidden)]
     pub fn step_if_needed(&mut self) -> Result<Prepared, Error> {
         let mut state = self.space.lock();
@@ -117,7 +120,8 @@ impl Preparer {
         });
         drop(state);
 
-        if is_needed { self.step() } else { Ok(Prepared::Done) }
+        let is_skipped = self.space.skips_zeros.load(Ordering::Relaxed);
+        if is_needed && !is_skipped { self.step() } else { Ok(Prepared::Done) }
     }
 
     /// Writes and fsyncs one small chunk of zeros, in the open segment or in the file for the next segment. After an
@@ -206,7 +210,13 @@ fn open_filler(
 
 impl Space {
     pub(crate) fn new(disk: Arc<dyn Disk>, dir: PathBuf, segment_bytes: u64) -> Arc<Self> {
-        Arc::new(Self { disk, dir, segment_bytes, state: Mutex::default() })
+        Arc::new(Self {
+            disk,
+            dir,
+            segment_bytes,
+            state: Mutex::default(),
+            skips_zeros: AtomicBool::new(false),
+        })
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
@@ -245,6 +255,10 @@ impl Space {
         reserved
     }
 
+    pub(crate) fn skip_zeros(&self, skips: bool) {
+        self.skips_zeros.store(skips, Ordering::Relaxed);
+    }
+
     /// Stops the background [`Preparer`] from writing zeros to the open segment.
     pub(crate) fn end_tail(&self) {
         self.lock().tail = None;
@@ -267,7 +281,13 @@ impl Space {
         if !file.try_lock(LockKind::OfdExclusive).context("lock", &path)? {
             return Err(Error::Locked { path });
         }
-        file.allocate(self.segment_bytes).context("preallocate", &path)?;
+
+        if let Err(error) = file.allocate(self.segment_bytes) {
+            // A failed attempt keeps the blocks that it got, which were the last free ones.
+            let _ = self.disk.remove_file(&path);
+            return Err(error).context("preallocate", &path);
+        }
+
         *made += 1;
         Ok(Spare { path, file, filler: None, zeroed: 0 })
     }
@@ -286,19 +306,71 @@ impl Space {
 
 #[cfg(test)]
 mod tests {
-    use env::sim::SimDisk;
+    use env::sim::{Fault, SimDisk};
 
     use super::*;
 
-    #[test]
-    fn zeros_stay_just_ahead_of_the_writer_across_segments() {
-        const SEGMENT_BYTES: u64 = 34_000_000;
+    const SEGMENT_BYTES: u64 = 34_000_000;
+
+    fn new_space() -> (Arc<SimDisk>, Arc<Space>, Preparer) {
         let disk = Arc::new(SimDisk::new());
         disk.create_dir_all("wal".as_ref(), 0o700).unwrap();
-        let space = Space::new(disk, "wal".into(), SEGMENT_BYTES);
-        let mut preparer = Preparer::new(space.clone());
-        let first = space.take_spare().unwrap();
-        let mut reserved = space.set_tail(first.path.clone(), 1, Some(first));
+        let space = Space::new(disk.clone(), "wal".into(), SEGMENT_BYTES);
+        (disk, space.clone(), Preparer::new(space))
+    }
+
+    /// Returns the end of the writer's reservation.
+    fn start_segment(space: &Space) -> u64 {
+        space.end_tail();
+        let spare = space.take_spare().unwrap();
+        space.set_tail(spare.path.clone(), 1, Some(spare))
+    }
+
+    #[test]
+    fn a_full_disk_gets_one_attempt_per_segment_and_keeps_no_partial_file() {
+        let (disk, space, mut preparer) = new_space();
+        let mut reserved = start_segment(&space);
+
+        // Creating the file succeeds, and preallocating it fails.
+        disk.fail_after(disk.operations() + 2, Fault::DiskFull);
+        let error = preparer.step_if_needed().unwrap_err();
+        assert!(matches!(error, Error::Io { action: "preallocate", .. }), "{error}");
+        assert!(disk.open("wal/1.tmp".as_ref(), OpenMode::ReadWrite).is_err());
+
+        let operations = disk.operations();
+        for _ in 0..3 {
+            reserved = space.reserve(reserved + 1);
+            assert_eq!(preparer.step_if_needed().unwrap(), Prepared::Done);
+        }
+        assert_eq!(disk.operations(), operations, "the preparer tried again");
+
+        disk.clear_fault();
+        start_segment(&space);
+        assert_eq!(preparer.step_if_needed().unwrap(), Prepared::More);
+        assert!(space.lock().spare.is_some());
+    }
+
+    #[test]
+    fn skipping_zeros_ends_a_fill_in_progress_but_still_creates_the_next_segment() {
+        let (_disk, space, mut preparer) = new_space();
+        start_segment(&space);
+        assert_eq!(preparer.step_if_needed().unwrap(), Prepared::More);
+
+        space.skip_zeros(true);
+        assert_eq!(preparer.step_if_needed().unwrap(), Prepared::Done);
+        start_segment(&space);
+        assert_eq!(preparer.step_if_needed().unwrap(), Prepared::Done);
+        assert!(space.lock().spare.is_some());
+        assert_eq!(space.lock().tail.as_ref().unwrap().zeroed, 0);
+
+        space.skip_zeros(false);
+        assert_eq!(preparer.step_if_needed().unwrap(), Prepared::More);
+    }
+
+    #[test]
+    fn zeros_stay_just_ahead_of_the_writer_across_segments() {
+        let (_disk, space, mut preparer) = new_space();
+        let mut reserved = start_segment(&space);
 
         while reserved < SEGMENT_BYTES {
             while preparer.step_if_needed().unwrap() == Prepared::More {}

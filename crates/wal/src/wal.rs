@@ -420,6 +420,13 @@ impl Wal {
         Preparer::new(self.space.clone())
     }
 
+    /// Sets whether [`Preparer::step_if_needed`] leaves out the zeros, because they cost more than they save under the
+    /// current load.
+    #[doc(hidden)]
+    pub fn skip_zeros(&self, skips: bool) {
+        self.space.skip_zeros(skips);
+    }
+
     /// Returns a worker that verifies the segments on another thread.
     pub fn scrubber(&self) -> Scrubber {
         Scrubber::new(self.disk.clone(), self.dir.clone(), self.written.clone())

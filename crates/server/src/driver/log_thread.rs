@@ -9,7 +9,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use backend::Backend;
-use crossbeam_channel::{Receiver as Requests, RecvTimeoutError, bounded};
+use crossbeam_channel::{Receiver as Requests, TryRecvError, bounded};
 use member::Persist;
 use member::log::{Round, Step, WalPlanner};
 use parking_lot::Mutex;
@@ -31,6 +31,8 @@ const PREPARE_PAUSE: Duration = Duration::from_millis(32);
 /// than the zeros would, and many clients share its delay.
 const LARGE_BATCH_BYTES: u64 = 16 << 10;
 const LARGE_BATCH_ENTRIES: usize = 8;
+/// Nor are zeros written for batches of this size, even from one client. The zeros could not keep ahead of them.
+const HUGE_BATCH_BYTES: u64 = 256 << 10;
 /// An fsync that takes longer than this is logged.
 const SLOW_SYNC: Duration = Duration::from_secs(1);
 /// If the last fsync took longer than this, a commit index gets no fsync of its own, which would delay the next write.
@@ -92,7 +94,11 @@ impl LogWriter {
         self.metrics.wal_written(appended.bytes);
 
         let is_due = self.wal.position().1 % Preparer::INTERVAL_BYTES < appended.bytes;
-        let is_large = appended.bytes > LARGE_BATCH_BYTES && persist.entries.len() > LARGE_BATCH_ENTRIES;
+        let is_shared = appended.bytes > LARGE_BATCH_BYTES && persist.entries.len() > LARGE_BATCH_ENTRIES;
+        let is_large = is_shared || appended.bytes >= HUGE_BATCH_BYTES;
+        if !persist.entries.is_empty() {
+            self.wal.skip_zeros(is_large);
+        }
         if appended.cut.is_some() || (is_due && !is_large) {
             // A full channel means that a request is already pending.
             let _ = self.prepare.try_send(());
@@ -128,10 +134,15 @@ fn prepare_space(mut preparer: Preparer, requests: &Requests<()>) {
     while asked.is_ok() {
         pacer.pause();
         match preparer.step_if_needed() {
-            Ok(Prepared::More) => match requests.recv_timeout(PREPARE_PAUSE) {
-                Err(RecvTimeoutError::Disconnected) => break,
-                Ok(()) | Err(RecvTimeoutError::Timeout) => continue,
-            },
+            Ok(Prepared::More) => {
+                // Further requests must not shorten the pause.
+                let end = Instant::now() + PREPARE_PAUSE;
+                while requests.recv_deadline(end).is_ok() {}
+                if requests.try_recv() == Err(TryRecvError::Disconnected) {
+                    break;
+                }
+                continue;
+            }
             Ok(Prepared::Done) => {}
             Err(error) => log::warn!("failed to preallocate space for the WAL", "error" => error.to_string()),
         }
