@@ -316,6 +316,11 @@ impl Bench<'_> {
     fn scenario(&self, scenario: Scenario, results: &mut Results) -> anyhow::Result<()> {
         let name = scenario.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default();
         if let Some(reason) = scenario.obstacle(self.plan) {
+            // These run only on request, so a skipped one must not look like a success.
+            ensure!(
+                !scenario.has_volumes() && !scenario.has_large_store(),
+                "cannot run the scenario {name}: {reason}"
+            );
             eprintln!("skipped the scenario {name}: {reason}");
             return Ok(());
         }

@@ -4,8 +4,9 @@ use std::fs;
 use std::path::Path;
 use std::time::{Duration, Instant, SystemTime};
 
-use anyhow::ensure;
+use anyhow::{Context, ensure};
 use proto::{etcdserverpb as pb, retcdpb};
+use tokio::time::{sleep, timeout};
 
 use super::members::Members;
 use super::volume::Volume;
@@ -20,6 +21,7 @@ const CYCLES: u32 = 24;
 const REQUESTS_PER_SECOND: f64 = 200.0;
 const VISIT_INTERVAL: Duration = Duration::from_millis(200);
 const LEASE_SECONDS: i64 = 10;
+const EVENT_TIMEOUT: Duration = Duration::from_secs(5);
 /// How far the archive may be behind the cluster at the end of a cycle.
 const MAX_BACKUP_LAG: Duration = Duration::from_secs(60);
 
@@ -36,7 +38,7 @@ const FIGURES: [Figure; 5] = [
     Figure { name: "descriptors", max_growth: 1.05 },
     Figure { name: "threads", max_growth: 1.1 },
     Figure { name: "files", max_growth: 1.1 },
-    Figure { name: "update p99, ms", max_growth: 1.5 },
+    Figure { name: "update p99, ms", max_growth: 1.25 },
 ];
 
 type Sample = [f64; FIGURES.len()];
@@ -111,6 +113,7 @@ async fn check_backup(members: &Members<'_>) -> anyhow::Result<()> {
         let status: retcdpb::BackupStatusResponse =
             channel.call(&method, &retcdpb::BackupStatusRequest {}).await?;
         ensure!(status.errors.is_empty(), "the backup fails: {}", status.errors.join("; "));
+        ensure!(status.last_full > 0, "the archive has no full backup");
 
         let stored_until = SystemTime::UNIX_EPOCH + Duration::from_millis(status.stored_until);
         let lag = stored_until.elapsed().unwrap_or_default();
@@ -129,9 +132,13 @@ async fn churn(members: &Members<'_>, end: Instant) -> anyhow::Result<()> {
 
         let mut watch =
             client.watch(pb::WatchCreateRequest { key: put.key.clone(), ..Default::default() }).await?;
-        client.call::<pb::PutResponse>("KV/Put", &put).await?;
-        ensure!(watch.next().await?.events.len() == 1, "a watch missed its event");
-        tokio::time::sleep(VISIT_INTERVAL).await;
+        let written = client.call::<pb::PutResponse>("KV/Put", &put).await?.header.unwrap_or_default();
+
+        let response = timeout(EVENT_TIMEOUT, watch.next()).await.context("a watch got no event")??;
+        let revisions: Vec<_> =
+            response.events.iter().flat_map(|event| &event.kv).map(|kv| kv.mod_revision).collect();
+        ensure!(revisions == [written.revision], "a watch missed its event");
+        sleep(VISIT_INTERVAL).await;
     }
     Ok(())
 }
