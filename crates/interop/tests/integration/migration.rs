@@ -179,12 +179,20 @@ impl Move {
     }
 
     fn ask(&self, helper: usize, what: &str, command: &[&str]) -> anyhow::Result<()> {
+        // An attempt that times out may still take effect. The next one then gets this error.
+        let already_done = match command[1] {
+            "add" => "Peer URLs already exists",
+            "promote" => "can only promote a learner member",
+            "remove" => "member not found",
+            other => unreachable!("`member {other}` is no step of a replacement"),
+        };
+
         let mut last = String::new();
         let asked = eventually(what, || {
+            let is_repeated = !last.is_empty();
             let ran = ctl(&self.cluster.members[helper]).run(command)?;
             last = ran.messages();
-            // An earlier attempt may have succeeded although its response was lost.
-            Ok(ran.code == 0 || last.contains("can only promote a learner member"))
+            Ok(ran.code == 0 || (is_repeated && last.contains(already_done)))
         });
         asked.with_context(|| format!("n{helper}: {last}"))
     }
