@@ -91,9 +91,7 @@ impl Cluster {
         let mut member = Member::prepare(program, args, &self.place(number))?;
         let peer_url = format!("--peer-urls=http://{}", member.peer_authority());
         let name = format!("n{number}");
-        let command = [&["member", "add", &name, &peer_url], kind].concat();
-        // Membership changes are rejected until the members have been connected for five seconds.
-        eventually("the member is added", || Ok(ctl(&self.members[0]).run(&command)?.code == 0))?;
+        ctl(&self.members[0]).change_membership(&[&["add", &name, &peer_url], kind].concat())?;
         self.initial = format!("{},{}", self.initial, entry(number, &member));
         member.add_args(&["--name", &name, "--initial-cluster", &self.initial]);
         member.add_args(&["--initial-cluster-state", "existing"]);

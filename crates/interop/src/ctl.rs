@@ -7,6 +7,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
 
+use crate::cluster::eventually;
+
 /// The maximum run time of a command.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -131,6 +133,28 @@ impl Ctl {
     /// Runs a command with empty standard input.
     pub fn run(&self, args: &[&str]) -> anyhow::Result<Ran> {
         self.run_with(args, &[], b"")
+    }
+
+    /// Repeats `member add`, `member promote` or `member remove` until it has taken effect. `args` follow `member`.
+    ///
+    /// A cluster refuses such changes until its members have been connected for five seconds.
+    pub fn change_membership(&self, args: &[&str]) -> anyhow::Result<()> {
+        // An attempt that times out may still take effect. The next one then gets this error.
+        let already_done = match args[0] {
+            "add" => "Peer URLs already exists",
+            "promote" => "can only promote a learner member",
+            "remove" => "member not found",
+            other => unreachable!("`member {other}` does not change the membership"),
+        };
+
+        let command = [&["member"], args].concat();
+        let mut messages = String::new();
+        let outcome = eventually("the membership has changed", || {
+            let ran = self.run(&command)?;
+            messages = ran.messages();
+            Ok(ran.code == 0 || messages.contains(already_done))
+        });
+        outcome.with_context(|| format!("{command:?} on {}: {messages}", self.endpoint))
     }
 
     /// Runs a command with environment variables and standard input.

@@ -377,7 +377,7 @@ mod starting_over {
         let mut newcomer = Member::prepare(&subject(), &[], &cluster.place(7))?;
         let first = ctl(&cluster.members[leader]);
         let url = format!("--peer-urls=http://{}", newcomer.peer_authority());
-        eventually("a member is added", || Ok(first.run(&["member", "add", "n7", &url])?.code == 0))?;
+        first.change_membership(&["add", "n7", &url])?;
         let both = format!("{},{}", entry(leader, &cluster.members[leader]), entry(7, &newcomer));
         newcomer.add_args(&[
             "--name",
@@ -480,7 +480,7 @@ mod bootstrap {
         let id = id_of(&cluster.members[2])?;
         cluster.members[2].stop()?;
         let first = ctl(&cluster.members[0]);
-        eventually("the member is removed", || Ok(first.run(&["member", "remove", &id])?.code == 0))?;
+        first.change_membership(&["remove", &id])?;
         cluster.members[2].spawn()?;
         let ended = cluster.members[2].wait_end(WAIT_TIMEOUT)?;
         ensure!(ended.success(), "it ended with {ended}");
@@ -521,7 +521,7 @@ mod members {
         let leader = cluster.leader()?;
         let id = id_of(&cluster.members[leader])?;
         let other = ctl(&cluster.members[(leader + 1) % 3]);
-        eventually("the leader is removed", || Ok(other.run(&["member", "remove", &id])?.code == 0))?;
+        other.change_membership(&["remove", &id])?;
         let ended = cluster.members[leader].wait_end(WAIT_TIMEOUT)?;
         ensure!(ended.success(), "a member that was removed ended with {ended}");
         let log = log_of(&cluster.members[leader])?;
@@ -571,13 +571,12 @@ mod members {
                     .contains("peer became inactive (message send to peer failed)"))
             })?;
             let url = format!("--peer-urls=http://127.0.0.1:{}", free_port()?);
-            let add = || first.run(&["member", "add", "n3", &url]);
             if strict {
-                let refused = add()?.messages();
+                let refused = first.run(&["member", "add", "n3", &url])?.messages();
                 ensure!(refused.contains("etcdserver: unhealthy cluster"), "{refused}");
             } else {
                 // The killed member may have been the leader.
-                eventually("the member is added", || Ok(add()?.code == 0))?;
+                first.change_membership(&["add", "n3", &url])?;
             }
         }
         Ok(())

@@ -85,13 +85,13 @@ fn a_learner_joins_is_promoted_leads_and_is_removed() -> anyhow::Result<()> {
     let refused = ctl(&cluster.members[learner]).run(&["put", "a", "b"])?;
     ensure!(refused.messages().contains("rpc not supported for learner"), "{}", refused.messages());
     let id = format!("{:x}", status(&cluster.members[learner])?.header.context("a header")?.member_id);
-    eventually("the learner is promoted", || Ok(first.run(&["member", "promote", &id])?.code == 0))?;
+    first.change_membership(&["promote", &id])?;
     cluster.members[learner].wait_serving()?;
     cluster.put_and_get_anywhere("two")?;
     cluster.move_leader(learner)?;
     cluster.put_and_get_anywhere("led by the newcomer")?;
     // A removed leader transfers leadership, logs its removal, and exits with status 0.
-    eventually("the member is removed", || Ok(first.run(&["member", "remove", &id])?.code == 0))?;
+    first.change_membership(&["remove", &id])?;
     let ended = cluster.members[learner].wait_end(WAIT_TIMEOUT)?;
     ensure!(ended.success(), "a member that was removed ended with {ended}");
     eventually("the other goes on", || Ok(first.run(&["put", "alone", "again"])?.code == 0))

@@ -659,9 +659,7 @@ fn the_only_voter_does_not_wait_for_learners() -> anyhow::Result<()> {
         let port = std::net::TcpListener::bind("127.0.0.1:0")?;
         let url = format!("--peer-urls=http://{}", port.local_addr()?);
         imitate_new_learner(port, ids.cluster_id, ids.member_id);
-        eventually("it is added", || {
-            Ok(ctl(&voter).run(&["member", "add", "new", "--learner", &url])?.code == 0)
-        })?;
+        ctl(&voter).change_membership(&["add", "new", "--learner", &url])?;
     }
     voter.stop()?;
     voter.run()?;

@@ -128,10 +128,8 @@ impl Move {
         let (name, peer_url) = (format!("n{new}"), format!("--peer-urls=http://{}", member.peer_authority()));
         // Send all requests to a member that stays, whether it is leader or follower, retcd or upstream.
         let helper = (0..new).rfind(|number| *number != old && self.cluster.members[*number].pid().is_some());
-        let helper = helper.context("another member")?;
-        let add = ["member", "add", &name, &peer_url, "--learner"];
-        // A membership change is refused until the members have been connected for five seconds.
-        self.ask(helper, "the learner is added", &add)?;
+        let helper = ctl(&self.cluster.members[helper.context("another member")?]);
+        helper.change_membership(&["add", &name, &peer_url, "--learner"])?;
         // The new member may contact any peer, so all of them must know it. A linearizable member list ensures that.
         for member in self.running() {
             members_without_alarm(&member.authority())?;
@@ -149,13 +147,13 @@ impl Move {
         })?;
         let id = member_id(&member)?;
         self.cluster.members.push(member);
-        self.ask(helper, "the learner is promoted", &["member", "promote", &id])?;
+        helper.change_membership(&["promote", &id])?;
         self.cluster.members[new].wait_serving()?;
         let old_id = member_id(&self.cluster.members[old])?;
         let stay = |number: &usize| *number != old && self.cluster.members[*number].pid().is_some();
         let authority = |number: usize| self.cluster.members[number].authority();
         self.traffic.set_members((0..=new).filter(stay).map(authority).collect());
-        self.ask(helper, "the old member is removed", &["member", "remove", &old_id])?;
+        helper.change_membership(&["remove", &old_id])?;
         self.cluster.members[old].wait_end(WAIT_TIMEOUT)?;
         self.arrive(format!("{what}, n{old}{} for n{new}", if led { " (leader)" } else { "" }), begin)
     }
@@ -176,25 +174,6 @@ impl Move {
             Ok(log.matches("applied snapshot").count())
         };
         numbers.iter().map(count).sum()
-    }
-
-    fn ask(&self, helper: usize, what: &str, command: &[&str]) -> anyhow::Result<()> {
-        // An attempt that times out may still take effect. The next one then gets this error.
-        let already_done = match command[1] {
-            "add" => "Peer URLs already exists",
-            "promote" => "can only promote a learner member",
-            "remove" => "member not found",
-            other => unreachable!("`member {other}` is no step of a replacement"),
-        };
-
-        let mut last = String::new();
-        let asked = eventually(what, || {
-            let is_repeated = !last.is_empty();
-            let ran = ctl(&self.cluster.members[helper]).run(command)?;
-            last = ran.messages();
-            Ok(ran.code == 0 || (is_repeated && last.contains(already_done)))
-        });
-        asked.with_context(|| format!("n{helper}: {last}"))
     }
 
     /// Checks all invariants after a member has been migrated.

@@ -71,10 +71,7 @@ fn a_first_member_that_was_reverted_to_when_it_had_a_learner_does_not_take_over(
     cluster.members[0].run()?;
 
     let id = format!("{:x}", learner.context("a header")?.member_id);
-    eventually(
-        "it is promoted",
-        || Ok(ctl(&cluster.members[0]).run(&["member", "promote", &id])?.code == 0),
-    )?;
+    ctl(&cluster.members[0]).change_membership(&["promote", &id])?;
     cluster.join(&subject(), &[], &flags)?;
     cluster.members[2].wait_serving()?;
     cluster.move_leader(2)?;

@@ -52,7 +52,7 @@ fn catches_up_with_one_snapshot(program: &Program) -> anyhow::Result<()> {
 
     // Only a voter computes a hash.
     let id = format!("{:x}", status(&learner)?.header.unwrap_or_default().member_id);
-    eventually("the learner is promoted", || Ok(ctl(leader).run(&["member", "promote", &id])?.code == 0))?;
+    ctl(leader).change_membership(&["promote", &id])?;
     cluster.members.push(learner);
     cluster.settle()
 }
