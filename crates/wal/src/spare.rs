@@ -11,7 +11,7 @@
 //! - Zeros are only written over bytes that are already zero, so a crash at any point leaves the same WAL.
 //! - The preparer fsyncs through its own file handle, so that the WAL's handle still reports any writeback error that
 //!   affects its records.
-//! - A leftover spare file is truncated before use, so its contents do not matter.
+//! - A leftover spare file is removed at the start, or truncated before use, so its contents do not matter.
 //!
 //! **Source**: etcd `server/storage/wal/file_pipeline.go` for the file names and locks.
 
@@ -32,6 +32,17 @@ const MAX_STEP_LEN: u64 = 256 << 10;
 const MAX_RESERVE_LEN: u64 = 1 << 20;
 /// The space that the writer adds to its reservation at a time.
 const NEXT_RESERVATION_LEN: u64 = 2 * MAX_RESERVE_LEN;
+/// The spare files take these names in turn.
+const SPARE_NAMES: [&str; 2] = ["0.tmp", "1.tmp"];
+
+/// Frees the space of the spare files that an earlier process has left in `dir`. On a nearly full disk, the next segment
+/// needs it. The caller must hold the lock of the last segment.
+pub(crate) fn remove_leftovers(disk: &dyn Disk, dir: &Path) {
+    for name in SPARE_NAMES {
+        // Usually at most one exists. The WAL works even if it stays.
+        let _ = disk.remove_file(&dir.join(name));
+    }
+}
 
 /// Whether a [`Preparer`] has more work to do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -276,7 +287,7 @@ impl Space {
     }
 
     fn make_spare(&self, made: &mut u64) -> Result<Spare, Error> {
-        let path = self.dir.join(format!("{}.tmp", *made % 2));
+        let path = self.dir.join(SPARE_NAMES[*made as usize % SPARE_NAMES.len()]);
         let file = self.disk.open(&path, OpenMode::Truncate(0o600)).context("create", &path)?;
         if !file.try_lock(LockKind::OfdExclusive).context("lock", &path)? {
             return Err(Error::Locked { path });

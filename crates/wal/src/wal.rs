@@ -30,7 +30,7 @@ use crate::repair;
 use crate::replay::{Replay, Replayed};
 use crate::scrub::{Scrubber, WrittenEnd};
 use crate::segment::{SegmentName, exists, path_of, select};
-use crate::spare::{Preparer, Space};
+use crate::spare::{self, Preparer, Space};
 
 /// The size at which the WAL starts a new segment. It is 64,000,000 bytes, as in etcd.
 pub const SEGMENT_BYTES: u64 = 64_000_000;
@@ -279,6 +279,7 @@ impl Wal {
             return Err(Error::NoSegments { dir });
         };
 
+        spare::remove_leftovers(&*disk, &dir);
         let copy = is_torn.then(|| repair::keep_copy(&*disk, &*tail.file, &tail.path)).transpose()?;
         repair::zero_to_end(&*tail.file, &tail.path, offset, options.segment_bytes)?;
         let blocks = tail.blocks(offset)?;

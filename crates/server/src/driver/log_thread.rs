@@ -9,7 +9,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use backend::Backend;
-use crossbeam_channel::{Receiver as Requests, TryRecvError, bounded};
+use crossbeam_channel::{Receiver as Requests, bounded};
 use member::Persist;
 use member::log::{Round, Step, WalPlanner};
 use parking_lot::Mutex;
@@ -134,19 +134,21 @@ fn prepare_space(mut preparer: Preparer, requests: &Requests<()>) {
     while asked.is_ok() {
         pacer.pause();
         match preparer.step_if_needed() {
-            Ok(Prepared::More) => {
-                // Further requests must not shorten the pause.
-                let end = Instant::now() + PREPARE_PAUSE;
-                while requests.recv_deadline(end).is_ok() {}
-                if requests.try_recv() == Err(TryRecvError::Disconnected) {
-                    break;
-                }
-                continue;
-            }
+            Ok(Prepared::More) if pause_until(Instant::now() + PREPARE_PAUSE, requests) => continue,
+            Ok(Prepared::More) => break,
             Ok(Prepared::Done) => {}
             Err(error) => log::warn!("failed to preallocate space for the WAL", "error" => error.to_string()),
         }
         asked = requests.recv();
+    }
+}
+
+/// Waits until `end`, whatever requests arrive. Returns `false` at once if the writer is dropped.
+fn pause_until(end: Instant, requests: &Requests<()>) -> bool {
+    loop {
+        if let Err(error) = requests.recv_deadline(end) {
+            return error.is_timeout();
+        }
     }
 }
 
@@ -333,6 +335,46 @@ mod tests {
     fn on_a_slow_disk_the_last_commit_index_is_written_without_an_fsync() {
         assert_eq!(commit_index_after_crash(Duration::from_secs(1), Survival::Everything), 1);
         assert_eq!(commit_index_after_crash(Duration::from_secs(1), Survival::Nothing), 0);
+    }
+
+    #[test]
+    fn only_the_end_of_the_writer_shortens_the_pause() {
+        let (prepare, requests) = bounded(1);
+        prepare.send(()).unwrap();
+        let end = Instant::now() + PREPARE_PAUSE;
+        assert!(pause_until(end, &requests));
+        assert!(Instant::now() >= end);
+
+        drop(prepare);
+        assert!(!pause_until(Instant::now() + TIMEOUT, &requests));
+    }
+
+    #[test]
+    fn no_zeros_follow_a_shared_or_huge_batch() {
+        for (count, len, expected) in [
+            (9, 1 << 10, Prepared::More),
+            (8, 4 << 10, Prepared::More),
+            (9, 2 << 10, Prepared::Done),
+            (1, 255 << 10, Prepared::More),
+            (1, 256 << 10, Prepared::Done),
+        ] {
+            let clock = SteppingClock { step: Duration::ZERO, readings: AtomicU32::new(0) };
+            let (common, _work) = Common::new(Arc::new(SimDisk::new()), Arc::new(clock), MemberId(1));
+            let options = wal::Options { segment_bytes: 1 << 20, no_sync: false };
+            let wal = Wal::create(common.disk.clone(), Path::new("wal"), b"", options).unwrap();
+            let mut preparer = wal.preparer();
+            let mut log = LogWriter { wal, prepare: bounded(1).0, metrics: common.metrics.clone() };
+
+            let entry = |index| Entry { index, term: 1, data: vec![1u8; len].into(), ..Entry::default() };
+            let batch: Vec<_> = (1..=count).map(entry).collect();
+            // A write of only the commit index must not change the decision.
+            for (number, entries, commit) in [(1, batch, 0), (2, Vec::new(), count)] {
+                let hard_state = Some(HardState { term: 1, vote: 0, commit });
+                log.persist(&Persist { number, entries, hard_state, snapshot: None }).unwrap();
+            }
+
+            assert_eq!(preparer.step_if_needed().unwrap(), expected, "{count} entries of {len} bytes");
+        }
     }
 
     fn commit_index_after_crash(sync_time: Duration, survival: Survival) -> u64 {

@@ -193,6 +193,21 @@ fn a_closed_log_leaves_no_spare_and_can_be_created_only_once() {
 }
 
 #[test]
+fn opening_a_log_frees_the_spare_files_of_an_earlier_process() {
+    let (disk, log) = long_log();
+    drop(log);
+    let spares = ["0.tmp", "1.tmp"].map(|name| Path::new(DIR).join(name));
+    for spare in &spares {
+        disk.open(spare, OpenMode::Truncate(0o600)).unwrap();
+    }
+
+    Wal::open(disk.clone(), Path::new(DIR), START, SMALL).unwrap();
+    for spare in &spares {
+        assert!(disk.open(spare, OpenMode::Read).is_err(), "{}", spare.display());
+    }
+}
+
+#[test]
 fn a_missing_segment_and_a_foreign_lock_are_reported() {
     let (disk, log) = long_log();
     drop(log);
