@@ -38,6 +38,8 @@ pub struct Event {
     /// The length of the record that this event replaced or deleted. It is 0 if the key did not exist, and in events
     /// that were rebuilt from history.
     pub previous_len: u32,
+    /// The revision of the key's record before this transaction, if it is known without the index.
+    pub(crate) previous: Option<Revision>,
     wire: OnceLock<Bytes>,
     wire_with_previous: OnceLock<Bytes>,
 }
@@ -63,12 +65,23 @@ impl Event {
 
     fn new(kind: EventKind, revision: Revision, key: Bytes, record: Bytes, created: bool) -> Self {
         let (wire, wire_with_previous) = (OnceLock::new(), OnceLock::new());
-        Self { kind, revision, key, record, created, previous_len: 0, wire, wire_with_previous }
+        Self {
+            kind,
+            revision,
+            key,
+            record,
+            created,
+            previous_len: 0,
+            previous: None,
+            wire,
+            wire_with_previous,
+        }
     }
 
-    /// Records the length of the key's previous record.
+    /// Records the length and the revision of the key's previous record.
     pub(crate) fn replacing(mut self, previous: Option<Stamp>) -> Self {
         self.previous_len = previous.map_or(0, |stamp| stamp.record_len() as u32);
+        self.previous = previous.map(Stamp::revision).filter(|previous| previous.main < self.revision.main);
         self
     }
 

@@ -168,7 +168,7 @@ fn append(
     prev_kv: bool,
 ) -> Result<(), HistoryError> {
     let previous = match prev_kv && !event.created {
-        true => history.try_record_at(&event.key, event.revision.main - 1)?,
+        true => history.previous_record(event)?,
         false => None,
     };
     let field_len = |bytes: &Bytes| 1 + varint_len(bytes.len() as u64) + bytes.len();

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use types::RecordKey;
 
 use crate::event::{Event, RevisionEvents};
+use crate::record;
 use crate::store::{ReadError, Store};
 
 /// The reason why history cannot be read.
@@ -96,6 +97,12 @@ pub trait History: Send + Sync + 'static {
         Ok(self.record_at(key, revision))
     }
 
+    /// Returns the encoded `KeyValue` that the key of `event` had before the event's transaction.
+    #[doc(hidden)]
+    fn previous_record(&self, event: &Event) -> Result<Option<Bytes>, HistoryError> {
+        self.try_record_at(&event.key, event.revision.main - 1)
+    }
+
     /// Returns the length of [`History::record_at`], or 0 if there is no record.
     #[doc(hidden)]
     fn record_len_at(&self, key: &[u8], revision: i64) -> usize {
@@ -167,6 +174,20 @@ impl History for Store {
         }
     }
 
+    /// A live event names its previous record, so its delivery does not compete with writes and compactions for the
+    /// index's lock. The index decides if that record is gone or unreadable, or if the database has been replaced.
+    fn previous_record(&self, event: &Event) -> Result<Option<Bytes>, HistoryError> {
+        let view = self.backend.view();
+        let named = event.previous.and_then(|revision| view.record(RecordKey::put(revision)).ok()?);
+
+        match named {
+            Some(named) if record::key_of(&named).is_ok_and(|key| key == event.key) => {
+                Ok(Some(named.into_bytes()))
+            }
+            _ => self.try_record_at(&event.key, event.revision.main - 1),
+        }
+    }
+
     fn record_len_at(&self, key: &[u8], revision: i64) -> usize {
         self.key_size(key, revision).map_or(0, |size| size.record_len as usize)
     }
@@ -176,11 +197,10 @@ impl History for Store {
     }
 
     fn load_previous(&self, events: &[&Event]) {
-        let state = self.state.read();
-        let previous = events.iter().filter_map(|event| state.index.get(&event.key, event.revision.main - 1));
-        let keys: Vec<_> = previous.map(|found| RecordKey::put(found.modified)).collect();
+        let look_up = |event: &Event| self.state.read().index.get(&event.key, event.revision.main - 1);
+        let previous = |event: &&Event| event.previous.or_else(|| Some(look_up(event)?.modified));
+        let keys: Vec<_> = events.iter().filter_map(previous).map(RecordKey::put).collect();
         let view = self.backend.view();
-        drop(state);
 
         // The read that needs a value meets any error again.
         let _ = view.reader().and_then(|reader| reader.lend(&keys));
@@ -207,5 +227,82 @@ impl History for Echo {
 
     fn record_at(&self, key: &[u8], revision: i64) -> Option<Bytes> {
         Some(format!("{} at {revision}", String::from_utf8_lossy(key)).into())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use backend::{Backend, WriteSet};
+    use env::sim::SimDisk;
+    use types::{KeyRange, LeaseId};
+
+    use super::*;
+
+    fn open() -> Store {
+        let backend = Backend::open(Arc::new(SimDisk::new()), "db".as_ref(), backend::Options::default());
+        Store::open(backend.unwrap()).unwrap().0
+    }
+
+    /// Writes the values to `key` in one transaction. `None` deletes the key.
+    fn write(store: &Store, key: &'static str, values: &[Option<&'static str>]) -> Arc<RevisionEvents> {
+        let mut txn = store.write();
+        for value in values {
+            match value {
+                Some(value) => _ = txn.put(key.into(), (*value).into(), LeaseId(0)).unwrap(),
+                None => _ = txn.delete_range(&KeyRange::Single(key.into())).unwrap(),
+            }
+        }
+        txn.commit(WriteSet::default()).events.unwrap()
+    }
+
+    fn previous_value(store: &Store, event: &Event) -> Option<Vec<u8>> {
+        let previous = store.previous_record(event).unwrap();
+        previous.map(|bytes| record::parse(&bytes).unwrap().value.to_vec())
+    }
+
+    #[test]
+    fn the_previous_record_of_a_live_event_is_read_while_the_index_is_locked() {
+        let store = open();
+        write(&store, "key", &[Some("first")]);
+        let put = write(&store, "key", &[Some("second")]);
+        let delete = write(&store, "key", &[None]);
+
+        let _index = store.state.write();
+        store.load_previous(&[&put.events[0], &delete.events[0]]);
+        assert_eq!(previous_value(&store, &put.events[0]).unwrap(), b"first");
+        assert_eq!(previous_value(&store, &delete.events[0]).unwrap(), b"second");
+    }
+
+    #[test]
+    fn the_previous_record_is_from_before_the_transaction() {
+        let store = open();
+        write(&store, "key", &[Some("before")]);
+        let revision = write(&store, "key", &[Some("first"), Some("second"), None]);
+
+        assert_eq!(revision.events.len(), 3);
+        for event in &revision.events {
+            assert_eq!(previous_value(&store, event).unwrap(), b"before");
+        }
+    }
+
+    #[test]
+    fn an_event_has_no_previous_record_once_a_compaction_has_deleted_it() {
+        let store = open();
+        write(&store, "key", &[Some("first")]);
+        let put = write(&store, "key", &[Some("second")]);
+
+        let mut job = store.compact(put.main).unwrap().job;
+        while !store.compaction_step(&mut job).unwrap().finished {}
+        assert_eq!(previous_value(&store, &put.events[0]), None);
+    }
+
+    #[test]
+    fn a_replaced_database_does_not_supply_the_record_of_another_key() {
+        let (old, new) = (open(), open());
+        write(&old, "key", &[Some("first")]);
+        let put = write(&old, "key", &[Some("second")]);
+        write(&new, "other", &[Some("secret")]);
+
+        assert_eq!(previous_value(&new, &put.events[0]), None);
     }
 }

@@ -208,7 +208,7 @@ impl Default for Options {
         Self {
             // The queue must hold all responses that the worker produces for a stream in one step on a busy member. If
             // it filled up, the stream's watchers would have to read the events from history, which is more expensive.
-            queue_responses: 1024,
+            queue_responses: worker::RUN_LENGTH,
             queue_bytes: 4 << 20,
             inbox_revisions: 16_384,
             inbox_bytes: 64 << 20,

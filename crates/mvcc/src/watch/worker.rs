@@ -26,7 +26,7 @@ use crate::event::RevisionEvents;
 
 /// The approximate limit on the work that one step of the worker spends on newly published events. Each event and each
 /// queued response counts as one unit of work.
-const RUN_LENGTH: usize = 4096;
+pub(super) const RUN_LENGTH: usize = 4096;
 
 /// The worker counts as lightly loaded if its last delivery woke at most this many streams.
 const FEW_STREAMS: usize = 8;

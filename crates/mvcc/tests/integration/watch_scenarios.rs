@@ -368,6 +368,20 @@ fn progress_notifications() {
 }
 
 #[test]
+fn one_step_does_not_overflow_the_queue_of_a_stream_with_one_watcher() {
+    let mut world = World::new();
+    let stream = world.hub.stream(|| {});
+    stream.create(key("k")).unwrap();
+    world.take(&stream);
+    for _ in 0..3000 {
+        world.put("k", "v");
+    }
+
+    assert!(world.worker.step(world.now).busy, "the burst must exceed one step");
+    assert_eq!(world.hub.stats().slow_watchers, 0);
+}
+
+#[test]
 fn a_slow_stream_costs_nobody_else_and_loses_nothing() {
     let mut world = World::with(Options { queue_responses: 3, ..Options::default() });
     let (slow, quick) = (world.hub.stream(|| {}), world.hub.stream(|| {}));

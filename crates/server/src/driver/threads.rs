@@ -24,7 +24,7 @@ impl Threads {
         Ok(())
     }
 
-    /// Like [`Threads::start`], for a thread on the write path. It asks the scheduler for short time slices.
+    /// Like [`Threads::start`], for a thread that clients wait for. It asks the scheduler for short time slices.
     pub fn start_low_latency(
         &mut self,
         name: &str,

@@ -427,7 +427,7 @@ fn assemble(
     };
     backend.start(intervals, &common, &mut threads)?;
     let watch_thread = watching.clone();
-    threads.start("watch", move || watch_thread.run(), move || watching.close())?;
+    threads.start_low_latency("watch", move || watch_thread.run(), move || watching.close())?;
     scrub::start(&common, options, scrubbed, ended.clone(), &mut threads)?;
     purge::start(&common, options, parts.backend, archived_index, ended, &mut threads)?;
     threads.start("catch-up", catch_up_thread, || {})?;
