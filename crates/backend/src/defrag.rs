@@ -101,6 +101,21 @@ mod tests {
         assert!(after > 0 && after <= before, "{after} of {before}");
     }
 
+    /// Above 16 MiB, the file and its memory map grow at different times.
+    #[test]
+    fn a_growing_file_is_locked_after_every_commit() {
+        let disk = SimDisk::new();
+        let options = Options { lock_memory: true, ..Options::default() };
+        let backend = Backend::open(Arc::new(disk.clone()), Path::new("db"), options).unwrap();
+
+        for key in 0..40_u8 {
+            let changes = vec![Change::put(BucketId::Auth, vec![key], vec![1; 1 << 20])];
+            backend.append(WriteSet { changes, ..WriteSet::default() });
+            backend.commit().unwrap();
+            assert!(disk.locked_bytes() as u64 >= backend.size_bytes(), "after {key} values");
+        }
+    }
+
     #[test]
     fn either_meta_page_leads_to_all_data() {
         for offset in [0, 4096] {

@@ -428,6 +428,7 @@ impl Write<'_> {
         // As in bbolt, a small file grows to the size of its memory map, which doubles each time. A large file grows in
         // steps of `GROWTH_BYTES`.
         let target = needed + page_size;
+        let mut locked = self.writer.file_len;
         if new.high_water > old.meta.high_water && self.writer.file_len < target {
             let len = if map.len() as u64 <= GROWTH_BYTES { map.len() as u64 } else { target + GROWTH_BYTES };
             let len = len.max(needed);
@@ -437,12 +438,18 @@ impl Write<'_> {
                 file.sync_all().map_err(io("sync the extended file"))?;
             }
             self.writer.file_len = len;
-            if self.db.shared.lock_memory {
-                // Unlock the old map first. Otherwise its pages would count twice against the locked memory limit.
-                if !Arc::ptr_eq(&map, &old.map) {
-                    old.map.unlock();
-                }
-                map.lock(len as usize).map_err(|source| Error::LockMemory { bytes: len, source })?;
+        }
+
+        if self.db.shared.lock_memory {
+            // Unlock the old map first. Otherwise its pages would count twice against the locked memory limit.
+            if !Arc::ptr_eq(&map, &old.map) {
+                old.map.unlock();
+                locked = 0;
+            }
+            let bytes = self.writer.file_len;
+            if bytes > locked {
+                let result = map.extend_lock(locked as usize, bytes as usize);
+                result.map_err(|source| Error::LockMemory { bytes, source })?;
             }
         }
         Ok(map)

@@ -170,6 +170,11 @@ pub trait Mapping: Send + Sync {
     /// # Errors
     /// If the system's limit on locked memory would be exceeded.
     fn lock(&self, len: usize) -> io::Result<()>;
+    /// Like [`Mapping::lock`], if the first `locked` bytes are locked already. Its time depends only on the added length.
+    #[doc(hidden)]
+    fn extend_lock(&self, _locked: usize, len: usize) -> io::Result<()> {
+        self.lock(len)
+    }
     /// Undoes [`Mapping::lock`].
     fn unlock(&self);
 }

@@ -234,8 +234,7 @@ impl Mapping for RealMapping {
             return 0;
         }
 
-        // SAFETY: `sysconf` has no preconditions.
-        let page_bytes = unsafe { libc::sysconf(libc::_SC_PAGESIZE) } as usize;
+        let page_bytes = page_bytes();
         let len = self.map.len().saturating_sub(offset).min(64 * block_bytes);
         let mut pages = vec![0_u8; len.div_ceil(page_bytes)];
         let start = self.map.as_ptr().wrapping_add(offset).cast_mut();
@@ -252,9 +251,15 @@ impl Mapping for RealMapping {
     }
 
     fn lock(&self, len: usize) -> io::Result<()> {
-        let len = len.min(self.map.len());
+        self.extend_lock(0, len)
+    }
+
+    fn extend_lock(&self, locked: usize, len: usize) -> io::Result<()> {
+        let end = len.min(self.map.len());
+        let start = locked.min(end);
+        let added = &self.map[start - start % page_bytes()..end];
         // SAFETY: the range is inside the mapping, which lives as long as `self`. Locking does not change its contents.
-        Ok(unsafe { rustix::mm::mlock(self.map.as_ptr().cast_mut().cast(), len) }?)
+        Ok(unsafe { rustix::mm::mlock(added.as_ptr().cast_mut().cast(), added.len()) }?)
     }
 
     fn unlock(&self) {
@@ -262,6 +267,11 @@ impl Mapping for RealMapping {
         // SAFETY: the same as in `lock`.
         let _ = unsafe { rustix::mm::munlock(self.map.as_ptr().cast_mut().cast(), self.map.len()) };
     }
+}
+
+fn page_bytes() -> usize {
+    // SAFETY: `sysconf` has no preconditions.
+    unsafe { libc::sysconf(libc::_SC_PAGESIZE) as usize }
 }
 
 /// The operating system's clock.

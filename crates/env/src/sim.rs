@@ -737,6 +737,11 @@ impl Mapping for SimMapping {
         Ok(())
     }
 
+    fn extend_lock(&self, locked: usize, len: usize) -> io::Result<()> {
+        assert!(locked <= *self.locked.lock(), "a part of the file would stay unlocked");
+        self.lock(len)
+    }
+
     fn unlock(&self) {
         self.disk.state.lock().locked_bytes -= std::mem::take(&mut *self.locked.lock());
     }
