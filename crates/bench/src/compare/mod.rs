@@ -164,6 +164,10 @@ impl Scenario {
             _ => None,
         }
     }
+
+    fn name(self) -> String {
+        self.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default()
+    }
 }
 
 /// The settings of a comparison.
@@ -269,6 +273,13 @@ pub fn median(values: &[f64]) -> Option<f64> {
 /// Runs the comparison, and prints progress to stderr.
 pub fn run(plan: &ComparePlan) -> anyhow::Result<Results> {
     ensure!(plan.rounds > 0, "at least one round is needed");
+    // These run only on request, so a skipped one must not look like a success.
+    for scenario in plan.scenarios.iter().filter(|it| it.has_volumes() || it.has_large_store()) {
+        if let Some(reason) = scenario.obstacle(plan) {
+            bail!("cannot run the scenario {}: {reason}", scenario.name());
+        }
+    }
+
     std::fs::create_dir_all(&plan.dir).with_context(|| format!("cannot create {}", plan.dir.display()))?;
     require_real_disk(&plan.dir)?;
     Cores(vec![1]).pin_this_thread().context("a comparison needs two cores")?;
@@ -314,13 +325,8 @@ fn certificate(dir: &Path) -> anyhow::Result<tls::Settings> {
 
 impl Bench<'_> {
     fn scenario(&self, scenario: Scenario, results: &mut Results) -> anyhow::Result<()> {
-        let name = scenario.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default();
+        let name = scenario.name();
         if let Some(reason) = scenario.obstacle(self.plan) {
-            // These run only on request, so a skipped one must not look like a success.
-            ensure!(
-                !scenario.has_volumes() && !scenario.has_large_store(),
-                "cannot run the scenario {name}: {reason}"
-            );
             eprintln!("skipped the scenario {name}: {reason}");
             return Ok(());
         }

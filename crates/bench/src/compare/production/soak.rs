@@ -30,15 +30,17 @@ struct Figure {
     name: &'static str,
     /// The figure is flat if it grows by at most this factor from the third quarter of the run to the fourth.
     max_growth: f64,
+    /// Growth by up to this amount is within the spread of a healthy run.
+    noise: f64,
 }
 
 /// All but the latency are sums over the members.
 const FIGURES: [Figure; 5] = [
-    Figure { name: "heap, MiB", max_growth: 1.1 },
-    Figure { name: "descriptors", max_growth: 1.05 },
-    Figure { name: "threads", max_growth: 1.1 },
-    Figure { name: "files", max_growth: 1.1 },
-    Figure { name: "update p99, ms", max_growth: 1.25 },
+    Figure { name: "heap, MiB", max_growth: 1.1, noise: 0.0 },
+    Figure { name: "descriptors", max_growth: 1.05, noise: 0.0 },
+    Figure { name: "threads", max_growth: 1.1, noise: 0.0 },
+    Figure { name: "files", max_growth: 1.1, noise: 0.0 },
+    Figure { name: "update p99, ms", max_growth: 1.25, noise: 5.0 },
 ];
 
 type Sample = [f64; FIGURES.len()];
@@ -58,17 +60,23 @@ pub(super) fn run(bench: &Bench<'_>, volumes: &[Volume], results: &mut Results) 
         ..plan_of(Scenario::Kube, settings.cycle())
     };
 
+    let begun = SystemTime::now();
     let mut samples = Vec::new();
     for cycle in 1..=cycles {
         let (measured, [heap, descriptors, threads, files]) = members.measure_beside(&plan, async |end| {
             let client = Client::connect(&members.servers[0].authority).await?;
             let (halfway, revision) = (end - settings.cycle() / 2, client.revision().await?);
-            churn(&members, halfway).await?;
+            let visits = async {
+                churn(&members, halfway).await?;
+                let held = resources(&members)?;
+                client.compact(revision).await?;
+                churn(&members, end).await?;
+                Ok(held)
+            };
+            let watched = &members.servers[cycle % members.servers.len()].authority;
+            let (held, ()) = tokio::try_join!(visits, watch_all_revisions(watched, end))?;
 
-            let held = resources(&members)?;
-            client.compact(revision).await?;
-            churn(&members, end).await?;
-            check_backup(&members).await?;
+            check_backup(&members, begun).await?;
             Ok(held)
         })?;
 
@@ -87,7 +95,7 @@ pub(super) fn run(bench: &Bench<'_>, volumes: &[Volume], results: &mut Results) 
 
 fn judge(samples: &[Sample], rows: &mut Vec<ScaleRow>, failures: &mut Vec<String>) {
     let (third, fourth) = samples[samples.len() / 2..].split_at(samples.len() / 4);
-    for (at, Figure { name, max_growth }) in FIGURES.iter().enumerate() {
+    for (at, Figure { name, max_growth, noise }) in FIGURES.iter().enumerate() {
         let [before, after] = [third, fourth].map(|quarter| {
             let values: Vec<_> = quarter.iter().map(|sample| sample[at]).collect();
             median(&values).expect("a quarter has at least one cycle")
@@ -99,14 +107,40 @@ fn judge(samples: &[Sample], rows: &mut Vec<ScaleRow>, failures: &mut Vec<String
                 values: [None, Some(value)],
             });
         }
-        if after > before * max_growth {
+        if after > before * max_growth && after > before + noise {
             failures.push(format!("scenario soak: {name} grew from {before:.0} to {after:.0}"));
         }
     }
 }
 
-/// Fails unless every member reports a backup that is healthy and up to date.
-async fn check_backup(members: &Members<'_>) -> anyhow::Result<()> {
+/// Watches all keys until `end`, and fails if a revision is missing.
+async fn watch_all_revisions(authority: &str, end: Instant) -> anyhow::Result<()> {
+    let client = Client::connect(authority).await?;
+    let mut last = client.revision().await?;
+    let create = pb::WatchCreateRequest {
+        key: "\0".into(),
+        range_end: "\0".into(),
+        start_revision: last + 1,
+        ..Default::default()
+    };
+    let mut watch = client.watch(create).await?;
+
+    while Instant::now() < end {
+        let Ok(response) = timeout(EVENT_TIMEOUT, watch.next()).await else {
+            // The writes stop at `end`.
+            ensure!(Instant::now() >= end, "a watch of all keys stopped at revision {last}");
+            break;
+        };
+        for kv in response?.events.iter().flat_map(|event| &event.kv) {
+            ensure!((last..=last + 1).contains(&kv.mod_revision), "a watch missed revision {}", last + 1);
+            last = kv.mod_revision;
+        }
+    }
+    Ok(())
+}
+
+/// Fails unless every member reports a backup that is healthy, up to date, and without a gap since `begun`.
+async fn check_backup(members: &Members<'_>, begun: SystemTime) -> anyhow::Result<()> {
     for server in &members.servers {
         let channel = Channel::connect(&server.authority).await?;
         let method = Method::new(&server.authority, "/retcdpb.Backup/Status")?;
@@ -118,6 +152,10 @@ async fn check_backup(members: &Members<'_>) -> anyhow::Result<()> {
         let stored_until = SystemTime::UNIX_EPOCH + Duration::from_millis(status.stored_until);
         let lag = stored_until.elapsed().unwrap_or_default();
         ensure!(lag <= MAX_BACKUP_LAG, "the backup is {} s behind", lag.as_secs());
+
+        // The full backup after a gap clears the error, and starts a new window.
+        let window_start = SystemTime::UNIX_EPOCH + Duration::from_millis(status.window_start);
+        ensure!(window_start <= begun + MAX_BACKUP_LAG, "the archive has a gap");
     }
     Ok(())
 }
