@@ -293,6 +293,7 @@ mod tests {
 
         let mut job = store.compact(put.main).unwrap().job;
         while !store.compaction_step(&mut job).unwrap().finished {}
+        store.backend.commit().unwrap();
         assert_eq!(previous_value(&store, &put.events[0]), None);
     }
 
