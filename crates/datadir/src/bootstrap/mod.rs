@@ -117,6 +117,7 @@ fn load(
 
     let backend_options = backend::Options {
         batch_limit: options.backend_batch_limit,
+        initial_map_bytes: initial_map_bytes(options.quota),
         no_sync: options.no_sync,
         lock_memory: options.lock_memory,
         shrink_from_bytes: options.shrink_from_bytes,
@@ -156,6 +157,16 @@ fn load(
         defragment_at_start(&backend, &db_path, threshold)?;
     }
     assemble(&*disk, settings, backend, log)
+}
+
+/// Returns a map size that covers the quota and a tenth more, as in etcd. Replacing the map of a large file unmaps all
+/// its pages, which delays requests.
+fn initial_map_bytes(quota: apply::Quota) -> u64 {
+    /// A huge quota must not exhaust the address space, which is 512 GiB on some arm64 kernels.
+    const MAX_BYTES: u64 = 64 << 30;
+
+    let quota = u64::try_from(quota.reported_bytes()).unwrap_or(0);
+    (quota + quota / 10).clamp(backend::Options::default().initial_map_bytes, MAX_BYTES)
 }
 
 /// Returns whether opening the database would create a new one.

@@ -154,3 +154,10 @@ fn an_unreadable_member_list_prevents_the_start() {
     let text = refusal(&disk);
     assert!(text.contains("the members in the raft snapshot of index 21 cannot be read"), "{text}");
 }
+
+#[test]
+fn the_memory_map_covers_a_large_quota_within_bounds() {
+    for (flag, gib) in [(-1, 10), (0, 10), (8 << 30, 10), (30 << 30, 33), (i64::MAX, 64)] {
+        assert_eq!(super::initial_map_bytes(apply::Quota::from_flag(flag)), gib << 30, "{flag}");
+    }
+}
