@@ -155,6 +155,8 @@ pub(crate) fn single(
 /// Returns an upper bound for the size of `event` in a batch, without reading its previous value.
 pub(crate) fn size(history: &dyn History, event: &Event, prev_kv: bool) -> usize {
     let previous = match prev_kv && !event.created {
+        // A compaction removes a record from the index before it deletes the record, which the event can still read.
+        true if event.previous.is_some() => event.previous_len as usize,
         true => history.record_len_at(&event.key, event.revision.main - 1),
         false => 0,
     };

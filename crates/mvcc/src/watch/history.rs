@@ -237,6 +237,7 @@ mod tests {
     use types::{KeyRange, LeaseId};
 
     use super::*;
+    use crate::watch::batch;
 
     fn open() -> Store {
         let backend = Backend::open(Arc::new(SimDisk::new()), "db".as_ref(), backend::Options::default());
@@ -295,6 +296,23 @@ mod tests {
         while !store.compaction_step(&mut job).unwrap().finished {}
         store.backend.commit().unwrap();
         assert_eq!(previous_value(&store, &put.events[0]), None);
+    }
+
+    #[test]
+    fn the_size_of_an_event_covers_a_previous_record_that_has_left_the_index() {
+        let store = open();
+        write(&store, "key", &[Some("a value that is longer than the framing of an event")]);
+        let delete = write(&store, "key", &[None]);
+
+        let mut job = store.compact(delete.main).unwrap().job;
+        while !job.is_index_done() {
+            store.compaction_step(&mut job).unwrap();
+        }
+
+        let event = &delete.events[0];
+        let encoded = batch::single(&store, event, true).unwrap().encoded().len();
+        assert!(previous_value(&store, event).is_some());
+        assert!(batch::size(&store, event, true) >= encoded);
     }
 
     #[test]

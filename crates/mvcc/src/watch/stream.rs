@@ -16,6 +16,8 @@ use super::{ALL_WATCHERS, CreateError, Options, Outgoing, WatchId, WatchRequest}
 
 /// The fixed number of bytes that each response counts against the queue's size limit, in addition to its events.
 const RESPONSE_COST: usize = 64;
+/// After a burst, a stream's queue keeps room for at most this many responses.
+const MAX_KEPT_CAPACITY: usize = 2048;
 
 /// Identifies a watcher within the hub, and is never reused. 0 means no watcher.
 pub(crate) type Uid = u64;
@@ -258,6 +260,8 @@ impl Stream {
     /// Like [`Stream::take`], but swaps the queue with `taken` to reuse its allocation. `taken` must be empty.
     pub fn take_into(&self, taken: &mut Vec<Outgoing>) {
         debug_assert!(taken.is_empty());
+        taken.shrink_to(MAX_KEPT_CAPACITY);
+
         let mut state = self.shared.state.lock();
         std::mem::swap(&mut state.queue, taken);
         state.queued_bytes = 0;

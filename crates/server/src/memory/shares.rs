@@ -121,7 +121,13 @@ impl Shares {
     }
 
     pub(crate) fn limit_watch(self, options: mvcc::watch::Options) -> mvcc::watch::Options {
+        // Responses of up to this size are not charged to the budget, so their number limits a stalled stream's memory.
+        const SMALL_RESPONSE_BYTES: usize = 4 << 10;
+        const MIN_RESPONSES: usize = 1024;
+
+        let responses = (self.watch_stream_bytes() / SMALL_RESPONSE_BYTES).max(MIN_RESPONSES);
         mvcc::watch::Options {
+            queue_responses: options.queue_responses.min(responses),
             inbox_bytes: options.inbox_bytes.min(self.fraction(32)),
             queue_bytes: options.queue_bytes.min(self.watch_stream_bytes()),
             ..options
@@ -158,7 +164,16 @@ mod tests {
             assert!(shares.raft().max_inflight >= member::Config::new(1).max_inflight);
             let limited = shares.limit_watch(watch);
             assert_eq!((limited.inbox_bytes, limited.queue_bytes), (watch.inbox_bytes, watch.queue_bytes));
+            assert_eq!(limited.queue_responses, watch.queue_responses);
             assert_eq!(shares.budget().reserved_bytes(), 0);
+        }
+    }
+
+    #[test]
+    fn a_tight_limit_shortens_the_queues_of_watch_streams() {
+        for (limit_mib, responses) in [(256, 1024), (1024, 1024), (2048, 2048)] {
+            let limited = Shares::of(limit_mib << 20).limit_watch(mvcc::watch::Options::default());
+            assert_eq!(limited.queue_responses, responses);
         }
     }
 
