@@ -19,13 +19,13 @@ const UPSTREAM_FEATURE: &str = "--features=interop/real";
 /// Those binaries, as a nextest filter.
 const UPSTREAM_BINARIES: &str =
     "package(interop) & kind(test) & not binary(compat) & not binary(three_members)";
-/// `--quick` also leaves out the tests whose names contain one of these texts. They compute for minutes, or need Go.
-const SLOW_TESTS: &[&str] = &[
+/// `--quick` also leaves out the tests whose names contain one of these texts, because they need Go.
+const GO_TESTS: &[&str] = &["no_chain_is_accepted_that_go_rejects", "the_generator_passes_gofmt_and_go_vet"];
+/// It leaves out these too. They compute for minutes, and do not depend on the real clock.
+const SIMULATIONS: &[&str] = &[
     "three_hundred_seeds_find_nothing",
     "a_thousand_membership_changes_under_load",
     "every_injected_bug_is_detected",
-    "no_chain_is_accepted_that_go_rejects",
-    "the_generator_passes_gofmt_and_go_vet",
 ];
 
 #[derive(clap::Args)]
@@ -36,7 +36,10 @@ pub struct Options {
     /// Install missing Debian packages (needs root), and fail if a suite cannot run
     #[arg(long)]
     ci: bool,
-    /// With --ci: leave out the tests that --quick runs
+    /// Run only the long simulations
+    #[arg(long, conflicts_with_all = ["quick", "ci", "etcd", "arguments"])]
+    simulations: bool,
+    /// With --ci: leave out the tests that --quick and --simulations run
     #[arg(long, requires = "ci", conflicts_with = "arguments")]
     after_quick: bool,
     /// Test against this etcd release only [default: 3.7, then a subset against 3.6 and 3.5]
@@ -55,6 +58,9 @@ impl Options {
     fn requirements(&self) -> Result<Vec<&'static Requirement>> {
         if self.quick {
             return Ok(requirements::QUICK.iter().collect());
+        }
+        if self.simulations {
+            return Ok(Vec::new());
         }
         if self.arguments.is_empty() || self.has_cargo_options() {
             return Ok(requirements::ALL.iter().collect());
@@ -91,7 +97,8 @@ pub fn run_tests(options: &Options) -> Result<()> {
     run(command("cargo build --bins --tests").args(examples).args(plan.packages()))?;
 
     let _ = std::fs::remove_dir_all(member_logs());
-    let mut report = Report::new(&target().join("tests.log"), options.has_cargo_options())?;
+    let log = target().join(if options.simulations { "simulations.log" } else { "tests.log" });
+    let mut report = Report::new(&log, options.has_cargo_options())?;
     plan.run(&mut report)?;
 
     if !skipped.is_empty() {
@@ -124,6 +131,10 @@ impl Plan<'_> {
             let fast = ["--workspace", "--exclude=interop", "--exclude=sim", "--exclude=fuzz-targets"];
             cargo.args(if *quick { &fast[..] } else { &[] }).args(modules_as_filters(arguments));
             return report.run("cargo test", cargo);
+        }
+        if self.options.simulations {
+            let names: Vec<_> = SIMULATIONS.iter().map(|&name| name.to_owned()).collect();
+            return report.run("simulations", self.workspace_tests(version, &["--tests"], &names));
         }
         if *quick || etcd.is_some() || !arguments.is_empty() {
             return report.run("workspace", self.workspace_tests(version, &["--tests"], arguments));
@@ -163,13 +174,13 @@ impl Plan<'_> {
         let mut tests =
             if requirements::has_nextest() { nextest() } else { command("cargo test --no-fail-fast") };
         if self.options.after_quick {
-            let slow: String = SLOW_TESTS.iter().map(|name| format!(" | test({name})")).collect();
-            tests.arg(format!("--filterset=({UPSTREAM_BINARIES}){slow}"));
+            let go: String = GO_TESTS.iter().map(|name| format!(" | test({name})")).collect();
+            tests.arg(format!("--filterset=({UPSTREAM_BINARIES}){go}"));
         }
         tests.args(self.packages()).args(targets).arg("--").args(filters);
 
-        let slow = if self.options.quick { SLOW_TESTS } else { &[] };
-        for name in self.missing.iter().flat_map(|requirement| requirement.tests).chain(slow) {
+        let slow = if self.options.quick { [GO_TESTS, SIMULATIONS].concat() } else { Vec::new() };
+        for name in self.missing.iter().flat_map(|requirement| requirement.tests).chain(&slow) {
             tests.args(["--skip", name]);
         }
         if self.options.ci {
