@@ -122,10 +122,10 @@ impl Shares {
 
     pub(crate) fn limit_watch(self, options: mvcc::watch::Options) -> mvcc::watch::Options {
         // Responses of up to this size are not charged to the budget, so their number limits a stalled stream's memory.
-        const SMALL_RESPONSE_BYTES: usize = 4 << 10;
+        const UNCHARGED_EVENT_BYTES: usize = 4 << 10;
         const MIN_RESPONSES: usize = 1024;
 
-        let responses = (self.watch_stream_bytes() / SMALL_RESPONSE_BYTES).max(MIN_RESPONSES);
+        let responses = (self.watch_stream_bytes() / UNCHARGED_EVENT_BYTES).max(MIN_RESPONSES);
         mvcc::watch::Options {
             queue_responses: options.queue_responses.min(responses),
             inbox_bytes: options.inbox_bytes.min(self.fraction(32)),
