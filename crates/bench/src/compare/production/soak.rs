@@ -155,7 +155,7 @@ async fn check_backup(members: &Members<'_>, begun: SystemTime) -> anyhow::Resul
 
         // The full backup after a gap clears the error, and starts a new window.
         let window_start = SystemTime::UNIX_EPOCH + Duration::from_millis(status.window_start);
-        ensure!(window_start <= begun + MAX_BACKUP_LAG, "the archive has a gap");
+        ensure!(window_start <= begun + MAX_BACKUP_LAG, "the archive cannot restore the whole run");
     }
     Ok(())
 }
