@@ -145,7 +145,7 @@ fn a_thousand_watches(program: &Program) -> anyhow::Result<()> {
 
 #[test]
 fn a_thousand_watches_are_one_before_the_real_etcd() -> anyhow::Result<()> {
-    a_thousand_watches(&upstream("3.5"))
+    a_thousand_watches(&yardstick())
 }
 
 #[test]
@@ -208,7 +208,7 @@ fn an_endpoint_dies_under_traffic() -> anyhow::Result<()> {
 
 #[test]
 fn a_namespace_keeps_everything_inside() -> anyhow::Result<()> {
-    let member = Member::start(&upstream("3.5"), &[])?;
+    let member = Member::start(&yardstick(), &[])?;
     let (inside, outside) = (proxy(&[&member], &["--namespace=team/"])?, direct(&member));
     let inner = through(&inside);
     outside.run(&["put", "team", "before"])?.success()?;
@@ -240,7 +240,7 @@ fn a_namespace_keeps_everything_inside() -> anyhow::Result<()> {
 
 #[test]
 fn proxies_register_and_are_the_members() -> anyhow::Result<()> {
-    let member = Member::start(&upstream("3.5"), &[])?;
+    let member = Member::start(&yardstick(), &[])?;
     let args = ["--resolver-prefix=proxies", "--resolver-ttl=8"];
     let start = |address: &str| {
         proxy(&[&member], &[&args[..], &[&format!("--advertise-client-url={address}")]].concat())
@@ -258,7 +258,7 @@ fn proxies_register_and_are_the_members() -> anyhow::Result<()> {
     ensure!(one.log().contains("registered session with lease"));
     // The upstream proxy and retcd's proxy discover each other.
     let real_args = [&args[..], &["--advertise-client-url=10.0.0.3:3"]].concat();
-    let theirs = Front::start(&upstream("3.5"), "grpc-proxy", &[member.authority()], &real_args)?;
+    let theirs = Front::start(&yardstick(), "grpc-proxy", &[member.authority()], &real_args)?;
     eventually("each sees the other", || {
         let list = through(&theirs).run(&["member", "list"])?.stdout;
         Ok(members()?.contains("10.0.0.3:3") && list.contains("10.0.0.1:1"))
@@ -318,7 +318,8 @@ fn both_sides_are_encrypted() -> anyhow::Result<()> {
     };
     ensure!(refused.contains("cert has non empty Common Name (somebody)"), "{refused}");
     let front = start(up(&up_pair))?;
-    let ctl = Ctl { program: real("3.5", "etcdctl"), endpoint: format!("https://{}", front.authority()) };
+    let ctl =
+        Ctl { program: real(etcd_version(), "etcdctl"), endpoint: format!("https://{}", front.authority()) };
     let run = |pair: Option<&(String, String)>, args: &[&str]| {
         let mut all = vec![format!("--cacert={outer_ca}"), "--command-timeout=20s".to_owned()];
         if let Some((cert, key)) = pair {
@@ -348,7 +349,8 @@ fn auto_tls(url: &str, ca: &str, up: &(String, String), dir: &Path) -> anyhow::R
     let args: Vec<&str> = args.iter().map(String::as_str).collect();
     let front = Front::start(&our_program(), "grpc-proxy", &[url.to_owned()], &args)?;
     let made = dir.join("proxy/fixtures/proxy/cert.pem");
-    let ctl = Ctl { program: real("3.5", "etcdctl"), endpoint: format!("https://{}", front.authority()) };
+    let ctl =
+        Ctl { program: real(etcd_version(), "etcdctl"), endpoint: format!("https://{}", front.authority()) };
     let cacert = format!("--cacert={}", made.display());
     ensure!(ctl.run(&[&cacert, "get", "k"])?.success()? == "k\nv\n");
     Ok(())
@@ -357,7 +359,7 @@ fn auto_tls(url: &str, ca: &str, up: &(String, String), dir: &Path) -> anyhow::R
 /// The proxy forwards the token with each call, and never serves one user's cached data to another.
 #[test]
 fn users_are_told_apart() -> anyhow::Result<()> {
-    let member = Member::start(&upstream("3.5"), &[])?;
+    let member = Member::start(&yardstick(), &[])?;
     let front = proxy(&[&member], &[])?;
     let ctl = through(&front);
     ctl.run(&["put", "open", "1"])?.success()?;
@@ -397,7 +399,7 @@ fn users_are_told_apart() -> anyhow::Result<()> {
 /// Tests which responses the proxy caches, and its HTTP endpoints.
 #[test]
 fn the_cache_and_the_pages() -> anyhow::Result<()> {
-    let mut member = Member::start(&upstream("3.5"), &[])?;
+    let mut member = Member::start(&yardstick(), &[])?;
     // Nothing listens at the address that the proxy advertises.
     let advertise = "--advertise-client-url=127.0.0.1:1";
     let front = proxy(&[&member], &["--metrics-addr=http://127.0.0.1:0", advertise])?;

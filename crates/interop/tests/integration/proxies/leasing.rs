@@ -140,7 +140,7 @@ fn at_once(fronts: &[Front; 2], ours: [bool; 2]) -> anyhow::Result<()> {
 
 #[test]
 fn two_of_ours_share_a_prefix() -> anyhow::Result<()> {
-    let member = Member::start(&upstream("3.5"), &[])?;
+    let member = Member::start(&yardstick(), &[])?;
     let ours = our_program();
     let fronts = two(&member, [&ours, &ours])?;
     in_turns(&member, &fronts)?;
@@ -150,7 +150,7 @@ fn two_of_ours_share_a_prefix() -> anyhow::Result<()> {
 #[test]
 fn ours_and_the_real_one_share_a_prefix() -> anyhow::Result<()> {
     let member = Member::start(&our_program(), &[])?;
-    let (ours, theirs) = (our_program(), upstream("3.5"));
+    let (ours, theirs) = (our_program(), yardstick());
     let fronts = two(&member, [&ours, &theirs])?;
     in_turns(&member, &fronts)?;
     at_once(&fronts, [true, false])?;
@@ -163,8 +163,8 @@ fn ours_and_the_real_one_share_a_prefix() -> anyhow::Result<()> {
 /// A put of a key that no proxy owns creates one revision. The upstream proxy creates two.
 #[test]
 fn nothing_is_written_twice() -> anyhow::Result<()> {
-    let member = Member::start(&upstream("3.5"), &[])?;
-    for (program, version) in [(our_program(), 1), (upstream("3.5"), 2)] {
+    let member = Member::start(&yardstick(), &[])?;
+    for (program, version) in [(our_program(), 1), (yardstick(), 2)] {
         let front = Front::start(&program, "grpc-proxy", &[member.authority()], ARGS)?;
         put(&front, "k", "v")?;
         let text = direct(&member).run(&["get", "k", "-w", "json"])?.success()?;
@@ -178,8 +178,8 @@ fn nothing_is_written_twice() -> anyhow::Result<()> {
 /// The keys that a killed proxy owned are released when its lease expires.
 #[test]
 fn a_killed_proxy_holds_nobody_up_for_ever() -> anyhow::Result<()> {
-    let member = Member::start(&upstream("3.5"), &[])?;
-    for program in [our_program(), upstream("3.5")] {
+    let member = Member::start(&yardstick(), &[])?;
+    for program in [our_program(), yardstick()] {
         let mut fronts = two(&member, [&program, &our_program()])?;
         let key = format!("k{}", fronts[0].pid());
         put(&fronts[0], &key, "1")?;
@@ -204,7 +204,7 @@ fn a_killed_proxy_holds_nobody_up_for_ever() -> anyhow::Result<()> {
 /// The proxy serves the keys that it owns without contacting the cluster, even when the cluster is down.
 #[test]
 fn claimed_keys_are_read_while_the_cluster_is_away() -> anyhow::Result<()> {
-    let mut member = Member::start(&upstream("3.5"), &[])?;
+    let mut member = Member::start(&yardstick(), &[])?;
     let front = Front::start(&our_program(), "grpc-proxy", &[member.authority()], ARGS)?;
     put(&front, "k", "v")?;
     ensure!(value(&front, "k")? == "v");
@@ -223,7 +223,7 @@ fn claimed_keys_are_read_while_the_cluster_is_away() -> anyhow::Result<()> {
 /// After authentication is enabled through the proxy, it does not serve previously cached keys to unauthorized clients.
 #[test]
 fn nothing_claimed_outlives_that_authentication_is_turned_on() -> anyhow::Result<()> {
-    let member = Member::start(&upstream("3.5"), &[])?;
+    let member = Member::start(&yardstick(), &[])?;
     let front = Front::start(&our_program(), "grpc-proxy", &[member.authority()], ARGS)?;
     put(&front, "k", "v")?;
     ensure!(value(&front, "k")? == "v");

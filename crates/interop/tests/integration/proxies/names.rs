@@ -29,7 +29,7 @@ fn inside() -> anyhow::Result<()> {
     good.add_args(&[listen, &url, advertise, &url, "--cert-file", &cert, "--key-file", &key]);
     good.spawn()?;
     let tls_ctl = |endpoint: String, args: &[&str]| {
-        let ctl = Ctl { program: real("3.5", "etcdctl"), endpoint: format!("https://{endpoint}") };
+        let ctl = Ctl { program: real(etcd_version(), "etcdctl"), endpoint: format!("https://{endpoint}") };
         ctl.run(&[&[&*format!("--cacert={ca}")], args].concat())
     };
     eventually("it serves", || Ok(tls_ctl(good.authority(), &["put", "where", "good"])?.code == 0))?;
@@ -49,7 +49,7 @@ fn inside() -> anyhow::Result<()> {
     ];
     Zone { domain: DOMAIN, services }.serve()?;
 
-    for program in [our_program(), upstream("3.5")] {
+    for program in [our_program(), yardstick()] {
         for kind in ["gateway", "grpc-proxy"] {
             let start = |endpoint: &str, args: &[&str]| {
                 let args = [&["--discovery-srv", DOMAIN], args].concat();
