@@ -72,8 +72,9 @@ mod corruption {
         Ok(cluster)
     }
 
+    /// Go's protobuf library separates fields by one space or two, depending on a hash of the etcdctl binary.
     fn alarms(member: &Member) -> anyhow::Result<String> {
-        ctl(member).run(&["alarm", "list"])?.success()
+        Ok(ctl(member).run(&["alarm", "list"])?.success()?.replace("  ", " "))
     }
 
     #[test]
