@@ -2,12 +2,13 @@
 
 use std::io::Write;
 use std::path::PathBuf;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
 
-use crate::cluster::eventually;
+use crate::cluster::WAIT_TIMEOUT;
+use crate::programs::clean_command;
 
 /// The maximum run time of a command.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(120);
@@ -71,9 +72,7 @@ fn login_timeout_args(args: &[&str]) -> &'static [&'static str] {
 impl Ctl {
     /// Runs a long-running command, and keeps its standard input open.
     pub fn run_until(&self, args: &[&str], input: &str, until: Until) -> anyhow::Result<Ran> {
-        let mut child = Command::new(&self.program)
-            .env_clear()
-            .env("PATH", std::env::var_os("PATH").unwrap_or_default())
+        let mut child = clean_command(&self.program)
             .arg("--endpoints")
             .arg(&self.endpoint)
             .args(login_timeout_args(args))
@@ -149,7 +148,9 @@ impl Ctl {
 
         let command = [&["member"], args].concat();
         let mut messages = String::new();
-        let outcome = eventually("the membership has changed", || {
+        // Each attempt starts a process, so the pause is longer than usual.
+        let wait = waiting::Wait::up_to(WAIT_TIMEOUT).every(Duration::from_millis(250));
+        let outcome = wait.block_until("the membership has changed", || {
             let ran = self.run(&command)?;
             messages = ran.messages();
             Ok(ran.code == 0 || messages.contains(already_done))
@@ -159,10 +160,8 @@ impl Ctl {
 
     /// Runs a command with environment variables and standard input.
     pub fn run_with(&self, args: &[&str], variables: &[(&str, &str)], input: &[u8]) -> anyhow::Result<Ran> {
-        let mut command = Command::new(&self.program);
+        let mut command = clean_command(&self.program);
         command
-            .env_clear()
-            .env("PATH", std::env::var_os("PATH").unwrap_or_default())
             // etcdctl 3.3 and older use the v2 API unless this is set.
             .env("ETCDCTL_API", "3")
             .envs(variables.iter().copied())

@@ -3,7 +3,7 @@
 use std::fs::File;
 use std::net::TcpStream;
 use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
@@ -12,7 +12,7 @@ use tempfile::TempDir;
 use crate::ctl::Ctl;
 use crate::http;
 use crate::member::free_port;
-use crate::programs::Program;
+use crate::programs::{Program, clean_command};
 
 const PROCESS_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -28,13 +28,11 @@ impl Front {
     pub fn start(program: &Program, kind: &str, endpoints: &[String], args: &[&str]) -> anyhow::Result<Self> {
         let (dir, port) = (tempfile::Builder::new().prefix("retcd-front-").tempdir()?, free_port()?);
         let log = File::create(dir.path().join("log"))?;
-        let child = Command::new(&program.path)
+        let child = clean_command(&program.path)
             .args([kind, "start", "--listen-addr", &format!("127.0.0.1:{port}")])
             .args(["--endpoints", &endpoints.join(",")])
             .args(args)
             .current_dir(dir.path())
-            .env_clear()
-            .env("PATH", std::env::var_os("PATH").unwrap_or_default())
             .stdin(Stdio::null())
             .stdout(log.try_clone()?)
             .stderr(log)

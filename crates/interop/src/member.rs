@@ -8,7 +8,7 @@ use std::fs::File;
 use std::net::TcpListener;
 use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus, Stdio};
+use std::process::{Child, ExitStatus, Stdio};
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
@@ -16,7 +16,7 @@ use anyhow::{Context, bail, ensure};
 use rustix::process::{Pid, Resource, Rlimit, Signal, WaitId, WaitIdOptions, kill_process, prlimit, waitid};
 use tempfile::TempDir;
 
-use crate::programs::Program;
+use crate::programs::{Program, clean_command};
 use crate::proxy::{Net, NetHandle};
 #[doc(hidden)]
 pub use crate::released_names::member::*;
@@ -176,7 +176,7 @@ impl Member {
         let (client, peer) = (self.client_url(), format!("http://{}", self.peer_authority()));
         let listen_peer = format!("http://127.0.0.1:{}", self.peer_port);
         let initial = if self.discovers { Vec::new() } else { vec![format!("--initial-cluster=m1={peer}")] };
-        let child = Command::new(&self.program.path)
+        let child = clean_command(&self.program.path)
             .args(["--name", "m1", "--log-level", "info", "--data-dir"])
             .arg(self.data_dir())
             .args(["--listen-client-urls", &client, "--advertise-client-urls", &client])
@@ -184,9 +184,6 @@ impl Member {
             .args(&initial)
             .args(&self.program.args)
             .args(&self.extra_args)
-            // Do not inherit the caller's settings, such as `ETCD_UNSUPPORTED_ARCH`.
-            .env_clear()
-            .env("PATH", std::env::var_os("PATH").unwrap_or_default())
             .envs(self.variables.iter().map(|(name, value)| (name, value)))
             .stdin(Stdio::null())
             .stdout(log.try_clone()?)

@@ -36,6 +36,15 @@ impl Program {
     }
 }
 
+/// Returns a command that inherits no setting from the caller, such as `ETCD_UNSUPPORTED_ARCH`.
+pub(crate) fn clean_command(program: &Path) -> Command {
+    let mut command = Command::new(program);
+    command.env_clear().env("PATH", std::env::var_os("PATH").unwrap_or_default());
+    // By default, Go's garbage collector takes a fifth of the CPU time of an etcdctl command.
+    command.env("GOGC", "400");
+    command
+}
+
 /// Returns the root directory of the workspace.
 pub fn root() -> PathBuf {
     let crates = Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the crate is in crates/");

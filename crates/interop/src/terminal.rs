@@ -3,7 +3,6 @@
 use std::fs::File;
 use std::io::{Read, Write};
 use std::os::unix::process::ExitStatusExt;
-use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
@@ -11,6 +10,7 @@ use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
 use rustix::termios::{LocalModes, tcgetattr};
 
 use crate::ctl::Ctl;
+use crate::programs::clean_command;
 
 /// The maximum time to wait for a prompt or for the command to exit.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(30);
@@ -24,9 +24,7 @@ pub fn run_typed(ctl: &Ctl, args: &[String], answers: &[String]) -> anyhow::Resu
     unlockpt(&controller)?;
     let name = ptsname(&controller, Vec::new())?;
     let device = File::options().read(true).write(true).open(name.to_str()?)?;
-    let mut child = Command::new(&ctl.program)
-        .env_clear()
-        .env("PATH", std::env::var_os("PATH").unwrap_or_default())
+    let mut child = clean_command(&ctl.program)
         .env("ETCDCTL_API", "3")
         .arg("--endpoints")
         .arg(&ctl.endpoint)

@@ -96,7 +96,7 @@ pub fn run_tests(options: &Options) -> Result<()> {
     let examples = (!options.quick).then_some("--examples");
     run(command("cargo build --bins --tests").args(examples).args(plan.packages()))?;
 
-    let _ = std::fs::remove_dir_all(member_logs());
+    plan.remove_member_logs();
     let log = target().join(if options.simulations { "simulations.log" } else { "tests.log" });
     let mut report = Report::new(&log, options.has_cargo_options())?;
     plan.run(&mut report)?;
@@ -108,7 +108,7 @@ pub fn run_tests(options: &Options) -> Result<()> {
     ensure!(!report.has_failures(), "tests failed; the members' logs are in {}", member_logs().display());
     ensure!(report.passed() > 0 || plan.runs_no_test(), "no test matches {:?}", options.arguments);
 
-    let _ = std::fs::remove_dir_all(member_logs());
+    plan.remove_member_logs();
     Ok(())
 }
 
@@ -155,6 +155,13 @@ impl Plan<'_> {
         report.run("documentation examples", examples)?;
 
         report.run("operator", command(&format!("cargo test --no-fail-fast {OPERATOR}")))
+    }
+
+    /// The simulations start no member, and may run beside tests that do.
+    fn remove_member_logs(&self) {
+        if !self.options.simulations {
+            let _ = std::fs::remove_dir_all(member_logs());
+        }
     }
 
     fn has_upstream(&self) -> bool {
