@@ -9,7 +9,9 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use bench::wire::{Channel, Method};
 use prost::Message;
-use proto::etcdserverpb::{HashKvRequest, HashKvResponse, StatusRequest, StatusResponse};
+use proto::etcdserverpb::{
+    HashKvRequest, HashKvResponse, PutRequest, PutResponse, StatusRequest, StatusResponse,
+};
 use tempfile::TempDir;
 
 use crate::block_on;
@@ -192,6 +194,12 @@ pub fn status(member: &Member) -> anyhow::Result<StatusResponse> {
 pub fn hash(member: &Member) -> anyhow::Result<(i64, u32, i64)> {
     let answer: HashKvResponse = ask(member, "/etcdserverpb.Maintenance/HashKV", &HashKvRequest::default())?;
     Ok((answer.header.map_or(0, |header| header.revision), answer.hash, answer.compact_revision))
+}
+
+/// Writes a key through a member. This needs much less CPU time than starting `etcdctl`.
+pub fn write_key(member: &Member, key: impl Into<Vec<u8>>, value: impl Into<Vec<u8>>) -> anyhow::Result<()> {
+    let request = PutRequest { key: key.into().into(), value: value.into().into(), ..Default::default() };
+    ask::<PutResponse>(member, "/etcdserverpb.KV/Put", &request).map(drop)
 }
 
 /// Makes one call to a member. The call fails after [`WAIT_TIMEOUT`], because the member may be paused.

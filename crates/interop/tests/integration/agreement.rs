@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, bail, ensure};
 use bench::wire::{Channel, Method};
 use interop::block_on;
-use interop::cluster::{Cluster, WAIT_TIMEOUT, ask, ctl, entry, eventually, status};
+use interop::cluster::{Cluster, WAIT_TIMEOUT, ask, ctl, entry, eventually, status, write_key};
 use interop::member::{Member, free_port};
 use interop::programs::{Program, etcd_version, subject, subject_as, upstream, yardstick};
 use interop::scripts::put;
@@ -319,7 +319,7 @@ mod starting_over {
     fn from_to(before: &Program, after: &Program) -> anyhow::Result<()> {
         let mut cluster = Cluster::start(&[before, before, before], &["--snapshot-count", "50"])?;
         for number in 0..120 {
-            ctl(&cluster.members[number % 3]).run(&["put", &format!("key/{number}"), "value"])?.success()?;
+            write_key(&cluster.members[number % 3], format!("key/{number}"), "value")?;
         }
         cluster.settle()?;
         cluster.members.iter_mut().try_for_each(Member::kill)?;

@@ -7,7 +7,7 @@ use std::rc::Rc;
 use std::{cell::Cell, time::Duration};
 
 use anyhow::{Context, ensure};
-use interop::cluster::WAIT_TIMEOUT;
+use interop::cluster::{WAIT_TIMEOUT, write_key};
 use interop::ctl::Ctl;
 use interop::facts::Facts;
 use interop::member::Member;
@@ -21,11 +21,12 @@ const SWAPS: usize = 10;
 const WRITES_PER_SWAP: u64 = 300;
 
 /// Writes every kind of data: history, tombstones, leases, transactions, large values and a compaction.
-fn populate(ctl: &Ctl) -> anyhow::Result<()> {
+fn populate(member: &Member) -> anyhow::Result<()> {
     for number in 0..60 {
-        let (key, value) = (format!("key/{:02}", number % 40), format!("value {number}"));
-        ctl.run(&["put", &key, &value])?.success()?;
+        write_key(member, format!("key/{:02}", number % 40), format!("value {number}"))?;
     }
+
+    let ctl = ctl(member);
     ctl.run(&["del", "--prefix", "key/1"])?.success()?;
     ctl.run_with(&["txn"], &[], b"\nput txn/a 1\nput txn/b 2\ndel key/02\nput txn/c 3\n\n\n")?.success()?;
     ctl.run(&["put", "big", &"v".repeat(20_000)])?.success()?;
@@ -55,7 +56,7 @@ fn one_way(from: &Program, to: &Program, clean: bool) -> anyhow::Result<()> {
     let dir = tempfile::Builder::new().prefix("retcd-swap-").tempdir()?;
     let mut member = Member::prepare(from, &["--snapshot-count", "50"], dir.path())?;
     member.run()?;
-    populate(&ctl(&member))?;
+    populate(&member)?;
     let before = facts(&member)?;
     match clean {
         true => drop(member.stop()?),
@@ -157,7 +158,7 @@ async fn write_and_end(member: &mut Member, ledgers: &mut [Ledger], clean: bool)
 /// Saves a snapshot from `from`, restores it with `tool`, and serves it with `to`.
 fn restored(from: &Program, tool: PathBuf, to: &Program) -> anyhow::Result<()> {
     let source = Member::start(from, &[])?;
-    populate(&ctl(&source))?;
+    populate(&source)?;
     let before = facts(&source)?;
     let file = source.dir().join("snapshot.db");
     ctl(&source).run(&["snapshot", "save", &file.display().to_string()])?.success()?;

@@ -2,7 +2,7 @@
 //! etcdctl runs against both servers, and must match upstream etcdctl where that has the command.
 
 use anyhow::ensure;
-use interop::cluster::{ctl, eventually};
+use interop::cluster::{ctl, eventually, write_key};
 use interop::ctl::{Ctl, Until};
 use interop::member::Member;
 use interop::programs::{Program, ours, real, subject, subject_as, yardstick};
@@ -209,7 +209,7 @@ fn get_stream_shows_the_same() -> anyhow::Result<()> {
     let member = Member::start(&subject_as("3.7"), &[])?;
     let tool = our_ctl(&member);
     for number in 0..200 {
-        ctl(&member).run(&["put", &format!("k/{number:03}"), &"x".repeat(20 * number)])?.success()?;
+        write_key(&member, format!("k/{number:03}"), "x".repeat(20 * number))?;
     }
     for flags in [
         &["--prefix", "k/"][..],

@@ -91,7 +91,7 @@ impl Files {
         let mut member = Member::start(&subject(), &[])?;
         let ctl = interop::cluster::ctl(&member);
         for number in 0..40 {
-            ctl.run(&["put", &format!("key/{}", number % 25), &"v".repeat(number * 10)])?.success()?;
+            interop::cluster::write_key(&member, format!("key/{}", number % 25), "v".repeat(number * 10))?;
         }
         ctl.run(&["del", "key/3"])?.success()?;
         ctl.run(&["lease", "grant", "1000"])?.success()?;

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
 use anyhow::{Context, ensure};
-use interop::cluster::{Cluster, ctl, entry, eventually, hash};
+use interop::cluster::{Cluster, ctl, entry, eventually, hash, write_key};
 use interop::ctl::Ctl;
 use interop::member::Member;
 use interop::programs::{Program, etcd_version, ours, real, subject, subject_as, yardstick};
@@ -50,7 +50,7 @@ fn backup(from: &Program) -> anyhow::Result<Backup> {
     let cluster = Cluster::start(&[from, from, from], &["--snapshot-count", "50"])?;
     let tool = ctl(&cluster.members[0]);
     for number in 0..30 {
-        tool.run(&["put", &format!("key/{number}"), &"x".repeat(number * 100)])?.success()?;
+        write_key(&cluster.members[0], format!("key/{number}"), "x".repeat(number * 100))?;
     }
     tool.run(&["del", "--prefix", "key/1"])?.success()?;
     tool.run(&["compaction", "20", "--physical"])?.success()?;

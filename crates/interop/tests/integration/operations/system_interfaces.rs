@@ -8,7 +8,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use interop::cluster::{ctl, eventually};
+use interop::cluster::{ctl, eventually, write_key};
 use interop::http;
 use interop::member::{Member, free_port};
 use interop::programs::{ours, real, subject};
@@ -62,7 +62,7 @@ fn locks_hold_against_other_programs() -> anyhow::Result<()> {
 fn real_tools_read_our_database() -> anyhow::Result<()> {
     let mut member = Member::start(&subject(), &[])?;
     for number in 0..200 {
-        ctl(&member).run(&["put", &format!("k{}", number % 50), &"v".repeat(number * 10)])?.success()?;
+        write_key(&member, format!("k{}", number % 50), "v".repeat(number * 10))?;
     }
     ctl(&member).run(&["compact", "100"])?.success()?;
     ctl(&member).run(&["del", "k7"])?.success()?;
