@@ -69,6 +69,19 @@ fn login_timeout_args(args: &[&str]) -> &'static [&'static str] {
     if args.iter().any(|arg| arg.starts_with("--user")) { &["--dial-timeout=30s"] } else { &[] }
 }
 
+/// Returns whether the error of `member ACTION` means that an earlier attempt took effect, although it timed out.
+fn is_already_done(action: &str, messages: &str) -> bool {
+    let error = match action {
+        "add" => "Peer URLs already exists",
+        "promote" => "can only promote a learner member",
+        "remove" => "member not found",
+        other => unreachable!("`member {other}` does not change the membership"),
+    };
+
+    // The error for a learner that lags begins with the error for a voter.
+    messages.lines().any(|line| line.ends_with(error))
+}
+
 impl Ctl {
     /// Runs a long-running command, and keeps its standard input open.
     pub fn run_until(&self, args: &[&str], input: &str, until: Until) -> anyhow::Result<Ran> {
@@ -138,14 +151,6 @@ impl Ctl {
     ///
     /// A cluster refuses such changes until its members have been connected for five seconds.
     pub fn change_membership(&self, args: &[&str]) -> anyhow::Result<()> {
-        // An attempt that times out may still take effect. The next one then gets this error.
-        let already_done = match args[0] {
-            "add" => "Peer URLs already exists",
-            "promote" => "can only promote a learner member",
-            "remove" => "member not found",
-            other => unreachable!("`member {other}` does not change the membership"),
-        };
-
         let command = [&["member"], args].concat();
         let mut messages = String::new();
         // Each attempt starts a process, so the pause is longer than usual.
@@ -153,7 +158,7 @@ impl Ctl {
         let outcome = wait.block_until("the membership has changed", || {
             let ran = self.run(&command)?;
             messages = ran.messages();
-            Ok(ran.code == 0 || messages.contains(already_done))
+            Ok(ran.code == 0 || is_already_done(args[0], &messages))
         });
         outcome.with_context(|| format!("{command:?} on {}: {messages}", self.endpoint))
     }
@@ -211,4 +216,16 @@ fn drain(pipe: Option<impl std::io::Read + Send + 'static>) -> std::thread::Join
         }
         bytes
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_learner_that_lags_is_not_taken_for_promoted() {
+        let already_voter = "Error: etcdserver: can only promote a learner member";
+        assert!(is_already_done("promote", already_voter));
+        assert!(!is_already_done("promote", &format!("{already_voter} which is in sync with leader")));
+    }
 }
