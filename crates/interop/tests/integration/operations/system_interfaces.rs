@@ -60,7 +60,8 @@ fn locks_hold_against_other_programs() -> anyhow::Result<()> {
 /// The upstream tools, including their bbolt consistency checks, accept retcd's database file.
 #[test]
 fn real_tools_read_our_database() -> anyhow::Result<()> {
-    let mut member = Member::start(&subject(), &[])?;
+    // Frequent commits free pages and reuse them.
+    let mut member = Member::start(&subject(), &["--backend-batch-limit=5"])?;
     for number in 0..200 {
         write_key(&member, format!("k{}", number % 50), "v".repeat(number * 10))?;
     }
