@@ -20,7 +20,7 @@ use super::context::Operator;
 use super::observe::{Objects, Seen, common, expansion, holds_data_of, is_of};
 use super::secrets::{Material, Missing};
 use super::upgrade_check::examine;
-use super::{accounts, credentials, pod_status, restore};
+use super::{accounts, credentials, pod_status, refusals, restore};
 use crate::api::{EtcdCluster, EtcdMember, EtcdMemberSpec, Program, Release, Settings, Start, names};
 use crate::objects::credentials::ArchiveSecret;
 use crate::objects::job::{self, Archive};
@@ -556,59 +556,41 @@ impl StepContext<'_> {
     /// Executes a step that is a request to etcd.
     async fn ask_members(&self, step: &Step) -> Result<Outcome, Missing> {
         let client = self.client()?;
-        let (answer, is_done, not_yet): (Result<(), Error>, &[&str], &[&str]) = match step {
+        let (answer, expected) = match step {
             Step::AddLearner { name } => {
                 let request =
                     pb::MemberAddRequest { peer_ur_ls: vec![self.peer_url(name)], is_learner: true };
-                let not_yet = &[
-                    "unhealthy cluster",
-                    "too many learner members in cluster",
-                    "re-configuration failed due to not enough started members",
-                ];
-                (client.call(request).await.map(drop), &["Peer URLs already exists"], not_yet)
+                (client.call(request).await.map(drop), refusals::ADD_LEARNER)
             }
             Step::Promote { id, .. } => {
-                let answer = client.call(pb::MemberPromoteRequest { id: *id }).await.map(drop);
-                let is_done = &["can only promote a learner member", "member not found"];
-                (
-                    answer,
-                    is_done,
-                    &["can only promote a learner member which is in sync with leader", "unhealthy cluster"],
-                )
+                (client.call(pb::MemberPromoteRequest { id: *id }).await.map(drop), refusals::PROMOTE)
             }
             Step::RemoveMember { id, .. } => {
-                let answer = client.call(pb::MemberRemoveRequest { id: *id }).await.map(drop);
-                let not_yet =
-                    &["unhealthy cluster", "re-configuration failed due to not enough started members"];
-                (answer, &["member not found"], not_yet)
+                (client.call(pb::MemberRemoveRequest { id: *id }).await.map(drop), refusals::REMOVE_MEMBER)
             }
             Step::MoveLeader { to, .. } => {
                 let answer = match self.leader() {
                     Some(leader) => leader.call(pb::MoveLeaderRequest { target_id: *to }).await.map(drop),
                     None => Ok(()),
                 };
-                (
-                    answer,
-                    &["not leader"],
-                    &["request timed out, leader transfer took too long", "bad leader transferee"],
-                )
+                (answer, refusals::MOVE_LEADER)
             }
             Step::EnableDowngrade { minor } => {
                 let action = pb::downgrade_request::DowngradeAction::Enable as i32;
                 let request = pb::DowngradeRequest { action, version: format!("3.{minor}") };
-                (client.call(request).await.map(drop), &["cluster has a downgrade job in progress"], &[])
+                (client.call(request).await.map(drop), refusals::ENABLE_DOWNGRADE)
             }
             Step::CancelDowngrade => {
                 let action = pb::downgrade_request::DowngradeAction::Cancel as i32;
                 let request = pb::DowngradeRequest { action, version: String::new() };
-                (client.call(request).await.map(drop), &["no inflight downgrade"], &[])
+                (client.call(request).await.map(drop), refusals::CANCEL_DOWNGRADE)
             }
             _ => return Ok(Outcome::Done),
         };
         match answer {
             Ok(()) => Ok(Outcome::Done),
-            Err(error) if is_done.iter().any(|text| error.is_server(text)) => Ok(Outcome::Done),
-            Err(error) if not_yet.iter().any(|text| error.is_server(text)) => {
+            Err(error) if expected.done.iter().any(|text| error.is_server(text)) => Ok(Outcome::Done),
+            Err(error) if expected.not_yet.iter().any(|text| error.is_server(text)) => {
                 Ok(Outcome::NotYet(error.to_string()))
             }
             Err(error) => Err(refused(error).into()),

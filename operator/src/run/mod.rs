@@ -26,6 +26,7 @@ mod ownership;
 mod placement;
 mod pod_status;
 mod quotas;
+mod refusals;
 mod reports;
 mod restore;
 mod secrets;
