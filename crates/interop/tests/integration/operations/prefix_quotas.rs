@@ -4,7 +4,7 @@
 use anyhow::{Context, ensure};
 use client::{Client, Code};
 use futures_util::future::join_all;
-use interop::cluster::{Cluster, ask, ctl, eventually, hash};
+use interop::cluster::{Cluster, ask, ctl, eventually, hash, write_key};
 use interop::member::Member;
 use interop::programs::{subject, yardstick};
 use interop::{block_on, http};
@@ -19,12 +19,8 @@ fn keys_rule(prefix: &str, max_keys: u64) -> Rule {
     Rule { prefix: prefix.into(), max_keys: Some(max_keys), ..Rule::default() }
 }
 
-fn put(member: &Member, key: impl Into<Vec<u8>>, value: impl Into<Vec<u8>>) -> anyhow::Result<()> {
-    ask::<pb::PutResponse>(member, "/etcdserverpb.KV/Put", &client::put(key.into(), value.into())).map(drop)
-}
-
 fn set(member: &Member, rule: &Rule) -> anyhow::Result<()> {
-    put(member, rule.key(), rule.value())
+    write_key(member, rule.key(), rule.value())
 }
 
 fn is_refused(outcome: anyhow::Result<()>) -> bool {
@@ -95,7 +91,7 @@ fn the_overshoot_stays_within_the_documented_bound() -> anyhow::Result<()> {
     set(&members[0], &keys_rule("/slot/", 1))?;
     for number in 0..20 {
         let key = format!("/slot/{number}");
-        put(&members[number % 3], key.clone(), "")?;
+        write_key(&members[number % 3], key.clone(), "")?;
         let deleter = &members[(number + 2) % 3];
         ask::<pb::DeleteRangeResponse>(deleter, "/etcdserverpb.KV/DeleteRange", &client::delete(key))?;
     }
@@ -105,15 +101,15 @@ fn the_overshoot_stays_within_the_documented_bound() -> anyhow::Result<()> {
 #[test]
 fn a_zero_rule_on_all_keys_refuses_every_path_and_can_be_removed() -> anyhow::Result<()> {
     let mut member = Member::start(&subject(), &[])?;
-    put(&member, "old", "1")?;
+    write_key(&member, "old", "1")?;
     set(&member, &keys_rule("", 0))?;
     set(&member, &Rule { mode: Mode::Warn, ..keys_rule("w\n", 0) })?;
-    put(&member, "__retcd/quota/broken", "{")?;
+    write_key(&member, "__retcd/quota/broken", "{")?;
     member.stop()?;
     member.run()?;
 
-    ensure!(is_refused(put(&member, "new", "1")));
-    put(&member, "old", "22")?;
+    ensure!(is_refused(write_key(&member, "new", "1")));
+    write_key(&member, "old", "22")?;
     for (path, body) in [
         ("/v3/kv/put", r#"{"key":"bmV3"}"#),
         ("/v3/kv/txn", r#"{"success":[{"request_put":{"key":"bmV3"}}]}"#),
@@ -140,7 +136,7 @@ fn a_zero_rule_on_all_keys_refuses_every_path_and_can_be_removed() -> anyhow::Re
     }
 
     ctl(&member).run(&["del", "__retcd/quota/"])?.success()?;
-    put(&member, "w\n1", "1")?;
+    write_key(&member, "w\n1", "1")?;
     ensure!(value_of(&member, r#"retcd_prefix_quota_warned_total{prefix="w\\n"} "#)? == 1.0);
     let page = http::request(&member.authority(), "GET", "/metrics", &[], "")?.body;
     ensure!(!String::from_utf8_lossy(&page).contains(r#"{prefix="""#), "the deleted rule still has series");
@@ -156,10 +152,10 @@ fn etcd_members_keep_the_same_data_and_etcd_starts_on_the_directory() -> anyhow:
     ensure!(write_until_refused(&members[..1], "/t/a/", 10)? == 50);
     // A member that has not applied those writes yet could admit one more.
     list(&members[2])?;
-    ensure!(is_refused(put(&members[2], "/t/a/more", "")));
+    ensure!(is_refused(write_key(&members[2], "/t/a/more", "")));
     // An etcd member limits nothing, but its writes are counted.
-    put(&members[1], "/t/a/through-etcd", "")?;
-    put(&members[2], "/t/b/1", "")?;
+    write_key(&members[1], "/t/a/through-etcd", "")?;
+    write_key(&members[2], "/t/b/1", "")?;
     for member in [&members[0], &members[2]] {
         let children = list(member)?.rules.remove(0).children;
         let keys: Vec<_> = children.iter().map(|child| (&child.prefix[..], child.keys)).collect();
@@ -177,6 +173,6 @@ fn etcd_members_keep_the_same_data_and_etcd_starts_on_the_directory() -> anyhow:
     member.use_program(&subject());
     member.run()?;
     eventually("the rule holds again", || Ok(list(member).is_ok_and(|listed| listed.rules[0].keys == 52)))?;
-    ensure!(is_refused(put(member, "/t/a/more", "")));
+    ensure!(is_refused(write_key(member, "/t/a/more", "")));
     Ok(())
 }
