@@ -34,8 +34,8 @@ pub fn shell_word(bytes: impl AsRef<[u8]>) -> String {
         Ok(text) if text.chars().all(is_printable) => format!("'{}'", text.replace('\'', r"'\''")),
         _ => {
             let escaped = bytes.iter().map(|byte| match byte {
-                b'\'' | b'\\' => format!("\\{}", char::from(*byte)),
-                b' '..=b'~' => char::from(*byte).to_string(),
+                // dash does not know `$'…'`, and would end the string at `\'`.
+                b' '..=b'~' if !b"'\\".contains(byte) => char::from(*byte).to_string(),
                 _ => format!("\\x{byte:02x}"),
             });
             format!("$'{}'", escaped.collect::<String>())
@@ -120,6 +120,15 @@ mod tests {
         assert_eq!(words("  "), Vec::<Vec<u8>>::new());
         assert_eq!(words("'open"), [b"open"]);
         assert!(super::words(br#"put "\q""#).is_none());
+    }
+
+    #[test]
+    fn a_posix_shell_runs_no_part_of_a_word() {
+        for odd in ["a'; exit 7 #\t", "\n\\'; exit 7; '", "\x1b' 'two"] {
+            let line = format!("set -- {}\necho $#", shell_word(odd));
+            let ran = std::process::Command::new("sh").args(["-c", &line]).output().unwrap();
+            assert_eq!(ran.stdout, b"1\n", "{line}");
+        }
     }
 
     #[test]

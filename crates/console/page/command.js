@@ -24,8 +24,9 @@ export function quote(octets) {
     if (!ODD.test(octets)) return `'${octets.replaceAll("'", `'\\''`)}'`;
   }
   const characters = Array.from(toBytes(octets), (byte) => {
-    if (byte === 0x27 || byte === 0x5c) return `\\${String.fromCharCode(byte)}`;
-    return byte >= 0x20 && byte < 0x7f ? String.fromCharCode(byte) : `\\x${byte.toString(16).padStart(2, "0")}`;
+    // dash does not know $'…', and would end the string at \'.
+    const isPlain = byte >= 0x20 && byte < 0x7f && byte !== 0x27 && byte !== 0x5c;
+    return isPlain ? String.fromCharCode(byte) : `\\x${byte.toString(16).padStart(2, "0")}`;
   });
   return `$'${characters.join("")}'`;
 }

@@ -1062,7 +1062,7 @@ fn keys_are_quoted_for_people_and_for_shells() {
     let (_, change) = EXAMPLES.iter().find(|(code, _)| *code == "hot-keys").unwrap();
     let finding = first(*change);
     assert_eq!(finding.text, r#"95 % of all writes go to "it's hot\n""#);
-    assert_eq!(finding.next, r"etcdctl watch $'it\'s hot\x0a'");
+    assert_eq!(finding.next, r"etcdctl watch $'it\x27s hot\x0a'");
 }
 
 #[test]
