@@ -34,6 +34,12 @@ impl Progress {
         Self { what, total, done: 0, shown, next: Instant::now() + INITIAL_DELAY }
     }
 
+    /// Moves the bar, for an operation that has several steps or an estimated size.
+    pub fn set(&mut self, done: u64, total: u64) {
+        (self.done, self.total) = (0, total);
+        self.advance(done);
+    }
+
     /// Records that `bytes` more bytes have been processed.
     pub fn advance(&mut self, bytes: u64) {
         self.done += bytes;

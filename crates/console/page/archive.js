@@ -56,11 +56,11 @@ function findings(found, searchEverything) {
   const heading = h("tr", {}, ["Time (UTC)", "Revision", "User", "Change"].map((title) => h("th", {}, title)));
 
   return [
-    h("p", { class: "soft", role: "status" }, searched, found.problems.length === 0 && " No gaps.", found.count === 0 ? " No matching changes were found." : shown),
+    h("p", { class: "soft", role: "status" }, searched, found.until !== null && ` The archive ends at ${found.until} UTC.`, found.problems.length === 0 && " No gaps.", found.count === 0 ? " No matching changes were found." : shown),
     found.problems.map((problem) => h("p", { class: "note" }, `Incomplete: ${problem}.`)),
     found.rows.length > 0 && h("div", { class: "table" }, h("table", { class: "archived" }, h("thead", {}, heading), h("tbody", {}, found.rows.map(row)))),
     found.hasEarlier && h("div", { class: "row" }, h("button", { onclick: searchEverything }, "Search the whole archive")),
-    found.suggestions.map((flags) => (typeof flags === "string" ? h("p", { class: "note" }, flags) : [h("p", {}, "To preview an undo:"), command("backup", "undo", ...flags, "--dry-run")])),
+    found.suggestions.map((flags) => (typeof flags === "string" ? h("p", { class: "note" }, flags) : [h("p", {}, "To preview an undo:"), command("undo", ...flags, "--dry-run")])),
   ];
 }
 

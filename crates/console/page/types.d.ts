@@ -169,4 +169,4 @@ export type ArchiveQuery = { key: Octets; prefix?: boolean; deletions?: boolean;
 export type ArchiveChange = { key: Octets; isText: boolean; before: string; after: string };
 export type ArchiveRow = { revisions: string; time: string; user: string | null; summary: string; count: number; changes: ArchiveChange[] };
 /** A suggestion is the flags of an undo, or the reason why there is none. */
-export type ArchiveFound = { rows: ArchiveRow[]; count: number; from: string; to: string; hasEarlier: boolean; problems: string[]; suggestions: (Octets[] | string)[] };
+export type ArchiveFound = { rows: ArchiveRow[]; count: number; from: string; to: string; until: string | null; hasEarlier: boolean; problems: string[]; suggestions: (Octets[] | string)[] };

@@ -1,13 +1,12 @@
 //! Runs one search of the backup archive at a time, on a blocking thread, and keeps its newest results.
 
-use std::collections::VecDeque;
 use std::io;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use backup::store::Store;
-use history::{Archive, Query, Row, Shown, Sink, Suggestion};
+use history::{Archive, Purpose, Query, Revisions, Row, Scope, Shown, Sources, Suggestion};
 use serde_json::{Value, json};
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, watch};
@@ -83,10 +82,9 @@ impl ArchiveSearch {
             .clone();
         let settings = self.settings.clone();
         tokio::task::spawn_blocking(move || {
-            let rows = Rows { state: &sender, shows_secrets, newest: VecDeque::new(), bytes: 0 };
             let result = Handle::current().block_on(async {
                 tokio::select! {
-                    result = search(&settings, &query, cluster_id, rows) => result.map_err(|error| error.to_string()),
+                    result = search(&settings, &query, cluster_id, shows_secrets, &sender) => result.map_err(|error| error.to_string()),
                     () = job.unwanted() => Err("The search was cancelled.".to_owned()),
                 }
             });
@@ -141,7 +139,8 @@ async fn search(
     settings: &ArchiveSettings,
     query: &Query,
     cluster_id: u64,
-    mut rows: Rows<'_>,
+    shows_secrets: bool,
+    state: &watch::Sender<State>,
 ) -> Result<Value, history::Error> {
     let archive = Archive::open(settings.store.clone(), settings.timeline).await?;
     if archive.cluster().await?.0 != cluster_id {
@@ -151,83 +150,91 @@ async fn search(
     }
 
     let dir = tempfile::tempdir_in(&settings.scratch_dir)?;
-    let coverage = history::search(&archive, query, dir.path(), &mut rows).await?;
+    let sources = Sources { archive: Some(&archive), ..Sources::default() };
+    let mut progress = |done: u64, total: u64| {
+        state.send_modify(|state| state.percent = (100 * done / total.max(1)).min(100))
+    };
+    let findings = sources
+        .search(query, Scope::new(query.selection.clone()), Purpose::Diff, dir.path(), &mut progress)
+        .await?;
+    let coverage = &findings.coverage;
 
-    let suggestions = coverage.suggestions.iter().map(|suggestion| match suggestion {
+    // A suggestion is a sentence, or the flags of an undo.
+    let undo = |mode: Option<&str>, revisions: Revisions| {
+        let source = settings.undo_flags.iter().cloned().chain([format!("--timeline={}", archive.timeline)]);
+        let keys = query.selection.0.iter().map(|selector| selector.flag());
+        let keys = keys.flat_map(|(flag, value)| [json!(flag), octets(value)]);
+        Value::from_iter(
+            source
+                .map(Value::from)
+                .chain(mode.map(Value::from))
+                .chain(keys)
+                .chain([json!(format!("--revisions={revisions}"))]),
+        )
+    };
+    let mut suggestions = Vec::from_iter(coverage.suggestions.iter().map(|suggestion| match suggestion {
         Suggestion::Withheld(reason) => json!(reason),
-        Suggestion::Undo { selection, revisions } => {
-            let source = settings
-                .undo_flags
-                .iter()
-                .cloned()
-                .chain([format!("--timeline={}", archive.timeline)])
-                .map(Value::from);
-            let keys = selection
-                .0
-                .iter()
-                .map(|selector| selector.flag())
-                .flat_map(|(flag, value)| [json!(flag), octets(value)]);
-            source.chain(keys).chain([json!(format!("--revisions={revisions}"))]).collect()
+        Suggestion::Undo { revisions, .. } => undo(None, *revisions),
+    }));
+    if findings.has_deletion_under_way() {
+        suggestions.push(json!(history::UNDER_WAY));
+    }
+    for incident in findings.incidents.iter().take(MAX_ROWS) {
+        let warnings = Vec::from_iter(incident.warnings()).join(" ");
+        suggestions.push(json!(format!("Incident in {}. {warnings}", incident.summary())));
+        suggestions.extend(incident.is_verified.then(|| undo(Some("--deletes-only"), incident.revisions)));
+    }
+
+    let (mut rows, mut total_bytes) = (Vec::new(), 0);
+    for row in findings.rows(query).rev().take(MAX_ROWS) {
+        let (row, bytes) = describe(&row, shows_secrets)?;
+        total_bytes += bytes;
+        if total_bytes > MAX_RESULT_BYTES {
+            break;
         }
-    });
+        rows.push(row);
+    }
+
     Ok(json!({
-        "rows": Value::from_iter(rows.newest.into_iter().rev().map(|(row, _)| row)),
+        "rows": rows,
+        "until": findings.searched_until.is_known().then(|| findings.searched_until.to_string()),
         "count": coverage.rows,
         "from": Long(coverage.searched.first),
         "to": Long(coverage.searched.last),
-        "hasEarlier": coverage.searched.first > coverage.oldest_revision + 1,
+        "hasEarlier": findings.has_earlier,
         "problems": coverage.problems,
-        "suggestions": Value::from_iter(suggestions),
+        "suggestions": suggestions,
     }))
 }
 
-struct Rows<'a> {
-    state: &'a watch::Sender<State>,
-    shows_secrets: bool,
-    /// The newest rows, and the size of each.
-    newest: VecDeque<(Value, usize)>,
-    bytes: usize,
-}
-
-impl Sink for Rows<'_> {
-    fn row(&mut self, row: &Row<'_>) -> io::Result<()> {
-        let mut changes = Vec::new();
-        let mut bytes = 0;
-        for change in row.changes.iter().take(MAX_CHANGES_PER_ROW) {
-            let sides = [row.before(change)?, row.after(change)?]
-                .map(|side| side.map(|kv| Shown::of(&kv, self.shows_secrets)));
-            let is_text = sides
-                .iter()
-                .flatten()
-                .all(|side| matches!(side, Shown::Text(text) if text.len() <= MAX_VALUE_BYTES));
-            let [before, after] = sides.map(|side| match side {
-                Some(Shown::Text(text)) if !is_text => format!("({} bytes of text)", text.len()),
-                side => side.map(Shown::into_text).unwrap_or_default(),
-            });
-
-            bytes += change.key.len() + before.len() + after.len();
-            changes.push(
-                json!({ "key": octets(&change.key), "isText": is_text, "before": before, "after": after }),
-            );
-        }
-
-        let row = json!({
-            "revisions": row.revisions.to_string(),
-            "time": row.when.to_string(),
-            "user": row.user,
-            "summary": row.summary(),
-            "count": row.changes.len(),
-            "changes": changes,
+/// Returns a row for the page, and its size.
+fn describe(row: &Row<'_>, shows_secrets: bool) -> io::Result<(Value, usize)> {
+    let mut changes = Vec::new();
+    let mut bytes = 0;
+    for change in row.changes.iter().take(MAX_CHANGES_PER_ROW) {
+        let sides = [row.before(change)?, row.after(change)?]
+            .map(|side| side.map(|kv| Shown::of(&kv, shows_secrets)));
+        let is_text = sides
+            .iter()
+            .flatten()
+            .all(|side| matches!(side, Shown::Text(text) if text.len() <= MAX_VALUE_BYTES));
+        let [before, after] = sides.map(|side| match side {
+            Some(Shown::Text(text)) if !is_text => format!("({} bytes of text)", text.len()),
+            side => side.map(Shown::into_text).unwrap_or_default(),
         });
-        self.newest.push_back((row, bytes));
-        self.bytes += bytes;
-        while self.newest.len() > MAX_ROWS || self.bytes > MAX_RESULT_BYTES {
-            self.bytes -= self.newest.pop_front().map_or(0, |(_, bytes)| bytes);
-        }
-        Ok(())
+
+        bytes += change.key.len() + before.len() + after.len();
+        changes
+            .push(json!({ "key": octets(&change.key), "isText": is_text, "before": before, "after": after }));
     }
 
-    fn progress(&mut self, done: u64, total: u64) {
-        self.state.send_modify(|state| state.percent = (100 * done / total.max(1)).min(100));
-    }
+    let row = json!({
+        "revisions": row.revisions.to_string(),
+        "time": row.when.to_string(),
+        "user": row.user,
+        "summary": row.summary(),
+        "count": row.changes.len(),
+        "changes": changes,
+    });
+    Ok((row, bytes))
 }

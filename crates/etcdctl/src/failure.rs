@@ -4,7 +4,7 @@
 pub const ERROR: i32 = 1;
 /// The client could not be created.
 pub const BAD_CONNECTION: i32 = 2;
-/// `backup undo` has skipped some keys.
+/// An undo has not brought everything back.
 pub const INCOMPLETE: i32 = 2;
 /// The input on stdin is invalid.
 pub const INVALID_INPUT: i32 = 3;

@@ -57,6 +57,19 @@ const fn command(name: &'static str, arguments: &'static str, run: Run, short: &
     Command::command(name, arguments, run, short)
 }
 
+const UNDO: Command = command("undo", " --prefix <prefix> [options]", Run::BackupUndo, "Brings back deleted keys, and keeps later writes")
+    .persistent(revert::undo::sources::FLAGS)
+    .flags(revert::undo::FLAGS)
+    .exactly(0)
+    .long(
+        "Saves a snapshot of the cluster, searches its history for deletions of the selected keys, and asks which incident\n\
+         to undo. It needs no backup, and works with upstream etcd. Run it at once: Kubernetes compacts its history after\n\
+         five to ten minutes. With --dry-run, it prints the command for each incident.\n\n\
+         With --revisions and without --deletes-only, it reverses ALL changes to the selected keys in those revisions.\n\n\
+         The preview lists the keys that it will re-create (+), change (~), delete (-), keep (=) or skip (!). To complete an\n\
+         interrupted undo, run it again. The exit code is 2 if the undo is incomplete. Formats: simple, json.\n",
+    );
+
 /// The global flags. Each has an environment variable.
 pub static GLOBAL: &[FlagSpec] = &[
     FlagSpec::new("endpoints", Kind::List, "comma-separated client endpoints of the members to connect to")
@@ -447,16 +460,7 @@ pub static ROOT: Command = group(
                          If the cluster has compacted the target revision, etcdctl downloads the backup through the member and\n\
                          replays it in --scratch-dir. For an encrypted archive, pass --identity.\n",
                     ),
-                command("undo", " --revisions <range> --prefix <prefix> [options]", Run::BackupUndo, "Reverses a range of revisions, and keeps later writes")
-                    .flags(revert::undo::FLAGS)
-                    .exactly(0)
-                    .long(
-                        "Reverses what a range of revisions did to the selected keys, while the cluster keeps running. Find the\n\
-                         revisions with `etcdutl backup history`. The command lists the keys that it will re-create (+), change (~),\n\
-                         delete (-) or skip (!), and asks for confirmation. Keys that were written after the range are skipped.\n\n\
-                         With --archive, it sends only standard etcd requests, so it also works with upstream etcd. To complete an\n\
-                         interrupted undo, run it again. The exit code is 2 if keys are skipped.\n",
-                    ),
+                UNDO,
             ],
         )
         .long(
@@ -487,6 +491,18 @@ pub static ROOT: Command = group(
             ],
         )
         .in_full(),
+        UNDO.under(MAINTENANCE).in_full(),
+        command("history", " --prefix <prefix> [options]", Run::History, "Shows the changes to keys, and how to undo them")
+            .under(MAINTENANCE)
+            .in_full()
+            .persistent(revert::undo::sources::FLAGS)
+            .flags(revert::undo::history::FLAGS)
+            .exactly(0)
+            .long(
+                "Saves a snapshot of the cluster, and lists the revisions that changed the selected keys. It also reads the\n\
+                 cluster's backup archive, which has times and users. It changes nothing, and works with upstream etcd.\n\n\
+                 The exit code is 2 if part of the period is missing or not verified. Formats: simple, json.\n",
+            ),
         command("trial", " --source-wal-dir <dir> [options]", Run::Trial, "Checks that retcd computes the same data as a running etcd member")
             .under(MAINTENANCE)
             .in_full()

@@ -424,7 +424,8 @@ pub static ROOT: Command = Command::group(
                     .long(
                         "Replays an archive on this machine, lists the revisions that changed the selected keys, and suggests an\n\
                          `etcdctl backup undo` command. Without --since, --until or --revisions, it searches backwards from one full\n\
-                         backup to the previous one, until it finds a match. It does not modify the archive.\n\n\
+                         backup to the previous one, until it finds a match. It does not modify the archive. The argument can also\n\
+                         be a snapshot file. To search a running cluster, use `etcdctl history`.\n\n\
                          The exit code is 2 if part of the period is missing or not verified. Formats: simple, json.\n",
                     ),
                 command(
@@ -435,7 +436,8 @@ pub static ROOT: Command = Command::group(
                 )
                 .exactly(3)
                 .offers(Arguments::Files)
-                .flags(crate::commands::trial::FLAGS)
+                .persistent(crate::commands::trial::FLAGS)
+                .flags(&[crate::commands::backup::source_file::SKIP_HASH_CHECK])
                 .long(
                     "Creates an archive in an empty location, from a snapshot before an accident, a snapshot after it, and a copy\n\
                      of a member's WAL. The WAL is replayed and compared with the newer snapshot. If the cluster is down, give the\n\

@@ -37,6 +37,11 @@ pub fn run(data: &[u8]) {
         assert!(key.ends_with(location.name.as_bytes()));
     }
 
+    if let Some(cancelled) = kubeobject::without_deletion_marks(&value, &[]) {
+        let [old, new] = [&value, &cancelled].map(|value| kubeobject::Lifecycle::of_object(value).unwrap());
+        assert_eq!((new.uid, new.owners, new.is_terminating), (old.uid, old.owners, false));
+    }
+
     let Some(object) = kubeobject::read(b"/registry/pods/default/a", &value) else { return };
     assert!(object.json.len() <= (1 << 20) + 32 * value.len(), "{} bytes", object.json.len());
     serde_json::from_str::<IgnoredAny>(&object.json).expect("the output is valid JSON");

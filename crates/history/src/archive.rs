@@ -1,19 +1,29 @@
 //! One timeline of an archive.
 
+use std::io;
 use std::path::Path;
 
 use backup::catalog::Stored;
+use backup::gap::missing_tail;
 use backup::layout::{FullName, Name};
+use backup::observer::{AppliedRevision, Observer, UNVERIFIED};
 use backup::records::{self, Line, Manifest};
+use backup::restore::{Event, RestoreError, Restored};
 use backup::store::Store;
-use backup::{Catalog, Plan, PlanError, Target};
+use backup::timeline::Timelines;
+use backup::{Catalog, Moment, Plan, Target};
 use types::ClusterId;
 
-use crate::{Database, Error, Keys, Revisions, Selection};
+use crate::database::restore;
+use crate::segment::{Reader, Recording, Segment, Source};
+use crate::{Error, Keys, Purpose, Query, Revisions, Scope, Selection, Snapshot, Sources, When};
 
+#[derive(Clone)]
 pub struct Archive {
-    pub(crate) store: Store,
-    pub(crate) catalog: Catalog,
+    store: Store,
+    catalog: Catalog,
+    /// When the catalog was read.
+    listed: Moment,
     pub timeline: u64,
     /// An imported archive has no times.
     pub is_imported: bool,
@@ -23,13 +33,14 @@ pub struct Archive {
 pub struct States {
     pub before: Keys,
     pub after: Keys,
-    /// Whether the archive lacks changes within the range.
+    /// Whether the sources lack changes within the range.
     pub spans_gap: bool,
 }
 
 impl Archive {
-    /// Lists the archive. Revisions repeat across timelines, so one must be named if there are several.
+    /// Lists the archive. The default timeline is the newest, unless that is not accepted.
     pub async fn open(store: Store, timeline: Option<u64>) -> Result<Self, Error> {
+        let listed = Moment(std::time::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64);
         let catalog = store.survey().await?;
         let timelines: Vec<u64> = catalog.restorable_lines().collect();
         let timeline = match (timeline, &timelines[..]) {
@@ -39,7 +50,13 @@ impl Archive {
                     store.url()
                 )));
             }
-            (None, [only]) if catalog.lines.last() <= Some(only) => *only,
+            (None, [earlier @ .., newest])
+                if catalog.lines.last() <= Some(newest)
+                    && (earlier.is_empty()
+                        || Timelines::read(&store, &catalog).await?.unaccepted().is_none()) =>
+            {
+                *newest
+            }
             (Some(named), _) if timelines.contains(&named) => named,
             _ => {
                 return Err(Error::Refused(format!(
@@ -49,7 +66,7 @@ impl Archive {
         };
 
         let is_imported = records::is_imported(&store, &catalog).await?;
-        Ok(Self { store, catalog, timeline, is_imported })
+        Ok(Self { store, catalog, listed, timeline, is_imported })
     }
 
     /// Returns the cluster that has written the timeline.
@@ -74,45 +91,124 @@ impl Archive {
         dir: &Path,
         allows_unverified: bool,
     ) -> Result<States, Error> {
-        let previous = revisions.first - 1;
-        let mut database = self.restore(revisions.last, dir, allows_unverified).await?;
-        let after = database.keys(selection, revisions.last)?;
+        let query = Query::of(selection.clone(), Some(revisions));
+        let sources = Sources { archive: Some(self), ..Sources::default() };
+        let scope = Scope::new(selection.clone());
+        let findings =
+            sources.search(&query, scope, Purpose::Reverse(revisions), dir, &mut |_, _| {}).await?;
 
-        if !database.has(previous) {
-            drop(database);
-            database = self.restore(previous, dir, allows_unverified).await?;
+        findings.journal.require_usable(revisions, allows_unverified)?;
+        let mut states = findings.states(revisions)?;
+        for key in findings.journal.last_keys().filter(|key| findings.deletions.scope.selects(key)) {
+            if let Some(unchanged) =
+                findings.journal.last_value(key)?.filter(|kv| kv.mod_revision < revisions.first)
+            {
+                states.before.insert(key.clone(), unchanged.clone());
+                states.after.insert(key.clone(), unchanged);
+            }
         }
-
-        let runs = self.catalog.runs(self.timeline);
-        let spans_gap = runs[1..]
-            .iter()
-            .filter_map(|run| run.from.revision)
-            .any(|resumed| (revisions.first..=revisions.last).contains(&resumed));
-        Ok(States { before: database.keys(selection, previous)?, after, spans_gap })
+        Ok(states)
     }
 
-    async fn restore(&self, revision: i64, dir: &Path, allows_unverified: bool) -> Result<Database, Error> {
-        let Some(full) = self.fulls().iter().rfind(|full| full.name.revision <= revision) else {
-            let oldest = self.fulls()[0].name.revision;
-            return Err(Error::Refused(format!(
-                "revision {revision} is needed, but the archive begins at revision {oldest}"
-            )));
+    /// Reads the revisions that the full backup with this number has not compacted.
+    pub(crate) async fn read_full(
+        &self,
+        number: usize,
+        reader: &mut Reader<'_>,
+    ) -> Result<Option<Segment>, Error> {
+        let full = &self.fulls()[number];
+        Ok(self.restore(full, None, reader).await?.map(|(segment, _)| segment))
+    }
+
+    /// Replays from the full backup with this number to the next, or to the end of the timeline.
+    pub(crate) async fn replay(
+        &self,
+        number: usize,
+        reader: &mut Reader<'_>,
+    ) -> Result<Option<Segment>, Error> {
+        let next = self.fulls().get(number + 1).map(|next| next.name);
+        let target = match (reader.purpose, next) {
+            (Purpose::Reverse(wanted), _) if self.interval(number).0.contains(wanted.last) => {
+                Target::Revision(wanted.last)
+            }
+            (_, Some(next)) => Target::Index(next.index),
+            (_, None) => Target::Newest,
+        };
+        let Some((mut segment, reached)) = self.restore(&self.fulls()[number], Some(target), reader).await?
+        else {
+            return Ok(None);
         };
 
-        if let Err(error @ PlanError::TooNew { .. }) =
-            self.catalog.plan(Target::Revision(revision), Some(self.timeline))
-            && self.catalog.logs(self.timeline).last().is_none_or(|log| log.name.revision.is_some())
+        if let Some(next) = next
+            && reached.revision != next.revision
+            && (reached.index >= next.index || reached.revision > next.revision)
         {
-            return Err(Error::Refused(format!("{error}: check --revisions, or wait for the next upload")));
+            segment.doubt =
+                Some(format!("their replay ends at revision {}, unlike {next}", reached.revision));
         }
 
-        let target = if full.name.revision == revision {
-            Target::Index(full.name.index)
-        } else {
-            Target::Revision(revision)
+        if target == Target::Newest {
+            let Self { store, catalog, timeline, .. } = self;
+            segment.is_cut_short = catalog.logs(*timeline).iter().any(|log| log.name.last > reached.index)
+                || missing_tail(store, catalog, *timeline).await?.is_some();
+            if !segment.is_cut_short {
+                // An idle cluster confirms regularly that there is nothing to upload.
+                let confirmed = backup::claim::stored_until(store, catalog, *timeline).await?;
+                segment.end.time = segment.end.time.max(confirmed.map(|time| time.min(self.listed)));
+            }
+        }
+        Ok(Some(segment))
+    }
+
+    /// Without a target, it reads the history of `full` itself. Returns `None` if the archive is too damaged.
+    async fn restore(
+        &self,
+        full: &Stored<FullName>,
+        target: Option<Target>,
+        reader: &mut Reader<'_>,
+    ) -> Result<Option<(Segment, Restored)>, Error> {
+        let (catalog, plan) = self.plan(full, target.unwrap_or(Target::Index(full.name.index)));
+        let total_bytes = full.bytes + plan.logs.iter().map(|log| log.bytes).sum::<u64>();
+        (reader.progress)(0, total_bytes);
+
+        let file = reader.space.dir().join("db");
+        let reads_history = target.is_none();
+        let mut follower = Follower {
+            reader,
+            recording: None,
+            reads_history,
+            copied_bytes: 0,
+            applied_bytes: 0,
+            total_bytes,
         };
-        let (catalog, plan) = self.plan(full, target);
-        Database::restore(&self.store, catalog, plan, &dir.join("db"), allows_unverified).await
+        let replayed = match restore(&self.store, catalog, plan, &file, &mut follower).await {
+            Err(Error::Restore(error)) if is_damage(&error) => {
+                reader
+                    .problems
+                    .push(format!("revisions after {} may be missing: {error}", full.name.revision));
+                return Ok(None);
+            }
+            replayed => replayed?,
+        };
+
+        let recording = follower.recording.expect("a restore reports its download");
+        let mut segment = recording.finish(Source::Archive, Snapshot::take(&file, "the archive")?);
+        segment.doubt = replayed.is_unverified.then(|| UNVERIFIED.to_owned());
+        if !self.is_imported {
+            segment.start.time = (segment.start.revision == full.name.revision).then_some(full.name.time);
+            segment.end.time = Some(replayed.restored.time);
+        }
+        Ok(Some((segment, replayed.restored)))
+    }
+
+    /// Returns what lies between the full backup with this number and the next.
+    pub(crate) fn interval(&self, number: usize) -> (Revisions, When) {
+        let full = self.fulls()[number].name;
+        let next = self.fulls().get(number + 1).map(|next| next.name);
+        (
+            Revisions { first: full.revision + 1, last: next.map_or(i64::MAX, |next| next.revision) },
+            When { earliest: full.time, latest: next.map_or(Moment(u64::MAX), |next| next.time) },
+        )
     }
 
     /// Returns the full backups, of which there is at least one.
@@ -122,7 +218,7 @@ impl Archive {
 
     /// Plans a replay from `full` that goes as far towards `target` as the log objects reach. If `full` is damaged, the
     /// returned catalog lets the restore fall back only to an earlier one.
-    pub(crate) fn plan(&self, full: &Stored<FullName>, target: Target) -> (Catalog, Plan) {
+    fn plan(&self, full: &Stored<FullName>, target: Target) -> (Catalog, Plan) {
         let later = self.fulls().iter().filter(|other| other.name.index > full.name.index);
         let mut catalog = self.catalog.clone();
         catalog.forget_all(&later.map(|other| Name::Full(other.name)).collect::<Vec<_>>());
@@ -134,5 +230,48 @@ impl Archive {
             .copied()
             .collect();
         (catalog, Plan { line: self.timeline, target, full: *full, logs })
+    }
+}
+
+fn is_damage(error: &RestoreError) -> bool {
+    match error {
+        RestoreError::Replay(error) => error.is_revision_mismatch(),
+        error => matches!(error, RestoreError::Damaged { .. }),
+    }
+}
+
+/// Records a restore.
+struct Follower<'a, 'r> {
+    reader: &'a mut Reader<'r>,
+    recording: Option<Recording>,
+    reads_history: bool,
+    copied_bytes: u64,
+    applied_bytes: u64,
+    total_bytes: u64,
+}
+
+impl Observer for Follower<'_, '_> {
+    fn notify(&mut self, event: Event<'_>) {
+        match event {
+            Event::Copied { bytes, .. } => self.copied_bytes = bytes,
+            Event::Applied { bytes } => self.applied_bytes += bytes,
+            Event::Damaged { object, error } => self.reader.problems.push(format!("{object}: {error}")),
+            Event::Unverified { .. } => {}
+        }
+        (self.reader.progress)(self.copied_bytes + self.applied_bytes, self.total_bytes);
+    }
+
+    fn downloaded(&mut self, file: &Path) -> io::Result<()> {
+        let full = Snapshot::open(file, "the full backup").map_err(io::Error::other)?;
+        let start = if self.reads_history { full.compacted } else { full.revision };
+        self.recording = Some(self.reader.begin(&full, start).map_err(io::Error::other)?);
+        Ok(())
+    }
+
+    fn applied(&mut self, applied: &AppliedRevision<'_>) -> io::Result<()> {
+        let AppliedRevision { timed, provenance, events, store } = *applied;
+        let when = When { earliest: provenance.earliest(timed.time), latest: timed.time };
+        let recording = self.recording.as_mut().expect("a restore reports its download first");
+        self.reader.add_applied(recording, &timed.entry, when, events, store).map_err(io::Error::other)
     }
 }

@@ -22,7 +22,7 @@ use types::KeyRange;
 use crate::{Error, Selection};
 
 /// This much stays free, because a member may use the same disk.
-const RESERVE_BYTES: u64 = 256 << 20;
+pub(crate) const RESERVE_BYTES: u64 = 256 << 20;
 const SPACE_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 const PAGE_KEYS: i64 = 64;
 
@@ -59,7 +59,7 @@ pub(crate) async fn restore(
 }
 
 /// A restored database.
-pub struct Database(pub(crate) mvcc::Store);
+pub struct Database(mvcc::Store);
 
 impl Database {
     /// Restores exactly the target of `plan`, or fails.
@@ -76,7 +76,7 @@ impl Database {
         Self::open(file)
     }
 
-    pub(crate) fn open(file: &Path) -> Result<Self, Error> {
+    fn open(file: &Path) -> Result<Self, Error> {
         let options = backend::Options { no_sync: true, ..backend::Options::default() };
         Ok(Self(mvcc::Store::open(Backend::open(Arc::new(RealDisk), file, options)?)?.0))
     }
@@ -102,7 +102,7 @@ impl Database {
     }
 
     /// Visits the selected keys. A key that several selectors contain is visited once for each.
-    pub(crate) fn visit(
+    fn visit(
         &self,
         selection: &Selection,
         revision: i64,

@@ -1,34 +1,57 @@
-//! Searches a backup archive for changes to keys, and reads their earlier values. This crate is internal to `etcdutl
-//! backup history`, `etcdctl backup undo` and the console. It never runs on a member.
+//! Searches snapshots, a WAL and a backup archive for changes to keys, and reads their earlier values. This crate is
+//! internal to the `history` and `undo` commands and the console. It never runs on a member.
 //!
-//! An archive holds requests. Only applying them shows which branch of a transaction ran, and which keys a lease
-//! removed. A search is therefore an ordinary restore with an observer.
+//! ```text
+//! sources ──▶ segments ──▶ journal ──▶ rows
+//!                             └──────▶ deletions ──▶ incidents
+//! ```
+//!
+//! A *segment* is a run of revisions from one source: the uncompacted history of a database, or a replay. A WAL and an
+//! archive hold requests, and only applying them shows which branch of a transaction ran, and which keys a lease removed.
+//! The *journal* joins the segments, from the newest backwards. Nothing after it depends on the kind of source.
 //!
 //! Invariants:
 //! - Each revision is reported at most once, in ascending order.
-//! - Whatever could not be replayed or verified is named in [`Coverage::problems`].
+//! - Whatever could not be read or verified is named in [`Coverage::problems`].
 //! - No undo is suggested from a replay that is not verified.
+//! - Each deletion is ordinary churn, or belongs to exactly one incident.
 
 #![forbid(unsafe_code)]
 #![doc(hidden)]
 
 mod archive;
 mod database;
+mod deletion;
+mod findings;
+mod fingerprint;
+mod incident;
+mod journal;
+mod query;
 mod row;
+mod scope;
 mod search;
+mod segment;
 mod selection;
-mod suggestion;
+mod snapshot;
+mod spool;
 mod value;
+mod wal_replay;
 
 pub use archive::{Archive, States};
 pub use database::{Database, Keys, require_space};
+pub use deletion::{Deletion, Deletions};
+pub use findings::{Coverage, Findings, Suggestion};
+pub use incident::{Incident, UNDER_WAY};
+pub use journal::Journal;
+pub use query::{Purpose, Query};
 pub use row::{Action, Cause, Change, Row, When, count_keys};
-pub use search::{Coverage, Query, Sink, search};
+pub use scope::{Scope, container};
+pub use search::{Download, MemberArchive, Sink, Sources, search};
 pub use selection::{Revisions, Selection, Selector};
-pub use suggestion::{Suggestion, container};
+pub use snapshot::Snapshot;
 pub use value::{Shown, escaped};
 
-/// Why an archive cannot be searched or read.
+/// Why a source cannot be searched or read.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {

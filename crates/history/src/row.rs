@@ -4,16 +4,13 @@ use std::collections::BTreeMap;
 use std::{fmt, io};
 
 use backup::Moment;
-use backup::observer::AppliedRevision;
 use bytes::Bytes;
-use kubeobject::Lifecycle;
-use mvcc::EventKind;
-use prost::Message as _;
 use proto::etcdserverpb::InternalRaftRequest;
 use proto::mvccpb::KeyValue;
 
+use crate::segment::{Edit, Entry, Version};
 use crate::selection::prefix_range;
-use crate::{Revisions, Selection, escaped};
+use crate::{Revisions, escaped};
 
 /// Values are read on demand, because one revision can delete gigabytes.
 pub struct Row<'a> {
@@ -23,8 +20,7 @@ pub struct Row<'a> {
     pub user: Option<String>,
     pub cause: Cause,
     pub changes: Vec<Change>,
-    /// The stores that have the revision before the row, and its last revision.
-    pub(crate) stores: [&'a mvcc::Store; 2],
+    edits: BTreeMap<&'a Bytes, &'a Edit>,
 }
 
 pub struct Change {
@@ -60,50 +56,23 @@ pub struct When {
 }
 
 impl<'a> Row<'a> {
-    /// Returns `None` if no selected key has changed.
-    pub(crate) fn of(applied: &AppliedRevision<'a>, selection: &Selection) -> io::Result<Option<Self>> {
-        let AppliedRevision { timed, provenance, events, store } = *applied;
-        let mut changes = Vec::new();
-        for event in events.events.iter().filter(|event| selection.contains(&event.key)) {
-            let action = match event.kind {
-                EventKind::Delete => Action::Delete,
-                EventKind::Put if event.created => Action::Create,
-                EventKind::Put => Action::of_update(&KeyValue::decode(event.record.clone())?, || {
-                    read(store, &event.key, events.main - 1)
-                })?,
-            };
-            changes.push(Change { key: event.key.clone(), action });
+    pub(crate) fn new(entry: &Entry, edits: Vec<&'a Edit>) -> Self {
+        Self {
+            revisions: entry.revisions,
+            when: entry.when,
+            user: entry.user.clone(),
+            cause: entry.cause.clone(),
+            changes: edits.iter().map(|edit| Change { key: edit.key.clone(), action: edit.action }).collect(),
+            edits: edits.into_iter().map(|edit| (&edit.key, edit)).collect(),
         }
-        if changes.is_empty() {
-            return Ok(None);
-        }
-
-        let request = membership::decode_entry(timed.entry.data.clone()).ok().flatten().unwrap_or_default();
-        let cause = Cause::of(&request);
-        // The leader revokes an expired lease in the name of root.
-        let is_known = |user: &String| !(user.is_empty() || (cause == Cause::Lease && user == "root"));
-        Ok(Some(Self {
-            revisions: Revisions { first: events.main, last: events.main },
-            when: When { earliest: provenance.earliest(timed.time), latest: timed.time },
-            user: request.header.map(|header| header.username).filter(is_known),
-            cause,
-            changes,
-            stores: [store; 2],
-        }))
     }
 
     pub fn before(&self, change: &Change) -> io::Result<Option<KeyValue>> {
-        match change.action {
-            Action::Create => Ok(None),
-            _ => read(self.stores[0], &change.key, self.revisions.first - 1),
-        }
+        self.edits.get(&change.key).and_then(|edit| edit.before.as_ref()).map(Version::read).transpose()
     }
 
     pub fn after(&self, change: &Change) -> io::Result<Option<KeyValue>> {
-        match change.action {
-            Action::Delete => Ok(None),
-            _ => read(self.stores[1], &change.key, self.revisions.last),
-        }
+        self.edits.get(&change.key).and_then(|edit| edit.after.as_ref()).map(Version::read).transpose()
     }
 
     /// Returns a text such as `deleted 400 keys (range /app/)`.
@@ -120,6 +89,7 @@ impl<'a> Row<'a> {
 
         match &self.cause {
             Cause::Request => changes,
+            Cause::DeletedPrefix(prefix) if prefix.is_empty() => format!("{changes} (range of all keys)"),
             Cause::DeletedPrefix(prefix) => format!("{changes} (range {})", escaped(prefix)),
             Cause::Lease => format!("{changes} (lease expired or revoked)"),
             Cause::Gap => format!(
@@ -130,26 +100,12 @@ impl<'a> Row<'a> {
     }
 }
 
-pub(crate) fn read(store: &mvcc::Store, key: &[u8], revision: i64) -> io::Result<Option<KeyValue>> {
-    Ok(store.record_at(key, revision).map_err(io::Error::other)?.map(KeyValue::decode).transpose()?)
-}
-
 /// Returns `1 key` or `2 keys`.
 pub fn count_keys(count: usize) -> String {
     format!("{count} {}", if count == 1 { "key" } else { "keys" })
 }
 
 impl Action {
-    pub(crate) fn of_update(
-        new: &KeyValue,
-        old: impl FnOnce() -> io::Result<Option<KeyValue>>,
-    ) -> io::Result<Self> {
-        let is_terminating =
-            |kv: &KeyValue| Lifecycle::of(&kv.key, &kv.value).is_some_and(|object| object.is_terminating);
-        let is_request = is_terminating(new) && !old()?.as_ref().is_some_and(is_terminating);
-        Ok(if is_request { Self::RequestDeletion } else { Self::Update })
-    }
-
     pub fn is_deletion(self) -> bool {
         matches!(self, Self::Delete | Self::RequestDeletion)
     }
@@ -175,8 +131,11 @@ impl Action {
 }
 
 impl Cause {
-    fn of(request: &InternalRaftRequest) -> Self {
+    pub(crate) fn of(request: &InternalRaftRequest) -> Self {
         match &request.delete_range {
+            Some(range) if range.key[..] == [0] && range.range_end[..] == [0] => {
+                Self::DeletedPrefix(Bytes::new())
+            }
             Some(range) if prefix_range(&range.key).1 == range.range_end => {
                 Self::DeletedPrefix(range.key.clone())
             }
@@ -187,6 +146,12 @@ impl Cause {
 }
 
 impl When {
+    pub(crate) const UNKNOWN: Self = Self { earliest: Moment(0), latest: Moment(u64::MAX) };
+
+    pub(crate) fn at(time: Option<Moment>) -> Self {
+        time.map_or(Self::UNKNOWN, |time| Self { earliest: time, latest: time })
+    }
+
     pub fn is_known(self) -> bool {
         self.earliest > Moment::default()
     }
@@ -194,12 +159,12 @@ impl When {
 
 impl fmt::Display for When {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if !self.is_known() {
+            return f.pad("unknown");
+        }
+
         let [earliest, latest] =
             [self.earliest, self.latest].map(|time| time.timestamp().strftime("%F %T").to_string());
-        match self.is_known() {
-            false => f.pad("unknown"),
-            true if earliest == latest => f.pad(&latest),
-            true => f.pad(&format!("{earliest} to {latest}")),
-        }
+        if earliest == latest { f.pad(&latest) } else { f.pad(&format!("{earliest} to {latest}")) }
     }
 }

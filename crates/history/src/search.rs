@@ -1,374 +1,334 @@
-//! Replays an archive one *interval* at a time: from a full backup to the next, or to the end of the timeline.
+//! Decides which parts of the sources are read, and in which order.
+//!
+//! The part that reaches the newest revision always comes next. A replay can end earlier than planned, so a part waits in
+//! the queue again after it has been read. Another source can then fill what it lacks.
 
-use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
+use std::pin::Pin;
+use std::rc::Rc;
 
-use backup::catalog::Stored;
-use backup::gap::missing_tail;
-use backup::layout::FullName;
-use backup::observer::{AppliedRevision, Observer, UNVERIFIED};
-use backup::restore::{Event, RestoreError, Restored};
-use backup::{Moment, Target};
+use scratch::Space;
 
-use crate::database::restore;
-use crate::row::read;
-use crate::suggestion::Suggester;
-use crate::{Action, Archive, Cause, Change, Database, Error, Revisions, Row, Selection, Suggestion, When};
+use crate::database::RESERVE_BYTES;
+use crate::segment::{Reader, Segment, Source};
+use crate::spool::Spool;
+use crate::{
+    Archive, Coverage, Deletions, Error, Findings, Journal, Purpose, Query, Row, Scope, Snapshot, wal_replay,
+};
 
-/// Without a period, the search goes backwards and ends after the first interval with a match.
-pub struct Query {
-    pub selection: Selection,
-    pub revisions: Option<Revisions>,
-    pub since: Option<Moment>,
-    pub until: Option<Moment>,
-    pub user: Option<String>,
-    pub deletes_only: bool,
-}
-
-/// Receives the results as they are found. They are provisional until the search returns its [`Coverage`].
+/// Receives the progress of a search, and then its rows.
 pub trait Sink {
     /// An error ends the search.
     fn row(&mut self, row: &Row<'_>) -> io::Result<()>;
 
-    /// Reports how many bytes of the current interval are done. It starts at 0 for each interval.
+    /// Reports how many bytes of the current step are done.
     fn progress(&mut self, done: u64, total: u64);
 }
 
-/// What a search has covered.
-pub struct Coverage {
-    /// `first` exceeds `last` if nothing was written after the full backup.
-    pub searched: Revisions,
-    pub searched_from: When,
-    /// The revision of the oldest full backup. Only later changes can be found.
-    pub oldest_revision: i64,
-    pub rows: u64,
-    /// The parts that are missing, damaged or not verified.
-    pub problems: Vec<String>,
-    pub suggestions: Vec<Suggestion>,
+/// A local copy of one full backup and its log objects, or `None` if the timeline has no earlier ones.
+pub type Download<'a> = Pin<Box<dyn Future<Output = Result<Option<Archive>, String>> + 'a>>;
+
+/// The cluster's own archive, whose objects a member passes on.
+pub trait MemberArchive {
+    /// The newest revision that is wanted from it.
+    fn last_revision(&self) -> i64;
+
+    /// Downloads the objects that restore `revision`, or else an earlier one.
+    fn download(&self, revision: i64) -> Download<'_>;
 }
 
-impl Query {
-    fn has_period(&self) -> bool {
-        self.revisions.is_some() || self.since.is_some() || self.until.is_some()
-    }
-
-    fn overlaps(&self, revisions: Revisions, when: When) -> bool {
-        self.revisions.is_none_or(|wanted| wanted.overlaps(revisions))
-            && self.since.is_none_or(|since| since <= when.latest)
-            && self.until.is_none_or(|until| when.earliest <= until)
-    }
-
-    fn matches(&self, row: &Row<'_>) -> bool {
-        // Any user may have made the changes in a gap.
-        let is_by_user = self.user.is_none() || self.user == row.user || row.cause == Cause::Gap;
-        is_by_user && self.overlaps(row.revisions, row.when)
-    }
+#[derive(Default)]
+pub struct Sources<'a> {
+    /// A snapshot that was just saved. No other source can overrule it.
+    pub current: Option<&'a Snapshot>,
+    pub snapshots: Vec<&'a Snapshot>,
+    pub wal_dir: Option<&'a Path>,
+    pub archive: Option<&'a Archive>,
+    pub member_archive: Option<&'a dyn MemberArchive>,
 }
 
-#[derive(Clone, Copy)]
-struct Interval<'a> {
-    full: &'a Stored<FullName>,
-    next: Option<&'a Stored<FullName>>,
-}
-
-impl Interval<'_> {
-    fn revisions(self) -> Revisions {
-        Revisions {
-            first: self.full.name.revision + 1,
-            last: self.next.map_or(i64::MAX, |next| next.name.revision),
-        }
-    }
-
-    fn period(self) -> When {
-        When {
-            earliest: self.full.name.time,
-            latest: self.next.map_or(Moment(u64::MAX), |next| next.name.time),
-        }
-    }
-}
-
-/// Searches with temporary databases in `dir`. Dropping the future cancels the search.
+/// Searches an archive, with temporary files in `dir`. Dropping the future cancels the search.
 pub async fn search(
     archive: &Archive,
     query: &Query,
     dir: &Path,
     sink: &mut dyn Sink,
 ) -> Result<Coverage, Error> {
-    if archive.is_imported && query.since.or(query.until).is_some() {
-        return Err(Error::Refused(
-            "an imported archive has no times: select a period with --revisions".to_owned(),
-        ));
-    }
+    let sources = Sources { archive: Some(archive), ..Sources::default() };
+    let scope = Scope::new(query.selection.clone());
+    let mut findings = sources
+        .search(query, scope, Purpose::Diff, dir, &mut |done, total| sink.progress(done, total))
+        .await?;
 
-    let fulls = archive.fulls();
-    let oldest = fulls[0].name;
-    let intervals: Vec<_> = fulls
-        .iter()
-        .enumerate()
-        .map(|(number, full)| Interval { full, next: fulls.get(number + 1) })
-        .collect();
-    let is_wanted = |interval: &Interval<'_>| query.overlaps(interval.revisions(), interval.period());
-    let (Some(mut first), Some(last)) =
-        (intervals.iter().position(is_wanted), intervals.iter().rposition(is_wanted))
-    else {
-        return Err(Error::Refused(format!(
-            "the archive has no changes from that period: it begins at revision {} ({})",
-            oldest.revision, oldest.time
-        )));
-    };
-
-    let mut search = Search {
-        archive,
-        query,
-        dir,
-        sink,
-        is_reporting: true,
-        findings: Findings::default(),
-        position: Position::default(),
-    };
-    if query.has_period() {
-        for interval in &intervals[first..=last] {
-            search.interval(*interval).await?;
-        }
-    } else {
-        first = intervals.len();
-        while first > 0 && search.findings.rows == 0 {
-            first -= 1;
-            search.findings.suggester = Suggester::default();
-            search.interval(intervals[first]).await?;
-        }
-    }
-    let suggestions = search.suggest(&intervals[..first]).await?;
-
-    let Findings { rows, problems, last_revision, .. } = search.findings;
-    let from = intervals[first].full.name;
-    let wanted = query.revisions.unwrap_or(Revisions::ALL);
-    Ok(Coverage {
-        searched: Revisions {
-            first: wanted.first.max(from.revision + 1),
-            last: wanted.last.min(last_revision),
-        },
-        searched_from: period(archive, from.time, from.time),
-        oldest_revision: oldest.revision,
-        rows,
-        problems,
-        suggestions,
-    })
+    findings.rows(query).try_for_each(|row| sink.row(&row))?;
+    findings
+        .coverage
+        .suggestions
+        .extend(findings.incidents.iter().map(|incident| incident.suggestion(query)));
+    Ok(findings.coverage)
 }
 
-fn period(archive: &Archive, earliest: Moment, latest: Moment) -> When {
-    When { earliest: if archive.is_imported { Moment::default() } else { earliest }, latest }
-}
-
-#[derive(Default)]
-struct Findings {
-    rows: u64,
-    last_revision: i64,
-    problems: Vec<String>,
-    unverified: Vec<Revisions>,
-    suggester: Suggester,
-}
-
-/// The progress within an interval.
-#[derive(Default)]
-struct Position {
-    /// A restore that falls back to an older full backup replays revisions up to this one too.
-    base_revision: i64,
-    copied_bytes: u64,
-    applied_bytes: u64,
-    total_bytes: u64,
-}
-
-struct Search<'a> {
-    archive: &'a Archive,
-    query: &'a Query,
-    dir: &'a Path,
-    sink: &'a mut dyn Sink,
-    /// False while the search only looks for the start of a deletion.
-    is_reporting: bool,
-    findings: Findings,
-    position: Position,
-}
-
-impl Search<'_> {
-    async fn interval(&mut self, interval: Interval<'_>) -> Result<(), Error> {
-        let revisions = interval.revisions();
-        self.findings.last_revision = self.findings.last_revision.max(revisions.first - 1);
-        if revisions.first > revisions.last {
-            return Ok(());
-        }
-
-        let target = interval.next.map_or(Target::Newest, |next| Target::Index(next.name.index));
-        let Some(reached) = self.replay(interval.full, target, "db", revisions).await? else { return Ok(()) };
-        match interval.next {
-            Some(next) if reached.revision == next.name.revision => {}
-            Some(next) if reached.index < next.name.index && reached.revision < next.name.revision => {
-                self.bridge(reached, next).await?
-            }
-            Some(next) => self.distrust(
-                revisions,
-                format!("their replay ends at revision {}, unlike {}", reached.revision, next.name),
-            ),
-            None => self.check_end(reached).await?,
-        }
-        Ok(())
-    }
-
-    /// Returns `None` if the archive is too damaged to give a result.
-    async fn replay(
-        &mut self,
-        full: &Stored<FullName>,
-        target: Target,
-        file: &str,
-        revisions: Revisions,
-    ) -> Result<Option<Restored>, Error> {
-        let archive = self.archive;
-        let (catalog, plan) = archive.plan(full, target);
-        let total_bytes = full.bytes + plan.logs.iter().map(|log| log.bytes).sum::<u64>();
-        self.position = Position { base_revision: full.name.revision, total_bytes, ..Position::default() };
-        self.sink.progress(0, total_bytes);
-
-        let is_damage = |error: &RestoreError| match error {
-            RestoreError::Replay(error) => error.is_revision_mismatch(),
-            error => matches!(error, RestoreError::Damaged { .. }),
-        };
-        match restore(&archive.store, catalog, plan, &self.dir.join(file), self).await {
-            Ok(replayed) if replayed.restored.index < full.name.index => {
-                self.distrust(revisions, "their full backup is damaged")
-            }
-            Ok(replayed) => {
-                if replayed.is_unverified {
-                    self.distrust(revisions, UNVERIFIED);
-                }
-                return Ok(Some(replayed.restored));
-            }
-            Err(Error::Restore(error)) if is_damage(&error) => self.distrust(revisions, error),
-            Err(error) => return Err(error),
-        }
-        Ok(None)
-    }
-
-    fn distrust(&mut self, revisions: Revisions, reason: impl std::fmt::Display) {
-        self.findings.unverified.push(revisions);
-        self.findings.problems.push(format!("revisions {revisions} may be missing or wrong: {reason}"));
-    }
-
-    async fn check_end(&mut self, reached: Restored) -> Result<(), Error> {
-        let Archive { store, catalog, timeline, .. } = self.archive;
-        let has_more = catalog.logs(*timeline).iter().any(|log| log.name.last > reached.index);
-        if has_more || missing_tail(store, catalog, *timeline).await?.is_some() {
-            self.findings.problems.push(format!(
-                "the changes after revision {} are missing from the archive",
-                reached.revision
+impl Sources<'_> {
+    /// Searches with temporary files in `dir`, which the result does not need. Dropping the future cancels the search.
+    pub async fn search(
+        &self,
+        query: &Query,
+        scope: Scope,
+        purpose: Purpose,
+        dir: &Path,
+        progress: &mut dyn FnMut(u64, u64),
+    ) -> Result<Findings, Error> {
+        if query.has_times() && self.archive.is_some_and(|archive| archive.is_imported) {
+            return Err(Error::Refused(
+                "an imported archive has no times: select a period with --revisions".to_owned(),
             ));
         }
-        Ok(())
-    }
 
-    /// Reports the differences between the two sides of a gap as one row.
-    async fn bridge(&mut self, reached: Restored, next: &Stored<FullName>) -> Result<(), Error> {
-        let revisions = Revisions { first: reached.revision + 1, last: next.name.revision };
-        let when = period(self.archive, reached.time, next.name.time);
-        if self.is_reporting && !self.query.overlaps(revisions, when) {
-            return Ok(());
-        }
-
-        self.findings.problems.push(format!(
-            "revisions {revisions} are missing from the archive, so at most their combined effect is shown"
-        ));
-        self.findings.last_revision = self.findings.last_revision.max(revisions.last);
-        if self.replay(next, Target::Index(next.name.index), "next.db", revisions).await?.is_none() {
-            return Ok(());
-        }
-
-        let old = Database::open(&self.dir.join("db"))?;
-        let new = Database::open(&self.dir.join("next.db"))?;
-        let changes = differences(&old, &new, &self.query.selection)?;
-        Ok(self.report(Row {
-            revisions,
-            when,
-            user: None,
-            cause: Cause::Gap,
-            changes,
-            stores: [&old.0, &new.0],
-        })?)
-    }
-
-    fn report(&mut self, mut row: Row<'_>) -> io::Result<()> {
-        row.changes.retain(|change| !self.query.deletes_only || change.action.is_deletion());
-        let is_reported = self.is_reporting && !row.changes.is_empty() && self.query.matches(&row);
-        self.findings.suggester.observe(&row, &self.query.selection, is_reported)?;
-
-        if is_reported {
-            self.findings.rows += 1;
-            self.sink.row(&row)?;
-        }
-        Ok(())
-    }
-
-    /// Replays as many of the `earlier` intervals as it takes to find where the suggested deletions began.
-    async fn suggest(&mut self, mut earlier: &[Interval<'_>]) -> Result<Vec<Suggestion>, Error> {
-        let mut suggester = std::mem::take(&mut self.findings.suggester);
-        self.is_reporting = false;
-        while suggester.needs_earlier()
-            && let Some(interval) = earlier.split_off_last()
-        {
-            self.interval(*interval).await?;
-            suggester.add_earlier(&std::mem::take(&mut self.findings.suggester));
-        }
-
-        let checked = suggester.finish().into_iter().map(|suggestion| match suggestion {
-            Suggestion::Undo { revisions, .. }
-                if self.findings.unverified.iter().any(|range| range.overlaps(revisions)) =>
-            {
-                Suggestion::Withheld("No undo is suggested, because the replay is not verified.".to_owned())
-            }
-            suggestion => suggestion,
-        });
-        Ok(checked.collect())
-    }
-}
-
-impl Observer for Search<'_> {
-    fn notify(&mut self, event: Event<'_>) {
-        let position = &mut self.position;
-        match event {
-            Event::Copied { bytes, .. } => position.copied_bytes = bytes,
-            Event::Applied { bytes } => position.applied_bytes += bytes,
-            Event::Damaged { object, error } => self.findings.problems.push(format!("{object}: {error}")),
-            Event::Unverified { .. } => {}
-        }
-        self.sink.progress(position.copied_bytes + position.applied_bytes, position.total_bytes);
-    }
-
-    fn applied(&mut self, applied: &AppliedRevision<'_>) -> io::Result<()> {
-        if applied.events.main <= self.position.base_revision {
-            return Ok(());
-        }
-
-        self.findings.last_revision = self.findings.last_revision.max(applied.events.main);
-        Row::of(applied, &self.query.selection)?.map_or(Ok(()), |row| self.report(row))
-    }
-}
-
-fn differences(old: &Database, new: &Database, selection: &Selection) -> Result<Vec<Change>, Error> {
-    let mut actions = BTreeMap::new();
-    old.visit(selection, old.revision(), &mut |kv| {
-        if read(&new.0, &kv.key, new.revision())?.is_none() {
-            actions.insert(kv.key.to_vec(), Action::Delete);
-        }
-        Ok(())
-    })?;
-
-    new.visit(selection, new.revision(), &mut |kv| {
-        let action = match read(&old.0, &kv.key, old.revision())? {
-            Some(previous) if previous == kv => return Ok(()),
-            Some(previous) => Action::of_update(&kv, || Ok(Some(previous)))?,
-            None => Action::Create,
+        let others = [
+            self.current.is_some(),
+            self.wal_dir.is_some(),
+            self.archive.is_some(),
+            self.member_archive.is_some(),
+        ];
+        let compares_sources =
+            self.snapshots.len() + others.into_iter().filter(|is_named| *is_named).count() > 1;
+        let space = Space::new(dir, RESERVE_BYTES);
+        let spool = Spool::new(&space)?;
+        let reader = Reader {
+            scope,
+            query,
+            purpose,
+            compares_sources,
+            space: &space,
+            spool,
+            progress,
+            problems: Vec::new(),
         };
-        actions.insert(kv.key.to_vec(), action);
+
+        let mut search =
+            Search { reader, journal: Journal::default(), queue: Vec::new(), has_replayed: false };
+        search.queue_sources(self)?;
+        let unread_from = search.run().await?;
+        Findings::new(search.journal, search.reader, unread_from, self.current.is_some())
+    }
+}
+
+enum Part<'a> {
+    /// The uncompacted history of a full backup, by its number in the archive.
+    Full(Rc<Archive>, usize),
+    /// The log objects after a full backup.
+    Replay(Rc<Archive>, usize),
+    Download {
+        from: &'a dyn MemberArchive,
+        revision: i64,
+    },
+    Snapshot(&'a Snapshot),
+    Wal {
+        dir: &'a Path,
+        older: Option<&'a Snapshot>,
+        newer: &'a Snapshot,
+        is_expected: bool,
+    },
+    Read(Box<Segment>),
+}
+
+impl Part<'_> {
+    /// The newest revision that it may have.
+    fn last_revision(&self) -> i64 {
+        match self {
+            Self::Full(archive, number) => archive.fulls()[*number].name.revision,
+            Self::Replay(archive, number) => archive.interval(*number).0.last,
+            // The last log object usually reaches the next full backup.
+            Self::Download { revision, .. } => revision + 1,
+            Self::Snapshot(snapshot) | Self::Wal { newer: snapshot, .. } => snapshot.revision,
+            Self::Read(segment) => segment.end.revision,
+        }
+    }
+
+    /// Of the parts with the same last revision, that with the highest rank comes first.
+    fn rank(&self) -> u8 {
+        match self {
+            Self::Read(_) => 3,
+            Self::Snapshot(_) => 2,
+            Self::Replay(..) | Self::Download { .. } => 1,
+            Self::Full(..) | Self::Wal { .. } => 0,
+        }
+    }
+}
+
+struct Search<'a, 'r> {
+    reader: Reader<'r>,
+    journal: Journal,
+    queue: Vec<Part<'a>>,
+    /// Whether a revision has been replayed from an archive.
+    has_replayed: bool,
+}
+
+impl<'a> Search<'a, '_> {
+    fn queue_sources(&mut self, sources: &Sources<'a>) -> Result<(), Error> {
+        if let Some(current) = sources.current {
+            let segment = self.read_snapshot(current)?;
+            self.journal.join(segment, &mut self.reader)?;
+        }
+        self.queue.extend(sources.snapshots.iter().copied().map(Part::Snapshot));
+
+        if let Some(dir) = sources.wal_dir {
+            let mut snapshots = Vec::from_iter(sources.snapshots.iter().copied().chain(sources.current));
+            snapshots.sort_by_key(|snapshot| snapshot.revision);
+            let mut older = None;
+            for &newer in &snapshots {
+                // The WAL of a young or idle cluster still begins with its first write.
+                let is_expected = older.is_some() || snapshots.len() == 1;
+                self.queue.push(Part::Wal { dir, older: older.replace(newer), newer, is_expected });
+            }
+        }
+
+        if let Some(archive) = sources.archive {
+            self.queue_archive(archive.clone());
+        }
+        self.queue.extend(
+            sources.member_archive.map(|from| Part::Download { from, revision: from.last_revision() }),
+        );
         Ok(())
-    })?;
-    Ok(actions.into_iter().map(|(key, action)| Change { key: key.into(), action }).collect())
+    }
+
+    fn queue_archive(&mut self, archive: Archive) {
+        let archive = Rc::new(archive);
+        for number in 0..archive.fulls().len() {
+            self.queue.push(Part::Full(archive.clone(), number));
+
+            let interval @ (revisions, _) = archive.interval(number);
+            if self.reader.purpose != Purpose::Restore && self.reader.query.ends_before(interval) {
+                break;
+            }
+            if revisions.first <= revisions.last {
+                self.queue.push(Part::Replay(archive.clone(), number));
+            }
+        }
+    }
+
+    /// Returns a lower bound for the revisions in the parts of an archive that were not needed.
+    async fn run(&mut self) -> Result<i64, Error> {
+        let mut unread_from = i64::MAX;
+        let mut wants_earlier = self.wants_earlier()?;
+        loop {
+            self.queue.sort_by_key(|part| (part.last_revision(), part.rank()));
+            match self.queue.pop() {
+                None => return Ok(unread_from),
+                Some(Part::Read(segment)) => {
+                    self.journal.join(*segment, &mut self.reader)?;
+                    wants_earlier = self.wants_earlier()?;
+                }
+                Some(part) if wants_earlier || self.is_needed_anyway(&part) => {
+                    let segment = self.read(part).await?;
+                    self.queue.extend(segment.map(|segment| Part::Read(Box::new(segment))));
+                }
+                Some(part @ Part::Full(..)) => unread_from = unread_from.min(part.last_revision()),
+                Some(Part::Download { .. }) => unread_from = 1,
+                Some(_) => {}
+            }
+        }
+    }
+
+    /// Returns whether the query needs revisions before the journal's first.
+    fn wants_earlier(&self) -> Result<bool, Error> {
+        let Self { journal, reader: Reader { query, scope, purpose, .. }, .. } = self;
+        if journal.is_empty() || journal.start.revision <= 1 {
+            return Ok(journal.is_empty());
+        }
+        if let Some(wanted) = query.revisions.filter(|_| !purpose.is_listing()) {
+            return Ok(wanted.first <= journal.start.revision);
+        }
+
+        let incidents = Deletions::of(journal, scope, query)?.incidents(journal);
+        let lacks_matches = if query.revisions.is_some() || query.has_times() {
+            self.may_be_in_period(journal.start.revision)
+        } else if query.deletes_only {
+            incidents.iter().all(|incident| incident.missing == 0)
+        } else {
+            !journal
+                .entries
+                .iter()
+                .any(|entry| entry.matches(query) && entry.edits.iter().any(|edit| scope.selects(&edit.key)))
+        };
+        Ok(lacks_matches || incidents.iter().any(|incident| incident.may_begin_earlier))
+    }
+
+    /// Returns false if the revision is known to precede the period.
+    fn may_be_in_period(&self, revision: i64) -> bool {
+        let query = self.reader.query;
+        query.revisions.is_none_or(|wanted| wanted.first <= revision)
+            && query
+                .since
+                .is_none_or(|since| self.journal.times.range(revision..).all(|(_, time)| since <= *time))
+    }
+
+    /// The files that the user has named are always searched, and so is the archive as far as it adds times.
+    fn is_needed_anyway(&self, part: &Part<'_>) -> bool {
+        let Reader { query, purpose, .. } = self.reader;
+        let adds_times = matches!(part, Part::Replay(..) | Part::Download { .. });
+        if query.revisions.is_some() || query.has_times() {
+            let shows_times = purpose.is_listing() || query.revisions.is_none();
+            return adds_times && shows_times && self.may_be_in_period(part.last_revision());
+        }
+
+        let is_file = |part: &Part<'_>| matches!(part, Part::Snapshot(_) | Part::Wal { .. });
+        is_file(part) || self.queue.iter().any(is_file) || (adds_times && !self.has_replayed)
+    }
+
+    async fn read(&mut self, part: Part<'a>) -> Result<Option<Segment>, Error> {
+        let has = |revision| !self.journal.is_empty() && self.journal.start.revision <= revision;
+        match part {
+            Part::Read(segment) => Ok(Some(*segment)),
+            Part::Snapshot(snapshot) if has(snapshot.compacted) => Ok(None),
+            Part::Snapshot(snapshot) => self.read_snapshot(snapshot).map(Some),
+            Part::Full(..) if has(1) => Ok(None),
+            Part::Full(archive, number) => archive.read_full(number, &mut self.reader).await,
+            Part::Replay(archive, number) => self.replay(&archive, number).await,
+            Part::Download { from, revision } => {
+                self.download(from, revision).await;
+                Ok(None)
+            }
+            Part::Wal { older, .. } if has(older.map_or(1, |older| older.revision)) => Ok(None),
+            Part::Wal { dir, older, newer, is_expected } => {
+                let replayed = wal_replay::replay(dir, older, newer, &mut self.reader).await?;
+                if let (Err(reason), true) = (&replayed, is_expected) {
+                    let from = older.map_or("the cluster's first write", |older| &older.name);
+                    self.reader.problems.push(format!("the WAL cannot be replayed from {from}: {reason}"));
+                }
+                Ok(replayed.ok())
+            }
+        }
+    }
+
+    fn read_snapshot(&mut self, snapshot: &Snapshot) -> Result<Segment, Error> {
+        Ok(self.reader.begin(snapshot, snapshot.compacted)?.finish(Source::Snapshot, snapshot.clone()))
+    }
+
+    async fn replay(&mut self, archive: &Archive, number: usize) -> Result<Option<Segment>, Error> {
+        let Some(segment) = archive.replay(number, &mut self.reader).await? else { return Ok(None) };
+
+        // A full backup that the replay has reached adds nothing. Neither does one after all wanted revisions.
+        let is_complete =
+            matches!(self.reader.purpose, Purpose::Reverse(wanted) if wanted.last <= segment.end.revision);
+        let replaced = segment.start.revision + 1..=if is_complete { i64::MAX } else { segment.end.revision };
+        self.queue
+            .retain(|part| !(matches!(part, Part::Full(..)) && replaced.contains(&part.last_revision())));
+
+        self.has_replayed |= segment.start.revision < segment.end.revision;
+        Ok(Some(segment))
+    }
+
+    async fn download(&mut self, from: &'a dyn MemberArchive, revision: i64) {
+        match from.download(revision).await {
+            Ok(Some(archive)) => {
+                let earlier = archive.fulls()[0].name.revision.min(revision) - 1;
+                self.queue.extend((earlier >= 1).then_some(Part::Download { from, revision: earlier }));
+                self.queue_archive(archive);
+            }
+            Ok(None) => {}
+            Err(reason) => self.reader.problems.push(reason),
+        }
+    }
 }

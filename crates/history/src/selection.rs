@@ -4,11 +4,12 @@ use std::fmt;
 use std::str::FromStr;
 
 use bytes::Bytes;
-use kubeobject::{Location, ROOTS};
+use kubeobject::{ROOTS, Roots};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Selector {
     Key(Bytes),
+    /// An empty prefix selects all keys.
     Prefix(Bytes),
     /// A Kubernetes Namespace and the objects in it, without Events.
     Namespace(Bytes),
@@ -20,10 +21,14 @@ pub struct Selection(pub Vec<Selector>);
 
 impl Selector {
     pub fn contains(&self, key: &[u8]) -> bool {
+        self.contains_under(&Roots::default(), key)
+    }
+
+    pub(crate) fn contains_under(&self, roots: &Roots, key: &[u8]) -> bool {
         match self {
             Self::Key(wanted) => wanted == key,
             Self::Prefix(prefix) => key.starts_with(prefix),
-            Self::Namespace(wanted) => Location::of(key).is_some_and(|object| {
+            Self::Namespace(wanted) => roots.locate(key).is_some_and(|object| {
                 let namespace = if object.is_namespace() { Some(object.name) } else { object.namespace };
                 !object.is_event() && namespace.is_some_and(|namespace| wanted == namespace)
             }),
@@ -39,10 +44,11 @@ impl Selector {
         }
     }
 
-    /// Returns the flag and the value that give this selector.
+    /// Returns the flag and the value that give this selector. The value is empty if the flag takes none.
     pub fn flag(&self) -> (&'static str, &Bytes) {
         match self {
             Self::Key(key) => ("--exact-key", key),
+            Self::Prefix(prefix) if prefix.is_empty() => ("--all-keys", prefix),
             Self::Prefix(prefix) => ("--prefix", prefix),
             Self::Namespace(name) => ("--kube-namespace", name),
         }
@@ -62,14 +68,17 @@ impl Selection {
     /// Refuses an empty selection, and empty values. Those usually come from an unset variable.
     pub fn new(selectors: Vec<Selector>) -> Result<Self, String> {
         if selectors.is_empty() {
-            return Err("select keys with --exact-key, --prefix or --kube-namespace".to_owned());
+            return Err("select keys with --exact-key, --prefix, --kube-namespace or --all-keys".to_owned());
         }
 
         let is_label = |byte: &u8| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-');
         for selector in &selectors {
             let (flag, value) = selector.flag();
             if value.is_empty() {
-                return Err(format!("{flag} must not be empty"));
+                return Err(
+                    "a key, a prefix or a namespace must not be empty: to select all keys, pass --all-keys"
+                        .to_owned(),
+                );
             }
             if matches!(selector, Selector::Namespace(_)) && !value.iter().all(is_label) {
                 return Err(format!(
@@ -95,6 +104,14 @@ pub struct Revisions {
 
 impl Revisions {
     pub const ALL: Self = Self { first: 1, last: i64::MAX };
+
+    pub fn only(revision: i64) -> Self {
+        Self { first: revision, last: revision }
+    }
+
+    pub fn contains(self, revision: i64) -> bool {
+        (self.first..=self.last).contains(&revision)
+    }
 
     pub fn overlaps(self, other: Self) -> bool {
         self.first <= other.last && other.first <= self.last

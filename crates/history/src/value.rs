@@ -56,5 +56,29 @@ impl Shown {
 fn without_managed_fields(json: &str) -> Option<String> {
     let mut object: Value = serde_json::from_str(json).ok()?;
     object.get_mut("metadata")?.as_object_mut()?.shift_remove("managedFields")?;
-    serde_json::to_string_pretty(&object).ok()
+
+    // An object that was too deep to be indented must not be indented here. Writing to a full slice fails.
+    let mut buffer = vec![0; json.len()];
+    let mut free = &mut buffer[..];
+    serde_json::to_writer_pretty(&mut free, &object).ok()?;
+    let len = json.len() - free.len();
+    buffer.truncate(len);
+    String::from_utf8(buffer).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_deep_object_is_not_indented_beyond_the_size_limit() {
+        for (open, close, depth) in [("[", "]", 120), ("{\"a\":", "}", 100), ("[{\"a\":", "}]", 45)] {
+            let spec = format!("{}[{}0]{}", open.repeat(depth), "0,".repeat(20_000), close.repeat(depth));
+            let value = format!(
+                r#"{{"apiVersion":"v1","kind":"A","metadata":{{"managedFields":[]}},"spec":{spec}}}"#
+            );
+            let kv = KeyValue { value: value.into(), ..KeyValue::default() };
+            assert_eq!(Shown::of(&kv, false).into_text().len(), kv.value.len());
+        }
+    }
 }

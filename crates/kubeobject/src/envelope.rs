@@ -16,17 +16,17 @@ use crate::table::TABLE;
 use crate::wire::Wire;
 use crate::{Object, Reader, Stored, cbor};
 
-const PROTOBUF: &[u8] = b"k8s\0";
-const ENCRYPTED: &[u8] = b"k8s:enc:";
+pub(crate) const PROTOBUF: &[u8] = b"k8s\0";
+pub(crate) const ENCRYPTED: &[u8] = b"k8s:enc:";
 
 /// The field number of an object's metadata.
-const METADATA: u32 = 1;
+pub(crate) const METADATA: u32 = 1;
 
 /// A protobuf-encoded object with its API version and kind.
 pub(crate) struct Envelope<'a> {
-    api_version: String,
-    kind: String,
-    raw: &'a [u8],
+    pub(crate) api_version: String,
+    pub(crate) kind: String,
+    pub(crate) raw: &'a [u8],
     /// Any bytes after the last complete field.
     rest: &'a [u8],
 }

@@ -25,14 +25,15 @@
 //!
 //! The running time and the output size are bounded by the size of the value, and the nesting depth is limited.
 //!
-//! This crate does not encode objects, because writing them to etcd would bypass the API server's validation. It does
-//! not hide secrets either: the caller must check [`is_secret`].
+//! This crate does not encode objects, because writing them to etcd would bypass the API server's validation. Its only
+//! edit is [`without_deletion_marks`]. It does not hide secrets: the caller must check [`is_secret`].
 //!
 //! **Source**: the packages `runtime` and `meta/v1` of `k8s.io/apimachinery`. The JSON matches Go's `encoding/json`,
 //! except that `<`, `>` and `&` are not escaped.
 
 #![forbid(unsafe_code)]
 
+mod cancel;
 mod cbor;
 mod envelope;
 mod json;
@@ -45,9 +46,10 @@ mod table;
 mod time;
 mod wire;
 
+pub use cancel::without_deletion_marks;
 use json::Json;
-pub use lifecycle::Lifecycle;
-pub use location::{Location, ROOTS};
+pub use lifecycle::{Lifecycle, Owner};
+pub use location::{Location, ROOTS, Roots};
 
 /// A decoded Kubernetes object.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -2,7 +2,16 @@
 
 use serde::Deserialize;
 
-use crate::{Location, Stored};
+use crate::envelope::{ENCRYPTED, Envelope, METADATA};
+use crate::wire::Wire;
+use crate::{Location, cbor};
+
+/// Field numbers of `ObjectMeta`.
+const UID: u32 = 5;
+pub(crate) const DELETION_TIMESTAMP: u32 = 9;
+pub(crate) const DELETION_GRACE_PERIOD: u32 = 10;
+const OWNER_REFERENCES: u32 = 13;
+pub(crate) const FINALIZERS: u32 = 14;
 
 /// The metadata that decides whether an old value can be written back.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -13,10 +22,27 @@ pub struct Lifecycle {
     pub is_terminating: bool,
     /// If this is set, the other fields are unknown.
     pub is_encrypted: bool,
+    pub owners: Vec<Owner>,
+    pub finalizers: Vec<String>,
 }
 
-#[derive(Default, Deserialize)]
+/// An owner reference. The garbage collector deletes an object when none of its owners exists.
+#[derive(Clone, Debug, Default, Deserialize, PartialEq, Eq)]
+#[serde(default, rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct Owner {
+    pub api_version: String,
+    pub kind: String,
+    pub name: String,
+    pub uid: String,
+    pub controller: bool,
+}
+
+#[derive(Deserialize)]
 struct Head {
+    #[serde(rename = "kind")]
+    _kind: String,
+    #[serde(default)]
     metadata: Metadata,
 }
 
@@ -25,6 +51,8 @@ struct Head {
 struct Metadata {
     uid: Option<String>,
     deletion_timestamp: Option<String>,
+    owner_references: Option<Vec<Owner>>,
+    finalizers: Option<Vec<String>>,
 }
 
 impl Lifecycle {
@@ -33,13 +61,71 @@ impl Lifecycle {
         if !value.starts_with(b"k8s") {
             Location::of(key)?;
         }
+        Self::of_object(value)
+    }
 
-        let object = crate::read(key, value)?;
-        let Head { metadata } = serde_json::from_str(&object.json).unwrap_or_default();
+    /// Like [`Lifecycle::of`], for a value whose key is known to be an API server's.
+    pub fn of_object(value: &[u8]) -> Option<Self> {
+        if value.starts_with(ENCRYPTED) {
+            return Some(Self { is_encrypted: true, ..Self::default() });
+        }
+        if let Some(envelope) = Envelope::new(value) {
+            return Some(Self::from_protobuf(&Wire::new(Wire::new(envelope.raw).bytes(METADATA))));
+        }
+
+        let Head { metadata, .. } = match cbor::to_json(value) {
+            Some(json) => serde_json::from_value(json).ok()?,
+            None => serde_json::from_slice(value).ok()?,
+        };
         Some(Self {
             uid: metadata.uid,
             is_terminating: metadata.deletion_timestamp.is_some(),
-            is_encrypted: matches!(object.stored, Stored::Encrypted { .. }),
+            is_encrypted: false,
+            owners: metadata.owner_references.unwrap_or_default(),
+            finalizers: metadata.finalizers.unwrap_or_default(),
         })
+    }
+
+    fn from_protobuf(metadata: &Wire<'_>) -> Self {
+        let owners = metadata.repeated(OWNER_REFERENCES).map(Wire::new).map(|owner| Owner {
+            kind: owner.text(1),
+            name: owner.text(3),
+            uid: owner.text(4),
+            api_version: owner.text(5),
+            controller: owner.integer(6) != 0,
+        });
+        Self {
+            uid: Some(metadata.text(UID)).filter(|uid| !uid.is_empty()),
+            is_terminating: !metadata.bytes(DELETION_TIMESTAMP).is_empty(),
+            is_encrypted: false,
+            owners: owners.collect(),
+            finalizers: metadata
+                .repeated(FINALIZERS)
+                .map(|name| String::from_utf8_lossy(name).into())
+                .collect(),
+        }
+    }
+}
+
+impl Owner {
+    /// Returns where the owner of `object` is stored if its kind has a regular plural. A reference names neither the
+    /// owner's resource nor its scope.
+    pub fn likely_keys(&self, object: &Location<'_>) -> Vec<String> {
+        let kind = self.kind.to_lowercase();
+        let plural = match kind.strip_suffix('y') {
+            Some(stem) if !stem.ends_with(['a', 'e', 'o']) => format!("{stem}ies"),
+            _ if kind.ends_with(['s', 'x']) => format!("{kind}es"),
+            _ => format!("{kind}s"),
+        };
+        let folder = match self.api_version.split_once('/') {
+            Some((group, _)) if group.contains('.') => format!("{group}/{plural}"),
+            _ if kind == "service" => "services/specs".to_owned(),
+            _ if kind == "node" => "minions".to_owned(),
+            _ => plural,
+        };
+
+        let (root, name) = (object.root, &self.name);
+        let namespaced = object.namespace.map(|namespace| format!("{root}{folder}/{namespace}/{name}"));
+        namespaced.into_iter().chain([format!("{root}{folder}/{name}")]).collect()
     }
 }

@@ -52,6 +52,14 @@ impl<'a> Wire<'a> {
         &self.fields[from..from + len]
     }
 
+    /// Returns the bytes of each occurrence of a field.
+    pub(crate) fn repeated(&self, number: u32) -> impl Iterator<Item = &'a [u8]> {
+        self.numbered(number).iter().filter_map(|field| match field.value {
+            Value::Bytes(bytes) => Some(bytes),
+            _ => None,
+        })
+    }
+
     /// Iterates over the fields, grouped by number.
     pub(crate) fn groups(&self) -> impl Iterator<Item = &[Field<'a>]> {
         self.fields.chunk_by(|one, next| one.number == next.number)
@@ -85,7 +93,7 @@ impl<'a> Wire<'a> {
 }
 
 /// Parses the first field, and returns it with the remaining bytes.
-fn field(bytes: &[u8]) -> Option<(Field<'_>, &[u8])> {
+pub(crate) fn field(bytes: &[u8]) -> Option<(Field<'_>, &[u8])> {
     let (tag, bytes) = varint::decode(bytes).ok()?;
     let number = u32::try_from(tag >> 3).ok().filter(|number| *number != 0)?;
     let (value, rest) = match tag & 7 {

@@ -17,16 +17,17 @@ const REGENERATE: &str = "RETCD_GENERATE=1 cargo test -p manual";
 /// A command that shares at least this many flags with an earlier one links to it, instead of describing them again.
 const MIN_SHARED_FLAGS: usize = 4;
 /// The commands whose long help a guide repeats, each with that guide's path under `docs/`.
-const GUIDES: [(&str, &str); 11] = [
+const GUIDES: [(&str, &str); 12] = [
     ("etcdctl backup revert", "backup/revert.md#revert-a-prefix"),
     ("etcdctl backup undo", "backup/undo.md"),
     ("etcdctl console", "operate/console.md"),
     ("etcdctl member replace", "operate/membership.md#replace-a-failed-member"),
+    ("etcdctl undo", "backup/undo.md"),
     ("etcdutl auth disable", "operate/authentication.md#alternative-disable-authentication-offline"),
     ("etcdutl auth reset-root", "operate/authentication.md#reset-a-lost-root-password"),
     ("etcdutl backup accept", "backup/timelines.md"),
     ("etcdutl backup history", "backup/undo.md"),
-    ("etcdutl backup import", "backup/undo.md#without-continuous-backup"),
+    ("etcdutl backup import", "backup/undo.md#roll-back-the-whole-cluster-instead"),
     ("etcdutl backup restore", "backup/restore.md"),
     ("etcdutl salvage", "recover/salvage.md"),
 ];
@@ -126,7 +127,7 @@ fn settings_table(page: &mut Markdown, settings: impl Iterator<Item = &'static S
 
 fn etcdctl_page() -> String {
     let introduction = "`etcdctl` is the command-line client. It works with both retcd and etcd members, except for the `backup` \
-                        subcommands,\nwhich need a retcd member. `backup undo --archive` works with etcd too.";
+                        subcommands,\nwhich need a retcd member. `backup undo` works with etcd too.";
     let global_flags = "Each global flag also has an environment variable: `ETCDCTL_` followed by the flag's name in upper case \
                         with underscores,\nsuch as `ETCDCTL_ENDPOINTS`. If both are given, the flag is used and a warning is logged.";
     tool_page(&etcdctl::ROOT, &upstream::ETCDCTL, introduction, global_flags)

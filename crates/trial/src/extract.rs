@@ -6,7 +6,7 @@ use env::real::RealDisk;
 use types::{CompatVersion, LogPosition};
 use wal::format::{RecordKind, Scan, entry_index};
 
-use crate::offline::load;
+use crate::offline::{load, require_same_cluster};
 use crate::replay::{Database, Replay, Visitor};
 use crate::{Error, Settings, wal_owner};
 
@@ -35,8 +35,9 @@ pub struct Verified<'a> {
 impl<'a> Extraction<'a> {
     pub fn open(settings: &'a Settings, older: &Path, newer: &Path) -> Result<Self, Error> {
         let owner = wal_owner(&settings.wal_dir)?;
-        let databases =
-            [load(settings, older, "first.db", owner)?, load(settings, newer, "second.db", owner)?];
+        let databases = [load(settings, older, "first.db")?, load(settings, newer, "second.db")?];
+        require_same_cluster(databases.each_ref(), [older, newer], owner)?;
+
         let point = |database: &Database| {
             Ok::<_, Error>(Point {
                 position: database.position(),
@@ -48,7 +49,8 @@ impl<'a> Extraction<'a> {
         if points[1].position.index <= points[0].position.index || points[1].revision < points[0].revision {
             return Err(Error::Failed(
                 "the first snapshot must be older than the second: check their order. If the cluster was restored \
-                 between them, start from the first snapshot after that restore"
+                 between them, start from the first snapshot after that restore. Without an older snapshot, run \
+                 `etcdctl undo`, which needs no import"
                     .to_owned(),
             ));
         }

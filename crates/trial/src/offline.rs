@@ -19,8 +19,10 @@ pub fn run(settings: &Settings, first: &Path, second: &Path, skips_hash_check: b
             require_valid_hash(path)?;
         }
 
-        let first = load(settings, first, "first.db", owner)?;
-        let second = load(settings, second, "second.db", owner)?;
+        let sources = [first, second];
+        let first = load(settings, first, "first.db")?;
+        let second = load(settings, second, "second.db")?;
+        require_same_cluster([&first, &second], sources, owner)?;
         if second.position().index < first.position().index {
             return Err(Error::Failed(
                 "the second snapshot is older than the first: swap the arguments".to_owned(),
@@ -59,25 +61,34 @@ pub fn has_valid_hash(path: &Path) -> io::Result<bool> {
     Ok(hasher.finalize()[..] == stored)
 }
 
-pub(crate) fn load(
-    settings: &Settings,
-    source: &Path,
-    name: &str,
-    owner: wal::Metadata,
-) -> Result<Database, Error> {
+pub(crate) fn load(settings: &Settings, source: &Path, name: &str) -> Result<Database, Error> {
     let path = settings.space.dir().join(name);
     settings.space.copy(source, &path, u64::MAX)?;
-    let database =
-        Database::open(&path).map_err(|error| Error::Failed(format!("{}: {error}", source.display())))?;
+    Database::open(&path).map_err(|error| Error::Failed(format!("{}: {error}", source.display())))
+}
 
-    // A snapshot does not record its cluster ID.
-    let cluster = apply::restore::cluster(&database.backend.view(), owner.cluster, usize::MAX, &[])?;
-    if cluster.members().len() > 0 && cluster.member(owner.member).is_none() {
-        return Err(Error::Failed(format!(
-            "the WAL is from another cluster than {}, which does not list its member {}",
-            source.display(),
-            owner.member
-        )));
-    }
-    Ok(database)
+/// Compares the members, because a snapshot does not record its cluster ID. The owner of the WAL may have joined after the
+/// older snapshot.
+pub(crate) fn require_same_cluster(
+    databases: [&Database; 2],
+    sources: [&Path; 2],
+    owner: wal::Metadata,
+) -> Result<(), Error> {
+    let [older, newer] = databases
+        .map(|database| apply::restore::cluster(&database.backend.view(), owner.cluster, usize::MAX, &[]));
+    let (older, newer) = (older?, newer?);
+
+    let is_remembered = |id| id == owner.member || newer.member(id).is_some() || newer.is_removed(id);
+    let foreign = if older.members().len() > 0 && !older.members().any(|member| is_remembered(member.id)) {
+        sources[0]
+    } else if newer.members().len() > 0 && newer.member(owner.member).is_none() {
+        sources[1]
+    } else {
+        return Ok(());
+    };
+    Err(Error::Failed(format!(
+        "the WAL is from another cluster than {}, which does not list its member {}",
+        foreign.display(),
+        owner.member
+    )))
 }

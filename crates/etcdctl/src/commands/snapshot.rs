@@ -26,8 +26,8 @@ use cli::progress::Progress;
 use cli::text::lossy;
 
 /// The size of the SHA-256 checksum that follows the database.
-const HASH_BYTES: u64 = 32;
-const SECTOR_BYTES: u64 = 512;
+pub const HASH_BYTES: u64 = 32;
+pub const SECTOR_BYTES: u64 = 512;
 
 pub async fn save(session: &mut Session) -> Result<(), Failure> {
     let [name] = &session.invocation.args[..] else {
@@ -76,14 +76,14 @@ async fn of_one_member(settings: Settings) -> Result<Settings, Failure> {
 }
 
 /// Returns whether the member that sent `status` has a CORRUPT alarm raised against it.
-fn is_corrupt(status: &pb::StatusResponse) -> bool {
+pub fn is_corrupt(status: &pb::StatusResponse) -> bool {
     let own = format!("memberID:{}", status.header.map_or(0, |header| header.member_id));
     status.errors.iter().any(|error| error.split_whitespace().eq([&own[..], "alarm:CORRUPT"]))
 }
 
 /// Returns the first endpoint with the highest applied index. Voting members are preferred to learners, and corrupt
 /// members are chosen last.
-fn newest(answers: &[(String, pb::StatusResponse)]) -> Result<Option<&str>, Failure> {
+pub fn newest(answers: &[(String, pb::StatusResponse)]) -> Result<Option<&str>, Failure> {
     let cluster = |status: &pb::StatusResponse| status.header.map(|header| header.cluster_id);
     if answers.windows(2).any(|pair| cluster(&pair[0].1) != cluster(&pair[1].1)) {
         let endpoints: Vec<_> = answers.iter().map(|(endpoint, _)| &endpoint[..]).collect();

@@ -369,6 +369,8 @@ fn completion_offers_what_the_real_tool_offers() -> anyhow::Result<()> {
         "backup",
         "migration",
         "trial",
+        "undo",
+        "history",
     ];
     for line in lines {
         let offered = |tool: std::path::PathBuf| -> anyhow::Result<BTreeSet<String>> {

@@ -8,8 +8,8 @@ use client::proto::etcdserverpb as pb;
 use super::operations::save;
 use super::{Stage, Tone};
 
-/// The exit code of an undo that has skipped keys.
-const SKIPPED_KEYS: i32 = 2;
+/// The exit code of a search with a gap, and of an undo that has kept a newer value.
+const INCOMPLETE: i32 = 2;
 
 pub async fn undo(stage: &Stage) -> anyhow::Result<()> {
     let play = &stage.play;
@@ -38,31 +38,19 @@ pub async fn undo(stage: &Stage) -> anyhow::Result<()> {
         "The keys are gone, and the history is compacted. Meanwhile, a client has set shop/plums to 9.",
     );
 
-    stage.next("The WAL still has every write. Next, we save a second snapshot and build an archive. With --backup-url, one would already exist.").await;
-    save(stage, member, &rescue.0.join("now.db")).await?;
-    let archive = rescue.0.join("archive").display().to_string();
+    stage.next("The WAL still has every write. Next, we search it for the deletion. Before the compaction, the search would have needed no files.").await;
+    let endpoints = format!("--endpoints={}", play.client_url(member));
     let wal = format!("--source-wal-dir={}", dir.join("member/wal").display());
-    rescue
-        .run(stage, "etcdutl", &["import", &archive, "nightly.db", "now.db", &wal, "--keep-free=64MiB"], 0)
-        .await?;
-
-    stage.next("Next, we search the archive for the deletion.").await;
-    rescue.run(stage, "etcdutl", &["history", &archive, "--prefix=shop/", "--deletes-only"], 0).await?;
+    let undo = ["undo", &endpoints, "--prefix=shop/", "--snapshot=nightly.db", &wal];
+    let found = rescue.etcdctl(stage, &[&undo[..], &["--dry-run"]].concat()).await?;
+    ensure!(
+        found.contains(&format!("--revisions {revision}")),
+        "the search has not found the deletion: {found}"
+    );
 
     stage.next(format!("Next, we undo revision {revision}. The cluster keeps running.")).await;
-    let endpoint = play.client_url(member);
-    let flags = [
-        "undo",
-        "--endpoints",
-        &endpoint,
-        "--archive",
-        &archive,
-        "--prefix=shop/",
-        "--revisions",
-        &revision.to_string(),
-        "--yes",
-    ];
-    rescue.run(stage, "etcdctl", &flags, SKIPPED_KEYS).await?;
+    let revisions = format!("--revisions={revision}");
+    rescue.etcdctl(stage, &[&undo[..], &["--deletes-only", &revisions, "--yes"]].concat()).await?;
     for (key, value) in [("shop/apples", "3"), ("shop/pears", "5"), ("shop/plums", "9")] {
         stage.arrives(member, key, value).await?;
     }
@@ -70,7 +58,7 @@ pub async fn undo(stage: &Stage) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The directory of the snapshots and the archive. It is removed on drop.
+/// The directory of the snapshots. It is removed on drop.
 struct Rescue(PathBuf);
 
 impl Rescue {
@@ -80,31 +68,30 @@ impl Rescue {
         Ok(Self(dir))
     }
 
-    /// Runs and shows a `backup` command of retcd's `tool`, which must exit with `code`.
-    async fn run(&self, stage: &Stage, tool: &str, args: &[&str], code: i32) -> anyhow::Result<()> {
+    /// Runs and shows a command of retcd's etcdctl, and returns its output.
+    async fn etcdctl(&self, stage: &Stage, args: &[&str]) -> anyhow::Result<String> {
+        let tool = "etcdctl";
         let words: Vec<_> = args.iter().map(cli::text::shell_word).collect();
-        stage.play.lesson_state.note(Tone::Command, &format!("{tool} backup {}", words.join(" ")));
+        stage.play.lesson_state.note(Tone::Command, &format!("{tool} {}", words.join(" ")));
 
         let beside = std::env::current_exe()?.with_file_name(tool);
         let mut command = tokio::process::Command::new(if beside.is_file() { beside } else { tool.into() });
         // The user's ETCDCTL_* variables are meant for another cluster.
         command.env_clear().envs(std::env::var_os("PATH").map(|path| ("PATH", path))).env("TMPDIR", &self.0);
-        let output = command.arg("backup").args(args).current_dir(&self.0).kill_on_drop(true).output().await;
+        let output = command.args(args).current_dir(&self.0).kill_on_drop(true).output().await;
         let output = output.with_context(|| {
             format!("this lesson requires retcd's {tool}, in the same directory as etcd or on the PATH")
         })?;
 
-        String::from_utf8_lossy(&output.stdout)
-            .lines()
-            .filter(|line| !line.is_empty())
-            .for_each(|line| stage.say(line));
+        let printed = String::from_utf8_lossy(&output.stdout).into_owned();
+        printed.lines().filter(|line| !line.is_empty()).for_each(|line| stage.say(line));
         ensure!(
-            output.status.code() == Some(code),
+            matches!(output.status.code(), Some(0 | INCOMPLETE)),
             "{tool}: {}: {}",
             output.status,
             String::from_utf8_lossy(&output.stderr)
         );
-        Ok(())
+        Ok(printed)
     }
 }
 

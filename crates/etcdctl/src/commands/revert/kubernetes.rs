@@ -5,106 +5,114 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use client::Client;
 use client::proto::mvccpb::KeyValue;
-use history::{Keys, escaped};
-use kubeobject::{Lifecycle, Location};
+use history::{Keys, Scope, count_keys, escaped};
 
 use super::failed;
-use super::plan::{Change, Plan};
+use super::plan::{Controllers, Plan};
+use super::write::batches;
 use crate::failure::Failure;
 
-pub const WARNING: &str = "Warning: Kubernetes objects are written as they were stored, which bypasses validation and admission.\n\
-    Deleted volumes and load balancers do not return. A Service's address may have been reused.\n\
-    Encrypted values need the key that encrypted them, and cannot be checked for a deletionTimestamp or a UID.";
-pub const STOP_CONTROLLERS: &str = "running controllers can delete restored objects again. Stop kube-controller-manager on all \
-    control plane nodes, and the operators that manage these objects, and then pass --controllers-stopped";
+pub const STOP_CONTROLLERS: &str = "Running controllers can delete restored objects again. Stop kube-controller-manager on all \
+    control plane nodes, and the operators that manage these objects";
+const STORED_WARNING: &str = "Kubernetes objects are written as they were stored, which bypasses validation and admission. \
+    Deleted volumes and load balancers do not return.";
+const SERVICE_WARNING: &str = "The addresses and node ports of these Services may have been reused. The API server reserves \
+    them again only at its next check, so create no Service in the next three minutes.";
 
-fn lifecycle(kv: &KeyValue) -> Option<Lifecycle> {
-    Lifecycle::of(&kv.key, &kv.value)
-}
+/// Orders the changes, and adds the warnings about them.
+pub fn prepare(plan: &mut Plan, scope: &Scope, now: &Keys) {
+    // If a Namespace is created again in the meantime, the first transaction fails, and no object ends up in the wrong one.
+    plan.changes.sort_by_key(|change| !(change.then.is_some() && scope.is_container(&change.key)));
 
-fn is_namespace(key: &[u8]) -> bool {
-    Location::of(key).is_some_and(|object| object.is_namespace())
-}
+    let values = plan.changes.iter().filter_map(|change| change.then.as_ref().or(now.get(&change.key)));
+    let objects = Vec::from_iter(values.filter_map(|kv| scope.object(kv)));
+    if objects.is_empty() {
+        return;
+    }
 
-pub fn has_objects(plan: &Plan, now: &Keys) -> bool {
-    plan.changes
-        .iter()
-        .any(|change| change.then.as_ref().or(now.get(&change.key)).and_then(lifecycle).is_some())
-}
+    // A controller that has begun to empty a Namespace or a CRD does not look at it again.
+    let mut replaced = plan.changes.iter().filter_map(|change| now.get(&change.key));
+    let is_being_emptied = replaced.any(|kv| scope.is_container(&kv.key) && scope.is_terminating(kv));
+    let must_stop = is_being_emptied || batches(&plan.changes).len() > 1;
+    plan.controllers = if must_stop { Controllers::MustStop } else { Controllers::ShouldStop };
 
-/// Moves restored Namespaces to the front. If one is created again in the meantime, the first transaction fails, and no
-/// object ends up in the wrong one.
-pub fn order(plan: &mut Plan) {
-    plan.changes.sort_by_key(|change| !(change.then.is_some() && is_namespace(&change.key)));
+    plan.warnings.push(STORED_WARNING.to_owned());
+    let mut locations = plan.changes.iter().filter_map(|change| scope.roots.locate(&change.key));
+    if locations.any(|object| (object.group, object.resource) == (Some("services"), "specs")) {
+        plan.warnings.push(SERVICE_WARNING.to_owned());
+    }
+    if let count @ 1.. = objects.iter().filter(|object| object.is_encrypted).count() {
+        plan.warnings.push(format!(
+            "Encrypted, and so unchecked for a deletionTimestamp and owners: {}. The API server needs their old encryption key.",
+            count_keys(count)
+        ));
+    }
 }
 
 /// Fails if the plan restores objects into a namespace that is missing, terminating, or not the one that they were in.
 pub async fn check_namespaces(
     client: &Client,
-    plan: &Plan,
+    plan: &mut Plan,
+    scope: &Scope,
     before: &Keys,
     first_revision: i64,
 ) -> Result<(), Failure> {
-    if let Some(problem) = find_orphans(client, plan).await? {
+    if let Some(problem) = find_orphans(client, plan, scope).await? {
         return Err(failed(format!("{problem}: select single objects, or later revisions")));
     }
 
-    let objects = plan.changes.iter().flat_map(|change| &change.then).filter(|kv| lifecycle(kv).is_some());
+    let objects = plan.changes.iter().flat_map(|change| &change.then).filter(|kv| scope.object(kv).is_some());
     let namespaces: BTreeSet<Bytes> = objects
-        .filter_map(|kv| {
-            if is_namespace(&kv.key) {
-                Some(kv.key.clone())
-            } else {
-                Location::of(&kv.key)?.namespace_key().map(Bytes::from)
-            }
+        .filter_map(|kv| match scope.roots.locate(&kv.key)? {
+            object if object.is_namespace() => Some(kv.key.clone()),
+            object => object.namespace_key().map(Bytes::from),
         })
         .collect();
 
     for key in namespaces {
         let current = client.call(client::get(key.clone())).await?.kvs.pop();
-        let is_restored =
-            plan.changes.iter().any(|Change { key: written, then, .. }| *written == key && then.is_some());
+        let is_restored = plan.changes.iter().any(|change| change.key == key && change.then.is_some());
         let problem = match (&current, before.get(&key)) {
             (None, _) if is_restored => continue,
-            (None, _) => {
-                "does not exist, and would not be restored. Run `etcdutl backup history` with --kube-namespace, and undo the range that it suggests"
-            }
-            (Some(current), _) if lifecycle(current).is_some_and(|object| object.is_terminating) => {
-                "is still terminating. Wait until it is gone, and search the history again"
-            }
-            (Some(current), Some(old)) if !is_same_object(old, current) => {
-                "exists with another UID. To restore single objects into the new namespace, select them with --exact-key"
-            }
+            (None, _) => "does not exist, and would not be restored",
+            (Some(current), Some(old)) if !is_same_object(scope, old, current) => "exists with another UID",
+            (Some(current), _) if scope.is_terminating(current) && !is_restored => "is still terminating",
             (Some(current), None) if current.create_revision >= first_revision => {
-                eprintln!(
-                    "Warning: the namespace {} was created or restored after these objects existed.",
+                plan.warnings.push(format!(
+                    "The namespace {} was created or restored after these objects existed.",
                     escaped(&key)
-                );
+                ));
                 continue;
             }
             (Some(_), _) => continue,
         };
-        return Err(failed(format!("the namespace {} {problem}", escaped(&key))));
+        return Err(failed(format!(
+            "the namespace {} {problem}. To undo its deletion, run `etcdctl undo` with --kube-namespace and without --revisions",
+            escaped(&key)
+        )));
     }
     Ok(())
 }
 
 /// Describes a Namespace or a CRD that the plan would delete without all of its objects.
-pub async fn find_orphans(client: &Client, plan: &Plan) -> Result<Option<String>, Failure> {
+pub async fn find_orphans(client: &Client, plan: &Plan, scope: &Scope) -> Result<Option<String>, Failure> {
     let deleted: BTreeSet<_> =
         plan.changes.iter().filter(|change| change.then.is_none()).map(|change| &change.key).collect();
 
     for key in &deleted {
-        let Some(contents) = history::container(key) else { continue };
-        if super::live::current(client, &contents).await?.keys().any(|key| !deleted.contains(key)) {
+        let Some(contents) = scope.contents(key) else { continue };
+        let cluster_root =
+            |key: &Bytes| scope.roots.locate(key).map(|object| object.cluster_root().to_owned());
+        let is_left = |other: &Bytes| !deleted.contains(other) && cluster_root(other) == cluster_root(key);
+        if super::live::current(client, &contents).await?.keys().any(is_left) {
             return Ok(Some(format!("this would delete {} and leave other objects in it", escaped(key))));
         }
     }
     Ok(None)
 }
 
-fn is_same_object(old: &KeyValue, current: &KeyValue) -> bool {
-    match [old, current].map(|kv| lifecycle(kv)?.uid) {
+fn is_same_object(scope: &Scope, old: &KeyValue, current: &KeyValue) -> bool {
+    match [old, current].map(|kv| scope.object(kv)?.uid) {
         [Some(old), Some(current)] => old == current,
         _ => old.create_revision == current.create_revision || old.value == current.value,
     }

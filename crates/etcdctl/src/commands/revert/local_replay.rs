@@ -44,7 +44,7 @@ impl LocalReplay {
         Ok(Self {
             identities: read_identities(&flags.text("identity"))?,
             scratch_parent: flags.text("scratch-dir"),
-            allows_unverified: flags.bool("allow-unverified"),
+            allows_unverified: flags.given_bool("allow-unverified").unwrap_or_default(),
         })
     }
 
@@ -56,13 +56,12 @@ impl LocalReplay {
         wanted: &BackupReadRequest,
         dir: &Path,
     ) -> Result<Option<(Database, u64)>, Failure> {
-        let _progress = Watched::start("restoring", 0, || 0);
-        let archive = std::path::absolute(dir.join("archive")).map_err(failed)?;
-        let Some((line, target)) = download(client, wanted, &archive).await? else { return Ok(None) };
+        let archive = dir.join("archive");
+        let Some((store, line, target)) = self.download(client, wanted, &archive).await? else {
+            return Ok(None);
+        };
 
-        let url = url::Url::from_file_path(&archive).expect("the path is absolute");
-        let store = Store::open(url.as_str(), Missing::Refused, &|_| None).map_err(failed)?;
-        let store = store.with_identities(self.identities.clone());
+        let _progress = Watched::start("restoring", 0, || 0);
         let catalog = store.catalog().await.map_err(failed)?;
         let plan = catalog.plan(target, Some(line)).map_err(failed)?;
 
@@ -71,40 +70,52 @@ impl LocalReplay {
         fs::remove_dir_all(&archive).map_err(failed)?;
         Ok(Some((database, line)))
     }
-}
 
-/// Downloads the objects that restore `wanted`, as an archive in `dir`. Returns their timeline, and the target in it.
-async fn download(
-    client: &Client,
-    wanted: &BackupReadRequest,
-    dir: &Path,
-) -> Result<Option<(u64, Target)>, Failure> {
-    let unwritable = |error| {
-        failed(format!(
-            "cannot write to {}: {}. Choose another --scratch-dir",
-            dir.display(),
-            os_reason(&error)
-        ))
-    };
-    let mut pages = Pages::open(client, wanted, Reply::Objects).await?;
-    let mut found = None;
-    while let Some(page) = pages.next().await? {
-        // Validate the object name that the member sent before using it as a file path.
-        let Some(name) = Name::parse(&page.object) else { return Ok(None) };
-        let path = dir.join(name.to_string());
-        fs::create_dir_all(path.parent().unwrap_or(dir)).map_err(unwritable)?;
-        history::require_space(dir)?;
-        let mut file = OpenOptions::new().create(true).append(true).open(path).map_err(unwritable)?;
-        file.write_all(&page.data).map_err(unwritable)?;
+    /// Downloads the objects that restore `wanted`, as an archive in `dir`. Returns their timeline too, and the target in it.
+    pub async fn download(
+        &self,
+        client: &Client,
+        wanted: &BackupReadRequest,
+        dir: &Path,
+    ) -> Result<Option<(Store, u64, Target)>, Failure> {
+        let _progress = Watched::start("downloading the archive", 0, || 0);
+        let unwritable = |error| {
+            failed(format!(
+                "cannot write to {}: {}. Choose another --scratch-dir",
+                dir.display(),
+                os_reason(&error)
+            ))
+        };
+        let mut pages = Pages::open(client, wanted, Reply::Objects).await?;
+        let mut found = None;
+        while let Some(page) = pages.next().await? {
+            // Validate the object name that the member sent before using it as a file path.
+            let Some(name) = Name::parse(&page.object) else { return Ok(None) };
+            if self.identities.is_empty() && matches!(name, Name::Full(full) if full.encrypted) {
+                return Err(failed("the archive is encrypted: pass its private key with --identity"));
+            }
 
-        if let Name::Full(full) = name {
-            found = Some((full.line, page.mark_index));
+            let path = dir.join(name.to_string());
+            fs::create_dir_all(path.parent().unwrap_or(dir)).map_err(unwritable)?;
+            history::require_space(dir)?;
+            let mut file = OpenOptions::new().create(true).append(true).open(path).map_err(unwritable)?;
+            file.write_all(&page.data).map_err(unwritable)?;
+
+            if let Name::Full(full) = name {
+                found = Some((full.line, page.mark_index));
+            }
         }
-    }
 
-    Ok(found.map(|(line, mark_index)| match *wanted {
-        BackupReadRequest { revision: revision @ 1.., .. } => (line, Target::Revision(revision)),
-        BackupReadRequest { time: time @ 1.., .. } => (line, Target::Time(Moment(time))),
-        _ => (line, Target::Index(mark_index)),
-    }))
+        let Some((line, mark_index)) = found else { return Ok(None) };
+        let target = match *wanted {
+            BackupReadRequest { revision: revision @ 1.., .. } => Target::Revision(revision),
+            BackupReadRequest { time: time @ 1.., .. } => Target::Time(Moment(time)),
+            _ => Target::Index(mark_index),
+        };
+
+        let url = url::Url::from_file_path(std::path::absolute(dir).map_err(failed)?)
+            .expect("the path is absolute");
+        let store = Store::open(url.as_str(), Missing::Refused, &|_| None).map_err(failed)?;
+        Ok(Some((store.with_identities(self.identities.clone()), line, target)))
+    }
 }

@@ -1,6 +1,6 @@
-//! `backup revert` and [`backup undo`](undo) write earlier values back to a running cluster.
+//! `backup revert` and [`undo`] write earlier values back to a running cluster.
 //!
-//! An undo reverses a range of revisions. A revert is an undo whose range ends now.
+//! An undo concerns a range of revisions. A revert reverses all changes from a point until now.
 //!
 //! Invariants:
 //! - Only the changes of the [`plan`] are written, and the plan is shown first.
@@ -18,7 +18,7 @@ mod write;
 use cli::{FlagSpec, Flags, Kind};
 use client::proto::retcdpb::BackupReadRequest;
 use client::with_prefix;
-use history::{Selection, Selector, count_keys};
+use history::{Scope, Selection, Selector, count_keys};
 use local_replay::LocalReplay;
 pub use local_replay::read_identities;
 use plan::{Plan, Rules};
@@ -45,7 +45,7 @@ pub async fn revert(session: &mut Session) -> Result<(), Failure> {
     let flags = session.flags();
     let prefix = flags.bytes("prefix");
     let wanted = point(flags, &prefix)?;
-    let selection = Selection(vec![Selector::Prefix(prefix)]);
+    let scope = Scope::new(Selection(vec![Selector::Prefix(prefix)]));
     let guard = if flags.bool("force") { Guard::None } else { Guard::Unchanged };
     let consent = Consent::from_flags(flags)?;
     let replay = LocalReplay::from_flags(flags)?;
@@ -53,15 +53,16 @@ pub async fn revert(session: &mut Session) -> Result<(), Failure> {
     let (settings, client) = session.open().await?;
     let is_json = is_json(&settings)?;
     let without_timeout = settings.limited_if_asked(&client);
-    let then = past::read(&without_timeout, &wanted, &selection, &replay).await?;
-    let now = live::current(&without_timeout, &selection).await?;
-    let rules = Rules { leases: live::leases(&settings, &client, &then.keys).await?, ..Rules::default() };
+    let then = past::read(&without_timeout, &wanted, &scope, &replay).await?;
+    let now = live::current(&without_timeout, &scope).await?;
+    let rules =
+        Rules { leases: live::leases(&without_timeout, then.keys.values()).await?, ..Rules::default() };
 
     let plan = Plan::new(&then.keys, &now, &now, &rules);
     let total = plan.changes.len();
-    plan.show(is_json, consent);
+    plan.show(is_json, consent, true);
     // The user may lack the permission to read beyond the prefix.
-    if let Ok(Some(problem)) = kubernetes::find_orphans(&without_timeout, &plan).await {
+    if let Ok(Some(problem)) = kubernetes::find_orphans(&without_timeout, &plan, &scope).await {
         eprintln!("Warning: {problem}.");
     }
 

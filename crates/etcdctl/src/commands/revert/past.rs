@@ -7,7 +7,7 @@
 use client::proto::retcdpb::backup_read_request::Reply;
 use client::proto::retcdpb::{BackupReadRequest, BackupReadResponse, BackupStatusRequest};
 use client::{Client, Streaming};
-use history::{Keys, Selection};
+use history::{Keys, Scope, Selection};
 
 use super::live;
 use super::local_replay::LocalReplay;
@@ -37,18 +37,18 @@ impl Pages {
 pub async fn read(
     client: &Client,
     wanted: &BackupReadRequest,
-    selection: &Selection,
+    scope: &Scope,
     replay: &LocalReplay,
 ) -> Result<Past, Failure> {
     let (earliest, latest) = revisions(client, wanted).await?;
     let mut advice = String::new();
     if earliest > 0
-        && let Some(keys) = live::at_revision(client, selection, earliest).await?
+        && let Some(keys) = live::at_revision(client, scope, earliest).await?
     {
         // The wanted revision lies between `earliest` and `latest`. If the keys are the same at both, the exact
         // revision does not matter.
         if earliest == latest
-            || live::at_revision(client, selection, latest).await?.is_some_and(|later| later == keys)
+            || live::at_revision(client, scope, latest).await?.is_some_and(|later| later == keys)
         {
             return Ok(Past { revision: earliest, keys });
         }
@@ -59,7 +59,7 @@ pub async fn read(
         );
     }
 
-    from_archive(client, wanted, selection, replay).await.map_err(|mut failure| {
+    from_archive(client, wanted, &scope.selection, replay).await.map_err(|mut failure| {
         if let Some(text) = failure.text.as_mut().filter(|text| text.contains("--identity")) {
             text.push_str(&advice);
         }

@@ -5,8 +5,7 @@ use std::collections::BTreeSet;
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use bytes::Bytes;
 use client::proto::mvccpb::KeyValue;
-use history::{Keys, escaped};
-use kubeobject::Lifecycle;
+use history::{Keys, Scope, escaped};
 use prefix_quota::is_rule_key;
 use serde_json::{Value, json};
 
@@ -14,17 +13,20 @@ use super::write::Consent;
 use crate::advice;
 use crate::print::say;
 
+/// More re-created keys than this are shown as counts.
+const MAX_LISTED_KEYS: usize = 20;
+
 #[derive(Default)]
-pub struct Rules {
+pub struct Rules<'a> {
     /// The leases that exist now.
     pub leases: BTreeSet<i64>,
     /// Whether a key whose lease is gone is restored without one.
     pub drops_leases: bool,
     /// Whether a key that has changed since the range is restored anyway.
     pub overwrites: bool,
-    /// Whether a Kubernetes object is skipped if its old value has a `deletionTimestamp`.
-    pub skips_terminating: bool,
-    /// Whether the archive has a gap in the range. Any write in it may be later than the accident.
+    /// If set, a Kubernetes object is skipped if its old value has a `deletionTimestamp`, and so is a terminating Pod.
+    pub objects: Option<&'a Scope>,
+    /// Whether the sources have a gap in the range. Any write in it may be later than the accident.
     pub spans_gap: bool,
 }
 
@@ -48,6 +50,35 @@ pub enum Skip {
     Deleted,
     LeaseGone,
     Terminating,
+    TerminatingPod,
+    CannotCancel,
+    NameInUse,
+    NamespaceGone,
+    OwnerGone,
+    OwnerReplaced,
+    QuotaRule,
+}
+
+/// Whether Kubernetes controllers can interfere with a plan.
+#[derive(Clone, Copy, Default, PartialEq)]
+pub enum Controllers {
+    #[default]
+    Unaffected,
+    ShouldStop,
+    MustStop,
+}
+
+/// The deleted keys that are neither restored nor skipped.
+#[derive(Default)]
+pub struct Account {
+    pub present: usize,
+    /// Those of the present keys that have another value or UID.
+    pub different: Vec<Bytes>,
+    pub outside: usize,
+    pub churn: usize,
+    /// Counts by kind of the keys outside the revisions, and of those that the plan re-creates.
+    pub outside_kinds: Vec<String>,
+    pub created_kinds: Vec<String>,
 }
 
 #[derive(Default)]
@@ -56,10 +87,16 @@ pub struct Plan {
     pub skipped: Vec<(Bytes, Skip)>,
     /// Whether quota rules differ. They are left alone.
     pub has_quota_rules: bool,
+    /// Set if the plan only brings back deleted keys.
+    pub account: Option<Account>,
+    pub controllers: Controllers,
+    pub warnings: Vec<String>,
+    /// Why the undo may be incomplete even if no key is skipped.
+    pub doubts: BTreeSet<String>,
 }
 
 impl Plan {
-    pub fn new(before: &Keys, after: &Keys, now: &Keys, rules: &Rules) -> Self {
+    pub fn new(before: &Keys, after: &Keys, now: &Keys, rules: &Rules<'_>) -> Self {
         let mut plan = Self::default();
         for key in before.keys().chain(after.keys()).collect::<BTreeSet<_>>() {
             match rules.decide(key, before.get(key), after.get(key), now.get(key)) {
@@ -72,8 +109,23 @@ impl Plan {
         plan
     }
 
+    /// Returns whether every key is known to get its earlier state.
+    pub fn is_complete(&self) -> bool {
+        self.skipped.is_empty()
+            && !self.has_quota_rules
+            && self.doubts.is_empty()
+            && self.account.as_ref().is_none_or(|account| account.different.is_empty())
+    }
+
+    /// Returns whether a user who has confirmed `shown` has confirmed this plan too.
+    pub fn is_same_as(&self, shown: &Self) -> bool {
+        self.changes == shown.changes
+            && self.doubts == shown.doubts
+            && self.skipped.len() == shown.skipped.len()
+    }
+
     /// Prints the preview. If stdout is reserved for JSON, it is printed only before a question, on stderr.
-    pub fn show(&self, is_json: bool, consent: Consent) {
+    pub fn show(&self, is_json: bool, consent: Consent, lists_keys: bool) {
         if self.has_quota_rules {
             advice::say(
                 "Quota rules have changed since that point, and are not reverted. See: etcdctl quota list",
@@ -84,19 +136,44 @@ impl Plan {
             eprintln!("Warning: {} gets its old lease back, and expires with it.", escaped(&kv.key));
         }
 
-        let changes = self.changes.iter().map(|change| {
-            let note = if change.is_forced { "   discards a later change" } else { "" };
-            format!("{} {}{note}", change.action().0, escaped(&change.key))
-        });
-        let skipped =
-            self.skipped.iter().map(|(key, skip)| format!("! {}   {}", escaped(key), skip.describe().1));
-        for line in changes.chain(skipped) {
+        for line in self.lines(lists_keys) {
             if !is_json {
                 say(line);
             } else if consent == Consent::Ask {
                 eprintln!("{line}");
             }
         }
+        self.warnings.iter().chain(&self.doubts).for_each(|warning| eprintln!("Warning: {warning}"));
+    }
+
+    fn lines(&self, lists_keys: bool) -> Vec<String> {
+        let mut lines = Vec::new();
+        let is_created = |change: &&Change| change.mod_revision == 0;
+        let is_long = !lists_keys && self.changes.iter().filter(is_created).count() > MAX_LISTED_KEYS;
+        let counted = self.account.as_ref().filter(|_| is_long);
+        lines.extend(
+            counted.iter().flat_map(|account| &account.created_kinds).map(|kind| format!("+ {kind}")),
+        );
+
+        for change in
+            self.changes.iter().filter(|change| counted.is_none() || change.is_forced || !is_created(change))
+        {
+            let note = match self.account {
+                _ if change.is_forced => "   discards a later change",
+                Some(_) if !is_created(&change) => "   cancels its deletion",
+                _ => "",
+            };
+            lines.push(format!("{} {}{note}", change.action().0, escaped(&change.key)));
+        }
+
+        let different = self.account.iter().flat_map(|account| &account.different);
+        lines.extend(
+            different.map(|key| format!("= {}   kept: present again, with another value", escaped(key))),
+        );
+        lines.extend(
+            self.skipped.iter().map(|(key, skip)| format!("! {}   {}", escaped(key), skip.describe().1)),
+        );
+        lines
     }
 
     /// Returns the fields `changes` and, if there are any, `skipped`. Keys are in base64, as for other commands.
@@ -119,7 +196,7 @@ impl Plan {
     }
 }
 
-impl Rules {
+impl Rules<'_> {
     fn decide(
         &self,
         key: &Bytes,
@@ -147,10 +224,13 @@ impl Rules {
         if has_lost_lease && !self.drops_leases {
             return Err(Skip::LeaseGone);
         }
-        if self.skips_terminating
-            && before.and_then(|kv| Lifecycle::of(key, &kv.value)).is_some_and(|object| object.is_terminating)
-        {
-            return Err(Skip::Terminating);
+        if let (Some(scope), Some(before)) = (self.objects, before) {
+            if scope.is_terminating(before) {
+                return Err(Skip::Terminating);
+            }
+            if scope.is_any_of(key, &["pods"]) && now.is_some_and(|pod| scope.is_terminating(pod)) {
+                return Err(Skip::TerminatingPod);
+            }
         }
         Ok(Some(Change {
             key: key.clone(),
@@ -179,17 +259,33 @@ impl Change {
 impl Skip {
     /// Returns the name in JSON, and the text in the preview.
     fn describe(self) -> (&'static str, String) {
-        match self {
+        let (name, text) = match self {
             Self::Written { revision } => {
-                ("written-again", format!("kept: written again at revision {revision}"))
+                return ("written-again", format!("kept: written again at revision {revision}"));
             }
-            Self::Gap => ("gap", "kept: a gap may hide whether it was written after the accident".to_owned()),
-            Self::Deleted => ("deleted-later", "skipped: deleted after these revisions".to_owned()),
-            Self::LeaseGone => ("lease-gone", "skipped: its lease has expired or was revoked".to_owned()),
+            Self::Gap => ("gap", "kept: a gap may hide whether it was written after the accident"),
+            Self::Deleted => ("deleted-later", "skipped: deleted after these revisions"),
+            Self::LeaseGone => ("lease-gone", "skipped: its lease has expired or was revoked"),
             Self::Terminating => {
-                ("terminating", "skipped: its deletion was requested before these revisions".to_owned())
+                ("terminating", "skipped: its deletion was requested before these revisions")
             }
-        }
+            Self::TerminatingPod => ("terminating-pod", "skipped: the deletion of a Pod cannot be cancelled"),
+            Self::CannotCancel => (
+                "cannot-cancel",
+                "skipped: its format cannot be edited, and its old value would discard later changes",
+            ),
+            Self::NameInUse => ("name-in-use", "skipped: another object of this name is terminating"),
+            Self::NamespaceGone => (
+                "namespace-gone",
+                "skipped: its namespace is missing or terminating, so undo that deletion first",
+            ),
+            Self::OwnerGone => ("owner-gone", "skipped: its owner is deleted, and is not restored"),
+            Self::OwnerReplaced => ("owner-replaced", "skipped: its owner now has another UID"),
+            Self::QuotaRule => {
+                ("quota-rule", "skipped: it is a quota rule, which only `etcdctl quota set` writes")
+            }
+        };
+        (name, text.to_owned())
     }
 }
 

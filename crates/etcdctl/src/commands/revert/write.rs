@@ -39,17 +39,22 @@ impl Consent {
         }
     }
 
-    /// Returns whether to write. An answer is read on another thread, so that signals are still handled.
+    /// Returns whether to write.
     pub async fn obtain(self, question: &str) -> Result<bool, Failure> {
         if self != Self::Ask {
             return Ok(self == Self::Given);
         }
 
-        eprint!("{question} [y/N] ");
-        let mut line = String::new();
-        BufReader::new(tokio::io::stdin()).read_line(&mut line).await.map_err(failed)?;
-        Ok(["y", "yes"].contains(&line.trim().to_lowercase().as_str()))
+        Ok(["y", "yes"].contains(&&*ask(&format!("{question} [y/N]")).await?))
     }
+}
+
+/// Returns the answer in lower case. It is read on another thread, so that signals are still handled.
+pub async fn ask(question: &str) -> Result<String, Failure> {
+    eprint!("{question} ");
+    let mut line = String::new();
+    BufReader::new(tokio::io::stdin()).read_line(&mut line).await.map_err(failed)?;
+    Ok(line.trim().to_lowercase())
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -1,21 +1,33 @@
-//! Prints the results of `backup history` as they are found.
+//! Prints the progress and the rows of a search.
 
 use std::io::{self, BufWriter, Stdout, Write as _};
 use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
-use cli::progress::{self, Progress};
-use history::{Cause, Change, Coverage, Revisions, Row, Shown, Sink, Suggestion, escaped};
+use cli::progress::Progress;
+use cli::{FlagSpec, Flags, Kind};
+use history::{Cause, Change, Findings, Purpose, Query, Row, Shown, escaped};
 use similar::TextDiff;
 
-use super::output::{is_json, texts};
-use super::selection::shell_words;
-use crate::commands::Invocation;
+use crate::failure::Failure;
 use crate::json::Object;
-use crate::print::{exit_on_output_error, write_stdout};
+use crate::print::exit_on_output_error;
 
+pub const KEYS: FlagSpec = FlagSpec::new("keys", Kind::Bool, "list every key instead of counts");
+pub const DIFF: FlagSpec = FlagSpec::new("diff", Kind::Bool, "show how each value changed");
+pub const SHOW_SECRETS: FlagSpec =
+    FlagSpec::new("show-secrets", Kind::Bool, "with --diff, also show Kubernetes Secrets");
+
+/// More rows of deletions than this are left to the counts of their incidents.
+const MAX_DELETION_ROWS: u64 = 40;
 /// After this time, a diff is completed without looking for the shortest one.
 const DIFF_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Returns a function that draws the progress of a search. Dropping it erases the bar.
+pub fn progress_bar() -> impl FnMut(u64, u64) {
+    let mut bar = Progress::start("searching", 0);
+    move |done, total| bar.set(done, total)
+}
 
 pub struct Printer {
     is_json: bool,
@@ -24,77 +36,69 @@ pub struct Printer {
     shows_secrets: bool,
     has_heading: bool,
     out: BufWriter<Stdout>,
-    output_error: Option<io::Error>,
-    /// The bar of the current interval, and its position.
-    bar: Option<(Progress, u64)>,
 }
 
-impl Sink for Printer {
+impl Printer {
+    pub fn new(flags: &Flags, is_json: bool) -> Self {
+        Self {
+            is_json,
+            lists_keys: flags.bool(KEYS.name),
+            shows_diff: flags.bool(DIFF.name),
+            shows_secrets: flags.bool(SHOW_SECRETS.name),
+            has_heading: false,
+            out: BufWriter::new(io::stdout()),
+        }
+    }
+
+    pub fn purpose(&self) -> Purpose {
+        if self.shows_diff { Purpose::Diff } else { Purpose::List }
+    }
+
+    /// Exits if the rows cannot be written.
+    pub fn print(mut self, findings: &Findings, query: &Query) -> Result<(), Failure> {
+        let count = findings.coverage.rows;
+        if query.deletes_only
+            && count > MAX_DELETION_ROWS
+            && !(self.is_json || self.lists_keys || self.shows_diff)
+        {
+            self.line(&format!("{count} revisions have deletions. To list them, pass --keys."));
+        } else {
+            findings.rows(query).try_for_each(|row| self.row(&row)).map_err(Failure::error)?;
+        }
+
+        if count > 0 && !self.is_json {
+            self.line("");
+        }
+        self.out.flush().map_err(|error| exit_on_output_error(&error))
+    }
+
     fn row(&mut self, row: &Row<'_>) -> io::Result<()> {
-        progress::clear();
         if self.is_json {
-            return row.changes.iter().try_for_each(|change| self.line(&self.json(row, change)?));
+            return row
+                .changes
+                .iter()
+                .try_for_each(|change| self.json(row, change).map(|line| self.line(&line)));
         }
 
         if !std::mem::replace(&mut self.has_heading, true) {
-            self.line(&format!("{:19}  {:9}  {:12}  CHANGE", "TIME (UTC)", "REVISION", "USER"))?;
+            self.line(&format!("{:19}  {:9}  {:12}  CHANGE", "TIME (UTC)", "REVISION", "USER"));
         }
         let user = escaped(row.user.as_deref().unwrap_or("unknown"));
-        self.line(&format!(
-            "{:19}  {:9}  {user:12}  {}",
-            row.when,
-            row.revisions.to_string(),
-            row.summary()
-        ))?;
+        self.line(&format!("{:19}  {:9}  {user:12}  {}", row.when, row.revisions.to_string(), row.summary()));
 
         for change in &row.changes {
             if self.shows_diff {
                 self.diff(row, change)?;
             } else if self.lists_keys {
-                self.line(&format!("  {} {}", change.action.verb(), escaped(&change.key)))?;
+                self.line(&format!("  {} {}", change.action.verb(), escaped(&change.key)));
             }
         }
         Ok(())
     }
 
-    fn progress(&mut self, done: u64, total: u64) {
-        self.flush();
-        match self.bar.as_mut().filter(|_| done > 0) {
-            Some((bar, shown)) => bar.advance(done.saturating_sub(std::mem::replace(shown, done))),
-            None => self.bar = Some((Progress::start("searching", total), 0)),
-        }
-    }
-}
-
-impl Printer {
-    pub fn new(invocation: &Invocation) -> Self {
-        let flags = &invocation.flags;
-        Self {
-            is_json: is_json(invocation),
-            lists_keys: flags.bool("keys"),
-            shows_diff: flags.bool("diff"),
-            shows_secrets: flags.bool("show-secrets"),
-            has_heading: false,
-            out: BufWriter::new(io::stdout()),
-            output_error: None,
-            bar: None,
-        }
-    }
-
-    fn line(&mut self, line: &str) -> io::Result<()> {
-        writeln!(self.out, "{line}").map_err(|error| self.output_error.insert(error).kind().into())
-    }
-
-    fn flush(&mut self) {
-        self.output_error = self.output_error.take().or(self.out.flush().err());
-    }
-
-    /// Exits if the rows could not be written.
-    pub fn finish_rows(&mut self) {
-        self.bar = None;
-        self.flush();
-        if let Some(error) = &self.output_error {
-            exit_on_output_error(error);
+    fn line(&mut self, line: &str) {
+        if let Err(error) = writeln!(self.out, "{line}") {
+            exit_on_output_error(&error);
         }
     }
 
@@ -103,7 +107,7 @@ impl Printer {
         for (mark, side) in ["---", "+++"].into_iter().zip(&sides) {
             let state =
                 side.as_ref().map_or("absent".to_owned(), |kv| format!("revision {}", kv.mod_revision));
-            self.line(&format!("{mark} {} ({state})", escaped(&change.key)))?;
+            self.line(&format!("{mark} {} ({state})", escaped(&change.key)));
         }
 
         let shown = sides.map(|side| side.map(|kv| Shown::of(&kv, self.shows_secrets)));
@@ -116,7 +120,8 @@ impl Printer {
                 TextDiff::configure().timeout(DIFF_TIMEOUT).diff_lines(&old, &new).unified_diff().to_string()
             }
         };
-        self.line(&diff)
+        self.line(&diff);
+        Ok(())
     }
 
     fn json(&self, row: &Row<'_>, change: &Change) -> io::Result<String> {
@@ -156,61 +161,6 @@ impl Printer {
             }
         }
         Ok(object.end())
-    }
-
-    /// Prints what was searched. `undo` is the start of the suggested commands.
-    pub fn coverage(&self, coverage: &Coverage, timeline: u64, undo: &str) {
-        let Coverage {
-            searched: Revisions { first, last }, searched_from, oldest_revision, problems, ..
-        } = coverage;
-        let mut commands = Vec::new();
-        let mut notes = Vec::new();
-        for suggestion in &coverage.suggestions {
-            match suggestion {
-                Suggestion::Undo { selection, revisions } => commands
-                    .push(format!("{undo} {} --revisions {revisions} --dry-run", shell_words(selection))),
-                Suggestion::Withheld(reason) => notes.push(reason.clone()),
-            }
-        }
-
-        if self.is_json {
-            let object =
-                Object::new().text("type", "coverage").raw("timeline", timeline).raw("firstRevision", first);
-            let object = object
-                .raw("lastRevision", last)
-                .raw("oldestRevision", oldest_revision)
-                .raw("complete", problems.is_empty());
-            let object = object
-                .raw("problems", texts(problems))
-                .raw("undo", texts(&commands))
-                .raw("notes", texts(&notes));
-            return write_stdout(&(object.end() + "\n"));
-        }
-
-        let mut lines =
-            vec![if coverage.rows == 0 { "No matching changes were found." } else { "" }.to_owned()];
-        let from = if searched_from.is_known() {
-            format!(", from the full backup of {searched_from}")
-        } else {
-            String::new()
-        };
-        let verdict = if problems.is_empty() { " No gaps." } else { "" };
-        lines.push(match first <= last {
-            true => format!("Searched revisions {first} to {last}{from}.{verdict}"),
-            false => format!("The archive has no readable changes after revision {last}."),
-        });
-        lines.extend(problems.iter().map(|problem| format!("INCOMPLETE: {problem}")));
-        if *first > oldest_revision + 1 {
-            lines.push(format!(
-                "The archive begins at revision {oldest_revision}. To search all of it, pass --revisions 1-"
-            ));
-        }
-
-        lines.extend(notes);
-        if !commands.is_empty() {
-            lines.push(format!("To preview an undo:\n  {}", commands.join("\n  ")));
-        }
-        write_stdout(&(lines.join("\n") + "\n"));
     }
 }
 

@@ -5,7 +5,7 @@
 
 use std::fs::File;
 use std::io::Read as _;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use backup::Moment;
 use backup::chunk::{Builder, Provenance, Rules};
@@ -23,11 +23,11 @@ use trial::extract::{Extraction, Point};
 use types::Entry;
 
 use super::output::{self, Reason, Refusal, Report, texts};
+use super::source_file::{SKIP_HASH_CHECK, SourceFile};
 use super::{block_on, now, open_as};
 use crate::commands::Invocation;
-use crate::commands::restore::{DIGEST_BYTES, SECTOR_BYTES};
+use crate::commands::restore::DIGEST_BYTES;
 use crate::commands::trial::Prepared;
-use crate::compressed::Decompressed;
 use crate::failure::{ERROR, Failure, INCOMPLETE};
 use crate::files::refused;
 use crate::json::Object;
@@ -62,16 +62,14 @@ struct Imported {
 }
 
 async fn import(invocation: &Invocation, settings: &trial::Settings) -> Result<Imported, Refusal> {
-    let sources = [Source::open(&invocation.arg_text(1))?, Source::open(&invocation.arg_text(2))?];
+    let sources = [SourceFile::open(&invocation.arg_text(1))?, SourceFile::open(&invocation.arg_text(2))?];
     let [older, newer] = &sources;
     let store = open_as(&invocation.arg_text(0), Missing::Made)?;
     require_empty(&store).await?;
 
     // The comparison misses damage in compacted values, which are those that an undo restores.
-    older.require_intact()?;
-    if newer.has_checksum() {
-        newer.require_intact()?;
-    }
+    older.verify(invocation.flags.bool(SKIP_HASH_CHECK.name))?;
+    newer.verify(true)?;
 
     let extraction = Extraction::open(settings, &older.file.path, &newer.file.path).map_err(Failure::from)?;
     let points = extraction.points;
@@ -185,34 +183,7 @@ impl Imported {
     }
 }
 
-/// A snapshot, or the database of a stopped member.
-struct Source {
-    file: Decompressed,
-    metadata: std::fs::Metadata,
-}
-
-impl Source {
-    fn open(path: &str) -> Result<Self, Failure> {
-        let file = Decompressed::open(Path::new(path))?;
-        let metadata = file.path.metadata().map_err(refused("stat", &file.path))?;
-        Ok(Self { file, metadata })
-    }
-
-    fn has_checksum(&self) -> bool {
-        !self.metadata.len().is_multiple_of(SECTOR_BYTES)
-    }
-
-    fn require_intact(&self) -> Result<(), Refusal> {
-        let path = &self.file.path;
-        match trial::offline::has_valid_hash(path).map_err(refused("read", path))? {
-            true => Ok(()),
-            false => Err(Reason::Other.with(format!(
-                "{} has no valid SHA-256 checksum: copy it again, or use another file from `etcdctl snapshot save`",
-                path.display()
-            ))),
-        }
-    }
-
+impl SourceFile {
     async fn upload(&self, store: &Store, name: FullName) -> Result<(), Refusal> {
         let path = &self.file.path;
         let len = self.metadata.len() - if self.has_checksum() { DIGEST_BYTES } else { 0 };

@@ -4,7 +4,8 @@ pub mod accept;
 mod archive;
 pub mod copy;
 pub mod history;
-mod history_output;
+pub mod history_output;
+pub mod history_report;
 pub mod import;
 pub mod list;
 mod output;
@@ -14,6 +15,7 @@ pub mod restore;
 pub mod selection;
 pub mod show;
 mod snapshot_file;
+pub mod source_file;
 mod target;
 pub mod verify;
 
@@ -43,6 +45,14 @@ fn open(url: &str) -> Result<Store, Refusal> {
 }
 
 fn open_as(url: &str, missing: Missing) -> Result<Store, Refusal> {
+    // Members ignore the rest of such a URL, so an existing archive must still open under it.
+    let is_file = url.trim().to_lowercase().starts_with("file:");
+    let cuts_path = !url.trim().starts_with('/') && (url.contains('#') || (is_file && url.contains('?')));
+    if cuts_path && matches!(missing, Missing::Made) {
+        return Err(Reason::InvalidArgument
+            .with("a # or a ? ends the path of a URL: write it as %23 or %3F, or give an absolute path without file://"));
+    }
+
     Store::open_patient(url, missing, &|name| std::env::var(name).ok())
         .map_err(|error| Reason::Unreadable.with(error))
 }

@@ -1,8 +1,13 @@
-//! The flags that select keys for `etcdutl backup history` and `etcdctl backup undo`.
+//! The flags that select keys and a period for the `history` and `undo` commands.
 
+use backup::Moment;
+use bytes::Bytes;
 use cli::text::shell_word;
 use cli::{FlagSpec, Flags, Kind};
-use history::{Selection, Selector};
+use gotext::GoDuration;
+use history::{Query, Selection, Selector};
+
+use crate::failure::Failure;
 
 /// In etcdctl, `--key` is the private key for TLS.
 pub const EXACT_KEY: FlagSpec = FlagSpec::new("exact-key", Kind::Text, "select this key; may be repeated");
@@ -14,7 +19,80 @@ pub const KUBE_NAMESPACE: FlagSpec = FlagSpec::new(
     "select this Kubernetes namespace and its objects, except Events; may be repeated",
 );
 pub const TIMELINE: FlagSpec =
-    FlagSpec::new("timeline", Kind::Uint, "timeline of the archive; required if it has several");
+    FlagSpec::new("timeline", Kind::Uint, "timeline of the archive (default: the newest)");
+pub const ALL_KEYS: FlagSpec = FlagSpec::new("all-keys", Kind::Bool, "select all keys");
+pub const SINCE: FlagSpec = FlagSpec::new(
+    "since",
+    Kind::Text,
+    "search from this time, such as 10m (ago), 10:42 or 2026-12-20T09:42:07Z; local time if it has no zone",
+);
+pub const UNTIL: FlagSpec = FlagSpec::new("until", Kind::Text, "search up to this time");
+pub const REVISIONS: FlagSpec = FlagSpec::new(
+    "revisions",
+    Kind::Text,
+    "search these revisions, such as 19404 or 19404-19450; 1- searches the whole timeline",
+);
+pub const BY_USER: FlagSpec = FlagSpec::new("by-user", Kind::Text, "show only the changes of this etcd user");
+pub const DELETES_ONLY: FlagSpec = FlagSpec::new(
+    "deletes-only",
+    Kind::Bool,
+    "show only deletions, and requests to delete Kubernetes objects",
+);
+
+/// Reads the flags other than those of [`selectors`].
+pub fn query(flags: &Flags, selectors: Vec<Selector>) -> Result<Query, Failure> {
+    let given = |name: &str| flags.is_given(name).then(|| flags.text(name));
+    let time = |name: &str| {
+        given(name)
+            .map(|text| moment(&text))
+            .transpose()
+            .map_err(|reason| Failure::arguments(format!("--{name} {reason}")))
+    };
+
+    let selection = match (flags.bool(ALL_KEYS.name), selectors.is_empty()) {
+        (false, _) => Selection::new(selectors).map_err(Failure::arguments)?,
+        (true, true) => Selection(vec![Selector::Prefix(Bytes::new())]),
+        (true, false) => {
+            return Err(Failure::arguments("--all-keys cannot be combined with another selection"));
+        }
+    };
+    let query = Query {
+        selection,
+        revisions: given("revisions").map(|text| text.parse()).transpose().map_err(Failure::arguments)?,
+        since: time("since")?,
+        until: time("until")?,
+        user: given("by-user"),
+        deletes_only: flags.bool("deletes-only"),
+    };
+
+    if query.user.as_deref() == Some("") {
+        return Err(Failure::arguments("--by-user must not be empty"));
+    }
+    if query.until.is_some() && query.since > query.until {
+        return Err(Failure::arguments("--since must not be later than --until"));
+    }
+    Ok(query)
+}
+
+/// Reads a time, or a duration before now.
+fn moment(text: &str) -> Result<Moment, String> {
+    match text.trim().to_lowercase().parse::<GoDuration>() {
+        Ok(ago) if ago.as_nanos() > 0 => {
+            Ok(Moment(super::now().0.saturating_sub(ago.to_std().as_millis() as u64)))
+        }
+        _ => cli::time::millis(text).map(Moment),
+    }
+}
+
+/// Repeats those of these flags that were given, for a shell. Each begins with a space.
+pub fn repeat(flags: &Flags, names: &[&str]) -> String {
+    let values = names.iter().flat_map(|name| flags.repeated(name).iter().map(move |value| (name, value)));
+    let words = values.map(|(name, value)| match flags.bool(name) {
+        true => format!(" --{name}"),
+        false => format!(" --{name}={}", shell_word(value)),
+    });
+    words.collect()
+}
 
 pub fn selectors(flags: &Flags) -> Vec<Selector> {
     let values = |flag: FlagSpec| flags.repeated(flag.name).iter().cloned();
@@ -30,7 +108,9 @@ pub fn timeline(flags: &Flags) -> Option<u64> {
 
 /// Formats a selection as flags for a shell.
 pub fn shell_words(selection: &Selection) -> String {
-    let flags =
-        selection.0.iter().map(Selector::flag).map(|(flag, value)| format!("{flag} {}", shell_word(value)));
+    let flags = selection.0.iter().map(Selector::flag).map(|(flag, value)| match value.is_empty() {
+        true => flag.to_owned(),
+        false => format!("{flag} {}", shell_word(value)),
+    });
     flags.collect::<Vec<_>>().join(" ")
 }

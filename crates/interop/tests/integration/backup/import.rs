@@ -10,7 +10,7 @@ use interop::utl::Utl;
 use crate::backup::place::Place;
 use crate::backup::{assert_has, expect, facts, with_client};
 
-fn save(member: &Member, name: &str) -> anyhow::Result<String> {
+pub fn save(member: &Member, name: &str) -> anyhow::Result<String> {
     let path = member.dir().join(name).display().to_string();
     expect(member, 0, &format!("snapshot save {path}"))?;
     Ok(path)
@@ -27,7 +27,7 @@ fn import(place: &Place, code: i32, [older, newer]: [&str; 2], member: &Member) 
 }
 
 /// Restarts a member from a snapshot file, with upstream's etcdutl.
-fn restore_upstream(member: &mut Member, file: &str) -> anyhow::Result<()> {
+pub fn restore_upstream(member: &mut Member, file: &str) -> anyhow::Result<()> {
     member.kill()?;
     member.empty()?;
 

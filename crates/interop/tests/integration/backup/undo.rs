@@ -84,14 +84,18 @@ fn a_namespace_returns_as_it_was_before_its_deletion_began() -> anyhow::Result<(
     put("namespaces/shop-staging", "staging", false)?;
     expect(&member, 0, "backup now")?;
     expect(&member, 0, "del /registry/pods/shop/ --prefix")?;
-    assert_has(&undo(1, "--revisions=103-105")?, "still terminating");
+    assert_has(&undo(1, "--revisions=105")?, "still terminating");
     expect(&member, 0, "del /registry/namespaces/shop")?;
     place.wait_stored(1, 106)?;
     for selection in ["--kube-namespace=shop", "--prefix=/registry/namespaces/shop"] {
         assert_has(
             &place.expect(0, &format!("history {selection}"))?,
-            "--timeline 1 --kube-namespace shop --revisions 103-106 --dry-run",
+            &format!("--timeline 1 --deletes-only {} --revisions 103-106 --dry-run", selection.replace('=', " ")),
         );
+        for source in [String::new(), format!(" --archive={}", place.url)] {
+            let preview = format!("undo {selection} --deletes-only --revisions=103-106 --dry-run{source}");
+            assert_has(&expect(&member, 0, &preview)?, "re-create 101 keys");
+        }
     }
 
     assert_has(&undo(1, "--revisions=105-106")?, "would not be restored");

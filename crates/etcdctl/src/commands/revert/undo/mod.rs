@@ -1,0 +1,274 @@
+//! `undo`, which is also `backup undo`, and [`history`](self::history).
+//!
+//! An undo is a [`Restoration`] of deleted keys, or a [`Reversal`] of all changes in explicit revisions. Both get their old
+//! values once, and plan against the live state before the preview and again after the confirmation.
+
+mod baseline;
+mod choice;
+mod cluster;
+pub mod history;
+mod member_archive;
+mod outcome;
+mod restoration;
+mod reversal;
+mod saved_snapshot;
+pub mod sources;
+mod summary;
+
+use ::history::{Findings, Keys, Purpose, Query, Revisions, Scope, Selector};
+use cli::progress::Watched;
+use cli::{FlagSpec, Flags, Kind};
+use cluster::Cluster;
+use etcdutl::offline::{history_output, selection};
+use restoration::Restoration;
+use reversal::Reversal;
+use sources::Sources;
+
+use super::plan::{Controllers, Plan};
+use super::write::{Consent, Guard, Written};
+use super::{failed, kubernetes, live};
+use crate::commands::backup::is_json;
+use crate::failure::{Failure, INCOMPLETE};
+use crate::print::say;
+use crate::session::Session;
+
+pub static FLAGS: &[FlagSpec] = &[
+    FlagSpec::new(
+        "revisions",
+        Kind::Text,
+        "revisions to reverse, such as 19404 or 19404-19450 (default: search for deletions, and ask)",
+    ),
+    FlagSpec::new(
+        "deletes-only",
+        Kind::Bool,
+        "with --revisions, only bring back deleted keys, and never overwrite or delete a key",
+    ),
+    history_output::KEYS,
+    super::ALLOW_UNVERIFIED,
+    FlagSpec::new(
+        "force",
+        Kind::Bool,
+        "also restore keys that have changed since these revisions, which discards those changes, and objects that have lost their owner",
+    ),
+    FlagSpec::new("without-leases", Kind::Bool, "restore keys whose lease is gone as keys that never expire"),
+    FlagSpec::new(
+        "controllers-stopped",
+        Kind::Bool,
+        "confirm that the Kubernetes controllers are stopped; --yes requires it for several transactions or a terminating namespace",
+    ),
+    super::DRY_RUN,
+    super::YES,
+];
+
+const GAP_WARNING: &str = "The sources have a gap here. The old values may be outdated, and keys that were rightly deleted in the gap return too.";
+
+struct Undo {
+    cluster: Cluster,
+    sources: Sources,
+    query: Query,
+    scope: Scope,
+    consent: Consent,
+    is_json: bool,
+    is_forced: bool,
+    lists_keys: bool,
+    are_controllers_stopped: bool,
+}
+
+enum Task {
+    Restore(Restoration),
+    Reverse(Reversal),
+}
+
+pub async fn undo(session: &mut Session) -> Result<(), Failure> {
+    let query = query(session.flags())?;
+    let consent = Consent::from_flags(session.flags())?;
+    let sources = Sources::from_flags(session.flags())?;
+    let (settings, client) = session.open().await?;
+
+    let flags = session.flags();
+    let mut undo = Undo {
+        is_json: is_json(&settings)?,
+        cluster: Cluster::new(settings, client, &query.selection),
+        sources,
+        scope: Scope {
+            includes_expired: flags.bool("without-leases"),
+            ..Scope::new(query.selection.clone())
+        },
+        query,
+        consent,
+        is_forced: flags.bool("force"),
+        lists_keys: flags.bool("keys"),
+        are_controllers_stopped: flags.bool("controllers-stopped"),
+    };
+    match undo.query.revisions {
+        Some(revisions) => undo.undo_revisions(revisions).await,
+        None => undo.search_and_ask().await,
+    }
+}
+
+fn query(flags: &Flags) -> Result<Query, Failure> {
+    let query = selection::query(flags, selection::selectors(flags))?;
+    let problem = match query.revisions {
+        None if flags.bool("yes") && !flags.bool("dry-run") => {
+            return Err(failed(
+                "--yes requires --revisions: pass --dry-run instead, which prints the command for each incident",
+            ));
+        }
+        None => return Ok(Query { deletes_only: true, ..query }),
+        Some(Revisions { first, last })
+            if flags.repeated("revisions").len() > 1 || first < 2 || last == i64::MAX =>
+        {
+            "--revisions expects one range that has an end, and starts at revision 2 or later"
+        }
+        Some(_) if query.since.or(query.until).is_some() => {
+            "--since and --until limit a search, so they cannot be combined with --revisions"
+        }
+        Some(_) => return Ok(query),
+    };
+    Err(Failure::arguments(problem))
+}
+
+impl Undo {
+    async fn search_and_ask(&mut self) -> Result<(), Failure> {
+        let findings = self.search(Purpose::Restore).await?;
+        if findings.is_empty() {
+            self.sources.delete_snapshot();
+        }
+
+        let report = self.sources.report(&findings);
+        if self.consent == Consent::DryRun || findings.incidents.is_empty() {
+            return Ok(report.print(self.is_json)?);
+        }
+        let Some(revisions) = choice::choose(&report).await? else {
+            eprintln!("Nothing was written.");
+            return Ok(());
+        };
+
+        let restoration = Restoration::from_findings(self, findings, revisions).await?;
+        self.carry_out(Task::Restore(restoration), revisions).await
+    }
+
+    async fn undo_revisions(&mut self, revisions: Revisions) -> Result<(), Failure> {
+        let newest = self.cluster.header().await?.revision;
+        if newest < revisions.last {
+            return Err(failed(format!(
+                "the cluster is only at revision {newest}: check --revisions and --endpoints"
+            )));
+        }
+
+        let task = match self.query.deletes_only {
+            true => Task::Restore(Restoration::read(self, revisions).await?),
+            false => Task::Reverse(Reversal::read(self, revisions).await?),
+        };
+        self.carry_out(task, revisions).await
+    }
+
+    async fn search(&mut self, purpose: Purpose) -> Result<Findings, Failure> {
+        self.sources.search(&self.cluster, &self.query, self.scope.clone(), purpose).await
+    }
+
+    /// Returns `None` if the user has named sources, or the cluster has compacted the revision.
+    async fn read_live_history(&mut self, revision: i64) -> Result<Option<Keys>, Failure> {
+        if self.sources.are_named() {
+            return Ok(None);
+        }
+
+        let client = self.cluster.client();
+        self.cluster.look_for_deletion_under_way(&self.scope).await;
+        let _progress = Watched::start("reading", 0, || 0);
+        live::find_roots(&client, &mut self.scope).await?;
+
+        let keys = live::at_revision(&client, &self.scope, revision).await?;
+        keys.iter().flatten().for_each(|(key, kv)| self.scope.roots.learn(key, &kv.value));
+        Ok(keys)
+    }
+
+    /// Only a snapshot shows all key roots, so an empty namespace in the live history proves nothing.
+    fn note_unknown_namespace(&self, found_keys: usize) {
+        if found_keys == 0
+            && self.scope.selection.0.iter().any(|selector| matches!(selector, Selector::Namespace(_)))
+        {
+            let roots = Vec::from_iter(self.scope.roots.iter());
+            eprintln!(
+                "Warning: the namespace was not found under the key roots {roots:?}. A search without --revisions finds any root."
+            );
+        }
+    }
+
+    async fn carry_out(&mut self, mut task: Task, revisions: Revisions) -> Result<(), Failure> {
+        let mut plan = self.plan(&mut task).await?;
+        let is_confirmed = loop {
+            let is_confirmed = self.confirm(&plan).await?;
+            if !is_confirmed || self.consent != Consent::Ask {
+                break is_confirmed;
+            }
+
+            // The user may have taken long to answer, and has stopped the controllers only now.
+            let shown = std::mem::replace(&mut plan, self.plan(&mut task).await?);
+            if plan.is_same_as(&shown) {
+                break true;
+            }
+            eprintln!("\nThe cluster has changed since that preview. This is the new one:");
+        };
+
+        let mut written = Written::default();
+        let mut result = Ok(());
+        if is_confirmed && !plan.changes.is_empty() {
+            let _progress = Watched::start("writing", 0, || 0);
+            result = written
+                .write(&self.cluster.settings, &self.cluster.client(), &plan.changes, Guard::Unchanged)
+                .await;
+        }
+        say(match self.is_json {
+            true => summary::json(revisions, &plan, self.consent == Consent::DryRun, &written),
+            false => summary::text(&plan, is_confirmed.then_some(&written)),
+        });
+        result?;
+
+        if written.keys > 0 && plan.controllers != Controllers::Unaffected {
+            eprintln!("When everything is back, start the controllers again.");
+        }
+        if !plan.is_complete() {
+            return Err(Failure::silent(INCOMPLETE));
+        }
+        // The accident may have been larger than the chosen revisions.
+        if is_confirmed && plan.account.is_none_or(|account| account.outside == 0) {
+            self.sources.delete_snapshot();
+        }
+        Ok(())
+    }
+
+    async fn plan(&self, task: &mut Task) -> Result<Plan, Failure> {
+        let _progress = Watched::start("comparing with the cluster", 0, || 0);
+        match task {
+            Task::Restore(restoration) => restoration.plan(self).await,
+            Task::Reverse(reversal) => reversal.plan(self).await,
+        }
+    }
+
+    /// Shows the plan, and returns whether to write it.
+    async fn confirm(&self, plan: &Plan) -> Result<bool, Failure> {
+        plan.show(self.is_json, self.consent, self.lists_keys);
+        if plan.changes.is_empty() {
+            return Ok(self.consent != Consent::DryRun);
+        }
+
+        let mut question = "Continue?";
+        let advice = kubernetes::STOP_CONTROLLERS;
+        match (plan.controllers, self.consent) {
+            (Controllers::Unaffected, _) => {}
+            _ if self.are_controllers_stopped => {}
+            (_, Consent::Ask) => {
+                eprintln!("{advice}, and then answer.");
+                question = "Are the controllers stopped, and do you want to continue?";
+            }
+            (Controllers::MustStop, Consent::Given) => {
+                return Err(failed(format!(
+                    "nothing was written. {advice}, and then pass --controllers-stopped"
+                )));
+            }
+            _ => eprintln!("Warning: {advice}, and then pass --controllers-stopped."),
+        }
+        self.consent.obtain(&format!("{}. {question}", summary::intention(plan))).await
+    }
+}

@@ -1,0 +1,304 @@
+//! Decides what becomes of each deleted key. There is no I/O here, apart from reading the old values.
+//!
+//! Invariants:
+//! - Each deleted key is counted once: as restored, skipped, present again, outside the revisions, or churn.
+//! - No key is deleted. A key that exists is written only to remove the marks of its deletion.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use client::proto::mvccpb::KeyValue;
+use history::{Deletion, Deletions, Keys, Revisions, Scope, escaped};
+use kubeobject::{Location, Owner, without_deletion_marks};
+use prefix_quota::is_rule_key;
+
+use crate::commands::revert::plan::{Account, Change, Plan, Skip};
+
+/// The deleted keys, divided by a range of revisions.
+pub struct Choice<'a> {
+    scope: &'a Scope,
+    /// In the order of their deletion, so that owners come first.
+    pub keys: Vec<Chosen<'a>>,
+    outside: Vec<&'a Deletion>,
+    churn: usize,
+    /// The key of each deleted object.
+    keys_by_uid: BTreeMap<&'a str, &'a Bytes>,
+}
+
+pub struct Chosen<'a> {
+    pub deletion: &'a Deletion,
+    pub value: KeyValue,
+    /// Whether the key came back, and was deleted again after the range.
+    is_deleted_again: bool,
+}
+
+enum Outcome {
+    Write(KeyValue),
+    Present { differs: bool },
+    Skipped(Skip),
+}
+
+impl<'a> Choice<'a> {
+    pub fn new(deletions: &'a Deletions, revisions: Revisions) -> Result<Self, history::Error> {
+        let Deletions { scope, all } = deletions;
+        let mut by_key = BTreeMap::<_, Vec<_>>::new();
+        all.iter().for_each(|deletion| by_key.entry(&deletion.key).or_default().push(deletion));
+
+        let keys_by_uid = all.iter().filter_map(|deletion| Some((deletion.uid()?, &deletion.key))).collect();
+        let mut choice = Self { scope, keys: Vec::new(), outside: Vec::new(), churn: 0, keys_by_uid };
+        let is_chosen = |deletion: &&Deletion| !deletion.is_churn && deletions.is_chosen(deletion, revisions);
+        for of_key in by_key.into_values() {
+            let Some(first) = of_key.iter().copied().find(is_chosen) else {
+                match of_key.into_iter().rfind(|deletion| !deletion.is_churn) {
+                    Some(deletion) => choice.outside.push(deletion),
+                    None => choice.churn += 1,
+                }
+                continue;
+            };
+
+            // An object with another UID, or an unknown one, is a copy. The original is wanted.
+            let is_comparable = first.object.as_ref().is_none_or(|object| !object.is_encrypted);
+            let mut same = of_key.iter().copied().filter(|other| is_comparable && other.uid() == first.uid());
+            let deletion = same.clone().rfind(is_chosen).unwrap_or(first);
+            let is_deleted_again = same.any(|other| other.began > deletion.began);
+            choice.keys.push(Chosen { deletion, value: deletion.value(revisions)?, is_deleted_again });
+        }
+
+        choice.keys.sort_by_key(|chosen| chosen.deletion.began);
+        Ok(choice)
+    }
+
+    /// Returns the keys whose current values a plan needs.
+    pub fn required_keys(&self) -> Vec<Bytes> {
+        let mut keys = Vec::from_iter(self.open_outside().map(|deletion| deletion.key.clone()));
+        for chosen in &self.keys {
+            keys.push(chosen.value.key.clone());
+            keys.extend(self.locate(chosen).and_then(|object| object.namespace_key()).map(Bytes::from));
+            keys.extend(
+                owners(chosen).iter().filter_map(|owner| self.keys_by_uid.get(&*owner.uid).copied().cloned()),
+            );
+        }
+        keys
+    }
+
+    /// Returns the keys that may hold the CRDs and the other owners of the objects.
+    pub fn related_keys(&self) -> Vec<Bytes> {
+        let mut keys = Vec::new();
+        for (chosen, object) in self.keys.iter().filter_map(|chosen| Some((chosen, self.locate(chosen)?))) {
+            keys.extend(object.definition_key());
+            keys.extend(owners(chosen).iter().flat_map(|owner| owner.likely_keys(&object)));
+        }
+        keys.into_iter().map(Bytes::from).collect()
+    }
+
+    fn open_outside(&self) -> impl Iterator<Item = &'a Deletion> {
+        self.outside
+            .iter()
+            .copied()
+            .filter(|deletion| deletion.ended.is_none() && !self.is_pod(&deletion.key))
+    }
+
+    fn is_pod(&self, key: &[u8]) -> bool {
+        self.scope.is_any_of(key, &["pods"])
+    }
+
+    fn locate(&self, chosen: &Chosen<'a>) -> Option<Location<'a>> {
+        chosen.deletion.object.as_ref().and(self.scope.roots.locate(&chosen.deletion.key))
+    }
+
+    pub fn plan(&self, now: &Keys, leases: &BTreeSet<i64>, is_forced: bool) -> Plan {
+        let mut outcomes = Vec::from_iter(
+            self.keys.iter().map(|chosen| self.decide(chosen, now.get(&chosen.value.key), leases, is_forced)),
+        );
+        let afterwards = self.skip_orphans(&mut outcomes, now, is_forced);
+
+        let mut plan = Plan::default();
+        let mut account = Account { outside: self.outside.len(), churn: self.churn, ..Account::default() };
+        for (chosen, outcome) in self.keys.iter().zip(outcomes) {
+            let key = chosen.value.key.clone();
+            match outcome {
+                Outcome::Skipped(skip) => plan.skipped.push((key, skip)),
+                Outcome::Present { differs } => {
+                    account.present += 1;
+                    account.different.extend(differs.then_some(key));
+                }
+                Outcome::Write(value) => {
+                    plan.doubts.extend(self.doubts_about(chosen, &value, &afterwards));
+                    let mod_revision = now.get(&key).map_or(0, |kv| kv.mod_revision);
+                    plan.changes.push(Change {
+                        key,
+                        then: Some(value),
+                        mod_revision,
+                        is_forced: chosen.is_deleted_again,
+                    });
+                }
+            }
+        }
+
+        let terminating = self
+            .open_outside()
+            .filter_map(|deletion| now.get(&deletion.key))
+            .filter(|kv| self.scope.is_terminating(kv));
+        plan.warnings.extend(terminating.map(|kv| {
+            format!(
+                "The deletion of {} is outside these revisions, and continues when its controller runs.",
+                escaped(&kv.key)
+            )
+        }));
+        account.outside_kinds = self.scope.describe(self.outside.iter().map(|deletion| &deletion.key));
+        account.created_kinds = self.scope.describe(
+            plan.changes.iter().filter(|change| change.mod_revision == 0).map(|change| &change.key),
+        );
+        Plan { account: Some(account), ..plan }
+    }
+
+    fn decide(
+        &self,
+        chosen: &Chosen<'_>,
+        now: Option<&KeyValue>,
+        leases: &BTreeSet<i64>,
+        is_forced: bool,
+    ) -> Outcome {
+        let Chosen { deletion, value, is_deleted_again } = chosen;
+        let current = now.and_then(|kv| self.scope.object(kv)).unwrap_or_default();
+        let is_same_object = current.uid.as_deref() == deletion.uid();
+        if let Some(now) = now.filter(|_| !current.is_terminating) {
+            return Outcome::Present {
+                differs: now.value != value.value && !(is_same_object && current.uid.is_some()),
+            };
+        }
+
+        let written = match now {
+            _ if is_rule_key(&value.key) => Err(Skip::QuotaRule),
+            _ if *is_deleted_again && !is_forced => Err(Skip::Deleted),
+            Some(_) if !is_same_object => Err(Skip::NameInUse),
+            Some(now) => self.cancel(chosen, now),
+            None if self.scope.is_terminating(value) => self.cancel(chosen, value).or(Err(Skip::Terminating)),
+            None if value.lease == 0 || leases.contains(&value.lease) => Ok(value.clone()),
+            None if self.scope.includes_expired => Ok(KeyValue { lease: 0, ..value.clone() }),
+            None => Err(Skip::LeaseGone),
+        };
+        written.map_or_else(Outcome::Skipped, Outcome::Write)
+    }
+
+    fn cancel(&self, chosen: &Chosen<'_>, terminating: &KeyValue) -> Result<KeyValue, Skip> {
+        if self.is_pod(&terminating.key) {
+            return Err(Skip::TerminatingPod);
+        }
+
+        let before = chosen.deletion.object.as_ref().filter(|object| !object.is_terminating);
+        let value =
+            match without_deletion_marks(&terminating.value, before.map_or(&[], |object| &object.finalizers))
+            {
+                Some(value) => value.into(),
+                // The request to delete it is its only change.
+                None if before.is_some()
+                    && (terminating.create_revision, terminating.version)
+                        == (chosen.value.create_revision, chosen.value.version + 1) =>
+                {
+                    chosen.value.value.clone()
+                }
+                None => return Err(Skip::CannotCancel),
+            };
+        Ok(KeyValue { value, ..terminating.clone() })
+    }
+
+    /// Skips the objects that Kubernetes would delete again. Returns the keys as they will be after the undo.
+    fn skip_orphans(&self, outcomes: &mut [Outcome], now: &Keys, is_forced: bool) -> Keys {
+        loop {
+            let mut afterwards = now.clone();
+            for outcome in &*outcomes {
+                if let Outcome::Write(kv) = outcome {
+                    afterwards.insert(kv.key.clone(), kv.clone());
+                }
+            }
+
+            let mut is_settled = true;
+            for (chosen, outcome) in self.keys.iter().zip(&mut *outcomes) {
+                if matches!(outcome, Outcome::Write(_))
+                    && let Some(skip) = self.why_orphaned(chosen, &afterwards)
+                    && (skip == Skip::NamespaceGone || !is_forced)
+                {
+                    (*outcome, is_settled) = (Outcome::Skipped(skip), false);
+                }
+            }
+            if is_settled {
+                return afterwards;
+            }
+        }
+    }
+
+    fn is_gone(&self, key: &[u8], keys: &Keys) -> bool {
+        keys.get(key).is_none_or(|kv| self.scope.is_terminating(kv))
+    }
+
+    fn why_orphaned(&self, chosen: &Chosen<'a>, afterwards: &Keys) -> Option<Skip> {
+        let object = self.locate(chosen)?;
+        if object.namespace_key().is_some_and(|key| self.is_gone(key.as_bytes(), afterwards)) {
+            return Some(Skip::NamespaceGone);
+        }
+
+        let why_lost = |owner: &Owner| {
+            let stored = match self.keys_by_uid.get(&*owner.uid) {
+                Some(key) if self.is_gone(key, afterwards) => return Some(Skip::OwnerGone),
+                Some(key) => &afterwards[*key],
+                None => owner.likely_keys(&object).iter().find_map(|key| afterwards.get(key.as_bytes()))?,
+            };
+            (self.scope.object(stored)?.uid? != owner.uid).then_some(Skip::OwnerReplaced)
+        };
+        // One remaining owner is enough.
+        owners(chosen).iter().map(why_lost).collect::<Option<Vec<_>>>()?.pop()
+    }
+
+    /// Says why a written value may not be the whole object back.
+    fn doubts_about(&self, chosen: &Chosen<'a>, written: &KeyValue, afterwards: &Keys) -> Vec<String> {
+        let mut doubts = Vec::from_iter(chosen.deletion.is_in_gap.then(|| super::GAP_WARNING.to_owned()));
+        let (Some(object), Some(before)) = (self.locate(chosen), &chosen.deletion.object) else {
+            return doubts;
+        };
+
+        let finalizers = self.scope.object(written).unwrap_or_default().finalizers;
+        for lost in
+            before.finalizers.iter().filter(|name| !before.is_terminating && !finalizers.contains(name))
+        {
+            doubts.push(format!(
+                "The finalizer {} of {} has already run. Check what it has removed.",
+                escaped(lost),
+                escaped(&written.key)
+            ));
+        }
+
+        if let Some(key) = object.definition_key().filter(|key| self.is_gone(key.as_bytes(), afterwards)) {
+            doubts.push(format!(
+                "The CRD {} is missing or terminating. Its objects need it: undo its deletion too.",
+                escaped(key)
+            ));
+        }
+
+        let is_stored = |owner: &Owner| {
+            self.keys_by_uid.contains_key(&*owner.uid)
+                || owner.likely_keys(&object).iter().any(|key| afterwards.contains_key(key.as_bytes()))
+        };
+        if let Some(owner) = before.owners.first().filter(|_| !before.owners.iter().any(is_stored)) {
+            doubts.push(format!(
+                "The owner {} {} was not found. Without it, Kubernetes deletes its objects again.",
+                escaped(&owner.kind),
+                escaped(&owner.name)
+            ));
+        }
+
+        let mut needed =
+            object.container_keys().filter_map(|key| afterwards.get(key.as_bytes())).chain([written]);
+        if needed.any(|kv| Deletion::is_beginning_hidden(self.scope, kv)) {
+            doubts.push(
+                "Encryption hides whether some objects are terminating. Check them with kubectl before you start the controllers."
+                    .to_owned(),
+            );
+        }
+        doubts
+    }
+}
+
+fn owners<'a>(chosen: &Chosen<'a>) -> &'a [Owner] {
+    chosen.deletion.object.as_ref().map_or(&[], |object| &object.owners)
+}

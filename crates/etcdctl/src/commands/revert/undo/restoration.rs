@@ -1,0 +1,173 @@
+//! An undo of the deletions in a range of revisions: collects them, and reads what [`super::outcome`] needs to plan.
+
+use std::collections::BTreeSet;
+
+use history::{Deletion, Deletions, Findings, Keys, Purpose, Revisions, Selector};
+
+use super::Undo;
+use super::baseline::Baseline;
+use super::outcome::Choice;
+use crate::commands::revert::plan::Plan;
+use crate::commands::revert::{kubernetes, live};
+use crate::failure::Failure;
+
+pub struct Restoration {
+    revisions: Revisions,
+    deletions: Deletions,
+    /// The keys that Kubernetes may yet delete because of the chosen deletions.
+    endangered: Baseline,
+    /// Why deletions in the range may be unknown.
+    doubts: Vec<String>,
+}
+
+impl Restoration {
+    pub async fn read(undo: &mut Undo, revisions: Revisions) -> Result<Self, Failure> {
+        if let Some(before) = undo.read_live_history(revisions.first - 1).await? {
+            undo.note_unknown_namespace(before.len());
+            return Self::from_live_history(undo, before, revisions).await;
+        }
+
+        let findings = undo.search(Purpose::Restore).await?;
+        findings.coverage.problems.iter().for_each(|problem| eprintln!("INCOMPLETE: {problem}"));
+        Self::from_findings(undo, findings, revisions).await
+    }
+
+    async fn from_live_history(undo: &Undo, mut keys: Keys, revisions: Revisions) -> Result<Self, Failure> {
+        let Undo { cluster, scope, .. } = undo;
+        let (client, revision) = (cluster.client(), revisions.first - 1);
+
+        let containers = Vec::from_iter(keys.keys().filter(|key| scope.is_container(key)).cloned());
+        let now = live::get_all(&client, &containers, 0).await?;
+        for key in containers {
+            let is_intact =
+                now.get(&key).is_some_and(|kv| kv.create_revision <= revision && !scope.is_terminating(kv));
+            let is_read = |selector: &Selector| scope.selection.0.contains(selector);
+            if let Some(contents) = scope
+                .contents(&key)
+                .filter(|contents| !is_intact && !contents.selection.0.iter().all(is_read))
+            {
+                keys.extend(
+                    live::at_revision(&client, &contents, revision)
+                        .await?
+                        .ok_or_else(live::compacted_meanwhile)?,
+                );
+            }
+        }
+
+        let (terminating, keys): (Keys, Keys) =
+            keys.into_iter().partition(|(_, kv)| scope.is_terminating(kv));
+        let mut endangered = Baseline { revision, keys };
+        let mut all = endangered.advance(cluster, scope).await?;
+        if all.iter().any(|deletion| deletion.is_in_gap) {
+            return Err(live::compacted_meanwhile());
+        }
+
+        let explained = BTreeSet::from_iter(all.iter().map(|deletion| deletion.began));
+        if (revisions.first..revisions.last).any(|revision| !explained.contains(&revision)) {
+            eprintln!(
+                "Note: this finds the keys that existed at revision {revision}. For those created later, search without --revisions."
+            );
+        }
+
+        all.extend(terminating.into_values().map(|kv| Deletion::new(scope, kv, revision, None)));
+        endangered.keys.retain(|key, _| scope.roots.locate(key).is_some());
+        Ok(Self { revisions, deletions: Deletions::new(scope.clone(), all), endangered, doubts: Vec::new() })
+    }
+
+    pub async fn from_findings(
+        undo: &Undo,
+        findings: Findings,
+        revisions: Revisions,
+    ) -> Result<Self, Failure> {
+        let Findings { journal, deletions, .. } = &findings;
+        let known = journal.revisions();
+        let choice = Choice::new(deletions, revisions)?;
+        if known.last < revisions.last {
+            return Err(findings.lacks(revisions.last).into());
+        }
+        if revisions.first < known.first && choice.keys.is_empty() {
+            return Err(findings.lacks(revisions.first).into());
+        }
+
+        let last = choice.keys.iter().map(|chosen| chosen.deletion.began).fold(revisions.last, i64::max);
+        let allows_unverified = undo.sources.replay.allows_unverified;
+        journal.require_usable(revisions, allows_unverified)?;
+        journal.require_verified(Revisions { last, ..revisions }, allows_unverified)?;
+
+        let old = choice
+            .keys
+            .iter()
+            .filter(|chosen| !Deletion::is_beginning_hidden(&deletions.scope, &chosen.value));
+        let old = Vec::from_iter(
+            old.map(|chosen| (&chosen.value, chosen.value.mod_revision.max(chosen.deletion.began - 1))),
+        );
+        undo.cluster.require_same_history(&findings, &old).await?;
+
+        let mut doubts = Vec::new();
+        if revisions.first < known.first {
+            doubts.push(format!(
+                "Keys whose deletion finished before revision {} are unknown, and stay missing.",
+                known.first
+            ));
+        }
+        if journal.has_gap_in(Revisions { last, ..revisions }) {
+            doubts.push(
+                "Keys that were both created and deleted in the gap are unknown, and stay missing."
+                    .to_owned(),
+            );
+        }
+
+        let endangered = endangered(&findings, &choice)?;
+        Ok(Self { revisions, deletions: findings.deletions, endangered, doubts })
+    }
+
+    pub async fn plan(&mut self, undo: &Undo) -> Result<Plan, Failure> {
+        let later = self.endangered.advance(&undo.cluster, &self.deletions.scope).await?;
+        self.deletions.extend(later);
+
+        let client = undo.cluster.client();
+        let choice = Choice::new(&self.deletions, self.revisions)?;
+        let mut now = live::get_all(&client, &choice.required_keys(), 0).await?;
+        now.extend(live::unless_denied(live::get_all(&client, &choice.related_keys(), 0).await)?);
+        let leases = live::leases(&client, choice.keys.iter().map(|chosen| &chosen.value)).await?;
+
+        let mut plan = choice.plan(&now, &leases, undo.is_forced);
+        kubernetes::prepare(&mut plan, &self.deletions.scope, &now);
+        plan.doubts.extend(self.doubts.iter().cloned());
+        Ok(plan)
+    }
+}
+
+/// Returns the objects at the end of the search that are contained in a chosen one, or owned by one at any depth.
+fn endangered(findings: &Findings, choice: &Choice<'_>) -> Result<Baseline, Failure> {
+    let Findings { journal, deletions: Deletions { scope, .. }, .. } = findings;
+    let mut baseline = Baseline { revision: journal.revisions().last, keys: Keys::new() };
+
+    let mut candidates = Vec::new();
+    for key in journal.last_keys() {
+        if let Some(location) = scope.roots.locate(key).filter(|location| !location.is_event())
+            && let Some(object) = journal.last_value(key)?.and_then(|kv| scope.object(&kv))
+            && !object.is_terminating
+        {
+            candidates.push((key, location, object));
+        }
+    }
+
+    let chosen_keys = BTreeSet::from_iter(choice.keys.iter().map(|chosen| &chosen.value.key[..]));
+    let mut uids =
+        BTreeSet::from_iter(choice.keys.iter().filter_map(|chosen| chosen.deletion.uid().map(str::to_owned)));
+    loop {
+        let found = Vec::from_iter(candidates.extract_if(.., |(_, location, object)| {
+            location.container_keys().any(|key| chosen_keys.contains(key.as_bytes()))
+                || object.owners.iter().any(|owner| uids.contains(&owner.uid))
+        }));
+        if found.is_empty() {
+            return Ok(baseline);
+        }
+
+        for (key, _, object) in found {
+            uids.extend(object.uid);
+            baseline.keys.extend(journal.last_value(key)?.map(|kv| (key.clone(), kv)));
+        }
+    }
+}

@@ -1,0 +1,84 @@
+//! An undo of all changes in an explicit range of revisions. Only this kind can overwrite or delete a key.
+
+use std::collections::BTreeSet;
+
+use history::{Purpose, Revisions, Scope, Selector, States};
+
+use super::Undo;
+use crate::commands::revert::plan::{Plan, Rules};
+use crate::commands::revert::{failed, kubernetes, live};
+use crate::failure::Failure;
+
+pub struct Reversal {
+    scope: Scope,
+    revisions: Revisions,
+    states: States,
+}
+
+impl Reversal {
+    pub async fn read(undo: &mut Undo, revisions: Revisions) -> Result<Self, Failure> {
+        if let Some(before) = undo.read_live_history(revisions.first - 1).await?
+            && let Some(after) =
+                live::at_revision(&undo.cluster.client(), &undo.scope, revisions.last).await?
+        {
+            undo.note_unknown_namespace(before.len() + after.len());
+            return Ok(Self {
+                scope: undo.scope.clone(),
+                revisions,
+                states: States { before, after, spans_gap: false },
+            });
+        }
+
+        let findings = undo.search(Purpose::Reverse(revisions)).await?;
+        let states = findings.states(revisions)?;
+        findings.journal.require_usable(revisions, undo.sources.replay.allows_unverified)?;
+
+        let before = states.before.values().map(|kv| (kv, revisions.first - 1));
+        let old = Vec::from_iter(before.chain(states.after.values().map(|kv| (kv, revisions.last))));
+        undo.cluster.require_same_history(&findings, &old).await?;
+        Ok(Self { scope: findings.deletions.scope, revisions, states })
+    }
+
+    pub async fn plan(&self, undo: &Undo) -> Result<Plan, Failure> {
+        let Self { scope, revisions, states: States { before, after, spans_gap } } = self;
+        let client = undo.cluster.client();
+        let changed = Vec::from_iter(
+            before.values().chain(after.values()).filter(|kv| before.get(&kv.key) != after.get(&kv.key)),
+        );
+        let now = live::get_all(&client, changed.iter().map(|kv| &kv.key), 0).await?;
+        let rules = Rules {
+            leases: live::leases(&client, changed).await?,
+            drops_leases: scope.includes_expired,
+            overwrites: undo.is_forced,
+            objects: Some(scope),
+            spans_gap: *spans_gap,
+        };
+
+        let mut plan = Plan::new(before, after, &now, &rules);
+        self.require_one_control_plane(&plan)?;
+        kubernetes::prepare(&mut plan, scope, &now);
+        kubernetes::check_namespaces(&client, &mut plan, scope, before, revisions.first).await?;
+
+        if !plan.changes.is_empty() {
+            plan.warnings.push(format!(
+                "This reverses the changes of all clients to the selected keys in revisions {revisions}."
+            ));
+        }
+        plan.warnings.extend(spans_gap.then(|| super::GAP_WARNING.to_owned()));
+        Ok(plan)
+    }
+
+    /// Control planes that share an etcd can have namespaces of the same name.
+    fn require_one_control_plane(&self, plan: &Plan) -> Result<(), Failure> {
+        let Scope { selection, roots, .. } = &self.scope;
+        let used = BTreeSet::from_iter(
+            plan.changes.iter().filter_map(|change| Some(roots.locate(&change.key)?.cluster_root())),
+        );
+        if used.len() > 1 && selection.0.iter().any(|selector| matches!(selector, Selector::Namespace(_))) {
+            return Err(failed(format!(
+                "that namespace has changed in the control planes {used:?}: select keys with --prefix or --exact-key"
+            )));
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,243 @@
+//! The result of a search, and the account of what it has not covered.
+
+use std::collections::{BTreeMap, HashSet};
+
+use crate::segment::Reader;
+use crate::{
+    Cause, Deletions, Error, Incident, Journal, Keys, Query, Revisions, Row, Selection, States, When,
+};
+
+/// What a search has covered.
+pub struct Coverage {
+    /// `first` exceeds `last` if the sources have no changes.
+    pub searched: Revisions,
+    pub searched_from: When,
+    /// Only changes after this revision can be found.
+    pub oldest_revision: i64,
+    pub rows: u64,
+    /// The parts that are missing, damaged or not verified.
+    pub problems: Vec<String>,
+    pub suggestions: Vec<Suggestion>,
+}
+
+#[derive(Clone, Debug)]
+pub enum Suggestion {
+    Undo {
+        selection: Selection,
+        revisions: Revisions,
+    },
+    /// Why no range can be suggested.
+    Withheld(String),
+}
+
+impl Suggestion {
+    pub(crate) const UNVERIFIED: &str = "No undo is suggested, because these revisions are not verified.";
+
+    pub(crate) fn new(query: &Query, revisions: Revisions, is_verified: bool) -> Self {
+        match is_verified {
+            true => Self::Undo { selection: query.selection.clone(), revisions },
+            false => Self::Withheld(Self::UNVERIFIED.to_owned()),
+        }
+    }
+}
+
+#[non_exhaustive]
+pub struct Findings {
+    /// Its suggestions are only for changes other than deletions.
+    pub coverage: Coverage,
+    /// The time of the journal's last revision.
+    pub searched_until: When,
+    /// Whether the journal ends with a snapshot that was just saved.
+    pub is_current: bool,
+    /// Whether the archive has earlier parts, which the query did not need.
+    pub has_earlier: bool,
+    pub journal: Journal,
+    pub deletions: Deletions,
+    /// The incidents that have left keys missing, the newest first.
+    pub incidents: Vec<Incident>,
+    /// The number of keys in the other incidents.
+    pub present_again: usize,
+    /// The number of deletions that belong to no incident.
+    pub churn: usize,
+}
+
+impl Findings {
+    pub(crate) fn new(
+        mut journal: Journal,
+        reader: Reader<'_>,
+        unread_from: i64,
+        is_current: bool,
+    ) -> Result<Self, Error> {
+        let Reader { scope, query, problems, .. } = reader;
+        journal.estimate_times();
+        let deletions = Deletions::of(&journal, &scope, query)?;
+        let (incidents, healed): (Vec<_>, Vec<_>) =
+            deletions.incidents(&journal).into_iter().partition(|incident| incident.missing > 0);
+
+        let (known, wanted) = (journal.revisions(), query.revisions.unwrap_or(Revisions::ALL));
+        let coverage = Coverage {
+            searched: Revisions { first: wanted.first.max(known.first), last: wanted.last.min(known.last) },
+            searched_from: When::at(journal.times.get(&journal.start.revision).copied()),
+            oldest_revision: unread_from.min(journal.start.revision),
+            rows: 0,
+            problems,
+            suggestions: Vec::new(),
+        };
+        let mut findings = Self {
+            coverage,
+            searched_until: When::at(journal.end.time),
+            is_current,
+            has_earlier: known.first < wanted.first || (known.first > 2 && unread_from < i64::MAX),
+            present_again: healed.iter().map(|incident| incident.keys.len()).sum(),
+            churn: deletions
+                .all
+                .iter()
+                .filter(|deletion| deletion.is_churn && deletion.matches_query)
+                .count(),
+            journal,
+            deletions,
+            incidents,
+        };
+
+        findings.coverage.rows = findings.rows(query).count() as u64;
+        findings.coverage.suggestions.extend(findings.suggest_last_change(query));
+        findings.coverage.problems.extend(findings.uncovered(query));
+        let mut seen = HashSet::new();
+        findings.coverage.problems.retain(|problem| seen.insert(problem.clone()));
+        Ok(findings)
+    }
+
+    /// Returns the changes that match the query of the search.
+    pub fn rows(&self, query: &Query) -> impl DoubleEndedIterator<Item = Row<'_>> {
+        self.journal.entries.iter().filter(move |entry| entry.matches(query)).filter_map(move |entry| {
+            let selected = entry.edits.iter().filter(|edit| self.deletions.scope.selects(&edit.key));
+            let edits: Vec<_> =
+                selected.filter(|edit| !query.deletes_only || edit.action.is_deletion()).collect();
+            (!edits.is_empty()).then(|| Row::new(entry, edits))
+        })
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.coverage.rows == 0 && self.incidents.is_empty()
+    }
+
+    pub fn has_deletion_under_way(&self) -> bool {
+        self.incidents.iter().any(|incident| incident.under_way > 0)
+    }
+
+    fn suggest_last_change(&self, query: &Query) -> Option<Suggestion> {
+        // After a deletion, the last change is probably the repair.
+        let has_deletions = query.deletes_only || !self.incidents.is_empty() || self.present_again > 0;
+        let row = self.rows(query).next_back().filter(|row| !has_deletions && row.cause != Cause::Gap)?;
+
+        if row.changes.iter().any(|change| self.deletions.scope.roots.locate(&change.key).is_some()) {
+            return Some(Suggestion::Withheld(
+                "To reverse a change to an object, select it with --exact-key, and preview an undo of --revisions from \
+                 that change to the object's last status update."
+                    .to_owned(),
+            ));
+        }
+        Some(Suggestion::new(query, row.revisions, self.journal.doubt_about(row.revisions).is_none()))
+    }
+
+    /// Describes each part of the query's period that the journal lacks or doubts.
+    fn uncovered(&self, query: &Query) -> Vec<String> {
+        let journal = &self.journal;
+        let (known, wanted) = (journal.revisions(), query.revisions.unwrap_or(Revisions::ALL));
+        let gaps = journal.gaps().filter(|gap| gap.matches(query)).map(|gap| {
+            format!(
+                "revisions {} are missing from the sources, so at most their combined effect is shown",
+                gap.revisions
+            )
+        });
+        let doubts = journal.doubts.iter().filter(|(revisions, _)| revisions.overlaps(wanted));
+        let mut problems: Vec<_> = gaps
+            .chain(doubts.map(|(revisions, reason)| {
+                format!("revisions {revisions} may be missing or wrong: {reason}")
+            }))
+            .collect();
+
+        let begins_later = (2..known.first).contains(&wanted.first)
+            || query
+                .since
+                .is_some_and(|since| known.first > 2 && journal.times.values().all(|time| since < *time));
+        if begins_later {
+            problems.push(format!("the sources have no changes before revision {}", known.first));
+        }
+
+        let last_wanted = if wanted.last == i64::MAX { wanted.first } else { wanted.last };
+        let ends_earlier = known.last < last_wanted
+            || journal.end.time.is_some_and(|end| Some(end) < query.until.or(query.since));
+        if ends_earlier && !self.is_current {
+            problems
+                .push(format!("the sources end at revision {}, before the end of the period", known.last));
+        }
+
+        if query.has_times() && self.rows(query).any(|row| !row.when.is_known()) {
+            problems.push(
+                "only a backup archive records times, so some changes are listed regardless of their time"
+                    .to_owned(),
+            );
+        }
+        if query.user.is_some()
+            && journal.entries.iter().any(|entry| !entry.has_request && entry.matches(query))
+        {
+            problems.push(
+                "a snapshot records no users, so some changes are listed regardless of their user".to_owned(),
+            );
+        }
+        problems
+    }
+
+    /// Fails if the query's period ends before the sources begin.
+    pub fn require_period(&self, query: &Query) -> Result<(), Error> {
+        let Coverage { searched_from, rows, .. } = self.coverage;
+        if rows == 0 && query.ends_before((self.journal.revisions(), searched_from)) {
+            return Err(Error::Refused(format!(
+                "the sources have no changes from that period: they begin at revision {}",
+                self.journal.start.revision
+            )));
+        }
+        Ok(())
+    }
+
+    /// Returns an error that says why the journal lacks `revision`.
+    pub fn lacks(&self, revision: i64) -> Error {
+        let advice = if self.journal.is_empty() || revision < self.journal.revisions().first {
+            "it is compacted. Pass --archive, or an older snapshot with --snapshot and the WAL with --source-wal-dir"
+        } else {
+            "check --revisions, or wait for the next upload to the archive"
+        };
+        let problems: String =
+            self.coverage.problems.iter().flat_map(|problem| ["\nINCOMPLETE: ", problem]).collect();
+        Error::Refused(format!("no source has revision {revision}: {advice}{problems}"))
+    }
+
+    /// Returns both sides of the selected keys that have changed in the revisions of [`crate::Purpose::Reverse`].
+    pub fn states(&self, revisions: Revisions) -> Result<States, Error> {
+        if let Some(missing) =
+            [revisions.first, revisions.last].into_iter().find(|end| !self.journal.revisions().contains(*end))
+        {
+            return Err(self.lacks(missing));
+        }
+
+        let mut sides = BTreeMap::new();
+        let entries = self.journal.entries.iter().filter(|entry| entry.revisions.overlaps(revisions));
+        for edit in
+            entries.flat_map(|entry| &entry.edits).filter(|edit| self.deletions.scope.selects(&edit.key))
+        {
+            sides.entry(&edit.key).or_insert((&edit.before, &edit.after)).1 = &edit.after;
+        }
+
+        let mut states =
+            States { before: Keys::new(), after: Keys::new(), spans_gap: self.journal.has_gap_in(revisions) };
+        for (key, (before, after)) in sides {
+            for (keys, side) in [(&mut states.before, before), (&mut states.after, after)] {
+                if let Some(version) = side {
+                    keys.insert(key.clone(), version.read()?);
+                }
+            }
+        }
+        Ok(states)
+    }
+}

@@ -1,0 +1,215 @@
+//! One history, joined from segments. It grows backwards, and the segment that came first decides a disagreement.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use backup::Moment;
+use bytes::Bytes;
+use prost::Message as _;
+use proto::mvccpb::KeyValue;
+use types::RecordKey;
+
+use crate::fingerprint::Fingerprint;
+use crate::segment::{Edit, Entry, Reader, Segment, Source, State};
+use crate::{Cause, Error, Revisions, Snapshot, When};
+
+#[derive(Default)]
+pub struct Journal {
+    pub(crate) start: State,
+    pub(crate) end: State,
+    /// In ascending order. Each gap has an entry, even if it has no edits.
+    pub(crate) entries: Vec<Entry>,
+    /// The revisions that may be wrong, and why.
+    pub(crate) doubts: Vec<(Revisions, String)>,
+    /// Times at which these revisions were the current ones.
+    pub(crate) times: BTreeMap<i64, Moment>,
+    /// The databases with the values of `start` and of `end`.
+    oldest: Option<Snapshot>,
+    newest: Option<Snapshot>,
+    fingerprints: Vec<(Source, Fingerprint)>,
+    members: BTreeSet<u64>,
+}
+
+impl Journal {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.oldest.is_none()
+    }
+
+    /// Adds what the segment has before the start of the journal. One of another history is only reported.
+    pub(crate) fn join(&mut self, mut segment: Segment, reader: &mut Reader<'_>) -> Result<(), Error> {
+        if self.is_empty() {
+            self.begin(&mut segment, reader);
+        } else if let Err(revision) = self.verify(&segment) {
+            reader.problems.push(format!(
+                "{} is not used, because it has another history: revision {revision} differs",
+                segment.database.name
+            ));
+            return Ok(());
+        }
+
+        let first_known = self.start.revision + 1;
+        self.doubt(segment.start.revision, segment.doubt.clone());
+        let overlap = segment.entries.partition_point(|entry| entry.revisions.first < first_known);
+        segment.entries.drain(overlap..).for_each(|entry| self.add_request(entry));
+        if segment.end.revision < self.start.revision {
+            segment.entries.push(self.bridge(&segment, reader)?);
+        }
+        self.entries.splice(..0, segment.entries);
+
+        self.times.extend(
+            [&segment.end, &segment.start].iter().filter_map(|state| Some((state.revision, state.time?))),
+        );
+        self.members.extend(&segment.database.members);
+        // Later segments are older, so they overlap most with the oldest one of the archive.
+        self.fingerprints.retain(|(source, _)| [*source, segment.source] != [Source::Archive; 2]);
+        self.fingerprints.push((segment.source, segment.fingerprint));
+
+        if segment.start.revision < first_known {
+            self.start = segment.start;
+            self.oldest = Some(segment.database);
+        }
+        Ok(())
+    }
+
+    fn begin(&mut self, segment: &mut Segment, reader: &mut Reader<'_>) {
+        let revision = segment.end.revision;
+        if segment.is_cut_short {
+            reader
+                .problems
+                .push(format!("the changes after revision {revision} are missing from the archive"));
+        }
+
+        self.start.revision = revision;
+        self.end = State { keys: std::mem::take(&mut segment.end.keys), ..segment.end };
+        self.newest = (!reader.purpose.is_listing()).then(|| segment.database.clone());
+    }
+
+    /// Doubts the revisions that nothing links to the journal. The error is a revision that contradicts it.
+    fn verify(&mut self, segment: &Segment) -> Result<(), i64> {
+        // A timeline is one history, and its replay is verified against its full backups.
+        let is_same_archive = |source: Source| [source, segment.source] == [Source::Archive; 2];
+        let mut confirmed = 0;
+        for (_, known) in self.fingerprints.iter().filter(|(source, _)| !is_same_archive(*source)) {
+            confirmed = confirmed.max(known.compare(&segment.fingerprint)?);
+        }
+
+        let is_same_cluster =
+            confirmed > 0 || segment.database.members.iter().any(|id| self.members.contains(id));
+        let is_trusted = match segment.source {
+            // The caller has compared the cluster ID.
+            Source::Archive => true,
+            Source::Wal { has_reached_snapshot } => has_reached_snapshot,
+            // The gap is reported instead.
+            Source::Snapshot => is_same_cluster && segment.end.revision < self.start.revision,
+        };
+        if !is_trusted && confirmed < segment.end.revision {
+            let reason = format!("no newer source confirms what {} has of them", segment.database.name);
+            self.doubt(confirmed.max(segment.start.revision), Some(reason));
+        }
+        Ok(())
+    }
+
+    /// Doubts what the next segment adds after `revision`. That includes a gap after it, whose old values it supplies.
+    fn doubt(&mut self, revision: i64, reason: Option<String>) {
+        let revisions = Revisions { first: revision + 1, last: self.start.revision };
+        self.doubts
+            .extend(reason.filter(|_| revisions.first <= revisions.last).map(|reason| (revisions, reason)));
+    }
+
+    /// Completes an entry from a database with the time, the user and the cause from a replay.
+    fn add_request(&mut self, replayed: Entry) {
+        let found =
+            self.entries.binary_search_by_key(&replayed.revisions.first, |entry| entry.revisions.first);
+        let Ok(entry) = found.map(|index| &mut self.entries[index]) else { return };
+        if replayed.has_request && entry.cause != Cause::Gap && !entry.when.is_known() {
+            *entry = Entry { edits: std::mem::take(&mut entry.edits), ..replayed };
+        }
+    }
+
+    /// Compares the states on both sides of a gap.
+    fn bridge(&self, older: &Segment, reader: &mut Reader<'_>) -> Result<Entry, Error> {
+        let (old, new) = (&older.end.keys, &self.start.keys);
+        let edits = BTreeSet::from_iter(old.keys().chain(new.keys()))
+            .into_iter()
+            .filter(|key| old.get(*key).map(|old| old.record) != new.get(*key).map(|new| new.record))
+            .map(|key| Edit::new(key.clone(), old.get(key).cloned(), new.get(key).cloned()));
+
+        let revisions = Revisions { first: older.end.revision + 1, last: self.start.revision };
+        let mut gap = Entry::new(revisions, Cause::Gap, edits.collect());
+        let newer = self.oldest.as_ref().expect("a gap has two sides");
+        reader.keep_values(&mut gap, &older.database.backend.view(), &newer.backend.view())?;
+        Ok(gap)
+    }
+
+    /// Gives the entries without a time the nearest known times as bounds.
+    pub(crate) fn estimate_times(&mut self) {
+        for entry in self.entries.iter_mut().filter(|entry| !entry.when.is_known()) {
+            if let Some((_, &latest)) = self.times.range(entry.revisions.last..).next() {
+                let earlier = self.times.range(..entry.revisions.first).next_back();
+                entry.when = When { earliest: earlier.map(|(_, time)| *time).unwrap_or_default(), latest };
+            }
+        }
+    }
+
+    pub(crate) fn gaps(&self) -> impl Iterator<Item = &Entry> {
+        self.entries.iter().filter(|entry| entry.cause == Cause::Gap)
+    }
+
+    pub fn has_gap_in(&self, revisions: Revisions) -> bool {
+        self.gaps().any(|gap| gap.revisions.overlaps(revisions))
+    }
+
+    pub(crate) fn doubt_about(&self, revisions: Revisions) -> Option<&str> {
+        self.doubts.iter().find(|(doubted, _)| doubted.overlaps(revisions)).map(|(_, reason)| &reason[..])
+    }
+
+    /// The revisions whose changes it has. `first` exceeds `last` if there are none.
+    pub fn revisions(&self) -> Revisions {
+        Revisions { first: self.start.revision + 1, last: self.end.revision }
+    }
+
+    /// Fails unless the values from these revisions may be written to a cluster.
+    pub fn require_usable(&self, revisions: Revisions, allows_unverified: bool) -> Result<(), Error> {
+        let is_cut = |gap: &Revisions| {
+            gap.overlaps(revisions) && (gap.first < revisions.first || gap.last > revisions.last)
+        };
+        if let Some(gap) = self.gaps().map(|gap| gap.revisions).find(is_cut) {
+            return Err(Error::Refused(format!(
+                "revisions {gap} are a gap, of which only the combined effect is known: select all of them or none"
+            )));
+        }
+
+        self.require_verified(revisions, allows_unverified)
+    }
+
+    pub fn require_verified(&self, revisions: Revisions, allows_unverified: bool) -> Result<(), Error> {
+        match self.doubt_about(revisions).filter(|_| !allows_unverified) {
+            Some(reason) => Err(Error::Refused(format!(
+                "revisions {revisions} may be wrong: {reason}. Use another source, or accept the risk with --allow-unverified"
+            ))),
+            None => Ok(()),
+        }
+    }
+
+    /// Returns the number of encrypted values at the last revision.
+    pub fn count_encrypted(&self) -> usize {
+        self.end
+            .keys
+            .values()
+            .filter(|version| version.object.is_some_and(|object| object.is_encrypted))
+            .count()
+    }
+
+    /// Returns the keys that exist at the last revision.
+    pub fn last_keys(&self) -> impl Iterator<Item = &Bytes> {
+        self.end.keys.keys()
+    }
+
+    /// Reads a key at the last revision.
+    pub fn last_value(&self, key: &[u8]) -> Result<Option<KeyValue>, Error> {
+        let Some(version) = self.end.keys.get(key) else { return Ok(None) };
+        let view =
+            self.newest.as_ref().expect("a search for an undo keeps its newest database").backend.view();
+        let record = view.record(RecordKey::put(version.record))?;
+        Ok(record.map(|record| KeyValue::decode(&*record)).transpose().map_err(std::io::Error::from)?)
+    }
+}
