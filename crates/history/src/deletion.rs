@@ -35,6 +35,8 @@ pub struct Deletion {
     pub is_in_gap: bool,
     pub is_churn: bool,
     value: Value,
+    /// The last value that was written while the object was terminating.
+    last_value: Option<Value>,
     /// For an encrypted object, the updates that may have begun the deletion, each with the value before it.
     pub(crate) updates: Vec<(i64, Value)>,
     /// The revision from which the same object exists again.
@@ -43,7 +45,7 @@ pub struct Deletion {
     /// Whether its revision has deleted other keys too. An API server never does that.
     pub(crate) is_bulk: bool,
     /// An index into [`Deletions::all`].
-    pub(crate) origin: usize,
+    origin: usize,
     pub(crate) when: When,
     pub(crate) user: Option<String>,
     pub(crate) matches_query: bool,
@@ -62,6 +64,7 @@ impl Deletion {
             is_in_gap: false,
             is_churn: false,
             value: Value::InMemory(Box::new(before)),
+            last_value: None,
             updates: Vec::new(),
             undone: None,
             has_expired: false,
@@ -88,6 +91,10 @@ impl Deletion {
     pub fn value(&self, revisions: Revisions) -> io::Result<KeyValue> {
         let update = self.updates.iter().find(|(revision, _)| *revision >= revisions.first);
         update.map_or(&self.value, |(_, value)| value).read()
+    }
+
+    pub fn last_value(&self) -> io::Result<Option<KeyValue>> {
+        self.last_value.as_ref().map(Value::read).transpose()
     }
 
     pub fn uid(&self) -> Option<&str> {
@@ -123,6 +130,7 @@ impl Deletions {
 
     pub(crate) fn of(journal: &Journal, scope: &Scope, query: &Query) -> io::Result<Self> {
         let mut finder = Finder {
+            journal,
             scope,
             query,
             all: Vec::new(),
@@ -168,9 +176,13 @@ impl Deletions {
         }
     }
 
+    pub fn origin(&self, deletion: &Deletion) -> &Deletion {
+        &self.all[deletion.origin]
+    }
+
     /// Returns whether an undo of `revisions` includes the deletion.
     pub fn is_chosen(&self, deletion: &Deletion, revisions: Revisions) -> bool {
-        revisions.contains(self.all[deletion.origin].began)
+        revisions.contains(self.origin(deletion).began)
     }
 
     fn is_churn(&self, deletion: &Deletion) -> bool {
@@ -233,6 +245,7 @@ impl Deletions {
 
 /// Follows each key through the journal.
 struct Finder<'a> {
+    journal: &'a Journal,
     scope: &'a Scope,
     query: &'a Query,
     all: Vec<Deletion>,
@@ -272,7 +285,7 @@ impl Finder<'_> {
             let before = edit.before.as_ref().filter(|_| !edit.removes());
             match &edit.after {
                 Some(after) if after.is_terminating() => {
-                    _ = self.begin(entry, edit, before.unwrap_or(after))?
+                    self.begin(entry, edit, before.unwrap_or(after))?.last_value = after.value.clone()
                 }
                 Some(after) => self.written(entry.revisions.last, edit, after)?,
                 None => {}
@@ -290,7 +303,8 @@ impl Finder<'_> {
             let deletion = Deletion {
                 is_in_gap,
                 updates: self.updates.remove(&edit.key).unwrap_or_default(),
-                has_expired: entry.cause == Cause::Lease || (is_in_gap && before.lease != 0),
+                has_expired: entry.cause == Cause::Lease
+                    || (is_in_gap && self.journal.is_lease_gone(before.lease)),
                 when: entry.when,
                 user: entry.user.clone(),
                 matches_query: false,

@@ -31,7 +31,7 @@ pub enum Suggestion {
 }
 
 impl Suggestion {
-    pub(crate) const UNVERIFIED: &str = "No undo is suggested, because these revisions are not verified.";
+    pub(crate) const UNVERIFIED: &str = "No undo is suggested, because these revisions are not verified. An undo of them needs --allow-unverified.";
 
     pub(crate) fn new(query: &Query, revisions: Revisions, is_verified: bool) -> Self {
         match is_verified {

@@ -3,7 +3,7 @@
 //! No source records intent, so this is a guess. In doubt it splits: an undo reports the deletions that it has left out,
 //! but it cannot know that it has brought back too much.
 
-use std::collections::{BTreeSet, HashMap, HashSet};
+use std::collections::{BTreeSet, HashMap};
 
 use bytes::Bytes;
 
@@ -96,7 +96,7 @@ impl Deletions {
         for (number, run) in runs.iter().enumerate().rev().filter(|(_, run)| run.matches_query) {
             let earlier = runs[..number].last().into_iter().flat_map(|earlier| &earlier.members);
             let bounds = Revisions {
-                first: earlier.map(|member| self.all[member.origin].began + 1).max().unwrap_or(1),
+                first: earlier.map(|member| self.origin(member).began + 1).max().unwrap_or(1),
                 last: runs.get(number + 1).map_or(i64::MAX, |next| next.first.began - 1),
             };
             incidents.push(self.incident(run, bounds, journal));
@@ -106,27 +106,29 @@ impl Deletions {
 
     fn runs(&self) -> Vec<Run<'_>> {
         let mut listed: Vec<_> = self.all.iter().filter(|deletion| !deletion.is_churn).collect();
-        let matching: HashSet<_> = listed
+        let mut by_origin = HashMap::<_, Vec<&Deletion>>::new();
+        listed
             .iter()
-            .filter(|deletion| deletion.matches_query)
-            .map(|deletion| self.all[deletion.origin].began)
-            .collect();
+            .for_each(|deletion| by_origin.entry(self.origin(deletion).began).or_default().push(deletion));
+
         // The runs must be created in the order of their origins, even of those that are not listed.
         listed.sort_by_key(|deletion| {
-            let origin = &self.all[deletion.origin];
+            let origin = self.origin(deletion);
             if origin.is_churn { origin.began } else { origin.began.max(deletion.began) }
         });
 
         let mut runs: Vec<Run<'_>> = Vec::new();
         let mut run_of_revision = HashMap::new();
         for deletion in listed {
-            let origin = &self.all[deletion.origin];
+            let origin = self.origin(deletion);
             let number = *run_of_revision.entry(origin.began).or_insert_with(|| {
-                let matches_query = matching.contains(&origin.began);
-                if !runs
-                    .last()
-                    .is_some_and(|run| run.matches_query == matches_query && self.continues(run, origin))
-                {
+                let together = &by_origin[&origin.began];
+                let matches_query = together.iter().any(|deletion| deletion.matches_query);
+                let is_new =
+                    |run: &Run<'_>| together.iter().all(|deletion| !run.keys.contains(&deletion.key));
+                if !runs.last().is_some_and(|run| {
+                    run.matches_query == matches_query && self.continues(run, origin) && is_new(run)
+                }) {
                     runs.push(Run {
                         first: origin,
                         members: Vec::new(),
@@ -157,7 +159,6 @@ impl Deletions {
             && is_known(next)
             && first.separators == next.separators
             && is_close(last.began, last.when, next)
-            && !run.keys.contains(&next.key)
     }
 
     fn incident(&self, run: &Run<'_>, bounds: Revisions, journal: &Journal) -> Incident {

@@ -2,11 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use backend::BucketId;
 use backup::Moment;
 use bytes::Bytes;
 use prost::Message as _;
 use proto::mvccpb::KeyValue;
-use types::RecordKey;
+use types::{LeaseId, RecordKey};
 
 use crate::fingerprint::Fingerprint;
 use crate::segment::{Edit, Entry, Reader, Segment, Source, State};
@@ -27,6 +28,8 @@ pub struct Journal {
     newest: Option<Snapshot>,
     fingerprints: Vec<(Source, Fingerprint)>,
     members: BTreeSet<u64>,
+    /// The record keys of the leases that exist at the end.
+    leases: BTreeSet<Bytes>,
 }
 
 impl Journal {
@@ -37,6 +40,9 @@ impl Journal {
     /// Adds what the segment has before the start of the journal. One of another history is only reported.
     pub(crate) fn join(&mut self, mut segment: Segment, reader: &mut Reader<'_>) -> Result<(), Error> {
         if self.is_empty() {
+            self.leases.extend(
+                segment.database.backend.view().scan(BucketId::Lease)?.into_iter().map(|(key, _)| key),
+            );
             self.begin(&mut segment, reader);
         } else if let Err(revision) = self.verify(&segment) {
             reader.problems.push(format!(
@@ -97,9 +103,11 @@ impl Journal {
         let is_trusted = match segment.source {
             // The caller has compared the cluster ID.
             Source::Archive => true,
-            Source::Wal { has_reached_snapshot } => has_reached_snapshot,
+            Source::Wal { has_reached_snapshot: true } => true,
             // The gap is reported instead.
-            Source::Snapshot => is_same_cluster && segment.end.revision < self.start.revision,
+            Source::Snapshot | Source::Wal { .. } => {
+                is_same_cluster && segment.end.revision < self.start.revision
+            }
         };
         if !is_trusted && confirmed < segment.end.revision {
             let reason = format!("no newer source confirms what {} has of them", segment.database.name);
@@ -148,6 +156,10 @@ impl Journal {
                 entry.when = When { earliest: earlier.map(|(_, time)| *time).unwrap_or_default(), latest };
             }
         }
+    }
+
+    pub(crate) fn is_lease_gone(&self, id: i64) -> bool {
+        id != 0 && !self.leases.contains(&lease::record_key(LeaseId(id)))
     }
 
     pub(crate) fn gaps(&self) -> impl Iterator<Item = &Entry> {

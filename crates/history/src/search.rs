@@ -237,7 +237,7 @@ impl<'a> Search<'a, '_> {
         if journal.is_empty() || journal.start.revision <= 1 {
             return Ok(journal.is_empty());
         }
-        if let Some(wanted) = query.revisions.filter(|_| !purpose.is_listing()) {
+        if let Purpose::Reverse(wanted) = purpose {
             return Ok(wanted.first <= journal.start.revision);
         }
 
@@ -266,6 +266,11 @@ impl<'a> Search<'a, '_> {
 
     /// The files that the user has named are always searched, and so is the archive as far as it adds times.
     fn is_needed_anyway(&self, part: &Part<'_>) -> bool {
+        if self.queue.iter().any(|older| matches!(older, Part::Read(_))) {
+            // Leaving it out would open a gap.
+            return true;
+        }
+
         let Reader { query, purpose, .. } = self.reader;
         let adds_times = matches!(part, Part::Replay(..) | Part::Download { .. });
         if query.revisions.is_some() || query.has_times() {

@@ -93,6 +93,8 @@ pub struct Plan {
     pub warnings: Vec<String>,
     /// Why the undo may be incomplete even if no key is skipped.
     pub doubts: BTreeSet<String>,
+    /// Where the accident may have deleted more, outside of what the user has chosen.
+    pub unchecked: BTreeSet<String>,
 }
 
 impl Plan {
@@ -143,7 +145,11 @@ impl Plan {
                 eprintln!("{line}");
             }
         }
-        self.warnings.iter().chain(&self.doubts).for_each(|warning| eprintln!("Warning: {warning}"));
+        self.warnings
+            .iter()
+            .chain(&self.unchecked)
+            .chain(&self.doubts)
+            .for_each(|warning| eprintln!("Warning: {warning}"));
     }
 
     fn lines(&self, lists_keys: bool) -> Vec<String> {
@@ -264,7 +270,9 @@ impl Skip {
                 return ("written-again", format!("kept: written again at revision {revision}"));
             }
             Self::Gap => ("gap", "kept: a gap may hide whether it was written after the accident"),
-            Self::Deleted => ("deleted-later", "skipped: deleted after these revisions"),
+            Self::Deleted => {
+                ("deleted-later", "skipped: deleted after these revisions, which --force overrules")
+            }
             Self::LeaseGone => ("lease-gone", "skipped: its lease has expired or was revoked"),
             Self::Terminating => {
                 ("terminating", "skipped: its deletion was requested before these revisions")

@@ -66,7 +66,7 @@ impl Report<'_> {
             );
         } else if first > 2 {
             lines.push(
-                "For earlier revisions, give etcdctl an older snapshot with --snapshot and the WAL with --source-wal-dir, or --archive."
+                "Earlier revisions are compacted. To search them, give etcdctl an older --snapshot and --source-wal-dir, or --archive."
                     .to_owned(),
             );
         }
@@ -88,7 +88,7 @@ impl Report<'_> {
         let Findings { coverage, journal, churn, present_again, .. } = self.findings;
         let counts = [
             (*churn, "Deleted by ordinary churn (Events, Lease objects, expired keys, replaced Pods)"),
-            (*present_again, "Deleted, but present again"),
+            (*present_again, "Deleted, but present again, possibly with other values"),
             (journal.count_encrypted(), "Encrypted, and so unchecked for a deletion that is under way"),
         ];
         let counts = counts.into_iter().filter(|(count, _)| *count > 0);

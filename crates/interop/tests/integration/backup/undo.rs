@@ -90,11 +90,17 @@ fn a_namespace_returns_as_it_was_before_its_deletion_began() -> anyhow::Result<(
     for selection in ["--kube-namespace=shop", "--prefix=/registry/namespaces/shop"] {
         assert_has(
             &place.expect(0, &format!("history {selection}"))?,
-            &format!("--timeline 1 --deletes-only {} --revisions 103-106 --dry-run", selection.replace('=', " ")),
+            &format!(
+                "--timeline 1 --deletes-only {} --revisions 103-106 --dry-run",
+                selection.replace('=', " ")
+            ),
         );
         for source in [String::new(), format!(" --archive={}", place.url)] {
             let preview = format!("undo {selection} --deletes-only --revisions=103-106 --dry-run{source}");
-            assert_has(&expect(&member, 0, &preview)?, "re-create 101 keys");
+            assert_has(
+                &expect(&member, if source.is_empty() { 2 } else { 0 }, &preview)?,
+                "re-create 101 keys",
+            );
         }
     }
 

@@ -8,6 +8,7 @@ mod choice;
 mod cluster;
 pub mod history;
 mod member_archive;
+mod object_checks;
 mod outcome;
 mod restoration;
 mod reversal;
@@ -25,7 +26,7 @@ use reversal::Reversal;
 use sources::Sources;
 
 use super::plan::{Controllers, Plan};
-use super::write::{Consent, Guard, Written};
+use super::write::{Consent, Guard, Written, batches};
 use super::{failed, kubernetes, live};
 use crate::commands::backup::is_json;
 use crate::failure::{Failure, INCOMPLETE};
@@ -134,6 +135,11 @@ impl Undo {
         if findings.is_empty() {
             self.sources.delete_snapshot();
         }
+        if findings.incidents.is_empty() {
+            eprintln!(
+                "This searches for keys that are missing. For values that were overwritten or replaced, run `etcdctl history --diff` now."
+            );
+        }
 
         let report = self.sources.report(&findings);
         if self.consent == Consent::DryRun || findings.incidents.is_empty() {
@@ -214,6 +220,9 @@ impl Undo {
         let mut written = Written::default();
         let mut result = Ok(());
         if is_confirmed && !plan.changes.is_empty() {
+            if batches(&plan.changes).len() > 1 {
+                eprintln!("Writing in several transactions. If this is interrupted, run the command again.");
+            }
             let _progress = Watched::start("writing", 0, || 0);
             result = written
                 .write(&self.cluster.settings, &self.cluster.client(), &plan.changes, Guard::Unchanged)
@@ -226,13 +235,18 @@ impl Undo {
         result?;
 
         if written.keys > 0 && plan.controllers != Controllers::Unaffected {
-            eprintln!("When everything is back, start the controllers again.");
+            eprintln!(
+                "Start the controllers again when you have checked the warnings, and everything is back."
+            );
         }
         if !plan.is_complete() {
             return Err(Failure::silent(INCOMPLETE));
         }
         // The accident may have been larger than the chosen revisions.
-        if is_confirmed && plan.account.is_none_or(|account| account.outside == 0) {
+        if is_confirmed
+            && plan.unchecked.is_empty()
+            && plan.account.is_none_or(|account| account.outside == 0)
+        {
             self.sources.delete_snapshot();
         }
         Ok(())

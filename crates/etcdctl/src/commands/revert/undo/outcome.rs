@@ -12,17 +12,18 @@ use history::{Deletion, Deletions, Keys, Revisions, Scope, escaped};
 use kubeobject::{Location, Owner, without_deletion_marks};
 use prefix_quota::is_rule_key;
 
+use super::object_checks;
 use crate::commands::revert::plan::{Account, Change, Plan, Skip};
 
 /// The deleted keys, divided by a range of revisions.
 pub struct Choice<'a> {
-    scope: &'a Scope,
+    pub scope: &'a Scope,
     /// In the order of their deletion, so that owners come first.
     pub keys: Vec<Chosen<'a>>,
     outside: Vec<&'a Deletion>,
     churn: usize,
     /// The key of each deleted object.
-    keys_by_uid: BTreeMap<&'a str, &'a Bytes>,
+    pub keys_by_uid: BTreeMap<&'a str, &'a Bytes>,
 }
 
 pub struct Chosen<'a> {
@@ -30,6 +31,10 @@ pub struct Chosen<'a> {
     pub value: KeyValue,
     /// Whether the key came back, and was deleted again after the range.
     is_deleted_again: bool,
+    /// Whether the range has also deleted a later object of the same name.
+    pub has_successor: bool,
+    /// Whether the object was edited while it was terminating.
+    pub has_late_edit: bool,
 }
 
 enum Outcome {
@@ -56,12 +61,27 @@ impl<'a> Choice<'a> {
                 continue;
             };
 
-            // An object with another UID, or an unknown one, is a copy. The original is wanted.
+            // An object with another UID, or an unknown one, is probably a copy. The original is wanted.
             let is_comparable = first.object.as_ref().is_none_or(|object| !object.is_encrypted);
-            let mut same = of_key.iter().copied().filter(|other| is_comparable && other.uid() == first.uid());
-            let deletion = same.clone().rfind(is_chosen).unwrap_or(first);
-            let is_deleted_again = same.any(|other| other.began > deletion.began);
-            choice.keys.push(Chosen { deletion, value: deletion.value(revisions)?, is_deleted_again });
+            let is_same = |other: &Deletion| is_comparable && other.uid() == first.uid();
+            let deletion =
+                of_key.iter().copied().rfind(|other| is_same(other) && is_chosen(other)).unwrap_or(first);
+            let (successors, later): (Vec<_>, Vec<_>) =
+                of_key.into_iter().filter(|other| other.began > deletion.began).partition(is_chosen);
+
+            // Removing the copy of a whole namespace is no decision against its original objects.
+            let is_deliberate =
+                |other: &Deletion| !other.is_churn && !scope.is_container(&deletions.origin(other).key);
+            let value = deletion.value(revisions)?;
+            choice.keys.push(Chosen {
+                deletion,
+                is_deleted_again: later.iter().any(|other| is_same(other) || is_deliberate(other)),
+                has_successor: !successors.is_empty(),
+                has_late_edit: deletion
+                    .last_value()?
+                    .is_some_and(|last| object_checks::is_edited(&value, &last)),
+                value,
+            });
         }
 
         choice.keys.sort_by_key(|chosen| chosen.deletion.began);
@@ -81,11 +101,12 @@ impl<'a> Choice<'a> {
         keys
     }
 
-    /// Returns the keys that may hold the CRDs and the other owners of the objects.
+    /// Returns the keys that may hold the CRDs, the volumes and the other owners of the objects.
     pub fn related_keys(&self) -> Vec<Bytes> {
         let mut keys = Vec::new();
         for (chosen, object) in self.keys.iter().filter_map(|chosen| Some((chosen, self.locate(chosen)?))) {
             keys.extend(object.definition_key());
+            keys.extend(object_checks::volume_key(&object, &chosen.value));
             keys.extend(owners(chosen).iter().flat_map(|owner| owner.likely_keys(&object)));
         }
         keys.into_iter().map(Bytes::from).collect()
@@ -123,7 +144,17 @@ impl<'a> Choice<'a> {
                     account.different.extend(differs.then_some(key));
                 }
                 Outcome::Write(value) => {
-                    plan.doubts.extend(self.doubts_about(chosen, &value, &afterwards));
+                    plan.doubts.extend(chosen.deletion.is_in_gap.then(|| super::GAP_WARNING.to_owned()));
+                    if let Some(object) = self.locate(chosen) {
+                        let written = object_checks::Written {
+                            chosen,
+                            object,
+                            value: &value,
+                            is_created: !now.contains_key(&key),
+                        };
+                        written.check(self, &afterwards, &mut plan);
+                    }
+
                     let mod_revision = now.get(&key).map_or(0, |kv| kv.mod_revision);
                     plan.changes.push(Change {
                         key,
@@ -159,7 +190,7 @@ impl<'a> Choice<'a> {
         leases: &BTreeSet<i64>,
         is_forced: bool,
     ) -> Outcome {
-        let Chosen { deletion, value, is_deleted_again } = chosen;
+        let Chosen { deletion, value, is_deleted_again, .. } = chosen;
         let current = now.and_then(|kv| self.scope.object(kv)).unwrap_or_default();
         let is_same_object = current.uid.as_deref() == deletion.uid();
         if let Some(now) = now.filter(|_| !current.is_terminating) {
@@ -228,7 +259,7 @@ impl<'a> Choice<'a> {
         }
     }
 
-    fn is_gone(&self, key: &[u8], keys: &Keys) -> bool {
+    pub fn is_gone(&self, key: &[u8], keys: &Keys) -> bool {
         keys.get(key).is_none_or(|kv| self.scope.is_terminating(kv))
     }
 
@@ -248,54 +279,6 @@ impl<'a> Choice<'a> {
         };
         // One remaining owner is enough.
         owners(chosen).iter().map(why_lost).collect::<Option<Vec<_>>>()?.pop()
-    }
-
-    /// Says why a written value may not be the whole object back.
-    fn doubts_about(&self, chosen: &Chosen<'a>, written: &KeyValue, afterwards: &Keys) -> Vec<String> {
-        let mut doubts = Vec::from_iter(chosen.deletion.is_in_gap.then(|| super::GAP_WARNING.to_owned()));
-        let (Some(object), Some(before)) = (self.locate(chosen), &chosen.deletion.object) else {
-            return doubts;
-        };
-
-        let finalizers = self.scope.object(written).unwrap_or_default().finalizers;
-        for lost in
-            before.finalizers.iter().filter(|name| !before.is_terminating && !finalizers.contains(name))
-        {
-            doubts.push(format!(
-                "The finalizer {} of {} has already run. Check what it has removed.",
-                escaped(lost),
-                escaped(&written.key)
-            ));
-        }
-
-        if let Some(key) = object.definition_key().filter(|key| self.is_gone(key.as_bytes(), afterwards)) {
-            doubts.push(format!(
-                "The CRD {} is missing or terminating. Its objects need it: undo its deletion too.",
-                escaped(key)
-            ));
-        }
-
-        let is_stored = |owner: &Owner| {
-            self.keys_by_uid.contains_key(&*owner.uid)
-                || owner.likely_keys(&object).iter().any(|key| afterwards.contains_key(key.as_bytes()))
-        };
-        if let Some(owner) = before.owners.first().filter(|_| !before.owners.iter().any(is_stored)) {
-            doubts.push(format!(
-                "The owner {} {} was not found. Without it, Kubernetes deletes its objects again.",
-                escaped(&owner.kind),
-                escaped(&owner.name)
-            ));
-        }
-
-        let mut needed =
-            object.container_keys().filter_map(|key| afterwards.get(key.as_bytes())).chain([written]);
-        if needed.any(|kv| Deletion::is_beginning_hidden(self.scope, kv)) {
-            doubts.push(
-                "Encryption hides whether some objects are terminating. Check them with kubectl before you start the controllers."
-                    .to_owned(),
-            );
-        }
-        doubts
     }
 }
 

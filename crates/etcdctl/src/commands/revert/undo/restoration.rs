@@ -11,11 +11,17 @@ use crate::commands::revert::plan::Plan;
 use crate::commands::revert::{kubernetes, live};
 use crate::failure::Failure;
 
+/// The selected keys are checked for deletions after the search, unless that would load the member with more than this.
+const MAX_FOLLOWED_KEYS: usize = 10_000;
+const MAX_FOLLOWED_BYTES: usize = 32 << 20;
+
 pub struct Restoration {
     revisions: Revisions,
     deletions: Deletions,
-    /// The keys that Kubernetes may yet delete because of the chosen deletions.
+    /// The keys that may yet be deleted, because the accident can still be going on.
     endangered: Baseline,
+    /// The revision after which only the effects of the chosen deletions are looked for.
+    unchecked_after: Option<i64>,
     /// Why deletions in the range may be unknown.
     doubts: Vec<String>,
 }
@@ -63,15 +69,22 @@ impl Restoration {
         }
 
         let explained = BTreeSet::from_iter(all.iter().map(|deletion| deletion.began));
-        if (revisions.first..revisions.last).any(|revision| !explained.contains(&revision)) {
-            eprintln!(
-                "Note: this finds the keys that existed at revision {revision}. For those created later, search without --revisions."
-            );
-        }
+        let may_have_puts = (revisions.first..revisions.last).any(|revision| !explained.contains(&revision));
+        let doubts = Vec::from_iter(may_have_puts.then(|| {
+            format!(
+                "Only the keys that existed at revision {revision} were found. If keys were created after it, let --revisions \
+                 begin later, or leave that flag out."
+            )
+        }));
 
         all.extend(terminating.into_values().map(|kv| Deletion::new(scope, kv, revision, None)));
-        endangered.keys.retain(|key, _| scope.roots.locate(key).is_some());
-        Ok(Self { revisions, deletions: Deletions::new(scope.clone(), all), endangered, doubts: Vec::new() })
+        Ok(Self {
+            revisions,
+            deletions: Deletions::new(scope.clone(), all),
+            endangered,
+            unchecked_after: None,
+            doubts,
+        })
     }
 
     pub async fn from_findings(
@@ -104,9 +117,13 @@ impl Restoration {
         undo.cluster.require_same_history(&findings, &old).await?;
 
         let mut doubts = Vec::new();
-        if revisions.first < known.first {
+        let is_cut = findings
+            .incidents
+            .iter()
+            .any(|incident| incident.may_begin_earlier && incident.revisions.overlaps(revisions));
+        if revisions.first < known.first || is_cut {
             doubts.push(format!(
-                "Keys whose deletion finished before revision {} are unknown, and stay missing.",
+                "The accident may have begun before revision {}. Keys that were gone by then are unknown, and stay missing.",
                 known.first
             ));
         }
@@ -117,8 +134,12 @@ impl Restoration {
             );
         }
 
-        let endangered = endangered(&findings, &choice)?;
-        Ok(Self { revisions, deletions: findings.deletions, endangered, doubts })
+        let (keys, unchecked_after) = match remaining_keys(&findings)? {
+            Some(keys) => (keys, None),
+            None => (dependents(&findings, &choice)?, Some(known.last)),
+        };
+        let endangered = Baseline { revision: known.last, keys };
+        Ok(Self { revisions, deletions: findings.deletions, endangered, unchecked_after, doubts })
     }
 
     pub async fn plan(&mut self, undo: &Undo) -> Result<Plan, Failure> {
@@ -132,16 +153,52 @@ impl Restoration {
         let leases = live::leases(&client, choice.keys.iter().map(|chosen| &chosen.value)).await?;
 
         let mut plan = choice.plan(&now, &leases, undo.is_forced);
+        if choice.keys.is_empty() {
+            let mut effects = self
+                .deletions
+                .all
+                .iter()
+                .filter(|deletion| !deletion.is_churn && self.revisions.contains(deletion.began));
+            plan.doubts.extend(effects.next().map(|effect| {
+                format!(
+                    "These deletions were caused by revision {}. Include it in --revisions.",
+                    self.deletions.origin(effect).began
+                )
+            }));
+        }
         kubernetes::prepare(&mut plan, &self.deletions.scope, &now);
         plan.doubts.extend(self.doubts.iter().cloned());
+        plan.unchecked.extend(
+            self.unchecked_after.map(|revision| {
+                format!("To find further deletions after revision {revision}, search again.")
+            }),
+        );
         Ok(plan)
     }
 }
 
-/// Returns the objects at the end of the search that are contained in a chosen one, or owned by one at any depth.
-fn endangered(findings: &Findings, choice: &Choice<'_>) -> Result<Baseline, Failure> {
+/// Returns the lasting keys at the end of the search, unless there are too many.
+fn remaining_keys(findings: &Findings) -> Result<Option<Keys>, Failure> {
     let Findings { journal, deletions: Deletions { scope, .. }, .. } = findings;
-    let mut baseline = Baseline { revision: journal.revisions().last, keys: Keys::new() };
+    let (mut keys, mut bytes) = (Keys::new(), 0);
+    for key in journal.last_keys() {
+        let Some(kv) = journal.last_value(key)?.filter(|kv| kv.lease == 0 && !scope.is_terminating(kv))
+        else {
+            continue;
+        };
+        bytes += kv.value.len();
+        keys.insert(key.clone(), kv);
+        if keys.len() > MAX_FOLLOWED_KEYS || bytes > MAX_FOLLOWED_BYTES {
+            return Ok(None);
+        }
+    }
+    Ok(Some(keys))
+}
+
+/// Returns the objects at the end of the search that are contained in a chosen one, or owned by one at any depth.
+fn dependents(findings: &Findings, choice: &Choice<'_>) -> Result<Keys, Failure> {
+    let Findings { journal, deletions: Deletions { scope, .. }, .. } = findings;
+    let mut dependents = Keys::new();
 
     let mut candidates = Vec::new();
     for key in journal.last_keys() {
@@ -162,12 +219,12 @@ fn endangered(findings: &Findings, choice: &Choice<'_>) -> Result<Baseline, Fail
                 || object.owners.iter().any(|owner| uids.contains(&owner.uid))
         }));
         if found.is_empty() {
-            return Ok(baseline);
+            return Ok(dependents);
         }
 
         for (key, _, object) in found {
             uids.extend(object.uid);
-            baseline.keys.extend(journal.last_value(key)?.map(|kv| (key.clone(), kv)));
+            dependents.extend(journal.last_value(key)?.map(|kv| (key.clone(), kv)));
         }
     }
 }

@@ -50,7 +50,7 @@ pub async fn save(cluster: &Cluster, dir: &Path) -> Result<(Snapshot, PathBuf), 
     }
     RealDisk.rename(&part, &path).map_err(failed)?;
 
-    eprintln!("Saved a snapshot of all data, which --snapshot reads again: {}", path.display());
+    eprintln!("Saved a snapshot of all data, including Secrets: {}", path.display());
     Ok((Snapshot::open(&path, "the new snapshot")?, path))
 }
 

@@ -48,7 +48,7 @@ pub static FLAGS: &[FlagSpec] = &[
 ];
 
 /// The flags that a printed command repeats. Passwords and tokens are never printed.
-const REPEATED: [&str; 17] = [
+const REPEATED: [&str; 18] = [
     "endpoints",
     "cacert",
     "cert",
@@ -66,6 +66,7 @@ const REPEATED: [&str; 17] = [
     "skip-hash-check",
     "scratch-dir",
     "without-leases",
+    "allow-unverified",
 ];
 
 pub struct Sources {
@@ -142,7 +143,8 @@ impl Sources {
         self.check_wal(header.cluster_id)?;
 
         // The next compaction can come at any time, so the snapshot precedes the other long steps if it is certain to be needed.
-        let undone = query.revisions.filter(|_| matches!(purpose, Purpose::Restore | Purpose::Reverse(_)));
+        let is_undo = matches!(purpose, Purpose::Restore | Purpose::Reverse(_));
+        let undone = query.revisions.filter(|_| is_undo);
         let mut current = match undone {
             None => Some(self.save(cluster, dir).await),
             Some(_) => None,
@@ -153,15 +155,16 @@ impl Sources {
             files.iter().map(|file| file.read(self.skips_hash_check)).collect::<Result<Vec<_>, _>>()?;
 
         if let Some(undone) = undone {
-            // Otherwise only a new snapshot can show whether the files are this cluster's.
-            let has_revisions = snapshots.iter().any(|snapshot| snapshot.revision >= undone.last)
-                && snapshots
-                    .iter()
-                    .max_by_key(|snapshot| snapshot.revision)
-                    .is_some_and(|newest| newest.has_member(header.member_id));
+            // Only a new snapshot shows whether a file has this cluster's history, unless a search has saved that file.
+            let newest = snapshots.iter().zip(&self.snapshots).max_by_key(|(snapshot, _)| snapshot.revision);
+            let has_revisions = newest.is_some_and(|(snapshot, path)| {
+                saved_snapshot::is_saved(Path::new(path))
+                    && snapshot.revision >= undone.last
+                    && snapshot.has_member(header.member_id)
+            });
             let wants_snapshot = self.has_files() || (self.archive.is_none() && purpose == Purpose::Restore);
             if wants_snapshot && !has_revisions {
-                current = Some(Ok(self.save(cluster, dir).await?));
+                current = Some(self.save(cluster, dir).await);
             }
         }
 
@@ -183,8 +186,13 @@ impl Sources {
 
         let (current, problem) = match current.transpose() {
             Ok(current) => (current, None),
-            Err(failure) if archive.is_some() || member_archive.is_some() => (None, failure.text),
-            Err(failure) if snapshots.iter().any(|snapshot| snapshot.has_member(header.member_id)) => {
+            Err(failure) if self.has_files() && is_undo && !self.replay.allows_unverified => {
+                return Err(failed(format!(
+                    "{}\nhint: without it, the named files cannot be verified. To accept that risk, pass --allow-unverified",
+                    failure.text.unwrap_or_default()
+                )));
+            }
+            Err(failure) if archive.is_some() || member_archive.is_some() || !snapshots.is_empty() => {
                 (None, failure.text)
             }
             Err(failure) => return Err(without_snapshot(failure)),

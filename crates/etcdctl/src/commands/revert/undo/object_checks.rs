@@ -1,0 +1,111 @@
+//! Says why writing a Kubernetes object may not bring all of it back.
+
+use client::proto::mvccpb::KeyValue;
+use history::{Deletion, Keys, Selector, escaped};
+use kubeobject::{Location, Owner};
+use serde_json::{Value, json};
+
+use super::outcome::{Choice, Chosen};
+use crate::commands::revert::plan::Plan;
+
+/// An object that a plan writes.
+pub struct Written<'a> {
+    pub chosen: &'a Chosen<'a>,
+    pub object: Location<'a>,
+    pub value: &'a KeyValue,
+    /// False if its deletion is cancelled.
+    pub is_created: bool,
+}
+
+impl Written<'_> {
+    /// `afterwards` has the keys as they will be after the undo.
+    pub fn check(&self, choice: &Choice<'_>, afterwards: &Keys, plan: &mut Plan) {
+        let Self { chosen, object, value, is_created } = self;
+        let (scope, key) = (choice.scope, escaped(&value.key));
+        let Some(before) = &chosen.deletion.object else { return };
+        let mut doubt = |text: String| _ = plan.doubts.insert(text);
+
+        if chosen.has_successor {
+            doubt(format!(
+                "{key} was deleted more than once, and the first object returns. For a later one, let --revisions begin later."
+            ));
+        }
+        if chosen.has_late_edit && *is_created {
+            doubt(format!(
+                "{key} returns without the changes from while it was terminating. `etcdctl history --diff` shows them."
+            ));
+        }
+
+        let finalizers = scope.object(value).unwrap_or_default().finalizers;
+        for lost in
+            before.finalizers.iter().filter(|name| !before.is_terminating && !finalizers.contains(name))
+        {
+            doubt(format!(
+                "The finalizer {} of {key} has already run. Check what it has removed.",
+                escaped(lost)
+            ));
+        }
+
+        let needed = object.definition_key().into_iter().chain(volume_key(object, value));
+        for needed in needed.filter(|needed| choice.is_gone(needed.as_bytes(), afterwards)) {
+            doubt(format!(
+                "Restored objects need {}, which is missing or terminating. Before you start the controllers, undo its deletion \
+                 with --exact-key.",
+                escaped(needed)
+            ));
+        }
+
+        let is_stored = |owner: &Owner| {
+            choice.keys_by_uid.contains_key(&*owner.uid)
+                || owner.likely_keys(object).iter().any(|key| afterwards.contains_key(key.as_bytes()))
+        };
+        if let Some(owner) = before.owners.first().filter(|_| !before.owners.iter().any(is_stored)) {
+            let [kind, name] = [&owner.kind, &owner.name].map(escaped);
+            doubt(format!(
+                "The owner {kind} {name} was not found. Without it, Kubernetes deletes its objects again."
+            ));
+        }
+
+        let containers = object.container_keys().filter_map(|key| afterwards.get(key.as_bytes()));
+        if containers.chain([*value]).any(|kv| Deletion::is_beginning_hidden(scope, kv)) {
+            doubt(
+                "Encryption hides when a deletion began, so some objects return as they were before these revisions. Check \
+                 with kubectl that none is terminating or outdated, before you start the controllers."
+                    .to_owned(),
+            );
+        }
+
+        let selects_namespace = |selector: &Selector| matches!(selector, Selector::Namespace(name) if name == object.namespace.unwrap_or(object.name));
+        if *is_created
+            && !scope.selects(object.root.as_bytes())
+            && !scope.selection.0.iter().any(selects_namespace)
+        {
+            plan.unchecked.insert("These objects may have owned others that are not selected. To find those, search with --all-keys.".to_owned());
+        }
+    }
+}
+
+fn decode(kv: &KeyValue) -> Option<Value> {
+    serde_json::from_str(&kubeobject::read(&kv.key, &kv.value)?.json).ok()
+}
+
+/// If the object is a bound PersistentVolumeClaim, returns the key of its volume.
+pub fn volume_key(object: &Location<'_>, kv: &KeyValue) -> Option<String> {
+    let claim = object.is_any_of(&["persistentvolumeclaims"]).then(|| decode(kv))??;
+    Some(format!("{}persistentvolumes/{}", object.root, claim["spec"]["volumeName"].as_str()?))
+}
+
+/// Returns whether two versions of an object differ in more than a deletion changes.
+pub fn is_edited(old: &KeyValue, new: &KeyValue) -> bool {
+    let [old, new] = [old, new].map(|kv| {
+        let mut object = decode(kv).filter(Value::is_object)?;
+        object["metadata"] = json!([object["metadata"]["labels"], object["metadata"]["annotations"]]);
+        object["status"] = Value::Null;
+        if object["kind"] == "Namespace" {
+            // Its spec has only finalizers.
+            object["spec"] = Value::Null;
+        }
+        Some(object)
+    });
+    old != new
+}

@@ -1,0 +1,286 @@
+//! `etcdctl undo` and `etcdctl history` on plain keys: incidents, and each source of old values.
+
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::PathBuf;
+
+use anyhow::{Context as _, ensure};
+use interop::cluster::Cluster;
+use interop::member::Member;
+use interop::programs::yardstick;
+
+use crate::backup::history::archived_member;
+use crate::backup::import::{restore_upstream, save};
+use crate::backup::place::Place;
+use crate::backup::{assert_has, expect, facts};
+
+/// Runs etcdctl commands that are separated by semicolons.
+pub fn run_all(member: &Member, lines: &str) -> anyhow::Result<()> {
+    lines.split("; ").try_for_each(|line| expect(member, 0, line).map(drop))
+}
+
+/// Runs a command that may save a snapshot.
+pub fn search(member: &Member, code: i32, line: &str) -> anyhow::Result<String> {
+    expect(member, code, &format!("{line} --scratch-dir={}/scratch", member.dir().display()))
+}
+
+/// Returns the undo commands that a search has printed, with `--yes`.
+pub fn commands(printed: &str) -> Vec<String> {
+    let lines = printed.lines().filter_map(|line| line.trim().strip_prefix("etcdctl "));
+    lines.map(|line| format!("{} --yes", line.trim_end_matches(" --dry-run"))).collect()
+}
+
+fn values(member: &Member) -> anyhow::Result<String> {
+    Ok(expect(member, 0, "get a/ --prefix")?.trim().replace('\n', " "))
+}
+
+fn scratch_files(member: &Member) -> anyhow::Result<Vec<PathBuf>> {
+    std::fs::read_dir(member.dir().join("scratch"))?.map(|file| Ok(file?.path())).collect()
+}
+
+fn grant(member: &Member) -> anyhow::Result<String> {
+    Ok(expect(member, 0, "lease grant 1000")?.split(' ').nth(1).context("a lease")?.to_owned())
+}
+
+#[test]
+fn an_incident_is_undone_from_the_saved_snapshot_after_a_compaction() -> anyhow::Result<()> {
+    let member = Member::start(&yardstick(), &[])?;
+    let lease = grant(&member)?;
+    run_all(
+        &member,
+        &format!("put a/lock 1 --lease={lease}; put a/0 0; del a/0; put a/1 1; put a/2 2; put a/3 3"),
+    )?;
+    run_all(&member, &format!("del a/1; put b 1; lease revoke {lease}; del a/2; del a/3; put a/3 later"))?;
+
+    assert_has(&search(&member, 0, "undo --prefix=typo --dry-run")?, "No matching changes");
+    assert_has(&search(&member, 1, "undo --prefix=a/ --yes")?, "--yes requires --revisions");
+    ensure!(scratch_files(&member)?.is_empty());
+
+    let found = search(&member, 0, "undo --prefix=a/ --dry-run")?;
+    assert_has(&found, "Incident 1: revisions 8-12: 3 keys deleted, 1 present again");
+    assert_has(&found, "Incident 2: revisions 4: 1 key deleted");
+    assert_eq!(scratch_files(&member)?[0].metadata()?.permissions().mode() & 0o777, 0o600);
+    assert_has(&search(&member, 2, "history --prefix=a/ --since=10m")?, "regardless of their time");
+
+    run_all(&member, "put a/4 later; compaction 14")?;
+    assert_has(
+        &expect(&member, 2, &commands(&found)[0])?,
+        "Restored 2 keys, skipped 0. Present again: 1. Outside these revisions: 1. Ordinary churn: 1.",
+    );
+    assert_eq!(values(&member)?, "a/1 1 a/2 2 a/3 later a/4 later");
+    Ok(())
+}
+
+#[test]
+fn a_widened_range_restores_last_values_and_overwrites_nothing() -> anyhow::Result<()> {
+    for uses_snapshot in [false, true] {
+        let member = Member::start(&yardstick(), &[])?;
+        run_all(
+            &member,
+            "put a/1 old; put a/2 old; put a/3 old; del a/1; put a/2 new; put a/3 new; put a/4 new; del a/2",
+        )?;
+
+        let source =
+            if uses_snapshot { format!(" --snapshot={}", save(&member, "now.db")?) } else { String::new() };
+        search(
+            &member,
+            if uses_snapshot { 0 } else { 2 },
+            &format!("undo --all-keys --deletes-only --revisions=5-9 --force --yes{source}"),
+        )?;
+        assert_eq!(values(&member)?, "a/1 old a/2 new a/3 new a/4 new");
+    }
+    Ok(())
+}
+
+#[test]
+fn an_accident_that_reaches_beyond_the_search_is_not_called_complete() -> anyhow::Result<()> {
+    let member = Member::start(&yardstick(), &[])?;
+    run_all(&member, "put a/1 1; put a/2 2; put a/3 3; del a/1; compaction 5; del a/2")?;
+    let found = commands(&search(&member, 0, "undo --prefix=a/ --dry-run")?);
+    run_all(&member, "del a/3; put b 1; compaction 8")?;
+
+    let undone = expect(&member, 2, &found[0])?;
+    assert_has(&undone, "may have begun before revision 6");
+    assert_has(&undone, "Deleted outside these revisions: 1 in a/: 3");
+    Ok(())
+}
+
+#[test]
+fn all_keys_are_selected_only_on_purpose() -> anyhow::Result<()> {
+    let member = Member::start(&yardstick(), &[])?;
+    run_all(&member, "put a/1 1; put /b 1; put c 1; del ! --from-key; put c 2; del c")?;
+    for (code, selection) in [(128, "--prefix="), (1, "--all-keys="), (128, "--all-keys --prefix=a")] {
+        search(&member, code, &format!("undo {selection} --dry-run"))?;
+    }
+
+    let found = commands(&search(&member, 0, "history --all-keys")?);
+    assert_has(&expect(&member, 2, &found[1])?, "+ /b\n+ a/1\n! c   skipped: deleted after these revisions");
+    Ok(())
+}
+
+#[test]
+fn snapshots_and_a_wal_are_joined() -> anyhow::Result<()> {
+    let member = Member::start(&yardstick(), &[])?;
+    run_all(&member, "put a/0 old; put a/1 old")?;
+    let nightly = format!("--snapshot={}", save(&member, "nightly.db")?);
+    run_all(&member, "del a/0; put a/1 new; put a/2 new; compaction 6; del a/ --prefix; put a/3 later")?;
+    let noon = format!("--snapshot={}", save(&member, "noon.db")?);
+    run_all(&member, "put b 1; compaction 8 --physical")?;
+    let wal = format!("--source-wal-dir={}/member/wal", member.data_dir().display());
+
+    let exact = "+ a/1\n+ a/2\n";
+    for (sources, search_code, undo_code, preview) in [
+        (nightly.clone(), 2, 2, "+ a/0\n+ a/1\n"),
+        (noon.clone(), 0, 0, exact),
+        (format!("{noon} {nightly}"), 2, 0, exact),
+        (format!("{nightly} {wal}"), 0, 0, exact),
+        (format!("{nightly} {noon} {wal}"), 0, 0, exact),
+        (wal.clone(), 0, 0, exact),
+    ] {
+        let found =
+            commands(&search(&member, search_code, &format!("undo --prefix=a/ --dry-run {sources}"))?);
+        assert_has(&expect(&member, undo_code, &format!("{} --dry-run", found[0]))?, preview);
+    }
+
+    let undone = search(&member, 0, &format!("undo --prefix=a/ --revisions=7 --yes {nightly} {wal}"))?;
+    assert_has(&undone, "Deleted the snapshot");
+    assert_eq!(values(&member)?, "a/1 new a/2 new a/3 later");
+    Ok(())
+}
+
+#[test]
+fn a_snapshot_of_another_history_is_not_used() -> anyhow::Result<()> {
+    let mut member = Member::start(&yardstick(), &[])?;
+    run_all(&member, "put b 1")?;
+    let seed = save(&member, "seed.db")?;
+    restore_upstream(&mut member, &seed)?;
+    run_all(&member, "put a/1 abandoned; del a/1")?;
+    let abandoned = save(&member, "abandoned.db")?;
+
+    restore_upstream(&mut member, &seed)?;
+    run_all(&member, "put c current; put b 2; put b 3; compaction 5 --physical")?;
+    let undo = format!("undo --prefix=a/ --snapshot={abandoned}");
+    let found = search(&member, 2, &format!("{undo} --dry-run"))?;
+    ensure!(found.contains("another history") && commands(&found).is_empty(), "{found}");
+    assert_has(
+        &search(&member, 1, &format!("{undo} --deletes-only --revisions=4 --yes"))?,
+        "another history",
+    );
+
+    // Nothing contradicts a snapshot of another cluster if every record of its revisions is compacted.
+    let other = Member::start(&yardstick(), &[])?;
+    run_all(&other, "put c 1; put c 2; put c 3; put c 4; compaction 5 --physical")?;
+    assert_has(
+        &search(&other, 1, &format!("{undo} --deletes-only --revisions=4 --yes"))?,
+        "--allow-unverified",
+    );
+    Ok(())
+}
+
+#[test]
+fn the_clusters_own_archive_continues_the_snapshot() -> anyhow::Result<()> {
+    let place = Place::directory()?;
+    let member = archived_member(&place, &[])?;
+    run_all(
+        &member,
+        "put a/1 1; put a/2 2; put a/3 3; del a/1; backup now; del a/2; compaction 6; backup now; del a/3",
+    )?;
+    place.wait_stored(1, 7)?;
+
+    for flags in ["--since=1h", "--deletes-only", &format!("--archive={}", place.url)] {
+        let found = search(&member, 0, &format!("history --prefix=a/ {flags}"))?;
+        assert_has(&found, "Incident 1: revisions 5-7, 20");
+        assert_has(&expect(&member, 0, &format!("{} --dry-run", commands(&found)[0]))?, "re-create 3 keys");
+    }
+
+    for period in
+        ["--revisions=2-8", "--revisions=9-", "--since=2200-01-01T00:00:00Z", "--until=2200-01-01T00:00:00Z"]
+    {
+        assert_has(&place.expect(2, &format!("history --prefix=a/ {period}"))?, "end at revision 7");
+    }
+    Ok(())
+}
+
+#[test]
+fn the_newest_timeline_is_the_default() -> anyhow::Result<()> {
+    let place = Place::directory()?;
+    let mut member = archived_member(&place, &[])?;
+    for timeline in [2, 3] {
+        member.stop()?;
+        member.empty()?;
+        place.restore(&member, "m1", &format!("m1=http://{}", member.peer_authority()), &[])?;
+        member.run()?;
+        run_all(&member, "put a/1 1")?;
+        place.wait_stored(timeline, facts(&member)?.revision)?;
+
+        run_all(&member, "del a/1")?;
+        let revision = facts(&member)?.revision;
+        place.wait_stored(timeline, revision)?;
+        assert_has(&place.expect(0, "history --prefix=a/")?, &format!("--timeline {timeline} "));
+        search(
+            &member,
+            0,
+            &format!("undo --prefix=a/ --revisions={revision} --archive={} --yes", place.url),
+        )?;
+        assert_eq!(values(&member)?, "a/1 1");
+    }
+    Ok(())
+}
+
+#[test]
+fn a_user_without_root_undoes_from_the_live_history() -> anyhow::Result<()> {
+    let member = Member::start(&yardstick(), &["--bcrypt-cost=4"])?;
+    let [own, foreign] = [grant(&member)?, grant(&member)?];
+    run_all(
+        &member,
+        &format!(
+            "put a/1 1 --lease={own}; put b 1 --lease={foreign}; del a/1; user add root:r; user add app:hunter2"
+        ),
+    )?;
+    run_all(
+        &member,
+        "role add app; role grant-permission app readwrite a/ --prefix; user grant-role app app; auth enable",
+    )?;
+
+    assert_has(&search(&member, 1, "--user=app:hunter2 undo --prefix=a/ --dry-run")?, "needs the root role");
+    assert_has(&search(&member, 0, "--user=root:r undo --prefix=a/ --dry-run")?, " --user=root ");
+    for command in
+        ["undo --revisions=4", "undo --revisions=4 --deletes-only", "backup revert --to-revision=3"]
+    {
+        assert_has(
+            &expect(&member, 0, &format!("--user=app:hunter2 {command} --prefix=a/ --dry-run"))?,
+            "+ a/1",
+        );
+    }
+    Ok(())
+}
+
+#[test]
+fn a_copied_database_and_the_wal_of_a_later_member_are_accepted() -> anyhow::Result<()> {
+    let mut cluster = Cluster::start(&[&yardstick()], &[])?;
+    let first = &mut cluster.members[0];
+    run_all(first, "put a/1 1")?;
+    first.stop()?;
+    let copy = first.dir().join("db").display().to_string();
+    std::fs::copy(first.data_dir().join("member/snap/db"), &copy)?;
+    first.run()?;
+
+    let joined = cluster.join(&yardstick(), &[], &[])?;
+    cluster.members[joined].wait_serving()?;
+    let member = &cluster.members[joined];
+    run_all(member, "del a/1; put b 1; compaction 4")?;
+    let wal = format!("--source-wal-dir={}/member/wal", member.data_dir().display());
+
+    let import = format!("import {copy} {} {wal} --keep-free=1MiB", save(member, "now.db")?);
+    assert_has(&Place::directory()?.expect(1, &import)?, "--skip-hash-check");
+    assert_has(&Place::directory()?.expect(0, &format!("{import} --skip-hash-check"))?, "revisions 2 to 4");
+    for ending in ["#1", "?a", "/#"] {
+        let mut place = Place::directory()?;
+        place.url = format!("file://{}/a{ending}", place.dir().display());
+        assert_has(&place.expect(1, &import)?, "ends the path");
+    }
+
+    let undo = format!("undo --prefix=a/ --revisions=3 --snapshot={copy} {wal} --yes");
+    assert_has(&search(member, 1, &undo)?, "--skip-hash-check");
+    assert_has(&search(member, 0, &format!("{undo} --skip-hash-check"))?, "Restored 1 key");
+    Ok(())
+}
