@@ -51,6 +51,8 @@ pub struct Deletion {
     pub(crate) matches_query: bool,
     /// The number of earlier revisions that [separate incidents](Edit::separates_incidents).
     pub(crate) separators: usize,
+    /// The start of the journal or the end of a gap, unless such a revision lies in between.
+    pub(crate) last_unknown: Option<i64>,
 }
 
 impl Deletion {
@@ -73,6 +75,7 @@ impl Deletion {
             when: When::UNKNOWN,
             user: None,
             matches_query: true,
+            last_unknown: None,
             separators: 0,
         }
     }
@@ -136,6 +139,7 @@ impl Deletions {
             all: Vec::new(),
             latest: HashMap::new(),
             updates: HashMap::new(),
+            last_unknown: Some(journal.start.revision),
             separators: 0,
         };
         for version in journal.start.keys.values().filter(|version| version.is_terminating()) {
@@ -254,6 +258,7 @@ struct Finder<'a> {
     /// What becomes [`Deletion::updates`].
     updates: HashMap<Bytes, Vec<(i64, Value)>>,
     separators: usize,
+    last_unknown: Option<i64>,
 }
 
 impl Finder<'_> {
@@ -293,6 +298,10 @@ impl Finder<'_> {
         }
 
         self.separators += usize::from(is_separator);
+        self.last_unknown = match entry.cause {
+            Cause::Gap => Some(entry.revisions.last),
+            _ => self.last_unknown.filter(|_| !is_separator),
+        };
         Ok(())
     }
 
@@ -309,6 +318,7 @@ impl Finder<'_> {
                 user: entry.user.clone(),
                 matches_query: false,
                 separators: self.separators,
+                last_unknown: self.last_unknown,
                 ..Deletion::of(self.scope, before, entry.revisions.first)?
             };
             self.push(deletion);

@@ -206,7 +206,7 @@ impl Findings {
         let advice = if self.journal.is_empty() || revision < self.journal.revisions().first {
             "it is compacted. Pass --archive, or an older snapshot with --snapshot and the WAL with --source-wal-dir"
         } else {
-            "check --revisions, or wait for the next upload to the archive"
+            "check --revisions, or name no source, so that the cluster's own history is read"
         };
         let problems: String =
             self.coverage.problems.iter().flat_map(|problem| ["\nINCOMPLETE: ", problem]).collect();

@@ -30,8 +30,8 @@ pub struct Incident {
     pub under_way: usize,
     pub is_in_gap: bool,
     pub is_verified: bool,
-    /// Whether it is so close to the start of the journal that it may have earlier deletions.
-    pub may_begin_earlier: bool,
+    /// The start of the journal or the end of a gap, if it is so close that the incident may have earlier deletions.
+    pub may_begin_by: Option<i64>,
 }
 
 impl Incident {
@@ -60,7 +60,7 @@ impl Incident {
                 self.is_in_gap,
                 "These revisions are a gap. The values may be outdated, and keys that were rightly deleted return too.",
             ),
-            (self.may_begin_earlier, "It may have begun before the searched revisions."),
+            (self.may_begin_by.is_some(), "It may have begun earlier, in revisions that the sources lack."),
             (!self.is_verified, Suggestion::UNVERIFIED),
         ];
         warnings.into_iter().filter_map(|(applies, warning)| applies.then_some(warning))
@@ -183,14 +183,14 @@ impl Deletions {
         }
 
         let now = |key: &&Bytes| journal.end.keys.get(*key).map(Version::is_terminating);
-        let start = journal.start.revision;
-        let may_begin_earlier = match first.lacks_beginning() {
-            true => !first.is_open() || self.scope.is_container(&first.key),
-            false => {
-                !(first.is_bulk || first.is_in_gap)
-                    && first.separators == 0
-                    && is_close(start, When::at(journal.times.get(&start).copied()), first)
-            }
+        let may_begin_by = if first.lacks_beginning() {
+            (!first.is_open() || self.scope.is_container(&first.key)).then_some(journal.start.revision)
+        } else if first.is_bulk || first.is_in_gap {
+            None
+        } else {
+            first
+                .last_unknown
+                .filter(|unknown| is_close(*unknown, When::at(journal.times.get(unknown).copied()), first))
         };
         Incident {
             revisions,
@@ -203,7 +203,7 @@ impl Deletions {
                 .count(),
             is_in_gap: members.iter().any(|member| member.is_in_gap),
             is_verified: journal.doubt_about(revisions).is_none(),
-            may_begin_earlier: may_begin_earlier && start > 1,
+            may_begin_by: may_begin_by.filter(|revision| *revision > 1),
         }
     }
 }

@@ -14,7 +14,8 @@ use crate::database::RESERVE_BYTES;
 use crate::segment::{Reader, Segment, Source};
 use crate::spool::Spool;
 use crate::{
-    Archive, Coverage, Deletions, Error, Findings, Journal, Purpose, Query, Row, Scope, Snapshot, wal_replay,
+    Archive, Cause, Coverage, Deletions, Error, Findings, Journal, Purpose, Query, Row, Scope, Snapshot,
+    wal_replay,
 };
 
 /// Receives the progress of a search, and then its rows.
@@ -140,7 +141,7 @@ impl Part<'_> {
             Self::Full(archive, number) => archive.fulls()[*number].name.revision,
             Self::Replay(archive, number) => archive.interval(*number).0.last,
             // The last log object usually reaches the next full backup.
-            Self::Download { revision, .. } => revision + 1,
+            Self::Download { from, revision } => from.last_revision().min(revision + 1),
             Self::Snapshot(snapshot) | Self::Wal { newer: snapshot, .. } => snapshot.revision,
             Self::Read(segment) => segment.end.revision,
         }
@@ -199,7 +200,10 @@ impl<'a> Search<'a, '_> {
             self.queue.push(Part::Full(archive.clone(), number));
 
             let interval @ (revisions, _) = archive.interval(number);
-            if self.reader.purpose != Purpose::Restore && self.reader.query.ends_before(interval) {
+            // Beside a newer source, the skipped revisions become a gap, whose time is not exact.
+            let Reader { query, purpose, compares_sources, .. } = self.reader;
+            let may_skip = purpose != Purpose::Restore && !(compares_sources && query.has_times());
+            if may_skip && query.ends_before(interval) {
                 break;
             }
             if revisions.first <= revisions.last {
@@ -252,7 +256,8 @@ impl<'a> Search<'a, '_> {
                 .iter()
                 .any(|entry| entry.matches(query) && entry.edits.iter().any(|edit| scope.selects(&edit.key)))
         };
-        Ok(lacks_matches || incidents.iter().any(|incident| incident.may_begin_earlier))
+        Ok(lacks_matches
+            || incidents.iter().any(|incident| incident.may_begin_by == Some(journal.start.revision)))
     }
 
     /// Returns false if the revision is known to precede the period.
@@ -264,7 +269,8 @@ impl<'a> Search<'a, '_> {
                 .is_none_or(|since| self.journal.times.range(revision..).all(|(_, time)| since <= *time))
     }
 
-    /// The files that the user has named are always searched, and so is the archive as far as it adds times.
+    /// The files that the user has named are always searched, and so is the archive as far as it adds wanted
+    /// times, users or causes.
     fn is_needed_anyway(&self, part: &Part<'_>) -> bool {
         if self.queue.iter().any(|older| matches!(older, Part::Read(_))) {
             // Leaving it out would open a gap.
@@ -273,6 +279,16 @@ impl<'a> Search<'a, '_> {
 
         let Reader { query, purpose, .. } = self.reader;
         let adds_times = matches!(part, Part::Replay(..) | Part::Download { .. });
+        let mut inferred = self.journal.entries.iter().filter(|entry| {
+            !entry.has_request && entry.revisions.last <= part.last_revision() && entry.matches(query)
+        });
+        let is_restoring = purpose == Purpose::Restore && query.revisions.is_some();
+        if adds_times
+            && inferred.any(|entry| query.user.is_some() || (is_restoring && entry.cause == Cause::Lease))
+        {
+            return true;
+        }
+
         if query.revisions.is_some() || query.has_times() {
             let shows_times = purpose.is_listing() || query.revisions.is_none();
             return adds_times && shows_times && self.may_be_in_period(part.last_revision());

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use client::Client;
 use client::proto::mvccpb::KeyValue;
-use history::{Keys, Scope, count_keys, escaped};
+use history::{Keys, Scope, Selector, count_keys, escaped};
 
 use super::failed;
 use super::plan::{Controllers, Plan};
@@ -20,14 +20,16 @@ const SERVICE_WARNING: &str = "The addresses and node ports of these Services ma
     them again only at its next check, so create no Service in the next three minutes.";
 
 /// Orders the changes, and adds the warnings about them.
-pub fn prepare(plan: &mut Plan, scope: &Scope, now: &Keys) {
+pub fn prepare(plan: &mut Plan, scope: &Scope, now: &Keys) -> Result<(), Failure> {
+    require_one_control_plane(plan, scope)?;
+
     // If a Namespace is created again in the meantime, the first transaction fails, and no object ends up in the wrong one.
     plan.changes.sort_by_key(|change| !(change.then.is_some() && scope.is_container(&change.key)));
 
     let values = plan.changes.iter().filter_map(|change| change.then.as_ref().or(now.get(&change.key)));
     let objects = Vec::from_iter(values.filter_map(|kv| scope.object(kv)));
     if objects.is_empty() {
-        return;
+        return Ok(());
     }
 
     // A controller that has begun to empty a Namespace or a CRD does not look at it again.
@@ -47,6 +49,20 @@ pub fn prepare(plan: &mut Plan, scope: &Scope, now: &Keys) {
             count_keys(count)
         ));
     }
+    Ok(())
+}
+
+/// Control planes that share an etcd can have namespaces of the same name.
+fn require_one_control_plane(plan: &Plan, Scope { selection, roots, .. }: &Scope) -> Result<(), Failure> {
+    let used = BTreeSet::from_iter(
+        plan.changes.iter().filter_map(|change| Some(roots.locate(&change.key)?.cluster_root())),
+    );
+    if used.len() > 1 && selection.0.iter().any(|selector| matches!(selector, Selector::Namespace(_))) {
+        return Err(failed(format!(
+            "that namespace has changed in the control planes {used:?}: narrow --revisions, or select keys with --prefix"
+        )));
+    }
+    Ok(())
 }
 
 /// Fails if the plan restores objects into a namespace that is missing, terminating, or not the one that they were in.

@@ -227,7 +227,12 @@ fn a_terminating_volume_and_a_late_edit_of_its_claim_are_named() -> anyhow::Resu
     objects.set(claim, "labels", json!({ "written": "early" }))?;
     objects.request_deletion(claim)?;
     objects.set(claim, "labels", json!({ "written": "late" }))?;
+    let before_the_end = commands(&objects.search("--kube-namespace=shop")?);
     objects.delete(&[claim])?;
+    assert_has(
+        &objects.undo(2, &format!("{} --dry-run", before_the_end[0]))?,
+        "may return without its last changes",
+    );
     objects.request_deletion(volume)?;
 
     let undone = objects.undo(2, &commands(&objects.search("--kube-namespace=shop")?)[0])?;

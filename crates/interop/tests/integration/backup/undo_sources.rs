@@ -94,7 +94,14 @@ fn a_widened_range_restores_last_values_and_overwrites_nothing() -> anyhow::Resu
 #[test]
 fn an_accident_that_reaches_beyond_the_search_is_not_called_complete() -> anyhow::Result<()> {
     let member = Member::start(&yardstick(), &[])?;
+    let empty = save(&member, "empty.db")?;
     run_all(&member, "put a/1 1; put a/2 2; put a/3 3; del a/1; compaction 5; del a/2")?;
+    let after_gap = commands(&search(&member, 2, &format!("undo --prefix=a/ --dry-run --snapshot={empty}"))?);
+    assert_has(
+        &expect(&member, 2, &format!("{} --dry-run", after_gap[0]))?,
+        "may have begun before revision 6",
+    );
+
     let found = commands(&search(&member, 0, "undo --prefix=a/ --dry-run")?);
     run_all(&member, "del a/3; put b 1; compaction 8")?;
 
@@ -197,6 +204,19 @@ fn the_clusters_own_archive_continues_the_snapshot() -> anyhow::Result<()> {
     {
         assert_has(&place.expect(2, &format!("history --prefix=a/ {period}"))?, "end at revision 7");
     }
+    Ok(())
+}
+
+#[test]
+fn only_the_archive_tells_a_deletion_from_an_expiry() -> anyhow::Result<()> {
+    let place = Place::directory()?;
+    let member = archived_member(&place, &[])?;
+    let lease = grant(&member)?;
+    run_all(&member, &format!("put a/1 1 --lease={lease}; del a/1; lease revoke {lease}"))?;
+    place.wait_stored(1, 3)?;
+
+    let found = commands(&search(&member, 0, "undo --prefix=a/ --dry-run")?);
+    assert_has(&expect(&member, 2, &found[0])?, "! a/1   skipped: its lease");
     Ok(())
 }
 

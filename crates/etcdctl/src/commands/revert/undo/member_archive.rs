@@ -1,5 +1,6 @@
 //! Reads the cluster's own archive through a member, so that etcdctl needs no credentials for the object storage.
 
+use std::cell::Cell;
 use std::path::Path;
 
 use client::proto::retcdpb::{BackupReadRequest, BackupStatusRequest};
@@ -16,6 +17,7 @@ pub struct MemberArchive<'a> {
     dir: &'a Path,
     timeline: u64,
     last_revision: i64,
+    downloads: Cell<usize>,
 }
 
 impl<'a> MemberArchive<'a> {
@@ -27,17 +29,24 @@ impl<'a> MemberArchive<'a> {
         last_revision: i64,
     ) -> Option<Self> {
         let status = cluster.settings.limited(&cluster.client()).call(BackupStatusRequest {}).await.ok()?;
-        Some(Self { cluster, replay, dir, timeline: status.line, last_revision })
+        Some(Self { cluster, replay, dir, timeline: status.line, last_revision, downloads: Cell::new(0) })
     }
 
     async fn fetch(&self, revision: i64) -> Result<Option<Archive>, Failure> {
-        let dir = self.dir.join(format!("archive-{revision}"));
+        // The search may still read the previous download, but no earlier one.
+        let dir = self.dir.join(format!("archive-{}", self.downloads.get() % 2));
+        if dir.exists() {
+            std::fs::remove_dir_all(&dir).map_err(failed)?;
+        }
+
         let wanted = BackupReadRequest { revision, ..BackupReadRequest::default() };
         let downloaded = self.replay.download(&self.cluster.client(), &wanted, &dir).await?;
         let (store, timeline, _) = downloaded.ok_or_else(|| failed("the member's release is too old"))?;
         if timeline != self.timeline {
             return Ok(None);
         }
+
+        self.downloads.update(|count| count + 1);
         Ok(Some(Archive::open(store, Some(timeline)).await?))
     }
 }

@@ -36,6 +36,23 @@ impl Written<'_> {
             ));
         }
 
+        if *is_created && chosen.deletion.ended.is_none() && !object.is_any_of(&["namespaces", "pods"]) {
+            doubt(format!(
+                "The search has not seen the end of the deletion of {key}, so it may return without its last changes."
+            ));
+        }
+        let has_no_finalizer =
+            |kv: &KeyValue| decode(kv).is_some_and(|namespace| namespace["spec"]["finalizers"][0].is_null());
+        if object.is_namespace()
+            && has_no_finalizer(value)
+            && (before.is_terminating || !has_no_finalizer(&chosen.value))
+        {
+            doubt(format!(
+                "{key} has lost its spec.finalizers, so its next deletion would leave its objects behind. Add `kubernetes` \
+                 again through its finalize subresource."
+            ));
+        }
+
         let finalizers = scope.object(value).unwrap_or_default().finalizers;
         for lost in
             before.finalizers.iter().filter(|name| !before.is_terminating && !finalizers.contains(name))

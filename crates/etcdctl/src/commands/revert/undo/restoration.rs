@@ -117,21 +117,13 @@ impl Restoration {
         undo.cluster.require_same_history(&findings, &old).await?;
 
         let mut doubts = Vec::new();
-        let is_cut = findings
-            .incidents
-            .iter()
-            .any(|incident| incident.may_begin_earlier && incident.revisions.overlaps(revisions));
-        if revisions.first < known.first || is_cut {
-            doubts.push(format!(
-                "The accident may have begun before revision {}. Keys that were gone by then are unknown, and stay missing.",
-                known.first
-            ));
+        let incidents = findings.incidents.iter().filter(|incident| incident.revisions.overlaps(revisions));
+        let cuts = incidents.filter_map(|incident| Some(incident.may_begin_by? + 1));
+        for first in cuts.chain((revisions.first < known.first).then_some(known.first)) {
+            doubts.push(format!("The accident may have begun before revision {first}. Keys that were gone by then may stay missing."));
         }
-        if journal.has_gap_in(Revisions { last, ..revisions }) {
-            doubts.push(
-                "Keys that were both created and deleted in the gap are unknown, and stay missing."
-                    .to_owned(),
-            );
+        if journal.has_gap_in(Revisions { last: known.last, ..revisions }) {
+            doubts.push("Keys that were both created and deleted in the gap stay missing, or return with an older value.".to_owned());
         }
 
         let (keys, unchecked_after) = match remaining_keys(&findings)? {
@@ -159,14 +151,17 @@ impl Restoration {
                 .all
                 .iter()
                 .filter(|deletion| !deletion.is_churn && self.revisions.contains(deletion.began));
-            plan.doubts.extend(effects.next().map(|effect| {
-                format!(
-                    "These deletions were caused by revision {}. Include it in --revisions.",
-                    self.deletions.origin(effect).began
-                )
-            }));
+            plan.doubts.insert(match effects.next().map(|effect| self.deletions.origin(effect).began) {
+                Some(origin) => {
+                    format!("These deletions were caused by revision {origin}. Include it in --revisions.")
+                }
+                None => {
+                    "Nothing to bring back was found in these revisions. To search, leave out --revisions."
+                        .to_owned()
+                }
+            });
         }
-        kubernetes::prepare(&mut plan, &self.deletions.scope, &now);
+        kubernetes::prepare(&mut plan, &self.deletions.scope, &now)?;
         plan.doubts.extend(self.doubts.iter().cloned());
         plan.unchecked.extend(
             self.unchecked_after.map(|revision| {

@@ -1,12 +1,10 @@
 //! An undo of all changes in an explicit range of revisions. Only this kind can overwrite or delete a key.
 
-use std::collections::BTreeSet;
-
-use history::{Purpose, Revisions, Scope, Selector, States};
+use history::{Purpose, Revisions, Scope, States};
 
 use super::Undo;
 use crate::commands::revert::plan::{Plan, Rules};
-use crate::commands::revert::{failed, kubernetes, live};
+use crate::commands::revert::{kubernetes, live};
 use crate::failure::Failure;
 
 pub struct Reversal {
@@ -55,8 +53,7 @@ impl Reversal {
         };
 
         let mut plan = Plan::new(before, after, &now, &rules);
-        self.require_one_control_plane(&plan)?;
-        kubernetes::prepare(&mut plan, scope, &now);
+        kubernetes::prepare(&mut plan, scope, &now)?;
         kubernetes::check_namespaces(&client, &mut plan, scope, before, revisions.first).await?;
 
         if !plan.changes.is_empty() {
@@ -66,19 +63,5 @@ impl Reversal {
         }
         plan.warnings.extend(spans_gap.then(|| super::GAP_WARNING.to_owned()));
         Ok(plan)
-    }
-
-    /// Control planes that share an etcd can have namespaces of the same name.
-    fn require_one_control_plane(&self, plan: &Plan) -> Result<(), Failure> {
-        let Scope { selection, roots, .. } = &self.scope;
-        let used = BTreeSet::from_iter(
-            plan.changes.iter().filter_map(|change| Some(roots.locate(&change.key)?.cluster_root())),
-        );
-        if used.len() > 1 && selection.0.iter().any(|selector| matches!(selector, Selector::Namespace(_))) {
-            return Err(failed(format!(
-                "that namespace has changed in the control planes {used:?}: select keys with --prefix or --exact-key"
-            )));
-        }
-        Ok(())
     }
 }

@@ -174,7 +174,7 @@ impl Sources {
             (_, Some(Ok(current))) => current.revision,
             _ => snapshots
                 .iter()
-                .map(|snapshot| snapshot.revision - 1)
+                .map(|snapshot| snapshot.revision)
                 .max()
                 .filter(|_| undone.is_some())
                 .unwrap_or(header.revision),
