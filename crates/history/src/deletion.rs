@@ -16,7 +16,7 @@ use crate::spool::Value;
 use crate::{Action, Cause, Journal, Query, Revisions, Scope, When};
 
 /// Resources whose objects come and go all the time.
-const TRANSIENT: [&str; 4] = ["events", "leases", "masterleases", "peerserverleases"];
+pub(crate) const TRANSIENT: [&str; 4] = ["events", "leases", "masterleases", "peerserverleases"];
 /// Resources whose objects hold no state of their own if a controller manages them.
 const REPLACEABLE: [&str; 5] = ["pods", "replicasets", "jobs", "endpointslices", "controllerrevisions"];
 /// Resources that are usually deleted in one step, so that their last value is the right one even if it is encrypted.
@@ -108,12 +108,12 @@ impl Deletion {
         self.ended.is_none() && self.undone.is_none()
     }
 
-    pub(crate) fn lacks_beginning(&self) -> bool {
+    pub fn lacks_beginning(&self) -> bool {
         self.object.as_ref().is_some_and(|object| object.is_terminating)
     }
 
     fn is_in_effect_at(&self, revision: i64) -> bool {
-        (self.began <= revision || self.lacks_beginning())
+        (self.began <= revision || (self.lacks_beginning() && !self.is_in_gap))
             && self.undone.is_none_or(|undone| revision < undone)
     }
 }
@@ -200,7 +200,7 @@ impl Deletions {
         let is_transient = deletion.object.is_some() && scope.is_any_of(&deletion.key, &TRANSIENT);
         let is_routine = is_transient
             || (deletion.has_expired && !scope.includes_expired)
-            || (!origin.is_bulk && is_replaced(origin));
+            || (!origin.is_bulk && is_replaced(origin) && is_replaced(deletion));
         is_routine && !scope.names(&deletion.key)
     }
 
@@ -287,7 +287,8 @@ impl Finder<'_> {
                 self.begin(entry, edit, before)?.ended = Some(entry.revisions.last);
             }
 
-            let before = edit.before.as_ref().filter(|_| !edit.removes());
+            // The terminating value is closer to the deletion than one from before a gap.
+            let before = edit.before.as_ref().filter(|_| entry.cause != Cause::Gap);
             match &edit.after {
                 Some(after) if after.is_terminating() => {
                     self.begin(entry, edit, before.unwrap_or(after))?.last_value = after.value.clone()

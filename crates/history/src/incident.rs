@@ -8,10 +8,10 @@ use std::collections::{BTreeSet, HashMap};
 use bytes::Bytes;
 
 use crate::segment::{Edit, Version};
-use crate::{Action, Deletion, Deletions, Journal, Query, Revisions, Suggestion, When, count_keys};
+use crate::{Action, Deletion, Deletions, Journal, Query, Revisions, Selector, Suggestion, When, count_keys};
 
 /// An incident ends if no deletion follows within this many revisions, or this many milliseconds.
-const MAX_PAUSE_REVISIONS: i64 = 100;
+pub(crate) const MAX_PAUSE_REVISIONS: i64 = 100;
 const MAX_PAUSE_MILLIS: u64 = 30_000;
 
 pub const UNDER_WAY: &str = "A deletion is under way. If it is the accident, stop kube-controller-manager on every control \
@@ -183,9 +183,12 @@ impl Deletions {
         }
 
         let now = |key: &&Bytes| journal.end.keys.get(*key).map(Version::is_terminating);
-        let may_begin_by = if first.lacks_beginning() {
+        let is_found = |selector: &Selector| matches!(selector, Selector::Key(key) if keys.contains(key) && !self.scope.is_container(key));
+        let may_begin_by = if first.is_in_gap {
+            None
+        } else if first.lacks_beginning() {
             (!first.is_open() || self.scope.is_container(&first.key)).then_some(journal.start.revision)
-        } else if first.is_bulk || first.is_in_gap {
+        } else if first.is_bulk || self.scope.selection.0.iter().all(is_found) {
             None
         } else {
             first

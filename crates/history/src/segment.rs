@@ -348,7 +348,7 @@ fn infer_cause(edits: &[Edit], view: &View) -> Result<Cause, Error> {
 }
 
 /// Returns the first field of an encoded `KeyValue` without reading its value. The record of a raised revision has none.
-fn key_of(record: &[u8]) -> Option<&[u8]> {
+pub(crate) fn key_of(record: &[u8]) -> Option<&[u8]> {
     const KEY_TAG: u8 = 0x0a;
     let (len, rest) = varint::decode(record.strip_prefix(&[KEY_TAG])?).ok()?;
     rest.get(..usize::try_from(len).ok()?)

@@ -6,8 +6,12 @@ use std::time::Duration;
 
 use backend::{Backend, BucketId, schema};
 use env::real::RealDisk;
+use types::Revision;
 
-use crate::Error;
+use crate::deletion::TRANSIENT;
+use crate::incident::MAX_PAUSE_REVISIONS;
+use crate::segment::key_of;
+use crate::{Error, Scope};
 
 /// Only a running member holds the lock for long.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(1);
@@ -36,6 +40,21 @@ impl Snapshot {
 
     pub fn has_member(&self, id: u64) -> bool {
         self.members.contains(&id)
+    }
+
+    /// Returns whether an accident that began at `revision` may have deleted keys outside the scope too.
+    pub fn has_deletions_outside(&self, scope: &Scope, revision: i64) -> Result<bool, Error> {
+        let first = (revision - MAX_PAUSE_REVISIONS).max(self.compacted + 1);
+        let view = self.backend.view();
+        for record in view.records(Revision::new(first, 0), Revision::new(i64::MAX, 0))? {
+            let (id, record) = record?;
+            if id.tombstone
+                && key_of(&record).is_some_and(|key| !scope.selects(key) && !scope.is_any_of(key, &TRANSIENT))
+            {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// Opens and unlinks a temporary file, so that dropping the last clone frees its space.

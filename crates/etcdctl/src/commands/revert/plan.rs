@@ -287,7 +287,9 @@ impl Skip {
                 "namespace-gone",
                 "skipped: its namespace is missing or terminating, so undo that deletion first",
             ),
-            Self::OwnerGone => ("owner-gone", "skipped: its owner is deleted, and is not restored"),
+            Self::OwnerGone => {
+                ("owner-gone", "skipped: its owner is deleted or terminating, and is not restored")
+            }
             Self::OwnerReplaced => ("owner-replaced", "skipped: its owner now has another UID"),
             Self::QuotaRule => {
                 ("quota-rule", "skipped: it is a quota rule, which only `etcdctl quota set` writes")

@@ -9,6 +9,7 @@ use interop::member::Member;
 use interop::programs::yardstick;
 use serde_json::{Value, json};
 
+use crate::backup::import::save;
 use crate::backup::undo_sources::{commands, search};
 use crate::backup::{assert_has, expect, facts};
 
@@ -178,10 +179,11 @@ fn copies_from_a_gitops_tool_neither_hide_the_originals_nor_are_overwritten() ->
         }
 
         let oldest = commands(&objects.search("--kube-namespace=shop")?).pop().context("an incident")?;
-        let undone = objects.undo(if is_copy_deleted { 0 } else { 2 }, &oldest)?;
+        let undone = objects.undo(2, &oldest)?;
         assert_has(&undone, "unchecked");
         if is_copy_deleted {
             assert_has(&undone, "Restored 5 keys");
+            assert_has(&undone, "deleted more than once");
             assert_eq!(objects.stored(web)?, original);
         } else {
             assert_has(&undone, "Restored 1 key, skipped 2. Present again: 2.");
@@ -238,6 +240,38 @@ fn a_terminating_volume_and_a_late_edit_of_its_claim_are_named() -> anyhow::Resu
     let undone = objects.undo(2, &commands(&objects.search("--kube-namespace=shop")?)[0])?;
     assert_has(&undone, "/registry/persistentvolumes/a, which is missing or terminating");
     assert_has(&undone, "without the changes from while it was terminating");
+    Ok(())
+}
+
+#[test]
+fn a_terminating_value_outranks_one_from_before_a_gap() -> anyhow::Result<()> {
+    let mut objects = Objects::start("/registry/")?;
+    let key = "configmaps/shop/a";
+    objects.create(&[key], None)?;
+    let nightly = save(&objects.member, "nightly.db")?;
+    objects.set(key, "labels", json!({ "written": "today" }))?;
+    objects.request_deletion(key)?;
+    expect(&objects.member, 0, "compaction 6")?;
+    objects.delete(&[key])?;
+
+    let found = search(&objects.member, 2, &format!("undo --all-keys --dry-run --snapshot={nightly}"))?;
+    objects.undo(2, &commands(&found)[0])?;
+    let stored = objects.stored(key)?;
+    ensure!(stored.contains("today") && !stored.contains("deletionTimestamp"), "{stored}");
+    Ok(())
+}
+
+#[test]
+fn a_claim_that_is_deleted_with_a_replaced_pod_is_no_churn() -> anyhow::Result<()> {
+    let mut objects = Objects::start("/registry/")?;
+    let [set, pod, claim] = ["statefulsets/shop/a", "pods/shop/a-0", "persistentvolumeclaims/shop/a-0"];
+    for (key, owner) in [(set, None), (pod, Some(set)), (claim, Some(pod))] {
+        objects.create(&[key], owner)?;
+    }
+    objects.delete(&[pod, claim])?;
+
+    let undone = objects.undo(2, &commands(&objects.search("--kube-namespace=shop")?)[0])?;
+    assert_has(&undone, &format!("{claim}   skipped: its owner is deleted"));
     Ok(())
 }
 

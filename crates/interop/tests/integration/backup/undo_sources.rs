@@ -112,6 +112,19 @@ fn an_accident_that_reaches_beyond_the_search_is_not_called_complete() -> anyhow
 }
 
 #[test]
+fn the_new_snapshot_is_deleted_only_if_nothing_else_was_lost() -> anyhow::Result<()> {
+    for (prefix, kept) in [("a/", 0), ("a/1", 1), ("typo", 1)] {
+        let member = Member::start(&yardstick(), &[])?;
+        let older = save(&member, "older.db")?;
+        run_all(&member, "put a/1 1; put a/2 2; del a/ --prefix")?;
+
+        search(&member, 0, &format!("undo --prefix={prefix} --revisions=4 --snapshot={older} --yes"))?;
+        assert_eq!(scratch_files(&member)?.len(), kept, "{prefix}");
+    }
+    Ok(())
+}
+
+#[test]
 fn all_keys_are_selected_only_on_purpose() -> anyhow::Result<()> {
     let member = Member::start(&yardstick(), &[])?;
     run_all(&member, "put a/1 1; put /b 1; put c 1; del ! --from-key; put c 2; del c")?;

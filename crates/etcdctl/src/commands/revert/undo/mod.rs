@@ -61,7 +61,8 @@ pub static FLAGS: &[FlagSpec] = &[
     super::YES,
 ];
 
-const GAP_WARNING: &str = "The sources have a gap here. The old values may be outdated, and keys that were rightly deleted in the gap return too.";
+const GAP_WARNING: &str = "The sources have a gap here. The old values may be outdated, newer keys may stay missing, \
+    and keys that were rightly deleted in the gap return too.";
 
 struct Undo {
     cluster: Cluster,
@@ -170,7 +171,9 @@ impl Undo {
     }
 
     async fn search(&mut self, purpose: Purpose) -> Result<Findings, Failure> {
-        self.sources.search(&self.cluster, &self.query, self.scope.clone(), purpose).await
+        let findings = self.sources.search(&self.cluster, &self.query, self.scope.clone(), purpose).await?;
+        self.scope = findings.deletions.scope.clone();
+        Ok(findings)
     }
 
     /// Returns `None` if the user has named sources, or the cluster has compacted the revision.
@@ -243,11 +246,11 @@ impl Undo {
             return Err(Failure::silent(INCOMPLETE));
         }
         // The accident may have been larger than the chosen revisions.
-        if is_confirmed
+        if written.keys > 0
             && plan.unchecked.is_empty()
             && plan.account.is_none_or(|account| account.outside == 0)
         {
-            self.sources.delete_snapshot();
+            self.sources.finish(&self.scope, revisions.first);
         }
         Ok(())
     }

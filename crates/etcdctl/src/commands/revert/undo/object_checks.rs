@@ -25,12 +25,10 @@ impl Written<'_> {
         let Some(before) = &chosen.deletion.object else { return };
         let mut doubt = |text: String| _ = plan.doubts.insert(text);
 
-        if chosen.has_successor {
-            doubt(format!(
-                "{key} was deleted more than once, and the first object returns. For a later one, let --revisions begin later."
-            ));
+        if before.is_terminating {
+            doubt("No source shows when some deletions began, so some of their finalizers may have run already.".to_owned());
         }
-        if chosen.has_late_edit && *is_created {
+        if chosen.has_late_edit && *is_created && !object.is_any_of(&["pods"]) {
             doubt(format!(
                 "{key} returns without the changes from while it was terminating. `etcdctl history --diff` shows them."
             ));

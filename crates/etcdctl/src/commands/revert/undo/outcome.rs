@@ -31,8 +31,8 @@ pub struct Chosen<'a> {
     pub value: KeyValue,
     /// Whether the key came back, and was deleted again after the range.
     is_deleted_again: bool,
-    /// Whether the range has also deleted a later object of the same name.
-    pub has_successor: bool,
+    /// Other deletions of the key, whose values do not return.
+    others: Vec<&'a Deletion>,
     /// Whether the object was edited while it was terminating.
     pub has_late_edit: bool,
 }
@@ -66,8 +66,8 @@ impl<'a> Choice<'a> {
             let is_same = |other: &Deletion| is_comparable && other.uid() == first.uid();
             let deletion =
                 of_key.iter().copied().rfind(|other| is_same(other) && is_chosen(other)).unwrap_or(first);
-            let (successors, later): (Vec<_>, Vec<_>) =
-                of_key.into_iter().filter(|other| other.began > deletion.began).partition(is_chosen);
+            let others = Vec::from_iter(of_key.into_iter().filter(|other| other.began != deletion.began));
+            let mut later = others.iter().filter(|other| other.began > deletion.began && !is_chosen(other));
 
             // Removing the copy of a whole namespace is no decision against its original objects.
             let is_deliberate =
@@ -75,8 +75,8 @@ impl<'a> Choice<'a> {
             let value = deletion.value(revisions)?;
             choice.keys.push(Chosen {
                 deletion,
-                is_deleted_again: later.iter().any(|other| is_same(other) || is_deliberate(other)),
-                has_successor: !successors.is_empty(),
+                is_deleted_again: later.any(|other| is_same(other) || is_deliberate(other)),
+                others: others.into_iter().filter(|other| !other.is_churn).collect(),
                 has_late_edit: deletion
                     .last_value()?
                     .is_some_and(|last| object_checks::is_edited(&value, &last)),
@@ -145,6 +145,18 @@ impl<'a> Choice<'a> {
                 }
                 Outcome::Write(value) => {
                     plan.doubts.extend(chosen.deletion.is_in_gap.then(|| super::GAP_WARNING.to_owned()));
+                    for other in &chosen.others {
+                        let notes = if other.began > chosen.deletion.began {
+                            &mut plan.doubts
+                        } else {
+                            &mut plan.unchecked
+                        };
+                        notes.insert(format!(
+                            "{} was deleted more than once. Its value from before revision {} returns.",
+                            escaped(&key),
+                            chosen.deletion.began
+                        ));
+                    }
                     if let Some(object) = self.locate(chosen) {
                         let written = object_checks::Written {
                             chosen,
@@ -194,9 +206,11 @@ impl<'a> Choice<'a> {
         let current = now.and_then(|kv| self.scope.object(kv)).unwrap_or_default();
         let is_same_object = current.uid.as_deref() == deletion.uid();
         if let Some(now) = now.filter(|_| !current.is_terminating) {
-            return Outcome::Present {
-                differs: now.value != value.value && !(is_same_object && current.uid.is_some()),
-            };
+            // Controllers update the status of a restored object at once.
+            let is_back = is_same_object
+                && current.uid.is_some()
+                && (now.create_revision == value.create_revision || !object_checks::is_edited(value, now));
+            return Outcome::Present { differs: now.value != value.value && !is_back };
         }
 
         let written = match now {
@@ -275,7 +289,10 @@ impl<'a> Choice<'a> {
                 Some(key) => &afterwards[*key],
                 None => owner.likely_keys(&object).iter().find_map(|key| afterwards.get(key.as_bytes()))?,
             };
-            (self.scope.object(stored)?.uid? != owner.uid).then_some(Skip::OwnerReplaced)
+            match self.scope.object(stored)? {
+                found if found.is_terminating => Some(Skip::OwnerGone),
+                found => (found.uid? != owner.uid).then_some(Skip::OwnerReplaced),
+            }
         };
         // One remaining owner is enough.
         owners(chosen).iter().map(why_lost).collect::<Option<Vec<_>>>()?.pop()

@@ -151,7 +151,11 @@ impl Restoration {
                 .all
                 .iter()
                 .filter(|deletion| !deletion.is_churn && self.revisions.contains(deletion.began));
-            plan.doubts.insert(match effects.next().map(|effect| self.deletions.origin(effect).began) {
+            let origin = effects
+                .next()
+                .map(|effect| self.deletions.origin(effect))
+                .filter(|origin| !origin.lacks_beginning());
+            plan.doubts.insert(match origin.map(|origin| origin.began) {
                 Some(origin) => {
                     format!("These deletions were caused by revision {origin}. Include it in --revisions.")
                 }

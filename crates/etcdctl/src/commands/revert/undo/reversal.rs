@@ -1,6 +1,6 @@
 //! An undo of all changes in an explicit range of revisions. Only this kind can overwrite or delete a key.
 
-use history::{Purpose, Revisions, Scope, States};
+use history::{Purpose, Revisions, States};
 
 use super::Undo;
 use crate::commands::revert::plan::{Plan, Rules};
@@ -8,7 +8,6 @@ use crate::commands::revert::{kubernetes, live};
 use crate::failure::Failure;
 
 pub struct Reversal {
-    scope: Scope,
     revisions: Revisions,
     states: States,
 }
@@ -20,11 +19,7 @@ impl Reversal {
                 live::at_revision(&undo.cluster.client(), &undo.scope, revisions.last).await?
         {
             undo.note_unknown_namespace(before.len() + after.len());
-            return Ok(Self {
-                scope: undo.scope.clone(),
-                revisions,
-                states: States { before, after, spans_gap: false },
-            });
+            return Ok(Self { revisions, states: States { before, after, spans_gap: false } });
         }
 
         let findings = undo.search(Purpose::Reverse(revisions)).await?;
@@ -34,12 +29,12 @@ impl Reversal {
         let before = states.before.values().map(|kv| (kv, revisions.first - 1));
         let old = Vec::from_iter(before.chain(states.after.values().map(|kv| (kv, revisions.last))));
         undo.cluster.require_same_history(&findings, &old).await?;
-        Ok(Self { scope: findings.deletions.scope, revisions, states })
+        Ok(Self { revisions, states })
     }
 
     pub async fn plan(&self, undo: &Undo) -> Result<Plan, Failure> {
-        let Self { scope, revisions, states: States { before, after, spans_gap } } = self;
-        let client = undo.cluster.client();
+        let Self { revisions, states: States { before, after, spans_gap } } = self;
+        let (client, scope) = (undo.cluster.client(), &undo.scope);
         let changed = Vec::from_iter(
             before.values().chain(after.values()).filter(|kv| before.get(&kv.key) != after.get(&kv.key)),
         );
@@ -61,7 +56,7 @@ impl Reversal {
                 "This reverses the changes of all clients to the selected keys in revisions {revisions}."
             ));
         }
-        plan.warnings.extend(spans_gap.then(|| super::GAP_WARNING.to_owned()));
+        plan.unchecked.extend(spans_gap.then(|| super::GAP_WARNING.to_owned()));
         Ok(plan)
     }
 }

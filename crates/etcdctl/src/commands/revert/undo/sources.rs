@@ -257,6 +257,19 @@ impl Sources {
         }
     }
 
+    /// Deletes the snapshot after a complete undo, unless it shows that more was deleted than selected.
+    pub fn finish(&mut self, scope: &Scope, first_revision: i64) {
+        let Some(path) = &self.saved else { return };
+        let snapshot = Snapshot::open(path, "the new snapshot");
+        match snapshot.and_then(|snapshot| snapshot.has_deletions_outside(scope, first_revision)) {
+            Ok(false) => self.delete_snapshot(),
+            Ok(true) => {
+                eprintln!("Keys outside the selection were deleted too. To see them, search with --all-keys.")
+            }
+            Err(error) => eprintln!("Warning: {error}"),
+        }
+    }
+
     /// Deletes the snapshot that this command has saved. A file that the user has named is never deleted.
     pub fn delete_snapshot(&mut self) {
         if self.saved.take_if(|path| std::fs::remove_file(path).is_ok()).is_some() {
