@@ -1,0 +1,91 @@
+"""Runs the cases that share a cluster, and reports their faults."""
+
+import shutil
+import traceback
+from contextlib import ExitStack, closing
+from dataclasses import dataclass
+from pathlib import Path
+from tempfile import TemporaryDirectory
+
+from .case import Case
+from .control_plane import ControlPlane
+from .evidence import Evidence
+from .journal import Journal, Span
+from .kubernetes import Kubernetes
+from .member import Member
+from .model import Model
+from .plain import Plain
+from .shell import Shell
+from .user import User
+from .workload import Workload
+
+
+@dataclass(frozen=True)
+class Runner:
+    binaries: Path
+    cache: Path
+    logs: Path
+
+    def run(self, cases: list[Case]) -> list[int]:
+        """Returns the seeds that failed."""
+        cluster = cases[0].cluster
+        store = self.binaries if cluster.store == "retcd" else self.cache / "etcd" / cluster.store
+        with ExitStack() as stack:
+            directory = Path(stack.enter_context(TemporaryDirectory(prefix="accidents-")))
+            member = stack.enter_context(closing(Member(store, directory)))
+            member.start(with_backup=cluster.has_backup)
+
+            plane = None
+            if cluster.key_root:
+                plane = stack.enter_context(closing(ControlPlane(self.cache / "k8s", directory)))
+                plane.start(member, cluster.key_root)
+            return [case.seed for case in cases if not self.passes(case, member, plane, directory)]
+
+    def passes(self, case: Case, member: Member, plane: ControlPlane | None, directory: Path) -> bool:
+        journal = Journal(member)
+        workload = Kubernetes(case, journal, plane) if plane else Plain(case, journal)
+        with TemporaryDirectory(dir=directory) as home:
+            shell = Shell(self.binaries, member.url, Path(home))
+            try:
+                summary, faults = play(case, workload, journal, shell)
+            except Exception:
+                summary, faults = "not completed", [traceback.format_exc()]
+
+        heading = f"{'FAILED' if faults else 'ok'} {case}: {summary}"
+        print("\n    ".join([heading, *faults[:5]]) + "\n", end="", flush=True)
+
+        logs = self.logs / str(case.seed)
+        shutil.rmtree(logs, ignore_errors=True)
+        logs.mkdir(parents=True)
+        (logs / "transcript").write_text("".join(f"{part}\n" for part in [heading, *shell.outputs, *faults]))
+        if faults:
+            (logs / "journal").write_text("".join(f"{write}\n" for write in journal.writes))
+            for log in directory.glob("*.log"):
+                shutil.copy(log, logs)
+        return not faults
+
+
+def play(case: Case, workload: Workload, journal: Journal, shell: Shell) -> tuple[str, list[str]]:
+    """Returns a summary and the faults."""
+    evidence = Evidence(case, journal, shell.directory)
+    workload.install()
+    evidence.last_night()
+    workload.work_before()
+    evidence.before_accident()
+
+    first = journal.sync() + 1
+    workload.have_accident()
+    accident = Span(first, journal.sync())
+
+    evidence.after_accident()
+    workload.work_after()
+    evidence.before_search(accident)
+
+    user = User(case, workload, evidence, shell, accident)
+    user.recover()
+
+    model = Model(user)
+    faults = list(model.faults())
+    workload.resume()
+    faults += model.faults_after_resuming()
+    return f"revisions {accident} harmed {len(model.harmed)} keys, the undo wrote {len(model.written)}", faults

@@ -1,0 +1,27 @@
+"""The steps of an application's day, in their order."""
+
+from typing import Protocol
+
+
+class Workload(Protocol):
+    # The flags by which the user selects the keys.
+    selection: list[str]
+    # Whether an intended deletion directly precedes the accident. Only the user can tell those apart.
+    needs_narrowing: bool
+
+    def install(self) -> None: ...
+
+    def work_before(self) -> None: ...
+
+    def have_accident(self) -> None: ...
+
+    def work_after(self) -> None: ...
+
+    def before_confirmation(self) -> None:
+        """Runs between the first preview and the first write of the undo."""
+
+    def resume(self) -> None:
+        """Returns when the application has reacted to the undo."""
+
+    def owns(self, key: str) -> bool:
+        """Returns false for keys that a server writes for its own purposes, even during an undo."""
