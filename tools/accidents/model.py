@@ -6,7 +6,7 @@ from dataclasses import replace
 
 from .case import Accident, Route
 from .journal import Span, Write
-from .user import User
+from .user import RANGE, User, span_of
 from .values import Value
 
 CHURN = re.compile(r"/(events|leases)/|-session$")
@@ -71,7 +71,8 @@ class Model:
         if live and live.is_terminating:
             return "deletion not cancelled"
 
-        is_blocked = live or (original.owner and not self.exists(original.owner, self.after_undo))
+        is_orphan = original.owner and all(value.uid != original.owner for value in self.after_undo.values())
+        is_blocked = live or is_orphan or self.was_deleted_again(key)
         if self.harmed[key] not in self.gap:
             return self.judge_naming(key) if is_blocked else "recoverable, but not restored"
         if not is_blocked and key in self.journal.state(self.gap.first - 1):
@@ -102,6 +103,8 @@ class Model:
             return "restored with the marks of its deletion"
         if CHURN.search(key):
             return "ordinary churn returned"
+        if self.was_deleted_again(key):
+            return "deleted on purpose after the accident, but returned"
         if key in self.harmed and value in self.values_during(key, self.accident):
             return None
         return self.judge_inexact(key, value)
@@ -121,8 +124,9 @@ class Model:
                 yield f"command failed: {output.command}"
 
         claimed = sum(int(count) for count in re.findall(r"^Restored (\d+) key", self.text, re.MULTILINE))
-        if claimed != len(self.written):
-            yield f"wrong count: {claimed} keys reported, {len(self.written)} written"
+        written = len(self.written) + len(self.restored_for_server())
+        if claimed != written:
+            yield f"wrong count: {claimed} keys reported, {written} written"
 
         has_encrypted = any(write.value and write.value.is_encrypted for write in self.written)
         if has_encrypted and not re.search(r"encrypted.*checked|checked.*encrypted", self.text, re.IGNORECASE):
@@ -138,9 +142,25 @@ class Model:
             if path.is_file() and (path.stat().st_mode & 0o077 or str(path) not in self.text):
                 yield f"file left readable or unmentioned: {path}"
 
+    def restored_for_server(self) -> set[str]:
+        """Returns the server's own keys that came back with their old values, such as the APIService of a CRD."""
+        lost = {key for key in self.before_accident.keys() - self.before_undo if not self.user.workload.owns(key)}
+        undo = Span(self.start + 1, self.journal.revision)
+        return {key for key in lost if self.before_accident[key] in self.values_during(key, undo)}
+
+    def was_deleted_again(self, key: str) -> bool:
+        """Returns whether the sources show that the key was re-created after the accident, and then given up."""
+        if key in self.after_accident or self.user.case.accident == Accident.NAMESPACE_TWICE:
+            return False
+        later = self.journal.history(key, Span(self.accident.last + 1, self.start))
+        return any(not write.value and write.revision not in self.gap for write in later)
+
     def admits_gap(self, revision: int) -> bool:
-        searched = [Span(*map(int, ends)) for ends in re.findall(r"Searched revisions (\d+) to (\d+)", self.text)]
-        return "INCOMPLETE" in self.text or (bool(searched) and all(revision not in span for span in searched))
+        """Returns whether the output puts the revision into a gap, or before the start of the coverage."""
+        starts = [int(first) for first in re.findall(r"Searched revisions (\d+)", self.text)]
+        starts += [int(last) + 1 for last in re.findall(r"no changes after revision (\d+)", self.text)]
+        gaps = map(span_of, re.finditer(rf"INCOMPLETE: revisions? {RANGE}", self.text))
+        return revision < min(starts, default=0) or any(revision in gap for gap in gaps)
 
     def was_replaced(self, key: str, value: Value) -> bool:
         """Returns whether the object's controller created another one after its deletion."""
@@ -152,10 +172,6 @@ class Model:
 
     def values_during(self, key: str, span: Span) -> list[Value | None]:
         return [self.journal.state(span.first - 1).get(key), *(each.value for each in self.journal.history(key, span))]
-
-    @staticmethod
-    def exists(uid: str, state: dict[str, Value]) -> bool:
-        return any(value.uid == uid for value in state.values())
 
 
 def is_deletion(write: Write) -> bool:

@@ -65,6 +65,9 @@ class Plain:
         self.expire_session()
         self.work()
         self.maybe_rewrite_victim()
+        if self.accident != Accident.WRONG_APPLY and len(self.victims) > 1 and self.random.random() < 0.2:
+            self.write(self.victims[-1])
+            self.member.delete(self.victims.pop())
 
     def before_confirmation(self) -> None:
         self.maybe_rewrite_victim()

@@ -11,7 +11,7 @@ from .workload import Workload
 
 RANGE = r"(?P<first>\d+)(?:-(?P<last>\d+))?"
 COMMAND = re.compile(rf"^ +(?P<command>etcdctl .*undo .*--revisions {RANGE}.*)$", re.MULTILINE)
-INCIDENT = re.compile(rf"^Incident (?P<number>\d+): revisions? {RANGE}", re.MULTILINE)
+INCIDENT = re.compile(rf"^Incident (?P<number>\d+): revisions? {RANGE}.*", re.MULTILINE)
 ROW = re.compile(rf"^\S.*?  +{RANGE}  +\S", re.MULTILINE)
 
 
@@ -70,7 +70,10 @@ class User:
         return archive
 
     def recognise(self, pattern: re.Pattern[str], text: str) -> list[re.Match[str]]:
-        return [match for match in pattern.finditer(text) if span_of(match).overlaps(self.accident)]
+        # A terminating object is recognised even if no source shows when its deletion began.
+        under_way = [span_of(match) for match in INCIDENT.finditer(text) if "still terminating" in match[0]]
+        wanted = [self.accident, *under_way]
+        return [match for match in pattern.finditer(text) if any(map(span_of(match).overlaps, wanted))]
 
     def listed_range(self, history: str) -> Span | None:
         rows = [span_of(row) for row in self.recognise(ROW, self.shell.run(history).text)]
