@@ -18,6 +18,8 @@ pub struct SyncDelay(Arc<Mutex<Setting>>);
 #[derive(Clone, Copy)]
 struct Setting {
     delay: Duration,
+    /// The delay applies to the files whose paths end with this.
+    suffix: &'static str,
     stalled_until: Instant,
 }
 
@@ -31,7 +33,11 @@ impl SyncDelay {
         let joined = std::thread::scope(|scope| scope.spawn(filtered).join());
         let (started, listener) =
             joined.map_err(|_| anyhow!("the thread that starts the server panicked"))??;
-        let setting = Arc::new(Mutex::new(Setting { delay: Duration::ZERO, stalled_until: Instant::now() }));
+        let setting = Arc::new(Mutex::new(Setting {
+            delay: Duration::ZERO,
+            suffix: "",
+            stalled_until: Instant::now(),
+        }));
         let shared = setting.clone();
         std::thread::spawn(move || supervise(&listener, &shared));
         Ok((started, Self(setting)))
@@ -39,7 +45,15 @@ impl SyncDelay {
 
     /// Makes every later sync take `delay` longer.
     pub fn slow_down(&self, delay: Duration) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).delay = delay;
+        self.slow_down_only("", delay);
+    }
+
+    /// Makes later syncs take `delay` longer if the file's path ends with `suffix`, and ends the delay of all others.
+    #[doc(hidden)]
+    pub fn slow_down_only(&self, suffix: &'static str, delay: Duration) {
+        let mut setting = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        setting.suffix = suffix;
+        setting.delay = delay;
     }
 
     /// Holds back all syncs that start within `length` from now until that time has passed.
@@ -98,12 +112,20 @@ fn supervise(listener: &OwnedFd, setting: &Mutex<Setting>) {
             let mut call: libc::seccomp_notif = unsafe { std::mem::zeroed() };
             // SAFETY: `call` has the type that this request writes.
             if unsafe { libc::ioctl(fd, libc::SECCOMP_IOCTL_NOTIF_RECV, &raw mut call) } == 0 {
-                let Setting { delay, stalled_until } =
+                let Setting { delay, suffix, stalled_until } =
                     *setting.lock().unwrap_or_else(PoisonError::into_inner);
+                let delay = if has_suffix(&call, suffix) { delay } else { Duration::ZERO };
                 suspended.push((stalled_until.max(Instant::now() + delay), call.id));
             }
         } else if polled.revents != 0 {
             return;
         }
     }
+}
+
+/// Returns whether the path of the file that `call` syncs ends with `suffix`.
+fn has_suffix(call: &libc::seccomp_notif, suffix: &str) -> bool {
+    suffix.is_empty()
+        || std::fs::read_link(format!("/proc/{}/fd/{}", call.pid, call.data.args[0]))
+            .is_ok_and(|path| path.to_string_lossy().ends_with(suffix))
 }

@@ -18,7 +18,6 @@ mod divergence;
 pub(crate) mod health;
 mod prefix_quotas;
 pub(crate) mod quota_file;
-pub(crate) mod revocation_pace;
 pub mod space;
 pub(crate) mod version_hold;
 pub mod versions;
@@ -41,7 +40,7 @@ use crate::joining::{restored, v2_entries};
 use crate::log::{self, Field};
 use crate::node::lanes::Answer;
 use crate::node::peers::REMOVED;
-use crate::node::{Error, Node};
+use crate::node::{Error, Node, etcd_pace};
 use crate::start::Options;
 use compactor::{Compactor, Retention};
 use versions::{VERSION_INTERVAL, follow_cluster_version, log_cluster_version, settle_cluster_version};
@@ -121,7 +120,9 @@ pub(crate) fn start(
     let own = node.clone();
     workers.spawn_on(0, move || prefix_quotas::run(own));
     let own = node.clone();
-    workers.spawn_on(0, move || revocation_pace::run(own));
+    workers.spawn_on(0, move || etcd_pace::revocations::run(own));
+    let own = node.clone();
+    workers.spawn_on(0, move || etcd_pace::writes::run(own));
     let (own, settings) = (node.clone(), options.clone());
     workers.spawn_on(0, move || health::watch(own, settings));
     let (own, shares) = (node.clone(), options.memory);
@@ -462,7 +463,7 @@ async fn revoke_all(node: &Rc<Node>, term: u64, expired: Vec<LeaseId>, slots: &A
             revoke(&leader, term, id).await;
             drop(slot);
         });
-        revocation_pace::after_expiry(node).await;
+        etcd_pace::revocations::after_expiry(node).await;
     }
 }
 

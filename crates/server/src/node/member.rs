@@ -76,7 +76,7 @@ impl Member for Node {
 
         Either::Right(Box::pin(async move {
             let reply = applied.await?;
-            self.progress().revocation_pace.wait(self.parts().api.request_timeout).await;
+            self.parts().revocation_pace.wait(self.parts().api.request_timeout).await;
             Ok(reply)
         }))
     }

@@ -2,6 +2,7 @@
 
 mod confirmation;
 mod damaged_keys;
+pub(crate) mod etcd_pace;
 pub(crate) mod health;
 pub mod lanes;
 mod leases;
@@ -41,6 +42,8 @@ use crate::metrics::Metrics;
 use crate::observe::slow;
 use crate::start::bootstrap::Parts;
 use crate::start::{Options, recovery_password};
+use etcd_pace::revocations::RevocationPace;
+use etcd_pace::writes::WritePace;
 use lanes::{Answer, Lanes, Timeouts, Unanswered};
 use peers::Peers;
 use progress::Progress;
@@ -113,6 +116,8 @@ pub(crate) struct Inner {
     /// Held while the leader selects and proposes lease checkpoints. A renewal that clears a checkpoint waits for this
     /// lock, so that its Raft entry follows the checkpoint's entry.
     pub checkpoint_order: tokio::sync::Mutex<()>,
+    revocation_pace: RevocationPace,
+    write_pace: WritePace,
     /// Handles backup requests, if continuous backup is configured.
     pub backups: Option<Backups>,
 }
@@ -296,6 +301,8 @@ impl Node {
             // of the database yet.
             space_report: Mutex::new(space::Report { settings, lowest_bytes: u64::MAX }),
             checkpoint_order: tokio::sync::Mutex::new(()),
+            revocation_pace: RevocationPace::default(),
+            write_pace: WritePace::default(),
             backups,
         };
         Self { inner: Arc::new(inner) }
@@ -328,9 +335,23 @@ impl Node {
         let pending = Pending::new(self, kind, Proposer::Client);
         let timeout = self.inner.api.request_timeout;
         let timeouts = Timeouts { started: pending.started, timeout, wanted_until };
+        let bytes = payload.len();
         lanes::propose_then(id, payload, timeouts, move |outcome| {
+            let node = &pending.node;
+            let delay = match &outcome {
+                Some(Ok((Answer { result: Ok(reply), .. }, _))) => {
+                    node.inner.write_pace.delay(node.progress().term(), reply, bytes, wanted_until)
+                }
+                _ => None,
+            };
+
             let (result, stages) = outcome.map(|outcome| pending.end(outcome)).unzip();
-            then(result, stages.flatten().unwrap_or_default());
+            let stages = stages.flatten().unwrap_or_default();
+            let Some(delay) = delay else { return then(result, stages) };
+            tokio::task::spawn_local(async move {
+                delay.await;
+                then(result, stages);
+            });
         });
     }
 

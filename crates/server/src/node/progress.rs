@@ -13,7 +13,6 @@ use types::MemberId;
 
 use super::confirmation::LatestConfirmation;
 use super::health::Health;
-use crate::background::revocation_pace::RevocationPace;
 use crate::background::version_hold::VersionHold;
 
 /// The member's [`RaftStatus`], plus the commit index and the history of leadership.
@@ -31,7 +30,6 @@ pub struct Progress {
     pub(crate) write_pending_since: Mutex<Option<Instant>>,
     /// For how long this leader could not renew leases. The Raft thread adds to it, and lease expiry takes it.
     pub(crate) lease_pause: Mutex<Duration>,
-    pub(crate) revocation_pace: RevocationPace,
     /// Whether this member, as the leader, keeps the cluster version from skipping a minor version.
     pub(crate) version_hold: VersionHold,
     /// [`member::Member::successors`] as of the last tick or change of leadership. Written by the Raft thread.
@@ -111,7 +109,8 @@ impl Progress {
                 self.leader_changes.fetch_add(1, Relaxed);
             }
         }
-        self.term.store(leadership.term, Relaxed);
+        // A thread that sees this term does not see the leader of an earlier one.
+        self.term.store(leadership.term, Release);
         self.is_leader.store(leadership.is_leader, Release);
     }
 
@@ -168,7 +167,7 @@ impl Progress {
 
     /// Returns the current Raft term.
     pub fn term(&self) -> u64 {
-        self.term.load(Relaxed)
+        self.term.load(Acquire)
     }
 
     /// Returns whether this member is the leader.

@@ -79,3 +79,29 @@ fn revocations_do_not_outrun_an_etcd_member_that_the_cluster_needs() -> anyhow::
     anyhow::ensure!(lag > 40, "expiry has waited for etcd, which is only {lag} entries behind");
     Ok(())
 }
+
+#[test]
+fn batch_writers_do_not_outrun_an_etcd_leader() -> anyhow::Result<()> {
+    let flags = ["--election-timeout=3000", "--backend-batch-limit=500"];
+    let mut cluster = Cluster::start(&[&subject_as("3.7"), &upstream("3.7")], &flags)?;
+    let disk = control_disk(&mut cluster.members[1])?;
+    eventually("etcd leads", || Ok(cluster.request_transfer(1).is_ok() && cluster.leader()? == 1))?;
+
+    let [retcd, etcd] = &cluster.members[..] else { unreachable!() };
+    disk.slow_down_only("/db", Duration::from_millis(50));
+
+    let put = |number| pb::PutRequest { key: format!("key{number}").into(), ..Default::default() };
+    let operation =
+        |number| pb::RequestOp { request: Some(pb::request_op::Request::RequestPut(put(number))) };
+    let batch = pb::TxnRequest { success: (0..100).map(operation).collect(), ..Default::default() };
+    let write = || ask::<pb::TxnResponse>(retcd, "/etcdserverpb.KV/Txn", &batch).map(drop);
+    std::thread::scope(|scope| {
+        let clients = [(); 4].map(|()| scope.spawn(|| (0..80).try_for_each(|_| write())));
+        clients.into_iter().try_for_each(|client| client.join().expect("the thread does not panic"))
+    })?;
+
+    // A hundred of these transactions may be answered before any response waits.
+    let lag = status(retcd)?.raft_applied_index.saturating_sub(status(etcd)?.raft_applied_index);
+    anyhow::ensure!(lag <= 130, "etcd is {lag} entries behind");
+    Ok(())
+}

@@ -1,8 +1,6 @@
 //! Keeps this member's clients from revoking leases faster than the cluster's etcd members apply that.
 //!
-//! etcd fsyncs its database for each revocation, and limits its unapplied entries only by making its own clients wait.
-//! retcd answers without that fsync. Its clients could put etcd members minutes behind, and an etcd leader that lags by a
-//! second fails all forwarded renewals.
+//! etcd fsyncs its database for each revocation. retcd does not, so its clients could put etcd members minutes behind.
 //!
 //! Only a few answered revocations may therefore be unapplied on the leader, if that runs etcd, or else on the fastest etcd
 //! voter. Further responses wait, but never fail. As in etcd, followers that the quorum does not need delay no client of
@@ -15,12 +13,13 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
-use futures_util::future::{join_all, select_ok};
+use futures_util::future::join_all;
 use membership::Member;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
 use types::MemberId;
 
+use super::{read_on_any, runs_retcd};
 use crate::node::Node;
 
 /// How many answered revocations etcd may have left to apply.
@@ -29,7 +28,6 @@ const WINDOW: u64 = 4;
 const FSYNCS_PER_REVOCATION: u32 = 2;
 /// For how long the list of voters is used.
 const LIST_VALID_FOR: Duration = Duration::from_secs(2);
-const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Debug, Default)]
 pub(crate) struct RevocationPace {
@@ -54,8 +52,8 @@ impl RevocationPace {
 }
 
 /// Pauses after the revocation of an expired lease has been proposed.
-pub(super) async fn after_expiry(node: &Node) {
-    let pace = &node.progress().revocation_pace;
+pub(crate) async fn after_expiry(node: &Node) {
+    let pace = &node.parts().revocation_pace;
     pace.wanted.notify_one();
 
     let needs_etcd = pace.confirmed.borrow().is_some();
@@ -67,8 +65,8 @@ pub(super) async fn after_expiry(node: &Node) {
 }
 
 /// Finds out what etcd has applied. It does nothing while no lease is revoked through this member.
-pub(super) async fn run(node: Node) {
-    let pace = &node.progress().revocation_pace;
+pub(crate) async fn run(node: Node) {
+    let pace = &node.parts().revocation_pace;
     let mut voters = Voters::default();
     let mut valid_until = Instant::now();
 
@@ -124,45 +122,6 @@ impl Voters {
             None if types::quorum::is_reached(self.retcd, self.total) => &[],
             None => &self.etcd,
         }
-    }
-}
-
-/// Returns `None` if the member does not answer.
-async fn runs_retcd(node: &Node, member: &Member) -> Option<bool> {
-    if member.id == node.id() {
-        return Some(true);
-    }
-
-    let parts = node.parts();
-    parts.transport.active_since(member.id)?;
-    let client = parts.client.quiet();
-    for url in &member.peer_urls {
-        if let Ok(settings) =
-            client.space_settings(url, parts.api.cluster_id, parts.api.election_timeout).await
-        {
-            return Some(settings.is_some());
-        }
-    }
-    None
-}
-
-/// Waits until one of `members` has finished a linearizable read, all have failed, or the leader changes.
-async fn read_on_any(node: &Node, members: &[Member]) {
-    let client = node.parts().client.quiet();
-    let limit = node.parts().api.request_timeout;
-    // This is the only request on etcd's peer port that makes such a read.
-    let reads =
-        members.iter().map(|member| Box::pin(client.downgrade_enabled(member.id, &member.peer_urls, limit)));
-
-    let leader = node.progress().leader();
-    let replaced = async {
-        while node.progress().leader() == leader {
-            sleep(LEADER_POLL_INTERVAL).await;
-        }
-    };
-    tokio::select! {
-        _ = select_ok(reads) => {}
-        () = replaced => {}
     }
 }
 
