@@ -69,14 +69,14 @@ fn revocations_do_not_outrun_an_etcd_member_that_the_cluster_needs() -> anyhow::
         anyhow::ensure!(lag <= 16, "etcd is {lag} entries behind");
     }
 
-    // The leader's own disk sets the pace of expiry.
-    own_disk.slow_down(Duration::from_millis(80));
+    // The disk of the leader's database sets the pace of expiry, and that of its WAL does not.
+    own_disk.slow_down_only("/db", Duration::from_millis(80));
     let lag = lag_after_expiry(retcd, etcd, 80)?;
     anyhow::ensure!(lag <= 40, "expiry has put etcd {lag} entries behind");
 
-    own_disk.slow_down(Duration::ZERO);
+    own_disk.slow_down_only(".wal", Duration::from_millis(80));
     let lag = lag_after_expiry(retcd, etcd, 300)?;
-    anyhow::ensure!(lag > 40, "expiry has waited for etcd, which is only {lag} entries behind");
+    anyhow::ensure!(lag > 40, "expiry has waited, and etcd is only {lag} entries behind");
     Ok(())
 }
 
