@@ -1,20 +1,22 @@
 //! The parts of the workload that run on a schedule, so that their outages are those of the cluster and not of a client.
 
-use std::sync::PoisonError;
 use std::sync::atomic::Ordering::Release;
 use std::time::{Duration, Instant};
 
-use bench::wire::Channel;
+use bench::wire::{Channel, Status};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
+use proto::etcdserverpb::{StatusRequest, StatusResponse};
 
-use super::{PREFIX, Plan, Shared, connect, perform, renew, within};
+use super::{PREFIX, Plan, RETRY_PAUSE, Shared, connect, method, perform, renew, within};
 use crate::linearizability::{Call, Op};
 
 /// The number of writers that share the rate.
 const WRITERS: u32 = 10;
 /// This exceeds the servers' own timeout.
-const TIMEOUT: Duration = Duration::from_secs(10);
+const PUT_TIMEOUT: Duration = Duration::from_secs(10);
+/// This is short, because the keeper may have to try several members without a leader before the lease expires.
+const RENEW_TIMEOUT: Duration = Duration::from_secs(2);
 const RENEW_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) fn writers(plan: &Plan) -> usize {
@@ -64,7 +66,7 @@ async fn put(shared: &Shared, client: usize, number: u64, member: String, channe
     };
 
     let called = shared.now();
-    let answer = within(TIMEOUT, perform(&channel, &member, &op)).await;
+    let answer = within(PUT_TIMEOUT, perform(&channel, &member, &op)).await;
     if answer.is_ok() {
         shared.note_write(&member);
     }
@@ -73,31 +75,43 @@ async fn put(shared: &Shared, client: usize, number: u64, member: String, channe
     Call { client, member, op, called, returned: shared.now(), answer }
 }
 
-/// Renews [`Plan::kept_lease`] through every member, until the watchers stop. Returns whether it has expired.
+/// Renews [`Plan::kept_lease`] until the watchers stop. Returns whether it has expired.
 ///
-/// No renewal waits for another one, because an etcd leader that lags fails those that are forwarded to it.
+/// Like a real client, it stays with one member until a renewal fails. It also leaves a member that leads, so that
+/// renewals are forwarded.
 pub(super) async fn keeper(shared: &Shared) -> bool {
     let Some(lease) = shared.plan.kept_lease else { return false };
-    let renew_on = |member: String| async move { within(TIMEOUT, renew(&member, lease)).await };
-    let mut schedule = tokio::time::interval(RENEW_INTERVAL);
-    let mut pending = FuturesUnordered::new();
+    let mut member_index = 0;
     let mut acknowledged = Instant::now();
 
     while shared.last.borrow().is_none() {
-        tokio::select! {
-            _ = schedule.tick() => {
-                let members = shared.members.lock().unwrap_or_else(PoisonError::into_inner).clone();
-                pending.extend(members.into_iter().map(&renew_on));
+        let member = shared.member(member_index);
+        match within(RENEW_TIMEOUT, renew(&member, lease)).await {
+            Ok(1..) => {
+                acknowledged = Instant::now();
+                let (is_leader, ()) =
+                    tokio::join!(within(RENEW_INTERVAL, leads(&member)), tokio::time::sleep(RENEW_INTERVAL));
+                member_index += usize::from(matches!(is_leader, Ok(true)));
             }
-            Some(answer) = pending.next() => match answer {
-                Ok(1..) => acknowledged = Instant::now(),
-                Ok(_) => {
-                    eprintln!("the lease expired {:?} after its last renewal", acknowledged.elapsed());
-                    return true;
+            Ok(_) => {
+                eprintln!("the lease expired {:?} after its last renewal", acknowledged.elapsed());
+                return true;
+            }
+            Err(status) => {
+                member_index += 1;
+                if acknowledged.elapsed() > 2 * RENEW_TIMEOUT {
+                    eprintln!("a renewal through {member} failed: {status}");
                 }
-                Err(_) => {}
+                tokio::time::sleep(RETRY_PAUSE).await;
             }
         }
     }
     false
+}
+
+async fn leads(member: &str) -> Result<bool, Status> {
+    let channel = Channel::connect(member).await?;
+    let status: StatusResponse =
+        channel.call(&method(member, "Maintenance/Status"), &StatusRequest {}).await?;
+    Ok(status.header.is_some_and(|header| header.member_id == status.leader))
 }
