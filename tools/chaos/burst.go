@@ -24,6 +24,11 @@ const (
 	// also compacted the entries that come next.
 	smallWrites = 512 + catchUpEntries + 2*snapshotCount
 
+	batchWriters = 8
+	putsPerBatch = 100
+	// This bounds the size of the databases.
+	maxBatchesPerWriter = 1500
+
 	// Keys from here on are not watched.
 	largePrefix = "~"
 )
@@ -85,6 +90,35 @@ func writeLargeBurst(via []*member) bool {
 		pick(via...).client.Compact(within(10*time.Second), completeUntil(), clientv3.WithCompactPhysical())
 	}
 	return true
+}
+
+// writeBatches sends transactions of small puts as fast as they are answered.
+func writeBatches(via *member, length time.Duration) {
+	end := now() + length
+	var active sync.WaitGroup
+	for writer := range batchWriters {
+		active.Go(func() {
+			for sent := 0; sent < maxBatchesPerWriter && now() < end; sent++ {
+				puts := []clientv3.Op{clientv3.OpPut("probe", unique())}
+				for n := range putsPerBatch {
+					puts = append(puts, clientv3.OpPut(fmt.Sprint(largePrefix, writer, "/", n), ""))
+				}
+				if _, err := via.client.Txn(within(requestTimeout)).Then(puts...).Commit(); err == nil {
+					count("batches")
+				}
+			}
+		})
+	}
+	active.Wait()
+}
+
+// compactEverywhere returns when all members have deleted the history that the watchers have seen.
+func compactEverywhere() {
+	revision := completeUntil()
+	for _, m := range members() {
+		// A member that already has this compaction also answers only when it is finished.
+		m.client.Compact(within(2*livenessTimeout), revision, clientv3.WithCompactPhysical())
+	}
 }
 
 // shrinkDatabases defragments the databases whose free pages would hide growth.

@@ -17,6 +17,7 @@ var episodes = map[string]func(r *rand.Rand, n int){
 	"stall":   stallEpisode,
 	"slow":    slowEpisode,
 	"single":  singleEpisode,
+	"batch":   batchEpisode,
 }
 
 func mayContinue() bool { return *keepGoing || !failed() }
@@ -176,6 +177,24 @@ func slowEpisode(r *rand.Rand, n int) {
 	}
 	meters.check(0)
 	settle()
+}
+
+// batchEpisode saturates a retcd member with transactions while the other members' databases are a little slow. In a
+// mixed cluster, etcd leads. No renewed lease may expire.
+func batchEpisode(r *rand.Rand, n int) {
+	suitable := filter(placements(), func(p placement) bool { return p.leader == etcd || !isMixed() })
+	current := inTurn("batch placements", n, suitable).arrange(r)
+	via := draw(r, without(retcd.members(), current)...)
+
+	var active []fault
+	for _, m := range without(members(), via) {
+		active = append(active, fault{name: "busy-disk", victim: m})
+	}
+	injectAll(active, func() { writeBatches(via, keptTTL+2*renewalInterval) })
+	settle()
+
+	compactEverywhere()
+	shrinkDatabases()
 }
 
 // singleEpisode injects one kind of fault into a minority. The others must stay available, and no member may get a

@@ -69,6 +69,9 @@ var faults = map[string]func(fault){
 
 // These faults are injected only while the other members are a healthy quorum.
 var minorityFaults = map[string]func(fault){
+	// Unlike "slow", this excuses no lost lease.
+	"busy-disk": func(f fault) { f.victim.disk.slow(databaseFile, 30*time.Millisecond, f.hold) },
+
 	"down": func(f fault) { f.victim.kill(f.hold) },
 	"stop": func(f fault) {
 		f.victim.stop(livenessTimeout, func() {

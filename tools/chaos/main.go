@@ -24,7 +24,7 @@ var (
 	size         = flag.Int("members", 3, "number of members")
 	seed         = flag.Int64("seed", 0, "selects the placements, faults and settings; 0 draws a seed")
 	duration     = flag.Duration("time", 2*time.Minute, "how long episodes are started")
-	episodeNames = flag.String("episodes", "overlap,stall,slow,single", "kinds of episodes, which take turns")
+	episodeNames = flag.String("episodes", "overlap,stall,slow,single,batch", "kinds of episodes, which take turns")
 	faultNames   = flag.String("faults", "stall,stall,slow,stall-cut,cut,cut-all,kill,term,pause,isolate,link,throttle,reset,move,defrag,replace,damage", "faults that overlap episodes draw from")
 	maxOutage    = flag.Duration("max-outage", 30*time.Second, "how long a healthy quorum may refuse writes; 0 skips that check")
 	keepGoing    = flag.Bool("keep-going", false, "start further episodes after a violation")
