@@ -45,3 +45,15 @@ impl Bug {
         Self::DatabaseAheadOfWal,
     ];
 }
+
+/// Further bugs. They have a type of their own, because [`Bug`] is released and cannot grow.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum RuleBug {
+    /// A commit index that no entry follows gets no fsync, even on a fast disk.
+    CommitIndexWithoutFsync,
+}
+
+impl RuleBug {
+    pub const ALL: &[Self] = &[Self::CommitIndexWithoutFsync];
+}

@@ -61,6 +61,8 @@ mod wal_latency;
 use types::{Entry, HardState, MemberId};
 
 pub use bugs::Bug;
+#[doc(hidden)]
+pub use bugs::RuleBug;
 pub use consensus::{Config, LogState, ReadState};
 pub use leader_placement::{Transfer, TransferReason};
 pub use log_window::LogWindow;

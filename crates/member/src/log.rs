@@ -25,7 +25,7 @@ use wal::{Wal, WalSnapshot};
 
 #[doc(hidden)]
 pub use crate::released_names::Log;
-use crate::{Bug, Persist};
+use crate::{Bug, Persist, RuleBug};
 
 /// A round (a group of WAL writes that share one fsync) accepts no further writes once it has this many entries. This
 /// bounds its memory use.
@@ -37,6 +37,8 @@ const MAX_BYTES_PER_ROUND: usize = 16 << 20;
 /// How long a new commit index may wait for other records to share their fsync. `--force-new-cluster` discards the
 /// entries after the stored commit index, so this bounds the acknowledged writes that it can lose. etcd's bound is 100 ms.
 const COMMIT_SYNC_DELAY: Duration = Duration::from_millis(50);
+/// If the last fsync took longer than this, a commit index gets no fsync of its own, which would delay the next write.
+const MAX_EXTRA_SYNC: Duration = Duration::from_millis(100);
 
 /// One step of a round, which is a group of WAL writes that share one fsync. Each step must finish before the next one
 /// starts.
@@ -56,6 +58,16 @@ pub enum Step {
     Install(Snapshot),
     /// Report this write number to the Raft state machine with [`crate::Input::Persisted`].
     Report(u64),
+}
+
+/// How to write a commit index that no entry follows.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CommitWrite {
+    /// With [`Wal::sync`].
+    Sync,
+    /// With [`Wal::flush`].
+    Flush,
 }
 
 /// A [`Step`] that is planned, and does not have its data yet.
@@ -78,17 +90,31 @@ pub struct WalPlanner {
     newest_snapshot: u64,
     /// The time at which the buffered commit index must be written, if there is one.
     sync_deadline: Option<Duration>,
+    /// The duration of the last round that had an fsync.
+    last_sync: Duration,
     planted: Injected<Bug>,
+    planted_rule: Injected<RuleBug>,
 }
 
 impl WalPlanner {
     /// Creates a planner for a WAL whose newest snapshot has index `newest_snapshot`.
     pub fn new(newest_snapshot: u64) -> Self {
-        Self { newest_snapshot, sync_deadline: None, planted: Injected::NONE }
+        Self {
+            newest_snapshot,
+            sync_deadline: None,
+            last_sync: Duration::ZERO,
+            planted: Injected::NONE,
+            planted_rule: Injected::NONE,
+        }
     }
 
     pub fn plant(&mut self, bug: Bug) {
         self.planted = Injected::new(bug);
+    }
+
+    #[doc(hidden)]
+    pub fn plant_rule(&mut self, bug: RuleBug) {
+        self.planted_rule = Injected::new(bug);
     }
 
     /// Starts a round with a write requested by the Raft state machine.
@@ -129,8 +155,27 @@ impl WalPlanner {
         Round { parts: parts.iter(), snapshot: Some(snapshot), number: 0, persist: None, bytes: 0 }
     }
 
-    /// Returns the time at which the caller must call [`Wal::sync`] unless another round starts first. Call this after
-    /// each round, and after that fsync.
+    /// Records how long the steps of a round took.
+    #[doc(hidden)]
+    pub fn round_ended(&mut self, wal: &Wal, took: Duration) {
+        // A round without an fsync leaves its record in the buffer.
+        if wal.buffered_bytes() == 0 {
+            self.last_sync = took;
+        }
+    }
+
+    /// Returns how to write a buffered commit index whose deadline has passed.
+    #[doc(hidden)]
+    pub fn commit_write(&self) -> CommitWrite {
+        if self.last_sync > MAX_EXTRA_SYNC || self.planted_rule.is(RuleBug::CommitIndexWithoutFsync) {
+            CommitWrite::Flush
+        } else {
+            CommitWrite::Sync
+        }
+    }
+
+    /// Returns the time at which the caller must perform [`WalPlanner::commit_write`] unless another round starts first.
+    /// Call this after each round, and after that write.
     #[doc(hidden)]
     pub fn sync_deadline(&mut self, wal: &Wal, now: Duration) -> Option<Duration> {
         self.sync_deadline = match wal.buffered_bytes() {

@@ -5,6 +5,9 @@
 pub enum Bug {
     /// A bug in the state machines of the `member` crate.
     Member(member::Bug),
+    /// A bug in the rules of the `member` crate for leases, quarantine, requests and the commit index.
+    #[doc(hidden)]
+    Rule(member::RuleBug),
     /// The vote is omitted from the persisted hard state.
     ForgetVote,
     /// After a crash the consistent index is older than the data, so entries are applied twice.
@@ -85,13 +88,15 @@ impl Bug {
     }
 
     pub fn all() -> impl Iterator<Item = Self> {
-        member::Bug::ALL.into_iter().map(Self::Member).chain(Self::DRIVER)
+        let rules = member::RuleBug::ALL.iter().copied().map(Self::Rule);
+        member::Bug::ALL.into_iter().map(Self::Member).chain(rules).chain(Self::DRIVER)
     }
 
     /// Returns the name that `--bug` accepts for this bug.
     pub fn name(self) -> String {
         let words = match self {
             Self::Member(bug) => format!("{bug:?}"),
+            Self::Rule(bug) => format!("{bug:?}"),
             driver => format!("{driver:?}"),
         };
         kebab(&words)

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use backend::Backend;
 use crossbeam_channel::{Receiver as Requests, bounded};
 use member::Persist;
-use member::log::{Round, Step, WalPlanner};
+use member::log::{CommitWrite, Round, Step, WalPlanner};
 use parking_lot::Mutex;
 use types::Snapshot;
 use wal::{Batch, Prepared, Preparer, Wal};
@@ -35,8 +35,6 @@ const LARGE_BATCH_ENTRIES: usize = 8;
 const HUGE_BATCH_BYTES: u64 = 256 << 10;
 /// An fsync that takes longer than this is logged.
 const SLOW_SYNC: Duration = Duration::from_secs(1);
-/// If the last fsync took longer than this, a commit index gets no fsync of its own, which would delay the next write.
-const MAX_EXTRA_SYNC: Duration = Duration::from_millis(100);
 
 /// Work for the wal thread.
 #[derive(Debug)]
@@ -106,11 +104,11 @@ impl LogWriter {
         Ok(())
     }
 
-    /// Writes the buffered commit index, and fsyncs it unless the last fsync was slow.
-    fn sync_buffered(&mut self, last_sync: Duration) -> Result<(), wal::Error> {
+    /// Writes the buffered commit index.
+    fn write_commit_index(&mut self, write: CommitWrite) -> Result<(), wal::Error> {
         let start = Instant::now();
         self.metrics.wal_written(self.wal.buffered_bytes());
-        if last_sync > MAX_EXTRA_SYNC {
+        if write == CommitWrite::Flush {
             return self.wal.flush();
         }
 
@@ -184,8 +182,7 @@ impl LogThread {
 
     fn run_inner(&mut self) -> Result<(), LogError> {
         let mut later = None;
-        let mut last_sync = Duration::ZERO;
-        while let Some(work) = self.next_work(later.take(), last_sync)? {
+        while let Some(work) = self.next_work(later.take())? {
             let mut round = match work {
                 LogWork::Stop => return Ok(self.log.lock().wal.sync()?),
                 LogWork::StartSegment(answer) => {
@@ -206,21 +203,14 @@ impl LogThread {
             for step in round {
                 self.execute(step)?;
             }
-            // A round without an fsync leaves its record in the buffer.
-            if self.log.lock().wal.buffered_bytes() == 0 {
-                last_sync = self.common.clock.now().saturating_sub(start);
-            }
+            self.rules.round_ended(&self.log.lock().wal, self.common.clock.now().saturating_sub(start));
         }
         Ok(())
     }
 
     /// Returns `taken`, which was already taken from the queue, or waits for more work. Fsyncs a buffered commit index
     /// if its deadline passes meanwhile.
-    fn next_work(
-        &mut self,
-        taken: Option<LogWork>,
-        last_sync: Duration,
-    ) -> Result<Option<LogWork>, wal::Error> {
+    fn next_work(&mut self, taken: Option<LogWork>) -> Result<Option<LogWork>, wal::Error> {
         loop {
             let now = self.common.clock.now();
             let deadline = self.rules.sync_deadline(&self.log.lock().wal, now);
@@ -229,7 +219,7 @@ impl LogThread {
             };
 
             match self.work.recv_until(Instant::now() + deadline.saturating_sub(now)) {
-                Err(RecvError::Timeout) => self.log.lock().sync_buffered(last_sync)?,
+                Err(RecvError::Timeout) => self.log.lock().write_commit_index(self.rules.commit_write())?,
                 received => return Ok(received.ok()),
             }
         }

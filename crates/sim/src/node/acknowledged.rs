@@ -3,11 +3,12 @@
 //! - After any crash, it knows that the membership changes that it acknowledged are committed. The operator may have
 //!   stopped a removed member on the strength of that response.
 //! - After its process is killed, `--force-new-cluster` keeps the writes that it acknowledged, except for the most recent.
+//!   If its WAL was never slow, that also holds after a power failure.
 
 use std::cell::Cell;
 use std::sync::Arc;
 
-use env::sim::Survival;
+use env::sim::{SimDisk, Survival};
 use member::machine::{self, Actions};
 use server::bootstrap::{self, Integrity};
 use types::EntryKind;
@@ -80,10 +81,13 @@ impl Node {
             ctx.stats.coverage.count_if(Situation::ForcedRestartAfterLastWrite, is_last && !is_stored);
         }
 
+        let was_slow =
+            self.acknowledged.wal_delayed_until.max(self.paused_until).max(self.wal_stalled_until) > 0;
+        let copy = self.disk.crash(if was_slow { Survival::Everything } else { Survival::Nothing });
         self.crash(ctx, Survival::Everything);
 
         let Some(write) = required else { return };
-        match self.revision_after_forced_restart(ctx) {
+        match self.revision_after_forced_restart(ctx, Arc::new(copy)) {
             Ok(revision) if revision >= write.revision => {}
             Ok(revision) => ctx.fail(format!(
                 "--force-new-cluster lost a write: {} has revision {revision}, but acknowledged {} at {} ms before it was killed",
@@ -106,9 +110,12 @@ impl Node {
     }
 
     /// Starts a copy of the member with `--force-new-cluster`, and applies its committed entries.
-    fn revision_after_forced_restart(&self, ctx: &mut Context) -> Result<i64, StopReason> {
+    fn revision_after_forced_restart(
+        &self,
+        ctx: &mut Context,
+        disk: Arc<SimDisk>,
+    ) -> Result<i64, StopReason> {
         let options = bootstrap::Options { force_new_cluster: true, ..self.options(ctx) };
-        let disk = Arc::new(self.disk.crash(Survival::Everything));
         let clock: Arc<dyn env::Clock> = Arc::new(FixedClock(self.clock(ctx)));
         let peers = Peers {
             ctx,

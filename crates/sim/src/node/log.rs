@@ -5,10 +5,10 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use member::Persist;
-use member::log::{Round, Step};
+use member::log::{CommitWrite, Round, Step};
 use member::machine::Event as Input;
 use types::{Entry, HardState, Snapshot};
-use wal::Batch;
+use wal::{Batch, Wal};
 
 use super::{Action, Node, Running, StopReason};
 use crate::bugs::Bug;
@@ -35,6 +35,7 @@ pub(super) struct Log {
     /// The index of the latest snapshot that is recorded in the WAL.
     recorded: u64,
     round: Option<Round>,
+    round_begun: u64,
     /// The entries of the writes that are batched in `round`.
     gathered: Vec<Logged>,
     /// `Some` while the WAL writer waits for the disk: `Some(true)` for an fsync of the WAL, and `Some(false)` for any
@@ -57,11 +58,15 @@ impl Log {
         if let Some(Bug::Member(bug)) = bug {
             rules.plant(bug);
         }
+        if let Some(Bug::Rule(bug)) = bug {
+            rules.plant_rule(bug);
+        }
         Self {
             queue: VecDeque::new(),
             rules,
             recorded: newest_snapshot,
             round: None,
+            round_begun: 0,
             gathered: Vec::new(),
             waits: None,
             wakes_at: Duration::ZERO,
@@ -81,11 +86,16 @@ impl Log {
         self.own.is_some()
     }
 
-    fn next_step(&mut self) -> Option<Step> {
+    fn next_step(&mut self, wal: &Wal, now: u64) -> Option<Step> {
         loop {
             if let Some(step) = self.round.as_mut().and_then(Iterator::next) {
                 return Some(step);
             }
+            if self.round.take().is_some() {
+                self.rules.round_ended(wal, Duration::from_micros(now - self.round_begun));
+            }
+
+            self.round_begun = now;
             let mut round = match self.queue.pop_front()? {
                 Work::Snapshot(snapshot) => self.rules.save(snapshot),
                 Work::Persist(first, logged) => {
@@ -119,9 +129,8 @@ impl Node {
     /// Runs the WAL writer until it has to wait for the disk or has no more work.
     pub(super) fn log_next(&mut self, running: &mut Running, ctx: &mut Context) -> Result<(), StopReason> {
         while running.log.waits.is_none() {
-            let Some(step) = running.log.next_step() else {
-                self.sync_buffered(running, ctx);
-                break;
+            let Some(step) = running.log.next_step(&running.wal, ctx.now) else {
+                return self.write_commit_index(running, ctx);
             };
             match step {
                 Step::SaveFile(snapshot) => {
@@ -158,17 +167,26 @@ impl Node {
         Ok(())
     }
 
-    /// Lets the idle WAL writer fsync a buffered commit index, now or at its deadline.
-    fn sync_buffered(&mut self, running: &mut Running, ctx: &mut Context) {
+    /// Lets the idle WAL writer write a buffered commit index, now or at its deadline.
+    fn write_commit_index(&mut self, running: &mut Running, ctx: &mut Context) -> Result<(), StopReason> {
         let now = Duration::from_micros(ctx.now);
-        let Some(deadline) = running.log.rules.sync_deadline(&running.wal, now) else { return };
+        while let Some(deadline) = running.log.rules.sync_deadline(&running.wal, now) {
+            if deadline > now {
+                if std::mem::replace(&mut running.log.wakes_at, deadline) != deadline {
+                    self.after(ctx, (deadline - now).as_micros() as u64, Action::SyncDue);
+                }
+                break;
+            }
 
-        if deadline <= now {
-            self.wait_for_log(running, ctx, true);
-        } else if deadline != running.log.wakes_at {
-            running.log.wakes_at = deadline;
-            self.after(ctx, (deadline - now).as_micros() as u64, Action::SyncDue);
+            match running.log.rules.commit_write() {
+                CommitWrite::Flush => running.wal.flush()?,
+                CommitWrite::Sync => {
+                    self.wait_for_log(running, ctx, true);
+                    break;
+                }
+            }
         }
+        Ok(())
     }
 
     fn wait_for_log(&mut self, running: &mut Running, ctx: &mut Context, syncs: bool) {
