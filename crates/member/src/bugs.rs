@@ -52,8 +52,13 @@ impl Bug {
 pub enum RuleBug {
     /// A commit index that no entry follows gets no fsync, even on a fast disk.
     CommitIndexWithoutFsync,
+    /// The requests to a lost leader fail before the entries that it committed are applied.
+    FailRequestsAtElection,
+    /// A proposal that waits for a leader stays queued although its client has given up.
+    IgnoreWithdrawal,
 }
 
 impl RuleBug {
-    pub const ALL: &[Self] = &[Self::CommitIndexWithoutFsync];
+    pub const ALL: &[Self] =
+        &[Self::CommitIndexWithoutFsync, Self::FailRequestsAtElection, Self::IgnoreWithdrawal];
 }

@@ -54,6 +54,8 @@ mod proposals;
 mod raft_status;
 mod released;
 mod released_names;
+#[doc(hidden)]
+pub mod requests;
 mod successors;
 mod transfer_backoff;
 mod wal_latency;

@@ -18,7 +18,7 @@ use crate::followers::Followers;
 use crate::held_messages::HeldMessages;
 use crate::leader_placement::LeaderPlacement;
 use crate::proposals::Proposals;
-use crate::{Bug, Config, Forwarded, Leadership, LogState, LogWindow, Persist, Proposal, catch_up};
+use crate::{Bug, Config, Forwarded, Leadership, LogState, LogWindow, Persist, Proposal, RuleBug, catch_up};
 pub use interface::{Action, Actions, Event, Facts, Settings};
 
 /// The time allowed for forwarding a peer's proposal to the new leader after a leadership transfer. The original
@@ -58,6 +58,7 @@ pub struct Machine {
     written_state: HardState,
     responses: HeartbeatResponses,
     planted: Injected<Bug>,
+    planted_rule: Injected<RuleBug>,
 }
 
 impl Machine {
@@ -103,6 +104,7 @@ impl Machine {
             shared_until: 0,
             actions: Vec::new(),
             planted: Injected::NONE,
+            planted_rule: Injected::NONE,
         };
 
         member.update_membership();
@@ -121,6 +123,11 @@ impl Machine {
             Bug::AckAheadOfWal => self.consensus.plant_early_acknowledgements(),
             _ => {}
         }
+    }
+
+    /// Like [`Machine::plant`].
+    pub fn plant_rule(&mut self, bug: RuleBug) {
+        self.planted_rule = Injected::new(bug);
     }
 
     pub(crate) fn configure(&mut self, settings: Settings) {
@@ -160,6 +167,7 @@ impl Machine {
             Event::Propose(proposals) => self.proposals.push(EntryKind::Normal, proposals),
             Event::ProposeLeading { term, payloads } => self.propose_leading(term, payloads),
             Event::ProposeConfChange(change) => self.proposals.push(EntryKind::ConfChange, [change]),
+            Event::Withdraw(_) if self.planted_rule.is(RuleBug::IgnoreWithdrawal) => {}
             Event::Withdraw(id) => self.proposals.withdraw(id),
             Event::Message(message) => {
                 // A peer must not be able to stop this member, so an invalid message is only dropped.

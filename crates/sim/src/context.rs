@@ -419,6 +419,14 @@ impl Context {
         self.bug == Some(bug)
     }
 
+    /// Returns the bug to plant in the rules of the `member` crate.
+    pub(crate) fn rule_bug(&self) -> consensus::Injected<member::RuleBug> {
+        match self.bug {
+            Some(Bug::Rule(bug)) => consensus::Injected::new(bug),
+            _ => consensus::Injected::NONE,
+        }
+    }
+
     /// Returns whether the run is still in the phase in which faults are injected.
     pub(crate) fn in_fault_phase(&self) -> bool {
         self.now < self.profile.faults_until

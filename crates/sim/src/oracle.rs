@@ -82,6 +82,8 @@ pub(crate) struct Oracle {
     votes: BTreeMap<(u64, u64), u64>,
     log: BTreeMap<(u64, u64), (u64, u64)>,
     requests: BTreeSet<u64>,
+    /// The requests that were withdrawn before their member had a leader.
+    pub(crate) withdrawn: BTreeSet<u64>,
     written: BTreeMap<(Bytes, Bytes), i64>,
     history: BTreeMap<i64, Vec<Change>>,
     keys: BTreeMap<Bytes, Vec<(i64, Option<mvccpb::KeyValue>)>>,
@@ -354,6 +356,12 @@ impl Oracle {
         if !self.requests.insert(id) {
             return Err(format!(
                 "request {id:x} was applied twice, the second time at index {}",
+                entry.index
+            ));
+        }
+        if self.withdrawn.contains(&id) {
+            return Err(format!(
+                "request {id:x} was withdrawn in time, but applied at index {}",
                 entry.index
             ));
         }

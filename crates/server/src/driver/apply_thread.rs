@@ -30,7 +30,6 @@ use crate::backup::Tap;
 use crate::log;
 use crate::metrics::Metrics;
 use crate::node::lanes::{Answer, Answers};
-use crate::node::progress::Progress;
 use crate::observe::slow::AppliedEntry;
 use crate::start::Options;
 use crate::start::bootstrap;
@@ -337,7 +336,7 @@ impl ApplyHooks for ServerHooks {
         });
         // Do this after the flush, so that a request that the previous leader committed gets its real result.
         if let Some(successor) = self.begun_term.take() {
-            settle_lost_leader(&self.common.progress, successor, self.lost_leader_grace);
+            self.common.progress.term_began(successor, self.lost_leader_grace);
         }
         self.backend.add_bytes(entries.iter().map(|entry| entry.data.len()).sum());
         if let Some(tap) = &self.tap {
@@ -483,15 +482,6 @@ impl ServerHooks {
     }
 }
 
-/// Starts the grace period for requests to the lost leader, now that the first entry of `successor` is applied. If
-/// applying lags, `successor` may be lost too. The requests that it committed are then still waiting to be applied, and
-/// must not fail.
-fn settle_lost_leader(progress: &Progress, successor: Leadership, grace: Duration) {
-    if progress.term() == successor.term && progress.leader() == successor.leader {
-        progress.settle_lost_leader(grace);
-    }
-}
-
 /// Logs a change of users or roles.
 fn log_note(note: &auth::Note) {
     let fields: Vec<log::Field<'_>> = note
@@ -611,24 +601,5 @@ mod tests {
         assert!(error.to_string().contains("has been compacted"), "{error}");
         second.stop();
         first.stop();
-    }
-
-    #[test]
-    fn the_late_first_entry_of_a_former_leader_fails_no_request() {
-        let leader = |term, id| Leadership { term, leader: MemberId(id), is_leader: false };
-        for (current, fails_requests) in [(leader(3, 8), true), (leader(3, 0), false), (leader(4, 8), false)]
-        {
-            let progress = Progress::default();
-            for leadership in [leader(2, 7), leader(3, 8), current] {
-                progress.set_leadership(leadership);
-            }
-
-            settle_lost_leader(&progress, leader(3, 8), Duration::ZERO);
-            assert_eq!(
-                progress.lost_before(std::time::Instant::now()).is_some(),
-                fails_requests,
-                "{current:?}"
-            );
-        }
     }
 }

@@ -39,6 +39,7 @@ use futures_util::StreamExt;
 use futures_util::future::join3;
 use futures_util::stream::FuturesUnordered;
 use member::Proposal;
+use member::requests::RequestTimeout;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 use types::{BytesArena, MemberId, RequestId, RequestIdGenerator};
@@ -190,12 +191,8 @@ type Then = Box<dyn FnOnce(Option<Outcome>)>;
 struct Waiter {
     then: Then,
     started: Instant,
-    deadline: Instant,
+    timeout: RequestTimeout,
     wanted_until: Option<Instant>,
-    /// Set when the request timeout expires, to the last index that had been passed to the apply thread at that time.
-    /// The request may be in one of those entries and about to take effect. It is therefore reported as timed out
-    /// only if it is still unanswered after that index has been applied.
-    timeout_after_index: Option<u64>,
     bytes: usize,
 }
 
@@ -423,9 +420,9 @@ impl Drop for ForgetWaiters<'_> {
 impl Lane {
     fn wait(&self, id: RequestId, timeouts: Timeouts, bytes: usize, then: Then) {
         let Timeouts { started, timeout, wanted_until } = timeouts;
-        let deadline = started + timeout;
+        let timeout = RequestTimeout::new(started + timeout);
         self.bytes_in_flight.set(self.bytes_in_flight.get() + bytes);
-        let waiter = Waiter { then, started, deadline, wanted_until, timeout_after_index: None, bytes };
+        let waiter = Waiter { then, started, timeout, wanted_until, bytes };
         self.waiters.borrow_mut().insert(id.0, waiter);
         if self.is_sweep_paused.take() {
             self.first_waiter.notify_one();
@@ -524,9 +521,7 @@ impl Lane {
             tokio::time::sleep(SWEEP_INTERVAL).await;
             let now = Instant::now();
             let handed_out = self.progress.handed_out.load(Acquire);
-            self.fail_all(Unanswered::Timeout, |waiter| {
-                waiter.deadline <= now && answered >= *waiter.timeout_after_index.get_or_insert(handed_out)
-            });
+            self.fail_all(Unanswered::Timeout, |waiter| waiter.timeout.is_over(now, handed_out, answered));
         }
     }
 

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use std::time::{Duration, Instant};
 
+use member::requests::LeaderHistory;
 use member::{Leadership, RaftStatus};
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -48,27 +49,13 @@ pub struct Progress {
     leader_changes: AtomicU64,
     /// Whether this member is a learner. Written by the apply thread.
     pub is_learner: AtomicBool,
-    changes: Mutex<Changes>,
-    /// Announces the end of each grace period that [`Progress::settle_lost_leader`] starts.
+    history: Mutex<LeaderHistory>,
+    /// Announces the end of each grace period that [`Progress::term_began`] starts.
     grace_ends: watch::Sender<Option<Instant>>,
     /// This member does not run the data consistency check before this time, because another member is running it.
     checks_suspended_until: Mutex<Option<Instant>>,
     /// What the member knows about damage to its own data.
     pub(crate) health: Health,
-}
-
-/// The times of leader changes, as this member observed them.
-#[derive(Clone, Copy, Debug, Default)]
-struct Changes {
-    /// The time at which the previous leader was lost.
-    lost: Option<Instant>,
-    /// The shorter grace period that applies if the previous leader was reported down.
-    short_grace: Option<Duration>,
-    /// The time at which the latest leader became known.
-    elected: Option<Instant>,
-    /// The time at which the previous leader was lost, and the end of the grace period that follows. After the grace
-    /// period, requests that were proposed before the leader was lost will never be answered.
-    settled: Option<(Instant, Instant)>,
 }
 
 impl Deref for Progress {
@@ -98,27 +85,20 @@ impl Progress {
     /// Records a change of leadership. Called by the Raft thread.
     pub fn set_leadership(&self, leadership: Leadership) {
         self.status.follow(leadership);
-        let (before, now) = (self.leader.swap(leadership.leader.0, Relaxed), leadership.leader.0);
-        if before != now {
-            let mut changes = self.changes.lock();
-            if before != 0 {
-                (changes.lost, changes.short_grace) = (Some(Instant::now()), None);
-            }
-            if now != 0 {
-                changes.elected = Some(Instant::now());
-                self.leader_changes.fetch_add(1, Relaxed);
-            }
+        self.history.lock().follow(leadership, Instant::now());
+
+        let leader = leadership.leader.0;
+        if self.leader.swap(leader, Relaxed) != leader && leader != 0 {
+            self.leader_changes.fetch_add(1, Relaxed);
         }
         // A thread that sees this term does not see the leader of an earlier one.
         self.term.store(leadership.term, Release);
         self.is_leader.store(leadership.is_leader, Release);
     }
 
-    /// Records that the leader that was just lost is down, and limits the grace period to `grace`. A process that is
-    /// gone forwards nothing, so the period only has to cover a request that began just before the loss and was then
-    /// sent to the new leader.
+    /// Records that the leader that was just lost is down, and limits the grace period to `grace`.
     pub fn lost_leader_is_down(&self, grace: Duration) {
-        self.changes.lock().short_grace = Some(grace);
+        self.history.lock().lost_leader_is_down(grace);
     }
 
     /// Returns a receiver of the time at which each grace period ends.
@@ -126,38 +106,36 @@ impl Progress {
         self.grace_ends.subscribe()
     }
 
-    /// Starts the grace period for requests that were sent to the previous leader. The apply thread calls this when
-    /// it has applied the first entry of a new leader.
-    ///
-    /// At that point, every request that the previous leader committed has been answered. Any other request can only
-    /// succeed if the previous leader is still running and forwards it to the new leader within `grace`.
+    /// Starts the grace period for requests that were sent to the previous leader. The first entry of the current leader
+    /// must be applied.
     pub fn settle_lost_leader(&self, grace: Duration) {
-        let mut changes = self.changes.lock();
-        if let Some(lost) = changes.lost {
-            let end = Instant::now() + changes.short_grace.unwrap_or(grace);
-            changes.settled = Some((lost, end));
-            self.grace_ends.send_replace(Some(end));
-        }
+        let current = self.history.lock().current();
+        self.term_began(current, grace);
+    }
+
+    /// See [`LeaderHistory::term_began`]. Called by the apply thread.
+    pub(crate) fn term_began(&self, successor: Leadership, grace: Duration) {
+        let mut history = self.history.lock();
+        history.term_began(successor, grace, Instant::now());
+        self.grace_ends.send_replace(history.grace_period().map(|grace| grace.end));
     }
 
     /// Returns the time at which the previous leader was lost. The caller can fail any request that was proposed
     /// earlier and is still unanswered. Returns `None` if no leader was lost, or if requests sent to the lost leader
     /// may still be forwarded and answered.
     pub fn lost_before(&self, now: Instant) -> Option<Instant> {
-        let (lost, settled) = self.changes.lock().settled?;
-        (now >= settled).then_some(lost)
+        self.history.lock().lost_before(now)
     }
 
     /// Returns whether a new leader was elected less than `election` after a request began at `start`.
     pub fn leader_failed_after(&self, start: Instant, election: Duration) -> bool {
-        let elected = self.changes.lock().elected;
-        elected.is_some_and(|elected| start < elected && elected - start < election)
+        self.history.lock().elected_within(start, election)
     }
 
     /// Returns whether a leader was lost after `start`. If so, a request that began at `start` may have reached that
     /// leader.
     pub fn lost_leader_after(&self, start: Instant) -> bool {
-        self.changes.lock().lost.is_some_and(|lost| start < lost)
+        self.history.lock().lost_leader_after(start)
     }
 
     /// Returns the leader's ID, or 0 if no leader is known.

@@ -293,8 +293,10 @@ impl ApplyHooks for ApplyContext<'_> {
             return;
         }
 
+        ctx.check(running.requests.check_applied(entry, applied.request));
+
         // A member that has removed itself exits, so it need not remember anything.
-        let is_acknowledged = ok && applied.request.is_some_and(|id| running.serving.is_awaited(id));
+        let is_acknowledged = ok && applied.request.is_some_and(|id| running.requests.contains(id));
         if is_acknowledged && !running.shared.cluster().is_removed(running.id) {
             self.acknowledgements
                 .push((entry.kind, Acknowledgement { at: ctx.now, index: entry.index, revision }));
@@ -339,6 +341,7 @@ impl ApplyHooks for ApplyContext<'_> {
     }
 
     fn term_began(&mut self, leadership: Leadership) {
+        self.running.requests.term_began(self.node, self.ctx, leadership);
         if leadership.is_leader {
             self.node.after(self.ctx, 0, Action::Versions { again: false });
         }

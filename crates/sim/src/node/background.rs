@@ -18,14 +18,12 @@ use server::versions::{self, VERSION_INTERVAL};
 use types::RequestId;
 
 use super::apply::encode;
-use super::serve::Waiting;
+use super::requests::{REQUEST_TIMEOUT, Waiting};
 use super::{Action, Node, Running, StopReason};
 use crate::bugs::Bug;
 use crate::context::Context;
 use crate::profile::{MS, SECOND};
 
-/// The timeout of a member's internal proposals.
-const PROPOSAL_TIMEOUT: u64 = 7 * SECOND;
 /// The interval at which a member checks whether it may publish its attributes.
 const PUBLISH_CHECK_INTERVAL: u64 = 50 * MS;
 /// The interval at which a restored member asks its peers for admission.
@@ -70,7 +68,7 @@ impl Node {
         request: pb::InternalRaftRequest,
     ) -> Result<u64, StopReason> {
         let id = running.serving.next_id();
-        let (payload, deadline) = (encode(id, request), ctx.instant(ctx.now + PROPOSAL_TIMEOUT));
+        let (payload, deadline) = (encode(id, request), ctx.instant(ctx.now + REQUEST_TIMEOUT));
         self.input(running, ctx, Input::Propose(vec![Proposal { id: RequestId(id), payload, deadline }]))?;
         Ok(id)
     }
@@ -118,7 +116,7 @@ impl Node {
             self.after(ctx, PUBLISH_CHECK_INTERVAL, Action::Publish);
             return Ok(());
         }
-        self.after(ctx, PROPOSAL_TIMEOUT, Action::Publish);
+        self.after(ctx, REQUEST_TIMEOUT, Action::Publish);
         let request = membership::publication(running.id, self.attributes());
         self.propose_internal(running, ctx, request).map(drop)
     }
@@ -188,7 +186,7 @@ impl Node {
         let revision = running.store.current_revision();
         if let Some(id) = running.background.compacting.take() {
             // The previous compaction request got no response.
-            running.serving.forget(id);
+            running.requests.remove(id);
             self.note_revision(running);
         }
         let Some(compactor) = &mut running.background.compactor else { return Ok(()) };
@@ -203,7 +201,7 @@ impl Node {
         let compaction = Some(pb::CompactionRequest { revision, physical: false }.into());
         let request = pb::InternalRaftRequest { compaction, ..Default::default() };
         let id = self.propose_internal(running, ctx, request)?;
-        running.serving.await_answer(id, Waiting::Compactor(revision));
+        running.requests.add(ctx, id, Waiting::Compactor(revision));
         running.background.compacting = Some(id);
         Ok(())
     }

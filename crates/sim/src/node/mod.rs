@@ -11,6 +11,7 @@ mod background;
 mod catch_up;
 mod health;
 mod log;
+mod requests;
 mod restore;
 mod serve;
 mod space;
@@ -93,6 +94,8 @@ pub(crate) enum Action {
     Compact,
     /// The watch hub's worker runs one step.
     Watch,
+    /// The grace period for the requests to a lost leader ends.
+    FailRequests,
     /// The primary lessor checks for expired leases.
     Leases,
     /// The member publishes its name and client URLs.
@@ -242,6 +245,7 @@ pub(crate) struct Running {
     stored_index: u64,
     pub(crate) compactions: VecDeque<CompactionJob>,
     serving: serve::Serving,
+    requests: requests::Requests,
     background: background::BackgroundTasks,
     space: Option<space::Space>,
     ticks: u64,
@@ -564,6 +568,9 @@ impl Node {
             member.plant(bug);
             rules.plant(bug);
         }
+        if let Some(Bug::Rule(bug)) = ctx.bug {
+            member.plant_rule(bug);
+        }
         parts.shared.prefix_quotas().set_bounds(crate::prefix_quotas::BOUNDS);
         ctx.stats.quota_restarts += u64::from(parts.shared.prefix_quotas().has_rules());
         let standing = RaftStatus::default();
@@ -605,6 +612,7 @@ impl Node {
             stored_index: stored.index,
             compactions: parts.resume_compaction.into_iter().collect(),
             serving: serve::Serving::new(id, self.slot, self.epoch, clock.unix()),
+            requests: requests::Requests::new(ctx),
             background: background::BackgroundTasks::default(),
             space: None,
             ticks: 0,
@@ -763,8 +771,9 @@ impl Node {
                 {
                     self.input(running, ctx, Input::ReadIndex(round))?;
                 }
-                Ok(())
+                self.fail_requests(running, ctx)
             }
+            Action::FailRequests => self.fail_requests(running, ctx),
             Action::LogDone => self.log_done(running, ctx),
             Action::SyncDue => self.log_next(running, ctx),
             Action::Written => self.written(running, ctx),
@@ -924,11 +933,19 @@ impl Node {
             running.deferred_inputs.extend(inputs);
             return Ok(());
         }
+
+        let leader = running.leadership.leader;
+        let is_leader_down = matches!(inputs[..], [Input::PeerDown(peer)] if peer == leader);
         for input in inputs {
             running.voter_check.input(&running.member, &input);
             running.member.step(ctx.instant(ctx.now), input)?;
         }
-        self.drive(running, ctx)
+        self.drive(running, ctx)?;
+
+        if is_leader_down && running.leadership.leader != leader {
+            running.requests.history.lost_leader_is_down(Duration::from_micros(TICK));
+        }
+        Ok(())
     }
 
     /// Carries out the member's effects until none are left or the Raft loop blocks on a WAL write.
@@ -966,6 +983,7 @@ impl Node {
                 Effect::Apply(entries) => {
                     if let Some(last) = entries.last() {
                         ctx.oracle.takeovers.entry(last.term).or_insert(ctx.now);
+                        running.requests.handed_out = last.index;
                     }
 
                     let wakes_renewals = ctx.profile.early_renewals && running.member.leadership().is_leader;
@@ -1047,6 +1065,7 @@ impl Node {
         running.leadership = leadership;
         running.standing.early_term.store(running.member.early_term(), Release);
         running.standing.follow(leadership);
+        running.requests.follow(self, ctx, leadership);
         running.work.push_back(apply::Work::Leadership(leadership));
         self.wake_apply(running, ctx);
     }

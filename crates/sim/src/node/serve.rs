@@ -1,6 +1,5 @@
 //! Handles client requests on a node, in the same way as the server's API services.
 
-use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Acquire;
 use std::time::Duration;
 
@@ -16,6 +15,7 @@ use server::reads::{Confirmed, Reads, Until};
 use types::{Entry, LeaseId, MemberId, RequestId};
 
 use super::apply::encode;
+use super::requests::{REQUEST_TIMEOUT, Waiting};
 use super::{Node, Running, StopReason};
 use crate::bugs::Bug;
 use crate::context::{Context, Event};
@@ -57,30 +57,12 @@ pub(crate) enum Answer {
 pub(super) struct Serving {
     base: u64,
     count: u64,
-    waiting: BTreeMap<u64, Waiting>,
     /// The ReadIndex rounds that linearizable reads wait for.
     pub(super) points: Reads,
     reads: Vec<Read>,
     /// The latest confirmations of leadership: by a ReadIndex round, and by heartbeat responses.
     confirmation: Option<Confirmation>,
     pub(super) quorum_heard: Option<Confirmation>,
-}
-
-/// The party that waits for a proposal to be applied.
-#[derive(Debug)]
-pub(super) enum Waiting {
-    Client {
-        client: usize,
-        op: u64,
-    },
-    /// A lease renewal. It waits for the entry that clears the lease's checkpoint to be applied.
-    Renewal {
-        client: usize,
-        op: u64,
-        lease: LeaseId,
-    },
-    /// The compactor, which requested a compaction to this revision.
-    Compactor(i64),
 }
 
 #[derive(Debug)]
@@ -102,33 +84,13 @@ impl Serving {
     pub(super) fn new(id: MemberId, slot: usize, epoch: u64, now: Duration) -> Self {
         let base = (id.0 & 0xffff) << 48 | (slot as u64 & 0xff) << 40 | (epoch & 0xffff) << 24;
         let points = Reads::new(id, now.as_millis() as u64);
-        Self {
-            base,
-            count: 0,
-            waiting: BTreeMap::new(),
-            points,
-            reads: Vec::new(),
-            confirmation: None,
-            quorum_heard: None,
-        }
+        Self { base, count: 0, points, reads: Vec::new(), confirmation: None, quorum_heard: None }
     }
 
     /// Returns a request ID that is unique across all members and restarts.
     pub(super) fn next_id(&mut self) -> u64 {
         self.count += 1;
         self.base | self.count
-    }
-
-    pub(super) fn await_answer(&mut self, id: u64, waiting: Waiting) {
-        self.waiting.insert(id, waiting);
-    }
-
-    pub(super) fn is_awaited(&self, id: RequestId) -> bool {
-        self.waiting.contains_key(&id.0)
-    }
-
-    pub(super) fn forget(&mut self, id: u64) {
-        self.waiting.remove(&id);
     }
 
     /// Queues a read or renewal. Returns the context ID of the ReadIndex request that the caller must send, if any.
@@ -230,7 +192,7 @@ impl Node {
             }
             Body::Members(change) => {
                 let id = running.serving.next_id();
-                running.serving.await_answer(id, Waiting::Client { client, op });
+                running.requests.add(ctx, id, Waiting::Client { client, op, deadline });
                 let payload = change.encode(id).encode_to_vec().into();
                 let change = Proposal { id: RequestId(id), payload, deadline: ctx.instant(deadline) };
                 self.input(running, ctx, Input::ProposeConfChange(change))
@@ -246,8 +208,8 @@ impl Node {
         request: pb::InternalRaftRequest,
     ) -> Result<(), StopReason> {
         let id = running.serving.next_id();
-        running.serving.await_answer(id, Waiting::Client { client, op });
-        let (payload, deadline) = (encode(id, request), ctx.instant(deadline));
+        running.requests.add(ctx, id, Waiting::Client { client, op, deadline });
+        let (payload, deadline) = (encode(id, request), ctx.instant(ctx.now + REQUEST_TIMEOUT));
         let mut proposals = vec![Proposal { id: RequestId(id), payload, deadline }];
         if ctx.has(Bug::ProposeTwice) && ctx.random.percent(5) {
             proposals.extend_from_within(..);
@@ -376,7 +338,7 @@ impl Node {
             Outcome::NotPrimary => reply(ctx, client, op, Answer::Refused("not the primary".to_owned())),
             Outcome::ClearCheckpointFirst => {
                 let id = running.serving.next_id();
-                running.serving.await_answer(id, Waiting::Renewal { client, op, lease });
+                running.requests.add(ctx, id, Waiting::Renewal { client, op, lease });
                 let term = running.standing.primary_term.load(Acquire);
                 let payloads = vec![encode(id, leases::checkpoint([(lease, 0)]))];
                 return self.input(running, ctx, Input::ProposeLeading { term, payloads });
@@ -392,9 +354,9 @@ impl Node {
         id: RequestId,
         result: Result<Reply, ApplyError>,
     ) {
-        let Some(waiting) = running.serving.waiting.remove(&id.0) else { return };
+        let Some(waiting) = running.requests.remove(id.0) else { return };
         match waiting {
-            Waiting::Client { client, op } => {
+            Waiting::Client { client, op, .. } => {
                 let answer = match result {
                     Ok(reply) => Answer::Done(reply),
                     Err(error) => Answer::Refused(error.to_string()),
