@@ -56,9 +56,15 @@ pub enum RuleBug {
     FailRequestsAtElection,
     /// A proposal that waits for a leader stays queued although its client has given up.
     IgnoreWithdrawal,
+    /// A quarantined leader chooses no successor.
+    LeadInQuarantine,
 }
 
 impl RuleBug {
-    pub const ALL: &[Self] =
-        &[Self::CommitIndexWithoutFsync, Self::FailRequestsAtElection, Self::IgnoreWithdrawal];
+    pub const ALL: &[Self] = &[
+        Self::CommitIndexWithoutFsync,
+        Self::FailRequestsAtElection,
+        Self::IgnoreWithdrawal,
+        Self::LeadInQuarantine,
+    ];
 }

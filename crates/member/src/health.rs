@@ -11,7 +11,13 @@
 //! A quarantined member serves no data and transfers leadership, but keeps voting and replicating. If several members
 //! quarantine themselves at once, the next round makes them degraded. That is safe, because they still verify each page.
 
+use consensus::Injected;
 use types::MemberId;
+
+use crate::RuleBug;
+
+/// Each successor gets several rounds, because a transfer can take an election timeout.
+const ROUNDS_PER_SUCCESSOR: usize = 4;
 
 /// What is wrong with a member's database.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -72,6 +78,45 @@ pub fn decide(
     Decision { state: State::Quarantined, successor }
 }
 
+/// Calls [`decide`] for each round of a damaged member, and offers leadership to the best successors first.
+#[doc(hidden)]
+#[derive(Debug)]
+pub struct Rounds {
+    /// The number of consecutive rounds that asked for a transfer.
+    transfers: usize,
+    planted: Injected<RuleBug>,
+}
+
+impl Default for Rounds {
+    fn default() -> Self {
+        Self::new(Injected::NONE)
+    }
+}
+
+impl Rounds {
+    pub fn new(planted: Injected<RuleBug>) -> Self {
+        Self { transfers: 0, planted }
+    }
+
+    /// `successors` is the result of [`crate::machine::Machine::successors`], so only a leader is told to transfer.
+    pub fn decide(
+        &mut self,
+        cause: &Cause,
+        mut voters: Vec<MemberId>,
+        peers: &[(MemberId, PeerHealth)],
+        successors: &[MemberId],
+    ) -> Decision {
+        voters.sort_by_key(|voter| successors.iter().take_while(|better| *better != voter).count());
+        let Decision { state, successor } =
+            decide(cause, &voters, peers, self.transfers / ROUNDS_PER_SUCCESSOR);
+
+        let successor =
+            successor.filter(|id| successors.contains(id) && !self.planted.is(RuleBug::LeadInQuarantine));
+        self.transfers = if successor.is_some() { self.transfers + 1 } else { 0 };
+        Decision { state, successor }
+    }
+}
+
 /// Returns the voters that prove `own_hash` wrong: a quorum that has one other hash. All hashes must have been computed
 /// at the same revision and compaction revision.
 pub fn outvoted_by(own_hash: u32, voters: &[MemberId], hashes: &[(MemberId, u32)]) -> Option<Vec<MemberId>> {
@@ -124,5 +169,17 @@ mod tests {
         assert_eq!(outvoted(&[(B, 8), (C, 9)]), None, "three different hashes");
         assert_eq!(outvoted(&[(B, 7), (C, 7)]), None);
         assert_eq!(outvoted(&[(B, 8), (LEARNER, 8)]), None);
+    }
+
+    #[test]
+    fn the_best_successor_is_tried_first_and_for_several_rounds() {
+        let mut rounds = Rounds::default();
+        let mut next = |successors: &[_]| {
+            rounds.decide(&Cause::Pages, vec![A, B, C], &[(B, Sound), (C, Sound)], successors).successor
+        };
+
+        assert_eq!([(); 5].map(|()| next(&[C, B])), [C, C, C, C, B].map(Some));
+        assert_eq!(next(&[]), None, "this member no longer leads");
+        assert_eq!(next(&[C, B]), Some(C));
     }
 }

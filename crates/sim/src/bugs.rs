@@ -84,7 +84,13 @@ impl Bug {
 
     /// Returns whether the bug has an effect only in runs that damage files.
     pub fn needs_damage(self) -> bool {
-        matches!(self, Self::CopyWithoutBarrier | Self::CopyFromQuarantinedPeer | Self::ForgetQuarantine)
+        matches!(
+            self,
+            Self::CopyWithoutBarrier
+                | Self::CopyFromQuarantinedPeer
+                | Self::ForgetQuarantine
+                | Self::Rule(member::RuleBug::LeadInQuarantine)
+        )
     }
 
     pub fn all() -> impl Iterator<Item = Self> {

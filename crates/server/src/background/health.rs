@@ -114,7 +114,7 @@ fn cause(node: &Node) -> Option<Cause> {
 /// Keeps the member's state up to date, and transfers leadership while it is quarantined.
 async fn set_state(node: &Node) {
     let (shared, mut before) = (&node.progress().health, State::Sound);
-    let mut transfers = 0;
+    let mut rounds = health::Rounds::default();
     loop {
         let rival = shared.rival(node.request_timeout());
         let state = match cause(node) {
@@ -127,18 +127,11 @@ async fn set_state(node: &Node) {
                     shared.set(State::Degraded);
                 }
                 let successors = node.progress().successors.lock().clone();
-                let mut voters: Vec<MemberId> =
-                    node.shared().cluster().voters().map(|voter| voter.id).collect();
-                voters.sort_by_key(|voter| successors.iter().take_while(|better| *better != voter).count());
-                // Each successor gets several rounds, because a transfer can take an election timeout.
-                let decision = health::decide(&cause, &voters, &ask_peers(node).await, transfers / 4);
-                if let Some(successor) = decision.successor.filter(|successor| successors.contains(successor))
-                {
+                let voters = node.shared().cluster().voters().map(|voter| voter.id).collect();
+                let decision = rounds.decide(&cause, voters, &ask_peers(node).await, &successors);
+                if let Some(successor) = decision.successor {
                     // A closed queue means that the member is stopping.
                     let _ = node.parts().common.to_raft.send(Input::TransferLeader(successor));
-                    transfers += 1;
-                } else {
-                    transfers = 0;
                 }
                 decision.state
             }

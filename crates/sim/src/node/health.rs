@@ -35,7 +35,8 @@ pub(crate) struct Health {
     pub(crate) outvoted_by: Option<Vec<MemberId>>,
     /// The index of the database that the member has prepared for its next start.
     prepared: Option<u64>,
-    rounds: usize,
+    /// `None` until the member acts on damage.
+    rounds: Option<health::Rounds>,
 }
 
 /// The other nodes, as sources of a repair on the node in `slot`.
@@ -248,14 +249,17 @@ impl Node {
         let others = ctx.contacts.keys().filter(|id| **id != running.id);
         let peers: Vec<_> =
             others.filter_map(|id| Some((*id, health_of(ctx.contact(self.slot, *id)?)))).collect();
-        running.health.rounds += 1;
-        let decision = health::decide(&cause, &voters, &peers, running.health.rounds / 4);
-        ctx.stats.quarantines +=
-            u64::from(decision.state == State::Quarantined && running.health.rounds == 1);
+
+        let is_first_round = running.health.rounds.is_none();
+        let rounds = running.health.rounds.get_or_insert_with(|| health::Rounds::new(ctx.rule_bug()));
+        let decision = rounds.decide(&cause, voters, &peers, &running.member.successors());
+        ctx.stats.quarantines += u64::from(decision.state == State::Quarantined && is_first_round);
         running.health.state = decision.state;
-        if let Some(successor) = decision.successor.filter(|_| running.leadership.is_leader) {
+        if let Some(successor) = decision.successor {
             self.input(running, ctx, Input::TransferLeader(successor))?;
         }
+        self.check_transfer(running, ctx, &peers);
+
         match running.health.prepared {
             Some(index) if running.applied() >= index => {
                 return Err("it restarts to install a sound database".into());
@@ -270,6 +274,17 @@ impl Node {
             _ => {}
         }
         Ok(())
+    }
+
+    /// Checks that a quarantined leader is transferring leadership to a sound voter, if it knows one.
+    fn check_transfer(&self, running: &Running, ctx: &mut Context, peers: &[(MemberId, PeerHealth)]) {
+        let is_sound = |id: MemberId| peers.contains(&(id, PeerHealth::Sound));
+        if running.health.state == State::Quarantined
+            && running.member.successors().into_iter().any(is_sound)
+            && !is_sound(MemberId(running.member.status().transferee))
+        {
+            ctx.fail(format!("{} is quarantined, but transfers leadership to no sound voter", self.name));
+        }
     }
 
     fn prepare(&self, running: &Running, ctx: &mut Context, cause: Cause) -> Option<u64> {
