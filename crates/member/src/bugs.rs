@@ -58,6 +58,12 @@ pub enum RuleBug {
     IgnoreWithdrawal,
     /// A quarantined leader chooses no successor.
     LeadInQuarantine,
+    /// Leases expire 1.5 seconds too early.
+    LeaseExpiresEarly,
+    /// A leader renews a lease whose revocation it has committed but not applied.
+    RenewRevokedLease,
+    /// Renewals use a confirmation of leadership for several election timeouts.
+    RenewOnOldConfirmation,
 }
 
 impl RuleBug {
@@ -66,5 +72,8 @@ impl RuleBug {
         Self::FailRequestsAtElection,
         Self::IgnoreWithdrawal,
         Self::LeadInQuarantine,
+        Self::LeaseExpiresEarly,
+        Self::RenewRevokedLease,
+        Self::RenewOnOldConfirmation,
     ];
 }

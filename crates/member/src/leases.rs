@@ -4,6 +4,15 @@
 //! with [`crate::Input::ProposeLeading`]. A deposed leader's decisions are thus discarded, since it does not know about
 //! later renewals.
 
+#[doc(hidden)]
+pub mod expiry;
+#[doc(hidden)]
+pub mod host;
+#[doc(hidden)]
+pub mod renewal;
+#[cfg(test)]
+mod test_host;
+
 use std::sync::atomic::Ordering::Acquire;
 use std::time::Duration;
 

@@ -26,9 +26,9 @@
 //!                                           ├▶ ReadReady, Forward, Leadership
 //! ```
 //!
-//! The server and the simulator share four more modules. [`log`] groups WAL writes per fsync and orders their steps,
-//! [`applying`] orders the side effects of entries and snapshots, [`leases`] finds expired leases and due checkpoints,
-//! and [`health`] decides whether a member with damaged data is quarantined.
+//! The server and the simulator share more modules. [`log`] groups WAL writes per fsync and orders their steps,
+//! [`applying`] orders the side effects of entries and snapshots, [`leases`] renews and expires leases, `requests` decides
+//! when a request stops waiting, and [`health`] decides whether a member with damaged data is quarantined.
 //!
 //! **Source**: the observable behaviour of etcd `server/etcdserver/raft.go`.
 

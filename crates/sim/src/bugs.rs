@@ -20,10 +20,6 @@ pub enum Bug {
     ReadBeforeApply,
     /// A watch that resumes at the compacted revision starts one revision too late.
     WatchGapAtCompaction,
-    /// Leases expire 1.5 seconds too early.
-    LeaseExpiresEarly,
-    /// A leader renews a lease whose revocation it has committed but not applied.
-    RenewRevokedLease,
     /// Installing a received snapshot restores the keys but loses the leases.
     ForgetLeasesOnInstall,
     /// The member never calls fsync.
@@ -51,21 +47,17 @@ pub enum Bug {
     CopyFromQuarantinedPeer,
     /// A member whose hash differs from a quorum's serves again after a restart.
     ForgetQuarantine,
-    /// Renewals use a confirmation of leadership for several election timeouts.
-    RenewOnOldConfirmation,
 }
 
 impl Bug {
     /// The bugs that are injected into the simulator's driver.
-    const DRIVER: [Self; 22] = [
+    const DRIVER: [Self; 19] = [
         Self::ForgetVote,
         Self::ApplyTwiceAfterCrash,
         Self::IndexBeforeData,
         Self::ReadWithoutReadIndex,
         Self::ReadBeforeApply,
         Self::WatchGapAtCompaction,
-        Self::LeaseExpiresEarly,
-        Self::RenewRevokedLease,
         Self::ForgetLeasesOnInstall,
         Self::NoSync,
         Self::LoseLastLogRecord,
@@ -79,7 +71,6 @@ impl Bug {
         Self::CopyWithoutBarrier,
         Self::CopyFromQuarantinedPeer,
         Self::ForgetQuarantine,
-        Self::RenewOnOldConfirmation,
     ];
 
     /// Returns whether the bug has an effect only in runs that damage files.

@@ -36,9 +36,11 @@ pub(crate) enum Situation {
     RenewalByHeartbeatResponses,
     /// A leader renewed a lease after its successor had been elected.
     RenewalAtDeposedLeader,
+    /// An expired lease waited for the pause after another revocation.
+    PacedExpiry,
 }
 
-const ALL: [Situation; 20] = [
+const ALL: [Situation; 21] = [
     Situation::SnapshotOvertakesMembershipChange,
     Situation::SnapshotPromotesLearner,
     Situation::SnapshotWithSeveralLearners,
@@ -59,6 +61,7 @@ const ALL: [Situation; 20] = [
     Situation::WalReadOutlivesLeadership,
     Situation::RenewalByHeartbeatResponses,
     Situation::RenewalAtDeposedLeader,
+    Situation::PacedExpiry,
 ];
 
 /// How often each rare combination of events was reached.

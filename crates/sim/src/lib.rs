@@ -47,6 +47,7 @@ mod oracle;
 mod prefix_quotas;
 mod profile;
 mod random;
+mod released_names;
 mod releases;
 mod run;
 mod shrink;

@@ -132,8 +132,8 @@ pub enum Action {
     ReadWal(WalRead),
     /// Entries that a follower needs could not be read, so it will get a snapshot. The caller only has to report that.
     WalReadFailed(String),
-    /// This leader could not renew leases during the last tick. Pass that time to [`lease::Lessor::postpone`] before
-    /// looking for expired leases.
+    /// This leader could not renew leases during the last tick. Pass that time to
+    /// [`crate::leases::host::LeaseState::pause`].
     PauseLeases,
     /// Lease renewals may use this confirmation, which comes from heartbeat responses.
     QuorumHeard(Confirmation),

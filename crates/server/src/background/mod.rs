@@ -16,6 +16,7 @@ pub(crate) mod defragment;
 pub(crate) mod deleted_files;
 mod divergence;
 pub(crate) mod health;
+mod lease_expiry;
 mod prefix_quotas;
 pub(crate) mod quota_file;
 pub mod space;
@@ -28,12 +29,11 @@ use std::time::Duration;
 
 use api::grpc::Workers;
 use apply::{ApplyError, Reply, RequestKind};
-use member::leases::{self, Decided};
 use proto::etcdserverpb as pb;
 use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::sync::watch;
 use tokio::time::{MissedTickBehavior, interval};
-use types::{LeaseId, MemberId, Version};
+use types::{MemberId, Version};
 
 use crate::driver::{Fatal, Input};
 use crate::joining::{restored, v2_entries};
@@ -47,9 +47,6 @@ use versions::{VERSION_INTERVAL, follow_cluster_version, log_cluster_version, se
 
 #[doc(hidden)]
 pub use crate::released_names::Duty;
-
-/// The maximum number of concurrent lease revocations.
-const REVOKES_IN_FLIGHT: usize = 16;
 
 /// For `--initial-election-tick-advance`, a starting member checks at this interval whether it is connected to its
 /// peers. It gives up after `TICK_ADVANCE_CHECKS` checks.
@@ -160,7 +157,7 @@ pub async fn run(
     let settling = Rc::new(tokio::sync::Semaphore::new(1));
     let moving = Arc::new(tokio::sync::Semaphore::new(1));
     let mut leaving = false;
-    tokio::task::spawn_local(expire_leases(node.clone()));
+    tokio::task::spawn_local(lease_expiry::run(node.clone()));
     tokio::task::spawn_local(watch_descriptors(node.clone()));
     tokio::task::spawn_local(publish(node.clone(), published.subscribe()));
     tokio::task::spawn_local(warn_of_recovery(node.clone()));
@@ -414,83 +411,5 @@ async fn warn_of_recovery(node: Rc<Node>) {
         if std::mem::take(&mut at_start) || node.shared().auth().is_enabled() {
             log::warn!(warning);
         }
-    }
-}
-
-/// Revokes expired leases while this member is the leader.
-async fn expire_leases(node: Rc<Node>) {
-    let mut tick = interval(leases::INTERVAL);
-    tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let slots = Arc::new(tokio::sync::Semaphore::new(REVOKES_IN_FLIGHT));
-    loop {
-        tick.tick().await;
-        let checkpoint_order = node.parts().checkpoint_order.lock().await;
-        let now = node.clock().now();
-        apply_lease_pause(&node);
-        let decided = leases::decide(&mut node.shared().lessor.lock(), node.progress(), now);
-        let Some(Decided { term, over, checkpoint }) = decided else { continue };
-        if let Some(request) = checkpoint
-            && leads(&node, term)
-            && let Err(error) = node.propose_leading(term, request).await
-        {
-            log::warn!("failed to checkpoint leases", "error" => error.to_string());
-        }
-        drop(checkpoint_order);
-
-        // The revocations can take many intervals. A stall meanwhile must not count against the other leases.
-        let mut revoking = std::pin::pin!(revoke_all(&node, term, over, &slots));
-        while tokio::time::timeout(leases::INTERVAL, &mut revoking).await.is_err() {
-            apply_lease_pause(&node);
-        }
-    }
-}
-
-/// Extends all leases by the time for which they could not be renewed.
-fn apply_lease_pause(node: &Node) {
-    let pause = std::mem::take(&mut *node.progress().lease_pause.lock());
-    node.shared().lessor.lock().postpone(pause);
-}
-
-async fn revoke_all(node: &Rc<Node>, term: u64, expired: Vec<LeaseId>, slots: &Arc<tokio::sync::Semaphore>) {
-    for id in expired {
-        let Ok(slot) = slots.clone().acquire_owned().await else { return };
-        if !leads(node, term) {
-            return;
-        }
-
-        let leader = node.clone();
-        tokio::task::spawn_local(async move {
-            revoke(&leader, term, id).await;
-            drop(slot);
-        });
-        etcd_pace::revocations::after_expiry(node).await;
-    }
-}
-
-/// Returns whether this member is still the leader and the term is still `term`. Check this before proposing on
-/// behalf of that term: otherwise the proposal is dropped silently, and the caller waits for its timeout.
-fn leads(node: &Node, term: u64) -> bool {
-    node.progress().is_leader() && node.progress().term() == term
-}
-
-/// Returns a header that makes an internal request run as root if auth is enabled, because a lease's keys may belong to
-/// any user.
-fn as_root(node: &Node) -> Option<pb::RequestHeader> {
-    let auth = node.shared().auth();
-    let header =
-        || pb::RequestHeader { id: 0, username: auth::ROOT.to_owned(), auth_revision: auth.revision() };
-    auth.is_enabled().then(header)
-}
-
-async fn revoke(node: &Node, term: u64, id: LeaseId) {
-    let request = pb::InternalRaftRequest { header: as_root(node), ..leases::revocation(id) };
-    match node.propose_leading(term, request).await {
-        Ok(Reply::LeaseRevoke(_)) => node.metrics().lease_expired(),
-        // The revocation was rejected, either because the lease is already gone or for a temporary reason. No retry
-        // is needed here: a lease that still exists is reported as expired again.
-        Ok(_) => {}
-        Err(error) => log::warn!(
-            "failed to revoke lease", "lease-id" => id.to_string(), "error" => error.to_string()
-        ),
     }
 }

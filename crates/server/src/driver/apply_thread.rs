@@ -544,8 +544,6 @@ mod tests {
     use crate::config::url::Url;
     use crate::embed::{self, Serving};
 
-    use super::*;
-
     fn peer_url(dir: &Path, name: &str) -> String {
         format!("unix://{}/{name}.socket", dir.display())
     }

@@ -349,8 +349,8 @@ impl RaftLoop {
                     Action::WalReadFailed(error) => {
                         log::warn!("failed to read entries from the WAL for a follower; it will get a snapshot", "error" => error);
                     }
-                    Action::PauseLeases => *self.common.progress.lease_pause.lock() += self.heartbeat,
-                    Action::QuorumHeard(heard) => self.common.progress.quorum_heard.record(heard),
+                    Action::PauseLeases => self.common.progress.leases.pause(self.heartbeat),
+                    Action::QuorumHeard(heard) => self.common.progress.leases.quorum_heard(heard),
                     Action::Dropped(error @ StepError::LostEntries { from, .. })
                         if self.member.peers().any(|peer| peer.0 == from) =>
                     {

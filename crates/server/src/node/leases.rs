@@ -1,13 +1,15 @@
-//! Lease requests that only the leader can answer. [`member::confirmation`] explains when it may renew a lease.
+//! Lease requests that only the leader can answer. [`member::leases::renewal`] decides when it may renew a lease.
 //!
 //! **Source**: etcd `server/etcdserver/v3_server.go`.
 
-use std::sync::atomic::Ordering::Acquire;
+use std::pin::pin;
 
 use api::error::Error;
 use api::member::LeaseTimes;
-use lease::RenewOutcome;
-use member::confirmation::Confirmation;
+use futures_util::FutureExt;
+use futures_util::future::Fuse;
+use member::leases::host::Host;
+use member::leases::renewal::{self, Ended, Outcome, Renewal, Round, Step, Wait};
 use peer::LeaseError;
 use tokio::time::Instant;
 use types::{LeaseId, MemberId};
@@ -86,123 +88,63 @@ impl Node {
     /// # Errors
     /// The lease has expired but was not revoked in time, or this member's leadership was not confirmed in time.
     pub async fn renew_as_leader(&self, id: LeaseId) -> Result<Option<i64>, Error> {
-        let deadline = Instant::now() + self.request_timeout();
-        if let Some(ttl_seconds) = self.renew_before_applying(id).await? {
-            return Ok(Some(ttl_seconds));
+        match self.run_renewal(id).await {
+            Ok(Outcome::Renewed { ttl_seconds }) => {
+                self.metrics().lease_renewed.inc();
+                Ok(Some(ttl_seconds))
+            }
+            Ok(Outcome::NotFound) => Ok(Some(0)),
+            // A leader with a stalled disk is transferring leadership.
+            Ok(Outcome::NotLeader) | Err(super::Error::DiskStalled) => Ok(None),
+            Ok(Outcome::TimedOut) => Err(Error::Timeout),
+            Err(error) => Err(error.into()),
         }
-        // Confirm leadership first. A leader that has been replaced without noticing must not renew leases.
-        let heard_and_applied = async {
-            self.until_quorum_heard(self.confirmation_needed_now()).await;
-            self.wait_applied(self.progress().commit.load(Acquire)).await
-        };
-        let confirmed = tokio::select! {
-            confirmed = self.read_index() => confirmed,
-            // As in etcd, an unknown lease must not hold up the other renewals of its stream for a slow round.
-            applied = heard_and_applied => applied,
-        };
-        match confirmed {
-            // This member is transferring leadership, so let the caller try the next leader.
-            Err(super::Error::DiskStalled) => return Ok(None),
-            confirmed => confirmed?,
-        }
+    }
+
+    async fn run_renewal(&self, id: LeaseId) -> Result<Outcome, super::Error> {
+        let (mut renewal, mut step) = Renewal::begin(id, self.parts());
+        let mut read = pin!(Fuse::terminated());
+
         loop {
-            let outcome = {
-                let mut lessor = self.shared().lessor.lock();
-                if self.owns_leases() {
-                    lessor.renew(id, self.clock().now())
-                } else {
-                    RenewOutcome::NotPrimary
-                }
+            let (round, wait) = match step {
+                Step::Done(outcome) => return Ok(outcome),
+                Step::Pending { round, wait } => (round, wait),
             };
-            match outcome {
-                RenewOutcome::Renewed(ttl_seconds) => {
-                    self.metrics().lease_renewed.inc();
-                    return Ok(Some(ttl_seconds));
-                }
-                RenewOutcome::NotFound => return Ok(Some(0)),
-                RenewOutcome::NotPrimary if !self.progress().is_leader() => return Ok(None),
-                RenewOutcome::ClearCheckpointFirst => {
-                    // Wait until a checkpoint that is being proposed has entered the Raft log.
-                    drop(self.parts().checkpoint_order.lock().await);
-                    let term = self.progress().primary_term.load(Acquire);
-                    self.propose_leading(term, member::leases::checkpoint([(id, 0)])).await?;
-                }
-                // Either the lease has expired and is about to be revoked, or this member has just become the leader
-                // and has not taken over the leases yet. Both states are brief, so retry.
-                RenewOutcome::ExpiredPending | RenewOutcome::NotPrimary => {
-                    if Instant::now() >= deadline {
-                        return Err(Error::Timeout);
-                    }
-                    tokio::time::sleep(POLL).await;
+            match round {
+                Round::Same => {}
+                Round::None => read.set(Fuse::terminated()),
+                Round::UntilApplied => read.set(self.join_round(Until::Applied).fuse()),
+                Round::UntilRevocationApplied => {
+                    read.set(self.join_round(Until::RevocationApplied(id)).fuse())
                 }
             }
+
+            let ended = tokio::select! {
+                biased;
+                waited = self.wait_for_renewal(id, wait) => waited.map(|()| Ended::Wait)?,
+                confirmed = &mut read => confirmed.map(|()| Ended::Round)?,
+            };
+            step = renewal.resume(ended, self.parts());
         }
     }
 
-    fn confirmation_needed_now(&self) -> Confirmation {
-        Confirmation { term: self.progress().term(), at: Instant::now().into_std() }
-    }
-
-    /// Waits until heartbeat responses confirm this leader. It never returns at once, so that a fast ReadIndex round, which
-    /// is the stronger evidence, comes first.
-    async fn until_quorum_heard(&self, needed: Confirmation) {
-        loop {
-            tokio::time::sleep(POLL).await;
-            if self.progress().quorum_heard.covers(needed, self.parts().api.election_timeout) {
-                return;
-            }
+    async fn join_round(&self, until: Until) -> Result<(), super::Error> {
+        match until {
+            Until::Applied => self.read_index().await,
+            Until::RevocationApplied(_) => Ok(self.read_point(until).await?),
         }
     }
 
-    /// Returns whether this member is the leader, and has taken over the leases in the current term. The lessor's own
-    /// flag is not enough, because the apply thread clears it, possibly long after leadership was lost.
-    fn owns_leases(&self) -> bool {
-        let progress = self.progress();
-        progress.is_leader() && progress.primary_term.load(Acquire) == progress.term()
-    }
-
-    /// Renews a lease without waiting until unrelated entries are applied, because it might expire meanwhile. Without
-    /// `FastLeaseKeepAlive` it does wait for them. Returns `None` if the result may depend on unapplied entries, for
-    /// example because one of them grants the lease.
-    async fn renew_before_applying(&self, id: LeaseId) -> Result<Option<i64>, super::Error> {
-        let parts = self.parts();
-        let progress = self.progress();
-        if progress.reads_locally() || self.check_disk().is_err() {
-            return Ok(None);
-        }
-
-        let needed = self.confirmation_needed_now();
-        let recent = [&progress.confirmation, &progress.quorum_heard];
-        if !recent.iter().any(|latest| latest.covers(needed, parts.api.election_timeout)) {
-            tokio::select! {
-                confirmed = self.read_point(Until::RevocationApplied(id)) => {
-                    confirmed?;
-                    // The request may have queued behind an earlier round, which does not make its answer older.
-                    let at = parts.common.reads.confirmed_since().map_or(needed.at, Instant::into_std);
-                    progress.confirmation.record(Confirmation { at, ..needed });
-                }
-                () = self.until_quorum_heard(needed) => {}
+    async fn wait_for_renewal(&self, id: LeaseId, wait: Wait) -> Result<(), super::Error> {
+        match wait {
+            Wait::Poll => tokio::time::sleep(renewal::POLL_INTERVAL).await,
+            Wait::Applied(index) => self.wait_applied(index).await?,
+            Wait::ClearCheckpoint { term } => {
+                // This future is large and rarely needed.
+                Box::pin(self.propose_leading(term, member::leases::checkpoint([(id, 0)]))).await?;
             }
         }
-
-        let commit = progress.commit.load(Acquire);
-        if !parts.fast_lease_keep_alive {
-            self.wait_applied(commit).await?;
-        } else if parts.common.reads.may_revoke(id, commit) {
-            tokio::select! {
-                applied = self.wait_applied(commit) => applied?,
-                examined = self.read_point(Until::RevocationApplied(id)) => examined?,
-            }
-        }
-
-        let mut lessor = self.shared().lessor.lock();
-        // In a later term, another leader may have answered the ReadIndex request.
-        if !progress.is_leader() || progress.term() != needed.term {
-            return Ok(None);
-        }
-        let renewed =
-            member::leases::renew_in_term(&mut lessor, progress, needed.term, id, self.clock().now());
-        Ok(renewed.inspect(|_| self.metrics().lease_renewed.inc()))
+        Ok(())
     }
 
     /// Returns the TTL of a lease, forwarding the request to the leader if necessary.
@@ -251,7 +193,7 @@ impl Node {
             granted_seconds: times.granted_seconds,
             remaining_seconds: times
                 .remaining_seconds
-                .filter(|_| self.owns_leases())
+                .filter(|_| self.parts().owns_leases())
                 .unwrap_or(times.granted_seconds),
             keys: if keys { lessor.keys(id).unwrap_or_default() } else { Vec::new() },
         }))

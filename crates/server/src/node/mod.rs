@@ -1,10 +1,10 @@
 //! [`Node`], the handle through which services and background tasks use a running member.
 
-mod confirmation;
 mod damaged_keys;
 pub(crate) mod etcd_pace;
 pub(crate) mod health;
 pub mod lanes;
+mod lease_host;
 mod leases;
 mod member;
 mod members;
@@ -113,9 +113,6 @@ pub(crate) struct Inner {
     /// The information that this member gives its peers so that they can coordinate automatic recovery of database
     /// space (`--space-recovery`).
     pub space_report: Mutex<space::Report>,
-    /// Held while the leader selects and proposes lease checkpoints. A renewal that clears a checkpoint waits for this
-    /// lock, so that its Raft entry follows the checkpoint's entry.
-    pub checkpoint_order: tokio::sync::Mutex<()>,
     revocation_pace: RevocationPace,
     write_pace: WritePace,
     /// Handles backup requests, if continuous backup is configured.
@@ -300,7 +297,6 @@ impl Node {
             // `lowest_bytes` starts at `u64::MAX`, which tells the peers that this member has not observed any growth
             // of the database yet.
             space_report: Mutex::new(space::Report { settings, lowest_bytes: u64::MAX }),
-            checkpoint_order: tokio::sync::Mutex::new(()),
             revocation_pace: RevocationPace::default(),
             write_pace: WritePace::default(),
             backups,

@@ -6,13 +6,13 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use std::time::{Duration, Instant};
 
+use member::leases::host::LeaseState;
 use member::requests::LeaderHistory;
 use member::{Leadership, RaftStatus};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use types::MemberId;
 
-use super::confirmation::LatestConfirmation;
 use super::health::Health;
 use crate::background::version_hold::VersionHold;
 
@@ -29,8 +29,7 @@ pub struct Progress {
     pub(crate) is_blocked_by_wal: AtomicBool,
     /// When the oldest WAL write that is not durable yet was requested. Written by the Raft thread.
     pub(crate) write_pending_since: Mutex<Option<Instant>>,
-    /// For how long this leader could not renew leases. The Raft thread adds to it, and lease expiry takes it.
-    pub(crate) lease_pause: Mutex<Duration>,
+    pub(crate) leases: LeaseState,
     /// Whether this member, as the leader, keeps the cluster version from skipping a minor version.
     pub(crate) version_hold: VersionHold,
     /// [`member::Member::successors`] as of the last tick or change of leadership. Written by the Raft thread.
@@ -39,10 +38,6 @@ pub struct Progress {
     pub(crate) wal_needed_from: Mutex<Option<u64>>,
     /// How much of the WAL may be kept for followers. Written by the catch-up thread.
     pub(crate) max_catch_up_bytes: AtomicU64,
-    /// Written by lease renewals.
-    pub(super) confirmation: LatestConfirmation,
-    /// The confirmation from heartbeat responses. Written by the Raft thread, and only beside members like etcd.
-    pub(crate) quorum_heard: LatestConfirmation,
     term: AtomicU64,
     leader: AtomicU64,
     is_leader: AtomicBool,

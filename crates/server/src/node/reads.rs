@@ -16,11 +16,11 @@
 use std::cell::RefCell;
 use std::sync::atomic::Ordering::{Acquire, SeqCst};
 use std::sync::atomic::{AtomicBool, fence};
+use std::time::Instant;
 
 use member::{RaftStatus, ReadState};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
-use tokio::time::Instant;
 use types::{Entry, LeaseId, MemberId};
 
 use super::revocations::Revocations;
@@ -130,6 +130,7 @@ struct State {
     /// When the latest round began, and when the latest answered one did.
     begun_at: Option<Instant>,
     answered_begun_at: Option<Instant>,
+    virtual_time: Option<Instant>,
     confirmed: Vec<(u64, Waiters)>,
     /// The context of the ReadIndex request that was unanswered at the previous call of [`Reads::count_slow`].
     waited: Option<u64>,
@@ -144,7 +145,7 @@ impl State {
             return None;
         }
         self.last_context += 1;
-        self.begun_at = Some(Instant::now());
+        self.begun_at = Some(self.virtual_time.unwrap_or_else(Instant::now));
         self.round = Some((self.last_context, std::mem::take(&mut self.joining)));
         Some(self.last_context)
     }
@@ -161,6 +162,7 @@ impl Reads {
             round: None,
             begun_at: None,
             answered_begun_at: None,
+            virtual_time: None,
             confirmed: Vec::new(),
             waited: None,
             slow: 0,
@@ -200,8 +202,15 @@ impl Reads {
         self.state.lock().revocations.may_revoke(lease, index)
     }
 
+    /// Replaces the real clock, for the simulator.
+    #[doc(hidden)]
+    pub fn set_virtual_time(&mut self, now: Instant) {
+        self.state.get_mut().virtual_time = Some(now);
+    }
+
     /// Returns when the latest answered round began. A quorum has confirmed the leader since.
-    pub(super) fn confirmed_since(&self) -> Option<Instant> {
+    #[doc(hidden)]
+    pub fn confirmed_since(&self) -> Option<Instant> {
         self.state.lock().answered_begun_at
     }
 

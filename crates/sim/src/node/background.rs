@@ -1,14 +1,12 @@
-//! A member's background tasks: lease expiry, publication of its client URLs, version negotiation, auto-compaction, and
+//! A member's background tasks: publication of its client URLs, version negotiation, auto-compaction, and
 //! the admission check after a restore. The state machines in `member`, `membership` and `server` make the decisions.
 
 use std::sync::atomic::Ordering::Acquire;
-use std::time::Duration;
 
 use apply::{ApplyError, Reply};
 use datadir::admission::{self, Answer, Directory, Survey, Verdict};
 use member::Proposal;
 use member::health::State;
-use member::leases::{self, Decided};
 use member::machine::Event as Input;
 use membership::Attributes;
 use proto::etcdserverpb as pb;
@@ -20,7 +18,6 @@ use types::RequestId;
 use super::apply::encode;
 use super::requests::{REQUEST_TIMEOUT, Waiting};
 use super::{Action, Node, Running, StopReason};
-use crate::bugs::Bug;
 use crate::context::Context;
 use crate::profile::{MS, SECOND};
 
@@ -71,36 +68,6 @@ impl Node {
         let (payload, deadline) = (encode(id, request), ctx.instant(ctx.now + REQUEST_TIMEOUT));
         self.input(running, ctx, Input::Propose(vec![Proposal { id: RequestId(id), payload, deadline }]))?;
         Ok(id)
-    }
-
-    /// Proposes lease checkpoints and revocations of expired leases. Runs twice a second, and does nothing unless this
-    /// member is the primary lessor (the leader).
-    pub(super) fn expire_leases(
-        &mut self,
-        running: &mut Running,
-        ctx: &mut Context,
-    ) -> Result<(), StopReason> {
-        let mut now = self.clock(ctx);
-        if ctx.has(Bug::LeaseExpiresEarly) {
-            now += Duration::from_millis(1500);
-        }
-        let pause = std::mem::take(&mut running.lease_pause);
-        running.shared.lessor.lock().postpone(pause);
-        let decided = leases::decide(&mut running.shared.lessor.lock(), &running.standing, now);
-        let Some(Decided { term, over, checkpoint }) = decided else { return Ok(()) };
-        let mut payloads = Vec::new();
-        for lease in over {
-            let id = running.serving.next_id();
-            ctx.note("expired", &[self.slot as u64, lease.0 as u64], || format!("{} {lease}", self.name));
-            ctx.stats.expiries += 1;
-            ctx.oracle.expiries.insert(id);
-            payloads.push(encode(id, leases::revocation(lease)));
-        }
-        payloads.extend(checkpoint.map(|request| encode(running.serving.next_id(), request)));
-        if payloads.is_empty() {
-            return Ok(());
-        }
-        self.input(running, ctx, Input::ProposeLeading { term, payloads })
     }
 
     /// Returns the name and client URL that this member publishes.

@@ -10,6 +10,7 @@ mod apply;
 mod background;
 mod catch_up;
 mod health;
+mod leases;
 mod log;
 mod requests;
 mod restore;
@@ -98,6 +99,10 @@ pub(crate) enum Action {
     FailRequests,
     /// The primary lessor checks for expired leases.
     Leases,
+    /// The next expired lease may be revoked.
+    Revoke,
+    /// The poll interval of some lease renewals ends.
+    Renewals,
     /// The member publishes its name and client URLs.
     Publish,
     /// A restored member asks its peers whether it may join.
@@ -204,8 +209,7 @@ pub(crate) struct Running {
     is_admitted: bool,
     pub(crate) member: Machine,
     max_catch_up_bytes: u64,
-    /// For how long this leader could not renew leases since it last looked for expired ones.
-    lease_pause: Duration,
+    leases: leases::Leases,
     /// The apply state machine. It is moved out of this field while it runs.
     rules: Option<Applying>,
     pub(crate) standing: RaftStatus,
@@ -583,7 +587,7 @@ impl Node {
             is_admitted,
             member,
             max_catch_up_bytes,
-            lease_pause: Duration::ZERO,
+            leases: leases::Leases::new(ctx.bug, seed),
             rules: Some(rules),
             standing,
             backend: parts.backend,
@@ -718,6 +722,7 @@ impl Node {
         run: impl FnOnce(&mut Self, &mut Running, &mut Context) -> Result<(), StopReason>,
     ) {
         let Some(mut running) = self.running.take() else { return };
+        running.serving.points.set_virtual_time(ctx.instant(ctx.now));
         let result = run(self, &mut running, ctx);
         ctx.check(
             running.durability_check.check(&self.name, running.backend.stored_consistent_position().index),
@@ -825,6 +830,8 @@ impl Node {
                 self.after(ctx, 500 * MS, Action::Leases);
                 self.expire_leases(running, ctx)
             }
+            Action::Revoke => self.revoke_leases(running, ctx),
+            Action::Renewals => self.resume_renewals(running, ctx),
             Action::Publish => self.publish(running, ctx),
             Action::AskForAdmission => self.ask_for_admission(running, ctx),
             Action::Versions { again } => {
@@ -986,9 +993,9 @@ impl Node {
                         running.requests.handed_out = last.index;
                     }
 
-                    let wakes_renewals = ctx.profile.early_renewals && running.member.leadership().is_leader;
+                    let wakes_renewals = running.member.leadership().is_leader;
                     if wakes_renewals {
-                        serve::note_revocations(running, ctx, &entries);
+                        running.serving.points.committed(&entries, &running.standing);
                     }
                     running.work.push_back(apply::Work::Entries(entries.into()));
                     self.wake_apply(running, ctx);
@@ -1007,17 +1014,14 @@ impl Node {
                 }
                 Effect::ReadWal(read) => self.start_wal_read(ctx, read),
                 Effect::WalReadFailed(error) => self.check_failed_wal_read(running, ctx, &error),
-                Effect::PauseLeases => running.lease_pause += Duration::from_micros(TICK),
+                Effect::PauseLeases => running.leases.state.pause(Duration::from_micros(TICK)),
                 Effect::QuorumHeard(heard) => {
                     let now = Confirmation { at: ctx.instant(ctx.now), ..heard };
                     if heard.covers(now, Duration::from_micros(ctx.profile.election_timeout())) {
-                        serve::check_promise(ctx, now);
+                        leases::check_promise(ctx, now);
                     }
 
-                    running.serving.quorum_heard = Some(heard);
-                    if ctx.profile.shared_confirmations {
-                        self.answer_reads(running, ctx)?;
-                    }
+                    running.leases.state.quorum_heard(heard);
                 }
                 Effect::ReadReady(read) => self.read_ready(running, ctx, read)?,
                 Effect::Leadership(leadership) => {

@@ -10,8 +10,9 @@ use std::time::Duration;
 use member::Leadership;
 use member::machine::Event as Input;
 use member::requests::{GracePeriod, LeaderHistory, RequestTimeout};
-use types::{Entry, LeaseId, RequestId};
+use types::{Entry, RequestId};
 
+use super::leases::LeaseProposal;
 use super::{Action, Node, Running, StopReason};
 use crate::context::Context;
 use crate::oracle::CheckResult;
@@ -28,12 +29,7 @@ pub(super) enum Waiting {
         op: u64,
         deadline: u64,
     },
-    /// A lease renewal. It waits for the entry that clears the lease's checkpoint to be applied.
-    Renewal {
-        client: usize,
-        op: u64,
-        lease: LeaseId,
-    },
+    Leases(LeaseProposal),
     /// The compactor, which requested a compaction to this revision.
     Compactor(i64),
 }
@@ -152,7 +148,10 @@ impl Node {
             return Ok(());
         }
         for id in &failed {
-            running.requests.remove(*id);
+            if let Some(Waiting::Leases(proposal)) = running.requests.remove(*id) {
+                running.leases.fail_renewal_that_awaits(RequestId(*id));
+                self.lease_proposal_ended(running, ctx, proposal);
+            }
         }
         self.inputs(running, ctx, failed.into_iter().map(|id| Input::Withdraw(RequestId(id))).collect())
     }

@@ -16,7 +16,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use membership::Member;
 use tokio::sync::{Notify, watch};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, timeout};
 use types::MemberId;
 
 use super::{read_on_any, runs_retcd};
@@ -24,8 +24,6 @@ use crate::node::Node;
 
 /// How many answered revocations etcd may have left to apply.
 const WINDOW: u64 = 4;
-/// etcd commits its database for each revocation, which takes this many fsyncs.
-const FSYNCS_PER_REVOCATION: u32 = 2;
 /// For how long the list of voters is used.
 const LIST_VALID_FOR: Duration = Duration::from_secs(2);
 
@@ -51,17 +49,15 @@ impl RevocationPace {
     }
 }
 
-/// Pauses after the revocation of an expired lease has been proposed.
-pub(crate) async fn after_expiry(node: &Node) {
-    let pace = &node.parts().revocation_pace;
-    pace.wanted.notify_one();
+/// Keeps [`expiry_pace`] up to date while leases expire.
+pub(crate) fn note_expiry(node: &Node) {
+    node.parts().revocation_pace.wanted.notify_one();
+}
 
-    let needs_etcd = pace.confirmed.borrow().is_some();
-    let pause = FSYNCS_PER_REVOCATION * node.backend().fsync_time();
-    // The timer cannot measure less, and etcd expires at most 1,000 leases per second anyway.
-    if needs_etcd && pause >= Duration::from_millis(1) {
-        sleep(pause.min(node.parts().api.election_timeout)).await;
-    }
+/// Returns the duration of an fsync of this member's database, if a quorum needs etcd.
+pub(crate) fn expiry_pace(node: &Node) -> Option<Duration> {
+    let needs_etcd = node.parts().revocation_pace.confirmed.borrow().is_some();
+    needs_etcd.then(|| node.backend().fsync_time())
 }
 
 /// Finds out what etcd has applied. It does nothing while no lease is revoked through this member.

@@ -1,0 +1,263 @@
+//! The order and the pace in which a leader proposes lease checkpoints and the revocations of expired leases.
+//!
+//! The leases that one tick finds are a round. As in etcd, the rounds take turns, so a lock does not wait for all leases
+//! that expired before it.
+//!
+//! Invariants:
+//! - Every tick extends the leases by the time in which they could not be renewed, whatever is in progress.
+//! - No revocation is proposed while a checkpoint is.
+//! - A lease is queued at most once, and only for the term in which it expired.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::sync::atomic::Ordering::{Acquire, Release};
+use std::time::Duration;
+
+use consensus::Injected;
+use proto::etcdserverpb as pb;
+use types::LeaseId;
+
+use super::Decided;
+use super::host::Host;
+use crate::{Bug, RuleBug};
+
+/// The maximum number of concurrent revocations.
+const MAX_IN_FLIGHT: usize = 16;
+/// etcd commits its database for each revocation, which takes this many fsyncs.
+const FSYNCS_PER_REVOCATION: u32 = 2;
+/// A timer cannot measure less, and etcd expires at most 1,000 leases per second anyway.
+const MIN_PAUSE: Duration = Duration::from_millis(1);
+
+/// Propose `request` as the leader of `term`. Call [`Expiry::checkpoint_ended`] when it is applied or has failed.
+#[derive(Debug)]
+pub struct Checkpoint {
+    pub term: u64,
+    pub request: pb::InternalRaftRequest,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Step {
+    /// Propose a [`super::revocation`] as the leader of `term`. Call [`Expiry::revocation_ended`] when it is applied or
+    /// has failed. A lease that still exists is found again later.
+    Revoke { term: u64, lease: LeaseId },
+    /// Ask again after this time.
+    Pause(Duration),
+    /// Ask again after the next tick, or when a proposal has ended.
+    Idle,
+}
+
+#[derive(Debug)]
+pub struct Expiry {
+    /// The term in which the queued leases expired.
+    term: u64,
+    rounds: VecDeque<VecDeque<LeaseId>>,
+    /// The IDs in `rounds`. A round can outlast the interval after which the lessor reports a lease again.
+    queued: BTreeSet<i64>,
+    in_flight: usize,
+    paused_until: Duration,
+    planted: Injected<Bug>,
+}
+
+impl Default for Expiry {
+    fn default() -> Self {
+        Self {
+            term: 0,
+            rounds: VecDeque::new(),
+            queued: BTreeSet::new(),
+            in_flight: 0,
+            paused_until: Duration::ZERO,
+            planted: Injected::NONE,
+        }
+    }
+}
+
+impl Expiry {
+    pub fn plant(&mut self, bug: Bug) {
+        self.planted = Injected::new(bug);
+    }
+
+    /// Looks for expired leases and due checkpoints. Call this every [`super::INTERVAL`].
+    pub fn tick(&mut self, host: &impl Host) -> Option<Checkpoint> {
+        let state = host.lease_state();
+        let now = expiry_time(host);
+        let mut lessor = host.shared().lessor.lock();
+        lessor.postpone(state.take_pause());
+        if state.is_checkpointing.load(Acquire) {
+            return None;
+        }
+
+        let Decided { term, over, checkpoint } = super::decide(&mut lessor, host.status(), now)?;
+        let checkpoint = checkpoint.filter(|_| host.leads_in(term));
+        state.is_checkpointing.store(checkpoint.is_some(), Release);
+        drop(lessor);
+
+        if std::mem::replace(&mut self.term, term) != term {
+            self.clear();
+        }
+        let round: VecDeque<_> = over.into_iter().filter(|lease| self.queued.insert(lease.0)).collect();
+        self.push(round);
+
+        checkpoint.map(|request| Checkpoint { term, request })
+    }
+
+    /// Returns what to do next. While a quorum needs an etcd member, `database_fsync` is the duration of an fsync of this
+    /// member's database. Expiry then takes as long as etcd would on that disk.
+    pub fn step(&mut self, host: &impl Host, database_fsync: Option<Duration>) -> Step {
+        // Raft would drop these proposals silently, and each would stay in flight until its timeout.
+        if !host.leads_in(self.term) && !self.planted.is(Bug::DeposedLeaderEndsLeases) {
+            self.clear();
+        }
+
+        let is_checkpointing = host.lease_state().is_checkpointing.load(Acquire);
+        if self.rounds.is_empty() || self.in_flight == MAX_IN_FLIGHT || is_checkpointing {
+            return Step::Idle;
+        }
+
+        let now = host.lease_time();
+        if now < self.paused_until {
+            return Step::Pause(self.paused_until - now);
+        }
+
+        // Meanwhile, a client may have revoked a lease, and even granted its ID again.
+        let Some(lease) = std::iter::from_fn(|| self.pop()).find(|lease| is_expired(host, *lease)) else {
+            return Step::Idle;
+        };
+
+        let pause = FSYNCS_PER_REVOCATION * database_fsync.unwrap_or_default();
+        if pause >= MIN_PAUSE {
+            self.paused_until = now + pause.min(host.settings().election_timeout);
+        }
+        self.in_flight += 1;
+        Step::Revoke { term: self.term, lease }
+    }
+
+    pub fn checkpoint_ended(&mut self, host: &impl Host) {
+        let was_checkpointing = host.lease_state().is_checkpointing.swap(false, Release);
+        debug_assert!(was_checkpointing, "no checkpoint was proposed");
+    }
+
+    pub fn revocation_ended(&mut self) {
+        debug_assert!(self.in_flight > 0, "no revocation was proposed");
+        self.in_flight -= 1;
+    }
+
+    fn push(&mut self, round: VecDeque<LeaseId>) {
+        if !round.is_empty() {
+            self.rounds.push_back(round);
+        }
+    }
+
+    fn pop(&mut self) -> Option<LeaseId> {
+        let mut round = self.rounds.pop_front()?;
+        let lease = round.pop_front()?;
+        self.push(round);
+        self.queued.remove(&lease.0);
+        Some(lease)
+    }
+
+    fn clear(&mut self) {
+        self.rounds.clear();
+        self.queued.clear();
+    }
+}
+
+fn expiry_time(host: &impl Host) -> Duration {
+    let is_early = host.settings().planted.is(RuleBug::LeaseExpiresEarly);
+    host.lease_time() + Duration::from_millis(if is_early { 1500 } else { 0 })
+}
+
+fn is_expired(host: &impl Host, lease: LeaseId) -> bool {
+    // The remaining TTL is rounded towards zero, so it turns negative exactly one second after the expiry.
+    let later = expiry_time(host) + Duration::from_secs(1);
+    let times = host.shared().lessor.lock().time_to_live(lease, later);
+    times.and_then(|times| times.remaining_seconds).is_some_and(i64::is_negative)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::INTERVAL;
+    use super::super::test_host::{SECOND, TestHost};
+    use super::*;
+
+    const MILLISECOND: Duration = Duration::from_millis(1);
+    const LOCK: i64 = 9999;
+
+    /// Runs expiry until `end`, and returns each revoked lease with its time.
+    fn run(expiry: &mut Expiry, host: &mut TestHost, fsync: Duration, end: Duration) -> Vec<(i64, Duration)> {
+        let mut revoked = Vec::new();
+        while host.now < end {
+            host.now += MILLISECOND;
+            if host.now.as_millis().is_multiple_of(INTERVAL.as_millis()) {
+                expiry.tick(host);
+            }
+
+            while let Step::Revoke { lease, .. } = expiry.step(host, Some(fsync)) {
+                host.shared().lessor.lock().revoke(lease).unwrap();
+                expiry.revocation_ended();
+                revoked.push((lease.0, host.now));
+            }
+        }
+        revoked
+    }
+
+    fn time_of_lock(revoked: &[(i64, Duration)]) -> Duration {
+        revoked.iter().find(|(id, _)| *id == LOCK).unwrap().1
+    }
+
+    #[test]
+    fn a_lock_does_not_wait_for_earlier_expiries_and_the_rate_stays_the_same() {
+        for (count, fsync) in [(450, 10 * MILLISECOND), (1500, 5 * MILLISECOND), (100, 100 * MILLISECOND)] {
+            let mut host = TestHost::new(None);
+            host.grant(1..=count, 5);
+            host.grant(LOCK..=LOCK, 7);
+
+            let revoked = run(&mut Expiry::default(), &mut host, fsync, 30 * SECOND);
+            assert!(time_of_lock(&revoked) <= 7 * SECOND + 8 * fsync, "{count} leases");
+            assert_eq!(revoked.len() as i64, count + 1);
+            assert!(revoked.is_sorted_by(|earlier, later| later.1 - earlier.1 == 2 * fsync));
+        }
+    }
+
+    #[test]
+    fn a_stall_during_a_long_round_or_a_checkpoint_is_not_charged_to_other_leases() {
+        for (count, checkpoint_interval) in [(450, None), (1500, None), (1, Some(5 * SECOND))] {
+            let mut host = TestHost::new(checkpoint_interval);
+            let mut expiry = Expiry::default();
+            host.grant(1..=count, 5);
+            host.grant(LOCK..=LOCK, 8);
+            run(&mut expiry, &mut host, 50 * MILLISECOND, 7 * SECOND);
+
+            host.lease_state().pause(2 * SECOND);
+            run(&mut expiry, &mut host, 50 * MILLISECOND, 9 * SECOND);
+            assert!(!expiry.rounds.is_empty(), "the round is still in progress");
+
+            let times = host.shared().lessor.lock().time_to_live(LeaseId(LOCK), host.now).unwrap();
+            assert_eq!(times.remaining_seconds, Some(1));
+        }
+    }
+
+    #[test]
+    fn a_queued_lease_that_is_granted_again_gets_its_whole_ttl() {
+        let mut host = TestHost::new(None);
+        let mut expiry = Expiry::default();
+        host.grant(LOCK - 75..=LOCK, 5);
+        run(&mut expiry, &mut host, 10 * MILLISECOND, 5 * SECOND);
+
+        host.shared().lessor.lock().revoke(LeaseId(LOCK)).unwrap();
+        host.grant(LOCK..=LOCK, 2);
+        assert_eq!(time_of_lock(&run(&mut expiry, &mut host, 10 * MILLISECOND, 9 * SECOND)), 7 * SECOND);
+    }
+
+    #[test]
+    fn few_revocations_are_in_flight_and_none_follows_the_end_of_the_term() {
+        let mut host = TestHost::new(None);
+        let mut expiry = Expiry::default();
+        host.grant(1..=100, 5);
+        host.now = 5 * SECOND;
+        expiry.tick(&host);
+        assert_eq!((0..100).position(|_| expiry.step(&host, None) == Step::Idle), Some(MAX_IN_FLIGHT));
+
+        expiry.revocation_ended();
+        host.term += 1;
+        assert_eq!(expiry.step(&host, None), Step::Idle);
+    }
+}
