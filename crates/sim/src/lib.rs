@@ -1,7 +1,8 @@
 //! Deterministic simulation of a whole cluster, in one thread and from one seed.
 //!
 //! The members run the server's own code from the WAL to the watch hub: `bootstrap`, `member`, `apply`, `mvcc`,
-//! `lease`, `membership`, `wal`, `backend` and `bolt`. Only the driver differs:
+//! `lease`, `membership`, `wal`, `backend` and `bolt`. That includes the rules for renewing and expiring leases,
+//! failing requests and quarantine. The driver differs:
 //! - A queue of events in virtual time replaces the threads.
 //! - [`env::sim::SimDisk`], which loses and tears unsynced writes, replaces the disks.
 //! - A network that drops, delays, duplicates and reorders encoded messages replaces the sockets.
@@ -26,8 +27,7 @@
 //! of the members are damaged instead, and these members must repair themselves (`damage`).
 //! Other busy runs consist of episodes of long faults, during which a sound quorum must keep serving (`episodes`).
 //!
-//! Not simulated: TCP, HTTP and gRPC; threads, and therefore data races; authentication; upstream etcd members; and the
-//! startup check in which an existing member asks its peers whether the cluster was restored without it.
+//! `docs/develop/simulation.md` lists what is not simulated.
 
 #![forbid(unsafe_code)]
 

@@ -536,6 +536,7 @@ impl Tally {
 #[cfg(test)]
 mod tests {
     use std::path::Path;
+    use std::time::Duration;
 
     use client::Client;
     use proto::etcdserverpb::{CompactionRequest, MemberAddRequest};

@@ -22,7 +22,7 @@ pub(super) fn configure(member: &mut Machine, seed: u64) -> u64 {
 
 impl Node {
     pub(super) fn start_wal_read(&self, ctx: &mut Context, read: WalRead) {
-        let longest = if ctx.in_fault_phase() && ctx.random.percent(1) { 1000 * MS } else { MS };
+        let longest = if ctx.in_fault_phase() && ctx.random.percent(4) { 2000 * MS } else { MS };
         let delay = ctx.random.between(20, longest);
         self.after(ctx, delay, Action::ReadWal(read));
     }
