@@ -292,13 +292,16 @@ impl RaftNode {
 
     pub(crate) fn followers(&self) -> impl Iterator<Item = Follower> {
         let own = self.raw.raft.id;
+        let first = self.first_index();
         let all = self.is_leader().then(|| self.raw.raft.prs().iter()).into_iter().flatten();
-        all.filter(move |(id, _)| **id != own).map(|(id, peer)| Follower {
+        all.filter(move |(id, _)| **id != own).map(move |(id, peer)| Follower {
             id: *id,
             has: match peer.state {
                 // Use the last acknowledged index, not the last sent one, because entries in flight may be lost and
                 // have to be sent again.
                 raft::ProgressState::Replicate => peer.matched,
+                // Receipts advance the next index, but a rejection that they have overtaken can set it back this far.
+                raft::ProgressState::Probe if peer.matched > 0 && peer.matched + 1 >= first => peer.matched,
                 raft::ProgressState::Probe => peer.next_idx - 1,
                 raft::ProgressState::Snapshot => peer.pending_snapshot,
             },

@@ -103,3 +103,32 @@ fn a_follower_falls_behind_by_no_more_than_the_size_of_a_snapshot() {
         assert_eq!(trio.members[0].catch_up().wal_bytes > 0, is_kept);
     }
 }
+
+#[test]
+fn a_rejection_that_receipts_have_overtaken_causes_no_snapshot() {
+    for (receipts, writes_per_receipt) in [(30, 10), (150, 1), (10, 20)] {
+        let mut trio = Trio::start();
+        trio.write(20, 100);
+        let acknowledged = trio.members[0].progress().log.1;
+        let from_follower = |trio: &Trio, kind: MessageType| Message {
+            r#type: Some(kind as i32),
+            from: Some(THIRD),
+            to: Some(MEMBER),
+            term: Some(trio.members[0].leadership().term),
+            index: Some(trio.members[0].progress().log.1),
+            ..Message::default()
+        };
+
+        trio.appends_before_loss = 0;
+        trio.members[0].handle(Input::PeerUnreachable(MemberId(THIRD))).unwrap();
+        for _ in 0..receipts {
+            trio.write(writes_per_receipt, 100);
+            trio.deliver(from_follower(&trio, MessageType::MsgHeartbeatResp));
+        }
+
+        let response = from_follower(&trio, MessageType::MsgAppResp);
+        trio.deliver(Message { reject: Some(true), reject_hint: Some(acknowledged), ..response });
+        trio.appends_before_loss = usize::MAX;
+        assert_eq!(trio.catch_up(0, 100), 0, "{receipts} receipts");
+    }
+}
