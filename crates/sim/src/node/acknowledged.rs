@@ -3,7 +3,7 @@
 //! - After any crash, it knows that the membership changes that it acknowledged are committed. The operator may have
 //!   stopped a removed member on the strength of that response.
 //! - After its process is killed, `--force-new-cluster` keeps the writes that it acknowledged, except for the most recent.
-//!   If its WAL was never slow, that also holds after a power failure.
+//!   If its last fsync was fast, that also holds after a power failure.
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -40,6 +40,8 @@ pub(super) struct Acknowledged {
     membership_change: Option<Acknowledgement>,
     /// The time until which the WAL was slow or stalled.
     wal_delayed_until: u64,
+    /// The end of the last fsync of the WAL.
+    pub(super) synced_at: u64,
 }
 
 impl Acknowledged {
@@ -81,8 +83,9 @@ impl Node {
             ctx.stats.coverage.count_if(Situation::ForcedRestartAfterLastWrite, is_last && !is_stored);
         }
 
-        let was_slow =
-            self.acknowledged.wal_delayed_until.max(self.paused_until).max(self.wal_stalled_until) > 0;
+        let delayed_until =
+            self.acknowledged.wal_delayed_until.max(self.paused_until).max(self.wal_stalled_until);
+        let was_slow = self.acknowledged.synced_at < delayed_until + MAY_DROP;
         let copy = self.disk.crash(if was_slow { Survival::Everything } else { Survival::Nothing });
         self.crash(ctx, Survival::Everything);
 

@@ -274,6 +274,7 @@ impl Node {
 
     fn sync(&mut self, running: &mut Running, ctx: &mut Context) -> Result<(), StopReason> {
         running.wal.sync()?;
+        self.acknowledged.synced_at = ctx.now;
         // The buffer is empty now, so this cancels the deadline.
         running.log.rules.sync_deadline(&running.wal, Duration::from_micros(ctx.now));
 
