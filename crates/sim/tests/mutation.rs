@@ -14,9 +14,9 @@ const MAX_SEEDS: usize = 1000;
 fn seeds(bug: Bug) -> impl Iterator<Item = u64> {
     let (first, step) = match bug {
         // Every sixteenth run concentrates on the message order that this bug needs.
-        Bug::Member(member::Bug::RepeatReadContext) => (5470, 16),
-        Bug::Member(member::Bug::ReadBeforeCaughtUp) => (693, 1),
-        Bug::Member(member::Bug::SnapshotTooEarly) => (157, 1),
+        Bug::Member(member::Bug::RepeatReadContext) => (14494, 16),
+        Bug::Member(member::Bug::ReadBeforeCaughtUp) => (41, 1),
+        Bug::Member(member::Bug::SnapshotTooEarly) => (50, 1),
         Bug::CopyWithoutBarrier => (190, 1),
         Bug::ForgetVote => (96, 1),
         Bug::CopyFromQuarantinedPeer => (157, 1),
