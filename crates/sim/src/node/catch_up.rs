@@ -21,10 +21,17 @@ pub(super) fn configure(member: &mut Machine, seed: u64) -> u64 {
 }
 
 impl Node {
-    pub(super) fn start_wal_read(&self, ctx: &mut Context, read: WalRead) {
+    pub(super) fn start_wal_read(&self, running: &Running, ctx: &mut Context, read: WalRead) {
         let longest = if ctx.in_fault_phase() && ctx.random.percent(4) { 2000 * MS } else { MS };
         let delay = ctx.random.between(20, longest);
         self.after(ctx, delay, Action::ReadWal(read));
+
+        // A read rarely outlives its leader's term by chance.
+        if delay > 500 * MS
+            && let Some(successor) = running.member.successors().first()
+        {
+            self.after(ctx, 0, Action::Inputs(vec![Event::TransferLeader(*successor)]));
+        }
     }
 
     pub(super) fn read_wal(

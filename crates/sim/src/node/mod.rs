@@ -1012,7 +1012,7 @@ impl Node {
                         TransferReason::Priority => ctx.stats.priority_transfers += 1,
                     }
                 }
-                Effect::ReadWal(read) => self.start_wal_read(ctx, read),
+                Effect::ReadWal(read) => self.start_wal_read(running, ctx, read),
                 Effect::WalReadFailed(error) => self.check_failed_wal_read(running, ctx, &error),
                 Effect::PauseLeases => running.leases.state.pause(Duration::from_micros(TICK)),
                 Effect::QuorumHeard(heard) => {
