@@ -22,6 +22,7 @@
 //!   records and RPCs call it `line`.
 //! - A member *attaches* by finding the timeline and the last archived entry that match its own log.
 
+#![forbid(unsafe_code)]
 #![warn(missing_docs)]
 
 mod acceptance;

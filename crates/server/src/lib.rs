@@ -1,5 +1,6 @@
 //! The etcd server: startup, the threads of a member, background tasks and listeners. See [`embed`] to run a member.
 
+#![forbid(unsafe_code)]
 #![warn(missing_docs)]
 
 pub mod background;
