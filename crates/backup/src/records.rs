@@ -187,9 +187,7 @@ pub struct Destination {
 /// The name of the file that holds the [`Destination`]. It is in the member directory, next to `snap` and `wal`.
 pub const DESTINATION_FILE: &str = "backup-archive.json";
 
-/// The directory in which `etcdutl` builds a member before renaming it to `member`. A server that finds it refuses to
-/// start.
-pub const RESTORING: &str = "member.restoring";
+pub use types::RESTORING;
 
 /// Why a record cannot be read.
 #[derive(Debug, thiserror::Error)]

@@ -6,8 +6,8 @@ use std::io;
 use std::net::UdpSocket;
 use std::path::Path;
 
-use backup::records::RESTORING;
 use gotext::GoDuration;
+use types::RESTORING;
 
 use super::environment::strip_quotes;
 use super::gates::Gate;

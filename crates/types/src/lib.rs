@@ -33,6 +33,11 @@ pub use range::KeyRange;
 pub use revision::{ParseRevisionError, RecordKey, Revision};
 pub use version::{CompatVersion, ParseVersionError, Version};
 
+/// The directory in which `etcdutl` builds a member before renaming it to `member`. A server that finds it refuses to
+/// start.
+#[doc(hidden)]
+pub const RESTORING: &str = "member.restoring";
+
 /// The index and term of an entry in the Raft log.
 ///
 /// Positions are compared by index, and then by term. Within one log, the position with the higher index never has a
