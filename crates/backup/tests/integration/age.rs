@@ -31,6 +31,25 @@ fn outcome(identities: &[Identity], file: &[u8], piece: usize) -> (&'static str,
     (word, Sha256::digest(&content).iter().map(|byte| format!("{byte:02x}")).collect())
 }
 
+/// Returns the hash of the released plaintext for the vectors where it is shorter than the reference's. The reference also
+/// releases a full chunk that is wrongly marked as final, or as not final.
+fn shorter_payload(vector: &str, is_one_push: bool) -> Option<&'static str> {
+    const NOTHING: &str = "e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855";
+    const FIRST_CHUNK: &str = "a68cb6fa0b2e2a8d1abd54fcb26ff31fe16166ed38688bffa681e617813b781a";
+
+    match vector.strip_prefix("stream_")? {
+        // A push that fails releases nothing.
+        "two_final_chunks_second" if is_one_push => Some(NOTHING),
+        "two_final_chunks_second" | "no_final_two_chunks_full" => Some(FIRST_CHUNK),
+        "no_final_full"
+        | "trailing_garbage_long"
+        | "trailing_garbage_short"
+        | "two_final_chunks"
+        | "two_final_chunks_full" => Some(NOTHING),
+        _ => None,
+    }
+}
+
 #[test]
 fn the_vectors_of_the_specification() {
     let dir = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/age");
@@ -52,10 +71,10 @@ fn the_vectors_of_the_specification() {
         for piece in [1 << 20, 77] {
             let (found, hash) = outcome(&identities, &file, piece);
             assert_eq!(found, values("expect")[0], "{name:?}");
-            // Before a damaged piece, this implementation may release less plaintext than the reference.
-            let is_less = found == "payload failure";
-            let is_right = values("payload").iter().all(|expected| *expected == hash);
-            assert!(is_right || is_less, "{name:?}: {hash}");
+            if let Some(reference) = values("payload").first() {
+                let expected = shorter_payload(name.to_str().unwrap(), piece >= file.len());
+                assert_eq!(hash, expected.unwrap_or(reference), "{name:?} in pieces of {piece}");
+            }
         }
         count += 1;
     }
