@@ -138,6 +138,9 @@ impl WriteTx<'_> {
         self.trees.nodes.base = snapshot.clone();
         let oldest_reader = shared.versions.lock().publish(snapshot.clone());
         let freed = std::mem::take(&mut self.trees.freed);
+        if let Some(check) = &mut self.writer.check {
+            check.commit(meta.txid, meta.high_water, allocated, &freed);
+        }
         self.writer.freelist.commit(meta.txid, freed, allocated, oldest_reader);
         self.db.count_pages(&self.writer.freelist);
         if shared.verify {
@@ -463,13 +466,22 @@ impl Write<'_> {
     ) -> Result<(CommitStats, Seal), Error> {
         let page_size = self.trees.nodes.base.page_size();
         let file = self.db.shared.file.clone();
+        if let Some(check) = &mut self.writer.check {
+            check.keep_only(&self.db.shared.versions.lock().reader_txids());
+        }
+
         let mut dirty_bytes = 0;
         let mut write = |bytes: &[u8], id: PageId| -> Result<(), Error> {
             if bytes.is_empty() {
                 return Ok(());
             }
+            let pages = (bytes.len() / page_size) as u64;
+            if let Some(check) = &self.writer.check {
+                check.assert_unreachable((id, pages));
+            }
+
             stats.writes += 1;
-            stats.pages += (bytes.len() / page_size) as u64;
+            stats.pages += pages;
             file.write_at(bytes, id * page_size as u64).map_err(io("write pages"))?;
             dirty_bytes += bytes.len();
             if dirty_bytes >= WRITEBACK_BYTES && self.db.shared.periodic_writeback.load(Ordering::Relaxed) {

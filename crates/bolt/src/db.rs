@@ -14,11 +14,12 @@ use crate::format::{PageError, PageFault, Seal, TxId, parse_freelist, valid_page
 use crate::freelist::{Freelist, Span};
 use crate::node::{Arena, Nodes};
 use crate::open::{MetaReadError, choose_meta, initialize, is_uninitialized};
-use crate::reach::pages_in_use;
+use crate::reach::{PageSet, pages_in_use};
 use crate::read::ReadTx;
 use crate::snapshot::Snapshot;
 use crate::verified::Verified;
 use crate::write::WriteTx;
+use crate::write_check::WriteCheck;
 
 /// Options for opening a database.
 pub struct Options {
@@ -117,6 +118,7 @@ pub(crate) struct Shared {
 #[derive(Default)]
 pub(crate) struct Writer {
     pub(crate) freelist: Freelist,
+    pub(crate) check: Option<WriteCheck>,
     pub(crate) file_len: u64,
     /// The database size in bytes according to the older of the two meta pages. The file must stay at least this long,
     /// because the database is opened from the older meta page if the newer one is corrupt.
@@ -149,7 +151,7 @@ impl Versions {
     }
 
     /// Returns the ids of the earlier states that still have readers, in ascending order.
-    fn reader_txids(&mut self) -> Vec<TxId> {
+    pub(crate) fn reader_txids(&mut self) -> Vec<TxId> {
         self.drop_unread();
         self.old.iter().map(|snapshot| snapshot.meta.txid).collect()
     }
@@ -246,7 +248,9 @@ impl Db {
         let snapshot = Arc::new(Snapshot::new(map, Some(file.clone()), (meta, seal), verified));
         let mut writer = Writer { file_len: bytes, older_bytes: bytes, ..Writer::default() };
         if !options.read_only {
-            writer.freelist = find_free(&snapshot, path)?;
+            let used = find_used(&snapshot, path)?;
+            writer.freelist = Freelist::new(used.gaps());
+            writer.check = WriteCheck::new(meta.txid, used);
         }
         let shared = Shared {
             file,
@@ -446,9 +450,9 @@ fn lock(file: &dyn File, path: &Path, options: &Options) -> Result<(), OpenError
     }
 }
 
-/// Builds the freelist from all unreachable pages. A persisted freelist is only used as a cross-check: if it lists a
+/// Returns the reachable pages. All others are free. A persisted freelist is only used as a cross-check: if it lists a
 /// page that is in use, the database is corrupt.
-fn find_free(snapshot: &Snapshot, path: &Path) -> Result<Freelist, OpenError> {
+fn find_used(snapshot: &Snapshot, path: &Path) -> Result<PageSet, OpenError> {
     let corrupt = |source| OpenError::Corrupt { path: PathBuf::from(path), source };
     let used = pages_in_use(snapshot).map_err(corrupt)?;
     if let Some(link) = snapshot.freelist() {
@@ -458,7 +462,7 @@ fn find_free(snapshot: &Snapshot, path: &Path) -> Result<Freelist, OpenError> {
             return Err(corrupt(PageFault::FreeAndReachable.on(page)));
         }
     }
-    Ok(Freelist::new(used.gaps()))
+    Ok(used)
 }
 
 #[cfg(test)]

@@ -48,6 +48,7 @@ mod snapshot;
 mod sweep;
 mod verified;
 mod write;
+mod write_check;
 
 pub use check::Fault;
 pub use commit::CommitStats;

@@ -33,6 +33,17 @@ impl PageSet {
         added
     }
 
+    pub(crate) fn remove(&mut self, id: PageId) {
+        self.words[(id / 64) as usize] &= !(1 << (id % 64));
+    }
+
+    /// Returns a copy whose bound is at least `bound`.
+    pub(crate) fn extended_to(&self, bound: PageId) -> Self {
+        let mut copy = Self::new(bound.max(self.bound));
+        copy.words[..self.words.len()].copy_from_slice(&self.words);
+        copy
+    }
+
     pub(crate) fn contains(&self, id: PageId) -> bool {
         id < self.bound && self.words[(id / 64) as usize] & (1 << (id % 64)) != 0
     }

@@ -7,6 +7,7 @@
 //! - Pages that a snapshot can reach are never written while the snapshot is alive. The writer uses copy-on-write, and
 //!   only reuses pages that [`crate::freelist`] has released. A corrupt file cannot break this rule either: opening for
 //!   writing always builds the freelist from the *unreachable* pages, and rejects a page that is referenced twice.
+//!   Debug builds assert this rule at each write ([`crate::write_check`]).
 //! - Only the holder of the file lock writes to the file.
 //!
 //! Pages 0 and 1 are overwritten in place, so they are always read with file I/O and never through the map.
