@@ -6,6 +6,13 @@ pub mod cache {
     pub use crate::cpu_cache::{ahead, prefetch};
 }
 
+pub(crate) mod platform {
+    /// Reports that the idle scheduling class is unavailable. A starved thread in it keeps its process from exiting.
+    pub fn become_idle() -> bool {
+        false
+    }
+}
+
 pub mod turns {
     pub use crate::scheduler::{
         YieldTimer as Breath, major_page_faults as disk_waits, request_short_slices as shorten,

@@ -70,11 +70,6 @@ pub fn descriptor_path(file: &File) -> PathBuf {
 /// Does nothing, because `nice` would lower the priority of the whole process.
 pub fn lower_thread_priority(_niceness: i32) {}
 
-/// Returns `false`: there is no idle scheduling class.
-pub fn become_idle() -> bool {
-    false
-}
-
 /// Does nothing: sleeps keep the system's precision.
 pub(crate) fn minimise_timer_slack() {}
 

@@ -9,11 +9,10 @@ use std::ffi::c_long;
 use std::sync::LazyLock;
 
 /// The calls that etcd does not make, and without which retcd is only slower, or has no call stacks in profiles.
-const OPTIONAL: [(&str, c_long); 5] = [
+const OPTIONAL: [(&str, c_long); 4] = [
     ("mincore", libc::SYS_mincore),
     ("process_vm_readv", libc::SYS_process_vm_readv),
     ("sched_setattr", libc::SYS_sched_setattr),
-    ("sched_setscheduler", libc::SYS_sched_setscheduler),
     ("setpriority", libc::SYS_setpriority),
 ];
 

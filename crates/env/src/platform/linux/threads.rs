@@ -17,17 +17,6 @@ pub fn lower_thread_priority(niceness: i32) {
     }
 }
 
-/// Permanently moves the calling thread to the idle scheduling class. Returns whether that succeeded.
-pub fn become_idle() -> bool {
-    if !may_call("sched_setscheduler") {
-        return false;
-    }
-
-    let none = libc::sched_param { sched_priority: 0 };
-    // SAFETY: the kernel reads `none` only during the call and does not keep the pointer.
-    unsafe { libc::syscall(libc::SYS_sched_setscheduler, 0, libc::SCHED_IDLE, &raw const none) == 0 }
-}
-
 /// Makes this thread's sleeps precise. With the default timer slack, the kernel extends a sleep by up to 50 microseconds.
 pub(crate) fn minimise_timer_slack() {
     let _ = rustix::thread::set_current_timer_slack(NonZeroU64::new(1));

@@ -12,11 +12,10 @@ use interop::programs::{root, subject};
 
 use super::{CLUSTER_FLAGS, replace_database, run, wrapped};
 
-const OPTIONAL: [(&str, libc::c_long); 5] = [
+const OPTIONAL: [(&str, libc::c_long); 4] = [
     ("mincore", libc::SYS_mincore),
     ("process_vm_readv", libc::SYS_process_vm_readv),
     ("sched_setattr", libc::SYS_sched_setattr),
-    ("sched_setscheduler", libc::SYS_sched_setscheduler),
     ("setpriority", libc::SYS_setpriority),
 ];
 
