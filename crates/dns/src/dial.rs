@@ -16,7 +16,7 @@ use tokio::time::timeout;
 
 pub use crate::resolve::resolve;
 
-/// How long to wait for one address before also trying the next.
+/// How long to wait for one attempt before also trying the next.
 const FALLBACK_DELAY: Duration = Duration::from_millis(300);
 
 /// Connects to `host:port`.
@@ -38,24 +38,36 @@ pub async fn connect_with<T, F>(
 where
     F: Future<Output = io::Result<T>>,
 {
+    let attempts: Vec<F> = addresses.into_iter().map(connect).collect();
+    first_success(attempts)
+        .await
+        .map_err(|mut errors| errors.pop().unwrap_or_else(|| io::Error::other("the host has no address")))
+}
+
+/// Starts each attempt when an earlier one has failed or is slow, and returns the first success.
+///
+/// # Errors
+/// If all attempts fail, returns their errors in the order in which they occurred.
+#[doc(hidden)]
+pub async fn first_success<T, E>(attempts: Vec<impl Future<Output = Result<T, E>>>) -> Result<T, Vec<E>> {
     let mut in_flight = FuturesUnordered::new();
-    let mut failure = io::Error::other("the host has no address");
-    for address in addresses {
-        in_flight.push(connect(address));
-        // If an attempt fails before the delay is over, the next one starts immediately.
+    let mut errors = Vec::new();
+    for attempt in attempts {
+        in_flight.push(attempt);
         match timeout(FALLBACK_DELAY, in_flight.next()).await {
-            Ok(Some(Ok(connected))) => return Ok(connected),
-            Ok(Some(Err(error))) => failure = error,
+            Ok(Some(Ok(value))) => return Ok(value),
+            Ok(Some(Err(error))) => errors.push(error),
             Ok(None) | Err(_) => {}
         }
     }
-    while let Some(answer) = in_flight.next().await {
-        match answer {
-            Ok(connected) => return Ok(connected),
-            Err(error) => failure = error,
+
+    while let Some(result) = in_flight.next().await {
+        match result {
+            Ok(value) => return Ok(value),
+            Err(error) => errors.push(error),
         }
     }
-    Err(failure)
+    Err(errors)
 }
 
 #[cfg(test)]

@@ -139,8 +139,30 @@ impl Resolver {
     /// If the address has no names, or no server returns a usable response.
     pub async fn reverse(&self, address: IpAddr) -> Result<Vec<String>, DnsError> {
         let name = reverse_name(address);
-        match self.lookup(&name, PTR).await?.ptr {
-            found if found.is_empty() => Err(DnsError::NoSuchHost { name }),
+        let ask = |server: SocketAddr| {
+            let name = &name;
+            let resolver = Self { settings: Settings { servers: vec![server], ..self.settings.clone() } };
+            async move {
+                match resolver.pointers(name).await {
+                    // A later server may not know a private zone, so only the first one's denial ends the search.
+                    denial @ Err(DnsError::NoSuchHost { .. }) if server == self.settings.servers[0] => {
+                        Ok(denial)
+                    }
+                    result => result.map(Ok),
+                }
+            }
+        };
+
+        // A peer's connection waits for this lookup, and would time out before a silent server does.
+        let attempts: Vec<_> = self.settings.servers.iter().copied().map(ask).collect();
+        dial::first_success(attempts)
+            .await
+            .map_err(|mut errors| errors.pop().expect("at least one server was queried"))?
+    }
+
+    async fn pointers(&self, name: &str) -> Result<Vec<String>, DnsError> {
+        match self.lookup(name, PTR).await?.ptr {
+            found if found.is_empty() => Err(DnsError::NoSuchHost { name: name.to_owned() }),
             found => Ok(found),
         }
     }
@@ -331,6 +353,23 @@ mod tests {
         check("_x._tcp.c", "d", &["_x._tcp.c", "_x._tcp.c.a.org", "_x._tcp.c.b.org"]).await;
         check("_x._tcp.c.", "d", &["_x._tcp.c"]).await;
         check("x", "x.a.org", &["x.a.org"]).await;
+    }
+
+    #[tokio::test]
+    async fn a_reverse_lookup_does_not_wait_for_a_silent_server() {
+        let silent = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+        let udp = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+        let mut resolver = Resolver::new(vec![silent.local_addr().unwrap(), udp.local_addr().unwrap()]);
+        resolver.settings.query_timeout = std::time::Duration::MAX;
+
+        let server = async move {
+            let mut bytes = [0; 512];
+            let (count, from) = udp.recv_from(&mut bytes).await.unwrap();
+            let record = [0xc0, 12, 0, 12, 0, 1, 0, 0, 0, 9, 0, 4, 2, b'm', b'1', 0];
+            udp.send_to(&answer(&bytes[..count], [0x81, 0x80], 1, &record), from).await.unwrap();
+        };
+        let ((), found) = tokio::join!(server, resolver.reverse("10.0.0.9".parse().unwrap()));
+        assert_eq!(found.unwrap(), ["m1"]);
     }
 
     #[tokio::test]
