@@ -17,6 +17,7 @@
 
 use apply::Reply;
 use apply::access::Access;
+use auth::recovery::RecoveryPassword;
 use auth::{AuthError, Identity, Tokens, tokens};
 use futures_util::future::Either;
 use proto::etcdserverpb as pb;
@@ -91,7 +92,25 @@ pub async fn administrate<M: Member>(member: &M, context: &CallContext) -> Resul
 
 /// Like [`administrate`], but also admits a caller in recovery mode. Only methods of the Auth service use this check.
 pub async fn administrate_users<M: Member>(member: &M, context: &CallContext) -> Result<(), Error> {
-    if recovering(member, context)?.is_some() { Ok(()) } else { administrate(member, context).await }
+    if recovering(member, context)?.is_some() {
+        return Ok(());
+    }
+    administrate(member, context).await.map_err(|error| offer_recovery(member, context, error))
+}
+
+/// Tells a caller whose certificate is not an administrator's where the recovery password is. Under mutual TLS, no caller
+/// can omit its certificate.
+fn offer_recovery<M: Member>(member: &M, context: &CallContext, error: Error) -> Error {
+    let Some(password) = &member.config().recovery_password else { return error };
+    let is_denied = matches!(error, Error::UserNotFound | Error::PermissionDenied)
+        && may_recover(member, context)
+        && member.shared().auth().store().may_administrate(certified(member, context).as_ref()).is_err();
+
+    if is_denied { ask_for(password) } else { error }
+}
+
+fn ask_for(password: &RecoveryPassword) -> Error {
+    Error::Status(Status::new(Code::InvalidArgument, password.refusal().to_owned()))
 }
 
 /// Returns the administrator identity that the caller gets in auth recovery mode, which lets local callers replace a
@@ -107,9 +126,7 @@ fn recovering<M: Member>(member: &M, context: &CallContext) -> Result<Option<Ide
     let is_admitted = match (context.token(), &config.recovery_password) {
         (Some(token), password) => password.as_ref().is_some_and(|password| password.matches(token)),
         (None, _) if certified(member, context).is_some() => false,
-        (None, Some(password)) => {
-            return Err(Error::Status(Status::new(Code::InvalidArgument, password.refusal().to_owned())));
-        }
+        (None, Some(password)) => return Err(ask_for(password)),
         (None, None) => config.auth_recovery,
     };
     Ok(is_admitted.then(|| member.shared().auth().store().administrator()).flatten())
@@ -178,7 +195,9 @@ pub async fn propose_users<M: Member>(
     mut request: pb::InternalRaftRequest,
 ) -> Result<Reply, Error> {
     let Some(Identity { username, revision }) = recovering(member, context)? else {
-        return propose(member, context, request).await;
+        return propose(member, context, request)
+            .await
+            .map_err(|error| offer_recovery(member, context, error));
     };
     let remote = context.peer.address.map_or_else(|| "unix socket".to_owned(), |address| address.to_string());
     tracing::warn!(

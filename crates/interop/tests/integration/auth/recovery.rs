@@ -293,3 +293,46 @@ fn one_of_three_opens_the_way_for_all() -> anyhow::Result<()> {
 fn etcds_members_accept_what_ours_lets_through() -> anyhow::Result<()> {
     one_of_three(&yardstick())
 }
+
+#[test]
+fn a_caller_with_a_client_certificate_needs_only_the_password_file() -> anyhow::Result<()> {
+    let mut member = locked()?;
+    ctl(&member).run(&["user", "add", "app:pw", &format!("--user=root:{PASSWORD}")])?.success()?;
+
+    let dir = member.dir().to_owned();
+    let ca = tls::ca::Ca::new("ca")?;
+    let trusted = ca.write(&dir, "ca")?;
+    let issue = |name| anyhow::Ok(ca.issue(&tls::ca::Leaf::new(name, &["127.0.0.1"]))?.write(&dir, name)?);
+    let (cert, key) = issue("member")?;
+    let url = format!("https://{}", member.authority());
+
+    member.stop()?;
+    member.add_args(&["--auth-token=", "--client-cert-auth", "--trusted-ca-file", &trusted]);
+    member.add_args(&["--cert-file", &cert, "--key-file", &key]);
+    member.add_args(&["--listen-client-urls", &url, "--advertise-client-urls", &url]);
+    member.spawn()?;
+
+    let tool = Ctl { program: ours("etcdctl"), endpoint: url };
+    let run_as = |name, args: &[&str]| {
+        let (cert, key) = issue(name)?;
+        tool.run_with(
+            &[args, &["--cacert", &trusted, "--cert", &cert, "--key", &key]].concat(),
+            &[],
+            b"new\n",
+        )
+    };
+    eventually("the member serves", || Ok(run_as("root", &["get", "k"])?.code == 0))?;
+
+    let reset = ["user", "passwd", "root", "--interactive=false"];
+    for name in ["unknown", "app"] {
+        run_as(name, &reset)?.success()?;
+        run_as(name, &["user", "list"])?.success()?;
+        ensure!(run_as(name, &["get", "k"])?.code != 0);
+    }
+
+    std::fs::remove_file(member.data_dir().join("member/auth-recovery-password"))?;
+    let denied = run_as("app", &reset)?;
+    ensure!(denied.code != 0 && denied.messages().contains("recovery mode"), "{denied:?}");
+    run_as("app", &["user", "get", "app"])?.success()?;
+    refused(&run_as("root", &["user", "get", "nobody"])?, "Error: etcdserver: user name not found")
+}
