@@ -4,8 +4,7 @@ use std::fmt::Write as _;
 use std::ops::Range;
 use std::time::Duration;
 
-use gotext::is_printable;
-pub use gotext::{quote, size, unquote_front};
+pub use gotext::{quote, shell_word, size, unquote_front};
 
 /// Formats a duration as Go does: `3.458665ms`, `1m2s`, `0s`.
 pub fn duration(duration: Duration) -> String {
@@ -23,24 +22,6 @@ pub fn hex_escaped(bytes: &[u8]) -> String {
 /// Converts bytes to a string, replacing invalid UTF-8 with U+FFFD.
 pub fn lossy(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
-}
-
-/// Quotes bytes as a single shell word, so that the shell does not expand or execute any part of them.
-pub fn shell_word(bytes: impl AsRef<[u8]>) -> String {
-    let bytes = bytes.as_ref();
-    let is_bare = |byte: &u8| byte.is_ascii_alphanumeric() || b"_@%+=:,./-".contains(byte);
-    match std::str::from_utf8(bytes) {
-        Ok(text) if !bytes.is_empty() && bytes.iter().all(is_bare) => text.to_owned(),
-        Ok(text) if text.chars().all(is_printable) => format!("'{}'", text.replace('\'', r"'\''")),
-        _ => {
-            let escaped = bytes.iter().map(|byte| match byte {
-                // dash does not know `$'…'`, and would end the string at `\'`.
-                b' '..=b'~' if !b"'\\".contains(byte) => char::from(*byte).to_string(),
-                _ => format!("\\x{byte:02x}"),
-            });
-            format!("$'{}'", escaped.collect::<String>())
-        }
-    }
 }
 
 /// Splits a line of `watch -i` or `txn` into words, which may be unquoted, `'verbatim'` or `"with escapes"`.

@@ -16,6 +16,7 @@ pub mod duration;
 mod json;
 mod number;
 mod quoted;
+mod shell;
 mod size;
 mod typed_size;
 
@@ -23,5 +24,7 @@ pub use duration::GoDuration;
 pub use json::{Escapes, json_string, log_string, write_json_string};
 pub use number::{NumberFault, boolean, float, int, parse_bool, parse_int, parse_uint, uint};
 pub use quoted::{is_printable, quote, quote_list, unquote_front};
+#[doc(hidden)]
+pub use shell::shell_word;
 pub use size::size;
 pub use typed_size::Size;

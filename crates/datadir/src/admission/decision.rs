@@ -91,7 +91,7 @@ pub enum Reason {
 /// | | A member of another cluster calls | Refuse: `AddressInUse` |
 /// | Restored, sole voter | `--initial-cluster` names several members, and the stored peer URL is not this one's | Refuse: `RestoredAlone` |
 /// | | Any member calls, or one in `--initial-cluster` runs | Refuse: `AddressInUse` |
-/// | Continued, sole voter | A member of its cluster calls, and lists another voter that it has not removed | Refuse: `UnknownMembers` |
+/// | Continued, sole voter | A member of its cluster calls, and lists another voter that has run and that it has not removed | Refuse: `UnknownMembers` |
 /// | New | A peer has seen it run | Refuse: `Emptied` |
 /// | | A peer has another origin | Refuse: `OtherData` |
 /// | | A quorum has another cluster ID | Refuse: `OtherCluster` |
@@ -213,11 +213,13 @@ impl Facts<'_> {
         refuse(Reason::AddressInUse(*clusters.first()?), urls.join(", "))
     }
 
-    /// A sole voter stores each addition and promotion before another member can apply it.
+    /// A sole voter stores each addition and promotion before another member can apply it. Only voters that have run
+    /// count, because an etcd learner lists every member as a voter until it has received its data.
     fn unknown_members(&self) -> Option<Verdict> {
         let Directory { id, removed, .. } = self.directory;
-        let is_other_voter =
-            |member: &Member| !member.is_learner && member.id != *id && !removed.contains(&member.id);
+        let is_other_voter = |member: &Member| {
+            !member.is_learner && has_run(member) && member.id != *id && !removed.contains(&member.id)
+        };
         let has_grown =
             |peer: &Answer| self.is_in_cluster(peer) && peer.cluster.members.iter().any(is_other_voter);
         self.objection(Reason::UnknownMembers, has_grown).map(Verdict::Refuse)

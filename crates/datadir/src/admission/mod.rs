@@ -26,4 +26,4 @@ pub use directory::{Directory, Overrides, State};
 pub use lost_entries::LostEntries;
 pub use notice::{Notice, REGROW, REPLACE};
 pub use origin::Origin;
-pub use survey::{await_peers, check};
+pub use survey::{await_peers, check, predict_refusal};

@@ -1,5 +1,6 @@
 //! Explains why a member waits or refuses to start. Operators follow this advice literally, so no step deletes data.
 
+use gotext::shell_word;
 use types::MemberId;
 
 use super::{Directory, Objection, Reason, State};
@@ -65,7 +66,20 @@ impl Notice {
     }
 }
 
-fn explain(directory: &Directory, Objection { reason, witnesses }: &Objection) -> String {
+/// Returns the command that restores this member as a cluster of one.
+fn restore_alone_command(directory: &Directory) -> String {
+    let Directory { path, name, advertised_urls, .. } = directory;
+    let entries: Vec<_> = advertised_urls.iter().map(|url| format!("{name}={url}")).collect();
+    format!(
+        "etcdutl snapshot restore SNAPSHOT --name={} --initial-cluster={} --initial-advertise-peer-urls={} --data-dir={}",
+        shell_word(name),
+        shell_word(entries.join(",")),
+        shell_word(advertised_urls.join(",")),
+        shell_word(path)
+    )
+}
+
+pub(super) fn explain(directory: &Directory, Objection { reason, witnesses }: &Objection) -> String {
     let Directory { id, cluster, path, name, .. } = directory;
     let force = format!(
         "stop all members, start the one with the wanted data once with --force-new-cluster, {REGROW}"
@@ -101,8 +115,10 @@ fn explain(directory: &Directory, Objection { reason, witnesses }: &Objection) -
         ),
         Reason::RestoredAlone => format!(
             "this member was restored from a backup as a cluster of one with the peer URL {witnesses}, but its flags describe \
-             a member of a larger cluster. To restore that cluster, {RESTORE_ALL}. To repair only this member, replace it: \
-             {replace}"
+             a member of a larger cluster. If it is to be the only member, stop any others, move {path} and any --wal-dir away, \
+             and restore it again, adding any --wal-dir and revision flags of the first restore: `{}`. To restore several \
+             members, {RESTORE_ALL}. To repair only this member of a running cluster, replace it: {replace}",
+            restore_alone_command(directory)
         ),
         Reason::UnknownMembers => format!(
             "{path} lists no other voter, but other members of cluster {cluster} are running ({witnesses}), so it was emptied, \
@@ -141,7 +157,8 @@ fn explain(directory: &Directory, Objection { reason, witnesses }: &Objection) -
              the right one. Start any member that is down. If that does not help, {force}"
         ),
         Reason::Unconfirmed => format!(
-            "too few peers have answered. Start the other members, and check that this member can reach their peer URLs: {}",
+            "too few peers have answered. If the cluster was restored without this member, stop it, and start no other member \
+             on its old data. Otherwise start the other members, and check that this member can reach their peer URLs: {}",
             directory.other_voters().map(|voter| voter.peer_urls.join(",")).collect::<Vec<_>>().join(", ")
         ),
     }

@@ -11,6 +11,7 @@ use peer::{Caller, Client, RemoteCluster};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::local_address::listens_at;
+use super::notice::explain;
 use super::{Answer, Directory, Notice, Origin, Reason, State, Survey, Verdict, decide};
 use crate::log;
 
@@ -61,6 +62,21 @@ pub async fn check(directory: &Directory, client: &Client, listeners: &[Listener
         Verdict::Refuse(objection) => Err(Notice::new(directory, &objection)),
         Verdict::Join | Verdict::Wait(_) => Ok(()),
     }
+}
+
+/// Explains the refusal that a running sole voter would get at its next start from the members at these peer URLs.
+pub async fn predict_refusal(
+    directory: &Directory,
+    client: &Client,
+    callers: Vec<Vec<String>>,
+) -> Option<String> {
+    if !directory.is_sole_voter() {
+        return None;
+    }
+
+    let answers = join_all(callers.into_iter().map(|urls| ask(directory, client, urls))).await;
+    let survey = Survey { answers: answers.into_iter().flatten().collect(), ..Survey::default() };
+    decide(directory, &survey).objection().map(|objection| explain(directory, objection))
 }
 
 /// Asks the other voters until the verdict is to join or to refuse. `dropping_for` supplies [`Survey::dropping_for`].

@@ -170,9 +170,7 @@ fn sole_voters() {
 
     let mut with_learners = directory(Continued, 3);
     with_learners.members[1..].iter_mut().for_each(|member| member.is_learner = true);
-    for promoted in [Old, Etcd(0)] {
-        assert_eq!(verdict(&with_learners, &survey(3, &[promoted])), "refuse unknown-members");
-    }
+    assert_eq!(verdict(&with_learners, &survey(3, &[Old])), "refuse unknown-members");
 
     let mut restored = Directory { configured_peers: vec![urls(2)], ..directory(Restored, 1) };
     assert_eq!(verdict(&restored, &Survey::default()), "join");
@@ -180,6 +178,35 @@ fn sole_voters() {
     assert_eq!(verdict(&restored, &Survey::default()), "refuse restored-alone");
     restored.advertised_urls = urls(2);
     assert_eq!(verdict(&restored, &Survey::default()), "join", "only its name differs");
+}
+
+#[test]
+fn etcd_learners_without_data_do_not_stop_a_sole_voter() {
+    let mut voter = directory(Continued, 3);
+    voter.members[1..].iter_mut().for_each(|member| member.is_learner = true);
+    let mut partly_synced = survey(3, &[Etcd(0)]);
+    partly_synced.answers[0].cluster.members[0] = voter.members[0].clone();
+
+    for joining in [survey(2, &[Etcd(0)]), survey(3, &[Etcd(60), Etcd(0)]), partly_synced] {
+        assert_eq!(verdict(&voter, &joining), "join", "{joining:?}");
+    }
+    assert_eq!(verdict(&voter, &survey(3, &[Etcd(0), Old])), "refuse unknown-members");
+}
+
+#[test]
+fn the_restore_command_for_one_member_has_all_its_urls_and_is_quoted() {
+    let restored = Directory {
+        name: "m1".to_owned(),
+        path: "/my data".to_owned(),
+        advertised_urls: vec!["https://a:1".to_owned(), "https://[::1]:1".to_owned()],
+        configured_peers: vec![urls(2)],
+        ..directory(Restored, 1)
+    };
+    let notice = Notice::new(&restored, decide(&restored, &Survey::default()).objection().unwrap());
+
+    let command = "etcdutl snapshot restore SNAPSHOT --name=m1 --initial-cluster='m1=https://a:1,m1=https://[::1]:1' \
+        --initial-advertise-peer-urls='https://a:1,https://[::1]:1' --data-dir='/my data'";
+    assert_eq!(notice.to_string().split('`').nth(1), Some(command));
 }
 
 #[test]

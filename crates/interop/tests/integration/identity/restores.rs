@@ -98,3 +98,24 @@ fn a_cluster_starts_after_a_restore_by_the_tool_of_etcd_3_4() -> anyhow::Result<
     }
     Ok(())
 }
+
+#[test]
+fn the_advised_command_restores_a_cluster_of_one() -> anyhow::Result<()> {
+    let (mut cluster, _, file) = lost_cluster()?;
+    let member = &mut cluster.members[2];
+    let tool = Utl { program: ours("etcdutl") };
+    let file = file.display().to_string();
+    ensure!(tool.run(member.dir(), &["snapshot", "restore", &file, "--data-dir=data"])?.code == 0);
+    is_refused_unchanged(member, "restored-alone")?;
+
+    let log = log_of(member)?;
+    let advised =
+        log.split('`').find_map(|text| text.strip_prefix("etcdutl ")).context("no command is advised")?;
+    let command = advised.replace("SNAPSHOT", &file);
+    member.empty()?;
+    ensure!(tool.run(member.dir(), &command.split(' ').collect::<Vec<_>>())?.code == 0, "{command}");
+
+    member.run()?;
+    ensure!(served_keys(member)? > 0);
+    put(member, 1)
+}
