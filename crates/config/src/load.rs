@@ -117,6 +117,15 @@ pub(super) fn reread(path: &str) -> Result<Config, Failure> {
     Ok(loaded.config)
 }
 
+/// Returns whether the next start would have `--force-new-cluster`. Only a configuration file can be read again, so flags
+/// and environment variables count as unchanged.
+pub fn forces_next_start(config: &Config) -> bool {
+    match config.config_file.as_str() {
+        "" => config.force_new_cluster,
+        path => reread(path).is_ok_and(|current| current.force_new_cluster),
+    }
+}
+
 /// Loads the configuration from the arguments after the program name and from the environment. If they name a
 /// configuration file, `read_file` is called to read it.
 pub fn load(

@@ -8,7 +8,7 @@
 //! |---|---|
 //! | 0 | `--version`, `--help`, the member was removed from its cluster, or a signal stopped it as PID 1 |
 //! | 1 | invalid settings, a failure at startup or while running, or any error of `gateway`, `grpc-proxy` or `play` |
-//! | 2 | a command-line usage error, or a panic |
+//! | 2 | a command-line usage error, a panic, or SIGQUIT |
 //! | killed by the signal | SIGINT or SIGTERM, after a graceful shutdown |
 //! | 128 + signal number | a signal stopped `gateway` or `grpc-proxy` as PID 1 |
 //!
@@ -16,6 +16,7 @@
 
 mod greeting;
 mod purge;
+mod quit;
 mod signals;
 
 use std::path::Path;
@@ -56,6 +57,8 @@ fn main() {
         check_architecture();
         disable_huge_pages();
         server::profile::set_allocator(allocator_statistics);
+        quit::block();
+        quit::listen();
         proxies::run(&words);
     }
     if words.get(1).is_some_and(|word| word == "play") {
@@ -69,7 +72,9 @@ fn main() {
     }
     let (events, next_event) = mpsc::channel();
     // This must run before any other thread is started, so that all threads inherit the signal mask.
+    quit::block();
     let signals = Signals::catch(events.clone());
+    quit::listen();
     check_architecture();
     disable_huge_pages();
     server::profile::set_allocator(allocator_statistics);

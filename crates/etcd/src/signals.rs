@@ -72,7 +72,7 @@ impl Signals {
     /// be called before any other thread is started.
     pub fn catch(events: Sender<Event>) -> Self {
         let serving = Arc::new(AtomicBool::new(false));
-        change_mask(libc::SIG_BLOCK);
+        change_mask(libc::SIG_BLOCK, &Signal::ALL.map(Signal::number));
         let wait = {
             let serving = serving.clone();
             move || {
@@ -116,28 +116,29 @@ fn end_by(signal: Signal) -> ! {
     if std::process::id() == 1 {
         std::process::exit(0);
     }
-    change_mask(libc::SIG_UNBLOCK);
+    change_mask(libc::SIG_UNBLOCK, &Signal::ALL.map(Signal::number));
     // SAFETY: `raise` takes no pointers. The signal has its default action, which terminates the process.
     unsafe { libc::raise(signal.number()) };
     // This line is reached only if the signal is ignored, a setting that this process can inherit from its parent.
     std::process::exit(128 + signal.number());
 }
 
-fn set() -> libc::sigset_t {
+fn set(signals: &[libc::c_int]) -> libc::sigset_t {
     // SAFETY: an all-zero sigset_t is a valid argument for sigemptyset, which initialises it; both
     // calls write only to the set on our stack.
     unsafe {
         let mut set: libc::sigset_t = std::mem::zeroed();
         libc::sigemptyset(&mut set);
-        for signal in Signal::ALL {
-            libc::sigaddset(&mut set, signal.number());
+        for signal in signals {
+            libc::sigaddset(&mut set, *signal);
         }
         set
     }
 }
 
-fn change_mask(how: libc::c_int) {
-    let set = set();
+/// Blocks or unblocks signals in this thread.
+pub fn change_mask(how: libc::c_int, signals: &[libc::c_int]) {
+    let set = set(signals);
     // SAFETY: the set is initialised and outlives the call, and the pointer for the old mask may be null.
     let status = unsafe { libc::pthread_sigmask(how, &set, std::ptr::null_mut()) };
     assert_eq!(status, 0, "the signal mask of a thread can always be changed");
@@ -145,12 +146,15 @@ fn change_mask(how: libc::c_int) {
 
 /// Waits for SIGINT or SIGTERM. Returns `None` if the wait failed.
 fn next() -> Option<Signal> {
-    let set = set();
+    let number = wait_for(&Signal::ALL.map(Signal::number))?;
+    Signal::ALL.into_iter().find(|signal| signal.number() == number)
+}
+
+/// Waits for one of `signals`, which must be blocked in all threads. Returns `None` if the wait failed.
+pub fn wait_for(signals: &[libc::c_int]) -> Option<libc::c_int> {
+    let set = set(signals);
     let mut number: libc::c_int = 0;
-    // SAFETY: the set is initialised, `number` is a valid local, and both signals are blocked in all threads.
+    // SAFETY: the set is initialised, and `number` is a valid local.
     let status = unsafe { libc::sigwait(&set, &mut number) };
-    match status {
-        0 => Signal::ALL.into_iter().find(|signal| signal.number() == number),
-        _ => None,
-    }
+    (status == 0).then_some(number)
 }

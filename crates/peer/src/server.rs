@@ -244,6 +244,7 @@ fn open_stream(inner: &Arc<Inner>, request: &Request<Incoming>) -> Response<Repl
     }
     let Some(peer) = inner.peer(from) else {
         add_remote(inner, from, request.headers());
+        inner.record_unknown_caller(from, header(request.headers(), &PEER_URLS));
         warn("failed to find remote peer in cluster", "remote-peer-id-from", from.into());
         return text(StatusCode::NOT_FOUND, "error sender not found");
     };

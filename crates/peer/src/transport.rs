@@ -52,6 +52,8 @@ pub(crate) struct Inner {
     pub(crate) shared: Arc<Shared>,
     runtime: Handle,
     members: RwLock<Members>,
+    /// See [`Transport::take_unknown_callers`].
+    unknown_callers: Mutex<BTreeMap<MemberId, Vec<String>>>,
     thread: Mutex<Option<(oneshot::Sender<()>, JoinHandle<()>)>>,
 }
 
@@ -84,6 +86,7 @@ impl Transport {
             shared,
             runtime: runtime.handle().clone(),
             members: RwLock::default(),
+            unknown_callers: Mutex::default(),
             thread: Mutex::new(None),
         });
         {
@@ -240,6 +243,13 @@ impl Transport {
         }
     }
 
+    /// Returns the peer URLs of each member that has asked for a stream since the last call, and has this cluster's ID, but
+    /// was neither a peer nor removed.
+    #[doc(hidden)]
+    pub fn take_unknown_callers(&self) -> Vec<Vec<String>> {
+        std::mem::take(&mut *self.inner.unknown_callers.lock()).into_values().collect()
+    }
+
     /// Returns the number of reachable peers.
     pub fn active_peers(&self) -> usize {
         let members = self.inner.members.read();
@@ -319,6 +329,13 @@ impl Inner {
         let urls = ("remote-peer-urls", joined(urls));
         self.log_member("added new remote peer", "remote-peer-id", id, Some(urls));
         Ok(())
+    }
+
+    pub(crate) fn record_unknown_caller(&self, id: MemberId, urls: &str) {
+        let mut callers = self.unknown_callers.lock();
+        if callers.len() < MAX_REMOTES {
+            callers.insert(id, urls.split(',').map(str::to_owned).collect());
+        }
     }
 
     fn knows(&self, id: MemberId) -> bool {

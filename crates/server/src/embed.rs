@@ -20,7 +20,7 @@ use crate::config::startup::{self, DataDirError, DirKind};
 use crate::config::url::Url;
 use crate::config::{Config, Failure, RuleError};
 use crate::joining::discovery::names::NamesError;
-use crate::joining::{auto_join, discovery};
+use crate::joining::{auto_join, discovery, next_start};
 use crate::listeners::security::{Security, SecurityError};
 use crate::listeners::{Addresses, Frontend, Listeners, SocketFile, Spare};
 use crate::log;
@@ -247,6 +247,7 @@ fn launch(
         cancellation,
     )?;
     running.node.parts().config.get_or_init(|| config.clone());
+    crate::node::state_dump::register(&running.node);
 
     runtime.block_on(standby.leave_metrics_ports());
     let await_ready = || {
@@ -335,6 +336,8 @@ fn begin_to_serve(
     running.workers.spawn_on(0, move || deleted_files::watch(paths));
     let watched = config.clone();
     running.workers.spawn_on(0, move || certificate_expiry::watch(watched));
+    let (node, settings) = (running.node.clone(), config.clone());
+    running.workers.spawn_on(0, move || next_start::watch(node, settings));
     Ok(serving)
 }
 

@@ -4,6 +4,8 @@
 //! Backup code only reads that state, so a panic there unwinds and stops only the backup. This is why the binaries are
 //! built with `panic = "unwind"` and abort from a panic hook.
 
+use std::backtrace::Backtrace;
+use std::io::Write as _;
 use std::time::Duration;
 
 use crate::log;
@@ -27,6 +29,11 @@ pub fn abort_on_panic() {
         print(panic);
         if watchdog.is_ok() {
             log::flush();
+            // With this variable, the default hook has already followed the user's choice.
+            if std::env::var_os("RUST_BACKTRACE").is_none() {
+                let text = format!("stack backtrace:\n{}", Backtrace::force_capture());
+                let _ = std::io::stderr().write_all(text.as_bytes());
+            }
         }
         std::process::abort();
     }));
@@ -85,6 +92,19 @@ mod tests {
             let expected = (aborts.then_some(Signal::ABORT.as_raw()), !aborts);
             assert_eq!((status.signal(), status.success()), expected, "{case}");
         }
+    }
+
+    #[test]
+    fn a_panic_prints_the_names_of_its_callers_by_default() {
+        let output = Command::new(std::env::current_exe().unwrap())
+            .arg("panics::tests::only_a_panic_in_backup_code_is_survived")
+            .env(CASE, "other thread")
+            .env_remove("RUST_BACKTRACE")
+            .output()
+            .unwrap();
+
+        let printed = String::from_utf8_lossy(&output.stderr);
+        assert!(printed.contains("server::panics::"), "{printed}");
     }
 
     /// Regression test: printing the panic blocked on a full pipe, and the member kept running with a dead thread.

@@ -744,3 +744,40 @@ fn no_member_is_created_in_a_directory_with_quotes_in_its_name() {
     fs::rename(dir.path().join("data"), dir.path().join("\"data\"")).expect("renamed");
     start("ETCD_DATA_DIR=\"data\"").wait_for("restarting local member");
 }
+
+env::linux_only! {
+    #[test]
+    fn sigquit_describes_the_threads_and_the_member() {
+        let without_quorum = ["--initial-cluster", "default=unix://p:0,other=unix://q:0"];
+        for (args, record, state) in [
+            (&[][..], "ready to serve client requests", " term=2 "),
+            (&without_quorum[..], "now serving peer/client/metrics", " leader=0 "),
+        ] {
+            let mut run = Run::member(&[], args);
+            run.wait_for(record);
+            run.signal(run.child.id(), "-QUIT");
+            assert_eq!(run.wait_end().code(), Some(2));
+
+            let log = run.log();
+            for text in ["SIGQUIT: quit", "[signals]: state=", " wchan=", state] {
+                assert!(log.contains(text), "{text:?} is missing:\n{log}");
+            }
+        }
+    }
+}
+
+#[test]
+fn sigquit_ends_a_member_whose_standard_error_is_never_read() {
+    let (_reader, mut full) = UnixStream::pair().expect("a socket pair");
+    full.set_nonblocking(true).expect("a mode");
+    while full.write(b"\n").is_ok() {}
+    full.set_nonblocking(false).expect("a mode");
+
+    let dir = Arc::new(tempfile::tempdir().expect("a directory"));
+    let args = [&ON_SOCKETS[..], &["--log-outputs", "log"]].concat();
+    let mut run = Run::start_with(std::os::fd::OwnedFd::from(full).into(), dir, "log", &[], &args);
+    run.wait_for("ready to serve client requests");
+
+    run.signal(run.child.id(), "-QUIT");
+    assert_eq!(run.wait_end().code(), Some(2));
+}

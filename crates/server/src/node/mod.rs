@@ -13,6 +13,8 @@ pub(crate) mod progress;
 pub mod reads;
 pub(crate) mod report;
 mod revocations;
+#[doc(hidden)]
+pub mod state_dump;
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -86,6 +88,8 @@ pub(crate) struct Inner {
     pub started: jiff::Timestamp,
     /// The configuration, unless the member was started from [`Options`] alone.
     pub config: std::sync::OnceLock<crate::config::Config>,
+    /// Whether the next start would be refused with `unknown-members`. Written by `joining::next_start`.
+    pub has_unknown_members: std::sync::atomic::AtomicBool,
     /// Replicated state other than keys: membership, leases, alarms and auth.
     pub shared: Arc<Shared>,
     /// The watch hub.
@@ -281,6 +285,7 @@ impl Node {
             member_dir: setup.member_dir(),
             started: jiff::Timestamp::now(),
             config: Default::default(),
+            has_unknown_members: false.into(),
             db_path: setup.snap_dir().join("db"),
             shared: parts.shared.clone(),
             hub: hub.clone(),

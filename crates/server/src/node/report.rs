@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep, timeout};
 use types::CompatVersion;
 
 use super::Node;
-use crate::config::rollback;
+use crate::config::{forces_next_start, rollback};
 
 /// How long a report waits for the WAL. It is above the age from which the tools call a write stalled.
 const WAL_TIMEOUT: Duration = Duration::from_millis(600);
@@ -93,6 +93,8 @@ pub(crate) fn health(node: &Node) -> Health {
         "its files have been deleted or moved"
     } else if known.free_disk_bytes.lock().is_some_and(|free| free < START_BYTES) {
         "its disk is nearly full"
+    } else if node.parts().has_unknown_members.load(Relaxed) {
+        "a running member of its cluster lists other voters (unknown-members)"
     } else {
         ""
     };
@@ -121,16 +123,30 @@ pub(crate) fn rollback_release(node: &Node) -> Option<CompatVersion> {
     format!("{}.{}", version.major, version.minor).parse().ok()
 }
 
-/// Reads the configuration again. A file that no longer loads is also recorded in `health`.
+pub(crate) fn has_other_voters(node: &Node) -> bool {
+    node.shared().cluster().voters().any(|voter| voter.id != node.id())
+}
+
+/// Reads the configuration again. If the member must not start with it, that is also recorded in `health`.
 async fn describe_rollback(node: &Node, health: &mut Health) -> Option<Rollback> {
     let release = rollback_release(node)?;
     let config = node.parts().config.get()?.clone();
-    let reading = spawn_blocking(move || rollback::current_changes(&config, release));
-    let Ok(Ok(changes)) = timeout(CONFIG_TIMEOUT, reading).await else {
+    let reading =
+        spawn_blocking(move || (rollback::current_changes(&config, release), forces_next_start(&config)));
+    let Ok(Ok((mut changes, is_forced))) = timeout(CONFIG_TIMEOUT, reading).await else {
         health.has_unusable_config = true;
         return None;
     };
     health.has_unusable_config = changes.iter().any(|change| change.setting == "config-file");
+
+    // This is no `restart_obstacle`, which would keep the Kubernetes operator from restarting the member without the flag.
+    if is_forced && has_other_voters(node) {
+        health.has_unusable_config = true;
+        changes.push(rollback::Change {
+            setting: "force-new-cluster",
+            text: "remove --force-new-cluster".to_owned(),
+        });
+    }
 
     let warnings = [
         node.backups().is_some().then_some("etcd has no continuous backup: schedule snapshots instead"),

@@ -185,6 +185,12 @@ fn threads(as_text: bool) -> DebugPage {
     file("goroutine", builder.finish())
 }
 
+/// Returns the stacks of the other threads that respond within a second, or the reason why there are none.
+#[doc(hidden)]
+pub fn thread_stacks() -> String {
+    sampler::dump().map_or_else(|error| format!("no stacks: {error}\n"), |counts| stacks_text(&counts))
+}
+
 fn stacks_text(counts: &StackCounts) -> String {
     let mut text = format!("threads: total {}\n", counts.stacks.len());
     for (thread, stack) in counts.stacks.keys() {
