@@ -206,6 +206,11 @@ pub fn is_refusal(reason: &str) -> bool {
     texts.iter().any(|text| reason.contains(text))
 }
 
+/// Returns whether an error says that only a voter serves the request.
+pub(crate) fn is_from_learner(reason: &str) -> bool {
+    reason.contains("rpc not supported for learner")
+}
+
 /// The facts about a certificate that the checks need.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub struct Certificate {

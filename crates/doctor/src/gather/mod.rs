@@ -23,7 +23,9 @@ use tokio::time::Instant;
 
 use crate::cause::Section;
 use crate::metrics::{Metrics, Samples};
-use crate::observed::{Certificate, Endpoint, HASH_ON_REQUEST, Hash, Observed, PeerPort, Seen, same_address};
+use crate::observed::{
+    Certificate, Endpoint, HASH_ON_REQUEST, Hash, Observed, PeerPort, Seen, is_from_learner, same_address,
+};
 use crate::report::Choice;
 
 #[doc(hidden)]
@@ -91,11 +93,28 @@ impl Access {
         }
     }
 
-    /// Returns a client for one endpoint that does not log failed attempts.
+    /// Returns a client for one endpoint. A learner accepts no password, so it gets a token from the other given endpoints.
     async fn client(&self, url: &str, credentials: Credentials) -> Result<Client, client::Error> {
+        let refusal = match self.connect(&[url.to_owned()], credentials).await {
+            Err(error) if is_from_learner(&error.to_string()) => error,
+            result => return result,
+        };
+
+        let mut others = self.options.endpoints.clone();
+        others.retain(|other| !same_address(other, url));
+        if others.is_empty() {
+            return Err(refusal);
+        }
+
+        let token = Box::pin(self.log_in(&others)).await.ok_or(refusal)?;
+        self.connect(&[url.to_owned()], token).await
+    }
+
+    /// Returns a client that does not log failed attempts.
+    async fn connect(&self, urls: &[String], credentials: Credentials) -> Result<Client, client::Error> {
         let refused = |message| client::Error::Rpc { code: client::Code::FailedPrecondition, message };
         let options = Options {
-            endpoints: self.safe_urls(&[url.to_owned()]).map_err(refused)?,
+            endpoints: self.safe_urls(urls).map_err(refused)?,
             on_failure: None,
             dial_timeout: self.dial_timeout(),
             credentials,
@@ -106,12 +125,18 @@ impl Access {
 
     /// Exchanges a password for a token at this endpoint. A learner accepts only the token.
     pub(crate) async fn with_token(&self, url: &str) -> Option<Self> {
-        let Credentials::Password { name, password } = self.options.credentials.clone() else { return None };
-        let client = self.client(url, Credentials::None).await.ok()?;
-        let token = client.call(pb::AuthenticateRequest { name, password }).await.ok()?.token;
-
-        let options = Options { credentials: Credentials::Token(token), ..self.options.clone() };
+        let options = Options { credentials: self.log_in(&[url.to_owned()]).await?, ..self.options.clone() };
         Some(Self { options, ..self.clone() })
+    }
+
+    async fn log_in(&self, urls: &[String]) -> Option<Credentials> {
+        let Credentials::Password { name, password } = self.options.credentials.clone() else { return None };
+        let client = self.connect(urls, Credentials::None).await.ok()?;
+
+        match client.call(pb::AuthenticateRequest { name, password }).await {
+            Ok(answer) => Some(Credentials::Token(answer.token)),
+            Err(error) => error.is_server("authentication is not enabled").then_some(Credentials::None),
+        }
     }
 
     /// Returns the timeout for connecting. A dial timeout of zero means that only the request timeout applies.

@@ -57,9 +57,11 @@ pub static CAUSES: &[Cause] = &[
         title: "a running member may stop and not start again",
         depth: Depth::Port,
         about: "Its files have been deleted or moved, or its disk is nearly full. It still serves, but can exit at any \
-                write, so the cluster must not rely on it.",
+                write, so the cluster must not rely on it. Or it is the only voter that it knows, and a running member \
+                of its cluster lists others, so its next start would be refused with `unknown-members`.",
         remedy: "Stop no member yet, and run `etcdctl snapshot save`. Then free disk space, or move the files back. If they \
-                 are gone, replace the member once `etcdctl member safe-to-stop NAME --then=replace` succeeds.",
+                 are gone, replace the member once `etcdctl member safe-to-stop NAME --then=replace` succeeds. \
+                 For `unknown-members`, its server log names those members, and says how to keep the data of either side.",
         brings: &[],
     },
     Cause {

@@ -190,6 +190,14 @@ fn connection(observed: &Observed, endpoint: &Endpoint) -> Option<Finding> {
     if endpoint.refusal().is_some() {
         return None;
     }
+    if crate::observed::is_from_learner(&endpoint.reason()) {
+        let text = format!(
+            "{there}is a learner, which cannot check a password, and no voter in --endpoints has accepted the login"
+        );
+        return Some(
+            Finding::error("login-wanted", text, "etcdctl --endpoints VOTER_URL --user root doctor").of(who),
+        );
+    }
     if let Some(Err(reason)) = &endpoint.readiness {
         let text = format!("{there}runs, but cannot check a password, which needs a quorum ({reason})");
         return Some(Finding::error("no-answer", text, machine::log(observed, endpoint)).of(who));

@@ -7,7 +7,7 @@ use types::Version;
 use super::{Cluster, Contact, Health, Member, MemberReport, Obstacle, Product, Quarantine};
 use crate::judge::{members, reach, space};
 use crate::metrics::{Metrics, Samples};
-use crate::observed::{self, Backup, Endpoint, Observed, Seen, Status, is_refusal};
+use crate::observed::{self, Backup, Endpoint, Observed, Seen, Status, is_from_learner, is_refusal};
 
 /// The first retcd release that has a report.
 const REPORTS_SINCE: Version = Version::new(0, 5, 0);
@@ -28,8 +28,12 @@ impl Observed {
             .endpoints
             .iter()
             .filter_map(|endpoint| Some((endpoint.url.clone(), endpoint.readiness.clone()?)));
+        let is_learner = |endpoint: &Endpoint| {
+            [endpoint.members.unseen(), endpoint.status.unseen()].into_iter().flatten().any(is_from_learner)
+        };
 
         Cluster {
+            has_only_learner_endpoints: !self.endpoints.is_empty() && self.endpoints.iter().all(is_learner),
             conflicts: conflicts.map(Obstacle::from).collect(),
             test_entry: self.test_entry.clone(),
             is_auth_enabled: reported_auth.or(self.is_auth_enabled),

@@ -41,6 +41,8 @@ pub struct Cluster {
     pub is_auth_enabled: Option<bool>,
     /// The error with which the credentials were refused, if no member has accepted them.
     pub refused_login: Option<String>,
+    /// Whether every endpoint has refused the member list or the login because it is a learner.
+    pub has_only_learner_endpoints: bool,
     /// The URL and the result of `/readyz`, for each endpoint at which no login was possible.
     pub readiness: Vec<(String, Result<(), String>)>,
 }

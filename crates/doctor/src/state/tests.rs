@@ -43,6 +43,19 @@ fn verdict(cluster: &Cluster, id: u64, action: Action, risks: &Risks) -> &'stati
 }
 
 #[test]
+fn members_that_cannot_be_examined_need_endpoints_and_not_another_leader() {
+    let mut cluster = sound(3);
+    for member in &mut cluster.members[1..] {
+        member.report = None;
+        member.contact = Contact::Hidden("it has no client URL of its own".to_owned());
+    }
+
+    let found = cluster.obstacles(1, Action::Stop, &Risks { downtime: false, unknown: vec![Fact::Health] });
+    assert_eq!(found[0].code, "links-unknown");
+    assert!(found[0].text.contains("--endpoints") && !found[0].text.contains("move-leader"), "{found:?}");
+}
+
+#[test]
 fn a_faulty_voter_may_be_stopped_but_never_counts_towards_the_remaining_quorum() {
     let faults: [Change; 11] = [
         |cluster| health(cluster, 2).restart_obstacle = "its files are gone".into(),

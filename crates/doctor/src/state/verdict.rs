@@ -169,7 +169,10 @@ impl Cluster {
             };
             found.extend(obstacle.map(|text| Obstacle::permanent("login-wanted", text)));
         }
-        if self.members.is_empty() {
+        if self.has_only_learner_endpoints {
+            let text = "a learner does not return the member list: add a voter's client URL to --endpoints";
+            found.push(Obstacle::permanent("no-members", text.to_owned()));
+        } else if self.members.is_empty() {
             let text = "no endpoint returned the member list: check --endpoints and the credentials, or run `etcdctl doctor`";
             found.push(Obstacle::temporary("no-members", text.to_owned()));
         }
@@ -293,6 +296,13 @@ fn link_obstacles(members: &[&Member], needs_all: bool, risks: &Risks) -> Vec<Ob
                     "member-unreached",
                     format!("{names} are not connected. See `etcdctl doctor --explain member-unreached`"),
                 )),
+                None if needs_all && one.report.is_none() && other.report.is_none() => found.extend(risks.missing(
+                    Fact::Links,
+                    &format!(
+                        "the link between {names} is unknown, because neither can be examined. Add a client URL of each to \
+                         --endpoints, and check the credentials"
+                    ),
+                )),
                 None if needs_all => found.extend(risks.missing(
                     Fact::Links,
                     &format!(
@@ -320,8 +330,19 @@ fn restart_obstacle(target: &Member, risks: &Risks) -> Option<Obstacle> {
     (!health.restart_obstacle.is_empty()).then(|| Obstacle::temporary("cannot-restart", text))
 }
 
-/// A running member does not need its configuration file, so this concerns only its own next start.
+/// A running member does not need its configuration, so this concerns only its own next start.
 fn config_obstacle(target: &Member) -> Option<Obstacle> {
+    let mut changes = target.report.as_ref()?.rollback.iter().flat_map(|rollback| &rollback.changes);
+    if changes.any(|change| change.contains("--force-new-cluster")) {
+        let text = format!(
+            "{} has --force-new-cluster, so its next start would be refused or would remove the other members. Remove the \
+             setting. A running member cannot see that a flag or an environment variable is gone, so then pass --then=nothing \
+             to `etcdctl member safe-to-stop`, and restart the member",
+            target.name
+        );
+        return Some(Obstacle::permanent("cannot-restart", text));
+    }
+
     let text = format!(
         "{} might not start again, because its configuration file no longer loads. Correct the file that --config-file names",
         target.name

@@ -1,7 +1,9 @@
 //! Tests the verdicts that the doctor, the console, `migration status` and `member safe-to-stop` share.
 
 mod faults;
+mod learners;
 mod member;
+mod next_start;
 mod seeded;
 
 use std::time::Duration;
