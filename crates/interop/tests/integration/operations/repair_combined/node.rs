@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use interop::member::Member;
 use interop::programs::{Program, subject, yardstick};
 use serde_json::Value;
+use tls::ca::{Ca, Leaf};
 
 use super::client::{CALL_TIMEOUT, Client, Writer};
 use super::ledger::Ledger;
@@ -52,6 +53,7 @@ pub struct Node {
     number: usize,
     ledger: Ledger,
     flags: Vec<String>,
+    peer_scheme: &'static str,
     log: BufReader<File>,
     partial_record: String,
     last_error: String,
@@ -83,6 +85,7 @@ impl Node {
             number,
             ledger,
             flags: Vec::new(),
+            peer_scheme: "http",
             partial_record: String::new(),
             last_error: String::new(),
             has_full_disk: false,
@@ -97,8 +100,22 @@ impl Node {
         self.member.add_args(&[flag]);
     }
 
+    pub fn use_peer_tls(&mut self, ca: &Ca) -> anyhow::Result<()> {
+        let trusted = ca.write(self.member.dir(), "ca")?;
+        let (cert, key) = ca.issue(&Leaf::new("peer", &["127.0.0.1"]))?.write(self.member.dir(), "peer")?;
+        self.peer_scheme = "https";
+
+        self.set_flag("--peer-client-cert-auth");
+        self.set_flag(&format!("--peer-trusted-ca-file={trusted}"));
+        self.set_flag(&format!("--peer-cert-file={cert}"));
+        self.set_flag(&format!("--peer-key-file={key}"));
+        self.set_flag(&format!("--listen-peer-urls={}", self.peer_url()));
+        self.set_flag(&format!("--initial-advertise-peer-urls={}", self.peer_url()));
+        Ok(())
+    }
+
     pub fn peer_url(&self) -> String {
-        format!("http://{}", self.member.peer_authority())
+        format!("{}://{}", self.peer_scheme, self.member.peer_authority())
     }
 
     /// Gives a stopped member new ports.

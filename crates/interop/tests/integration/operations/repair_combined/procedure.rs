@@ -11,6 +11,10 @@ pub struct Procedure {
     /// Whether the cluster grows from one member, so that `--initial-cluster` names only the earlier members.
     pub is_kubeadm: bool,
     pub has_raft_snapshots: bool,
+    /// Whether the members use mutual TLS with each other.
+    pub has_peer_tls: bool,
+    /// Whether new members join as learners. A sole voter is then restarted while its learner starts.
+    pub adds_learners: bool,
     /// Which members run upstream etcd in a mixed cluster.
     pub upstream: Vec<usize>,
     /// Every incident but the last follows the manual, so that all products enter the last one in the same state.
@@ -154,6 +158,8 @@ impl Procedure {
             is_kubeadm: dice.one_in(2),
             has_raft_snapshots: dice.one_in(4),
             upstream: dice.shuffled(NODES)[..1 + dice.below(2)].to_vec(),
+            has_peer_tls: dice.one_in(2),
+            adds_learners: dice.one_in(2),
             incidents,
         };
 

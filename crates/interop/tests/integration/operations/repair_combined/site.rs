@@ -6,7 +6,6 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
-use interop::cluster::entry;
 use interop::programs::{etcd_version, ours, real};
 use interop::utl::Utl;
 use proto::etcdserverpb as pb;
@@ -29,6 +28,7 @@ pub struct Site {
     pub ledger: Ledger,
     pub dir: PathBuf,
     pub created: Instant,
+    adds_learners: bool,
     journal: File,
 }
 
@@ -40,10 +40,12 @@ impl Site {
             ledger: Ledger::default(),
             dir: dir.to_owned(),
             created: Instant::now(),
+            adds_learners: procedure.adds_learners,
             journal: File::create(dir.join("journal"))?,
         };
         site.note(&format!("{procedure:?}"));
 
+        let ca = tls::ca::Ca::new("drill")?;
         for number in 0..NODES {
             let is_upstream =
                 product == Product::Etcd || product == Product::Mixed && procedure.upstream.contains(&number);
@@ -52,6 +54,9 @@ impl Site {
             FLAGS.iter().for_each(|flag| node.set_flag(flag));
             if procedure.has_raft_snapshots {
                 node.set_flag("--snapshot-count=10");
+            }
+            if procedure.has_peer_tls {
+                node.use_peer_tls(&ca)?;
             }
             site.nodes.push(node);
         }
@@ -85,8 +90,10 @@ impl Site {
     }
 
     pub fn initial_cluster(&self, members: impl IntoIterator<Item = usize>) -> String {
-        let entries: Vec<_> =
-            members.into_iter().map(|number| entry(number, &self.nodes[number].member)).collect();
+        let entries: Vec<_> = members
+            .into_iter()
+            .map(|number| format!("n{number}={}", self.nodes[number].peer_url()))
+            .collect();
         format!("--initial-cluster={}", entries.join(","))
     }
 
@@ -278,8 +285,10 @@ impl Site {
 
     fn add(&mut self, number: usize, through: usize) -> anyhow::Result<()> {
         self.note(&format!("adding n{number}"));
-        let request =
-            pb::MemberAddRequest { peer_ur_ls: vec![self.nodes[number].peer_url()], is_learner: false };
+        let request = pb::MemberAddRequest {
+            peer_ur_ls: vec![self.nodes[number].peer_url()],
+            is_learner: self.adds_learners,
+        };
         self.command(|site| {
             let added = site.nodes[through].client.call("Cluster/MemberAdd", &request);
             if has_error(&added, &["already exists"]) { Ok(()) } else { added }
@@ -292,6 +301,34 @@ impl Site {
         node.set_flag(&initial);
         node.set_flag("--initial-cluster-state=existing");
         node.start()?;
+
+        if self.adds_learners {
+            if self.enabled().len() == 2 {
+                self.restart_beside_learner(through, number)?;
+            }
+            self.promote_learners(through)?;
+        }
         self.await_members(&[number])
+    }
+
+    fn restart_beside_learner(&mut self, voter: usize, learner: usize) -> anyhow::Result<()> {
+        let wal = self.nodes[learner].member.data_dir().join("member/wal");
+        ensure!(self.watch(TIMEOUT, |_| wal.exists())?, "n{learner} does not start");
+
+        self.note(&format!("restarting n{voter} beside its learner"));
+        self.nodes[voter].stop(true)?;
+        self.nodes[voter].start()?;
+        self.await_members(&[voter])
+    }
+
+    fn promote_learners(&mut self, through: usize) -> anyhow::Result<()> {
+        self.command(|site| {
+            let leader = site.leader(through)?;
+            let client = &mut site.nodes[leader].client;
+            for learner in client.members()?.1.iter().filter(|member| member.is_learner) {
+                client.call::<()>("Cluster/MemberPromote", &pb::MemberPromoteRequest { id: learner.id })?;
+            }
+            Ok(())
+        })
     }
 }
