@@ -61,6 +61,7 @@ fn invalid_specs_are_refused_with_advice() {
         "choose one of toRevision",
     );
     check(json!({"tls": {"secret": "s", "issuer": {"name": "i"}}}), "choose one of secret and issuer");
+    check(json!({"tls": {"secret": "s", "extraNames": ["a.example"]}}), "issue it with those names");
     check(json!({"adopt": {"statefulSet": "demo"}}), "different names");
     check(json!({"quotas": [{"prefix": "/a/"}]}), "set maxKeys, maxBytes or both");
     check(json!({"quotas": [{"prefix": "__retcd/quota/a", "maxKeys": 1}]}), "cannot be limited");

@@ -7,7 +7,7 @@ use k8s_openapi::api::core::v1::{
     PodSecurityContext, ProjectedVolumeSource, ResourceRequirements, SecretVolumeSource, Toleration,
     TopologySpreadConstraint,
 };
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use kube::{CustomResource, KubeSchema};
 use serde::{Deserialize, Serialize};
 
@@ -110,6 +110,9 @@ pub struct EtcdClusterSpec {
     pub storage: Storage,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pod: Option<PodSettings>,
+    /// Additional labels and annotations for the Services. Changing them restarts no member.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub services: Option<Services>,
     /// Enables TLS and client certificate checks for clients and between members. With `{}`, the operator generates a
     /// CA for this cluster. TLS cannot be enabled or disabled after creation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -134,8 +137,10 @@ pub struct EtcdClusterSpec {
     /// Enables continuous backup to object storage, which allows point-in-time recovery.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup: Option<Backup>,
-    /// Bootstraps a new cluster from a backup archive. It is ignored once the cluster has served, or if PVCs of an
-    /// earlier cluster with this name exist. To restore a running cluster, create an EtcdRestore.
+    /// Bootstraps a new cluster from a backup archive. It is ignored once the cluster has served. If PVCs of an earlier
+    /// cluster with this name exist, the cluster resumes from them, unless this field names another archive or a recovery
+    /// target that they were not restored to: it then reports `NameTaken`.
+    /// To restore a running cluster, create an EtcdRestore.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restore: Option<Restore>,
     /// Migrates a running etcd StatefulSet into this cluster, one member at a time and without downtime.
@@ -180,6 +185,12 @@ pub struct Storage {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 253))]
     pub class_name: Option<String>,
+    /// Additional labels for new and existing PVCs. The operator's own labels take precedence.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub labels: BTreeMap<String, String>,
+    /// Additional annotations for new and existing PVCs.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub annotations: BTreeMap<String, String>,
 }
 
 fn eight() -> String {
@@ -188,8 +199,28 @@ fn eight() -> String {
 
 impl Default for Storage {
     fn default() -> Self {
-        Self { size: eight(), class_name: None }
+        Self { size: eight(), class_name: None, labels: BTreeMap::new(), annotations: BTreeMap::new() }
     }
+}
+
+#[derive(Serialize, Deserialize, schemars::JsonSchema, Clone, Debug, Default, PartialEq)]
+pub struct Services {
+    /// The Service NAME, which clients connect to.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub client: Option<ExtraMetadata>,
+    /// The headless Service NAME-peers, which gives members their DNS names.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub peers: Option<ExtraMetadata>,
+}
+
+#[derive(Serialize, Deserialize, schemars::JsonSchema, Clone, Debug, Default, PartialEq)]
+pub struct ExtraMetadata {
+    /// Additional labels. The operator's own labels take precedence.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub labels: BTreeMap<String, String>,
+    /// Additional annotations.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub annotations: BTreeMap<String, String>,
 }
 
 /// Settings for the members' pods. The fields have the same names as in a pod.
@@ -310,7 +341,9 @@ pub struct PodVolumeMount {
 /// CA is rotated before it expires, and whenever the annotation `retcd.io/renew-ca` (or `retcd.io/renew-authority`) of
 /// the EtcdCluster gets a new value.
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq)]
-#[x_kube(validation = Rule::new("!(has(self.secret) && has(self.issuer))").message("choose one of secret and issuer"))]
+#[x_kube(validation = Rule::new("!(has(self.secret) && has(self.issuer))").message("choose one of secret and issuer"),
+    validation = Rule::new("!has(self.secret) || !has(self.extraNames) || size(self.extraNames) == 0")
+        .message("extraNames cannot be added to the certificate in tls.secret: issue it with those names"))]
 #[serde(rename_all = "camelCase")]
 pub struct Tls {
     /// A Secret with `tls.crt`, `tls.key` and `ca.crt`. The certificate must allow server and client authentication,
@@ -322,6 +355,11 @@ pub struct Tls {
     /// The cert-manager issuer that signs the member and client certificates.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub issuer: Option<Issuer>,
+    /// Additional DNS names and IP addresses for the members' certificate, such as those of a load balancer. Changing them
+    /// reissues the certificate, and restarts no member.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = 50), inner(length(max = 253), regex(pattern = r"^(\*\.)?[-a-zA-Z0-9.:]+$")))]
+    pub extra_names: Vec<String>,
 }
 
 /// A reference to a cert-manager issuer.
@@ -540,6 +578,10 @@ pub struct EtcdClusterStatus {
     /// above it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub revision_ceiling: Option<i64>,
+    /// The earliest time that a restore can reach on the archive's current timeline, as the members last reported it. Absent
+    /// until there is a full backup.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub oldest_restorable_time: Option<Time>,
     /// The last epoch in which authentication was seen enabled without spec.auth. It is removed when a user disables
     /// authentication.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -575,7 +617,7 @@ pub struct EtcdClusterStatus {
     /// `Restoring`, `Recovering`, `Adopting`, `Expanding` or `Waiting`, and false with `Settled`, `Paused` or `Hibernated`.
     /// `Degraded` is true if a member, a volume or a Secret has a problem, with a reason such as `ImageMissing`,
     /// `Unschedulable`, `OutOfMemory`, `DiskFull`, `VolumeLost`, `Crashing`, `NodeLost`, `QuotaExceeded`,
-    /// `NotServing`, `Quarantined`, `Fenced`, `AdoptionRefused`,
+    /// `NotServing`, `Quarantined`, `Fenced`, `AdoptionRefused`, `MembersUnreachable`, `HealthCheckFailed`, `Unreadable`,
     /// `SecretMissing`, `CertificateExpired`, `UpgradeBlocked`, `RestoreFailed` or `RestoreRetrying`. If it is false,
     /// the reason is `Healthy`.
     /// `BackedUp` is present if spec.backup is set. It is true with the reason `Continuous` if the archive has a full

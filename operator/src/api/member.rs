@@ -2,8 +2,10 @@
 //! on it.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
-use kube::{CustomResource, KubeSchema};
+use kube::{CustomResource, KubeSchema, ResourceExt as _};
 use serde::{Deserialize, Serialize};
+
+use super::names;
 
 /// One member of an EtcdCluster, managed by the operator. Its pod and its PVC have the same name.
 #[derive(CustomResource, KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq)]
@@ -79,6 +81,13 @@ pub struct EtcdMemberSpec {
     pub leaving: bool,
 }
 
+impl EtcdMember {
+    /// Returns whether the member was the leader when a restore or a promotion ended its epoch.
+    pub(crate) fn is_last_leader(&self) -> bool {
+        self.annotations().get(names::LAST_LEADER) == Some(&self.spec.epoch.to_string())
+    }
+}
+
 /// How a member got its data.
 #[derive(Serialize, Deserialize, schemars::JsonSchema, Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Start {
@@ -120,7 +129,7 @@ pub struct EtcdMemberStatus {
     /// The time when the member became `LeftBehind`. Its volume holds the data as of that time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub left_at: Option<Time>,
-    /// The time at which the operator found that this voter does not serve. Absent while it serves.
+    /// The time since which the operator has not seen this voter serve. Absent while it serves.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub not_serving_since: Option<Time>,
 }

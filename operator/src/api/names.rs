@@ -27,6 +27,8 @@ pub const RENEW_AUTHORITY: &str = "retcd.io/renew-authority";
 pub const FENCED: &str = "retcd.io/fenced";
 /// Pod annotation: with the value `true`, the operator may stop this pod although that is not known to be safe.
 pub const ALLOW_STOP: &str = "retcd.io/allow-stop";
+/// EtcdMember annotation: the epoch at whose end this member was the leader.
+pub const LAST_LEADER: &str = "retcd.io/last-leader";
 /// PodDisruptionBudget annotation: why it currently allows no ready voter to be evicted.
 pub const BLOCKED_BY: &str = "retcd.io/blocked-by";
 

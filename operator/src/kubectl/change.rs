@@ -4,6 +4,7 @@ use std::fmt::Debug;
 
 use cli::Flags;
 use jiff::{Timestamp, Zoned};
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::api::{ListParams, Patch, PatchParams, PostParams};
 use kube::{Api, Resource, ResourceExt as _};
 use serde::Serialize;
@@ -12,8 +13,10 @@ use serde_json::json;
 
 use super::{Session, follow, print};
 use crate::api::{
-    BackupKind, EtcdBackup, EtcdBackupSpec, EtcdCluster, EtcdRestore, EtcdRestoreSpec, Restore,
+    BackupKind, EtcdBackup, EtcdBackupSpec, EtcdCluster, EtcdMember, EtcdRestore, EtcdRestoreSpec, Restore,
+    names,
 };
+use crate::objects::copy::copy;
 
 pub(super) async fn backup(session: &Session, cluster: &str, flags: &Flags) -> anyhow::Result<()> {
     if session.cluster(cluster).await?.spec.backup.is_none() {
@@ -83,7 +86,7 @@ fn empty_restore(cluster: &str) -> EtcdRestoreSpec {
 /// Fails if another restore of the cluster is still in progress, or if the cluster is paused or stopped.
 async fn check_can_start(session: &Session, cluster: &EtcdCluster) -> anyhow::Result<()> {
     let name = cluster.name_any();
-    let restores = session.restores().list(&ListParams::default()).await?;
+    let restores = session.list::<EtcdRestore>(&ListParams::default()).await?;
     if let Some(open) = restores.iter().find(|restore| restore.spec.cluster == name && restore.is_open()) {
         let open = open.name_any();
         anyhow::bail!(
@@ -128,21 +131,24 @@ where
     Ok(api.create(&PostParams::default(), object).await?)
 }
 
-/// Restores into a new cluster that has the same settings as `cluster`. The new cluster gets no `spec.backup`, because
-/// two clusters must not share an archive.
+/// Restores into a new cluster.
 async fn beside(session: &Session, cluster: &EtcdCluster, point: Restore, into: &str) -> anyhow::Result<()> {
-    let mut spec = cluster.spec.clone();
-    let Some(backup) = spec.backup.take() else { anyhow::bail!("{} has no backup", cluster.name_any()) };
-    spec.restore = Some(Restore { url: Some(backup.url), secret: backup.secret, ..point });
-    if spec.tls.as_ref().is_some_and(|tls| tls.secret.is_some()) {
-        anyhow::bail!(
-            "{into} needs its own certificate: create an EtcdCluster with spec.restore and spec.tls.secret"
-        );
-    }
-    (spec.adopt, spec.paused, spec.size) = (None, false, spec.size.max(1));
-    create(&session.clusters(), &EtcdCluster::new(into, spec), |cluster| &cluster.spec).await?;
+    let copy = copy(cluster, into, point)?;
+    let exists = session.clusters().get_metadata_opt(into).await?.is_some();
+    anyhow::ensure!(!exists, "the EtcdCluster {into} already exists: choose another name");
+
+    let selected = ListParams::default().labels(&names::selector(into));
+    let volumes = session.list::<PersistentVolumeClaim>(&selected).await?;
+    anyhow::ensure!(
+        volumes.is_empty(),
+        "an earlier cluster named {into} has left PVCs ({}): choose another name, or delete them if you no longer need their data",
+        volumes.iter().map(|volume| volume.name_any()).collect::<Vec<_>>().join(", ")
+    );
+
+    create(&session.clusters(), &copy, |cluster| &cluster.spec).await?;
     print(format_args!(
-        "{into} was created and is being restored. It has no backup yet: set spec.backup.url\n"
+        "{into} was created and is being restored. It has no backup yet: set spec.backup.url\n\
+         Not copied: labels, annotations of Services and PVCs, rules that select pods, and tls.extraNames\n"
     ))
 }
 
@@ -157,6 +163,15 @@ pub(super) async fn promote(session: &Session, member: &str, flags: &Flags) -> a
     if let Some(available) = conditions.iter().find(|condition| condition.type_ == "Available") {
         print(format_args!("{}\n", available.message))?;
     }
+
+    let members = session.list::<EtcdMember>(&ListParams::default().labels(&names::selector(&name))).await?;
+    let leader = members.iter().find(|other| other.spec.epoch == record.spec.epoch && other.is_last_leader());
+    if let Some(leader) = leader.map(|leader| leader.name_any()).filter(|leader| leader != member) {
+        print(format_args!(
+            "Warning: {member} may lack the last writes of {leader}, which was the last leader\n"
+        ))?;
+    }
+
     let question = format!(
         "{name} will restart from the data of {member}. Writes that only other members hold will be discarded. Continue?"
     );

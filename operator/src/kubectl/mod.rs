@@ -4,14 +4,20 @@
 //! through `kubectl exec`.
 
 mod change;
+mod diagnosis;
 mod follow;
 mod show;
 
+use std::fmt::Debug;
 use std::io::Write as _;
 
 use cli::{CommandSpec, FlagSpec, Flags, Invocation, Kind};
+use k8s_openapi::NamespaceResourceScope;
+use kube::api::ListParams;
 use kube::config::{KubeConfigOptions, Kubeconfig};
-use kube::{Api, Client, Config};
+use kube::core::DeserializeGuard;
+use kube::{Api, Client, Config, Resource};
+use serde::de::DeserializeOwned;
 
 use crate::api::{EtcdCluster, EtcdMember, EtcdRestore};
 use crate::run::explain;
@@ -172,9 +178,33 @@ impl Session {
         Api::namespaced(self.client.clone(), &self.namespace)
     }
 
+    /// Lists the readable objects of a kind, and warns of the others.
+    async fn list<K>(&self, selected: &ListParams) -> Result<Vec<K>, kube::Error>
+    where
+        K: Resource<DynamicType = (), Scope = NamespaceResourceScope> + Clone + DeserializeOwned + Debug,
+    {
+        let api: Api<DeserializeGuard<K>> = Api::namespaced(self.client.clone(), &self.namespace);
+        let mut readable = Vec::new();
+
+        for object in api.list(selected).await? {
+            match object.0 {
+                Ok(object) => readable.push(object),
+                Err(invalid) => {
+                    let name = invalid.metadata.name.unwrap_or_default();
+                    eprintln!("cannot read the {} {name}: {}", K::kind(&()), invalid.error);
+                }
+            }
+        }
+        Ok(readable)
+    }
+
     async fn cluster(&self, name: &str) -> anyhow::Result<EtcdCluster> {
-        let found = self.clusters().get_opt(name).await?;
-        found.ok_or_else(|| anyhow::anyhow!("there is no EtcdCluster {name} in namespace {}", self.namespace))
+        let clusters: Api<DeserializeGuard<EtcdCluster>> =
+            Api::namespaced(self.client.clone(), &self.namespace);
+        let Some(found) = clusters.get_opt(name).await? else {
+            anyhow::bail!("there is no EtcdCluster {name} in namespace {}", self.namespace);
+        };
+        found.0.map_err(|invalid| anyhow::anyhow!("cannot read the EtcdCluster {name}: {invalid}"))
     }
 }
 

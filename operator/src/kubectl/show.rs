@@ -1,7 +1,7 @@
 //! The read-only commands: status, members and doctor.
 
 use std::io::Write as _;
-use std::os::unix::process::CommandExt as _;
+use std::process::Stdio;
 
 use cli::print::table;
 use jiff::Timestamp;
@@ -11,19 +11,19 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::api::ListParams;
 use kube::{Api, ResourceExt as _};
 
-use super::{Session, print};
-use crate::api::{EtcdCluster, Program, names};
+use super::{Session, diagnosis, print};
+use crate::api::{EtcdCluster, EtcdMember, Program, names};
 
 /// An operator counts as gone if its Lease is older than this. The value allows for some clock skew.
 const GONE_AFTER_SECONDS: i64 = 120;
 
 pub(super) async fn status(session: &Session, name: &str) -> anyhow::Result<()> {
     let clusters = match name {
-        "" => session.clusters().list(&ListParams::default()).await?.items,
+        "" => session.list(&ListParams::default()).await?,
         name => vec![session.cluster(name).await?],
     };
     if clusters.is_empty() {
-        print(format_args!("No EtcdCluster in namespace {}\n", session.namespace))?;
+        print(format_args!("No readable EtcdCluster in namespace {}\n", session.namespace))?;
     }
     for cluster in &clusters {
         print(describe(cluster))?;
@@ -68,6 +68,9 @@ fn describe(cluster: &EtcdCluster) -> String {
         status.ready,
         cluster.spec.size
     );
+    if let Some(time) = status.oldest_restorable_time {
+        text += &format!("  Oldest restorable time: {}\n", time.0);
+    }
     for condition in &status.conditions {
         text += &format!(
             "  {:<12}{:<6}{}: {}\n",
@@ -84,14 +87,17 @@ pub(super) async fn members(session: &Session, cluster: &str) -> anyhow::Result<
         selected = selected.labels(&names::selector(cluster));
     }
     let heading = ["NAME", "ID", "ROLE", "VERSION", "STATUS", "REVISION", "RAFT INDEX", "LEFT AT"];
-    let members = session.members().list(&selected).await?;
+    let members = session.list::<EtcdMember>(&selected).await?;
     let rows = members.iter().map(|member| {
         let status = member.status.clone().unwrap_or_default();
         let number = |number: Option<i64>| number.map(|number| number.to_string()).unwrap_or_default();
         vec![
             member.name_any(),
             status.member_id.unwrap_or_default(),
-            status.role.unwrap_or_default(),
+            status
+                .role
+                .or_else(|| member.is_last_leader().then(|| "last leader".to_owned()))
+                .unwrap_or_default(),
             status.version.unwrap_or_default(),
             status.summary,
             number(status.revision),
@@ -116,7 +122,16 @@ pub(super) async fn doctor(session: &Session, name: &str) -> anyhow::Result<()> 
     let is_running =
         |pod: &Pod| pod.status.as_ref().is_some_and(|status| status.phase.as_deref() == Some("Running"));
     let pods = pods.list(&selected).await?;
-    let Some(pod) = pods.iter().find(|pod| is_running(pod)).map(kube::ResourceExt::name_any) else {
+    let is_ready = |pod: &Pod| {
+        let mut conditions = pod.status.iter().flat_map(|status| status.conditions.iter().flatten());
+        conditions.any(|condition| condition.type_ == "Ready" && condition.status == "True")
+    };
+    let Some(pod) = pods
+        .iter()
+        .filter(|pod| is_running(pod))
+        .min_by_key(|pod| !is_ready(pod))
+        .map(kube::ResourceExt::name_any)
+    else {
         anyhow::bail!("no member of {name} is running: run `kubectl etcd status {name}` to see why");
     };
     let conditions = cluster.status.iter().flat_map(|status| &status.conditions);
@@ -132,17 +147,23 @@ pub(super) async fn doctor(session: &Session, name: &str) -> anyhow::Result<()> 
     command.args(&session.kubectl).args(["exec", &pod]);
     // The pod's environment variables provide the endpoint and the certificates.
     match root_password(session, &cluster).await? {
-        None => command.args(["--", "/usr/local/bin/etcdctl", "doctor"]),
+        None => command.args(["--", "/usr/local/bin/etcdctl", "doctor", "--write-out=json"]),
         Some(password) => {
             // Pass the password through stdin, because arguments appear in process lists and audit logs.
             let (reader, mut writer) = std::io::pipe()?;
             writer.write_all(&password)?;
-            let script = "IFS= read -r ETCDCTL_PASSWORD; export ETCDCTL_PASSWORD; exec /usr/local/bin/etcdctl --user root doctor";
+            let script = "IFS= read -r ETCDCTL_PASSWORD; export ETCDCTL_PASSWORD; exec /usr/local/bin/etcdctl --user root doctor --write-out=json";
             command.args(["--stdin", "--", "/bin/sh", "-c", script]).stdin(reader)
         }
     };
-    // `exec` returns only if kubectl cannot be started.
-    Err(anyhow::anyhow!("kubectl: {}", command.exec()))
+
+    let output =
+        command.stderr(Stdio::inherit()).output().map_err(|error| anyhow::anyhow!("kubectl: {error}"))?;
+    // If there is no report, kubectl or etcdctl has printed the reason.
+    if output.status.success() || !output.stdout.is_empty() {
+        print(diagnosis::render(&output.stdout, name)?)?;
+    }
+    std::process::exit(output.status.code().unwrap_or(1))
 }
 
 /// The password of root, if the operator has enabled authentication.

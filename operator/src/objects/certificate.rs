@@ -7,7 +7,7 @@ use rcgen::{
     KeyPair, KeyUsagePurpose, SanType,
 };
 use rustls::pki_types::pem::PemObject as _;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::sign::CertifiedKey;
 
 use crate::api::names;
@@ -93,8 +93,7 @@ fn signer(name: &str) -> CertificateParams {
     params
 }
 
-/// The subject of a certificate. Its `Debug` output is part of a fingerprint stored in Secrets, so renaming a variant
-/// reissues certificates.
+/// The subject of a certificate.
 #[derive(Clone, Debug)]
 pub enum Holder {
     /// The members of a cluster, both as servers and as peers.
@@ -120,6 +119,25 @@ impl Holder {
         ];
         Self::Members { hosts: hosts.into() }
     }
+
+    /// Returns the text that identifies this subject in a fingerprint. Secrets store that fingerprint, so any change to the
+    /// text reissues the certificates of every cluster.
+    pub(crate) fn identity(&self) -> String {
+        match self {
+            Self::Members { hosts } => format!("Members {{ hosts: [\"{}\"] }}", hosts.join("\", \"")),
+            Self::Clients => "Clients".to_owned(),
+            Self::Operator => "Operator".to_owned(),
+        }
+    }
+}
+
+/// Returns whether `name` is a DNS name, a wildcard or an IP address.
+pub(crate) fn is_valid_name(name: &str) -> bool {
+    let is_valid = match name.strip_prefix("*.") {
+        Some(domain) => matches!(ServerName::try_from(domain), Ok(ServerName::DnsName(_))),
+        None => ServerName::try_from(name).is_ok(),
+    };
+    is_valid && !name.ends_with('.')
 }
 
 /// Issues a certificate signed by the given CA.
@@ -142,7 +160,10 @@ pub fn issue(ca: &Pair, holder: &Holder, now: SystemTime, lifetime: Duration) ->
         Holder::Members { hosts } => {
             params.extended_key_usages.push(ExtendedKeyUsagePurpose::ServerAuth);
             for host in hosts {
-                params.subject_alt_names.push(SanType::DnsName(host.as_str().try_into()?));
+                params.subject_alt_names.push(match host.parse() {
+                    Ok(address) => SanType::IpAddress(address),
+                    Err(_) => SanType::DnsName(host.as_str().try_into()?),
+                });
             }
         }
     }

@@ -5,14 +5,15 @@ use k8s_openapi::api::core::v1::{
     SecretKeySelector, Volume, VolumeMount,
 };
 use kube::ResourceExt as _;
+use kube::api::ObjectMeta;
 use serde::Serialize;
 
 use super::credentials::{self, IDENTITY};
 use super::pod::{
     DATA_DIR, VOLUME_DIR, claim, container, mount, pod_metadata, pod_spec, resources, secret_volume, verbatim,
 };
-use super::volume::claim_spec;
-use super::{extras, fingerprint};
+use super::volume::{claim_spec, extra_metadata};
+use super::{extended, extras, fingerprint};
 use crate::api::{EtcdCluster, EtcdMember, Program, Restore, names};
 use crate::plan::BIRTH;
 use crate::plan::versions::Images;
@@ -189,7 +190,10 @@ pub(super) fn password(cluster: &EtcdCluster, directory: &str, tools: Tools<'_>)
 pub fn proof(cluster: &EtcdCluster, name: &str, archive: Archive<'_>, image: &str) -> Pod {
     // Restore onto a temporary PVC of the same size as a member's volume, so that the verification does not fill the
     // node's ephemeral storage.
-    let claim = PersistentVolumeClaimTemplate { metadata: None, spec: claim_spec(&cluster.spec.storage) };
+    let claim = PersistentVolumeClaimTemplate {
+        metadata: Some(extended(ObjectMeta::default(), extra_metadata(cluster))),
+        spec: claim_spec(&cluster.spec.storage),
+    };
     let scratch = Volume {
         name: "data".to_owned(),
         ephemeral: Some(EphemeralVolumeSource { volume_claim_template: Some(claim) }),

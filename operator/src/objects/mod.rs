@@ -2,6 +2,7 @@
 
 pub mod ca;
 pub mod certificate;
+pub(crate) mod copy;
 pub mod credentials;
 mod extras;
 pub mod job;
@@ -16,7 +17,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::{Resource as _, ResourceExt as _};
 use sha2::{Digest as _, Sha256};
 
-use crate::api::{EtcdCluster, names};
+use crate::api::{EtcdCluster, ExtraMetadata, names};
 
 #[doc(hidden)]
 pub use crate::released_names::{authority, standing};
@@ -40,6 +41,25 @@ fn labels(cluster: &EtcdCluster) -> BTreeMap<String, String> {
         (names::CLUSTER, name.as_str()),
     ];
     labels.map(|(key, value)| (key.to_owned(), value.to_owned())).into()
+}
+
+/// Returns the user's labels and annotations without the keys that belong to the operator.
+fn permitted(cluster: &EtcdCluster, mut extra: ExtraMetadata) -> ExtraMetadata {
+    let own = labels(cluster);
+    extra.labels.retain(|key, _| !own.contains_key(key));
+    extra.annotations.remove(names::MEMBER);
+    extra
+}
+
+/// Adds labels and annotations. Without any, the metadata stays exactly as it is.
+fn extended(mut metadata: ObjectMeta, extra: ExtraMetadata) -> ObjectMeta {
+    for (key, value) in extra.labels {
+        metadata.labels.get_or_insert_default().insert(key, value);
+    }
+    for (key, value) in extra.annotations {
+        metadata.annotations.get_or_insert_default().insert(key, value);
+    }
+    metadata
 }
 
 /// Returns a short hash of `parts`.

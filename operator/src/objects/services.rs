@@ -6,8 +6,8 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, LabelSelecto
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use kube::ResourceExt as _;
 
-use super::metadata;
-use crate::api::{EtcdCluster, names};
+use super::{extended, metadata, permitted};
+use crate::api::{EtcdCluster, ExtraMetadata, names};
 
 /// Returns the headless Service. It publishes members before they are ready, because they need each other to become
 /// ready.
@@ -24,7 +24,8 @@ pub fn peers(cluster: &EtcdCluster) -> Service {
         ]),
         ..ServiceSpec::default()
     };
-    Service { metadata: metadata(cluster, &names::peers(&name)), spec: Some(spec), status: None }
+    let extra = cluster.spec.services.clone().and_then(|services| services.peers);
+    service(cluster, &names::peers(&name), extra, spec)
 }
 
 /// Returns the client Service, which selects ready voters.
@@ -36,7 +37,13 @@ pub fn clients(cluster: &EtcdCluster) -> Service {
         ports: Some(vec![port("client", names::CLIENT_PORT)]),
         ..ServiceSpec::default()
     };
-    Service { metadata: metadata(cluster, &name), spec: Some(spec), status: None }
+    let extra = cluster.spec.services.clone().and_then(|services| services.client);
+    service(cluster, &name, extra, spec)
+}
+
+fn service(cluster: &EtcdCluster, name: &str, extra: Option<ExtraMetadata>, spec: ServiceSpec) -> Service {
+    let metadata = extended(metadata(cluster, name), permitted(cluster, extra.unwrap_or_default()));
+    Service { metadata, spec: Some(spec), status: None }
 }
 
 fn port(name: &str, port: i32) -> ServicePort {

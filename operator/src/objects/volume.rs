@@ -1,15 +1,17 @@
 //! The PVC of a member.
 
+use std::collections::BTreeMap;
+
 use k8s_openapi::api::core::v1::{
     PersistentVolumeClaim, PersistentVolumeClaimSpec, VolumeResourceRequirements,
 };
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use kube::ResourceExt as _;
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
+use serde_json::{Value, json};
 
-use super::metadata;
-use crate::api::{EtcdCluster, EtcdMemberSpec, Release, Storage, names};
+use super::{extended, fingerprint, metadata, permitted};
+use crate::api::{EtcdCluster, EtcdMemberSpec, ExtraMetadata, Release, Storage, names};
 
 #[doc(hidden)]
 pub use crate::released_names::Memo;
@@ -34,6 +36,16 @@ pub struct VolumeRecord {
     pub filled: Option<String>,
     /// Whether the member's peer URL uses https.
     pub encrypted: bool,
+    /// The fingerprint of the `spec.restore` that the cluster began with; empty if that named no particular data. Operators
+    /// before 0.6.0 did not record it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub target: Option<String>,
+    /// The keys that came from `storage.labels`, so that they can be removed again.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub labels: Vec<String>,
+    /// The same for `storage.annotations`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub annotations: Vec<String>,
 }
 
 impl VolumeRecord {
@@ -63,6 +75,7 @@ pub fn volume(cluster: &EtcdCluster, name: &str, record: &EtcdMemberSpec) -> Per
     metadata.owner_references = None;
     let encrypted = cluster.spec.tls.is_some();
     let class = Some(cluster.spec.storage.class_name.clone().unwrap_or_default());
+    let extra = extra_metadata(cluster);
     let memo = VolumeRecord {
         name: name.to_owned(),
         record: record.clone(),
@@ -70,9 +83,91 @@ pub fn volume(cluster: &EtcdCluster, name: &str, record: &EtcdMemberSpec) -> Per
         class,
         filled: None,
         encrypted,
+        target: Some(restore_target(cluster)),
+        labels: extra.labels.keys().cloned().collect(),
+        annotations: extra.annotations.keys().cloned().collect(),
     };
     metadata.annotations = Some([(names::MEMBER.to_owned(), memo.text())].into());
-    PersistentVolumeClaim { metadata, spec: Some(claim_spec(&cluster.spec.storage)), status: None }
+    PersistentVolumeClaim {
+        metadata: extended(metadata, extra),
+        spec: Some(claim_spec(&cluster.spec.storage)),
+        status: None,
+    }
+}
+
+pub(super) fn extra_metadata(cluster: &EtcdCluster) -> ExtraMetadata {
+    let Storage { labels, annotations, .. } = cluster.spec.storage.clone();
+    permitted(cluster, ExtraMetadata { labels, annotations })
+}
+
+/// Returns the merge patch that brings the labels and annotations of a PVC up to date, if one is needed.
+pub(crate) fn metadata_patch(cluster: &EtcdCluster, volume: &PersistentVolumeClaim) -> Option<Value> {
+    let old = VolumeRecord::of(volume)?;
+    let extra = extra_metadata(cluster);
+
+    let mut new = old.clone();
+    new.labels = extra.labels.keys().cloned().collect();
+    new.annotations = extra.annotations.keys().cloned().collect();
+    // A cluster that an older operator has restored must still resume when it is re-created from the same manifest.
+    if old.target.is_none() && cluster.status.as_ref().is_some_and(|status| status.cluster_id.is_some()) {
+        new.target = Some(restore_target(cluster)).filter(|target| !target.is_empty());
+    }
+
+    let labels = changes(volume.labels(), &old.labels, extra.labels);
+    let mut annotations = changes(volume.annotations(), &old.annotations, extra.annotations);
+    if new != old {
+        annotations.insert(names::MEMBER.to_owned(), Some(new.text()));
+    }
+
+    let metadata =
+        json!({"resourceVersion": volume.resource_version(), "labels": labels, "annotations": annotations});
+    (!labels.is_empty() || !annotations.is_empty()).then(|| json!({"metadata": metadata}))
+}
+
+/// Returns the entries to set, and `None` for each of the `managed` keys to remove.
+fn changes(
+    current: &BTreeMap<String, String>,
+    managed: &[String],
+    wanted: BTreeMap<String, String>,
+) -> BTreeMap<String, Option<String>> {
+    let mut changes: BTreeMap<_, _> = managed.iter().map(|key| (key.clone(), None)).collect();
+    changes.extend(wanted.into_iter().map(|(key, value)| (key, Some(value))));
+    changes.retain(|key, value| current.get(key) != value.as_ref());
+    changes
+}
+
+/// Returns the fingerprint of the data that `spec.restore` asks for. It is empty for the cluster's own newest state, which
+/// existing PVCs have too. PVCs store it, so it must not change between releases.
+pub(crate) fn restore_target(cluster: &EtcdCluster) -> String {
+    let Some(restore) = cluster.spec.restore.as_ref().filter(|restore| !restore.if_archive_has_data) else {
+        return String::new();
+    };
+    let point =
+        [json!(restore.line), json!(restore.to_revision), json!(restore.to_time), json!(restore.to_mark)];
+    let is_own_archive = restore.url.is_none()
+        || restore.url.as_ref() == cluster.spec.backup.as_ref().map(|backup| &backup.url);
+
+    if is_own_archive && point.iter().all(Value::is_null) {
+        return String::new();
+    }
+    fingerprint(&[json!([restore.url, point]).to_string().as_bytes()])
+}
+
+/// Returns whether a PVC holds other data than a cluster that has not served yet is to be restored to.
+pub(crate) fn has_other_target(cluster: &EtcdCluster, volume: &PersistentVolumeClaim) -> bool {
+    let status = cluster.status.as_ref();
+    let epoch = status.map_or(0, |status| status.epoch);
+    let wanted = restore_target(cluster);
+    if wanted.is_empty() || epoch > 1 || status.is_some_and(|status| status.cluster_id.is_some()) {
+        return false;
+    }
+
+    let Some(stored) = VolumeRecord::of(volume).filter(|stored| !stored.record.filling) else { return false };
+    match stored.target {
+        Some(target) => target != wanted,
+        // In a later epoch, an older operator has accepted the PVC.
+        None => epoch == 0,
+    }
 }
 
 pub(super) fn claim_spec(storage: &Storage) -> PersistentVolumeClaimSpec {
@@ -114,5 +209,13 @@ mod tests {
     fn sizes_are_compared_as_bytes() {
         assert!(bytes("1Gi") > bytes("1G") && bytes("1025Mi") > bytes("1Gi"));
         assert_eq!((bytes("1000"), bytes("x"), bytes("1Zi")), (1000, 0, 0));
+    }
+
+    #[test]
+    fn the_stored_fingerprint_of_a_restore_target_does_not_change() {
+        let spec = json!({"restore": {"url": "s3://b/p", "secret": "keys", "toMark": "m", "line": 2}});
+        let cluster = EtcdCluster::new("demo", serde_json::from_value(spec).unwrap());
+
+        assert_eq!(restore_target(&cluster), "5fd6030d41374ce4");
     }
 }

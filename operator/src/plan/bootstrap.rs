@@ -2,12 +2,27 @@
 
 use super::step::{Change, Note, Step, Why, doing};
 use super::world::{Member, PodState, RestoreRequest, Run, Source, Trouble, TroubleKind, Volume, World};
-use super::{Decision, adoption, versions};
+use super::{Decision, adoption, last_copy, old_members, versions};
 use crate::api::Start;
 
 /// The placeholder restore ID of a member that bootstraps a cluster from `spec.restore`. Other restores are identified
 /// by the UID of their EtcdRestore, but this kind has no such object.
 pub(crate) const BIRTH: &str = "birth";
+
+/// Keeps a new cluster from resuming from existing PVCs when its spec asks for other data.
+pub fn refuse_other_data(world: &World) -> Option<Decision> {
+    Some(Decision::Hold(doing(Why::Waiting, conflict(world)?)))
+}
+
+pub(super) fn conflict(world: &World) -> Option<String> {
+    (!world.conflicting_volumes.is_empty()).then(|| {
+        format!(
+            "Nothing is restored, because existing PVCs were not restored to the target in spec.restore: {}. Next: to \
+             resume from their data, remove spec.restore. To restore the target, use another cluster name",
+            world.conflicting_volumes.join(", ")
+        )
+    })
+}
 
 /// Re-creates missing EtcdMembers from their PVCs, after a user deleted an EtcdMember or re-created the cluster. Also
 /// deletes pods that have neither an EtcdMember nor a PVC.
@@ -38,7 +53,8 @@ pub fn record_observations(world: &World) -> Option<Decision> {
         return Some(Decision::Do(step, doing(Why::Restoring, format!("{} has lost its data", member.name))));
     }
     if world.newest_epoch() > world.epoch() {
-        return say(Step::Note(Note::Epoch(world.newest_epoch(), versions::for_restored(world))));
+        let switch = Step::Note(Note::Epoch(world.newest_epoch(), versions::for_restored(world)));
+        return say(old_members::record_leader(world).unwrap_or(switch));
     }
     let new_voter = |member: &Member| {
         let is_recorded = member.voted && member.id.is_some();
@@ -87,6 +103,10 @@ pub fn answer(world: &World) -> Option<Decision> {
             _ => None,
         };
     }
+    if let Some(reason) = last_copy::restore_obstacle(world) {
+        return end(Err(reason));
+    }
+
     match source {
         _ if world.wanted.adopt => end(Err(format!(
             "{cluster} is adopting a StatefulSet. Next: retry after the adoption. If the StatefulSet's members are \
@@ -132,7 +152,7 @@ fn success(world: &World, member: &Member) -> String {
 
     match &member.raise_failure {
         None if member.start == Start::Recover => format!("{text}. Next: if {backup}"),
-        None => text,
+        None => text + &old_members::undo_hint(world),
         Some(error) => format!(
             "{text}, but its revision could not be raised ({error}). Next: restart all clients, because their watches and \
              caches may be stale. If {backup}"
@@ -164,8 +184,7 @@ fn final_failure(world: &World, id: &String) -> Option<String> {
 
 /// Returns whether the member is not running and is unlikely to run soon.
 fn does_not_run(member: &Member) -> bool {
-    let state = member.pod.as_ref().map(|pod| &pod.state);
-    member.trouble().is_some() || matches!(state, Some(PodState::Leaving { stuck: true }))
+    member.trouble().is_some() || member.is_on_lost_node()
 }
 
 fn is_begun(world: &World, id: &String) -> bool {
@@ -213,7 +232,11 @@ pub fn restore(world: &World) -> Option<Decision> {
     if let Some(pod) = &member.pod {
         let is_other = pod.run != Run::Restore || !matches!(member.volume, Volume::Here { .. });
         // Re-create a failing pod when its settings change, so that a correction takes effect.
-        let is_outdated = matches!(pod.state, PodState::Down(_)) && pod.template != world.wanted.filler;
+        let is_failing = matches!(pod.state, PodState::Down(_));
+        // `spec.restore` can be edited during the download, so a finished pod may have restored another target.
+        let may_have_other_target =
+            open == Some(BIRTH) && matches!(pod.state, PodState::Ended { trouble: None, .. });
+        let is_outdated = (is_failing || may_have_other_target) && pod.template != world.wanted.filler;
         if (is_other || is_outdated) && !matches!(pod.state, PodState::Leaving { .. }) {
             return say(
                 Step::DeletePod { name: name.clone(), uid: pod.uid.clone() },

@@ -8,8 +8,15 @@ use super::report::Finding;
 /// The reasons of a false `Available` condition from which the cluster cannot recover without the user.
 const LOST: [&str; 2] = ["QuorumLost", "DataLost"];
 /// Reasons of `Degraded` that stop a change until the user acts.
-const BLOCKING: [&str; 6] =
-    ["AdoptionRefused", "VolumeCannotGrow", "ImageMissing", "NameTaken", "RestoreFailed", "UpgradeBlocked"];
+const BLOCKING: [&str; 7] = [
+    "AdoptionRefused",
+    "VolumeCannotGrow",
+    "ImageMissing",
+    "MembersUnreachable",
+    "NameTaken",
+    "RestoreFailed",
+    "UpgradeBlocked",
+];
 
 /// Derives `Stalled` or `Reconciling` from the other conditions. Returns `None` if no change is in progress.
 pub fn condition(conditions: &[Finding]) -> Option<Finding> {

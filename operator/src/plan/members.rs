@@ -150,7 +150,10 @@ fn is_surplus(world: &World, member: &Member) -> bool {
 pub fn need_quorum(world: &World) -> Option<Decision> {
     match world.roster {
         Some(_) => None,
-        None => Some(Decision::Hold(doing(Why::Waiting, "waiting for a quorum"))),
+        None if world.is_without_quorum() => {
+            Some(Decision::Hold(doing(Why::Waiting, "waiting for a quorum")))
+        }
+        None => Some(Decision::Hold(doing(Why::Waiting, "waiting until the operator reaches a quorum"))),
     }
 }
 
@@ -211,7 +214,9 @@ pub fn promote(world: &World) -> Option<Decision> {
     let Some(learner) = roster.peers.iter().find(|peer| peer.learner) else {
         return mark_voters(world);
     };
-    let is_surplus = roster.peers.len() > room(world, roster).max(1) && !world.wanted.adopt;
+    // While all voters are on terminating PVCs, the learner has the only lasting volume, whatever the size.
+    let is_needed = roster.voters().all(|peer| is_lost(world, peer));
+    let is_surplus = !is_needed && roster.peers.len() > room(world, roster).max(1) && !world.wanted.adopt;
     if !learner.foreign && (is_surplus || is_lost(world, learner)) {
         return Some(
             dismiss(world, roster, learner, Why::Shrinking, "is no longer needed")
@@ -317,8 +322,11 @@ pub fn resize(world: &World) -> Option<Decision> {
         );
     }
     if ours.len() > size {
-        // Prefer removing a member that is not serving or has lost its volume.
-        let loss = |peer: &&&Peer| (!peer.serves, is_lost(world, peer), ordinal(&peer.name));
+        // Prefer removing a member that is not serving or has lost its volume, and then one on the fullest node.
+        let node = |peer: &Peer| world.member_of(peer).and_then(Member::node);
+        let on_same_node = |peer: &Peer| ours.iter().filter(|other| node(other) == node(peer)).count();
+        let loss =
+            |peer: &&&Peer| (!peer.serves, is_lost(world, peer), on_same_node(peer), ordinal(&peer.name));
         let last = ours.iter().max_by_key(loss)?;
         return Some(
             dismiss(world, roster, last, Why::Shrinking, "is removed to scale down")

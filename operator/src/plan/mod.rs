@@ -10,6 +10,7 @@
 //!   marked as begun before it has a pod.
 //! - No step removes a member that the quorum depends on: see [`Roster::can_do_without`] and [`Roster::can_spare`].
 //!   Voluntary stops, deletions of data and the advice to delete data also pass the verdicts in [`safety`].
+//! - No rule can stop a pod whose terminating PVC holds data that is still needed: [`next`] checks each step.
 //! - A PVC that may hold data is deleted only after the operator has removed its member from a working cluster. PVCs
 //!   left by a restore, a manual removal or the deletion of the cluster stay until the user deletes them.
 
@@ -17,6 +18,7 @@ mod adoption;
 mod bootstrap;
 mod fencing;
 pub mod kstatus;
+pub(crate) mod last_copy;
 mod members;
 mod old_members;
 mod pods;
@@ -26,15 +28,19 @@ pub mod report;
 mod rollout_slots;
 pub mod safety;
 mod step;
+mod timers;
 pub mod versions;
 mod volumes;
 mod world;
 
 pub use adoption::Adoption;
 pub(crate) use bootstrap::BIRTH;
+pub(crate) use problems::HEALTH_CHECK_FAILED;
 pub use promotion::raise_template;
 pub use rollout_slots::RolloutSlots;
 pub use step::{Change, Doing, Next, Note, Step, Why};
+pub(crate) use timers::FAULT_LIMIT;
+pub use timers::Timers;
 pub use world::*;
 
 #[doc(hidden)]
@@ -53,6 +59,7 @@ type PlanRule = fn(&World) -> Option<Decision>;
 
 /// The planning rules, in order of priority. The first `Do` or `Hold` wins.
 const RULES: &[PlanRule] = &[
+    bootstrap::refuse_other_data,
     bootstrap::find_records,
     bootstrap::record_observations,
     bootstrap::answer,
@@ -88,7 +95,12 @@ pub fn next(world: &World) -> Next {
     for concern in RULES {
         match concern(world) {
             None => {}
-            Some(Decision::Do(step, doing)) => return Next::Do(step, doing),
+            Some(Decision::Do(step, doing)) => {
+                return match last_copy::step_obstacle(world, &step) {
+                    None => Next::Do(step, doing),
+                    Some(text) => Next::Wait(Doing { why: Why::Waiting, text }),
+                };
+            }
             Some(Decision::Hold(doing)) => return Next::Wait(doing),
             Some(Decision::Background(doing)) => beside = beside.or(Some(doing)),
         }
@@ -98,11 +110,18 @@ pub fn next(world: &World) -> Next {
 
 /// Describes the progress of the current EtcdRestore.
 pub fn restore_text(world: &World) -> String {
-    match [promotion::recover, bootstrap::restore, promotion::raise_revision]
-        .iter()
-        .find_map(|rule| rule(world))
-    {
-        Some(Decision::Do(_, doing) | Decision::Hold(doing) | Decision::Background(doing)) => doing.text,
+    let rules = [old_members::stop, promotion::recover, bootstrap::restore, promotion::raise_revision];
+    let text = match rules.iter().find_map(|rule| rule(world)) {
+        Some(Decision::Do(step, doing)) => last_copy::step_obstacle(world, &step).unwrap_or(doing.text),
+        Some(Decision::Hold(doing) | Decision::Background(doing)) => doing.text,
         None => format!("{} is restarting from the selected data", world.cluster),
+    };
+    if text.contains("Next: ") {
+        return text;
+    }
+
+    match problems::recovery_advice(world) {
+        Some(advice) => format!("{text}. Next: {advice}"),
+        None => text,
     }
 }

@@ -1,34 +1,65 @@
 //! Handles members of earlier epochs, which are the members from before the last restore or promotion. They must not
 //! run alongside the current cluster, but they keep their data until the user deletes their PVCs.
 
-use super::Decision;
-use super::step::{Doing, Step, Why, doing};
+use super::step::{Change, Doing, Step, Why, doing};
 use super::world::{Epoch, Member, PodState, Run, Volume, World};
+use super::{Decision, pods, problems};
 use crate::api::Start;
+
+/// Records the leader before the epoch ends, because members of earlier epochs are not queried.
+pub(super) fn record_leader(world: &World) -> Option<Step> {
+    let leader = world.roster.as_ref()?.leader;
+    let leads = |member: &Member| world.peer(member).is_some_and(|peer| peer.id == leader);
+    let member = world.current().find(|member| member.is_last_leader != leads(member))?;
+
+    Some(Step::ChangeMember { name: member.name.clone(), change: Change::LastLeader(leads(member)) })
+}
+
+/// Returns a sentence to append to a message, which names the member with the last writes before the restore.
+pub(super) fn undo_hint(world: &World) -> String {
+    let mut previous = world.left().filter(|member| member.epoch + 1 == world.epoch());
+    let Some(leader) = previous.find(|member| member.is_last_leader && member.has_data()) else {
+        return String::new();
+    };
+
+    format!(
+        ". To undo the restore and discard all writes since, promote {}, which was the last leader",
+        leader.name
+    )
+}
 
 /// Stops the members from before the last restore or promotion (members of earlier epochs), and delays the start of the
 /// new cluster until their pods are gone. A pod on an unreachable node may keep running. Such pods do not delay the
 /// start if they are too few to form a quorum.
+///
+/// The leader runs until the others are too few to commit a write without it. Its volume then has every acknowledged write.
 pub fn stop(world: &World) -> Option<Decision> {
-    let mut waits = None;
-    for member in world.left() {
+    let mut members: Vec<_> = world.left().collect();
+    members.sort_by_key(|member| member.is_last_leader);
+
+    let mut stopping = Vec::new();
+    for member in members {
         let Some(pod) = &member.pod else { continue };
         match pod.state {
-            PodState::Leaving { stuck: true } if !may_serve(world, member.epoch) => {}
-            PodState::Leaving { .. } => {
-                waits = Some(Decision::Hold(why(world, format!("{} is stopping", member.name))));
-            }
+            PodState::Leaving { stuck: true } if !may_serve(world, member.epoch, None) => {}
+            PodState::Leaving { .. } => stopping.push(member),
+            _ if member.is_last_leader
+                && !stopping.is_empty()
+                && may_serve(world, member.epoch, Some(&member.name)) => {}
             _ => {
-                let step = Step::DeletePod { name: member.name.clone(), uid: pod.uid.clone() };
-                return Some(Decision::Do(step, why(world, format!("stopping {}", member.name))));
+                return Some(Decision::Do(
+                    pods::delete(member, pod),
+                    why(world, format!("stopping {}", member.name)),
+                ));
             }
         }
     }
-    waits
+
+    Some(Decision::Hold(why(world, problems::awaited_stops(&stopping)?)))
 }
 
-/// Returns whether the members of `epoch` that still have a pod could form a quorum.
-fn may_serve(world: &World, epoch: Epoch) -> bool {
+/// Returns whether the members of `epoch` that still have a pod could form a quorum, apart from the member `without`.
+fn may_serve(world: &World, epoch: Epoch, without: Option<&String>) -> bool {
     // Do not count a member that was promoted into `epoch` but whose pod was never restarted for the promotion. That
     // pod still runs as a member of the epoch before.
     let ran = |member: &&Member| !member.alone || member.pod.as_ref().is_none_or(|pod| pod.run == Run::Alone);
@@ -39,8 +70,12 @@ fn may_serve(world: &World, epoch: Epoch) -> bool {
             || (member.start == Start::Restore && member.pod.as_ref().is_none_or(|pod| !pod.run.is_job()))
     };
     let members = world.left().filter(|member| member.epoch == epoch).filter(votes).filter(ran);
-    let (there, gone): (Vec<_>, Vec<_>) = members.partition(|member| member.pod.is_some());
-    types::quorum::is_reached(there.len(), there.len() + gone.len())
+    let (there, gone): (Vec<_>, Vec<_>) =
+        members.partition(|member| member.pod.is_some() && Some(&member.name) != without);
+
+    // A leaving member may be out of the member list already, which makes the quorum smaller.
+    let listed = gone.iter().filter(|member| !member.leaving).count();
+    types::quorum::is_reached(there.len(), there.len() + listed)
 }
 
 fn why(world: &World, text: String) -> Doing {
@@ -54,7 +89,9 @@ fn was_restored(world: &World) -> bool {
 
 /// Deletes the EtcdMembers of earlier epochs whose PVCs are gone.
 pub fn delete_records(world: &World) -> Option<Decision> {
-    let member = world.left().find(|member| member.pod.is_none() && member.volume == Volume::None)?;
+    // `may_serve` needs the number of voters for as long as any of them has a pod.
+    let has_stopped = |epoch| world.left().all(|member| member.epoch != epoch || member.pod.is_none());
+    let member = world.left().find(|member| has_stopped(member.epoch) && member.volume == Volume::None)?;
     let name = member.name.clone();
     let text = format!("deleting the EtcdMember {name}, whose PVC is gone");
     Some(Decision::Do(Step::DeleteMember { name }, doing(Why::Shrinking, text)))

@@ -4,13 +4,20 @@ use doctor::state::Action;
 
 use super::step::{Change, Step, Why, doing};
 use super::world::{Member, Peer, Pod, PodState, Roster, Run, TroubleKind, World};
-use super::{Decision, safety};
+use super::{Decision, last_copy, problems, safety};
 
 /// With size 0, stops all members, the leader last, and keeps their PVCs.
 pub fn hibernate(world: &World) -> Option<Decision> {
     if world.wanted.size > 0 {
         return None;
     }
+    if let Some(reason) = last_copy::any_obstacle(world) {
+        let text = format!(
+            "the members are not stopped: {reason}. Next: set spec.size back until the data is on new volumes"
+        );
+        return Some(Decision::Hold(doing(Why::Waiting, text)));
+    }
+
     let mut serving = world.current().filter(|member| world.serves(member));
     if let Some(reason) = serving.find_map(|member| safety::start_obstacle(world, member)) {
         return Some(Decision::Hold(doing(Why::Waiting, format!("the members are not stopped: {reason}"))));
@@ -29,7 +36,13 @@ pub fn hibernate(world: &World) -> Option<Decision> {
         Some((member, pod)) => {
             Decision::Do(delete(member, pod), doing(Why::Hibernated, format!("stopping {}", member.name)))
         }
-        None => Decision::Hold(doing(Why::Hibernated, "all members are stopped, their volumes are kept")),
+        None => {
+            let stopping: Vec<_> = world.members.iter().filter(|member| member.pod.is_some()).collect();
+            Decision::Hold(match problems::awaited_stops(&stopping) {
+                Some(text) => doing(Why::Waiting, text),
+                None => doing(Why::Hibernated, "all members are stopped, their volumes are kept"),
+            })
+        }
     })
 }
 
@@ -99,7 +112,7 @@ fn has_to_go(world: &World, member: &Member, pod: &Pod) -> bool {
 /// Returns whether the current settings may be broken: another member fails with them, and no member has served with
 /// them yet. In that case, missing pods are re-created with the previous settings.
 fn are_in_doubt(world: &World, member: &Member) -> bool {
-    let mut others = world.current().filter(|other| other.name != member.name);
+    let mut others = world.current().filter(|other| other.name != member.name && !world.was_removed(other));
     let is_stuck = |member: &Member| {
         // Check whether the member's pod has tried the new settings. A pod without a UID is a placeholder for a pod
         // that the API server rejected, so it has not.

@@ -1,12 +1,14 @@
 //! Finds the problems of members for the `Degraded` condition. Advice to delete a PVC must pass [`safety`], because a
 //! deletion cannot be withdrawn.
 
+use std::collections::BTreeSet;
+
 use doctor::state::{Quarantine, State};
 
 use super::report::Problem;
-use super::world::{Grow, Member, PodState, Trouble, TroubleKind, Volume, World};
-use super::{adoption, fencing, safety};
-use crate::api::names;
+use super::world::{Grow, Member, Trouble, TroubleKind, Volume, World};
+use super::{FAULT_LIMIT, adoption, bootstrap, fencing, safety};
+use crate::api::{Start, names};
 
 /// Substrings of the Kubernetes scheduler's message which mean that a node cannot run the pod because the pod's volume
 /// is not available on that node.
@@ -24,21 +26,139 @@ const FULL_NODES: [&str; 6] = [
 
 const KEEP_DAMAGED: &str = "keep its PVC, because no sound quorum confirms that its data is not needed. If the other \
     members cannot recover, restore a backup, or fence this member and salvage its files";
-const CHOOSE_DATA: &str = "keep all PVCs, and run `kubectl etcd doctor CLUSTER` to find out which members have the data that you \
-    want. The operator does not replace this member";
+
+/// The reason for a lasting fault among voters that serve.
+pub(crate) const HEALTH_CHECK_FAILED: &str = "HealthCheckFailed";
 
 /// Returns all problems, those with a known cause first.
 pub(super) fn all(world: &World) -> Vec<Problem> {
     let refusal = adoption::refusal(world).map(|message| Problem { reason: "AdoptionRefused", message });
+    let conflict = bootstrap::conflict(world).map(|message| Problem { reason: "NameTaken", message });
     let fences = world.wanted.fenced.iter().map(|name| fence(world, name));
     let members = world.members.iter().filter(|member| !world.is_fenced(member)).filter_map(|member| {
-        trouble(world, member).or_else(|| reported(world, member)).or_else(|| absence(member))
+        trouble(world, member).or_else(|| reported(world, member)).or_else(|| absence(world, member))
     });
 
-    let mut found: Vec<_> =
-        refusal.into_iter().chain(fences).chain(members).chain(foreign_absence(world)).collect();
+    let mut found: Vec<_> = refusal.into_iter().chain(conflict).chain(fences).chain(members).collect();
+    found.extend(world.members.iter().filter_map(lost_node));
+    found.extend(unreachable(world));
+    found.extend(no_voter(world));
+    found.extend(foreign_absence(world));
+
     found.sort_by_key(|problem| problem.reason == "NotServing");
     found
+}
+
+/// Reports a fault among serving voters, such as a broken link.
+pub(super) fn lasting_fault(world: &World) -> Option<Problem> {
+    world.fault_age.filter(|age| *age >= FAULT_LIMIT)?;
+
+    let message = format!(
+        "A health check fails: {}. Next: check the network between the members, and run {}",
+        safety::fault(world)?,
+        doctor(world)
+    );
+    Some(Problem { reason: HEALTH_CHECK_FAILED, message })
+}
+
+/// Returns what the user may have to do before a restore or a promotion can complete.
+pub(super) fn recovery_advice(world: &World) -> Option<String> {
+    let lost: Vec<_> = world.members.iter().filter(|member| member.is_on_lost_node()).collect();
+
+    match world.seed() {
+        Some(seed) if seed.is_on_lost_node() || seed.trouble().is_some() => {
+            Some(format!("run `kubectl etcd status {}` to see why {} does not run", world.cluster, seed.name))
+        }
+        Some(seed) if world.is_fenced(seed) => {
+            Some(format!("remove {} from the annotation {}", seed.name, names::FENCED))
+        }
+        _ => (!lost.is_empty()).then(|| taint_advice(&lost)),
+    }
+}
+
+/// Describes a wait for terminating pods. Kubernetes shows only later that a node has failed, so this always names the remedy.
+pub(super) fn awaited_stops(members: &[&Member]) -> Option<String> {
+    let names: Vec<_> = members.iter().map(|member| member.name.as_str()).collect();
+
+    (!names.is_empty())
+        .then(|| format!("waiting for {} to stop. Next: {}", names.join(", "), taint_advice(members)))
+}
+
+fn taint_advice(members: &[&Member]) -> String {
+    let nodes: BTreeSet<_> = members.iter().map(|member| member.node().unwrap_or("NODE")).collect();
+    let advice = |node| {
+        format!(
+            "only if {node} is powered off, run `kubectl taint nodes {node} node.kubernetes.io/out-of-service=nodeshutdown:NoExecute`"
+        )
+    };
+
+    nodes.into_iter().map(advice).collect::<Vec<_>>().join("; ")
+}
+
+fn lost_node(member: &Member) -> Option<Problem> {
+    member.is_on_lost_node().then(|| Problem {
+        reason: "NodeLost",
+        message: format!(
+            "The node of {} is unreachable. Next: bring the node back or, {}",
+            member.name,
+            taint_advice(&[member])
+        ),
+    })
+}
+
+/// Reports members that seem to serve, but do not answer the operator.
+fn unreachable(world: &World) -> Option<Problem> {
+    let hidden = world.current().filter(|member| member.is_overdue() && is_hidden(member));
+    let hidden: Vec<_> = hidden.map(|member| member.name.as_str()).collect();
+
+    (!hidden.is_empty()).then(|| Problem {
+        reason: "MembersUnreachable",
+        message: format!(
+            "The operator cannot reach these ready pods: {}. Next: check their nodes, and allow the operator's traffic to \
+             the ports {} and {} in any NetworkPolicy",
+            hidden.join(", "),
+            names::CLIENT_PORT,
+            names::METRICS_PORT
+        ),
+    })
+}
+
+/// Reports a re-created cluster that has found only the PVCs of learners.
+fn no_voter(world: &World) -> Option<Problem> {
+    let has_only_learners = world.current().next().is_some()
+        && world.current().all(|member| member.start == Start::Join && !member.voted);
+
+    (has_only_learners && !world.wanted.adopt && world.is_without_quorum())
+        .then(|| Problem { reason: "VolumeLost", message: "No voter has a PVC".to_owned() })
+}
+
+fn is_hidden(member: &Member) -> bool {
+    member.is_ready() && member.answer.is_none()
+}
+
+fn doctor(world: &World) -> String {
+    format!("`kubectl etcd doctor {}`", world.cluster)
+}
+
+/// Returns the advice for a member whose disk is out of reach, and may still be needed. No new member can join while it is listed.
+fn keep_disk(world: &World, member: &Member) -> String {
+    let advice = "bring back the node that has the member's disk, and keep its PVC";
+
+    match world.peer(member).filter(|peer| safety::removal_obstacle(world, peer).is_none()) {
+        Some(peer) => format!(
+            "{advice}. If that node is permanently lost, run `etcdctl member remove {:x}` in another member's pod",
+            peer.id
+        ),
+        None => advice.to_owned(),
+    }
+}
+
+fn choose_data(world: &World) -> String {
+    format!(
+        "keep all PVCs, and run {} to find out which members have the data that you want. The operator does not replace \
+         this member",
+        doctor(world)
+    )
 }
 
 fn fence(world: &World, name: &str) -> Problem {
@@ -75,7 +195,7 @@ fn reported(world: &World, member: &Member) -> Option<Problem> {
             let text = format!("{name} is quarantined, because its database is damaged");
             problem("Quarantined", &text, if is_replaceable { replaced } else { KEEP_DAMAGED })
         }
-        State::Quarantined => problem("DataDiffer", &state.summary().text, CHOOSE_DATA),
+        State::Quarantined => problem("DataDiffer", &state.summary().text, &choose_data(world)),
         State::Damaged | State::Repairing => {
             let text = format!("{name} has damaged files, and might not start again, so do not restart it");
             let read_log = "read its log to see whether it repairs itself";
@@ -88,28 +208,28 @@ fn reported(world: &World, member: &Member) -> Option<Problem> {
             match text.contains("disk is nearly full") {
                 true => problem("DiskFull", &text, "raise storage.size"),
                 false => {
-                    problem("DataDamaged", &text, "do not restart it, and run `kubectl etcd doctor CLUSTER`")
+                    problem("DataDamaged", &text, &format!("do not restart it, and run {}", doctor(world)))
                 }
             }
         }
     }
 }
 
-fn absence(member: &Member) -> Option<Problem> {
-    member.is_overdue().then(|| not_serving(&member.name))
+fn absence(world: &World, member: &Member) -> Option<Problem> {
+    let has_known_cause = member.is_on_lost_node() || is_hidden(member);
+    (member.is_overdue() && !has_known_cause).then(|| not_serving(world, &member.name))
 }
 
 /// Reports a voter that the operator did not create. It queries such members only during an adoption.
 fn foreign_absence(world: &World) -> Option<Problem> {
     let is_down = |id| world.state.member(id).is_some_and(|member| member.state() == State::Down);
     let mut absent = world.roster.as_ref()?.voters().filter(|peer| peer.foreign && !peer.serves);
-    absent.find(|peer| world.wanted.adopt || is_down(peer.id)).map(|peer| not_serving(&peer.name))
+    absent.find(|peer| world.wanted.adopt || is_down(peer.id)).map(|peer| not_serving(world, &peer.name))
 }
 
-fn not_serving(name: &str) -> Problem {
-    let message = format!(
-        "{name} is not serving. Next: check its pod and its log, and run `kubectl etcd doctor CLUSTER`"
-    );
+fn not_serving(world: &World, name: &str) -> Problem {
+    let message =
+        format!("{name} is not serving. Next: check its pod and its log, and run {}", doctor(world));
     Problem { reason: "NotServing", message }
 }
 
@@ -125,6 +245,13 @@ fn trouble(world: &World, member: &Member) -> Option<Problem> {
             let text = format!(
                 "The PVC {name} was re-created or has lost its PersistentVolume. Next: once it is bound to the member's \
                  original volume, run `kubectl delete etcdmember {name}`. The operator then resumes from the PVC"
+            );
+            return problem("VolumeLost", text);
+        }
+        if member.may_vote() {
+            let text = format!(
+                "The PVC {name} is terminating, and its data lasts only as long as its pod. Next: keep the pod running \
+                 until the data is on new volumes, which needs a quorum"
             );
             return problem("VolumeLost", text);
         }
@@ -151,14 +278,23 @@ fn trouble(world: &World, member: &Member) -> Option<Problem> {
             return None;
         }
         let says = |words: &[&str]| words.iter().any(|words| text.contains(words));
+        let choose_data = choose_data(world);
         let (reason, next) = match kind {
             TroubleKind::Image => ("ImageMissing", "correct spec.image or spec.version"),
             TroubleKind::Schedule if says(&BOUND_DISKS) && says(&FULL_NODES) => (
                 "Unschedulable",
                 "free resources on the node that has the member's disk, uncordon that node, or bring it back online",
             ),
+            TroubleKind::Schedule if says(&BOUND_DISKS) && member.filling => (
+                "Unschedulable",
+                "bring back the node that has the disk for the restored data, or delete the PVC with the member's name to \
+                 download the data again",
+            ),
             TroubleKind::Schedule if says(&BOUND_DISKS) && !safety::can_replace(world, member) => {
-                ("Unschedulable", "bring back the node that has the member's disk, and keep its PVC")
+                return problem(
+                    "Unschedulable",
+                    format!("{name}: {text}. Next: {}", keep_disk(world, member)),
+                );
             }
             TroubleKind::Schedule if says(&BOUND_DISKS) => (
                 "Unschedulable",
@@ -186,7 +322,7 @@ fn trouble(world: &World, member: &Member) -> Option<Problem> {
                 ("DataDamaged", "no action is needed: the operator replaces this member")
             }
             TroubleKind::Data => ("DataDamaged", KEEP_DAMAGED),
-            TroubleKind::Refused => ("DataDiffer", CHOOSE_DATA),
+            TroubleKind::Refused => ("DataDiffer", choose_data.as_str()),
             TroubleKind::ArchiveEmpty if world.epoch() == 0 || world.order.is_none() => return None,
             TroubleKind::RestoreRejected | TroubleKind::ArchiveEmpty => (
                 "RestoreFailed",
@@ -215,18 +351,6 @@ fn trouble(world: &World, member: &Member) -> Option<Problem> {
             ),
         };
         return problem(reason, format!("{name}: {text}. Next: {next}"));
-    }
-    let pod = member.pod.as_ref()?;
-    if pod.is_cut_off {
-        let text = format!("The node of {name} is unreachable. Next: bring the node back");
-        return problem("NodeLost", text);
-    }
-    if pod.state == (PodState::Leaving { stuck: true }) {
-        let text = format!(
-            "{name} is stuck terminating, because its node is unreachable. Next: if the node is powered off, run \
-             `kubectl taint nodes NODE node.kubernetes.io/out-of-service=nodeshutdown:NoExecute`"
-        );
-        return problem("NodeLost", text);
     }
     None
 }

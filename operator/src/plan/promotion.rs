@@ -21,7 +21,7 @@ pub fn recover(world: &World) -> Option<Decision> {
     }
     if member.epoch == world.epoch() {
         if !world.is_without_quorum() {
-            return wait("the members have a quorum, but the operator cannot reach them");
+            return wait("the members may have a quorum, but the operator cannot reach it");
         }
         if !has_waited && !world.has_lost_quorum() {
             return wait("waiting one minute before the promotion, in case the cluster regains its quorum");

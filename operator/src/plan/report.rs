@@ -2,7 +2,8 @@
 
 use super::step::{Next, Why};
 use super::world::{DEFAULT_QUOTA_BYTES, Member, PodState, Volume, World};
-use super::{problems, safety};
+use super::{old_members, problems, safety};
+use crate::api::Start;
 
 /// A condition without its timestamps.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -46,7 +47,8 @@ fn ready(world: &World, others: &[Finding]) -> Finding {
     let serving =
         world.roster.as_ref().map_or(0, |roster| roster.voters().filter(|peer| peer.serves).count());
     let is_stopped = world.wanted.size == 0 && !world.members.iter().any(|member| member.pod.is_some());
-    let holds = is_stopped || (world.wanted.size > 0 && others[0].holds && serving >= world.wanted.size);
+    let is_serving = world.wanted.size > 0 && others[0].holds && serving >= world.wanted.size;
+    let holds = (is_stopped || is_serving) && world.conflicting_volumes.is_empty();
     let chosen = chosen(others);
     // `Ready` takes its reason and message from the most important condition. If that is `Degraded` although `Ready` is
     // true, take them from `Available` instead.
@@ -78,28 +80,40 @@ fn available(world: &World, paused: bool) -> Finding {
         return finding(true, "Serving", text);
     }
     if world.wanted.size == 0 {
-        return finding(
-            false,
-            "Hibernated",
-            "All members are stopped. Next: set spec.size to start them".to_owned(),
-        );
+        let text = match world.members.iter().any(|member| member.pod.is_some()) {
+            true => "spec.size is 0, but some members have not stopped. Next: read the Progressing condition",
+            false => "All members are stopped. Next: set spec.size to start them",
+        };
+        return finding(false, "Hibernated", text.to_owned());
     }
     if !world.is_without_quorum() {
-        return finding(
-            true,
-            "Serving",
-            "The members have a quorum, but the operator cannot reach them".to_owned(),
-        );
+        // The pods of a failed node stay ready for a while, so a voter's own answer weighs more.
+        let answering = || world.current().filter(|member| member.voted && member.answer.is_some());
+        let has_no_leader = |member: &Member| {
+            !member.is_ready() && member.answer.as_ref().is_some_and(|answer| answer.leader == 0)
+        };
+        if answering().next().is_some() && answering().all(has_no_leader) {
+            let text = "The members that answer have no leader. Next: check the nodes of the other members";
+            return finding(false, "NoQuorum", text.to_owned());
+        }
+
+        let text = "The members seem to have a quorum, but the operator cannot confirm it";
+        return finding(true, "Serving", text.to_owned());
     }
     if !world.is_born() && !world.current().any(Member::is_lost) {
         return finding(false, "Starting", "The first member has not served yet".to_owned());
     }
-    if let Some(seed) = world.seed().filter(|seed| seed.trouble().is_none()) {
+    if let Some(seed) = world.seed().filter(|seed| seed.trouble().is_none() && !seed.is_on_lost_node()) {
         let (reason, data) =
             if seed.alone { ("Recovering", "its own") } else { ("Restoring", "the restored") };
-        return finding(false, reason, format!("{} is starting with {data} data. Next: wait", seed.name));
+        let next = problems::recovery_advice(world).unwrap_or_else(|| "wait".to_owned());
+        return finding(false, reason, format!("{} is starting with {data} data. Next: {next}", seed.name));
     }
-    let good: Vec<_> = world.current().filter(|member| member.begun && !member.is_lost()).collect();
+    // A learner that has no data yet, or is being removed, cannot help to form a quorum.
+    let is_idle_learner =
+        |member: &Member| member.start == Start::Join && !member.voted && (!member.joined || member.leaving);
+    let counted = || world.current().filter(|member| member.begun && !is_idle_learner(member));
+    let good: Vec<_> = counted().filter(|member| member.may_vote()).collect();
     if good.is_empty() {
         let has_volume =
             |member: &Member| matches!(member.volume, Volume::Here { .. } | Volume::Other { .. });
@@ -107,6 +121,10 @@ fn available(world: &World, paused: bool) -> Finding {
             true if world.current().any(has_volume) => {
                 "No member can start on its volume. Next: keep the PVCs, and read the Degraded condition. Restore a \
                  backup with an EtcdRestore, or fence a member and salvage its files"
+            }
+            true if world.left().any(Member::has_data) => {
+                "The volumes of all current members are lost. Next: promote a LeftBehind member, or restore a backup with \
+                 an EtcdRestore"
             }
             true => "All volumes are lost. Next: restore the data from a backup with an EtcdRestore",
             false => {
@@ -118,7 +136,7 @@ fn available(world: &World, paused: bool) -> Finding {
     }
     let held = good.iter().map(|member| held_by(world, member)).collect::<Vec<_>>().join("; ");
     let next = "recover from one member's data with `kubectl etcd promote MEMBER`, or create an EtcdRestore";
-    let members = world.current().filter(|member| member.begun).count();
+    let members = counted().count();
     if world.has_lost_quorum() {
         let text = format!(
             "{} of {members} members have lost their data, so the quorum cannot return. Remaining: {held}. Next: {next}",
@@ -143,7 +161,7 @@ fn may_serve_soon(world: &World, members: &[&Member], voters: usize) -> bool {
     let (mut starting, mut running) = (0, 0);
     for member in members {
         match member.pod.as_ref().map(|pod| &pod.state) {
-            _ if world.is_fenced(member) => {}
+            _ if world.is_fenced(member) || member.is_on_lost_node() => {}
             None if world.wanted.template.is_none() => {}
             None | Some(PodState::Down(None) | PodState::Leaving { stuck: false }) => starting += 1,
             Some(PodState::Running { .. }) => running += 1,
@@ -174,10 +192,18 @@ fn progressing(world: &World, next: &Next, paused: bool) -> Finding {
         _ if paused => {
             finding(false, "Paused", "Reconciliation is paused. Next: remove spec.paused to resume")
         }
-        Next::Settled => {
-            finding(false, "Settled", &format!("The cluster matches its spec{}", left_behind(world)))
-        }
+        Next::Settled => finding(
+            false,
+            "Settled",
+            &format!("The cluster matches its spec{}{}", left_behind(world), old_members::undo_hint(world)),
+        ),
         Next::Wait(doing) if doing.why == Why::Hibernated => finding(false, "Hibernated", &doing.text),
+        // Users check restored data as soon as it is served, while the cluster is still growing.
+        Next::Do(_, doing) | Next::Wait(doing)
+            if world.roster.as_ref().is_some_and(|roster| roster.voters().count() < world.wanted.size) =>
+        {
+            finding(true, doing.why.name(), &format!("{}{}", doing.text, old_members::undo_hint(world)))
+        }
         Next::Do(_, doing) | Next::Wait(doing) => finding(true, doing.why.name(), &doing.text),
     }
 }
@@ -200,7 +226,13 @@ fn left_behind(world: &World) -> String {
 
 fn degraded(world: &World, problems: &[Problem]) -> Finding {
     let finding = |holds, reason, message| Finding { kind: "Degraded", holds, reason, message };
-    let all = [problems, &problems::all(world)].concat();
+    let mut all = [problems, &problems::all(world)].concat();
+
+    // Other problems describe the faults of a member better, but none covers a link.
+    if all.is_empty() || safety::broken_link(world).is_some() {
+        all.extend(problems::lasting_fault(world));
+    }
+
     match all.first() {
         None => finding(false, "Healthy", "No problems found".to_owned()),
         Some(first) => {

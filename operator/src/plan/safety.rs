@@ -5,6 +5,7 @@
 use doctor::state::{Action, Cluster, Obstacle, Risks};
 use types::quorum;
 
+use super::last_copy;
 use super::step::Step;
 use super::world::{Member, Peer, Pod, Roster, TroubleKind, Volume, World};
 
@@ -78,6 +79,32 @@ pub(super) fn is_sound(world: &World) -> bool {
     world.is_complete() && has_all_volumes(world) && world.state.faults(&Risks::default()).is_empty()
 }
 
+/// Returns what is wrong or unknown about the serving voters and their links. Absent voters have their own timers.
+pub(super) fn fault(world: &World) -> Option<String> {
+    if let Some(link) = broken_link(world) {
+        return Some(link);
+    }
+    if !world.roster.as_ref()?.voters().all(|peer| peer.serves || peer.foreign) {
+        return None;
+    }
+
+    let mut voters = world.state.clone();
+    voters.members.retain(|member| !member.is_learner);
+    voters.faults(&Risks::default()).first().map(finding)
+}
+
+/// Names two serving voters that are not connected.
+pub(super) fn broken_link(world: &World) -> Option<String> {
+    let serving = world.roster.as_ref()?.voters().filter(|peer| peer.serves);
+    let members: Vec<_> = serving.filter_map(|peer| world.state.member(peer.id)).collect();
+
+    members.iter().find_map(|one| {
+        let other =
+            members.iter().find(|other| one.id < other.id && one.is_linked_with(other) == Some(false))?;
+        Some(format!("{} and {} are not connected", one.name, other.name))
+    })
+}
+
 /// Returns whether the PVC of a removed member can be deleted, because enough other copies will last.
 pub(super) fn has_lasting_copies(world: &World) -> bool {
     let Some(roster) = &world.roster else { return false };
@@ -97,6 +124,10 @@ fn has_all_volumes(world: &World) -> bool {
 /// Checks that a node drain may evict any ready voter. A PodDisruptionBudget alone counts only ready pods, and a pod is
 /// ready as soon as it reaches the leader.
 pub fn drain_obstacle(world: &World) -> Option<String> {
+    if let Some(reason) = last_copy::any_obstacle(world) {
+        return Some(reason);
+    }
+
     let roster = world.roster.as_ref()?;
     let serving = || roster.voters().filter(|peer| peer.serves);
 

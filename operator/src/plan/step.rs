@@ -198,4 +198,6 @@ pub enum Change {
     /// The member that was restarted as a single-member cluster (`kubectl etcd promote`) is now serving, so other
     /// members may join it.
     Joinable,
+    /// Records whether the member is the leader at the end of its epoch.
+    LastLeader(bool),
 }

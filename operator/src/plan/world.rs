@@ -5,6 +5,7 @@ use std::time::Duration;
 use doctor::state;
 
 use super::adoption::Adoption;
+use super::timers::ABSENCE_LIMIT;
 use super::versions::Images;
 use crate::api::{Release, Start, names};
 
@@ -28,12 +29,16 @@ pub struct World {
     /// The names of PVCs that cannot be used for a member, because they are copies of another PVC or are being deleted.
     /// New members must not get these names.
     pub taken: Vec<String>,
+    /// The PVCs of a new cluster that hold other data than `spec.restore` asks for.
+    pub conflicting_volumes: Vec<String>,
     /// The names and UIDs of pods that have no EtcdMember.
     pub stray_pods: Vec<(String, String)>,
     /// The member list from a linearizable read. `None` if there is no quorum or no member is reachable.
     pub roster: Option<Roster>,
     /// The members' own reports, which decide whether a member may be stopped.
     pub state: state::Cluster,
+    /// For how long those reports have shown a fault although the voters serve.
+    pub fault_age: Option<Duration>,
     /// The replica count of the StatefulSet that is being adopted.
     pub adopted_pods: Option<i32>,
     pub adoption: Adoption,
@@ -131,13 +136,15 @@ pub struct Member {
     pub raise_failure: Option<String>,
     /// Whether the member is marked for removal.
     pub leaving: bool,
+    /// Whether the member was the leader when a restore or a promotion ended its epoch.
+    pub is_last_leader: bool,
     /// The program, version and image that the member was last started with.
     pub release: Option<Release>,
     pub volume: Volume,
     pub pod: Option<Pod>,
     /// The member's status response, if it is reachable.
     pub answer: Option<Answer>,
-    /// For how long this voter has not served.
+    /// The time since the operator last saw this voter serve. `None` while it serves.
     pub absence: Option<Duration>,
 }
 
@@ -184,6 +191,8 @@ pub struct Pod {
     pub state: PodState,
     /// Whether the pod's node has stopped reporting.
     pub is_cut_off: bool,
+    /// The node that the pod is scheduled on.
+    pub node: Option<String>,
 }
 
 /// The purpose of a pod.
@@ -327,7 +336,9 @@ impl World {
 
     /// Returns whether the cluster may hold acknowledged writes.
     pub fn is_born(&self) -> bool {
-        self.noted.born || self.members.iter().any(|member| member.voted)
+        // Members join only a cluster that serves. During an adoption, that is still the StatefulSet.
+        let shows_it = |member: &Member| member.voted || (member.start == Start::Join && !self.wanted.adopt);
+        self.noted.born || self.members.iter().any(shows_it)
     }
 
     /// Returns the members of the current epoch.
@@ -406,7 +417,7 @@ impl World {
     /// Returns whether so many voters have lost their data that the rest can never form a quorum.
     pub fn has_lost_quorum(&self) -> bool {
         let voters = self.current().filter(|member| member.voted);
-        let (lost, left): (Vec<_>, Vec<_>) = voters.partition(|member| member.is_lost());
+        let (lost, left): (Vec<_>, Vec<_>) = voters.partition(|member| !member.may_vote());
         if lost.is_empty() && left.is_empty() {
             // No member is recorded as a voter yet. This is the case after a restore, until the restored member has
             // been seen serving. The quorum is then lost only if all members have lost their data.
@@ -448,12 +459,25 @@ impl Member {
             .is_some_and(|pod| !pod.run.is_job() && pod.state == PodState::Running { ready: true })
     }
 
-    /// Returns whether this voter has not served for longer than a restart takes. With the time that it takes to notice
-    /// a failure, each limit stays below a minute.
+    /// Returns whether this voter has not served for longer than a restart takes.
     pub fn is_overdue(&self) -> bool {
-        // The pod of a lost node stays ready, so only the next periodic reconcile notices it.
-        let limit = if self.is_ready() { 10 } else { 35 };
-        self.absence >= Some(Duration::from_secs(limit))
+        self.absence >= Some(ABSENCE_LIMIT)
+    }
+
+    /// Returns whether the member can still be part of a quorum. A terminating PVC lasts as long as its pod.
+    pub(super) fn may_vote(&self) -> bool {
+        let runs = |pod: &Pod| matches!(pod.state, PodState::Running { .. }) && !pod.is_cut_off;
+        !self.is_lost()
+            || (matches!(self.volume, Volume::Leaving { .. }) && self.pod.as_ref().is_some_and(runs))
+    }
+
+    /// Returns whether the member's pod is on a node that does not respond.
+    pub(super) fn is_on_lost_node(&self) -> bool {
+        self.pod.as_ref().is_some_and(|pod| pod.is_cut_off || pod.state == PodState::Leaving { stuck: true })
+    }
+
+    pub(super) fn node(&self) -> Option<&str> {
+        self.pod.as_ref()?.node.as_deref()
     }
 
     /// Returns whether the member's data is permanently lost, with its volume or through corruption.

@@ -25,7 +25,7 @@ use crate::api::{EtcdCluster, EtcdMember, EtcdMemberSpec, Program, Release, Sett
 use crate::objects::credentials::ArchiveSecret;
 use crate::objects::job::{self, Archive};
 use crate::objects::pod::{DATA_DIR, Own};
-use crate::objects::volume::{VolumeRecord, is_copy, volume};
+use crate::objects::volume::{VolumeRecord, is_copy, restore_target, volume};
 use crate::objects::{metadata, promotion};
 use crate::plan::report::Problem;
 use crate::plan::versions::minor;
@@ -375,8 +375,23 @@ impl StepContext<'_> {
             }
             Change::Leave => spec.leaving = true,
             Change::Joinable => spec.alone = false,
+            Change::LastLeader(leads) => {
+                let annotations = json!({names::LAST_LEADER: leads.then(|| spec.epoch.to_string())});
+                let metadata =
+                    json!({"resourceVersion": record.resource_version(), "annotations": annotations});
+                return self.patch::<EtcdMember>(name, json!({"metadata": metadata})).await;
+            }
         }
-        self.update_volume_record(name, |memo| memo.record = spec.clone()).await?;
+
+        let update = |memo: &mut VolumeRecord| {
+            memo.record = spec.clone();
+            // The target may have been corrected since the PVC was created.
+            if *change == Change::Filled {
+                memo.target = Some(restore_target(self.cluster));
+            }
+        };
+        self.update_volume_record(name, update).await?;
+
         let version = record.resource_version();
         let patch =
             json!({"metadata": {"resourceVersion": version}, "spec": difference(&record.spec, &spec)});

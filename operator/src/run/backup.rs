@@ -6,7 +6,7 @@ use client::proto::retcdpb;
 use client::{Client, Code, Error};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, OwnerReference};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, OwnerReference, Time};
 use kube::api::{DeleteParams, Patch, PatchParams, PostParams, Preconditions};
 use kube::runtime::controller::Action;
 use kube::runtime::reflector::ObjectRef;
@@ -72,7 +72,9 @@ pub async fn reconcile(operator: &Operator, backup: &EtcdBackup) -> Result<Actio
         return Ok(Action::requeue(LATER));
     }
     let state = match cluster {
-        None => State::Waits("NoCluster", format!("There is no EtcdCluster {}", backup.spec.cluster)),
+        None => {
+            State::Waits("NoCluster", format!("There is no readable EtcdCluster {}", backup.spec.cluster))
+        }
         Some(cluster) if !has_backups(&cluster) => {
             let text = format!("{} has no backup. Next: set its spec.backup.url", backup.spec.cluster);
             State::Waits("NoArchive", text)
@@ -249,8 +251,30 @@ async fn prove(operator: &Operator, cluster: &EtcdCluster, backup: &EtcdBackup) 
     })
 }
 
+type Answer = Result<retcdpb::BackupStatusResponse, Error>;
+
+/// Asks all members for the state of the backup, because only the uploading member may know it.
+pub async fn query(cluster: &EtcdCluster, seen: &Seen) -> Vec<Answer> {
+    match seen.link.as_ref().filter(|_| has_backups(cluster) && seen.world.roster.is_some()) {
+        Some(link) => link.ask_all(retcdpb::BackupStatusRequest::default()).await,
+        None => Vec::new(),
+    }
+}
+
+/// Returns the start of the recovery window. The last known value stays during an outage, when users need it most.
+pub fn oldest_restorable_time(cluster: &EtcdCluster, answers: &[Answer]) -> Option<Time> {
+    if has_backups(cluster) && answers.iter().all(Result::is_err) {
+        return cluster.status.as_ref()?.oldest_restorable_time.clone();
+    }
+
+    // A member that does not upload may not know yet that a backup has expired, or that a new timeline has begun.
+    let newest = answers.iter().flatten().max_by_key(|status| (status.line, status.window_start))?;
+    let second = i64::try_from(newest.window_start.div_ceil(1000)).ok().filter(|second| *second > 0)?;
+    Timestamp::from_second(second).ok().map(Time)
+}
+
 /// Returns the `BackedUp` condition, or `None` if the cluster has no backup.
-pub async fn backed_up(cluster: &EtcdCluster, seen: &Seen) -> Option<Finding> {
+pub fn backed_up(cluster: &EtcdCluster, seen: &Seen, answers: Vec<Answer>) -> Option<Finding> {
     if !has_backups(cluster) {
         return None;
     }
@@ -264,15 +288,11 @@ pub async fn backed_up(cluster: &EtcdCluster, seen: &Seen) -> Option<Finding> {
             message: problem.message,
         });
     }
-    let answers = match seen.link.as_ref().filter(|_| seen.world.roster.is_some()) {
-        // Only the uploading member knows the state of the backup, so all members are asked.
-        Some(link) => link.ask_all(retcdpb::BackupStatusRequest::default()).await,
-        None => Vec::new(),
-    };
+
     Some(judge(answers, Timestamp::now()))
 }
 
-fn judge(answers: Vec<Result<retcdpb::BackupStatusResponse, Error>>, now: Timestamp) -> Finding {
+fn judge(answers: Vec<Answer>, now: Timestamp) -> Finding {
     let finding = |holds, reason, message: String| Finding { kind: "BackedUp", holds, reason, message };
     let refusal = answers.iter().find_map(|answer| answer.as_ref().err()).map(Error::to_string);
     let known: Vec<_> = answers.into_iter().flatten().collect();
@@ -380,5 +400,24 @@ mod tests {
         let status = retcdpb::BackupStatusResponse { errors, ..Default::default() };
         let message = judge(vec![Ok(status)], Timestamp::now()).message;
         assert!(message.contains("kubectl exec") && !message.contains("Secret"), "{message}");
+    }
+
+    #[test]
+    fn the_oldest_restorable_time_is_never_too_early_and_outlasts_an_outage() {
+        let cluster = json!({"metadata": {}, "spec": {"backup": {"url": "s3://b/p"}},
+            "status": {"oldestRestorableTime": "1970-01-01T00:00:03Z"}});
+        let mut cluster: EtcdCluster = serde_json::from_value(cluster).unwrap();
+        let status = |line, window_start| {
+            Ok(retcdpb::BackupStatusResponse { line, window_start, ..Default::default() })
+        };
+        let second =
+            |answers: &[Answer]| oldest_restorable_time(&cluster, answers).map(|time| time.0.as_second());
+
+        assert_eq!(second(&[status(1, 5000), status(1, 7001), status(0, 0)]), Some(8));
+        assert_eq!(second(&[status(1, 5000), status(2, 0)]), None);
+        assert_eq!(second(&[Err(Error::DeadlineExceeded)]), Some(3));
+
+        cluster.spec.backup = None;
+        assert_eq!(oldest_restorable_time(&cluster, &[]), None);
     }
 }

@@ -13,10 +13,10 @@ use serde::de::DeserializeOwned;
 use std::convert::Infallible;
 use std::fmt::Debug;
 use std::pin::Pin;
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 
 use super::context::Operator;
-use super::log;
+use super::{log, unreadable};
 use crate::api::{EtcdBackup, EtcdCluster, EtcdMember, EtcdRestore, names};
 
 type Queue<K> = Pin<Box<dyn Stream<Item = Result<ObjectRef<K>, Infallible>> + Send>>;
@@ -104,7 +104,7 @@ impl Caches {
 ///
 /// # Panics
 /// Panics if it is called twice.
-pub fn follow(operator: &Operator) -> (SelectAll<Queue<EtcdCluster>>, Queue<EtcdBackup>) {
+pub fn follow(operator: &Arc<Operator>) -> (SelectAll<Queue<EtcdCluster>>, Queue<EtcdBackup>) {
     let caches = &operator.caches;
     let writers = caches.writers.lock().unwrap_or_else(PoisonError::into_inner).take();
     let writers = writers.expect("the caches are followed once");
@@ -120,16 +120,32 @@ pub fn follow(operator: &Operator) -> (SelectAll<Queue<EtcdCluster>>, Queue<Etcd
         vec![ObjectRef::new(&restore.spec.cluster).within(&restore.namespace().unwrap_or_default())]
     };
     let queue = select_all([
-        watch(watcher(api(client, namespace), all()), writers.clusters, itself),
-        watch(watcher(api(client, namespace), all()), writers.restores, ordered),
-        watch(watcher(api(client, namespace), all()), writers.members, owner),
+        watch(
+            unreadable::watch(operator, api(client, namespace), caches.clusters.clone()),
+            writers.clusters,
+            itself,
+        ),
+        watch(
+            unreadable::watch(operator, api(client, namespace), caches.restores.clone()),
+            writers.restores,
+            ordered,
+        ),
+        watch(
+            unreadable::watch(operator, api(client, namespace), caches.members.clone()),
+            writers.members,
+            owner,
+        ),
         watch(watcher(api(client, namespace), ours()), writers.pods, owner),
         watch(watcher(api(client, namespace), ours()), writers.volumes, owner),
         watch(watcher(api(client, namespace), ours()), writers.services, owner),
         watch(watcher(api(client, namespace), ours()), writers.budgets, owner),
         watch(secrets, writers.secrets, users),
     ]);
-    let backups = watch(watcher(api(client, namespace), all()), writers.backups, itself);
+    let backups = watch(
+        unreadable::watch(operator, api(client, namespace), caches.backups.clone()),
+        writers.backups,
+        itself,
+    );
     (queue, backups)
 }
 

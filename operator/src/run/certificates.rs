@@ -5,6 +5,7 @@
 //! downtime. See [`crate::objects::ca`].
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::time::{Duration, SystemTime};
 
 use jiff::Timestamp;
@@ -19,7 +20,7 @@ use super::members::Link;
 use super::secrets::{Missing, Then, api, issued, make_root_password, problem, read_own, value, write};
 use crate::api::{EtcdCluster, Issuer, Tls, names};
 use crate::objects::ca::{Ca, CaBundle, Members, Trust};
-use crate::objects::certificate::{Holder, Pair, Span, is_issued_by, issue};
+use crate::objects::certificate::{Holder, Pair, Span, is_issued_by, is_valid_name, issue};
 use crate::objects::{fingerprint, metadata};
 use crate::plan::report::Problem;
 
@@ -72,7 +73,7 @@ impl Source {
     fn mark(&self, holder: &Holder) -> Option<String> {
         match self {
             Self::Own(ca) => {
-                let parts = [ca.signer.certificate.as_bytes(), &format!("{holder:?}").into_bytes()];
+                let parts = [ca.signer.certificate.as_bytes(), &holder.identity().into_bytes()];
                 Some(fingerprint(&parts))
             }
             Self::Given { .. } => self
@@ -139,8 +140,27 @@ pub async fn prepare(operator: &Operator, cluster: &EtcdCluster) -> Result<Optio
         // If the operator has no client certificate of its own, it connects with the members' certificate, which
         // members always trust.
         own: own.unwrap_or(shown),
-        problem,
+        problem: problem.or_else(|| invalid_name(tls)),
     }))
+}
+
+/// Returns the subject of the members' certificate. Invalid names are left out, because peers might reject it otherwise.
+fn members_holder(operator: &Operator, cluster: &EtcdCluster) -> Holder {
+    let namespace = cluster.namespace().unwrap_or_default();
+    let mut holder = Holder::members(&cluster.name_any(), &namespace, &operator.settings.domain);
+
+    if let (Holder::Members { hosts }, Some(tls)) = (&mut holder, &cluster.spec.tls) {
+        hosts.extend(tls.extra_names.iter().filter(|name| is_valid_name(name)).cloned());
+    }
+    holder
+}
+
+fn invalid_name(tls: &Tls) -> Option<Problem> {
+    let name = tls.extra_names.iter().find(|name| !is_valid_name(name))?;
+    let message = format!(
+        "The certificate lacks {name}, which is no DNS name or IP address. Next: correct tls.extraNames"
+    );
+    Some(Problem { reason: "CertificateNameInvalid", message })
 }
 
 /// Returns the operator's client certificate. Each operator process issues its own and never stores it in a Secret.
@@ -240,7 +260,7 @@ fn check(cluster: &EtcdCluster, secret: &str, pair: &Pair, cas: &CaBundle) -> Re
 async fn request(operator: &Operator, cluster: &EtcdCluster, issuer: &Issuer) -> Result<(), Missing> {
     let (name, namespace) = (cluster.name_any(), cluster.namespace().unwrap_or_default());
     let kind = ApiResource::from_gvk(&GroupVersionKind::gvk("cert-manager.io", "v1", "Certificate"));
-    let Holder::Members { hosts } = Holder::members(&name, &namespace, &operator.settings.domain) else {
+    let Holder::Members { hosts } = members_holder(operator, cluster) else {
         return Ok(());
     };
     let certificate = |secret: String, hosts: Vec<String>, usages: &[&str]| {
@@ -257,7 +277,9 @@ async fn request(operator: &Operator, cluster: &EtcdCluster, issuer: &Issuer) ->
             },
         })
     };
-    let wanted = [
+    let (addresses, hosts): (Vec<_>, Vec<_>) =
+        hosts.into_iter().partition(|host| host.parse::<IpAddr>().is_ok());
+    let mut wanted = [
         certificate(
             issued(&names::member_secret(&name)),
             hosts,
@@ -271,6 +293,10 @@ async fn request(operator: &Operator, cluster: &EtcdCluster, issuer: &Issuer) ->
             &["digital signature", "client auth"],
         ),
     ];
+    if !addresses.is_empty() {
+        wanted[0]["spec"]["ipAddresses"] = json!(addresses);
+    }
+
     let (uid, mark) = (cluster.uid().unwrap_or_default(), fingerprint(&[format!("{wanted:?}").as_bytes()]));
     if operator.remember(&uid, |memory| memory.requested == mark) {
         return Ok(());
@@ -357,10 +383,8 @@ async fn bring(
         .as_ref()
         .and_then(|old| old.get("tls.crt"))
         .is_some_and(|shown| trust.covers(&wanted) || is_issued_by(shown, &trust.given.text(), &host, now));
-    let holders = [
-        (member, Holder::members(&name, &namespace, &operator.settings.domain)),
-        (names::client_secret(&name), Holder::Clients),
-    ];
+    let holders =
+        [(member, members_holder(operator, cluster)), (names::client_secret(&name), Holder::Clients)];
     let mut changed = false;
     for (secret, holder) in holders {
         let Some(mark) = source.mark(&holder) else { continue };
@@ -421,8 +445,7 @@ pub async fn advance(
     if trust == Trust::new(wanted) || !has_spread(operator, cluster, &secret).await? {
         return Ok(false);
     }
-    let name = cluster.name_any();
-    let holder = Holder::members(&name, &cluster.namespace().unwrap_or_default(), &operator.settings.domain);
+    let holder = members_holder(operator, cluster);
     let is_it = contents.get("made-from") == source.mark(&holder).as_ref();
     let shown = contents.get("tls.crt").map(String::as_str).unwrap_or_default();
     let show = is_it && show(members, link, shown).await;
@@ -479,5 +502,19 @@ mod tests {
         }
         // CA Secrets written by earlier operators record the plain value.
         assert_eq!(requests(&[(original, "1")]), "1");
+    }
+
+    /// Another fingerprint would reissue the certificates of every cluster.
+    #[test]
+    fn the_fingerprints_are_those_that_release_0_5_stored() {
+        let mut ca = Ca::new("ca", "", SystemTime::now(), Duration::from_secs(60)).expect("a CA");
+        ca.signer.certificate = "CA".to_owned();
+        let source = Source::Own(ca);
+
+        assert_eq!(
+            source.mark(&Holder::members("demo", "shop", "cluster.local")).unwrap(),
+            "41c0fdfa45abb701"
+        );
+        assert_eq!(source.mark(&Holder::Clients).unwrap(), "f22d584965df0c4c");
     }
 }

@@ -10,7 +10,7 @@ use super::act::{self, Outcome, StepContext};
 use super::context::Operator;
 use super::observe::{self, Objects, Seen};
 use super::secrets::{self, Material, Missing};
-use super::{Failed, accounts, backup, log, orphans, placement, quotas, restore, services, status};
+use super::{Failed, accounts, backup, log, orphans, placement, quotas, restore, services, status, volumes};
 use crate::api::EtcdCluster;
 use crate::plan::report::{self, Finding, Problem};
 use crate::plan::{
@@ -20,7 +20,7 @@ use crate::plan::{
 /// The maximum number of steps in one reconcile, so that other clusters are not starved.
 const STEPS: usize = 40;
 /// The requeue interval of a settled cluster. No event tells the operator of damage or of a member that hangs.
-const QUIET: Duration = Duration::from_secs(30);
+pub(super) const QUIET: Duration = Duration::from_secs(30);
 /// The shortest and the longest requeue interval while a change is in progress.
 const SOON: Duration = Duration::from_secs(1);
 const LATER: Duration = Duration::from_secs(15);
@@ -120,7 +120,7 @@ impl Carried {
                 let template = if run == Run::Restore { filler.clone() } else { template.clone() };
                 let state = PodState::Down(Some(trouble));
                 let (uid, voter, is_cut_off) = (String::new(), false, false);
-                member.pod = Some(Pod { uid, run, template, voter, state, is_cut_off });
+                member.pod = Some(Pod { uid, run, template, voter, state, is_cut_off, node: None });
             }
             if self.no_volume.contains_key(&member.name) && member.volume == Volume::None {
                 member.volume = Volume::Leaving { uid: String::new() };
@@ -294,10 +294,14 @@ impl<'a> Reconcile<'a> {
         Ok(Err(problem))
     }
 
-    /// Applies users, roles and quota rules, then advances a CA rotation if the cluster is settled. Returns whether the
-    /// cluster must be observed again.
+    /// Applies PVC metadata, users, roles and quota rules, then advances a CA rotation if the cluster is settled. Returns
+    /// whether the cluster must be observed again.
     async fn finish(&mut self) -> Result<bool, Failed> {
         let (operator, cluster) = (self.operator, &self.cluster);
+        if let Err(failed) = volumes::update_metadata(operator, cluster, &self.objects).await {
+            self.problems.push(refused("Updating the labels and annotations of the PVCs", &failed));
+        }
+
         let Some(link) = self.seen.link.clone().filter(|_| self.seen.world.roster.is_some()) else {
             return Ok(false);
         };
@@ -338,7 +342,9 @@ impl<'a> Reconcile<'a> {
         let cluster = &cluster;
         let mut findings =
             report::conditions(&self.seen.world, &self.next, cluster.spec.paused, &self.problems);
-        let backed_up = backup::backed_up(cluster, &self.seen).await;
+        let answers = backup::query(cluster, &self.seen).await;
+        let oldest_restorable_time = backup::oldest_restorable_time(cluster, &answers);
+        let backed_up = backup::backed_up(cluster, &self.seen, answers);
         let failure = backed_up.as_ref().filter(|finding| finding.reason == "Failing");
         if let Some(failure) = failure.filter(|_| status::reason(cluster, "BackedUp") != Some("Failing")) {
             operator.publish_event(cluster, true, "BackupFailing", &failure.message).await;
@@ -350,7 +356,9 @@ impl<'a> Reconcile<'a> {
         findings.extend(kstatus::condition(&findings));
         findings.extend(placement::shared_node(cluster.spec.size, &self.objects.pods));
         operator.counters.cluster(&cluster.namespace().unwrap_or_default(), &cluster.name_any(), &findings);
-        if let Some(written) = status::write(operator, cluster, &self.seen, &findings).await? {
+        if let Some(written) =
+            status::write(operator, cluster, &self.seen, &findings, oldest_restorable_time).await?
+        {
             self.cluster = written;
         }
         if !matches!(self.next, Next::Do(Step::EndRestore { .. }, _)) {
@@ -385,7 +393,9 @@ impl<'a> Reconcile<'a> {
         }
 
         // A drain may be waiting for the budget to open.
-        let is_waiting = self.is_behind || safety::drain_obstacle(&self.seen.world).is_some();
+        let is_waiting = self.is_behind
+            || self.seen.world.fault_age.is_some()
+            || safety::drain_obstacle(&self.seen.world).is_some();
         let text = match &self.next {
             Next::Settled if self.problems.is_empty() && !is_waiting => return QUIET,
             Next::Settled => "problems".to_owned(),

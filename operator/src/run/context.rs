@@ -16,7 +16,7 @@ use super::secrets::Known;
 use crate::api::{EtcdCluster, names};
 use crate::objects::certificate::Pair;
 use crate::plan::versions::Images;
-use crate::plan::{self, Next, RolloutSlots, Why, World};
+use crate::plan::{self, Next, RolloutSlots, Timers, Why, World};
 
 /// A step that etcd has refused for longer than this is reported to the user.
 const LONG: Duration = Duration::from_secs(60);
@@ -75,8 +75,7 @@ pub struct Memory {
     pub standing: String,
     /// Why the PodDisruptionBudget was closed when the members last answered.
     pub drain_obstacle: Option<String>,
-    /// When each voter that does not serve was first seen in that state.
-    pub absent_since: BTreeMap<String, Instant>,
+    pub timers: Timers,
     /// The expansions of PVCs that were rejected, with the time and the reason.
     pub refused: BTreeMap<String, (Instant, String)>,
     /// The step that etcd currently refuses, the reason, and the time of the first refusal.

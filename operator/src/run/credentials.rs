@@ -132,7 +132,15 @@ mod tests {
             let mut pod = Pod::default();
             old.apply(&mut pod, "s3://b/p");
             let (uid, template, state) = (String::new(), String::new(), state.clone());
-            let seen = plan::Pod { uid, run: Run::Member, template, voter: true, state, is_cut_off: false };
+            let seen = plan::Pod {
+                uid,
+                run: Run::Member,
+                template,
+                voter: true,
+                state,
+                is_cut_off: false,
+                node: None,
+            };
             let credentials = Credentials { backup: Some(now.clone()), restore: None };
             credentials.are_outdated_in(&serde_json::from_value(cluster).expect("a cluster"), &pod, &seen)
         };

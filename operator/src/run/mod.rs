@@ -34,7 +34,9 @@ mod services;
 mod status;
 #[cfg(test)]
 mod tests;
+mod unreadable;
 mod upgrade_check;
+mod volumes;
 mod web;
 
 use std::sync::Arc;

@@ -11,19 +11,21 @@ use k8s_openapi::api::core::v1::{PersistentVolumeClaim, PersistentVolumeClaimSpe
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kube::api::ListParams;
+use kube::core::DeserializeGuard;
 use kube::{Api, Resource, ResourceExt as _};
 
 use super::Failed;
 use super::adopted::{Adopted, adoption};
-use super::context::{Memory, Operator};
+use super::cluster::QUIET;
+use super::context::Operator;
 use super::credentials::Credentials;
 use super::members::{ConnectionSettings, Link, Responses, Target};
 use super::secrets::Material;
-use super::{accounts, pod_status, reports, restore};
+use super::{accounts, pod_status, reports, restore, status, unreadable};
 use crate::api::{EtcdCluster, EtcdMember, EtcdRestore, Program, Release, Settings, names};
 use crate::objects::job;
 use crate::objects::pod::{Common, run_of};
-use crate::objects::volume::{VolumeRecord, bytes, is_copy};
+use crate::objects::volume::{VolumeRecord, bytes, has_other_target, is_copy};
 use crate::plan;
 use crate::plan::versions::minor;
 use crate::plan::{
@@ -53,11 +55,13 @@ impl Objects {
     pub async fn read(operator: &Operator, cluster: &EtcdCluster) -> Result<Self, Failed> {
         let (client, namespace) = (&operator.client, cluster.namespace().unwrap_or_default());
         let selected = ListParams::default().labels(&names::selector(&cluster.name_any()));
-        let members: Api<EtcdMember> = Api::namespaced(client.clone(), &namespace);
+        let members: Api<DeserializeGuard<EtcdMember>> = Api::namespaced(client.clone(), &namespace);
         let pods: Api<Pod> = Api::namespaced(client.clone(), &namespace);
         let volumes: Api<PersistentVolumeClaim> = Api::namespaced(client.clone(), &namespace);
         let (members, pods, volumes) =
             tokio::try_join!(members.list(&selected), pods.list(&selected), volumes.list(&selected))?;
+        let members = unreadable::members(operator, cluster, members.items).await?;
+
         // EtcdRestores are rare, so avoid listing them on every read. List them only if the watch cache has one for
         // this cluster, or if a member is being restored. A newly created EtcdRestore is not missed, because it reaches
         // the cache shortly.
@@ -66,12 +70,18 @@ impl Objects {
         let restores = match known.is_empty() && !is_under_way {
             true => Vec::new(),
             false => {
-                let restores: Api<EtcdRestore> = Api::namespaced(client.clone(), &namespace);
-                restores.list(&ListParams::default()).await?.items
+                let restores: Api<DeserializeGuard<EtcdRestore>> =
+                    Api::namespaced(client.clone(), &namespace);
+                restores
+                    .list(&ListParams::default())
+                    .await?
+                    .into_iter()
+                    .filter_map(|restore| restore.0.ok())
+                    .collect()
             }
         };
         Ok(Self {
-            members: own(members.items, |member| is_of(member, cluster)),
+            members: members.into_iter().map(Arc::new).collect(),
             pods: own(pods.items, |pod| runs_for(pod, cluster)),
             volumes: own(volumes.items, |volume| holds_data_of(volume, cluster)),
             restores: own(restores, |restore| is_for(restore, cluster)),
@@ -193,8 +203,18 @@ pub async fn observe(
     }
     let is_free =
         |volume: &PersistentVolumeClaim| !members.iter().any(|member| member.name == volume.name_any());
-    let is_stray =
-        |volume: &PersistentVolumeClaim| volume.metadata.deletion_timestamp.is_none() && !is_copy(volume);
+    // A terminating PVC lasts as long as its pod, and may hold the last copy of the data.
+    let lasts = |volume: &PersistentVolumeClaim| {
+        let holds_it =
+            |pod: &Arc<Pod>| pod.name_any() == volume.name_any() && pod.metadata.deletion_timestamp.is_none();
+        volume.metadata.deletion_timestamp.is_none() || objects.pods.iter().any(holds_it)
+    };
+    let is_stray = |volume: &PersistentVolumeClaim| lasts(volume) && !is_copy(volume);
+    let conflicting =
+        objects.volumes.iter().filter(|volume| lasts(volume) && has_other_target(cluster, volume));
+    let mut conflicting_volumes: Vec<_> = conflicting.map(|volume| volume.name_any()).collect();
+    conflicting_volumes.sort();
+
     let volumes = objects.volumes.iter().filter(|volume| is_free(volume));
     let (strays, taken): (Vec<_>, Vec<_>) = volumes.partition(|volume| is_stray(volume));
     let names =
@@ -218,41 +238,29 @@ pub async fn observe(
         members,
         strays,
         taken,
+        conflicting_volumes,
         roster,
         state,
+        fault_age: (status::reason(cluster, "Degraded") == Some(plan::HEALTH_CHECK_FAILED))
+            .then_some(plan::FAULT_LIMIT),
         adopted_pods: adopted.replicas,
         adoption: adopted.comparison,
         order: restore::order(cluster, objects),
     };
-    operator.remember(&cluster.uid().unwrap_or_default(), |memory| add_absences(&mut world, objects, memory));
+    operator.remember(&cluster.uid().unwrap_or_default(), |memory| {
+        memory.timers.update(&mut world, Instant::now())
+    });
     Ok(Seen { world, link, cluster_id, credentials, problems })
 }
 
-/// Sets `absence` of each member. It is also measured in memory, because the CRDs of older releases drop its start.
-fn add_absences(world: &mut World, objects: &Objects, memory: &mut Memory) {
-    let recorded: Vec<_> = world.members.iter().map(|member| absence(world, objects, member)).collect();
-    let mut earlier = std::mem::take(&mut memory.absent_since);
+/// Returns for how long a member may not have served, according to the status that an earlier operator has written.
+fn recorded_absence(record: &EtcdMember) -> Option<Duration> {
+    let status = record.status.as_ref()?;
 
-    for (member, recorded) in
-        world.members.iter_mut().zip(recorded).filter(|(_, recorded)| recorded.is_some())
-    {
-        let since = earlier.remove(&member.name).unwrap_or_else(Instant::now);
-        memory.absent_since.insert(member.name.clone(), since);
-        member.absence = recorded.max(Some(since.elapsed()));
+    match &status.not_serving_since {
+        Some(since) => Timestamp::now().duration_since(since.0).try_into().ok(),
+        None => (status.summary == "Serving").then_some(QUIET),
     }
-}
-
-/// Returns for how long a voter has not served. The start is in the member's status, so it outlasts pods and operators.
-fn absence(world: &World, objects: &Objects, member: &Member) -> Option<Duration> {
-    let should_serve =
-        member.voted && member.epoch == world.epoch() && world.wanted.size > 0 && !world.was_removed(member);
-    if !should_serve || world.serves(member) {
-        return None;
-    }
-
-    let record = objects.members.iter().find(|record| record.name_any() == member.name)?;
-    let since = record.status.as_ref().and_then(|status| status.not_serving_since.as_ref());
-    Some(since.and_then(|since| Timestamp::now().duration_since(since.0).try_into().ok()).unwrap_or_default())
 }
 
 fn noted(cluster: &EtcdCluster, material: Option<&Material>) -> Noted {
@@ -285,8 +293,10 @@ fn discard_other_clusters(cluster: &EtcdCluster, responses: &mut Responses) -> O
 
 /// Reports an active etcd alarm. An alarm stays until a user disarms it.
 fn alarm(cluster: &EtcdCluster, responses: &Responses) -> Option<Problem> {
-    let mut errors = responses.answers.values().flat_map(|status| &status.errors);
-    let error = errors.find(|error| error.contains("alarm:"))?;
+    let errors = responses.answers.values().flat_map(|status| &status.errors);
+    // CORRUPT comes first, because disarming NOSPACE would clear it too.
+    let error =
+        errors.filter(|error| error.contains("alarm:")).min_by_key(|error| error.contains("NOSPACE"))?;
     let (reason, message) = if error.contains("NOSPACE") {
         let text = "The database has reached its quota (NOSPACE) and rejects writes. Next: raise \
                     quota-backend-bytes in spec.flags, then run `etcdctl alarm disarm` in a member's pod";
@@ -295,8 +305,11 @@ fn alarm(cluster: &EtcdCluster, responses: &Responses) -> Option<Problem> {
         (
             "DataDiffer",
             format!(
-                "Members hold different data (CORRUPT alarm). Next: run `kubectl etcd doctor {}`",
-                cluster.name_any()
+                "Members hold different data (CORRUPT alarm). Next: keep all PVCs, and run `kubectl etcd doctor {}` to \
+                 see which member differs. If a quorum has the data that you want, name that member in the annotation {}. \
+                 Once it is Fenced, run `etcdctl alarm disarm` in another member's pod",
+                cluster.name_any(),
+                names::FENCED
             ),
         )
     };
@@ -387,6 +400,7 @@ fn member(
         raising: spec.raising,
         raise_failure: spec.raise_failure.clone(),
         leaving: spec.leaving,
+        is_last_leader: record.is_last_leader(),
         release: volume.and_then(|volume| VolumeRecord::of(volume)?.release),
         volume: match volume {
             None => Volume::None,
@@ -397,7 +411,7 @@ fn member(
         },
         pod: pod.map(|pod| self::pod(cluster, credentials, pod)),
         answer: None,
-        absence: None,
+        absence: recorded_absence(record),
         name,
     }
 }
@@ -469,6 +483,7 @@ fn pod(cluster: &EtcdCluster, credentials: &Credentials, pod: &Pod) -> plan::Pod
         voter: pod.labels().get(names::ROLE).is_some_and(|role| role == "voter"),
         state: pod_status::state(pod, Timestamp::now()),
         is_cut_off: pod_status::is_cut_off(pod),
+        node: pod.spec.as_ref().and_then(|spec| spec.node_name.clone()),
     };
     if credentials.are_outdated_in(cluster, pod, &seen) {
         seen.template += " with outdated credentials";
@@ -586,4 +601,22 @@ fn roster(
 /// Returns whether the cluster has continuous backup, which requires retcd members.
 pub fn has_backups(cluster: &EtcdCluster) -> bool {
     cluster.spec.backup.is_some() && cluster.spec.program == Program::Retcd
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_corrupt_alarm_is_to_be_disarmed_only_after_fencing() {
+        let cluster = EtcdCluster::new("demo", serde_json::from_str("{}").unwrap());
+
+        for alarms in [&["CORRUPT"][..], &["NOSPACE", "CORRUPT"], &["CORRUPT", "NOSPACE"]] {
+            let errors = alarms.iter().map(|alarm| format!("memberID:1 alarm:{alarm}")).collect();
+            let answers = [("demo-1".to_owned(), pb::StatusResponse { errors, ..Default::default() })].into();
+
+            let problem = alarm(&cluster, &Responses { answers, ..Responses::default() }).unwrap();
+            assert!(problem.message.contains("Once it is Fenced, run `etcdctl alarm disarm`"), "{problem:?}");
+        }
+    }
 }

@@ -23,8 +23,8 @@ pub fn shared_node(size: i32, pods: &[Arc<Pod>]) -> Option<Finding> {
     let tolerated = types::quorum::tolerated_failures(usize::try_from(size).unwrap_or(0));
     let (node, count) = voters.into_iter().find(|(_, count)| tolerated > 0 && *count > tolerated)?;
     let message = format!(
-        "{count} of {size} members run on the node {node}, so the cluster loses its quorum if that node fails. Next: add nodes, and require \
-         podAntiAffinity in pod.affinity"
+        "{count} of {size} members run on the node {node}, so the cluster loses its quorum if that node fails. Next: once a node without \
+         a member is available, scale up by one and back down. To prevent this, require podAntiAffinity in pod.affinity"
     );
     Some(Finding { kind: "SharedNode", holds: true, reason: "QuorumOnOneNode", message })
 }

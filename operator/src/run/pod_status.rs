@@ -146,7 +146,7 @@ pub fn state(pod: &Pod, now: Timestamp) -> PodState {
 /// Returns whether the pod's node is unreachable: the containers were ready at its last report, but the pod is now
 /// marked unready.
 pub fn is_cut_off(pod: &Pod) -> bool {
-    let Some(status) = pod.status.as_ref().filter(|_| pod.metadata.deletion_timestamp.is_none()) else {
+    let Some(status) = pod.status.as_ref() else {
         return false;
     };
     // Look for a `Ready` condition that is not true and has no reason. Such a condition comes from the node controller,
@@ -427,8 +427,10 @@ mod tests {
                 json!({"name": "etcd", "image": "", "imageID": "", "ready": container, "restartCount": 0});
             let status = json!({"phase": "Running", "containerStatuses": [etcd],
                 "conditions": [{"type": "Ready", "status": pod}]});
-            let pod = json!({"metadata": {}, "spec": {"containers": []}, "status": status});
-            assert_eq!(is_cut_off(&serde_json::from_value(pod).expect("a pod")), expected);
+            for metadata in [json!({}), json!({"deletionTimestamp": "2026-01-01T00:00:00Z"})] {
+                let pod = json!({"metadata": metadata, "spec": {"containers": []}, "status": status});
+                assert_eq!(is_cut_off(&serde_json::from_value(pod).expect("a pod")), expected);
+            }
         };
         check(true, "True", false);
         check(false, "False", false);

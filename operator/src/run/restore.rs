@@ -218,7 +218,7 @@ pub async fn without_cluster(operator: &Operator, namespace: &str, cluster: &str
             && restore.is_open()
     };
     for restore in operator.caches.restores.state_filter(is_its) {
-        let message = format!("There is no EtcdCluster {cluster}");
+        let message = format!("There is no readable EtcdCluster {cluster}");
         write(
             operator,
             &restore,

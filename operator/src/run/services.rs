@@ -16,7 +16,7 @@ use super::secrets::Missing;
 use crate::api::{EtcdCluster, names};
 use crate::objects::{self, fingerprint};
 use crate::plan::report::Problem;
-use crate::plan::{Next, Step, World, safety};
+use crate::plan::{Next, Step, World, last_copy, safety};
 
 pub async fn keep(
     operator: &Operator,
@@ -36,8 +36,11 @@ pub async fn keep(
     if are_there && operator.remember(&uid, |memory| memory.standing == wanted) {
         return Ok(());
     }
+
+    // A Service that is rejected, as for an invalid label, must not keep the budget from closing.
+    let mut applied = Ok(());
     for service in &services {
-        apply(operator, cluster, service).await?;
+        applied = applied.and(apply(operator, cluster, service).await);
     }
     match &budget {
         Some(budget) => apply(operator, cluster, budget).await?,
@@ -47,6 +50,8 @@ pub async fn keep(
         }
         None => {}
     }
+    applied?;
+
     operator.remember(&uid, |memory| memory.standing = wanted);
     Ok(())
 }
@@ -65,11 +70,22 @@ fn budget(
         }
         memory.drain_obstacle.clone()
     });
-    let Some(reason) = obstacle else { return objects::services::budget(cluster, voters) };
+    let last_copy = last_copy::any_obstacle(world);
+    let Some(reason) = last_copy.clone().or(obstacle) else {
+        return objects::services::budget(cluster, voters);
+    };
 
     // The verdict for the operator's own eviction covers only that pod.
     let exempt = if let Next::Do(Step::EvictPod { name, .. }, _) = next { Some(name) } else { None };
-    Some(objects::services::closed_budget(cluster, voters.max(world.current().count()), &reason, exempt))
+    let mut budget =
+        objects::services::closed_budget(cluster, voters.max(world.current().count()), &reason, exempt);
+
+    // A pod keeps its terminating PVC even if it is not ready.
+    if last_copy.is_some() {
+        budget.spec.get_or_insert_default().unhealthy_pod_eviction_policy =
+            Some("IfHealthyBudget".to_owned());
+    }
+    Some(budget)
 }
 
 fn api<K>(operator: &Operator, cluster: &EtcdCluster) -> Api<K>

@@ -1,5 +1,7 @@
 //! Writes the status of a cluster and its members when it has changed.
 
+use std::time::Duration;
+
 use doctor::state::{Quarantine, State};
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
@@ -53,6 +55,7 @@ pub async fn write(
     cluster: &EtcdCluster,
     seen: &Seen,
     findings: &[Finding],
+    oldest_restorable_time: Option<Time>,
 ) -> Result<Option<EtcdCluster>, Failed> {
     let (name, world) = (cluster.name_any(), &seen.world);
     let old = cluster.status.clone().unwrap_or_default();
@@ -74,12 +77,13 @@ pub async fn write(
     let revision = world.current().filter_map(|member| Some(member.answer.as_ref()?.revision)).max();
     new.revision_ceiling =
         revision.map(|revision| (revision / REVISION_STEP + 1) * REVISION_STEP).max(old.revision_ceiling);
+    new.oldest_restorable_time = oldest_restorable_time;
     new.manual_auth_epoch = accounts::manual_auth_epoch(cluster, world.state.is_auth_enabled);
 
     // Write the cluster ID only once, and with a resource version precondition. It must not be overwritten, because the
     // operator uses it to detect responses from members of other clusters.
     let is_known = old.cluster_id.is_some();
-    if !is_known {
+    if !is_known && world.conflicting_volumes.is_empty() {
         new.cluster_id = seen.cluster_id.map(|id| format!("{id:x}"));
     }
     if new != old {
@@ -100,6 +104,9 @@ pub async fn write(
         }
         if new.manual_auth_epoch != old.manual_auth_epoch {
             status["manualAuthEpoch"] = json!(new.manual_auth_epoch);
+        }
+        if new.oldest_restorable_time != old.oldest_restorable_time {
+            status["oldestRestorableTime"] = json!(new.oldest_restorable_time);
         }
         let mut metadata = json!({});
         if !is_known && new.cluster_id.is_some() {
@@ -174,9 +181,10 @@ fn member_status(world: &World, member: &Member, old: Option<&EtcdMemberStatus>)
     EtcdMemberStatus {
         summary: summary.to_owned(),
         left_at,
-        not_serving_since: member
-            .absence
-            .map(|_| old.and_then(|old| old.not_serving_since.clone()).unwrap_or_else(now)),
+        not_serving_since: member.absence.map(|absence| {
+            old.and_then(|old| old.not_serving_since.clone())
+                .unwrap_or_else(|| Time(now().0 - Duration::from_secs(absence.as_secs())))
+        }),
         role: role.map(str::to_owned),
         member_id: peer.map(|peer| format!("{:x}", peer.id)),
         version: member.answer.as_ref().map(|answer| answer.version.clone()),
@@ -212,7 +220,9 @@ fn summary_of(world: &World, member: &Member) -> &'static str {
         _ if member.leaving => "Stopping",
         Some(PodState::Down(None)) => "Starting",
         Some(PodState::Down(Some(_))) => "Down",
-        Some(PodState::Running { .. }) if member.is_overdue() => "NotServing",
+        Some(PodState::Running { .. }) if member.is_overdue() || world.state.alarm() == Some("CORRUPT") => {
+            "NotServing"
+        }
         Some(PodState::Running { .. }) => "Joining",
         Some(PodState::Ended { .. } | PodState::Leaving { .. }) => "Stopping",
     }

@@ -1,5 +1,9 @@
 //! Tests of the reconcile loop against an in-memory API server.
 
+mod metadata;
+mod unreadable;
+mod volumes;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,8 +20,8 @@ use super::{caches, cluster, metrics, ownership, secrets};
 use crate::api::EtcdCluster;
 use crate::objects::ca::{Ca, CaBundle};
 use crate::objects::certificate::{Holder, is_issued_by, issue};
-use crate::plan::Step;
 use crate::plan::versions::Images;
+use crate::plan::{Change, Step};
 
 pub(super) fn settings() -> Settings {
     Settings {
@@ -45,11 +49,12 @@ pub(super) fn server(spec: Value) -> Arc<Server> {
 }
 
 /// Starts an operator whose caches hold the server's current objects.
-async fn operator(server: &Arc<Server>) -> Operator {
+async fn operator(server: &Arc<Server>) -> Arc<Operator> {
     follow(Operator::new(server.client(), settings(), Arc::default())).await
 }
 
-async fn follow(operator: Operator) -> Operator {
+async fn follow(operator: Operator) -> Arc<Operator> {
+    let operator = Arc::new(operator);
     let (clusters, backups) = caches::follow(&operator);
     tokio::spawn(clusters.for_each(|_| async {}));
     tokio::spawn(backups.for_each(|_| async {}));
@@ -197,6 +202,23 @@ async fn a_refused_eviction_becomes_a_deletion_only_for_a_second_budget() {
 
         assert_eq!(matches!(outcome, Ok(Outcome::Done)), is_deleted, "{text}");
         assert_eq!(server.all("pods").is_empty(), is_deleted, "{text}");
+    }
+}
+
+#[tokio::test]
+async fn the_next_operator_knows_the_last_leader() {
+    let server = server(json!({}));
+    assert!(reconcile_once(&server).await);
+
+    for leads in [true, false, true] {
+        let operator = &operator(&server).await;
+        let cluster = &demo(operator);
+        let objects = &Objects::cached(operator, cluster);
+        let seen = &observe(operator, cluster, objects, None).await.unwrap();
+        assert_eq!(seen.world.members[0].is_last_leader, !leads);
+
+        let step = Step::ChangeMember { name: "demo-1".to_owned(), change: Change::LastLeader(leads) };
+        assert!(StepContext { operator, cluster, objects, seen, material: None }.act(&step).await.is_ok());
     }
 }
 
@@ -410,7 +432,7 @@ async fn the_pod_of_a_verification_is_deleted_with_its_volume_when_it_is_not_nee
         let reconcile = async || {
             let backup =
                 serde_json::from_value(server.all("etcdbackups")["check"].clone()).expect("a backup");
-            super::backup::reconcile(&operator(&server).await, &backup).await.expect("it is reconciled");
+            super::backup::reconcile(&*operator(&server).await, &backup).await.expect("it is reconciled");
         };
         reconcile().await;
         assert_eq!(server.all("pods")["check-proof"]["metadata"]["ownerReferences"][0]["controller"], true);

@@ -1,7 +1,11 @@
 //! A simulation of one cluster: volumes, pods, member lists and versions. Each etcd rule that the planner must obey is
 //! an assertion.
 
+mod advice;
+mod invariants;
+mod nodes;
 mod reports;
+pub mod sequence;
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -43,6 +47,8 @@ pub struct Record {
     raising: bool,
     raise_failure: Option<String>,
     leaving: bool,
+    /// The epoch at whose end it was the leader.
+    last_led: Option<Epoch>,
 }
 
 #[derive(Clone, Debug)]
@@ -54,6 +60,10 @@ pub struct Disk {
     release: Option<Release>,
     /// Its storage class.
     class: String,
+    /// The node that the disk is attached to.
+    node: Option<String>,
+    /// The recovery target that its cluster began with.
+    target: Option<usize>,
     /// Whether the PVC was deleted. It disappears together with its pod.
     leaving: bool,
 }
@@ -115,6 +125,15 @@ pub struct Sim {
     pub bad_release: Option<(u32, TroubleKind)>,
     /// Whether a new cluster is bootstrapped from the archive.
     pub restore: bool,
+    /// The recovery target in `spec.restore`.
+    target: Option<usize>,
+    /// The nodes on which new volumes are placed in turn. Without any, members have no known node.
+    pub nodes: Vec<String>,
+    dead_nodes: Vec<String>,
+    /// The IDs of two members that cannot reach each other.
+    pub cut_link: Option<[u64; 2]>,
+    /// Whether a packet filter hides the members from the operator.
+    pub is_filtered: bool,
     pub archive_works: bool,
     /// The settings of the pod that fetches restored data.
     pub filler: u32,
@@ -187,6 +206,11 @@ impl Sim {
             class: "fast".to_owned(),
             bad_release: None,
             restore: false,
+            target: None,
+            nodes: Vec::new(),
+            dead_nodes: Vec::new(),
+            cut_link: None,
+            is_filtered: false,
             archive_works: true,
             filler: 0,
             orders: Vec::new(),
@@ -299,7 +323,8 @@ impl Sim {
 
     fn leads_to_majority(&self, cluster: usize) -> bool {
         let voters: Vec<_> = self.clusters[cluster].peers.iter().filter(|(_, row)| !row.learner).collect();
-        voters.iter().filter(|(id, _)| self.is_up(cluster, **id)).count() > voters.len() / 2
+        let up: Vec<_> = voters.iter().map(|(id, _)| **id).filter(|id| self.is_up(cluster, *id)).collect();
+        up.iter().any(|leader| up.iter().filter(|id| !self.is_cut(*leader, **id)).count() > voters.len() / 2)
     }
 
     /// Returns the serving cluster, or the newer one if there are two.
@@ -476,6 +501,7 @@ impl Sim {
     /// Advances time: pods start, members catch up, and clients write.
     pub fn tick(&mut self) {
         self.turns += 1;
+        self.mark_stuck_pods();
         for name in self.pods.keys().cloned().collect::<Vec<_>>() {
             self.start(&name);
         }
@@ -513,6 +539,9 @@ impl Sim {
         let pod = self.pods[name].clone();
         if pod.state != PodState::Down(None) {
             return;
+        }
+        if self.is_on_dead_node(name) {
+            return self.unplace(name, "2 node(s) had volume node affinity conflict");
         }
         if self.bad_template.is_some_and(|bad| pod.template.starts_with(&format!("{bad} "))) {
             let trouble = Trouble { kind: TroubleKind::Image, text: "no such image".to_owned() };
@@ -712,6 +741,7 @@ impl Sim {
                 template: pod.template.clone(),
                 voter: pod.voter,
                 is_cut_off: pod.is_dead,
+                node: disk.and_then(|disk| disk.node.clone()),
                 state: match pod.state {
                     PodState::Running { .. } => {
                         let cluster = self.live(name).map(|data| data.cluster);
@@ -750,6 +780,7 @@ impl Sim {
                     && !self.live(name).is_some_and(|data| self.serves(data.cluster, data.id)))
                 .then_some(self.absence),
                 leaving: record.leaving,
+                is_last_leader: record.last_led == Some(record.epoch),
                 release: disk.and_then(|disk| disk.release.clone()),
                 volume,
                 pod,
@@ -781,6 +812,8 @@ impl Sim {
             members: members.collect(),
             strays: strays.map(|(name, _)| name.clone()).collect(),
             taken: Vec::new(),
+            conflicting_volumes: self.conflicting_volumes(),
+            fault_age: None,
             roster: self.roster(),
             state: self.reports(),
             adoption: self.adoption.clone(),
@@ -800,12 +833,23 @@ impl Sim {
         }
     }
 
+    fn conflicting_volumes(&self) -> Vec<String> {
+        let is_new = self.target.is_some() && self.noted.epoch == 0;
+        let others = self
+            .volumes
+            .iter()
+            .filter(|(_, disk)| is_new && !disk.memo.filling && disk.target != self.target);
+        others.map(|(name, _)| name.clone()).collect()
+    }
+
     /// Returns whether the operator queries this member: it is in the current epoch and is not terminating.
     fn is_asked(&self, name: &str) -> bool {
         let is_current =
             |record: &Record| record.epoch == self.noted.epoch && !record.filling && !record.raising;
         let is_running = |pod: &Process| matches!(pod.state, PodState::Running { .. });
-        self.records.get(name).is_some_and(is_current) && self.pods.get(name).is_some_and(is_running)
+        !self.is_filtered
+            && self.records.get(name).is_some_and(is_current)
+            && self.pods.get(name).is_some_and(is_running)
     }
 
     fn roster(&self) -> Option<Roster> {
@@ -896,12 +940,13 @@ impl Sim {
                     raising: false,
                     raise_failure: None,
                     leaving: false,
+                    last_led: None,
                 });
             }
             Step::RecallMember { name } => {
                 let Some(disk) = self.volumes.get(name) else { return };
                 let volume = disk.memo.volume.map(|_| disk.uid);
-                let record = Record { version, volume, ..disk.memo.clone() };
+                let record = Record { version, volume, last_led: None, ..disk.memo.clone() };
                 self.records.entry(name.clone()).or_insert(record);
             }
             Step::ChangeMember { name, change } => {
@@ -925,9 +970,13 @@ impl Sim {
                     }
                     Change::Leave => record.leaving = true,
                     Change::Joinable => record.alone = false,
+                    Change::LastLeader(leads) => record.last_led = leads.then_some(record.epoch),
                 }
                 if let Some(disk) = self.volumes.get_mut(name) {
                     disk.memo = record.clone();
+                    if *change == Change::Filled {
+                        disk.target = self.target;
+                    }
                 }
             }
             Step::DeleteMember { name } => drop(self.records.remove(name)),
@@ -935,7 +984,16 @@ impl Sim {
                 let uid = self.next_id();
                 let Some(memo) = self.records.get(name).cloned() else { return };
                 let class = self.class.clone();
-                let disk = Disk { uid, data: None, memo, release: None, class, leaving: false };
+                let disk = Disk {
+                    uid,
+                    data: None,
+                    memo,
+                    release: None,
+                    class,
+                    node: self.next_node(),
+                    target: self.target,
+                    leaving: false,
+                };
                 self.volumes.entry(name.clone()).or_insert(disk);
             }
             Step::EndRestore { id, outcome } => {
@@ -1005,6 +1063,10 @@ impl Sim {
             self.pods.get_mut(name).expect("it exists").state = PodState::Leaving { stuck: true };
             return;
         }
+        if self.is_on_dead_node(name) && self.pods[name].is_dead {
+            self.pods.get_mut(name).expect("it exists").state = PodState::Leaving { stuck: false };
+            return;
+        }
         let before = self.serving();
         let was_connected = before.is_some_and(|cluster| self.has_connected_quorum(cluster));
         let was_up = self.live(name).is_some();
@@ -1016,7 +1078,11 @@ impl Sim {
         let has_quorum =
             if was_connected { self.has_connected_quorum(cluster) } else { self.leads_to_majority(cluster) };
         assert!(
-            voters < 3 || self.is_late || begins_anew || has_quorum,
+            voters < 3
+                || self.is_late
+                || begins_anew
+                || self.allowed_stops.iter().any(|pod| pod == name)
+                || has_quorum,
             "stopping {name} took the majority away: seed {}\n{self:#?}",
             self.seed
         );

@@ -21,7 +21,10 @@ impl Sim {
         };
 
         let others = peers.keys().filter(|other| **other != id && self.is_up(cluster, **other));
-        others.filter(|other| resolves(&id) || resolves(other)).copied().collect()
+        others
+            .filter(|other| (resolves(&id) || resolves(other)) && !self.is_cut(id, **other))
+            .copied()
+            .collect()
     }
 
     /// Returns whether some voter reaches enough others to lead.
@@ -35,7 +38,7 @@ impl Sim {
     }
 
     pub(super) fn reports(&self) -> Cluster {
-        let Some(cluster) = self.serving() else { return Cluster::default() };
+        let Some(cluster) = self.serving().filter(|_| !self.is_filtered) else { return Cluster::default() };
         let state = &self.clusters[cluster];
 
         let members = state.peers.iter().map(|(&id, row)| {

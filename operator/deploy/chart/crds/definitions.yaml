@@ -1715,8 +1715,10 @@ spec:
                 x-kubernetes-list-type: map
               restore:
                 description: |-
-                  Bootstraps a new cluster from a backup archive. It is ignored once the cluster has served, or if PVCs of an
-                  earlier cluster with this name exist. To restore a running cluster, create an EtcdRestore.
+                  Bootstraps a new cluster from a backup archive. It is ignored once the cluster has served. If PVCs of an earlier
+                  cluster with this name exist, the cluster resumes from them, unless this field names another archive or a recovery
+                  target that they were not restored to: it then reports `NameTaken`.
+                  To restore a running cluster, create an EtcdRestore.
                 nullable: true
                 properties:
                   ifArchiveHasData:
@@ -1769,6 +1771,41 @@ spec:
                   rule: '[has(self.toRevision), has(self.toTime), has(self.toMark)].filter(given, given).size() <= 1'
                 - message: 'ifArchiveHasData restores the newest state: remove toRevision, toTime, toMark and line'
                   rule: '!has(self.ifArchiveHasData) || !self.ifArchiveHasData || !(has(self.toRevision) || has(self.toTime) || has(self.toMark) || has(self.line))'
+              services:
+                description: Additional labels and annotations for the Services. Changing them restarts no member.
+                nullable: true
+                properties:
+                  client:
+                    description: The Service NAME, which clients connect to.
+                    nullable: true
+                    properties:
+                      annotations:
+                        additionalProperties:
+                          type: string
+                        description: Additional annotations.
+                        type: object
+                      labels:
+                        additionalProperties:
+                          type: string
+                        description: Additional labels. The operator's own labels take precedence.
+                        type: object
+                    type: object
+                  peers:
+                    description: The headless Service NAME-peers, which gives members their DNS names.
+                    nullable: true
+                    properties:
+                      annotations:
+                        additionalProperties:
+                          type: string
+                        description: Additional annotations.
+                        type: object
+                      labels:
+                        additionalProperties:
+                          type: string
+                        description: Additional labels. The operator's own labels take precedence.
+                        type: object
+                    type: object
+                type: object
               size:
                 default: 3
                 description: |-
@@ -1785,12 +1822,22 @@ spec:
                   The volume of each member. PVCs are kept when the cluster is deleted, and a new cluster with the same name resumes
                   from them.
                 properties:
+                  annotations:
+                    additionalProperties:
+                      type: string
+                    description: Additional annotations for new and existing PVCs.
+                    type: object
                   className:
                     description: The storage class of new PVCs. If absent, the default storage class is used.
                     maxLength: 253
                     minLength: 1
                     nullable: true
                     type: string
+                  labels:
+                    additionalProperties:
+                      type: string
+                    description: Additional labels for new and existing PVCs. The operator's own labels take precedence.
+                    type: object
                   size:
                     default: 8Gi
                     description: |-
@@ -1810,6 +1857,16 @@ spec:
                   CA for this cluster. TLS cannot be enabled or disabled after creation.
                 nullable: true
                 properties:
+                  extraNames:
+                    description: |-
+                      Additional DNS names and IP addresses for the members' certificate, such as those of a load balancer. Changing them
+                      reissues the certificate, and restarts no member.
+                    items:
+                      maxLength: 253
+                      pattern: ^(\*\.)?[-a-zA-Z0-9.:]+$
+                      type: string
+                    maxItems: 50
+                    type: array
                   issuer:
                     description: The cert-manager issuer that signs the member and client certificates.
                     nullable: true
@@ -1840,6 +1897,8 @@ spec:
                 x-kubernetes-validations:
                 - message: choose one of secret and issuer
                   rule: '!(has(self.secret) && has(self.issuer))'
+                - message: 'extraNames cannot be added to the certificate in tls.secret: issue it with those names'
+                  rule: '!has(self.secret) || !has(self.extraNames) || size(self.extraNames) == 0'
               version:
                 default: '3.7'
                 description: |-
@@ -1917,7 +1976,7 @@ spec:
                   `Restoring`, `Recovering`, `Adopting`, `Expanding` or `Waiting`, and false with `Settled`, `Paused` or `Hibernated`.
                   `Degraded` is true if a member, a volume or a Secret has a problem, with a reason such as `ImageMissing`,
                   `Unschedulable`, `OutOfMemory`, `DiskFull`, `VolumeLost`, `Crashing`, `NodeLost`, `QuotaExceeded`,
-                  `NotServing`, `Quarantined`, `Fenced`, `AdoptionRefused`,
+                  `NotServing`, `Quarantined`, `Fenced`, `AdoptionRefused`, `MembersUnreachable`, `HealthCheckFailed`, `Unreadable`,
                   `SecretMissing`, `CertificateExpired`, `UpgradeBlocked`, `RestoreFailed` or `RestoreRetrying`. If it is false,
                   the reason is `Healthy`.
                   `BackedUp` is present if spec.backup is set. It is true with the reason `Continuous` if the archive has a full
@@ -1997,6 +2056,13 @@ spec:
                 format: int64
                 nullable: true
                 type: integer
+              oldestRestorableTime:
+                description: |-
+                  The earliest time that a restore can reach on the archive's current timeline, as the members last reported it. Absent
+                  until there is a full backup.
+                format: date-time
+                nullable: true
+                type: string
               operator:
                 description: The operator installation that manages this cluster, identified by the namespace and name of its Lease.
                 nullable: true
@@ -2218,7 +2284,7 @@ spec:
                 nullable: true
                 type: string
               notServingSince:
-                description: The time at which the operator found that this voter does not serve. Absent while it serves.
+                description: The time since which the operator has not seen this voter serve. Absent while it serves.
                 format: date-time
                 nullable: true
                 type: string

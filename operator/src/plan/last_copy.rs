@@ -1,0 +1,58 @@
+//! Protects the data on terminating PVCs. Kubernetes deletes such a volume as soon as its pod is gone, so stopping the
+//! pod is a deletion.
+
+use super::safety;
+use super::step::Step;
+use super::world::{Member, PodState, Volume, World};
+use crate::api::{Start, names};
+
+/// Checks a step that any rule has chosen.
+pub(super) fn step_obstacle(world: &World, step: &Step) -> Option<String> {
+    let (Step::DeletePod { name, .. } | Step::EvictPod { name, .. }) = step else { return None };
+    let member = world.member(name)?;
+
+    Some(format!("{name} is not stopped: {}. Next: {}", obstacle(world, member)?, release_advice(member)))
+}
+
+/// Checks that every member's pod can be stopped.
+pub(crate) fn any_obstacle(world: &World) -> Option<String> {
+    world.members.iter().find_map(|member| obstacle(world, member))
+}
+
+/// Checks that the current data would outlast a restore or a promotion, so that the user can undo it.
+pub(super) fn restore_obstacle(world: &World) -> Option<String> {
+    let mut running = world.current().filter(|member| member.may_vote());
+    let (member, reason) = running.find_map(|member| Some((member, obstacle(world, member)?)))?;
+
+    let next = match world.roster {
+        Some(_) if !safety::has_lasting_copies(world) => "wait until the data is on new volumes".to_owned(),
+        None if !world.current().any(Member::has_data) => release_advice(member),
+        _ => return None,
+    };
+    Some(format!("{} is unchanged, because {reason}. Next: {next}. Then repeat the request", world.cluster))
+}
+
+fn obstacle(world: &World, member: &Member) -> Option<String> {
+    let pod = member.pod.as_ref()?;
+    let holds_volume =
+        matches!(member.volume, Volume::Leaving { .. }) && !matches!(pod.state, PodState::Leaving { .. });
+    // A restored member serves before it is recorded as a voter.
+    let has_served = member.voted || (member.start == Start::Restore && !pod.run.is_job());
+
+    let is_superseded = match member.epoch < world.epoch() {
+        true => world.current().any(|member| member.begun && !member.is_lost()),
+        false => world.was_removed(member),
+    };
+
+    let name = &member.name;
+    (holds_volume && has_served && !is_superseded && !safety::is_allowed(world, name))
+        .then(|| format!("the PVC {name} is terminating, and its data lasts only as long as its pod"))
+}
+
+fn release_advice(member: &Member) -> String {
+    format!(
+        "set the reclaim policy of its PersistentVolume to Retain, and then run `kubectl annotate pod {} {}=true`",
+        member.name,
+        names::ALLOW_STOP
+    )
+}

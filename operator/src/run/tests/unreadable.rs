@@ -1,0 +1,64 @@
+//! Tests of objects that the operator cannot decode.
+
+use kube::runtime::watcher::Event;
+
+use super::*;
+
+/// Waits for the event with which a background task reports an object.
+async fn event(server: &Server) -> Value {
+    loop {
+        if let Some(event) = server.all("events").into_values().find(|event| event["reason"] == "Unreadable")
+        {
+            return event;
+        }
+        tokio::task::yield_now().await;
+    }
+}
+
+#[tokio::test]
+async fn an_unreadable_object_is_reported_and_affects_no_other_cluster() {
+    let huge = 9_999_999_999_i64;
+    for (kind, spec) in [
+        ("etcdclusters", json!({"pod": {"topologySpreadConstraints": [{"maxSkew": huge}]}})),
+        ("etcdclusters", json!({"pod": {"volumes": [{"name": "a", "secret": {"defaultMode": huge}}]}})),
+        ("etcdmembers", json!({"cluster": "other", "epoch": huge, "start": "New"})),
+        ("etcdrestores", json!({"cluster": "demo", "toRevision": 1e30})),
+        ("etcdbackups", json!({"cluster": "demo", "kind": "Later"})),
+    ] {
+        let server = server(json!({"restore": {"url": "s3://b/p"}}));
+        server.put(kind, json!({"metadata": {"name": "bad", "namespace": "shop"}, "spec": spec}));
+
+        assert!(reconcile_once(&server).await, "{spec}");
+        assert_eq!(made(&server)["pods"], ["demo-1"]);
+        assert_eq!(event(&server).await["regarding"]["name"], "bad");
+        assert_eq!(server.all(kind)["bad"]["status"]["summary"] == "Unreadable", kind == "etcdclusters");
+    }
+}
+
+#[tokio::test]
+async fn a_cluster_that_becomes_unreadable_leaves_the_cache() {
+    let server = server(json!({}));
+    let operator = operator(&server).await;
+    server.change("etcdclusters", "demo", &json!({"spec": {"program": "later"}}));
+
+    let changed = Event::Apply(serde_json::from_value(server.all("etcdclusters")["demo"].clone()).unwrap());
+    assert!(matches!(
+        crate::run::unreadable::readable(changed, &operator.caches.clusters),
+        Some(Event::Delete(_))
+    ));
+}
+
+#[tokio::test]
+async fn an_unreadable_member_keeps_its_pod_and_is_reported_once() {
+    let server = server(json!({}));
+    assert!(reconcile_once(&server).await);
+    let pods = server.all("pods");
+    server.change("etcdmembers", "demo-1", &json!({"spec": {"start": "Later"}}));
+
+    assert!(!reconcile_once(&server).await);
+    assert_eq!(condition(&server, "Degraded").0, "Unreadable");
+    let clusters = server.all("etcdclusters");
+
+    assert!(!reconcile_once(&server).await);
+    assert_eq!((server.all("pods"), server.all("etcdclusters")), (pods, clusters));
+}

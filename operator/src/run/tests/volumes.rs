@@ -1,0 +1,92 @@
+//! Tests of which PVCs a cluster resumes from, and which it must keep.
+
+use super::*;
+
+const PVCS: &str = "persistentvolumeclaims";
+
+fn spec(restore: &Value) -> Value {
+    json!({"size": 1, "backup": {"url": "s3://b/p"}, "restore": restore})
+}
+
+async fn finish_download(server: &Arc<Server>) {
+    server.change("pods", "demo-1", &json!({"status": {"phase": "Succeeded"}}));
+    assert!(reconcile_once(server).await);
+}
+
+async fn restored(restore: &Value) -> Arc<Server> {
+    let server = server(spec(restore));
+    assert!(reconcile_once(&server).await);
+    finish_download(&server).await;
+    server
+}
+
+/// Returns whether a new cluster starts on the PVC of an earlier one. Otherwise it must say why not.
+async fn resumes(earlier: &Server, restore: &Value) -> bool {
+    let server = server(spec(restore));
+    server.put(PVCS, earlier.all(PVCS)["demo-1"].clone());
+    assert!(reconcile_once(&server).await);
+
+    let has_pod = !server.all("pods").is_empty();
+    assert_eq!(condition(&server, "Stalled").0, if has_pod { "" } else { "NameTaken" });
+    has_pod
+}
+
+#[tokio::test]
+async fn a_new_cluster_does_not_resume_from_the_pvcs_of_another_target() {
+    let first = restored(&json!({"toMark": "late"})).await;
+
+    for restore in [json!({"toMark": "early"}), json!({"toRevision": 5}), json!({"url": "s3://b/other"})] {
+        assert!(!resumes(&first, &restore).await, "{restore}");
+    }
+    for restore in [json!({"toMark": "late"}), json!({"ifArchiveHasData": true}), json!({}), Value::Null] {
+        assert!(resumes(&first, &restore).await, "{restore}");
+    }
+}
+
+#[tokio::test]
+async fn a_target_that_is_edited_during_a_restore_takes_effect_or_is_refused() {
+    let edit = |mark| json!({"spec": {"restore": {"toMark": mark}}});
+    let server = server(spec(&json!({"toMark": "first"})));
+    assert!(reconcile_once(&server).await);
+
+    server.change("etcdclusters", "demo", &edit("second"));
+    finish_download(&server).await;
+    assert!(server.all("pods")["demo-1"].to_string().contains("--to-mark=second"));
+    finish_download(&server).await;
+    assert_eq!(condition(&server, "Degraded").0, "Healthy");
+
+    server.change("etcdclusters", "demo", &edit("third"));
+    assert!(reconcile_once(&server).await);
+    assert_eq!(condition(&server, "Degraded").0, "NameTaken");
+}
+
+#[tokio::test]
+async fn a_pvc_of_release_0_5_gets_the_target_of_its_running_cluster() {
+    let record = r#"{"name":"demo-1","record":{"cluster":"demo","epoch":1,"start":"Restore","begun":true},"encrypted":false}"#;
+    let target = json!({"toMark": "m"});
+    let server = restored(&target).await;
+    server.change(PVCS, "demo-1", &json!({"metadata": {"annotations": {"retcd.io/member": record}}}));
+    assert!(!resumes(&server, &target).await);
+
+    let pods = server.all("pods");
+    server.change("etcdclusters", "demo", &json!({"status": {"clusterId": "1"}}));
+    assert!(reconcile_once(&server).await);
+    assert_eq!(server.all("pods"), pods);
+    assert!(resumes(&server, &target).await);
+}
+
+#[tokio::test]
+async fn a_pod_on_a_terminating_pvc_outlasts_its_etcdmember_and_cannot_be_evicted() {
+    let server = restored(&json!({})).await;
+    let pods = server.all("pods");
+    server.change(PVCS, "demo-1", &json!({"metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z"}}));
+    server.remove("etcdmembers", "demo-1");
+
+    assert!(reconcile_once(&server).await);
+    assert_eq!(server.all("pods"), pods);
+    let budget = &server.all("poddisruptionbudgets")["demo"]["spec"];
+    assert!(
+        budget["minAvailable"] == 1 && budget["unhealthyPodEvictionPolicy"] == "IfHealthyBudget",
+        "{budget}"
+    );
+}

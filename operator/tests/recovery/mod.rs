@@ -1,0 +1,166 @@
+//! Tests recoveries: seeded sequences of user actions and faults, and single cases of each kind.
+
+use std::collections::BTreeSet;
+use std::panic::catch_unwind;
+use std::time::{Duration, Instant};
+
+use operator::plan::safety::drain_obstacle;
+use operator::plan::{Next, PodState, Source, Step, Timers, World, next, report};
+
+use super::settle;
+use super::world::Sim;
+use super::world::sequence::Sequence;
+
+/// Higher seeds that reach rare combinations, such as the loss of a node during a download.
+const RARE_SEEDS: [u64; 8] = [113, 143, 173, 192, 230, 391, 418, 528];
+
+/// `SEEDS=5000` runs more sequences.
+#[test]
+fn sequences_keep_the_data_and_the_quorum_and_the_advice_leads_to_a_serving_cluster() {
+    let seeds = std::env::var("SEEDS").map_or(100, |count| count.parse().expect("SEEDS is a number"));
+    let failed: Vec<_> =
+        (1..=seeds).chain(RARE_SEEDS).filter(|seed| catch_unwind(|| Sequence::run(*seed)).is_err()).collect();
+
+    assert!(failed.is_empty(), "failed seeds: {failed:?}");
+}
+
+/// Returns a cluster with one member for each letter, which names its node.
+fn placed(nodes: &str) -> Sequence {
+    let mut sim = Sim::new(nodes.len());
+    sim.nodes = nodes.chars().map(String::from).collect();
+    settle(&mut sim);
+    Sequence::new(sim)
+}
+
+#[test]
+fn terminating_pvcs_hold_a_stop_a_drain_and_a_restore() {
+    for (nodes, deleted) in [("a", 1), ("abc", 3), ("abc", 2), ("abcde", 3)] {
+        let mut cluster = placed(nodes);
+        (1..=deleted).for_each(|number| cluster.sim.delete_claim(&format!("demo-{number}")));
+        assert!(drain_obstacle(&cluster.sim.world()).is_some());
+
+        cluster.sim.size = 0;
+        assert!(cluster.turns(10).says("set spec.size back"));
+        assert_eq!(cluster.sim.running(), nodes.len());
+
+        cluster.sim.size = nodes.len();
+        cluster.sim.order(Source::Archive);
+        settle(&mut cluster.sim);
+        assert!(cluster.sim.ended[0].as_ref().is_err_and(|text| text.contains("is terminating")));
+    }
+}
+
+#[test]
+fn a_recovery_names_the_taint_for_each_lost_node_at_once() {
+    let promotion = Source::Member { name: "demo-1".to_owned(), has_waited: false };
+    for (nodes, source) in [("abc", promotion.clone()), ("aabbc", promotion), ("abc", Source::Archive)] {
+        let mut cluster = placed(nodes);
+        cluster.sim.power_off("b");
+        cluster.sim.power_off("c");
+        cluster.sim.order(source);
+
+        for _ in 0..50 {
+            let status = cluster.turns(1);
+            let message = status.restore.as_ref().expect("the restore is open");
+            assert!(message.contains("taint nodes b ") && message.contains("taint nodes c "), "{message}");
+            assert!(!status.says("Next: wait"), "{status:?}");
+        }
+
+        cluster.sim.taint("b");
+        cluster.sim.taint("c");
+        settle(&mut cluster.sim);
+    }
+}
+
+#[test]
+fn scaling_down_leaves_one_member_on_each_node() {
+    for nodes in ["abacc", "aabbc", "aaabc", "abbc"] {
+        let mut sim = placed(nodes).sim;
+        sim.size = 3;
+        settle(&mut sim);
+
+        let used: BTreeSet<_> = sim.volumes.keys().map(|name| sim.node_of(name)).collect();
+        assert_eq!(used.len(), 3, "{nodes}");
+    }
+}
+
+#[test]
+fn a_restore_names_the_last_leader() {
+    for (nodes, leader) in [("abc", "demo-1"), ("abc", "demo-2"), ("abcde", "demo-4")] {
+        let mut cluster = placed(nodes);
+        cluster.sim.take(&Step::MoveLeader { to: cluster.sim.id_of(leader), name: leader.to_owned() });
+        cluster.sim.order(Source::Archive);
+
+        let advice = format!("promote {leader},");
+        assert!(cluster.turns(100).says(&advice));
+        assert!(cluster.sim.ended[0].as_ref().is_ok_and(|text| text.contains(&advice)));
+    }
+}
+
+#[test]
+fn missing_evidence_is_reported_only_once_it_lasts() {
+    type Fault = fn(&mut World);
+    let faults: [(Fault, &str); 5] = [
+        (
+            |world| world.state.members[1].report.as_mut().unwrap().links = Some(Default::default()),
+            "HealthCheckFailed",
+        ),
+        (|world| world.state.members[1].report.as_mut().unwrap().health = None, "HealthCheckFailed"),
+        (|world| world.state.test_entry = doctor::Seen::Unseen("timeout".to_owned()), "HealthCheckFailed"),
+        (|world| world.roster = None, "NotServing"),
+        (|world| (world.roster, world.members[0].answer) = (None, None), "MembersUnreachable"),
+    ];
+
+    for (fault, reason) in faults {
+        let mut world = placed("abc").sim.world();
+        let (mut timers, start) = (Timers::default(), Instant::now());
+        fault(&mut world);
+
+        for (seconds, expected) in [(0, "Healthy"), (30, "Healthy"), (50, reason)] {
+            timers.update(&mut world, start + Duration::from_secs(seconds));
+            assert_eq!(report::conditions(&world, &next(&world), false, &[])[2].reason, expected);
+        }
+    }
+}
+
+#[test]
+fn an_absence_counts_from_the_last_evidence_whatever_happens_to_the_pod() {
+    for state in [PodState::Running { ready: true }, PodState::Leaving { stuck: false }, PodState::Down(None)]
+    {
+        let mut world = placed("abc").sim.world();
+        let (mut timers, start) = (Timers::default(), Instant::now());
+        timers.update(&mut world, start);
+
+        world.roster.as_mut().unwrap().peers[1].serves = false;
+        timers.update(&mut world, start + Duration::from_secs(34));
+        assert!(!world.members[1].is_overdue());
+
+        world.members[1].pod.as_mut().unwrap().state = state;
+        timers.update(&mut world, start + Duration::from_secs(40));
+        assert!(world.members[1].is_overdue());
+    }
+}
+
+#[test]
+fn pods_that_only_seem_ready_do_not_make_a_cluster_available() {
+    let mut sim = placed("abb").sim;
+    let before = sim.world();
+    sim.power_off("b");
+    let mut world = sim.world();
+    world.members[1].pod = before.members[1].pod.clone();
+
+    assert_eq!(report::conditions(&world, &Next::Settled, false, &[])[0].reason, "NoQuorum");
+}
+
+#[test]
+fn the_data_of_a_minority_can_be_kept_by_fencing_the_others() {
+    let mut cluster = placed("abc");
+    cluster.sim.fenced = vec!["demo-2".to_owned(), "demo-3".to_owned()];
+    cluster.sim.allowed_stops = cluster.sim.fenced.clone();
+    cluster.turns(5);
+
+    cluster.sim.order_member("demo-1");
+    settle(&mut cluster.sim);
+    assert!(cluster.sim.ended[0].is_ok());
+    assert_eq!(cluster.sim.volumes.len(), 5);
+}

@@ -1,0 +1,182 @@
+//! What must hold after each step of a sequence. The checks use the simulated truth, not the planner's view of it.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use operator::plan::{Change, Doing, Note, PodState, Step};
+
+use super::sequence::{Status, TURN};
+use super::{Disk, Sim};
+
+/// How long the status may stay `Healthy` during a fault.
+const REPORT_LIMIT: Duration = Duration::from_secs(60);
+const CUT_LINK: &str = "Healthy although a link is cut";
+
+type Checked = Result<(), &'static str>;
+
+#[derive(Default)]
+pub(super) struct Invariants {
+    /// The age of each current fault, by the violation that it can become and the affected member.
+    faults: BTreeMap<(&'static str, u64), Duration>,
+    /// The cluster that a restore is replacing, while nothing else happens.
+    replaced: Option<usize>,
+}
+
+fn require(holds: bool, violation: &'static str) -> Checked {
+    if holds { Ok(()) } else { Err(violation) }
+}
+
+impl Invariants {
+    /// The operator keeps the age of an unreported link fault only in memory.
+    pub(super) fn operator_restarted(&mut self) {
+        self.faults.remove(&(CUT_LINK, 0));
+    }
+
+    pub(super) fn user_acted(&mut self) {
+        self.replaced = None;
+    }
+
+    /// Executes a step, and checks its effect.
+    pub(super) fn take(&mut self, sim: &mut Sim, step: &Step, doing: &Doing) -> Checked {
+        let (serving, had_data) = (sim.serving(), sim.has_current_data());
+        let is_small = serving.is_some_and(|cluster| sim.voters(cluster).len() < 3);
+
+        match step {
+            Step::Note(Note::Epoch(..)) => self.replaced = serving.filter(|_| sim.roster().is_some()),
+            Step::ChangeMember { name, change: Change::Leave } if doing.text.contains("scale down") => {
+                check_placement(sim, name)?
+            }
+            _ => {}
+        }
+        sim.take(step);
+
+        let stopped = match step {
+            Step::Note(Note::Epoch(..)) | Step::ChangeMember { change: Change::Alone(..), .. } => {
+                return Ok(());
+            }
+            Step::DeletePod { name, .. } | Step::EvictPod { name, .. } => Some(name),
+            _ => None,
+        };
+        if stopped.is_some_and(|name| sim.allowed_stops.contains(name)) {
+            return Ok(());
+        }
+        require(!had_data || sim.has_current_data(), "the last copy was destroyed")?;
+
+        let is_replaced = |name| {
+            sim.records.get(name).is_some_and(|record| record.epoch < sim.noted.epoch || record.raising)
+        };
+        let is_requested = stopped.is_some_and(|name| sim.size == 0 || is_small || is_replaced(name));
+        require(serving.is_none() || sim.has_quorum() || is_requested, "a step ended the quorum")
+    }
+
+    pub(super) fn check_status(&mut self, sim: &Sim, status: &Status) -> Checked {
+        require(!status.condition("Available").holds || sim.has_quorum(), "Available without a quorum")?;
+        require(
+            !status.says("ll members are stopped") || sim.pods.is_empty(),
+            "stopped although pods remain",
+        )?;
+
+        let has_other_target =
+            |(name, disk): (&String, &Disk)| sim.live(name).is_some() && disk.target != sim.target;
+        let ignores_target = sim.target.is_some() && sim.volumes.iter().any(has_other_target);
+        require(
+            !ignores_target || !status.condition("Ready").holds,
+            "Ready with the data of another target",
+        )?;
+
+        let awaits_node = sim.pods.iter().any(|(name, pod)| {
+            matches!(pod.state, PodState::Leaving { .. }) && sim.records[name].epoch < sim.noted.epoch
+        });
+        require(
+            !awaits_node || status.says("out-of-service"),
+            "a wait for a dead node does not name the taint",
+        )?;
+
+        self.check_undo(sim, status)?;
+        self.check_health(sim, status)
+    }
+
+    /// Unless the status names a member, a user may undo a restore with any of them.
+    fn check_undo(&mut self, sim: &Sim, status: &Status) -> Checked {
+        let is_settled = status.condition("Progressing").reason == "Settled";
+        let Some(cluster) = self.replaced.take_if(|_| is_settled) else { return Ok(()) };
+        let old = &sim.clusters[cluster];
+        if !sim.volumes.contains_key(&old.peers[&old.leader].name) {
+            return Ok(());
+        }
+
+        let mut names: Vec<_> = old.peers.values().map(|row| &row.name).collect();
+        if let Some(named) = names.iter().copied().find(|name| status.says(&format!("promote {name},"))) {
+            names = vec![named];
+        }
+        let mut disks = names.into_iter().filter_map(|name| sim.volumes.get(name));
+        require(disks.all(|disk| sim.has_all_writes(disk)), "undoing the restore would lose writes")
+    }
+
+    fn check_health(&mut self, sim: &Sim, status: &Status) -> Checked {
+        let age = |fault| self.faults.get(&fault).map_or(Duration::ZERO, |age| *age + TURN);
+        self.faults = sim.current_faults().into_iter().map(|fault| (fault, age(fault))).collect();
+
+        match self.faults.iter().find(|(_, age)| **age > REPORT_LIMIT) {
+            Some(((violation, _), _)) => require(status.condition("Degraded").holds, violation),
+            None => Ok(()),
+        }
+    }
+}
+
+fn check_placement(sim: &Sim, removed: &str) -> Checked {
+    if sim.live(removed).is_none() || sim.volumes[removed].leaving {
+        return Ok(());
+    }
+
+    let peers = &sim.clusters[sim.serving().expect("a removal needs a quorum")].peers;
+    let staying = || peers.values().map(|row| &row.name).filter(|name| !sim.records[*name].leaving);
+    let load = |name: &str| staying().filter(|other| sim.node_of(other) == sim.node_of(name)).count();
+
+    require(staying().all(|name| load(name) <= load(removed)), "scaling down spared the fullest node")
+}
+
+impl Sim {
+    fn voters(&self, cluster: usize) -> Vec<u64> {
+        self.clusters[cluster].peers.iter().filter(|(_, row)| !row.learner).map(|(id, _)| *id).collect()
+    }
+
+    fn has_all_writes(&self, disk: &Disk) -> bool {
+        disk.data.is_some_and(|data| {
+            self.clusters[data.cluster].served && data.index >= self.clusters[data.cluster].confirmed
+        })
+    }
+
+    fn has_current_data(&self) -> bool {
+        self.volumes.values().any(|disk| disk.memo.epoch == self.noted.epoch && self.has_all_writes(disk))
+    }
+
+    fn current_faults(&self) -> Vec<(&'static str, u64)> {
+        if self.size == 0 {
+            return Vec::new();
+        }
+
+        let mut faults = Vec::new();
+        for (name, record) in &self.records {
+            let Some(id) =
+                record.id.filter(|_| record.voted && !record.leaving && record.epoch == self.noted.epoch)
+            else {
+                continue;
+            };
+            if self.live(name).is_none() || !self.has_quorum() {
+                faults.push(("Healthy although a voter does not serve", id));
+            } else if self.is_filtered {
+                faults.push(("Healthy although the operator reaches no member", id));
+            }
+        }
+
+        let voters = self.serving().map(|cluster| self.voters(cluster)).unwrap_or_default();
+        if faults.is_empty()
+            && self.roster().is_some()
+            && self.cut_link.is_some_and(|ends| ends.iter().all(|id| voters.contains(id)))
+        {
+            faults.push((CUT_LINK, 0));
+        }
+        faults
+    }
+}

@@ -1,0 +1,75 @@
+//! The simulated nodes. Each volume is tied to one, and the pods of a dead node stay until it returns or is tainted.
+
+use operator::plan::{PodState, Run};
+
+use super::{Sim, crashed};
+
+/// A pod that cannot terminate counts as stuck within this many turns.
+const STUCK_TURNS: u64 = 18;
+
+impl Sim {
+    pub fn node_of(&self, name: &str) -> Option<&String> {
+        self.volumes.get(name)?.node.as_ref()
+    }
+
+    pub(super) fn next_node(&mut self) -> Option<String> {
+        let position = self.nodes.iter().position(|node| !self.dead_nodes.contains(node))?;
+        self.nodes.rotate_left(position + 1);
+        self.nodes.last().cloned()
+    }
+
+    pub(super) fn is_on_dead_node(&self, name: &str) -> bool {
+        self.node_of(name).is_some_and(|node| self.dead_nodes.contains(node))
+    }
+
+    pub(super) fn is_cut(&self, one: u64, other: u64) -> bool {
+        self.cut_link.is_some_and(|ends| ends == [one, other] || ends == [other, one])
+    }
+
+    fn pods_on(&self, node: &str) -> Vec<String> {
+        self.pods.keys().filter(|name| self.node_of(name).is_some_and(|own| own == node)).cloned().collect()
+    }
+
+    pub fn power_off(&mut self, node: &str) {
+        self.dead_nodes.push(node.to_owned());
+        for name in self.pods_on(node) {
+            if matches!(self.pods[&name].state, PodState::Running { .. }) {
+                self.hang_node(&name);
+            }
+        }
+    }
+
+    pub(super) fn power_on(&mut self, node: &str) {
+        self.dead_nodes.retain(|dead| dead != node);
+        for name in self.pods_on(node) {
+            let pod = self.pods.get_mut(&name).expect("it exists");
+            pod.is_dead = false;
+
+            match pod.state {
+                PodState::Leaving { .. } => self.lose_pod(&name),
+                PodState::Ended { .. } => {}
+                PodState::Running { .. } if pod.run != Run::Member => {
+                    pod.state = crashed("the node has restarted")
+                }
+                _ => pod.state = PodState::Down(None),
+            }
+        }
+    }
+
+    /// Applies the taint `out-of-service`.
+    pub fn taint(&mut self, node: &str) {
+        for name in self.pods_on(node) {
+            if self.pods[&name].is_dead {
+                self.lose_pod(&name);
+            }
+        }
+    }
+
+    pub(super) fn mark_stuck_pods(&mut self) {
+        for pod in self.pods.values_mut() {
+            if let PodState::Leaving { stuck } = &mut pod.state {
+                *stuck |= self.turns.is_multiple_of(STUCK_TURNS);
+            }
+        }
+    }
+}

@@ -1,0 +1,209 @@
+//! Runs a seeded sequence of user actions and faults, with one step of the operator in each turn.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use operator::plan::report::{self, Finding};
+use operator::plan::{Next, Source, Timers, next, restore_text};
+
+use super::invariants::Invariants;
+use super::{Random, Sim};
+
+pub(super) const TURN: Duration = Duration::from_secs(5);
+const ACTIONS: usize = 8;
+/// How often the user reads the status at the end, and the number of turns between two readings.
+const READINGS: usize = 25;
+const READING_TURNS: usize = 30;
+
+/// What the user can see.
+#[derive(Debug)]
+pub struct Status {
+    conditions: Vec<Finding>,
+    /// The message of the open EtcdRestore.
+    pub restore: Option<String>,
+}
+
+impl Status {
+    pub fn condition(&self, kind: &str) -> &Finding {
+        self.conditions.iter().find(|finding| finding.kind == kind).expect("it is always there")
+    }
+
+    pub fn says(&self, words: &str) -> bool {
+        let messages = self.conditions.iter().map(|finding| &finding.message);
+        messages.chain(&self.restore).any(|message| message.contains(words))
+    }
+}
+
+pub struct Sequence {
+    pub sim: Sim,
+    now: Instant,
+    timers: Timers,
+    /// `notServingSince` of each member, which outlasts the operator.
+    absent_since: BTreeMap<String, Instant>,
+    invariants: Invariants,
+    /// The actions and steps so far.
+    log: Vec<String>,
+}
+
+impl Sequence {
+    pub fn new(sim: Sim) -> Self {
+        Self {
+            sim,
+            now: Instant::now(),
+            timers: Timers::default(),
+            absent_since: BTreeMap::new(),
+            invariants: Invariants::default(),
+            log: Vec::new(),
+        }
+    }
+
+    pub fn run(seed: u64) {
+        let mut random = Random(seed);
+        let mut sim = Sim::new([1, 3, 3, 5][random.below(4)]);
+        sim.seed = seed;
+        sim.nodes = (0..4).map(|_| format!("node{}", random.below(4))).collect();
+        sim.nodes.push("spare".to_owned());
+
+        let mut sequence = Self::new(sim);
+        while !sequence.sim.is_as_wanted() {
+            sequence.turn();
+        }
+
+        for _ in 0..ACTIONS {
+            sequence.act(&mut random);
+            let longest = [3, 12, 40][random.below(3)];
+            for _ in 0..random.below(longest) {
+                sequence.turn();
+                if random.below(20) == 0 {
+                    sequence.restart_operator();
+                }
+            }
+        }
+        sequence.recover();
+    }
+
+    pub fn restart_operator(&mut self) {
+        self.timers = Timers::default();
+        self.invariants.operator_restarted();
+    }
+
+    /// Runs `count` turns, and returns the last status.
+    pub fn turns(&mut self, count: usize) -> Status {
+        for _ in 1..count {
+            self.turn();
+        }
+        self.turn()
+    }
+
+    fn turn(&mut self) -> Status {
+        self.now += TURN;
+        self.sim.tick();
+        self.sim.allowed_stops.retain(|pod| self.sim.pods.contains_key(pod));
+
+        let mut world = self.sim.world();
+        for member in &mut world.members {
+            member.absence = self.absent_since.get(&member.name).map(|since| self.now - *since);
+        }
+        self.timers.update(&mut world, self.now);
+        let absent =
+            world.members.iter().filter_map(|member| Some((member.name.clone(), self.now - member.absence?)));
+        self.absent_since = absent.collect();
+
+        let next = next(&world);
+        let restore = world.order.is_some().then(|| restore_text(&world));
+        let status = Status { conditions: report::conditions(&world, &next, false, &[]), restore };
+
+        let mut result = self.invariants.check_status(&self.sim, &status);
+        if let Next::Do(step, doing) = &next {
+            self.log.push(format!("  {step:?}"));
+            result = result.and(self.invariants.take(&mut self.sim, step, doing));
+        }
+        if let Err(violation) = result {
+            self.fail(violation, &status);
+        }
+        status
+    }
+
+    fn act(&mut self, random: &mut Random) {
+        let sim = &mut self.sim;
+        let names: Vec<_> = sim.volumes.keys().cloned().collect();
+        let name = names.get(random.below(names.len().max(1))).cloned();
+        let node = format!("node{}", random.below(4));
+
+        let action = match (random.below(14), name) {
+            (0, _) => {
+                sim.make_again();
+                (sim.restore, sim.target) = (true, Some(random.below(2)));
+                format!("re-create the cluster as a copy at {:?}", sim.target)
+            }
+            (1 | 2, _) => {
+                sim.order(Source::Archive);
+                "restore".to_owned()
+            }
+            (3, Some(name)) => {
+                sim.order_member(&name);
+                format!("promote {name}")
+            }
+            (4, Some(name)) => {
+                sim.fenced.push(name.clone());
+                format!("fence {name}")
+            }
+            (5, Some(name)) => {
+                let chosen = if random.below(2) == 0 { names } else { vec![name] };
+                chosen.iter().for_each(|name| sim.delete_claim(name));
+                format!("delete the PVCs {chosen:?}")
+            }
+            (6 | 7, _) if sim.dead_nodes.contains(&node) => {
+                sim.power_on(&node);
+                format!("power on {node}")
+            }
+            (6 | 7, _) => {
+                sim.power_off(&node);
+                format!("power off {node}")
+            }
+            (8, _) => {
+                let cluster = sim.serving().map(|cluster| &sim.clusters[cluster]);
+                let followers = cluster
+                    .iter()
+                    .flat_map(|cluster| cluster.peers.keys().filter(|id| **id != cluster.leader));
+                sim.cut_link = followers.copied().take(2).collect::<Vec<_>>().try_into().ok();
+                format!("cut the link {:?}", sim.cut_link)
+            }
+            (9, _) => {
+                sim.is_filtered = random.below(2) == 0;
+                format!("filter the operator's packets: {}", sim.is_filtered)
+            }
+            (10, _) => {
+                sim.template += 1;
+                "restart the members".to_owned()
+            }
+            _ => {
+                sim.size = [0, 0, 1, 2, 3, 3, 5][random.below(7)];
+                format!("scale to {}", sim.size)
+            }
+        };
+        self.log.push(action);
+        self.invariants.user_acted();
+    }
+
+    /// Does only what the status advises, until all members serve. Dead nodes stay dead.
+    fn recover(&mut self) {
+        for reading in 1.. {
+            let status = self.turns(READING_TURNS);
+            if self.sim.size > 0 && self.sim.is_as_wanted() && !status.condition("Degraded").holds {
+                return;
+            }
+            if reading == READINGS {
+                self.fail("the advice does not lead to a serving cluster", &status);
+            }
+
+            self.log.push("follow the advice".to_owned());
+            self.sim.follow(&status);
+            self.invariants.user_acted();
+        }
+    }
+
+    fn fail(&self, violation: &str, status: &Status) -> ! {
+        panic!("seed {}: {violation}\n{}\n{status:?}", self.sim.seed, self.log.join("\n"))
+    }
+}
