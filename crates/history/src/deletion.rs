@@ -41,6 +41,7 @@ pub struct Deletion {
     pub(crate) updates: Vec<(i64, Value)>,
     /// The revision from which the same object exists again.
     undone: Option<i64>,
+    pub(crate) identity: Option<u32>,
     has_expired: bool,
     /// Whether its revision has deleted other keys too. An API server never does that.
     pub(crate) is_bulk: bool,
@@ -69,6 +70,7 @@ impl Deletion {
             last_value: None,
             updates: Vec::new(),
             undone: None,
+            identity: None,
             has_expired: false,
             is_bulk: false,
             origin: 0,
@@ -81,7 +83,11 @@ impl Deletion {
     }
 
     fn of(scope: &Scope, before: &Version, began: i64) -> io::Result<Self> {
-        Ok(Self { value: before.kept()?.clone(), ..Self::new(scope, before.read()?, began, None) })
+        Ok(Self {
+            value: before.kept()?.clone(),
+            identity: Some(before.identity),
+            ..Self::new(scope, before.read()?, began, None)
+        })
     }
 
     /// Returns whether encryption hides which update, if any, has begun the deletion of this value.
@@ -333,7 +339,7 @@ impl Finder<'_> {
     fn written(&mut self, revision: i64, edit: &Edit, after: &Version) -> io::Result<()> {
         let Some(object) = after.object else { return Ok(()) };
         if let Some(deletion) = self.latest(edit)
-            && crc32c::crc32c(deletion.uid().unwrap_or_default().as_bytes()) == object.uid_checksum
+            && (deletion.identity == Some(after.identity) || deletion.is_open())
         {
             deletion.undone.get_or_insert(revision);
         }

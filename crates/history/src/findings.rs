@@ -53,7 +53,7 @@ pub struct Findings {
     pub has_earlier: bool,
     pub journal: Journal,
     pub deletions: Deletions,
-    /// The incidents that have left keys missing, the newest first.
+    /// The incidents that have not been undone, the newest first.
     pub incidents: Vec<Incident>,
     /// The number of keys in the other incidents.
     pub present_again: usize,
@@ -72,7 +72,7 @@ impl Findings {
         journal.estimate_times();
         let deletions = Deletions::of(&journal, &scope, query)?;
         let (incidents, healed): (Vec<_>, Vec<_>) =
-            deletions.incidents(&journal).into_iter().partition(|incident| incident.missing > 0);
+            deletions.incidents(&journal).into_iter().partition(|incident| !incident.is_undone);
 
         let (known, wanted) = (journal.revisions(), query.revisions.unwrap_or(Revisions::ALL));
         let coverage = Coverage {

@@ -28,6 +28,8 @@ pub struct Incident {
     pub missing: usize,
     /// How many of those deletions can still be cancelled.
     pub under_way: usize,
+    /// Whether each key exists again with its old value or UID.
+    pub(crate) is_undone: bool,
     pub is_in_gap: bool,
     pub is_verified: bool,
     /// The start of the journal or the end of a gap, if it is so close that the incident may have earlier deletions.
@@ -204,6 +206,13 @@ impl Deletions {
                 .iter()
                 .filter(|key| now(key) == Some(true) && !self.scope.is_any_of(key, &["pods"]))
                 .count(),
+            is_undone: members.iter().all(|member| {
+                journal
+                    .end
+                    .keys
+                    .get(&member.key)
+                    .is_some_and(|now| !now.is_terminating() && Some(now.identity) == member.identity)
+            }),
             is_in_gap: members.iter().any(|member| member.is_in_gap),
             is_verified: journal.doubt_about(revisions).is_none(),
             may_begin_by: may_begin_by.filter(|revision| *revision > 1),

@@ -25,6 +25,8 @@ pub(crate) struct Version {
     pub record: Revision,
     pub create_revision: i64,
     pub lease: i64,
+    /// A checksum of the UID, or without one, of the value.
+    pub identity: u32,
     pub object: Option<Object>,
     /// `None` unless the purpose of the search needs it.
     pub value: Option<Value>,
@@ -33,7 +35,6 @@ pub(crate) struct Version {
 /// What a search remembers of each version of a Kubernetes object.
 #[derive(Clone, Copy)]
 pub(crate) struct Object {
-    pub uid_checksum: u32,
     pub has_owner: bool,
     pub is_terminating: bool,
     pub is_encrypted: bool,
@@ -281,8 +282,10 @@ impl Reader<'_> {
         }
 
         let kv = KeyValue::decode(record)?;
-        let object = self.scope.object(&kv).map(|object| Object {
-            uid_checksum: crc32c::crc32c(object.uid.unwrap_or_default().as_bytes()),
+        let object = self.scope.object(&kv);
+        let uid = object.as_ref().and_then(|object| object.uid.as_ref());
+        let identity = crc32c::crc32c(uid.map_or(&kv.value[..], |uid| uid.as_bytes()));
+        let object = object.map(|object| Object {
             has_owner: !object.owners.is_empty(),
             is_terminating: object.is_terminating,
             is_encrypted: object.is_encrypted,
@@ -291,6 +294,7 @@ impl Reader<'_> {
             record: id.revision,
             create_revision: kv.create_revision,
             lease: kv.lease,
+            identity,
             object,
             value: None,
         };

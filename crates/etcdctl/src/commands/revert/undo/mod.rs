@@ -138,7 +138,7 @@ impl Undo {
         }
         if findings.incidents.is_empty() {
             eprintln!(
-                "This searches for keys that are missing. For values that were overwritten or replaced, run `etcdctl history --diff` now."
+                "This searches for deletions. For values that were overwritten, run `etcdctl history --diff` now."
             );
         }
 
