@@ -88,7 +88,7 @@ impl Report<'_> {
         let Findings { coverage, journal, churn, present_again, .. } = self.findings;
         let counts = [
             (*churn, "Deleted by ordinary churn (Events, Lease objects, expired keys, replaced Pods)"),
-            (*present_again, "Deleted, but present again"),
+            (*present_again, "Deleted, but present again with the same value or UID"),
             (journal.count_encrypted(), "Encrypted, and so unchecked for a deletion that is under way"),
         ];
         let counts = counts.into_iter().filter(|(count, _)| *count > 0);

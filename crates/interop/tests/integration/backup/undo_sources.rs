@@ -113,7 +113,7 @@ fn an_accident_that_reaches_beyond_the_search_is_not_called_complete() -> anyhow
 
 #[test]
 fn the_new_snapshot_is_deleted_only_if_nothing_else_was_lost() -> anyhow::Result<()> {
-    for (prefix, kept) in [("a/", 0), ("a/1", 1), ("typo", 1)] {
+    for (prefix, kept) in [("a/ --deletes-only", 0), ("a/1 --deletes-only", 1), ("a/", 1), ("typo", 1)] {
         let member = Member::start(&yardstick(), &[])?;
         let older = save(&member, "older.db")?;
         run_all(&member, "put a/1 1; put a/2 2; del a/ --prefix")?;
@@ -162,7 +162,7 @@ fn snapshots_and_a_wal_are_joined() -> anyhow::Result<()> {
     }
 
     let undone = search(&member, 0, &format!("undo --prefix=a/ --revisions=7 --yes {nightly} {wal}"))?;
-    assert_has(&undone, "Deleted the snapshot");
+    assert_has(&undone, "Restored 2 keys");
     assert_eq!(values(&member)?, "a/1 new a/2 new a/3 later");
     Ok(())
 }

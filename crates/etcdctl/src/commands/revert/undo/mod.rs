@@ -248,7 +248,7 @@ impl Undo {
         // The accident may have been larger than the chosen revisions.
         if written.keys > 0
             && plan.unchecked.is_empty()
-            && plan.account.is_none_or(|account| account.outside == 0)
+            && plan.account.is_some_and(|account| account.outside == 0)
         {
             self.sources.finish(&self.scope, revisions.first);
         }

@@ -137,6 +137,16 @@ impl<'a> Choice<'a> {
         let mut account = Account { outside: self.outside.len(), churn: self.churn, ..Account::default() };
         for (chosen, outcome) in self.keys.iter().zip(outcomes) {
             let key = chosen.value.key.clone();
+            for other in &chosen.others {
+                let notes =
+                    if other.began > chosen.deletion.began { &mut plan.doubts } else { &mut plan.unchecked };
+                notes.insert(format!(
+                    "{} was deleted more than once. Only its value from before revision {} is considered.",
+                    escaped(&key),
+                    chosen.deletion.began
+                ));
+            }
+
             match outcome {
                 Outcome::Skipped(skip) => plan.skipped.push((key, skip)),
                 Outcome::Present { differs } => {
@@ -145,18 +155,6 @@ impl<'a> Choice<'a> {
                 }
                 Outcome::Write(value) => {
                     plan.doubts.extend(chosen.deletion.is_in_gap.then(|| super::GAP_WARNING.to_owned()));
-                    for other in &chosen.others {
-                        let notes = if other.began > chosen.deletion.began {
-                            &mut plan.doubts
-                        } else {
-                            &mut plan.unchecked
-                        };
-                        notes.insert(format!(
-                            "{} was deleted more than once. Its value from before revision {} returns.",
-                            escaped(&key),
-                            chosen.deletion.began
-                        ));
-                    }
                     if let Some(object) = self.locate(chosen) {
                         let written = object_checks::Written {
                             chosen,
