@@ -1,12 +1,12 @@
 //! Measures for how long the evidence of a cluster's health has been missing, from one observation to the next.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use super::safety;
 use super::world::{Member, World};
 
-/// A voter is reported this long after it was last seen serving.
+/// A voter is reported when it has not served for this long.
 pub(super) const ABSENCE_LIMIT: Duration = Duration::from_secs(40);
 /// A fault among serving voters is reported after this long. Cached DNS records cause shorter ones after a restart.
 pub(crate) const FAULT_LIMIT: Duration = Duration::from_secs(45);
@@ -15,6 +15,8 @@ pub(crate) const FAULT_LIMIT: Duration = Duration::from_secs(45);
 pub struct Timers {
     /// The last observation of each member, or `None` if it was not expected to serve.
     members: BTreeMap<String, Option<Reading>>,
+    /// The members that served at their last observation.
+    serving: BTreeSet<String>,
     fault: Option<Reading>,
 }
 
@@ -36,6 +38,7 @@ impl Timers {
     /// operator continues.
     pub fn update(&mut self, world: &mut World, now: Instant) {
         let earlier = std::mem::take(&mut self.members);
+        let served = std::mem::take(&mut self.serving);
 
         for index in 0..world.members.len() {
             let member = &world.members[index];
@@ -47,8 +50,14 @@ impl Timers {
 
             // A ready pod is no evidence, because it stays ready for a while after its node has failed.
             let serves = world.peer(member).is_some_and(|peer| peer.serves);
-            let measured =
-                earlier.get(&member.name).map(|last| last.map_or(Duration::ZERO, |reading| reading.at(now)));
+            self.serving.extend(serves.then(|| member.name.clone()));
+
+            // Only such a silent failure counts from the last observation. An eviction or a quarantine counts from now.
+            let is_silent = member.is_ready() && member.answer.is_none();
+            let continues = is_silent || !served.contains(&member.name);
+            let measured = earlier
+                .get(&member.name)
+                .map(|last| last.filter(|_| continues).map_or(Duration::ZERO, |reading| reading.at(now)));
             let absence = (!serves).then(|| measured.or(member.absence).unwrap_or_default());
 
             let reading = Reading { time: now, value: absence.unwrap_or_default() };

@@ -57,6 +57,11 @@ impl Credentials {
     pub fn are_outdated_in(&self, cluster: &EtcdCluster, pod: &Pod, seen: &plan::Pod) -> bool {
         let secret = if seen.run == Run::Restore { &self.restore } else { &self.backup };
         let Some(secret) = secret.as_ref().filter(|_| seen.run != Run::Raise) else { return false };
+        // A restore that has succeeded needs no credentials any more.
+        if seen.run == Run::Restore && matches!(seen.state, PodState::Ended { trouble: None, .. }) {
+            return false;
+        }
+
         let made_with = pod.annotations().get(names::CREDENTIALS);
         if made_with == Some(&secret.fingerprint) {
             return false;
