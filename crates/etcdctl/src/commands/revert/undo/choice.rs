@@ -17,17 +17,16 @@ pub async fn choose(report: &Report<'_>) -> Result<Option<Revisions>, Failure> {
 
     loop {
         unseen.by_ref().take(PAGE).for_each(|number| eprintln!("{}", report.incident(number)));
-        eprintln!("");
         if let [only] = incidents[..] {
-            eprintln!("To undo only a part, answer no, and pass --deletes-only with other --revisions.\n");
+            eprintln!("\nTo undo only a part, answer no, and pass --deletes-only with other --revisions.\n");
             return Ok(Some(only));
         }
         if !unseen.is_empty() {
-            eprintln!("Older incidents: {}. To see them, type: more", unseen.len());
+            eprintln!("\nOlder incidents: {}. To see them, type: more", unseen.len());
         }
 
         let example = incidents[0];
-        let answer = ask(&format!("Which incident do you want to undo (such as 1, 1-2, or r{example} for revisions; Enter for none)?")).await?;
+        let answer = ask(&format!("\nWhich incident do you want to undo (such as 1, 1-2, or r{example} for revisions; Enter for none)?")).await?;
         match parse(&answer, &incidents) {
             Some(revisions) => return Ok(Some(revisions)),
             None if ["", "n", "no", "none", "q"].contains(&&*answer) => return Ok(None),
