@@ -132,12 +132,27 @@ fn an_absence_counts_from_the_last_evidence_whatever_happens_to_the_pod() {
         timers.update(&mut world, start);
 
         world.roster.as_mut().unwrap().peers[1].serves = false;
+        world.members[1].answer = None;
         timers.update(&mut world, start + Duration::from_secs(34));
         assert!(!world.members[1].is_overdue());
 
         world.members[1].pod.as_mut().unwrap().state = state;
         timers.update(&mut world, start + Duration::from_secs(40));
         assert!(world.members[1].is_overdue());
+    }
+}
+
+#[test]
+fn an_eviction_counts_from_when_it_is_seen() {
+    let mut world = placed("abc").sim.world();
+    let (mut timers, start) = (Timers::default(), Instant::now());
+    timers.update(&mut world, start);
+
+    world.roster.as_mut().unwrap().peers[1].serves = false;
+    world.members[1].pod.as_mut().unwrap().state = PodState::Leaving { stuck: false };
+    for (seconds, is_overdue) in [(30, false), (69, false), (70, true)] {
+        timers.update(&mut world, start + Duration::from_secs(seconds));
+        assert_eq!(world.members[1].is_overdue(), is_overdue);
     }
 }
 
