@@ -24,7 +24,7 @@ const CONDITIONS: [&str; 6] = [
 /// Returns the object without `deletionTimestamp` and the other marks of its deletion. `own_finalizers` are those that it
 /// had before. Returns `None` unless the value is valid protobuf or JSON.
 pub fn without_deletion_marks(value: &[u8], own_finalizers: &[String]) -> Option<Vec<u8>> {
-    Lifecycle::of_object(value)?;
+    Lifecycle::of_object(value).filter(|object| !object.is_encrypted)?;
     let is_added =
         |name: &str| ADDED_FINALIZERS.contains(&name) && own_finalizers.iter().all(|own| own != name);
 
