@@ -41,6 +41,15 @@ pub struct Decided {
 
 /// Returns the expired leases and due checkpoints, or `None` if this member is not the primary lessor (the leader).
 pub fn decide(lessor: &mut Lessor, status: &RaftStatus, now: Duration) -> Option<Decided> {
+    decide_up_to(CHECKPOINTS_PER_REQUEST, lessor, status, now)
+}
+
+fn decide_up_to(
+    max_checkpoints: usize,
+    lessor: &mut Lessor,
+    status: &RaftStatus,
+    now: Duration,
+) -> Option<Decided> {
     if !lessor.is_primary() {
         return None;
     }
@@ -49,7 +58,7 @@ pub fn decide(lessor: &mut Lessor, status: &RaftStatus, now: Duration) -> Option
     // the caller holds.
     let term = status.primary_term.load(Acquire);
     let over = lessor.expired(now, lease::REVOKES_PER_ROUND);
-    let remaining = lessor.due_checkpoints(now, CHECKPOINTS_PER_REQUEST);
+    let remaining = lessor.due_checkpoints(now, max_checkpoints);
 
     Some(Decided { term, over, checkpoint: (!remaining.is_empty()).then(|| checkpoint(remaining)) })
 }

@@ -5,19 +5,18 @@
 //!
 //! Invariants:
 //! - Every tick extends the leases by the time in which they could not be renewed, whatever is in progress.
-//! - No revocation is proposed while a checkpoint is.
+//! - Only one checkpoint is proposed at a time, and no revocation waits for it.
 //! - A lease is queued at most once, and only for the term in which it expired.
 
 use std::collections::{BTreeSet, VecDeque};
-use std::sync::atomic::Ordering::{Acquire, Release};
 use std::time::Duration;
 
 use consensus::Injected;
 use proto::etcdserverpb as pb;
 use types::LeaseId;
 
-use super::Decided;
 use super::host::Host;
+use super::{CHECKPOINTS_PER_REQUEST, Decided};
 use crate::{Bug, RuleBug};
 
 /// The maximum number of concurrent revocations.
@@ -81,14 +80,16 @@ impl Expiry {
         let now = expiry_time(host);
         let mut lessor = host.shared().lessor.lock();
         lessor.postpone(state.take_pause());
-        if state.is_checkpointing.load(Acquire) {
-            return None;
-        }
 
-        let Decided { term, over, checkpoint } = super::decide(&mut lessor, host.status(), now)?;
+        let mut checkpointing = state.checkpointing();
+        let max_checkpoints = if checkpointing.is_empty() { CHECKPOINTS_PER_REQUEST } else { 0 };
+        let Decided { term, over, checkpoint } =
+            super::decide_up_to(max_checkpoints, &mut lessor, host.status(), now)?;
         let checkpoint = checkpoint.filter(|_| host.leads_in(term));
-        state.is_checkpointing.store(checkpoint.is_some(), Release);
-        drop(lessor);
+        if let Some(due) = checkpoint.as_ref().and_then(|request| request.lease_checkpoint.as_ref()) {
+            checkpointing.extend(due.checkpoints.iter().map(|lease| lease.id));
+        }
+        drop((checkpointing, lessor));
 
         if std::mem::replace(&mut self.term, term) != term {
             self.clear();
@@ -107,8 +108,7 @@ impl Expiry {
             self.clear();
         }
 
-        let is_checkpointing = host.lease_state().is_checkpointing.load(Acquire);
-        if self.rounds.is_empty() || self.in_flight == MAX_IN_FLIGHT || is_checkpointing {
+        if self.rounds.is_empty() || self.in_flight == MAX_IN_FLIGHT {
             return Step::Idle;
         }
 
@@ -131,8 +131,8 @@ impl Expiry {
     }
 
     pub fn checkpoint_ended(&mut self, host: &impl Host) {
-        let was_checkpointing = host.lease_state().is_checkpointing.swap(false, Release);
-        debug_assert!(was_checkpointing, "no checkpoint was proposed");
+        let leases = std::mem::take(&mut *host.lease_state().checkpointing());
+        debug_assert!(!leases.is_empty(), "no checkpoint was proposed");
     }
 
     pub fn revocation_ended(&mut self) {
@@ -228,10 +228,31 @@ mod tests {
 
             host.lease_state().pause(2 * SECOND);
             run(&mut expiry, &mut host, 50 * MILLISECOND, 9 * SECOND);
-            assert!(!expiry.rounds.is_empty(), "the round is still in progress");
+            let is_checkpointing = !host.lease_state().checkpointing().is_empty();
+            assert!(!expiry.rounds.is_empty() || is_checkpointing, "the work is still in progress");
 
             let times = host.shared().lessor.lock().time_to_live(LeaseId(LOCK), host.now).unwrap();
             assert_eq!(times.remaining_seconds, Some(1));
+        }
+    }
+
+    #[test]
+    fn a_checkpoint_that_is_never_applied_delays_no_revocation() {
+        for (count, fsync) in [(1, Duration::ZERO), (100, 10 * MILLISECOND), (450, 5 * MILLISECOND)] {
+            let [with, without] = [Some(5 * SECOND), None].map(|checkpoint_interval| {
+                let mut host = TestHost::new(checkpoint_interval);
+                host.grant(1..=count, 4);
+                host.grant(LOCK..=LOCK, 7);
+
+                let revoked = run(&mut Expiry::default(), &mut host, fsync, 10 * SECOND);
+                assert_eq!(
+                    host.lease_state().checkpointing().len(),
+                    usize::from(checkpoint_interval.is_some())
+                );
+                revoked
+            });
+            assert_eq!(with.len() as i64, count + 1);
+            assert_eq!(with, without);
         }
     }
 

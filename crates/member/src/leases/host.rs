@@ -1,8 +1,8 @@
 //! What [`super::renewal`] and [`super::expiry`] read from the member that runs them.
 
+use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::{Acquire, Relaxed};
-use std::sync::atomic::{AtomicBool, AtomicU64};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use consensus::Injected;
@@ -72,8 +72,9 @@ pub struct LeaseState {
     pub(super) by_heartbeats: LatestConfirmation,
     /// Written by the renewals.
     pub(super) by_round: LatestConfirmation,
-    /// Whether a checkpoint is selected, and may not be in the Raft log yet. Expiry sets it under the lessor's lock.
-    pub(super) is_checkpointing: AtomicBool,
+    /// The lease IDs in the checkpoint that is being proposed, and may not be in the Raft log yet. Expiry writes them,
+    /// and adds them only under the lessor's lock.
+    checkpointing: Mutex<Vec<i64>>,
 }
 
 impl LeaseState {
@@ -85,6 +86,10 @@ impl LeaseState {
     /// Performs [`crate::machine::Action::QuorumHeard`].
     pub fn quorum_heard(&self, confirmation: Confirmation) {
         self.by_heartbeats.record(confirmation);
+    }
+
+    pub(super) fn checkpointing(&self) -> MutexGuard<'_, Vec<i64>> {
+        self.checkpointing.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(super) fn take_pause(&self) -> Duration {

@@ -192,7 +192,9 @@ impl Renewal {
             RenewOutcome::NotFound => Step::Done(Outcome::NotFound),
             RenewOutcome::NotPrimary if !host.is_leader() => Step::Done(Outcome::NotLeader),
             // The entry that clears a checkpoint must follow that checkpoint in the Raft log.
-            RenewOutcome::ClearCheckpointFirst if !host.lease_state().is_checkpointing.load(Acquire) => {
+            RenewOutcome::ClearCheckpointFirst
+                if !host.lease_state().checkpointing().contains(&self.lease.0) =>
+            {
                 let term = host.status().primary_term.load(Acquire);
                 Step::Pending { round: Round::None, wait: Wait::ClearCheckpoint { term } }
             }
@@ -246,6 +248,32 @@ mod tests {
             pending(Round::Same, Wait::Applied(host.commit_index()))
         );
         assert_eq!(renewal.resume(Ended::Wait, &host), Step::Done(Outcome::NotFound));
+    }
+
+    #[test]
+    fn a_renewal_does_not_wait_for_the_checkpoints_of_other_leases() {
+        for others in [1, 1000, 5000] {
+            let mut host = TestHost::new(Some(10 * SECOND));
+            let mut expiry = Expiry::default();
+            host.grant(1..=1, 60);
+            host.now = SECOND;
+            host.grant(2..=others + 1, 60);
+
+            host.now = 10 * SECOND;
+            assert!(expiry.tick(&host).is_some());
+            let (mut renewal, _) = Renewal::begin(LEASE, &host);
+            renewal.resume(Ended::Round, &host);
+            assert_eq!(renewal.resume(Ended::Round, &host), pending(Round::None, Wait::Poll));
+
+            // On a slow disk, the next checkpoint follows before the renewal polls again.
+            host.now = 11 * SECOND;
+            expiry.checkpoint_ended(&host);
+            assert!(expiry.tick(&host).is_some());
+            assert_eq!(
+                renewal.resume(Ended::Wait, &host),
+                pending(Round::None, Wait::ClearCheckpoint { term: TERM })
+            );
+        }
     }
 
     #[test]
