@@ -9,6 +9,7 @@ use std::time::Duration;
 use apply::{Quota, Reply, Shared};
 use backend::Backend;
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use mvcc::Store;
 use mvcc::watch::Hub;
 
@@ -41,6 +42,19 @@ pub trait Member: Send + Sync + 'static {
     /// compaction is answered when it has been applied; use [`Member::compaction_finished`] to wait for the physical
     /// compaction.
     fn propose(&self, request: InternalRaftRequest) -> impl Future<Output = Result<Reply, Error>>;
+
+    /// Returns what the response to an applied put, deletion or transaction of `request_bytes` must wait for. The wait
+    /// ends well before `deadline`.
+    #[doc(hidden)]
+    fn response_delay(
+        &self,
+        reply: &Reply,
+        request_bytes: usize,
+        deadline: Option<Instant>,
+    ) -> Option<BoxFuture<'static, ()>> {
+        let _ = (reply, request_bytes, deadline);
+        None
+    }
 
     /// Like [`Member::propose`], but delivers the result to `waiter`, so that the caller does not need a task to wait
     /// for it. If there is no result by `deadline`, `waiter` receives an error at the deadline or shortly after it.

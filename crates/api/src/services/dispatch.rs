@@ -149,10 +149,19 @@ impl<M: Member> EtcdService<M> {
             };
             let permit = reserving::before_write(member, &request).await;
             let reservation = prefix_quotas::admit(member, &context, &request).await;
-            let _reservation = reservation.map_err(|error| error.status_for(member.config().compat))?;
+            let reservation = reservation.map_err(|error| error.status_for(member.config().compat))?;
             Ok(Eventually::Later(move |call: Answering| {
-                let waiter = Write { call, service: this.clone(), respond, _reservation, permit };
-                this.member.propose_then(request, context.deadline, waiter);
+                let deadline = context.deadline;
+                let waiter = Write {
+                    call,
+                    service: this.clone(),
+                    respond,
+                    reservation: Some(reservation),
+                    permit,
+                    request_bytes: 0,
+                    deadline,
+                };
+                this.member.propose_then(request, deadline, waiter);
             }))
         });
     }
@@ -218,22 +227,43 @@ struct Write<M, Res> {
     call: Answering,
     service: Rc<EtcdService<M>>,
     respond: fn(&M, apply::Reply) -> Result<Res, Error>,
-    /// Released when the write is answered or dropped.
-    _reservation: Reservation,
+    /// Released when the write is applied or dropped.
+    reservation: Option<Reservation>,
     /// Covers a large response until it is charged at its real size.
     permit: Option<Permit>,
+    request_bytes: usize,
+    deadline: Option<tokio::time::Instant>,
 }
 
 impl<M: Member, Res: Answer + 'static> Waiter for Write<M, Res> {
     /// The call keeps its request for the slow-call log. This method makes it keep the copy inside the Raft entry,
     /// which stays in memory anyway, so that the connection's receive buffer can be reused.
     fn proposed(&mut self, entry: &Bytes) {
+        self.request_bytes = entry.len();
         if let Some(request) = apply::write_of(entry) {
             self.call.keep_instead(entry.slice_ref(request));
         }
     }
 
     fn answer(mut self, outcome: Result<apply::Reply, Error>, stages: Stages) {
+        // The prefix quotas count the write itself by now.
+        self.reservation = None;
+
+        let member = &self.service.member;
+        let delay = outcome
+            .as_ref()
+            .ok()
+            .and_then(|reply| member.response_delay(reply, self.request_bytes, self.deadline));
+        let Some(delay) = delay else { return self.send(outcome, stages) };
+        tokio::task::spawn_local(async move {
+            delay.await;
+            self.send(outcome, stages);
+        });
+    }
+}
+
+impl<M: Member, Res: Answer + 'static> Write<M, Res> {
+    fn send(mut self, outcome: Result<apply::Reply, Error>, stages: Stages) {
         self.call.set_keys_visited(outcome.as_ref().map_or(0, keys_in_reply));
         let member = &*self.service.member;
         let outcome = outcome.and_then(|reply| (self.respond)(member, reply));

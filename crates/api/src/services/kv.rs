@@ -494,8 +494,15 @@ async fn propose<M: Member>(
     request: pb::InternalRaftRequest,
 ) -> Result<Reply, Error> {
     let _permit = reserving::before_write(member, &request).await;
-    let _reservation = prefix_quotas::admit(member, context, &request).await?;
-    member.propose(request).await
+    let reservation = prefix_quotas::admit(member, context, &request).await?;
+    let request_bytes = prost::Message::encoded_len(&request);
+    let reply = member.propose(request).await?;
+    drop(reservation);
+
+    if let Some(delay) = member.response_delay(&reply, request_bytes, context.deadline) {
+        delay.await;
+    }
+    Ok(reply)
 }
 
 /// Handles `KV.Put`.

@@ -12,8 +12,8 @@ use api::member::{
 use api::services::Passwords;
 use apply::{ApplyError, Reply, Shared};
 use backend::Backend;
-use futures_util::TryFutureExt;
-use futures_util::future::Either;
+use futures_util::future::{BoxFuture, Either};
+use futures_util::{FutureExt, TryFutureExt};
 use membership::ConfChange;
 use mvcc::Store;
 use mvcc::watch::Hub;
@@ -92,6 +92,16 @@ impl Member for Node {
             let too_late = || Err(Status::deadline_exceeded().into());
             waiter.answer(result.map_or_else(too_late, |result| result.map_err(Error::from)), stages);
         });
+    }
+
+    fn response_delay(
+        &self,
+        reply: &Reply,
+        request_bytes: usize,
+        deadline: Option<Instant>,
+    ) -> Option<BoxFuture<'static, ()>> {
+        let (term, deadline) = (self.progress().term(), deadline.map(Instant::into_std));
+        self.parts().write_pace.delay(term, reply, request_bytes, deadline).map(FutureExt::boxed)
     }
 
     async fn read_index(&self) -> Result<(), Error> {

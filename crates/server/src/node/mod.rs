@@ -336,23 +336,9 @@ impl Node {
         let pending = Pending::new(self, kind, Proposer::Client);
         let timeout = self.inner.api.request_timeout;
         let timeouts = Timeouts { started: pending.started, timeout, wanted_until };
-        let bytes = payload.len();
         lanes::propose_then(id, payload, timeouts, move |outcome| {
-            let node = &pending.node;
-            let delay = match &outcome {
-                Some(Ok((Answer { result: Ok(reply), .. }, _))) => {
-                    node.inner.write_pace.delay(node.progress().term(), reply, bytes, wanted_until)
-                }
-                _ => None,
-            };
-
             let (result, stages) = outcome.map(|outcome| pending.end(outcome)).unzip();
-            let stages = stages.flatten().unwrap_or_default();
-            let Some(delay) = delay else { return then(result, stages) };
-            tokio::task::spawn_local(async move {
-                delay.await;
-                then(result, stages);
-            });
+            then(result, stages.flatten().unwrap_or_default());
         });
     }
 

@@ -7,6 +7,7 @@ use interop::cluster::{Cluster, ask, eventually, status};
 use interop::member::Member;
 use interop::programs::{subject_as, upstream};
 use proto::etcdserverpb as pb;
+use serde_json::json;
 
 /// Revokes leases through `retcd` from several clients, and returns how many entries `etcd` has left to apply afterwards.
 fn lag_after_revocations(retcd: &Member, etcd: &Member) -> anyhow::Result<u64> {
@@ -90,18 +91,45 @@ fn batch_writers_do_not_outrun_an_etcd_leader() -> anyhow::Result<()> {
     let [retcd, etcd] = &cluster.members[..] else { unreachable!() };
     disk.slow_down_only("/db", Duration::from_millis(50));
 
-    let put = |number| pb::PutRequest { key: format!("key{number}").into(), ..Default::default() };
-    let operation =
-        |number| pb::RequestOp { request: Some(pb::request_op::Request::RequestPut(put(number))) };
-    let batch = pb::TxnRequest { success: (0..100).map(operation).collect(), ..Default::default() };
-    let write = || ask::<pb::TxnResponse>(retcd, "/etcdserverpb.KV/Txn", &batch).map(drop);
-    std::thread::scope(|scope| {
-        let clients = [(); 4].map(|()| scope.spawn(|| (0..80).try_for_each(|_| write())));
-        clients.into_iter().try_for_each(|client| client.join().expect("the thread does not panic"))
-    })?;
+    let key = |batch: usize, number: usize| format!("{batch:03}/{number:02}");
+    let put = |batch| {
+        let request = |number| pb::PutRequest { key: key(batch, number).into(), ..Default::default() };
+        let operation =
+            |number| pb::RequestOp { request: Some(pb::request_op::Request::RequestPut(request(number))) };
+        let transaction = pb::TxnRequest { success: (0..100).map(operation).collect(), ..Default::default() };
+        ask::<pb::TxnResponse>(retcd, "/etcdserverpb.KV/Txn", &transaction).map(drop)
+    };
+    let delete = |batch| {
+        let request = pb::DeleteRangeRequest {
+            key: key(batch, 0).into(),
+            range_end: key(batch + 1, 0).into(),
+            prev_kv: false,
+        };
+        ask::<pb::DeleteRangeResponse>(retcd, "/etcdserverpb.KV/DeleteRange", &request).map(drop)
+    };
+    let put_as_json = |_| {
+        // Four digits are valid Base64.
+        let operations: Vec<_> =
+            (0..100).map(|number| json!({"request_put": {"key": format!("{number:04}")}})).collect();
+        let body = json!({"success": operations}).to_string();
+        let response =
+            interop::http::request(&retcd.authority(), "POST", "/v3/kv/txn", &[], body.as_bytes())?;
+        anyhow::ensure!(response.status == 200, "the transaction failed with status {}", response.status);
+        Ok(())
+    };
 
-    // A hundred of these transactions may be answered before any response waits.
-    let lag = status(retcd)?.raft_applied_index.saturating_sub(status(etcd)?.raft_applied_index);
-    anyhow::ensure!(lag <= 130, "etcd is {lag} entries behind");
+    type Write<'a> = &'a (dyn Fn(usize) -> anyhow::Result<()> + Sync);
+    let writes: [(&str, Write<'_>); 3] = [("puts", &put), ("deletions", &delete), ("JSON", &put_as_json)];
+    for (kind, write) in writes {
+        std::thread::scope(|scope| {
+            let clients =
+                [0, 80, 160, 240].map(|first| scope.spawn(move || (first..first + 80).try_for_each(write)));
+            clients.into_iter().try_for_each(|client| client.join().expect("the thread does not panic"))
+        })?;
+
+        // A hundred of these requests may be answered before any response waits.
+        let lag = status(retcd)?.raft_applied_index.saturating_sub(status(etcd)?.raft_applied_index);
+        anyhow::ensure!(lag <= 130, "after the {kind}, etcd is {lag} entries behind");
+    }
     Ok(())
 }
