@@ -64,6 +64,8 @@ pub enum RuleBug {
     RenewRevokedLease,
     /// Renewals use a confirmation of leadership for several election timeouts.
     RenewOnOldConfirmation,
+    /// A follower keeps waiting for the answer of a leader that has been replaced.
+    WaitForReplacedLeader,
 }
 
 impl RuleBug {
@@ -75,5 +77,6 @@ impl RuleBug {
         Self::LeaseExpiresEarly,
         Self::RenewRevokedLease,
         Self::RenewOnOldConfirmation,
+        Self::WaitForReplacedLeader,
     ];
 }

@@ -10,6 +10,8 @@ pub mod expiry;
 pub mod host;
 #[doc(hidden)]
 pub mod renewal;
+#[doc(hidden)]
+pub mod route;
 #[cfg(test)]
 mod test_host;
 

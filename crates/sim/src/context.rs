@@ -306,6 +306,7 @@ impl Context {
         let mut random = SeededRandom::new(seed);
         let mut profile = Profile::draw(&mut random);
         profile.prefix_quotas = crate::prefix_quotas::is_enabled(seed);
+        profile.forwarding = seed % 4 < 2;
         if crate::profile::is_read_race(seed) {
             profile.focus_on_read_races();
         }

@@ -38,9 +38,12 @@ pub(crate) enum Situation {
     RenewalAtDeposedLeader,
     /// An expired lease waited for the pause after another revocation.
     PacedExpiry,
+    ForwardedRenewal,
+    /// A renewal stopped waiting for a leader because it was replaced.
+    RenewalLeftReplacedLeader,
 }
 
-const ALL: [Situation; 21] = [
+const ALL: [Situation; 23] = [
     Situation::SnapshotOvertakesMembershipChange,
     Situation::SnapshotPromotesLearner,
     Situation::SnapshotWithSeveralLearners,
@@ -62,6 +65,8 @@ const ALL: [Situation; 21] = [
     Situation::RenewalByHeartbeatResponses,
     Situation::RenewalAtDeposedLeader,
     Situation::PacedExpiry,
+    Situation::ForwardedRenewal,
+    Situation::RenewalLeftReplacedLeader,
 ];
 
 /// How often each rare combination of events was reached.

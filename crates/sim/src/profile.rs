@@ -61,6 +61,9 @@ pub(crate) struct Profile {
     pub(crate) link_reports: bool,
     /// Whether leaders serve lagging followers from the WAL.
     pub(crate) wal_catch_up: bool,
+    /// Whether members forward renewals. Otherwise clients try one member after another, and so reach deposed leaders more
+    /// often.
+    pub(crate) forwarding: bool,
     pub(crate) segment_bytes: u64,
     pub(crate) snapshot_count: u64,
     pub(crate) catch_up_entries: u64,
@@ -177,6 +180,7 @@ impl Profile {
             shared_confirmations: true,
             link_reports: true,
             wal_catch_up: true,
+            forwarding: false,
             segment_bytes: random.pick(&[8 << 10, 16 << 10, 64 << 10]),
             snapshot_count: random.pick(&[20, 50, 150, 1000]),
             catch_up_entries: random.pick(&[5, 20, 100, 1000]),

@@ -14,7 +14,7 @@ use crate::episodes::{Episodes, HOLDER_CLIENT, PROBE_CLIENT};
 use crate::failover;
 use crate::faults;
 use crate::idle::IdleDetector;
-use crate::node::{Answer, BARRIER_CLIENT, Node, name, url};
+use crate::node::{Answer, BARRIER_CLIENT, Node, ROUTING_CLIENT, name, url};
 use crate::operator::{self, MEMBERSHIP, OPERATOR};
 use crate::oracle::CheckResult;
 use crate::profile::{MS, SECOND};
@@ -200,6 +200,9 @@ impl World {
                 if matches!(answer, Answer::Done(_)) {
                     Node::barrier_applied(&mut self.nodes, ctx, op);
                 }
+            }
+            Event::Answer { client: ROUTING_CLIENT, op, answer } => {
+                Node::deliver_to_attempt(&self.nodes, ctx, op, answer)
             }
             Event::Answer { client: client @ (PROBE_CLIENT | HOLDER_CLIENT), op, answer } => {
                 self.episodes.on_answer(ctx, client, op, &answer);

@@ -12,7 +12,7 @@ use crate::run::{Options, run};
 type Part = (&'static str, fn(&mut Profile));
 
 /// The parts that can be disabled in addition to the kinds of faults.
-const OTHERS: [Part; 21] = [
+const OTHERS: [Part; 22] = [
     ("watchers", |profile| profile.watchers = 0),
     ("leases", |profile| profile.lease_clients = 0),
     ("other-clients", |profile| profile.clients = 1),
@@ -34,6 +34,7 @@ const OTHERS: [Part; 21] = [
     ("wal-catch-up", |profile| profile.wal_catch_up = false),
     ("shared-confirmations", |profile| profile.shared_confirmations = false),
     ("link-reports", |profile| profile.link_reports = false),
+    ("forwarding", |profile| profile.forwarding = false),
 ];
 
 /// A set of disabled parts of a run. Its text form is a comma-separated list of their names.

@@ -105,7 +105,8 @@ fn three_hundred_seeds_find_nothing() {
 fn a_mistaken_restore_waits_until_every_peer_knows_the_member() {
     let seed = 1_798_296_003_702;
     // These parts would change the course of this run.
-    let without = "fast-failover,apply-ahead,early-renewals,wal-catch-up,shared-confirmations,link-reports";
+    let without =
+        "fast-failover,apply-ahead,early-renewals,wal-catch-up,shared-confirmations,link-reports,forwarding";
     let options = Options { without: without.parse().unwrap(), ..Options::default() };
     assert_eq!(findings(&run_all(seed..seed + 1, options), &format!(" --without {without}")), "");
 }
@@ -115,7 +116,7 @@ fn a_mistaken_restore_waits_until_every_peer_knows_the_member() {
 fn seeds_of_earlier_findings_find_nothing() {
     // These parts would change the course of these runs.
     let options = Options {
-        without: "early-renewals,wal-catch-up,shared-confirmations,link-reports".parse().unwrap(),
+        without: "early-renewals,wal-catch-up,shared-confirmations,link-reports,forwarding".parse().unwrap(),
         ..Options::default()
     };
     for (seed, finding) in [
@@ -129,7 +130,7 @@ fn seeds_of_earlier_findings_find_nothing() {
         assert_eq!(
             findings(
                 &run_all(seed..seed + 1, options),
-                " --without early-renewals,wal-catch-up,shared-confirmations,link-reports"
+                " --without early-renewals,wal-catch-up,shared-confirmations,link-reports,forwarding"
             ),
             "",
             "{finding}"
@@ -163,13 +164,13 @@ fn the_same_seed_gives_the_same_trace() {
 fn a_quarantined_member_does_not_compact_from_its_own_revision() {
     let seed = 1_798_434_313_149;
     let options = Options {
-        without: "wal-catch-up,shared-confirmations,link-reports".parse().unwrap(),
+        without: "wal-catch-up,shared-confirmations,link-reports,forwarding".parse().unwrap(),
         ..Options::default()
     };
     assert_eq!(
         findings(
             &run_all(seed..seed + 1, options),
-            " --without wal-catch-up,shared-confirmations,link-reports"
+            " --without wal-catch-up,shared-confirmations,link-reports,forwarding"
         ),
         ""
     );

@@ -1,4 +1,4 @@
-//! What [`super::renewal`] and [`super::expiry`] read from the member that runs them.
+//! What [`super::renewal`], [`super::route`] and [`super::expiry`] read from the member that runs them.
 
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::{Acquire, Relaxed};
@@ -6,7 +6,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use consensus::Injected;
-use types::LeaseId;
+use types::{LeaseId, MemberId};
 
 use crate::confirmation::Confirmation;
 use crate::{RaftStatus, RuleBug};
@@ -34,6 +34,9 @@ pub trait Host {
     fn term(&self) -> u64;
 
     fn is_leader(&self) -> bool;
+
+    /// Returns the leader's ID, or 0 if no leader is known.
+    fn leader(&self) -> MemberId;
 
     fn commit_index(&self) -> u64;
 

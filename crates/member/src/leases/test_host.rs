@@ -1,4 +1,4 @@
-//! A leader with peers, whose clock the test sets.
+//! A member with peers, whose clock the test sets. It begins as the leader.
 
 use std::ops::RangeInclusive;
 use std::time::{Duration, Instant};
@@ -7,7 +7,7 @@ use apply::{Alarms, Shared};
 use consensus::Injected;
 use lease::Lessor;
 use membership::Cluster;
-use types::{ClusterId, LeaseId};
+use types::{ClusterId, LeaseId, MemberId};
 
 use super::host::{Host, LeaseState, Settings};
 use crate::RaftStatus;
@@ -15,10 +15,12 @@ use crate::RaftStatus;
 pub(super) const SECOND: Duration = Duration::from_secs(1);
 /// The term in which the member took over the leases.
 pub(super) const TERM: u64 = 3;
+pub(super) const OWN_ID: MemberId = MemberId(1);
 
 pub(super) struct TestHost {
     pub(super) now: Duration,
     pub(super) term: u64,
+    pub(super) leader: MemberId,
     started: Instant,
     shared: Shared,
     status: RaftStatus,
@@ -33,6 +35,7 @@ impl TestHost {
         Self {
             now: Duration::ZERO,
             term: TERM,
+            leader: OWN_ID,
             started: Instant::now(),
             shared: Shared::new(Cluster::new(ClusterId(7), 1), Alarms::default(), lessor),
             status: RaftStatus { primary_term: TERM.into(), ..Default::default() },
@@ -74,7 +77,11 @@ impl Host for TestHost {
     }
 
     fn is_leader(&self) -> bool {
-        true
+        self.leader == OWN_ID
+    }
+
+    fn leader(&self) -> MemberId {
+        self.leader
     }
 
     fn commit_index(&self) -> u64 {

@@ -7,7 +7,7 @@ use apply::Shared;
 use consensus::Injected;
 use member::RaftStatus;
 use member::leases::host::{Host, LeaseState, Settings};
-use types::LeaseId;
+use types::{LeaseId, MemberId};
 
 use super::Inner;
 
@@ -39,6 +39,10 @@ impl Host for Inner {
 
     fn is_leader(&self) -> bool {
         self.common.progress.is_leader()
+    }
+
+    fn leader(&self) -> MemberId {
+        self.common.progress.leader()
     }
 
     fn commit_index(&self) -> u64 {

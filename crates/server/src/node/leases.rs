@@ -1,8 +1,10 @@
-//! Lease requests that only the leader can answer. [`member::leases::renewal`] decides when it may renew a lease.
+//! Lease requests that only the leader can answer. [`member::leases::route`] decides which member is asked, and
+//! [`member::leases::renewal`] when the leader may renew a lease.
 //!
 //! **Source**: etcd `server/etcdserver/v3_server.go`.
 
 use std::pin::pin;
+use std::time::Duration;
 
 use api::error::Error;
 use api::member::LeaseTimes;
@@ -10,12 +12,11 @@ use futures_util::FutureExt;
 use futures_util::future::Fuse;
 use member::leases::host::Host;
 use member::leases::renewal::{self, Ended, Outcome, Renewal, Round, Step, Wait};
+use member::leases::route::{self, Route};
 use peer::LeaseError;
-use tokio::time::Instant;
-use types::{LeaseId, MemberId};
+use types::LeaseId;
 
 use super::Node;
-use super::members::POLL;
 use super::reads::Until;
 
 impl Node {
@@ -25,62 +26,66 @@ impl Node {
     /// # Errors
     /// No leader answered in time.
     pub async fn renew_anywhere(&self, id: LeaseId) -> Result<i64, Error> {
-        let deadline = Instant::now() + self.request_timeout();
-        loop {
-            if self.progress().is_leader()
-                && let Ok(answer) = self.while_leader(self.renew_as_leader(id)).await
-                && let Some(ttl) = answer?
-            {
-                return Ok(ttl);
-            }
-            let urls = self.leader_urls();
-            if !urls.is_empty() {
-                let left = deadline.saturating_duration_since(Instant::now());
-                match self.ask_leader(self.parts().client.renew_lease(&urls, id, left)).await {
-                    Ok(ttl) => return Ok(ttl),
-                    Err(LeaseError::NotFound) => return Ok(0),
-                    // These failures may be temporary, so retry.
-                    Err(LeaseError::Timeout | LeaseError::NotPrimary | LeaseError::Other(_)) => {}
-                }
-            }
-            if Instant::now() >= deadline {
-                return Err(if self.progress().leader().0 == 0 { Error::NoLeader } else { Error::Timeout });
-            }
-            tokio::time::sleep(POLL).await;
-        }
-    }
-
-    /// Waits for the leader's answer to a lease request, but only until another member leads. A stalled leader may not
-    /// answer before the lease has expired on its successor.
-    async fn ask_leader<T>(
-        &self,
-        request: impl Future<Output = Result<T, LeaseError>>,
-    ) -> Result<T, LeaseError> {
-        let asked = self.progress().leader();
-        let replaced = async {
-            while [asked, MemberId(0)].contains(&self.progress().leader()) {
-                tokio::time::sleep(POLL).await;
+        let forward = |urls: Vec<String>, timeout| async move {
+            match self.parts().client.renew_lease(&urls, id, timeout).await {
+                Err(LeaseError::NotFound) => Ok(0),
+                answer => answer,
             }
         };
-        tokio::select! {
-            answer = request => answer,
-            () = replaced => Err(LeaseError::NotPrimary),
+        self.route(|| self.renew_as_leader(id), forward).await
+    }
+
+    /// Gets the leader's answer to a request. `serve` returns `None` if this member no longer leads. Every error of
+    /// `forward` may be temporary.
+    async fn route<T, Served, Forwarded>(
+        &self,
+        serve: impl Fn() -> Served,
+        forward: impl Fn(Vec<String>, Duration) -> Forwarded,
+    ) -> Result<T, Error>
+    where
+        Served: Future<Output = Result<Option<T>, Error>>,
+        Forwarded: Future<Output = Result<T, LeaseError>>,
+    {
+        let mut route = Route::new(self.parts());
+        loop {
+            let step = route.next(self.parts());
+            let answer = match step {
+                route::Step::Serve => self.unless_obsolete(step, serve()).await.transpose()?.flatten(),
+                route::Step::AskLeader { leader, timeout } => {
+                    let urls = self.shared().cluster().member(leader).map(|leader| leader.peer_urls.clone());
+                    let Some(urls) = urls else { continue };
+                    self.unless_obsolete(step, forward(urls, timeout)).await.and_then(Result::ok)
+                }
+                route::Step::Pause => {
+                    tokio::time::sleep(route::POLL_INTERVAL).await;
+                    None
+                }
+                route::Step::GiveUp { has_leader: true } => return Err(Error::Timeout),
+                route::Step::GiveUp { has_leader: false } => return Err(Error::NoLeader),
+            };
+
+            if let Some(answer) = answer {
+                return Ok(answer);
+            }
         }
     }
 
-    /// Serves a lease request, but only while this member leads, so that the successor is asked at once. An etcd follower
-    /// does that only after it has an answer.
-    pub(super) async fn while_leader<T>(&self, request: impl Future<Output = T>) -> Result<T, LeaseError> {
-        let deposed = async {
-            while self.progress().is_leader() {
-                tokio::time::sleep(POLL).await;
+    async fn unless_obsolete<T>(&self, step: route::Step, work: impl Future<Output = T>) -> Option<T> {
+        let obsolete = async {
+            while !step.is_obsolete(self.parts()) {
+                tokio::time::sleep(route::POLL_INTERVAL).await;
             }
         };
         tokio::select! {
             biased;
-            answer = request => Ok(answer),
-            () = deposed => Err(LeaseError::NotPrimary),
+            answer = work => Some(answer),
+            () = obsolete => None,
         }
+    }
+
+    /// Serves a forwarded lease request, but only while this member leads, so that its sender asks the successor at once.
+    pub(super) async fn while_leader<T>(&self, request: impl Future<Output = T>) -> Result<T, LeaseError> {
+        self.unless_obsolete(route::Step::Serve, request).await.ok_or(LeaseError::NotPrimary)
     }
 
     /// Renews a lease if this member is the leader. Returns `None` if it is not.
@@ -152,33 +157,17 @@ impl Node {
     /// # Errors
     /// No leader answered in time.
     pub async fn lease_times_anywhere(&self, id: LeaseId, keys: bool) -> Result<Option<LeaseTimes>, Error> {
-        let deadline = Instant::now() + self.request_timeout();
-        loop {
-            if self.progress().is_leader()
-                && let Ok(answer) = self.while_leader(self.lease_times_as_leader(id, keys)).await
-            {
-                return answer;
-            }
-            let urls = self.leader_urls();
-            if !urls.is_empty() {
-                let left = deadline.saturating_duration_since(Instant::now());
-                match self.ask_leader(self.parts().client.lease_times(&urls, id, keys, left)).await {
-                    Ok(times) => {
-                        return Ok(Some(LeaseTimes {
-                            granted_seconds: times.granted_seconds,
-                            remaining_seconds: times.remaining_seconds,
-                            keys: times.keys,
-                        }));
-                    }
-                    Err(LeaseError::NotFound) => return Ok(None),
-                    Err(LeaseError::Timeout | LeaseError::NotPrimary | LeaseError::Other(_)) => {}
+        let serve = || async move { self.lease_times_as_leader(id, keys).await.map(Some) };
+        let forward = |urls: Vec<String>, timeout| async move {
+            match self.parts().client.lease_times(&urls, id, keys, timeout).await {
+                Ok(peer::LeaseTimes { granted_seconds, remaining_seconds, keys }) => {
+                    Ok(Some(LeaseTimes { granted_seconds, remaining_seconds, keys }))
                 }
+                Err(LeaseError::NotFound) => Ok(None),
+                Err(error) => Err(error),
             }
-            if Instant::now() >= deadline {
-                return Err(if self.progress().leader().0 == 0 { Error::NoLeader } else { Error::Timeout });
-            }
-            tokio::time::sleep(POLL).await;
-        }
+        };
+        self.route(serve, forward).await
     }
 
     /// Returns the TTL of a lease. This member must be the leader.

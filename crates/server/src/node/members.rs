@@ -20,7 +20,7 @@ use crate::driver::Input;
 use crate::log;
 
 /// The interval for polling state that another member or thread changes.
-pub(super) const POLL: Duration = Duration::from_millis(50);
+const POLL: Duration = Duration::from_millis(50);
 /// The percentage of the leader's Raft log that a learner must have before it can be promoted.
 const READY_PERCENT: u64 = 90;
 
@@ -203,7 +203,7 @@ impl Node {
     }
 
     /// Returns the leader's peer URLs. The list is empty if there is no leader or this member is the leader.
-    pub(super) fn leader_urls(&self) -> Vec<String> {
+    fn leader_urls(&self) -> Vec<String> {
         let cluster = self.shared().cluster();
         let leader = Some(self.progress().leader()).filter(|leader| *leader != self.id());
         leader

@@ -131,7 +131,7 @@ impl Holders {
     fn send(&mut self, ctx: &mut Context, nodes: &[Node], number: usize) {
         let holder = &mut self.holders[number];
         let body = if holder.is_granted {
-            Body::KeepAlive(LeaseId(holder.lease))
+            Body::KeepAliveAtLeader(LeaseId(holder.lease))
         } else {
             holder.due_at = ctx.now + 500 * MS;
             let lease_grant = Some(pb::LeaseGrantRequest { id: holder.lease, ttl: holder.ttl as i64 });

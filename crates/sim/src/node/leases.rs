@@ -11,7 +11,7 @@ use member::machine::Event as Input;
 use member::{RaftStatus, leases};
 use proto::etcdserverpb as pb;
 use server::reads::{Confirmed, Until};
-use types::{LeaseId, RequestId};
+use types::{LeaseId, MemberId, RequestId};
 
 use super::apply::encode;
 use super::requests::{REQUEST_TIMEOUT, Waiting};
@@ -106,7 +106,6 @@ impl Node {
         (client, op, deadline): (usize, u64, u64),
         lease: LeaseId,
     ) -> Result<(), StopReason> {
-        // Forwarding is not simulated: the client tries another member.
         if !running.leadership.is_leader {
             reply(ctx, client, op, Answer::Refused("not the leader".to_owned()));
             return Ok(());
@@ -311,10 +310,10 @@ pub(super) fn check_promise(ctx: &mut Context, renewal: Confirmation) {
 }
 
 /// A node as the lease rules see it.
-struct View<'a> {
-    node: &'a Node,
-    running: &'a Running,
-    ctx: &'a Context,
+pub(super) struct View<'a> {
+    pub(super) node: &'a Node,
+    pub(super) running: &'a Running,
+    pub(super) ctx: &'a Context,
 }
 
 impl Host for View<'_> {
@@ -349,6 +348,10 @@ impl Host for View<'_> {
 
     fn is_leader(&self) -> bool {
         self.running.leadership.is_leader
+    }
+
+    fn leader(&self) -> MemberId {
+        self.running.leadership.leader
     }
 
     fn commit_index(&self) -> u64 {

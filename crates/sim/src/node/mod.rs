@@ -14,6 +14,7 @@ mod leases;
 mod log;
 mod requests;
 mod restore;
+mod routes;
 mod serve;
 mod space;
 mod stages;
@@ -59,6 +60,7 @@ use crate::stalls::{self, DurabilityCheck};
 use background::AdmissionRefused;
 
 pub(crate) use health::BARRIER_CLIENT;
+pub(crate) use routes::ROUTING_CLIENT;
 pub(crate) use serve::{Answer, Body, Request, empty_write};
 pub(crate) use stages::Stage;
 
@@ -103,6 +105,14 @@ pub(crate) enum Action {
     Revoke,
     /// The poll interval of some lease renewals ends.
     Renewals,
+    /// A renewal that has no answer from the leader is tried again.
+    NextAttempt(routes::Routed),
+    /// The member checks whether this attempt of a renewal is still worth waiting for.
+    PollAttempt(u64),
+    AttemptAnswered {
+        op: u64,
+        answer: Answer,
+    },
     /// The member publishes its name and client URLs.
     Publish,
     /// A restored member asks its peers whether it may join.
@@ -187,6 +197,8 @@ pub(crate) struct Node {
     pub(crate) older_db: Option<Vec<u8>>,
     /// The number of successful starts.
     starts: u64,
+    /// The number of attempts to get a renewal answered, which identifies them across restarts.
+    attempts: u64,
     /// See [`health::Peers::barrier`].
     barrier: Option<u64>,
     /// Whether the last start asked a peer for a copy.
@@ -210,6 +222,7 @@ pub(crate) struct Running {
     pub(crate) member: Machine,
     max_catch_up_bytes: u64,
     leases: leases::Leases,
+    attempts: Vec<routes::Attempt>,
     /// The apply state machine. It is moved out of this field while it runs.
     rules: Option<Applying>,
     pub(crate) standing: RaftStatus,
@@ -354,6 +367,7 @@ impl Node {
             has_damaged_wal: false,
             older_db: None,
             starts: 0,
+            attempts: 0,
             barrier: None,
             has_asked_peer: false,
             running: None,
@@ -588,6 +602,7 @@ impl Node {
             member,
             max_catch_up_bytes,
             leases: leases::Leases::new(ctx.bug, seed),
+            attempts: Vec::new(),
             rules: Some(rules),
             standing,
             backend: parts.backend,
@@ -832,6 +847,9 @@ impl Node {
             }
             Action::Revoke => self.revoke_leases(running, ctx),
             Action::Renewals => self.resume_renewals(running, ctx),
+            Action::NextAttempt(renewal) => self.next_attempt(running, ctx, renewal),
+            Action::PollAttempt(op) => self.poll_attempt(running, ctx, op),
+            Action::AttemptAnswered { op, answer } => self.attempt_answered(running, ctx, op, answer),
             Action::Publish => self.publish(running, ctx),
             Action::AskForAdmission => self.ask_for_admission(running, ctx),
             Action::Versions { again } => {

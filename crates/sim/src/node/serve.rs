@@ -36,6 +36,8 @@ pub(crate) enum Body {
     Write(Box<pb::InternalRaftRequest>),
     Range(pb::RangeRequest),
     KeepAlive(LeaseId),
+    /// A renewal from another member, which is not forwarded again.
+    KeepAliveAtLeader(LeaseId),
     Members(ConfChange),
 }
 
@@ -108,9 +110,13 @@ impl Node {
     ) -> Result<(), StopReason> {
         let Request { client, op, deadline, body } = request;
         match body {
+            Body::KeepAliveAtLeader(lease) => self.begin_renewal(running, ctx, (client, op, deadline), lease),
             _ if running.health.state == State::Quarantined => {
                 reply(ctx, client, op, Answer::Refused("quarantined".to_owned()));
                 Ok(())
+            }
+            Body::KeepAlive(lease) if ctx.profile.forwarding => {
+                self.route_renewal(running, ctx, (client, op, deadline), lease)
             }
             Body::KeepAlive(lease) => self.begin_renewal(running, ctx, (client, op, deadline), lease),
             Body::Write(_) if running.member.is_blocked_by_wal() => {
