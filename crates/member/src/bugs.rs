@@ -66,6 +66,8 @@ pub enum RuleBug {
     RenewOnOldConfirmation,
     /// A follower keeps waiting for the answer of a leader that has been replaced.
     WaitForReplacedLeader,
+    /// A running member gives up after one failed repair of its database.
+    NeverRetryRepair,
 }
 
 impl RuleBug {
@@ -78,5 +80,6 @@ impl RuleBug {
         Self::RenewRevokedLease,
         Self::RenewOnOldConfirmation,
         Self::WaitForReplacedLeader,
+        Self::NeverRetryRepair,
     ];
 }

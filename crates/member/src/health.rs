@@ -31,6 +31,15 @@ pub enum Cause {
     },
 }
 
+impl Cause {
+    /// Returns what is wrong with a database, if anything is. A wrong hash outranks damaged pages, because a repair would
+    /// replace data that an operator may want.
+    #[doc(hidden)]
+    pub fn of(outvoted_by: Option<Vec<MemberId>>, has_damaged_pages: bool) -> Option<Self> {
+        outvoted_by.map(|agreeing| Self::Hash { agreeing }).or(has_damaged_pages.then_some(Self::Pages))
+    }
+}
+
 /// What a reachable peer says about its own data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PeerHealth {

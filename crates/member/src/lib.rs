@@ -28,7 +28,8 @@
 //!
 //! The server and the simulator share more modules. [`log`] groups WAL writes per fsync and orders their steps,
 //! [`applying`] orders the side effects of entries and snapshots, [`leases`] renews and expires leases, `requests` decides
-//! when a request stops waiting, and [`health`] decides whether a member with damaged data is quarantined.
+//! when a request stops waiting, [`health`] whether a member with damaged data is quarantined, and `repair` when it is
+//! repaired.
 //!
 //! **Source**: the observable behaviour of etcd `server/etcdserver/raft.go`.
 
@@ -54,6 +55,8 @@ mod proposals;
 mod raft_status;
 mod released;
 mod released_names;
+#[doc(hidden)]
+pub mod repair;
 #[doc(hidden)]
 pub mod requests;
 mod successors;

@@ -80,7 +80,7 @@ impl Bug {
             Self::CopyWithoutBarrier
                 | Self::CopyFromQuarantinedPeer
                 | Self::ForgetQuarantine
-                | Self::Rule(member::RuleBug::LeadInQuarantine)
+                | Self::Rule(member::RuleBug::LeadInQuarantine | member::RuleBug::NeverRetryRepair)
         )
     }
 

@@ -202,6 +202,28 @@ impl Repair<'_> {
         self.prepare_with(need, std::slice::from_ref(state), |search| search.try_correction())
     }
 
+    /// Performs [`member::repair::Step::Prepare`].
+    #[doc(hidden)]
+    pub fn perform(
+        &self,
+        attempt: member::repair::Attempt,
+        need: &Need,
+        state: &StoredState,
+    ) -> Result<u64, Refusal> {
+        if attempt.needs_sound_wal {
+            self.check_wal()?;
+        }
+
+        match self.prepare_from(need, state) {
+            prepared if attempt.may_correct => or_else(prepared, || {
+                // No peer has sent a copy, so none can be expected to repair the WAL either.
+                self.check_wal()?;
+                self.prepare_corrected(need, state)
+            }),
+            prepared => prepared,
+        }
+    }
+
     fn prepare_with(
         &self,
         need: &Need,

@@ -2,19 +2,21 @@
 //!
 //! | Damage | What the member does |
 //! |---|---|
-//! | A page | [`member::health`] decides on quarantine. Meanwhile the member prepares a sound database, and then asks for a restart, which installs it ([`crate::start::repair`]) |
+//! | A page | [`member::health`] decides on quarantine. Meanwhile the member prepares a sound database, and then asks for a restart, which installs it ([`member::repair`]) |
 //! | Data that differ from a quorum's | It is quarantined, and not repaired ([`super::divergence`]) |
 //! | A WAL segment | Nothing is lost yet. The member starts a new segment, saves a Raft snapshot in it, and takes the damaged one out of the WAL |
 //!
 //! No failure here stops the member.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Acquire;
 use std::time::Duration;
 
 use datadir::admission::{REGROW, REPLACE};
-use datadir::repair::{Need, Repair, kept, or_else};
+use datadir::repair::{Need, Repair, kept};
 use futures_util::future::join_all;
 use member::health::{self, Cause, PeerHealth, State};
+use member::repair::{DatabaseRepair, Facts, Retry, Step};
 use peer::{CopyError, OutgoingCopy};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
@@ -31,10 +33,6 @@ use crate::start::repair::RemoteSources;
 
 /// How often the member looks for reported damage and, while there is some, asks its peers for their health.
 const INTERVAL: Duration = Duration::from_millis(500);
-/// The pause after a failed repair doubles from the first value to the second.
-const RETRY_DELAYS: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(300));
-/// A member with peers corrects flipped bits only after this many attempts, because a peer's copy is exact.
-const ATTEMPTS_BEFORE_CORRECTING: u32 = 3;
 /// The free disk space that a second database must leave for the running member.
 pub(super) const MIN_FREE_BYTES: u64 = 256 << 20;
 /// How long a member that has asked for a copy gets to report that it needs none.
@@ -105,10 +103,7 @@ pub(crate) async fn has_sound_voter(node: &Node) -> bool {
 
 /// Returns what is wrong with the database, if anything is.
 fn cause(node: &Node) -> Option<Cause> {
-    match node.progress().health.outvoted_by() {
-        Some(agreeing) => Some(Cause::Hash { agreeing }),
-        None => (!node.backend().damage().is_empty()).then_some(Cause::Pages),
-    }
+    Cause::of(node.progress().health.outvoted_by(), !node.backend().damage().is_empty())
 }
 
 /// Keeps the member's state up to date, and transfers leadership while it is quarantined.
@@ -191,42 +186,51 @@ async fn ask_peer(node: &Node, urls: &[String], timeout: Duration) -> Option<Pee
 
 /// Waits for damage to the database, prepares a sound one, and asks for the restart that installs it.
 async fn repair_database(node: &Node, settings: &Arc<Options>) {
-    let mut retry = Retry::default();
-    loop {
-        node.progress().health.set_repairing(false);
-        sleep(INTERVAL).await;
-        // A peer sends its database only once this member reports damage.
-        let is_due = retry.is_due() && node.progress().health.is_damaged();
-        if !is_due || cause(node) != Some(Cause::Pages) {
-            continue;
-        }
+    let health = &node.progress().health;
+    let mut repair = DatabaseRepair::default();
 
-        node.progress().health.set_repairing(true);
-        match prepare(node, settings, retry.failures).await {
-            Ok(index) => {
-                // The next start accepts the new database only if the WAL has its last entry.
-                while node.wait_applied(index).await.is_err() {
+    loop {
+        let cause = cause(node);
+        let facts = Facts {
+            now: node.clock().now(),
+            cause: cause.as_ref(),
+            state: health.state(),
+            applied: node.progress().applied.load(Acquire),
+        };
+        let step = repair.step(facts);
+        health.set_repairing(step != Step::Idle);
+
+        match step {
+            Step::Idle => sleep(INTERVAL).await,
+            Step::Prepare => match prepare(node, settings, &repair).await {
+                Ok(index) => repair.prepared(index),
+                Err(reason) => {
+                    let delay = repair.failed(node.clock().now());
+                    log::error!("failed to repair the database; will retry", "reason" => reason, "retry-interval" => delay);
+                }
+            },
+            Step::AwaitApplied(index) => {
+                if node.wait_applied(index).await.is_err() {
                     sleep(INTERVAL).await;
                 }
-                if cause(node) != Some(Cause::Pages) {
-                    // If this fails, the next start checks the prepared database like any other.
-                    let _ = with_repair(node, settings, |repair| {
-                        repair.cancel();
-                        Ok(())
-                    })
-                    .await;
-                    continue;
-                }
-
-                log::warn!("prepared a sound database; the next start of this member installs it", "index" => index);
-                return node.progress().health.repair_prepared.notify_one();
             }
-            Err(reason) => retry.failed("failed to repair the database; will retry", reason),
+            Step::Cancel => {
+                // If this fails, the next start checks the prepared database like any other.
+                let _ = with_repair(node, settings, |repair| {
+                    repair.cancel();
+                    Ok(())
+                })
+                .await;
+            }
+            Step::Restart { index } => {
+                log::warn!("prepared a sound database; the next start of this member installs it", "index" => index);
+                return health.repair_prepared.notify_one();
+            }
         }
     }
 }
 
-async fn prepare(node: &Node, settings: &Arc<Options>, failures: u32) -> Result<u64, String> {
+async fn prepare(node: &Node, settings: &Arc<Options>, repair: &DatabaseRepair) -> Result<u64, String> {
     check_free_space(node, settings).await?;
     check_free_memory(node, settings).await?;
     let (cluster, peers) = (node.shared().cluster(), ask_peers(node).await);
@@ -244,26 +248,14 @@ async fn prepare(node: &Node, settings: &Arc<Options>, failures: u32) -> Result<
     while !node.backend().is_durable_in_wal(need.applied.index) {
         sleep(INTERVAL).await;
     }
-    let may_correct = cluster.members().count() == 1 || failures >= ATTEMPTS_BEFORE_CORRECTING;
     // Candidates are compared with this state, so its pages must be verified again when they are read.
     node.backend().release_resident();
     let state = node.backend().committed_state();
-    let still_serves = !node.progress().health.is_quarantined();
-    let work = move |repair: Repair<'_>| {
-        // Such a member has no sound quorum that could repair its WAL, so it would not come back from the restart.
-        if still_serves {
-            repair.check_wal()?;
-        }
-        match repair.prepare_from(&need, &state) {
-            prepared if may_correct => or_else(prepared, || {
-                // No peer has sent a copy, so none can be expected to repair the WAL either.
-                repair.check_wal()?;
-                repair.prepare_corrected(&need, &state)
-            }),
-            prepared => prepared,
-        }
-    };
-    with_repair(node, settings, move |repair| work(repair).map_err(|refusal| refusal.to_string())).await
+    let attempt = repair.attempt(node.progress().health.state(), cluster.members().count());
+    with_repair(node, settings, move |repair| {
+        repair.perform(attempt, &need, &state).map_err(|refusal| refusal.to_string())
+    })
+    .await
 }
 
 /// A full disk would stop the member, which still works.
@@ -324,7 +316,7 @@ async fn repair_wal(node: &Node, settings: &Arc<Options>) {
         sleep(INTERVAL).await;
         damaged = damaged.max(node.progress().health.take_damaged_segment());
         // The database must be able to stand in for the entries.
-        let is_due = damaged > repaired && retry.is_due() && cause(node).is_none();
+        let is_due = damaged > repaired && retry.is_due(node.clock().now()) && cause(node).is_none();
         let Some(segment) = damaged.filter(|_| is_due) else { continue };
         match retire(node, settings, segment).await {
             Ok(repairs) => {
@@ -334,7 +326,10 @@ async fn repair_wal(node: &Node, settings: &Arc<Options>) {
                 log::warn!("took a damaged file out of the WAL; a Raft snapshot covers its entries. Check the disk of this member",
                     "damaged-file" => segment.file_name() + ".damaged");
             }
-            Err(reason) => retry.failed("failed to repair the WAL; will retry", reason),
+            Err(reason) => {
+                let delay = retry.failed(node.clock().now());
+                log::error!("failed to repair the WAL; will retry", "reason" => reason, "retry-interval" => delay);
+            }
         }
     }
 }
@@ -389,25 +384,4 @@ async fn with_repair<T: Send + 'static>(
     };
     std::thread::Builder::new().name("repair".to_owned()).spawn(run).map_err(|error| error.to_string())?;
     answered.await.map_err(|error| error.to_string())?
-}
-
-/// Spaces out the attempts of a repair.
-#[derive(Default)]
-struct Retry {
-    /// The time of the next attempt, and the pause before it.
-    next: Option<(Instant, Duration)>,
-    failures: u32,
-}
-
-impl Retry {
-    fn is_due(&self) -> bool {
-        self.next.is_none_or(|(at, _)| Instant::now() >= at)
-    }
-
-    fn failed(&mut self, message: &str, reason: String) {
-        let delay = self.next.map_or(RETRY_DELAYS.0, |(_, delay)| (2 * delay).min(RETRY_DELAYS.1));
-        self.next = Some((Instant::now() + delay, delay));
-        self.failures = self.failures.saturating_add(1);
-        log::error(message, &[("reason", reason.into()), ("retry-interval", delay.into())]);
-    }
 }

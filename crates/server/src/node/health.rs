@@ -77,6 +77,14 @@ impl Health {
         self.is_quarantined.load(Acquire)
     }
 
+    pub fn state(&self) -> State {
+        match (self.is_quarantined(), self.is_damaged()) {
+            (true, _) => State::Quarantined,
+            (false, true) => State::Degraded,
+            (false, false) => State::Sound,
+        }
+    }
+
     /// Returns why the member is quarantined.
     pub fn quarantine(&self) -> Quarantine {
         if !self.is_quarantined() {

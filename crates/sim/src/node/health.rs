@@ -1,4 +1,4 @@
-//! Quarantine and repair on a node whose files get damaged. [`member::health`] and [`server::repair`] make the decisions,
+//! Quarantine and repair on a node whose files get damaged. [`member::health`] and [`member::repair`] make the decisions,
 //! as they do in the server.
 
 use std::cell::Cell;
@@ -10,6 +10,7 @@ use env::Disk;
 use env::sim::SimDisk;
 use member::health::{self, Cause, PeerHealth, State};
 use member::machine::Event as Input;
+use member::repair::{DatabaseRepair, Facts, Step};
 use proto::etcdserverpb as pb;
 use server::bootstrap::{Integrity, Parts, bootstrap};
 use server::repair::{CopyError, CopyRequest, Marker, Need, Repair, Sources};
@@ -26,6 +27,8 @@ use crate::random::Draw;
 /// The client number under which a member that is down asks a peer for a barrier.
 pub(crate) const BARRIER_CLIENT: usize = usize::MAX - 1;
 pub(super) const INTERVAL: u64 = 500 * MS;
+/// The time for a successful repair, the restart and an election.
+const REPAIR_TIME: u64 = 14 * SECOND;
 
 /// What a running member knows about its own damage.
 #[derive(Debug, Default)]
@@ -33,8 +36,7 @@ pub(crate) struct Health {
     pub(crate) state: State,
     /// The quorum whose hash differs from this member's.
     pub(crate) outvoted_by: Option<Vec<MemberId>>,
-    /// The index of the database that the member has prepared for its next start.
-    prepared: Option<u64>,
+    repair: DatabaseRepair,
     /// `None` until the member acts on damage.
     rounds: Option<health::Rounds>,
 }
@@ -191,11 +193,12 @@ impl Node {
 
     /// Returns the state in which a member starts.
     pub(super) fn initial_health(&self, ctx: &Context) -> Health {
+        let sound = Health { repair: DatabaseRepair::new(ctx.rule_bug()), ..Health::default() };
         match Marker::load(&self.disk, Path::new(MEMBER_DIR)) {
             Some(Marker::WrongHash(agreeing)) if !ctx.has(Bug::ForgetQuarantine) => {
-                Health { state: State::Quarantined, outvoted_by: Some(agreeing), ..Health::default() }
+                Health { state: State::Quarantined, outvoted_by: Some(agreeing), ..sound }
             }
-            _ => Health::default(),
+            _ => sound,
         }
     }
 
@@ -237,14 +240,38 @@ impl Node {
                 running.backend.scrub(&mut scrub, 1 << 20)?;
             }
         }
-        let cause = match running.health.outvoted_by.clone() {
-            Some(agreeing) => Cause::Hash { agreeing },
-            None if running.knows_damage() => Cause::Pages,
-            None => {
-                running.health = Health::default();
-                return Ok(());
-            }
+
+        let cause = Cause::of(running.health.outvoted_by.clone(), running.knows_damage());
+        match &cause {
+            Some(cause) => self.decide_state(running, ctx, cause)?,
+            None => (running.health.state, running.health.rounds) = (State::Sound, None),
+        }
+
+        let facts = Facts {
+            now: self.clock(ctx),
+            cause: cause.as_ref(),
+            state: running.health.state,
+            applied: running.applied(),
         };
+        match running.health.repair.step(facts) {
+            Step::Prepare if is_prompt(ctx) => self.prepare(running, ctx),
+            Step::Cancel => self.with_repair(ctx, |repair| repair.cancel()),
+            Step::Restart { .. } => return Err("it restarts to install a sound database".into()),
+            Step::Idle if running.health.outvoted_by.is_some() && is_prompt(ctx) => {
+                self.discard_outvoted_data()?;
+                return Err("the operator discards its data".into());
+            }
+            Step::Prepare | Step::AwaitApplied(_) | Step::Idle => {}
+        }
+        Ok(())
+    }
+
+    fn decide_state(
+        &mut self,
+        running: &mut Running,
+        ctx: &mut Context,
+        cause: &Cause,
+    ) -> Result<(), StopReason> {
         let voters: Vec<MemberId> = running.shared.cluster().voters().map(|voter| voter.id).collect();
         let others = ctx.contacts.keys().filter(|id| **id != running.id);
         let peers: Vec<_> =
@@ -252,27 +279,13 @@ impl Node {
 
         let is_first_round = running.health.rounds.is_none();
         let rounds = running.health.rounds.get_or_insert_with(|| health::Rounds::new(ctx.rule_bug()));
-        let decision = rounds.decide(&cause, voters, &peers, &running.member.successors());
+        let decision = rounds.decide(cause, voters, &peers, &running.member.successors());
         ctx.stats.quarantines += u64::from(decision.state == State::Quarantined && is_first_round);
         running.health.state = decision.state;
         if let Some(successor) = decision.successor {
             self.input(running, ctx, Input::TransferLeader(successor))?;
         }
         self.check_transfer(running, ctx, &peers);
-
-        match running.health.prepared {
-            Some(index) if running.applied() >= index => {
-                return Err("it restarts to install a sound database".into());
-            }
-            None if is_prompt(ctx) => {
-                if cause != Cause::Pages {
-                    self.discard_outvoted_data()?;
-                    return Err("the operator discards its data".into());
-                }
-                running.health.prepared = self.prepare(running, ctx, cause);
-            }
-            _ => {}
-        }
         Ok(())
     }
 
@@ -287,14 +300,33 @@ impl Node {
         }
     }
 
-    fn prepare(&self, running: &Running, ctx: &mut Context, cause: Cause) -> Option<u64> {
+    fn prepare(&self, running: &mut Running, ctx: &mut Context) {
         let others = (0..ctx.profile.nodes).filter(|slot| *slot != self.slot);
         let need = Need {
-            cause,
+            cause: Cause::Pages,
             ids: wal::Metadata { member: running.id, cluster: running.cluster },
             applied: running.backend.consistent_position(),
             peer_urls: others.map(url).collect(),
         };
+        let attempt =
+            running.health.repair.attempt(running.health.state, running.shared.cluster().members().len());
+        let prepared = self
+            .with_repair(ctx, |repair| repair.perform(attempt, &need, &running.backend.committed_state()));
+        ctx.note("prepare", &[self.slot as u64], || format!("{} {attempt:?}: {prepared:?}", self.name));
+
+        match prepared {
+            Ok(index) => running.health.repair.prepared(index),
+            Err(_) => {
+                let pause = running.health.repair.failed(self.clock(ctx));
+                // Only an attempt after the cluster has settled must succeed.
+                if ctx.now < ctx.profile.clients_until {
+                    ctx.profile.end = ctx.profile.end.max(ctx.now + pause.as_micros() as u64 + REPAIR_TIME);
+                }
+            }
+        }
+    }
+
+    fn with_repair<T>(&self, ctx: &Context, work: impl FnOnce(Repair<'_>) -> T) -> T {
         let (options, clock) = (self.options(ctx), FixedClock(self.clock(ctx)));
         let disk: Arc<dyn Disk> = Arc::new(self.disk.clone());
         let sources = Peers {
@@ -305,9 +337,6 @@ impl Node {
             was_asked: Cell::new(false),
         };
         let integrity = Integrity::default();
-        let repair = Repair { disk: &disk, clock: &clock, options: &options, integrity, sources: &sources };
-        let prepared = repair.prepare_from(&need, &running.backend.committed_state());
-        ctx.note("prepare", &[self.slot as u64], || format!("{} {prepared:?}", self.name));
-        prepared.ok()
+        work(Repair { disk: &disk, clock: &clock, options: &options, integrity, sources: &sources })
     }
 }
