@@ -110,3 +110,35 @@ async fn a_failed_compare_an_error_and_a_timeout_release_the_reservation() {
     assert_eq!(call(&client, None, PUT, &put("k1")).await.code(), 0);
     assert_eq!(call(&client, None, PUT, &put("k2")).await.code(), 8);
 }
+
+#[tokio::test]
+async fn a_write_whose_response_is_delayed_holds_no_reservation() {
+    let fixture = start_with(Config::default(), |_| {});
+    let (client, member) = (fixture.client().await, &fixture.member);
+    assert_eq!(call(&client, None, PUT, &put_rule("k", 3)).await.code(), 0);
+    member.delays_responses.send_replace(true);
+
+    let operation = pb::RequestOp { request: Some(pb::request_op::Request::RequestPut(put("k2"))) };
+    let (first, second, deletion) =
+        (put("k1"), pb::TxnRequest { success: vec![operation], ..Default::default() }, delete("x", ""));
+    let observer = async {
+        while member.delays_responses.receiver_count() < 3 {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+
+        let third = pb::InternalRaftRequest { put: Some(put("k3")), ..Default::default() };
+        assert!(matches!(
+            member.shared().prefix_quotas().admit(member.store(), &third),
+            Verdict::Admitted(_)
+        ));
+        member.delays_responses.send_replace(false);
+    };
+
+    let (first, second, deletion, ()) = tokio::join!(
+        call(&client, None, PUT, &first),
+        call(&client, None, TXN, &second),
+        call(&client, None, DELETE, &deletion),
+        crate::support::within(observer)
+    );
+    assert_eq!([first.code(), second.code(), deletion.code()], [0; 3]);
+}

@@ -17,6 +17,7 @@ use api::services::{EtcdService, Passwords};
 use apply::{Alarms, Applier, FollowUp, Quota, Reply, Shared};
 use backend::Backend;
 use env::sim::SimDisk;
+use futures_util::future::BoxFuture;
 use lease::{Lessor, RenewOutcome};
 use membership::Cluster;
 use mvcc::watch::Hub;
@@ -50,6 +51,8 @@ pub struct FakeMember {
     next_lease: AtomicI64,
     /// While this is set, proposals wait until the caller gives up.
     pub stuck: AtomicBool,
+    /// While this is true, the responses to applied writes wait. Each of them holds a receiver.
+    pub delays_responses: tokio::sync::watch::Sender<bool>,
     /// If this is set, renewals wait at the barrier.
     pub renewals: OnceLock<tokio::sync::Barrier>,
     passwords: Passwords,
@@ -121,6 +124,7 @@ impl FakeMember {
             moved_to: Mutex::default(),
             next_lease: AtomicI64::new(0x7000),
             stuck: AtomicBool::new(false),
+            delays_responses: tokio::sync::watch::Sender::new(false),
             passwords: Passwords::new(4),
             bounds: OnceLock::new(),
             budget: OnceLock::new(),
@@ -189,6 +193,16 @@ impl Member for FakeMember {
             std::future::pending::<()>().await;
         }
         self.apply(request)
+    }
+
+    fn response_delay(
+        &self,
+        _: &Reply,
+        _: usize,
+        _: Option<tokio::time::Instant>,
+    ) -> Option<BoxFuture<'static, ()>> {
+        let mut delays = Some(self.delays_responses.subscribe()).filter(|delays| *delays.borrow())?;
+        Some(Box::pin(async move { drop(delays.wait_for(|delays| !delays).await) }))
     }
 
     async fn read_index(&self) -> Result<(), Error> {
