@@ -36,8 +36,10 @@ pub fn read_or_zeros(file: &dyn File, buffer: &mut [u8], offset: u64) -> io::Res
 /// Makes the process explain a `SIGBUS` on standard error before the signal ends it.
 pub fn explain_bus_errors() {
     extern "C" fn handle(signal: libc::c_int) {
-        // SAFETY: these four calls are async-signal-safe, and the message is static.
+        // SAFETY: these calls are async-signal-safe, and the message is static.
         unsafe {
+            // The server ignores this signal, as etcd does.
+            libc::signal(libc::SIGALRM, libc::SIG_DFL);
             libc::alarm(WRITE_TIMEOUT_SECONDS);
             libc::write(libc::STDERR_FILENO, BUS_ERROR_MESSAGE.as_ptr().cast(), BUS_ERROR_MESSAGE.len());
             libc::signal(signal, libc::SIG_DFL);

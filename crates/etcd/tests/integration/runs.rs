@@ -766,8 +766,8 @@ env::linux_only! {
     }
 }
 
-#[test]
-fn sigquit_ends_a_member_whose_standard_error_is_never_read() {
+/// Sends `signal` to a member whose standard error is full, and returns how the member ends.
+fn end_with_full_standard_error(signal: &str) -> std::process::ExitStatus {
     let (_reader, mut full) = UnixStream::pair().expect("a socket pair");
     full.set_nonblocking(true).expect("a mode");
     while full.write(b"\n").is_ok() {}
@@ -778,6 +778,16 @@ fn sigquit_ends_a_member_whose_standard_error_is_never_read() {
     let mut run = Run::start_with(std::os::fd::OwnedFd::from(full).into(), dir, "log", &[], &args);
     run.wait_for("ready to serve client requests");
 
-    run.signal(run.child.id(), "-QUIT");
-    assert_eq!(run.wait_end().code(), Some(2));
+    run.signal(run.child.id(), signal);
+    run.wait_end()
+}
+
+#[test]
+fn sigquit_ends_a_member_whose_standard_error_is_never_read() {
+    assert_eq!(end_with_full_standard_error("-QUIT").code(), Some(2));
+}
+
+#[test]
+fn sigbus_ends_a_member_whose_standard_error_is_never_read() {
+    assert_eq!(end_with_full_standard_error("-BUS").signal(), Some(libc::SIGALRM));
 }
