@@ -17,9 +17,9 @@ use types::MemberId;
 pub(crate) use backup_agent::Tap;
 pub use backup_agent::{Options, Settings, SettingsError};
 
+use crate::bootstrap::{self, Parts};
 use crate::driver::threads::Threads;
 use crate::driver::{Common, Input};
-use crate::start::bootstrap::{self, Parts};
 
 /// See [`Agent::archived_index`].
 pub(crate) type ArchivedIndex = Box<dyn Fn() -> u64 + Send>;

@@ -28,9 +28,9 @@ use crate::otlp::{self, Tracer};
 use crate::start::failure::FailedStart;
 use crate::start::{self, Cancellation, Options, Running, StartError, ending, warnings};
 
+pub use crate::driver::fatal::REMOVED;
 #[doc(hidden)]
 pub use crate::listeners::Standby;
-pub use crate::node::peers::REMOVED;
 
 /// The message that etcd logs for every failure of v3 discovery, whatever the cause.
 pub const TOKEN_USED: &str = "failed to bootstrap; discovery token was already used";
@@ -435,7 +435,7 @@ impl Serving {
     pub fn on_repair_prepared(&self, ready: impl FnOnce() + Send + 'static) {
         let node = self.running.node.clone();
         self.running.workers.spawn_on(0, move || async move {
-            node.progress().health.repair_prepared.notified().await;
+            node.parts().repair_prepared.notified().await;
             ready();
         });
     }

@@ -1,10 +1,21 @@
 //! The etcd server: startup, the threads of a member, background tasks and listeners. See [`embed`] to run a member.
+//!
+//! Four modules make up a member. Each uses only those below it, which `tests/integration/layers.rs` checks.
+//!
+//! | Module | Contents |
+//! |---|---|
+//! | [`start`] | Creates the others, connects them, and stops them in order |
+//! | [`background`] | The tasks that act on timers and on events from the apply thread |
+//! | [`node`] | The handle through which services, peers and tasks make requests |
+//! | [`driver`] | The threads, the queues between them, and the facts that they publish |
 
 #![forbid(unsafe_code)]
 #![warn(missing_docs)]
 
 pub mod background;
 pub mod backup;
+pub mod bootstrap;
+mod cancellation;
 pub mod driver;
 pub mod eager_purge;
 pub mod embed;
@@ -14,24 +25,24 @@ pub mod memory;
 pub mod metrics;
 pub mod node;
 mod observe;
+mod options;
 mod panics;
 #[doc(hidden)]
 pub mod preflight;
 mod released_names;
+pub mod repair;
 pub mod start;
 pub mod systemd;
 
 pub use api::listen;
 pub use background::{compactor, space, versions};
 pub use config;
-pub use driver::{Fatal, mailbox};
+pub use driver::{Fatal, lanes, mailbox, reads};
 pub use joining::{discovery, restored};
 pub use listeners::security;
-pub use node::{lanes, reads};
 pub use panics::abort_on_panic;
 #[doc(hidden)]
 pub use released_names::duties;
-pub use start::{bootstrap, repair};
 pub use telemetry::{log, otlp, profile};
 pub use types::error_chain;
 

@@ -8,17 +8,17 @@ use futures_util::Stream;
 use types::MemberId;
 
 use crate::driver::mailbox::Sender;
+use crate::driver::progress::Progress;
 use crate::node::Node;
-use crate::node::progress::Progress;
 
 pub use crate::background as duties;
-pub use crate::background::TaskEvent as Duty;
 pub use crate::driver::apply_thread::ServerHooks as Around;
+pub use crate::driver::lanes::Timeouts as Patience;
 pub use crate::driver::mailbox::RecvError as Nothing;
+pub use crate::driver::task_event::TaskEvent as Duty;
 pub use crate::joining::restored::{
     PeerQuery as Question, PeerVerdict as Word, StartupGate as Door, combine_verdicts as weigh,
 };
-pub use crate::node::lanes::Timeouts as Patience;
 
 impl Door {
     #[doc(hidden)]

@@ -18,21 +18,14 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+pub use crate::options::Retention;
+
 /// The interval between two compactions in revision mode.
 const REVISION_INTERVAL: Duration = Duration::from_secs(5 * 60);
 /// The maximum interval between two periodic compactions. It applies if the retention period is longer than this.
 const LONGEST_INTERVAL: Duration = Duration::from_secs(60 * 60);
 /// Samples per period.
 const SAMPLES: u32 = 10;
-
-/// The history that automatic compaction keeps.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Retention {
-    /// Keeps the history of this period.
-    Period(Duration),
-    /// Keeps this many revisions.
-    Revisions(i64),
-}
 
 /// Decides when to compact, and to which revision.
 #[derive(Debug)]

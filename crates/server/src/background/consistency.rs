@@ -33,13 +33,10 @@ use super::divergence::{self, Opposition};
 use crate::log;
 use crate::metrics::migration::Check;
 use crate::node::Node;
+use crate::node::hashing::{INTERVAL, pause_after};
 
-/// The minimum interval between two checks.
-const INTERVAL: Duration = Duration::from_secs(20);
 /// The delay before the check that confirms a newly found difference.
 const CONFIRM_AFTER: Duration = Duration::from_secs(3);
-/// The pause after a check is at least this many times as long as the hashing took.
-const PAUSE_FACTOR: u32 = 100;
 /// Members that run upstream etcd are left out of the check if hashing the local store takes longer than this,
 /// because etcd blocks writes while it computes a hash.
 const MAX_ETCD_HASH_TIME: Duration = Duration::from_millis(100);
@@ -105,17 +102,6 @@ enum Standing {
     Undecided,
 }
 
-/// Postpones this member's own data consistency checks. Call this when another member asks for this member's hash,
-/// which shows that the other member is running the checks. `hashing` is the time that computing the hash took; the
-/// delay grows with it.
-pub fn suspend_checks(node: &Node, hashing: Duration) {
-    node.progress().suspend_checks_until(std::time::Instant::now() + 2 * pause_after(hashing));
-}
-
-fn pause_after(hashing: Duration) -> Duration {
-    INTERVAL.max(hashing * PAUSE_FACTOR)
-}
-
 /// Compares the data of all members periodically.
 pub async fn watch(node: Node) {
     let health = &node.progress().health;
@@ -124,7 +110,7 @@ pub async fn watch(node: Node) {
     let mut pause = INTERVAL;
     let mut suspected = Vec::new();
     loop {
-        let is_wanted = timeout(pause, health.comparison_wanted.notified()).await.is_ok();
+        let is_wanted = timeout(pause, node.parts().comparison_wanted.notified()).await.is_ok();
         pause = INTERVAL;
         let has_peers = node.shared().cluster().members().len() > 1;
         let is_due = is_wanted || node.progress().is_leader() || node.progress().may_check();

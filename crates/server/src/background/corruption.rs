@@ -26,15 +26,8 @@ use tokio::time::{Instant, interval_at};
 use types::{ClusterId, MemberId};
 
 use crate::log::{self, Field};
+use crate::node::hashing::hash_and_release;
 use crate::node::{self, Node};
-
-/// Hashes the store for a comparison, and then releases the pages. Hashing reads every page, and the comparisons repeat.
-/// All pages would otherwise count as verified most of the time, and reads would not notice that one has changed.
-pub(crate) fn hash_and_release(store: &Store, revision: i64) -> Result<HashKv, ReadError> {
-    let hash = store.hash_kv(revision);
-    store.backend().release_resident();
-    hash
-}
 
 /// The result of asking one member for its hash.
 #[derive(Clone, Debug)]

@@ -1,4 +1,4 @@
-//! Acts on damage that a running member finds in its own files, and helps damaged peers.
+//! Acts on damage that a running member finds in its own files.
 //!
 //! | Damage | What the member does |
 //! |---|---|
@@ -9,15 +9,13 @@
 //! No failure here stops the member.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Acquire;
+use std::sync::atomic::Ordering::{Acquire, Relaxed};
 use std::time::Duration;
 
 use datadir::admission::{REGROW, REPLACE};
 use datadir::repair::{Need, Repair, kept};
-use futures_util::future::join_all;
 use member::health::{self, Cause, PeerHealth, State};
 use member::repair::{DatabaseRepair, Facts, Retry, Step};
-use peer::{CopyError, OutgoingCopy};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 use types::MemberId;
@@ -28,15 +26,14 @@ use crate::driver::apply_thread::ApplyWork;
 use crate::driver::log_thread::LogWork;
 use crate::log;
 use crate::node::Node;
-use crate::start::Options;
-use crate::start::repair::RemoteSources;
+use crate::node::damage::{ask_peers, cause};
+use crate::options::Options;
+use crate::repair::RemoteSources;
 
 /// How often the member looks for reported damage and, while there is some, asks its peers for their health.
 const INTERVAL: Duration = Duration::from_millis(500);
 /// The free disk space that a second database must leave for the running member.
 pub(super) const MIN_FREE_BYTES: u64 = 256 << 20;
-/// How long a member that has asked for a copy gets to report that it needs none.
-const REQUESTER_TIMEOUT: Duration = Duration::from_secs(1);
 /// How many times the member looks for a Raft snapshot that it has asked for.
 const SNAPSHOT_POLLS: u32 = 60;
 /// How often the member lists the files that repairs have kept.
@@ -59,59 +56,13 @@ pub(super) async fn watch(node: Node, settings: Options) {
     }
 }
 
-/// Opens a copy of this member's database for the damaged member `to`.
-pub(crate) async fn open_copy(
-    node: &Node,
-    to: MemberId,
-    after_barrier: bool,
-) -> Result<OutgoingCopy, CopyError> {
-    let unavailable = |reason: &dyn std::fmt::Display| CopyError::Unavailable(reason.to_string());
-    if !node.progress().health.is_enabled() {
-        return Err(CopyError::Refused("it has --self-repair=off".to_owned()));
-    }
-    if cause(node).is_some() {
-        return Err(unavailable(&"it is damaged too"));
-    }
-    if !node.backend().has_all_checksums() {
-        return Err(unavailable(&"its database has pages without checksums"));
-    }
-    // Without peer certificates, any client of the peer port can claim a member's ID. A member that needs a copy either
-    // reports damage, or is starting and does not answer.
-    let urls = node.shared().cluster().member(to).map(|member| member.peer_urls.clone()).unwrap_or_default();
-    if ask_peer(node, &urls, REQUESTER_TIMEOUT).await == Some(PeerHealth::Sound) {
-        return Err(CopyError::Refused(format!("member {to} is running and reports no damage")));
-    }
-    if after_barrier {
-        let failed = |error| unavailable(&format!("the other members have no quorum: {error}"));
-        node.propose_barrier().await.map_err(failed)?;
-    }
-    let backend = node.backend().clone();
-    let opened = tokio::task::spawn_blocking(move || backend.snapshot()).await;
-    let content = opened.map_err(|error| unavailable(&error))?.map_err(|error| unavailable(&error))?;
-    Ok(OutgoingCopy { bytes: content.size(), content: Box::new(content) })
-}
-
-/// Returns whether a voter without known damage is reachable. Only such a member can send a snapshot to a new one.
-pub(crate) async fn has_sound_voter(node: &Node) -> bool {
-    if cause(node).is_none() {
-        return true;
-    }
-
-    let peers = ask_peers(node).await;
-    node.shared().cluster().voters().any(|voter| peers.contains(&(voter.id, PeerHealth::Sound)))
-}
-
-/// Returns what is wrong with the database, if anything is.
-fn cause(node: &Node) -> Option<Cause> {
-    Cause::of(node.progress().health.outvoted_by(), !node.backend().damage().is_empty())
-}
-
 /// Keeps the member's state up to date, and transfers leadership while it is quarantined.
 async fn set_state(node: &Node) {
     let (shared, mut before) = (&node.progress().health, State::Sound);
     let mut rounds = health::Rounds::default();
     loop {
-        let rival = shared.rival(node.request_timeout());
+        shared.forget_silent_rival(node.request_timeout());
+        let rival = shared.rival();
         let state = match cause(node) {
             _ if rival.is_some() => State::Quarantined,
             None => State::Sound,
@@ -119,9 +70,9 @@ async fn set_state(node: &Node) {
             Some(cause) => {
                 if before == State::Sound {
                     // Asking the peers may take a while, and writes must be checked from now on.
-                    shared.set(State::Degraded);
+                    shared.judge(State::Degraded);
                 }
-                let successors = node.progress().successors.lock().clone();
+                let successors = node.progress().successors();
                 let voters = node.shared().cluster().voters().map(|voter| voter.id).collect();
                 let decision = rounds.decide(&cause, voters, &ask_peers(node).await, &successors);
                 if let Some(successor) = decision.successor {
@@ -131,7 +82,7 @@ async fn set_state(node: &Node) {
                 decision.state
             }
         };
-        shared.set(state);
+        shared.judge(state);
         if std::mem::replace(&mut before, state) != state {
             match rival {
                 Some(leader) => log_rival(leader),
@@ -165,28 +116,8 @@ fn log_state(state: State, is_outvoted: bool) {
     }
 }
 
-/// Returns the health of the other members that answer.
-async fn ask_peers(node: &Node) -> Vec<(MemberId, PeerHealth)> {
-    let (cluster, timeout) = (node.shared().cluster(), node.parts().api.election_timeout);
-    let asked = cluster
-        .members()
-        .filter(|member| member.id != node.id())
-        .map(|member| async move { Some((member.id, ask_peer(node, &member.peer_urls, timeout).await?)) });
-    join_all(asked).await.into_iter().flatten().collect()
-}
-
-async fn ask_peer(node: &Node, urls: &[String], timeout: Duration) -> Option<PeerHealth> {
-    for url in urls {
-        if let Ok(is_damaged) = node.parts().client.is_damaged(url, node.cluster_id(), timeout).await {
-            return Some(if is_damaged { PeerHealth::Damaged } else { PeerHealth::Sound });
-        }
-    }
-    None
-}
-
 /// Waits for damage to the database, prepares a sound one, and asks for the restart that installs it.
 async fn repair_database(node: &Node, settings: &Arc<Options>) {
-    let health = &node.progress().health;
     let mut repair = DatabaseRepair::default();
 
     loop {
@@ -194,11 +125,11 @@ async fn repair_database(node: &Node, settings: &Arc<Options>) {
         let facts = Facts {
             now: node.clock().now(),
             cause: cause.as_ref(),
-            state: health.state(),
+            state: node.progress().health.state(),
             applied: node.progress().applied.load(Acquire),
         };
         let step = repair.step(facts);
-        health.set_repairing(step != Step::Idle);
+        node.parts().is_repairing.store(step != Step::Idle, Relaxed);
 
         match step {
             Step::Idle => sleep(INTERVAL).await,
@@ -224,7 +155,7 @@ async fn repair_database(node: &Node, settings: &Arc<Options>) {
             }
             Step::Restart { index } => {
                 log::warn!("prepared a sound database; the next start of this member installs it", "index" => index);
-                return health.repair_prepared.notify_one();
+                return node.parts().repair_prepared.notify_one();
             }
         }
     }

@@ -10,17 +10,15 @@ pub(crate) mod abstention;
 pub(crate) mod certificate_expiry;
 mod compaction_hashes;
 pub mod compactor;
-pub(crate) mod consistency;
+mod consistency;
 pub(crate) mod corruption;
-pub(crate) mod defragment;
 pub(crate) mod deleted_files;
 mod divergence;
-pub(crate) mod health;
+mod health;
 mod lease_expiry;
 mod prefix_quotas;
 pub(crate) mod quota_file;
 pub mod space;
-pub(crate) mod version_hold;
 pub mod versions;
 
 use std::rc::Rc;
@@ -33,18 +31,18 @@ use proto::etcdserverpb as pb;
 use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::sync::watch;
 use tokio::time::{MissedTickBehavior, interval};
-use types::{MemberId, Version};
 
+use crate::driver::fatal::REMOVED;
+use crate::driver::lanes::Answer;
 use crate::driver::{Fatal, Input};
 use crate::joining::{restored, v2_entries};
 use crate::log::{self, Field};
-use crate::node::lanes::Answer;
-use crate::node::peers::REMOVED;
 use crate::node::{Error, Node, etcd_pace};
-use crate::start::Options;
+use crate::options::Options;
 use compactor::{Compactor, Retention};
 use versions::{VERSION_INTERVAL, follow_cluster_version, log_cluster_version, settle_cluster_version};
 
+pub use crate::driver::task_event::TaskEvent;
 #[doc(hidden)]
 pub use crate::released_names::Duty;
 
@@ -64,35 +62,6 @@ pub(crate) const DESCRIPTOR_INTERVAL: Duration = Duration::from_secs(10 * 60);
 
 /// The interval between two warnings about auth recovery mode.
 const RECOVERY_INTERVAL: Duration = Duration::from_secs(10 * 60);
-
-/// An event that the apply thread passes to the background tasks.
-#[derive(Debug)]
-pub enum TaskEvent {
-    /// The quota was exceeded. The task raises the NOSPACE alarm and then delivers the answer.
-    RaiseNoSpace {
-        /// The response to the request that exceeded the quota. It is sent to the client only after the alarm has
-        /// been raised.
-        answer: Option<Answer>,
-    },
-    /// The cluster version was set.
-    ClusterVersionSet {
-        /// The previous version.
-        previous: Option<Version>,
-        /// The new version.
-        current: Version,
-    },
-    /// A member published its name and client URLs.
-    AttributesPublished {
-        /// The member that published them.
-        member: MemberId,
-    },
-    /// A snapshot from the leader replaced the local state.
-    StateReplaced,
-    /// This member is the leader and has applied the entries of all earlier terms.
-    BecameLeader,
-    /// This member was removed from the cluster.
-    Removed,
-}
 
 /// Starts all background tasks.
 pub(crate) fn start(

@@ -9,7 +9,7 @@
 //! Upgrades are automatic: the cluster version follows the oldest server. For a downgrade, an administrator starts a
 //! job. The leader lowers the cluster version, then each member lowers its storage version and logs that it is ready.
 //! When all servers run the target version, the leader ends the job. If the job is cancelled before that, both versions
-//! rise again. An upgrade that would skip a minor version is not automatic: see `version_hold`.
+//! rise again. An upgrade that would skip a minor version is not automatic: see `node/version_hold.rs`.
 //!
 //! A member counts as a server of the release that it emulates (`--compat-version`). So restarting it with a lower
 //! value is equivalent to replacing the binary.
@@ -31,6 +31,7 @@ use types::{CompatVersion, MemberId, Version};
 use crate::joining::v2_entries;
 use crate::log;
 use crate::node::Node;
+use crate::node::version_hold::minor;
 
 /// The interval between two checks of the cluster version.
 pub const VERSION_INTERVAL: Duration = Duration::from_secs(4);
@@ -68,8 +69,7 @@ pub async fn settle_cluster_version(node: Rc<Node>, settling: Rc<tokio::sync::Se
             "ignoring a downgrade below 3.5; etcd 3.5 members cannot restart until you run etcdctl downgrade cancel",
             "target-version" => target.to_string());
     }
-    if current.is_some_and(|current| node.progress().version_hold.holds(current, target, node.clock().now()))
-    {
+    if current.is_some_and(|current| node.parts().version_hold.holds(current, target, node.clock().now())) {
         return;
     }
     let is_v2 = v2_entries::is_needed(current, &servers);
@@ -137,11 +137,6 @@ pub fn log_cluster_version(node: &Node, previous: Option<Version>, current: Vers
     }
     log::info!("enabled capabilities for version", "cluster-version" => minor(current));
     log::info!("cluster version is updated", "cluster-version" => minor(current));
-}
-
-/// Formats a version without its patch level, for example `3.6`.
-pub(super) fn minor(version: Version) -> String {
-    format!("{}.{}", version.major, version.minor)
 }
 
 /// Moves the storage version up or down to the cluster version. It never exceeds the storage version of the emulated

@@ -20,19 +20,19 @@ use proto::etcdserverpb::{AlarmMember, AlarmType};
 use proto::raftpb::ConfChange;
 use types::{Entry, LogPosition, MemberId, RequestId, Snapshot, Version};
 
+use super::lanes::{Answer, Answers};
 use super::mailbox::{Receiver, Sender};
 use super::store_threads::{BackendSignal, CompactionWork};
+use super::task_event::TaskEvent;
 use super::threads::Threads;
 use super::watching::Watching;
 use super::{Common, Input};
-use crate::background::TaskEvent;
 use crate::backup::Tap;
+use crate::bootstrap;
 use crate::log;
 use crate::metrics::Metrics;
-use crate::node::lanes::{Answer, Answers};
 use crate::observe::slow::AppliedEntry;
-use crate::start::Options;
-use crate::start::bootstrap;
+use crate::options::Options;
 
 #[doc(hidden)]
 pub use crate::released_names::Around;

@@ -1,6 +1,8 @@
-//! The catch-up thread reads entries from the WAL for lagging followers ([`member::catch_up`]), and publishes how much of
+//! The catch-up thread reads entries from the WAL for lagging followers ([`member::catch_up`]), and measures how much of
 //! the WAL may be kept for them. No error here stops the member.
 
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
@@ -10,10 +12,11 @@ use member::catch_up::{CompletedWalRead, WalRead};
 use member::machine::Machine;
 use types::MemberId;
 
+use super::progress::RaftPublisher;
 use super::wal_budget::WalBudget;
 use super::{Common, Input};
+use crate::bootstrap;
 use crate::log;
-use crate::start::bootstrap;
 
 const LIMIT_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -21,6 +24,8 @@ const LIMIT_INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) struct CatchUpHandle {
     reads: Sender<WalRead>,
     completed: Receiver<CompletedWalRead>,
+    /// Written by the catch-up thread.
+    max_bytes: Arc<AtomicU64>,
     /// The followers that needed the WAL at the last tick.
     followers: Vec<MemberId>,
 }
@@ -37,9 +42,12 @@ impl CatchUpHandle {
         let mut wal = wal::EntryLookup::new(common.disk.clone(), &setup.wal_dir());
         let budget = WalBudget::new(setup);
 
+        let max_bytes = Arc::new(AtomicU64::new(0));
+        let handle = Self { reads, completed, max_bytes: max_bytes.clone(), followers: Vec::new() };
+
         let run = move || {
             loop {
-                common.progress.max_catch_up_bytes.store(budget.bytes(backend.size_bytes()), Relaxed);
+                max_bytes.store(budget.bytes(backend.size_bytes()), Relaxed);
                 match requested.recv_timeout(LIMIT_INTERVAL) {
                     Ok(read) => {
                         // A send error means that the Raft thread has stopped.
@@ -51,7 +59,12 @@ impl CatchUpHandle {
                 }
             }
         };
-        (Self { reads, completed, followers: Vec::new() }, run)
+        (handle, run)
+    }
+
+    /// Returns how much of the WAL may be kept for followers.
+    pub(super) fn max_bytes(&self) -> u64 {
+        self.max_bytes.load(Relaxed)
     }
 
     pub(super) fn start(&self, read: WalRead) {
@@ -63,8 +76,8 @@ impl CatchUpHandle {
     }
 
     /// Publishes and logs what the member keeps.
-    pub(super) fn tick(&mut self, member: &Machine, common: &Common) {
-        let limit = common.progress.max_catch_up_bytes.load(Relaxed);
+    pub(super) fn tick(&mut self, member: &Machine, common: &Common, publish: &RaftPublisher) {
+        let limit = self.max_bytes();
 
         let status = member.catch_up();
         for id in status.followers.iter().filter(|id| !self.followers.contains(id)) {
@@ -78,7 +91,7 @@ impl CatchUpHandle {
                 "remote-peer-id" => *id, "kept-bytes" => common.metrics.catch_up.wal_bytes.get(), "limit-bytes" => limit);
         }
 
-        *common.progress.wal_needed_from.lock() = status.needed_from;
+        publish.wal_needed_from(status.needed_from);
         common.metrics.catch_up.wal_bytes.set_count(status.wal_bytes);
         self.followers = status.followers;
     }

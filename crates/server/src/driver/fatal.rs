@@ -6,6 +6,9 @@ use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
 
+/// The reason with which a removed member stops. The text is etcd's.
+pub const REMOVED: &str = "the member has been permanently removed from the cluster";
+
 /// Signals that the member must stop, and why. Only the first reason is kept. Clones share the state.
 #[derive(Clone, Default)]
 pub struct Fatal {

@@ -10,7 +10,7 @@
 //!                                            └──pending?──▶ backend thread ──▶ bolt
 //! ```
 //!
-//! A *lane* is the request queue of one worker thread (see [`crate::node::lanes`]). Four rules apply:
+//! A *lane* is the request queue of one worker thread (see [`lanes`]). Four rules apply:
 //! - The Raft thread never blocks on another thread or on the disk, except as described below.
 //! - The apply thread waits for the backend's disk after a membership change, for a snapshot, and if commits are far
 //!   behind ([`store_threads`]).
@@ -26,8 +26,8 @@
 //!
 //! The queues between the threads are unbounded, so they cannot deadlock. Backpressure is applied where work enters. A
 //! lane admits a request only while the gap between the commit index and the applied index, and its bytes in flight,
-//! are below their limits ([`crate::node::lanes`]). The number of peer messages that wait for the Raft thread is
-//! limited too ([`crate::node::peers`]).
+//! are below their limits ([`lanes`]). The number of peer messages that wait for the Raft thread is
+//! limited too (`inbox.rs`).
 //!
 //! A snapshot from the leader follows the same path as a write. The wal thread saves it, records it in the WAL, and
 //! tells the apply thread to install its database. Only then does it report to the Raft thread, so later entries reach
@@ -36,13 +36,20 @@
 pub mod apply_thread;
 mod archive_hold;
 pub(crate) mod catch_up;
-mod fatal;
+pub(crate) mod fatal;
+pub(crate) mod health;
+pub(crate) mod inbox;
+pub mod lanes;
 pub mod log_thread;
 pub mod mailbox;
+pub(crate) mod progress;
 pub(crate) mod purge;
 pub mod raft_thread;
+pub mod reads;
+mod revocations;
 pub(crate) mod scrub;
 pub mod store_threads;
+pub(crate) mod task_event;
 pub(crate) mod threads;
 mod wal_budget;
 pub(crate) mod watching;
@@ -56,12 +63,12 @@ use tokio::sync::oneshot;
 use types::{MemberId, RequestId};
 
 use crate::metrics::Metrics;
-use crate::node::lanes::Lanes;
-use crate::node::progress::Progress;
-use crate::node::reads::Reads;
 use apply_thread::ApplyWork;
+use lanes::Lanes;
 use log_thread::LogWork;
 use mailbox::{Receiver, Sender};
+use progress::Progress;
+use reads::Reads;
 
 pub use fatal::Fatal;
 

@@ -14,12 +14,12 @@ use env::{Disk, OpenMode};
 
 use super::Common;
 use super::archive_hold::{self, ArchiveHold, Hold};
+use super::progress::Progress;
 use super::threads::Threads;
 use super::wal_budget::WalBudget;
 use crate::backup::ArchivedIndex;
 use crate::log;
-use crate::node::progress::Progress;
-use crate::start::Options;
+use crate::options::Options;
 
 /// The interval between two purges.
 pub const INTERVAL: Duration = Duration::from_secs(30);
@@ -131,7 +131,7 @@ fn run(
 
 fn purge(disk: &dyn Disk, progress: &Progress, options: &Options, hold: Hold, is_urgent: &dyn Fn() -> bool) {
     let setup = &options.bootstrap;
-    let for_followers = *progress.wal_needed_from.lock();
+    let for_followers = progress.wal_needed_from();
     let needed = match hold {
         Hold::From(index) => Some(index.min(for_followers.unwrap_or(index))),
         Hold::Nothing | Hold::Exceeded => for_followers,

@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::{Relaxed, Release};
 use std::time::{Duration, Instant};
 
 use apply::FatalApplyError;
@@ -19,12 +18,13 @@ use types::{Entry, MemberId};
 
 use super::apply_thread::{ApplyWork, Machine};
 use super::catch_up::CatchUpHandle;
+use super::inbox::Inbox;
 use super::log_thread::{LogWork, LogWriter};
 use super::mailbox::{Receiver, RecvError};
+use super::progress::RaftPublisher;
 use super::threads::Threads;
 use super::{Common, Input};
 use crate::log;
-use crate::node::peers::Inbox;
 
 /// An unanswered read index request is repeated after this time.
 pub(crate) const READ_INDEX_RETRY: Duration = Duration::from_millis(500);
@@ -83,6 +83,7 @@ impl RaftThread {
             shared: self.shared,
             catch_up: self.catch_up,
             heartbeat: self.heartbeat,
+            publish: RaftPublisher::new(self.common.progress.clone()),
             common: self.common,
             durable_index: None,
             now: Instant::now(),
@@ -104,6 +105,7 @@ struct RaftLoop {
     shared: Arc<apply::Shared>,
     catch_up: CatchUpHandle,
     heartbeat: Duration,
+    publish: RaftPublisher,
     common: Common,
     /// The durable index that was last passed to the database.
     durable_index: Option<u64>,
@@ -181,12 +183,11 @@ impl RaftLoop {
 
         let was_silent = self.member.is_silent();
         self.step(Event::Tick(self.facts()))?;
-        self.catch_up.tick(&self.member, &self.common);
+        self.catch_up.tick(&self.member, &self.common, &self.publish);
 
-        let progress = &self.common.progress;
         let write_age = self.member.pending_write_age(self.heartbeat);
-        *progress.write_pending_since.lock() = write_age.and_then(|age| now.checked_sub(age));
-        *progress.successors.lock() = self.member.successors();
+        self.publish.write_pending_since(write_age.and_then(|age| now.checked_sub(age)));
+        self.publish.successors(self.member.successors());
         self.common.metrics.wal_unsynced_bytes.set_count(self.member.unsynced_bytes());
 
         if self.member.is_silent() && !was_silent {
@@ -206,7 +207,7 @@ impl RaftLoop {
         let progress = &self.common.progress;
         Facts {
             database_bytes: self.backend.size_bytes(),
-            max_catch_up_bytes: progress.max_catch_up_bytes.load(Relaxed),
+            max_catch_up_bytes: self.catch_up.max_bytes(),
             leader_priority: self.leader_priority,
             is_quarantined: progress.health.is_quarantined(),
             is_frozen: progress.health.is_frozen() || self.inbox.is_closed(),
@@ -306,30 +307,29 @@ impl RaftLoop {
                     Action::Persist(persist) => drop(self.common.to_log.send(LogWork::Persist(persist))),
                     Action::Write(persist) => {
                         // No tick reports this write, because it blocks this thread.
-                        *self.common.progress.write_pending_since.lock() = Some(Instant::now());
+                        self.publish.write_pending_since(Some(Instant::now()));
                         self.log.lock().persist(&persist)?;
-                        *self.common.progress.write_pending_since.lock() = None;
+                        self.publish.write_pending_since(None);
                         self.step(Event::Persisted(persist.number))?;
                     }
-                    Action::OnlyMember(alone) => self.common.progress.only_member.store(alone, Release),
+                    Action::OnlyMember(alone) => self.publish.only_member(alone),
                     Action::Apply(entries) => {
                         if let Some(last) = entries.last() {
-                            self.common.progress.handed_out.store(last.index, Release);
+                            self.publish.handed_out(last.index);
                         }
                         if self.member.leadership().is_leader {
                             self.common.reads.committed(&entries, &self.common.progress);
                         }
                         // Publish the commit index first, so that readers never see an applied index above it.
-                        self.common.progress.commit.store(self.member.progress().commit, Release);
+                        self.publish.commit(self.member.progress().commit);
                         match self.applies_here(&entries) {
                             true => self.machine.lock().apply(&entries)?,
                             false => drop(self.common.to_apply.send(ApplyWork::Entries(entries))),
                         }
                     }
                     Action::Leadership(leadership) => {
-                        self.common.progress.early_term.store(self.member.early_term(), Release);
-                        *self.common.progress.successors.lock() = self.member.successors();
-                        self.common.progress.set_leadership(leadership);
+                        self.publish.successors(self.member.successors());
+                        self.publish.leadership(leadership, self.member.early_term());
                         let _ = self.common.to_apply.send(ApplyWork::Leadership(leadership));
                         if leadership.leader.0 != 0 {
                             self.ask_for_reads()?;
@@ -363,7 +363,7 @@ impl RaftLoop {
                 }
             }
         }
-        self.common.progress.commit.store(self.member.progress().commit, Release);
+        self.publish.commit(self.member.progress().commit);
         self.report_stall();
         if let Some(backlog) = &self.inbox.backlog {
             backlog.update(self.member.unapplied_bytes(), self.member.has_local_work());
@@ -401,11 +401,10 @@ impl RaftLoop {
     /// Tells the workers whether a stalled WAL blocks this member, and logs each change.
     fn report_stall(&self) {
         let is_blocked = self.member.is_blocked_by_wal();
-        let published = &self.common.progress.is_blocked_by_wal;
-        if is_blocked == published.load(Relaxed) {
+        if is_blocked == self.common.progress.is_blocked_by_wal() {
             return;
         }
-        published.store(is_blocked, Relaxed);
+        self.publish.blocked_by_wal(is_blocked);
         self.common.metrics.wal_stalled.set(is_blocked.into());
         match is_blocked {
             true => log::warn!(

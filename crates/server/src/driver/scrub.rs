@@ -19,7 +19,7 @@ use crossbeam_channel::Receiver;
 use super::Common;
 use super::threads::Threads;
 use crate::log;
-use crate::start::Options;
+use crate::options::Options;
 
 /// The pause between two steps of work, and between two checks for work.
 const STEP_INTERVAL: Duration = Duration::from_millis(100);

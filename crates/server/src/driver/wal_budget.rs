@@ -5,7 +5,7 @@
 use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
 
-use crate::start::bootstrap;
+use crate::bootstrap;
 
 /// The WAL that is kept may be twice as large as the database, or this large if that is more. A link that is faster than
 /// the writes transfers the database before they reach its size. The rest is for the time of the installation.

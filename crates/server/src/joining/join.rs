@@ -14,8 +14,8 @@ use types::{MemberId, Version};
 use super::discovery::registry;
 use super::old_peers::{self, Known, Outcome};
 use super::refusals::refuse;
+use crate::bootstrap::{self, Existing};
 use crate::log;
-use crate::start::bootstrap::{self, Existing};
 use crate::start::{Cancellation, Options, StartError};
 
 /// The lowest cluster version that a member can join.

@@ -7,8 +7,8 @@ use peer::net::Listener;
 
 use super::old_peers::{self, Known, OldCluster, Outcome};
 use super::refusals::refuse;
+use crate::bootstrap::Options;
 use crate::start::StartError;
-use crate::start::bootstrap::Options;
 
 /// Asks for admission. Returns `None` if the files must be repaired before they show what the directory is.
 pub async fn admit(

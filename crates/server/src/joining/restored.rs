@@ -15,8 +15,8 @@ use types::{ClusterId, MemberId, quorum};
 pub use super::gate::StartupGate;
 use super::refusals::NotRestored;
 pub use super::refusals::StillRunning;
+use crate::bootstrap;
 use crate::driver::Fatal;
-use crate::start::bootstrap;
 
 #[doc(hidden)]
 pub use crate::released_names::{Door, Question, Word, weigh};

@@ -5,7 +5,7 @@ use api::member::{ReadKind, ReadTimes};
 
 use telemetry::metrics::kinds::{APPLY, Bounds, DISK, Histogram};
 
-use crate::node::lanes::{self, LANE_COUNT};
+use crate::driver::lanes::{self, LANE_COUNT};
 
 const KINDS: [ReadKind; 2] = [ReadKind::Range, ReadKind::ReadonlyTxn];
 

@@ -1,6 +1,6 @@
 //! Shows a [`super::Node`] to the lease rules of [`member::leases`].
 
-use std::sync::atomic::Ordering::{Acquire, Relaxed};
+use std::sync::atomic::Ordering::Acquire;
 use std::time::{Duration, Instant};
 
 use apply::Shared;
@@ -50,7 +50,7 @@ impl Host for Inner {
     }
 
     fn is_blocked_by_wal(&self) -> bool {
-        self.common.progress.is_blocked_by_wal.load(Relaxed)
+        self.common.progress.is_blocked_by_wal()
     }
 
     fn may_revoke(&self, lease: LeaseId, index: u64) -> bool {

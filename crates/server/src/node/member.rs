@@ -214,7 +214,7 @@ impl Member for Node {
     }
 
     async fn defragment(&self) -> Result<(), Error> {
-        crate::background::defragment::on_request(self.clone()).await
+        super::defragment::on_request(self.clone()).await
     }
 
     fn backups(&self) -> Option<&Backups> {

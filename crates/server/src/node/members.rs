@@ -15,7 +15,7 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 use types::MemberId;
 
-use super::{Node, lanes};
+use super::{Node, damage, lanes};
 use crate::driver::Input;
 use crate::log;
 
@@ -46,7 +46,7 @@ impl Node {
     /// Refuses a voter that would count towards the quorum, but could never receive a snapshot.
     async fn check_snapshot_source(&self, change: &ConfChange) -> Result<(), Error> {
         let adds_voter = matches!(change, ConfChange::Add(member) if !member.is_learner);
-        if !adds_voter || crate::background::health::has_sound_voter(self).await {
+        if !adds_voter || damage::has_sound_voter(self).await {
             return Ok(());
         }
 

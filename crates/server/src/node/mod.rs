@@ -1,24 +1,26 @@
 //! [`Node`], the handle through which services and background tasks use a running member.
 
+pub(crate) mod damage;
 mod damaged_keys;
+mod defragment;
 pub(crate) mod etcd_pace;
-pub(crate) mod health;
-pub mod lanes;
+pub(crate) mod hashing;
 mod lease_host;
 mod leases;
 mod member;
 mod members;
 pub(crate) mod peers;
-pub(crate) mod progress;
-pub mod reads;
+mod recovery_password;
 pub(crate) mod report;
-mod revocations;
+pub(crate) mod space_report;
 #[doc(hidden)]
 pub mod state_dump;
+pub(crate) mod version_hold;
 
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::{Acquire, Relaxed};
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Acquire;
 use std::time::{Duration, Instant};
 
 use api::grpc::{Bounds, Budget, Stages, note_stages, wants_stages};
@@ -34,22 +36,26 @@ use mvcc::watch::Hub;
 use parking_lot::Mutex;
 use proto::etcdserverpb as pb;
 use thiserror::Error;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use types::{ClusterId, CompatVersion, MemberId, RequestId};
 
-use crate::background::space;
+use crate::bootstrap::Parts;
 use crate::config::gates::Gate;
+use crate::driver::inbox::Inbox;
+use crate::driver::progress::Progress;
 use crate::driver::{Common, Input};
 use crate::metrics::Metrics;
 use crate::observe::slow;
-use crate::start::bootstrap::Parts;
-use crate::start::{Options, recovery_password};
+use crate::options::Options;
 use etcd_pace::revocations::RevocationPace;
 use etcd_pace::writes::WritePace;
 use lanes::{Answer, Lanes, Timeouts, Unanswered};
 use peers::Peers;
-use progress::Progress;
 use reads::{Unconfirmed, Until};
+use report::DiskState;
+use version_hold::VersionHold;
+
+pub use crate::driver::{lanes, reads};
 
 /// The number of committed but unapplied entries above which writes are refused.
 const MAX_COMMIT_APPLY_GAP: u64 = 5000;
@@ -76,7 +82,7 @@ pub(crate) struct Inner {
     pub budget: Option<Arc<Budget>>,
     pub bounds: Arc<Bounds>,
     /// What waits for the Raft thread and the apply thread.
-    pub inbox: Arc<peers::Inbox>,
+    pub inbox: Arc<Inbox>,
     /// The name and client URLs that the member publishes.
     pub attributes: Attributes,
     pub store: Arc<Store>,
@@ -89,7 +95,17 @@ pub(crate) struct Inner {
     /// The configuration, unless the member was started from [`Options`] alone.
     pub config: std::sync::OnceLock<crate::config::Config>,
     /// Whether the next start would be refused with `unknown-members`. Written by `joining::next_start`.
-    pub has_unknown_members: std::sync::atomic::AtomicBool,
+    pub has_unknown_members: AtomicBool,
+    /// Written by [`report::watch_disk`].
+    disk_state: Mutex<DiskState>,
+    /// Whether a sound database is being prepared, or waits to be installed. Written by the repair task.
+    pub is_repairing: AtomicBool,
+    /// Signalled by the repair task when a restart would install a sound database.
+    pub repair_prepared: Notify,
+    /// Signalled when a peer asks this member to compare its hash.
+    pub comparison_wanted: Notify,
+    /// Whether this member, as the leader, keeps the cluster version from skipping a minor version.
+    pub version_hold: VersionHold,
     /// Replicated state other than keys: membership, leases, alarms and auth.
     pub shared: Arc<Shared>,
     /// The watch hub.
@@ -116,11 +132,20 @@ pub(crate) struct Inner {
     pub strict_reconfig_check: bool,
     /// The information that this member gives its peers so that they can coordinate automatic recovery of database
     /// space (`--space-recovery`).
-    pub space_report: Mutex<space::Report>,
+    pub space_report: Mutex<space_report::Report>,
     revocation_pace: RevocationPace,
     write_pace: WritePace,
     /// Handles backup requests, if continuous backup is configured.
     pub backups: Option<Backups>,
+}
+
+/// What a [`Node`] is made of, beside the parts of the data directory.
+pub(crate) struct Extras {
+    pub hub: Hub,
+    pub compacted: watch::Receiver<i64>,
+    pub backups: Option<Backups>,
+    /// Whether the user has set the emulated release.
+    pub is_compat_chosen: bool,
 }
 
 /// Why a request failed.
@@ -242,11 +267,10 @@ impl Node {
         common: &Common,
         options: &Options,
         parts: &Parts,
-        hub: &Hub,
         peers: &Peers,
-        compacted: watch::Receiver<i64>,
-        backups: Option<Backups>,
+        extras: Extras,
     ) -> Self {
+        let Extras { hub, compacted, backups, is_compat_chosen } = extras;
         let setup = &options.bootstrap;
         let api = api::member::Config {
             cluster_id: parts.cluster_id,
@@ -268,7 +292,7 @@ impl Node {
             election_timeout: setup.election_timeout(),
         };
         let client_urls = options.advertise_client_urls.clone();
-        let settings = space::Settings {
+        let settings = space_report::Settings {
             recovery: options.space_recovery,
             quota: setup.quota,
             retention: options.auto_compaction,
@@ -286,9 +310,14 @@ impl Node {
             started: jiff::Timestamp::now(),
             config: Default::default(),
             has_unknown_members: false.into(),
+            disk_state: Mutex::default(),
+            is_repairing: false.into(),
+            repair_prepared: Notify::new(),
+            comparison_wanted: Notify::new(),
+            version_hold: VersionHold::new(!is_compat_chosen),
             db_path: setup.snap_dir().join("db"),
             shared: parts.shared.clone(),
-            hub: hub.clone(),
+            hub,
             compacted,
             common: common.clone(),
             transport: peers.transport.clone(),
@@ -301,7 +330,7 @@ impl Node {
             strict_reconfig_check: options.strict_reconfig_check,
             // `lowest_bytes` starts at `u64::MAX`, which tells the peers that this member has not observed any growth
             // of the database yet.
-            space_report: Mutex::new(space::Report { settings, lowest_bytes: u64::MAX }),
+            space_report: Mutex::new(space_report::Report { settings, lowest_bytes: u64::MAX }),
             revocation_pace: RevocationPace::default(),
             write_pace: WritePace::default(),
             backups,
@@ -360,11 +389,7 @@ impl Node {
 
     /// Fails while a stalled WAL would make a request wait for its timeout.
     fn check_disk(&self) -> Result<(), Error> {
-        if self.inner.common.progress.is_blocked_by_wal.load(Relaxed) {
-            Err(Error::DiskStalled)
-        } else {
-            Ok(())
-        }
+        if self.progress().is_blocked_by_wal() { Err(Error::DiskStalled) } else { Ok(()) }
     }
 
     /// Proposes an internal request. It is exempt from the limit on unapplied entries.
@@ -601,7 +626,7 @@ impl Node {
 
     /// Returns the information that this member gives its peers so that they can coordinate automatic recovery of
     /// database space (`--space-recovery`).
-    pub(crate) fn space_report(&self) -> space::Report {
+    pub(crate) fn space_report(&self) -> space_report::Report {
         let mut report = *self.inner.space_report.lock();
         let quota = self.quota();
         if report.settings.quota != quota {

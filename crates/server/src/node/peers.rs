@@ -5,8 +5,7 @@
 //! are opened by the apply thread, because only it knows exactly what has been applied.
 
 use std::io::{BufRead, BufReader};
-use std::sync::atomic::Ordering::{Acquire, Relaxed};
-use std::sync::atomic::{AtomicBool, AtomicUsize};
+use std::sync::atomic::Ordering::Acquire;
 use std::sync::{Arc, Weak, mpsc};
 use std::time::{Duration, Instant};
 
@@ -19,90 +18,28 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use membership::Member;
 use parking_lot::Mutex;
-use peer::net::{Dialer, Listener};
 use peer::{
-    Client, CopyError, Handler, HashKv, HashKvError, Identity, LeaseError, LeaseTimes, OutgoingCopy,
-    OutgoingSnapshot, PromoteError, StepError, Transport,
+    Client, CopyError, Handler, HashKv, HashKvError, LeaseError, LeaseTimes, OutgoingCopy, OutgoingSnapshot,
+    PromoteError, StepError, Transport,
 };
 use proto::raftpb;
 use tokio::sync::oneshot;
 use types::{ClusterId, LeaseId, MemberId, Version};
 
-use super::Node;
-use crate::background::space::Known;
-use crate::background::{consistency, corruption, health};
+use super::space_report::Known;
+use super::{Node, damage, hashing};
+use crate::bootstrap::{self, Parts};
 use crate::driver::apply_thread::ApplyWork;
+use crate::driver::fatal::REMOVED;
+use crate::driver::inbox::Inbox;
 use crate::driver::{Common, Input};
 use crate::joining::gate::StartupGate;
 use crate::log;
 use crate::memory::backlog::Backlog;
 use crate::metrics::catch_up::CountedSnapshot;
-use crate::start::bootstrap::{Existing, Parts};
-use crate::start::{Options, StartError};
-
-/// The maximum number of peer messages that may wait for the Raft thread.
-const MAX_WAITING_MESSAGES: usize = 4096;
 
 /// After so many election timeouts without a completed WAL write, a member receives no snapshot.
 const STALLED_AFTER: u32 = 3;
-
-/// The reason with which a removed member stops. The text is etcd's.
-pub const REMOVED: &str = "the member has been permanently removed from the cluster";
-
-/// Counts the peer messages that wait for the Raft thread.
-#[derive(Debug, Default)]
-pub struct Inbox {
-    waiting: AtomicUsize,
-    /// The unapplied entries of a running member.
-    pub(crate) backlog: Option<Backlog>,
-    /// Whether the apply thread had a full backlog or an earlier snapshot at the last tick.
-    is_applying_late: AtomicBool,
-    /// Set until the stall ends. The member answers nothing meanwhile, like etcd, so the leader sends no further snapshot.
-    has_abandoned_snapshot: AtomicBool,
-}
-
-impl Inbox {
-    /// Records that the Raft thread has taken a message.
-    pub fn taken(&self) {
-        self.waiting.fetch_sub(1, Relaxed);
-    }
-
-    /// Publishes the state of the apply thread. The Raft thread calls this on each tick.
-    pub(crate) fn tick(&self, is_installing: bool) {
-        let is_backlogged = self.backlog.as_ref().is_some_and(Backlog::should_pause);
-        self.is_applying_late.store(is_installing || is_backlogged, Relaxed);
-        if let Some(backlog) = &self.backlog {
-            backlog.tick();
-        }
-    }
-
-    /// Returns whether all messages are dropped until the apply thread has caught up.
-    pub(crate) fn is_closed(&self) -> bool {
-        self.has_abandoned_snapshot.load(Relaxed) && self.is_applying_late.load(Relaxed)
-    }
-
-    fn admit(&self) -> bool {
-        let admitted = self.waiting.fetch_add(1, Relaxed) < MAX_WAITING_MESSAGES;
-        if !admitted {
-            self.waiting.fetch_sub(1, Relaxed);
-        }
-        admitted
-    }
-}
-
-/// The network resources of a starting member.
-pub struct Network {
-    /// Connects to peers.
-    pub dialer: Dialer,
-    /// Sends requests to peers.
-    pub client: Client,
-    /// The bound peer listeners.
-    pub listeners: Vec<Listener>,
-    /// The existing cluster, if the member is joining one.
-    pub existing: Option<Existing>,
-    /// What the member tells its peers about the data from which it began.
-    pub origin: Option<Origin>,
-}
 
 /// The running peer transport and its handler.
 pub struct Peers {
@@ -110,53 +47,6 @@ pub struct Peers {
     pub client: Client,
     pub side: Arc<PeerSide>,
     pub inbox: Arc<Inbox>,
-}
-
-impl Network {
-    /// Starts the transport. Requests that need the [`Node`] are served only after [`PeerSide::set_node`] is called.
-    ///
-    /// # Errors
-    /// A peer URL is invalid, or a thread cannot be started.
-    pub fn open(
-        self,
-        common: &Common,
-        options: &Options,
-        parts: &Parts,
-        workers: &Arc<Workers>,
-        gate: &StartupGate,
-        backlog: Backlog,
-    ) -> Result<Peers, StartError> {
-        let setup = &options.bootstrap;
-        let inbox = Arc::new(Inbox { backlog: Some(backlog), ..Inbox::default() });
-        let side = Arc::new(PeerSide {
-            cluster_id: parts.cluster_id,
-            shared: parts.shared.clone(),
-            inbox: inbox.clone(),
-            common: common.clone(),
-            workers: Arc::downgrade(workers),
-            gate: gate.clone(),
-            origin: self.origin,
-            stalled_after: STALLED_AFTER * setup.election_timeout(),
-            node: Mutex::default(),
-        });
-        let own = parts.shared.cluster().member(parts.member_id).map(|own| own.peer_urls.clone());
-        let own_urls = own.unwrap_or_else(|| setup.advertise_peer_urls.clone());
-        let config = peer::Config {
-            identity: Identity::new(parts.member_id, parts.cluster_id, setup.compat, &own_urls)?,
-            handler: side.clone(),
-            dialer: self.dialer,
-            read_timeout: options.raft_read_timeout,
-            write_timeout: options.raft_write_timeout,
-            snapshot_dir: setup.snap_dir(),
-            disk: common.disk.clone(),
-            log: peer_logger(),
-        };
-        let transport = Transport::start(config, self.listeners)?;
-        for member in self.existing.iter().flat_map(|existing| &existing.members) {
-            transport.add_remote(member.id, &member.peer_urls)?;
-        }
-        Ok(Peers { transport, client: self.client, side, inbox })
-    }
 }
 
 /// The handler of the peer transport. See the module documentation.
@@ -175,6 +65,28 @@ pub struct PeerSide {
 }
 
 impl PeerSide {
+    pub fn new(
+        common: &Common,
+        setup: &bootstrap::Options,
+        parts: &Parts,
+        workers: &Arc<Workers>,
+        gate: &StartupGate,
+        inbox: &Arc<Inbox>,
+        origin: Option<Origin>,
+    ) -> Self {
+        Self {
+            cluster_id: parts.cluster_id,
+            shared: parts.shared.clone(),
+            inbox: inbox.clone(),
+            common: common.clone(),
+            workers: Arc::downgrade(workers),
+            gate: gate.clone(),
+            origin,
+            stalled_after: STALLED_AFTER * setup.election_timeout(),
+            node: Mutex::default(),
+        }
+    }
+
     /// Starts (`Some`) or stops (`None`) serving the peer requests that need the node.
     pub fn set_node(&self, node: Option<Node>) {
         let old = std::mem::replace(&mut *self.node.lock(), node);
@@ -204,7 +116,7 @@ impl PeerSide {
                 progress.health.report_rival(sender);
             }
         }
-        progress.health.is_quarantined() && progress.health.rival(Duration::MAX).is_some()
+        progress.health.is_quarantined() && progress.health.rival().is_some()
     }
 
     /// Runs `work` on a worker thread. Returns `gone` if the member is starting or stopping.
@@ -230,7 +142,7 @@ impl Handler for PeerSide {
         if !self.gate.accepts_message() || self.common.progress.health.is_frozen() {
             return Ok(());
         }
-        if self.inbox.has_abandoned_snapshot.load(Relaxed) && self.abandons_snapshot() {
+        if self.inbox.has_abandoned_snapshot() && self.abandons_snapshot() {
             return Ok(());
         }
         if self.has_rival_leader(&message) {
@@ -366,8 +278,8 @@ impl Handler for PeerSide {
                 Ok(store.hash_kv(revision))
             } else {
                 let hashed =
-                    tokio::task::spawn_blocking(move || corruption::hash_and_release(&store, revision)).await;
-                consistency::suspend_checks(&node, started.elapsed());
+                    tokio::task::spawn_blocking(move || hashing::hash_and_release(&store, revision)).await;
+                hashing::suspend_checks(&node, started.elapsed());
                 hashed
             };
             match hashed {
@@ -395,9 +307,9 @@ impl Handler for PeerSide {
     }
 
     fn abandons_snapshot(&self) -> bool {
-        let is_stalled = self.common.progress.pending_write_age() >= self.stalled_after
-            || self.inbox.is_applying_late.load(Relaxed);
-        self.inbox.has_abandoned_snapshot.store(is_stalled, Relaxed);
+        let is_stalled =
+            self.common.progress.pending_write_age() >= self.stalled_after || self.inbox.is_applying_late();
+        self.inbox.set_abandoned_snapshot(is_stalled);
         is_stalled
     }
 
@@ -419,11 +331,13 @@ impl Handler for PeerSide {
         after_barrier: bool,
     ) -> BoxFuture<'static, Result<OutgoingCopy, CopyError>> {
         let gone = Err(CopyError::Unavailable("the member is starting or stopping".to_owned()));
-        self.on_worker(gone, move |node| async move { health::open_copy(&node, to, after_barrier).await })
+        self.on_worker(gone, move |node| async move { damage::open_copy(&node, to, after_barrier).await })
     }
 
     fn compare_data(&self) {
-        self.common.progress.health.comparison_wanted.notify_one();
+        if let Some(node) = self.node() {
+            node.parts().comparison_wanted.notify_one();
+        }
     }
 
     fn downgrade_enabled(&self) -> BoxFuture<'static, Result<bool, String>> {

@@ -55,7 +55,7 @@ pub(super) async fn build(node: &Node, with_rollback: bool) -> MemberReport {
         file_bytes: node.backend().size_bytes(),
         in_use_bytes: node.backend().size_in_use_bytes(),
         quota_bytes: Some(u64::try_from(node.quota().reported_bytes()).unwrap_or(u64::MAX)),
-        free_disk_bytes: *node.progress().health.free_disk_bytes.lock(),
+        free_disk_bytes: node.parts().disk_state.lock().free_bytes,
         health: Some(health),
         links: Some(Links { connected: connected.map(|peer| peer.id.0).collect() }),
         catch_up: Some(node.metrics().catch_up.remaining()),
@@ -82,6 +82,7 @@ async fn await_wal(node: &Node) -> Duration {
 
 pub(crate) fn health(node: &Node) -> Health {
     let (known, metrics) = (&node.progress().health, node.metrics());
+    let disk = *node.parts().disk_state.lock();
     let damaged_pages = node.backend().damage().len() as u64;
     let damaged_wal_segments = metrics.wal_damaged_segments.get().unsigned_abs();
 
@@ -89,9 +90,9 @@ pub(crate) fn health(node: &Node) -> Health {
         "its database is damaged"
     } else if damaged_wal_segments > 0 {
         "its WAL is damaged"
-    } else if known.are_files_missing.load(Relaxed) {
+    } else if disk.are_files_missing {
         "its files have been deleted or moved"
-    } else if known.free_disk_bytes.lock().is_some_and(|free| free < START_BYTES) {
+    } else if disk.free_bytes.is_some_and(|free| free < START_BYTES) {
         "its disk is nearly full"
     } else if node.parts().has_unknown_members.load(Relaxed) {
         "a running member of its cluster lists other voters (unknown-members)"
@@ -109,7 +110,7 @@ pub(crate) fn health(node: &Node) -> Health {
         damaged_pages,
         damaged_wal_segments,
         quarantine: known.quarantine().into(),
-        is_repairing: known.is_repairing(),
+        is_repairing: node.parts().is_repairing.load(Relaxed),
         repairs: metrics.self_repairs.get(),
         kept_damaged_bytes: metrics.kept_damaged_bytes.get().unsigned_abs(),
         restart_obstacle: restart_obstacle.to_owned(),
@@ -158,10 +159,17 @@ async fn describe_rollback(node: &Node, health: &mut Health) -> Option<Rollback>
     })
 }
 
+/// The last result of [`watch_disk`].
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct DiskState {
+    /// The free space for the database or the WAL, whichever is less.
+    free_bytes: Option<u64>,
+    are_files_missing: bool,
+}
+
 /// Examines the database and the WAL directory for the life of the member. A report does not, because a stalled disk
 /// could block it.
 pub(crate) async fn watch_disk(node: Node, paths: Vec<PathBuf>) {
-    let known = &node.progress().health;
     loop {
         let paths = paths.clone();
         let results =
@@ -169,11 +177,10 @@ pub(crate) async fn watch_disk(node: Node, paths: Vec<PathBuf>) {
 
         // Some file systems report no size.
         let sized = results.iter().flatten().filter(|stats| stats.f_blocks > 0);
-        *known.free_disk_bytes.lock() =
-            sized.map(|stats| stats.f_bavail.saturating_mul(stats.f_frsize)).min();
-        known
-            .are_files_missing
-            .store(results.iter().any(|result| matches!(result, Err(Errno::NOENT))), Relaxed);
+        *node.parts().disk_state.lock() = DiskState {
+            free_bytes: sized.map(|stats| stats.f_bavail.saturating_mul(stats.f_frsize)).min(),
+            are_files_missing: results.iter().any(|result| matches!(result, Err(Errno::NOENT))),
+        };
 
         sleep(DISK_INTERVAL).await;
     }

@@ -2,8 +2,8 @@
 
 use super::Report;
 use crate::config::Config;
+use crate::options::Options;
 use crate::space::Recovery;
-use crate::start::Options;
 
 pub(super) fn describe(config: &Config, options: &Options, report: &mut Report) {
     let changes = [

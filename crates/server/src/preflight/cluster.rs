@@ -9,8 +9,8 @@ use peer::Client;
 use types::{CompatVersion, Version, patch_releases};
 
 use super::{Report, Stop};
+use crate::bootstrap::Parts;
 use crate::config::{Config, rollback};
-use crate::start::bootstrap::Parts;
 use crate::start::{Options, check_admission, compare_data, peer_dialer, warn_of_proxies};
 
 /// etcd blocks its writes while it hashes, so larger databases are not compared.

@@ -19,10 +19,10 @@ use env::Clock;
 use env::real::{RealClock, RealDisk};
 use scratch::{Space, member_copy};
 
+use crate::bootstrap::{self, Parts};
 use crate::config::{Config, Notice};
 use crate::listeners::security::Security;
-use crate::start::bootstrap::{self, Parts};
-use crate::start::repair::NoSources;
+use crate::repair::NoSources;
 use crate::start::{Options, warnings};
 use crate::{embed, error_chain, log};
 pub use report::{Report, Stop};

@@ -6,38 +6,16 @@ use std::io;
 use std::path::Path;
 use std::time::Duration;
 
-use tokio::sync::watch;
-
 use super::StartError;
 use super::lock_holder::warn_of_holder;
+use crate::cancellation::Cancellation;
 
 const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Lets another thread cancel a start. Clones share the state.
-#[doc(hidden)]
-#[derive(Clone, Default)]
-pub struct Cancellation {
-    is_cancelled: watch::Sender<bool>,
-}
-
 impl Cancellation {
-    /// Makes the start fail at its current or next wait. A member that has started is not affected.
-    pub fn cancel(&self) {
-        self.is_cancelled.send_replace(true);
-    }
-
-    pub(crate) fn is_cancelled(&self) -> bool {
-        *self.is_cancelled.borrow()
-    }
-
-    /// Runs `work` until it finishes or the start is cancelled.
+    /// Like [`Cancellation::unless_cancelled`], but fails the start.
     pub(crate) async fn run<T>(&self, work: impl Future<Output = T>) -> Result<T, StartError> {
-        let mut is_cancelled = self.is_cancelled.subscribe();
-        tokio::select! {
-            biased;
-            _ = is_cancelled.wait_for(|is_cancelled| *is_cancelled) => Err(cancelled()),
-            output = work => Ok(output),
-        }
+        self.unless_cancelled(work).await.ok_or_else(cancelled)
     }
 
     /// Blocks while another member has locked `database`. Opening it would wait too, but could not be cancelled.

@@ -6,16 +6,14 @@
 //! Shutdown order: client requests (stopped by the caller), Raft, transport, apply, backup, compaction, snapshots, WAL,
 //! backend with a final commit, watch, scrub, purge, catch-up.
 
-pub mod bootstrap;
 mod cancellation;
 pub mod damage;
 pub mod ending;
 #[doc(hidden)]
 pub mod failure;
 pub(crate) mod lock_holder;
+mod network;
 mod options;
-pub(crate) mod recovery_password;
-pub mod repair;
 pub(crate) mod warnings;
 
 use std::sync::Arc;
@@ -40,6 +38,7 @@ use crate::background::corruption::{self, HashRequester};
 use crate::backup::Shipper;
 use crate::driver::apply_thread::{ApplyThread, Machine, Outputs, ServerHooks};
 use crate::driver::catch_up::CatchUpHandle;
+use crate::driver::lanes::{self, LANE_COUNT};
 use crate::driver::log_thread::{LogThread, LogWriter};
 use crate::driver::mailbox::mailbox;
 use crate::driver::raft_thread::RaftThread;
@@ -56,16 +55,16 @@ use crate::joining::old_peers::{Guard, OldCluster, Outcome};
 use crate::joining::refusals::{ClusterNotLost, DirectoryInUse, StillRunning, refuse};
 use crate::joining::restart;
 use crate::memory::backlog::Backlog;
-use crate::node::Node;
-use crate::node::lanes::{self, LANE_COUNT};
-use crate::node::peers::{self, Network};
+use crate::node::{Extras, Node, peers};
 use crate::{background, log};
 use bootstrap::Parts;
 use lock_holder::warn_of_holder;
+use network::Network;
 
 #[doc(hidden)]
-pub use cancellation::Cancellation;
-pub use options::Options;
+pub use crate::cancellation::Cancellation;
+pub use crate::options::Options;
+pub use crate::{bootstrap, repair};
 
 /// How long a damaged member waits at startup for a peer that can provide a copy of its database.
 const REPAIR_SOURCE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -241,10 +240,8 @@ pub(crate) fn start_with(
     let workers = Arc::new(Workers::start(count.min(usize::from(LANE_COUNT)), "worker")?);
     let network = Network { dialer, client, listeners, existing, origin };
     let (common, work) = Common::new(disk, clock, parts.member_id);
-    if !extra.is_compat_chosen {
-        common.progress.version_hold.enable();
-    }
-    assemble((common, work), options, parts, workers, network, versions, directory)
+    let findings = Findings { versions, directory, is_compat_chosen: extra.is_compat_chosen };
+    assemble((common, work), options, parts, workers, network, findings)
 }
 
 pub(crate) fn peer_dialer(options: &Options, security: Option<Arc<dyn peer::net::Security>>) -> Dialer {
@@ -289,6 +286,13 @@ pub(crate) fn compare_data(options: &Options, parts: &Parts, client: &Client) ->
     Ok(runtime.block_on(corruption::check_at_start(&requester, &cluster, &parts.store))?)
 }
 
+/// What a start has found out before the member's threads exist.
+struct Findings {
+    versions: Outcome,
+    directory: Directory,
+    is_compat_chosen: bool,
+}
+
 /// Moves the parts of a member to their threads and starts them.
 fn assemble(
     (common, work): (Common, Work),
@@ -296,9 +300,9 @@ fn assemble(
     parts: Parts,
     workers: Arc<Workers>,
     network: Network,
-    versions: Outcome,
-    directory: Directory,
+    findings: Findings,
 ) -> Result<Running, StartError> {
+    let Findings { versions, directory, is_compat_chosen } = findings;
     let setup = &options.bootstrap;
     initialize_state(&common, options, &parts);
     let (ending, ended) = bounded(0);
@@ -322,7 +326,8 @@ fn assemble(
         options.archive().map(|backup| Shipper::new(backup, &common, setup, &parts, peers.transport.clone()));
     let backups = shipper.as_ref().map(Shipper::calls);
     let archived_index = shipper.as_ref().map(Shipper::archived_index);
-    let node = Node::new(&common, options, &parts, &hub, &peers, last_compacted, backups);
+    let extras = Extras { hub: hub.clone(), compacted: last_compacted, backups, is_compat_chosen };
+    let node = Node::new(&common, options, &parts, &peers, extras);
     // Under a soft limit, nothing would take memory back from a watcher that has stopped reading.
     if let (Some(budget), Some(_)) =
         (node.parts().budget.clone(), options.memory.and_then(|shares| shares.hard()))

@@ -1,4 +1,5 @@
 //! The integration tests of `server`. They share one binary, which is faster to build than one for each file.
 
 mod backup;
+mod layers;
 mod metrics;

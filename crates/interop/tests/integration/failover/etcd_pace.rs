@@ -112,8 +112,7 @@ fn batch_writers_do_not_outrun_an_etcd_leader() -> anyhow::Result<()> {
         let operations: Vec<_> =
             (0..100).map(|number| json!({"request_put": {"key": format!("{number:04}")}})).collect();
         let body = json!({"success": operations}).to_string();
-        let response =
-            interop::http::request(&retcd.authority(), "POST", "/v3/kv/txn", &[], &body)?;
+        let response = interop::http::request(&retcd.authority(), "POST", "/v3/kv/txn", &[], &body)?;
         anyhow::ensure!(response.status == 200, "the transaction failed with status {}", response.status);
         Ok(())
     };

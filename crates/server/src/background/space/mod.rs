@@ -18,7 +18,6 @@
 
 mod others;
 mod policy;
-mod report;
 pub mod state_file;
 mod takeover;
 
@@ -34,11 +33,12 @@ use types::MemberId;
 
 use self::others::Others;
 pub use self::policy::{Obstacle, Policy, share};
-pub use self::report::{Known, Report, Settings};
 use self::takeover::{AlarmTakeover, Raiser};
-use super::compactor::Retention;
 use crate::log;
+pub use crate::node::space_report::{Known, Report, Settings};
 use crate::node::{Error, Node};
+pub use crate::options::Recovery;
+use crate::options::Retention;
 
 /// The interval between two space checks.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -57,17 +57,6 @@ const RAISED_WITHIN: Duration = Duration::from_secs(30);
 /// The pause after a compaction is this many times as long as the compaction took, because a compaction scans all
 /// records even if it removes few. There is no pause while writes are refused.
 const PAUSE_FACTOR: u32 = 4;
-
-/// The value of `--space-recovery`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Recovery {
-    /// Enabled unless the cluster has an upstream etcd member.
-    Auto,
-    /// Always enabled.
-    On,
-    /// Disabled. An administrator must compact and disarm the alarm.
-    Off,
-}
 
 /// Tracks space usage, and decides when to warn, compact and disarm.
 #[derive(Debug, Default)]

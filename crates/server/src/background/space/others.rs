@@ -7,8 +7,8 @@ use futures_util::future::join_all;
 use membership::Member;
 use types::MemberId;
 
+use super::Known;
 use super::policy::Policy;
-use super::report::Known;
 use crate::node::Node;
 
 /// How long another member may take to answer, unless the election timeout is longer.

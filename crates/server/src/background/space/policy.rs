@@ -18,8 +18,8 @@ use apply::Quota;
 use types::MemberId;
 
 use super::Recovery;
-use super::report::{Known, Report, Settings};
-use crate::background::compactor::Retention;
+use super::{Known, Report, Settings};
+use crate::options::Retention;
 
 /// At or above this share of the quota, history is compacted although writes are still accepted.
 const COMPACT_AT: f64 = 0.9;

@@ -15,7 +15,7 @@ use std::path::Path;
 use env::{Disk, small_file};
 use types::MemberId;
 
-use super::report::Known;
+use super::Known;
 
 const NAME: &str = "space-recovery";
 const FIRST_LINE: &str = "retcd-space-recovery 1";

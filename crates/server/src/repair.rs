@@ -12,7 +12,7 @@ pub use datadir::repair::{
 use env::Disk;
 use types::LogPosition;
 
-use super::Cancellation;
+use crate::cancellation::Cancellation;
 use crate::{backup, log};
 
 /// The pause between two attempts while no peer is available.
@@ -58,11 +58,14 @@ impl Sources for RemoteSources {
     ) -> Result<(), CopyError> {
         let unavailable = |error: &dyn std::fmt::Display| CopyError::Unavailable(error.to_string());
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        let copy = self.cancellation.run(async {
+        let copy = self.cancellation.unless_cancelled(async {
             self.client.applied_index(url, PROBE_TIMEOUT).await.map_err(|error| unavailable(&error))?;
             self.client.copy_database(url, request, TRANSFER_TIMEOUT, write).await
         });
-        runtime.map_err(|error| unavailable(&error))?.block_on(copy).map_err(|error| unavailable(&error))?
+        runtime
+            .map_err(|error| unavailable(&error))?
+            .block_on(copy)
+            .ok_or_else(|| unavailable(&"the start was cancelled"))?
     }
 
     fn restore_archive(

@@ -10,9 +10,9 @@ use std::time::Instant;
 
 use backend::Backend;
 
+use super::Node;
 use crate::log;
 use crate::metrics::Metrics;
-use crate::node::Node;
 
 fn defragment(backend: &Backend, path: &Path, metrics: &Metrics) -> Result<(), backend::Error> {
     let start = Instant::now();

@@ -1,5 +1,14 @@
-//! What a running member knows about damage to its own data. Any thread may report damage here, and
-//! [`crate::background::health`] acts on it.
+//! What a running member knows about damage to its own data.
+//!
+//! Each finding has one writer, and the member's state follows from all of them:
+//!
+//! | Finding | Writer |
+//! |---|---|
+//! | The state that [`member::health`] has decided | The health task |
+//! | The quorum whose data differ, and whether the member is frozen | The task that compares the data |
+//! | A rival leader | The peer transport. The health task ends the report when it is too old |
+//! | A damaged WAL segment | The scrub thread |
+//! | An abandoned compaction | The compaction thread |
 
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
@@ -11,42 +20,45 @@ use backend::Backend;
 use member::health::State;
 use parking_lot::Mutex;
 use proto::retcdpb::member_report::Quarantine;
-use tokio::sync::{Notify, watch};
+use tokio::sync::watch;
 use types::MemberId;
 use wal::SegmentName;
 
-use super::peers::REMOVED;
-use crate::driver::Common;
-use crate::start::repair::Marker;
+use super::Common;
+use super::fatal::REMOVED;
+use crate::repair::Marker;
 
 /// See the module documentation.
 #[derive(Debug, Default)]
 pub(crate) struct Health {
     /// The directory of the [`Marker`]. It is set only if `--self-repair` is on.
     member_dir: OnceLock<PathBuf>,
+    findings: Mutex<Findings>,
+    /// These three follow from `findings`. Requests read the first two, because they need no lock.
     is_damaged: AtomicBool,
-    is_repairing: AtomicBool,
-    /// The last measurement of the free space for the database or the WAL, whichever is less.
-    pub free_disk_bytes: Mutex<Option<u64>>,
-    /// Whether the database or the WAL was missing at that time.
-    pub are_files_missing: AtomicBool,
-    /// The same as the value of `quarantine`. Requests read this, because it needs no lock.
     is_quarantined: AtomicBool,
     quarantine: watch::Sender<bool>,
-    /// The quorum whose data differ from this member's.
-    outvoted_by: Mutex<Option<Vec<MemberId>>>,
     /// See [`Health::is_frozen`].
     is_frozen: AtomicBool,
-    /// The last leader that had this cluster's ID and another history, and when it was heard.
-    rival: Mutex<Option<(MemberId, Instant)>>,
     /// The newest WAL segment in which the scrub has found damage.
     damaged_segment: Mutex<Option<SegmentName>>,
     /// The revision of the last compaction that stopped at a damaged page.
     pub abandoned_compaction: watch::Sender<i64>,
-    /// Signalled when a peer asks this member to compare its hash.
-    pub comparison_wanted: Notify,
-    /// Signalled when a restart would install a sound database.
-    pub repair_prepared: Notify,
+}
+
+#[derive(Debug, Default)]
+struct Findings {
+    judged: State,
+    /// The quorum whose data differ from this member's.
+    outvoted_by: Option<Vec<MemberId>>,
+    /// The last leader that had this cluster's ID and another history, and when it was heard.
+    rival: Option<(MemberId, Instant)>,
+}
+
+impl Findings {
+    fn state(&self) -> State {
+        if self.outvoted_by.is_some() || self.rival.is_some() { State::Quarantined } else { self.judged }
+    }
 }
 
 impl Health {
@@ -78,33 +90,17 @@ impl Health {
     }
 
     pub fn state(&self) -> State {
-        match (self.is_quarantined(), self.is_damaged()) {
-            (true, _) => State::Quarantined,
-            (false, true) => State::Degraded,
-            (false, false) => State::Sound,
-        }
+        self.findings.lock().state()
     }
 
     /// Returns why the member is quarantined.
     pub fn quarantine(&self) -> Quarantine {
-        if !self.is_quarantined() {
-            Quarantine::None
-        } else if self.outvoted_by().is_some() {
-            Quarantine::Outvoted
-        } else if self.rival.lock().is_some() {
-            Quarantine::Rival
-        } else {
-            Quarantine::Damage
+        match &*self.findings.lock() {
+            Findings { outvoted_by: Some(_), .. } => Quarantine::Outvoted,
+            Findings { rival: Some(_), .. } => Quarantine::Rival,
+            Findings { judged: State::Quarantined, .. } => Quarantine::Damage,
+            Findings { .. } => Quarantine::None,
         }
-    }
-
-    /// Returns whether a sound database is being prepared, or waits to be installed.
-    pub fn is_repairing(&self) -> bool {
-        self.is_repairing.load(Acquire)
-    }
-
-    pub fn set_repairing(&self, is_repairing: bool) {
-        self.is_repairing.store(is_repairing, Release);
     }
 
     /// Completes when the member is quarantined.
@@ -113,33 +109,36 @@ impl Health {
         let _ = self.quarantine.subscribe().wait_for(|is_quarantined| *is_quarantined).await;
     }
 
-    /// Sets the state. A member that is outvoted or has a rival stays quarantined.
-    pub fn set(&self, state: State) {
+    fn update(&self, change: impl FnOnce(&mut Findings)) {
         // The lock also orders concurrent calls.
-        let rival = self.rival.lock();
-        let state = if rival.is_some() || self.outvoted_by().is_some() { State::Quarantined } else { state };
-        let is_quarantined = state == State::Quarantined;
-        self.is_damaged.store(state != State::Sound, Release);
+        let mut findings = self.findings.lock();
+        change(&mut findings);
+
+        let is_quarantined = findings.state() == State::Quarantined;
+        self.is_damaged.store(findings.state() != State::Sound, Release);
         if self.is_quarantined.swap(is_quarantined, Release) != is_quarantined {
             self.quarantine.send_replace(is_quarantined);
         }
     }
 
+    /// Records the decision of the health task. A member that is outvoted or has a rival stays quarantined.
+    pub fn judge(&self, state: State) {
+        self.update(|findings| findings.judged = state);
+    }
+
     pub fn outvoted_by(&self) -> Option<Vec<MemberId>> {
-        self.outvoted_by.lock().clone()
+        self.findings.lock().outvoted_by.clone()
     }
 
     /// Quarantines and freezes the member, because the data of `quorum` differ from its own.
     pub fn set_outvoted(&self, quorum: Vec<MemberId>, backend: &Backend) {
         self.is_frozen.store(true, Release);
         backend.withhold_snapshots();
-        *self.outvoted_by.lock() = Some(quorum);
-        self.set(State::Quarantined);
+        self.update(|findings| findings.outvoted_by = Some(quorum));
     }
 
-    /// Lets the next call of [`Health::set`] end the quarantine.
     pub fn clear_outvoted(&self, backend: &Backend) {
-        *self.outvoted_by.lock() = None;
+        self.update(|findings| findings.outvoted_by = None);
         backend.allow_snapshots();
     }
 
@@ -154,15 +153,15 @@ impl Health {
 
     /// Quarantines a sole voter, because `leader` leads its cluster too.
     pub fn report_rival(&self, leader: MemberId) {
-        *self.rival.lock() = Some((leader, Instant::now()));
-        self.set(State::Quarantined);
+        self.update(|findings| findings.rival = Some((leader, Instant::now())));
     }
 
-    /// Returns the rival leader, and forgets one that has been silent for `timeout`.
-    pub fn rival(&self, timeout: Duration) -> Option<MemberId> {
-        let mut rival = self.rival.lock();
-        rival.take_if(|(_, heard_at)| heard_at.elapsed() >= timeout);
-        rival.map(|(leader, _)| leader)
+    pub fn rival(&self) -> Option<MemberId> {
+        self.findings.lock().rival.map(|(leader, _)| leader)
+    }
+
+    pub fn forget_silent_rival(&self, timeout: Duration) {
+        self.update(|findings| _ = findings.rival.take_if(|(_, heard_at)| heard_at.elapsed() >= timeout));
     }
 
     /// Adds advice to the reason why the member must stop, if the next start may repair the cause. The Kubernetes
@@ -177,7 +176,7 @@ impl Health {
     }
 
     /// Reports damage in the WAL segment at `path`.
-    pub fn report_segment(&self, path: &Path) {
+    pub(super) fn report_segment(&self, path: &Path) {
         let name = path.file_name().and_then(|name| SegmentName::parse(name.to_str()?));
         let mut newest = self.damaged_segment.lock();
         *newest = name.max(*newest);
@@ -185,5 +184,22 @@ impl Health {
 
     pub fn take_damaged_segment(&self) -> Option<SegmentName> {
         self.damaged_segment.lock().take()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_rival_keeps_the_member_quarantined_whatever_the_health_task_decides() {
+        let health = Health::default();
+        health.report_rival(MemberId(2));
+        health.judge(State::Degraded);
+        health.forget_silent_rival(Duration::MAX);
+        assert_eq!((health.is_quarantined(), health.quarantine()), (true, Quarantine::Rival));
+
+        health.forget_silent_rival(Duration::ZERO);
+        assert_eq!((health.is_quarantined(), health.is_damaged(), health.rival()), (false, true, None));
     }
 }

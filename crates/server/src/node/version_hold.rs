@@ -3,39 +3,35 @@
 //! Members that emulate 3.7 in a 3.5 cluster were probably installed from the wrong archive. Raising the cluster version
 //! would end the rollback to etcd 3.5 seconds after the last member has started.
 
-use std::sync::atomic::AtomicBool;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use peer::MIN_CLUSTER;
 use types::Version;
 
-use super::versions::minor;
 use crate::log;
 
 /// The interval between two warnings that the cluster version is held.
 const WARNING_INTERVAL: Duration = Duration::from_secs(10 * 60);
 
-/// Decides whether the leader withholds a new cluster version. It is disabled by default.
-#[derive(Debug, Default)]
+/// Decides whether the leader withholds a new cluster version.
+#[derive(Debug)]
 pub(crate) struct VersionHold {
-    is_enabled: AtomicBool,
+    is_enabled: bool,
     /// The earliest time of the next warning, on the member's monotonic clock.
     next_warning: Mutex<Duration>,
 }
 
 impl VersionHold {
-    /// Call this before the background tasks start.
-    pub(crate) fn enable(&self) {
-        self.is_enabled.store(true, Relaxed);
+    pub(super) fn new(is_enabled: bool) -> Self {
+        Self { is_enabled, next_warning: Mutex::default() }
     }
 
     /// Returns whether the cluster must stay at `current` instead of moving to `target`, and warns if so.
-    pub(super) fn holds(&self, current: Version, target: Version, now: Duration) -> bool {
+    pub(crate) fn holds(&self, current: Version, target: Version, now: Duration) -> bool {
         // A lower version is the placeholder of a new cluster, or one that retcd cannot emulate.
         let skips = current >= MIN_CLUSTER && target.minor.saturating_sub(current.minor) > 1;
-        if !skips || !self.is_enabled.load(Relaxed) {
+        if !skips || !self.is_enabled {
             return false;
         }
 
@@ -54,6 +50,11 @@ impl VersionHold {
     }
 }
 
+/// Formats a version without its patch level, for example `3.6`.
+pub(crate) fn minor(version: Version) -> String {
+    format!("{}.{}", version.major, version.minor)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -65,10 +66,9 @@ mod tests {
     #[test]
     fn only_a_skipped_minor_version_is_held() {
         let _capture = log::Capture::start();
-        let hold = VersionHold::default();
-        assert!(!hold.holds(version(5), version(7), Duration::ZERO));
+        assert!(!VersionHold::new(false).holds(version(5), version(7), Duration::ZERO));
 
-        hold.enable();
+        let hold = VersionHold::new(true);
         for (from, to, is_held) in [
             (5, 7, true),
             (6, 8, true),
@@ -85,8 +85,7 @@ mod tests {
     #[test]
     fn the_warning_is_repeated_at_an_interval() {
         let capture = log::Capture::start();
-        let hold = VersionHold::default();
-        hold.enable();
+        let hold = VersionHold::new(true);
         for now in [Duration::ZERO, WARNING_INTERVAL / 2, WARNING_INTERVAL] {
             assert!(hold.holds(version(5), version(7), now));
         }

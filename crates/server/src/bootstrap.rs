@@ -7,8 +7,8 @@ pub use datadir::bootstrap::{
 };
 use env::{Clock, Disk};
 
-use super::repair::{NoSources, Sources};
 use crate::memory::Shares;
+use crate::repair::{NoSources, Sources};
 
 /// Builds the parts of a member from its data directory, creating the directory if necessary. Before a first start,
 /// call [`check_initial_cluster`] for a new cluster, or [`check_join`] for an `existing` one.

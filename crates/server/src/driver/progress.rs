@@ -1,4 +1,14 @@
-//! Raft state that one thread writes and all others read.
+//! The facts that the threads of a member publish. Any thread may read them.
+//!
+//! | Writer | Facts |
+//! |---|---|
+//! | The Raft thread, through the only [`RaftPublisher`] | Leadership, the commit index, the state of the WAL, successors |
+//! | The thread that applies entries | The applied position, whether this member is a learner, the grace period for requests to a lost leader |
+//! | The worker that answers peers | Until when another member compares the data |
+//!
+//! [`RaftStatus`], [`LeaseState`] and [`Health`] name the writers of their own facts.
+
+mod publisher;
 
 use std::ops::Deref;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
@@ -14,34 +24,18 @@ use tokio::sync::watch;
 use types::MemberId;
 
 use super::health::Health;
-use crate::background::version_hold::VersionHold;
+pub(super) use publisher::RaftPublisher;
 
 /// The member's [`RaftStatus`], plus the commit index and the history of leadership.
 #[derive(Debug, Default)]
 pub struct Progress {
     status: RaftStatus,
-    /// Highest committed index. Written by the raft thread.
+    /// Highest committed index. Written by the Raft thread.
     pub commit: AtomicU64,
     /// The last index that was passed to the apply thread. It can lag behind `commit`, because some committed entries
     /// wait for the local WAL. Written by the Raft thread.
     pub handed_out: AtomicU64,
-    /// Whether a stalled WAL keeps this member from applying entries. Written by the Raft thread.
-    pub(crate) is_blocked_by_wal: AtomicBool,
-    /// When the oldest WAL write that is not durable yet was requested. Written by the Raft thread.
-    pub(crate) write_pending_since: Mutex<Option<Instant>>,
-    pub(crate) leases: LeaseState,
-    /// Whether this member, as the leader, keeps the cluster version from skipping a minor version.
-    pub(crate) version_hold: VersionHold,
-    /// [`member::Member::successors`] as of the last tick or change of leadership. Written by the Raft thread.
-    pub(crate) successors: Mutex<Vec<MemberId>>,
-    /// The first index that must stay in the WAL for followers. Written by the Raft thread.
-    pub(crate) wal_needed_from: Mutex<Option<u64>>,
-    /// How much of the WAL may be kept for followers. Written by the catch-up thread.
-    pub(crate) max_catch_up_bytes: AtomicU64,
-    term: AtomicU64,
-    leader: AtomicU64,
-    is_leader: AtomicBool,
-    leader_changes: AtomicU64,
+    raft: RaftFacts,
     /// Whether this member is a learner. Written by the apply thread.
     pub is_learner: AtomicBool,
     history: Mutex<LeaderHistory>,
@@ -49,8 +43,23 @@ pub struct Progress {
     grace_ends: watch::Sender<Option<Instant>>,
     /// This member does not run the data consistency check before this time, because another member is running it.
     checks_suspended_until: Mutex<Option<Instant>>,
+    pub(crate) leases: LeaseState,
     /// What the member knows about damage to its own data.
     pub(crate) health: Health,
+}
+
+/// The facts that only the Raft thread writes, apart from the released fields.
+#[derive(Debug, Default)]
+struct RaftFacts {
+    has_publisher: AtomicBool,
+    term: AtomicU64,
+    leader: AtomicU64,
+    is_leader: AtomicBool,
+    leader_changes: AtomicU64,
+    successors: Mutex<Vec<MemberId>>,
+    is_blocked_by_wal: AtomicBool,
+    write_pending_since: Mutex<Option<Instant>>,
+    wal_needed_from: Mutex<Option<u64>>,
 }
 
 impl Deref for Progress {
@@ -74,7 +83,22 @@ impl Progress {
 
     /// Returns the age of the oldest WAL write that is not durable yet, or zero if there is none.
     pub(crate) fn pending_write_age(&self) -> Duration {
-        self.write_pending_since.lock().map_or(Duration::ZERO, |since| since.elapsed())
+        self.raft.write_pending_since.lock().map_or(Duration::ZERO, |since| since.elapsed())
+    }
+
+    /// Returns whether a stalled WAL keeps this member from applying entries.
+    pub(crate) fn is_blocked_by_wal(&self) -> bool {
+        self.raft.is_blocked_by_wal.load(Relaxed)
+    }
+
+    /// Returns [`member::Member::successors`] as of the last tick or change of leadership.
+    pub(crate) fn successors(&self) -> Vec<MemberId> {
+        self.raft.successors.lock().clone()
+    }
+
+    /// Returns the first index that must stay in the WAL for followers.
+    pub(super) fn wal_needed_from(&self) -> Option<u64> {
+        *self.raft.wal_needed_from.lock()
     }
 
     /// Records a change of leadership. Called by the Raft thread.
@@ -83,12 +107,12 @@ impl Progress {
         self.history.lock().follow(leadership, Instant::now());
 
         let leader = leadership.leader.0;
-        if self.leader.swap(leader, Relaxed) != leader && leader != 0 {
-            self.leader_changes.fetch_add(1, Relaxed);
+        if self.raft.leader.swap(leader, Relaxed) != leader && leader != 0 {
+            self.raft.leader_changes.fetch_add(1, Relaxed);
         }
         // A thread that sees this term does not see the leader of an earlier one.
-        self.term.store(leadership.term, Release);
-        self.is_leader.store(leadership.is_leader, Release);
+        self.raft.term.store(leadership.term, Release);
+        self.raft.is_leader.store(leadership.is_leader, Release);
     }
 
     /// Records that the leader that was just lost is down, and limits the grace period to `grace`.
@@ -97,7 +121,7 @@ impl Progress {
     }
 
     /// Returns a receiver of the time at which each grace period ends.
-    pub(crate) fn grace_ends(&self) -> watch::Receiver<Option<Instant>> {
+    pub(super) fn grace_ends(&self) -> watch::Receiver<Option<Instant>> {
         self.grace_ends.subscribe()
     }
 
@@ -109,7 +133,7 @@ impl Progress {
     }
 
     /// See [`LeaderHistory::term_began`]. Called by the apply thread.
-    pub(crate) fn term_began(&self, successor: Leadership, grace: Duration) {
+    pub(super) fn term_began(&self, successor: Leadership, grace: Duration) {
         let mut history = self.history.lock();
         history.term_began(successor, grace, Instant::now());
         self.grace_ends.send_replace(history.grace_period().map(|grace| grace.end));
@@ -135,22 +159,22 @@ impl Progress {
 
     /// Returns the leader's ID, or 0 if no leader is known.
     pub fn leader(&self) -> MemberId {
-        MemberId(self.leader.load(Relaxed))
+        MemberId(self.raft.leader.load(Relaxed))
     }
 
     /// Returns the current Raft term.
     pub fn term(&self) -> u64 {
-        self.term.load(Acquire)
+        self.raft.term.load(Acquire)
     }
 
     /// Returns whether this member is the leader.
     pub fn is_leader(&self) -> bool {
-        self.is_leader.load(Acquire)
+        self.raft.is_leader.load(Acquire)
     }
 
     /// Returns the number of leader changes that this member has seen.
     pub fn leader_changes(&self) -> u64 {
-        self.leader_changes.load(Relaxed)
+        self.raft.leader_changes.load(Relaxed)
     }
 }
 

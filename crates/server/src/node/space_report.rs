@@ -10,8 +10,7 @@ use std::time::Duration;
 
 use apply::Quota;
 
-use super::Recovery;
-use crate::background::compactor::Retention;
+use crate::options::{Recovery, Retention};
 
 /// The settings of one member that govern space recovery.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -44,9 +44,9 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 use types::{BytesArena, MemberId, RequestId, RequestIdGenerator};
 
+use super::mailbox::Sender;
 use super::progress::Progress;
-use crate::driver::mailbox::Sender;
-use crate::driver::{Common, Input};
+use super::{Common, Input};
 
 #[doc(hidden)]
 pub use crate::released_names::Patience;
