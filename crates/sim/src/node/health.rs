@@ -326,7 +326,7 @@ impl Node {
         }
     }
 
-    fn with_repair<T>(&self, ctx: &Context, work: impl FnOnce(Repair<'_>) -> T) -> T {
+    fn with_repair<T>(&self, ctx: &mut Context, work: impl FnOnce(Repair<'_>) -> T) -> T {
         let (options, clock) = (self.options(ctx), FixedClock(self.clock(ctx)));
         let disk: Arc<dyn Disk> = Arc::new(self.disk.clone());
         let sources = Peers {
