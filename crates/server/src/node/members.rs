@@ -275,7 +275,7 @@ impl Node {
     async fn successors(&self) -> Vec<MemberId> {
         let deadline = Instant::now() + self.parts().api.election_timeout;
         loop {
-            let successors = self.progress().successors.lock().clone();
+            let successors = self.progress().successors();
             if !successors.is_empty() || Instant::now() >= deadline {
                 return successors;
             }
