@@ -41,9 +41,10 @@ pub(crate) enum Situation {
     ForwardedRenewal,
     /// A renewal stopped waiting for a leader because it was replaced.
     RenewalLeftReplacedLeader,
+    RepairWhileRunning,
 }
 
-const ALL: [Situation; 23] = [
+const ALL: [Situation; 24] = [
     Situation::SnapshotOvertakesMembershipChange,
     Situation::SnapshotPromotesLearner,
     Situation::SnapshotWithSeveralLearners,
@@ -67,6 +68,7 @@ const ALL: [Situation; 23] = [
     Situation::PacedExpiry,
     Situation::ForwardedRenewal,
     Situation::RenewalLeftReplacedLeader,
+    Situation::RepairWhileRunning,
 ];
 
 /// How often each rare combination of events was reached.

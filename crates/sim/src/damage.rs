@@ -59,7 +59,7 @@ enum Kind {
     Diverge,
 }
 
-/// The kinds that affect only the database come first.
+/// The kinds that affect only the database come first, and of those, the ones that need no write or restart.
 const KINDS: [Kind; 13] = [
     Kind::FlipBit,
     Kind::ZeroPage,
@@ -76,6 +76,7 @@ const KINDS: [Kind; 13] = [
     Kind::Diverge,
 ];
 const KINDS_FOR_SINGLE_MEMBER: usize = 9;
+const KINDS_OF_DECAY: usize = 2;
 
 /// Decides whether a run has damage. `is_forced` makes the run suitable instead of checking that it is.
 pub(crate) fn enable(profile: &mut Profile, seed: u64, is_forced: bool) {
@@ -85,6 +86,7 @@ pub(crate) fn enable(profile: &mut Profile, seed: u64, is_forced: bool) {
     let is_fixed = profile.reconfigure_every + profile.backup_every + profile.release_every == 0;
     // In a quiet run, a member would retry its start for hours.
     profile.damage = is_fixed && profile.stretch == 1 && (is_forced || mix(seed, 3).is_multiple_of(2));
+    profile.decay = mix(seed, 5).is_multiple_of(4);
 }
 
 /// Returns the random generator for the damage of a run.
@@ -100,7 +102,9 @@ pub(crate) fn victims(profile: &Profile) -> usize {
 /// Schedules the next damage.
 pub(crate) fn schedule(ctx: &mut Context) {
     if ctx.profile.damage && ctx.in_fault_phase() {
-        let delay = ctx.damage.between(500 * MS, 3 * SECOND);
+        let (shortest, longest) =
+            if ctx.profile.decay { (50 * MS, 300 * MS) } else { (500 * MS, 3 * SECOND) };
+        let delay = ctx.damage.between(shortest, longest);
         ctx.after(delay, Event::Damage);
     }
 }
@@ -109,7 +113,11 @@ pub(crate) fn schedule(ctx: &mut Context) {
 pub(crate) fn inject(ctx: &mut Context, nodes: &mut [Node]) {
     schedule(ctx);
     let count = victims(&ctx.profile);
-    let kinds = if ctx.profile.nodes == 1 { &KINDS[..KINDS_FOR_SINGLE_MEMBER] } else { &KINDS[..] };
+    let kinds = match ctx.profile.nodes {
+        _ if ctx.profile.decay => &KINDS[..KINDS_OF_DECAY],
+        1 => &KINDS[..KINDS_FOR_SINGLE_MEMBER],
+        _ => &KINDS[..],
+    };
     let (slot, kind) = (ctx.damage.below(count as u64) as usize, ctx.damage.pick(kinds));
     damage_victim(ctx, nodes, slot, kind);
 
@@ -125,6 +133,10 @@ fn damage_victim(ctx: &mut Context, nodes: &mut [Node], slot: usize, kind: Kind)
     // Damage to a database without checksums cannot be detected. A lying WAL needs the database to prove its loss.
     let is_checked = node.running.as_ref().is_some_and(|running| running.backend.has_all_checksums());
     if !ctx.in_fault_phase() || !is_checked || node.has_lying_wal || node.paused_until > ctx.now {
+        return;
+    }
+    // More decay would soon hit a page that a commit needs, which stops the member before it has repaired itself.
+    if ctx.profile.decay && node.running.as_ref().is_some_and(|running| running.knows_damage()) {
         return;
     }
     // Peers that have never seen a member run look like an emptied cluster, from which it must accept no copy.
@@ -146,7 +158,7 @@ fn damage_victim(ctx: &mut Context, nodes: &mut [Node], slot: usize, kind: Kind)
                 running.backend.release_resident();
                 Ok(())
             });
-            if ctx.damage.percent(40) {
+            if !ctx.profile.decay && ctx.damage.percent(40) {
                 cut_power_later(ctx, node, SECOND / 10);
             }
         }

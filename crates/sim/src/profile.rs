@@ -82,6 +82,9 @@ pub(crate) struct Profile {
     pub(crate) prefix_quotas: bool,
     /// Whether the files of some members are damaged; see [`crate::damage`].
     pub(crate) damage: bool,
+    /// Whether that damage is limited to the pages of running members. Other damage restarts a member so often that it is
+    /// nearly always repaired during a start.
+    pub(crate) decay: bool,
     /// Whether the faults come in episodes that check liveness; see [`crate::episodes`].
     pub(crate) episodes: bool,
     /// Quota, retention and space recovery of each member; see [`Profile::space`].
@@ -197,6 +200,7 @@ impl Profile {
             compaction_weight: random.pick(&[0, 2, 8]),
             prefix_quotas: false,
             damage: false,
+            decay: false,
             episodes: false,
             space,
             reconfigure_every: if random.percent(35) { random.between(1, 4) * second } else { 0 },

@@ -20,6 +20,7 @@ use super::apply::copy_database;
 use super::{Action, Body, FixedClock, Node, Request, Running, StopReason, url};
 use crate::bugs::Bug;
 use crate::context::{Contact, Context, Event};
+use crate::coverage::Situation;
 use crate::damage::MEMBER_DIR;
 use crate::profile::{MS, SECOND};
 use crate::random::Draw;
@@ -310,9 +311,16 @@ impl Node {
         };
         let attempt =
             running.health.repair.attempt(running.health.state, running.shared.cluster().members().len());
-        let prepared = self
-            .with_repair(ctx, |repair| repair.perform(attempt, &need, &running.backend.committed_state()));
+        // The disk may lack the space for a second database.
+        let prepared = if ctx.in_fault_phase() && ctx.damage.percent(40) {
+            Err("no free space".to_owned())
+        } else {
+            let state = running.backend.committed_state();
+            self.with_repair(ctx, |repair| repair.perform(attempt, &need, &state))
+                .map_err(|refusal| refusal.to_string())
+        };
         ctx.note("prepare", &[self.slot as u64], || format!("{} {attempt:?}: {prepared:?}", self.name));
+        ctx.stats.coverage.count_if(Situation::RepairWhileRunning, prepared.is_ok());
 
         match prepared {
             Ok(index) => running.health.repair.prepared(index),
