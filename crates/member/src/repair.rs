@@ -43,6 +43,8 @@ pub struct Facts<'a> {
     /// The state that the member reports to its peers.
     pub state: State,
     pub applied: u64,
+    /// Whether running members would make the next start fail, because they know another history.
+    pub would_be_refused: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -54,7 +56,7 @@ pub enum Step {
     Prepare,
     /// Ask again when this index is applied.
     AwaitApplied(u64),
-    /// Delete the prepared database, because the damage has not lasted.
+    /// Delete the prepared database, because the damage has not lasted, or the WAL must be checked first.
     Cancel,
     /// Restart, which installs the prepared database. It has the entries up to `index`.
     Restart { index: u64 },
@@ -74,9 +76,15 @@ pub struct Attempt {
 #[derive(Debug)]
 pub struct DatabaseRepair {
     retry: Retry,
-    /// The last index in the database that waits to be installed.
-    prepared: Option<u64>,
+    prepared: Option<Prepared>,
     planted: Injected<RuleBug>,
+}
+
+/// A database that waits to be installed.
+#[derive(Clone, Copy, Debug)]
+struct Prepared {
+    index: u64,
+    has_checked_wal: bool,
 }
 
 impl Default for DatabaseRepair {
@@ -93,10 +101,17 @@ impl DatabaseRepair {
     pub fn step(&mut self, facts: Facts<'_>) -> Step {
         let has_damaged_pages = facts.cause == Some(&Cause::Pages);
 
+        // The sound quorum may have been lost since the attempt began.
+        let can_come_back =
+            |prepared: Prepared| prepared.has_checked_wal || facts.state == State::Quarantined;
+
         match self.prepared {
+            _ if facts.would_be_refused => Step::Idle,
             // The next start accepts the new database only if the WAL has its last entry.
-            Some(index) if facts.applied < index => Step::AwaitApplied(index),
-            Some(index) if has_damaged_pages => Step::Restart { index },
+            Some(Prepared { index, .. }) if facts.applied < index => Step::AwaitApplied(index),
+            Some(prepared) if has_damaged_pages && can_come_back(prepared) => {
+                Step::Restart { index: prepared.index }
+            }
             Some(_) => {
                 self.prepared = None;
                 Step::Cancel
@@ -118,9 +133,10 @@ impl DatabaseRepair {
         }
     }
 
-    pub fn prepared(&mut self, index: u64) {
+    /// Records that `attempt` has built a database with the entries up to `index`.
+    pub fn prepared(&mut self, attempt: Attempt, index: u64) {
         debug_assert!(self.prepared.is_none(), "two databases were prepared");
-        self.prepared = Some(index);
+        self.prepared = Some(Prepared { index, has_checked_wal: attempt.needs_sound_wal });
     }
 
     /// Returns the pause before the next attempt.
@@ -133,8 +149,13 @@ impl DatabaseRepair {
 mod tests {
     use super::*;
 
-    const DAMAGED: Facts<'static> =
-        Facts { now: Duration::ZERO, cause: Some(&Cause::Pages), state: State::Quarantined, applied: 10 };
+    const DAMAGED: Facts<'static> = Facts {
+        now: Duration::ZERO,
+        cause: Some(&Cause::Pages),
+        state: State::Quarantined,
+        applied: 10,
+        would_be_refused: false,
+    };
 
     #[test]
     fn the_pause_doubles_up_to_five_minutes() {
@@ -166,13 +187,28 @@ mod tests {
     #[test]
     fn a_prepared_database_is_installed_after_its_last_entry_if_the_damage_lasts() {
         let mut repair = DatabaseRepair::default();
-        repair.prepared(11);
+        repair.prepared(repair.attempt(State::Quarantined, 3), 11);
         assert_eq!(repair.step(DAMAGED), Step::AwaitApplied(11));
 
         let caught_up = Facts { applied: 11, ..DAMAGED };
         assert_eq!(repair.step(caught_up), Step::Restart { index: 11 });
         assert_eq!(repair.step(Facts { cause: None, ..caught_up }), Step::Cancel);
         assert_eq!(repair.step(caught_up), Step::Prepare);
+    }
+
+    #[test]
+    fn a_member_does_not_restart_if_it_might_not_come_back() {
+        let mut repair = DatabaseRepair::default();
+        let refused = Facts { would_be_refused: true, ..DAMAGED };
+        assert_eq!(repair.step(refused), Step::Idle);
+
+        repair.prepared(repair.attempt(State::Quarantined, 3), 10);
+        assert_eq!(repair.step(refused), Step::Idle);
+
+        let without_quorum = Facts { state: State::Degraded, ..DAMAGED };
+        assert_eq!(repair.step(without_quorum), Step::Cancel, "the WAL was not checked");
+        repair.prepared(repair.attempt(State::Degraded, 3), 10);
+        assert_eq!(repair.step(without_quorum), Step::Restart { index: 10 });
     }
 
     #[test]

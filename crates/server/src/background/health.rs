@@ -15,7 +15,7 @@ use std::time::Duration;
 use datadir::admission::{REGROW, REPLACE};
 use datadir::repair::{Need, Repair, kept};
 use member::health::{self, Cause, PeerHealth, State};
-use member::repair::{DatabaseRepair, Facts, Retry, Step};
+use member::repair::{Attempt, DatabaseRepair, Facts, Retry, Step};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 use types::MemberId;
@@ -127,6 +127,8 @@ async fn repair_database(node: &Node, settings: &Arc<Options>) {
             cause: cause.as_ref(),
             state: node.progress().health.state(),
             applied: node.progress().applied.load(Acquire),
+            would_be_refused: node.parts().has_unknown_members.load(Relaxed)
+                || node.progress().health.rival().is_some(),
         };
         let step = repair.step(facts);
         node.parts().is_repairing.store(step != Step::Idle, Relaxed);
@@ -134,7 +136,7 @@ async fn repair_database(node: &Node, settings: &Arc<Options>) {
         match step {
             Step::Idle => sleep(INTERVAL).await,
             Step::Prepare => match prepare(node, settings, &repair).await {
-                Ok(index) => repair.prepared(index),
+                Ok((attempt, index)) => repair.prepared(attempt, index),
                 Err(reason) => {
                     let delay = repair.failed(node.clock().now());
                     log::error!("failed to repair the database; will retry", "reason" => reason, "retry-interval" => delay);
@@ -161,7 +163,11 @@ async fn repair_database(node: &Node, settings: &Arc<Options>) {
     }
 }
 
-async fn prepare(node: &Node, settings: &Arc<Options>, repair: &DatabaseRepair) -> Result<u64, String> {
+async fn prepare(
+    node: &Node,
+    settings: &Arc<Options>,
+    repair: &DatabaseRepair,
+) -> Result<(Attempt, u64), String> {
     check_free_space(node, settings).await?;
     check_free_memory(node, settings).await?;
     let (cluster, peers) = (node.shared().cluster(), ask_peers(node).await);
@@ -183,10 +189,10 @@ async fn prepare(node: &Node, settings: &Arc<Options>, repair: &DatabaseRepair) 
     node.backend().release_resident();
     let state = node.backend().committed_state();
     let attempt = repair.attempt(node.progress().health.state(), cluster.members().count());
-    with_repair(node, settings, move |repair| {
+    let work = move |repair: Repair<'_>| {
         repair.perform(attempt, &need, &state).map_err(|refusal| refusal.to_string())
-    })
-    .await
+    };
+    Ok((attempt, with_repair(node, settings, work).await?))
 }
 
 /// A full disk would stop the member, which still works.

@@ -253,6 +253,7 @@ impl Node {
             cause: cause.as_ref(),
             state: running.health.state,
             applied: running.applied(),
+            would_be_refused: false,
         };
         match running.health.repair.step(facts) {
             Step::Prepare if is_prompt(ctx) => self.prepare(running, ctx),
@@ -323,7 +324,7 @@ impl Node {
         ctx.stats.coverage.count_if(Situation::RepairWhileRunning, prepared.is_ok());
 
         match prepared {
-            Ok(index) => running.health.repair.prepared(index),
+            Ok(index) => running.health.repair.prepared(attempt, index),
             Err(_) => {
                 let pause = running.health.repair.failed(self.clock(ctx));
                 // Only an attempt after the cluster has settled must succeed.
