@@ -43,7 +43,7 @@ pub trait Member: Send + Sync + 'static {
     /// compaction.
     fn propose(&self, request: InternalRaftRequest) -> impl Future<Output = Result<Reply, Error>>;
 
-    /// Returns what the response to an applied put, deletion or transaction of `request_bytes` must wait for. The wait
+    /// Returns what the response to an applied put, deletion, transaction or lease revocation must wait for. The wait
     /// ends well before `deadline`.
     #[doc(hidden)]
     fn response_delay(

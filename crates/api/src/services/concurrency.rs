@@ -302,7 +302,7 @@ async fn contend<M: Member>(
         Some(budget) => Some(budget.admit_request(len).await?),
         None => None,
     };
-    kv::txn(member, context, txn).await
+    kv::txn_without_delay(member, context, txn).await
 }
 
 /// Returns the contender's key-value pair, if it already existed.

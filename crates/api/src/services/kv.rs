@@ -487,22 +487,30 @@ impl<Res> Begun<Res> {
     }
 }
 
-/// Proposes a write whose header names its user, unless a prefix quota refuses it.
+/// Like [`propose_without_delay`], but waits for [`Member::response_delay`].
 async fn propose<M: Member>(
     member: &M,
     context: &CallContext,
     request: pb::InternalRaftRequest,
 ) -> Result<Reply, Error> {
-    let _permit = reserving::before_write(member, &request).await;
-    let reservation = prefix_quotas::admit(member, context, &request).await?;
     let request_bytes = prost::Message::encoded_len(&request);
-    let reply = member.propose(request).await?;
-    drop(reservation);
+    let (reply, _permit) = propose_without_delay(member, context, request).await?;
 
     if let Some(delay) = member.response_delay(&reply, request_bytes, context.deadline) {
         delay.await;
     }
     Ok(reply)
+}
+
+/// Proposes a write whose header names its user, unless a prefix quota refuses it. The permit covers a large reply.
+async fn propose_without_delay<M: Member>(
+    member: &M,
+    context: &CallContext,
+    request: pb::InternalRaftRequest,
+) -> Result<(Reply, Option<Permit>), Error> {
+    let permit = reserving::before_write(member, &request).await;
+    let _reservation = prefix_quotas::admit(member, context, &request).await?;
+    Ok((member.propose(request).await?, permit))
 }
 
 /// Handles `KV.Put`.
@@ -565,6 +573,20 @@ pub async fn txn<M: Member>(
     request: pb::TxnRequest,
 ) -> Result<pb::TxnResponse, Error> {
     begin_txn(member, context, request).await?.end(member, context, txn_response).await
+}
+
+/// Like [`txn`], for a caller that must learn the result at once, to clean up if its client cancels the call.
+pub(super) async fn txn_without_delay<M: Member>(
+    member: &M,
+    context: &CallContext,
+    request: pb::TxnRequest,
+) -> Result<pb::TxnResponse, Error> {
+    match begin_txn(member, context, request).await? {
+        Begun::Answered(response) => Ok(response),
+        Begun::Entry(request) => {
+            txn_response(member, propose_without_delay(member, context, request).await?.0)
+        }
+    }
 }
 
 /// Validates a transaction and builds its Raft request. A read-only transaction is executed immediately instead.

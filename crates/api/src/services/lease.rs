@@ -57,7 +57,12 @@ pub async fn revoke<M: Member>(
 ) -> Result<pb::LeaseRevokeResponse, Error> {
     access::require(member, context).await?;
     let request = pb::InternalRaftRequest { lease_revoke: Some(request), ..Default::default() };
-    match access::propose(member, context, request).await? {
+    let reply = access::propose(member, context, request).await?;
+    if let Some(delay) = member.response_delay(&reply, 0, context.deadline) {
+        delay.await;
+    }
+
+    match reply {
         Reply::LeaseRevoke(mut response) => {
             member.complete(&mut response.header);
             Ok(response)

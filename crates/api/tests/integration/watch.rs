@@ -335,6 +335,19 @@ async fn a_lock_passes_to_the_next_contender() {
     assert_eq!((lost.code(), lost.text()), (2, "mutex: session is expired".to_owned()));
 }
 
+/// A contender that was cancelled during a delay would keep its key, and later hold the lock until its lease ends.
+#[tokio::test]
+async fn a_contender_does_not_wait_for_a_lagging_leader() {
+    let fixture = start();
+    (1..3).for_each(|id| grant(&fixture.member, id));
+    fixture.member.delays_responses.send_replace(true);
+    assert_eq!(crate::support::within(lock(&fixture, 1)).await.code(), 0);
+
+    let head = request("/v3lockpb.Lock/Lock").header("grpc-timeout", "1S");
+    assert_eq!(fixture.client().await.call(head, vec![frame(&lock_request(2))]).await.code(), 4);
+    WAIT.until("the second contender has left", async || keys(&fixture.member) == ["mutex/1"]).await;
+}
+
 #[tokio::test]
 async fn leaders_are_elected_observed_and_replaced() {
     let fixture = start();

@@ -52,8 +52,10 @@ impl Node {
             let answer = match step {
                 route::Step::Serve => self.unless_obsolete(step, serve()).await.transpose()?.flatten(),
                 route::Step::AskLeader { leader, timeout } => {
-                    let urls = self.shared().cluster().member(leader).map(|leader| leader.peer_urls.clone());
-                    let Some(urls) = urls else { continue };
+                    let urls = self.peer_urls(leader);
+                    if urls.is_empty() {
+                        continue;
+                    }
                     self.unless_obsolete(step, forward(urls, timeout)).await.and_then(Result::ok)
                 }
                 route::Step::Pause => {

@@ -12,7 +12,7 @@ use api::member::{
 use api::services::Passwords;
 use apply::{ApplyError, Reply, Shared};
 use backend::Backend;
-use futures_util::future::{BoxFuture, Either};
+use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, TryFutureExt};
 use membership::ConfChange;
 use mvcc::Store;
@@ -68,17 +68,7 @@ fn refused(error: ApplyError) -> Error {
 
 impl Member for Node {
     fn propose(&self, request: InternalRaftRequest) -> impl Future<Output = Result<Reply, Error>> {
-        let is_revocation = request.lease_revoke.is_some();
-        let applied = Self::propose(self, request).map_err(Error::from);
-        if !is_revocation {
-            return Either::Left(applied);
-        }
-
-        Either::Right(Box::pin(async move {
-            let reply = applied.await?;
-            self.parts().revocation_pace.wait(self.parts().api.request_timeout).await;
-            Ok(reply)
-        }))
+        Self::propose(self, request).map_err(Error::from)
     }
 
     fn propose_then(
@@ -100,8 +90,16 @@ impl Member for Node {
         request_bytes: usize,
         deadline: Option<Instant>,
     ) -> Option<BoxFuture<'static, ()>> {
-        let (term, deadline) = (self.progress().term(), deadline.map(Instant::into_std));
-        self.parts().write_pace.delay(term, reply, request_bytes, deadline).map(FutureExt::boxed)
+        let (parts, deadline) = (self.parts(), deadline.map(Instant::into_std));
+        match reply {
+            Reply::LeaseRevoke(_) => {
+                Some(parts.revocation_pace.delay(parts.api.request_timeout, deadline).boxed())
+            }
+            _ => parts
+                .write_pace
+                .delay(self.progress().term(), reply, request_bytes, deadline)
+                .map(FutureExt::boxed),
+        }
     }
 
     async fn read_index(&self) -> Result<(), Error> {

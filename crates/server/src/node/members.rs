@@ -204,11 +204,16 @@ impl Node {
 
     /// Returns the leader's peer URLs. The list is empty if there is no leader or this member is the leader.
     fn leader_urls(&self) -> Vec<String> {
+        self.peer_urls(self.progress().leader())
+    }
+
+    /// Returns the peer URLs of another member. A new leader knows its ID a moment before it counts itself as the leader.
+    pub(super) fn peer_urls(&self, id: MemberId) -> Vec<String> {
         let cluster = self.shared().cluster();
-        let leader = Some(self.progress().leader()).filter(|leader| *leader != self.id());
-        leader
-            .and_then(|leader| cluster.member(leader))
-            .map(|leader| leader.peer_urls.clone())
+        cluster
+            .member(id)
+            .filter(|_| id != self.id())
+            .map(|member| member.peer_urls.clone())
             .unwrap_or_default()
     }
 

@@ -7,7 +7,7 @@
 pub(crate) mod revocations;
 pub(crate) mod writes;
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures_util::future::select_ok;
 use membership::Member;
@@ -16,6 +16,11 @@ use tokio::time::sleep;
 use super::Node;
 
 const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Shortens a delay so that it leaves half of the client's remaining time for the response.
+fn before_deadline(delay: Duration, client_deadline: Instant, now: Instant) -> Duration {
+    delay.min(client_deadline.saturating_duration_since(now) / 2)
+}
 
 /// Returns `None` if the member does not answer.
 async fn runs_retcd(node: &Node, member: &Member) -> Option<bool> {

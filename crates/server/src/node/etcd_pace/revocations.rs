@@ -19,7 +19,7 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, timeout};
 use types::MemberId;
 
-use super::{read_on_any, runs_retcd};
+use super::{before_deadline, read_on_any, runs_retcd};
 use crate::node::Node;
 
 /// How many answered revocations etcd may have left to apply.
@@ -37,15 +37,23 @@ pub(crate) struct RevocationPace {
 }
 
 impl RevocationPace {
-    /// Counts a revocation that this member has applied, and waits until it may be answered.
-    pub(crate) async fn wait(&self, limit: Duration) {
+    /// Counts a revocation that this member has applied. Returns what its response must wait for.
+    pub(crate) fn delay(
+        &self,
+        limit: Duration,
+        client_deadline: Option<std::time::Instant>,
+    ) -> impl Future<Output = ()> + use<> {
         let earlier = self.applied.fetch_add(1, SeqCst);
         self.wanted.notify_one();
 
+        let limit = client_deadline
+            .map_or(limit, |deadline| before_deadline(limit, deadline, std::time::Instant::now()));
         let mut confirmed = self.confirmed.subscribe();
-        let _ =
-            timeout(limit, confirmed.wait_for(|count| count.is_none_or(|count| earlier < count + WINDOW)))
-                .await;
+        async move {
+            let is_confirmed = confirmed.wait_for(|count| count.is_none_or(|count| earlier < count + WINDOW));
+            // The revocation has succeeded, however the wait ends.
+            let _ = timeout(limit, is_confirmed).await;
+        }
     }
 }
 
@@ -137,5 +145,19 @@ mod tests {
         assert_eq!(awaited(1, &[2, 3], 1), [2, 3]);
         assert_eq!(awaited(1, &[2], 1), [2], "the third voter is down");
         assert!(awaited(2, &[3], 1).is_empty());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_revocation_is_answered_before_the_deadline_of_its_client() {
+        let pace = RevocationPace::default();
+        pace.confirmed.send_replace(Some(0));
+        pace.applied.store(WINDOW, SeqCst);
+        let limit = Duration::from_secs(7);
+
+        for (client_seconds, longest_seconds) in [(2, 1), (6, 3), (60, 7)] {
+            let (begun, longest) = (Instant::now(), Duration::from_secs(longest_seconds));
+            pace.delay(limit, Some(std::time::Instant::now() + Duration::from_secs(client_seconds))).await;
+            assert!((longest / 2..longest + longest / 10).contains(&begun.elapsed()), "{client_seconds} s");
+        }
     }
 }

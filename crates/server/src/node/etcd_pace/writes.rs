@@ -16,7 +16,7 @@ use proto::etcdserverpb::response_op::Response;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{sleep, timeout};
 
-use super::{read_on_any, runs_retcd};
+use super::{before_deadline, read_on_any, runs_retcd};
 use crate::node::Node;
 
 /// The leader lags if a read takes this long.
@@ -30,6 +30,8 @@ const BYTES_PER_KEY: usize = 2048;
 const RECOVERY_TIME: Duration = Duration::from_secs(10);
 /// The longest delay of a response. The request timeout is at least five seconds.
 const MAX_DELAY: Duration = Duration::from_secs(1);
+/// A client of the JSON API rarely says how long it waits.
+const ASSUMED_CLIENT_TIMEOUT: Duration = Duration::from_secs(1);
 /// The pause between two reads while no response waits.
 const READ_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -70,7 +72,7 @@ impl WritePace {
 }
 
 fn longest_delay(client_deadline: Option<Instant>, now: Instant) -> Duration {
-    client_deadline.map_or(MAX_DELAY, |deadline| MAX_DELAY.min(deadline.saturating_duration_since(now) / 2))
+    before_deadline(MAX_DELAY, client_deadline.unwrap_or(now + ASSUMED_CLIENT_TIMEOUT), now)
 }
 
 /// Estimates the work of applying a write, as a number of keys.
@@ -252,6 +254,6 @@ mod tests {
         let now = Instant::now();
         let delays = [0, 400, 60_000].map(|left| longest_delay(Some(now + Duration::from_millis(left)), now));
         assert_eq!(delays, [Duration::ZERO, Duration::from_millis(200), MAX_DELAY]);
-        assert_eq!(longest_delay(None, now), MAX_DELAY);
+        assert_eq!(longest_delay(None, now), Duration::from_millis(500));
     }
 }
