@@ -163,7 +163,8 @@ impl Budget {
     }
 
     /// Returns whether any message waits for memory.
-    pub(super) fn is_contended(&self) -> bool {
+    #[doc(hidden)]
+    pub fn is_contended(&self) -> bool {
         let state = self.state();
         state.waiting != [0; QUEUES] || state.short_at.is_some_and(|at| at.elapsed() < SHORTAGE)
     }

@@ -95,10 +95,12 @@ impl Member for Node {
             Reply::LeaseRevoke(_) => {
                 Some(parts.revocation_pace.delay(parts.api.request_timeout, deadline).boxed())
             }
-            _ => parts
-                .write_pace
-                .delay(self.progress().term(), reply, request_bytes, deadline)
-                .map(FutureExt::boxed),
+            _ => {
+                let delay = parts.write_pace.delay(self.progress().term(), reply, request_bytes, deadline)?;
+                // A delayed write keeps its share of the memory budget, and other requests would time out waiting for it.
+                let is_short_of_memory = parts.budget.as_ref().is_some_and(|budget| budget.is_contended());
+                (!is_short_of_memory).then(|| delay.boxed())
+            }
         }
     }
 
