@@ -237,15 +237,10 @@ fn launch(
         has_fixed_peer_port: config.listen_peer_urls.iter().any(|url| url.port() != "0"),
         overrides: Overrides(config.override_refusal.clone()),
     };
-    let running = start::start_with(
-        disk,
-        clock,
-        &Options::new(config)?,
-        peers,
-        Some(peer_security),
-        extra,
-        cancellation,
-    )?;
+    let mut options = Options::new(config)?;
+    // The repair has verified this member's data. One peer with wrong data must not keep it from coming back.
+    options.initial_corrupt_check &= !standby.follows_repair();
+    let running = start::start_with(disk, clock, &options, peers, Some(peer_security), extra, cancellation)?;
     running.node.parts().config.get_or_init(|| config.clone());
     crate::node::state_dump::register(&running.node);
 

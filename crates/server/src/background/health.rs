@@ -21,9 +21,11 @@ use tokio::time::{Instant, sleep};
 use types::MemberId;
 use wal::SegmentName;
 
+use crate::config::auth_token;
 use crate::driver::Input;
 use crate::driver::apply_thread::ApplyWork;
 use crate::driver::log_thread::LogWork;
+use crate::listeners::security::Security;
 use crate::log;
 use crate::node::Node;
 use crate::node::damage::{ask_peers, cause};
@@ -156,6 +158,14 @@ async fn repair_database(node: &Node, settings: &Arc<Options>) {
                 .await;
             }
             Step::Restart { index } => {
+                if let Err(reason) = check_key_files(node).await {
+                    let delay = repair.failed(node.clock().now());
+                    log::error!("not restarting to install a sound database, because the start would fail; will retry",
+                        "reason" => reason, "retry-interval" => delay);
+                    sleep(delay).await;
+                    continue;
+                }
+
                 log::warn!("prepared a sound database; the next start of this member installs it", "index" => index);
                 return node.parts().repair_prepared.notify_one();
             }
@@ -193,6 +203,17 @@ async fn prepare(
         repair.perform(attempt, &need, &state).map_err(|refusal| refusal.to_string())
     };
     Ok((attempt, with_repair(node, settings, work).await?))
+}
+
+/// A start reads the certificates and keys again. A running member does not need those files, so they may be gone.
+async fn check_key_files(node: &Node) -> Result<(), String> {
+    let Some(config) = node.parts().config.get().cloned() else { return Ok(()) };
+    let check = move || {
+        Security::new(&config).and_then(|security| security.of_peers()).map_err(|error| error.to_string())?;
+        let ttl = Duration::from_secs(config.auth_token_ttl_seconds);
+        auth_token::token_options(&config.auth_token, ttl).map(drop).map_err(|error| error.to_string())
+    };
+    tokio::task::spawn_blocking(check).await.map_err(|error| error.to_string())?
 }
 
 /// A full disk would stop the member, which still works.

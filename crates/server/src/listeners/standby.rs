@@ -45,6 +45,7 @@ impl Spare {
 #[derive(Default)]
 #[doc(hidden)]
 pub struct Standby {
+    follows_repair: bool,
     spares: Vec<Spare>,
     for_clients: Vec<Serving>,
     for_metrics: Vec<Serving>,
@@ -52,9 +53,14 @@ pub struct Standby {
 }
 
 impl Standby {
+    /// Returns whether the next run of the member installs a repaired database.
+    pub(crate) fn follows_repair(&self) -> bool {
+        self.follows_repair
+    }
+
     /// A failure is only logged, because it must not prevent the repair.
     pub(crate) fn start(config: &Config, spares: Vec<Spare>) -> Self {
-        let mut standby = Self { spares, ..Self::default() };
+        let mut standby = Self { follows_repair: true, spares, ..Self::default() };
         if let Err(error) = standby.serve(config) {
             log::warn!("cannot answer liveness probes during the restart", "error" => error.to_string());
         }

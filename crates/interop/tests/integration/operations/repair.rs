@@ -392,6 +392,37 @@ fn a_single_member_without_a_repair_accepts_no_voter_until_its_damage_is_compact
 }
 
 #[test]
+fn the_restart_for_a_repair_waits_for_key_files_and_skips_the_initial_corruption_check() -> anyhow::Result<()>
+{
+    const INITIAL_CHECK: &str = "starting initial corruption check";
+    let keys = tempfile::tempdir()?;
+    let key = keys.path().join("jwt.key");
+    std::fs::write(&key, "secret")?;
+    let token = format!("--auth-token=jwt,sign-method=HS256,priv-key={}", key.display());
+    let mut member = Member::start(&with_scrub(), &[&token, "--feature-gates=InitialCorruptCheck=true"])?;
+    let process = member.pid();
+
+    let mut written = Written::default();
+    let mark = written.write(&member, 0)?;
+    commit(&member)?;
+    std::fs::remove_file(&key)?;
+    inject(&mut member, Damage::FlipValue, &mark, &[])?;
+    eventually("the member explains why it waits", || {
+        Ok(count_records(&member, "not restarting to install") > 0)
+    })?;
+    member.check_alive()?;
+
+    std::fs::write(&key, "secret")?;
+    written.await_repair(&mut member, 1)?;
+    ensure!(member.pid() == process && count_records(&member, INITIAL_CHECK) == 0, "{}", member.log_tail());
+
+    member.stop()?;
+    member.run()?;
+    ensure!(count_records(&member, INITIAL_CHECK) == 1);
+    Ok(())
+}
+
+#[test]
 fn a_single_member_repairs_its_wal_while_running_and_its_database_from_the_archive() -> anyhow::Result<()> {
     let archive = tempfile::tempdir()?;
     let url = format!("file://{}", archive.path().display());
