@@ -1,73 +1,34 @@
-//! Runs the commands in README.md and in the pages of docs/ as written.
+//! Runs the commands in README.md and in the pages under docs/ as written. [`page`] describes their markup.
 //!
-//! A page is a list of scenarios, called *scenes*. Each has its own directory and ports.
+//! Each scene has its own directory and ports. The test replaces well-known ports with free ones, and sets default ports
+//! and longer timeouts through environment variables. The binaries under test appear where `cargo build --release` would
+//! put them. A hidden block can read the output of the scene's earlier blocks from the files `.output-*`.
 //!
-//! | In the page | Meaning |
+//! | Environment variable | Effect |
 //! |---|---|
-//! | `<!-- scene: NAME -->` | Starts a new scene. `NAME, continued` continues the current one |
-//! | A `sh server` block, optionally with a name | Started in the background, as in another terminal |
-//! | `<!-- stop: NAME -->` | Sends SIGTERM to that server. `all` stops every server |
-//! | A `sh` block | Run by bash when all servers are ready. A `sh fails` block must fail |
-//! | An `output` block | Lines, or parts of lines, that the previous block must have printed |
-//! | A table whose second column is headed `Command` | The commands in that column are run |
-//! | A `bash` block, or a line indented by four spaces | Not run. Each command must match [`ELSEWHERE`] |
-//! | A `yaml`, `json`, `ini` or `text` block | Ignored |
-//!
-//! Fenced blocks and comments may be indented inside a list item. To test a new page, add it to [`PAGES`].
-//!
-//! The test replaces well-known ports with free ones, and sets default ports and longer timeouts through environment
-//! variables. The binaries under test appear where `cargo build --release` would put them. `RETCD_SCENE=NAME` runs
-//! one scene.
+//! | `RETCD_GUIDES` | Runs only these pages, and prints each command with its output. The paths are separated by colons, and are absolute or relative to the repository |
+//! | `RETCD_SCENE` | Runs only the scenes with this name |
+
+mod page;
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
 use std::fmt::Write as _;
 use std::fs::File;
+use std::io::Write as _;
 use std::os::unix::fs::PermissionsExt as _;
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, ensure};
 use interop::member::free_port;
 use interop::programs::ours;
 use rustix::process::{Pid, Signal, kill_process_group};
 
-/// The pages that are run, each with the least number of commands that the parser must find in it.
-const PAGES: [(&str, usize); 31] = [
-    ("docs/operate/authentication.md", 11),
-    ("docs/backup/overview.md", 5),
-    ("docs/backup/monitoring.md", 5),
-    ("docs/backup/restore.md", 7),
-    ("docs/backup/retention.md", 5),
-    ("docs/backup/revert.md", 8),
-    ("docs/backup/timelines.md", 7),
-    ("docs/backup/undo.md", 12),
-    ("docs/operate/clusters.md", 2),
-    ("docs/operate/configuration.md", 3),
-    ("docs/operate/console.md", 3),
-    ("docs/recover/disaster-recovery.md", 7),
-    ("docs/recover/changed-addresses.md", 4),
-    ("docs/recover/full-volume.md", 0),
-    ("docs/doctor.md", 6),
-    ("docs/start/install.md", 1),
-    ("docs/operate/membership.md", 10),
-    ("docs/start/migration.md", 0),
-    ("docs/start/migration-checks.md", 4),
-    ("docs/operate/monitoring.md", 4),
-    ("docs/start/playground.md", 6),
-    ("docs/operate/proxy.md", 6),
-    ("docs/operate/quotas.md", 13),
-    ("docs/recover/salvage.md", 6),
-    ("docs/recover/snapshots.md", 11),
-    ("docs/operate/space.md", 7),
-    ("docs/operate/tls.md", 7),
-    ("docs/operate/top.md", 8),
-    ("docs/recover/troubleshooting.md", 15),
-    ("docs/operate/upgrades.md", 4),
-    ("README.md", 2),
-];
+use self::page::{Scene, Step};
+
 /// How long one block may take.
 const BLOCK_TIMEOUT: Duration = Duration::from_secs(90);
 const WAIT: waiting::Wait = waiting::Wait::up_to(BLOCK_TIMEOUT).every(Duration::from_millis(10));
@@ -81,93 +42,26 @@ const READY: [(&str, &str); 5] = [
 ];
 /// Ports that are used without being named: defaults, and those of the Procfile.
 const PORTS: [u16; 10] = [2379, 2380, 2381, 4317, 12379, 12380, 22379, 22380, 32379, 32380];
-/// Prefixes of the commands that this test does not run, each with the reason.
-const ELSEWHERE: [(&str, &str); 8] = [
-    ("aws ", "it needs an AWS account"),
-    ("docker ", "it needs a Docker daemon and a registry"),
-    ("helm ", "it needs Kubernetes and the files of a release"),
-    ("curl -fLO \"$RELEASES/", "it needs the files of a release"),
-    ("sha256sum --check ", "the same"),
-    ("sudo ", "the package is installed by tools/check-package"),
-    ("tools/test", "it runs this test"),
-    ("cargo build", "the programs are built already"),
-];
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-enum Step {
-    Server { name: String, command: String },
-    Stop(String),
-    Run { command: String, fails: bool },
-    Output(Vec<String>),
-}
-
-#[derive(Debug)]
-struct Scene {
-    name: String,
-    steps: Vec<Step>,
-}
-
-fn page(path: &str) -> anyhow::Result<Vec<Scene>> {
-    let path = repository().join(path);
-    let text = std::fs::read_to_string(&path).with_context(|| path.display().to_string())?;
-    let mut scenes = vec![Scene { name: "the beginning".to_owned(), steps: Vec::new() }];
-    let mut lines = text.lines();
-    let mut in_command_table = false;
-    while let Some(indented) = lines.next() {
-        let line = indented.trim_start();
-        let indent = &indented[..indented.len() - line.len()];
-        in_command_table &= line.starts_with('|');
-        let steps = &mut scenes.last_mut().context("a scene")?.steps;
-        let comment = |kind: &str| line.strip_prefix(kind).and_then(|rest| rest.strip_suffix(" -->"));
-        if let Some(name) = comment("<!-- scene: ") {
-            if !name.ends_with(", continued") {
-                scenes.push(Scene { name: name.to_owned(), steps: Vec::new() });
-            }
-        } else if let Some(name) = comment("<!-- stop: ") {
-            steps.push(Step::Stop(name.to_owned()));
-        } else if let Some(info) = line.strip_prefix("```") {
-            let body: Vec<_> = lines
-                .by_ref()
-                .map(|line| line.strip_prefix(indent).unwrap_or(line))
-                .take_while(|line| *line != "```")
-                .collect();
-            let command = body.join("\n");
-            match info.split(' ').collect::<Vec<_>>()[..] {
-                ["sh"] => steps.push(Step::Run { command, fails: false }),
-                ["sh", "fails"] => steps.push(Step::Run { command, fails: true }),
-                ["sh", "server"] => steps.push(Step::Server { name: String::new(), command }),
-                ["sh", "server", name] => steps.push(Step::Server { name: name.to_owned(), command }),
-                ["output"] => steps.push(Step::Output(body.iter().map(|&line| line.to_owned()).collect())),
-                ["bash"] => command.replace("\\\n", "").lines().try_for_each(ensure_tested_elsewhere)?,
-                ["yaml" | "json" | "ini" | "text"] => {}
-                _ => bail!("{}: unknown kind of block: {info:?}", path.display()),
-            }
-        } else if let Some(command) = indented.strip_prefix("    ").filter(|rest| !rest.starts_with(' ')) {
-            ensure_tested_elsewhere(command)?;
-        } else if line.starts_with("| ") {
-            let cells = line.replace("\\|", "\u{1}");
-            let cell = cells.split('|').nth(2).unwrap_or_default().replace('\u{1}', "|");
-            if !in_command_table {
-                in_command_table = cell.trim() == "Command";
-                continue;
-            }
-            let spans = cell.split('`').skip(1).step_by(2).map(str::to_owned);
-            let commands = spans.filter(|span| ["etcd", "curl"].iter().any(|start| span.starts_with(start)));
-            steps.extend(commands.map(|command| Step::Run { command, fails: false }));
-        }
-    }
-    scenes.retain(|scene| !scene.steps.is_empty());
-    Ok(scenes)
-}
-
-fn ensure_tested_elsewhere(command: &str) -> anyhow::Result<()> {
-    let known = ELSEWHERE.iter().any(|(start, _)| command.starts_with(start));
-    ensure!(known, "this command is not run, and ELSEWHERE gives no reason: {command}");
-    Ok(())
-}
 
 fn repository() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")
+}
+
+/// Returns the Markdown files under a directory, given relative to the repository.
+fn pages_under(directory: &Path) -> anyhow::Result<Vec<PathBuf>> {
+    let mut pages = Vec::new();
+    for entry in std::fs::read_dir(repository().join(directory))? {
+        let entry = entry?;
+        let path = directory.join(entry.file_name());
+        if entry.file_type()?.is_dir() {
+            pages.extend(pages_under(&path)?);
+        } else if path.extension().is_some_and(|extension| extension == "md") {
+            pages.push(path);
+        }
+    }
+
+    pages.sort();
+    Ok(pages)
 }
 
 struct Server {
@@ -216,7 +110,8 @@ struct Stage {
     dir: tempfile::TempDir,
     ports: HashMap<u16, u16>,
     servers: Vec<Server>,
-    printed: String,
+    /// The output of the last block, or `None` if that block addressed a server, which may still be printing.
+    printed: Option<String>,
     blocks: usize,
 }
 
@@ -230,20 +125,33 @@ fn named_ports(text: &str) -> impl Iterator<Item = u16> {
     })
 }
 
+fn replace_ports(text: &str, ports: &HashMap<u16, u16>) -> String {
+    let mut out = String::new();
+    let mut rest = text;
+    while let Some(start) = rest.find(|character: char| character.is_ascii_digit()) {
+        out.push_str(&rest[..start]);
+        rest = &rest[start..];
+        let end = rest.find(|character: char| !character.is_ascii_digit()).unwrap_or(rest.len());
+        match rest[..end].parse().ok().and_then(|port: u16| ports.get(&port)) {
+            Some(port) => drop(write!(out, "{port}")),
+            None => out.push_str(&rest[..end]),
+        }
+        rest = &rest[end..];
+    }
+    out + rest
+}
+
 impl Stage {
     fn build(steps: &[Step]) -> anyhow::Result<Self> {
         let dir = tempfile::Builder::new().prefix("retcd-guide-").tempdir()?;
         let mut ports = HashMap::new();
-        let commands = steps.iter().filter_map(|step| match step {
-            Step::Server { command, .. } | Step::Run { command, .. } => Some(command.as_str()),
-            Step::Stop(_) | Step::Output(_) => None,
-        });
+        let commands = steps.iter().filter_map(Step::command);
         for port in PORTS.into_iter().chain(commands.flat_map(named_ports)) {
             if let Entry::Vacant(unknown) = ports.entry(port) {
                 unknown.insert(free_port()?);
             }
         }
-        let stage = Self { dir, ports, servers: Vec::new(), printed: String::new(), blocks: 0 };
+        let stage = Self { dir, ports, servers: Vec::new(), printed: None, blocks: 0 };
         stage.furnish()?;
         Ok(stage)
     }
@@ -298,22 +206,15 @@ impl Stage {
     }
 
     fn with_ports(&self, text: &str) -> String {
-        let mut out = String::new();
-        let mut rest = text;
-        while let Some(start) = rest.find(|character: char| character.is_ascii_digit()) {
-            out.push_str(&rest[..start]);
-            rest = &rest[start..];
-            let end = rest.find(|character: char| !character.is_ascii_digit()).unwrap_or(rest.len());
-            match rest[..end].parse().ok().and_then(|port: u16| self.ports.get(&port)) {
-                Some(port) => drop(write!(out, "{port}")),
-                None => out.push_str(&rest[..end]),
-            }
-            rest = &rest[end..];
-        }
-        out + rest
+        replace_ports(text, &self.ports)
     }
 
-    fn bash(&mut self, script: &str) -> anyhow::Result<(Child, PathBuf)> {
+    /// Returns the output of the last block so far.
+    fn output(&self) -> String {
+        self.printed.clone().or_else(|| self.servers.last().map(Server::said)).unwrap_or_default()
+    }
+
+    fn bash(&mut self, script: &str, stdin: Stdio) -> anyhow::Result<(Child, PathBuf)> {
         self.blocks += 1;
         let output = self.dir.path().join(format!(".output-{}", self.blocks));
         let file = File::create(&output)?;
@@ -324,7 +225,7 @@ impl Stage {
             .env_clear()
             .env("PATH", path)
             .env("HOME", self.dir.path())
-            .stdin(Stdio::null())
+            .stdin(stdin)
             .stdout(file.try_clone()?)
             .stderr(file)
             .process_group(0)
@@ -338,11 +239,18 @@ impl Stage {
             Step::Server { name, command } => {
                 let script =
                     format!("set -a; [ ! -e .known ] || . ./.known\nexec {}", self.with_ports(command));
-                let (child, output) = self.bash(&script)?;
+                let (child, output) = self.bash(&script, Stdio::piped())?;
                 let members = if command.contains("run-procfile") { 3 } else { 1 };
                 let ready =
                     READY.iter().find(|(start, _)| command.starts_with(start)).expect("the last one").1;
                 self.servers.push(Server { name: name.clone(), child, output, ready, members });
+                self.printed = None;
+            }
+            Step::Type(text) => {
+                self.wait_ready()?;
+                let server = self.servers.last_mut().context("no server is running")?;
+                writeln!(server.child.stdin.as_mut().context("its input is a pipe")?, "{text}")?;
+                self.printed = None;
             }
             Step::Stop(name) => {
                 let (mut stopping, running): (Vec<_>, _) =
@@ -361,16 +269,21 @@ impl Stage {
                     "set -a -e -o pipefail; [ ! -e .known ] || . ./.known 2> /dev/null\n{command}\n\
                      declare -p | grep -v -e '^declare -[^ ]*r' -e '^declare -[aA]' > .known"
                 );
-                let (mut child, output) = self.bash(&script)?;
+                let (mut child, output) = self.bash(&script, Stdio::null())?;
                 let status = wait(&mut child);
-                self.printed = std::fs::read_to_string(&output)?;
-                let status = status.with_context(|| self.printed.clone())?;
-                ensure!(status.success() != *fails, "{status}: {}", self.printed);
+                let printed = self.printed.insert(std::fs::read_to_string(&output)?);
+                let status = status.with_context(|| printed.clone())?;
+                ensure!(status.success() != *fails, "{status}: {printed}");
             }
-            Step::Output(lines) => {
-                for line in lines {
-                    let line = self.with_ports(line);
-                    ensure!(self.printed.contains(&line), "{line:?} was not printed, but {:?}", self.printed);
+            Step::Output(parts) => {
+                for part in parts {
+                    let part = self.with_ports(part);
+                    let waited = WAIT.block_until("the server prints it", || {
+                        let is_shown = page::shows(&self.output(), &part);
+                        ensure!(is_shown || self.printed.is_none(), "the command has ended");
+                        Ok(is_shown)
+                    });
+                    waited.with_context(|| format!("{part:?} was not printed, but:\n{}", self.output()))?;
                 }
             }
         }
@@ -396,10 +309,16 @@ fn executable(path: &Path, text: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn play(scene: &Scene) -> anyhow::Result<()> {
+/// Plays a scene, and appends each command and its output to `transcript`.
+fn play(scene: &Scene, transcript: &mut String) -> anyhow::Result<()> {
     let mut stage = Stage::build(&scene.steps)?;
+    let page_ports = stage.ports.iter().map(|(named, used)| (*used, *named)).collect();
+
     for step in &scene.steps {
         stage.play(step).with_context(|| format!("scene {:?}, {step:?}", scene.name))?;
+        if let Step::Run { command, .. } = step {
+            writeln!(transcript, "$ {command}\n{}", replace_ports(&stage.output(), &page_ports))?;
+        }
     }
     Ok(())
 }
@@ -407,17 +326,20 @@ fn play(scene: &Scene) -> anyhow::Result<()> {
 /// Runs the scenes of all pages, two at a time, and reports every failure.
 #[test]
 fn the_commands_of_the_manual_work() -> anyhow::Result<()> {
+    let selection = std::env::var_os("RETCD_GUIDES");
+    let pages = match &selection {
+        Some(paths) => std::env::split_paths(paths).collect(),
+        None => [vec![PathBuf::from("README.md")], pages_under(Path::new("docs"))?].concat(),
+    };
+
     let mut scenes = Vec::new();
-    for (path, at_least) in PAGES {
-        let found = page(path)?;
-        let commands = found
-            .iter()
-            .flat_map(|scene| &scene.steps)
-            .filter(|step| matches!(step, Step::Run { .. } | Step::Server { .. }))
-            .count();
-        ensure!(commands >= at_least, "only {commands} commands were found in {path}");
-        scenes.extend(found.into_iter().map(|scene| (path, scene)));
+    for path in &pages {
+        let name = || path.display().to_string();
+        let text = std::fs::read_to_string(repository().join(path)).with_context(name)?;
+        scenes.extend(page::scenes(&text).with_context(name)?.into_iter().map(|scene| (name(), scene)));
     }
+    ensure!(selection.is_some() || scenes.len() > 20, "only {} scenes were found", scenes.len());
+
     let next = std::sync::atomic::AtomicUsize::new(0);
     let only = std::env::var("RETCD_SCENE").ok();
     let failures = std::sync::Mutex::new(Vec::new());
@@ -431,8 +353,10 @@ fn the_commands_of_the_manual_work() -> anyhow::Result<()> {
                         continue;
                     }
                     let started = Instant::now();
-                    let played = play(scene);
-                    println!("{path}, {}: {:?}", scene.name, started.elapsed());
+                    let mut transcript = String::new();
+                    let played = play(scene, &mut transcript);
+                    let shown = if selection.is_some() { transcript.as_str() } else { "" };
+                    print!("{path}, {}: {:?}\n{shown}", scene.name, started.elapsed());
                     if let Err(error) = played {
                         failures.lock().expect("no thread panics with it").push(format!("{path}: {error:?}"));
                     }
