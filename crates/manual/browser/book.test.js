@@ -20,7 +20,7 @@ const SEARCHES = {
   "lost root password": "operate/authentication",
   "replace a failed member": "operate/membership",
   "roll back to etcd": "start/migration",
-  "restore kubeadm": "kubernetes/kubeadm-backup",
+  "restore kubeadm": "kubernetes/kubeadm",
   "quorum lost": "recover/disaster-recovery",
 };
 

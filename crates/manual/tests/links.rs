@@ -4,6 +4,22 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
+/// The addresses that binaries, packages, manifests and alert rules of any release name.
+const RELEASED_ADDRESSES: [&str; 12] = [
+    "docs/doctor.md",
+    "docs/kubernetes/operator-install.md",
+    "docs/kubernetes/operator-troubleshooting.md#members-hold-different-data",
+    "docs/monitoring.md",
+    "docs/operate/monitoring.md#alerts",
+    "docs/operate/quotas.md",
+    "docs/operations.md",
+    "docs/operator-install.md",
+    "docs/operator.md",
+    "docs/packages.md",
+    "docs/quotas.md",
+    "docs/start/packages.md",
+];
+
 /// Collects the Markdown files under `directory`, skipping hidden directories, build output and installed packages.
 fn collect_pages(directory: &Path, pages: &mut Vec<PathBuf>) {
     for entry in fs::read_dir(directory).expect("the directory is readable") {
@@ -97,6 +113,17 @@ fn every_relative_link_resolves() {
     }
     assert!(checked > 100, "only {checked} links were found");
     assert!(broken.is_empty(), "broken links:\n{}", broken.join("\n"));
+}
+
+#[test]
+fn the_addresses_in_released_files_keep_working() {
+    let readme = repository().join("README.md");
+    let book = fs::read_to_string(repository().join("crates/manual/book/book.toml")).expect("it is readable");
+
+    for address in RELEASED_ADDRESSES {
+        let is_redirected = book.contains(&format!("\"/{}\" =", address.replace(".md", ".html")));
+        assert!(resolves(&readme, address) || is_redirected, "keep {address}, or redirect it in book.toml");
+    }
 }
 
 #[test]
