@@ -54,7 +54,7 @@ with_backup_mount() {
   mkdir /srv/share /mnt/backup
   set_backup_mount ''
   systemctl start mnt-backup.mount
-  must bash -ec "$(sed -n '/^ *sudo -u/d; s/^ *sudo //p' /usr/share/doc/retcd/docs/backup/directory.md)"
+  must bash -ec "$(sed -n '/^ *sudo -u/d; s/^ *sudo //p' /usr/share/doc/retcd/docs/backup/storage.md)"
   must etcdctl backup now
   expect_state started
 

@@ -159,14 +159,14 @@ fn requirement(depth: Depth) -> String {
 
 /// The codes whose remedy is a section of the manual, each with its path under `docs/`. `--explain` prints the remedy itself.
 const RUNBOOKS: [(&str, &str); 10] = [
-    ("catching-up", "operate/large-stores.md#add-or-replace-a-member"),
+    ("catching-up", "operate/membership.md#if-the-database-is-large"),
     ("corrupt", "recover/disaster-recovery.md#members-hold-different-data"),
     ("data-differ", "recover/disaster-recovery.md#members-hold-different-data"),
     ("files-newest", "recover/disaster-recovery.md#quorum-is-lost"),
     ("large-prefix", "operate/quotas.md"),
     ("member-damaged", "recover/damaged-data.md#if-the-member-does-not-repair-itself"),
     ("never-compacted", "operate/space.md#compact-history"),
-    ("no-space", "operate/space.md#recover-from-nospace"),
+    ("no-space", "recover/full-volume.md#recover-from-nospace"),
     ("open-to-all", "operate/security.md#hardening-checklist"),
     ("quarantined", "recover/damaged-data.md#what-you-see-and-what-to-do"),
 ];

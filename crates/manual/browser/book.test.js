@@ -12,9 +12,9 @@ import { launch, visit } from "../../web/browser/browser.js";
 
 /** Error messages and tasks, each with the page that must be among the first three results. */
 const SEARCHES = {
-  "mvcc: database space exceeded": "operate/space",
+  "mvcc: database space exceeded": "recover/full-volume",
   "etcdserver: no leader": "recover/troubleshooting",
-  "has already been bootstrapped": "recover/troubleshooting",
+  "has already been bootstrapped": "recover/refusals",
   "certificate signed by unknown authority": "recover/troubleshooting",
   "this member is quarantined": "recover/damaged-data",
   "lost root password": "operate/authentication",

@@ -18,18 +18,18 @@ const REGENERATE: &str = "RETCD_GENERATE=1 cargo test -p manual";
 const MIN_SHARED_FLAGS: usize = 4;
 /// The commands whose long help a guide repeats, each with that guide's path under `docs/`.
 const GUIDES: [(&str, &str); 12] = [
-    ("etcdctl backup revert", "backup/revert.md#revert-a-prefix"),
+    ("etcdctl backup revert", "backup/undo.md#revert-a-prefix"),
     ("etcdctl backup undo", "backup/undo.md"),
-    ("etcdctl console", "operate/console.md"),
+    ("etcdctl console", "operate/top.md#browse-and-edit-in-the-console"),
     ("etcdctl member replace", "operate/membership.md#replace-a-failed-member"),
     ("etcdctl undo", "backup/undo.md"),
     ("etcdutl auth disable", "operate/authentication.md#alternative-disable-authentication-offline"),
     ("etcdutl auth reset-root", "operate/authentication.md#reset-a-lost-root-password"),
-    ("etcdutl backup accept", "backup/timelines.md"),
+    ("etcdutl backup accept", "backup/restore.md#timelines"),
     ("etcdutl backup history", "backup/undo.md"),
-    ("etcdutl backup import", "backup/undo.md#roll-back-the-whole-cluster-instead"),
+    ("etcdutl backup import", "backup/restore.md#restore-to-a-point-between-two-snapshots"),
     ("etcdutl backup restore", "backup/restore.md"),
-    ("etcdutl salvage", "recover/salvage.md"),
+    ("etcdutl salvage", "recover/damaged-data.md#salvage-a-member"),
 ];
 
 /// Returns the reference pages, with paths relative to the root of the repository.

@@ -5,8 +5,8 @@
 //! - [`Client`] is the asynchronous client. The [`client`] module has the rest of its API.
 //! - [`start`] is the blocking alternative. It takes a [`Config`] and returns a [`Member`].
 //!
-//! `docs/rust/` has complete examples. The other crates of the workspace are implementation layers that a program should
-//! not need to name.
+//! `docs/rust/embedding.md` has complete examples. The other crates of the workspace are implementation layers that a
+//! program should not need to name.
 
 #![forbid(unsafe_code)]
 #![warn(missing_docs)]
@@ -31,14 +31,6 @@ pub use test_cluster::TestCluster;
 #[cfg(doctest)]
 #[doc = include_str!("../../../docs/rust/embedding.md")]
 struct EmbeddingGuide;
-
-#[cfg(doctest)]
-#[doc = include_str!("../../../docs/rust/test-cluster.md")]
-struct TestClusterGuide;
-
-#[cfg(doctest)]
-#[doc = include_str!("../../../docs/rust/client.md")]
-struct ClientGuide;
 
 #[cfg(doctest)]
 #[doc = include_str!("../tests/released-examples.md")]

@@ -47,7 +47,7 @@ impl Counts {
     }
 
     /// Combines the counters into one number for ranking. The weights are rough costs in nanoseconds of CPU time.
-    /// Writes and received bytes weigh more, because every member stores them. `docs/operate/top.md` lists the weights.
+    /// Writes and received bytes weigh more, because every member stores them. `docs/design/top.md` lists the weights.
     pub fn load(&self) -> u64 {
         (self.requests.saturating_mul(10_000))
             .saturating_add(self.writes.saturating_mul(20_000))
