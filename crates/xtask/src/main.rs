@@ -46,6 +46,10 @@ enum Task {
     KubernetesStorage(conformance::Options),
     /// Run etcd's tests/e2e and tests/common (needs `ip` and user namespaces)
     EtcdE2e(conformance::Options),
+    /// Run the scenarios of etcd's tests/robustness (needs `ip` and user namespaces)
+    Robustness(conformance::robustness::Options),
+    /// Check random watchers against a model, under load and faults (needs `ip` and user namespaces)
+    WatchCheck(conformance::watch_check::Options),
     /// Upgrade a cluster from an earlier retcd release under load, and roll it back
     Upgrade {
         /// The `etcd` binary of that release
@@ -73,6 +77,8 @@ fn run_task(task: Task) -> Result<()> {
         Task::Chaos { flags } => chaos(&flags),
         Task::KubernetesStorage(options) => conformance::kubernetes_storage(&options),
         Task::EtcdE2e(options) => conformance::etcd_e2e(&options),
+        Task::Robustness(options) => conformance::robustness::run(&options),
+        Task::WatchCheck(options) => conformance::watch_check::run(&options),
         Task::Upgrade { previous } => upgrade(&original_dir.join(previous)),
     }
 }
@@ -95,7 +101,8 @@ fn lint(no_clippy: bool) -> Result<()> {
     run(&mut command("tools/lint-shell"))?;
     run(&mut command("tools/lint-workflows"))?;
 
-    run(&mut command("tools/go vet -C tools/chaos"))?;
+    run(&mut command("tools/go vet -C tools/chaos ./..."))?;
+    run(&mut command("tools/go vet -C tools/conformance/robustness"))?;
     // The other packages in tools/conformance would need minutes to compile Kubernetes or etcd.
     run(&mut command("tools/go vet -C tools/conformance/kubernetes/server ./embed"))?;
     let unformatted = command("gofmt -l tools/chaos tools/conformance").output()?;

@@ -1,7 +1,10 @@
-//! Runs the Go tests of Kubernetes and etcd against retcd's binaries. `tools/conformance/` pins them.
+//! Runs Go tests against retcd's binaries: those of Kubernetes and etcd, which `tools/conformance/` pins, and the
+//! check of watches.
 
 mod expected;
 mod package;
+pub mod robustness;
+pub mod watch_check;
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -14,10 +17,30 @@ use expected::{Expected, Verdict};
 use package::Package;
 
 #[derive(clap::Args)]
-pub struct Options {
+struct Binaries {
     /// Test the etcd, etcdctl and etcdutl in this directory [default: build retcd]
-    #[arg(long, value_name = "DIR", value_parser = |path: &str| std::fs::canonicalize(path))]
-    binaries: Option<PathBuf>,
+    #[arg(long = "binaries", value_name = "DIR", value_parser = |path: &str| std::fs::canonicalize(path))]
+    dir: Option<PathBuf>,
+}
+
+impl Binaries {
+    /// Checks that this machine can run the tests, and returns the directory of the binaries under test.
+    fn prepare(&self) -> Result<PathBuf> {
+        run(package::isolated().arg("true")).context("the tests need `unshare`, `ip` and user namespaces")?;
+
+        let Some(dir) = &self.dir else {
+            run(&mut command("tools/test-programs"))?;
+            return Ok(target().join("debug"));
+        };
+        ensure!(dir.join("etcd").is_file(), "{} contains no etcd binary", dir.display());
+        Ok(dir.clone())
+    }
+}
+
+#[derive(clap::Args)]
+pub struct Options {
+    #[command(flatten)]
+    binaries: Binaries,
     /// The number of tests to run at a time
     #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u8).range(1..))]
     jobs: u8,
@@ -27,7 +50,7 @@ pub struct Options {
 
 pub fn kubernetes_storage(options: &Options) -> Result<()> {
     let module = Path::new("tools/conformance/kubernetes");
-    let binaries = prepare(options)?;
+    let binaries = options.binaries.prepare()?;
 
     // Kubernetes compiles faster without optimisation.
     let build_flags = ["-gcflags=k8s.io/...=-N -l -dwarf=false"];
@@ -44,8 +67,8 @@ pub fn etcd_e2e(options: &Options) -> Result<()> {
     let module = Path::new("tools/conformance/etcd");
     let table = std::fs::read_to_string(module.join("expected.tsv"))?;
     let expected = Expected::parse(&table)?;
-    let binaries = prepare(options)?;
-    run(&mut command("tools/fetch-etcd 3.6"))?;
+    let binaries = options.binaries.prepare()?;
+    let previous_release = fetch_previous_release()?;
 
     // Some tests expect the server to have their own patch version.
     let version = reported_version(&binaries)?;
@@ -60,23 +83,17 @@ pub fn etcd_e2e(options: &Options) -> Result<()> {
         package.link_sibling("fixtures")?;
         package.flags = vec![
             format!("-bin-dir={}", binaries.display()),
-            format!("-bin-last-release={}", cache().join("etcd/3.6/etcd").display()),
+            format!("-bin-last-release={}", previous_release.display()),
         ];
     }
 
     run_tests(&packages, &expected, &binaries, options)
 }
 
-/// Checks that this machine can run the tests, and returns the directory of the binaries under test.
-fn prepare(options: &Options) -> Result<PathBuf> {
-    run(package::isolated().arg("true")).context("the tests need `unshare`, `ip` and user namespaces")?;
-
-    let Some(binaries) = &options.binaries else {
-        run(&mut command("tools/test-programs"))?;
-        return Ok(target().join("debug"));
-    };
-    ensure!(binaries.join("etcd").is_file(), "{} contains no etcd binary", binaries.display());
-    Ok(binaries.clone())
+/// Returns the etcd binary with which etcd's tests downgrade and mix clusters.
+fn fetch_previous_release() -> Result<PathBuf> {
+    run(&mut command("tools/fetch-etcd 3.6"))?;
+    Ok(cache().join("etcd/3.6/etcd"))
 }
 
 fn reported_version(binaries: &Path) -> Result<String> {

@@ -1,4 +1,4 @@
-//! Builds the tests of a published Go package, and runs each one in namespaces of its own.
+//! Builds the tests of a Go package, and runs each one in namespaces of its own.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -16,7 +16,7 @@ pub struct Package {
     pub tests: Vec<String>,
     /// Additional flags of the test binary.
     pub flags: Vec<String>,
-    /// The package's directory in Go's read-only module cache.
+    /// The package's directory, which is read-only for a published package.
     source_dir: PathBuf,
     /// The working directory of the tests. It also holds their binary and output.
     work_dir: PathBuf,
@@ -33,10 +33,10 @@ impl Package {
         build.arg(module).args(build_flags);
         run(build.args(["-vet=off", "-c", "-o"]).arg(&binary).arg(import_path))?;
 
-        let source_dir = stdout(command("tools/go list -C").arg(module).args(["-f={{.Dir}}", import_path]))?;
+        let source_dir = source_dir(module, import_path)?;
         let listing = stdout(isolated().arg(binary).arg("-test.list=^Test"))?;
         let tests = listing.lines().map(str::to_owned).collect();
-        Ok(Self { name, tests, flags: Vec::new(), source_dir: source_dir.trim_end().into(), work_dir })
+        Ok(Self { name, tests, flags: Vec::new(), source_dir, work_dir })
     }
 
     pub fn keep_tests_in(&mut self, file: &str) -> Result<()> {
@@ -51,9 +51,9 @@ impl Package {
         run(command("ln -sfn").arg(self.source_dir.with_file_name(name)).arg(link))
     }
 
-    /// Runs a test with an optional environment variable, and returns its output.
+    /// Runs a test or subtest with an optional environment variable, and returns its output.
     pub fn run(&self, test: &str, binaries: &Path, setting: Option<(&str, &str)>) -> Result<String> {
-        let log_path = self.work_dir.join(format!("{test}.log"));
+        let log_path = self.work_dir.join(format!("{}.log", test.replace('/', "-")));
         let log = File::create(&log_path)?;
 
         let mut process = isolated();
@@ -66,6 +66,11 @@ impl Package {
         process.status()?;
         Ok(String::from_utf8_lossy(&fs::read(log_path)?).into_owned())
     }
+}
+
+pub fn source_dir(module: &Path, import_path: &str) -> Result<PathBuf> {
+    let line = stdout(command("tools/go list -C").arg(module).args(["-f={{.Dir}}", import_path]))?;
+    Ok(line.trim_end().into())
 }
 
 pub fn output_dir() -> PathBuf {
