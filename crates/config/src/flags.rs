@@ -30,6 +30,9 @@ pub(super) const IGNORED: [&str; 15] = [
     "test.outputdir",
 ];
 
+/// The subcommands, which the binary handles before it loads a configuration.
+pub(super) const COMMANDS: [&str; 4] = ["gateway", "grpc-proxy", "play", "preflight"];
+
 /// The reason why parsing stopped early.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Stop {
@@ -183,8 +186,13 @@ fn explain_stray(before: Option<&String>, word: &str) -> Option<String> {
         let name = word.split('=').next().unwrap_or_default();
         let advice =
             "remove it: etcd takes only flags to start a member. To send a command to a member, use etcdctl";
-        return suggest_flag(name).or_else(|| Some(advice.to_owned()));
+        let command =
+            suggest::nearest(word, COMMANDS.into_iter()).map(|name| format!("did you mean `etcd {name}`?"));
+        return command.or_else(|| suggest_flag(name)).or_else(|| Some(advice.to_owned()));
     };
+    if COMMANDS.contains(&word) {
+        return Some(format!("the command comes before its flags: etcd {word} [flags]"));
+    }
     if before.ends_with(',') || word.starts_with(',') {
         return Some("remove the space next to the comma, because a space ends the list".to_owned());
     }
@@ -273,6 +281,8 @@ mod tests {
                     "remove it: etcd takes only flags to start a member. To send a command to a member, use etcdctl",
                 ),
             ),
+            (&["grpcproxy"], Some("did you mean `etcd grpc-proxy`?")),
+            (&["--name=m1", "preflight"], Some("the command comes before its flags: etcd preflight [flags]")),
             (&["help"], Some("did you mean --help?")),
             (&["name=m1"], Some("did you mean --name?")),
             (&["--name", "m1", "start"], None),

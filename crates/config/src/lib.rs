@@ -16,6 +16,7 @@
 
 mod advice;
 pub mod auth_token;
+mod cautious;
 mod decode;
 mod environment;
 mod file;
@@ -193,6 +194,9 @@ pub struct Config {
     pub backend_freelist_type: String,
     /// The size at which the NOSPACE alarm is raised. 0 means 2 GiB, and a negative value disables the quota.
     pub quota_backend_bytes: i64,
+    /// Whether `--cautious` is set. Only the loader and the builder of an embedded member act on it.
+    #[doc(hidden)]
+    pub cautious: bool,
     /// The memory from which the member sizes its buffers: `auto`, `off`, or a size such as `512MiB`.
     pub memory_limit: String,
     /// Whether the member recovers database space automatically: `auto`, `on` or `off`.
@@ -391,6 +395,7 @@ impl Default for Config {
             backend_batch_limit: 0,
             backend_freelist_type: String::new(),
             quota_backend_bytes: 0,
+            cautious: false,
             memory_limit: "auto".to_owned(),
             space_recovery: "auto".to_owned(),
             backend_checksums: "on".to_owned(),

@@ -7,12 +7,12 @@ use std::fs;
 use std::io;
 use std::path::Path;
 
-use gotext::GoDuration;
+use gotext::{GoDuration, parse_bool};
 use types::CompatVersion;
 
 use super::environment::{self, Variables};
 use super::validate::{LogError, RuleError, log_settings, rotation_warnings, validate};
-use super::{Config, built_in_snapshot_count, file, flags, removed};
+use super::{Config, built_in_snapshot_count, cautious, file, flags, removed};
 use telemetry::log::{self, Level, Value};
 
 /// A log record produced while reading the configuration.
@@ -154,12 +154,16 @@ pub fn load(
         "" => from_variable.to_owned(),
         path => path.to_owned(),
     };
+    let wants_caution = loaded.config.cautious
+        || environment::get(variables, "ETCD_CAUTIOUS").map(environment::strip_quotes).and_then(parse_bool)
+            == Some(true);
     let result = match path.as_str() {
         "" => loaded.read_words_and_variables(read, variables),
         path => loaded.read_path(path, read_file).map(|()| {
             // The flags have no effect, but etcd refuses those that it does not know.
             loaded.config.given_as_flags = read.given;
-            loaded.warn_if_ignored(requested)
+            loaded.warn_if_ignored(requested);
+            loaded.warn_if_not_cautious(wants_caution);
         }),
     };
     if !(loaded.from_file && result.is_err()) {
@@ -212,6 +216,7 @@ impl Loaded {
             self.early.push(removed::notice(removed.name, &used_as));
         }
         self.raise_raft_timeouts();
+        self.config.apply_cautious_defaults();
         let config = &mut self.config;
         if config.is_given("listen-client-urls") && !config.is_given("advertise-client-urls") {
             config.advertise_client_urls.clear();
@@ -238,6 +243,12 @@ impl Loaded {
         let bytes = read_file(Path::new(path))
             .map_err(|error| Failure::Invalid(format!("open {path}: {}", types::os_reason(&error))))?;
         self.late = file::read(path, &bytes, &mut self.config)?;
+        if self.config.cautious {
+            // A key without a value counts as given but keeps the default, so read the file again over the new defaults.
+            self.config = Config { config_file: path.to_owned(), cautious: true, ..Config::default() };
+            self.config.apply_cautious_defaults();
+            self.late = file::read(path, &bytes, &mut self.config)?;
+        }
         self.config.quota_in_file = Some(self.config.quota_backend_bytes);
         self.check()?;
         self.late.push(
@@ -262,6 +273,15 @@ impl Loaded {
         }
     }
 
+    /// Warns if the configuration file lacks the `--cautious` that a flag or an environment variable has requested.
+    fn warn_if_not_cautious(&mut self, is_requested: bool) {
+        if is_requested && !self.config.cautious {
+            self.late.push(Notice::warn(
+                "--cautious and ETCD_CAUTIOUS are ignored with a configuration file; set cautious: true in the file",
+            ));
+        }
+    }
+
     /// Applies the defaults and validation that are common to all sources of configuration.
     fn check(&mut self) -> Result<(), Failure> {
         if !self.config.is_given("snapshot-count") {
@@ -276,6 +296,7 @@ impl Loaded {
             Err(LogError::Level(error)) => return Err(Failure::Panic(format!("panic: {error}"))),
         }
         self.late.extend(rotation_warnings(&self.config));
+        self.late.extend(cautious::notice(&self.config));
         validate(&self.config, &mut self.late)
     }
 

@@ -165,9 +165,10 @@ const fn row(
 }
 
 /// The flags outside [`Section::Backup`] that etcd does not have.
-const RETCD_ONLY: [&str; 12] = [
+const RETCD_ONLY: [&str; 13] = [
     "auth-recovery",
     "backend-checksums",
+    "cautious",
     "compat-version",
     "fast-failover",
     "join",
@@ -363,6 +364,11 @@ pub static SETTINGS: &[Setting] = &[
     row(Section::Member, "max-wals", File::Same, Slot::Uint(at!(max_wals)), None, "Number of WAL files to keep; 0 keeps all."),
     row(Section::Member, "memory-mlock", File::Same, Slot::Bool(at!(memory_mlock)), None, "Lock the database in memory so that it is never paged out."),
     row(Section::Member, "quota-backend-bytes", File::Same, Slot::Int64(at!(quota_backend_bytes)), None, "Size of the data in bytes at which the NOSPACE alarm is raised and writes are refused. 0 means 2 GiB, and a negative value disables the quota."),
+    row(Section::Member, "cautious", File::Same, Slot::Bool(at!(cautious)), None,
+        "Turn off retcd's main automatic actions, and the protection that they give, for a first rollout. This changes \
+         the defaults to --space-recovery=off, --self-repair=off, --backend-checksums=off, --scrub-interval=0s, \
+         --fast-failover=false, --max-unsynced-bytes=0, --memory-limit=off and --auth-recovery=off. A setting that is \
+         given explicitly keeps its value."),
     row(Section::Member, "memory-limit", File::Same, Slot::Text(at!(memory_limit)), None,
         "Memory from which the member sizes its buffers, and beyond which large requests wait: a size such as 512MiB, \
          a share of the cgroup's limit such as 50%, auto or off. With auto, it is the lower of the cgroup's limit and \
@@ -503,7 +509,7 @@ pub static SETTINGS: &[Setting] = &[
     row(Section::Features, "bootstrap-defrag-threshold-megabytes", File::Same, Slot::Uint(at!(bootstrap_defrag_threshold_megabytes)), None, "Defragment at startup if that frees at least this many megabytes; 0 disables it."),
     row(Section::Features, "max-learners", File::Same, Slot::Int(at!(max_learners)), None, "Maximum number of learners in the cluster."),
     row(Section::Features, "snapshot-catchup-entries", File::Same, Slot::Uint64(at!(snapshot_catchup_entries)), None, "Number of Raft log entries kept after a snapshot so that slow followers can catch up."),
-    row(Section::Backup, "backup-url", File::Same, Slot::Text(at!(backup.url)), None, "URL of the archive for continuous backup and point-in-time recovery: s3://bucket/path, gs://bucket/path, az://container/path or file:///path. Set the same URL on every member. Backup is disabled if it is empty."),
+    row(Section::Backup, "backup-url", File::Same, Slot::Text(at!(backup.url)), None, "URL of the archive for continuous backup and point-in-time recovery: s3://bucket/path, gs://bucket/path, az://container/path, or a directory as file:///path, /path or ./path. Set the same URL on every member. Backup is disabled if it is empty."),
     row(Section::Backup, "backup-interval", File::Same, Slot::Duration(at!(backup.interval)), None, "Maximum time between a change and its upload, as a duration such as 1s. This is the recovery point objective (RPO). A shorter interval causes proportionally more requests to the object storage."),
     row(Section::Backup, "backup-full-schedule", File::Same, Slot::Text(at!(backup.full_schedule)), None, "Schedule of full backups, as a five-field cron expression. Times are in UTC unless a time zone follows the fields, as in '0 3 * * * Europe/Berlin'."),
     row(Section::Backup, "backup-verify-schedule", File::Same, Slot::Text(at!(backup.verify_schedule)), None, "Schedule of archive verification, in the format of --backup-full-schedule. The uploading member restores the newest part of the archive into a temporary database. Verification is disabled if it is empty, and is not possible for an encrypted archive."),

@@ -25,8 +25,19 @@ Usage:
     Run a member with the settings in a YAML or JSON file. All other flags and environment variables
     are then ignored. In the file, a duration without a unit (such as s or m) means nanoseconds.
 
+  etcd gateway start [flags]
+    Run a stateless TCP proxy that forwards each connection to one of the members.
+
+  etcd grpc-proxy start [flags]
+    Run a stateless gRPC proxy that caches reads and merges watches.
+
+  etcd play [flags]
+    Start a local practice cluster with a web page, in which you can stop members and cut links.
+
   etcd preflight [--pid PID] [flags]
     Check whether retcd can replace an etcd member, while that member keeps running.
+
+Run \"etcd COMMAND --help\" for the flags of a command.
 
 ";
 
@@ -86,6 +97,13 @@ mod tests {
         }
         assert!(text.contains("  --data-dir '${name}.etcd'\n"));
         assert!(text.contains("    TxnModeWriteWithSharedBuffer=true|false (BETA - default=true)\n"));
+    }
+
+    #[test]
+    fn the_usage_lists_every_command() {
+        for command in crate::flags::COMMANDS {
+            assert!(USAGE_LINES.contains(&format!("\n  etcd {command} ")), "{command}");
+        }
     }
 
     #[test]

@@ -172,6 +172,7 @@ impl MemberBuilder {
         if !config.is_given("snapshot-count") && config.snapshot_count == defaults.snapshot_count {
             config.snapshot_count = built_in_snapshot_count(config.compat_version);
         }
+        config.apply_cautious_defaults();
 
         config.validate().map_err(|failure| Error::Config(failure.to_string()))?;
         Ok(config)
@@ -191,6 +192,7 @@ mod tests {
     fn defaults_are_derived_as_on_the_command_line() {
         let with = |name, value| MemberBuilder::new(Path::new("data")).flag(name, value).into_config();
         assert_eq!(with("compat-version", "3.5").unwrap().snapshot_count, 100_000);
+        assert_eq!(with("cautious", "true").unwrap().self_repair, "off");
 
         let error = with("listen-client-urls", "http://127.0.0.1:0").err().unwrap();
         assert!(error.to_string().contains("--advertise-client-urls"), "{error}");

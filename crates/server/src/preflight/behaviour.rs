@@ -49,14 +49,21 @@ pub(super) fn describe(config: &Config, options: &Options, report: &mut Report) 
             "--auth-recovery=off",
         ),
     ];
-    for (_, text, switch) in changes.into_iter().filter(|(applies, ..)| *applies) {
-        let switch = match switch.trim_start_matches('-').split_once('=') {
-            Some((key, value)) if !config.config_file.is_empty() => {
-                format!("`{key}: \"{value}\"` in the configuration file")
-            }
-            _ => switch.to_owned(),
-        };
-        report.changes.push(format!("{text}. Off: {switch}"));
+    let as_setting = |switch: &str| match switch.trim_start_matches('-').split_once('=') {
+        Some((key, value)) if !config.config_file.is_empty() => {
+            format!("`{key}: \"{value}\"` in the configuration file")
+        }
+        _ => switch.to_owned(),
+    };
+    let active: Vec<_> = changes.into_iter().filter(|(applies, ..)| *applies).collect();
+    for (_, text, switch) in &active {
+        report.changes.push(format!("{text}. Off: {}", as_setting(switch)));
+    }
+    if !active.is_empty() && !config.cautious {
+        let switch = as_setting("--cautious=true");
+        report
+            .changes
+            .push(format!("Does none of the above with {switch}, unless another setting asks for it"));
     }
     report.changes.push("Compares its data with its peers, and transfers leadership if its disk is slow. Neither has a switch.".to_owned());
 

@@ -98,6 +98,17 @@ fn faults_are_named_and_no_file_changes() -> anyhow::Result<()> {
 }
 
 #[test]
+fn cautious_turns_off_every_action_that_has_a_switch() -> anyhow::Result<()> {
+    let member = Member::start(&yardstick(), &[])?;
+    await_cluster_version(&member)?;
+
+    expect(&member, "--auth-token=", 0, "Does none of the above with --cautious=true")?;
+    expect(&member, "--auth-token= --cautious", 0, "Unlike etcd, this member:\n  - Compares its data")?;
+    expect(&member, "--cautious --self-repair=on", 0, "Off: --self-repair=off")?;
+    expect(&member, "--cautious", 0, "remove --cautious")
+}
+
+#[test]
 fn the_rollback_changes_exactly_the_flags_that_etcd_refuses() -> anyhow::Result<()> {
     let compat_version = etcd_version().parse().ok().context("a version")?;
     let help = Command::new(yardstick().path).arg("--help").output()?;
