@@ -1,10 +1,10 @@
-//! The syntax of an archive URL. Nothing here does I/O or reads the environment.
+//! The syntax of an archive URL. Nothing here does I/O or reads environment variables.
 //!
 //! ```text
 //! s3://bucket/path    ?endpoint= &region= &force-path-style= &sse-kms-key-id=
 //! gs://bucket/path    ?endpoint= &anonymous=
 //! az://container/path ?account= &endpoint=
-//! file:///path        or the path alone
+//! file:///path        or a path that begins with /, ./ or ../
 //! ```
 //! All but the last also take `ca-file=`, `insecure-skip-verify=` and `instance-credentials=`.
 
@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use object_store::path::Path;
-use url::Url;
+use url::{ParseError, Url};
 
 use super::OpenError;
 use super::values::{Format, trim};
@@ -106,7 +106,9 @@ pub fn check_url(url: &str) -> Result<(), OpenError> {
 
 /// An archive URL without its parameters and without credentials, as [`Store::url`](super::Store::url) returns it.
 pub fn display_url(url: &str) -> String {
-    let url = trim(url).split('?').next().unwrap_or_default();
+    let url = trim(url);
+    let absolute = directory_path(url).map(|path| path.display().to_string());
+    let url = absolute.as_deref().unwrap_or(url).split('?').next().unwrap_or_default();
     // Remove credentials that a user wrote before the bucket name (`key:secret@bucket`). The secret may contain a
     // slash.
     let (scheme, rest) = url.split_once("://").unwrap_or(("", url));
@@ -114,6 +116,25 @@ pub fn display_url(url: &str) -> String {
     match rest.rsplit_once('@') {
         Some((user, bucket)) if has_keys(user) => format!("{scheme}://{}", bucket.trim_end_matches('/')),
         _ => url.trim_end_matches('/').to_owned(),
+    }
+}
+
+/// Returns the absolute path, if `url` is unmistakably a path.
+fn directory_path(url: &str) -> Option<PathBuf> {
+    if url.starts_with('/') {
+        return Some(url.into());
+    }
+    (url.starts_with("./") || url.starts_with("../")).then(|| std::path::absolute(url).ok())?
+}
+
+/// Marks a bare name such as `backups/etcd` as a path, as command-line tools understand it. A member refuses such a name,
+/// because a forgotten `s3://` would keep its backups on its own disk for months.
+pub(super) fn with_bare_path(url: &str) -> String {
+    let bare = trim(url);
+    let resembles_url = bare.contains("//") || bare.contains('?') || Url::parse(bare).is_ok();
+    match bare.is_empty() || bare.starts_with('/') || resembles_url {
+        true => url.to_owned(),
+        false => format!("./{bare}"),
     }
 }
 
@@ -138,10 +159,13 @@ pub(super) fn parse(url: &str) -> Result<Location, OpenError> {
     if url.split('?').next().unwrap_or_default().trim_end().contains(char::is_control) {
         return Err(refuse("the URL contains a line break or another control character"));
     }
-    if url.starts_with('/') {
-        return Ok(Location::Directory(PathBuf::from(url)));
+    if let Some(path) = directory_path(url) {
+        return Ok(Location::Directory(path));
     }
-    let parsed = Url::parse(url).map_err(|error| refuse(&error.to_string()))?;
+    let parsed = Url::parse(url).map_err(|error| match error {
+        ParseError::RelativeUrlWithoutBase => refuse("the scheme is missing"),
+        error => refuse(&error.to_string()),
+    })?;
     if parsed.scheme() == "file" {
         let path = parsed.to_file_path().map_err(|()| refuse("the path must be absolute and local"))?;
         return Ok(Location::Directory(path));
@@ -238,6 +262,20 @@ mod tests {
             &long,
         ] {
             assert!(refusal(url).contains("it should look like s3://bucket/path"), "{}", refusal(url));
+        }
+    }
+
+    #[test]
+    fn a_relative_path_is_in_the_working_directory() {
+        let here = std::env::current_dir().unwrap();
+        for (url, expected) in [("./a", "a"), ("../a/", "../a"), ("a/b", "a/b"), ("'a#b'", "a#b")] {
+            let (url, expected) = (with_bare_path(url), here.join(expected));
+            assert!(matches!(parse(&url), Ok(Location::Directory(path)) if path == expected), "{url}");
+            assert_eq!(display_url(&url), expected.display().to_string());
+        }
+
+        for mistake in ["", "s3//b/p", "s3:b", "b/p?region=r", "key:secret@b/p"] {
+            assert!(check_url(&with_bare_path(mistake)).is_err(), "{mistake}");
         }
     }
 

@@ -90,7 +90,7 @@ impl Store {
     }
 
     /// Like [`Self::open`], but for command-line tools: once the server has answered a request, failed requests are
-    /// retried for minutes instead of seconds.
+    /// retried for minutes instead of seconds. A relative path needs no leading `./`.
     ///
     /// # Errors
     /// As for [`Self::open`].
@@ -99,7 +99,7 @@ impl Store {
         missing: Missing,
         variable: &dyn Fn(&str) -> Option<String>,
     ) -> Result<Self, OpenError> {
-        Self::open_with(url, missing, variable, Retries::Patient)
+        Self::open_with(&location::with_bare_path(url), missing, variable, Retries::Patient)
     }
 
     fn open_with(

@@ -18,7 +18,7 @@ use super::{azure, directory, gcs, s3};
 pub enum OpenError {
     /// The URL is malformed.
     #[error(
-        "{url}: {reason}; it should look like s3://bucket/path, gs://bucket/path, az://container/path or file:///path"
+        "{url}: {reason}; it should look like s3://bucket/path, gs://bucket/path, az://container/path, /path or ./path"
     )]
     Url {
         /// The archive URL, without secrets.

@@ -4,6 +4,7 @@
 //! - A time zone or offset in the input is honoured. Without one, the time is local.
 //! - A missing date or year is the most recent one that does not put the time in the future.
 //! - A date without a time of day means midnight at the start of that day.
+//! - A duration followed by `ago`, such as `5 minutes ago` or `1h30m ago`, counts back from now.
 
 mod fields;
 #[cfg(test)]
@@ -12,12 +13,12 @@ mod zone;
 
 use jiff::civil::{Date, DateTime, Time};
 use jiff::tz::TimeZone;
-use jiff::{Timestamp, Zoned};
+use jiff::{Span, Timestamp, Zoned};
 
 use fields::Fields;
 
 /// The advice shown for input that is not a time.
-pub const FORMS: &str = "write it as 10:42, '2026-12-20 10:42:07' or 2026-12-20T09:42:07Z";
+pub const FORMS: &str = "write it as 10:42, '2026-12-20 10:42:07', 2026-12-20T09:42:07Z or '5 minutes ago'";
 
 /// The reason why the input is rejected.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -51,9 +52,12 @@ pub fn millis(text: &str) -> Result<u64, String> {
 /// Parses a time. The caller sets `unknown_local` to the value of `TZ` if that environment variable names an unknown
 /// time zone. In that case, input without its own zone or offset is rejected instead of being silently read as UTC.
 fn read(text: &str, now: &Zoned, unknown_local: Option<&str>) -> Result<Timestamp, ParseError> {
-    let text = text.trim_matches(|letter: char| letter.is_whitespace() || matches!(letter, '"' | '\''));
+    let text = unquoted(text);
     if let Some(time) = unix_time(text) {
         return Ok(time);
+    }
+    if let Some(span) = span_ago(text) {
+        return now.checked_add(span).map(|time| time.timestamp()).map_err(|_| ParseError::Malformed);
     }
     let fields = Fields::scan(text)?;
     if let Some(name) = unknown_local.filter(|_| fields.offset.is_none() && fields.zone.is_none()) {
@@ -65,6 +69,21 @@ fn read(text: &str, now: &Zoned, unknown_local: Option<&str>) -> Result<Timestam
         return Err(ParseError::Unclear(format!("{} is a {:?}", civil.date(), civil.weekday())));
     }
     zone.resolve(civil)
+}
+
+/// Returns whether the time counts back from now, so that it means another time whenever it is read.
+pub fn is_relative(text: &str) -> bool {
+    span_ago(unquoted(text)).is_some()
+}
+
+fn unquoted(text: &str) -> &str {
+    text.trim_matches(|letter: char| letter.is_whitespace() || matches!(letter, '"' | '\''))
+}
+
+/// Parses `5 minutes ago` as a negative span. `10:42:07 ago` is refused, because it looks like a time of day.
+fn span_ago(text: &str) -> Option<Span> {
+    let text = text.to_lowercase();
+    (text.ends_with(" ago") && !text.contains(':')).then(|| text.parse().ok())?
 }
 
 /// Parses Unix time. After `@`, any number of seconds is accepted, as in `date`. Without `@`, the number of digits must

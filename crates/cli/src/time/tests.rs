@@ -110,6 +110,22 @@ fn an_abbreviation_with_several_meanings_must_be_the_local_one() {
 }
 
 #[test]
+fn a_relative_time_counts_back_from_now() {
+    for (text, expected) in [
+        ("5 minutes ago", "2026-12-20T11:55:00Z"),
+        ("'1h30m ago'", "2026-12-20T10:30:00Z"),
+        ("2 Days Ago", "2026-12-18T12:00:00Z"),
+    ] {
+        assert_eq!(read_in("Europe/Berlin", text), expected, "{text}");
+        assert!(is_relative(text), "{text}");
+    }
+
+    for text in ["5 minutes", "5 ago", "-5m ago", "10:42:07 ago"] {
+        assert!(millis(text).is_err() && !is_relative(text), "{text}");
+    }
+}
+
+#[test]
 fn an_unclear_time_is_refused() {
     for (text, reason) in [
         ("2026-10-25 02:30", "write 2026-10-25T00:30:00Z or 2026-10-25T01:30:00Z"),

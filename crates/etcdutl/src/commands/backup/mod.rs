@@ -47,10 +47,12 @@ fn open(url: &str) -> Result<Store, Refusal> {
 fn open_as(url: &str, missing: Missing) -> Result<Store, Refusal> {
     // Members ignore the rest of such a URL, so an existing archive must still open under it.
     let is_file = url.trim().to_lowercase().starts_with("file:");
-    let cuts_path = !url.trim().starts_with('/') && (url.contains('#') || (is_file && url.contains('?')));
+    let is_url = is_file || url.contains("://");
+    let cuts_path = is_url && (url.contains('#') || (is_file && url.contains('?')));
     if cuts_path && matches!(missing, Missing::Made) {
-        return Err(Reason::InvalidArgument
-            .with("a # or a ? ends the path of a URL: write it as %23 or %3F, or give an absolute path without file://"));
+        return Err(Reason::InvalidArgument.with(
+            "a # or a ? ends the path of a URL: write it as %23 or %3F, or give the path without file://",
+        ));
     }
 
     Store::open_patient(url, missing, &|name| std::env::var(name).ok())

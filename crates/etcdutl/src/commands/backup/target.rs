@@ -290,9 +290,16 @@ impl WantedPoint {
                 _ => return Err(Failure::arguments("--to-revision: the revision must be at least 1")),
             },
             ["to-time"] => {
-                let millis = cli::time::millis(&flags.text("to-time"));
+                let text = flags.text("to-time");
                 let wrong = |error| Failure::arguments(format!("--to-time {error}"));
-                Target::Time(Moment(millis.map_err(wrong)?))
+                let time = Moment(cli::time::millis(&text).map_err(wrong)?);
+
+                if cli::time::is_relative(&text) && has_several_members(&flags.text("initial-cluster")) {
+                    return Err(wrong(format!(
+                        "{text}: each member would be restored to a different time. Pass --to-time {time} on all members"
+                    )));
+                }
+                Target::Time(time)
             }
             ["to-mark"] => {
                 let text = flags.text("to-mark");
@@ -306,6 +313,12 @@ impl WantedPoint {
         };
         Ok(Self::Target(target))
     }
+}
+
+fn has_several_members(initial_cluster: &str) -> bool {
+    let mut names = initial_cluster.split(',').map(|member| member.split('=').next());
+    let first = names.next();
+    names.any(|name| Some(name) != first)
 }
 
 /// Refuses a time in the future. Such a time usually comes from a wrong time zone, and restoring to it would include
