@@ -45,9 +45,7 @@ impl Progress {
         self.done += bytes;
         if self.shown && Instant::now() >= self.next {
             self.next = Instant::now() + INTERVAL;
-            DRAWN.store(true, Ordering::Relaxed);
-            eprint!("\r{}", bar(self.what, self.done, self.total));
-            let _ = std::io::stderr().flush();
+            show(&bar(self.what, self.done, self.total));
         }
     }
 }
@@ -79,12 +77,10 @@ impl Watched {
             let mut wait = INITIAL_DELAY;
             while ended.recv_timeout(wait) == Err(RecvTimeoutError::Timeout) {
                 wait = INTERVAL;
-                DRAWN.store(true, Ordering::Relaxed);
                 match total {
-                    0 => eprint!("\r{what}: {} s", start.elapsed().as_secs()),
-                    total => eprint!("\r{}", bar(what, position(), total)),
+                    0 => show(&format!("{what}: {} s", start.elapsed().as_secs())),
+                    total => show(&bar(what, position(), total)),
                 }
-                let _ = std::io::stderr().flush();
             }
         });
         Self { running: Some(running), thread: Some(thread) }
@@ -102,11 +98,24 @@ impl Drop for Watched {
     }
 }
 
+/// Draws one line in place of the progress bar, if stderr is a terminal. It stays until [`clear`] or the next bar.
+pub fn show(line: &str) {
+    if std::io::stderr().is_terminal() {
+        DRAWN.store(true, Ordering::Relaxed);
+        redraw(line);
+    }
+}
+
 /// Erases the progress bar, if one is drawn.
 pub fn clear() {
     if DRAWN.swap(false, Ordering::Relaxed) {
-        eprint!("\r\x1b[K");
+        redraw("");
     }
+}
+
+fn redraw(line: &str) {
+    // The terminal may be gone, and the operation must continue without it.
+    let _ = std::io::stderr().write_all(format!("\r{line}\x1b[K").as_bytes());
 }
 
 fn bar(what: &str, done: u64, total: u64) -> String {

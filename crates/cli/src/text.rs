@@ -19,6 +19,18 @@ pub fn hex_escaped(bytes: &[u8]) -> String {
     })
 }
 
+/// Escapes the characters that a terminal would not show as text, such as line breaks and escape sequences.
+pub fn printable(text: &str) -> String {
+    let mut out = String::new();
+    for character in text.chars() {
+        match gotext::is_printable(character) {
+            true => out.push(character),
+            false => out.extend(character.escape_debug()),
+        }
+    }
+    out
+}
+
 /// Converts bytes to a string, replacing invalid UTF-8 with U+FFFD.
 pub fn lossy(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()

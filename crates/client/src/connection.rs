@@ -303,9 +303,8 @@ impl Drop for Pool {
 async fn maintain_connection(slot: Arc<Slot>, dial: Dial, changing: Arc<watch::Sender<()>>) {
     let mut backoff = MIN_BACKOFF;
     loop {
-        let attempt = tokio::time::timeout(dial.timeout, connect(&slot.endpoint, &dial)).await;
-        let failure = match attempt {
-            Ok(Ok((connection, driver))) => {
+        let failure = match connect(&slot.endpoint, &dial).await {
+            Ok((connection, driver)) => {
                 let has_responded = connection.has_responded.clone();
                 *slot.state() = State { connection: Some(connection), last_failure: None };
                 changing.send_replace(());
@@ -319,10 +318,7 @@ async fn maintain_connection(slot: Arc<Slot>, dial: Dial, changing: Arc<watch::S
                 }
                 "error reading from server: EOF".to_owned()
             }
-            Ok(Err(text)) => text,
-            Err(_) => {
-                format!("transport: Error while dialing: dial tcp {}: i/o timeout", slot.endpoint.address)
-            }
+            Err(text) => text,
         };
         slot.state().last_failure = Some(failure);
         tokio::time::sleep(backoff).await;
@@ -332,21 +328,46 @@ async fn maintain_connection(slot: Arc<Slot>, dial: Dial, changing: Arc<watch::S
 
 type Driver = Pin<Box<dyn Future<Output = ()> + Send>>;
 
-/// Connects to an endpoint. If it is a peer URL and `on_peer_url` is set, connects to that member's client URL instead.
+/// Connects to an endpoint within the dial timeout. After a timeout, the error says whether the socket was open.
 async fn connect(endpoint: &Endpoint, dial: &Dial) -> Result<(Connection, Driver), String> {
-    let (failure, notify) = match (connect_directly(endpoint, dial).await, &dial.on_peer_url) {
+    let is_open = AtomicBool::new(false);
+    match tokio::time::timeout(dial.timeout, connect_to_member(endpoint, dial, &is_open)).await {
+        Ok(result) => result,
+        Err(_) if is_open.load(Ordering::Relaxed) => {
+            Err("transport: the port accepts connections but does not respond: i/o timeout".to_owned())
+        }
+        Err(_) => Err(format!("transport: Error while dialing: dial tcp {}: i/o timeout", endpoint.address)),
+    }
+}
+
+/// If the endpoint is a peer URL and `on_peer_url` is set, connects to that member's client URL instead.
+async fn connect_to_member(
+    endpoint: &Endpoint,
+    dial: &Dial,
+    is_open: &AtomicBool,
+) -> Result<(Connection, Driver), String> {
+    let (failure, notify) = match (connect_directly(endpoint, dial, is_open).await, &dial.on_peer_url) {
         (Err(failure), Some(notify)) if peer_url::may_explain(&failure) => (failure, notify),
         (result, _) => return result,
     };
     let Some(client_url) = peer_url::find_client_url(endpoint, dial).await? else { return Err(failure) };
     notify(&endpoint.text, &client_url.text);
-    connect_directly(&client_url, dial).await
+
+    is_open.store(false, Ordering::Relaxed);
+    connect_directly(&client_url, dial, is_open).await
 }
 
-async fn connect_directly(endpoint: &Endpoint, dial: &Dial) -> Result<(Connection, Driver), String> {
+/// Sets `is_open` between opening the socket and the handshakes.
+async fn connect_directly(
+    endpoint: &Endpoint,
+    dial: &Dial,
+    is_open: &AtomicBool,
+) -> Result<(Connection, Driver), String> {
     match &endpoint.address {
         Address::Tcp(host) => {
             let stream = dial_through(host, &dial.proxies).await?;
+            is_open.store(true, Ordering::Relaxed);
+
             shorten_tcp_timeouts(&stream, dial);
             let peer = stream.peer_addr().map_err(|error| dial_error("tcp", host, &error))?.to_string();
             secure(stream, endpoint, peer, dial).await
@@ -355,6 +376,8 @@ async fn connect_directly(endpoint: &Endpoint, dial: &Dial) -> Result<(Connectio
             let shown = path.display().to_string();
             let stream =
                 UnixStream::connect(path).await.map_err(|error| dial_error("unix", &shown, &error))?;
+            is_open.store(true, Ordering::Relaxed);
+
             secure(stream, endpoint, shown, dial).await
         }
     }
@@ -376,13 +399,17 @@ pub async fn dial(host: &str) -> Result<TcpStream, String> {
 pub(crate) async fn dial_through(host: &str, proxies: &ProxyRules) -> Result<TcpStream, String> {
     let proxy = proxies.proxy_for(true, host);
     let first = proxy.map_or(host, |proxy| &proxy.authority[..]);
-    let failed = |error| dial_error("tcp", first, &error);
+    let proxy_failed = |text: String| format!("transport: Error while dialing: proxy {first}: {text}");
+    let failed = |error| match proxy {
+        Some(_) => proxy_failed(tls::explain(&error)),
+        None => dial_error("tcp", host, &error),
+    };
+
     let mut stream = dns::dial::connect(first).await.map_err(failed)?;
     stream.set_nodelay(true).map_err(failed)?;
     detect_death(&stream);
     if let Some(proxy) = proxy {
-        let opened = tunnel::open(&mut stream, proxy, host).await;
-        opened.map_err(|text| format!("transport: Error while dialing: proxy {first}: {text}"))?;
+        tunnel::open(&mut stream, proxy, host).await.map_err(proxy_failed)?;
     }
     Ok(stream)
 }
@@ -617,6 +644,15 @@ mod tests {
     fn connect_to(endpoint: &str, dial: &Dial) -> Result<(), String> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         runtime.block_on(connect(&Endpoint::parse(endpoint), dial)).map(drop)
+    }
+
+    #[test]
+    fn an_open_but_silent_port_is_not_reported_as_a_failed_dial() {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let dial = Dial { timeout: Duration::from_secs(1), ..plaintext_dial(&[]) };
+
+        let failure = connect_to(&listener.local_addr().unwrap().to_string(), &dial).unwrap_err();
+        assert!(failure.contains("accepts connections but does not respond"), "{failure}");
     }
 
     /// A request on a refused stream is retried even if it is a write, because the server has not processed it.

@@ -6,6 +6,7 @@
 
 use crate::cause::{Cause, Section, cause};
 use crate::finding::Finding;
+use crate::metrics::SINCE_START;
 
 pub fn rank(findings: Vec<Finding>) -> Vec<Finding> {
     let merged = merge(findings);
@@ -19,21 +20,24 @@ pub fn rank(findings: Vec<Finding>) -> Vec<Finding> {
 
 /// Merges findings that report the same fault on several members.
 fn merge(findings: Vec<Finding>) -> Vec<Finding> {
-    let mut merged: Vec<Finding> = Vec::new();
+    let mut groups: Vec<Vec<Finding>> = Vec::new();
     for finding in findings {
-        let same = merged.iter_mut().find(|other| {
+        let is_same = |other: &Finding| {
             (other.cause.code, &other.text) == (finding.cause.code, &finding.text)
                 && !finding.members.is_empty()
-        });
-        let Some(same) = same else {
-            merged.push(finding);
-            continue;
         };
+        match groups.iter_mut().find(|group| is_same(&group[0])) {
+            Some(group) => group.push(finding),
+            None => groups.push(vec![finding]),
+        }
+    }
+    groups.into_iter().filter_map(merge_group).collect()
+}
+
+fn merge_group(group: Vec<Finding>) -> Option<Finding> {
+    let measured = measurements(&group);
+    let merged = group.into_iter().reduce(|mut same, finding| {
         same.level = same.level.max(finding.level);
-        same.measured = match (same.measured.take(), finding.measured) {
-            (Some(one), Some(other)) if one != other => Some(format!("{one}, {other}")),
-            (one, other) => one.or(other),
-        };
         // Merge the recommended commands too, without duplicates, because they may differ from member to member.
         for line in finding.next.lines().filter(|line| !line.is_empty()) {
             if !same.next.lines().any(|known| known == line) {
@@ -45,8 +49,29 @@ fn merge(findings: Vec<Finding>) -> Vec<Finding> {
                 same.members.push(member);
             }
         }
+        same
+    })?;
+    Some(Finding { measured, ..merged })
+}
+
+/// Returns the value that all findings share, or else each value with its member.
+fn measurements(group: &[Finding]) -> Option<String> {
+    let values: Vec<_> =
+        group.iter().filter_map(|finding| Some((finding.measured.as_deref()?, &finding.members))).collect();
+    let (first, _) = values.first()?;
+    if values.iter().all(|(value, _)| value == first) {
+        return Some((*first).to_owned());
     }
-    merged
+
+    let shares_period = values.iter().all(|(value, _)| value.ends_with(SINCE_START));
+    let period = if shares_period { SINCE_START } else { "" };
+    let each: Vec<_> = values
+        .iter()
+        .map(|(value, members)| {
+            format!("{} on {}", &value[..value.len() - period.len()], members.join(" and "))
+        })
+        .collect();
+    Some(each.join(", ") + if shares_period { ", since each started" } else { "" })
 }
 
 /// Returns the index of the finding that best explains `findings[child]`. If several could have caused it, a direct
@@ -136,5 +161,23 @@ mod tests {
             ],
             "slow-sync(a,b)[failed-calls(b)] even-voters(x)",
         );
+    }
+
+    #[test]
+    fn merged_measurements_name_their_members() {
+        for (values, expected) in [
+            (
+                ["381 ms since it started", "380 ms since it started"],
+                "381 ms on a, 380 ms on b, since each started",
+            ),
+            (["381 ms", "380 ms since it started"], "381 ms on a, 380 ms since it started on b"),
+            (["381 ms", "381 ms"], "381 ms"),
+        ] {
+            let finding = |(member, value)| {
+                Finding::warning("slow-sync", "slow", "").of(member).measured(value, "10 ms")
+            };
+            let ranked = rank(["a", "b"].into_iter().zip(values).map(finding).collect());
+            assert_eq!(ranked[0].measured.as_deref(), Some(expected));
+        }
     }
 }

@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use gotext::is_printable;
+pub(crate) use cli::text::printable as plain;
 
 use crate::cause::{Cause, Depth, Section};
 use crate::finding::{Finding, Level};
@@ -33,18 +33,6 @@ pub fn report(report: &Report) -> String {
     out.extend(report.sizes.iter().map(ToString::to_string));
     out.extend(report.writes.iter().map(ToString::to_string));
     out + &verdict(report)
-}
-
-/// Escapes control characters, so that text from a server stays on one line and cannot manipulate the terminal.
-pub(crate) fn plain(text: &str) -> String {
-    let mut out = String::new();
-    for character in text.chars() {
-        match is_printable(character) {
-            true => out.push(character),
-            false => out.extend(character.escape_debug()),
-        }
-    }
-    out
 }
 
 /// Formats a count with its noun, such as `2 keys`.

@@ -9,24 +9,29 @@ use std::sync::{Mutex, PoisonError};
 /// The prefix of every hint line.
 const PREFIX: &str = "hint: ";
 
-/// Substrings of error messages, each with the hint to print. The first matching row is used.
-static ADVICE: &[(&[&str], &str)] = &[
-    // This row is first, because the message quotes a prefix, which could match another row.
-    (
-        &[prefix_quota::REFUSAL],
-        "The write was not applied, and other prefixes are not affected. To see the rule and its use, run: etcdctl quota list",
-    ),
+/// Substrings of messages, each with the hint to print. The first matching row is used.
+///
+/// A hint states only what the message shows. Anything else is worded as a possibility, or as something to check.
+type Table = &'static [(&'static [&'static str], &'static str)];
+
+/// The hints for a failed connection to a member. They would be wrong for another connection, such as one to an archive.
+static CONNECTION: Table = &[
     (
         &["proxy "],
-        "The proxy in HTTPS_PROXY cannot connect to this endpoint: add the member's host to NO_PROXY.",
+        "The connection through the proxy in HTTPS_PROXY failed. If the member needs no proxy, add its host to NO_PROXY.",
     ),
     (
         &["connection refused"],
-        "Nothing is listening at this address: the member is down or uses another port. Compare --endpoints with --advertise-client-urls.",
+        "Nothing is listening at this address, or a firewall rejects it: check that the member runs, and compare --endpoints with its --advertise-client-urls.",
+    ),
+    (
+        &["accepts connections but does not respond"],
+        "A member does not respond until it has joined its cluster, which needs a quorum, correct peer URLs and valid \
+         peer certificates. It may also hang. Read its log, and run: etcdctl doctor",
     ),
     (
         &["i/o timeout", "no route to host", "network is unreachable"],
-        "The host does not respond: the address is wrong, a firewall blocks it, or the machine is down.",
+        "No connection was established: check the address, that the machine is up, and the firewalls on the way.",
     ),
     (
         &[
@@ -47,8 +52,19 @@ static ADVICE: &[(&[&str], &str)] = &[
         "The member does not use TLS: use http:// and omit --cacert, --cert and --key.",
     ),
     (
-        &["remote error: tls: "],
+        &[
+            "remote error: tls: bad certificate",
+            "remote error: tls: certificate required",
+            "remote error: tls: expired certificate",
+            "remote error: tls: revoked certificate",
+            "remote error: tls: unknown certificate",
+            "remote error: tls: unsupported certificate",
+        ],
         "The member does not accept your certificate: pass --cert and --key with a valid certificate signed by a CA in its --trusted-ca-file.",
+    ),
+    (
+        &["remote error: tls: "],
+        "The member refused the TLS handshake, and its log has the reason. Check --cert and --key, and the member's TLS versions and cipher suites.",
     ),
     (&["signed by unknown authority"], "Pass --cacert with the CA that signed the member's certificate."),
     (
@@ -65,25 +81,38 @@ static ADVICE: &[(&[&str], &str)] = &[
     ),
     (
         &["error reading server preface"],
-        "This is not a client port, or it requires https://. The client port is usually 2379; 2380 is the peer port.",
+        "The server did not respond with gRPC: check whether it requires https://, and whether this is a client port. The client port is usually 2379; 2380 is the peer port.",
+    ),
+];
+
+/// The hints for the error of a command.
+static ERRORS: Table = &[
+    // This row is first, because the message quotes a prefix, which could match another row.
+    (
+        &[prefix_quota::REFUSAL],
+        "The write was not applied, and other prefixes are not affected. To see the rule and its use, run: etcdctl quota list",
     ),
     (
         &["etcdserver: request timed out"],
         "The write may have been applied despite the timeout: check before you retry it.",
     ),
     (
-        &["etcdserver: no leader", "context deadline exceeded"],
-        "The cluster has no quorum or is overloaded: members may be down or partitioned. See: etcdctl endpoint status --cluster",
+        &["etcdserver: no leader"],
+        "This member has no leader. Possible causes: an election is under way, the member is partitioned, or the cluster has no quorum. Run: etcdctl doctor",
+    ),
+    (
+        &["context deadline exceeded"],
+        "No response arrived in time. Possible causes: the cluster has no quorum or is overloaded, the member is unreachable, or --command-timeout is too short. Run: etcdctl doctor",
     ),
     (
         &["there is no connection available"],
-        "The request was not applied. The member is stopping, or is quarantined because its data are damaged: list all members in --endpoints. See: etcdctl endpoint status",
+        "The request was not applied. Possible causes: the member is stopping, its disk is stalled, or it is quarantined. List all members in --endpoints, and run: etcdctl doctor",
     ),
     (&["no leader endpoint given"], "None of the endpoints is the leader: list all members in --endpoints."),
     (
         &["database space exceeded"],
         "The database has reached its quota (NOSPACE). Delete keys to free space. If the cluster has upstream etcd \
-         members, you must also compact, defragment, and run `etcdctl alarm disarm`.",
+         members, or space recovery is off, you must also compact, defragment, and run `etcdctl alarm disarm`.",
     ),
     (
         &["required revision has been compacted"],
@@ -95,7 +124,10 @@ static ADVICE: &[(&[&str], &str)] = &[
         "That revision does not exist yet: `etcdctl endpoint status -w json` shows the current revision. A revision \
          is not the same as a Raft index.",
     ),
-    (&["requested lease not found"], "The lease has expired or was revoked: grant a new one."),
+    (
+        &["requested lease not found"],
+        "The lease has expired, was revoked, or never existed: check its ID, or grant a new one.",
+    ),
     (
         &["root user does not exist", "root user does not have root role"],
         "Create the root user first: run `etcdctl user add root`, then `etcdctl user grant-role root root`.",
@@ -111,11 +143,11 @@ static ADVICE: &[(&[&str], &str)] = &[
     ),
     (
         &["etcdserver: unhealthy cluster"],
-        "A member is down or has been connected for less than five seconds: start all members, wait, and try again.",
+        "Too few members have been connected for five seconds: check that all members run, wait, and try again.",
     ),
     (
         &["can only promote a learner member which is in sync"],
-        "The learner is still catching up with the leader: wait, and try again.",
+        "The learner has not caught up with the leader: check that it runs, wait, and try again.",
     ),
     (&["bad TTL"], "The TTL must be a number of seconds."),
     (&["invalid permission type"], "The permission type must be read, write or readwrite."),
@@ -129,11 +161,15 @@ static ADVICE: &[(&[&str], &str)] = &[
     ),
 ];
 
-/// Returns the hint for an error message, if there is one.
+/// Returns the hint for the error of a request or of a connection to a member, if there is one.
 pub fn about(error: &str) -> Option<&'static str> {
+    find(ERRORS, error).or_else(|| find(CONNECTION, error))
+}
+
+fn find(table: Table, error: &str) -> Option<&'static str> {
     let error = error.to_lowercase();
     let fits = |patterns: &[&str]| patterns.iter().any(|pattern| error.contains(&pattern.to_lowercase()));
-    ADVICE.iter().find(|(patterns, _)| fits(patterns)).map(|(_, hint)| *hint)
+    table.iter().find(|(patterns, _)| fits(patterns)).map(|(_, hint)| *hint)
 }
 
 /// The endpoints that could not be reached, each with the reason.
@@ -159,6 +195,7 @@ pub fn about_endpoint(meaning: &str, endpoint: &str, reason: &str) {
 
 /// Prints a hint to stderr.
 pub fn say(line: &str) {
+    cli::progress::clear();
     eprintln!("{PREFIX}{line}");
 }
 
@@ -174,11 +211,11 @@ fn lines(error: &str, unreachable: &BTreeMap<String, String>) -> Vec<String> {
         }
     }
     if by_reason.is_empty() {
-        return about(error).map(str::to_owned).into_iter().collect();
+        return find(ERRORS, error).map(str::to_owned).into_iter().collect();
     }
     let line = |(reason, endpoints): &(String, Vec<&str>)| {
         let is_list = endpoints.iter().any(|endpoint| endpoint.trim().contains([';', ' ']));
-        let hint = if is_list { Some("Separate endpoints with commas.") } else { about(reason) };
+        let hint = if is_list { Some("Separate endpoints with commas.") } else { find(CONNECTION, reason) };
         let hint = hint.map(|hint| format!(". {hint}")).unwrap_or_default();
         format!("{}: {reason}{hint}", endpoints.join(", "))
     };
@@ -215,7 +252,7 @@ mod tests {
             late,
             &[("a:1", &refused("a:1")), ("http://b:2", &refused("b:2"))],
             &[
-                "a:1, http://b:2: connection refused. Nothing is listening at this address: the member is down or uses another port. Compare --endpoints with --advertise-client-urls.",
+                "a:1, http://b:2: connection refused. Nothing is listening at this address, or a firewall rejects it: check that the member runs, and compare --endpoints with its --advertise-client-urls.",
             ],
         );
         let handshake = "transport: authentication handshake failed: ";
@@ -234,7 +271,7 @@ mod tests {
             ],
             &[
                 "a:1;b:2: no such host. Separate endpoints with commas.",
-                "http://c:3: proxy p:8: 403 Forbidden. The proxy in HTTPS_PROXY cannot connect to this endpoint: add the member's host to NO_PROXY.",
+                "http://c:3: proxy p:8: 403 Forbidden. The connection through the proxy in HTTPS_PROXY failed. If the member needs no proxy, add its host to NO_PROXY.",
             ],
         );
         check(
@@ -245,5 +282,18 @@ mod tests {
         check("etcdserver: key is not provided", &[], &[]);
         let refusal = format!("{}: the rule for \"proxy \" allows at most 1 key", prefix_quota::REFUSAL);
         assert!(about(&refusal).is_some_and(|hint| hint.ends_with("etcdctl quota list")));
+    }
+
+    #[test]
+    fn a_hint_names_no_cause_that_the_message_does_not_show() {
+        let hint = |reason| find(CONNECTION, reason).unwrap();
+        let silent = hint("the port accepts connections but does not respond: i/o timeout");
+        assert!(silent.contains("quorum") && !silent.contains("firewall"), "{silent}");
+        assert!(!hint("remote error: tls: protocol version not supported").contains("your certificate"));
+        assert!(hint("remote error: tls: unknown certificate authority").contains("your certificate"));
+        assert!(!hint("proxy p:8: connection refused").contains("the member runs"));
+
+        check("s3://bucket: cannot list log/: connection refused", &[], &[]);
+        check("s3://bucket: cannot list log/: certificate signed by unknown authority", &[], &[]);
     }
 }

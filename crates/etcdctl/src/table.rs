@@ -27,7 +27,7 @@ static REVERT_FLAGS: &[FlagSpec] = &[
     FlagSpec::new(
         "to-time",
         Kind::Text,
-        "revert to the state at this time, such as 10:42, '2026-12-20 10:42:07' or 2026-12-20T09:42:07Z; local time if it has no zone",
+        "revert to the state at this time, such as 10:42, '5 minutes ago' or 2026-12-20T09:42:07Z; local time if it has no zone",
     ),
     FlagSpec::new(
         "to-mark",
@@ -190,12 +190,12 @@ pub static WATCH_FLAGS: &[FlagSpec] = &[
     FlagSpec::new(
         "filter-put",
         Kind::Bool,
-        "drop PUT events; in contrast, --filter-put=false shows only PUT events",
+        "drop PUT events. Deprecated: --filter-put=false drops DELETE events; use --filter-delete",
     ),
     FlagSpec::new(
         "filter-delete",
         Kind::Bool,
-        "drop DELETE events; in contrast, --filter-delete=false shows only DELETE events",
+        "drop DELETE events. Deprecated: --filter-delete=false drops PUT events; use --filter-put",
     ),
 ];
 
@@ -267,6 +267,7 @@ const MOVED: &[(&str, &str)] = &[
     ("restore", "etcdutl snapshot restore"),
     ("rm", "etcdctl del"),
     ("rmdir", "etcdctl del --prefix"),
+    ("salvage", "etcdutl salvage"),
     ("set", "etcdctl put"),
     ("setdir", "etcdctl put (there are no directories)"),
     ("update", "etcdctl put"),
@@ -416,7 +417,7 @@ pub static ROOT: Command = group(
                     .in_full()
                     .exactly(1)
                     .long(
-                        "Checks that the other voters are sound, connected and a quorum, and that the member knows no reason why it\n\
+                        "Checks that the other voters are healthy, connected and a quorum, and that the member knows no reason why it\n\
                          could not start again. It works with etcd and retcd members, stops nothing, and takes no lock.\n\n\
                          The exit code is 0 if it is safe, 1 if it is not, and 2 if no member could be examined. Formats: simple, json.\n",
                     )
@@ -465,10 +466,22 @@ pub static ROOT: Command = group(
         )
         .long(
             "Manages continuous backup and point-in-time recovery. The subcommands print text or, with -w json, JSON.\n\n\
+             The subcommands that need only the archive are in `etcdutl backup`: list, show, verify, history, restore,\n\
+             accept, copy, import and prune.\n\n\
              Without a subcommand, `etcdctl backup --data-dir DIR --backup-dir DIR` copies the data directory of a member,\n\
              as ETCDCTL_API=2 did in etcd 3.5. `etcdutl backup --help` lists the flags.\n",
         )
-        .moved(&[("list", "etcdutl backup list"), ("restore", "etcdutl backup restore")]),
+        .moved(&[
+            ("accept", "etcdutl backup accept"),
+            ("copy", "etcdutl backup copy"),
+            ("history", "etcdutl backup history for an archive, or etcdctl history for a running cluster"),
+            ("import", "etcdutl backup import"),
+            ("list", "etcdutl backup list"),
+            ("prune", "etcdutl backup prune"),
+            ("restore", "etcdutl backup restore"),
+            ("show", "etcdutl backup show"),
+            ("verify", "etcdutl backup verify"),
+        ]),
         group(
             "quota",
             MAINTENANCE,
@@ -824,5 +837,25 @@ mod tests {
         check_candidates(&["completion", "f"], "fish\n:4\n");
         check_candidates(&["help", "mem"], "member\n:4\n");
         check_candidates(&["help", "member", "a"], "add\n:4\n");
+    }
+
+    #[test]
+    fn each_backup_group_names_the_subcommands_of_the_other() {
+        let (ctl, utl) = (ROOT.child(b"backup").unwrap(), etcdutl::ROOT.child(b"backup").unwrap());
+        let ctl_names: Vec<_> = ctl.children.iter().map(|child| child.name).collect();
+        let utl_names: Vec<_> = utl.children.iter().map(|child| child.name).collect();
+
+        for (tool, names, moved, help) in
+            [("etcdctl", ctl_names, utl.moved, utl.long), ("etcdutl", utl_names, ctl.moved, ctl.long)]
+        {
+            for name in names {
+                let command = format!("{tool} backup {name}");
+                assert!(
+                    moved.iter().any(|(was, now)| *was == name && now.starts_with(&command)),
+                    "{command}"
+                );
+                assert!(help.contains(name), "{command}");
+            }
+        }
     }
 }

@@ -46,9 +46,12 @@ static ROOT: CommandSpec<Run> = CommandSpec::group(
 /// Parses `words` as the v2 `backup` command. Returns `None` if they are a different command.
 pub fn parse_backup(words: &[Bytes]) -> Option<Outcome<Run>> {
     let names_directory = |word: &Bytes| matches!(long_flag(word), Some("data-dir" | "backup-dir"));
-    if !words.iter().any(names_directory) {
+    // `backup restore --data-dir` is meant for etcdutl, and the main table says so.
+    let names_subcommand = |pair: &[Bytes]| pair[0] == "backup" && pair[1] == "restore";
+    if !words.iter().any(names_directory) || words.windows(2).any(names_subcommand) {
         return None;
     }
+
     let with_two_dashes = |word: &Bytes| match long_flag(word) {
         Some(_) if !word.starts_with(b"--") => [b"-", &word[..]].concat().into(),
         _ => word.clone(),
@@ -86,7 +89,12 @@ mod tests {
         ] {
             assert_eq!(directories(line), Some(("d".to_owned(), "b".to_owned())), "{line}");
         }
-        for line in ["backup status", "snapshot restore backup --data-dir d", "put backup -- --data-dir"] {
+        for line in [
+            "backup status",
+            "backup restore s3://b --data-dir d",
+            "snapshot restore backup --data-dir d",
+            "put backup -- --data-dir",
+        ] {
             assert_eq!(directories(line), None, "{line}");
         }
     }

@@ -17,6 +17,7 @@ use crate::files::{self, refused};
 use crate::progress::Progress;
 
 const CHUNK_BYTES: usize = 1 << 20;
+const ZIP_BUFFER_BYTES: usize = 4 << 10;
 /// The allowance for preallocated space in a copy of `member/snap/db`. The decompressed file may be at most twice the
 /// size that its first page declares, plus this many bytes.
 const PREALLOCATED_BYTES: u64 = 128 << 20;
@@ -71,7 +72,9 @@ impl Compressed {
 
     /// Writes the snapshot to `target`, an empty file in the directory `dir`.
     pub fn decompress(&self, target: &dyn File, dir: &Path) -> Result<(), Failure> {
-        let input = BufReader::with_capacity(CHUNK_BYTES, Reader::new(&self.file));
+        // A zip archive seeks to each entry, and each seek refills the buffer.
+        let buffer_bytes = if self.format == Format::Zip { ZIP_BUFFER_BYTES } else { CHUNK_BYTES };
+        let input = BufReader::with_capacity(buffer_bytes, Reader::new(&self.file));
         match self.format {
             Format::Gzip => self.write(flate2::bufread::MultiGzDecoder::new(input), target, dir),
             Format::Zstd => {
@@ -271,6 +274,21 @@ mod tests {
             let error = decompress(&bytes).map(|bytes| bytes.len()).unwrap_err();
             assert!(error.contains(expected), "{error}");
         }
+    }
+
+    #[cfg(target_os = "linux")]
+    #[test]
+    fn a_zip_file_with_many_entries_is_not_read_again_for_each() {
+        let bytes_read = || {
+            let counters = std::fs::read_to_string("/proc/thread-self/io").unwrap();
+            counters.split_whitespace().nth(1).unwrap().parse::<u64>().unwrap()
+        };
+        let names: Vec<_> = (0..4000).map(|number| number.to_string()).collect();
+        let archive = zip(&names.iter().map(|name| (name.as_str(), &b""[..])).collect::<Vec<_>>());
+
+        let before = bytes_read();
+        assert!(decompress(&archive).unwrap_err().contains("does not contain an etcd snapshot"));
+        assert!(bytes_read() - before < names.len() as u64 * (32 << 10));
     }
 
     #[test]

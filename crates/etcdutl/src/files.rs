@@ -23,6 +23,9 @@ use crate::failure::Failure;
 /// The initial size of a database's memory map. It matches upstream's default.
 pub const DEFAULT_MAP_BYTES: u64 = 10 << 30;
 
+/// How long a command waits for the lock of a database before it says so.
+const SILENT_LOCK_WAIT: Duration = Duration::from_secs(1);
+
 /// Returns the real file system.
 pub fn disk() -> Arc<dyn Disk> {
     Arc::new(RealDisk)
@@ -100,13 +103,15 @@ pub fn lock_timeout(timeout: Duration) -> Option<Duration> {
 
 /// Opens a database read-only, with a shared lock.
 pub fn open_to_read(disk: Arc<dyn Disk>, path: &Path, timeout: Duration) -> Result<bolt::Db, Failure> {
-    let options = bolt::Options {
-        read_only: true,
-        lock_timeout: lock_timeout(timeout),
-        on_lock_wait: Some(Box::new(say_waiting)),
-        ..bolt::Options::default()
-    };
-    bolt::Db::open(disk, path, options).map_err(open_failure)
+    open_when_unlocked(path, timeout, |lock_timeout| {
+        let options = bolt::Options {
+            read_only: true,
+            lock_timeout,
+            on_lock_wait: Some(Box::new(say_waiting)),
+            ..bolt::Options::default()
+        };
+        bolt::Db::open(disk.clone(), path, options).map_err(backend::Error::Open)
+    })
 }
 
 /// Commits the current state once more. If the last commit is damaged, a member falls back to the one before it, and that
@@ -130,15 +135,43 @@ pub fn open_backend(
     timeout: Duration,
     read_only: bool,
 ) -> Result<Backend, Failure> {
-    let options = backend::Options {
-        read_only,
-        // A read-only database does not grow, so it needs no extra address space.
-        initial_map_bytes: if read_only { 0 } else { DEFAULT_MAP_BYTES },
-        lock_timeout: lock_timeout(timeout),
-        on_lock_wait: Some(Arc::new(say_waiting)),
-        ..backend::Options::default()
+    open_when_unlocked(path, timeout, |lock_timeout| {
+        let options = backend::Options {
+            read_only,
+            // A read-only database does not grow, so it needs no extra address space.
+            initial_map_bytes: if read_only { 0 } else { DEFAULT_MAP_BYTES },
+            lock_timeout,
+            on_lock_wait: Some(Arc::new(say_waiting)),
+            ..backend::Options::default()
+        };
+        Backend::open(disk.clone(), path, options)
+    })
+}
+
+/// Calls `open` with a lock timeout. If the wait for the lock gets long, tells the user what the command waits for.
+fn open_when_unlocked<T>(
+    path: &Path,
+    timeout: Duration,
+    open: impl Fn(Option<Duration>) -> Result<T, backend::Error>,
+) -> Result<T, Failure> {
+    let opened = match lock_timeout(timeout) {
+        Some(short) if short <= SILENT_LOCK_WAIT => open(Some(short)),
+        limit => match open(Some(SILENT_LOCK_WAIT)) {
+            Err(backend::Error::Open(bolt::OpenError::LockTimeout { .. })) => {
+                let how_long = limit.map(|limit| format!(" for up to {}", cli::text::duration(limit)));
+                crate::progress::clear();
+                eprintln!(
+                    "hint: another process has locked {}, as a running member does. Waiting{}.",
+                    path.display(),
+                    how_long.unwrap_or_default()
+                );
+                open(limit.map(|limit| limit - SILENT_LOCK_WAIT))
+            }
+            opened => opened,
+        },
     };
-    Backend::open(disk, path, options).map_err(|error| match error {
+
+    opened.map_err(|error| match error {
         backend::Error::Open(error) => open_failure(error),
         error => error.into(),
     })

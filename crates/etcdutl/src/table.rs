@@ -155,7 +155,7 @@ static TARGET_FLAGS: &[FlagSpec] = &[
     FlagSpec::new(
         "to-time",
         Kind::Text,
-        "time to restore to, such as 2026-12-20T09:42:07Z or the output of the `date` command; local time if it has \
+        "time to restore to, such as 2026-12-20T09:42:07Z, '5 minutes ago' or the output of the `date` command; local time if it has \
          no zone; a time without a date (10:42) means the last time that the clock showed it",
     ),
     FlagSpec::new(
@@ -465,11 +465,13 @@ pub static ROOT: Command = Command::group(
                 ("now", "etcdctl backup now"),
                 ("revert", "etcdctl backup revert"),
                 ("status", "etcdctl backup status"),
+                ("undo", "etcdctl backup undo"),
             ],
             ..command("backup", "", Run::Backup, "Inspects, restores and maintains continuous backup archives")
                 .flags(BACKUP_FLAGS)
                 .long(
-                    "The subcommands inspect, restore and maintain continuous backup archives.\n\n\
+                    "The subcommands inspect, restore and maintain continuous backup archives. Those that need a running\n\
+                     cluster are in `etcdctl backup`: status, now, mark, revert and undo.\n\n\
                      Without a subcommand, `etcdutl backup --data-dir DIR --backup-dir DIR` copies the data directory of a\n\
                      member as a new single-member cluster, as etcd 3.5 did. The flags below apply only to that form.\n",
                 )
@@ -479,6 +481,7 @@ pub static ROOT: Command = Command::group(
             .long("Help about any command: etcdutl help [path to command].\n"),
     ],
 )
+.moved(&[("revert", "etcdctl backup revert"), ("undo", "etcdctl undo")])
 .persistent(GLOBAL);
 
 #[cfg(test)]

@@ -41,14 +41,30 @@ pub struct Schedule {
     pub min_revisions: u64,
 }
 
-/// Runs a trial. `say` receives the lines that show its progress.
-pub fn run(settings: &Settings, schedule: Schedule, member: &mut dyn Member, say: &dyn Fn(&str)) -> Report {
+impl Schedule {
+    /// Says what the trial still waits for.
+    fn countdown(&self, elapsed: Duration, revisions: u64) -> String {
+        match self.duration.saturating_sub(Duration::from_secs(elapsed.as_secs())) {
+            Duration::ZERO => format!("replayed {revisions} of at least {} revisions", self.min_revisions),
+            left => format!("{} left, replayed {revisions} revisions", GoDuration::from(left)),
+        }
+    }
+}
+
+/// Runs a trial. `say` receives the lines for a log, and `show` the current step, which replaces the previous one.
+pub fn run(
+    settings: &Settings,
+    schedule: Schedule,
+    member: &mut dyn Member,
+    say: &dyn Fn(&str),
+    show: &dyn Fn(&str),
+) -> Report {
     Report::of(settings, |report| {
         let owner = wal_owner(&settings.wal_dir)?;
         report.set_owner(owner);
         member.find(owner.member.0, owner.cluster.0)?;
 
-        let mut trial = Trial { settings, schedule, member, say, report, started: None };
+        let mut trial = Trial { settings, schedule, member, say, show, report, started: None };
         loop {
             match trial.run_until_gap() {
                 Err(Error::Gap(reason)) if !trial.is_over(0) && trial.report.gaps.len() + 1 < MAX_GAPS => {
@@ -68,6 +84,7 @@ struct Trial<'a> {
     schedule: Schedule,
     member: &'a mut dyn Member,
     say: &'a dyn Fn(&str),
+    show: &'a dyn Fn(&str),
     report: &'a mut Report,
     /// When the first snapshot was loaded.
     started: Option<Instant>,
@@ -89,7 +106,9 @@ impl Trial<'_> {
             (self.say)("This member is the leader. A trial on a follower affects clients less.");
         }
 
-        let mut replay = Replay::start(self.settings, self.download("replayed.db", 0)?, compat)?;
+        let first = self.download("replayed.db", 0)?;
+        (self.show)("loading the snapshot");
+        let mut replay = Replay::start(self.settings, first, compat)?;
         self.started.get_or_insert_with(Instant::now);
         (self.say)(&format!("Following the WAL from entry {}.", replay.index()));
         loop {
@@ -97,6 +116,7 @@ impl Trial<'_> {
 
             (self.say)("Saving a snapshot to compare with.");
             let snapshot = self.download("snapshot.db", replay.index())?;
+            (self.show)("comparing");
             poll(|| Ok(replay.reach(snapshot.position())?.then_some(())))?;
             if compat_of(&self.await_applied(0)?.version)? != compat {
                 return Err(Error::Gap("the member now runs another minor version of etcd".to_owned()));
@@ -121,16 +141,19 @@ impl Trial<'_> {
                 return Ok(is_over);
             }
 
+            let revisions = self.report.revisions + replay.new_revisions();
             if reported.elapsed() >= PROGRESS_INTERVAL {
                 reported = Instant::now();
                 (self.say)(&format!(
                     "{} of {}: replayed {} revisions, up to entry {}.",
                     GoDuration::from(Duration::from_secs(self.elapsed().as_secs())),
                     GoDuration::from(self.schedule.duration),
-                    self.report.revisions + replay.new_revisions(),
+                    revisions,
                     replay.index()
                 ));
             }
+            (self.show)(&self.schedule.countdown(self.elapsed(), revisions));
+
             if !is_behind {
                 sleep(POLL_INTERVAL);
             }
@@ -187,5 +210,18 @@ fn poll<T>(mut attempt: impl FnMut() -> Result<Option<T>, Error>) -> Result<Opti
             }
             result => return result,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_countdown_shows_the_time_and_then_the_missing_revisions() {
+        let schedule =
+            Schedule { duration: Duration::from_secs(3600), compare_every: None, min_revisions: 50 };
+        assert_eq!(schedule.countdown(Duration::from_millis(48_300), 7), "59m12s left, replayed 7 revisions");
+        assert_eq!(schedule.countdown(Duration::from_secs(4000), 7), "replayed 7 of at least 50 revisions");
     }
 }

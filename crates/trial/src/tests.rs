@@ -103,7 +103,7 @@ fn run(min_revisions: u64, script: Script) -> Report {
     member.commit(put("first"));
 
     let schedule = Schedule { duration: Duration::ZERO, compare_every: Some(Duration::ZERO), min_revisions };
-    online::run(&settings, schedule, &mut member, &|_| {})
+    online::run(&settings, schedule, &mut member, &|_| {}, &|_| {})
 }
 
 fn expect(report: &Report, verdict: Verdict, reason: &str) {

@@ -89,8 +89,8 @@ pub static CAUSES: &[Cause] = &[
         title: "the NOSPACE alarm still blocks writes although space is available",
         depth: Depth::Port,
         about: "The alarm stays active until it is disarmed. retcd normally disarms it automatically. You must disarm \
-                it yourself in three cases: the cluster has upstream etcd members, `--space-recovery=off` is set, or \
-                the alarm was raised manually.",
+                it yourself in three cases: the cluster has upstream etcd members, `--space-recovery=off` or \
+                `--cautious` is set, or the alarm was raised manually.",
         remedy: "Run `etcdctl alarm disarm`.",
         brings: &["failed-calls", "refused-writes", "holes"],
     },

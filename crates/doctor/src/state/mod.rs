@@ -156,7 +156,7 @@ impl Member {
             Contact::Untested if !self.is_learner => {
                 (State::Unknown, "has not served a linearizable read".to_owned())
             }
-            Contact::Confirmed | Contact::Untested => (State::Sound, "is sound".to_owned()),
+            Contact::Confirmed | Contact::Untested => (State::Sound, "is healthy".to_owned()),
         }
     }
 

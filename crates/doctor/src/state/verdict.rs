@@ -211,7 +211,7 @@ impl Cluster {
 
         if reliable.len() < needed {
             let text = format!(
-                "a quorum needs {needed} sound voters, and stopping {name} would leave {}",
+                "a quorum needs {needed} healthy voters, and stopping {name} would leave {}",
                 reliable.len()
             );
             doubts.push(Obstacle::temporary("no-quorum", text));

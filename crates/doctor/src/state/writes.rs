@@ -54,9 +54,14 @@ impl Cluster {
             return Writes::new(None, "a quorum has confirmed a read, but too few voters answer from here");
         }
         if !quorum::is_reached(voters - failed, voters) {
-            let evidence = format!(
-                "it has no quorum, with {failed} of {voters} voters down, stalled or without a leader"
-            );
+            let faults = match (down, failed - down) {
+                (_, 0) => format!("{down} of {voters} voters down"),
+                (0, running) => format!("{running} of {voters} voters stalled or without a leader"),
+                (_, running) => {
+                    format!("{down} of {voters} voters down, and {running} stalled or without a leader")
+                }
+            };
+            let evidence = format!("it has no quorum, with {faults}");
             return Writes::new(Some(false), &evidence);
         }
 

@@ -1,5 +1,6 @@
 //! The commands `backup now` and `backup mark`.
 
+use cli::progress::Watched;
 use client::proto::retcdpb as pb;
 use gotext::json_string;
 
@@ -12,7 +13,11 @@ pub async fn now(session: &mut Session) -> Result<(), Failure> {
     let (settings, client) = session.open().await?;
     let is_json = is_json(&settings)?;
     settings.reach(&client).await?;
+
+    let progress = Watched::start("taking a full backup", 0, || 0);
     let made = settings.limited_if_asked(&client).call(pb::BackupNowRequest::default()).await?;
+    drop(progress);
+
     let pb::BackupNowResponse { object, revision } = made;
     say(match is_json {
         true => format!("{{\"object\":{},\"revision\":{revision}}}", json_string(&object)),
@@ -29,7 +34,11 @@ pub async fn mark(session: &mut Session) -> Result<(), Failure> {
     let is_json = is_json(&settings)?;
     settings.reach(&client).await?;
     let request = pb::BackupMarkRequest { name: name.clone() };
+
+    let progress = Watched::start("storing the mark", 0, || 0);
     let pb::BackupMarkResponse { revision } = settings.limited_if_asked(&client).call(request).await?;
+    drop(progress);
+
     say(match is_json {
         true => format!("{{\"name\":{},\"revision\":{revision}}}", json_string(&name)),
         false => format!("Mark {name} is revision {revision}"),

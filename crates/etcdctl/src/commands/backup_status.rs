@@ -3,6 +3,7 @@
 //! The command succeeds only if every endpoint answers, reports no error, and knows of a full backup.
 
 use cli::print::table;
+use cli::text::printable;
 use client::proto::retcdpb::{BackupStatusRequest, BackupStatusResponse};
 use gotext::json_string;
 use jiff::Timestamp;
@@ -39,15 +40,15 @@ pub async fn status(session: &mut Session) -> Result<(), Failure> {
     let reports: Vec<_> = answered.chain(failed).collect();
     if is_json {
         say(format!("[{}]", reports.iter().map(Report::json).collect::<Vec<_>>().join(",")));
+        for report in reports.iter().filter(|report| !report.has_answered) {
+            eprintln!("{}: {}", report.endpoint, explain(&report.status.errors.join("; ")));
+        }
     } else {
         let rows: Vec<_> = reports.iter().filter(|report| report.has_answered).map(Report::row).collect();
         if !rows.is_empty() {
             say(table(&HEADING, &rows).trim_end());
         }
         say(verdict(&reports));
-    }
-    for report in reports.iter().filter(|report| !report.has_answered) {
-        eprintln!("{}: {}", report.endpoint, report.status.errors.join("; "));
     }
     if reports.iter().all(Report::is_healthy) { Ok(()) } else { Err(Failure::silent(ERROR)) }
 }
@@ -84,7 +85,9 @@ impl Report {
 
     fn row(&self) -> Vec<String> {
         let status = &self.status;
-        let or = |text: String, fallback: &str| if text.is_empty() { fallback.to_owned() } else { text };
+        let or = |text: String, fallback: &str| {
+            if text.is_empty() { fallback.to_owned() } else { printable(&text) }
+        };
         // Choose the text for empty cells. A member that reports errors may be unable to read the archive, so its
         // missing values are shown as "unknown" instead of "none yet".
         let absent = if status.errors.is_empty() { "none yet" } else { "unknown" };
@@ -136,7 +139,10 @@ fn verdict(reports: &[Report]) -> String {
                 .to_owned();
         for report in reports {
             text.extend(
-                report.problems().iter().map(|problem| format!("\n  {}: {problem}", report.endpoint)),
+                report
+                    .problems()
+                    .iter()
+                    .map(|problem| format!("\n  {}: {}", report.endpoint, explain(problem))),
             );
         }
         return text;
@@ -148,10 +154,22 @@ fn verdict(reports: &[Report]) -> String {
     archives.sort_by_key(|(url, (_, end))| (*url, std::cmp::Reverse(*end)));
     archives.dedup_by_key(|(url, _)| *url);
     let line = |(url, (start, end)): &(&String, (u64, u64))| {
-        let archive = if archives.len() > 1 { format!(" in {url}") } else { String::new() };
+        let archive = if archives.len() > 1 { format!(" in {}", printable(url)) } else { String::new() };
         format!("Backup{archive} is healthy; can restore from {} to {}", time(*start), time(*end))
     };
     archives.iter().map(line).collect::<Vec<_>>().join("\n")
+}
+
+/// Words a problem for a terminal. The JSON output keeps the server's text.
+fn explain(problem: &str) -> String {
+    if problem.contains("this member ships no backups") {
+        return "continuous backup is off: to turn it on, start the member with --backup-url".to_owned();
+    }
+    if problem.contains("unknown service retcdpb.Backup") {
+        return "this server has no backup service: the endpoint must be a retcd member, not etcd or a gRPC proxy"
+            .to_owned();
+    }
+    printable(problem)
 }
 
 /// Formats Unix milliseconds as a UTC time. Returns an empty string for 0, which means that the time is not known.
@@ -195,6 +213,15 @@ mod tests {
             assert!(other.json().contains("\"healthy\":false"));
             assert_eq!(verdict(&[good(), other]), expected);
         }
+    }
+
+    #[test]
+    fn text_from_a_member_cannot_control_the_terminal() {
+        let mut report = report("a", 2000, 0, &["denied\x1b[2J"]);
+        report.status.shipper_name = "m\x1b[2J".to_owned();
+
+        let text = report.row().concat() + &verdict(&[report]);
+        assert!(!text.contains('\x1b') && text.contains("m\\u{1b}[2J"), "{text}");
     }
 
     #[test]

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use cli::progress::Watched;
-use cli::text::shell_word;
+use cli::text::{printable, shell_word};
 use client::proto::etcdserverpb as pb;
 use client::{Client, Code};
 use tokio::task::JoinSet;
@@ -73,7 +73,7 @@ pub async fn replace(session: &mut Session) -> Result<(), Failure> {
     if settings.printer.format == Format::Simple {
         say(format!(
             "\nStart the new member with these variables and an empty data directory. For all other settings, use the values that {} had.",
-            old.name
+            printable(&old.name)
         ));
     }
     Ok(())
@@ -83,7 +83,7 @@ pub async fn replace(session: &mut Session) -> Result<(), Failure> {
 fn find<'a>(members: &'a [pb::Member], argument: &str) -> Result<&'a pb::Member, Failure> {
     let found = named(members, argument)?
         .or_else(|| members.iter().find(|member| format!("{:x}", member.id) == argument));
-    let names = || members.iter().map(|member| &member.name[..]).collect::<Vec<_>>().join(", ");
+    let names = || members.iter().map(|member| printable(&member.name)).collect::<Vec<_>>().join(", ");
     match found {
         None => {
             Err(Failure::arguments(format!("no member is called {argument:?}; the members are: {}", names())))
@@ -100,7 +100,10 @@ async fn responding_members(settings: &Settings, members: &[pb::Member]) -> Resu
     let mut asked = JoinSet::new();
     for member in members {
         let urls = settings.options.safe_urls(&member.client_ur_ls).map_err(|reason| {
-            Failure::new(ERROR, format!("cannot check whether {} is running: {reason}", member.name))
+            Failure::new(
+                ERROR,
+                format!("cannot check whether {} is running: {reason}", printable(&member.name)),
+            )
         })?;
         for url in &urls {
             let (settings, id) = (settings.only(url), member.id);
@@ -158,7 +161,7 @@ impl Situation<'_> {
         if answering.contains(&old.id) {
             return Some(format!(
                 "{} answers at {}, so it is still running: stop it before you replace it, or pass --force",
-                old.name,
+                printable(&old.name),
                 old.client_ur_ls.join(", ")
             ));
         }
@@ -170,7 +173,7 @@ impl Situation<'_> {
         if has_quorum(before) && has_quorum(after) {
             return None;
         }
-        let silent: Vec<_> = silent.iter().map(|member| &member.name[..]).collect();
+        let silent: Vec<_> = silent.iter().map(|member| printable(&member.name)).collect();
         let remedy = match silent.is_empty() {
             true if has_quorum(before) => {
                 "pass --learner, and promote the new member when it has caught up".to_owned()
@@ -184,7 +187,7 @@ impl Situation<'_> {
         let (left, all) = (voting.len(), before.max(after));
         Some(format!(
             "without {}, only {left} of {all} members would be available, which is not a quorum: {remedy}",
-            old.name
+            printable(&old.name)
         ))
     }
 }

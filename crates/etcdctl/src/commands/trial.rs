@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use cli::progress::Progress;
+use cli::progress::{self, Progress};
 use cli::{FlagSpec, Kind};
 use client::proto::etcdserverpb::StatusResponse;
 use client::proto::retcdpb::BackupStatusRequest;
@@ -55,7 +55,11 @@ pub async fn trial(session: &mut Session) -> Result<(), Failure> {
 
     // The replay blocks, so this thread only drives the connection.
     let work = tokio::task::spawn_blocking(move || {
-        let report = online::run(&prepared.settings, schedule, &mut member, &|line| eprintln!("{line}"));
+        let say = |line: &str| {
+            progress::clear();
+            eprintln!("{line}");
+        };
+        let report = online::run(&prepared.settings, schedule, &mut member, &say, &progress::show);
         prepared.finish(&report)
     });
     Ok(work.await.map_err(|error| Failure::new(Verdict::Inconclusive as i32, error))??)

@@ -99,7 +99,7 @@ impl Plan {
 }
 
 /// Returns the event filters selected by `--filter-put` and `--filter-delete`. A flag set to `true` drops events of its
-/// type. A flag explicitly set to `false` shows only events of its type.
+/// type. A flag explicitly set to `false` shows only events of its type, which is deprecated.
 fn filters(flags: &Flags) -> Result<Vec<FilterType>, Failure> {
     let (put, delete) = (flags.given_bool("filter-put"), flags.given_bool("filter-delete"));
     match (put, delete) {
@@ -107,8 +107,20 @@ fn filters(flags: &Flags) -> Result<Vec<FilterType>, Failure> {
             Err(Failure::arguments("--filter-put and --filter-delete cannot be set at the same time"))
         }
         (None, None) | (Some(false), Some(false)) => Ok(vec![]),
-        (Some(true), _) | (None, Some(false)) => Ok(vec![FilterType::Noput]),
-        (_, Some(true)) | (Some(false), None) => Ok(vec![FilterType::Nodelete]),
+        (Some(true), _) => Ok(vec![FilterType::Noput]),
+        (_, Some(true)) => Ok(vec![FilterType::Nodelete]),
+        (None, Some(false)) => {
+            eprintln!(
+                "Warning: --filter-delete=false drops all PUT events, and is deprecated. Omit it to see all events, or use --filter-put."
+            );
+            Ok(vec![FilterType::Noput])
+        }
+        (Some(false), None) => {
+            eprintln!(
+                "Warning: --filter-put=false drops all DELETE events, and is deprecated. Omit it to see all events, or use --filter-delete."
+            );
+            Ok(vec![FilterType::Nodelete])
+        }
     }
 }
 

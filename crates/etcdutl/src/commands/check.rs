@@ -21,6 +21,7 @@ use std::time::Duration;
 
 use backend::{Backend, BucketId, View, schema};
 use bytes::Bytes;
+use cli::text::printable;
 use env::{DirEntry, Disk, OpenMode};
 use gotext::size;
 use membership::{Cluster, EntryError};
@@ -135,7 +136,7 @@ impl Report {
 
     fn to_text(&self) -> String {
         let line = |finding: &Finding| {
-            format!("{:<10} {:<6} {}\n", finding.part, finding.severity.name(), finding.text)
+            format!("{:<10} {:<6} {}\n", finding.part, finding.severity.name(), printable(&finding.text))
         };
         let lines: String = self.findings.iter().map(line).collect();
         format!("{lines}\n{}\n", self.verdict_text())

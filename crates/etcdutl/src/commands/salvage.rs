@@ -8,6 +8,7 @@ use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
 
 use backup::records::{self, DESTINATION_FILE, Destination, ORIGIN_FILE, Origin, Parent};
+use cli::progress::Watched;
 use cli::text::shell_word;
 use env::{Disk, OpenMode, small_file};
 use gotext::json_string;
@@ -176,6 +177,7 @@ impl Material for &Job {
                 }
             }
         };
+        let _progress = Watched::start("salvaging", 0, || 0);
         let mut report = match salvage::salvage(source, disk, db, self.member) {
             Ok(report) => report,
             Err(error) => return Err(unpacking_failure.unwrap_or_else(|| error.into())),

@@ -75,6 +75,7 @@ impl Prepared {
         let remove_scratch = scratch.remover();
         cli::signals::before_termination(move || {
             remove_scratch();
+            cli::progress::clear();
             // The terminal may be gone.
             let _ = writeln!(
                 std::io::stderr(),
@@ -94,6 +95,7 @@ impl Prepared {
     /// Prints the report, and returns its exit status.
     pub fn finish(self, report: &Report) -> Result<(), Failure> {
         let text = if self.format == Format::Json { report.json() } else { report.to_string() };
+        cli::progress::clear();
         // Writing to a closed pipe ends the process.
         drop(self);
         write_stdout(&text);

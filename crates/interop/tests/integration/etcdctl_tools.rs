@@ -46,6 +46,8 @@ fn watch_filters_show_what_the_guides_say() -> anyhow::Result<()> {
             let ran = tool.run_until(&["watch", "-i"], &line, Until::Lines(lines))?;
             let kinds = (ran.stdout.contains("PUT"), ran.stdout.contains("DELETE"));
             ensure!(kinds == (puts, deletions), "-i {flags:?}: {ran:?}");
+            let is_deprecated = matches!(flags, [flag] if flag.ends_with("=false"));
+            ensure!(ran.stderr.contains("deprecated") == is_deprecated, "-i {flags:?}: {ran:?}");
         }
         let ran = tool.run(&["watch", "k", "--filter-put", "--filter-delete"])?;
         let expected = "Error: --filter-put and --filter-delete cannot be set at the same time";

@@ -7,13 +7,13 @@ use top::{Column, Report, Row};
 
 /// The columns that a narrow terminal leaves out, in this order. The sort column is always shown.
 const DISPENSABLE: [Column; 12] = [
-    Column::Writes,
     Column::KeysVisited,
     Column::Watches,
     Column::HistoryBytes,
     Column::LiveKeys,
     Column::Events,
     Column::BytesIn,
+    Column::Writes,
     Column::BytesOut,
     Column::LiveBytes,
     Column::Quota,
@@ -90,7 +90,9 @@ impl Layout {
         };
         let wanted = longest.min(NAME_WIDTH).min(width.map_or(usize::MAX, |width| width * 2 / 3));
         let is_blank = |column: &Column| rows.iter().all(|row| column.of(row).unwrap_or(0.0) == 0.0);
-        for dispensable in [Column::Quota, Column::Errors].into_iter().filter(is_blank).chain(DISPENSABLE) {
+        for dispensable in
+            [Column::Quota, Column::Errors, Column::Events].into_iter().filter(is_blank).chain(DISPENSABLE)
+        {
             if dispensable != sort && room(&columns) < wanted {
                 columns.retain(|column| *column != dispensable);
             }
@@ -262,5 +264,11 @@ mod tests {
             assert!(cells(&lines[4]) <= width, "{lines:#?}");
         }
         assert_eq!(fitted("/registry/example.com/widgets/", 16), "/reg…om/widgets/");
+    }
+
+    #[test]
+    fn eighty_columns_show_the_writes_and_no_empty_events() {
+        let heading = &printed(&report(), Column::Weight, 9, Some(80))[4];
+        assert!(heading.contains("WRITE/s") && !heading.contains("EVENT/s"), "{heading}");
     }
 }

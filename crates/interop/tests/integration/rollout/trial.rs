@@ -32,6 +32,11 @@ fn a_running_member_is_followed() -> anyhow::Result<()> {
         ensure!(ran.code == 2 && ran.stdout.contains(reason), "{}{}", ran.stdout, ran.stderr);
     }
 
+    let args: Vec<_> = format!("{command} --for 2s").split_whitespace().map(str::to_owned).collect();
+    let on_terminal = interop::ctl::Ctl { program: ours("etcdctl"), endpoint: member.client_url() };
+    let (_, screen) = interop::terminal::run_typed(&on_terminal, &args, &[])?;
+    ensure!(screen.contains("s left, replayed 0 revisions"), "{screen:?}");
+
     let ran = std::thread::scope(|scope| {
         let trial = scope.spawn(|| etcdctl(&member, &format!("{command} --min-revisions 3 -w json")));
         while !trial.is_finished() {

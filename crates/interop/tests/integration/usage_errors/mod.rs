@@ -1,6 +1,7 @@
 //! Tests typical operator mistakes with `etcdctl`. A command must have no partial effect, exit with an error status,
 //! and say in one sentence what to do.
 
+mod backup;
 mod scripts_of_3_5;
 
 use std::io::{BufRead as _, BufReader, Read};
@@ -68,6 +69,8 @@ fn commands_that_moved_do_not_look_done() -> anyhow::Result<()> {
     for (command, instead) in [
         ("cluster-health", "use: etcdctl endpoint health --cluster"),
         ("ls /", "use: etcdctl get --prefix --keys-only KEY"),
+        ("backup restore /archive --data-dir d", "use: etcdutl backup restore"),
+        ("backup verify /archive", "use: etcdutl backup verify"),
         ("set k v", "use: etcdctl put"),
         ("--peers a:1 get k", "use: --endpoints"),
         ("member lsit", "\tlist"),
@@ -92,6 +95,18 @@ fn a_wrong_address_ends_in_one_sentence() -> anyhow::Result<()> {
     let (client, peer) = (member.authority(), member.peer_authority());
     let log = || std::fs::read_to_string(member.log_file());
     let before = log()?.lines().count();
+
+    // A member that waits for its quorum leaves connections in the backlog, as this listener does.
+    let silent = std::net::TcpListener::bind("127.0.0.1:0")?;
+    for scheme in ["http", "https"] {
+        let ran = Command::new(ours("etcdctl"))
+            .args(["get", "k", "--dial-timeout=1s", "--command-timeout=3s"])
+            .arg(format!("--endpoints={scheme}://{}", silent.local_addr()?))
+            .output()?;
+        let hint = String::from_utf8(ran.stderr)?;
+        ensure!(hint.contains("needs a quorum") && !hint.contains("firewall"), "{hint}");
+    }
+
     for (endpoint, sentence) in [
         (format!("127.0.0.1:{}", free_port()?), "connection refused. Nothing is listening"),
         (format!("https://{client}"), "The member does not use TLS: use http://"),
