@@ -412,7 +412,7 @@ test("the overview, Members and Backups while members fail", async () => {
       await card(page, "Backup").getByText("Healthy").waitFor();
       await go(page, "members");
       await page.getByText("Tolerates 1 more failure").waitFor();
-      assert.match(await page.locator("figure", { hasText: "Memory" }).first().innerText(), /\d MiB\s+0 B\s+3 min ago\s+now/);
+      assert.match(await page.locator("figure", { hasText: "Memory" }).first().innerText(), /\d MB\s+0 B\s+3 min ago\s+now/);
     });
     await cluster.members[2]?.end();
     // A new page has never seen the dead member answer.
@@ -423,16 +423,68 @@ test("the overview, Members and Backups while members fail", async () => {
     });
     await visitUrl(browser, `${one.line}#members`, async (page) => {
       await page.getByText("Tolerates no further failure").waitFor();
+      // The console was given only the first member.
+      await page.locator(".card", { hasText: "orders-1" }).getByRole("button", { name: "Defragment" }).waitFor();
+      await page.locator(".card", { hasText: "orders-2" }).getByText("no response").waitFor();
       await go(page, "overview");
       await page.getByRole("heading", { name: "Production" }).waitFor();
-      await card(page, "Health").getByText("Unhealthy").waitFor();
+      await card(page, "Health").getByText("Degraded: orders-2 is down").waitFor();
       await card(page, "Fault tolerance").getByText("Tolerates no further failure").waitFor();
       await cluster.members[1]?.end();
       await card(page, "Fault tolerance").getByText("Too few members for a quorum").waitFor();
+      await page.getByText("the cluster has no leader").waitFor();
+      const counts = (await page.locator("main").innerText()).match(/\d of 3 voting members \w+/g);
+      await card(page, "Health").getByText("2 of 3 voters down").waitFor();
+      assert.deepEqual(new Set(counts), new Set(["1 of 3 voting members respond"]));
     });
   } finally {
     await Promise.all([all.end(), one.end(), cluster.end()]);
     await rm(archive, { recursive: true });
+  }
+});
+
+test("the overview shows the size, the keys and the traffic, and an alarm", async () => {
+  const small = await startMember("--quota-backend-bytes=1048576", "--cautious");
+  const its = await start("etcdctl", [`--endpoints=${small.url}`, "console", "--listen=127.0.0.1:0"], /^http/);
+  const write = (/** @type {string} */ key, bytes = 1) => small.call("kv/put", { key: base64(key), value: base64("x".repeat(bytes)) });
+  try {
+    await Promise.all(["a", "b", "c"].map((key) => write(key)));
+    await visitUrl(browser, its.line, async (page) => {
+      const card = (/** @type {string} */ name) => page.getByRole("region", { name });
+      await card("Keys").getByRole("heading", { name: "3", exact: true }).waitFor();
+      await card("Database size and quota").getByText(/kB of 1.0 MB/).waitFor();
+      await page.getByRole("img", { name: /^Key-value requests: [\d.]+ \/ s/ }).waitFor();
+      await page.getByRole("img", { name: /^Latency of a test read.*: [\d.,]+ ms/ }).waitFor();
+      assert.equal((await page.locator("body").innerText()).match(/\b[0-9a-f]{10,16}\b/g)?.length, 1, "the cluster ID appears once");
+
+      await assert.rejects(write("large", 1_100_000), /database space exceeded/);
+      await card("Health").getByText("Refuses writes: NOSPACE alarm").waitFor();
+    });
+  } finally {
+    await Promise.all([its.end(), small.end()]);
+  }
+});
+
+test("maintenance reaches members that are not in --endpoints", async () => {
+  const cluster = await startCluster(["m1", "m2", "m3"]);
+  const its = await start("etcdctl", [`--endpoints=${cluster.members[0]?.url}`, "console", "--listen=127.0.0.1:0"], /^http/);
+  try {
+    await visitUrl(browser, `${its.line}#members`, async (page) => {
+      const card = (/** @type {string} */ name) => page.locator(".card", { has: page.getByRole("heading", { name, exact: true }) });
+      const leaderTag = page.getByText("leader", { exact: true });
+      await card("m3").getByRole("button", { name: "Defragment" }).waitFor();
+
+      // Whichever member leads at first, the last transfer starts at a member that the console was not given.
+      for (const name of ["m2", "m3"]) {
+        if (await card(name).locator(leaderTag).isVisible()) continue;
+        await card(name).getByRole("button", { name: "Make leader" }).click();
+        await page.getByRole("button", { name: "Transfer leadership" }).click();
+        await card(name).locator(leaderTag).waitFor();
+      }
+      assert.equal(await page.getByRole("button", { name: "Defragment" }).count(), 3);
+    });
+  } finally {
+    await Promise.all([its.end(), cluster.end()]);
   }
 });
 
@@ -443,7 +495,7 @@ test("the console outlives its only endpoint", async () => {
     inShell(`etcdctl --endpoints=${cluster.members[0]?.url} put survivor value`);
     await visitUrl(browser, its.line, async (page) => {
       await page.getByText("Tolerates 1 more failure").waitFor();
-      await page.getByRole("row", { name: /^m1 \w+ sound retcd .* 0 % of 2/ }).waitFor();
+      await page.getByRole("row", { name: /^m1 \w+ healthy retcd .* of 2.1 GB \(0 %\)/ }).waitFor();
     });
 
     await cluster.members[0]?.end();
@@ -546,6 +598,8 @@ test("browsing and editing with only the keyboard", () =>
     await page.keyboard.press("Enter");
     await page.locator("textarea").waitFor({ state: "detached" });
     assert.equal(String(await get("app/service.yaml")), "name: web\nreplicas: 3\nport: [80]");
+    await page.keyboard.press("t");
+    await page.getByRole("heading", { name: "Top" }).waitFor();
     await page.keyboard.press("3");
     await page.getByRole("button", { name: "Live" }).waitFor();
   }));

@@ -167,7 +167,7 @@ export function browse(main, place) {
   ends.push(
     shortcut("/", "Filter by prefix", () => prefix.focus()),
     shortcut("r", "Refresh the keys", () => void refresh()),
-    shortcut("t", "Focus the key tree", () => keys.focus()),
+    shortcut("k", "Focus the key tree", () => keys.focus()),
   );
   if (!facts().readOnly) ends.push(shortcut("n", "New key", () => void create()));
 

@@ -139,15 +139,15 @@ export function dump(bytes) {
   return lines.join("\n");
 }
 
-/** @param {number} bytes */
+/** Formats a size in powers of 1000, so that it agrees with etcdctl and with the doctor's findings. @param {number} bytes */
 export function size(bytes) {
-  const units = ["B", "KiB", "MiB", "GiB", "TiB"];
+  const units = ["B", "kB", "MB", "GB", "TB"];
   let unit = 0;
-  while (bytes >= 1024 && unit < units.length - 1) {
-    bytes /= 1024;
+  while (bytes >= 1_000 && unit < units.length - 1) {
+    bytes /= 1_000;
     unit += 1;
   }
-  return `${unit === 0 || bytes >= 100 ? Math.round(bytes) : bytes.toFixed(1)} ${units[unit]}`;
+  return `${unit === 0 || bytes >= 9.95 ? Math.round(bytes) : bytes.toFixed(1)} ${units[unit]}`;
 }
 
 /** Returns the current time of day, to label when data was loaded. */
@@ -160,3 +160,6 @@ export const clock = () => new Date().toLocaleTimeString([], { hour: "2-digit", 
 export function count(number) {
   return BigInt(typeof number === "number" ? Math.round(number) : number).toLocaleString("en");
 }
+
+/** Formats a rate. @param {number} value */
+export const perSecond = (value) => `${value >= 10 ? count(value) : value.toFixed(1)} / s`;

@@ -1,6 +1,6 @@
 // The view "Members": each member's status, charts of the last minutes, and maintenance actions.
 
-import { count, size } from "./bytes.js";
+import { count, perSecond, size } from "./bytes.js";
 import { call } from "./calls.js";
 import { chart } from "./chart.js";
 import { command, commandAt, done, follows, line } from "./command.js";
@@ -24,6 +24,9 @@ const samples = new Map();
 const lastSeen = new Map();
 /** The most recent member list. It is used when no member responds with a current list. @type {Member[]} */
 let lastMembers = [];
+
+const fact = (/** @type {string} */ name, /** @type {import("./dom.js").Child} */ value) => [h("dt", {}, name), h("dd", {}, value)];
+const mono = (/** @type {string} */ text) => h("span", { class: "mono" }, text);
 
 /** Returns the `host:port` of a URL, with localhost normalized to 127.0.0.1. @param {string} url */
 const address = (url) => url.toLowerCase().replace(/^\w+:\/\//, "").replace(/\/$/, "").replace(/^localhost:/, "127.0.0.1:");
@@ -53,8 +56,20 @@ async function quorumNote() {
   const found = await call("overview").catch(() => null);
   if (!found?.toleranceKnown) return h("p", { class: "note" }, "The fault tolerance is unknown. See the ", h("a", { href: "#overview" }, "overview"), ".");
 
-  const { level, title, detail } = tolerance(found.voters, found.available);
+  const { level, title, detail } = tolerance(found);
   return h("p", { class: `note ${level}` }, h("strong", {}, `${title}. `), detail);
+}
+
+/** Shows a member that has never answered the console. @param {Member} member */
+function unreachedCard({ id, name, clientUrls, peerUrls }) {
+  const hasStarted = clientUrls.length > 0;
+  return h(
+    "div",
+    { class: "card stack" },
+    h("div", { class: "row" }, h("h2", { class: "grow" }, name || id), h("span", { class: "tag warn" }, hasStarted ? "not reached" : "not started")),
+    hasStarted && h("p", { class: "soft" }, "The console gets no status from this member at its client URL. The ", h("a", { href: "#overview" }, "overview"), " says whether it runs."),
+    h("dl", {}, fact("Member ID", mono(id)), hasStarted && fact("Client URL", mono(clientUrls.join(", "))), fact("Peer URL", mono(peerUrls.join(", ")))),
+  );
 }
 
 /** @param {HTMLElement} main */
@@ -133,16 +148,19 @@ export function cluster(main) {
     const leader = alive.find((status) => status.leader)?.leader;
     const named = (/** @type {string} */ id) => members.find((member) => member.id === id)?.name || id;
     const unseen = members.filter((member) => !owners.includes(member));
+    const cards = [
+      ...endpoints.map((status, place) => ({ name: owners[place]?.name || status.endpoint, node: card(status, owners[place], leader ?? null) })),
+      ...unseen.map((member) => ({ name: member.name, node: unreachedCard(member) })),
+    ];
     return [
-      endpoints.every((status) => status.problem && !status.denied) && h("p", { class: "note bad" }, "No member responds at the addresses in --endpoints."),
+      endpoints.every((status) => status.problem && !status.denied) && h("p", { class: "note bad" }, "No member responds."),
       alive.length > 0 && !leader && h("p", { class: "note bad" }, "The cluster has no leader. Writes fail until a quorum of members is running and connected."),
       alarms.map(({ member, kind }) =>
         h("p", { class: "note bad row" }, h("span", { class: "grow" }, kind === "NOSPACE" ? `${named(member)} raised the NOSPACE alarm, so the cluster rejects writes. Compact, defragment, then disarm the alarm.` : `${named(member)} raised the ${kind} alarm.`)),
       ),
       alarms.length > 0 && !facts().readOnly && h("p", { class: "row end" }, h("button", { onclick: () => void disarm(alarms) }, alarms.length > 1 ? "Disarm all" : "Disarm")),
       members.length > 0 && alive.length > 0 && quorum,
-      h("div", { class: "cards" }, endpoints.map((status, place) => card(status, owners[place], leader ?? null))),
-      unseen.length > 0 && alive.length > 0 && h("div", { class: "card stack" }, h("h2", {}, "Other members"), h("p", { class: "soft" }, "These members are not in --endpoints, so their state is not shown here."), h("ul", {}, unseen.map((member) => h("li", {}, h("strong", {}, member.name || "not started"), " ", h("span", { class: "mono soft" }, member.clientUrls.join(", ") || member.peerUrls.join(", ")))))),
+      h("div", { class: "cards" }, cards.sort((one, other) => one.name.localeCompare(other.name, "en", { numeric: true })).map(({ node }) => node)),
       !facts().readOnly && alive.length > 0 && maintenance(alive),
       command("endpoint", "status", "--cluster", "--write-out=table"),
     ];
@@ -154,8 +172,6 @@ export function cluster(main) {
    * @param {string | null} leader
    */
   function card(status, member, leader) {
-    const fact = (/** @type {string} */ name, /** @type {import("./dom.js").Child} */ value) => [h("dt", {}, name), h("dd", {}, value)];
-    const mono = (/** @type {string} */ text) => h("span", { class: "mono" }, text);
     const identity = member && [fact("Member ID", mono(member.id)), fact("Endpoint", mono(status.endpoint)), fact("Peer URL", mono(member.peerUrls.join(", ")))];
     const history = samples.get(status.endpoint) ?? [];
     if (status.problem) {
@@ -207,14 +223,13 @@ export function cluster(main) {
         return { at: sample.at, value: grown(read) >= 0 && grown(per) > 0 ? grown(read) / grown(per) : null };
       });
     const rates = (/** @type {Reading} */ read) => ratios(read, (sample) => sample.at / 1_000);
-    const perSecond = (/** @type {number} */ value) => `${value >= 10 ? count(value) : value.toFixed(1)} / s`;
     const minutes = (POLL_INTERVAL * SAMPLES) / 60_000;
     return [
       chart({ label: "Raft entries", points: rates((sample) => (sample.status ? Number(sample.status.index) : null)), minutes, write: perSecond }),
       chart({ label: "gRPC requests", points: rates((sample) => sample.figures?.calls), minutes, write: perSecond }),
       chart({ label: "WAL fsync, mean", points: ratios((sample) => (sample.figures?.syncSeconds ?? NaN) * 1_000, (sample) => sample.figures?.syncs), minutes, write: (value) => `${value.toFixed(1)} ms` }),
-      chart({ label: "Database in use", points: values((sample) => sample.status?.used), minutes, write: size, unit: 1_024 }),
-      chart({ label: "Memory", points: values((sample) => sample.figures?.memory), minutes, write: size, unit: 1_024 }),
+      chart({ label: "Database in use", points: values((sample) => sample.status?.used), minutes, write: size }),
+      chart({ label: "Memory", points: values((sample) => sample.figures?.memory), minutes, write: size }),
     ];
   }
 

@@ -1,17 +1,22 @@
-// The view "Overview": which cluster this is, whether it is healthy, and what can be restored.
+// The view "Overview": which cluster this is, whether it is healthy, how full and how busy it is, and what can be restored.
 
 import { backupVerdict } from "./backups.js";
-import { size } from "./bytes.js";
+import { count, size } from "./bytes.js";
 import { call } from "./calls.js";
 import { findingCard } from "./doctor.js";
 import { fill, h } from "./dom.js";
 import { tolerance } from "./quorum.js";
 import { facts, foundBackups, problem } from "./session.js";
+import { record, trafficCharts } from "./traffic.js";
 import { verdict } from "./verdict.js";
 
-/** @import { Overview } from "./types.d.ts" */
+/** @import { Child } from "./dom.js" */
+/** @import { Overview, OverviewMember } from "./types.d.ts" */
 
 const REFRESH_MS = 10_000;
+/** A rate needs two samples, so the first ones follow each other sooner. */
+const FIRST_REFRESH_MS = 2_000;
+const FIRST_SAMPLES = 3;
 
 /** @type {Record<Overview["health"], ["good" | "warn" | "bad", string]>} */
 const HEALTH = {
@@ -22,88 +27,162 @@ const HEALTH = {
   unknown: ["warn", "Unknown"],
 };
 
+/** The labels of the states whose names in JSON are not plain words. @type {Record<string, string>} */
+const STATES = { sound: "healthy", "no-leader": "without a leader", "not-ready": "not ready" };
+
 /** @param {HTMLElement} main */
 export function overview(main) {
   const place = h("div", { class: "stack wide", "aria-busy": "true" }, h("p", { class: "soft waiting" }, "Loading …"));
+  const sections = [heading, verdicts, memberTable, problems, totals, traffic, notes].map((draw) => ({ draw, node: h("div", { class: "contents" }) }));
   let isClosed = false;
   let isBusy = false;
-  /**
-   * The server response that is currently displayed. If the next poll returns the same response, nothing is redrawn, so
-   * the user keeps the focus and any selected text.
-   */
-  let shown = "";
-  const checked = h("span", {});
-  const backup = h("div", { class: "contents" });
+  let timer = 0;
+
+  /** Redraws only the sections that have changed, so that the user keeps the focus and any selected text. @param {Overview} found */
+  function show(found) {
+    for (const { draw, node } of sections) {
+      const drawn = h("div", { class: "contents" }, draw(found));
+      if (!drawn.isEqualNode(node)) fill(node, [...drawn.children]);
+    }
+    if (!sections[0]?.node.isConnected) fill(place, sections.map(({ node }) => node));
+  }
 
   async function poll() {
     if (document.hidden || isClosed || isBusy) return;
     isBusy = true;
+    clearTimeout(timer);
+    let delay = REFRESH_MS;
+
     try {
       /** @type {Overview} */
       const found = await call("overview");
       if (isClosed) return;
-      const answer = JSON.stringify({ ...found, backup: null });
-      if (answer !== shown) fill(place, draw(found, checked, backup));
-      shown = answer;
-      fill(checked, `Checked at ${new Date().toLocaleTimeString()}.`);
-      fill(backup, backupVerdict(found.backup));
+      if (record(found) < FIRST_SAMPLES) delay = FIRST_REFRESH_MS;
+      show(found);
       if (found.backup.archives.length > 0) foundBackups();
     } catch (error) {
-      // Replace the overview with the error, so that an outdated "Healthy" does not stay on the screen. Clearing
-      // `shown` makes the next successful poll redraw it.
-      shown = "";
-      if (!isClosed) fill(place, problem(error, () => void poll()));
+      // Replace the overview with the error, so that an outdated "Healthy" does not stay on the screen.
+      if (!isClosed) fill(place, problem(error, refresh));
     } finally {
       isBusy = false;
       place.ariaBusy = null;
+      timer = setTimeout(refresh, delay);
     }
   }
 
   const refresh = () => void poll();
-  const timer = setInterval(refresh, REFRESH_MS);
   document.addEventListener("visibilitychange", refresh);
   fill(main, place);
   refresh();
   return () => {
     isClosed = true;
-    clearInterval(timer);
+    clearTimeout(timer);
     document.removeEventListener("visibilitychange", refresh);
   };
 }
 
+/** @param {Overview} found */
+function heading({ name, id }) {
+  // The page's header already shows a name that consists of the ID.
+  const isNamed = name !== `Cluster ${id}`;
+  const title = (isNamed && (name ?? facts().name)) || "Overview";
+  const identity = id && isNamed && ["Cluster ID ", h("span", { class: "mono" }, id), ". "];
+  return h("div", { class: "row" }, h("h1", { class: "grow breaks" }, title), h("p", { class: "soft" }, identity, `Checked at ${new Date().toLocaleTimeString()}.`));
+}
+
 /**
  * @param {Overview} found
- * @param {HTMLElement} checked the time of the last check
- * @param {HTMLElement} backup the backup verdict
+ * @returns {["good" | "warn" | "bad", string]}
  */
-function draw({ name, id, health, cluster_writes, voters, available, toleranceKnown, members, findings, unseen }, checked, backup) {
-  const [level, title] = HEALTH[health];
-  const quorum = tolerance(voters, available);
-  const isKnown = id !== null && voters > 0;
+function healthTitle({ health, cluster_writes, alarm, members }) {
+  if (alarm && cluster_writes.accepted === false) return ["bad", `Refuses writes: ${alarm} alarm`];
+  if (health !== "unhealthy" || !cluster_writes.accepted) return HEALTH[health];
+
+  const [first, ...others] = members.filter(({ state }) => state !== "sound" && state !== "unknown");
+  if (!first) return ["warn", "Degraded"];
+  return ["warn", others.length === 0 ? `Degraded: ${first.name} is ${STATES[first.state] ?? first.state}` : `Degraded: ${others.length + 1} members have faults`];
+}
+
+/** @param {Overview} found */
+function verdicts(found) {
+  const quorum = tolerance(found);
+  return h(
+    "div",
+    { class: "cards" },
+    verdict("Health", ...healthTitle(found), h("p", {}, found.cluster_writes.text)),
+    found.id !== null && found.toleranceKnown
+      ? verdict("Fault tolerance", quorum.level, quorum.title, h("p", {}, quorum.detail))
+      : verdict("Fault tolerance", "none", "Unknown", h("p", {}, "The state of some members or links could not be read.")),
+    backupVerdict(found.backup),
+  );
+}
+
+/** @param {Overview} found */
+const problems = ({ findings }) => findings.map(findingCard);
+
+/** Returns the bytes that count against the quota: etcd counts its whole file, and retcd the part in use. @param {OverviewMember} member */
+const countedBytes = ({ product, usedBytes, fileBytes }) => (product === "retcd" ? usedBytes : fileBytes) ?? 0;
+
+/** @param {OverviewMember} member */
+function quotaUse(member) {
+  const { fileBytes, quota, quotaPercent } = member;
+  if (fileBytes === null) return "unknown";
+
+  const counted = size(countedBytes(member));
+  if (quota === null) return `${counted}, quota unknown`;
+  return quotaPercent === null ? `${counted}, no quota` : `${counted} of ${size(quota)} (${quotaPercent} %)`;
+}
+
+/** @param {Overview} found */
+function totals({ members }) {
+  const share = (/** @type {OverviewMember} */ member) => countedBytes(member) / (member.quota ?? Infinity);
+  const [fullest] = members.filter(({ fileBytes }) => fileBytes !== null).toSorted((one, other) => share(other) - share(one));
+  const [newest] = members.flatMap(({ figures }) => figures ?? []).toSorted((one, other) => Number(other.keys !== null) - Number(one.keys !== null) || Number(other.revision) - Number(one.revision));
+  if (!fullest || !newest) return null;
+
+  /** @type {(label: string, value: string, detail: Child) => HTMLElement} */
+  const total = (label, value, detail) => h("section", { class: "card stack figure", "aria-label": label }, h("p", { class: "soft" }, label), h("h2", {}, value), detail);
+  const note = (/** @type {string} */ text) => h("p", { class: "soft" }, text);
+  const meter = fullest.quotaPercent !== null && h("meter", { value: share(fullest), low: 0.8, high: 0.95, optimum: 0, "aria-label": `Quota used on ${fullest.name}` });
+  return h(
+    "div",
+    { class: "cards" },
+    total("Database size and quota", quotaUse(fullest), meter),
+    newest.keys === null ? total("Keys", "unknown", note("No member serves /metrics on its client port.")) : total("Keys", count(newest.keys), null),
+    total("Revision", count(newest.revision), null),
+  );
+}
+
+/** @param {Overview} found */
+const traffic = ({ id }) => id !== null && h("section", { class: "card traffic", "aria-label": "Traffic" }, trafficCharts());
+
+/** @param {Overview} found */
+function memberTable({ members }) {
+  const headings = ["Member", "Role", "State", "Runs", "Database"].map((title) => h("th", {}, title));
+  const rows = members.toSorted((one, other) => one.name.localeCompare(other.name, "en", { numeric: true })).map(row);
+  return rows.length > 0 && h("div", { class: "card table" }, h("table", { class: "folds members" }, h("thead", {}, h("tr", {}, headings)), h("tbody", {}, rows)));
+}
+
+/** @param {OverviewMember} member */
+function row(member) {
+  const { name, role, state, text, product, productVersion, version } = member;
+  const level = { sound: "good", unknown: "warn" }[state] ?? "bad";
+  const runs = product === null ? "unknown" : [`${product} ${productVersion}`, product === "retcd" && h("span", { class: "soft" }, ` as etcd ${version}`)];
+  return h(
+    "tr",
+    {},
+    h("td", { class: "breaks" }, name),
+    h("td", {}, version === null && role !== "learner" ? "unknown" : role),
+    h("td", {}, h("span", { class: `tag ${level}` }, STATES[state] ?? state), state !== "sound" && h("p", { class: "soft" }, text)),
+    h("td", { class: "alone", "data-title": "Runs" }, runs),
+    h("td", { class: "alone", "data-title": "Database" }, quotaUse(member)),
+  );
+}
+
+/** @param {Overview} found */
+function notes({ unseen }) {
   return [
-    h("div", { class: "row" }, h("h1", { class: "grow breaks" }, name ?? facts().name ?? "Overview"), h("p", { class: "soft" }, id && ["Cluster ID ", h("span", { class: "mono" }, id), ". "], checked)),
-    h(
-      "div",
-      { class: "cards" },
-      verdict("Health", level, title, h("p", {}, cluster_writes.text)),
-      isKnown && toleranceKnown ? verdict("Fault tolerance", quorum.level, quorum.title, h("p", {}, quorum.detail)) : verdict("Fault tolerance", "none", "Unknown", h("p", {}, "The state of some members or links could not be read.")),
-      backup,
-    ),
-    isKnown && h("div", { class: "card table" }, h("table", {}, h("thead", {}, h("tr", {}, ["Member", "Role", "State", "Runs", "Quota used"].map((heading) => h("th", {}, heading)))), h("tbody", {}, members.toSorted((one, other) => one.name.localeCompare(other.name, "en", { numeric: true })).map(row)))),
-    findings.map(findingCard),
     unseen.map(({ what, why }) => h("p", { class: "note warn" }, `Not checked: ${what}: ${why}`)),
     h("p", { class: "soft" }, "The ", h("a", { href: "#doctor" }, "doctor"), " also checks disks, the network, peer certificates and data consistency."),
   ];
-}
-
-/** @param {Overview["members"][number]} member */
-function row({ name, role, state, text, product, productVersion, version, quotaPercent, quota }) {
-  const level = { sound: "good", unknown: "warn" }[state] ?? "bad";
-  const cells = [
-    version === null && role !== "learner" ? "unknown" : role,
-    [h("span", { class: `tag ${level}` }, state), state !== "sound" && h("p", { class: "soft" }, text)],
-    product === null ? "unknown" : [`${product} ${productVersion}`, product === "retcd" && h("span", { class: "soft" }, ` as etcd ${version}`)],
-    quota === null ? "unknown" : quotaPercent === null ? "no quota" : `${quotaPercent} % of ${size(quota)}`,
-  ];
-  return h("tr", {}, h("td", { class: "breaks" }, name), cells.map((cell) => h("td", {}, cell)));
 }

@@ -117,7 +117,7 @@ export function top(main) {
     fill(body, [...report.rows, report.total].map(line));
     [...body.querySelectorAll("button")].find((button) => button.textContent === focused)?.focus({ preventScroll: true });
     const points = (report.total.load_history ?? []).map((value, age) => ({ at: -age * STEP, value })).reverse();
-    fill(graph, chart({ label: "Total load, in small reads per second", points, minutes: (STEPS * STEP) / 60_000, write: number }));
+    fill(graph, chart({ label: "Total load: a score that weights requests, writes, bytes and events by their cost", points, minutes: (STEPS * STEP) / 60_000, write: number }));
     fill(notes, describe(report, count));
     results.hidden = report.members.length === 0;
   }
@@ -170,6 +170,6 @@ function sparkline(loads) {
   const peak = Math.max(0, ...loads);
   if (peak === 0) return null;
   const bars = loads.map((load, age) => (load > 0 ? `M${STEPS - age - 0.5} 10v${-Math.max(0.5, (10 * load) / peak).toFixed(1)}` : ""));
-  const label = `Peak load: ${number(peak)} small reads per second`;
+  const label = `Peak load score: ${number(peak)}`;
   return svg("svg", { class: "sparkline", viewBox: `0 0 ${STEPS} 10`, preserveAspectRatio: "none", role: "img" }, svg("title", {}, label), svg("path", { d: bars.join("") }));
 }

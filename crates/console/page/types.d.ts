@@ -95,26 +95,37 @@ export type BackupVerdict = {
   findings: Finding[];
 };
 
+/** `requests`, `syncs` and `syncSeconds` are totals since the member started. */
+export type OverviewFigures = Record<"keys" | "requests" | "readSeconds" | "syncs" | "syncSeconds", number | null> & { revision: string };
+
+export type OverviewMember = {
+  id: string;
+  name: string;
+  role: "leader" | "follower" | "learner";
+  available: boolean;
+  state: string;
+  text: string;
+  product: "etcd" | "retcd" | null;
+  productVersion: string | null;
+  version: string | null;
+  quotaPercent: number | null;
+  quota: number | null;
+  fileBytes: number | null;
+  usedBytes: number | null;
+  figures: OverviewFigures | null;
+};
+
 export type Overview = {
   name: string | null;
   id: string | null;
   health: "healthy" | "warning" | "unhealthy" | "unavailable" | "unknown";
   voters: number;
+  responding: number;
   available: number;
   toleranceKnown: boolean;
+  alarm: string | null;
   cluster_writes: Writes;
-  members: {
-    name: string;
-    role: "leader" | "follower" | "learner";
-    available: boolean;
-    state: string;
-    text: string;
-    product: "etcd" | "retcd" | null;
-    productVersion: string | null;
-    version: string | null;
-    quotaPercent: number | null;
-    quota: number | null;
-  }[];
+  members: OverviewMember[];
   findings: Finding[];
   unseen: Report["unseen"];
   backup: BackupVerdict;

@@ -1,5 +1,6 @@
 //! The endpoints that the console uses: those from the command line, or other members' while none of those serves.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use client::{Credentials, Options};
@@ -21,6 +22,10 @@ struct Learned {
     spares: Vec<String>,
     /// The spares that are in use instead of the given endpoints.
     substitutes: Vec<String>,
+    /// The URL at which each member has last answered.
+    members: BTreeMap<u64, String>,
+    /// The given endpoints that have led to a member, for which `members` may have a better URL.
+    identified: BTreeSet<String>,
 }
 
 impl Endpoints {
@@ -41,6 +46,18 @@ impl Endpoints {
     /// Returns the given endpoints and their substitutes.
     pub fn shown(&self) -> Vec<String> {
         [&self.given.options.endpoints[..], &self.learned().substitutes].concat()
+    }
+
+    /// Returns one URL for each member that has answered, and the given endpoints that have not led to a member.
+    pub fn of_members(&self) -> Vec<String> {
+        let learned = self.learned();
+        let unidentified =
+            self.given.options.endpoints.iter().filter(|url| !learned.identified.contains(*url));
+        learned.members.values().chain(unidentified).cloned().collect()
+    }
+
+    pub fn knows_members(&self) -> bool {
+        !self.learned().members.is_empty()
     }
 
     pub fn has_spares(&self) -> bool {
@@ -81,6 +98,8 @@ impl Endpoints {
             return;
         }
 
+        learned.locate_members(observed, options);
+
         let voter_at = |endpoint: &Endpoint| cluster.voters().find(|voter| voter.id == endpoint.member_id);
         let usable = answering.filter(|endpoint| {
             let keeps_tls = options.safe_urls(std::slice::from_ref(&endpoint.url)).is_ok();
@@ -103,6 +122,38 @@ impl Endpoints {
             true => Vec::new(),
             false => best.iter().map(|endpoint| endpoint.url.clone()).collect(),
         };
+    }
+}
+
+impl Learned {
+    /// Prefers a member's own URL, because a given endpoint may be a load balancer.
+    fn locate_members(&mut self, observed: &Observed, options: &Options) {
+        let answering = observed.endpoints.iter().filter(|endpoint| endpoint.member_id != 0);
+        let is_ours = |endpoint: &Endpoint| Some(endpoint.cluster_id) == self.cluster_id;
+        let is_given = |endpoint: &Endpoint| options.endpoints.contains(&endpoint.url);
+        let keeps_tls = |endpoint: &Endpoint| options.safe_urls(std::slice::from_ref(&endpoint.url)).is_ok();
+
+        let mut members = BTreeMap::new();
+        for member in observed.roster() {
+            let is_member = |endpoint: &Endpoint| is_ours(endpoint) && endpoint.member_id == member.id;
+            let usable = answering
+                .clone()
+                .filter(|endpoint| is_member(endpoint) && (is_given(endpoint) || keeps_tls(endpoint)));
+            let best = usable.min_by_key(|endpoint| !member.advertises(&endpoint.url));
+
+            // A member that is down keeps its URL, until another server answers there.
+            let is_free = |url: &&String| !answering.clone().any(|endpoint| endpoint.url == **url);
+            let url = best.map(|endpoint| &endpoint.url).or(self.members.get(&member.id).filter(is_free));
+            members.extend(url.map(|url| (member.id, url.clone())));
+        }
+
+        for endpoint in answering.filter(|endpoint| is_given(endpoint)) {
+            match is_ours(endpoint) && members.contains_key(&endpoint.member_id) {
+                true => self.identified.insert(endpoint.url.clone()),
+                false => self.identified.remove(&endpoint.url),
+            };
+        }
+        self.members = members;
     }
 }
 
@@ -137,6 +188,7 @@ mod tests {
         for (observed, expected) in [(&all, urls[0]), (&without_first, urls[1]), (&all, urls[0])] {
             endpoints.learn(observed);
             assert_eq!(endpoints.active(), [expected]);
+            assert_eq!(endpoints.of_members(), urls[..2], "a member that is down stays listed");
         }
     }
 }

@@ -4,7 +4,7 @@
 //! browser ── web (authentication) ── Console (dispatch) ── calls/* (handlers) ── client ── cluster
 //! ```
 //!
-//! - The console connects to the endpoints from the command line. The overview, the doctor and top also use the member
+//! - The console connects to the endpoints from the command line. The views about members also use the member
 //!   list, and so does everything else while no given endpoint serves ([`endpoints`]).
 //!   It never connects to an address that the page sends.
 //! - After a login, requests use that user's credentials, so etcd's own roles decide what the user can see.
@@ -133,6 +133,7 @@ static FILES: &[File] = web::files![
     "session.js",
     "space.js",
     "top.js",
+    "traffic.js",
     "tree.js",
     "verdict.js",
 ];

@@ -213,6 +213,14 @@ impl Connection {
         Box::pin(self.endpoints.observe(&self.options.credentials)).await
     }
 
+    /// Returns the URLs of all members that can be asked.
+    pub async fn member_endpoints(&self) -> Vec<String> {
+        if !self.endpoints.knows_members() {
+            self.observe().await;
+        }
+        self.endpoints.of_members()
+    }
+
     /// Switches to the active endpoints. If none is connected, it first looks for others.
     async fn follow_endpoints(&self) {
         if self.client.unreachable().is_some() && self.endpoints.has_spares() {
@@ -281,8 +289,8 @@ impl Connection {
 
     /// Returns the same user's connection to one endpoint.
     pub async fn to_endpoint(&self, endpoint: &str) -> Result<Self, Refusal> {
-        if !self.endpoints.shown().iter().any(|known| known == endpoint) {
-            return Err(Refusal::new("failed", format!("{endpoint} is not in --endpoints")));
+        if !self.endpoints.of_members().iter().any(|known| known == endpoint) {
+            return Err(Refusal::new("failed", format!("{endpoint} is not the URL of a member")));
         }
         let members = || self.members.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(member) = members().get(endpoint).cloned() {

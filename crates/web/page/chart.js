@@ -9,12 +9,10 @@ const SIZE = 100;
  * Returns the maximum of the chart's value axis: the smallest round number that is at least `value`. Half of that
  * number is round too, because it labels the middle of the axis.
  * @param {number} value
- * @param {number} unit 1024 for bytes
  */
-function ceiling(value, unit) {
+function ceiling(value) {
   if (value <= 0) return 1;
-  const scale = unit ** Math.max(0, Math.floor(Math.log(value) / Math.log(unit)));
-  const magnitude = scale * 10 ** Math.floor(Math.log10(value / scale));
+  const magnitude = 10 ** Math.floor(Math.log10(value));
   return magnitude * ([1, 2, 4, 6, 8].find((step) => step * magnitude >= value) ?? 10);
 }
 
@@ -24,15 +22,14 @@ function ceiling(value, unit) {
  * @param {{ at: number, value: number | null }[]} options.points the oldest first; `at` is in ms since 1970, and a null value is a gap
  * @param {number} options.minutes the length of the time axis, which ends at the last point
  * @param {(value: number) => string} options.write formats a value with its unit
- * @param {number} [options.unit] the factor between units, such as 1024 for bytes
  * @returns {HTMLElement}
  */
-export function chart({ label, points, minutes, write, unit = 1_000 }) {
+export function chart({ label, points, minutes, write }) {
   const length = minutes * 60_000;
   const start = (points.at(-1)?.at ?? 0) - length;
   const shown = points.filter(({ at }) => at >= start);
   const known = shown.flatMap(({ value }) => value ?? []);
-  const top = Math.max(1, ceiling(Math.max(0, ...known), unit));
+  const top = Math.max(1, ceiling(Math.max(0, ...known)));
   const path = shown.map(({ at, value }, index) => {
     if (value === null) return "";
     const point = `${(((at - start) / length) * SIZE).toFixed(1)} ${(SIZE - (value / top) * SIZE).toFixed(1)}`;
@@ -40,8 +37,9 @@ export function chart({ label, points, minutes, write, unit = 1_000 }) {
     // (`h0`), so that a single point between two gaps is still drawn.
     return typeof shown[index - 1]?.value === "number" ? `L${point}` : `M${point}h0`;
   });
-  const last = known.at(-1);
-  const text = last === undefined ? "no data yet" : write(last);
+  // An older value must not pass for the current one.
+  const last = shown.at(-1)?.value ?? null;
+  const text = last === null ? "no data" : write(last);
   const axis = (/** @type {string} */ name, /** @type {string[]} */ ticks) => h("div", { class: `axis ${name}`, "aria-hidden": "true" }, ticks.map((tick) => h("span", {}, tick)));
   return h(
     "figure",

@@ -247,9 +247,9 @@ struct MoveLeader {
     to: Id,
 }
 
-/// Finds the leader among the endpoints and sends it the request, because only the leader can transfer leadership.
+/// Finds the leader among the members and sends it the request, because only the leader can transfer leadership.
 async fn move_leader(connection: &Connection, asked: MoveLeader) -> Result<Value, Refusal> {
-    for endpoint in &connection.endpoints.shown() {
+    for endpoint in &connection.member_endpoints().await {
         let Ok(member) = connection.to_endpoint(endpoint).await else { continue };
         let Ok(status) = member.ask(pb::StatusRequest::default()).await else { continue };
         if status.header.is_some_and(|header| header.member_id == status.leader) {
@@ -258,7 +258,7 @@ async fn move_leader(connection: &Connection, asked: MoveLeader) -> Result<Value
     }
     Err(Refusal::new(
         "failed",
-        "The leader is not in --endpoints. Restart the console with all members in --endpoints.",
+        "No member that the console can reach is the leader. The overview shows the state of each member.",
     ))
 }
 

@@ -20,7 +20,7 @@ const METRICS_TIMEOUT: Duration = Duration::from_secs(2);
 /// Returns the member list, the status of each endpoint, and the alarms. The parts fail independently, so that a partly
 /// available cluster can still be shown.
 pub async fn members(connection: &Connection) -> Result<Value, Refusal> {
-    let endpoints = connection.endpoints.shown();
+    let endpoints = connection.member_endpoints().await;
     let statuses = join_all(endpoints.iter().map(|endpoint| status(connection, endpoint)));
     let members = connection.ask(pb::MemberListRequest { linearizable: false });
     let alarms = connection.ask_briefly(pb::AlarmRequest::default());
@@ -101,7 +101,7 @@ pub async fn metrics(connection: &Connection) -> Result<Value, Refusal> {
             }
         }
     };
-    Ok(json!({ "endpoints": join_all(connection.endpoints.shown().into_iter().map(fetch)).await }))
+    Ok(json!({ "endpoints": join_all(connection.member_endpoints().await.into_iter().map(fetch)).await }))
 }
 
 /// Returns the data of `etcdctl backup status`. Upstream etcd members and members without `--backup-url` yield an error
@@ -127,7 +127,7 @@ pub async fn backups(connection: &Connection) -> Result<Value, Refusal> {
             }
         }
     };
-    let endpoints = connection.endpoints.shown();
+    let endpoints = connection.member_endpoints().await;
     let (endpoints, observed) = tokio::join!(join_all(endpoints.iter().map(fetch)), connection.observe());
     Ok(json!({ "endpoints": endpoints, "verdict": backup_verdict(&observed) }))
 }

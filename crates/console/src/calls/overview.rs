@@ -3,12 +3,12 @@
 
 use doctor::judge::backup;
 use doctor::state::{self, Cluster, Product, State};
-use doctor::{Choice, Endpoint, Finding, Level, Member, Observed, Report};
+use doctor::{Choice, Endpoint, Finding, Level, Member, Observed, Report, Server};
 use serde_json::{Value, json};
 use web::Refusal;
 
 use crate::sessions::Connection;
-use crate::wire::Id;
+use crate::wire::{Id, Long};
 
 /// The doctor's checks that the overview runs, as section names and problem codes. They can be judged from a single
 /// sample of the metrics.
@@ -28,7 +28,7 @@ const CHECKS: &[&str] = &[
     "backup",
 ];
 
-/// Returns health, fault tolerance and the restorable range. Queries all members, including those not in `--endpoints`.
+/// Returns health, fault tolerance, the restorable range and each member's figures. Queries all members, including those not in `--endpoints`.
 pub async fn overview(connection: &Connection, given_name: Option<&str>) -> Result<Value, Refusal> {
     let observed = connection.observe().await;
     let cluster = observed.cluster();
@@ -59,18 +59,21 @@ pub async fn overview(connection: &Connection, given_name: Option<&str>) -> Resu
         "cluster_writes": writes,
         "voters": cluster.voters().count(),
         "available": cluster.voters().filter(|member| cluster.can_rely_on(member)).count(),
+        "responding": cluster.voters().filter(|member| member.state() != State::Down).count(),
+        "alarm": cluster.alarm(),
         "toleranceKnown": cluster.is_fully_known(),
-        "members": cluster.members.iter().map(|member| describe(&cluster, member)).collect::<Vec<_>>(),
+        "members": cluster.members.iter().map(|member| describe(&observed, &cluster, member)).collect::<Vec<_>>(),
         "findings": report.findings,
         "unseen": report.unseen,
         "backup": backup_verdict(&observed),
     }))
 }
 
-fn describe(cluster: &Cluster, member: &state::Member) -> Value {
+fn describe(observed: &Observed, cluster: &Cluster, member: &state::Member) -> Value {
     let report = member.report.as_ref();
     let summary = member.summary();
     json!({
+        "id": Id(member.id),
         "name": member.name,
         "role": if member.is_learner { "learner" } else if member.is_leader() { "leader" } else { "follower" },
         "available": cluster.can_rely_on(member),
@@ -81,6 +84,31 @@ fn describe(cluster: &Cluster, member: &state::Member) -> Value {
         "version": report.map(|report| &report.etcd_version),
         "quotaPercent": member.quota_share().map(|share| (share * 100.0) as u64),
         "quota": report.and_then(|report| report.quota_bytes),
+        "fileBytes": report.map(|report| report.file_bytes),
+        "usedBytes": report.map(|report| report.in_use_bytes),
+        "figures": observed.server(member.id).map(|server| figures(&server)),
+    })
+}
+
+/// Returns what the overview charts. `requests`, `syncs` and `syncSeconds` are totals since the member started.
+fn figures(server: &Server<'_>) -> Value {
+    let metrics = server.endpoint.metrics.known().map(|samples| &samples.last);
+    let value = |name| metrics?.value(name);
+    let requests = metrics.map(|metrics| {
+        metrics
+            .by("grpc_server_handled_total", "grpc_service")
+            .get("etcdserverpb.KV")
+            .copied()
+            .unwrap_or_default()
+    });
+
+    json!({
+        "revision": Long(server.status.revision),
+        "keys": value("etcd_debugging_mvcc_keys_total"),
+        "requests": requests,
+        "readSeconds": server.endpoint.read_seconds.known(),
+        "syncs": value("etcd_disk_wal_fsync_duration_seconds_count"),
+        "syncSeconds": value("etcd_disk_wal_fsync_duration_seconds_sum"),
     })
 }
 

@@ -1,0 +1,79 @@
+// The overview's charts of the whole cluster. The members keep no history, so the charts cover the time since the page was opened.
+
+import { perSecond } from "./bytes.js";
+import { chart } from "./chart.js";
+
+/** @import { Overview, OverviewFigures } from "./types.d.ts" */
+
+/** The time axis grows through these lengths as samples accumulate. */
+const MINUTES = [1, 5, 15];
+const KEPT_MS = Math.max(...MINUTES) * 60_000;
+
+/** @typedef {{ at: number, members: Map<string, OverviewFigures> }} Sample */
+
+/** They are kept when the user switches views. @type {Sample[]} */
+let samples = [];
+/** @type {string | null} */
+let clusterId = null;
+
+/** Adds a sample, and returns how many there are. @param {Overview} found */
+export function record({ id, members }) {
+  if (id !== null && id !== clusterId) [samples, clusterId] = [[], id];
+
+  const at = Date.now();
+  const figures = new Map(members.flatMap(({ id, figures }) => (figures ? [[id, figures]] : [])));
+  samples = [...samples.filter((sample) => sample.at >= at - KEPT_MS), { at, members: figures }];
+  return samples.length;
+}
+
+/**
+ * Returns the increase of a counter. It is NaN if the counter is unknown, or if the member has restarted.
+ * @param {number | null | undefined} before
+ * @param {number | null} after
+ */
+function increase(before, after) {
+  const difference = (after ?? NaN) - (before ?? NaN);
+  return difference >= 0 ? difference : NaN;
+}
+
+/**
+ * Returns one point per sample, combined from the members that have a value.
+ * @param {(now: OverviewFigures, before: OverviewFigures | undefined, seconds: number) => number} measure
+ * @param {(...values: number[]) => number} combine
+ */
+function points(measure, combine) {
+  return samples.map(({ at, members }, place) => {
+    const earlier = samples[place - 1];
+    const seconds = (at - (earlier?.at ?? NaN)) / 1_000;
+    const values = [...members].map(([id, figures]) => measure(figures, earlier?.members.get(id), seconds)).filter(Number.isFinite);
+    return { at, value: values.length > 0 ? combine(...values) : null };
+  });
+}
+
+/** Every member applies every write, so the newest revision counts for the cluster. */
+function writeRates() {
+  const newest = (/** @type {Sample | undefined} */ sample) => Math.max(...Array.from(sample?.members.values() ?? [], ({ revision }) => Number(revision)));
+  return samples.map((sample, place) => {
+    const earlier = samples[place - 1];
+    const rate = (increase(newest(earlier), newest(sample)) * 1_000) / (sample.at - (earlier?.at ?? NaN));
+    return { at: sample.at, value: Number.isFinite(rate) ? rate : null };
+  });
+}
+
+const sum = (/** @type {number[]} */ ...values) => values.reduce((total, value) => total + value, 0);
+const milliseconds = (/** @type {number} */ value) => `${value.toLocaleString("en", { maximumFractionDigits: value < 10 ? 1 : 0 })} ms`;
+
+export function trafficCharts() {
+  const covered = (Date.now() - (samples[0]?.at ?? NaN)) / 60_000;
+  const minutes = MINUTES.find((length) => length >= covered) ?? KEPT_MS / 60_000;
+
+  const requests = points((now, before, seconds) => increase(before?.requests, now.requests) / seconds, sum);
+  const reads = points((now) => (now.readSeconds ?? NaN) * 1_000, Math.max);
+  const syncs = points((now, before) => (increase(before?.syncSeconds, now.syncSeconds) * 1_000) / increase(before?.syncs, now.syncs), Math.max);
+  return [
+    chart({ label: "Key-value requests", points: requests, minutes, write: perSecond }),
+    chart({ label: "Writes (new revisions)", points: writeRates(), minutes, write: perSecond }),
+    chart({ label: "Latency of a test read, slowest member", points: reads, minutes, write: milliseconds }),
+    chart({ label: "Mean WAL fsync, slowest member", points: syncs, minutes, write: milliseconds }),
+  ];
+}
