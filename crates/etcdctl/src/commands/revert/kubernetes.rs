@@ -7,9 +7,9 @@ use client::Client;
 use client::proto::mvccpb::KeyValue;
 use history::{Keys, Scope, Selector, count_keys, escaped};
 
-use super::failed;
 use super::plan::{Controllers, Plan};
 use super::write::batches;
+use super::{failed, plugin};
 use crate::failure::Failure;
 
 pub const STOP_CONTROLLERS: &str = "Running controllers can delete restored objects again. Stop kube-controller-manager on all \
@@ -103,8 +103,9 @@ pub async fn check_namespaces(
             (Some(_), _) => continue,
         };
         return Err(failed(format!(
-            "the namespace {} {problem}. To undo its deletion, run `etcdctl undo` with --kube-namespace and without --revisions",
-            escaped(&key)
+            "the namespace {} {problem}. To undo its deletion, run `{}` with --kube-namespace and without --revisions",
+            escaped(&key),
+            plugin::command("undo")
         )));
     }
     Ok(())

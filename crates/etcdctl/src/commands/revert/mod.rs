@@ -12,6 +12,7 @@ mod live;
 mod local_replay;
 mod past;
 mod plan;
+mod plugin;
 pub mod undo;
 mod write;
 

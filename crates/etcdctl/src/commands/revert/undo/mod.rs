@@ -27,7 +27,7 @@ use sources::Sources;
 
 use super::plan::{Controllers, Plan};
 use super::write::{Consent, Guard, Written, batches};
-use super::{failed, kubernetes, live};
+use super::{failed, kubernetes, live, plugin};
 use crate::commands::backup::is_json;
 use crate::failure::{Failure, INCOMPLETE};
 use crate::print::say;
@@ -138,7 +138,8 @@ impl Undo {
         }
         if findings.incidents.is_empty() {
             eprintln!(
-                "This searches for deletions. For values that were overwritten, run `etcdctl history --diff` now."
+                "This searches for deletions. For values that were overwritten, run `{} --diff` now.",
+                plugin::command("history")
             );
         }
 

@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 
 use super::outcome::{Choice, Chosen};
 use crate::commands::revert::plan::Plan;
+use crate::commands::revert::plugin;
 
 /// An object that a plan writes.
 pub struct Written<'a> {
@@ -30,7 +31,8 @@ impl Written<'_> {
         }
         if chosen.has_late_edit && *is_created && !object.is_any_of(&["pods"]) {
             doubt(format!(
-                "{key} returns without the changes from while it was terminating. `etcdctl history --diff` shows them."
+                "{key} returns without the changes from while it was terminating. `{} --diff` shows them.",
+                plugin::command("history")
             ));
         }
 

@@ -16,7 +16,7 @@ use super::cluster::Cluster;
 use super::member_archive::MemberArchive;
 use super::saved_snapshot;
 use crate::commands::revert::local_replay::LocalReplay;
-use crate::commands::revert::{IDENTITY, failed};
+use crate::commands::revert::{IDENTITY, failed, plugin};
 use crate::commands::scratch_dir::ScratchDir;
 use crate::failure::Failure;
 
@@ -68,6 +68,8 @@ const REPEATED: [&str; 18] = [
     "without-leases",
     "allow-unverified",
 ];
+/// The same for `kubectl etcd undo`, which supplies the connection and the private key itself.
+const REPEATED_FOR_PLUGIN: [&str; 3] = ["snapshot", "without-leases", "allow-unverified"];
 
 pub struct Sources {
     snapshots: Vec<String>,
@@ -85,7 +87,8 @@ impl Sources {
     /// Call this before the environment variables are added to the flags.
     pub fn from_flags(flags: &Flags) -> Result<Self, Failure> {
         let given = |name| flags.is_given(name).then(|| flags.text(name));
-        let mut command = format!("etcdctl undo{}", selection::repeat(flags, &REPEATED));
+        let repeated = if plugin::is_caller() { &REPEATED_FOR_PLUGIN[..] } else { &REPEATED };
+        let mut command = plugin::command("undo") + &selection::repeat(flags, repeated);
         if let Some(user) = given("user") {
             command += &format!(" --user={}", shell_word(user.split(':').next().unwrap_or_default()));
         }
@@ -280,6 +283,11 @@ impl Sources {
 
 impl Drop for Sources {
     fn drop(&mut self) {
+        // The plugin lists the snapshots itself, and says how to delete their volume.
+        if plugin::is_caller() {
+            return;
+        }
+
         let earlier = self
             .snapshots
             .iter()
@@ -299,8 +307,9 @@ struct Search<'a> {
 
 fn without_snapshot(failure: Failure) -> Failure {
     failed(format!(
-        "{}\nhint: a search needs the root role and space for a snapshot. Until the history is compacted, `etcdctl undo \
+        "{}\nhint: a search needs the root role and space for a snapshot. Until the history is compacted, `{} \
          --deletes-only --revisions FIRST-LAST` needs neither. `etcdctl get --rev N` shows whether a key existed at a revision",
-        failure.text.unwrap_or_default()
+        failure.text.unwrap_or_default(),
+        plugin::command("undo")
     ))
 }
