@@ -1,6 +1,6 @@
 //! The operator's Prometheus metrics.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
@@ -18,6 +18,8 @@ pub struct Metrics {
     steps: Mutex<BTreeMap<(&'static str, bool), u64>>,
     /// The conditions of each cluster, keyed by the cluster's namespace and name.
     clusters: Mutex<BTreeMap<(String, String), State>>,
+    /// The clusters that cannot be decoded. They are never reconciled, and count as degraded.
+    unreadable: Mutex<BTreeSet<(String, String)>>,
 }
 
 impl Metrics {
@@ -55,6 +57,19 @@ impl Metrics {
         self.clusters.lock().unwrap_or_else(PoisonError::into_inner).remove(&key);
     }
 
+    pub(crate) fn set_unreadable(&self, namespace: &str, name: &str, is_unreadable: bool) {
+        let key = (namespace.to_owned(), name.to_owned());
+        let mut unreadable = self.unreadable.lock().unwrap_or_else(PoisonError::into_inner);
+        match is_unreadable {
+            true => unreadable.insert(key),
+            false => unreadable.remove(&key),
+        };
+    }
+
+    pub(crate) fn clear_unreadable(&self) {
+        self.unreadable.lock().unwrap_or_else(PoisonError::into_inner).clear();
+    }
+
     pub fn page(&self) -> String {
         let mut page = String::new();
         let mut family = |name: &str, kind: &str, help: &str, samples: Vec<(String, u64)>| {
@@ -82,7 +97,9 @@ impl Metrics {
             "Total number of executed steps, by kind and result.",
             steps.collect(),
         );
-        let clusters = self.clusters.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut clusters = self.clusters.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let unreadable = self.unreadable.lock().unwrap_or_else(PoisonError::into_inner);
+        clusters.extend(unreadable.iter().map(|key| (key.clone(), [None, Some(true), None])));
         for (index, name, help) in [
             (0, "cluster_available", "Whether a quorum of the cluster is serving."),
             (1, "cluster_degraded", "Whether the cluster's Degraded condition is true."),

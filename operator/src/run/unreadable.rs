@@ -16,6 +16,7 @@ use serde::de::DeserializeOwned;
 use serde_json::json;
 
 use super::context::Operator;
+use super::metrics::Metrics;
 use super::observe::is_of;
 use super::{Failed, log, status};
 use crate::api::{EtcdCluster, EtcdMember};
@@ -41,8 +42,23 @@ where
         {
             tokio::spawn(report::<K>(operator.clone(), invalid.clone()));
         }
+        if K::kind(&()) == EtcdCluster::kind(&()) {
+            count(&operator.counters, &event);
+        }
         ready(Ok(readable(event, &cache)))
     })
+}
+
+/// Keeps the metrics of unreadable clusters up to date.
+pub(super) fn count<K: Resource>(metrics: &Metrics, event: &Event<DeserializeGuard<K>>) {
+    let (cluster, is_unreadable) = match event {
+        // The list that follows does not mention the clusters that were deleted meanwhile.
+        Event::Init => return metrics.clear_unreadable(),
+        Event::InitDone => return,
+        Event::Apply(cluster) | Event::InitApply(cluster) => (cluster, cluster.0.is_err()),
+        Event::Delete(cluster) => (cluster, false),
+    };
+    metrics.set_unreadable(&cluster.namespace().unwrap_or_default(), &cluster.name_any(), is_unreadable);
 }
 
 pub(super) fn readable<K: Resource<DynamicType = ()> + Clone>(
@@ -75,6 +91,8 @@ pub async fn members(
             Ok(member) => members.push(member),
             Err(invalid) => {
                 let text = describe::<EtcdMember>(&invalid);
+                let namespace = cluster.namespace().unwrap_or_default();
+                operator.counters.cluster(&namespace, &cluster.name_any(), &findings(&text));
                 write_status(operator, cluster, &text).await?;
                 return Err(Failed::Other(text));
             }
@@ -108,6 +126,11 @@ async fn report<K: Resource<DynamicType = ()>>(operator: Arc<Operator>, invalid:
     operator.publish_event(&object, true, REASON, &text).await;
 }
 
+fn findings(text: &str) -> [Finding; 3] {
+    let finding = |(kind, holds)| Finding { kind, holds, reason: REASON, message: text.to_owned() };
+    [("Degraded", true), ("Stalled", true), ("Ready", false)].map(finding)
+}
+
 /// Replaces the conditions of a cluster, which the operator can no longer confirm. Returns whether it has written them.
 async fn write_status(operator: &Operator, cluster: &impl Resource, text: &str) -> Result<bool, Failed> {
     let kind = ApiResource::erase::<EtcdCluster>(&());
@@ -124,13 +147,7 @@ async fn write_status(operator: &Operator, cluster: &impl Resource, text: &str) 
         return Ok(false);
     }
 
-    let findings = [("Degraded", true), ("Stalled", true), ("Ready", false)].map(|(kind, holds)| Finding {
-        kind,
-        holds,
-        reason: REASON,
-        message: text.to_owned(),
-    });
-    let conditions = status::dated(&[], &findings, generation);
+    let conditions = status::dated(&[], &findings(text), generation);
     let status = json!({"observedGeneration": generation, "summary": REASON, "conditions": conditions});
     let patch = json!({"metadata": {"resourceVersion": cluster.resource_version()}, "status": status});
 

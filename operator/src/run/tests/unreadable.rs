@@ -1,5 +1,6 @@
 //! Tests of objects that the operator cannot decode.
 
+use kube::core::DeserializeGuard;
 use kube::runtime::watcher::Event;
 
 use super::*;
@@ -61,4 +62,35 @@ async fn an_unreadable_member_keeps_its_pod_and_is_reported_once() {
 
     assert!(!reconcile_once(&server).await);
     assert_eq!((server.all("pods"), server.all("etcdclusters")), (pods, clusters));
+}
+
+const DEGRADED: &str = "retcd_operator_cluster_degraded{etcd_namespace=\"shop\",etcd_cluster=\"demo\"} 1\n";
+
+#[tokio::test]
+async fn an_unreadable_cluster_is_degraded_until_it_is_corrected_or_deleted() {
+    let object = |program| {
+        let cluster = server(json!({"program": program})).all("etcdclusters")["demo"].clone();
+        serde_json::from_value::<DeserializeGuard<EtcdCluster>>(cluster).unwrap()
+    };
+
+    for end in [Event::Apply(object("retcd")), Event::Delete(object("later")), Event::Init] {
+        let operator = operator(&server(json!({"program": "later"}))).await;
+        // The controller does this for every cluster that is not in its cache.
+        operator.counters.lose("shop", "demo");
+        assert!(operator.counters.page().contains(DEGRADED));
+
+        crate::run::unreadable::count(&operator.counters, &end);
+        assert!(!operator.counters.page().contains("demo"));
+    }
+}
+
+#[tokio::test]
+async fn a_cluster_with_an_unreadable_member_is_degraded() {
+    let server = server(json!({}));
+    assert!(reconcile_once(&server).await);
+    server.change("etcdmembers", "demo-1", &json!({"spec": {"start": "Later"}}));
+
+    let operator = operator(&server).await;
+    assert!(cluster::reconcile(&operator, &demo(&operator)).await.is_err());
+    assert!(operator.counters.page().contains(DEGRADED));
 }
