@@ -61,6 +61,27 @@ async fn a_target_that_is_edited_during_a_restore_takes_effect_or_is_refused() {
 }
 
 #[tokio::test]
+async fn pod_settings_that_are_edited_during_a_restore_do_not_repeat_the_download() {
+    let done = |name| json!([{"name": name, "state": {"terminated": {"exitCode": 0}}}]);
+    let status = json!({"phase": "Succeeded", "initContainerStatuses": done("restore"), "containerStatuses": done("password")});
+
+    for pod in [json!({"labels": {"a": "b"}}), json!({"resources": {"limits": {"memory": "1Gi"}}})] {
+        let server = server(spec(&json!({"toMark": "first"})));
+        assert!(reconcile_once(&server).await);
+        let volume = server.all(PVCS)["demo-1"]["metadata"]["uid"].clone();
+
+        server.change("etcdclusters", "demo", &json!({"spec": {"pod": pod}}));
+        server.change("pods", "demo-1", &json!({"status": status}));
+        assert!(reconcile_once(&server).await);
+        assert!(!server.all("pods")["demo-1"].to_string().contains("--to-mark"));
+
+        finish_download(&server).await;
+        assert_eq!(server.all("pods")["demo-1"]["spec"]["containers"][0]["name"], "etcd");
+        assert_eq!(server.all(PVCS)["demo-1"]["metadata"]["uid"], volume);
+    }
+}
+
+#[tokio::test]
 async fn a_pvc_of_release_0_5_gets_the_target_of_its_running_cluster() {
     let record = r#"{"name":"demo-1","record":{"cluster":"demo","epoch":1,"start":"Restore","begun":true},"encrypted":false}"#;
     let target = json!({"toMark": "m"});
