@@ -7,7 +7,7 @@ pub use crate::released_names::authority_secret;
 
 /// Label: the cluster that an object belongs to.
 pub const CLUSTER: &str = "retcd.io/cluster";
-/// Pod label: `voter`, `learner`, or `job` for a pod that runs `etcdutl`.
+/// Pod label: `voter`, `learner`, or `job` for a pod that runs `etcdutl` or `etcdctl`.
 pub const ROLE: &str = "retcd.io/role";
 /// Pod label: the pod's name, by which a PodDisruptionBudget can exempt it. It is set before an eviction.
 pub const POD_NAME: &str = "retcd.io/pod-name";
@@ -31,6 +31,10 @@ pub const ALLOW_STOP: &str = "retcd.io/allow-stop";
 pub const LAST_LEADER: &str = "retcd.io/last-leader";
 /// PodDisruptionBudget annotation: why it currently allows no ready voter to be evicted.
 pub const BLOCKED_BY: &str = "retcd.io/blocked-by";
+/// Label of the pod and the PVC of `kubectl etcd history` and `kubectl etcd undo`: the cluster that they are for.
+pub const UNDO: &str = "retcd.io/undo";
+/// Annotation of the operator's Lease: the default image of retcd members.
+pub const DEFAULT_IMAGE: &str = "retcd.io/default-image";
 
 pub const MANAGER: &str = "retcd-operator";
 
@@ -61,6 +65,11 @@ pub fn ca_secret(cluster: &str) -> String {
 /// Returns the name of the Secret with the generated password of root.
 pub fn root_secret(cluster: &str) -> String {
     format!("{cluster}-root")
+}
+
+/// Returns the name of the pod and the PVC of `kubectl etcd history` and `kubectl etcd undo`.
+pub fn undo(cluster: &str) -> String {
+    format!("{cluster}-undo")
 }
 
 pub fn member(cluster: &str, number: u32) -> String {

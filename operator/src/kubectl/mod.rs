@@ -1,18 +1,21 @@
 //! The `kubectl etcd` plugin.
 //!
 //! It reads and writes resources with kubectl's kubeconfig, context and namespace. Only `doctor` enters a member's pod,
-//! through `kubectl exec`.
+//! through `kubectl exec`. `history` and `undo` start a pod of their own.
 
 mod change;
 mod diagnosis;
 mod follow;
 mod show;
+mod undo;
 
 use std::fmt::Debug;
 use std::io::Write as _;
 
+use cli::text::shell_word;
 use cli::{CommandSpec, FlagSpec, Flags, Invocation, Kind};
 use k8s_openapi::NamespaceResourceScope;
+use k8s_openapi::api::coordination::v1::Lease;
 use kube::api::ListParams;
 use kube::config::{KubeConfigOptions, Kubeconfig};
 use kube::core::DeserializeGuard;
@@ -33,6 +36,8 @@ pub enum Run {
     Doctor,
     Restart,
     Version,
+    History,
+    Undo,
 }
 
 type Command = CommandSpec<Run>;
@@ -81,6 +86,36 @@ pub static ROOT: Command = Command::group(
             ),
             FlagSpec::new("verify", Kind::Bool, "alias of --proof"),
         ]),
+        Command::command(
+            "history",
+            " CLUSTER --prefix PREFIX",
+            Run::History,
+            "Shows the changes to keys, and how to undo them",
+        )
+        .exactly(1)
+        .persistent(undo::flags::SHARED)
+        .flags(undo::flags::HISTORY)
+        .moved_flags(undo::flags::REPLACED)
+        .long(
+            "Runs `etcdctl history` in a temporary pod, and exits with its exit code. It changes no key. The snapshot that it\n\
+             saves is kept in the PVC CLUSTER-undo. You must be allowed to read the cluster's Secrets.",
+        ),
+        Command::command(
+            "undo",
+            " CLUSTER --prefix PREFIX",
+            Run::Undo,
+            "Brings back deleted keys, and keeps later writes",
+        )
+        .exactly(1)
+        .persistent(undo::flags::SHARED)
+        .flags(undo::flags::UNDO)
+        .moved_flags(undo::flags::REPLACED)
+        .long(
+            "Runs `etcdctl undo` in a temporary pod, and exits with its exit code. It searches for deletions, shows a preview,\n\
+             and asks before it writes. Run it before the history is compacted. A snapshot that may still be needed is kept in\n\
+             the PVC CLUSTER-undo. You must be allowed to read the cluster's Secrets.\n\n\
+             With --revisions and without --deletes-only, it reverses ALL changes to the selected keys in those revisions.",
+        ),
         Command::command(
             "restore",
             " CLUSTER",
@@ -166,6 +201,23 @@ impl Session {
         Ok(Self { client: Client::try_from(config)?, namespace, kubectl })
     }
 
+    #[cfg(test)]
+    fn of(server: &std::sync::Arc<crate::run::mock::Server>) -> Self {
+        Self { client: server.client(), namespace: "shop".to_owned(), kubectl: Vec::new() }
+    }
+
+    /// Returns the flags that a suggested command needs, quoted for a shell.
+    fn shell_flags(&self) -> String {
+        Vec::from_iter(self.kubectl.iter().map(shell_word)).join(" ")
+    }
+
+    /// Returns the Lease of the operator that manages a cluster.
+    async fn operator_lease(&self, cluster: &EtcdCluster) -> Result<Option<Lease>, kube::Error> {
+        let noted = cluster.status.as_ref().and_then(|status| status.operator.as_deref()?.split_once('/'));
+        let Some((namespace, name)) = noted else { return Ok(None) };
+        Api::namespaced(self.client.clone(), namespace).get_opt(name).await
+    }
+
     fn clusters(&self) -> Api<EtcdCluster> {
         Api::namespaced(self.client.clone(), &self.namespace)
     }
@@ -222,6 +274,8 @@ async fn run(invocation: &Invocation<Run>) -> anyhow::Result<()> {
         Some(Run::Restore) => change::restore(&session, &name, &invocation.flags).await,
         Some(Run::Promote) => change::promote(&session, &name, &invocation.flags).await,
         Some(Run::Restart) => change::restart(&session, &name, &invocation.flags).await,
+        Some(Run::History) => undo::run(&session, "history", &name, &invocation.flags).await,
+        Some(Run::Undo) => undo::run(&session, "undo", &name, &invocation.flags).await,
         Some(Run::Version) | None => Ok(()),
     }
 }

@@ -37,14 +37,13 @@ pub(super) async fn status(session: &Session, name: &str) -> anyhow::Result<()> 
 /// Returns a warning if no operator is updating the cluster's conditions.
 async fn absence(session: &Session, cluster: &EtcdCluster) -> Option<String> {
     let noted = cluster.status.as_ref().and_then(|status| status.operator.as_deref());
-    let Some((namespace, name)) = noted.and_then(|lease| lease.split_once('/')) else {
+    let Some((namespace, _)) = noted.and_then(|lease| lease.split_once('/')) else {
         return Some(
             "No operator has reconciled this cluster yet. Next: check that the retcd-operator pods are running".to_owned(),
         );
     };
-    let leases: Api<Lease> = Api::namespaced(session.client.clone(), namespace);
     // A user who may not read Leases gets no warning.
-    let lease = leases.get_opt(name).await.ok()?;
+    let lease = session.operator_lease(cluster).await.ok()?;
     is_gone(lease.as_ref(), Timestamp::now()).then(|| {
         format!("No operator is managing this cluster, so this status may be stale. Next: check the operator's pods with \
             `kubectl --namespace {namespace} get pods`")
@@ -122,10 +121,6 @@ pub(super) async fn doctor(session: &Session, name: &str) -> anyhow::Result<()> 
     let is_running =
         |pod: &Pod| pod.status.as_ref().is_some_and(|status| status.phase.as_deref() == Some("Running"));
     let pods = pods.list(&selected).await?;
-    let is_ready = |pod: &Pod| {
-        let mut conditions = pod.status.iter().flat_map(|status| status.conditions.iter().flatten());
-        conditions.any(|condition| condition.type_ == "Ready" && condition.status == "True")
-    };
     let Some(pod) = pods
         .iter()
         .filter(|pod| is_running(pod))
@@ -164,6 +159,11 @@ pub(super) async fn doctor(session: &Session, name: &str) -> anyhow::Result<()> 
         print(diagnosis::render(&output.stdout, name)?)?;
     }
     std::process::exit(output.status.code().unwrap_or(1))
+}
+
+pub(super) fn is_ready(pod: &Pod) -> bool {
+    let mut conditions = pod.status.iter().flat_map(|status| status.conditions.iter().flatten());
+    conditions.any(|condition| condition.type_ == "Ready" && condition.status == "True")
 }
 
 /// The password of root, if the operator has enabled authentication.

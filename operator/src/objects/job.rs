@@ -18,8 +18,8 @@ use crate::api::{EtcdCluster, EtcdMember, Program, Restore, names};
 use crate::plan::BIRTH;
 use crate::plan::versions::Images;
 
-const SCRATCH_DIR: &str = "/scratch";
-const IDENTITY_DIR: &str = "/etc/etcd/identity";
+pub(super) const SCRATCH_DIR: &str = "/scratch";
+pub(super) const IDENTITY_DIR: &str = "/etc/etcd/identity";
 /// The environment variable that makes a restore fail if the archive has a gap. Without it, the restore would return an
 /// older state than the requested one.
 const REFUSE_GAPS: &str = "ETCDUTL_REFUSE_GAPS";

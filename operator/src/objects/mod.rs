@@ -9,6 +9,7 @@ pub mod job;
 pub mod pod;
 pub mod promotion;
 pub mod services;
+pub(crate) mod undo;
 pub mod volume;
 
 use std::collections::BTreeMap;

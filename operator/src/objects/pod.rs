@@ -26,7 +26,7 @@ use crate::plan::versions::minor;
 pub const VOLUME_DIR: &str = "/var/lib/etcd";
 /// The default data directory on that volume. It contains nothing but the member's data.
 pub const DATA_DIR: &str = "data";
-const TLS_DIR: &str = "/etc/etcd/tls";
+pub(super) const TLS_DIR: &str = "/etc/etcd/tls";
 /// The default user and group ID of members.
 const USER: i64 = 65532;
 

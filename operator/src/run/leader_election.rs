@@ -9,10 +9,11 @@ use jiff::Timestamp;
 use k8s_openapi::api::coordination::v1::{Lease as Record, LeaseSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{MicroTime, ObjectMeta};
 use kube::api::PostParams;
-use kube::{Api, Client};
+use kube::{Api, Client, ResourceExt as _};
 
 use super::context::Settings;
 use super::log;
+use crate::api::names;
 
 const LEASE_DURATION: Duration = Duration::from_secs(15);
 const RENEW_TIMEOUT: Duration = Duration::from_secs(10);
@@ -22,6 +23,8 @@ pub struct Lease {
     records: Api<Record>,
     name: String,
     identity: String,
+    /// Published for `kubectl etcd undo`, which needs a retcd image for clusters of upstream etcd too.
+    default_image: (String, String),
     /// The last renewal by another holder, and when it was observed.
     seen: Option<(Option<MicroTime>, Instant)>,
 }
@@ -29,7 +32,14 @@ pub struct Lease {
 impl Lease {
     pub fn new(client: Client, settings: &Settings) -> Self {
         let records = Api::namespaced(client, &settings.lease_namespace);
-        Self { records, name: settings.lease_name(), identity: settings.identity.clone(), seen: None }
+        let default_image = (names::DEFAULT_IMAGE.to_owned(), settings.images.retcd.clone());
+        Self {
+            records,
+            name: settings.lease_name(),
+            identity: settings.identity.clone(),
+            default_image,
+            seen: None,
+        }
     }
 
     /// Waits until this process holds the Lease.
@@ -83,7 +93,11 @@ impl Lease {
     async fn take(&mut self) -> kube::Result<bool> {
         let now = MicroTime(Timestamp::now());
         let Some(mut record) = self.records.get_opt(&self.name).await? else {
-            let metadata = ObjectMeta { name: Some(self.name.clone()), ..ObjectMeta::default() };
+            let metadata = ObjectMeta {
+                name: Some(self.name.clone()),
+                annotations: Some([self.default_image.clone()].into()),
+                ..ObjectMeta::default()
+            };
             let record = Record { metadata, spec: Some(self.spec(None, now)) };
             return won(self.records.create(&PostParams::default(), &record).await);
         };
@@ -94,6 +108,7 @@ impl Lease {
             return Ok(false);
         }
         record.spec = Some(self.spec(Some(old), now));
+        record.annotations_mut().extend([self.default_image.clone()]);
         // The write carries the resource version that was read, so only one of two candidates succeeds.
         won(self.records.replace(&self.name, &PostParams::default(), &record).await)
     }
@@ -138,6 +153,19 @@ mod tests {
     use super::super::mock::Server;
     use super::super::tests::settings;
     use super::*;
+
+    #[tokio::test]
+    async fn the_lease_names_the_default_image_of_its_holder() {
+        let server = Arc::new(Server::default());
+        let mut settings = settings();
+
+        for image in ["retcd:1", "retcd:2"] {
+            image.clone_into(&mut settings.images.retcd);
+            Lease::new(server.client(), &settings).acquire().await;
+            let lease = &server.all("leases")[&settings.lease_name()];
+            assert_eq!(lease["metadata"]["annotations"][names::DEFAULT_IMAGE], image);
+        }
+    }
 
     #[tokio::test]
     async fn an_unanswered_request_is_retried() {

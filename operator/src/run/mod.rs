@@ -19,7 +19,7 @@ mod log;
 pub(crate) mod members;
 pub(crate) mod metrics;
 #[cfg(test)]
-mod mock;
+pub(crate) mod mock;
 mod observe;
 mod orphans;
 mod ownership;

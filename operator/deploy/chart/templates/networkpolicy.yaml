@@ -36,6 +36,9 @@ spec:
         - {key: retcd.io/cluster, operator: Exists}
   - ports: [{port: 2379}]
     from:
+    - podSelector:
+        matchExpressions:
+        - {key: retcd.io/undo, operator: Exists}
     - namespaceSelector:
         matchLabels:
           kubernetes.io/metadata.name: {{ quote $.Release.Namespace }}
