@@ -199,6 +199,7 @@ pub fn check(disk: Arc<dyn Disk>, files: &MemberFiles, timeout: Duration) -> Res
         }
     };
     let database = check_database(&disk, &db, &lock, timeout, &mut report);
+    check_markers(&*disk, files, &mut report);
     let log = check_log(&*disk, files, &mut report);
     check_snapshots(&*disk, files, log.as_ref(), &mut report);
     check_v2_keys(&*disk, files, &mut report);
@@ -212,6 +213,23 @@ pub fn check(disk: Arc<dyn Disk>, files: &MemberFiles, timeout: Duration) -> Res
         check_together(&*disk, files, &database, &log, &mut report);
     }
     Ok(report)
+}
+
+/// Reports what the member has recorded about its own data. Its files may be intact all the same.
+fn check_markers(disk: &dyn Disk, files: &MemberFiles, report: &mut Report) {
+    for (name, meaning) in [
+        (
+            "quarantine",
+            "the member has found that its data differ from a quorum's, or that its WAL is incomplete",
+        ),
+        ("lost-entries", "a leader has found that the member lacks writes that it had acknowledged"),
+    ] {
+        let path = files.data_dir.join("member").join(name);
+        if disk.exists(&path).is_ok_and(|exists| exists) {
+            let text = format!("{}: {meaning}. Prefer another member for a recovery", path.display());
+            report.add("database", Severity::Note, text);
+        }
+    }
 }
 
 /// Fails if permission to read a file is denied, because the file would otherwise be reported as damaged.

@@ -59,6 +59,17 @@ fn a_killed_member_is_sound() {
 }
 
 #[test]
+fn a_record_of_wrong_or_missing_data_is_a_note() {
+    for path in ["d/member/quarantine", "d/member/lost-entries"] {
+        let disk = killed();
+        place(&disk, path, b"");
+
+        let notes = texts(&inspect(&disk).unwrap(), Severity::Note);
+        assert!(matches!(&notes[..], [note] if note.contains(path)), "{notes:?}");
+    }
+}
+
+#[test]
 fn what_a_start_repairs_is_a_note() {
     let disk = killed();
     remove(&disk, &format!("d/member/snap/{KILLED_SNAP}"));
