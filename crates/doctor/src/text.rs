@@ -161,7 +161,9 @@ const RUNBOOKS: [(&str, &str); 10] = [
 
 /// Generates `docs/doctor.md`: the usage guide in `manual.md`, and an entry for each code.
 pub fn manual() -> String {
-    let mut out = "<!-- Generated from crates/doctor/src: cargo run -p doctor --example manual > docs/doctor.md -->\n\n".to_owned();
+    let mut out =
+        "<!-- Generated from crates/doctor/src. Do not edit; run `cargo xtask generate` instead. -->\n\n"
+            .to_owned();
     out.push_str(include_str!("manual.md"));
     for section in Section::ALL {
         let _ = write!(out, "\n## {}\n", capital(section.name()));

@@ -13,7 +13,7 @@ use telemetry::metrics::{self, Families};
 use crate::upstream::{self, Origin, Upstream};
 use crate::{File, server, tools};
 
-const REGENERATE: &str = "RETCD_GENERATE=1 cargo test -p manual";
+const REGENERATE: &str = "cargo xtask generate";
 /// A command that shares at least this many flags with an earlier one links to it, instead of describing them again.
 const MIN_SHARED_FLAGS: usize = 4;
 /// The commands whose long help a guide repeats, each with that guide's path under `docs/`.

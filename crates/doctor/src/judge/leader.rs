@@ -24,7 +24,8 @@ pub static CAUSES: &[Cause] = &[
                 linearizable reads fail, and only serializable reads work. If the finding names specific members, the \
                 rest of the cluster still has a leader, and the named members are probably partitioned from it.",
         remedy: "Start the missing members, or repair the network between them. If quorum is permanently lost, there \
-                 are two ways to recover. Restoring from a snapshot discards all writes made after the snapshot. \
+                 are three ways to recover. Restoring from a continuous backup discards the writes that were not \
+                 uploaded yet. Restoring from a snapshot discards all writes made after the snapshot. \
                  Starting one member with `--force-new-cluster` discards all writes that this member does not have; \
                  you then add the other members again.",
         brings: &[
