@@ -10,7 +10,6 @@ mod workspace;
 
 use std::io::IsTerminal as _;
 
-use anyhow::Context as _;
 use cli::Flags;
 use cli::text::shell_word;
 use exec::{Exec, Readiness};
@@ -93,8 +92,8 @@ impl Request<'_> {
         }
 
         workspace.snapshots = None;
-        let lost = || format!("lost the connection to the pod, or the pod has stopped{}", self.consequence());
-        let ending = exec.etcdctl(&self.words, &self.suggested, self.asks).await.with_context(lost)?;
+        let lost = |cause| anyhow::anyhow!("lost contact with etcdctl ({cause}){}", self.consequence());
+        let ending = exec.etcdctl(&self.words, &self.suggested, self.asks).await.map_err(lost)?;
 
         workspace.snapshots = Some(ending.snapshots);
         Ok(ending.code)
