@@ -127,17 +127,6 @@ fn directory_path(url: &str) -> Option<PathBuf> {
     (url.starts_with("./") || url.starts_with("../")).then(|| std::path::absolute(url).ok())?
 }
 
-/// Marks a bare name such as `backups/etcd` as a path, as command-line tools understand it. A member refuses such a name,
-/// because a forgotten `s3://` would keep its backups on its own disk for months.
-pub(super) fn with_bare_path(url: &str) -> String {
-    let bare = trim(url);
-    let resembles_url = bare.contains("//") || bare.contains('?') || Url::parse(bare).is_ok();
-    match bare.is_empty() || bare.starts_with('/') || resembles_url {
-        true => url.to_owned(),
-        false => format!("./{bare}"),
-    }
-}
-
 /// Makes text fit into one line of an error message.
 fn shorten(text: &str) -> String {
     let mut short: String = text.chars().take(SHOWN_CHARS).collect();
@@ -268,14 +257,14 @@ mod tests {
     #[test]
     fn a_relative_path_is_in_the_working_directory() {
         let here = std::env::current_dir().unwrap();
-        for (url, expected) in [("./a", "a"), ("../a/", "../a"), ("a/b", "a/b"), ("'a#b'", "a#b")] {
-            let (url, expected) = (with_bare_path(url), here.join(expected));
-            assert!(matches!(parse(&url), Ok(Location::Directory(path)) if path == expected), "{url}");
-            assert_eq!(display_url(&url), expected.display().to_string());
+        for (url, expected) in [("./a", "a"), ("../a/", "../a"), ("'./a#b'", "a#b")] {
+            let expected = here.join(expected);
+            assert!(matches!(parse(url), Ok(Location::Directory(path)) if path == expected), "{url}");
+            assert_eq!(display_url(url), expected.display().to_string());
         }
 
-        for mistake in ["", "s3//b/p", "s3:b", "b/p?region=r", "key:secret@b/p"] {
-            assert!(check_url(&with_bare_path(mistake)).is_err(), "{mistake}");
+        for mistake in ["", "s3//b/p", "s3:b", "b/p?region=r", "key:secret@b/p", "b/p", "user@host:/p"] {
+            assert!(check_url(mistake).is_err(), "{mistake}");
         }
     }
 

@@ -90,7 +90,7 @@ impl Store {
     }
 
     /// Like [`Self::open`], but for command-line tools: once the server has answered a request, failed requests are
-    /// retried for minutes instead of seconds. A relative path needs no leading `./`.
+    /// retried for minutes instead of seconds. The relative path of an existing directory needs no leading `./`.
     ///
     /// # Errors
     /// As for [`Self::open`].
@@ -99,7 +99,10 @@ impl Store {
         missing: Missing,
         variable: &dyn Fn(&str) -> Option<String>,
     ) -> Result<Self, OpenError> {
-        Self::open_with(&location::with_bare_path(url), missing, variable, Retries::Patient)
+        // Any other bare name may lack its `s3://`, and must not become a local directory.
+        let bare = std::path::Path::new(values::trim(url));
+        let relative = (bare.is_relative() && bare.is_dir()).then(|| format!("./{}", bare.display()));
+        Self::open_with(relative.as_deref().unwrap_or(url), missing, variable, Retries::Patient)
     }
 
     fn open_with(

@@ -17,9 +17,15 @@ fn an_archive_may_be_a_relative_path_and_a_time_may_be_relative() -> anyhow::Res
     drop(member);
 
     let etcdutl = |args: &[&str]| Utl { program: ours("etcdutl") }.run(dir.path(), args);
-    for args in [&["backup", "copy", "./archive", "copies/first"][..], &["backup", "list", "copies/first"]] {
+    for args in [&["backup", "copy", "./archive", "./copies/first"][..], &["backup", "list", "copies/first"]]
+    {
         let ran = etcdutl(args)?;
         ensure!(ran.code == 0, "{args:?}: {ran:?}");
+    }
+
+    for mistake in ["my-bucket/etcd", "backup@nas:/srv/etcd", "10.0.0.5:9000/bucket"] {
+        let ran = etcdutl(&["backup", "copy", "archive", mistake])?;
+        ensure!(ran.code != 0 && !dir.path().join(mistake).exists(), "{mistake}: {ran:?}");
     }
 
     let restore = ["backup", "restore", "archive", "--data-dir=restored", "--to-time=5 minutes ago"];
