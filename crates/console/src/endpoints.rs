@@ -126,12 +126,15 @@ impl Endpoints {
 }
 
 impl Learned {
-    /// Prefers a member's own URL, because a given endpoint may be a load balancer.
+    /// Prefers a member's own URL, because a given endpoint may be a load balancer. So may a URL that several members advertise.
     fn locate_members(&mut self, observed: &Observed, options: &Options) {
         let answering = observed.endpoints.iter().filter(|endpoint| endpoint.member_id != 0);
         let is_ours = |endpoint: &Endpoint| Some(endpoint.cluster_id) == self.cluster_id;
         let is_given = |endpoint: &Endpoint| options.endpoints.contains(&endpoint.url);
         let keeps_tls = |endpoint: &Endpoint| options.safe_urls(std::slice::from_ref(&endpoint.url)).is_ok();
+        let is_shared = |endpoint: &Endpoint| {
+            observed.roster().iter().filter(|member| member.advertises(&endpoint.url)).count() > 1
+        };
 
         let mut members = BTreeMap::new();
         for member in observed.roster() {
@@ -139,7 +142,7 @@ impl Learned {
             let usable = answering
                 .clone()
                 .filter(|endpoint| is_member(endpoint) && (is_given(endpoint) || keeps_tls(endpoint)));
-            let best = usable.min_by_key(|endpoint| !member.advertises(&endpoint.url));
+            let best = usable.min_by_key(|endpoint| (is_shared(endpoint), !member.advertises(&endpoint.url)));
 
             // A member that is down keeps its URL, until another server answers there.
             let is_free = |url: &&String| !answering.clone().any(|endpoint| endpoint.url == **url);
@@ -190,5 +193,28 @@ mod tests {
             assert_eq!(endpoints.active(), [expected]);
             assert_eq!(endpoints.of_members(), urls[..2], "a member that is down stays listed");
         }
+    }
+
+    #[test]
+    fn a_load_balancer_that_all_members_advertise_replaces_no_given_endpoint() {
+        let (given, balancer) = (["http://m1:1", "http://m2:1"], "http://balancer:1");
+        let member = |id| Member { id, client_urls: vec![balancer.to_owned()], ..Member::default() };
+        let endpoint = |(url, member_id): (&str, u64)| Endpoint {
+            url: url.to_owned(),
+            member_id,
+            cluster_id: 7,
+            status: Seen::Known(Status::default()),
+            members: Seen::Known(vec![member(1), member(2)]),
+            ..Endpoint::default()
+        };
+        let answers = [(given[0], 1), (given[1], 2), (balancer, 2)].map(endpoint);
+
+        let endpoints = Endpoints::new(Access {
+            options: Options::new(given),
+            tls: Default::default(),
+            patience: Default::default(),
+        });
+        endpoints.learn(&Observed { endpoints: answers.to_vec(), ..Observed::default() });
+        assert_eq!(endpoints.of_members(), given);
     }
 }
