@@ -108,13 +108,12 @@ pub fn for_etcdctl(command: &str, flags: &Flags) -> anyhow::Result<Vec<String>> 
     Ok(words)
 }
 
-/// Reads a time in the user's zone, which the pod does not know. A duration stays as it is.
+/// Reads a time in the user's zone, which the pod does not know. A duration counts from now, because the pod may take minutes
+/// to start.
 fn with_zone(text: &str) -> Result<String, String> {
-    if text.trim().to_lowercase().parse::<GoDuration>().is_ok() {
-        return Ok(text.to_owned());
-    }
-
-    let millis = cli::time::millis(text)?;
+    let is_duration = text.trim().to_lowercase().parse::<GoDuration>().is_ok();
+    let millis =
+        cli::time::millis(&if is_duration { format!("{} ago", text.trim()) } else { text.to_owned() })?;
     Ok(format!("@{}.{:03}", millis / 1000, millis % 1000))
 }
 
@@ -156,7 +155,8 @@ mod tests {
         let words =
             passed(&[b"history", b"demo", b"--all-keys", b"--since=10m", b"--until=2026-12-20 10:42"]);
         let words = words.unwrap();
-        assert_eq!(words[2], "--since=10m");
+        let since: f64 = words[2].strip_prefix("--since=@").unwrap().parse().unwrap();
+        assert!((599.0..660.0).contains(&(jiff::Timestamp::now().as_second() as f64 - since)), "{since}");
 
         let until = words[3].strip_prefix("--until=").unwrap();
         let elsewhere = jiff::Timestamp::now().in_tz("Asia/Kathmandu").unwrap();
