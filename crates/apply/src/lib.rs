@@ -85,6 +85,8 @@ pub struct Applier {
     /// The consistent index and term that the backend had when it was opened or last replaced by a snapshot. Entries up
     /// to this position are already applied.
     restored: LogPosition,
+    /// Whether `restored` is the position of a database that came with a snapshot.
+    has_installed: bool,
 }
 
 /// The context of the entry being applied.
@@ -107,7 +109,7 @@ impl Applier {
         let restored = backend.consistent_position();
         shared.set_quota(options.quota);
         shared.prefix_quotas().reset(&store);
-        Self { options, backend, store, shared, position: restored, restored }
+        Self { options, backend, store, shared, position: restored, restored, has_installed: false }
     }
 
     /// Returns the position of the last applied entry.
@@ -163,6 +165,12 @@ impl Applier {
                 }
             }
             EntryKind::Normal => self.apply_normal(&entry.data, &mut context)?,
+            // Only a start can tell whether the change was accepted. A released enum cannot gain a variant for this.
+            EntryKind::ConfChange if replayed && self.has_installed => {
+                let source = "the leader's database already has this membership change, but its snapshot does not; start \
+                              this member again";
+                return Err(FatalApplyError::Undecodable { index: entry.index, source: source.into() });
+            }
             EntryKind::ConfChange => self.apply_conf_change(&entry.data, &context, replayed)?,
             EntryKind::ConfChangeV2 => return Err(FatalApplyError::ConfChangeV2 { index: entry.index }),
         };

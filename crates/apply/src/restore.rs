@@ -162,19 +162,22 @@ impl Applier {
     /// loses leadership. The caller must then notify the watch hub ([`mvcc::watch::Hub::resync`]), resume any
     /// compaction, and report the snapshot's index to Raft as applied.
     ///
+    /// The database may be ahead of the snapshot, and the entries that it already has are then skipped. An etcd leader
+    /// sends such a database if it was killed before its WAL had the last commit index, and has committed nothing since.
+    ///
     /// # Errors
     /// Fails if the database is unusable. The member must then stop.
     pub fn install(&mut self, db: &Path, snapshot: &Snapshot) -> Result<Installed, RestoreError> {
         let received = self.store.read_received(db)?;
         let position = received.position();
-        if position.index != snapshot.position.index {
+        if position.index < snapshot.position.index {
             let (index, snapshot) = (position.index, snapshot.position.index);
             return Err(RestoreError::WrongDatabase { snapshot, index });
         }
         let restored = self.store.replace_by(received)?;
         self.shared.prefix_quotas().reset(&self.store);
         let lost_leases = self.replace_shared(snapshot, restored.attachments)?;
-        (self.position, self.restored) = (position, position);
+        (self.position, self.restored, self.has_installed) = (position, position, true);
         Ok(Installed { resume_compaction: restored.resume_compaction, lost_leases })
     }
 

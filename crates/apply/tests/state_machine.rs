@@ -424,6 +424,44 @@ fn a_database_of_another_snapshot_is_refused() {
     assert_eq!(follower.keys(), ["own"], "the old database is still in use");
 }
 
+#[test]
+fn a_database_that_is_ahead_of_its_snapshot_is_installed_and_its_entries_are_skipped() {
+    use std::io::Read;
+    for ahead in [1, 3] {
+        let mut leader = Machine::new(Quota::Off);
+        for key in ["a", "b", "c", "d"] {
+            leader.put(put(key, "1"));
+        }
+        let mut image = leader.backend.snapshot().unwrap();
+        let last = image.position();
+        let mut db = Vec::new();
+        image.read_to_end(&mut db).unwrap();
+
+        let mut follower = Machine::new(Quota::Off);
+        let disk: Arc<dyn env::Disk> = Arc::new(follower.disk.clone());
+        disk.open(Path::new("received"), env::OpenMode::CreateNew(0o600)).unwrap().write_at(&db, 0).unwrap();
+        let position = types::LogPosition { index: last.index - ahead, ..last };
+        follower
+            .applier
+            .install(Path::new("received"), &types::Snapshot { position, ..Default::default() })
+            .unwrap();
+
+        follower.next_index = last.index;
+        let change = follower.entry(EntryKind::ConfChange, Vec::new());
+        let error = follower.applier.apply(&change, Duration::ZERO).unwrap_err();
+        assert!(error.to_string().ends_with("start this member again"), "{error}");
+
+        follower.next_index = position.index + 1;
+        for _ in 0..ahead {
+            let request = pb::InternalRaftRequest { put: Some(put("skipped", "1")), ..Default::default() };
+            let entry = follower.entry(EntryKind::Normal, request.encode_to_vec());
+            follower.applier.apply(&entry, Duration::ZERO).unwrap();
+        }
+        follower.put(put("e", "1"));
+        assert_eq!(follower.keys(), ["a", "b", "c", "d", "e"]);
+    }
+}
+
 /// The key always exists, so the transaction must neither miss it nor fail with a compacted revision.
 #[test]
 fn read_only_transactions_see_one_state_during_compactions() {

@@ -1,10 +1,11 @@
-//! A learner catches up with one snapshot, although more is written during the transfer than the leader keeps in memory.
+//! Members catch up through snapshots. A learner needs only one, although more is written during the transfer than the leader
+//! keeps in memory.
 
 use anyhow::ensure;
 use bench::heavy;
-use interop::cluster::{Cluster, ask, ctl, entry, eventually, status};
+use interop::cluster::{Cluster, ask, ctl, entry, eventually, hash, status, write_key};
 use interop::member::Member;
-use interop::programs::{Program, subject, yardstick};
+use interop::programs::{Program, subject, subject_as, upstream, yardstick};
 use interop::proxy::{Link, Net};
 use proto::etcdserverpb::PutResponse;
 
@@ -65,4 +66,29 @@ fn a_retcd_learner_catches_up_from_the_wal() -> anyhow::Result<()> {
 #[test]
 fn an_etcd_learner_catches_up_from_the_wal() -> anyhow::Result<()> {
     catches_up_with_one_snapshot(&yardstick())
+}
+
+/// etcd does not flush a commit index that no entry follows. After a kill, its database is therefore ahead of the index that
+/// it puts into a snapshot, until a quorum commits another entry.
+#[test]
+fn a_member_completes_the_quorum_of_a_killed_etcd_leader_through_a_snapshot() -> anyhow::Result<()> {
+    let (etcd, retcd) = (upstream("3.7"), subject_as("3.7"));
+    let mut cluster =
+        Cluster::start(&[&etcd, &etcd, &retcd], &["--snapshot-count=40", "--snapshot-catchup-entries=1"])?;
+    let [leader, other, lagging] = &mut cluster.members[..] else { unreachable!() };
+    let write = |member: &Member, key: String| {
+        eventually("a write succeeds", || Ok(write_key(member, key.clone(), "value").is_ok()))
+    };
+
+    lagging.kill()?;
+    (0..50).try_for_each(|number| write(leader, format!("key{number}")))?;
+    super::repair::commit(leader)?;
+    leader.kill()?;
+    other.kill()?;
+
+    leader.spawn()?;
+    lagging.run()?;
+    write(lagging, "last".to_owned())?;
+    eventually("the data are equal", || Ok(hash(leader)? == hash(lagging)?))?;
+    lagging.check_alive()
 }
