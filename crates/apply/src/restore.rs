@@ -186,7 +186,13 @@ impl Applier {
         snapshot: &Snapshot,
         attachments: Vec<(Bytes, LeaseId)>,
     ) -> Result<usize, RestoreError> {
-        correct_members(&self.backend, snapshot, &[])?;
+        let corrected = correct_members(&self.backend, snapshot, &[])?;
+        let index = self.backend.consistent_position().index;
+        // The correction may have undone an entry after the snapshot. A start repeats it with those entries.
+        if corrected > 0 && index > snapshot.position.index {
+            return Err(RestoreError::WrongDatabase { snapshot: snapshot.position.index, index });
+        }
+
         let view = self.backend.view();
         let old = self.shared.cluster();
         let new = cluster(&view, old.id(), old.max_learners(), &snapshot.data)?;

@@ -104,7 +104,11 @@ impl Tap {
                 DbSnapshot::take(self.shared.store.backend(), &*self.shared.clock).ok();
         }
         let entries = &entries[entries.partition_point(|entry| entry.index <= self.shared.restored)..];
-        if entries.is_empty() {
+        // A received database can be ahead of these entries, and its revision is then not theirs. The WAL has them.
+        if entries
+            .last()
+            .is_none_or(|last| last.index < self.shared.store.backend().consistent_position().index)
+        {
             return;
         }
         let (time, revision) = (wall_clock(&*self.shared.clock), self.shared.store.current_revision());
