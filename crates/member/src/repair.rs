@@ -56,7 +56,7 @@ pub enum Step {
     Prepare,
     /// Ask again when this index is applied.
     AwaitApplied(u64),
-    /// Delete the prepared database, because the damage has not lasted, or the WAL must be checked first.
+    /// Delete the prepared database, because the damage has not lasted, or the member might not come back.
     Cancel,
     /// Restart, which installs the prepared database. It has the entries up to `index`.
     Restart { index: u64 },
@@ -102,11 +102,12 @@ impl DatabaseRepair {
         let has_damaged_pages = facts.cause == Some(&Cause::Pages);
 
         // The sound quorum may have been lost since the attempt began.
-        let can_come_back =
-            |prepared: Prepared| prepared.has_checked_wal || facts.state == State::Quarantined;
+        let can_come_back = |prepared: Prepared| {
+            !facts.would_be_refused && (prepared.has_checked_wal || facts.state == State::Quarantined)
+        };
 
         match self.prepared {
-            _ if facts.would_be_refused => Step::Idle,
+            None if facts.would_be_refused => Step::Idle,
             // The next start accepts the new database only if the WAL has its last entry.
             Some(Prepared { index, .. }) if facts.applied < index => Step::AwaitApplied(index),
             Some(prepared) if has_damaged_pages && can_come_back(prepared) => {
@@ -203,8 +204,9 @@ mod tests {
         assert_eq!(repair.step(refused), Step::Idle);
 
         repair.prepared(repair.attempt(State::Quarantined, 3), 10);
-        assert_eq!(repair.step(refused), Step::Idle);
+        assert_eq!(repair.step(refused), Step::Cancel);
 
+        repair.prepared(repair.attempt(State::Quarantined, 3), 10);
         let without_quorum = Facts { state: State::Degraded, ..DAMAGED };
         assert_eq!(repair.step(without_quorum), Step::Cancel, "the WAL was not checked");
         repair.prepared(repair.attempt(State::Degraded, 3), 10);

@@ -158,14 +158,6 @@ async fn repair_database(node: &Node, settings: &Arc<Options>) {
                 .await;
             }
             Step::Restart { index } => {
-                if let Err(reason) = check_key_files(node).await {
-                    let delay = repair.failed(node.clock().now());
-                    log::error!("not restarting to install a sound database, because the start would fail; will retry",
-                        "reason" => reason, "retry-interval" => delay);
-                    sleep(delay).await;
-                    continue;
-                }
-
                 log::warn!("prepared a sound database; the next start of this member installs it", "index" => index);
                 return node.parts().repair_prepared.notify_one();
             }
@@ -178,6 +170,7 @@ async fn prepare(
     settings: &Arc<Options>,
     repair: &DatabaseRepair,
 ) -> Result<(Attempt, u64), String> {
+    check_key_files(node).await.map_err(|reason| format!("the member could not start again: {reason}"))?;
     check_free_space(node, settings).await?;
     check_free_memory(node, settings).await?;
     let (cluster, peers) = (node.shared().cluster(), ask_peers(node).await);

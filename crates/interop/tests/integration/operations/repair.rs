@@ -408,7 +408,7 @@ fn the_restart_for_a_repair_waits_for_key_files_and_skips_the_initial_corruption
     std::fs::remove_file(&key)?;
     inject(&mut member, Damage::FlipValue, &mark, &[])?;
     eventually("the member explains why it waits", || {
-        Ok(count_records(&member, "not restarting to install") > 0)
+        Ok(member.log_tail().contains("could not start again"))
     })?;
     member.check_alive()?;
 
