@@ -47,6 +47,7 @@ struct Arrivals {
 pub(crate) struct HeartbeatResponses {
     election_ticks: usize,
     heartbeat: Duration,
+    election_timeout: Duration,
     term: u64,
     peers: BTreeMap<u64, Arrivals>,
     /// The responses that arrive before this time may have waited in the network.
@@ -58,6 +59,7 @@ impl HeartbeatResponses {
         Self {
             election_ticks,
             heartbeat: Duration::ZERO,
+            election_timeout: Duration::ZERO,
             term: 0,
             peers: BTreeMap::new(),
             trusted_from: None,
@@ -66,6 +68,24 @@ impl HeartbeatResponses {
 
     pub(crate) fn set_heartbeat(&mut self, heartbeat: Duration) {
         self.heartbeat = heartbeat;
+        self.election_timeout = duration_of(self.election_ticks, heartbeat);
+    }
+
+    /// Notes that the member has handled no event between these times. A slow local disk excuses the silence of voters
+    /// in [`Self::hear`], but not while this process was paused: their responses then waited in its sockets.
+    pub(crate) fn note_gap(&mut self, last_event: Instant, now: Instant) {
+        if now.saturating_duration_since(last_event) > self.harmless_silence() {
+            self.distrust(now);
+        }
+    }
+
+    /// Returns how long a response may have waited. A voter waits for an election timeout before it votes.
+    fn harmless_silence(&self) -> Duration {
+        self.election_timeout * 5 / 4
+    }
+
+    fn distrust(&mut self, now: Instant) {
+        self.trusted_from = Some(now + self.election_timeout / 4);
     }
 
     pub(crate) fn hear(&mut self, response: &Message, now: Instant, consensus: &Consensus) {
@@ -78,18 +98,17 @@ impl HeartbeatResponses {
         }
 
         // As in the leader's quorum check, a voter's disk may be as slow as the local one.
-        let election_timeout = duration_of(self.election_ticks, self.heartbeat);
-        let longest_silence = election_timeout * 5 / 4 + duration_of(consensus.fsync_ticks(), self.heartbeat);
+        let longest_silence = self.harmless_silence() + duration_of(consensus.fsync_ticks(), self.heartbeat);
         let voters = &consensus.conf_state().voters;
         let heard = voters
             .iter()
             .filter_map(|id| self.peers.get(id))
             .filter(|peer| now - peer.latest <= longest_silence);
 
-        // After a partition or a pause of this process, old responses arrive together. That is harmless if the quorum was
-        // silent only briefly, because a voter waits for an election timeout before it votes. In a transfer, it does not wait.
+        // After a partition, old responses arrive together. That is harmless if the quorum was silent only briefly, except
+        // in a transfer, where a voter votes at once.
         if !types::quorum::is_reached(heard.count() + 1, voters.len()) || consensus.awaits_transferee() {
-            self.trusted_from = Some(now + election_timeout / 4);
+            self.distrust(now);
         }
 
         let peer =

@@ -157,7 +157,9 @@ impl Machine {
     /// Fails on an invalid configuration change, which indicates a bug or a corrupt Raft log. The member must then
     /// stop.
     pub fn step(&mut self, now: Instant, event: Event) -> Result<(), consensus::Error> {
-        self.now = Some(now);
+        if let Some(last_event) = self.now.replace(now).filter(|last_event| *last_event != now) {
+            self.responses.note_gap(last_event, now);
+        }
         self.handle(event)
     }
 

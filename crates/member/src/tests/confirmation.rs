@@ -109,6 +109,28 @@ fn responses_that_may_be_older_than_a_successor_confirm_nothing() {
 }
 
 #[test]
+fn a_stalled_local_disk_excuses_slow_followers_but_not_a_pause_of_the_leader() {
+    let after_silence = |is_paused: bool, end: u64| {
+        let mut leader = Leader::of(&[1, 2, 3]);
+        let never_written = Event::ProposeLeading { term: TERM, payloads: vec!["entry".into()] };
+        leader.machine.handle(never_written).unwrap();
+        for millis in (100..=1500).step_by(100) {
+            leader.hear(&[2, 3], millis);
+        }
+
+        if !is_paused {
+            leader.hear(&[], 2200);
+        }
+        leader.hear(&[2, 3], end)
+    };
+
+    for end in [2800, 3200] {
+        assert_eq!(after_silence(false, end), Some(end.into()));
+        assert_eq!(after_silence(true, end), Some(1500));
+    }
+}
+
+#[test]
 fn among_members_that_answer_before_their_fsync_only_read_index_confirms() {
     let mut follower = member_of(&[1, 2, 3]);
     follower.set_max_unsynced_bytes(1);
