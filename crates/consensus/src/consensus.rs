@@ -25,6 +25,7 @@ use raft::eraftpb::{self, MessageType};
 use types::raft::{ConfState, Entry, EntryKind, HardState};
 
 use crate::check::{Receiver, StepError, check};
+use crate::commit_notices::{self, Waiver};
 use crate::config::{Config, Error, LogState};
 use crate::convert::{
     conf_change_to_crate, entry_from_crate, hard_state_from_crate, message_from_crate, message_to_crate,
@@ -54,6 +55,7 @@ pub struct Consensus {
     /// The messages of a silent leader. They wait only for the end of the silence, not for later writes.
     withheld: Vec<eraftpb::Message>,
     throttle: receipts::Throttle,
+    waiver: Waiver,
     /// See [`Consensus::set_max_unsynced_bytes`].
     max_unsynced_bytes: u64,
     /// The index of the last entry that was returned for applying, or of a later snapshot.
@@ -123,6 +125,7 @@ impl Consensus {
             quorum_wait_ticks: 0,
             withheld: Vec::new(),
             throttle: receipts::Throttle::default(),
+            waiver: Waiver::default(),
             max_unsynced_bytes: 0,
             handed_out: applied,
             unapplied_changes: VecDeque::new(),
@@ -249,6 +252,7 @@ impl Consensus {
 
     /// Processes a message from a peer.
     pub fn step(&mut self, message: raftpb::Message) -> Result<(), StepError> {
+        self.waiver.observe(&message);
         let message = message_to_crate(message)?;
         let receiver =
             Receiver { term: self.node.term(), last: self.last_index(), is_leader: self.is_leader() };
@@ -295,7 +299,7 @@ impl Consensus {
         match message.msg_type {
             MessageType::MsgPropose => self.step_proposal(message),
             MessageType::MsgReadIndex => self.step_read(message),
-            MessageType::MsgAppend if self.max_unsynced_bytes > 0 => self.step_append(message),
+            MessageType::MsgAppend => self.dispatch_append(message),
             MessageType::MsgAppendResponse if is_leader && message.reject => {
                 self.node.step_rejection(message)
             }
@@ -310,6 +314,22 @@ impl Consensus {
             MessageType::MsgTimeoutNow if self.node.has_unpersisted_entries() => Ok(()),
             _ => self.node.step(message),
         }
+    }
+
+    fn dispatch_append(&mut self, append: eraftpb::Message) -> raft::Result<()> {
+        let is_waived = self.waiver.covers(&append, &self.node);
+        let commit = self.node.commit();
+
+        if self.max_unsynced_bytes > 0 {
+            self.step_append(append)?;
+        } else {
+            self.node.step(append)?;
+        }
+
+        if is_waived && self.node.commit() > commit {
+            self.node.withdraw_acknowledgement();
+        }
+        Ok(())
     }
 
     /// Returns whether this member recently transferred leadership to the current leader. If so, proposals that still
@@ -638,7 +658,9 @@ impl Consensus {
 
 fn convert_messages(mut messages: Vec<eraftpb::Message>) -> Vec<raftpb::Message> {
     messages.iter_mut().for_each(read_tags::untag);
-    messages.into_iter().map(message_from_crate).collect()
+    let mut converted: Vec<_> = messages.into_iter().map(message_from_crate).collect();
+    converted.iter_mut().for_each(commit_notices::waive);
+    converted
 }
 
 fn read_state(state: raft::ReadState) -> Option<ReadState> {

@@ -20,6 +20,7 @@
 
 mod bootstrap;
 mod check;
+mod commit_notices;
 mod config;
 mod consensus;
 mod convert;

@@ -360,6 +360,14 @@ impl RaftNode {
         self.raw.raft.msgs.push(Message { from, ..message });
     }
 
+    /// Removes the response to the empty append that was just accepted.
+    pub(crate) fn withdraw_acknowledgement(&mut self) {
+        let is_acknowledgement =
+            |message: &mut Message| message.msg_type == MessageType::MsgAppendResponse && !message.reject;
+        let withdrawn = self.raw.raft.msgs.pop_if(is_acknowledgement);
+        debug_assert!(withdrawn.is_some(), "the append was not acknowledged");
+    }
+
     /// Returns unsent messages of an earlier `Ready` to the front of the queue.
     pub(crate) fn requeue(&mut self, messages: Vec<Message>) {
         self.raw.raft.msgs.splice(..0, messages);

@@ -1,6 +1,7 @@
 //! Tests of [`Member`] with instant disks. `tests/slow_disks.rs` has those in which time matters.
 
 mod catch_up;
+mod commit_notices;
 mod confirmation;
 
 use std::path::Path;
