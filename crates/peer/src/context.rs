@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use env::Disk;
 use proto::raftpb::{self, MessageType};
+use tokio::time::Instant;
 use types::MemberId;
 
 use crate::handler::{Handler, StepError};
@@ -44,6 +45,7 @@ impl std::fmt::Debug for Config {
 pub(crate) struct Shared {
     pub(crate) config: Config,
     pub(crate) metrics: Arc<Metrics>,
+    pub(crate) started: Instant,
     full_queue_log_limiter: Limiter,
 }
 
@@ -62,7 +64,7 @@ pub(crate) enum Undelivered {
 
 impl Shared {
     pub(crate) fn new(config: Config, metrics: Arc<Metrics>) -> Self {
-        Self { config, metrics, full_queue_log_limiter: Limiter::default() }
+        Self { config, metrics, started: Instant::now(), full_queue_log_limiter: Limiter::default() }
     }
 
     pub(crate) fn id(&self) -> MemberId {
@@ -90,7 +92,7 @@ impl Shared {
     }
 
     /// Delivers a message from a peer to Raft. Snapshot messages are rejected: they must go through
-    /// [`Shared::deliver_snapshot`] after their database has been saved.
+    /// [`Shared::deliver_snapshot`] after their database has been saved. [`Handler::end_batch`] must follow.
     pub(crate) fn deliver(&self, message: raftpb::Message) -> Result<(), Undelivered> {
         if message.r#type() == MessageType::MsgSnap {
             return Err(Undelivered::SnapshotWithoutContent);
@@ -102,7 +104,9 @@ impl Shared {
     /// Delivers a snapshot message to Raft. Its database must already be saved.
     pub(crate) fn deliver_snapshot(&self, message: raftpb::Message) -> Result<(), Undelivered> {
         self.admit(&message)?;
-        Ok(self.handler().step(message)?)
+        self.handler().step(message)?;
+        self.handler().end_batch();
+        Ok(())
     }
 
     /// Checks that a message is addressed to this member and that its sender has not been removed from the cluster.

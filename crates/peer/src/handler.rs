@@ -24,6 +24,10 @@ pub trait Handler: Send + Sync + 'static {
     /// Fails if the message cannot be queued. The message is then dropped, and Raft retransmits it if necessary.
     fn step(&self, message: raftpb::Message) -> Result<(), StepError>;
 
+    /// Follows the [`Handler::step`] calls for the messages that arrived together. Unlike the other methods, it may call
+    /// [`crate::Transport::send`].
+    fn end_batch(&self) {}
+
     /// Returns whether the local member knows that member `id` was removed from the cluster.
     fn is_removed(&self, id: MemberId) -> bool;
 

@@ -1,12 +1,13 @@
 //! The peer protocol that the members of a cluster use to communicate, compatible with etcd's `rafthttp`.
 //!
 //! ```text
-//!  raft thread ── Transport::send ──▶ outbox ─▶ stream body ─▶ connection ─▶ peer
+//!  raft thread ── Transport::send ──▶ outbox ─▶ stream writer ─▶ connection ─▶ peer
 //!  raft thread ◀── Handler::step ─── reader ◀─ decoder ◀───── connection ◀─ peer
 //! ```
 //!
 //! * Each member has one [`Transport`]. It runs a single-threaded runtime on its own thread, named `peer`, so a busy
-//!   worker thread never delays a heartbeat and the Raft thread only accesses queues.
+//!   worker thread never delays a heartbeat. The sender writes a few small messages itself, if the connection takes them
+//!   at once.
 //! * Messages travel on streams, which are long-lived HTTP responses. The *receiver* connects and requests a stream,
 //!   and the sender writes messages into the response body. Each direction has two streams: one for log entries and one
 //!   for all other messages. Until the streams are established, each message is sent in its own POST request. A
@@ -56,6 +57,7 @@ mod series;
 mod server;
 mod snapshot;
 mod status;
+mod stream_writer;
 mod transport;
 mod url;
 

@@ -1,45 +1,50 @@
-//! The queue of messages for an outgoing stream, and the response body that drains it.
+//! The queue of messages for an outgoing stream, and who drains it.
 //!
 //! The receiving member opens the connection, and the stream is the never-ending response to its request. Messages are
 //! not queued while no stream is attached: [`Outbox::offer`] returns the message, and the caller sends it by another
 //! route.
 //!
 //! ```text
-//! raft thread ──offer──▶ queue (≤ 4096) ◀──poll_frame── StreamBody, driven by its connection
+//! sender ──offer──▶ queue (≤ 4096) ──batch──▶ StreamWriter ──▶ connection
 //! ```
 //!
-//! The outbox has no task of its own. When the connection can write, it polls the body and receives all queued messages
-//! (up to [`BATCH_BYTES`]) as one batch. A new stream replaces the previous stream of the same kind. When a connection
-//! fails, its body is dropped, which reports the queued messages as lost.
+//! The sender writes a small batch itself, which costs less than waking the `peer` thread ([`Outbox::flush`]). Everything
+//! else is left to the stream's task: large batches, a connection that is busy or broken, and link heartbeats. Messages
+//! leave the queue only under the writer's lock, so they stay in order.
+//!
+//! A new stream replaces the previous stream of the same kind. When a connection fails, the queued messages are reported
+//! as lost.
 //!
 //! **Source**: etcd `server/etcdserver/api/rafthttp/stream.go` (streamWriter).
 
 use std::collections::VecDeque;
-use std::convert::Infallible;
-use std::pin::Pin;
+use std::future::poll_fn;
+use std::io;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::task::AtomicWaker;
-use hyper::body::{Body, Frame};
 use parking_lot::Mutex;
 use proto::raftpb;
 use tokio::time::{Interval, MissedTickBehavior};
 use types::MemberId;
 
-use crate::codec::{AppendEncoder, Batch, encode_message, link_heartbeat};
+use crate::codec::link_heartbeat;
 use crate::context::Shared;
 use crate::down::OpenStream;
 use crate::metrics::PeerMetrics;
 use crate::outgoing::Outgoing;
 use crate::status::{Failure, PeerStatus};
+use crate::stream_writer::StreamWriter;
 
 /// The maximum number of queued messages per stream.
 pub(crate) const QUEUE_MESSAGES: usize = 4096;
 /// A batch is sent once it reaches this size, even if more messages are queued.
 const BATCH_BYTES: usize = 512 << 10;
+/// The sender writes a batch itself up to this size. Encrypting a larger one would hold up Raft.
+const SMALL_BATCH_BYTES: usize = 32 << 10;
 
 /// The two kinds of streams.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -80,9 +85,16 @@ pub(crate) enum Offer {
 #[derive(Default)]
 struct State {
     queue: VecDeque<Outgoing>,
-    /// The sequence number of the attached stream, or 0 if there is none.
-    attached: u64,
-    last: u64,
+    attached: Option<SharedWriter>,
+}
+
+/// Its lock is taken before that of [`State`].
+type SharedWriter = Arc<Mutex<StreamWriter>>;
+
+impl State {
+    fn is_attached(&self, writer: &SharedWriter) -> bool {
+        self.attached.as_ref().is_some_and(|attached| Arc::ptr_eq(attached, writer))
+    }
 }
 
 pub(crate) struct Outbox {
@@ -114,10 +126,10 @@ impl Outbox {
         })
     }
 
-    /// Queues a message for the stream. Call [`Outbox::wake`] afterwards to have it sent.
+    /// Queues a message for the stream. Call [`Outbox::flush`] afterwards to have it sent.
     pub(crate) fn offer(&self, message: Outgoing) -> Offer {
         let mut state = self.state.lock();
-        if state.attached == 0 {
+        if state.attached.is_none() {
             return Offer::NoStream(message);
         }
         if state.queue.len() >= QUEUE_MESSAGES {
@@ -127,19 +139,58 @@ impl Outbox {
         Offer::Taken
     }
 
-    pub(crate) fn wake(&self) {
-        self.waker.wake();
+    /// Has the queued messages sent, without blocking.
+    pub(crate) fn flush(&self) {
+        let small_batch_writer = {
+            let state = self.state.lock();
+            if state.queue.is_empty() {
+                return;
+            }
+            state.attached.clone().filter(|_| batch_end(&state.queue, SMALL_BATCH_BYTES).is_none())
+        };
+
+        // No waker is needed here: after any obstacle, the stream's task tries again with its own.
+        let mut no_task = Context::from_waker(Waker::noop());
+        let sent = small_batch_writer.as_ref().and_then(|writer| {
+            let mut locked = writer.try_lock()?;
+            Some(self.poll_send_batch(writer, &mut locked, &mut no_task))
+        });
+        if !matches!(sent, Some(Poll::Ready(Ok(Remaining::Nothing)))) {
+            self.waker.wake();
+        }
     }
 
-    /// Returns the response body for a stream that the peer has requested. Any previous stream is closed.
-    pub(crate) fn attach(self: &Arc<Self>, open: OpenStream) -> StreamBody {
-        let (stream, replaced, lost) = {
+    /// Finishes the previous batch, and sends the next one. `locked` is the content of `writer`.
+    fn poll_send_batch(
+        &self,
+        writer: &SharedWriter,
+        locked: &mut StreamWriter,
+        cx: &mut Context<'_>,
+    ) -> Poll<io::Result<Remaining>> {
+        ready!(locked.poll_flush(cx))?;
+
+        let mut state = self.state.lock();
+        if !state.is_attached(writer) {
+            return Poll::Ready(Ok(Remaining::Nothing));
+        }
+        let batch = take_batch(&mut state.queue);
+        let remaining = if state.queue.is_empty() { Remaining::Nothing } else { Remaining::Messages };
+        drop(state);
+
+        for outgoing in batch.into_iter().filter(|outgoing| !outgoing.is_expired()) {
+            locked.encode(outgoing.message);
+        }
+        self.metrics.sent_bytes.add(locked.end_chunk() as u64);
+        locked.poll_flush(cx).map_ok(|()| remaining)
+    }
+
+    /// Attaches a stream that the peer has requested. Any previous stream is closed.
+    pub(crate) fn attach(self: &Arc<Self>, writer: StreamWriter, open: OpenStream) -> OutgoingStream {
+        let writer = Arc::new(Mutex::new(writer));
+        let (replaced, lost) = {
             let mut state = self.state.lock();
-            state.last += 1;
-            let replaced = state.attached != 0;
-            state.attached = state.last;
             // The queued messages were meant for the old stream, so they are discarded.
-            (state.last, replaced, std::mem::take(&mut state.queue))
+            (state.attached.replace(writer.clone()).is_some(), std::mem::take(&mut state.queue))
         };
         self.waker.wake();
         self.report_lost(&lost);
@@ -155,25 +206,12 @@ impl Outbox {
                 ("remote-peer-id", self.peer.into()),
             ],
         );
-        let encoder = match self.kind {
-            StreamKind::Append => Encoder::Append(AppendEncoder::default()),
-            StreamKind::Message => Encoder::Message,
-        };
-        StreamBody {
-            outbox: self.clone(),
-            stream,
-            encoder,
-            heartbeat: link_ticks(self.shared.config.read_timeout),
-            batch: Batch::new(),
-            ready: VecDeque::new(),
-            _open: open,
-        }
+        OutgoingStream { outbox: self.clone(), writer, heartbeat: link_ticks(&self.shared), _open: open }
     }
 
     pub(crate) fn close(&self) {
         let mut state = self.state.lock();
-        if state.attached != 0 {
-            state.attached = 0;
+        if state.attached.take().is_some() {
             state.queue.clear();
             drop(state);
             self.waker.wake();
@@ -182,13 +220,13 @@ impl Outbox {
     }
 
     /// Handles the loss of a stream's connection.
-    fn detach(&self, stream: u64) {
+    fn detach(&self, writer: &SharedWriter) {
         let lost = {
             let mut state = self.state.lock();
-            if state.attached != stream {
+            if !state.is_attached(writer) {
                 return;
             }
-            state.attached = 0;
+            state.attached = None;
             std::mem::take(&mut state.queue)
         };
         self.report_lost(&lost);
@@ -218,79 +256,85 @@ impl Outbox {
     }
 }
 
-/// Returns the timer for link heartbeats. It fires three times per read timeout.
-fn link_ticks(read_timeout: Duration) -> Interval {
+/// Returns the timer for link heartbeats. It fires three times per read timeout, for all streams at once.
+fn link_ticks(shared: &Shared) -> Interval {
     // The peer may have etcd's default timeout, which takes effect from 3.7.5 on.
-    let period = read_timeout.min(Duration::from_secs(5)) / 3;
-    let mut ticks = tokio::time::interval_at(tokio::time::Instant::now() + period, period);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let period = shared.config.read_timeout.min(Duration::from_secs(5)) / 3;
+    let elapsed_periods = shared.started.elapsed().div_duration_f64(period).floor();
+
+    let mut ticks = tokio::time::interval_at(shared.started + period.mul_f64(elapsed_periods + 1.0), period);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
     ticks
 }
 
-enum Encoder {
-    Append(AppendEncoder),
-    Message,
+/// What is left in the queue after a batch.
+enum Remaining {
+    Nothing,
+    Messages,
 }
 
-impl Encoder {
-    fn encode(&mut self, message: raftpb::Message, out: &mut Batch) {
-        match self {
-            Self::Append(encoder) => encoder.encode(message, out),
-            Self::Message => encode_message(&message, out),
-        }
-    }
-}
-
-/// The never-ending response body that carries messages to a peer.
-pub(crate) struct StreamBody {
+/// An attached stream. Dropping it detaches the stream.
+pub(crate) struct OutgoingStream {
     outbox: Arc<Outbox>,
-    stream: u64,
-    encoder: Encoder,
+    writer: SharedWriter,
     heartbeat: Interval,
-    batch: Batch,
-    ready: VecDeque<Bytes>,
     _open: OpenStream,
 }
 
-impl StreamBody {
-    /// Registers the task's waker, takes a batch of queued messages and encodes the batch outside the lock.
-    ///
-    /// Returns `false` if this stream was replaced or closed. In that case the waker is not registered, because it
-    /// would overwrite the waker of a newer stream.
-    fn fill(&mut self, cx: &Context<'_>) -> bool {
-        let mut taken = {
-            let mut state = self.outbox.state.lock();
-            if state.attached != self.stream {
-                return false;
-            }
-            // Register the waker even if there are messages to take. They may all have expired, in which case nothing
-            // is sent, the poll returns `Pending`, and the task must be woken for the next message.
-            self.outbox.waker.register(cx.waker());
-            take_batch(&mut state.queue)
-        };
-        for outgoing in taken.drain(..).filter(|outgoing| !outgoing.is_expired()) {
-            self.encoder.encode(outgoing.message, &mut self.batch);
-        }
-        true
+impl OutgoingStream {
+    /// Sends messages until the stream is replaced or closed, or its connection fails.
+    pub(crate) async fn run(mut self) -> io::Result<()> {
+        poll_fn(|cx| self.poll_send(cx)).await?;
+
+        self.writer.lock().end_response();
+        poll_fn(|cx| self.writer.lock().poll_shutdown(cx)).await
     }
 
-    fn next_chunk(&mut self) -> Option<Bytes> {
-        if self.ready.is_empty() && !self.batch.is_empty() {
-            self.outbox.metrics.sent_bytes.add(self.batch.len() as u64);
-            self.ready.extend(self.batch.take());
+    fn poll_send(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        {
+            let state = self.outbox.state.lock();
+            // The waker of a replaced stream would overwrite that of the newer one.
+            if !state.is_attached(&self.writer) {
+                return Poll::Ready(Ok(()));
+            }
+            self.outbox.waker.register(cx.waker());
         }
-        self.ready.pop_front()
+
+        let mut writer = self.writer.lock();
+        if writer.poll_closed(cx).is_ready() {
+            return Poll::Ready(Err(io::ErrorKind::UnexpectedEof.into()));
+        }
+        while self.heartbeat.poll_tick(cx).is_ready() {
+            writer.encode(link_heartbeat());
+            self.outbox.metrics.sent_bytes.add(writer.end_chunk() as u64);
+        }
+
+        // One batch per poll, so that the other streams get their turn.
+        if let Remaining::Messages = ready!(self.outbox.poll_send_batch(&self.writer, &mut writer, cx))? {
+            cx.waker().wake_by_ref();
+        }
+        Poll::Pending
     }
+}
+
+impl Drop for OutgoingStream {
+    fn drop(&mut self) {
+        self.outbox.detach(&self.writer);
+    }
+}
+
+/// Returns the position of the message with which the queue reaches `limit` bytes.
+fn batch_end(queue: &VecDeque<Outgoing>, limit: usize) -> Option<usize> {
+    let mut bytes = 0;
+    queue.iter().position(|outgoing| {
+        bytes += payload_bytes(&outgoing.message);
+        bytes >= limit
+    })
 }
 
 /// Takes messages from the front of the queue until it is empty or the batch is full.
 fn take_batch(queue: &mut VecDeque<Outgoing>) -> VecDeque<Outgoing> {
-    let mut bytes = 0;
-    let within = queue.iter().position(|outgoing| {
-        bytes += payload_bytes(&outgoing.message);
-        bytes >= BATCH_BYTES
-    });
-    match within {
+    match batch_end(queue, BATCH_BYTES) {
         Some(last) if last + 1 < queue.len() => {
             let rest = queue.split_off(last + 1);
             std::mem::replace(queue, rest)
@@ -299,36 +343,7 @@ fn take_batch(queue: &mut VecDeque<Outgoing>) -> VecDeque<Outgoing> {
     }
 }
 
+/// Estimates the encoded size of a message.
 fn payload_bytes(message: &raftpb::Message) -> usize {
-    message.entries.iter().map(|entry| 32 + entry.data.as_ref().map_or(0, Bytes::len)).sum()
-}
-
-impl Body for StreamBody {
-    type Data = Bytes;
-    type Error = Infallible;
-
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
-        let this = &mut *self;
-        if this.ready.is_empty() {
-            if !this.fill(cx) {
-                return Poll::Ready(None);
-            }
-            while this.heartbeat.poll_tick(cx).is_ready() {
-                this.encoder.encode(link_heartbeat(), &mut this.batch);
-            }
-        }
-        match this.next_chunk() {
-            Some(chunk) => Poll::Ready(Some(Ok(Frame::data(chunk)))),
-            None => Poll::Pending,
-        }
-    }
-}
-
-impl Drop for StreamBody {
-    fn drop(&mut self) {
-        self.outbox.detach(self.stream);
-    }
+    32 + message.entries.iter().map(|entry| 32 + entry.data.as_ref().map_or(0, Bytes::len)).sum::<usize>()
 }

@@ -27,13 +27,14 @@ use crate::context::Shared;
 use crate::down::DownDetector;
 use crate::log::Limiter;
 use crate::metrics::PeerMetrics;
-use crate::outbox::{Offer, Outbox, StreamBody, StreamKind};
+use crate::outbox::{Offer, Outbox, OutgoingStream, StreamKind};
 use crate::outgoing::Outgoing;
 use crate::pipeline::{self, Pipeline};
 use crate::prober::{self, Prober};
 use crate::reader::StreamReader;
 use crate::snapshot::send::SnapshotSender;
 use crate::status::PeerStatus;
+use crate::stream_writer::StreamWriter;
 use crate::url::{PeerUrl, UrlPicker};
 
 /// The state common to [`Peer`] and [`Remote`].
@@ -180,7 +181,7 @@ impl Peer {
         self.base.spawn(prober.run());
     }
 
-    /// Queues a message for the peer without blocking. It may not be sent until [`Peer::wake`] is called.
+    /// Queues a message for the peer without blocking. It may not be sent until [`Peer::flush`] is called.
     pub(crate) fn send(&self, message: Outgoing) {
         if self.paused.load(Ordering::Relaxed) {
             return;
@@ -200,10 +201,10 @@ impl Peer {
         }
     }
 
-    /// Wakes the streams so that they send the messages queued by [`Peer::send`].
-    pub(crate) fn wake(&self) {
-        self.append.wake();
-        self.message.wake();
+    /// Has the messages sent that [`Peer::send`] has queued, without blocking.
+    pub(crate) fn flush(&self) {
+        self.append.flush();
+        self.message.flush();
     }
 
     fn send_snapshot(&self, message: raftpb::Message) {
@@ -227,12 +228,12 @@ impl Peer {
         });
     }
 
-    /// Returns the response body for a stream that the peer has requested.
-    pub(crate) fn attach(&self, kind: StreamKind) -> StreamBody {
+    /// Attaches a stream that the peer has requested.
+    pub(crate) fn attach(&self, kind: StreamKind, writer: StreamWriter) -> OutgoingStream {
         let open = self.down.stream_opened();
         match kind {
-            StreamKind::Append => self.append.attach(open),
-            StreamKind::Message => self.message.attach(open),
+            StreamKind::Append => self.append.attach(writer, open),
+            StreamKind::Message => self.message.attach(writer, open),
         }
     }
 

@@ -232,7 +232,9 @@ impl StreamReader {
             let Ok(bytes) = frame.into_data() else { continue };
             self.metrics.received_bytes.add(bytes.len() as u64);
             decoder.feed(&bytes);
-            if let Err(error) = self.deliver_all(decoder) {
+            let delivered = self.deliver_all(decoder);
+            self.shared.handler().end_batch();
+            if let Err(error) = delivered {
                 self.metrics.received_failures.inc();
                 return error.into();
             }

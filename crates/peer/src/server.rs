@@ -1,7 +1,7 @@
 //! The HTTP server on the peer port. It accepts connections and routes requests.
 //!
-//! An idle connection is closed after the read timeout, as upstream etcd members expect. A stream stays open until its
-//! body ends.
+//! An idle connection is closed after the read timeout, as upstream etcd members expect. A stream takes over its
+//! connection ([`crate::stream_writer`]).
 //!
 //! **Source**: etcd `server/etcdserver/api/etcdhttp/peer.go`, `rafthttp/http.go`.
 
@@ -19,7 +19,7 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use prost::Message as _;
 use proto::raftpb;
 use telemetry::log::Value;
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, mpsc};
 use tokio::time::{sleep, timeout};
 use types::MemberId;
 
@@ -28,7 +28,9 @@ use crate::endpoints;
 use crate::identity::{CLUSTER_ID, PEER_URLS, RAFT_TO, SERVER_FROM, SERVER_VERSION, text as header};
 use crate::net::{Acceptor, BoxIo, Timed};
 use crate::outbox::StreamKind;
+use crate::peer::Peer;
 use crate::reply::{Reply, empty, not_found, text, typed, wrong_method};
+use crate::stream_writer::StreamWriter;
 use crate::transport::{Inner, UrlSource};
 use crate::{prober, repair, snapshot};
 
@@ -72,28 +74,51 @@ pub(crate) async fn serve(inner: Arc<Inner>, acceptor: Acceptor) {
     }
 }
 
+/// A valid request for a stream.
+struct StreamRequest {
+    peer: Arc<Peer>,
+    kind: StreamKind,
+    version: http::Version,
+}
+
 async fn serve_connection(inner: Arc<Inner>, io: BoxIo, remote: String) {
     let config = &inner.shared.config;
-    let io = TokioIo::new(Timed::new(io, config.write_timeout));
+    let io: BoxIo = Box::new(Timed::new(io, config.write_timeout));
+    let (streams, mut requested) = mpsc::unbounded_channel();
     let service = service_fn(|request| {
-        let (inner, remote) = (inner.clone(), remote.clone());
-        async move { Ok::<_, Infallible>(handle(&inner, request, &remote).await) }
+        let (inner, remote, streams) = (inner.clone(), remote.clone(), streams.clone());
+        async move { Ok::<_, Infallible>(handle(&inner, request, &remote, &streams).await) }
     });
-    let served = hyper::server::conn::http1::Builder::new()
+    let mut connection = hyper::server::conn::http1::Builder::new()
         .timer(TokioTimer::new())
         .header_read_timeout(config.read_timeout)
         .title_case_headers(true)
-        .serve_connection(io, service)
-        .await;
+        .serve_connection(TokioIo::new(io), service);
+
+    let served = tokio::select! {
+        served = &mut connection => served.map_err(|error| error.to_string()),
+        Some(StreamRequest { peer, kind, version }) = requested.recv() => {
+            let io = connection.into_parts().io.into_inner();
+            let stream = peer.attach(kind, StreamWriter::new(io, version, kind, &config.identity));
+            // Removing a peer ends its streams by dropping it.
+            drop(peer);
+            stream.run().await.map_err(|error| error.to_string())
+        }
+    };
     if let Err(error) = served {
         inner.shared.log().debug(
             "peer connection closed with an error",
-            &[("remote-addr", remote.clone().into()), ("error", error.to_string().into())],
+            &[("remote-addr", remote.clone().into()), ("error", error.into())],
         );
     }
 }
 
-async fn handle(inner: &Arc<Inner>, request: Request<Incoming>, remote: &str) -> Response<Reply> {
+async fn handle(
+    inner: &Arc<Inner>,
+    request: Request<Incoming>,
+    remote: &str,
+    streams: &mpsc::UnboundedSender<StreamRequest>,
+) -> Response<Reply> {
     let path = request.uri().path().to_owned();
     if let Some(version) = inner.shared.config.identity.old_version(request.headers())
         && let Ok(from) = header(request.headers(), &SERVER_FROM).parse()
@@ -105,7 +130,14 @@ async fn handle(inner: &Arc<Inner>, request: Request<Incoming>, remote: &str) ->
         prober::PATH => typed(HeaderValue::from_static("text/plain; charset=utf-8"), prober::response_body()),
         snapshot::PATH => receive_snapshot(inner, request, remote).await,
         repair::DATABASE_PATH | repair::COMPARE_PATH => repair::handle(&inner.shared, request).await,
-        _ if path.starts_with("/raft/stream/") => stream(inner, &request),
+        _ if path.starts_with("/raft/stream/") => match check_stream(inner, &request) {
+            Ok(stream) => {
+                // The receiver lives as long as this connection. It takes the connection and drops this future.
+                let _ = streams.send(stream);
+                std::future::pending().await
+            }
+            Err(refusal) => with_stream_headers(inner, *refusal),
+        },
         _ if path.starts_with("/raft/") => not_found(),
         _ => endpoints::handle(&inner.shared, request).await,
     }
@@ -144,7 +176,9 @@ async fn take_message(inner: &Inner, body: Incoming, remote: &str) -> Response<R
     };
     let from = MemberId(message.from());
     shared.metrics.peer(from).received_bytes.add(len);
-    match shared.deliver(message) {
+    let delivered = shared.deliver(message);
+    shared.handler().end_batch();
+    match delivered {
         Ok(()) => empty(StatusCode::NO_CONTENT),
         Err(error) => {
             shared.log().warn(
@@ -205,8 +239,7 @@ fn add_remote(inner: &Inner, from: MemberId, headers: &HeaderMap) {
     }
 }
 
-fn stream(inner: &Arc<Inner>, request: &Request<Incoming>) -> Response<Reply> {
-    let mut response = open_stream(inner, request);
+fn with_stream_headers(inner: &Inner, mut response: Response<Reply>) -> Response<Reply> {
     let version = inner.shared.config.identity.compat.server_version().to_string();
     if let Ok(version) = HeaderValue::from_str(&version) {
         response.headers_mut().insert(SERVER_VERSION, version);
@@ -215,17 +248,19 @@ fn stream(inner: &Arc<Inner>, request: &Request<Incoming>) -> Response<Reply> {
     response
 }
 
-fn open_stream(inner: &Arc<Inner>, request: &Request<Incoming>) -> Response<Reply> {
+/// Validates a request for a stream. The error is the response.
+fn check_stream(inner: &Inner, request: &Request<Incoming>) -> Result<StreamRequest, Box<Response<Reply>>> {
     let shared = &inner.shared;
+    let refuse = |status, reason: &str| Err(Box::new(text(status, reason)));
     if request.method() != Method::GET {
-        return wrong_method(&Method::GET);
+        return Err(Box::new(wrong_method(&Method::GET)));
     }
     if let Err(refusal) = shared.config.identity.check(request.headers(), shared.log()) {
-        return text(StatusCode::PRECONDITION_FAILED, refusal.text());
+        return refuse(StatusCode::PRECONDITION_FAILED, refusal.text());
     }
     let path = request.uri().path();
     let Some((kind, from)) = stream_of(path) else {
-        return text(StatusCode::NOT_FOUND, "invalid path");
+        return refuse(StatusCode::NOT_FOUND, "invalid path");
     };
     let local =
         [("local-member-id", shared.id().into()), ("remote-peer-id-stream-handler", shared.id().into())];
@@ -235,25 +270,25 @@ fn open_stream(inner: &Arc<Inner>, request: &Request<Incoming>) -> Response<Repl
     };
     let Ok(from) = from.parse::<MemberId>() else {
         warn("failed to parse path into ID", "path", from.into());
-        return text(StatusCode::NOT_FOUND, "invalid from");
+        return refuse(StatusCode::NOT_FOUND, "invalid from");
     };
     if shared.handler().is_removed(from) {
         let line = "rejected stream from remote peer because it was removed";
         warn(line, "remote-peer-id-from", from.into());
-        return text(StatusCode::GONE, "removed member");
+        return refuse(StatusCode::GONE, "removed member");
     }
     let Some(peer) = inner.peer(from) else {
         add_remote(inner, from, request.headers());
         inner.record_unknown_caller(from, header(request.headers(), &PEER_URLS));
         warn("failed to find remote peer in cluster", "remote-peer-id-from", from.into());
-        return text(StatusCode::NOT_FOUND, "error sender not found");
+        return refuse(StatusCode::NOT_FOUND, "error sender not found");
     };
     let to = header(request.headers(), &RAFT_TO);
     if to != shared.id().to_string() {
         warn("ignored streaming request; ID mismatch", "remote-peer-id-header", to.into());
-        return text(StatusCode::PRECONDITION_FAILED, "to field mismatch");
+        return refuse(StatusCode::PRECONDITION_FAILED, "to field mismatch");
     }
-    Response::new(peer.attach(kind).boxed_unsync())
+    Ok(StreamRequest { peer, kind, version: request.version() })
 }
 
 /// Parses a stream path into the stream kind and the requesting member's ID.

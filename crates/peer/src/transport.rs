@@ -3,7 +3,7 @@
 //! | thread | work |
 //! |---|---|
 //! | `peer` | runs all connections, encoding and decoding on a single-threaded runtime |
-//! | the Raft thread | calls [`Transport::send`], which only queues messages |
+//! | the Raft thread | calls [`Transport::send`], which queues messages and writes small batches, but never waits |
 //! | blocking threads | file I/O, one thread for each snapshot being sent or received |
 //!
 //! **Source**: etcd `server/etcdserver/api/rafthttp/transport.go`.
@@ -140,7 +140,7 @@ impl Transport {
             }
         }
         for (_, peer) in touched {
-            peer.wake();
+            peer.flush();
         }
     }
 

@@ -395,6 +395,50 @@ fn an_unread_stream_is_closed_and_its_queue_is_bounded() {
 }
 
 #[test]
+fn a_sender_never_waits_for_a_full_connection_and_its_messages_stay_in_order() {
+    let setting = || Setting { read_timeout: Duration::from_secs(3600), ..Setting::default() };
+    let (one, two) = (node(1, setting()), node(2, setting()));
+    two.member.is_backlogged.store(true, Ordering::SeqCst);
+    introduce(&one, &two);
+    wait_for_streams(&one, &two);
+
+    // Most are small enough for the sender to write. Together they exceed the socket's buffers.
+    let append = |number: u64| {
+        let mut append = message(MessageType::MsgApp, &one, &two, number);
+        let len = if number.is_multiple_of(100) { 100_000 } else { 20_000 };
+        append.entries[0].data = Some(vec![number as u8; len].into());
+        append
+    };
+    (1..=2000).for_each(|number| one.transport.send(vec![append(number)]));
+
+    two.member.is_backlogged.store(false, Ordering::SeqCst);
+    for number in 1..=2000 {
+        assert!(two.member.next().entries == append(number).entries, "message {number}");
+    }
+}
+
+#[test]
+fn a_stream_is_a_complete_response_in_the_http_version_of_its_request() {
+    for (version, is_chunked) in [("HTTP/1.1", true), ("HTTP/1.0", false)] {
+        let one = node(1, Setting::default());
+        one.transport.add_peer(MemberId(2), &["http://127.0.0.1:1"]).unwrap();
+        let mut stream = TcpStream::connect(one.address).unwrap();
+        let request = stream_request("/raft/stream/message/2", "1").replace("HTTP/1.1", version);
+        stream.write_all(request.as_bytes()).unwrap();
+
+        let head = read_head(&mut stream);
+        assert!(head.starts_with(&format!("{version} 200 OK\r\n")), "{head}");
+        assert!(head.contains("X-Server-Version: 3.7.1\r\nX-Etcd-Cluster-Id: c1\r\n"), "{head}");
+        assert_eq!(head.contains("Transfer-Encoding: chunked\r\n"), is_chunked, "{head}");
+
+        one.transport.remove_peer(MemberId(2));
+        let mut body = Vec::new();
+        stream.read_to_end(&mut body).unwrap();
+        assert_eq!(body.ends_with(b"0\r\n\r\n"), is_chunked, "{body:?}");
+    }
+}
+
+#[test]
 fn messages_of_paused_peers_are_dropped() {
     let (one, two) = (node(1, Setting::default()), node(2, Setting::default()));
     introduce(&one, &two);
