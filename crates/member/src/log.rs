@@ -9,7 +9,8 @@
 //! Invariants:
 //! - A write is reported to the Raft state machine only after its entries, term and vote are on disk.
 //! - A new commit index reaches the disk with the next entries, or after 50 ms if there are none. On a slow disk, it is
-//!   then only handed to the operating system, and a later fsync makes it durable.
+//!   then only handed to the operating system, and a later fsync makes it durable. After uncommitted entries, the 50 ms
+//!   begin at once, so that the writer need not be woken for their commit index.
 //! - A snapshot record is written to the WAL only after its `.snap` file exists.
 //! - A received database replaces the local one only after its snapshot is recorded in the WAL. If the member crashes
 //!   between the two steps, the next startup completes the replacement. The write is reported last, so entries after
@@ -83,6 +84,16 @@ enum Part {
     Report,
 }
 
+/// Whether a new commit index is likely to follow.
+#[derive(Clone, Copy, Debug)]
+enum NextCommit {
+    Unexpected,
+    /// The last round has left uncommitted entries in the WAL.
+    Expected,
+    /// The writer looks for it at this time.
+    DueAt(Duration),
+}
+
 /// Groups WAL writes into rounds that share one fsync. See the module documentation.
 #[derive(Debug)]
 pub struct WalPlanner {
@@ -90,6 +101,7 @@ pub struct WalPlanner {
     newest_snapshot: u64,
     /// The time at which the buffered commit index must be written, if there is one.
     sync_deadline: Option<Duration>,
+    next_commit: NextCommit,
     /// The duration of the last round that had an fsync.
     last_sync: Duration,
     planted: Injected<Bug>,
@@ -102,6 +114,7 @@ impl WalPlanner {
         Self {
             newest_snapshot,
             sync_deadline: None,
+            next_commit: NextCommit::Unexpected,
             last_sync: Duration::ZERO,
             planted: Injected::NONE,
             planted_rule: Injected::NONE,
@@ -161,6 +174,8 @@ impl WalPlanner {
         // A round without an fsync leaves its record in the buffer.
         if wal.buffered_bytes() == 0 {
             self.last_sync = took;
+            let has_uncommitted = wal.last_index() > wal.hard_state().commit;
+            self.next_commit = if has_uncommitted { NextCommit::Expected } else { NextCommit::Unexpected };
         }
     }
 
@@ -174,15 +189,25 @@ impl WalPlanner {
         }
     }
 
-    /// Returns the time at which the caller must perform [`WalPlanner::commit_write`] unless another round starts first.
-    /// Call this after each round, and after that write.
+    /// Returns the time at which the caller must take its queued writes, and then perform [`WalPlanner::commit_write`] if
+    /// records are still buffered. It is at most 50 ms away. Call this after each round, and after each deadline.
     #[doc(hidden)]
     pub fn sync_deadline(&mut self, wal: &Wal, now: Duration) -> Option<Duration> {
-        self.sync_deadline = match wal.buffered_bytes() {
-            0 => None,
-            _ => self.sync_deadline.or(Some(now + COMMIT_SYNC_DELAY)),
+        let expected = match std::mem::replace(&mut self.next_commit, NextCommit::Unexpected) {
+            NextCommit::Unexpected => None,
+            NextCommit::Expected => Some(now + COMMIT_SYNC_DELAY),
+            NextCommit::DueAt(time) => Some(time),
         };
-        self.sync_deadline
+
+        if wal.buffered_bytes() > 0 {
+            self.sync_deadline = self.sync_deadline.or(expected).or(Some(now + COMMIT_SYNC_DELAY));
+            return self.sync_deadline;
+        }
+
+        self.sync_deadline = None;
+        let time = expected.filter(|time| *time > now)?;
+        self.next_commit = NextCommit::DueAt(time);
+        Some(time)
     }
 }
 
@@ -425,6 +450,27 @@ mod tests {
         assert_eq!(deadline_after(120, 0..0, 2), Some(160), "a later commit index does not postpone it");
         assert_eq!(deadline_after(130, 3..4, 2), None);
         assert_eq!(deadline_after(140, 0..0, 3), Some(190));
+    }
+
+    #[test]
+    fn the_delay_of_a_commit_index_begins_with_the_fsync_of_its_entries() {
+        // Each round has its end, its entries and its commit index. Returns the deadline after the last one.
+        let deadline = |rounds: &[(u64, std::ops::Range<u64>, u64)], now_ms| {
+            let (mut wal, mut planner) = (empty_wal(), WalPlanner::new(0));
+            for (end_ms, entries, commit) in rounds.iter().cloned() {
+                let hard_state = Some(HardState { term: 1, vote: 0, commit });
+                wal.append(&wal::Batch { entries: &write(0, entries).entries, hard_state }).unwrap();
+                planner.round_ended(&wal, Duration::ZERO);
+                planner.sync_deadline(&wal, Duration::from_millis(end_ms));
+            }
+            planner.sync_deadline(&wal, Duration::from_millis(now_ms)).map(|deadline| deadline.as_millis())
+        };
+
+        assert_eq!(deadline(&[(100, 1..3, 0)], 149), Some(150));
+        assert_eq!(deadline(&[(100, 1..3, 0)], 150), None, "nothing was committed");
+        assert_eq!(deadline(&[(100, 1..3, 2)], 100), None, "everything is committed");
+        assert_eq!(deadline(&[(100, 1..3, 0), (151, 0..0, 2)], 151), Some(150), "it waited in the queue");
+        assert_eq!(deadline(&[(100, 1..3, 0), (120, 3..4, 2)], 120), Some(170));
     }
 
     #[test]

@@ -39,8 +39,8 @@ pub struct Machine {
     pub(crate) now: Option<Instant>,
     awaiting_persist: HeldMessages,
     placement: LeaderPlacement,
-    /// The number of the last write returned as an action.
-    last_write: u64,
+    /// The number of the last write that needs an fsync.
+    last_synced_write: u64,
     /// The sequence number of the last WAL write that was requested with [`Action::Persist`], or `None` if that write
     /// has been reported as complete.
     pending_persist: Option<u64>,
@@ -95,7 +95,7 @@ impl Machine {
             now: None,
             awaiting_persist: HeldMessages::default(),
             placement: LeaderPlacement::new(election_ticks),
-            last_write: 0,
+            last_synced_write: 0,
             pending_persist: None,
             is_only_member: false,
             // At startup, no entry needs to be awaited on account of former members. They can only have acknowledged
@@ -387,21 +387,20 @@ impl Machine {
         }
         self.window.appended(&ready.entries);
         if !ready.entries.is_empty() || ready.hard_state.is_some() || ready.snapshot.is_some() {
-            let Ready { number, entries, hard_state, snapshot, .. } = ready;
-            self.request_write(Persist { number, entries, hard_state, snapshot });
+            let Ready { number, entries, hard_state, snapshot, must_sync, .. } = ready;
+            self.request_write(Persist { number, entries, hard_state, snapshot }, must_sync);
         }
 
         if !ready.messages_after_persist.is_empty() {
-            // Hold these messages until the most recently requested WAL write is complete. That is this `Ready`'s own
-            // write or, if it has nothing to write, the write of an earlier `Ready`.
-            self.awaiting_persist.hold(self.last_write, ready.messages_after_persist);
+            // That write is this `Ready`'s own or, if it needs no fsync, that of an earlier `Ready`.
+            self.awaiting_persist.hold(self.last_synced_write, ready.messages_after_persist);
         }
         if !ready.committed.is_empty() {
             self.actions.push(Action::Apply(ready.committed));
         }
     }
 
-    fn request_write(&mut self, write: Persist) {
+    fn request_write(&mut self, write: Persist, must_sync: bool) {
         if let Some(new) = write.hard_state {
             let old = std::mem::replace(&mut self.written_state, new);
             assert!(
@@ -415,13 +414,20 @@ impl Machine {
             );
         }
 
-        self.last_write = write.number;
-        if self.pending_persist.is_none() && write.snapshot.is_none() && !self.has_peers() {
-            self.actions.push(Action::Write(write));
+        if must_sync {
+            self.last_synced_write = write.number;
         } else {
-            self.pending_persist = Some(write.number);
-            self.actions.push(Action::Persist(write));
+            assert!(write.entries.is_empty() && write.snapshot.is_none(), "these records need an fsync");
         }
+
+        let has_peers = self.has_peers();
+        if self.pending_persist.is_none() && write.snapshot.is_none() && !has_peers {
+            return self.actions.push(Action::Write(write));
+        }
+
+        self.pending_persist = Some(write.number);
+        let can_wait = has_peers && !must_sync;
+        self.actions.push(if can_wait { Action::PersistCommit(write) } else { Action::Persist(write) });
     }
 
     fn is_sole_voter(&self) -> bool {

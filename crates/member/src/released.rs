@@ -207,7 +207,7 @@ impl Member {
         let mut effects = Vec::new();
         for action in self.machine.actions().list {
             match action {
-                Action::Persist(write) => effects.push(Effect::Persist(write)),
+                Action::Persist(write) | Action::PersistCommit(write) => effects.push(Effect::Persist(write)),
                 Action::Write(write) => effects.push(Effect::Write(write)),
                 Action::OnlyMember(is_alone) => effects.push(Effect::OnlyMember(is_alone)),
                 Action::Send(messages) => effects.push(Effect::Send(messages)),

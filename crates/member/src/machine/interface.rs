@@ -107,6 +107,9 @@ pub enum Event {
 pub enum Action {
     /// Write to the WAL on any thread, then report [`Event::Persisted`].
     Persist(Persist),
+    /// Like [`Action::Persist`], for a write of only the commit index. No message waits for it. If the WAL's writer is
+    /// waiting for a [`crate::log::WalPlanner::sync_deadline`], it need not be woken before then.
+    PersistCommit(Persist),
     /// Write to the WAL and fsync on the calling thread, and report [`Event::Persisted`] before doing anything else.
     /// This avoids the thread switch of [`Action::Persist`]. It is requested only if no earlier write is pending and
     /// the member has no peers, so blocking the thread delays no Raft messages.

@@ -315,7 +315,7 @@ impl ApplyHooks for ServerHooks {
         let applied = Input::Applied(position.index);
         let _ = match self.common.progress.is_leader() {
             true => self.common.to_raft.send_without_waking(applied),
-            false => self.common.to_raft.send(applied),
+            false => self.common.to_raft.send_or_handle(applied),
         };
         // Wake the readers last. A client may read and then propose a membership change, which Raft ignores unless it
         // knows that the previous change is applied.

@@ -500,7 +500,7 @@ impl Lane {
             if proposals.is_empty() {
                 continue;
             }
-            if self.to_raft.send(Input::Propose(proposals)).is_err() {
+            if self.to_raft.send_or_handle(Input::Propose(proposals)).is_err() {
                 // The Raft thread has exited, so no answer will arrive.
                 let waiting: Vec<u64> = self.waiters.borrow().keys().copied().collect();
                 waiting.into_iter().for_each(|id| self.fail(id, Some(Unanswered::Stopped)));

@@ -104,8 +104,12 @@ impl LogWriter {
         Ok(())
     }
 
-    /// Writes the buffered commit index.
+    /// Writes the buffered commit index, if there is one.
     fn write_commit_index(&mut self, write: CommitWrite) -> Result<(), wal::Error> {
+        if self.wal.buffered_bytes() == 0 {
+            return Ok(());
+        }
+
         let start = Instant::now();
         self.metrics.wal_written(self.wal.buffered_bytes());
         if write == CommitWrite::Flush {
@@ -246,7 +250,7 @@ impl LogThread {
                 }
             }
             // A send error means that the Raft thread has already stopped.
-            Step::Report(number) => drop(self.common.to_raft.send(Input::Persisted(number))),
+            Step::Report(number) => drop(self.common.to_raft.send_or_handle(Input::Persisted(number))),
             Step::Install(snapshot) => drop(self.common.to_apply.send(ApplyWork::Install(snapshot))),
             Step::SaveFile(snapshot) => {
                 let start = Instant::now();

@@ -5,6 +5,10 @@
 //! the receiver sleeps immediately and takes all queued items under one lock. A sender pays for a wake-up only if the
 //! receiver is asleep.
 //!
+//! Waking a thread can cost more than handling a few items. A receiver may therefore appoint a *stand-in*: a function
+//! with which a sender handles the queue itself while the receiver sleeps. Only one thread has the items at a time, so
+//! they are still handled in order.
+//!
 //! The queue is unbounded. See [`crate::driver`] for where backpressure is applied.
 
 use std::collections::VecDeque;
@@ -32,10 +36,19 @@ struct Shared<T> {
     arrived: Condvar,
 }
 
+/// Handles and removes all the given items, on a sender's thread. It must not block.
+pub(super) type StandIn<T> = Arc<dyn Fn(&mut VecDeque<T>) + Send + Sync>;
+
 struct State<T> {
     queue: VecDeque<T>,
     senders: usize,
+    /// Cleared as soon as the receiver has a reason to wake up, even if it must still wait for the stand-in.
     receiver_sleeps: bool,
+    /// Whether the receiver's sleep ends without a sender.
+    has_deadline: bool,
+    stand_in: Option<StandIn<T>>,
+    /// Whether a sender is running the stand-in. That sender wakes the receiver afterwards, if necessary.
+    is_lent: bool,
     receiver_gone: bool,
 }
 
@@ -44,6 +57,40 @@ impl<T> Shared<T> {
         // Ignore a poisoned lock. A thread that panicked while holding it cannot have left the state half updated,
         // because the state is valid after every statement.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn wake(&self, mut state: MutexGuard<'_, State<T>>) {
+        let must_notify = std::mem::take(&mut state.receiver_sleeps) && !state.is_lent;
+        drop(state);
+        if must_notify {
+            self.arrived.notify_one();
+        }
+    }
+}
+
+/// The items that a sender is handling. Dropping it returns the queue to the receiver.
+struct Loan<'a, T> {
+    shared: &'a Shared<T>,
+    items: VecDeque<T>,
+    is_handled: bool,
+}
+
+impl<T> Drop for Loan<'_, T> {
+    fn drop(&mut self) {
+        let mut state = self.shared.lock();
+        state.is_lent = false;
+        // A panic of the stand-in ends the receiver, as a panic on its own thread would.
+        state.receiver_gone |= !self.is_handled;
+        if self.is_handled && state.queue.is_empty() {
+            debug_assert!(self.items.is_empty(), "the stand-in has left items");
+            std::mem::swap(&mut state.queue, &mut self.items);
+        }
+
+        let is_awaited = !state.receiver_sleeps || state.receiver_gone;
+        drop(state);
+        if is_awaited {
+            self.shared.arrived.notify_one();
+        }
     }
 }
 
@@ -59,7 +106,15 @@ pub struct Receiver<T> {
 
 /// Creates an empty queue.
 pub fn mailbox<T>() -> (Sender<T>, Receiver<T>) {
-    let state = State { queue: VecDeque::new(), senders: 1, receiver_sleeps: false, receiver_gone: false };
+    let state = State {
+        queue: VecDeque::new(),
+        senders: 1,
+        receiver_sleeps: false,
+        has_deadline: false,
+        stand_in: None,
+        is_lent: false,
+        receiver_gone: false,
+    };
     let shared = Arc::new(Shared { state: Mutex::new(state), arrived: Condvar::new() });
     (Sender(shared.clone()), Receiver { shared, taken: VecDeque::new() })
 }
@@ -75,18 +130,56 @@ impl<T> Sender<T> {
             return Err(Closed);
         }
         state.queue.push_back(item);
-        let wake = std::mem::take(&mut state.receiver_sleeps);
-        drop(state);
-        if wake {
-            self.0.arrived.notify_one();
+        self.0.wake(state);
+        Ok(())
+    }
+
+    /// Queues `item`, and wakes the receiver only if it sleeps without a deadline.
+    pub(super) fn send_by_deadline(&self, item: T) -> Result<(), Closed> {
+        let mut state = self.0.lock();
+        if state.receiver_gone {
+            return Err(Closed);
+        }
+        state.queue.push_back(item);
+        if !state.has_deadline {
+            self.0.wake(state);
         }
         Ok(())
+    }
+
+    /// Like [`Sender::send`], but uses [`Sender::handle_or_wake`].
+    pub(crate) fn send_or_handle(&self, item: T) -> Result<(), Closed> {
+        self.send_without_waking(item)?;
+        self.handle_or_wake();
+        Ok(())
+    }
+
+    /// Handles the queued items on this thread if the receiver sleeps and has a stand-in. Wakes the receiver otherwise.
+    /// The caller must hold no lock that the stand-in needs.
+    pub(crate) fn handle_or_wake(&self) {
+        let mut state = self.0.lock();
+        if state.queue.is_empty() {
+            return;
+        }
+        let is_free = state.receiver_sleeps && !state.is_lent;
+        let Some(stand_in) = state.stand_in.as_ref().filter(|_| is_free).cloned() else {
+            return self.0.wake(state);
+        };
+
+        state.is_lent = true;
+        let mut loan = Loan { shared: &self.0, items: std::mem::take(&mut state.queue), is_handled: false };
+        drop(state);
+
+        stand_in(&mut loan.items);
+        // The receiver's thread must be the last owner of whatever the stand-in holds.
+        drop(stand_in);
+        loan.is_handled = true;
     }
 
     /// Returns whether the receiver is asleep and has processed every item.
     pub fn is_idle(&self) -> bool {
         let state = self.0.lock();
-        state.receiver_sleeps && state.queue.is_empty()
+        state.receiver_sleeps && !state.is_lent && state.queue.is_empty()
     }
 
     /// Queues `item` without waking the receiver. The receiver sees it after the next [`Sender::send`] or at its own
@@ -143,6 +236,12 @@ impl<T> Receiver<T> {
         self.next(Some(deadline))
     }
 
+    /// Appoints or dismisses the stand-in. It only runs while this receiver waits for an item.
+    pub(super) fn set_stand_in(&mut self, stand_in: Option<StandIn<T>>) {
+        let previous = std::mem::replace(&mut self.shared.lock().stand_in, stand_in);
+        drop(previous);
+    }
+
     /// Returns the next item without blocking.
     pub fn try_recv(&mut self) -> Option<T> {
         if self.taken.is_empty() {
@@ -157,15 +256,25 @@ impl<T> Receiver<T> {
         }
         let mut state = self.shared.lock();
         loop {
+            state.receiver_sleeps = false;
+            if state.is_lent {
+                state = self.shared.arrived.wait(state).unwrap_or_else(PoisonError::into_inner);
+                continue;
+            }
+            if state.receiver_gone {
+                return Err(RecvError::Closed);
+            }
+
             std::mem::swap(&mut state.queue, &mut self.taken);
             if let Some(item) = self.taken.pop_front() {
-                state.receiver_sleeps = false;
                 return Ok(item);
             }
             if state.senders == 0 {
                 return Err(RecvError::Closed);
             }
+
             state.receiver_sleeps = true;
+            state.has_deadline = deadline.is_some();
             let Some(deadline) = deadline else {
                 state = self.shared.arrived.wait(state).unwrap_or_else(PoisonError::into_inner);
                 continue;
@@ -185,7 +294,8 @@ impl<T> Drop for Receiver<T> {
     fn drop(&mut self) {
         let mut state = self.shared.lock();
         state.receiver_gone = true;
-        let left = std::mem::take(&mut state.queue);
+        // A stand-in may own a sender of this queue.
+        let left = (std::mem::take(&mut state.queue), state.stand_in.take());
         drop(state);
         drop(left);
     }
@@ -231,6 +341,92 @@ mod tests {
         assert_eq!(receiver.recv_until(Instant::now()), Ok(1));
         assert_eq!(receiver.recv_until(Instant::now() + Duration::from_millis(1)), Err(RecvError::Timeout));
         assert_eq!(receiver.try_recv(), None);
+    }
+
+    fn wait_until_idle<T>(sender: &Sender<T>) {
+        while !sender.is_idle() {
+            std::thread::yield_now();
+        }
+    }
+
+    #[test]
+    fn a_stand_in_and_the_receiver_handle_all_items_in_order_and_never_at_once() {
+        const ITEMS: u64 = 10_000;
+        let (sender, mut receiver) = mailbox::<(usize, u64)>();
+        let next = Arc::new(Mutex::new([0; 4]));
+        let handle = |next: &Mutex<[u64; 4]>, (source, number): (usize, u64)| {
+            let mut next = next.try_lock().expect("two threads handle items");
+            assert_eq!(next[source], number);
+            next[source] += 1;
+        };
+        let lent = next.clone();
+        receiver
+            .set_stand_in(Some(Arc::new(move |items| items.drain(..).for_each(|item| handle(&lent, item)))));
+
+        std::thread::scope(|scope| {
+            for source in 0..4 {
+                let sender = sender.clone();
+                scope.spawn(move || {
+                    for number in 0..ITEMS {
+                        let send = if number % 64 == 0 { Sender::send } else { Sender::send_or_handle };
+                        send(&sender, (source, number)).unwrap();
+                    }
+                });
+            }
+            drop(sender);
+
+            loop {
+                match receiver.recv_until(Instant::now() + Duration::from_micros(50)) {
+                    Ok(item) => handle(&next, item),
+                    Err(RecvError::Timeout) => {}
+                    Err(RecvError::Closed) => break,
+                }
+            }
+        });
+        assert_eq!(*next.lock().unwrap(), [ITEMS; 4]);
+    }
+
+    #[test]
+    fn an_item_that_arrives_while_the_stand_in_runs_wakes_the_receiver_afterwards() {
+        let (sender, mut receiver) = mailbox();
+        let own = sender.clone();
+        receiver.set_stand_in(Some(Arc::new(move |items| {
+            assert_eq!(items.drain(..).collect::<Vec<_>>(), [1, 2]);
+            own.send_or_handle(3).unwrap();
+        })));
+        let waiting = std::thread::spawn(move || receiver.recv());
+
+        wait_until_idle(&sender);
+        sender.send_without_waking(1).unwrap();
+        sender.send_or_handle(2).unwrap();
+        assert_eq!(waiting.join().unwrap(), Some(3));
+    }
+
+    #[test]
+    fn a_panic_of_the_stand_in_ends_the_receiver() {
+        let (sender, mut receiver) = mailbox();
+        receiver.set_stand_in(Some(Arc::new(|_| panic!("planted"))));
+        let waiting = std::thread::spawn(move || receiver.recv());
+
+        wait_until_idle(&sender);
+        assert!(std::panic::catch_unwind(|| sender.send_or_handle(1)).is_err());
+        assert_eq!(waiting.join().unwrap(), None);
+    }
+
+    #[test]
+    fn an_item_for_the_deadline_wakes_only_a_receiver_that_has_none() {
+        let (sender, mut receiver) = mailbox();
+        let far = Instant::now() + Duration::from_secs(3600);
+        let waiting = std::thread::spawn(move || (receiver.recv(), receiver.recv_until(far)));
+
+        wait_until_idle(&sender);
+        sender.send_by_deadline(1).unwrap();
+        wait_until_idle(&sender);
+        sender.send_by_deadline(2).unwrap();
+        assert!(sender.0.lock().receiver_sleeps);
+
+        sender.handle_or_wake();
+        assert_eq!(waiting.join().unwrap(), (Some(1), Ok(2)));
     }
 
     #[test]

@@ -1,6 +1,10 @@
 //! The Raft thread owns the member's Raft state, feeds it inputs and dispatches its actions.
+//!
+//! While it sleeps, the thread that has a proposal, a read, a message or a finished write handles that input in its place
+//! (see [`super::mailbox`]). That is allowed only while the member has peers, because only then does no action block.
+//! Ticks, snapshots and membership changes are always handled by the Raft thread itself.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -13,14 +17,14 @@ use env::Random;
 use env::real::OsRandom;
 use member::machine::{Action, Actions, Event, Facts, Settings};
 use member::{Member, Transfer, TransferReason};
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use types::{Entry, MemberId};
 
 use super::apply_thread::{ApplyWork, Machine};
 use super::catch_up::CatchUpHandle;
 use super::inbox::Inbox;
 use super::log_thread::{LogWork, LogWriter};
-use super::mailbox::{Receiver, RecvError};
+use super::mailbox::{Receiver, RecvError, StandIn};
 use super::progress::RaftPublisher;
 use super::threads::Threads;
 use super::{Common, Input};
@@ -73,7 +77,6 @@ impl RaftThread {
     pub fn run(self) {
         let raft_loop = RaftLoop {
             member: self.member.into_machine(self.settings),
-            inputs: self.inputs,
             log: self.log,
             machine: self.machine,
             backend: self.backend,
@@ -87,15 +90,24 @@ impl RaftThread {
             common: self.common,
             durable_index: None,
             now: Instant::now(),
+            failure: None,
         };
-        raft_loop.run();
+        let raft_loop = Arc::new(Mutex::new(raft_loop));
+
+        let mut inputs = self.inputs;
+        let ended = RaftLoop::run(&raft_loop, &mut inputs);
+        let common = &raft_loop.lock().common;
+        if let Err(error) = ended {
+            common.fatal.fail(&error);
+        }
+        // A send error means that the wal thread has failed, and has already ended the wait of all commits.
+        let _ = common.to_log.send(LogWork::RaftStopped);
     }
 }
 
 /// A running [`RaftThread`]. That type is released, and must hold a [`Member`].
 struct RaftLoop {
     member: member::machine::Machine,
-    inputs: Receiver<Input>,
     log: Arc<Mutex<LogWriter>>,
     machine: Arc<Mutex<Machine>>,
     backend: Backend,
@@ -109,71 +121,114 @@ struct RaftLoop {
     common: Common,
     /// The durable index that was last passed to the database.
     durable_index: Option<u64>,
-    /// When this thread last woke up.
+    /// When the current inputs were taken from the queue.
     now: Instant,
+    /// An error that occurred on another thread, and must end the Raft thread.
+    failure: Option<RaftError>,
+}
+
+/// When the periodic work of the Raft thread is due.
+struct Timers {
+    last_tick: Instant,
+    next_tick: Instant,
+    next_read_retry: Instant,
+    has_reported_membership: bool,
 }
 
 impl RaftLoop {
-    fn run(mut self) {
-        if let Err(error) = self.run_inner() {
-            self.common.fatal.fail(&error);
+    /// The lock of `shared` is never contended, because the queue lets only one thread handle inputs at a time.
+    fn run(shared: &Arc<Mutex<Self>>, inputs: &mut Receiver<Input>) -> Result<(), RaftError> {
+        let lent = shared.clone();
+        let stand_in: StandIn<Input> = Arc::new(move |inputs| lent.lock().stand_in(inputs));
+        let mut has_stand_in = false;
+
+        let mut this = shared.lock();
+        let start = Instant::now();
+        let mut timers = Timers {
+            last_tick: start,
+            next_tick: start + this.heartbeat,
+            next_read_retry: start + READ_INDEX_RETRY,
+            has_reported_membership: false,
+        };
+
+        loop {
+            this.route()?;
+            if has_stand_in != this.has_peers() {
+                has_stand_in = !has_stand_in;
+                inputs.set_stand_in(has_stand_in.then(|| stand_in.clone()));
+            }
+
+            let first = MutexGuard::unlocked(&mut this, || inputs.recv_until(timers.next_tick));
+            if let Some(error) = this.failure.take() {
+                return Err(error);
+            }
+            if matches!(first, Err(RecvError::Closed)) {
+                return Ok(());
+            }
+
+            this.now = Instant::now();
+            let later = std::iter::from_fn(|| inputs.try_recv());
+            for input in first.into_iter().chain(later).take(INPUTS_PER_ROUND) {
+                if !this.take(input)? {
+                    return this.route();
+                }
+            }
+            while let Some(read) = this.catch_up.take_completed() {
+                this.step(Event::WalRead(Box::new(read)))?;
+            }
+            if this.now >= timers.next_tick {
+                this.run_timers(&mut timers)?;
+            }
         }
-        // A send error means that the wal thread has failed, and has already ended the wait of all commits.
-        let _ = self.common.to_log.send(LogWork::RaftStopped);
     }
 
-    fn run_inner(&mut self) -> Result<(), RaftError> {
-        let mut next_tick = Instant::now() + self.heartbeat;
-        let mut next_read_retry = Instant::now() + READ_INDEX_RETRY;
-        let mut last_tick = Instant::now();
-        let mut has_reported_membership = false;
-        self.route()?;
-        loop {
-            let mut taken = 0;
-            let mut input = match self.inputs.recv_until(next_tick) {
-                Ok(input) => Some(input),
-                Err(RecvError::Timeout) => None,
-                Err(RecvError::Closed) => return Ok(()),
-            };
-            let now = Instant::now();
-            self.now = now;
-            while let Some(next) = input {
-                if !self.take(next)? {
-                    return self.route();
-                }
-                taken += 1;
-                input = if taken < INPUTS_PER_ROUND { self.inputs.try_recv() } else { None };
-            }
-            while let Some(read) = self.catch_up.take_completed() {
-                self.step(Event::WalRead(Box::new(read)))?;
-            }
+    /// Handles inputs on the thread that has sent the last of them.
+    fn stand_in(&mut self, inputs: &mut VecDeque<Input>) {
+        self.now = Instant::now();
+        let handled = inputs.drain(..).try_for_each(|input| {
+            let continues = self.take(input)?;
+            assert!(continues, "a request to stop always wakes the Raft thread");
+            Ok(())
+        });
 
-            if now >= next_tick {
-                self.tick(now)?;
-                // A snapshot that has just arrived counts only once its actions are dispatched.
-                self.route()?;
-                self.check_membership(&mut has_reported_membership);
-                self.report_late_tick(now.duration_since(last_tick));
-                last_tick = now;
-                // Schedule the next tick relative to the previous one, so that small delays do not add up. If this
-                // thread was stalled for more than a tick, skip the missed ticks instead of catching up. It could not
-                // process the leader's heartbeats during the stall, so counting those ticks could start a needless
-                // election.
-                next_tick += self.heartbeat;
-                if next_tick <= now {
-                    next_tick = now + self.heartbeat;
-                }
-                if now >= next_read_retry {
-                    next_read_retry = now + READ_INDEX_RETRY;
-                    if let Some(round) = self.common.reads.count_slow() {
-                        log::warn!("waiting for ReadIndex response took too long, retrying",
-                            "sent-request-id" => round, "retry-timeout" => READ_INDEX_RETRY);
-                    }
-                    self.ask_for_reads()?;
-                }
-            }
-            self.route()?;
+        if let Err(error) = handled.and_then(|()| self.route()) {
+            self.failure = Some(error);
+            // This also keeps further senders from standing in. The queue is open, because the Raft thread is waiting.
+            let _ = self.common.to_raft.send(Input::Stop);
         }
+        debug_assert!(self.has_peers(), "only the Raft thread changes the membership");
+    }
+
+    fn has_peers(&self) -> bool {
+        self.member.peers().next().is_some()
+    }
+
+    fn run_timers(&mut self, timers: &mut Timers) -> Result<(), RaftError> {
+        let now = self.now;
+        self.tick(now)?;
+        // A snapshot that has just arrived counts only once its actions are dispatched.
+        self.route()?;
+        self.check_membership(&mut timers.has_reported_membership);
+        self.report_late_tick(now.duration_since(timers.last_tick));
+        timers.last_tick = now;
+
+        // Schedule the next tick relative to the previous one, so that small delays do not add up. If this thread was
+        // stalled for more than a tick, skip the missed ticks instead of catching up. It could not process the leader's
+        // heartbeats during the stall, so counting those ticks could start a needless election.
+        timers.next_tick += self.heartbeat;
+        if timers.next_tick <= now {
+            timers.next_tick = now + self.heartbeat;
+        }
+
+        if now >= timers.next_read_retry {
+            timers.next_read_retry = now + READ_INDEX_RETRY;
+            if let Some(round) = self.common.reads.count_slow() {
+                log::warn!("waiting for ReadIndex response took too long, retrying",
+                    "sent-request-id" => round, "retry-timeout" => READ_INDEX_RETRY);
+            }
+            self.ask_for_reads()?;
+        }
+        Ok(())
     }
 
     /// Passes a tick to the member, and publishes what the other threads need to know about it.
@@ -305,6 +360,9 @@ impl RaftLoop {
                 // A closed queue means that its thread has exited because the member is stopping.
                 match action {
                     Action::Persist(persist) => drop(self.common.to_log.send(LogWork::Persist(persist))),
+                    Action::PersistCommit(persist) => {
+                        let _ = self.common.to_log.send_by_deadline(LogWork::Persist(persist));
+                    }
                     Action::Write(persist) => {
                         // No tick reports this write, because it blocks this thread.
                         self.publish.write_pending_since(Some(Instant::now()));
@@ -423,7 +481,7 @@ impl RaftLoop {
     /// The entries must also be durable. Applying can commit the database, which would wait for this thread otherwise.
     fn applies_here(&self, entries: &[Entry]) -> bool {
         entries.len() <= FEW_ENTRIES
-            && self.member.peers().next().is_none()
+            && !self.has_peers()
             && entries.last().map(|last| last.index) <= self.durable_index
             && self.common.to_apply.is_idle()
     }

@@ -538,7 +538,11 @@ impl Node {
     async fn read_point(&self, until: Until) -> Result<(), Unconfirmed> {
         let (answered, begun) = self.inner.common.reads.join_until(until);
         if let Some(round) = begun {
-            self.inner.common.to_raft.send(Input::ReadIndex(round)).map_err(|_| Unconfirmed::Stopped)?;
+            self.inner
+                .common
+                .to_raft
+                .send_or_handle(Input::ReadIndex(round))
+                .map_err(|_| Unconfirmed::Stopped)?;
         }
         match tokio::time::timeout(self.inner.api.request_timeout, answered).await {
             Ok(Ok(())) => Ok(()),

@@ -156,7 +156,16 @@ impl Handler for PeerSide {
         if !has_memory || !self.inbox.admit() {
             return Err(StepError::Full);
         }
-        self.common.to_raft.send(Input::Message(Box::new(message))).map_err(|_| StepError::Stopped)
+
+        // A snapshot can change the membership, so only the Raft thread may handle it.
+        let is_snapshot = message.r#type() == raftpb::MessageType::MsgSnap;
+        let (to_raft, input) = (&self.common.to_raft, Input::Message(Box::new(message)));
+        let sent = if is_snapshot { to_raft.send(input) } else { to_raft.send_without_waking(input) };
+        sent.map_err(|_| StepError::Stopped)
+    }
+
+    fn end_batch(&self) {
+        self.common.to_raft.handle_or_wake();
     }
 
     fn is_backlogged(&self) -> bool {

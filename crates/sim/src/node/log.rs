@@ -43,6 +43,8 @@ pub(super) struct Log {
     waits: Option<bool>,
     /// The time of the latest scheduled [`Action::SyncDue`].
     wakes_at: Duration,
+    /// Whether the writer is idle until that time.
+    awaits_deadline: bool,
     /// The sequence number of the WAL write that the Raft loop is performing itself, if any. The loop is blocked until
     /// that write is durable.
     own: Option<u64>,
@@ -70,6 +72,7 @@ impl Log {
             gathered: Vec::new(),
             waits: None,
             wakes_at: Duration::ZERO,
+            awaits_deadline: false,
             own: None,
             unsynced: Vec::new(),
             held: None,
@@ -126,8 +129,20 @@ impl Node {
         self.log_next(running, ctx)
     }
 
+    /// Performs [`member::machine::Action::PersistCommit`].
+    pub(super) fn log_commit(
+        &mut self,
+        running: &mut Running,
+        ctx: &mut Context,
+        persist: Persist,
+    ) -> Result<(), StopReason> {
+        running.log.queue.push_back(Work::Persist(persist, Vec::new()));
+        if running.log.awaits_deadline { Ok(()) } else { self.log_next(running, ctx) }
+    }
+
     /// Runs the WAL writer until it has to wait for the disk or has no more work.
     pub(super) fn log_next(&mut self, running: &mut Running, ctx: &mut Context) -> Result<(), StopReason> {
+        running.log.awaits_deadline = false;
         while running.log.waits.is_none() {
             let Some(step) = running.log.next_step(&running.wal, ctx.now) else {
                 return self.write_commit_index(running, ctx);
@@ -175,6 +190,7 @@ impl Node {
                 if std::mem::replace(&mut running.log.wakes_at, deadline) != deadline {
                     self.after(ctx, (deadline - now).as_micros() as u64, Action::SyncDue);
                 }
+                running.log.awaits_deadline = true;
                 break;
             }
 

@@ -998,6 +998,10 @@ impl Node {
                     let logged = log::with_terms(running, &persist);
                     self.log(running, ctx, log::Work::Persist(persist, logged))?;
                 }
+                Effect::PersistCommit(persist) => {
+                    running.durability_check.requested(&persist);
+                    self.log_commit(running, ctx, persist)?;
+                }
                 Effect::Write(persist) => self.write(running, ctx, persist)?,
                 Effect::OnlyMember(alone) => running.standing.only_member.store(alone, Release),
                 Effect::Send(messages) | Effect::Forward(Forwarded { messages, .. }) => {
