@@ -27,6 +27,7 @@ pub mod node;
 mod observe;
 mod options;
 mod panics;
+mod polling;
 #[doc(hidden)]
 pub mod preflight;
 mod released_names;

@@ -16,6 +16,7 @@ use tokio::time::sleep;
 use super::consistency::{DataState, Holders, report};
 use crate::metrics::migration::Check;
 use crate::node::Node;
+use crate::polling;
 
 /// How often this member looks for a new hash of its own.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
@@ -30,7 +31,7 @@ pub async fn watch(node: Node) {
     let mut revision = 0;
     let mut attempts_left = 0;
     loop {
-        sleep(POLL_INTERVAL).await;
+        polling::pause(POLL_INTERVAL).await;
         let store = &node.parts().store;
         let compacted = store.compacted_revision();
         let Some(hash) = store

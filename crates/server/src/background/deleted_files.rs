@@ -6,9 +6,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use tokio::time::{MissedTickBehavior, interval};
-
-use crate::log;
+use crate::{log, polling};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(3);
 /// While a file is missing, the error is logged once per this many checks, which is every ten minutes.
@@ -17,8 +15,7 @@ const CHECKS_PER_RECORD: u32 = 200;
 /// Checks periodically that `paths` still exist, for as long as the member runs.
 pub async fn watch(paths: Vec<PathBuf>) {
     let mut checks_missing = vec![0; paths.len()];
-    let mut tick = interval(CHECK_INTERVAL);
-    tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut tick = polling::ticks(CHECK_INTERVAL);
     loop {
         tick.tick().await;
         for (path, checks) in paths.iter().zip(&mut checks_missing) {

@@ -30,6 +30,7 @@ use crate::log;
 use crate::node::Node;
 use crate::node::damage::{ask_peers, cause};
 use crate::options::Options;
+use crate::polling;
 use crate::repair::RemoteSources;
 
 /// How often the member looks for reported damage and, while there is some, asks its peers for their health.
@@ -91,7 +92,7 @@ async fn set_state(node: &Node) {
                 None => log_state(state, shared.outvoted_by().is_some()),
             }
         }
-        sleep(INTERVAL).await;
+        polling::pause(INTERVAL).await;
     }
 }
 
@@ -136,7 +137,7 @@ async fn repair_database(node: &Node, settings: &Arc<Options>) {
         node.parts().is_repairing.store(step != Step::Idle, Relaxed);
 
         match step {
-            Step::Idle => sleep(INTERVAL).await,
+            Step::Idle => polling::pause(INTERVAL).await,
             Step::Prepare => match prepare(node, settings, &repair).await {
                 Ok((attempt, index)) => repair.prepared(attempt, index),
                 Err(reason) => {
@@ -264,7 +265,7 @@ async fn check_free_memory(node: &Node, settings: &Options) -> Result<(), String
 async fn repair_wal(node: &Node, settings: &Arc<Options>) {
     let (mut retry, mut damaged, mut repaired) = (Retry::default(), None, None);
     loop {
-        sleep(INTERVAL).await;
+        polling::pause(INTERVAL).await;
         damaged = damaged.max(node.progress().health.take_damaged_segment());
         // The database must be able to stand in for the entries.
         let is_due = damaged > repaired && retry.is_due(node.clock().now()) && cause(node).is_none();

@@ -8,17 +8,17 @@ use futures_util::stream::FuturesUnordered;
 use member::leases;
 use member::leases::expiry::{Checkpoint, Expiry, Step};
 use proto::etcdserverpb as pb;
-use tokio::time::{MissedTickBehavior, interval, sleep};
+use tokio::time::sleep;
 use types::LeaseId;
 
 use crate::log;
 use crate::node::Node;
 use crate::node::etcd_pace::revocations::{expiry_pace, note_expiry};
+use crate::polling;
 
 /// Runs for the life of the member.
 pub(super) async fn run(node: Rc<Node>) {
-    let mut tick = interval(leases::INTERVAL);
-    tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut tick = polling::ticks(leases::INTERVAL);
     let mut expiry = Expiry::default();
     let mut checkpoints = FuturesUnordered::new();
     let mut revocations = FuturesUnordered::new();

@@ -145,7 +145,12 @@ impl BackendSignal {
 
     /// Adds the size of applied entries to the total that [`BackendSignal::pending`] checks.
     pub fn add_bytes(&self, entry_bytes: usize) {
-        self.state.entry_bytes.fetch_add(entry_bytes, Relaxed);
+        let before = self.state.entry_bytes.fetch_add(entry_bytes, Relaxed);
+        if before < LIGHT_LOAD_BYTES && before + entry_bytes >= LIGHT_LOAD_BYTES {
+            // The next commit is now due earlier. With the lock, the backend thread cannot miss that.
+            let _wanted = self.state.wanted.lock();
+            self.state.changed.notify_all();
+        }
     }
 
     /// Returns a snapshot that contains all appended changes.
@@ -210,22 +215,13 @@ impl BackendSignal {
         let mut pause_logged_at: Option<Instant> = None;
         loop {
             *metrics.commit_pending_since.lock() = None;
-            let (asked, stop) = {
-                let mut wanted = self.state.wanted.lock();
-                let until = Instant::now() + interval;
-                while !wanted.commit_now && !wanted.stop {
-                    if self.state.changed.wait_until(&mut wanted, until).timed_out() {
-                        break;
-                    }
-                }
-                (std::mem::take(&mut wanted.commit_now) || wanted.stop, wanted.stop)
-            };
-            *metrics.commit_pending_since.lock() = Some(Instant::now());
+            let earliest = Instant::now() + interval;
+            let under_light_load =
+                if is_shrinking { earliest } else { earliest.max(last_commit + light_load_interval) };
+            let stop = self.wait_for_commit(earliest, under_light_load);
+
             let start = Instant::now();
-            let is_light_load = self.state.entry_bytes.load(Relaxed) < LIGHT_LOAD_BYTES;
-            if !asked && !is_shrinking && is_light_load && start - last_commit < light_load_interval {
-                continue;
-            }
+            *metrics.commit_pending_since.lock() = Some(start);
             last_commit = start;
             self.state.entry_bytes.store(0, Relaxed);
             match self.backend.commit() {
@@ -252,6 +248,21 @@ impl BackendSignal {
                 return;
             }
         }
+    }
+
+    /// Waits until a commit is requested or due. Returns whether it is the last one.
+    fn wait_for_commit(&self, earliest: Instant, under_light_load: Instant) -> bool {
+        let mut wanted = self.state.wanted.lock();
+        while !wanted.commit_now && !wanted.stop {
+            let is_light_load = self.state.entry_bytes.load(Relaxed) < LIGHT_LOAD_BYTES;
+            let due = if is_light_load { under_light_load } else { earliest };
+            if self.state.changed.wait_until(&mut wanted, due).timed_out() {
+                break;
+            }
+        }
+
+        wanted.commit_now = false;
+        wanted.stop
     }
 }
 

@@ -16,6 +16,7 @@ use types::CompatVersion;
 
 use super::Node;
 use crate::config::{forces_next_start, rollback};
+use crate::polling;
 
 /// How long a report waits for the WAL. It is above the age from which the tools call a write stalled.
 const WAL_TIMEOUT: Duration = Duration::from_millis(600);
@@ -182,6 +183,6 @@ pub(crate) async fn watch_disk(node: Node, paths: Vec<PathBuf>) {
             are_files_missing: results.iter().any(|result| matches!(result, Err(Errno::NOENT))),
         };
 
-        sleep(DISK_INTERVAL).await;
+        polling::pause(DISK_INTERVAL).await;
     }
 }
