@@ -4,6 +4,8 @@
 //! while it spawns the server. Go's runtime derives its number of threads from that affinity, as does any program that
 //! asks for the available parallelism.
 
+use std::collections::BTreeMap;
+use std::ffi::OsString;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -243,6 +245,42 @@ pub fn cpu_time(pid: u32) -> anyhow::Result<Duration> {
     Ok(Duration::new(time.tv_sec.try_into()?, time.tv_nsec.try_into()?))
 }
 
+/// What a process has done so far.
+pub(crate) struct Activity {
+    pub cpu: Duration,
+    /// The bytes that it has sent to a disk. This leaves out the file system's journal, and counts a changed part of the
+    /// page cache in full.
+    pub written_bytes: u64,
+    /// How often each thread has been given a core.
+    runs: BTreeMap<OsString, u64>,
+}
+
+impl Activity {
+    /// Threads that have ended meanwhile are left out.
+    pub fn wake_ups_since(&self, earlier: &Self) -> u64 {
+        self.runs
+            .iter()
+            .map(|(thread, runs)| runs.saturating_sub(*earlier.runs.get(thread).unwrap_or(&0)))
+            .sum()
+    }
+}
+
+pub(crate) fn activity(pid: u32) -> anyhow::Result<Activity> {
+    let dir = Path::new("/proc").join(pid.to_string());
+    let io = fs::read_to_string(dir.join("io")).context("the measured process no longer exists")?;
+    let written = io.lines().find_map(|line| line.strip_prefix("write_bytes: "));
+
+    let runs = fs::read_dir(dir.join("task"))?.flatten().filter_map(|thread| {
+        let statistics = fs::read_to_string(thread.path().join("schedstat")).ok()?;
+        Some((thread.file_name(), statistics.split_ascii_whitespace().nth(2)?.parse().ok()?))
+    });
+    let runs: BTreeMap<_, _> = runs.collect();
+    ensure!(!runs.is_empty(), "this kernel does not count how often a thread runs");
+
+    let written_bytes = written.context("this kernel does not count written bytes")?.parse()?;
+    Ok(Activity { cpu: cpu_time(pid)?, written_bytes, runs })
+}
+
 /// Resident memory in bytes.
 #[derive(Clone, Copy, Debug, Default, serde::Serialize, serde::Deserialize)]
 pub struct Memory {
@@ -316,6 +354,13 @@ mod tests {
     fn only_an_existing_process_has_a_cpu_time() {
         assert!(cpu_time(std::process::id()).unwrap() > Duration::ZERO);
         assert!(cpu_time(1 << 23).is_err());
+    }
+
+    #[test]
+    fn each_sleep_counts_as_a_wake_up() {
+        let before = activity(std::process::id()).unwrap();
+        (0..5).for_each(|_| std::thread::sleep(Duration::from_millis(5)));
+        assert!(activity(std::process::id()).unwrap().wake_ups_since(&before) >= 5);
     }
 
     #[test]

@@ -102,7 +102,7 @@ pub(super) fn plans(bench: &Bench<'_>, which: usize, dir: &std::path::Path) -> V
 }
 
 /// Returns the leader or a follower.
-fn find_member(servers: &[Server], is_leader: bool) -> anyhow::Result<&Server> {
+pub(super) fn find_member(servers: &[Server], is_leader: bool) -> anyhow::Result<&Server> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let deadline = Instant::now() + START_TIMEOUT;
     loop {

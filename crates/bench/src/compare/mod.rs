@@ -8,6 +8,7 @@
 pub mod chart;
 mod client;
 mod cluster;
+mod everyday;
 mod failover;
 mod json;
 mod large;
@@ -124,6 +125,10 @@ pub enum Scenario {
     VolumeBytes,
     /// Two hours in the production profile, with backup and short-lived clients. It runs only for B, which must be retcd.
     Soak,
+    /// Three members with TLS between them, at 0, 20 and 200 puts per second: CPU time, wake-ups, bytes and memory.
+    Everyday,
+    /// Those puts in the production profile: latency beside its physical limit, and the bytes that reach the volumes.
+    EverydayProduction,
 }
 
 impl Scenario {
@@ -141,7 +146,10 @@ impl Scenario {
 
     /// Returns whether the scenario mounts volumes, and so runs only on request.
     pub fn has_volumes(self) -> bool {
-        matches!(self, Self::Production | Self::Volume | Self::VolumeBytes | Self::Soak)
+        matches!(
+            self,
+            Self::Production | Self::EverydayProduction | Self::Volume | Self::VolumeBytes | Self::Soak
+        )
     }
 
     fn uses_cluster(self) -> bool {
@@ -348,6 +356,7 @@ impl Bench<'_> {
             None if scenario.uses_cluster() => cluster::round(self, which, scenario),
             None if scenario == Scenario::MemoryBurst => memory::bursts(self, which),
             None if scenario == Scenario::MemoryCluster => memory::steady_writes(self, which),
+            None if scenario == Scenario::Everyday => everyday::round(self, which),
             None if scenario == Scenario::Json => json::round(self, which),
             None if scenario == Scenario::WatchResume => resume::round(self, which),
             None => small::round(self, which, scenario),

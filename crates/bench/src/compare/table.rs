@@ -248,6 +248,34 @@ fn rows(sync_us: f64) -> Vec<Row> {
     ]
 }
 
+fn everyday_rows() -> Vec<Row> {
+    let share = |what, metric, unit, aim| {
+        let goals = [Goal::AtMost(1.0), Goal::AtMost(aim)];
+        row(what, metric, unit, goals, goals)
+    };
+    let plain = |what, metric, unit| row(what, metric, unit, [Goal::None; 2], [Goal::None; 2]);
+    vec![
+        share("everyday, idle: CPU", "idle.millicores", "millicores", 0.2),
+        plain("everyday, idle: wake-ups", "idle.wake_ups", "/s"),
+        plain("everyday, idle: written by the processes", "idle.kb", "kB/s"),
+        share("everyday, 20 puts per second: CPU", "light.millicores", "millicores", 0.33),
+        plain("everyday, 20 puts per second: wake-ups", "light.wake_ups", "/s"),
+        plain("everyday, 20 puts per second: written by the processes", "light.kb", "kB/s"),
+        share("everyday, 200 puts per second: CPU", "busy.millicores", "millicores", 0.33),
+        plain("everyday, 200 puts per second: wake-ups", "busy.wake_ups", "/s"),
+        plain("everyday, 200 puts per second: written by the processes", "busy.kb", "kB/s"),
+        plain("everyday, afterwards: RSS", "busy.rss_mib", "MiB"),
+        plain("everyday, afterwards: anonymous RSS", "busy.anon_mib", "MiB"),
+        share("production, 20 puts per second: p50", "light.p50_us", "µs", 1.0),
+        share("production, 20 puts per second: p99", "light.p99_us", "µs", 1.0),
+        share("production, 20 puts per second: written to the volumes", "light.volume_kb", "kB/s", 0.5),
+        share("production, 200 puts per second: p50", "busy.p50_us", "µs", 1.0),
+        share("production, 200 puts per second: p99", "busy.p99_us", "µs", 1.0),
+        share("production, 200 puts per second: written to the volumes", "busy.volume_kb", "kB/s", 0.75),
+        plain("production, the round trips and the fsync without a server: p50", "control.p50_us", "µs"),
+    ]
+}
+
 fn production_rows() -> Vec<Row> {
     let with_goal =
         |what, metric, unit, goal| row(what, metric, unit, [goal, Goal::None], [goal, Goal::None]);
@@ -296,7 +324,7 @@ pub fn render(runs: &[Results]) -> String {
     let mut notes = String::new();
     for results in runs {
         for &placement in results.values.keys() {
-            for row in rows(results.sync_us).into_iter().chain(production_rows()) {
+            for row in everyday_rows().into_iter().chain(rows(results.sync_us)).chain(production_rows()) {
                 let Some(values) = results.medians(placement, row.metric) else { continue };
                 let what = format!("{}{}", row_prefix(results), row.what);
                 let goals = if placement == Placement::One { row.one } else { row.both };

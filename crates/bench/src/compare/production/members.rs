@@ -14,7 +14,7 @@ use crate::process::{Server, ServerPlan, wait_serving};
 use crate::sync_delay::SyncDelay;
 use crate::wire::{local_runtime, scheme};
 
-const FSYNC_DELAY: Duration = Duration::from_millis(1);
+pub(super) const FSYNC_DELAY: Duration = Duration::from_millis(1);
 const START_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A running cluster, which is killed on drop.
@@ -97,10 +97,18 @@ impl<'a> Members<'a> {
                 .iter()
                 .map(|server| format!("{}://{}", scheme(), server.authority))
                 .collect(),
-            pids: self.servers.iter().map(Server::pid).collect(),
             ..plan.clone()
         };
+        self.measure_on_endpoints(&plan, other)
+    }
 
+    /// Like [`Members::measure_beside`], on the endpoints of `plan`.
+    pub fn measure_on_endpoints<T: Send>(
+        &self,
+        plan: &LoadPlan,
+        other: impl AsyncFnOnce(Instant) -> anyhow::Result<T> + Send,
+    ) -> anyhow::Result<(Measured, T)> {
+        let plan = LoadPlan { pids: self.servers.iter().map(Server::pid).collect(), ..plan.clone() };
         let (report, (written, result)) = load::run_beside(&plan, |end| {
             let before = self.written()?;
             let written = async {

@@ -1,14 +1,17 @@
 //! The production profile: members on cloud volumes, with mutual TLS, and with a round trip of 1 ms between them.
 
+mod control;
 mod kubernetes;
 mod link;
 mod members;
 mod soak;
 mod volume;
 
+use std::time::Duration;
+
 use self::members::Members;
 use self::volume::Volume;
-use super::{Bench, ComparePlan, Figures, Results, Scenario};
+use super::{Bench, ComparePlan, Figures, Results, Scenario, everyday};
 use crate::load::LoadPlan;
 
 /// A rate of small puts that etcd sustains too.
@@ -29,7 +32,7 @@ pub(super) fn run(
     name: &str,
     results: &mut Results,
 ) -> anyhow::Result<()> {
-    let count = if matches!(scenario, Scenario::Production | Scenario::Soak) { 3 } else { 1 };
+    let count = if matches!(scenario, Scenario::Volume | Scenario::VolumeBytes) { 1 } else { 3 };
     let mount = |member| Volume::mount(bench.plan.dir.join(format!("volume-{member}")));
     let volumes = (0..count).map(mount).collect::<anyhow::Result<Vec<_>>>()?;
     if scenario == Scenario::Soak {
@@ -41,11 +44,36 @@ pub(super) fn run(
         let members = Members::start(bench, which, &volumes, &[])?;
         match scenario {
             Scenario::Production => kubernetes::round(&members, bench.plan.window),
+            Scenario::EverydayProduction => everyday_puts(&members, bench.plan.window),
             Scenario::Volume => small_puts(&members, &puts),
             Scenario::VolumeBytes => written_per_put(&members, &puts),
             _ => unreachable!("{scenario:?} does not use the production profile"),
         }
     })
+}
+
+/// The loads of [`everyday`], with their latency, and with the bytes that reach the volumes.
+fn everyday_puts(members: &Members<'_>, window: Duration) -> anyhow::Result<Figures> {
+    let puts = everyday::prepare(&members.servers, window)?;
+    let mut figures = Figures::new();
+
+    for (rate, [p50, p99, kilobytes]) in [
+        (20.0, ["light.p50_us", "light.p99_us", "light.volume_kb"]),
+        (200.0, ["busy.p50_us", "busy.p99_us", "busy.volume_kb"]),
+    ] {
+        let plan = LoadPlan { rate: Some(rate), ..puts.clone() };
+        let (measured, ()) = members.measure_on_endpoints(&plan, async |_| Ok(()))?;
+        let put = measured.class("put")?;
+        let all_bytes = measured.written.bytes * members.volumes.len() as f64;
+        figures.extend([
+            (p50, put.p50_us),
+            (p99, put.p99_us),
+            (kilobytes, all_bytes / 1e3 / window.as_secs_f64()),
+        ]);
+    }
+
+    figures.push(("control.p50_us", control::median_us(&members.volumes[0].dir)?));
+    Ok(figures)
 }
 
 fn small_puts(member: &Members<'_>, puts: &LoadPlan) -> anyhow::Result<Figures> {
