@@ -22,7 +22,8 @@
 //! which saves each put a round trip to the wal thread. Requests that are proposed during one fsync are still batched
 //! into the next. Likewise, an idle thread is not woken for a small amount of work: the Raft thread applies a few
 //! entries itself ([`apply_thread::Machine`]), and the applying thread dispatches a few watch events itself
-//! (`watching.rs`). Under load, the threads work in parallel.
+//! (`watching.rs`). In a member with peers, a sender handles its own input while the Raft thread sleeps
+//! ([`raft_thread`]). Under load, the threads work in parallel.
 //!
 //! The queues between the threads are unbounded, so they cannot deadlock. Backpressure is applied where work enters. A
 //! lane admits a request only while the gap between the commit index and the applied index, and its bytes in flight,

@@ -2,7 +2,7 @@
 //!
 //! | Writer | Facts |
 //! |---|---|
-//! | The Raft thread, through the only [`RaftPublisher`] | Leadership, the commit index, the state of the WAL, successors |
+//! | The Raft thread or its stand-in, through the only [`RaftPublisher`] | Leadership, the commit index, the state of the WAL, successors |
 //! | The thread that applies entries | The applied position, whether this member is a learner, the grace period for requests to a lost leader |
 //! | The worker that answers peers | Until when another member compares the data |
 //!
