@@ -87,6 +87,9 @@ pub struct Applier {
     restored: LogPosition,
     /// Whether `restored` is the position of a database that came with a snapshot.
     has_installed: bool,
+    /// Whether only a start can tell the membership at `restored`. The member stops when it reaches that entry, because
+    /// a start needs a WAL that covers the database.
+    needs_restart: bool,
 }
 
 /// The context of the entry being applied.
@@ -109,7 +112,16 @@ impl Applier {
         let restored = backend.consistent_position();
         shared.set_quota(options.quota);
         shared.prefix_quotas().reset(&store);
-        Self { options, backend, store, shared, position: restored, restored, has_installed: false }
+        Self {
+            options,
+            backend,
+            store,
+            shared,
+            position: restored,
+            restored,
+            has_installed: false,
+            needs_restart: false,
+        }
     }
 
     /// Returns the position of the last applied entry.
@@ -165,15 +177,20 @@ impl Applier {
                 }
             }
             EntryKind::Normal => self.apply_normal(&entry.data, &mut context)?,
-            // Only a start can tell whether the change was accepted. A released enum cannot gain a variant for this.
+            // Only a start can tell whether the change was accepted.
             EntryKind::ConfChange if replayed && self.has_installed => {
-                let source = "the leader's database already has this membership change, but its snapshot does not; start \
-                              this member again";
-                return Err(FatalApplyError::Undecodable { index: entry.index, source: source.into() });
+                self.needs_restart = true;
+                Applied::nothing()
             }
             EntryKind::ConfChange => self.apply_conf_change(&entry.data, &context, replayed)?,
             EntryKind::ConfChangeV2 => return Err(FatalApplyError::ConfChangeV2 { index: entry.index }),
         };
+        if self.needs_restart && entry.index >= self.restored.index {
+            // A released enum cannot gain a variant for this.
+            let source = "the members in the leader's database differ from those in its snapshot; start this member again";
+            return Err(FatalApplyError::Undecodable { index: entry.index, source: source.into() });
+        }
+
         if !replayed {
             debug_assert!(
                 self.backend.consistent_position().index >= position.index,

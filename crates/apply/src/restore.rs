@@ -176,6 +176,11 @@ impl Applier {
         }
         let restored = self.store.replace_by(received)?;
         self.shared.prefix_quotas().reset(&self.store);
+
+        // The correction may undo an entry after the snapshot. A start repeats it with those entries.
+        let corrected = correct_members(&self.backend, snapshot, &[])?;
+        self.needs_restart = corrected > 0 && position.index > snapshot.position.index;
+
         let lost_leases = self.replace_shared(snapshot, restored.attachments)?;
         (self.position, self.restored, self.has_installed) = (position, position, true);
         Ok(Installed { resume_compaction: restored.resume_compaction, lost_leases })
@@ -186,13 +191,6 @@ impl Applier {
         snapshot: &Snapshot,
         attachments: Vec<(Bytes, LeaseId)>,
     ) -> Result<usize, RestoreError> {
-        let corrected = correct_members(&self.backend, snapshot, &[])?;
-        let index = self.backend.consistent_position().index;
-        // The correction may have undone an entry after the snapshot. A start repeats it with those entries.
-        if corrected > 0 && index > snapshot.position.index {
-            return Err(RestoreError::WrongDatabase { snapshot: snapshot.position.index, index });
-        }
-
         let view = self.backend.view();
         let old = self.shared.cluster();
         let new = cluster(&view, old.id(), old.max_learners(), &snapshot.data)?;

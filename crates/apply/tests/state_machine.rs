@@ -424,34 +424,50 @@ fn a_database_of_another_snapshot_is_refused() {
     assert_eq!(follower.keys(), ["own"], "the old database is still in use");
 }
 
+/// Returns a member that has installed a database with four keys, which is `ahead` entries past its snapshot.
+fn follower_of_database_that_is(ahead: u64) -> Machine {
+    use std::io::Read;
+
+    let mut leader = Machine::new(Quota::Off);
+    for key in ["a", "b", "c", "d"] {
+        leader.put(put(key, "1"));
+    }
+    let mut image = leader.backend.snapshot().unwrap();
+    let last = image.position();
+    let mut db = Vec::new();
+    image.read_to_end(&mut db).unwrap();
+
+    let mut follower = Machine::new(Quota::Off);
+    let disk: Arc<dyn env::Disk> = Arc::new(follower.disk.clone());
+    disk.open(Path::new("received"), env::OpenMode::CreateNew(0o600)).unwrap().write_at(&db, 0).unwrap();
+    let position = types::LogPosition { index: last.index - ahead, ..last };
+    follower
+        .applier
+        .install(Path::new("received"), &types::Snapshot { position, ..Default::default() })
+        .unwrap();
+    follower.next_index = position.index + 1;
+    follower
+}
+
+#[test]
+fn a_membership_change_inside_a_received_database_stops_the_member_only_at_its_last_entry() {
+    for ahead in [1, 2, 3] {
+        let mut follower = follower_of_database_that_is(ahead);
+        for number in 1..=ahead {
+            let kind = if number == 1 { EntryKind::ConfChange } else { EntryKind::Normal };
+            let entry = follower.entry(kind, Vec::new());
+
+            let error = follower.applier.apply(&entry, Duration::ZERO).err().map(|error| error.to_string());
+            assert_eq!(error.is_some(), number == ahead, "{error:?}");
+            assert!(error.is_none_or(|error| error.ends_with("start this member again")));
+        }
+    }
+}
+
 #[test]
 fn a_database_that_is_ahead_of_its_snapshot_is_installed_and_its_entries_are_skipped() {
-    use std::io::Read;
     for ahead in [1, 3] {
-        let mut leader = Machine::new(Quota::Off);
-        for key in ["a", "b", "c", "d"] {
-            leader.put(put(key, "1"));
-        }
-        let mut image = leader.backend.snapshot().unwrap();
-        let last = image.position();
-        let mut db = Vec::new();
-        image.read_to_end(&mut db).unwrap();
-
-        let mut follower = Machine::new(Quota::Off);
-        let disk: Arc<dyn env::Disk> = Arc::new(follower.disk.clone());
-        disk.open(Path::new("received"), env::OpenMode::CreateNew(0o600)).unwrap().write_at(&db, 0).unwrap();
-        let position = types::LogPosition { index: last.index - ahead, ..last };
-        follower
-            .applier
-            .install(Path::new("received"), &types::Snapshot { position, ..Default::default() })
-            .unwrap();
-
-        follower.next_index = last.index;
-        let change = follower.entry(EntryKind::ConfChange, Vec::new());
-        let error = follower.applier.apply(&change, Duration::ZERO).unwrap_err();
-        assert!(error.to_string().ends_with("start this member again"), "{error}");
-
-        follower.next_index = position.index + 1;
+        let mut follower = follower_of_database_that_is(ahead);
         for _ in 0..ahead {
             let request = pb::InternalRaftRequest { put: Some(put("skipped", "1")), ..Default::default() };
             let entry = follower.entry(EntryKind::Normal, request.encode_to_vec());
