@@ -45,6 +45,8 @@ pub struct Facts<'a> {
     pub applied: u64,
     /// Whether running members would make the next start fail, because they know another history.
     pub would_be_refused: bool,
+    /// Whether the member knows a leader. After a start, it serves nothing until it has one, not even serializable reads.
+    pub has_leader: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -100,14 +102,14 @@ impl DatabaseRepair {
 
     pub fn step(&mut self, facts: Facts<'_>) -> Step {
         let has_damaged_pages = facts.cause == Some(&Cause::Pages);
+        let can_start = facts.has_leader && !facts.would_be_refused;
 
         // The sound quorum may have been lost since the attempt began.
-        let can_come_back = |prepared: Prepared| {
-            !facts.would_be_refused && (prepared.has_checked_wal || facts.state == State::Quarantined)
-        };
+        let can_come_back =
+            |prepared: Prepared| can_start && (prepared.has_checked_wal || facts.state == State::Quarantined);
 
         match self.prepared {
-            None if facts.would_be_refused => Step::Idle,
+            None if !can_start => Step::Idle,
             // The next start accepts the new database only if the WAL has its last entry.
             Some(Prepared { index, .. }) if facts.applied < index => Step::AwaitApplied(index),
             Some(prepared) if has_damaged_pages && can_come_back(prepared) => {
@@ -140,8 +142,9 @@ impl DatabaseRepair {
         self.prepared = Some(Prepared { index, has_checked_wal: attempt.needs_sound_wal });
     }
 
-    /// Returns the pause before the next attempt.
+    /// Forgets any prepared database, and returns the pause before the next attempt.
     pub fn failed(&mut self, now: Duration) -> Duration {
+        self.prepared = None;
         self.retry.failed(now)
     }
 }
@@ -156,6 +159,7 @@ mod tests {
         state: State::Quarantined,
         applied: 10,
         would_be_refused: false,
+        has_leader: true,
     };
 
     #[test]
@@ -200,17 +204,28 @@ mod tests {
     #[test]
     fn a_member_does_not_restart_if_it_might_not_come_back() {
         let mut repair = DatabaseRepair::default();
-        let refused = Facts { would_be_refused: true, ..DAMAGED };
-        assert_eq!(repair.step(refused), Step::Idle);
+        for facts in [Facts { would_be_refused: true, ..DAMAGED }, Facts { has_leader: false, ..DAMAGED }] {
+            assert_eq!(repair.step(facts), Step::Idle);
 
-        repair.prepared(repair.attempt(State::Quarantined, 3), 10);
-        assert_eq!(repair.step(refused), Step::Cancel);
+            repair.prepared(repair.attempt(State::Quarantined, 3), 10);
+            assert_eq!(repair.step(facts), Step::Cancel);
+        }
 
         repair.prepared(repair.attempt(State::Quarantined, 3), 10);
         let without_quorum = Facts { state: State::Degraded, ..DAMAGED };
         assert_eq!(repair.step(without_quorum), Step::Cancel, "the WAL was not checked");
         repair.prepared(repair.attempt(State::Degraded, 3), 10);
         assert_eq!(repair.step(without_quorum), Step::Restart { index: 10 });
+    }
+
+    #[test]
+    fn a_restart_that_fails_its_last_check_is_prepared_again_after_a_pause() {
+        let mut repair = DatabaseRepair::default();
+        repair.prepared(repair.attempt(State::Quarantined, 3), 10);
+
+        let now = repair.failed(Duration::ZERO);
+        assert_eq!(repair.step(DAMAGED), Step::Idle);
+        assert_eq!(repair.step(Facts { now, ..DAMAGED }), Step::Prepare);
     }
 
     #[test]

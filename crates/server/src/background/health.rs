@@ -132,6 +132,7 @@ async fn repair_database(node: &Node, settings: &Arc<Options>) {
             applied: node.progress().applied.load(Acquire),
             would_be_refused: node.parts().has_unknown_members.load(Relaxed)
                 || node.progress().health.rival().is_some(),
+            has_leader: node.progress().leader().0 != 0,
         };
         let step = repair.step(facts);
         node.parts().is_repairing.store(step != Step::Idle, Relaxed);
@@ -140,30 +141,41 @@ async fn repair_database(node: &Node, settings: &Arc<Options>) {
             Step::Idle => polling::pause(INTERVAL).await,
             Step::Prepare => match prepare(node, settings, &repair).await {
                 Ok((attempt, index)) => repair.prepared(attempt, index),
-                Err(reason) => {
-                    let delay = repair.failed(node.clock().now());
-                    log::error!("failed to repair the database; will retry", "reason" => reason, "retry-interval" => delay);
-                }
+                Err(reason) => report_failure(node, &mut repair, reason),
             },
             Step::AwaitApplied(index) => {
                 if node.wait_applied(index).await.is_err() {
                     sleep(INTERVAL).await;
                 }
             }
-            Step::Cancel => {
-                // If this fails, the next start checks the prepared database like any other.
-                let _ = with_repair(node, settings, |repair| {
-                    repair.cancel();
-                    Ok(())
-                })
-                .await;
-            }
-            Step::Restart { index } => {
-                log::warn!("prepared a sound database; the next start of this member installs it", "index" => index);
-                return node.parts().repair_prepared.notify_one();
-            }
+            Step::Cancel => cancel(node, settings).await,
+            // The preparation can take minutes, so the files are checked again.
+            Step::Restart { index } => match check_key_files(node).await {
+                Ok(()) => {
+                    log::warn!("prepared a sound database; the next start of this member installs it", "index" => index);
+                    return node.parts().repair_prepared.notify_one();
+                }
+                Err(reason) => {
+                    cancel(node, settings).await;
+                    report_failure(node, &mut repair, reason);
+                }
+            },
         }
     }
+}
+
+fn report_failure(node: &Node, repair: &mut DatabaseRepair, reason: String) {
+    let delay = repair.failed(node.clock().now());
+    log::error!("failed to repair the database; will retry", "reason" => reason, "retry-interval" => delay);
+}
+
+/// Deletes the prepared database. If that fails, the next start checks it like any other.
+async fn cancel(node: &Node, settings: &Arc<Options>) {
+    let _ = with_repair(node, settings, |repair| {
+        repair.cancel();
+        Ok(())
+    })
+    .await;
 }
 
 async fn prepare(
@@ -171,7 +183,7 @@ async fn prepare(
     settings: &Arc<Options>,
     repair: &DatabaseRepair,
 ) -> Result<(Attempt, u64), String> {
-    check_key_files(node).await.map_err(|reason| format!("the member could not start again: {reason}"))?;
+    check_key_files(node).await?;
     check_free_space(node, settings).await?;
     check_free_memory(node, settings).await?;
     let (cluster, peers) = (node.shared().cluster(), ask_peers(node).await);
@@ -207,7 +219,8 @@ async fn check_key_files(node: &Node) -> Result<(), String> {
         let ttl = Duration::from_secs(config.auth_token_ttl_seconds);
         auth_token::token_options(&config.auth_token, ttl).map(drop).map_err(|error| error.to_string())
     };
-    tokio::task::spawn_blocking(check).await.map_err(|error| error.to_string())?
+    let checked = tokio::task::spawn_blocking(check).await.map_err(|error| error.to_string())?;
+    checked.map_err(|reason| format!("the member could not start again: {reason}"))
 }
 
 /// A full disk would stop the member, which still works.

@@ -254,6 +254,7 @@ impl Node {
             state: running.health.state,
             applied: running.applied(),
             would_be_refused: false,
+            has_leader: running.leadership.leader.0 != 0,
         };
         match running.health.repair.step(facts) {
             Step::Prepare if is_prompt(ctx) => self.prepare(running, ctx),
