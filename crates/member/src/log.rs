@@ -9,8 +9,8 @@
 //! Invariants:
 //! - A write is reported to the Raft state machine only after its entries, term and vote are on disk.
 //! - A new commit index reaches the disk with the next entries, or after 50 ms if there are none. On a slow disk, it is
-//!   then only handed to the operating system, and a later fsync makes it durable. After uncommitted entries, the 50 ms
-//!   begin at once, so that the writer need not be woken for their commit index.
+//!   then only handed to the operating system, and a later fsync makes it durable. After uncommitted entries, the
+//!   writer looks at its queue within that time by itself, so that it need not be woken for their commit index.
 //! - A snapshot record is written to the WAL only after its `.snap` file exists.
 //! - A received database replaces the local one only after its snapshot is recorded in the WAL. If the member crashes
 //!   between the two steps, the next startup completes the replacement. The write is reported last, so entries after
@@ -179,6 +179,12 @@ impl WalPlanner {
         }
     }
 
+    /// Records that a commit index was queued at `time`, without waking the writer.
+    #[doc(hidden)]
+    pub fn commit_queued(&mut self, time: Duration) {
+        self.sync_deadline.get_or_insert(time + COMMIT_SYNC_DELAY);
+    }
+
     /// Returns how to write a buffered commit index whose deadline has passed.
     #[doc(hidden)]
     pub fn commit_write(&self) -> CommitWrite {
@@ -189,8 +195,9 @@ impl WalPlanner {
         }
     }
 
-    /// Returns the time at which the caller must take its queued writes, and then perform [`WalPlanner::commit_write`] if
-    /// records are still buffered. It is at most 50 ms away. Call this after each round, and after each deadline.
+    /// Returns the time at which the caller must take its queued writes. If there are none, it must then perform
+    /// [`WalPlanner::commit_write`] for any buffered records. The time is at most 50 ms away. Call this after each round,
+    /// and after each deadline.
     #[doc(hidden)]
     pub fn sync_deadline(&mut self, wal: &Wal, now: Duration) -> Option<Duration> {
         let expected = match std::mem::replace(&mut self.next_commit, NextCommit::Unexpected) {
@@ -200,7 +207,7 @@ impl WalPlanner {
         };
 
         if wal.buffered_bytes() > 0 {
-            self.sync_deadline = self.sync_deadline.or(expected).or(Some(now + COMMIT_SYNC_DELAY));
+            self.sync_deadline = self.sync_deadline.or(Some(now + COMMIT_SYNC_DELAY));
             return self.sync_deadline;
         }
 
@@ -453,24 +460,28 @@ mod tests {
     }
 
     #[test]
-    fn the_delay_of_a_commit_index_begins_with_the_fsync_of_its_entries() {
-        // Each round has its end, its entries and its commit index. Returns the deadline after the last one.
-        let deadline = |rounds: &[(u64, std::ops::Range<u64>, u64)], now_ms| {
+    fn a_commit_index_that_waits_in_the_queue_keeps_its_deadline() {
+        let millis = Duration::from_millis;
+        // Each round has the time at which it was queued without a wake-up, its end, its entries and its commit index.
+        let deadline = |rounds: &[(Option<u64>, u64, std::ops::Range<u64>, u64)], now_ms| {
             let (mut wal, mut planner) = (empty_wal(), WalPlanner::new(0));
-            for (end_ms, entries, commit) in rounds.iter().cloned() {
+            for (queued_ms, end_ms, entries, commit) in rounds.iter().cloned() {
+                if let Some(queued_ms) = queued_ms {
+                    planner.commit_queued(millis(queued_ms));
+                }
                 let hard_state = Some(HardState { term: 1, vote: 0, commit });
                 wal.append(&wal::Batch { entries: &write(0, entries).entries, hard_state }).unwrap();
                 planner.round_ended(&wal, Duration::ZERO);
-                planner.sync_deadline(&wal, Duration::from_millis(end_ms));
+                planner.sync_deadline(&wal, millis(end_ms));
             }
-            planner.sync_deadline(&wal, Duration::from_millis(now_ms)).map(|deadline| deadline.as_millis())
+            planner.sync_deadline(&wal, millis(now_ms)).map(|deadline| deadline.as_millis())
         };
 
-        assert_eq!(deadline(&[(100, 1..3, 0)], 149), Some(150));
-        assert_eq!(deadline(&[(100, 1..3, 0)], 150), None, "nothing was committed");
-        assert_eq!(deadline(&[(100, 1..3, 2)], 100), None, "everything is committed");
-        assert_eq!(deadline(&[(100, 1..3, 0), (151, 0..0, 2)], 151), Some(150), "it waited in the queue");
-        assert_eq!(deadline(&[(100, 1..3, 0), (120, 3..4, 2)], 120), Some(170));
+        assert_eq!(deadline(&[(None, 100, 1..3, 0)], 149), Some(150));
+        assert_eq!(deadline(&[(None, 100, 1..3, 0)], 150), None, "nothing was committed");
+        assert_eq!(deadline(&[(None, 100, 1..3, 2)], 100), None, "everything is committed");
+        assert_eq!(deadline(&[(None, 100, 1..3, 0), (Some(140), 150, 0..0, 2)], 150), Some(190));
+        assert_eq!(deadline(&[(None, 100, 1..3, 0), (Some(110), 120, 3..4, 2)], 120), Some(170));
     }
 
     #[test]

@@ -152,7 +152,7 @@ impl Outbox {
         // No waker is needed here: after any obstacle, the stream's task tries again with its own.
         let mut no_task = Context::from_waker(Waker::noop());
         let sent = small_batch_writer.as_ref().and_then(|writer| {
-            let mut locked = writer.try_lock()?;
+            let mut locked = writer.try_lock().filter(|locked| !locked.is_behind())?;
             Some(self.poll_send_batch(writer, &mut locked, &mut no_task))
         });
         if !matches!(sent, Some(Poll::Ready(Ok(Remaining::Nothing)))) {

@@ -88,6 +88,11 @@ impl StreamWriter {
         self.unsent.extend(self.is_chunked.then(|| Bytes::from_static(b"0\r\n\r\n")));
     }
 
+    /// Returns whether the connection has yet to accept some of the ended chunks.
+    pub(crate) fn is_behind(&self) -> bool {
+        !self.unsent.is_empty()
+    }
+
     /// Passes all ended chunks to the operating system.
     pub(crate) fn poll_flush(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         while !self.unsent.is_empty() {

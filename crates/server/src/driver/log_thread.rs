@@ -204,10 +204,16 @@ impl LogThread {
             later = self.gather(&mut round);
 
             let start = self.common.clock.now();
+            let mut end = start;
             for step in round {
+                // A report can include Raft's work, which says nothing about the disk.
+                let is_report = matches!(step, Step::Report(_));
                 self.execute(step)?;
+                if !is_report {
+                    end = self.common.clock.now();
+                }
             }
-            self.rules.round_ended(&self.log.lock().wal, self.common.clock.now().saturating_sub(start));
+            self.rules.round_ended(&self.log.lock().wal, end.saturating_sub(start));
         }
         Ok(())
     }
@@ -222,7 +228,13 @@ impl LogThread {
                 return Ok(taken.or_else(|| self.work.recv()));
             };
 
-            match self.work.recv_until(Instant::now() + deadline.saturating_sub(now)) {
+            let asleep_at = Instant::now();
+            let received = self.work.recv_until(asleep_at + deadline.saturating_sub(now));
+            if let Some(queued_at) = self.work.take_deferred_at() {
+                self.rules.commit_queued(now + queued_at.saturating_duration_since(asleep_at));
+            }
+
+            match received {
                 Err(RecvError::Timeout) => self.log.lock().write_commit_index(self.rules.commit_write())?,
                 received => return Ok(received.ok()),
             }

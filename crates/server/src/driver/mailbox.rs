@@ -46,6 +46,8 @@ struct State<T> {
     receiver_sleeps: bool,
     /// Whether the receiver's sleep ends without a sender.
     has_deadline: bool,
+    /// When [`Sender::send_by_deadline`] first left the receiver asleep.
+    deferred_at: Option<Instant>,
     stand_in: Option<StandIn<T>>,
     /// Whether a sender is running the stand-in. That sender wakes the receiver afterwards, if necessary.
     is_lent: bool,
@@ -111,6 +113,7 @@ pub fn mailbox<T>() -> (Sender<T>, Receiver<T>) {
         senders: 1,
         receiver_sleeps: false,
         has_deadline: false,
+        deferred_at: None,
         stand_in: None,
         is_lent: false,
         receiver_gone: false,
@@ -141,7 +144,9 @@ impl<T> Sender<T> {
             return Err(Closed);
         }
         state.queue.push_back(item);
-        if !state.has_deadline {
+        if state.receiver_sleeps && state.has_deadline {
+            state.deferred_at.get_or_insert_with(Instant::now);
+        } else {
             self.0.wake(state);
         }
         Ok(())
@@ -234,6 +239,11 @@ impl<T> Receiver<T> {
     /// No item arrived; see [`RecvError`].
     pub fn recv_until(&mut self, deadline: Instant) -> Result<T, RecvError> {
         self.next(Some(deadline))
+    }
+
+    /// Returns when the first item was queued that was left for the deadline since the last call.
+    pub(super) fn take_deferred_at(&mut self) -> Option<Instant> {
+        self.shared.lock().deferred_at.take()
     }
 
     /// Appoints or dismisses the stand-in. It only runs while this receiver waits for an item.
@@ -417,7 +427,9 @@ mod tests {
     fn an_item_for_the_deadline_wakes_only_a_receiver_that_has_none() {
         let (sender, mut receiver) = mailbox();
         let far = Instant::now() + Duration::from_secs(3600);
-        let waiting = std::thread::spawn(move || (receiver.recv(), receiver.recv_until(far)));
+        let waiting = std::thread::spawn(move || {
+            (receiver.recv(), receiver.recv_until(far), receiver.take_deferred_at().is_some())
+        });
 
         wait_until_idle(&sender);
         sender.send_by_deadline(1).unwrap();
@@ -426,7 +438,7 @@ mod tests {
         assert!(sender.0.lock().receiver_sleeps);
 
         sender.handle_or_wake();
-        assert_eq!(waiting.join().unwrap(), (Some(1), Ok(2)));
+        assert_eq!(waiting.join().unwrap(), (Some(1), Ok(2), true));
     }
 
     #[test]

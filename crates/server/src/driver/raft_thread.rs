@@ -96,12 +96,15 @@ impl RaftThread {
 
         let mut inputs = self.inputs;
         let ended = RaftLoop::run(&raft_loop, &mut inputs);
-        let common = &raft_loop.lock().common;
+        let raft_loop = raft_loop.lock();
         if let Err(error) = ended {
-            common.fatal.fail(&error);
+            if matches!(error, RaftError::LostEntries(_)) {
+                raft_loop.record_lost_entries();
+            }
+            raft_loop.common.fatal.fail(&error);
         }
         // A send error means that the wal thread has failed, and has already ended the wait of all commits.
-        let _ = common.to_log.send(LogWork::RaftStopped);
+        let _ = raft_loop.common.to_log.send(LogWork::RaftStopped);
     }
 }
 
@@ -412,7 +415,6 @@ impl RaftLoop {
                     Action::Dropped(error @ StepError::LostEntries { from, .. })
                         if self.member.peers().any(|peer| peer.0 == from) =>
                     {
-                        self.record_lost_entries();
                         return Err(RaftError::LostEntries(error));
                     }
                     Action::Dropped(error) => {

@@ -137,7 +137,12 @@ impl Node {
         persist: Persist,
     ) -> Result<(), StopReason> {
         running.log.queue.push_back(Work::Persist(persist, Vec::new()));
-        if running.log.awaits_deadline { Ok(()) } else { self.log_next(running, ctx) }
+        if !running.log.awaits_deadline {
+            return self.log_next(running, ctx);
+        }
+
+        running.log.rules.commit_queued(Duration::from_micros(ctx.now));
+        Ok(())
     }
 
     /// Runs the WAL writer until it has to wait for the disk or has no more work.
