@@ -10,7 +10,6 @@ use anyhow::{Context, bail};
 use tempfile::TempDir;
 
 use crate::ctl::Ctl;
-use crate::http;
 use crate::member::free_port;
 use crate::programs::{Program, clean_command};
 
@@ -70,14 +69,6 @@ impl Front {
     /// Returns the process's output so far.
     pub fn log(&self) -> String {
         String::from_utf8_lossy(&std::fs::read(self.dir.path().join("log")).unwrap_or_default()).into_owned()
-    }
-
-    /// Returns the value of a metric without labels from the metrics endpoint of any server.
-    pub fn metric(authority: &str, path: &str, name: &str) -> anyhow::Result<f64> {
-        let page = http::request(authority, "GET", path, &[], "")?;
-        let text = String::from_utf8_lossy(&page.body).into_owned();
-        let line = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
-        line.with_context(|| format!("no {name} in {path}: {text}"))?.parse().context("invalid metric value")
     }
 
     /// Waits until the process exits, and returns its output.

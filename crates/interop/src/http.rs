@@ -48,6 +48,15 @@ pub fn request(
     })
 }
 
+/// Returns the value of a metric without labels from the metrics endpoint of any server.
+pub fn metric(authority: &str, path: &str, name: &str) -> anyhow::Result<f64> {
+    let page = request(authority, "GET", path, &[], "")?;
+    let text = String::from_utf8_lossy(&page.body);
+
+    let value = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
+    value.with_context(|| format!("no {name} in {path}: {text}"))?.parse().context("invalid metric value")
+}
+
 /// Sends raw bytes, and reads until the server closes the connection.
 pub fn exchange(authority: &str, bytes: &[u8]) -> anyhow::Result<Vec<u8>> {
     let mut socket = TcpStream::connect(authority)?;

@@ -323,6 +323,11 @@ impl Member {
         format!("127.0.0.1:{}", self.client_port)
     }
 
+    /// Returns the value of a metric without labels.
+    pub fn metric(&self, name: &str) -> anyhow::Result<f64> {
+        crate::http::metric(&self.authority(), "/metrics", name)
+    }
+
     pub fn client_url(&self) -> String {
         format!("http://{}", self.authority())
     }

@@ -88,7 +88,7 @@ fn a_thousand_watches(program: &Program) -> anyhow::Result<()> {
     let upstream = || {
         // Slow watchers are counted separately.
         let name = "etcd_debugging_mvcc_watcher_total";
-        Front::metric(&member.authority(), "/metrics", name)
+        member.metric(name)
     };
     ensure!(upstream()? == 0.0, "somebody watches already");
     block_on(async {
@@ -125,7 +125,7 @@ fn a_thousand_watches(program: &Program) -> anyhow::Result<()> {
         }
         ensure!(upstream()? == 1.0, "{} watches at the cluster", upstream()?);
         let shared = (STREAMS * WATCHES - 1) as f64;
-        let own = |name| Front::metric(&front.authority(), "/proxy/metrics", name);
+        let own = |name| http::metric(&front.authority(), "/proxy/metrics", name);
         ensure!(own("etcd_grpc_proxy_watchers_coalescing_total")? == shared);
         ensure!(own("etcd_grpc_proxy_events_coalescing_total")? == shared * PUTS as f64);
         // A watch that starts in the past gets its own watch on the cluster until it has caught up.
@@ -367,7 +367,7 @@ fn users_are_told_apart() -> anyhow::Result<()> {
     // Load the key into the cache.
     ctl.run(&["get", "secret"])?.success()?;
     ensure!(ctl.run(&["get", "secret", "--consistency=s"])?.success()? == "secret\n2\n");
-    let hits = Front::metric(&front.authority(), "/proxy/metrics", "etcd_grpc_proxy_cache_hits_total")?;
+    let hits = http::metric(&front.authority(), "/proxy/metrics", "etcd_grpc_proxy_cache_hits_total")?;
     ensure!(hits == 1.0, "{hits} hits");
     for args in [
         &["user", "add", "root:r"][..],
@@ -405,7 +405,7 @@ fn the_cache_and_the_pages() -> anyhow::Result<()> {
     let front = proxy(&[&member], &["--metrics-addr=http://127.0.0.1:0", advertise])?;
     let (ctl, direct) = (through(&front), direct(&member));
     let own = |name: &str| {
-        Front::metric(&front.authority(), "/proxy/metrics", &format!("etcd_grpc_proxy_cache_{name}"))
+        http::metric(&front.authority(), "/proxy/metrics", &format!("etcd_grpc_proxy_cache_{name}"))
     };
     let get = |expected: &str| {
         let found = ctl.run(&["get", "k", "--consistency=s", "--print-value-only"])?.success()?;

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use anyhow::{Context as _, ensure};
 use interop::cluster::write_key;
-use interop::front::Front;
 use interop::member::Member;
 use interop::programs::yardstick;
 use serde_json::{Value, json};
@@ -292,8 +291,7 @@ fn a_preview_does_not_list_the_keys_of_other_namespaces() -> anyhow::Result<()> 
             "re-create 1 key",
         );
     }
-    let sent =
-        Front::metric(&objects.member.authority(), "/metrics", "etcd_network_client_grpc_sent_bytes_total")?;
+    let sent = objects.member.metric("etcd_network_client_grpc_sent_bytes_total")?;
     ensure!(sent < 100_000.0, "{sent} bytes");
     Ok(())
 }

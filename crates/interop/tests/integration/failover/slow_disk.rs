@@ -79,12 +79,6 @@ fn read(member: &Member, key: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn metric(member: &Member, name: &str) -> anyhow::Result<f64> {
-    let page = String::from_utf8(http::request(&member.authority(), "GET", "/metrics", &[], "")?.body)?;
-    let value = page.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
-    Ok(value.with_context(|| format!("{name} is missing"))?.parse()?)
-}
-
 /// Waits until all members of an idle cluster are connected, and their heartbeat responses have told the leader so.
 fn wait_for_reports(cluster: &Cluster) -> anyhow::Result<()> {
     let sum = |member: &Member, name: &str| -> anyhow::Result<f64> {
@@ -121,7 +115,7 @@ fn a_power_cut_during_a_stall_loses_nothing_and_etcd_starts_on_the_directory() -
     as_leader.iter().try_for_each(|key| write(stalled, key, "value"))?;
     await_transfer(&cluster)?;
     as_follower.iter().try_for_each(|key| write(stalled, key, "value").and_then(|()| read(stalled, key)))?;
-    eventually("the WAL lags", || Ok(metric(stalled, "retcd_wal_unsynced_bytes")? > 60.0 * 256.0))?;
+    eventually("the WAL lags", || Ok(stalled.metric("retcd_wal_unsynced_bytes")? > 60.0 * 256.0))?;
 
     // The worst outcome of a power cut: all writes to the database survive, and no unsynced write to the WAL does.
     cluster.members.iter_mut().try_for_each(Member::kill)?;
@@ -148,7 +142,7 @@ fn at_the_limit_a_member_refuses_requests_until_its_disk_responds() -> anyhow::R
     write(stalled, "below the limit", "value")?;
     eventually("the member is ready", || Ok(readiness()?.status == 200))?;
     (0..20).try_for_each(|number| write(other, &format!("large/{number}"), &"v".repeat(10_000)))?;
-    eventually("the member is blocked", || Ok(metric(stalled, "retcd_wal_stalled")? == 1.0))?;
+    eventually("the member is blocked", || Ok(stalled.metric("retcd_wal_stalled")? == 1.0))?;
     let errors = [
         ask::<pb::PutResponse>(stalled, "/etcdserverpb.KV/Put", &put("refused", "value")).err(),
         ask::<pb::RangeResponse>(stalled, "/etcdserverpb.KV/Range", &get("before")).err(),
@@ -258,7 +252,7 @@ fn renewals_need_no_round_of_their_own_while_followers_have_slow_disks() -> anyh
         write(leader, "during", "slowness")?;
         // An unknown lease must not hold up its stream either.
         for (id, ttl) in [(7, 600), (8, 0)] {
-            let fsyncs = || metric(follower, "etcd_disk_wal_fsync_duration_seconds_count");
+            let fsyncs = || follower.metric("etcd_disk_wal_fsync_duration_seconds_count");
             let before = fsyncs()?;
             for _ in 0..RENEWALS {
                 let request = pb::LeaseKeepAliveRequest { id };
@@ -377,7 +371,7 @@ fn health_checks_follow_the_oldest_pending_write() -> anyhow::Result<()> {
         let cluster = start(&vec![&retcd; size], &["--heartbeat-interval=50", "--election-timeout=400"])?;
         let stalled = &cluster.members[STALLED];
         let check = |path| http::request(&stalled.authority(), "GET", path, &[], "").map(|page| page.status);
-        let age = || metric(stalled, "retcd_wal_pending_write_age_seconds");
+        let age = || stalled.metric("retcd_wal_pending_write_age_seconds");
         stall(&cluster, STALLED)?;
 
         std::thread::scope(|scope| {
@@ -407,7 +401,7 @@ fn a_leader_that_stops_skips_a_member_with_priority_zero() -> anyhow::Result<()>
     wait_for_reports(&cluster)?;
 
     cluster.members[0].stop()?;
-    ensure!(metric(&cluster.members[2], "etcd_server_is_leader")? == 1.0);
+    ensure!(cluster.members[2].metric("etcd_server_is_leader")? == 1.0);
     Ok(())
 }
 

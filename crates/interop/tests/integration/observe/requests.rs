@@ -13,19 +13,6 @@ use serde_json::Value;
 
 use crate::observe::{alike, get, plain, records, records_of};
 
-/// Returns the value of a metric that has no labels.
-fn metric(member: &Member, name: &str) -> anyhow::Result<f64> {
-    let (_, body) = get(member, "/metrics")?;
-    let text = String::from_utf8(body)?;
-    let line = text.lines().find(|line| line.split(' ').next() == Some(name));
-    Ok(line
-        .with_context(|| format!("{name} is not there"))?
-        .rsplit(' ')
-        .next()
-        .unwrap_or_default()
-        .parse()?)
-}
-
 /// Normalizes a log record by removing what varies between runs. Newer upstream releases randomly print one or two
 /// spaces.
 fn shape(record: &Value) -> String {
@@ -88,7 +75,7 @@ fn what_is_slow_is_told_without_values_and_passwords() -> anyhow::Result<()> {
         );
         let log = std::fs::read_to_string(member.log_file())?;
         ensure!(!log.contains("hidden"), "a value or a password is in the log");
-        ensure!(metric(&member, "etcd_server_slow_apply_total")? >= 8.0);
+        ensure!(member.metric("etcd_server_slow_apply_total")? >= 8.0);
         shapes.push(told);
     }
     for other in &shapes[1..] {
@@ -116,7 +103,7 @@ fn what_is_not_slow_is_not_told() -> anyhow::Result<()> {
     for text in ["apply request took too long", "request stats"] {
         ensure!(records_of(&member, text)?.is_empty(), "{text}");
     }
-    ensure!(metric(&member, "etcd_server_slow_apply_total")? == 0.0);
+    ensure!(member.metric("etcd_server_slow_apply_total")? == 0.0);
     Ok(())
 }
 
@@ -198,7 +185,7 @@ fn a_write_whose_time_is_over_has_failed() -> anyhow::Result<()> {
         cluster.settle()?;
         let [member, other] = &cluster.members[..] else { unreachable!("there are two") };
         let (failed, pending) = ("etcd_server_proposals_failed_total", "etcd_server_proposals_pending");
-        let before = metric(member, failed)?;
+        let before = member.metric(failed)?;
         other.pause()?;
         let (headers, put) = ([("Grpc-Timeout", "300m")], r#"{"key": "YQ==", "value": "YQ=="}"#);
         // Not every write is proposed before its deadline.
@@ -209,7 +196,7 @@ fn a_write_whose_time_is_over_has_failed() -> anyhow::Result<()> {
             // stream, and the server's response.
             let is_late = answer["code"] == 4 && answer["message"] == "context deadline exceeded";
             ensure!(is_late || (!is_ours && answer["code"].is_number()), "{answer}");
-            Ok(metric(member, failed)? >= before + 3.0 && metric(member, pending)? == 0.0)
+            Ok(member.metric(failed)? >= before + 3.0 && member.metric(pending)? == 0.0)
         })?;
         other.resume()?;
     }

@@ -9,7 +9,6 @@ use interop::programs::{Program, subject, subject_as, upstream, yardstick};
 use interop::proxy::{Link, Net};
 use proto::etcdserverpb::PutResponse;
 
-use super::memory_limit::metric;
 use super::said;
 
 /// With this limit, the leader keeps at most 32 MiB of its Raft log in memory.
@@ -38,17 +37,17 @@ fn catches_up_with_one_snapshot(program: &Program) -> anyhow::Result<()> {
     ctl(leader).run(&["member", "add", "n1", "--learner", &url])?.success()?;
     learner.add_args(&["--initial-cluster", &format!("{},{}", cluster.initial(), entry(1, &learner))]);
     learner.spawn()?;
-    eventually("the transfer runs", || Ok(metric(leader, "retcd_catch_up_snapshot_remaining_bytes")? > 0))?;
+    eventually("the transfer runs", || Ok(leader.metric("retcd_catch_up_snapshot_remaining_bytes")? > 0.0))?;
 
     write_megabytes(leader, 80)?;
-    eventually("entries are evicted", || Ok(metric(leader, "retcd_catch_up_wal_bytes")? > 40_000_000))?;
+    eventually("entries are evicted", || Ok(leader.metric("retcd_catch_up_wal_bytes")? > 40_000_000.0))?;
 
     net.heal();
     let index = status(leader)?.raft_index;
     eventually("the learner has caught up", || {
         Ok(status(&learner).is_ok_and(|status| status.raft_applied_index >= index))
     })?;
-    eventually("the WAL is released", || Ok(metric(leader, "retcd_catch_up_wal_bytes")? == 0))?;
+    eventually("the WAL is released", || Ok(leader.metric("retcd_catch_up_wal_bytes")? == 0.0))?;
     ensure!(said(leader, "sending database snapshot").len() == 1, "{}", leader.log_tail());
 
     // Only a voter computes a hash.

@@ -3,10 +3,10 @@
 use anyhow::{Context, ensure};
 use bench::heavy::{self, Heavy};
 use bench::process;
+use interop::block_on;
 use interop::cluster::{Cluster, ask, eventually, hash, status};
 use interop::member::Member;
 use interop::programs::subject;
-use interop::{block_on, http};
 use proto::etcdserverpb::request_op::Request;
 use proto::etcdserverpb::{PutResponse, RequestOp, TxnRequest, TxnResponse};
 
@@ -16,12 +16,6 @@ const MIB: u64 = 1 << 20;
 const PUT: &str = "/etcdserverpb.KV/Put";
 /// Keeps the leader, and the requests, from timing out on a loaded machine.
 const LONG_TIMEOUT: &str = "--election-timeout=5000";
-
-pub(super) fn metric(member: &Member, name: &str) -> anyhow::Result<u64> {
-    let page = String::from_utf8(http::request(&member.authority(), "GET", "/metrics", &[], "")?.body)?;
-    let value = page.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
-    Ok(value.context("the metric is missing")?.parse::<f64>()? as u64)
-}
 
 fn anonymous_bytes(member: &Member) -> anyhow::Result<u64> {
     Ok(process::memory(member.pid().context("the member runs")?)?.anon_bytes)
@@ -35,11 +29,11 @@ fn a_wrong_limit_is_reported_and_the_member_serves() -> anyhow::Result<()> {
     member.run()?;
     ensure!(said(&member, "ignored an invalid memory limit")[0]["setting"] == "--memory-limit");
     ensure!(said(&member, "sizing buffers for the memory limit")[0]["source"] == "GOMEMLIMIT");
-    ensure!(metric(&member, "retcd_memory_limit_bytes")? == 64 * MIB);
+    ensure!(member.metric("retcd_memory_limit_bytes")? == (64 * MIB) as f64);
     for kind in [Heavy::Put, Heavy::JsonPut] {
         block_on(kind.run(&member.authority(), 8, |done| done < 1))?;
     }
-    ensure!(metric(&member, "retcd_memory_refused_requests_total")? == 0);
+    ensure!(member.metric("retcd_memory_refused_requests_total")? == 0.0);
     Ok(())
 }
 
@@ -55,7 +49,7 @@ fn the_member_warns_about_a_large_index() -> anyhow::Result<()> {
     eventually("the warning is logged", || {
         Ok(std::fs::read_to_string(member.log_file())?.contains("the key index takes more than half"))
     })?;
-    ensure!(metric(&member, "retcd_memory_index_bytes")? > 32 * MIB);
+    ensure!(member.metric("retcd_memory_index_bytes")? > (32 * MIB) as f64);
     Ok(())
 }
 
@@ -63,7 +57,7 @@ fn the_member_warns_about_a_large_index() -> anyhow::Result<()> {
 #[test]
 fn a_restart_does_not_load_the_whole_wal() -> anyhow::Result<()> {
     let mut member = Member::start(&subject(), &["--memory-limit=off", LONG_TIMEOUT])?;
-    ensure!(metric(&member, "retcd_memory_limit_bytes")? == 0);
+    ensure!(member.metric("retcd_memory_limit_bytes")? == 0.0);
     block_on(Heavy::Put.run(&member.authority(), 4, |done| done < 20))?;
     let before = hash(&member)?;
     member.stop()?;

@@ -27,7 +27,6 @@ use proto::etcdserverpb as pb;
 
 use self::caller::{Behaviour, Call, Route};
 use self::cases::{LEASE, VALUE_BYTES};
-use super::memory_limit::metric;
 
 const PUT: &str = "/etcdserverpb.KV/Put";
 const ROUND_TIMEOUT: Duration = Duration::from_secs(300);
@@ -104,7 +103,7 @@ impl Round<'_> {
 
         ensure!(peak_mib < settings.limit_mib as u64 && errors.len() < settings.callers);
         if settings.limit_mib >= AMPLE_MIB * settings.callers {
-            ensure!(errors.is_empty() && metric(member, "retcd_memory_refused_requests_total")? == 0);
+            ensure!(errors.is_empty() && member.metric("retcd_memory_refused_requests_total")? == 0.0);
         }
         Ok(())
     }
