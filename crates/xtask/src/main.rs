@@ -98,18 +98,9 @@ fn lint(no_clippy: bool) -> Result<()> {
     for manifest in MANIFESTS {
         run(command("cargo fmt --all --check").arg(manifest))?;
     }
-    run(&mut command("tools/lint-shell"))?;
-    run(&mut command("tools/lint-workflows"))?;
-
-    run(&mut command("tools/go vet -C tools/chaos ./..."))?;
-    run(&mut command("tools/go vet -C tools/conformance/robustness"))?;
-    // The other packages in tools/conformance would need minutes to compile Kubernetes or etcd.
-    run(&mut command("tools/go vet -C tools/conformance/kubernetes/server ./embed"))?;
-    let unformatted = command("gofmt -l tools/chaos tools/conformance").output()?;
-    ensure!(
-        unformatted.status.success() && unformatted.stdout.is_empty(),
-        "run gofmt -w tools/chaos tools/conformance"
-    );
+    for linter in ["tools/lint-shell", "tools/lint-python", "tools/lint-go", "tools/lint-workflows"] {
+        run(&mut command(linter))?;
+    }
 
     // The advisory database is hosted on GitHub, which other machines may not be able to reach.
     let advisories = std::env::var_os("GITHUB_ACTIONS").map(|_| "--fetch-advisories");

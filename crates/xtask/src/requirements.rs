@@ -85,7 +85,7 @@ pub const ALL: &[Requirement] = &[
         suite: "certificate validation compared with Go",
         provider: "tools/go version",
         remedy: "install Go 1.21+ or micromamba",
-        tests: &["no_chain_is_accepted_that_go_rejects", "the_generator_passes_gofmt_and_go_vet"],
+        tests: &["no_chain_is_accepted_that_go_rejects"],
     },
     Requirement {
         suite: "backup to S3",

@@ -20,7 +20,7 @@ const UPSTREAM_FEATURE: &str = "--features=interop/real";
 const UPSTREAM_BINARIES: &str =
     "package(interop) & kind(test) & not binary(compat) & not binary(three_members)";
 /// `--quick` also leaves out the tests whose names contain one of these texts, because they need Go.
-const GO_TESTS: &[&str] = &["no_chain_is_accepted_that_go_rejects", "the_generator_passes_gofmt_and_go_vet"];
+const GO_TESTS: &[&str] = &["no_chain_is_accepted_that_go_rejects"];
 /// It leaves out these too. They compute for minutes, and do not depend on the real clock.
 const SIMULATIONS: &[&str] = &[
     "three_hundred_seeds_find_nothing",

@@ -11,19 +11,18 @@ const SOURCES: [&str; 3] = ["main.go", "certificate.go", "traits.go"];
 /// The time of verification in `main.go`.
 const NOW: i64 = 1_893_456_000;
 
-/// Runs a program of the Go toolchain on the sources, and returns its output.
-fn go(program: &str, command: &str, arguments: &[String]) -> anyhow::Result<String> {
+/// Runs the generator, and returns its output.
+fn generate(arguments: &[String]) -> anyhow::Result<String> {
     // With other compiler flags than those of `tools/go`, the standard library would be compiled a second time.
-    let path = if program == "go" { interop::programs::root().join("tools/go") } else { program.into() };
-    let output = Command::new(path)
-        .arg(command)
+    let output = Command::new(interop::programs::root().join("tools/go"))
+        .arg("run")
         .args(SOURCES)
         .args(arguments)
         .current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/certificates"))
         .env_remove("GODEBUG")
         .output()
-        .with_context(|| format!("cannot run {program}; install it with: tools/needs go:golang"))?;
-    ensure!(output.status.success(), "{program} {command}: {}", String::from_utf8_lossy(&output.stderr));
+        .context("cannot run tools/go")?;
+    ensure!(output.status.success(), "go run: {}", String::from_utf8_lossy(&output.stderr));
     Ok(String::from_utf8(output.stdout)?)
 }
 
@@ -36,7 +35,7 @@ fn decode(list: &str) -> Vec<Vec<u8>> {
 #[test]
 fn no_chain_is_accepted_that_go_rejects() -> anyhow::Result<()> {
     let setting = |name, default: &str| std::env::var(name).unwrap_or_else(|_| default.to_owned());
-    let lines = go("go", "run", &[setting("RETCD_CHAIN_SEED", "1"), setting("RETCD_CHAINS", "10000")])?;
+    let lines = generate(&[setting("RETCD_CHAIN_SEED", "1"), setting("RETCD_CHAINS", "10000")])?;
     let (mut accepted, mut rejected, mut differences) = (0, 0, Vec::new());
     for line in lines.lines() {
         let [verdict, host, presented, roots, description] = line.split('\t').collect::<Vec<_>>()[..] else {
@@ -60,11 +59,4 @@ fn no_chain_is_accepted_that_go_rejects() -> anyhow::Result<()> {
     ensure!(count == 0, "{count} differences:\n{}", differences.join("\n"));
     ensure!(accepted > rejected / 4 && rejected > accepted / 4, "{accepted} accepted, {rejected} rejected");
     Ok(())
-}
-
-#[test]
-fn the_generator_passes_gofmt_and_go_vet() -> anyhow::Result<()> {
-    let unformatted = go("gofmt", "-l", &[])?;
-    ensure!(unformatted.is_empty(), "run gofmt -w on: {unformatted}");
-    go("go", "vet", &[]).map(drop)
 }
