@@ -23,7 +23,7 @@ jobs:
         - /var/lib/containers
     timeout-minutes: 330
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
       - uses: ./.github/actions/prepare
@@ -42,7 +42,7 @@ jobs:
           tools/check-package target/release-files/v*/packages/*.x86_64.rpm
       - name: Test the binaries under faults
         run: tools/check-release target/release-files faults
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: release-files
           path: target/release-files/

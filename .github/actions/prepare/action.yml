@@ -8,4 +8,4 @@ runs:
       shell: bash
     - run: .github/actions/prepare/delegate-cgroups
       shell: bash
-    - uses: mamba-org/setup-micromamba@v2
+    - uses: mamba-org/setup-micromamba@v3
