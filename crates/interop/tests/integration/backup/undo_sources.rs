@@ -51,11 +51,10 @@ fn an_incident_is_undone_from_the_saved_snapshot_after_a_compaction() -> anyhow:
     )?;
     run_all(&member, &format!("del a/1; put b 1; lease revoke {lease}; del a/2; del a/3; put a/3 later"))?;
 
-    assert_has(&search(&member, 0, "undo --prefix=typo --dry-run")?, "No matching changes");
     assert_has(&search(&member, 1, "undo --prefix=a/ --yes")?, "--yes requires --revisions");
-    ensure!(scratch_files(&member)?.is_empty());
 
     let found = search(&member, 0, "undo --prefix=a/ --dry-run")?;
+    assert_eq!(scratch_files(&member)?.len(), 1);
     assert_has(&found, "Incident 1: revisions 8-12: 3 keys deleted, 1 present again");
     assert_has(&found, "Incident 2: revisions 4: 1 key deleted");
     assert_eq!(scratch_files(&member)?[0].metadata()?.permissions().mode() & 0o777, 0o600);
@@ -67,6 +66,26 @@ fn an_incident_is_undone_from_the_saved_snapshot_after_a_compaction() -> anyhow:
         "Restored 2 keys, skipped 0. Present again: 1. Outside these revisions: 1. Ordinary churn: 1.",
     );
     assert_eq!(values(&member)?, "a/1 1 a/2 2 a/3 later a/4 later");
+    Ok(())
+}
+
+#[test]
+fn a_search_with_a_mistyped_prefix_keeps_its_snapshot_for_the_second_try() -> anyhow::Result<()> {
+    for command in ["undo --dry-run", "history"] {
+        let member = Member::start(&yardstick(), &[])?;
+        run_all(&member, "put a/1 1; del a/1; put b 1")?;
+
+        let printed = search(&member, 0, &format!("{command} --prefix=typo"))?;
+        let snapshot = scratch_files(&member)?.pop().context("the snapshot is kept")?;
+        assert_has(&printed, "No matching changes");
+        assert_has(&printed, &format!("To use it again: --snapshot {}", snapshot.display()));
+
+        run_all(&member, "compaction 4 --physical")?;
+        let found =
+            search(&member, 0, &format!("undo --prefix=a/ --dry-run --snapshot={}", snapshot.display()))?;
+        expect(&member, 0, &commands(&found)[0])?;
+        assert_eq!(values(&member)?, "a/1 1");
+    }
     Ok(())
 }
 

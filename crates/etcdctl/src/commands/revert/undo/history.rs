@@ -31,9 +31,6 @@ pub async fn history(session: &mut Session) -> Result<(), Failure> {
     let printer = Printer::new(session.flags(), is_json);
     let findings =
         sources.search(&cluster, &query, Scope::new(query.selection.clone()), printer.purpose()).await?;
-    if findings.is_empty() {
-        sources.delete_snapshot();
-    }
 
     findings.require_period(&query)?;
     printer.print(&findings, &query)?;

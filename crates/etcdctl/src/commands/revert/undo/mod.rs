@@ -133,9 +133,6 @@ fn query(flags: &Flags) -> Result<Query, Failure> {
 impl Undo {
     async fn search_and_ask(&mut self) -> Result<(), Failure> {
         let findings = self.search(Purpose::Restore).await?;
-        if findings.is_empty() {
-            self.sources.delete_snapshot();
-        }
         if findings.incidents.is_empty() {
             eprintln!(
                 "This searches for deletions. For values that were overwritten, run `{} --diff` now.",

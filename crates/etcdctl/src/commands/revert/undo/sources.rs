@@ -274,7 +274,7 @@ impl Sources {
     }
 
     /// Deletes the snapshot that this command has saved. A file that the user has named is never deleted.
-    pub fn delete_snapshot(&mut self) {
+    fn delete_snapshot(&mut self) {
         if self.saved.take_if(|path| std::fs::remove_file(path).is_ok()).is_some() {
             eprintln!("Deleted the snapshot.");
         }
