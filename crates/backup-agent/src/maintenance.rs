@@ -150,6 +150,9 @@ impl Maintenance {
             match running_full.await.unwrap_or_else(|panic| Err(panic.into())) {
                 Ok(name) => {
                     reporter.full_stored(&name);
+                    if !self.has_full {
+                        reporter.include_first_full(name.time);
+                    }
                     (self.last_full_index, self.has_full, self.failures) = (name.index, true, 0);
                     let is_enough = name.index >= self.required_index;
                     self.next_full =

@@ -361,6 +361,14 @@ impl Reporter {
         self.update_range_metrics(status);
     }
 
+    /// Lets the restorable period begin with the timeline's first automatic full backup. A later one, from
+    /// `etcdctl backup now`, may have been recorded before it.
+    pub fn include_first_full(&self, time: Moment) {
+        let status = &mut self.state.lock().status;
+        status.window_start = status.window_start.min(time.0);
+        self.update_range_metrics(status);
+    }
+
     /// Records a successful verification.
     pub fn verified(&self, now: Moment) {
         self.clear_error(Operation::Verify);
@@ -437,6 +445,18 @@ pub(super) mod tests {
 
         shipper.not_shipping();
         assert!(shipper.status().errors.is_empty());
+    }
+
+    #[test]
+    fn the_range_begins_with_the_older_of_a_requested_and_the_first_automatic_full_backup() {
+        for (requested, automatic) in [(7, 3), (3, 7)] {
+            let (shipper, _) = reporter();
+            shipper.set_last_full(Moment(requested));
+            shipper.set_last_full(Moment(automatic));
+            shipper.include_first_full(Moment(automatic));
+
+            assert_eq!((shipper.status().window_start, shipper.status().last_full), (3, 7));
+        }
     }
 
     #[test]
