@@ -297,7 +297,7 @@ fn examine(backend: &Backend, report: &mut Report) -> Result<Database, Failure> 
     report.add(
         PART,
         Severity::Fact,
-        format!("{} keys at revision {}, {compacted}", store.live_keys(), store.current_revision()),
+        format!("{} at revision {}, {compacted}", count(store.live_keys(), "key"), store.current_revision()),
     );
     if restored.resume_compaction.is_some() {
         report.add(PART, Severity::Note, "a compaction was interrupted; the member completes it at startup");
@@ -704,7 +704,7 @@ fn check_together(disk: &dyn Disk, files: &MemberFiles, database: &Database, log
 }
 
 /// Formats a count with a singular or plural noun.
-fn count(number: usize, what: &str) -> String {
+pub(super) fn count(number: usize, what: &str) -> String {
     if number == 1 { format!("1 {what}") } else { format!("{number} {what}s") }
 }
 

@@ -26,6 +26,7 @@ use super::snapshot_file::SnapshotFile;
 use super::target::{Choice, Wanted};
 use super::{block_on, open_with_key, shown};
 use crate::commands::Invocation;
+use crate::commands::check::count;
 use crate::commands::restore::{Material, Restore, next_step, requested_bump};
 use crate::failure::Failure;
 use crate::files;
@@ -69,11 +70,11 @@ fn dry_run(choice: &Choice, flags: &Flags) -> Result<Report, Refusal> {
     };
     let mut report = outcome.report(true);
     let objects = format!(
-        "timeline {}: the full backup with {} ({}), then {} log objects ({})\n",
+        "timeline {}: the full backup with {} ({}), then {} ({})\n",
         plan.line,
         shown(&plan.full.name.point()),
         size(plan.full.bytes),
-        plan.logs.len(),
+        count(plan.logs.len(), "log object"),
         size(plan.logs.iter().map(|log| log.bytes).sum())
     );
     report.text.insert_str(0, &objects);
