@@ -46,8 +46,9 @@ pub fn find_records(world: &World) -> Option<Decision> {
 /// voter, settings with which a member has served, and the end of an adoption.
 pub fn record_observations(world: &World) -> Option<Decision> {
     let say = |step| Some(Decision::Do(step, doing(Why::Waiting, "updating the status")));
-    let is_lost_restore =
-        |member: &&Member| member.start == Start::Restore && member.epoch > world.epoch() && member.is_lost();
+    let is_lost_restore = |member: &&Member| {
+        member.start == Start::Restore && !member.voted && member.epoch > world.epoch() && member.is_lost()
+    };
     if let Some(member) = world.members.iter().filter(|member| !member.leaving).find(is_lost_restore) {
         let step = Step::ChangeMember { name: member.name.clone(), change: Change::Leave };
         return Some(Decision::Do(step, doing(Why::Restoring, format!("{} has lost its data", member.name))));

@@ -26,10 +26,19 @@ pub(super) fn restore_obstacle(world: &World) -> Option<String> {
 
     let next = match world.roster {
         Some(_) if !safety::has_lasting_copies(world) => "wait until the data is on new volumes".to_owned(),
-        None if !world.current().any(Member::has_data) => release_advice(member),
+        None if !has_lasting_newest_data(world) => release_advice(member),
         _ => return None,
     };
     Some(format!("{} is unchanged, because {reason}. Next: {next}. Then repeat the request", world.cluster))
+}
+
+/// Returns whether a member with a lasting volume answers, and has the newest data of the voters that do. The PVC of
+/// any other member may be outdated, or on a node that never returns.
+fn has_lasting_newest_data(world: &World) -> bool {
+    let position = |member: &Member| member.answer.as_ref().map(|answer| answer.raft_index);
+    let newest = world.current().filter(|member| member.voted).filter_map(position).max();
+
+    newest.is_some() && world.current().any(|member| member.has_data() && position(member) == newest)
 }
 
 fn obstacle(world: &World, member: &Member) -> Option<String> {

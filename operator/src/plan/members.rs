@@ -226,6 +226,14 @@ pub fn promote(world: &World) -> Option<Decision> {
     if let Some(say) = replace_first_pod(world, learner).or_else(|| free_a_node(world, roster, learner)) {
         return Some(say);
     }
+    if let Some(reason) = safety::promotion_obstacle(world, roster, learner) {
+        let health = world.state.member(learner.id).and_then(|state| state.health());
+        let decision = match health.is_some_and(|health| health.quarantine() == Quarantine::Damage) {
+            true => dismiss(world, roster, learner, Why::Replacing, "has a damaged database"),
+            false => Err(doing(Why::Growing, format!("{} is not promoted yet: {reason}", learner.name))),
+        };
+        return Some(decision.unwrap_or_else(Decision::Hold));
+    }
     if learner.serves && roster.can_promote(learner.id) {
         let step = Step::Promote { name: learner.name.clone(), id: learner.id };
         return Some(Decision::Do(
@@ -322,11 +330,12 @@ pub fn resize(world: &World) -> Option<Decision> {
         );
     }
     if ours.len() > size {
-        // Prefer removing a member that is not serving or has lost its volume, and then one on the fullest node.
+        // Prefer removing a member that has lost its volume, then one that is not serving, and then one on the fullest
+        // node. The order matters: a replacement is not ready until the first probe after its promotion.
         let node = |peer: &Peer| world.member_of(peer).and_then(Member::node);
         let on_same_node = |peer: &Peer| ours.iter().filter(|other| node(other) == node(peer)).count();
         let loss =
-            |peer: &&&Peer| (!peer.serves, is_lost(world, peer), on_same_node(peer), ordinal(&peer.name));
+            |peer: &&&Peer| (is_lost(world, peer), !peer.serves, on_same_node(peer), ordinal(&peer.name));
         let last = ours.iter().max_by_key(loss)?;
         return Some(
             dismiss(world, roster, last, Why::Shrinking, "is removed to scale down")

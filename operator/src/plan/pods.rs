@@ -99,10 +99,15 @@ fn has_to_go(world: &World, member: &Member, pod: &Pod) -> bool {
         PodState::Down(_) => pod.run != member.run() || may_get_on || goes_back,
         PodState::Running { .. } if pod.run != Run::Alone && member.run() == Run::Alone => true,
         PodState::Running { .. } if safety::start_obstacle(world, member).is_some() => false,
-        // An outdated pod that is not ready serves no clients, so it can be replaced right away. Do not replace a
-        // learner's pod, because it may be unready only while it downloads its data.
+        // An outdated pod that is not ready serves no clients, so it need not wait for the rolling restart. It may still
+        // vote. Do not replace a learner's pod, because it may be unready only while it downloads its data.
         PodState::Running { ready: false } if may_get_on => match (&world.roster, world.peer(member)) {
-            (Some(roster), Some(peer)) => !peer.serves && !peer.learner && roster.can_spare(peer.id),
+            (Some(roster), Some(peer)) => {
+                !peer.serves
+                    && !peer.learner
+                    && roster.can_spare(peer.id)
+                    && safety::stop_obstacle(world, peer, Action::Stop).is_none()
+            }
             _ => world.is_without_quorum(),
         },
         PodState::Running { .. } => false,

@@ -2,7 +2,7 @@
 //!
 //! Each check returns the reason to wait, or `None` if the action is safe.
 
-use doctor::state::{Action, Cluster, Obstacle, Risks};
+use doctor::state::{Action, Cluster, Obstacle, Risks, State};
 use types::quorum;
 
 use super::last_copy;
@@ -18,7 +18,14 @@ pub(super) fn stop_obstacle(world: &World, peer: &Peer, action: Action) -> Optio
         return verdict(&world.state, peer.id, action);
     }
 
-    // One or two voters are unavailable during any stop, so it only matters that all can start again.
+    if quorum::tolerated_failures(world.wanted.size) > 0 {
+        return Some(format!(
+            "the cluster has not reached its size, and has no quorum without {}",
+            peer.name
+        ));
+    }
+
+    // A cluster of size 1 or 2 is unavailable during any stop, so it only matters that all can start again.
     let member = world.member_of(peer).filter(|_| action == Action::Restart)?;
     match world.state_of(member).and_then(|state| state.health()) {
         Some(_) => world.current().find_map(|member| start_obstacle(world, member)),
@@ -31,6 +38,22 @@ pub(super) fn start_obstacle(world: &World, member: &Member) -> Option<String> {
     let reason = &world.state_of(member)?.health()?.restart_obstacle;
     let holds = !reason.is_empty() && !is_allowed(world, &member.name);
     holds.then(|| format!("{} might not start again, because {reason}", member.name))
+}
+
+/// Checks that a learner reports no fault, if the quorum would depend on it as a voter. etcd checks only that its Raft
+/// index is within 10 % of the leader's, which stays true for long after its disk has stalled.
+pub(super) fn promotion_obstacle(world: &World, roster: &Roster, learner: &Peer) -> Option<String> {
+    let serving = roster.voters().filter(|peer| peer.serves).count();
+    if quorum::is_reached(serving, roster.voters().count() + 1) {
+        return None;
+    }
+
+    let member = world.member_of(learner)?;
+    let summary = world.state_of(member)?.summary();
+    match summary.state {
+        State::Quarantined | State::Damaged | State::Repairing | State::Stalled => Some(summary.text),
+        _ => start_obstacle(world, member),
+    }
 }
 
 /// Checks that a member can be removed from the member list, after which the operator deletes its PVC.
@@ -52,10 +75,12 @@ pub(super) fn removal_obstacle(world: &World, peer: &Peer) -> Option<String> {
         return Some("the other members would have no quorum".to_owned());
     }
 
+    // A member that is not ready may still vote.
+    let runs = peer.serves || world.member_of(peer).is_some_and(|member| member.answer.is_some());
     let action = match with_volume {
         // No annotation stands in for the proof that the data is not needed.
         Some(_) => Action::Replace,
-        None if peer.serves && !is_allowed(world, &peer.name) => Action::Stop,
+        None if runs && !is_allowed(world, &peer.name) => Action::Stop,
         None => return None,
     };
 
@@ -114,11 +139,11 @@ pub(super) fn has_lasting_copies(world: &World) -> bool {
     has_all_volumes(world) || quorum::is_reached(lasting, roster.voters().count())
 }
 
-/// A member whose PVC is terminating reports no fault, but loses its data when its pod ends.
+/// A member whose PVC is terminating or has lost its PersistentVolume reports no fault, but loses its data when its pod ends.
 fn has_all_volumes(world: &World) -> bool {
     // A voter that is stopping no longer serves, but may still be part of the quorum.
     let mut voters = world.current().filter(|member| world.peer(member).is_some_and(|peer| !peer.learner));
-    !voters.any(|member| matches!(member.volume, Volume::Leaving { .. } | Volume::None))
+    voters.all(|member| matches!(member.volume, Volume::Here { .. }))
 }
 
 /// Checks that a node drain may evict any ready voter. A PodDisruptionBudget alone counts only ready pods, and a pod is

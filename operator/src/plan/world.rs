@@ -325,11 +325,12 @@ impl World {
 
     /// Returns the highest epoch of any member, or 0 if no member qualifies. Members that are still being restored,
     /// are leaving or have lost their data are ignored. A member that was chosen for a promotion (`Start::Recover`)
-    /// qualifies even if its data is lost.
+    /// qualifies even if its data is lost. A voter always qualifies, because its epoch has served: a re-created cluster
+    /// must not return to the data before it.
     pub fn newest_epoch(&self) -> Epoch {
         let counts = |member: &&Member| {
             let is_decided = member.start == Start::Recover;
-            !member.filling && !member.leaving && (is_decided || !member.is_lost())
+            member.voted || (!member.filling && !member.leaving && (is_decided || !member.is_lost()))
         };
         self.members.iter().filter(counts).map(|member| member.epoch).max().unwrap_or(0)
     }

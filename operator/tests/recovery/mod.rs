@@ -9,7 +9,7 @@ use operator::plan::{Next, PodState, Source, Step, Timers, World, next, report};
 
 use super::settle;
 use super::world::Sim;
-use super::world::sequence::Sequence;
+use super::world::sequence::{Faults, Sequence};
 
 /// Higher seeds that reach rare combinations, such as the loss of a node during a download.
 const RARE_SEEDS: [u64; 8] = [113, 143, 173, 192, 230, 391, 418, 528];
@@ -17,9 +17,19 @@ const RARE_SEEDS: [u64; 8] = [113, 143, 173, 192, 230, 391, 418, 528];
 /// `SEEDS=5000` runs more sequences.
 #[test]
 fn sequences_keep_the_data_and_the_quorum_and_the_advice_leads_to_a_serving_cluster() {
-    let seeds = std::env::var("SEEDS").map_or(100, |count| count.parse().expect("SEEDS is a number"));
+    run_seeds(Faults::Outages, &RARE_SEEDS);
+}
+
+#[test]
+fn sequences_with_unready_voters_faulty_learners_and_a_lost_status_do_so_too() {
+    run_seeds(Faults::All, &[]);
+}
+
+fn run_seeds(faults: Faults, rare: &[u64]) {
+    let count = std::env::var("SEEDS").map_or(100, |count| count.parse().expect("SEEDS is a number"));
+    let seeds = (1..=count).chain(rare.iter().copied());
     let failed: Vec<_> =
-        (1..=seeds).chain(RARE_SEEDS).filter(|seed| catch_unwind(|| Sequence::run(*seed)).is_err()).collect();
+        seeds.filter(|seed| catch_unwind(|| Sequence::run(*seed, faults)).is_err()).collect();
 
     assert!(failed.is_empty(), "failed seeds: {failed:?}");
 }
@@ -178,4 +188,45 @@ fn the_data_of_a_minority_can_be_kept_by_fencing_the_others() {
     settle(&mut cluster.sim);
     assert!(cluster.sim.ended[0].is_ok());
     assert_eq!(cluster.sim.volumes.len(), 5);
+}
+
+#[test]
+fn a_recovery_keeps_a_terminating_pvc_whose_peers_are_on_lost_nodes() {
+    for source in [Source::Archive, Source::Member { name: "demo-2".to_owned(), has_waited: false }] {
+        let mut cluster = placed("abb");
+        cluster.sim.power_off("b");
+        cluster.sim.delete_claim("demo-1");
+        cluster.sim.order(source);
+
+        cluster.turns(50);
+        assert!(cluster.sim.ended[0].as_ref().is_err_and(|text| text.contains("Retain")));
+        assert!(cluster.sim.volumes.contains_key("demo-1"));
+    }
+}
+
+#[test]
+fn a_recreated_cluster_does_not_return_to_the_data_before_a_restore() {
+    for nodes in ["a", "abc"] {
+        let mut sim = placed(nodes).sim;
+        sim.order(Source::Archive);
+        settle(&mut sim);
+
+        let restored = sim.world();
+        restored.current().for_each(|member| sim.delete_claim(&member.name));
+        sim.lose_status();
+        settle(&mut sim);
+        assert_eq!(sim.world().epoch(), restored.epoch());
+    }
+}
+
+#[test]
+fn a_replacement_is_not_removed_while_its_probe_has_yet_to_pass() {
+    for (nodes, deleted) in [("a", 1), ("abc", 1), ("abc", 3)] {
+        let mut cluster = placed(nodes);
+        cluster.sim.probe_turns = 5;
+        (1..=deleted).for_each(|number| cluster.sim.delete_claim(&format!("demo-{number}")));
+
+        cluster.turns(100);
+        assert!(cluster.sim.is_as_wanted() && drain_obstacle(&cluster.sim.world()).is_none());
+    }
 }

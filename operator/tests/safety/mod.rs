@@ -462,3 +462,79 @@ fn a_serving_cluster_is_not_stopped_for_the_promotion_of_a_fenced_member() {
     sim.fenced.clear();
     settle(&mut sim);
 }
+
+#[test]
+fn a_cluster_of_three_keeps_its_quorum_while_it_has_only_two_voters() {
+    let mut sim = settled(3);
+    sim.fenced = vec!["demo-2".to_owned()];
+    sim.lose_volume("demo-3");
+    for _ in 0..100 {
+        sim.turn();
+        assert!(sim.has_quorum());
+    }
+    assert_eq!((sim.running(), sim.condition("Degraded").0), (2, "Fenced"));
+
+    // The PVC of the replacement is refused, and new settings are waiting.
+    let mut sim = settled(3);
+    sim.lose_volume("demo-3");
+    while !matches!(sim.plan(), Next::Do(Step::CreateVolume { .. }, _)) {
+        sim.turn();
+    }
+    sim.template += 1;
+    let mut world = sim.world();
+    world.members[2].volume = Volume::Leaving { uid: String::new() };
+    assert!(status(&world).contains("is held: the cluster has not reached its size"), "{}", status(&world));
+}
+
+#[test]
+fn an_unready_leader_stays_while_the_followers_cannot_elect_another() {
+    let reasons: [fn(&mut Sim); 2] = [|sim| sim.template += 1, |sim| sim.delete_claim("demo-1")];
+
+    for reason in reasons {
+        let mut sim = settled(3);
+        sim.take(&Step::MoveLeader { to: sim.id_of("demo-1"), name: "demo-1".to_owned() });
+        sim.cut_link = Some([sim.id_of("demo-2"), sim.id_of("demo-3")]);
+        sim.fail_probe("demo-1", 30);
+        reason(&mut sim);
+
+        let pod = sim.pod_of("demo-1");
+        (0..20).for_each(|_| sim.turn());
+        assert!(sim.has_quorum() && sim.pod_of("demo-1") == pod);
+
+        sim.cut_link = None;
+        settle(&mut sim);
+    }
+}
+
+#[test]
+fn a_quorum_is_not_made_to_depend_on_a_faulty_learner() {
+    let full = Health { restart_obstacle: "its disk is nearly full".to_owned(), ..Health::default() };
+
+    for (from, fault, voters) in [(1, stalled(), 1), (1, full.clone(), 1), (2, full, 3)] {
+        let mut sim = settled(from);
+        (sim.size, sim.learner_fault) = (3, Some(fault));
+        wait(&mut sim);
+        assert_eq!(sim.world().roster.unwrap().voters().count(), voters);
+
+        sim.faults.clear();
+        settle(&mut sim);
+    }
+
+    let mut sim = settled(1);
+    (sim.size, sim.learner_fault) = (3, Some(quarantined(Quarantine::Damage)));
+    settle(&mut sim);
+    assert!(sim.world().roster.unwrap().peers.iter().all(|peer| !sim.faults.contains_key(&peer.id)));
+}
+
+#[test]
+fn a_removed_member_keeps_its_pvc_while_the_last_voter_has_lost_its_persistent_volume() {
+    let mut sim = settled(2);
+    sim.size = 1;
+    while !matches!(sim.plan(), Next::Do(Step::DeleteVolume { .. }, _)) {
+        sim.turn();
+    }
+
+    let mut world = sim.world();
+    world.members[0].volume = Volume::Other { uid: "lost".to_owned() };
+    assert!(!matches!(next(&world), Next::Do(Step::DeleteVolume { .. }, _)));
+}

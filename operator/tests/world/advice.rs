@@ -58,6 +58,8 @@ impl Sim {
             self.is_filtered = false;
         } else if status.says("check the network") && self.cut_link.is_some() {
             self.cut_link = None;
+        } else if status.says("check its volume") && !self.faults.is_empty() {
+            self.faults.clear();
         } else if status.says("set spec.size") {
             self.size = 3;
         } else if status.says("annotation retcd.io/fenced") {

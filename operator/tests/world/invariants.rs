@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use operator::plan::{Change, Doing, Note, PodState, Step};
+use operator::plan::{Change, Doing, Note, PodState, Run, Step};
 
 use super::sequence::{Status, TURN};
 use super::{Disk, Sim};
@@ -39,12 +39,21 @@ impl Invariants {
     /// Executes a step, and checks its effect.
     pub(super) fn take(&mut self, sim: &mut Sim, step: &Step, doing: &Doing) -> Checked {
         let (serving, had_data) = (sim.serving(), sim.has_current_data());
-        let is_small = serving.is_some_and(|cluster| sim.voters(cluster).len() < 3);
+        let is_small = sim.size < 3 && serving.is_some_and(|cluster| sim.voters(cluster).len() < 3);
+        // Clients do not use the pod that has bootstrapped the cluster.
+        let is_unused = sim.pods.values().all(|pod| pod.run == Run::First && !pod.voter);
 
         match step {
-            Step::Note(Note::Epoch(..)) => self.replaced = serving.filter(|_| sim.roster().is_some()),
+            Step::Note(Note::Epoch(epoch, _)) => {
+                let is_newest = sim.records.values().all(|record| !record.voted || record.epoch <= *epoch);
+                require(is_newest, "the cluster resumes from the data before a restore")?;
+                self.replaced = serving.filter(|_| sim.roster().is_some());
+            }
+            Step::ChangeMember { change: Change::Filled | Change::Alone(..), .. } => check_undoable(sim)?,
+            Step::Promote { id, .. } => check_promotion(sim, *id)?,
             Step::ChangeMember { name, change: Change::Leave } if doing.text.contains("scale down") => {
-                check_placement(sim, name)?
+                check_choice(sim, name)?;
+                check_placement(sim, name)?;
             }
             _ => {}
         }
@@ -65,7 +74,8 @@ impl Invariants {
         let is_replaced = |name| {
             sim.records.get(name).is_some_and(|record| record.epoch < sim.noted.epoch || record.raising)
         };
-        let is_requested = stopped.is_some_and(|name| sim.size == 0 || is_small || is_replaced(name));
+        let is_requested =
+            stopped.is_some_and(|name| sim.size == 0 || is_small || is_unused || is_replaced(name));
         require(serving.is_none() || sim.has_quorum() || is_requested, "a step ended the quorum")
     }
 
@@ -124,8 +134,41 @@ impl Invariants {
     }
 }
 
+/// A restore or a promotion stops the current members, which deletes their terminating PVCs.
+fn check_undoable(sim: &Sim) -> Checked {
+    let complete = || {
+        let is_current = |disk: &Disk| disk.memo.voted && disk.memo.epoch == sim.noted.epoch;
+        sim.volumes.iter().filter(move |(_, disk)| is_current(disk) && sim.has_all_writes(disk))
+    };
+    let is_running =
+        |name| sim.live(name).is_some() && matches!(sim.pods[name].state, PodState::Running { .. });
+    let is_at_risk =
+        complete().any(|(name, disk)| disk.leaving && is_running(name) && !sim.allowed_stops.contains(name));
+    let lasts = complete().any(|(name, disk)| !disk.leaving && !sim.is_on_dead_node(name));
+
+    require(!is_at_risk || lasts, "a recovery destroys the last copy within reach")
+}
+
+fn check_promotion(sim: &Sim, learner: u64) -> Checked {
+    let cluster = sim.serving().expect("a promotion needs a quorum");
+    let voters = sim.voters(cluster);
+    let running = voters.iter().filter(|id| sim.is_up(cluster, **id)).count();
+
+    let is_needed = running <= voters.len().div_ceil(2);
+    require(!is_needed || !sim.faults.contains_key(&learner), "the quorum now depends on a faulty member")
+}
+
+fn check_choice(sim: &Sim, removed: &str) -> Checked {
+    let is_terminating = |name: &str| sim.volumes.get(name).is_some_and(|disk| disk.leaving);
+    let peers = &sim.clusters[sim.serving().expect("a removal needs a quorum")].peers;
+    let spares_one = peers.values().any(|row| is_terminating(&row.name) && !sim.records[&row.name].leaving);
+
+    require(is_terminating(removed) || !spares_one, "a lasting volume is given up before a terminating one")
+}
+
 fn check_placement(sim: &Sim, removed: &str) -> Checked {
-    if sim.live(removed).is_none() || sim.volumes[removed].leaving {
+    if sim.live(removed).is_none_or(|data| !sim.serves(data.cluster, data.id)) || sim.volumes[removed].leaving
+    {
         return Ok(());
     }
 

@@ -162,6 +162,12 @@ pub struct Sim {
     pub allowed_stops: Vec<String>,
     /// The faults that members report, by ID.
     pub faults: BTreeMap<u64, Health>,
+    /// The voters that vote although their readiness probe fails, by ID, with the turn in which it passes again.
+    unready: BTreeMap<u64, u64>,
+    /// For how many turns a pod stays unready after its promotion. The probe fails on a learner.
+    pub probe_turns: u64,
+    /// The fault that the next learner reports.
+    pub learner_fault: Option<Health>,
     /// For how many turns DNS still returns the old address of a restarted pod.
     pub dns_turns: u64,
     /// For how long members that do not serve have been in that state.
@@ -228,6 +234,9 @@ impl Sim {
             fenced: Vec::new(),
             allowed_stops: Vec::new(),
             faults: BTreeMap::new(),
+            unready: BTreeMap::new(),
+            probe_turns: 0,
+            learner_fault: None,
             dns_turns: 0,
             absence: Duration::ZERO,
             raise_failure: None,
@@ -289,6 +298,11 @@ impl Sim {
         self.records.clear();
         self.pods.clear();
         self.volumes.retain(|_, disk| !disk.leaving);
+        self.lose_status();
+    }
+
+    /// Deletes the EtcdCluster with `--cascade=orphan` and creates it again. Its members keep running.
+    pub fn lose_status(&mut self) {
         self.orders.clear();
         (self.noted, self.served) = (Noted::default(), None);
         self.noted_version = self.next_id();
@@ -339,6 +353,11 @@ impl Sim {
         self.serving().is_some()
     }
 
+    pub fn leader(&self) -> Option<String> {
+        let cluster = &self.clusters[self.serving()?];
+        Some(cluster.peers.get(&cluster.leader)?.name.clone())
+    }
+
     pub fn running(&self) -> usize {
         self.pods.values().filter(|pod| matches!(pod.state, PodState::Running { .. })).count()
     }
@@ -350,6 +369,11 @@ impl Sim {
     pub fn lose_pod(&mut self, name: &str) {
         self.pods.remove(name);
         self.forget_claim(name);
+    }
+
+    /// Makes the readiness probe of a running member fail for some turns.
+    pub fn fail_probe(&mut self, name: &str, turns: u64) {
+        self.unready.extend(self.live(name).map(|data| (data.id, self.turns + turns)));
     }
 
     /// Makes a pod exit immediately. `rested` says whether it may be replaced yet.
@@ -501,6 +525,7 @@ impl Sim {
     /// Advances time: pods start, members catch up, and clients write.
     pub fn tick(&mut self) {
         self.turns += 1;
+        self.unready.retain(|_, end| *end > self.turns);
         self.mark_stuck_pods();
         for name in self.pods.keys().cloned().collect::<Vec<_>>() {
             self.start(&name);
@@ -744,9 +769,9 @@ impl Sim {
                 node: disk.and_then(|disk| disk.node.clone()),
                 state: match pod.state {
                     PodState::Running { .. } => {
-                        let cluster = self.live(name).map(|data| data.cluster);
+                        let data = self.live(name).filter(|data| !self.unready.contains_key(&data.id));
                         PodState::Running {
-                            ready: cluster.is_some_and(|cluster| self.leads_to_majority(cluster)),
+                            ready: data.is_some_and(|data| self.leads_to_majority(data.cluster)),
                         }
                     }
                     ref other => other.clone(),
@@ -863,7 +888,7 @@ impl Sim {
             foreign: row.foreign,
             place: ordinal(&row.name),
             learner: row.learner,
-            serves: self.serves(cluster, *id),
+            serves: if row.learner { self.is_up(cluster, *id) } else { self.serves(cluster, *id) },
         });
         Some(Roster {
             peers: peers.collect(),
@@ -1126,6 +1151,7 @@ impl Sim {
                 let state = &mut self.clusters[cluster];
                 if !is_refused && are_all_up {
                     state.peers.insert(id, Row { name: name.clone(), learner: true, foreign: false });
+                    self.faults.extend(self.learner_fault.take().map(|fault| (id, fault)));
                 }
             }
             Step::Promote { id, .. } => {
@@ -1136,6 +1162,7 @@ impl Sim {
                     && let Some(row) = state.peers.get_mut(id)
                 {
                     row.learner = false;
+                    self.unready.insert(*id, self.turns + self.probe_turns);
                 }
             }
             Step::RemoveMember { id, .. } => {

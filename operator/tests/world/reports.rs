@@ -10,6 +10,7 @@ impl Sim {
     pub(super) fn serves(&self, cluster: usize, id: u64) -> bool {
         self.clusters[cluster].peers.contains_key(&id)
             && self.is_up(cluster, id)
+            && !self.unready.contains_key(&id)
             && self.faults.get(&id).is_none_or(|health| health.quarantine == 0)
     }
 

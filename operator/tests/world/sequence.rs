@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use doctor::state::Health;
 use operator::plan::report::{self, Finding};
 use operator::plan::{Next, Source, Timers, next, restore_text};
 
@@ -14,6 +15,15 @@ const ACTIONS: usize = 8;
 /// How often the user reads the status at the end, and the number of turns between two readings.
 const READINGS: usize = 25;
 const READING_TURNS: usize = 30;
+
+/// The faults that a sequence draws from.
+#[derive(Clone, Copy, Debug)]
+pub enum Faults {
+    /// A member either serves or is down.
+    Outages,
+    /// Members also vote without being ready, learners have stalled disks, and the cluster loses its status.
+    All,
+}
 
 /// What the user can see.
 #[derive(Debug)]
@@ -57,12 +67,18 @@ impl Sequence {
         }
     }
 
-    pub fn run(seed: u64) {
+    pub fn run(seed: u64, faults: Faults) {
         let mut random = Random(seed);
         let mut sim = Sim::new([1, 3, 3, 5][random.below(4)]);
         sim.seed = seed;
         sim.nodes = (0..4).map(|_| format!("node{}", random.below(4))).collect();
         sim.nodes.push("spare".to_owned());
+
+        let kinds;
+        (kinds, sim.probe_turns) = match faults {
+            Faults::Outages => (14, 0),
+            Faults::All => (20, 5),
+        };
 
         let mut sequence = Self::new(sim);
         while !sequence.sim.is_as_wanted() {
@@ -70,7 +86,7 @@ impl Sequence {
         }
 
         for _ in 0..ACTIONS {
-            sequence.act(&mut random);
+            sequence.act(&mut random, kinds);
             let longest = [3, 12, 40][random.below(3)];
             for _ in 0..random.below(longest) {
                 sequence.turn();
@@ -124,13 +140,13 @@ impl Sequence {
         status
     }
 
-    fn act(&mut self, random: &mut Random) {
+    fn act(&mut self, random: &mut Random, kinds: usize) {
         let sim = &mut self.sim;
         let names: Vec<_> = sim.volumes.keys().cloned().collect();
         let name = names.get(random.below(names.len().max(1))).cloned();
         let node = format!("node{}", random.below(4));
 
-        let action = match (random.below(14), name) {
+        let action = match (random.below(kinds), name) {
             (0, _) => {
                 sim.make_again();
                 (sim.restore, sim.target) = (true, Some(random.below(2)));
@@ -176,6 +192,19 @@ impl Sequence {
             (10, _) => {
                 sim.template += 1;
                 "restart the members".to_owned()
+            }
+            (14..=17, Some(name)) => {
+                let name = sim.leader().filter(|_| random.below(2) == 0).unwrap_or(name);
+                sim.fail_probe(&name, 40);
+                format!("fail the readiness probe of {name}")
+            }
+            (18, _) => {
+                sim.learner_fault = Some(Health { wal_pending_seconds: 5.0, ..Health::default() });
+                "stall the disk of the next learner".to_owned()
+            }
+            (19, _) => {
+                sim.lose_status();
+                "re-create the cluster around its running members".to_owned()
             }
             _ => {
                 sim.size = [0, 0, 1, 2, 3, 3, 5][random.below(7)];
