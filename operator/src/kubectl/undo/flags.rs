@@ -119,6 +119,8 @@ fn with_zone(text: &str) -> Result<String, String> {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
+
     use bytes::Bytes;
     use cli::{Outcome, parse};
 
@@ -129,6 +131,45 @@ mod tests {
         let words = Vec::from_iter(words.iter().map(|word| Bytes::from_static(word)));
         let Outcome::Run(invocation) = parse::parse(&ROOT, &words) else { panic!("{words:?} are refused") };
         for_etcdctl(invocation.command().name, &invocation.flags)
+    }
+
+    /// Returns the flags of an etcdctl command, and whether each takes a value, from the reference that is generated from
+    /// etcdctl's own table.
+    fn flags_of_etcdctl(command: &str) -> BTreeMap<&'static str, bool> {
+        let reference = include_str!("../../../../docs/reference/etcdctl.md");
+        let (_, rest) = reference.split_once(&format!("\n### etcdctl {command}\n")).expect("a section");
+
+        let mut flags = BTreeMap::new();
+        for line in rest.lines().take_while(|line| !line.starts_with('#')) {
+            let mut quoted = line.split('`').skip(1).step_by(2);
+            if line.starts_with("| `--") {
+                let flag = quoted.next().unwrap();
+                flags.insert(flag[2..].split(' ').next().unwrap(), flag.contains(' '));
+            } else if line.starts_with("It shares these flags") {
+                let shared = flags_of_etcdctl(quoted.next().unwrap().trim_start_matches("etcdctl "));
+                flags.extend(quoted.map(|flag| (&flag[2..], shared[&flag[2..]])));
+            }
+        }
+        flags
+    }
+
+    #[test]
+    fn the_flags_are_those_of_etcdctl() {
+        // These apply only to other archives, and to files from a member's data directory.
+        let left_out = ["timeline", "skip-hash-check"];
+        // `--write-out` is a global flag of etcdctl.
+        let added = [IMAGE.name, "write-out"];
+
+        for (command, own) in [("history", HISTORY), ("undo", UNDO)] {
+            let mut expected = flags_of_etcdctl(command);
+            expected.retain(|name, _| {
+                !left_out.contains(name) && REPLACED.iter().all(|(other, _)| other != name)
+            });
+
+            let specs = SHARED.iter().chain(own).filter(|spec| !added.contains(&spec.name));
+            let actual = BTreeMap::from_iter(specs.map(|spec| (spec.name, !matches!(spec.kind, Kind::Bool))));
+            assert_eq!(actual, expected, "{command}");
+        }
     }
 
     #[test]
