@@ -14,7 +14,11 @@ static void collect(int signal) {
   }
 }
 
-int main(void) {
+int main(int count, char **arguments) {
+  (void)arguments;
+  // `kubeadm upgrade` checks the cluster with a Job that runs `/pause -v`.
+  if (count > 1) return 0;
+
   signal(SIGTERM, leave);
   signal(SIGINT, leave);
   signal(SIGCHLD, collect);
