@@ -1,0 +1,74 @@
+"""Restores all three nodes to a point in time."""
+
+import math
+import time
+
+from .backup import check_backup, run_with_archive
+from .checks import replace, require, wait_until
+from .cluster import COMPONENTS, Cluster, containers
+from .machines import Node
+from .workload import CLOCK_TOLERANCE
+
+SECTION = "Restore the control plane"
+
+
+def start_pod(cluster: Cluster, node: Node, name: str) -> None:
+    placement = f"""'{{"spec": {{"nodeName": "{node.name}", "terminationGracePeriodSeconds": 1}}}}'"""
+    node.run(f"kubectl run {name} --image {cluster.retcd.image} --overrides {placement} --stdin --attach=false -- sh")
+    wait_until(f"the pod {name} runs", lambda: containers(node, name))
+
+
+def restore_command(cluster: Cluster, node: Node, point: int) -> str:
+    values = {"2026-12-20T09:42:07Z": time.strftime("%FT%TZ", time.gmtime(point))}
+    for each in cluster.nodes:
+        values[f"cp{each.number}=https://10.0.0.{each.number}:"] = f"{each.name}=https://{each.address}:"
+    values |= {"--name cp1": f"--name {node.name}", "https://10.0.0.1:": f"https://{node.address}:"}
+
+    return replace(cluster.page.block(SECTION, "backup restore"), values)
+
+
+def follow_steps(cluster: Cluster, point: int) -> float:
+    """Returns a time at which no member was running."""
+
+    def on_all_nodes(word: str) -> None:
+        for node in cluster.nodes:
+            run_with_archive(cluster, node, cluster.page.block(SECTION, word))
+
+    on_all_nodes("mkdir -p")
+    wait_until(
+        "the control plane stops",
+        lambda: not any(containers(node, f"({'|'.join(COMPONENTS)})") for node in cluster.nodes),
+    )
+    stopped = time.time()
+
+    on_all_nodes("backup list")
+    outputs = [run_with_archive(cluster, node, restore_command(cluster, node, point)) for node in cluster.nodes]
+    last_lines = {output.splitlines()[-1] for output in outputs}
+    require(len(last_lines) == 1, f"the nodes have restored different data: {last_lines}")
+
+    on_all_nodes("member.before-restore")
+    on_all_nodes("mv /etc/kubernetes/stopped/etcd.yaml")
+
+    health = f"{cluster.page.block('Prepare each node', 'ETCDCTL_ENDPOINTS')}\netcdctl endpoint health --cluster"
+    wait_until("all members are healthy", lambda: all(node.succeeds(health) for node in cluster.nodes))
+    on_all_nodes("endpoint health")
+    return stopped
+
+
+def restore(cluster: Cluster) -> None:
+    node = cluster.nodes[2]
+    start_pod(cluster, node, "earlier")
+    earlier = containers(node, "earlier")
+
+    point = math.ceil(time.time()) + CLOCK_TOLERANCE
+    cluster.workload.wait_for_writes(after=point + 2 * CLOCK_TOLERANCE)
+    start_pod(cluster, node, "later")
+
+    with cluster.step("Restore to a point in time"):
+        stopped = follow_steps(cluster, point)
+        cluster.workload.wait_for_writes(after=stopped)
+        cluster.workload.accept_restore(point, stopped)
+
+    wait_until("the kubelet stops the pod that the restore has discarded", lambda: not containers(node, "later"))
+    require(containers(node, "earlier") == earlier, "a pod from before the restore point has not kept running")
+    check_backup(cluster)
