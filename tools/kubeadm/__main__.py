@@ -1,5 +1,6 @@
 """The command line."""
 
+import os
 import shutil
 import signal
 import sys
@@ -77,10 +78,8 @@ def main() -> int:
         if not (options.binaries / program).is_file():
             parser.error(f"{options.binaries} contains no {program}")
 
-    name = f"kubeadm-{options.etcd}"
-    machines = Machines(
-        data=Path(tempfile.gettempdir(), name).resolve(), logs=ROOT / "target/kubeadm-logs" / options.etcd
-    )
+    data = Path(os.environ.get("KUBE_NODE") or Path(tempfile.gettempdir(), "kubeadm")).resolve()
+    machines = Machines(data=data, logs=ROOT / "target/kubeadm-logs" / data.name)
     stop = f"KUBE_NODE={machines.data} tools/kube-node stop"
     if options.phases[0] == "install":
         if machines.kube_node("in", "true").status == 0:

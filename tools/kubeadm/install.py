@@ -38,8 +38,8 @@ defaults
 listen api
   bind {ENDPOINT}
   option httpchk GET /readyz
-  timeout check 5s
-  default-server check check-ssl verify none inter 2s fall 2 rise 1 on-marked-down shutdown-sessions
+  timeout check 10s
+  default-server check check-ssl verify none inter 2s fall 2 rise 1
 """
 
 

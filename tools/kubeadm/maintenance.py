@@ -1,8 +1,10 @@
 """`kubeadm upgrade` and `kubeadm certs renew`."""
 
+import json
+
 from .backup import check_backup
 from .checks import require, wait_until
-from .cluster import Cluster, containers
+from .cluster import COMPONENTS, Cluster, containers
 from .install import install_binaries, load_images
 from .machines import Node
 from .software import CONTROL_PLANE
@@ -29,6 +31,30 @@ def require_renewed(node: Node, old: list[str]) -> None:
     require(served_serials(node) == stored, f"the member on {node.name} serves an old certificate")
 
 
+def runs_wanted_pods(node: Node) -> bool:
+    """A new kubelet can compute other UIDs for the same manifests, and then replaces the pods."""
+    listed = node.attempt(f"kubectl --request-timeout 10s get --raw /api/v1/nodes/{node.name}/proxy/pods")
+    if listed.status != 0:
+        return False
+
+    uids = {pod["metadata"]["name"]: pod["metadata"]["uid"] for pod in json.loads(listed.text)["items"] or []}
+    running = json.loads(node.query("crictl --timeout 60s ps --output json"))["containers"]
+    started = {container["labels"]["io.kubernetes.pod.uid"] for container in running}
+    return all(uids.get(f"{component}-{node.name}") in started for component in COMPONENTS)
+
+
+def upgrade_kubelet(cluster: Cluster, node: Node) -> None:
+    install_binaries(node, cluster.upgraded, "kubelet", "kubectl")
+    node.run("systemctl restart kubelet")
+
+    version = f"kubectl get node {node.name} --output 'jsonpath={{.status.nodeInfo.kubeletVersion}}'"
+    wait_until("the new kubelet reports", lambda: node.attempt(version).text == f"v{cluster.upgraded.version}")
+    wait_until("the new kubelet runs its pods", lambda: runs_wanted_pods(node))
+
+    cluster.wait_until_serving([node])
+    cluster.run(node, cluster.page.inline(UPGRADE, "etcdctl endpoint health --cluster"))
+
+
 def upgrade(cluster: Cluster) -> None:
     release = cluster.upgraded
     load_images(cluster, release)
@@ -43,10 +69,7 @@ def upgrade(cluster: Cluster) -> None:
             require_renewed(node, old)
 
         for node in cluster.nodes:
-            install_binaries(node, release, "kubelet", "kubectl")
-            node.run("systemctl restart kubelet")
-            version = f"jsonpath={{.status.nodeInfo.kubeletVersion}}=v{release.version}"
-            node.run(f"kubectl wait --timeout 5m --for '{version}' node/{node.name}")
+            upgrade_kubelet(cluster, node)
 
     for node in cluster.nodes:
         served = node.query(f"kubectl --server https://{node.address}:6443 get --raw /version")
