@@ -186,6 +186,9 @@ impl Applier {
             EntryKind::ConfChangeV2 => return Err(FatalApplyError::ConfChangeV2 { index: entry.index }),
         };
         if self.needs_restart && entry.index >= self.restored.index {
+            // The entry may have been applied ahead of the WAL. If the WAL has failed, the member stops anyway.
+            let _ = self.backend.wait_for_wal(self.restored.index);
+
             // A released enum cannot gain a variant for this.
             let source = "the members in the leader's database differ from those in its snapshot; start this member again";
             return Err(FatalApplyError::Undecodable { index: entry.index, source: source.into() });

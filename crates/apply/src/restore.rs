@@ -119,6 +119,19 @@ fn stored_cluster(view: &View, id: ClusterId, max_learners: usize) -> Result<Clu
 /// # Errors
 /// Fails if the backend, the snapshot or the entries cannot be read. The membership is then unknown.
 pub fn correct_members(backend: &Backend, snapshot: &Snapshot, log: &[Entry]) -> Result<usize, RestoreError> {
+    let (count, corrections) = member_corrections(backend, snapshot, log)?;
+    if count > 0 {
+        backend.append(corrections);
+    }
+    Ok(count)
+}
+
+/// Returns the number of wrong member records, and the writes that correct them.
+fn member_corrections(
+    backend: &Backend,
+    snapshot: &Snapshot,
+    log: &[Entry],
+) -> Result<(usize, WriteSet), RestoreError> {
     let mut cluster = stored_cluster(&backend.view(), ClusterId::default(), usize::MAX)?;
     let applied = log.partition_point(|entry| entry.index <= backend.consistent_position().index);
 
@@ -131,13 +144,9 @@ pub fn correct_members(backend: &Backend, snapshot: &Snapshot, log: &[Entry]) ->
         writes.extend(cluster.correct(snapshot, &log[..applied])?);
     }
 
-    let count = writes.len();
-    if count > 0 {
-        let mut set = WriteSet::default();
-        push(&mut set, writes);
-        backend.append(set);
-    }
-    Ok(count)
+    let (count, mut set) = (writes.len(), WriteSet::default());
+    push(&mut set, writes);
+    Ok((count, set))
 }
 
 fn slices(pairs: &[(Bytes, Bytes)]) -> impl Iterator<Item = (&[u8], &[u8])> {
@@ -177,27 +186,33 @@ impl Applier {
         let restored = self.store.replace_by(received)?;
         self.shared.prefix_quotas().reset(&self.store);
 
-        // The correction may undo an entry after the snapshot. A start repeats it with those entries.
-        let corrected = correct_members(&self.backend, snapshot, &[])?;
-        self.needs_restart = corrected > 0 && position.index > snapshot.position.index;
+        // A correction could undo an entry after the snapshot, so it is left to a start, which has those entries. Until
+        // then, the member keeps the peers from which it gets them.
+        let is_ahead = position.index > snapshot.position.index;
+        self.needs_restart = is_ahead && member_corrections(&self.backend, snapshot, &[])?.0 > 0;
+        if !self.needs_restart {
+            self.replace_members(snapshot)?;
+        }
 
-        let lost_leases = self.replace_shared(snapshot, restored.attachments)?;
+        let lost_leases = self.replace_shared(restored.attachments)?;
         (self.position, self.restored, self.has_installed) = (position, position, true);
         Ok(Installed { resume_compaction: restored.resume_compaction, lost_leases })
     }
 
-    fn replace_shared(
-        &self,
-        snapshot: &Snapshot,
-        attachments: Vec<(Bytes, LeaseId)>,
-    ) -> Result<usize, RestoreError> {
-        let view = self.backend.view();
+    fn replace_members(&self, snapshot: &Snapshot) -> Result<(), RestoreError> {
+        correct_members(&self.backend, snapshot, &[])?;
+
         let old = self.shared.cluster();
-        let new = cluster(&view, old.id(), old.max_learners(), &snapshot.data)?;
+        let new = cluster(&self.backend.view(), old.id(), old.max_learners(), &snapshot.data)?;
+        self.shared.change_cluster(|cluster| *cluster = new);
+        Ok(())
+    }
+
+    fn replace_shared(&self, attachments: Vec<(Bytes, LeaseId)>) -> Result<usize, RestoreError> {
+        let view = self.backend.view();
         let alarms = alarms(&view)?;
         let auth = auth(&view)?;
         let lost = self.shared.lessor.lock().restore(leases(&view)?, attachments);
-        self.shared.change_cluster(|cluster| *cluster = new);
         self.shared.change_alarms(|active| *active = alarms);
         self.shared.auth().publish(auth);
         Ok(lost)
