@@ -337,10 +337,13 @@ pub fn resize(world: &World) -> Option<Decision> {
         let loss =
             |peer: &&&Peer| (is_lost(world, peer), !peer.serves, on_same_node(peer), ordinal(&peer.name));
         let last = ours.iter().max_by_key(loss)?;
-        return Some(
-            dismiss(world, roster, last, Why::Shrinking, "is removed to scale down")
-                .unwrap_or_else(Decision::Hold),
-        );
+        let dismiss = |peer: &Peer| dismiss(world, roster, peer, Why::Shrinking, "is removed to scale down");
+
+        // The quorum may need that member until a voter that stays down is gone.
+        let stays_down =
+            |peer: &&&Peer| !peer.serves && world.member_of(peer).is_some_and(Member::is_overdue);
+        let instead = || ours.iter().filter(stays_down).find_map(|peer| dismiss(peer).ok());
+        return Some(dismiss(last).unwrap_or_else(|wait| instead().unwrap_or(Decision::Hold(wait))));
     }
     None
 }

@@ -325,12 +325,13 @@ impl World {
 
     /// Returns the highest epoch of any member, or 0 if no member qualifies. Members that are still being restored,
     /// are leaving or have lost their data are ignored. A member that was chosen for a promotion (`Start::Recover`)
-    /// qualifies even if its data is lost. A voter always qualifies, because its epoch has served: a re-created cluster
-    /// must not return to the data before it.
+    /// qualifies even if its data is lost. Until the status names an epoch, every voter qualifies, because its epoch
+    /// has served: a re-created cluster must not return to the data before it.
     pub fn newest_epoch(&self) -> Epoch {
         let counts = |member: &&Member| {
             let is_decided = member.start == Start::Recover;
-            member.voted || (!member.filling && !member.leaving && (is_decided || !member.is_lost()))
+            (member.voted && self.epoch() == 0)
+                || (!member.filling && !member.leaving && (is_decided || !member.is_lost()))
         };
         self.members.iter().filter(counts).map(|member| member.epoch).max().unwrap_or(0)
     }

@@ -95,6 +95,18 @@ fn scaling_down_leaves_one_member_on_each_node() {
 }
 
 #[test]
+fn scaling_down_first_removes_a_dead_member_if_the_quorum_needs_a_terminating_pvc() {
+    let mut cluster = placed("abc");
+    cluster.sim.power_off("b");
+    cluster.sim.size = 1;
+    cluster.sim.delete_claim("demo-1");
+
+    cluster.turns(300);
+    let roster = cluster.sim.world().roster.expect("the cluster has a quorum");
+    assert!(roster.peers.iter().all(|peer| peer.name != "demo-2"), "{roster:?}");
+}
+
+#[test]
 fn a_restore_names_the_last_leader() {
     for (nodes, leader) in [("abc", "demo-1"), ("abc", "demo-2"), ("abcde", "demo-4")] {
         let mut cluster = placed(nodes);
