@@ -12,7 +12,7 @@
 
 use std::collections::BTreeSet;
 
-use membership::{ConfChange, Member};
+use membership::{Cluster, ConfChange, Member};
 use prost::Message;
 use proto::raftpb;
 use types::{ConfState, Entry, EntryKind, HardState, MemberId};
@@ -23,27 +23,36 @@ use crate::log;
 const UNKNOWN_PEER_URL: &str = "http://localhost:2380";
 
 /// The known voters and learners.
-#[derive(Debug, Default, PartialEq, Eq)]
+#[derive(Debug)]
 struct Known {
     voters: BTreeSet<u64>,
     learners: BTreeSet<u64>,
+    /// The member records, if the database has any. They tell which changes will be rejected when they are applied.
+    records: Option<Cluster>,
 }
 
 impl Known {
-    fn new(start: &ConfState) -> Self {
+    fn new(start: &ConfState, records: Option<Cluster>) -> Self {
         Self {
             voters: start.voters.iter().copied().collect(),
             learners: start.learners.iter().copied().collect(),
+            records,
         }
     }
 
-    /// Applies `entry` if it is a conf change.
+    /// Applies `entry` if it is a conf change that is not rejected.
     fn apply(&mut self, entry: &Entry) -> Result<(), prost::DecodeError> {
         if entry.kind != EntryKind::ConfChange {
             return Ok(());
         }
 
         let change = raftpb::ConfChange::decode(entry.data.clone())?;
+        if let (Some(records), Ok(change)) = (&mut self.records, ConfChange::decode(&change))
+            && records.apply(&change).is_err()
+        {
+            return Ok(());
+        }
+
         let id = change.node_id();
         match change.r#type() {
             raftpb::ConfChangeType::ConfChangeAddNode => {
@@ -84,7 +93,7 @@ impl Known {
 /// Drops the uncommitted `entries`, appends the conf changes that make `own` the only member, and marks them as
 /// committed in `hard_state`. Returns the new entries, which the caller must write to the WAL.
 ///
-/// `conf_state` is the configuration at index `conf_index`. Later changes are taken from `entries`.
+/// `conf_state` and `records` are the membership at index `conf_index`. Later changes are taken from `entries`.
 ///
 /// # Errors
 /// A conf change in `entries` cannot be decoded.
@@ -93,9 +102,10 @@ pub fn start_over(
     entries: &mut Vec<Entry>,
     hard_state: &mut HardState,
     conf_state: &ConfState,
+    records: Option<Cluster>,
     conf_index: u64,
 ) -> Result<Vec<Entry>, prost::DecodeError> {
-    let mut known = Known::new(conf_state);
+    let mut known = Known::new(conf_state, records);
     for entry in entries.iter().filter(|entry| entry.index > conf_index) {
         if entry.index > hard_state.commit && !known.is_sole_voter(own) {
             break;
@@ -169,7 +179,7 @@ mod tests {
         let mut hard_state = HardState { term: 4, vote: 2, commit: 7 };
         let conf = ConfState::new(vec![1, 2, 3, 4], Vec::new());
         // The configuration already includes the entries up to index 4.
-        let added = start_over(MemberId(2), &mut entries, &mut hard_state, &conf, 4).unwrap();
+        let added = start_over(MemberId(2), &mut entries, &mut hard_state, &conf, None, 4).unwrap();
         let expected: Vec<_> =
             [(8, 1), (9, 4), (10, 9)].map(|(index, id)| (index, 4, ConfChange::Remove(MemberId(id)))).into();
         assert_eq!(changes(&added), expected);
@@ -181,7 +191,7 @@ mod tests {
     fn a_non_voter_becomes_a_voter_first() {
         let start = |conf: ConfState, own: u64| {
             let mut hard_state = HardState { term: 2, vote: 0, commit: 1 };
-            changes(&start_over(MemberId(own), &mut Vec::new(), &mut hard_state, &conf, 1).unwrap())
+            changes(&start_over(MemberId(own), &mut Vec::new(), &mut hard_state, &conf, None, 1).unwrap())
         };
         let remove = |index| (index, 2, ConfChange::Remove(MemberId(1)));
         let conf = || ConfState::new(vec![1], vec![2]);
@@ -200,7 +210,7 @@ mod tests {
             let mut entries = vec![entry(5, fifth), entry(6, None), entry(7, seventh), entry(8, None)];
             let mut hard_state = HardState { term: 3, vote: 1, commit: 5 };
             let conf = ConfState::new(voters.to_vec(), learners.to_vec());
-            let added = start_over(MemberId(1), &mut entries, &mut hard_state, &conf, 4).unwrap();
+            let added = start_over(MemberId(1), &mut entries, &mut hard_state, &conf, None, 4).unwrap();
             assert_eq!(entries.last().unwrap().index, hard_state.commit);
             hard_state.commit - added.len() as u64
         };
@@ -215,6 +225,40 @@ mod tests {
         );
         assert_eq!(last_kept(&[1, 2], &[], None, None), 5);
         assert_eq!(last_kept(&[2], &[1], None, None), 5);
+    }
+
+    /// Returns the last kept entry and the added changes, for member 1 whose entry 5 will be rejected.
+    fn after_rejected(change: ConfChange, members: &[Member], commit: u64) -> (u64, Vec<ConfChange>) {
+        let mut records = Cluster::new(types::ClusterId(1), 1);
+        for member in members {
+            records.apply(&ConfChange::Add(member.clone())).unwrap();
+        }
+        assert!(records.validate(&change).is_err());
+
+        let conf = apply::members::conf_state(&records);
+        let mut entries = vec![entry(5, Some(change)), entry(6, None)];
+        let mut hard_state = HardState { term: 3, vote: 0, commit };
+        let added = start_over(MemberId(1), &mut entries, &mut hard_state, &conf, Some(records), 4).unwrap();
+        (
+            hard_state.commit - added.len() as u64,
+            changes(&added).into_iter().map(|(.., change)| change).collect(),
+        )
+    }
+
+    #[test]
+    fn a_rejected_change_makes_no_voter() {
+        let learner = Member { is_learner: true, ..member(1) };
+        let expected = vec![ConfChange::Promote(MemberId(1)), ConfChange::Remove(MemberId(2))];
+        assert_eq!(after_rejected(ConfChange::Add(member(1)), &[learner, member(2)], 6), (6, expected));
+
+        let same_url = Member { id: MemberId(2), ..member(1) };
+        for change in [ConfChange::Add(same_url), ConfChange::Promote(MemberId(2))] {
+            assert_eq!(
+                after_rejected(change, &[member(1)], 5),
+                (6, Vec::new()),
+                "a sole voter keeps its WAL"
+            );
+        }
     }
 
     #[test]

@@ -101,9 +101,17 @@ pub(super) fn open_log(
     let mut entries = replayed.entries;
     let mut forced = None;
     if options.force_new_cluster {
-        let (conf_state, index) = configuration(backend, &metadata, &snapshot)?;
-        let added = force_new::start_over(metadata.member, &mut entries, &mut hard_state, &conf_state, index)
-            .map_err(|source| Error::ConfChange { dir: wal_dir.to_owned(), source })?;
+        let (conf_state, records, index) =
+            configuration(backend, &metadata, &snapshot, options.max_learners)?;
+        let added = force_new::start_over(
+            metadata.member,
+            &mut entries,
+            &mut hard_state,
+            &conf_state,
+            records,
+            index,
+        )
+        .map_err(|source| Error::ConfChange { dir: wal_dir.to_owned(), source })?;
         forced = Some((added, hard_state));
         log::info!(
             "forcing restart member",
@@ -188,19 +196,20 @@ fn check_v2_keys(
     Err(error)
 }
 
-/// Returns the newest stored Raft configuration and its index. It comes from the database or, if that has no members,
+/// Returns the newest stored Raft configuration, its member records and its index. It comes from the database or, if that has no members,
 /// from the snapshot.
 fn configuration(
     backend: &Backend,
     metadata: &wal::Metadata,
     snapshot: &Snapshot,
-) -> Result<(ConfState, u64), Error> {
+    max_learners: usize,
+) -> Result<(ConfState, Option<membership::Cluster>, u64), Error> {
     let consistent = backend.consistent_position().index;
-    let cluster = apply::restore::cluster(&backend.view(), metadata.cluster, usize::MAX, &snapshot.data)?;
+    let cluster = apply::restore::cluster(&backend.view(), metadata.cluster, max_learners, &snapshot.data)?;
     let stored = apply::members::conf_state(&cluster);
     Ok(match stored.voters.is_empty() && stored.learners.is_empty() {
-        true => (snapshot.conf_state.clone(), snapshot.position.index),
-        false => (stored, consistent.max(snapshot.position.index)),
+        true => (snapshot.conf_state.clone(), None, snapshot.position.index),
+        false => (stored, Some(cluster), consistent.max(snapshot.position.index)),
     })
 }
 
