@@ -163,7 +163,9 @@ fn check_choice(sim: &Sim, removed: &str) -> Checked {
     let peers = &sim.clusters[sim.serving().expect("a removal needs a quorum")].peers;
     let spares_one = peers.values().any(|row| is_terminating(&row.name) && !sim.records[&row.name].leaving);
 
-    require(is_terminating(removed) || !spares_one, "a lasting volume is given up before a terminating one")
+    // The quorum can need a terminating volume until a voter on a dead node is gone.
+    let is_of_no_use = is_terminating(removed) || sim.is_on_dead_node(removed);
+    require(is_of_no_use || !spares_one, "a lasting volume is given up before a terminating one")
 }
 
 fn check_placement(sim: &Sim, removed: &str) -> Checked {
