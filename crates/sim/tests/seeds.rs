@@ -139,6 +139,12 @@ fn seeds_of_earlier_findings_find_nothing() {
 }
 
 #[test]
+fn a_learner_is_forced_to_start_after_its_second_addition_was_rejected() {
+    let seed = 1_798_872_898_618;
+    assert_eq!(findings(&run_all(seed..seed + 1, Options::default()), ""), "");
+}
+
+#[test]
 fn a_thousand_membership_changes_under_load() {
     let outcomes = run_all(0..160, Options { reconfigure: true, ..Options::default() });
     let found = findings(&outcomes, " --reconfigure");
