@@ -2,14 +2,19 @@
 //! were deleted.
 
 use std::fmt;
+use std::time::Duration;
 
 use crate::catalog::Point;
+use crate::layout::FullName;
 use crate::store::{Store, StoreError};
 use crate::{Catalog, claim};
 
 /// One hour in milliseconds, which is the shortest possible retention period.
 const HOUR: u64 = 3600 * 1000;
 const DAY: u64 = 24 * HOUR;
+/// The seconds between two listings while the log has not reached the newest full backup. They grow, because each
+/// listing of a bucket costs requests.
+const UPLOAD_PAUSES: [u64; 6] = [1, 2, 4, 8, 16, 32];
 
 /// A part of a timeline that cannot be restored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -112,6 +117,41 @@ impl Catalog {
         let fulls = self.fulls(line).iter().map(|full| full.name.index);
         fulls.chain(self.logs(line).iter().map(|log| log.name.last)).max().unwrap_or_default()
     }
+
+    /// Returns the newest full backup of the newest timeline, if that timeline's log ends before it.
+    fn full_ahead_of_log(&self) -> Option<FullName> {
+        let line = self.restorable_lines().next_back()?;
+        let last_logged = self.logs(line).iter().map(|log| log.name.last).max()?;
+        self.fulls(line).last().map(|full| full.name).filter(|full| full.index > last_logged)
+    }
+}
+
+/// Lists an archive for a report of its gaps.
+///
+/// A full backup is often stored before the log entries that precede it, which looks like a gap until they follow. If
+/// the upload claim shows that they still can, this calls `on_wait` and waits for them, for about a minute at most.
+///
+/// # Errors
+/// The archive cannot be read.
+pub async fn survey_after_uploads(store: &Store, on_wait: impl FnOnce()) -> Result<Catalog, StoreError> {
+    let mut catalog = store.survey().await?;
+    let mut on_wait = Some(on_wait);
+
+    for pause in UPLOAD_PAUSES {
+        let Some(full) = catalog.full_ahead_of_log() else { break };
+        let Some(uploader) = claim::last_shipper(store, &catalog, full.line).await? else { break };
+        if uploader.ended || uploader.shipped >= full.index {
+            // No more entries will come, but they may have been uploaded since the listing.
+            return store.survey().await;
+        }
+
+        if let Some(on_wait) = on_wait.take() {
+            on_wait();
+        }
+        tokio::time::sleep(Duration::from_secs(pause)).await;
+        catalog = store.survey().await?;
+    }
+    Ok(catalog)
 }
 
 /// Returns a gap if the newest log objects of a timeline are missing. Object names alone cannot show this, so the
@@ -172,6 +212,8 @@ mod tests {
     use super::*;
     use crate::Moment;
     use crate::catalog::tests::archive;
+    use crate::layout::Name;
+    use crate::records::{self, Shipper};
     use crate::retention::Policy;
 
     fn gaps(catalog: &Catalog) -> Vec<(&'static str, u64)> {
@@ -193,6 +235,55 @@ mod tests {
         assert_eq!(gaps(&archive(&[10, 20], &without(1))), [("between", 15)]);
         assert_eq!(gaps(&archive(&[10, 20], &without(2))), [("unreachable", 20)]);
         assert_eq!(gaps(&archive(&[], &logs)), [("no full backup", 30)]);
+    }
+
+    /// An archive whose log ends at entry 15, before its second full backup.
+    async fn log_behind_a_full_backup(uploader: Option<Shipper>) -> Store {
+        let store = Store::in_memory();
+        put_objects(&store, &archive(&[10, 20], &[(0, 11, 15)])).await;
+        if let Some(uploader) = uploader {
+            store.put(&Name::Shipper { line: 1, epoch: 1 }, records::write(&uploader)).await.unwrap();
+        }
+        store
+    }
+
+    async fn put_objects(store: &Store, catalog: &Catalog) {
+        let fulls = catalog.all_fulls().iter().map(|full| Name::Full(full.name));
+        for name in fulls.chain(catalog.all_logs().iter().map(|log| Name::Log(log.name))) {
+            store.put(&name, "unread".into()).await.unwrap();
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn log_entries_that_follow_their_full_backup_leave_no_gap() {
+        let store = log_behind_a_full_backup(Some(Shipper { shipped: 15, ..Shipper::default() })).await;
+        let (waits, is_waiting) = tokio::sync::oneshot::channel();
+        let upload = async {
+            is_waiting.await.unwrap();
+            put_objects(&store, &archive(&[], &[(0, 16, 22)])).await;
+        };
+
+        let (catalog, ()) = tokio::join!(survey_after_uploads(&store, || waits.send(()).unwrap()), upload);
+
+        assert_eq!(gaps(&catalog.unwrap()), []);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn log_entries_that_never_arrive_leave_a_gap() {
+        for (uploader, should_wait) in [
+            (Some(Shipper { shipped: 15, ..Shipper::default() }), true),
+            (Some(Shipper { shipped: 15, ended: true, ..Shipper::default() }), false),
+            (Some(Shipper { shipped: 20, ..Shipper::default() }), false),
+            (None, false),
+        ] {
+            let store = log_behind_a_full_backup(uploader.clone()).await;
+            let mut has_waited = false;
+
+            let catalog = survey_after_uploads(&store, || has_waited = true).await.unwrap();
+
+            assert_eq!(gaps(&catalog), [("between", 15)], "{uploader:?}");
+            assert_eq!(has_waited, should_wait, "{uploader:?}");
+        }
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! An archive as the commands see it: its objects and its timelines.
 
 use backup::Catalog;
+use backup::gap::survey_after_uploads;
 use backup::store::Store;
 use backup::timeline::Timelines;
 
@@ -17,6 +18,13 @@ pub struct Archive {
 impl Archive {
     pub async fn read(store: Store) -> Result<Self, Refusal> {
         let catalog = store.survey().await?;
+        Self::with_catalog(store, catalog).await
+    }
+
+    /// Like [`read`](Self::read), for a command that reports gaps.
+    pub async fn read_after_uploads(store: Store) -> Result<Self, Refusal> {
+        let on_wait = || eprintln!("Waiting up to a minute for the log to reach the newest full backup.");
+        let catalog = survey_after_uploads(&store, on_wait).await?;
         Self::with_catalog(store, catalog).await
     }
 

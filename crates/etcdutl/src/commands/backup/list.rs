@@ -26,7 +26,7 @@ struct Listing {
 pub fn run(invocation: &Invocation) -> Result<(), Failure> {
     output::require_simple_or_json(invocation)?;
     output::run(invocation, || {
-        block_on(async { list(Archive::read(open(&invocation.arg_text(0))?).await?).await })
+        block_on(async { list(Archive::read_after_uploads(open(&invocation.arg_text(0))?).await?).await })
     })
 }
 

@@ -19,7 +19,7 @@ pub fn run(invocation: &Invocation) -> Result<(), Failure> {
     output::run(invocation, || {
         let store = open_with_key(&invocation.arg_text(0), &invocation.flags)?;
         let scratch = files::scratch(&invocation.flags.text("scratch-dir"))?;
-        block_on(async { verify_all(&Archive::read(store).await?, &scratch).await })
+        block_on(async { verify_all(&Archive::read_after_uploads(store).await?, &scratch).await })
     })
 }
 
