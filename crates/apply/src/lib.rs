@@ -135,6 +135,12 @@ impl Applier {
         self.shared.cluster().is_removed(self.options.member)
     }
 
+    /// Returns `false` between the installation of a database whose membership only a start can tell, and the stop
+    /// that follows. The membership in memory is then outdated.
+    pub fn knows_members(&self) -> bool {
+        !self.needs_restart
+    }
+
     /// Commits the database, so that a restart continues after the last applied entry. This waits for the disk.
     ///
     /// # Errors

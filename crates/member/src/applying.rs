@@ -353,8 +353,15 @@ impl Applying {
         self.snapshots.force();
     }
 
+    /// Returns whether [`describe`](Self::describe) may be called. If not, the member is about to stop.
+    pub fn can_describe(&self) -> bool {
+        self.applier.knows_members()
+    }
+
     /// Builds the Raft snapshot of the current state. `position` must be that of the last applied entry.
     pub fn describe(&self, position: LogPosition) -> Snapshot {
+        assert!(self.can_describe(), "a snapshot would record an outdated membership");
+
         let cluster = self.shared.cluster();
         let conf_state = apply::members::conf_state(&cluster);
         Snapshot { position, conf_state, data: cluster.to_v2_store().into() }
@@ -362,7 +369,7 @@ impl Applying {
 
     fn snapshot_if_due(&mut self, position: LogPosition, hooks: &mut impl ApplyHooks) {
         // Check the size first, because most batches then need no clock read.
-        if !self.snapshots.is_due(position.index) {
+        if !self.snapshots.is_due(position.index) || !self.can_describe() {
             return;
         }
         let now = hooks.now();
