@@ -23,10 +23,10 @@ use super::{Common, Input};
 use crate::log;
 use crate::metrics::Metrics;
 
-/// The pause between two chunks when WAL space is preallocated by writing zeros. It limits preallocation to 8 MB per
-/// second. Preallocation makes each fsync cheaper. If the WAL grows faster than this rate, many entries share each
-/// fsync, and writing the zeros would cost more than it saves.
-const PREPARE_PAUSE: Duration = Duration::from_millis(32);
+/// The pause between two chunks when WAL space is preallocated by writing zeros. It limits preallocation to 32 MB per
+/// second. Zeros that fall behind the WAL leave each fsync with a journal commit, whose further writes can exhaust a
+/// volume's limit of writes per second. A higher rate would take too much of its throughput.
+const PREPARE_PAUSE: Duration = Duration::from_millis(8);
 /// No zeros are written while the batches exceed both of these sizes. The journal commit of each fsync then writes less
 /// than the zeros would, and many clients share its delay.
 const LARGE_BATCH_BYTES: u64 = 16 << 10;
