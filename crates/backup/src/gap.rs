@@ -7,10 +7,11 @@ use std::time::Duration;
 use crate::catalog::Point;
 use crate::layout::FullName;
 use crate::store::{Store, StoreError};
-use crate::{Catalog, claim};
+use crate::{Catalog, Moment, claim};
 
+const MINUTE: u64 = 60 * 1000;
 /// One hour in milliseconds, which is the shortest possible retention period.
-const HOUR: u64 = 3600 * 1000;
+const HOUR: u64 = 60 * MINUTE;
 const DAY: u64 = 24 * HOUR;
 /// The seconds between two listings while the log has not reached the newest full backup. They grow, because each
 /// listing of a bucket costs requests.
@@ -129,16 +130,22 @@ impl Catalog {
 /// Lists an archive for a report of its gaps.
 ///
 /// A full backup is often stored before the log entries that precede it, which looks like a gap until they follow. If
-/// the upload claim shows that they still can, this calls `on_wait` and waits for them, for about a minute at most.
+/// the upload claim shows that they still can, this calls `on_wait` and waits for them until that backup is about a
+/// minute old. The claim of a cluster that has crashed therefore delays no later recovery.
 ///
 /// # Errors
 /// The archive cannot be read.
-pub async fn survey_after_uploads(store: &Store, on_wait: impl FnOnce()) -> Result<Catalog, StoreError> {
+pub async fn survey_after_uploads(
+    store: &Store,
+    mut now: Moment,
+    on_wait: impl FnOnce(),
+) -> Result<Catalog, StoreError> {
     let mut catalog = store.survey().await?;
     let mut on_wait = Some(on_wait);
 
     for pause in UPLOAD_PAUSES {
-        let Some(full) = catalog.full_ahead_of_log() else { break };
+        let is_recent = |full: &FullName| now.0.saturating_sub(full.time.0) < MINUTE;
+        let Some(full) = catalog.full_ahead_of_log().filter(is_recent) else { break };
         let Some(uploader) = claim::last_shipper(store, &catalog, full.line).await? else { break };
         if uploader.ended || uploader.shipped >= full.index {
             // No more entries will come, but they may have been uploaded since the listing.
@@ -149,6 +156,7 @@ pub async fn survey_after_uploads(store: &Store, on_wait: impl FnOnce()) -> Resu
             on_wait();
         }
         tokio::time::sleep(Duration::from_secs(pause)).await;
+        now.0 += pause * 1000;
         catalog = store.survey().await?;
     }
     Ok(catalog)
@@ -210,7 +218,6 @@ impl fmt::Display for Gap {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Moment;
     use crate::catalog::tests::archive;
     use crate::layout::Name;
     use crate::records::{self, Shipper};
@@ -236,6 +243,8 @@ mod tests {
         assert_eq!(gaps(&archive(&[10, 20], &without(2))), [("unreachable", 20)]);
         assert_eq!(gaps(&archive(&[], &logs)), [("no full backup", 30)]);
     }
+
+    const SECOND_FULL_TIME: Moment = Moment(20_000);
 
     /// An archive whose log ends at entry 15, before its second full backup.
     async fn log_behind_a_full_backup(uploader: Option<Shipper>) -> Store {
@@ -263,26 +272,29 @@ mod tests {
             put_objects(&store, &archive(&[], &[(0, 16, 22)])).await;
         };
 
-        let (catalog, ()) = tokio::join!(survey_after_uploads(&store, || waits.send(()).unwrap()), upload);
+        let survey = survey_after_uploads(&store, SECOND_FULL_TIME, || waits.send(()).unwrap());
+        let (catalog, ()) = tokio::join!(survey, upload);
 
         assert_eq!(gaps(&catalog.unwrap()), []);
     }
 
     #[tokio::test(start_paused = true)]
     async fn log_entries_that_never_arrive_leave_a_gap() {
-        for (uploader, should_wait) in [
-            (Some(Shipper { shipped: 15, ..Shipper::default() }), true),
-            (Some(Shipper { shipped: 15, ended: true, ..Shipper::default() }), false),
-            (Some(Shipper { shipped: 20, ..Shipper::default() }), false),
-            (None, false),
+        let behind = Shipper { shipped: 15, ..Shipper::default() };
+        for (uploader, age, should_wait) in [
+            (Some(behind.clone()), 0, true),
+            (Some(behind.clone()), MINUTE, false),
+            (Some(Shipper { ended: true, ..behind.clone() }), 0, false),
+            (Some(Shipper { shipped: 20, ..behind.clone() }), 0, false),
+            (None, 0, false),
         ] {
             let store = log_behind_a_full_backup(uploader.clone()).await;
-            let mut has_waited = false;
+            let (now, mut has_waited) = (Moment(SECOND_FULL_TIME.0 + age), false);
 
-            let catalog = survey_after_uploads(&store, || has_waited = true).await.unwrap();
+            let catalog = survey_after_uploads(&store, now, || has_waited = true).await.unwrap();
 
             assert_eq!(gaps(&catalog), [("between", 15)], "{uploader:?}");
-            assert_eq!(has_waited, should_wait, "{uploader:?}");
+            assert_eq!(has_waited, should_wait, "{uploader:?}, {age} ms after the full backup");
         }
     }
 

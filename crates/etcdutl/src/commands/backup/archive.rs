@@ -6,7 +6,7 @@ use backup::store::Store;
 use backup::timeline::Timelines;
 
 use super::output::{Reason, Refusal};
-use super::shown;
+use super::{now, shown};
 
 pub struct Archive {
     pub store: Store,
@@ -24,7 +24,7 @@ impl Archive {
     /// Like [`read`](Self::read), for a command that reports gaps.
     pub async fn read_after_uploads(store: Store) -> Result<Self, Refusal> {
         let on_wait = || eprintln!("Waiting up to a minute for the log to reach the newest full backup.");
-        let catalog = survey_after_uploads(&store, on_wait).await?;
+        let catalog = survey_after_uploads(&store, now(), on_wait).await?;
         Self::with_catalog(store, catalog).await
     }
 
