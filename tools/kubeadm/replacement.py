@@ -1,7 +1,7 @@
 """Resets a node and joins it again, once while it is healthy and once after it has failed."""
 
 from .backup import check_backup, write_credentials
-from .checks import replace, require
+from .checks import replace, require, wait_until
 from .cluster import Cluster
 from .install import join_command
 from .machines import Node
@@ -51,8 +51,10 @@ def replace_failed_node(cluster: Cluster) -> None:
     with cluster.step("Power off a node, and replace it"):
         cluster.machines.control("power-off", str(node.number))
         cluster.wait_until_serving([healthy])
-        removal = cluster.page.block(SECTION, "member remove")
-        cluster.run(healthy, replace(removal, {"NODE": node.name, "ID": before[node.name]}))
+        removal = replace(cluster.page.block(SECTION, "member remove"), {"NODE": node.name, "ID": before[node.name]})
+        check = f"{cluster.page.block('Prepare each node', 'ETCDCTL_ENDPOINTS')}\n{removal.partition('&&')[0]}"
+        wait_until("the other members notice the failure", lambda: healthy.succeeds(check))
+        cluster.run(healthy, removal)
 
         cluster.machines.control("power-on", str(node.number))
         reset_and_join(cluster, node, healthy)
