@@ -89,6 +89,24 @@ fn without_http_the_storage_version_reveals_the_wrong_variant() {
 }
 
 #[test]
+fn a_rollback_continues_although_a_restored_etcd_3_5_knows_no_cluster_version() {
+    for (release, cluster_versions, expected) in [
+        ("3.5.36", ["3.5.0", "3.5.0", "not_decided"], "m2"),
+        ("3.5.36", ["not_decided"; 3], "cluster-version"),
+        ("3.6.14", ["3.6.0", "3.6.0", "not_decided"], "cluster-version"),
+    ] {
+        let mut observed = mixed();
+        observed.statuses(|status| status.version = release.to_owned());
+        for (endpoint, version) in observed.endpoints.iter_mut().zip(cluster_versions) {
+            endpoint.cluster_version = version.to_owned();
+        }
+
+        let goal = Goal { is_rollback: true, ..Goal::default() };
+        assert_eq!(outcome(&observed, &goal), expected, "{cluster_versions:?}");
+    }
+}
+
+#[test]
 fn large_etcd_members_are_judged_by_what_retcd_reports() {
     let mut observed = mixed();
     observed.statuses(|status| status.in_use_bytes = 1 << 30);

@@ -266,8 +266,17 @@ impl Cluster {
     }
 
     /// Returns the cluster version, once every member that answers knows one.
+    ///
+    /// etcd 3.5 need not know one. It reads the version from the Raft snapshot, and that of a restore has none. A retcd
+    /// leader has the version from the restored database, and so does not propose it again.
     pub fn version(&self) -> Option<Version> {
-        self.reports().map(|report| report.cluster_version.parse().ok().map(Version::without_patch)).min()?
+        let minor = |version: &str| version.parse().ok().map(Version::without_patch);
+        let versions = self.reports().filter_map(|report| {
+            let version = minor(&report.cluster_version);
+            (version.is_some() || minor(&report.etcd_version) != Some(Version::new(3, 5, 0)))
+                .then_some(version)
+        });
+        versions.min()?
     }
 
     /// Returns the etcd members whose data can diverge from a retcd member's, each with the release that fixes that.
