@@ -939,7 +939,8 @@ impl Node {
         ctx.note("pause", &[self.slot as u64, duration], || {
             format!("{} for {} ms", self.name, duration / MS)
         });
-        self.paused_until = ctx.now + duration;
+        // A second pause must not shorten the first, because the timers that it deferred would still come late.
+        self.paused_until = self.paused_until.max(ctx.now + duration);
         self.resume_order = ctx.random.next_u64();
     }
 
