@@ -29,6 +29,15 @@ fn expect(member: &Member, flags: &str, code: i32, text: &str) -> anyhow::Result
     Ok(())
 }
 
+/// The preflight reads the cluster version from the database file, which etcd commits later, or for a defragmentation.
+fn await_stored_cluster_version(member: &Member) -> anyhow::Result<()> {
+    await_cluster_version(member)?;
+
+    let ran = super::etcdctl(member, "defrag")?;
+    ensure!(ran.code == 0, "{ran:?}");
+    Ok(())
+}
+
 fn modification_times(path: &Path) -> anyhow::Result<BTreeMap<PathBuf, SystemTime>> {
     let mut times = BTreeMap::from([(path.to_owned(), path.metadata()?.modified()?)]);
     for entry in path.read_dir().into_iter().flatten() {
@@ -40,7 +49,7 @@ fn modification_times(path: &Path) -> anyhow::Result<BTreeMap<PathBuf, SystemTim
 #[test]
 fn faults_are_named_and_no_file_changes() -> anyhow::Result<()> {
     let mut member = Member::start(&yardstick(), &[])?;
-    await_cluster_version(&member)?;
+    await_stored_cluster_version(&member)?;
     member.stop()?;
     member.set_variables(&[("ETCD_ROOT_PW", "hunter2")]);
     member.run()?;
@@ -100,7 +109,7 @@ fn faults_are_named_and_no_file_changes() -> anyhow::Result<()> {
 #[test]
 fn cautious_turns_off_every_action_that_has_a_switch() -> anyhow::Result<()> {
     let member = Member::start(&yardstick(), &[])?;
-    await_cluster_version(&member)?;
+    await_stored_cluster_version(&member)?;
 
     expect(&member, "--auth-token=", 0, "Does none of the above with --cautious=true")?;
     expect(&member, "--auth-token= --cautious", 0, "Unlike etcd, this member:\n  - Compares its data")?;
