@@ -249,7 +249,7 @@ mod tests {
     /// An archive whose log ends at entry 15, before its second full backup.
     async fn log_behind_a_full_backup(uploader: Option<Shipper>) -> Store {
         let store = Store::in_memory();
-        put_objects(&store, &archive(&[10, 20], &[(0, 11, 15)])).await;
+        put_objects(&store, &archive(&[10, 20], &[(0, 11, 12), (0, 13, 15)])).await;
         if let Some(uploader) = uploader {
             store.put(&Name::Shipper { line: 1, epoch: 1 }, records::write(&uploader)).await.unwrap();
         }
