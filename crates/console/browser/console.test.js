@@ -432,7 +432,8 @@ test("the overview, Members and Backups while members fail", async () => {
       await card(page, "Fault tolerance").getByText("Tolerates no further failure").waitFor();
       await cluster.members[1]?.end();
       await card(page, "Fault tolerance").getByText("Too few members for a quorum").waitFor();
-      await page.getByText("the cluster has no leader").waitFor();
+      await page.getByText("the cluster has no leader (no quorum)").waitFor();
+      await page.getByRole("alert").getByText("The cluster has no leader.").waitFor();
       const counts = (await page.locator("main").innerText()).match(/\d of 3 voting members \w+/g);
       await card(page, "Health").getByText("2 of 3 voters down").waitFor();
       assert.deepEqual(new Set(counts), new Set(["1 of 3 voting members respond"]));
