@@ -28,6 +28,7 @@ mod kind;
 mod kv;
 pub mod members;
 mod outcome;
+mod overlap;
 mod peek;
 pub mod prefix_quotas;
 pub mod quota;
@@ -85,11 +86,8 @@ pub struct Applier {
     /// The consistent index and term that the backend had when it was opened or last replaced by a snapshot. Entries up
     /// to this position are already applied.
     restored: LogPosition,
-    /// Whether `restored` is the position of a database that came with a snapshot.
-    has_installed: bool,
-    /// Whether only a start can tell the membership at `restored`. The member stops when it reaches that entry, because
-    /// a start needs a WAL that covers the database.
-    needs_restart: bool,
+    /// Set while Raft continues from a snapshot that is older than the database that came with it.
+    overlap: Option<overlap::Overlap>,
 }
 
 /// The context of the entry being applied.
@@ -112,16 +110,7 @@ impl Applier {
         let restored = backend.consistent_position();
         shared.set_quota(options.quota);
         shared.prefix_quotas().reset(&store);
-        Self {
-            options,
-            backend,
-            store,
-            shared,
-            position: restored,
-            restored,
-            has_installed: false,
-            needs_restart: false,
-        }
+        Self { options, backend, store, shared, position: restored, restored, overlap: None }
     }
 
     /// Returns the position of the last applied entry.
@@ -133,12 +122,6 @@ impl Applier {
     #[doc(hidden)]
     pub fn is_removed(&self) -> bool {
         self.shared.cluster().is_removed(self.options.member)
-    }
-
-    /// Returns `false` between the installation of a database whose membership only a start can tell, and the stop
-    /// that follows. The membership in memory is then outdated.
-    pub fn knows_members(&self) -> bool {
-        !self.needs_restart
     }
 
     /// Commits the database, so that a restart continues after the last applied entry. This waits for the disk.
@@ -169,6 +152,10 @@ impl Applier {
             position.index,
             self.position.index,
         );
+        if let Some(overlap) = self.overlap.take_if(|_| entry.kind != EntryKind::ConfChangeV2) {
+            return self.skip(overlap, entry);
+        }
+
         let replayed = position.index <= self.restored.index;
         let mut context = Context { position, now, wanted: false };
         let applied = match entry.kind {
@@ -183,22 +170,9 @@ impl Applier {
                 }
             }
             EntryKind::Normal => self.apply_normal(&entry.data, &mut context)?,
-            // Only a start can tell whether the change was accepted.
-            EntryKind::ConfChange if replayed && self.has_installed => {
-                self.needs_restart = true;
-                Applied::nothing()
-            }
             EntryKind::ConfChange => self.apply_conf_change(&entry.data, &context, replayed)?,
             EntryKind::ConfChangeV2 => return Err(FatalApplyError::ConfChangeV2 { index: entry.index }),
         };
-        if self.needs_restart && entry.index >= self.restored.index {
-            // The entry may have been applied ahead of the WAL. If the WAL has failed, the member stops anyway.
-            let _ = self.backend.wait_for_wal(self.restored.index);
-
-            // A released enum cannot gain a variant for this.
-            let source = "the members in the leader's database differ from those in its snapshot; start this member again";
-            return Err(FatalApplyError::Undecodable { index: entry.index, source: source.into() });
-        }
 
         if !replayed {
             debug_assert!(

@@ -119,19 +119,6 @@ fn stored_cluster(view: &View, id: ClusterId, max_learners: usize) -> Result<Clu
 /// # Errors
 /// Fails if the backend, the snapshot or the entries cannot be read. The membership is then unknown.
 pub fn correct_members(backend: &Backend, snapshot: &Snapshot, log: &[Entry]) -> Result<usize, RestoreError> {
-    let (count, corrections) = member_corrections(backend, snapshot, log)?;
-    if count > 0 {
-        backend.append(corrections);
-    }
-    Ok(count)
-}
-
-/// Returns the number of wrong member records, and the writes that correct them.
-fn member_corrections(
-    backend: &Backend,
-    snapshot: &Snapshot,
-    log: &[Entry],
-) -> Result<(usize, WriteSet), RestoreError> {
     let mut cluster = stored_cluster(&backend.view(), ClusterId::default(), usize::MAX)?;
     let applied = log.partition_point(|entry| entry.index <= backend.consistent_position().index);
 
@@ -140,13 +127,41 @@ fn member_corrections(
     if snapshot.position.term == 1 && applied == 0 {
         writes = cluster.correct_restored(snapshot)?;
     }
-    if cluster.version().is_none_or(|version| version < Version::new(3, 6, 0)) {
+    if may_have_stale_members(&cluster) {
         writes.extend(cluster.correct(snapshot, &log[..applied])?);
     }
 
-    let (count, mut set) = (writes.len(), WriteSet::default());
-    push(&mut set, writes);
-    Ok((count, set))
+    let count = writes.len();
+    if count > 0 {
+        let mut set = WriteSet::default();
+        push(&mut set, writes);
+        backend.append(set);
+    }
+    Ok(count)
+}
+
+/// Like [`cluster`], for a database that is ahead of `snapshot` and the entries in `log`. Members that may be stale are
+/// replaced by those at the end of `log`, but only in the result.
+///
+/// # Errors
+/// Fails if the backend, the snapshot or the entries cannot be read.
+#[doc(hidden)]
+pub fn cluster_after(
+    view: &View,
+    id: ClusterId,
+    max_learners: usize,
+    snapshot: &Snapshot,
+    log: &[Entry],
+) -> Result<Cluster, RestoreError> {
+    let mut cluster = cluster(view, id, max_learners, &snapshot.data)?;
+    if may_have_stale_members(&cluster) {
+        cluster.correct(snapshot, log)?;
+    }
+    Ok(cluster)
+}
+
+fn may_have_stale_members(cluster: &Cluster) -> bool {
+    cluster.version().is_none_or(|version| version < Version::new(3, 6, 0))
 }
 
 fn slices(pairs: &[(Bytes, Bytes)]) -> impl Iterator<Item = (&[u8], &[u8])> {
@@ -171,41 +186,32 @@ impl Applier {
     /// loses leadership. The caller must then notify the watch hub ([`mvcc::watch::Hub::resync`]), resume any
     /// compaction, and report the snapshot's index to Raft as applied.
     ///
-    /// The database may be ahead of the snapshot, and the entries that it already has are then skipped. An etcd leader
-    /// sends such a database if it was killed before its WAL had the last commit index, and has committed nothing since.
+    /// The database may be ahead of the snapshot, and the entries that it already has are then skipped. If the present
+    /// database is ahead of the snapshot in this way, it is kept, because the revision must not decrease.
     ///
     /// # Errors
     /// Fails if the database is unusable. The member must then stop.
     pub fn install(&mut self, db: &Path, snapshot: &Snapshot) -> Result<Installed, RestoreError> {
+        if self.position.index > snapshot.position.index {
+            self.continue_after(snapshot)?;
+            return Ok(Installed { resume_compaction: None, lost_leases: 0 });
+        }
+
         let received = self.store.read_received(db)?;
         let position = received.position();
         if position.index < snapshot.position.index {
             let (index, snapshot) = (position.index, snapshot.position.index);
             return Err(RestoreError::WrongDatabase { snapshot, index });
         }
+
+        self.backend.expect_received(snapshot.position.index, position.index)?;
         let restored = self.store.replace_by(received)?;
         self.shared.prefix_quotas().reset(&self.store);
+        (self.position, self.restored) = (position, position);
 
-        // A correction could undo an entry after the snapshot, so it is left to a start, which has those entries. Until
-        // then, the member keeps the peers from which it gets them.
-        let is_ahead = position.index > snapshot.position.index;
-        self.needs_restart = is_ahead && member_corrections(&self.backend, snapshot, &[])?.0 > 0;
-        if !self.needs_restart {
-            self.replace_members(snapshot)?;
-        }
-
+        self.continue_after(snapshot)?;
         let lost_leases = self.replace_shared(restored.attachments)?;
-        (self.position, self.restored, self.has_installed) = (position, position, true);
         Ok(Installed { resume_compaction: restored.resume_compaction, lost_leases })
-    }
-
-    fn replace_members(&self, snapshot: &Snapshot) -> Result<(), RestoreError> {
-        correct_members(&self.backend, snapshot, &[])?;
-
-        let old = self.shared.cluster();
-        let new = cluster(&self.backend.view(), old.id(), old.max_learners(), &snapshot.data)?;
-        self.shared.change_cluster(|cluster| *cluster = new);
-        Ok(())
     }
 
     fn replace_shared(&self, attachments: Vec<(Bytes, LeaseId)>) -> Result<usize, RestoreError> {

@@ -450,21 +450,6 @@ fn follower_of_database_that_is(ahead: u64) -> Machine {
 }
 
 #[test]
-fn a_membership_change_inside_a_received_database_stops_the_member_only_at_its_last_entry() {
-    for ahead in [1, 2, 3] {
-        let mut follower = follower_of_database_that_is(ahead);
-        for number in 1..=ahead {
-            let kind = if number == 1 { EntryKind::ConfChange } else { EntryKind::Normal };
-            let entry = follower.entry(kind, Vec::new());
-
-            let error = follower.applier.apply(&entry, Duration::ZERO).err().map(|error| error.to_string());
-            assert_eq!(error.is_some(), number == ahead, "{error:?}");
-            assert!(error.is_none_or(|error| error.ends_with("start this member again")));
-        }
-    }
-}
-
-#[test]
 fn a_database_that_is_ahead_of_its_snapshot_is_installed_and_its_entries_are_skipped() {
     for ahead in [1, 3] {
         let mut follower = follower_of_database_that_is(ahead);

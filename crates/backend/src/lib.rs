@@ -17,6 +17,8 @@
 //!
 //! **Source**: etcd `server/storage/backend`, `server/storage/schema`, `server/etcdserver/cindex`.
 
+#[doc(hidden)]
+pub mod ahead_of_wal;
 mod bucket;
 mod defrag;
 mod error;

@@ -64,15 +64,6 @@ impl Backend {
         index <= self.stored_consistent_position().index || self.shared.wal_gate.state.lock().covers(index)
     }
 
-    /// Waits as a commit of the entry at `index` would, even if the file has that entry already.
-    ///
-    /// # Errors
-    /// See [`Backend::stop_waiting_for_wal`].
-    #[doc(hidden)]
-    pub fn wait_for_wal(&self, index: u64) -> Result<(), Error> {
-        self.shared.wal_gate.pass(index)
-    }
-
     /// Makes commits fail with [`Error::AheadOfWal`] instead of waiting for the WAL, including those that are waiting
     /// now. This is for a member whose WAL has failed, and for a caller that writes the WAL on the same thread.
     pub fn stop_waiting_for_wal(&self) {

@@ -321,7 +321,7 @@ impl Applying {
         snapshot: &Snapshot,
         hooks: &mut impl ApplyHooks,
     ) -> Result<(), RestoreError> {
-        let applied = self.applier.position().index;
+        let applied = self.applier.position_behind_database().unwrap_or(self.applier.position()).index;
         assert!(
             snapshot.position.index >= applied,
             "snapshot {} would undo entry {applied}",
@@ -353,15 +353,12 @@ impl Applying {
         self.snapshots.force();
     }
 
-    /// Returns whether [`describe`](Self::describe) may be called. If not, the member is about to stop.
-    pub fn can_describe(&self) -> bool {
-        self.applier.knows_members()
-    }
-
     /// Builds the Raft snapshot of the current state. `position` must be that of the last applied entry.
+    ///
+    /// While the database is ahead of Raft, the snapshot has Raft's position, because the membership may lack the later
+    /// changes.
     pub fn describe(&self, position: LogPosition) -> Snapshot {
-        assert!(self.can_describe(), "a snapshot would record an outdated membership");
-
+        let position = self.applier.position_behind_database().unwrap_or(position);
         let cluster = self.shared.cluster();
         let conf_state = apply::members::conf_state(&cluster);
         Snapshot { position, conf_state, data: cluster.to_v2_store().into() }
@@ -369,7 +366,7 @@ impl Applying {
 
     fn snapshot_if_due(&mut self, position: LogPosition, hooks: &mut impl ApplyHooks) {
         // Check the size first, because most batches then need no clock read.
-        if !self.snapshots.is_due(position.index) || !self.can_describe() {
+        if !self.snapshots.is_due(position.index) {
             return;
         }
         let now = hooks.now();

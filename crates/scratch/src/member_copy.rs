@@ -32,9 +32,10 @@ pub fn copy(snap_dir: &Path, wal_dir: &Path, target: &Path, space: &Space) -> Re
     let limit = copy_database(&snap_dir.join("db"), &new_snap_dir.join("db"), space)?.max(earlier.index);
     let snapshot = newest_snapshot(limit)?;
 
-    let name = wal::snap::file_name(snapshot);
-    if snap_dir.join(&name).exists() {
-        space.copy(&snap_dir.join(&name), &new_snap_dir.join(&name), u64::MAX)?;
+    for name in [&wal::snap::file_name(snapshot), backend::ahead_of_wal::FILE_NAME] {
+        if snap_dir.join(name).exists() {
+            space.copy(&snap_dir.join(name), &new_snap_dir.join(name), u64::MAX)?;
+        }
     }
 
     let segments = wal::segments(&RealDisk, wal_dir)?;

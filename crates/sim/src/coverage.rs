@@ -42,9 +42,12 @@ pub(crate) enum Situation {
     /// A renewal stopped waiting for a leader because it was replaced.
     RenewalLeftReplacedLeader,
     RepairWhileRunning,
+    /// A member started before its WAL had the entries of a database that the leader had sent.
+    StartBehindReceivedDatabase,
+    MembershipChangeInReceivedDatabase,
 }
 
-const ALL: [Situation; 24] = [
+const ALL: [Situation; 26] = [
     Situation::SnapshotOvertakesMembershipChange,
     Situation::SnapshotPromotesLearner,
     Situation::SnapshotWithSeveralLearners,
@@ -69,6 +72,8 @@ const ALL: [Situation; 24] = [
     Situation::ForwardedRenewal,
     Situation::RenewalLeftReplacedLeader,
     Situation::RepairWhileRunning,
+    Situation::StartBehindReceivedDatabase,
+    Situation::MembershipChangeInReceivedDatabase,
 ];
 
 /// How often each rare combination of events was reached.

@@ -80,7 +80,11 @@ pub(super) fn assemble(
         log::warn!("found keys attached to leases that do not exist; keeping them without a lease", "count" => lost as i64);
     }
     let alarms = apply::restore::alarms(&view)?;
-    let cluster = apply::restore::cluster(&view, log.cluster_id, options.max_learners, &log.snapshot.data)?;
+    let cluster = if log.is_behind_database {
+        apply::restore::cluster_after(&view, log.cluster_id, options.max_learners, &log.snapshot, &[])?
+    } else {
+        apply::restore::cluster(&view, log.cluster_id, options.max_learners, &log.snapshot.data)?
+    };
     check_learners(options, cluster.members())?;
     let server = options.compat.server_version();
     if let Some(version) = cluster.version() {
@@ -111,7 +115,7 @@ pub(super) fn assemble(
 
     let shared = Shared::new(cluster, alarms, lessor).with_auth(users, options.tokens.build()?);
     let shared = Arc::new(shared);
-    let applier = Applier::new(
+    let mut applier = Applier::new(
         apply::Options {
             member: log.member_id,
             compat: options.compat,
@@ -122,14 +126,17 @@ pub(super) fn assemble(
         store.clone(),
         shared.clone(),
     );
+    if log.is_behind_database {
+        applier.continue_after(&log.snapshot)?;
+    }
+
     // Start Raft after the last entry that the database has applied, rather than after the snapshot. Replaying older
     // conf changes would validate them against a membership that already includes them. The Raft configuration at
     // that entry is given by the members stored in the database.
     let consistent = backend.consistent_position().index;
+    let can_skip = consistent > log.snapshot.position.index && !log.is_behind_database;
     let (applied, conf_state) = match apply::members::conf_state(&shared.cluster()) {
-        stored if consistent > log.snapshot.position.index && !stored.voters.is_empty() => {
-            (consistent, stored)
-        }
+        stored if can_skip && !stored.voters.is_empty() => (consistent, stored),
         _ => (log.snapshot.position.index, log.conf_state),
     };
     let mut config = member::Config {

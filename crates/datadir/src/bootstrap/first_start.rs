@@ -110,6 +110,7 @@ pub(super) fn create_empty_log(
     Ok(OpenLog {
         wal: PendingWal::Created(Box::new(wal)),
         is_restored: false,
+        is_behind_database: false,
         member_id,
         cluster_id,
         snapshot: Snapshot::default(),
@@ -157,6 +158,7 @@ pub(super) fn create_log(
     Ok(OpenLog {
         wal: PendingWal::Created(Box::new(wal)),
         is_restored: false,
+        is_behind_database: false,
         member_id,
         cluster_id,
         snapshot: Snapshot::default(),

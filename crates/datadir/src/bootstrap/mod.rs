@@ -233,6 +233,8 @@ impl PendingWal {
 struct OpenLog {
     wal: PendingWal,
     is_restored: bool,
+    /// Whether the leader has sent a database with entries that the WAL does not have as committed yet.
+    is_behind_database: bool,
     member_id: MemberId,
     cluster_id: ClusterId,
     snapshot: Snapshot,

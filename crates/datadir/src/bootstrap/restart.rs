@@ -33,13 +33,15 @@ pub(super) fn adopt_received_db(
     if !disk.exists(&received).map_err(io_error("look for", &received))? {
         return Ok(());
     }
-    let index_of = |path: &Path| -> Result<u64, Error> { Ok(open(path)?.stored_consistent_position().index) };
-    if index_of(db_path)? >= newest.position.index {
+    let local = open(db_path)?;
+    if local.stored_consistent_position().index >= newest.position.index {
         return Ok(());
     }
     // Install the received database only if it contains all entries up to the snapshot's index. If it does not, the
     // member had already rejected it before the crash, and it must not replace the local database.
-    if index_of(&received)? >= newest.position.index {
+    let index = open(&received)?.stored_consistent_position().index;
+    if index >= newest.position.index {
+        local.expect_received(newest.position.index, index)?;
         disk.rename(&received, db_path).map_err(io_error("rename to the database", &received))?;
         disk.sync_dir(&snap_dir).map_err(io_error("sync", &snap_dir))?;
         log::info!("finished installing the database of a snapshot received from the leader", "snapshot-index" => newest.position.index);
@@ -71,7 +73,9 @@ pub(super) fn open_log(
     } else {
         load_snapshot(&*disk, snap_dir, &newest)?
     };
-    let mut trimmer = trimmer(backend, &snapshot, memory)?;
+    // A forced start needs the database's entries in the WAL, because it appends to them.
+    let may_be_ahead = backend.was_received_ahead_of(newest.position.index) && !options.force_new_cluster;
+    let mut trimmer = trimmer(backend, &snapshot, memory.filter(|_| !may_be_ahead))?;
     let (locked, replayed) =
         Wal::lock_and_read(disk.clone(), wal_dir, newest.position, &mut |entries| trimmer.visit(entries))?;
     old_wal::check(&*disk, options, backend, newest.position, &replayed.entries)?;
@@ -79,25 +83,31 @@ pub(super) fn open_log(
     let metadata = wal::format::decode_metadata(&replayed.metadata)
         .map_err(|error| Error::Metadata { dir: wal_dir.to_owned(), reason: error.to_string() })?;
     let last = replayed.entries.last().map_or(newest.position.index, |entry| entry.index);
-    if consistent.index > last {
-        return Err(Error::LogBehind { path: db_path.to_owned(), index: consistent.index, last });
+    let mut hard_state = replayed.hard_state;
+    // The commit index is written without fsync, so it can be too low after a crash.
+    hard_state.commit = hard_state.commit.max(newest.position.index);
+
+    let is_behind_database = may_be_ahead && hard_state.commit < consistent.index;
+    if is_behind_database {
+        log::info!("the database from the leader is ahead of the WAL; the leader will send the entries in between",
+            "consistent-index" => consistent.index, "commit-index" => hard_state.commit);
+    } else {
+        if consistent.index > last {
+            return Err(Error::LogBehind { path: db_path.to_owned(), index: consistent.index, last });
+        }
+        if backend.has_all_checksums() && has_outdated_entry(&replayed.entries, consistent) {
+            let last = replayed.hard_state.commit.min(consistent.index - 1);
+            return Err(Error::LogBehind { path: db_path.to_owned(), index: consistent.index, last });
+        }
+
+        hard_state.commit = hard_state.commit.max(consistent.index);
+        correct_members(backend, &snapshot, &replayed.entries)?;
     }
-    if backend.has_all_checksums() && has_outdated_entry(&replayed.entries, consistent) {
-        let last = replayed.hard_state.commit.min(consistent.index - 1);
-        return Err(Error::LogBehind { path: db_path.to_owned(), index: consistent.index, last });
-    }
-    let corrected = apply::restore::correct_members(backend, &snapshot, &replayed.entries)?;
-    if corrected > 0 {
-        log::info!("corrected the members in the database to match the Raft snapshot and the WAL", "records" => corrected as u64);
-    }
+
     // Detect a member that has not run since it was restored from a backup: its WAL ends with a snapshot of term 1.
     // Only a restore writes such a snapshot, because the first elected leader has term 2.
     let is_restored =
         newest.position.term == 1 && last == newest.position.index && !options.force_new_cluster;
-    let mut hard_state = replayed.hard_state;
-    // Raise the stored commit index to at least the snapshot index and the database's applied index. It can be lower
-    // after a crash, because the commit index is written without fsync.
-    hard_state.commit = hard_state.commit.max(newest.position.index).max(consistent.index);
     let mut entries = replayed.entries;
     let mut forced = None;
     if options.force_new_cluster {
@@ -131,6 +141,7 @@ pub(super) fn open_log(
     Ok(OpenLog {
         wal: PendingWal::Existing { locked, forced },
         is_restored,
+        is_behind_database,
         member_id: metadata.member,
         cluster_id: metadata.cluster,
         conf_state: snapshot.conf_state.clone(),
@@ -139,6 +150,14 @@ pub(super) fn open_log(
         trimmer,
         hard_state,
     })
+}
+
+fn correct_members(backend: &Backend, snapshot: &Snapshot, entries: &[Entry]) -> Result<(), Error> {
+    let corrected = apply::restore::correct_members(backend, snapshot, entries)?;
+    if corrected > 0 {
+        log::info!("corrected the members in the database to match the Raft snapshot and the WAL", "records" => corrected as u64);
+    }
+    Ok(())
 }
 
 /// Returns whether the WAL has an entry of an earlier term in place of the one that the database applied last. It has then

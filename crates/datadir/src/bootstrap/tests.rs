@@ -161,3 +161,56 @@ fn the_memory_map_covers_a_large_quota_within_bounds() {
         assert_eq!(super::initial_map_bytes(apply::Quota::from_flag(flag)), gib << 30, "{flag}");
     }
 }
+
+/// Returns the disk of a member that has stored the snapshot of the fixture, and has received its database, which is ahead.
+fn after_receipt() -> (SimDisk, Snapshot) {
+    let snapshot = wal::snap::load(&left_by_etcd(), Path::new(SNAP)).unwrap().unwrap();
+    let disk = SimDisk::new();
+    let mut parts = open(&disk, CompatVersion::V3_5, |_| {}).unwrap();
+
+    let Snapshot { position, conf_state, .. } = snapshot.clone();
+    let snap_dir = Path::new("d/member/snap");
+    wal::snap::save_db(&disk, snap_dir, position.index, &mut &database()[..]).unwrap();
+    wal::snap::save(&disk, snap_dir, &snapshot).unwrap();
+    parts.wal.save_snapshot(&wal::WalSnapshot { position, conf_state: Some(conf_state) }).unwrap();
+
+    let hard_state = Some(HardState { term: position.term, vote: 0, commit: position.index });
+    parts.wal.append(&wal::Batch { entries: &[], hard_state }).unwrap();
+    parts.wal.sync().unwrap();
+    (disk, snapshot)
+}
+
+#[test]
+fn a_member_starts_before_it_has_the_entries_of_a_received_database() {
+    let (disk, snapshot) = after_receipt();
+    let log = wal::read(&left_by_etcd(), Path::new("d/member/wal"), snapshot.position).unwrap().entries;
+
+    // The first start finishes the installation.
+    for start in ["first", "second"] {
+        let mut parts = open(&disk, CompatVersion::V3_5, |_| {}).unwrap();
+        let index = parts.backend.consistent_position().index;
+        assert!(index > snapshot.position.index);
+        assert_eq!(parts.applied, snapshot.position.index, "{start} start");
+        assert_eq!(
+            apply::members::conf_state(&parts.shared.cluster()).sorted(),
+            snapshot.conf_state.clone().sorted()
+        );
+
+        for entry in log.iter().filter(|entry| entry.index <= index) {
+            parts.applier.apply(entry, std::time::Duration::ZERO).unwrap();
+        }
+        assert_eq!(members(&parts), MEMBERS, "{start} start");
+    }
+}
+
+#[test]
+fn a_wal_that_ends_before_the_database_is_refused_without_the_record_of_its_receipt() {
+    let (disk, _) = after_receipt();
+    open(&disk, CompatVersion::V3_5, |_| {}).unwrap();
+
+    let forced = open(&disk, CompatVersion::V3_5, |options| options.force_new_cluster = true);
+    assert!(matches!(forced, Err(Error::LogBehind { .. })));
+
+    disk.remove_file(Path::new("d/member/snap/ahead-of-wal")).unwrap();
+    assert!(matches!(open(&disk, CompatVersion::V3_5, |_| {}), Err(Error::LogBehind { .. })));
+}

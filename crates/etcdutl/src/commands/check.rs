@@ -648,7 +648,17 @@ fn check_together(disk: &dyn Disk, files: &MemberFiles, database: &Database, log
             ),
         }
     }
-    if position.index > last {
+
+    let awaits_entries = log.commit < position.index
+        && backend::ahead_of_wal::is_recorded(disk, &files.db(), newest.index, position.index);
+    if awaits_entries {
+        let text = format!(
+            "a leader has sent this database, and must still send the entries up to {}. The member can start, but not with \
+             --force-new-cluster",
+            position.index
+        );
+        report.add(PART, Severity::Note, text);
+    } else if position.index > last {
         report.add(
             PART,
             Severity::Fault,
@@ -670,6 +680,7 @@ fn check_together(disk: &dyn Disk, files: &MemberFiles, database: &Database, log
     }
     if let Some(entry) = log.entries.iter().find(|entry| entry.index == position.index)
         && position.term > 0
+        && !awaits_entries
         && entry.term != position.term
     {
         report.add(

@@ -59,6 +59,22 @@ fn a_killed_member_is_sound() {
 }
 
 #[test]
+fn a_database_that_a_leader_has_sent_may_be_ahead_of_the_wal() {
+    let disk = killed();
+    let wal_dir = Path::new("d/member/wal");
+    remove(&disk, &format!("d/member/wal/{SEGMENT}"));
+    let metadata = wal::read(&killed(), wal_dir, LogPosition::default()).unwrap().metadata;
+    wal::Wal::create(Arc::new(disk.clone()), wal_dir, &metadata, wal::Options::default()).unwrap();
+    check_fault(&disk, "the database holds entries up to 603, but the WAL ends at 0");
+
+    place(&disk, "d/member/snap/ahead-of-wal", b"retcd-ahead-of-wal 1\n0 603\n");
+
+    let report = inspect(&disk).unwrap();
+    assert_eq!(texts(&report, Severity::Fault), [""; 0]);
+    assert!(texts(&report, Severity::Note).join("\n").contains("must still send the entries up to 603"));
+}
+
+#[test]
 fn a_record_of_wrong_or_missing_data_is_a_note() {
     for path in ["d/member/quarantine", "d/member/lost-entries"] {
         let disk = killed();

@@ -1,5 +1,7 @@
 //! Tests of the order in which the hooks are called.
 
+mod overlap;
+
 use apply::{Alarms, Quota};
 use bytes::Bytes;
 use env::sim::{SimDisk, Survival};
@@ -20,6 +22,7 @@ struct Recorder {
     lines: Vec<String>,
     status: RaftStatus,
     due: Option<DueSnapshot>,
+    changes: Vec<proto::raftpb::ConfChange>,
     time: Duration,
     time_per_entry: Duration,
 }
@@ -41,6 +44,9 @@ impl ApplyHooks for Recorder {
 
     fn follow_up(&mut self, follow_up: FollowUp) {
         self.lines.push(format!("{follow_up:?}"));
+        if let FollowUp::ConfChange { change } = follow_up {
+            self.changes.push(change);
+        }
     }
 
     fn raise_no_space(&mut self, _: Option<RequestId>, _: Result<Reply, ApplyError>) {
@@ -336,34 +342,6 @@ fn an_installed_snapshot_resumes_its_compaction_and_restarts_the_count() {
     assert_eq!(recorder.status.applied.load(Acquire), 5);
     assert_eq!(recorder.status.applied_term.load(Acquire), 2);
     assert_eq!([6, 7].map(|index| saves(&mut follower, entry(index, None))), [false, true]);
-}
-
-/// A start trusts the members in the newest snapshot more than those in the database.
-#[test]
-fn no_snapshot_is_saved_between_a_database_with_other_members_and_the_restart() {
-    let disk = SimDisk::new();
-    let received = Path::new("received");
-    let backend = Backend::open(Arc::new(disk.clone()), received, backend::Options::default()).unwrap();
-    let mut leader = with_backend(backend.clone(), 100);
-    let members = initial_members();
-    let writes = [entry(4, Some(7)), entry(5, Some(8)), entry(6, Some(9))];
-
-    // The snapshot lacks a member that the database has, as with a stale record of etcd 3.5.
-    leader.apply(&members[..2], &mut Recorder::default()).unwrap();
-    let snapshot = leader.describe(LogPosition { index: 3, term: 2 });
-    leader.apply(&[&members[2..], &writes[..]].concat(), &mut Recorder::default()).unwrap();
-    backend.commit().unwrap();
-    drop((leader, backend));
-
-    let mut follower = with_backend(open(disk), 1);
-    let mut recorder = Recorder::default();
-    follower.install(received, &snapshot, &mut recorder).unwrap();
-    follower.want_snapshot();
-    follower.apply(&writes[..2], &mut recorder).unwrap();
-
-    assert!(recorder.due.is_none() && !follower.can_describe());
-    let error = follower.apply(&writes[2..], &mut recorder).unwrap_err().to_string();
-    assert!(error.ends_with("start this member again"), "{error}");
 }
 
 #[test]

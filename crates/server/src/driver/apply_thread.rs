@@ -176,8 +176,6 @@ impl ApplyThread {
                         return machine.around.common.fatal.fail(&error);
                     }
                 }
-                // Without an answer, the requester concludes that the member is stopping.
-                ApplyWork::OpenSnapshot(_) if !machine.rules.can_describe() => {}
                 ApplyWork::OpenSnapshot(answer) => {
                     // The requester may have stopped waiting.
                     let _ = answer.send(machine.open_snapshot());

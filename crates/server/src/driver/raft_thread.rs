@@ -280,6 +280,11 @@ impl RaftLoop {
 
     /// Compares Raft's voters with the stored ones. See [`member::machine::Machine::check_membership`].
     fn check_membership(&self, has_reported: &mut bool) {
+        // A received database can have membership changes that Raft has not reached yet.
+        if self.backend.stored_consistent_position().index > self.member.progress().applied {
+            return;
+        }
+
         let stored = apply::members::conf_state(&self.shared.cluster());
         if !self.member.check_membership(&stored) && !*has_reported {
             *has_reported = true;

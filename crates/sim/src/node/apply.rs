@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::io::Read;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Acquire;
 use std::time::Duration;
 
 use apply::{Applied, ApplyError, FollowUp, Reply};
@@ -18,6 +19,7 @@ use proto::{etcdserverpb as pb, raftpb};
 use types::{Entry, EntryKind, LogPosition, MemberId, RequestId, Snapshot};
 
 use super::acknowledged::Acknowledgement;
+use super::older_snapshot::{self, OlderSnapshots};
 use super::{Action, Node, Running, Stage, StopReason};
 use crate::bugs::Bug;
 use crate::context::{Context, Event, Packet};
@@ -80,6 +82,11 @@ impl Node {
                 let mut entries: Vec<Entry> = entries.into();
                 if ctx.has(Bug::ReorderApply) {
                     reorder(ctx, &mut entries);
+                }
+                if let Some(rules) = &running.rules {
+                    let term = running.standing.applied_term.load(Acquire);
+                    let applied = LogPosition { index: running.applied(), term };
+                    running.older_snapshots.observe(rules, applied, &entries);
                 }
                 self.with_applying(running, ctx, |rules, apply_ctx| Ok(rules.apply(&entries, apply_ctx)?))?;
                 ctx.stats.applied_ahead += u64::from(running.durability_check.is_pending(running.applied()));
@@ -165,7 +172,13 @@ impl Node {
         self.with_applying(running, ctx, |rules, apply_ctx| {
             Ok(rules.install(&received, snapshot, apply_ctx)?)
         })?;
-        running.stored_index = index;
+        running.stored_index = running.backend.consistent_position().index;
+        running.older_snapshots = OlderSnapshots::starting_at(running.stored_index);
+        if running.stored_index > index && ctx.random.percent(50) {
+            let (delay, rest) = (ctx.random.below(20 * MS), ctx.random.between(10 * MS, 200 * MS));
+            self.after(ctx, delay, Action::PowerCut(rest));
+        }
+
         ctx.stats.snapshots += 1;
         ctx.stats.quota_snapshots += u64::from(running.shared.prefix_quotas().has_rules());
         ctx.note("install", &[self.slot as u64, index], || format!("{} snapshot {index}", self.name));
@@ -191,7 +204,7 @@ impl Node {
             copy => copy?,
         };
         let Some(rules) = &running.rules else { return Ok(()) };
-        let mut snapshot = rules.describe(position);
+        let mut snapshot = older_snapshot::choose(running, ctx, rules.describe(position));
         snapshot.position.index += u64::from(ctx.has(Bug::SnapshotIndexAhead));
         message.snapshot = Some(consensus::snapshot_to_wire(snapshot));
         let packet = Packet {
@@ -277,6 +290,8 @@ impl ApplyHooks for ApplyContext<'_> {
         let (running, ctx) = (&*self.running, &mut *self.ctx);
         self.index = entry.index;
         let replayed = entry.index <= running.stored_index;
+        let is_skipped_change = replayed && entry.kind == EntryKind::ConfChange;
+        ctx.stats.coverage.count_if(Situation::MembershipChangeInReceivedDatabase, is_skipped_change);
         let (ok, revision) = (applied.result.is_ok(), running.store.current_revision());
         ctx.note("apply", &[self.node.slot as u64, entry.index, entry.term, revision as u64], || {
             let (name, kind) = (&self.node.name, applied.kind);
@@ -379,7 +394,6 @@ impl ApplyHooks for ApplyContext<'_> {
         if self.ctx.has(Bug::ForgetLeasesOnInstall) {
             self.running.shared.lessor.lock().restore([], []);
         }
-        self.running.compactions.clear();
         // The snapshot may already include the entry that publishes this member's attributes.
         let cluster = self.running.shared.cluster();
         let own = cluster.member(self.running.id);

@@ -12,6 +12,7 @@ mod catch_up;
 mod health;
 mod leases;
 mod log;
+mod older_snapshot;
 mod requests;
 mod restore;
 mod routes;
@@ -260,6 +261,7 @@ pub(crate) struct Running {
     /// The consistent index of the database when it was opened or installed from a snapshot. Entries up to this index
     /// are already applied to it.
     stored_index: u64,
+    older_snapshots: older_snapshot::OlderSnapshots,
     pub(crate) compactions: VecDeque<CompactionJob>,
     serving: serve::Serving,
     requests: requests::Requests,
@@ -292,7 +294,8 @@ impl Running {
         let awaits_snapshot = progress.log.0 > progress.applied + 1;
         // A new cluster's members are in Raft's configuration before the entries of term 1, which add them, are applied.
         let is_bootstrapping = self.standing.applied_term.load(Acquire) <= 1;
-        if awaits_snapshot || is_bootstrapping || progress.applied != self.applied() {
+        let is_behind_database = progress.applied < self.stored_index;
+        if awaits_snapshot || is_bootstrapping || is_behind_database || progress.applied != self.applied() {
             return Ok(());
         }
 
@@ -552,6 +555,8 @@ impl Node {
         };
         let (hub, worker) = Hub::new(parts.store.clone(), watch);
         let (snapshot, applied) = (parts.snapshot_index, parts.applied);
+        let is_behind_database = parts.applier.position_behind_database().is_some();
+        ctx.stats.coverage.count_if(Situation::StartBehindReceivedDatabase, is_behind_database);
         let (id, revision) = (parts.member_id, parts.store.current_revision());
         ctx.slots.insert(id.0, self.slot);
         let space = Report { settings: ctx.profile.space(self.slot), lowest_bytes: u64::MAX };
@@ -629,6 +634,7 @@ impl Node {
             work: VecDeque::new(),
             applying: false,
             stored_index: stored.index,
+            older_snapshots: older_snapshot::OlderSnapshots::starting_at(stored.index),
             compactions: parts.resume_compaction.into_iter().collect(),
             serving: serve::Serving::new(id, self.slot, self.epoch, clock.unix()),
             requests: requests::Requests::new(ctx),
@@ -739,9 +745,11 @@ impl Node {
         let Some(mut running) = self.running.take() else { return };
         running.serving.points.set_virtual_time(ctx.instant(ctx.now));
         let result = run(self, &mut running, ctx);
-        ctx.check(
-            running.durability_check.check(&self.name, running.backend.stored_consistent_position().index),
-        );
+        // Only a database that the leader has sent may be ahead of the WAL.
+        let stored = running.backend.stored_consistent_position().index;
+        if stored > running.stored_index {
+            ctx.check(running.durability_check.check(&self.name, stored));
+        }
         self.running = Some(running);
         let Err(reason) = result else { return };
         if reason.is::<AdmissionRefused>() && self.original_data.is_some() {

@@ -5,7 +5,7 @@ use anyhow::ensure;
 use bench::heavy;
 use interop::cluster::{Cluster, ask, ctl, entry, eventually, hash, status, write_key};
 use interop::member::Member;
-use interop::programs::{Program, subject, subject_as, upstream, yardstick};
+use interop::programs::{Program, catch_up_flag, subject, subject_as, upstream, yardstick};
 use interop::proxy::{Link, Net};
 use proto::etcdserverpb::PutResponse;
 
@@ -67,27 +67,82 @@ fn an_etcd_learner_catches_up_from_the_wal() -> anyhow::Result<()> {
     catches_up_with_one_snapshot(&yardstick())
 }
 
+/// Returns two etcd members and a retcd member, all stopped. The third needs a snapshot, and `last_entry` has written the
+/// last entry through the first.
+///
 /// etcd does not flush a commit index that no entry follows. After a kill, its database is therefore ahead of the index that
 /// it puts into a snapshot, until a quorum commits another entry.
-#[test]
-fn a_member_completes_the_quorum_of_a_killed_etcd_leader_through_a_snapshot() -> anyhow::Result<()> {
-    let (etcd, retcd) = (upstream("3.7"), subject_as("3.7"));
-    let mut cluster =
-        Cluster::start(&[&etcd, &etcd, &retcd], &["--snapshot-count=40", "--snapshot-catchup-entries=1"])?;
+fn killed_after(
+    net: &Net,
+    version: &str,
+    last_entry: impl FnOnce(&Member) -> anyhow::Result<()>,
+) -> anyhow::Result<Cluster> {
+    let (etcd, retcd) = (upstream(version), subject_as(version));
+    let flags = ["--snapshot-count=40", catch_up_flag(version), "1", "--strict-reconfig-check=false"];
+    let mut cluster = Cluster::start_behind(net, &[&etcd, &etcd, &retcd], &flags)?;
+    cluster.move_leader(0)?;
     let [leader, other, lagging] = &mut cluster.members[..] else { unreachable!() };
-    let write = |member: &Member, key: String| {
-        eventually("a write succeeds", || Ok(write_key(member, key.clone(), "value").is_ok()))
-    };
 
     lagging.kill()?;
-    (0..50).try_for_each(|number| write(leader, format!("key{number}")))?;
+    (0..50).try_for_each(|number| write_eventually(leader, &format!("key{number}")))?;
+    last_entry(leader)?;
     super::repair::commit(leader)?;
+
     leader.kill()?;
     other.kill()?;
+    Ok(cluster)
+}
 
+fn write_eventually(member: &Member, key: &str) -> anyhow::Result<()> {
+    eventually("a write succeeds", || Ok(write_key(member, key, "value").is_ok()))
+}
+
+/// Checks that `member` completes the quorum of `leader`, has the same data, and has needed no repair.
+fn completes_the_quorum(leader: &Member, member: &mut Member) -> anyhow::Result<()> {
+    member.wait_serving()?;
+    write_eventually(member, "last")?;
+    eventually("the data are equal", || Ok(hash(leader)? == hash(member)?))?;
+
+    ensure!(member.data_dir().join("member/snap/ahead-of-wal").exists(), "the database was not ahead");
+    ensure!(!member.data_dir().join("member/repairs").exists(), "{}", member.log_tail());
+    member.check_alive()
+}
+
+#[test]
+fn a_member_completes_the_quorum_of_a_killed_etcd_leader_through_a_snapshot() -> anyhow::Result<()> {
+    for version in ["3.5", "3.7"] {
+        let net = Net::start(1)?;
+        let mut cluster = killed_after(&net, version, |leader| {
+            let add = ["member", "add", "absent", "--learner", "--peer-urls=http://127.0.0.1:1"];
+            ctl(leader).run(&add)?.success().map(drop)
+        })?;
+        let [leader, _, lagging] = &mut cluster.members[..] else { unreachable!() };
+
+        leader.spawn()?;
+        lagging.spawn()?;
+        completes_the_quorum(leader, lagging)?;
+
+        let list = |member: &Member| ctl(member).run(&["member", "list"])?.success();
+        ensure!(list(lagging)? == list(leader)?, "beside etcd {version}");
+    }
+    Ok(())
+}
+
+#[test]
+fn a_member_that_is_killed_before_it_has_the_entries_of_its_database_still_completes_the_quorum()
+-> anyhow::Result<()> {
+    let net = Net::start(1)?;
+    let mut cluster = killed_after(&net, "3.7", |leader| write_megabytes(leader, 1))?;
+    let [leader, _, lagging] = &mut cluster.members[..] else { unreachable!() };
+
+    // At this rate, the last entry arrives three seconds after the database.
+    net.set(0, 2, Link { bytes_per_second: 330_000, ..Link::GOOD });
     leader.spawn()?;
-    lagging.run()?;
-    write(lagging, "last".to_owned())?;
-    eventually("the data are equal", || Ok(hash(leader)? == hash(lagging)?))?;
-    lagging.check_alive()
+    lagging.spawn()?;
+    eventually("the database is installed", || Ok(!said(lagging, "applied snapshot").is_empty()))?;
+    lagging.kill()?;
+
+    net.heal();
+    lagging.spawn()?;
+    completes_the_quorum(leader, lagging)
 }
