@@ -80,8 +80,10 @@ impl Catalog {
             // Decide whether the gap is a normal result of expiry. There are two cases. Retention deletes all log
             // objects up to a full backup, so none remains up to the end of the gap. A bucket's lifecycle rule can stop
             // at any object, so none remains before the gap, and the gap must be at least a day old.
-            let is_expected = !has_log_until(after) || (!has_log_until(before) && is_older(before, DAY));
-            (Extent::Between { before, after }, is_expected)
+            let may_have_expired = !has_log_until(after) || (!has_log_until(before) && is_older(before, DAY));
+            // Nothing after the last log object can have expired before that object is older than any retention.
+            let follows_recent_log = before.index >= last.index && !is_older(last, HOUR);
+            (Extent::Between { before, after }, may_have_expired && !follows_recent_log)
         });
         let has_ended = self.restorable_lines().next_back() > Some(line);
         let end = match runs.last() {
@@ -242,6 +244,7 @@ mod tests {
         assert_eq!(gaps(&archive(&[10, 20], &without(1))), [("between", 15)]);
         assert_eq!(gaps(&archive(&[10, 20], &without(2))), [("unreachable", 20)]);
         assert_eq!(gaps(&archive(&[], &logs)), [("no full backup", 30)]);
+        assert_eq!(gaps(&archive(&[10, 20], &logs[..1])), [("between", 15)]);
     }
 
     const SECOND_FULL_TIME: Moment = Moment(20_000);

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use backup::catalog::{Point, Run};
+use backup::gap::{Gap, missing_tail};
 use backup::layout::Name;
 use backup::records::{self, Line, Manifest};
 use cli::print::table;
@@ -20,6 +21,7 @@ struct Listing {
     archive: Archive,
     manifest: Option<Manifest>,
     lines: BTreeMap<u64, Line>,
+    gaps: Vec<Gap>,
 }
 
 /// Runs `backup list`.
@@ -50,7 +52,13 @@ async fn list(archive: Archive) -> Result<Report, Refusal> {
             Err(error) => damaged(Name::Line(*line), error),
         }
     }
-    let listing = Listing { archive, manifest, lines };
+
+    let mut gaps = catalog.unexpected_gaps();
+    for line in catalog.restorable_lines() {
+        gaps.extend(missing_tail(store, catalog, line).await?);
+    }
+
+    let listing = Listing { archive, manifest, lines, gaps };
     Ok(Report { text: listing.simple(), json: listing.json(), errors })
 }
 
@@ -102,7 +110,7 @@ impl Listing {
             "TIMELINE SIZE",
             "ORIGIN",
         ];
-        let gaps: String = catalog.unexpected_gaps().iter().map(|gap| format!("Gap: {gap}\n")).collect();
+        let gaps: String = self.gaps.iter().map(|gap| format!("Gap: {gap}\n")).collect();
         table(&heading, &rows.collect::<Vec<_>>()) + &gaps
     }
 
@@ -129,8 +137,6 @@ impl Listing {
         if let Some(manifest) = &self.manifest {
             object = object.text("archive", &manifest.archive).text("created", manifest.created.to_string());
         }
-        object
-            .raw("lines", array(catalog.restorable_lines().map(line)))
-            .raw("gaps", texts(&catalog.unexpected_gaps()))
+        object.raw("lines", array(catalog.restorable_lines().map(line))).raw("gaps", texts(&self.gaps))
     }
 }

@@ -194,6 +194,8 @@ fn a_restore_says_what_it_restored_and_what_is_missing() -> anyhow::Result<()> {
         }
         let (code, verified) = utl_json(&place, "verify", &[])?;
         ensure!(code == 1 && verified["errors"].to_string().contains(gap), "{deleted}: {verified}");
+        let (_, listed) = utl_json(&place, "list", &[])?;
+        ensure!(listed["gaps"].to_string().contains(gap), "{deleted}: {listed}");
         moved.iter().try_for_each(|path| std::fs::rename(path.with_extension("moved"), path))?;
     }
     ensure!(dry_run(&place, &[])?["gaps"] == json!([]));
