@@ -104,12 +104,15 @@ impl Status {
         let mut members: Vec<_> = cluster.members.iter().map(describe).collect();
         members.sort_by(|one, other| one.name.cmp(&other.name));
 
+        // A new cluster has the version 3.0 until all of its members have started.
+        let version = cluster.version().filter(|version| version.minor > 0);
+
         let mut status = Self {
             safe: false,
             complete: false,
             target: if goal.is_rollback { Product::Etcd } else { Product::Retcd },
             next: None,
-            rollback_to: cluster.version().and_then(|version| minor(&version.to_string())),
+            rollback_to: version.and_then(|version| minor(&version.to_string())),
             members,
             data: Data::default(),
             cluster_writes: cluster.writes(),

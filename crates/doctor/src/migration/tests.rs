@@ -107,6 +107,18 @@ fn a_rollback_continues_although_a_restored_etcd_3_5_knows_no_cluster_version() 
 }
 
 #[test]
+fn no_rollback_is_promised_to_the_placeholder_version_of_a_new_cluster() {
+    for (version, expected) in [("3.5.0", Some("3.5")), ("3.0.0", None)] {
+        let mut observed = mixed();
+        for endpoint in &mut observed.endpoints {
+            endpoint.cluster_version = version.to_owned();
+        }
+
+        assert_eq!(Status::without_data(&observed, &Goal::default()).rollback_to.as_deref(), expected);
+    }
+}
+
+#[test]
 fn large_etcd_members_are_judged_by_what_retcd_reports() {
     let mut observed = mixed();
     observed.statuses(|status| status.in_use_bytes = 1 << 30);
