@@ -57,8 +57,8 @@ pub enum Error {
     HasRun(MemberId),
     /// Authentication is enabled, and only root may add members.
     #[error(
-        "--join: the cluster has authentication enabled, so only root can add a member ({0}). Add this member with \
-         the following command, then start it again: etcdctl --user root member add {1} --learner --peer-urls={2}"
+        "--join: the cluster has authentication enabled, so only root can add a member ({0}). Run the following \
+         command, then start this member with the settings that it prints instead of --join: etcdctl --user root member add {1} --learner --peer-urls={2}"
     )]
     NotAllowed(client::Error, String, String),
     /// The cluster refused to add the member.
@@ -173,7 +173,11 @@ async fn add_to_cluster(
     loop {
         let list =
             client.with_timeout(REQUEST_TIMEOUT).call(pb::MemberListRequest { linearizable: true }).await;
-        let members = list.map_err(|error| Error::NoAnswer(config.join.clone(), error))?.members;
+        let members = match list {
+            Ok(list) => list.members,
+            Err(error) if needs_login(&error) => return Err(refusal(config, &urls, error)),
+            Err(error) => return Err(Error::NoAnswer(config.join.clone(), error)),
+        };
         if let Some(own) = members.iter().find(|member| is_same(&member.peer_ur_ls, &urls)) {
             return match own.client_ur_ls.is_empty() {
                 true => Ok(members),
@@ -245,11 +249,12 @@ fn is_temporary(error: &client::Error) -> bool {
     TEMPORARY.iter().any(|text| error.is_server(text)) || matches!(error, client::Error::DeadlineExceeded)
 }
 
+fn needs_login(error: &client::Error) -> bool {
+    ["user name is empty", "permission denied", "invalid auth token"].iter().any(|text| error.is_server(text))
+}
+
 fn refusal(config: &Config, urls: &[String], error: client::Error) -> Error {
-    let needs_root = ["user name is empty", "permission denied", "invalid auth token"]
-        .iter()
-        .any(|text| error.is_server(text));
-    match needs_root {
+    match needs_login(&error) {
         true => Error::NotAllowed(error, config.name.clone(), urls.join(",")),
         false => Error::Refused(error),
     }

@@ -3,5 +3,6 @@
 mod calls;
 mod cluster;
 mod fuzz;
+mod join;
 mod leaks;
 mod recovery;
