@@ -102,8 +102,8 @@ pub enum Error {
         "database file ({path}) holds entries up to index {index} but the WAL ends at {last}: the WAL was truncated, \
          replaced, or copied before the database; restore the member from a snapshot or from its peers. For a single \
          member, or the last one of a cluster, recover all data in this file with: etcdutl snapshot restore {path} \
-         --skip-hash-check --data-dir NEW. If etcd had just received this file from its leader when it was stopped, \
-         nothing is lost: run etcd until it has caught up"
+         --skip-hash-check --data-dir NEW. Before you do either: if upstream etcd was stopped just after it had \
+         received this file from its leader, run upstream etcd beside the other members until it has caught up"
     )]
     LogBehind {
         /// The path of the database.

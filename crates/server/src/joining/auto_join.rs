@@ -57,8 +57,10 @@ pub enum Error {
     HasRun(MemberId),
     /// Authentication is enabled, and only root may add members.
     #[error(
-        "--join: the cluster has authentication enabled, so only root can add a member ({0}). Run the following \
-         command, then start this member with the settings that it prints instead of --join: etcdctl --user root member add {1} --learner --peer-urls={2}"
+        "--join: the cluster has authentication enabled, so only root can add a member ({0}). Add it with the command at \
+         the end, and start it with the printed settings instead of --join. When it has caught up, make it a voter with \
+         etcdctl member promote {1}. If it is a member already and its data are lost, use etcdctl member replace instead. \
+         The command is: etcdctl --endpoints=CLIENT-URL --user root member add {1} --learner --peer-urls={2}"
     )]
     NotAllowed(client::Error, String, String),
     /// The cluster refused to add the member.

@@ -22,7 +22,8 @@ fn the_advice_of_a_refused_join_adds_the_member() -> anyhow::Result<()> {
         ensure!(!newcomer.wait_end(WAIT_TIMEOUT)?.success());
 
         let log = std::fs::read_to_string(newcomer.log_file())?;
-        let (_, advice) = log.split_once("instead of --join: etcdctl --user root ").context(log.clone())?;
+        let (_, advice) =
+            log.split_once("etcdctl --endpoints=CLIENT-URL --user root ").context(log.clone())?;
         let command: Vec<_> = advice.split(['"', '\n']).next().unwrap_or_default().split(' ').collect();
         let printed = as_root(&command)?;
 
@@ -33,6 +34,11 @@ fn the_advice_of_a_refused_join_adds_the_member() -> anyhow::Result<()> {
         );
         newcomer.spawn()?;
         eventually("the member has joined", || Ok(as_root(&["member", "list"])?.contains("started, n1")))?;
+
+        // Upstream's etcdctl takes only the ID, which is the second word of "Member ID added".
+        let id = printed.split_whitespace().nth(1).context("no member was added")?;
+        eventually("the member is promoted", || Ok(as_root(&["member", "promote", id]).is_ok()))?;
+        ensure!(as_root(&["member", "list"])?.lines().all(|member| member.ends_with("false")));
     }
     Ok(())
 }
