@@ -28,6 +28,19 @@ pub struct Settings {
     pub bcrypt_cost: u32,
 }
 
+impl Settings {
+    /// Returns the settings for a replay that does not know the member's flags.
+    #[doc(hidden)]
+    pub fn offline(compat: CompatVersion) -> Self {
+        Self {
+            compat,
+            leases: lease::Options::default(),
+            max_learners: usize::MAX,
+            bcrypt_cost: auth::password::DEFAULT_COST,
+        }
+    }
+}
+
 /// A member's state machine, without Raft. Dropping it discards the changes that are not committed.
 pub struct Replayer {
     applier: Applier,

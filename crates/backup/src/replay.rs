@@ -255,14 +255,12 @@ fn open_machine(disk: Arc<dyn Disk>, path: &Path, rules: Rules) -> Result<Replay
     // Skip the fsync on each commit. The file is either fsynced once when the replay finishes, or discarded.
     let options = backend::Options { no_sync: true, ..backend::Options::default() };
     let settings = Settings {
-        compat: rules.compat,
         leases: lease::Options {
             minimum_ttl_seconds: rules.minimum_ttl_seconds.into(),
             persist_checkpoints: rules.persist_checkpoints,
             ..lease::Options::default()
         },
-        max_learners: usize::MAX,
-        bcrypt_cost: auth::password::DEFAULT_COST,
+        ..Settings::offline(rules.compat)
     };
     Ok(Replayer::open(Backend::open(disk, path, options)?, settings)?)
 }

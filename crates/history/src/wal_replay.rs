@@ -1,11 +1,11 @@
 //! Replays a member's WAL from one snapshot towards a newer one. The journal then compares the result with the newer one.
 
 use std::path::Path;
-use std::sync::Arc;
 
 use apply::replay::{Replayer, Settings};
-use backend::{Backend, schema};
+use backend::schema;
 use env::real::RealDisk;
+use trial::wal_replay::{Applied, WalReplay, open_temporary};
 use wal::{CommittedReader, HistoryError};
 
 use crate::segment::{Reader, Segment, Source};
@@ -24,7 +24,19 @@ impl From<HistoryError> for Stop {
     }
 }
 
-fn describe(error: HistoryError) -> String {
+impl From<backend::Error> for Stop {
+    fn from(error: backend::Error) -> Self {
+        Self::Failed(error.into())
+    }
+}
+
+impl From<scratch::Error> for Stop {
+    fn from(error: scratch::Error) -> Self {
+        Self::Failed(error.into())
+    }
+}
+
+pub(crate) fn describe(error: HistoryError) -> String {
     match error {
         // The error's own advice is for a member, and this may be only a bad copy.
         HistoryError::Wal(wal::Error::Damaged { path, offset, .. }) => {
@@ -43,41 +55,39 @@ pub(crate) async fn replay(
 ) -> Result<Result<Segment, String>, Error> {
     let from = older.map(|older| older.backend.consistent_position()).unwrap_or_default();
     let to = newer.backend.consistent_position();
-    let mut entries = match CommittedReader::open(&RealDisk, wal_dir, from) {
+    let entries = match CommittedReader::open(&RealDisk, wal_dir, from) {
         Ok(entries) => entries,
         Err(error) => return Ok(Err(describe(error))),
     };
 
     let file = reader.space.dir().join("replayed.db");
-    let options =
-        backend::Options { no_sync: true, shrink_from_bytes: u64::MAX, ..backend::Options::default() };
-    let open = || Backend::open(Arc::new(RealDisk), &file, options.clone());
     match older {
         Some(older) => reader.space.copy(&older.path, &file, u64::MAX)?,
-        None => drop(open()?),
+        None => drop(open_temporary(&file)?),
     }
     let mut recording = {
         let first = Snapshot::open(&file, "the copy of a snapshot")?;
         reader.begin(&first, first.revision)?
     };
-    let mut machine = Replayer::open(open()?, settings(newer)?).map_err(std::io::Error::other)?;
+    let machine = Replayer::open(open_temporary(&file)?, settings(newer)?).map_err(std::io::Error::other)?;
+    let mut wal = WalReplay { machine, entries, file: file.clone(), space: reader.space };
 
     let mut done = 0;
-    let mut apply = |entry: types::Entry| {
-        let events = machine.apply_with_events(&entry).map_err(|error| Stop::Wal(error.to_string()))?;
+    let mut record = |entry: &types::Entry, applied: Applied, machine: &Replayer| {
+        let events = applied.map_err(|error| Stop::Wal(error.to_string()))?;
         if let Some(events) = events {
             reader
-                .add_applied(&mut recording, &entry, When::UNKNOWN, &events, machine.store())
+                .add_applied(&mut recording, entry, When::UNKNOWN, &events, machine.store())
                 .map_err(Stop::Failed)?;
         }
 
         done += entry.data.len() as u64;
         let remaining = to.index.saturating_sub(entry.index) * (done / (entry.index - from.index));
         (reader.progress)(done, done + remaining);
-        commit_if_full(&mut machine, reader.space, &file).map_err(Stop::Failed)
+        Ok(())
     };
     let reason = loop {
-        match entries.read_segment(&RealDisk, Some(to), &mut apply) {
+        match wal.advance(Some(to), &mut record) {
             Ok(true) => tokio::task::yield_now().await,
             Ok(false) => break "it has no later entries".to_owned(),
             Err(Stop::Wal(reason)) => break reason,
@@ -85,10 +95,11 @@ pub(crate) async fn replay(
         }
     };
 
-    machine.backend().commit()?;
-    drop(machine);
+    let has_reached_snapshot = wal.entries.has_reached(to);
+    wal.machine.backend().commit()?;
+    drop(wal);
+
     let database = Snapshot::take(&file, "the WAL")?;
-    let has_reached_snapshot = entries.has_reached(to);
     if has_reached_snapshot && database.revision != newer.revision {
         return Ok(Err(format!("its replay ends at revision {}, unlike {}", database.revision, newer.name)));
     }
@@ -97,23 +108,11 @@ pub(crate) async fn replay(
     Ok(if segment.start.revision < segment.end.revision { Ok(segment) } else { Err(reason) })
 }
 
-fn commit_if_full(machine: &mut Replayer, space: &scratch::Space, file: &Path) -> Result<(), Error> {
-    machine.commit_if_full()?;
-    if machine.backend().stored_consistent_position() == machine.backend().consistent_position() {
-        space.settle(file)?;
-    }
-    Ok(())
-}
-
 /// Only the version affects keys.
 fn settings(newer: &Snapshot) -> Result<Settings, Error> {
     let version = schema::cluster_version(&newer.backend.view())?;
     let compat = version.and_then(|version| format!("{}.{}", version.major, version.minor).parse().ok());
-    Ok(Settings {
-        compat: compat
-            .ok_or_else(|| Error::Refused("--source-wal-dir needs etcd 3.5, 3.6 or 3.7".to_owned()))?,
-        leases: lease::Options::default(),
-        max_learners: usize::MAX,
-        bcrypt_cost: auth::password::DEFAULT_COST,
-    })
+    compat
+        .map(Settings::offline)
+        .ok_or_else(|| Error::Refused("--source-wal-dir needs etcd 3.5, 3.6 or 3.7".to_owned()))
 }

@@ -24,6 +24,8 @@ mod replay;
 mod report;
 #[cfg(test)]
 mod tests;
+#[doc(hidden)]
+pub mod wal_replay;
 
 use std::path::{Path, PathBuf};
 

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
 use apply::replay::Replayer;
 use apply::{FatalApplyError, RequestKind};
@@ -13,6 +12,7 @@ use types::{CompatVersion, Entry, EntryKind, LogPosition};
 use wal::CommittedReader;
 
 use crate::report::Interval;
+use crate::wal_replay::{WalReplay, open_temporary};
 use crate::{Error, Report, Settings, compare, compat_of};
 
 /// A snapshot in the scratch directory. Dropping it deletes the file.
@@ -23,10 +23,7 @@ pub struct Database {
 
 impl Database {
     pub fn open(path: &Path) -> Result<Self, Error> {
-        let options =
-            backend::Options { no_sync: true, shrink_from_bytes: u64::MAX, ..backend::Options::default() };
-        let database =
-            Self { backend: Backend::open(Arc::new(RealDisk), path, options)?, path: path.to_owned() };
+        let database = Self { backend: open_temporary(path)?, path: path.to_owned() };
         if database.position().term == 0 {
             return Err(Error::Failed("this is not a snapshot of etcd 3.5 or later".to_owned()));
         }
@@ -57,8 +54,7 @@ pub type Visitor<'a> = dyn FnMut(&Entry, i64) -> Result<(), Error> + 'a;
 pub struct Replay<'a> {
     settings: &'a Settings,
     database: Database,
-    machine: Replayer,
-    reader: CommittedReader,
+    wal: WalReplay<'a>,
     /// The index and the revision of the last comparison, or of the first snapshot.
     compared_index: u64,
     compared_revision: i64,
@@ -73,18 +69,17 @@ impl<'a> Replay<'a> {
             persist_checkpoints: settings.persist_checkpoints,
             ..lease::Options::default()
         };
-        let bcrypt_cost = auth::password::DEFAULT_COST;
-        let rules = apply::replay::Settings { compat, leases, max_learners: usize::MAX, bcrypt_cost };
+        let rules = apply::replay::Settings { leases, ..apply::replay::Settings::offline(compat) };
         let machine = Replayer::open(database.backend.clone(), rules)?;
+        let entries = CommittedReader::open(&RealDisk, &settings.wal_dir, database.position())?;
 
         Ok(Self {
             settings,
-            reader: CommittedReader::open(&RealDisk, &settings.wal_dir, database.position())?,
             compared_index: database.position().index,
             compared_revision: machine.revision(),
             requests: BTreeMap::new(),
+            wal: WalReplay { machine, entries, file: database.path.clone(), space: &settings.space },
             database,
-            machine,
         })
     }
 
@@ -94,7 +89,7 @@ impl<'a> Replay<'a> {
 
     /// Returns the number of revisions since the last comparison.
     pub fn new_revisions(&self) -> u64 {
-        self.machine.revision().abs_diff(self.compared_revision)
+        self.wal.machine.revision().abs_diff(self.compared_revision)
     }
 
     /// Applies the new committed entries of one segment, but none after `to`. Returns whether more are waiting.
@@ -108,39 +103,31 @@ impl<'a> Replay<'a> {
         to: Option<LogPosition>,
         visit: &mut Visitor<'_>,
     ) -> Result<bool, Error> {
-        let Self { settings, database, machine, requests, .. } = self;
-        settings.space.require(0)?;
-
-        self.reader.read_segment(&RealDisk, to, &mut |entry| {
-            *requests.entry(request_type(&entry)?).or_default() += 1;
-            machine.apply(&entry).map_err(|error| match error {
+        self.wal.advance(to, |entry, applied, machine| {
+            *self.requests.entry(request_type(entry)?).or_default() += 1;
+            applied.map_err(|error| match error {
                 FatalApplyError::Store { .. } => Error::Failed(error.to_string()),
                 _ => {
                     Error::Different(format!("entry {} holds a request that retcd cannot apply", entry.index))
                 }
             })?;
-
-            machine.commit_if_full()?;
-            if database.backend.stored_consistent_position().index == entry.index {
-                settings.space.settle(&database.path)?;
-            }
-            visit(&entry, machine.revision())
+            visit(entry, machine.revision())
         })
     }
 
     /// Replays up to `position`, which must be committed. Returns false if the WAL does not have that entry.
     pub fn reach(&mut self, position: LogPosition) -> Result<bool, Error> {
         while self.advance(Some(position))? {}
-        Ok(self.reader.has_reached(position))
+        Ok(self.wal.entries.has_reached(position))
     }
 
     pub fn revision(&self) -> i64 {
-        self.machine.revision()
+        self.wal.machine.revision()
     }
 
     /// Describes the first difference from a snapshot that the replay has reached.
     pub fn difference(&self, snapshot: &Database) -> Result<Option<String>, Error> {
-        if !self.reader.has_reached(snapshot.position()) {
+        if !self.wal.entries.has_reached(snapshot.position()) {
             return Err(wal::HistoryError::Missing(snapshot.position()).into());
         }
 
@@ -162,7 +149,7 @@ impl<'a> Replay<'a> {
             from_index: self.compared_index,
             to_index: self.index(),
             from_revision: self.compared_revision,
-            to_revision: self.machine.revision(),
+            to_revision: self.wal.machine.revision(),
             new_records: compare::count_records(&snapshot.backend.view(), self.compared_revision)?,
             equal: difference.is_none(),
         };

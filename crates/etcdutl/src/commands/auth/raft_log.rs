@@ -61,12 +61,8 @@ impl RaftLog {
             return Ok(false);
         }
 
-        let settings = Settings {
-            compat: CompatVersion::default(),
-            leases: lease::Options::default(),
-            max_learners: usize::MAX,
-            bcrypt_cost: auth::password::MIN_COST,
-        };
+        let settings =
+            Settings { bcrypt_cost: auth::password::MIN_COST, ..Settings::offline(CompatVersion::default()) };
         // This fails if a compaction was interrupted, and the results are then unknown.
         let Ok(mut replayer) = Replayer::open(backend, settings) else { return Ok(true) };
         for entry in &self.unapplied {
