@@ -66,6 +66,8 @@ pub fn read_committed<E: From<HistoryError>>(
 
 /// The end position of a reader that has none.
 const UNBOUNDED: LogPosition = LogPosition { index: u64::MAX, term: u64::MAX };
+/// The term of a start position that is known only by its index.
+const ANY_TERM: u64 = u64::MAX;
 
 /// Reads the committed entries of a WAL that another process may be appending to. It keeps no file open between calls.
 #[doc(hidden)]
@@ -82,6 +84,15 @@ impl CommittedReader {
         let segment = select(disk, dir, from.index)?[0];
         let has_from = from.index == 0;
         let log = Log { from, to: UNBOUNDED, has_from, last: from, waiting: VecDeque::new(), commit: 0 };
+        Ok(Self { dir: dir.to_owned(), segment, bookmark: Bookmark::default(), log })
+    }
+
+    /// Prepares to read the entries after `index`. The WAL need not have that entry, and its term is not checked.
+    pub fn open_after(disk: &dyn Disk, dir: &Path, index: u64) -> Result<Self, HistoryError> {
+        let segment = select(disk, dir, index.saturating_add(1))?[0];
+        let from = LogPosition { index, term: ANY_TERM };
+        let log =
+            Log { from, to: UNBOUNDED, has_from: true, last: from, waiting: VecDeque::new(), commit: 0 };
         Ok(Self { dir: dir.to_owned(), segment, bookmark: Bookmark::default(), log })
     }
 
@@ -175,7 +186,7 @@ impl Log {
     }
 
     fn entry(&mut self, entry: Entry) -> Result<(), HistoryError> {
-        if entry.index <= self.from.index {
+        if entry.index <= self.from.index && self.from.term != ANY_TERM {
             self.has_from = LogPosition { index: entry.index, term: entry.term } == self.from;
         }
         if entry.index <= self.last.index {
