@@ -8,13 +8,19 @@
 mod directory;
 pub mod live_copy;
 pub mod member_copy;
+mod ownership;
 mod space;
+mod wal_copy;
 
 use std::io;
 use std::path::{Path, PathBuf};
 
 pub use directory::{Scratch, default_parent};
+#[doc(hidden)]
+pub use ownership::Ownership;
 pub use space::{Space, Writer};
+#[doc(hidden)]
+pub use wal_copy::OpenWal;
 
 /// Why a temporary file could not be written.
 #[derive(Debug, thiserror::Error)]

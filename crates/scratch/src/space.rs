@@ -1,5 +1,6 @@
 //! Keeps temporary files from filling or stalling a disk that a member may be using.
 
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -10,6 +11,9 @@ use crate::{Error, refused};
 
 /// The free space is checked, and the data is written out, after this many bytes.
 const STEP_BYTES: usize = 1 << 20;
+/// By default, a kubelet evicts pods below these shares of free space: for images, for the node, and in k3s.
+const EVICTION_PERCENTS: [u64; 3] = [15, 10, 5];
+const KUBELET_DIR: &str = "/var/lib/kubelet";
 
 /// A directory whose file system must keep some space free.
 #[derive(Clone, Debug)]
@@ -23,15 +27,21 @@ impl Space {
         Self { dir: dir.to_owned(), reserve }
     }
 
+    /// Keeps `margin` bytes free above the level at which a kubelet would evict pods.
+    #[doc(hidden)]
+    pub fn above_eviction(dir: &Path, margin: u64) -> Result<Self, Error> {
+        let device = dir.metadata().map_err(refused("stat", dir))?.dev();
+        let has_kubelet = Path::new(KUBELET_DIR).metadata().is_ok_and(|kubelet| kubelet.dev() == device);
+        Ok(Self::new(dir, Usage::of(dir)?.eviction_level(has_kubelet).saturating_add(margin)))
+    }
+
     pub fn dir(&self) -> &Path {
         &self.dir
     }
 
     /// Fails unless the reserve remains after `needed` more bytes have been written.
     pub fn require(&self, needed: u64) -> Result<(), Error> {
-        let stats =
-            rustix::fs::statvfs(&self.dir).map_err(|error| refused("stat", &self.dir)(error.into()))?;
-        let free = stats.f_bavail.saturating_mul(stats.f_frsize);
+        let free = Usage::of(&self.dir)?.free;
         if free < needed.saturating_add(self.reserve) {
             return Err(Error::NoSpace {
                 dir: RealDisk.parent_of(&self.dir),
@@ -59,6 +69,16 @@ impl Space {
     /// Copies at most the first `limit` bytes of a file.
     pub fn copy(&self, source: &Path, target: &Path, limit: u64) -> Result<(), Error> {
         let file = RealDisk.open(source, OpenMode::Read).map_err(refused("open", source))?;
+        self.copy_open(&*file, source, target, limit)
+    }
+
+    pub(crate) fn copy_open(
+        &self,
+        file: &dyn File,
+        source: &Path,
+        target: &Path,
+        limit: u64,
+    ) -> Result<(), Error> {
         let len = file.len().map_err(refused("stat", source))?.min(limit);
         self.require(len)?;
 
@@ -71,6 +91,29 @@ impl Space {
                 count => writer.append(&buffer[..count])?,
             }
         }
+    }
+}
+
+/// The bytes of a file system.
+struct Usage {
+    total: u64,
+    free: u64,
+}
+
+impl Usage {
+    fn of(dir: &Path) -> Result<Self, Error> {
+        let stats = rustix::fs::statvfs(dir).map_err(|error| refused("stat", dir)(error.into()))?;
+        Ok(Self {
+            total: stats.f_blocks.saturating_mul(stats.f_frsize),
+            free: stats.f_bavail.saturating_mul(stats.f_frsize),
+        })
+    }
+
+    /// A container cannot see its kubelet, so no level is ever crossed. But a workstation's disk that is already
+    /// below a level stays usable.
+    fn eviction_level(&self, has_kubelet: bool) -> u64 {
+        let levels = EVICTION_PERCENTS.map(|percent| self.total / 100 * percent);
+        levels.into_iter().find(|level| has_kubelet || *level <= self.free).unwrap_or(0)
     }
 }
 
@@ -94,5 +137,19 @@ impl Writer<'_> {
             self.space.settle(&self.path)?;
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_reserve_is_the_next_eviction_level() {
+        for (free, without_kubelet) in [(900, 150), (150, 150), (149, 100), (60, 50), (49, 0)] {
+            let usage = Usage { total: 1000, free };
+            assert_eq!(usage.eviction_level(false), without_kubelet);
+            assert_eq!(usage.eviction_level(true), 150);
+        }
     }
 }
