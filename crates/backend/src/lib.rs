@@ -25,6 +25,8 @@ mod error;
 mod integrity;
 #[doc(hidden)]
 pub mod offline;
+mod raft_handle;
+mod replaced;
 pub mod schema;
 mod segment;
 mod shrink;
@@ -48,12 +50,14 @@ pub use error::Error;
 #[doc(hidden)]
 pub use integrity::DamagedRecords;
 pub use integrity::{Protection, StoredState, stored_states};
+#[doc(hidden)]
+pub use raft_handle::RaftHandle;
 pub use segment::{Change, WriteSet};
 pub use view::{RecordReader, RecordValue, Records, View};
 
+use replaced::ReplacedFiles;
 use segment::Segment;
 use shrink::Shrink;
-use wal_gate::WalGate;
 
 /// The fill factor for pages that are written in ascending key order.
 const SEQUENTIAL_FILL: f32 = 0.9;
@@ -165,7 +169,8 @@ struct Shared {
     is_defragmenting: AtomicBool,
     is_shrinking_paused: AtomicBool,
     fsync_time: Mutex<Duration>,
-    wal_gate: WalGate,
+    raft: Arc<RaftHandle>,
+    replaced: ReplacedFiles,
 }
 
 struct OpenFile {
@@ -215,6 +220,9 @@ impl Backend {
         let state = State { active, sealed: None, applied: stored, stored, db: db.clone() };
         let shrink = Shrink::new(options.shrink_from_bytes, options.clock.clone());
         let in_use = AtomicU64::new(in_use_bytes(&db.stats()));
+        let raft = Arc::new(RaftHandle::default());
+        raft.publish(view.base.size_bytes(), stored.index);
+
         Ok(Self {
             shared: Arc::new(Shared {
                 disk,
@@ -232,7 +240,8 @@ impl Backend {
                 is_defragmenting: AtomicBool::new(false),
                 is_shrinking_paused: AtomicBool::new(false),
                 fsync_time: Mutex::default(),
-                wal_gate: WalGate::default(),
+                raft,
+                replaced: ReplacedFiles::default(),
             }),
         })
     }
@@ -320,7 +329,7 @@ impl Backend {
                 return Ok(CommitStats { is_shrinking: file.shrink.is_in_progress(), ..stats });
             };
             let position = segment.read().applied;
-            self.shared.wal_gate.pass(position.map_or(0, |position| position.index))?;
+            self.shared.raft.wal_gate.pass(position.map_or(0, |position| position.index))?;
             let data = segment.read();
             let bolt = write_segment(file, &data)?;
             *self.shared.fsync_time.lock() = file.db.last_meta_sync();
@@ -335,7 +344,7 @@ impl Backend {
                 state.stored = applied;
             }
             state.sealed = None;
-            self.shared.view.store(Arc::new(View { base, sealed: None, active: state.active.clone() }));
+            self.publish(&state, base);
             drop(state);
             self.update_sizes(&file.db);
             self.cut(&file.db)?;
@@ -366,9 +375,17 @@ impl Backend {
 
     /// Makes new views read the newest state of the file, after a commit that wrote none of the buffered changes.
     fn publish_file(&self, db: &bolt::Db) {
-        let state = self.shared.state.lock();
-        let (sealed, active) = (state.sealed.clone(), state.active.clone());
-        self.shared.view.store(Arc::new(View { base: db.read(), sealed, active }));
+        self.publish(&self.shared.state.lock(), db.read());
+    }
+
+    /// Makes new views combine `base` with the buffers of `state`.
+    fn publish(&self, state: &State, base: bolt::ReadTx) {
+        self.shared.raft.publish(base.size_bytes(), state.stored.index);
+        self.shared.view.store(Arc::new(View {
+            base,
+            sealed: state.sealed.clone(),
+            active: state.active.clone(),
+        }));
     }
 
     fn cut(&self, db: &bolt::Db) -> Result<(), Error> {
@@ -398,15 +415,14 @@ impl Backend {
             // Publish a view that includes the new, empty buffer before releasing the lock. Otherwise changes could be
             // appended to a buffer that readers cannot see yet.
             let base = self.shared.view.load().base.clone();
-            let (sealed, active) = (state.sealed.clone(), state.active.clone());
-            self.shared.view.store(Arc::new(View { base, sealed, active }));
+            self.publish(&state, base);
         }
         (state.sealed.clone(), leftover)
     }
 
     /// Returns the database size up to the high-water mark, including free pages, as of the last commit. Takes no lock.
     pub fn size_bytes(&self) -> u64 {
-        self.shared.view.load().base.size_bytes()
+        self.shared.raft.size_bytes()
     }
 
     /// Returns the database size excluding free pages, as of the last commit. Freed pages that open read transactions
@@ -535,12 +551,15 @@ impl Backend {
             (state.active, state.sealed, state.applied) = (Arc::default(), None, stored);
             self.shared.pending.store(0, Ordering::Relaxed);
         }
-        (state.stored, state.db) = (stored, opened.clone());
-        let (sealed, active) = (state.sealed.clone(), state.active.clone());
-        self.shared.view.store(Arc::new(View { base: opened.read(), sealed, active }));
+        state.stored = stored;
+        state.db = opened.clone();
+        self.publish(&state, opened.read());
+        drop(state);
+
         self.update_sizes(&opened);
         let shrink = Shrink::new(options.shrink_from_bytes, options.clock.clone());
-        *open = OpenFile { db: opened, shrink };
+        let replaced = std::mem::replace(open, OpenFile { db: opened, shrink });
+        self.shared.replaced.add(replaced.db);
         Ok(())
     }
 

@@ -45,6 +45,10 @@ impl WalGate {
         Ok(())
     }
 
+    pub(crate) fn open_up_to(&self, index: u64) {
+        self.update(|state| state.durable = state.durable.max(Some(index)));
+    }
+
     fn update(&self, change: impl FnOnce(&mut State)) {
         change(&mut self.state.lock());
         self.changed.notify_all();
@@ -55,19 +59,20 @@ impl Backend {
     /// Reports that the committed entries up to `index` are durable in the WAL. A commit that contains the changes of a
     /// later entry waits. The limit never decreases.
     pub fn set_durable_index(&self, index: u64) {
-        self.shared.wal_gate.update(|state| state.durable = state.durable.max(Some(index)));
+        self.shared.raft.set_durable_index(index);
     }
 
     /// Returns whether the entry at `index`, which must have been applied, is durable in the WAL.
     pub fn is_durable_in_wal(&self, index: u64) -> bool {
         // After a restart, the file can be ahead of the last commit index that the WAL has recorded.
-        index <= self.stored_consistent_position().index || self.shared.wal_gate.state.lock().covers(index)
+        index <= self.stored_consistent_position().index
+            || self.shared.raft.wal_gate.state.lock().covers(index)
     }
 
     /// Makes commits fail with [`Error::AheadOfWal`] instead of waiting for the WAL, including those that are waiting
     /// now. This is for a member whose WAL has failed, and for a caller that writes the WAL on the same thread.
     pub fn stop_waiting_for_wal(&self) {
-        self.shared.wal_gate.update(|state| state.never_waits = true);
+        self.shared.raft.wal_gate.update(|state| state.never_waits = true);
     }
 }
 

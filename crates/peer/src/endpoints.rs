@@ -78,7 +78,9 @@ pub(crate) async fn handle(shared: &Arc<Shared>, request: Request<Incoming>) -> 
             if let Some(settings) = shared.handler().space_settings().and_then(|text| text.try_into().ok()) {
                 response.headers_mut().insert(SPACE_SETTINGS, settings);
             }
-            if let Some(count) = shared.handler().key_count() {
+            // The store is locked across disk I/O while a snapshot is installed.
+            let handler = shared.config.handler.clone();
+            if let Ok(Some(count)) = tokio::task::spawn_blocking(move || handler.key_count()).await {
                 response.headers_mut().insert(KEY_COUNT, count.into());
             }
             if let Some(origin) = shared.handler().origin().and_then(|text| text.try_into().ok()) {

@@ -202,7 +202,7 @@ impl Machine {
         log::info!("applying snapshot", "incoming-leader-snapshot-index" => index);
         let received = self.snap_dir.join(wal::snap::db_file_name(index));
         crate::eager_purge::during(|| self.rules.install(&received, snapshot, &mut self.around))?;
-        wal::snap::remove_db_files_below(&*self.around.common.disk, &self.snap_dir, index)?;
+        self.around.common.progress.obsolete_databases.extend_to(index);
         log::info!("applied snapshot", "incoming-leader-snapshot-index" => index);
         Ok(())
     }
@@ -500,8 +500,6 @@ fn log_note(note: &auth::Note) {
 enum InstallError {
     #[error("received snapshot: {0}")]
     Restore(#[from] apply::restore::RestoreError),
-    #[error("received snapshot: {0}")]
-    Files(#[from] wal::snap::Error),
 }
 
 /// Counts the requests of a batch by kind and outcome. Consecutive requests with the same kind and outcome share one

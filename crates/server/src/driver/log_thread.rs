@@ -277,16 +277,9 @@ impl LogThread {
                 log.wal.save_snapshot(&record)?;
                 log.wal.release_to(index);
                 drop(log);
-                // Delete database files that were received from the leader but will never be installed, because this
-                // member is already past their index. A file that is still waiting to be installed has an index above
-                // the applied index, so it is not deleted.
-                let obsolete_below = index.min(self.common.progress.applied.load(Acquire));
-                if let Err(error) =
-                    wal::snap::remove_db_files_below(&*self.common.disk, &self.snap_dir, obsolete_below)
-                {
-                    log::warn!("failed to remove an obsolete database snapshot received from the leader",
-                        "error" => error.to_string());
-                }
+                // A received database that is still waiting to be installed has an index above the applied index.
+                let progress = &self.common.progress;
+                progress.obsolete_databases.extend_to(index.min(progress.applied.load(Acquire)));
                 log::info!("saved snapshot to disk", "snapshot-index" => index);
             }
         }

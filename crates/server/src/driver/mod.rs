@@ -10,12 +10,14 @@
 //!                                            └──pending?──▶ backend thread ──▶ bolt
 //! ```
 //!
-//! A *lane* is the request queue of one worker thread (see [`lanes`]). Four rules apply:
-//! - The Raft thread never blocks on another thread or on the disk, except as described below.
+//! A *lane* is the request queue of one worker thread (see [`lanes`]). Five rules apply:
+//! - The Raft thread never blocks on another thread or on the disk, except as described below. It reaches the database
+//!   through a handle that cannot wait.
 //! - The apply thread waits for the backend's disk after a membership change, for a snapshot, and if commits are far
 //!   behind ([`store_threads`]).
 //! - Entries can be applied before the wal thread has made them durable. A commit of the database then waits, on whichever
 //!   thread it runs, until the Raft thread reports them as durable. The wait also ends if either thread exits.
+//! - The Raft, wal and apply threads leave the freeing of database files to the purge thread, because it can take seconds.
 //! - A failed write or fsync stops the process, because the state on disk is then unknown.
 //!
 //! In a member without peers, no messages need handling during an fsync. So the Raft thread writes the WAL itself,

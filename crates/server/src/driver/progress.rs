@@ -24,6 +24,7 @@ use tokio::sync::watch;
 use types::MemberId;
 
 use super::health::Health;
+use super::purge::ObsoleteDatabases;
 pub(super) use publisher::RaftPublisher;
 
 /// The member's [`RaftStatus`], plus the commit index and the history of leadership.
@@ -43,6 +44,8 @@ pub struct Progress {
     grace_ends: watch::Sender<Option<Instant>>,
     /// This member does not run the data consistency check before this time, because another member is running it.
     checks_suspended_until: Mutex<Option<Instant>>,
+    /// Extended by the wal and apply threads, and taken by the purge thread.
+    pub(super) obsolete_databases: ObsoleteDatabases,
     pub(crate) leases: LeaseState,
     /// What the member knows about damage to its own data.
     pub(crate) health: Health,

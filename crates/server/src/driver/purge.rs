@@ -1,4 +1,4 @@
-//! Removes WAL and snapshot files that are no longer needed.
+//! Removes WAL, snapshot and database files that are no longer needed.
 //!
 //! A purge frees space in small steps, to spare the WAL's fsyncs. It does not if the member is stopping or the disk is
 //! nearly full.
@@ -6,6 +6,8 @@
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::{Acquire, Release};
 use std::time::{Duration, Instant};
 
 use backend::Backend;
@@ -28,6 +30,30 @@ const LOW_SPACE_INTERVAL: Duration = Duration::from_secs(1);
 const LOW_SPACE_BYTES: u64 = 512 << 20;
 /// How long [`before_start`] waits for another process to release the database.
 const LOCK_TIMEOUT: Duration = Duration::from_millis(100);
+
+/// The databases received from a leader that will never be installed, because this member is past their index.
+#[derive(Debug, Default)]
+pub(super) struct ObsoleteDatabases {
+    /// 0 if there is nothing new to remove.
+    below_index: AtomicU64,
+}
+
+impl ObsoleteDatabases {
+    /// Has the databases below `index` removed.
+    pub(super) fn extend_to(&self, index: u64) {
+        self.below_index.fetch_max(index, Release);
+    }
+
+    fn remove(&self, disk: &dyn Disk, snap_dir: &Path) {
+        let index = self.below_index.swap(0, Acquire);
+        if index > 0
+            && let Err(error) = wal::snap::remove_db_files_below(disk, snap_dir, index)
+        {
+            log::warn!("failed to remove an obsolete database snapshot received from the leader",
+                "error" => error.to_string());
+        }
+    }
+}
 
 /// Purges the WAL of a member that has not opened its files yet, if the disk is nearly full or the segments for the backup
 /// archive exceed their budget. Opening the files needs free space. Otherwise nothing is removed, because a repair may
@@ -87,6 +113,7 @@ pub fn start(
     let disk = common.disk.clone();
     let progress = common.progress.clone();
     let options = options.clone();
+    backend.keep_replaced_files();
     threads.start("purge", move || run(&*disk, &progress, &options, &backend, archived, &ending), || {})
 }
 
@@ -114,6 +141,9 @@ fn run(
     purge(disk, progress, options, decide(), &is_urgent);
     let mut purged_at = Instant::now();
     while ending.recv_timeout(LOW_SPACE_INTERVAL).is_err_and(|error| error.is_timeout()) {
+        backend.free_replaced_files();
+        progress.obsolete_databases.remove(disk, &options.bootstrap.snap_dir());
+
         let is_due = purged_at.elapsed() >= INTERVAL;
         let hold = decide();
         if is_due || hold == Hold::Exceeded || is_space_low(&wal_dir) {
@@ -192,6 +222,23 @@ mod tests {
     use super::*;
 
     const SNAPSHOT: LogPosition = LogPosition { index: 6, term: 2 };
+
+    #[test]
+    fn only_databases_below_the_highest_reported_index_are_removed() {
+        let disk = SimDisk::new();
+        let dir = Path::new("snap");
+        disk.create_dir_all(dir, 0o700).unwrap();
+        let paths = [3, 6, 7, 9].map(|index| dir.join(wal::snap::db_file_name(index)));
+        for path in &paths {
+            disk.open(path, OpenMode::CreateNew(0o600)).unwrap();
+        }
+
+        let obsolete = ObsoleteDatabases::default();
+        obsolete.extend_to(7);
+        obsolete.extend_to(4);
+        obsolete.remove(&disk, dir);
+        assert_eq!(paths.map(|path| disk.exists(&path).unwrap()), [false, false, true, true]);
+    }
 
     /// Writes the entries 1 to 8 into a segment each, and purges on a full disk. Returns the number of segments left.
     fn left_after_purge(applied: u64, commit: u64, keep: usize) -> usize {

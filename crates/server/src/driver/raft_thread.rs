@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use apply::FatalApplyError;
-use backend::Backend;
+use backend::{Backend, RaftHandle};
 use consensus::StepError;
 use datadir::admission::LostEntries;
 use env::Random;
@@ -79,7 +79,7 @@ impl RaftThread {
             member: self.member.into_machine(self.settings),
             log: self.log,
             machine: self.machine,
-            backend: self.backend,
+            backend: self.backend.raft_handle(),
             transport: self.transport,
             inbox: self.inbox,
             leader_priority: self.leader_priority,
@@ -113,7 +113,7 @@ struct RaftLoop {
     member: member::machine::Machine,
     log: Arc<Mutex<LogWriter>>,
     machine: Arc<Mutex<Machine>>,
-    backend: Backend,
+    backend: Arc<RaftHandle>,
     transport: peer::Transport,
     inbox: Arc<Inbox>,
     leader_priority: u32,
@@ -281,7 +281,7 @@ impl RaftLoop {
     /// Compares Raft's voters with the stored ones. See [`member::machine::Machine::check_membership`].
     fn check_membership(&self, has_reported: &mut bool) {
         // A received database can have membership changes that Raft has not reached yet.
-        if self.backend.stored_consistent_position().index > self.member.progress().applied {
+        if self.backend.stored_index() > self.member.progress().applied {
             return;
         }
 

@@ -182,7 +182,7 @@ impl Node {
         ctx.stats.snapshots += 1;
         ctx.stats.quota_snapshots += u64::from(running.shared.prefix_quotas().has_rules());
         ctx.note("install", &[self.slot as u64, index], || format!("{} snapshot {index}", self.name));
-        wal::snap::remove_db_files_below(&self.disk, &Self::snap_dir(), index)?;
+        running.obsolete_below = running.obsolete_below.max(index);
         Ok(())
     }
 

@@ -161,7 +161,7 @@ impl Node {
                     running.wal.save_snapshot(&record)?;
                     running.wal.release_to(record.position.index);
                     let useless = record.position.index.min(running.applied());
-                    wal::snap::remove_db_files_below(&self.disk, &Self::snap_dir(), useless)?;
+                    running.obsolete_below = running.obsolete_below.max(useless);
                     running.log.recorded = running.log.recorded.max(record.position.index);
                     self.wait_for_log(running, ctx, false);
                 }

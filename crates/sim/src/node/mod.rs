@@ -261,6 +261,8 @@ pub(crate) struct Running {
     /// The consistent index of the database when it was opened or installed from a snapshot. Entries up to this index
     /// are already applied to it.
     stored_index: u64,
+    /// The next purge removes the received databases below this index.
+    obsolete_below: u64,
     older_snapshots: older_snapshot::OlderSnapshots,
     pub(crate) compactions: VecDeque<CompactionJob>,
     serving: serve::Serving,
@@ -635,6 +637,7 @@ impl Node {
             applying: false,
             stored_index: stored.index,
             older_snapshots: older_snapshot::OlderSnapshots::starting_at(stored.index),
+            obsolete_below: 0,
             compactions: parts.resume_compaction.into_iter().collect(),
             serving: serve::Serving::new(id, self.slot, self.epoch, clock.unix()),
             requests: requests::Requests::new(ctx),
@@ -870,6 +873,8 @@ impl Node {
             Action::RecoverSpace => self.recover_space(running, ctx),
             Action::Purge => {
                 self.after(ctx, 3 * SECOND, Action::Purge);
+                let obsolete_below = std::mem::take(&mut running.obsolete_below);
+                wal::snap::remove_db_files_below(&self.disk, &Self::snap_dir(), obsolete_below)?;
                 self.purge_wal(running, ctx)?;
                 wal::purge(&self.disk, &Self::snap_dir(), ".snap", 2)?;
                 Ok(())
