@@ -9,7 +9,7 @@ use consensus::Injected;
 use types::{LeaseId, MemberId};
 
 use crate::confirmation::Confirmation;
-use crate::{RaftStatus, RuleBug};
+use crate::{Leadership, RaftStatus, RuleBug};
 
 #[derive(Clone, Copy, Debug)]
 pub struct Settings {
@@ -31,12 +31,7 @@ pub trait Host {
 
     fn lease_state(&self) -> &LeaseState;
 
-    fn term(&self) -> u64;
-
-    fn is_leader(&self) -> bool;
-
-    /// Returns the leader's ID, or 0 if no leader is known.
-    fn leader(&self) -> MemberId;
+    fn leadership(&self) -> Leadership;
 
     fn commit_index(&self) -> u64;
 
@@ -55,8 +50,22 @@ pub trait Host {
     /// Returns the time on the lessor's clock.
     fn lease_time(&self) -> Duration;
 
+    fn term(&self) -> u64 {
+        self.leadership().term
+    }
+
+    fn is_leader(&self) -> bool {
+        self.leadership().is_leader
+    }
+
+    /// Returns the leader's ID, or 0 if no leader is known.
+    fn leader(&self) -> MemberId {
+        self.leadership().leader
+    }
+
     fn leads_in(&self, term: u64) -> bool {
-        self.is_leader() && self.term() == term
+        let leadership = self.leadership();
+        leadership.is_leader && leadership.term == term
     }
 
     /// Returns whether this member is the leader, and has taken over the leases in the current term. The lessor's own

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use types::MemberId;
 
 use super::host::Host;
-use crate::RuleBug;
+use crate::{Leadership, RuleBug};
 
 /// The length of [`Step::Pause`], and the interval at which to check [`Step::is_obsolete`].
 pub const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -58,7 +58,7 @@ impl Route {
     }
 
     pub fn next(&mut self, host: &impl Host) -> Step {
-        let (is_leader, leader) = (host.is_leader(), host.leader());
+        let Leadership { is_leader, leader, .. } = host.leadership();
 
         self.previous = match self.previous {
             Step::Pause if is_leader => Step::Serve,

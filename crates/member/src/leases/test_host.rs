@@ -10,7 +10,7 @@ use membership::Cluster;
 use types::{ClusterId, LeaseId, MemberId};
 
 use super::host::{Host, LeaseState, Settings};
-use crate::RaftStatus;
+use crate::{Leadership, RaftStatus};
 
 pub(super) const SECOND: Duration = Duration::from_secs(1);
 /// The term in which the member took over the leases.
@@ -72,16 +72,8 @@ impl Host for TestHost {
         &self.state
     }
 
-    fn term(&self) -> u64 {
-        self.term
-    }
-
-    fn is_leader(&self) -> bool {
-        self.leader == OWN_ID
-    }
-
-    fn leader(&self) -> MemberId {
-        self.leader
+    fn leadership(&self) -> Leadership {
+        Leadership { term: self.term, leader: self.leader, is_leader: self.leader == OWN_ID }
     }
 
     fn commit_index(&self) -> u64 {

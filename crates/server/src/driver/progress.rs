@@ -11,11 +11,12 @@
 mod publisher;
 
 use std::ops::Deref;
-use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use std::time::{Duration, Instant};
 
+use arc_swap::ArcSwap;
 use member::leases::host::LeaseState;
 use member::requests::LeaderHistory;
 use member::{Leadership, RaftStatus};
@@ -55,9 +56,7 @@ pub struct Progress {
 #[derive(Debug, Default)]
 struct RaftFacts {
     has_publisher: AtomicBool,
-    term: AtomicU64,
-    leader: AtomicU64,
-    is_leader: AtomicBool,
+    leadership: ArcSwap<Leadership>,
     leader_changes: AtomicU64,
     successors: Mutex<Vec<MemberId>>,
     is_blocked_by_wal: AtomicBool,
@@ -109,13 +108,10 @@ impl Progress {
         self.status.follow(leadership);
         self.history.lock().follow(leadership, Instant::now());
 
-        let leader = leadership.leader.0;
-        if self.raft.leader.swap(leader, Relaxed) != leader && leader != 0 {
+        let previous = self.raft.leadership.swap(leadership.into());
+        if leadership.leader != previous.leader && leadership.leader.0 != 0 {
             self.raft.leader_changes.fetch_add(1, Relaxed);
         }
-        // A thread that sees this term does not see the leader of an earlier one.
-        self.raft.term.store(leadership.term, Release);
-        self.raft.is_leader.store(leadership.is_leader, Release);
     }
 
     /// Records that the leader that was just lost is down, and limits the grace period to `grace`.
@@ -160,19 +156,24 @@ impl Progress {
         self.history.lock().lost_leader_after(start)
     }
 
+    /// Returns the term, the leader and this member's role, all from the same moment.
+    pub(crate) fn leadership(&self) -> Leadership {
+        **self.raft.leadership.load()
+    }
+
     /// Returns the leader's ID, or 0 if no leader is known.
     pub fn leader(&self) -> MemberId {
-        MemberId(self.raft.leader.load(Relaxed))
+        self.leadership().leader
     }
 
     /// Returns the current Raft term.
     pub fn term(&self) -> u64 {
-        self.raft.term.load(Acquire)
+        self.leadership().term
     }
 
     /// Returns whether this member is the leader.
     pub fn is_leader(&self) -> bool {
-        self.raft.is_leader.load(Acquire)
+        self.leadership().is_leader
     }
 
     /// Returns the number of leader changes that this member has seen.
@@ -187,6 +188,21 @@ mod tests {
 
     fn led_by(leader: u64, term: u64) -> Leadership {
         Leadership { term, leader: MemberId(leader), is_leader: false }
+    }
+
+    #[test]
+    fn a_term_is_never_seen_with_the_leader_or_role_of_another() {
+        let of_term = |term| Leadership { is_leader: term % 2 == 1, ..led_by(term, term) };
+        let progress = Progress::default();
+
+        std::thread::scope(|scope| {
+            let writer = scope.spawn(|| (1..=10_000).for_each(|term| progress.set_leadership(of_term(term))));
+            while !writer.is_finished() {
+                let seen = progress.leadership();
+                assert_eq!(seen, of_term(seen.term));
+            }
+        });
+        assert_eq!(progress.leader_changes(), 10_000);
     }
 
     #[test]

@@ -50,9 +50,9 @@ fn refresh(node: &Node, metrics: &Metrics) {
     metrics.keys.set_count(parts.store.live_keys() as u64);
     metrics.proposals_committed.set_count(progress.commit.load(Acquire));
     metrics.proposals_applied.set_count(progress.applied.load(Acquire));
-    let leader = progress.leader().0 != 0;
-    metrics.has_leader.set(i64::from(leader));
-    metrics.is_leader.set(i64::from(progress.is_leader()));
+    let leadership = progress.leadership();
+    metrics.has_leader.set(i64::from(leadership.leader.0 != 0));
+    metrics.is_leader.set(i64::from(leadership.is_leader));
     metrics.is_learner.set(i64::from(progress.is_learner.load(Relaxed)));
     metrics.leader_changes_seen.set(progress.leader_changes());
     metrics.slow_read_indexes.set(parts.common.reads.slow());
@@ -119,14 +119,15 @@ fn memory_figures() -> serde_json::Value {
 /// Returns the body of `/debug/vars`.
 pub fn debug_vars(node: &Node) -> String {
     let progress = node.progress();
+    let leadership = progress.leadership();
     let value = serde_json::json!({
         "cmdline": telemetry::secrets::shown_words(&std::env::args().collect::<Vec<_>>()),
         "file_descriptor_limit": crate::metrics::process::descriptor_limit(),
         "memstats": memory_figures(),
         "raft.status": {
             "id": node.id().to_string(),
-            "term": progress.term(),
-            "lead": progress.leader().to_string(),
+            "term": leadership.term,
+            "lead": leadership.leader.to_string(),
             "commit": progress.commit.load(Acquire),
             "applied": progress.applied.load(Acquire),
         },

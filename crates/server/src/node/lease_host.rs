@@ -5,9 +5,9 @@ use std::time::{Duration, Instant};
 
 use apply::Shared;
 use consensus::Injected;
-use member::RaftStatus;
 use member::leases::host::{Host, LeaseState, Settings};
-use types::{LeaseId, MemberId};
+use member::{Leadership, RaftStatus};
+use types::LeaseId;
 
 use super::Inner;
 
@@ -33,16 +33,8 @@ impl Host for Inner {
         &self.common.progress.leases
     }
 
-    fn term(&self) -> u64 {
-        self.common.progress.term()
-    }
-
-    fn is_leader(&self) -> bool {
-        self.common.progress.is_leader()
-    }
-
-    fn leader(&self) -> MemberId {
-        self.common.progress.leader()
+    fn leadership(&self) -> Leadership {
+        self.common.progress.leadership()
     }
 
     fn commit_index(&self) -> u64 {

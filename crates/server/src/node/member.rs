@@ -179,9 +179,10 @@ impl Member for Node {
         let progress = self.progress();
         // Read the applied index first, so that it never exceeds the commit index that is read afterwards.
         let applied_index = progress.applied.load(Acquire);
+        let leadership = progress.leadership();
         RaftStatus {
-            leader: Some(progress.leader()).filter(|leader| leader.0 != 0),
-            term: progress.term(),
+            leader: Some(leadership.leader).filter(|leader| leader.0 != 0),
+            term: leadership.term,
             applied_term: progress.applied_term.load(Relaxed),
             commit_index: progress.commit.load(Acquire).max(applied_index),
             applied_index,

@@ -103,16 +103,17 @@ impl PeerSide {
         use raftpb::MessageType::{MsgApp, MsgAppResp, MsgHeartbeat, MsgHeartbeatResp, MsgSnap};
         let progress = &self.common.progress;
 
+        let leadership = progress.leadership();
         let shows_leader = match message.r#type() {
             MsgApp | MsgHeartbeat | MsgSnap => true,
             // A learner gets its term only from a leader. Raft would take that term, and then win the next one.
-            MsgAppResp | MsgHeartbeatResp => message.term() > progress.term(),
+            MsgAppResp | MsgHeartbeatResp => message.term() > leadership.term,
             _ => false,
         };
-        if shows_leader && progress.is_leader() {
+        if shows_leader && leadership.is_leader {
             let cluster = self.shared.cluster();
             let sender = MemberId(message.from());
-            if cluster.voters().map(|voter| voter.id).eq([progress.leader()]) && !cluster.is_removed(sender) {
+            if cluster.voters().map(|voter| voter.id).eq([leadership.leader]) && !cluster.is_removed(sender) {
                 progress.health.report_rival(sender);
             }
         }

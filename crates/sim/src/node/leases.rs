@@ -8,10 +8,10 @@ use member::leases::expiry::{self, Checkpoint, Expiry};
 use member::leases::host::{Host, LeaseState, Settings};
 use member::leases::renewal::{self, Ended, Outcome, Renewal, Round, Step, Wait};
 use member::machine::Event as Input;
-use member::{RaftStatus, leases};
+use member::{Leadership, RaftStatus, leases};
 use proto::etcdserverpb as pb;
 use server::reads::{Confirmed, Until};
-use types::{LeaseId, MemberId, RequestId};
+use types::{LeaseId, RequestId};
 
 use super::apply::encode;
 use super::requests::{REQUEST_TIMEOUT, Waiting};
@@ -342,16 +342,8 @@ impl Host for View<'_> {
         &self.running.leases.state
     }
 
-    fn term(&self) -> u64 {
-        self.running.leadership.term
-    }
-
-    fn is_leader(&self) -> bool {
-        self.running.leadership.is_leader
-    }
-
-    fn leader(&self) -> MemberId {
-        self.running.leadership.leader
+    fn leadership(&self) -> Leadership {
+        self.running.leadership
     }
 
     fn commit_index(&self) -> u64 {
