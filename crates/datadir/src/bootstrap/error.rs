@@ -100,10 +100,10 @@ pub enum Error {
     /// The database has applied entries that are not in the WAL.
     #[error(
         "database file ({path}) holds entries up to index {index} but the WAL ends at {last}: the WAL was truncated, \
-         replaced, or copied before the database; restore the member from a snapshot or from its peers. For a single \
-         member, or the last one of a cluster, recover all data in this file with: etcdutl snapshot restore {path} \
-         --skip-hash-check --data-dir NEW. Before you do either: if upstream etcd was stopped just after it had \
-         received this file from its leader, run upstream etcd beside the other members until it has caught up"
+         replaced, or copied before the database. If upstream etcd was stopped just after it had received this file from \
+         its leader, run upstream etcd beside the other members until it has caught up. Otherwise, restore the member \
+         from a snapshot or from its peers. For a single member, or the last one of a cluster, recover all data in this \
+         file with: etcdutl snapshot restore {path} --skip-hash-check --data-dir NEW"
     )]
     LogBehind {
         /// The path of the database.
