@@ -1,7 +1,8 @@
 //! The client for requests to other members that are not Raft messages: member lists, versions, hashes, leases and
 //! learner promotion.
 //!
-//! Lease requests reuse connections, because a busy follower would otherwise run out of ports. Other requests are rare,
+//! Lease requests reuse connections, because a busy follower would otherwise run out of ports. So do the requests that
+//! measure a member's lag, which must not include a handshake. Other requests are rare,
 //! so each one opens its own connection, on the caller's runtime. Every request has a timeout.
 //! Methods that take several URLs try them in order and apply the timeout to each URL.
 //!
@@ -29,9 +30,11 @@ use crate::identity::{
 use crate::link::{Body, IdleLinks, Link, LinkError, LinkLimits, full, read_body};
 use crate::log::Log;
 use crate::net::Dialer;
+use crate::prober;
 use crate::repair::{self, CopyError, CopyRequest};
 use crate::url::{BadUrl, PeerUrl};
 
+const DOWNGRADE_PATH: &str = "/downgrade/enabled";
 /// The size limit for a response body. The largest expected response lists the keys of a lease.
 const MAX_RESPONSE_BYTES: usize = 100 << 20;
 /// The timeout that etcd uses when a joining member fetches the member list from a peer.
@@ -41,7 +44,7 @@ pub const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
 pub struct Client {
     dialer: Dialer,
     log: Log,
-    lease_links: Arc<IdleLinks>,
+    idle_links: Arc<IdleLinks>,
 }
 
 /// The ID and member list of a cluster, as reported by one of its members.
@@ -158,7 +161,7 @@ impl PeerResponse {
 impl Client {
     /// Creates a client that reports failures to `log`.
     pub fn new(dialer: Dialer, log: Log) -> Self {
-        Self { dialer, log, lease_links: Arc::default() }
+        Self { dialer, log, idle_links: Arc::default() }
     }
 
     /// Returns a copy of the client that does not log, for requests that are expected to fail at times.
@@ -266,10 +269,9 @@ impl Client {
         urls: &[U],
         per_url_timeout: Duration,
     ) -> Result<bool, AskError> {
-        const PATH: &str = "/downgrade/enabled";
         let mut last = AskError::NoUrl;
         for url in urls {
-            let answer = self.get(url.as_ref(), PATH, per_url_timeout).await;
+            let answer = self.get(url.as_ref(), DOWNGRADE_PATH, per_url_timeout).await;
             let enabled = answer.and_then(|answer| match &answer.body[..] {
                 b"true" => Ok(true),
                 b"false" => Ok(false),
@@ -278,12 +280,18 @@ impl Client {
             match enabled {
                 Ok(enabled) => return Ok(enabled),
                 Err(error) => {
-                    self.log_unreachable(&format!("{}{PATH}", url.as_ref()), id, &error);
+                    self.log_unreachable(&format!("{}{DOWNGRADE_PATH}", url.as_ref()), id, &error);
                     last = error;
                 }
             }
         }
         Err(last)
+    }
+
+    /// Makes a request that needs neither Raft nor a disk. [`Client::downgrade_enabled`] can then use its connection.
+    #[doc(hidden)]
+    pub async fn ping(&self, url: &str, limit: Duration) -> Result<(), AskError> {
+        self.get(url, prober::PATH, limit).await.map(drop)
     }
 
     /// Fetches the hash of the key-value store at `revision` from the member at this URL.
@@ -557,7 +565,8 @@ impl Client {
         };
 
         let limits = LinkLimits { write: limit, response: limit };
-        let idle = path.starts_with("/leases").then_some(&self.lease_links);
+        let is_frequent = path.starts_with("/leases") || [DOWNGRADE_PATH, prober::PATH].contains(&path);
+        let idle = is_frequent.then_some(&self.idle_links);
         let mut link = match idle {
             Some(idle) => idle.take(&peer, &self.dialer, limits),
             None => Link::new(self.dialer.clone(), limits),

@@ -100,7 +100,7 @@ async fn leases() {
 }
 
 #[tokio::test]
-async fn lease_requests_share_a_connection() {
+async fn lease_requests_and_lag_measurements_share_a_connection() {
     let (node, client, _) = one_member();
     let relay = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let urls = [UNREACHABLE_URL.to_owned(), format!("http://{}", relay.local_addr().unwrap())];
@@ -115,6 +115,8 @@ async fn lease_requests_share_a_connection() {
         assert_eq!(client.renew_lease(&urls, LeaseId(7), LIMIT).await, Ok(30));
         assert_eq!(client.renew_lease(&urls, LeaseId(1), LIMIT).await, Err(LeaseError::NotFound));
         assert!(client.lease_times(&urls, LeaseId(7), true, LIMIT).await.is_ok());
+        client.ping(&urls[1], LIMIT).await.unwrap();
+        assert!(client.downgrade_enabled(node.id, &urls, LIMIT).await.unwrap());
     }
 }
 

@@ -4,6 +4,7 @@
 //! applied an entry itself. An etcd leader that lags by a second fails all forwarded renewals, but keeps expiring leases.
 //! A linearizable read on an etcd member shows when it has caught up.
 
+mod distance;
 pub(crate) mod revocations;
 pub(crate) mod writes;
 

@@ -9,6 +9,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use apply::Reply;
+use member::Leadership;
 use membership::Member;
 use parking_lot::Mutex;
 use proto::etcdserverpb::TxnResponse;
@@ -16,17 +17,20 @@ use proto::etcdserverpb::response_op::Response;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{sleep, timeout};
 
+use super::distance::Distance;
 use super::{before_deadline, read_on_any, runs_retcd};
 use crate::node::Node;
 
-/// The leader lags if a read takes this long.
+/// The leader lags if a read takes this much longer than the network needs.
 const MAX_LAG: Duration = Duration::from_millis(300);
 /// Roughly the number of keys that etcd changes in `MAX_LAG`. Without this limit, fast clients could queue many seconds of
 /// work before a read turns out to be slow.
 const MAX_UNCONFIRMED_COST: u64 = 10_000;
 /// So many bytes cost as much as one more key.
 const BYTES_PER_KEY: usize = 2048;
-/// For how long responses keep waiting after a slow read. Reads are fast then only because the clients wait.
+/// For how long responses keep waiting after one slow read, which may have been only a pause of the leader.
+const FIRST_RECOVERY_TIME: Duration = Duration::from_secs(1);
+/// For how long they keep waiting if the lag soon returns. Reads are fast then only because the clients wait.
 const RECOVERY_TIME: Duration = Duration::from_secs(10);
 /// The longest delay of a response. The request timeout is at least five seconds.
 const MAX_DELAY: Duration = Duration::from_secs(1);
@@ -99,6 +103,8 @@ fn transaction_keys(transaction: &TxnResponse) -> u64 {
 struct Backlog {
     /// The start of the read in progress.
     read_begun: Option<Instant>,
+    /// The part of a read that is not lag.
+    network_time: Duration,
     before_read: Writes,
     after_read: Writes,
     recovers_until: Option<Instant>,
@@ -126,7 +132,7 @@ impl Backlog {
     }
 
     fn is_read_slow(&self, now: Instant) -> bool {
-        self.read_begun.is_some_and(|begun| now >= begun + MAX_LAG)
+        self.read_begun.is_some_and(|begun| now >= begun + self.network_time + MAX_LAG)
     }
 
     fn begin_read(&mut self, now: Instant) {
@@ -137,7 +143,8 @@ impl Backlog {
 
     fn end_read(&mut self, now: Instant) {
         if self.is_read_slow(now) {
-            self.recovers_until = Some(now + RECOVERY_TIME);
+            let has_returned = self.recovers_until.is_some_and(|end| now < end + RECOVERY_TIME);
+            self.recovers_until = Some(now + if has_returned { RECOVERY_TIME } else { FIRST_RECOVERY_TIME });
         }
         self.read_begun = None;
         self.before_read = Writes::default();
@@ -149,14 +156,14 @@ pub(crate) async fn run(node: Node) {
     let pace = &node.parts().write_pace;
     loop {
         pace.written.notified().await;
-        let term = node.progress().term();
-        let Some(leader) = node.shared().cluster().member(node.progress().leader()).cloned() else {
+        let leadership = node.progress().leadership();
+        let Some(leader) = node.shared().cluster().member(leadership.leader).cloned() else {
             continue;
         };
 
         match runs_retcd(&node, &leader).await {
-            Some(true) => pace.retcd_term.store(term, Relaxed),
-            Some(false) => measure(&node, &leader, term).await,
+            Some(true) => pace.retcd_term.store(leadership.term, Relaxed),
+            Some(false) => measure(&node, &leader, leadership).await,
             None => {}
         }
 
@@ -166,11 +173,16 @@ pub(crate) async fn run(node: Node) {
 }
 
 /// Reads on `leader` after writes, until it is replaced or its lag cannot be measured.
-async fn measure(node: &Node, leader: &Member, term: u64) {
+async fn measure(node: &Node, leader: &Member, leadership: Leadership) {
     let pace = &node.parts().write_pace;
-    let still_leads = || node.progress().term() == term && node.progress().leader() == leader.id;
+    let still_leads = || node.progress().leadership() == leadership;
+    let mut distance = Distance::default();
+    *pace.backlog.lock() = Some(Backlog::default());
 
     while still_leads() {
+        distance.refresh(node, leader).await;
+        pace.backlog.lock().get_or_insert_default().network_time = distance.network_time();
+
         let begun = Instant::now();
         pace.backlog.lock().get_or_insert_default().begin_read(begun);
         let has_read = read_on_any(node, std::slice::from_ref(leader)).await;
@@ -217,8 +229,44 @@ mod tests {
 
         backlog.end_read(late);
         assert_eq!(response.try_recv(), Err(TryRecvError::Closed));
-        assert!(backlog.add(1, late + RECOVERY_TIME / 2).is_some());
-        assert!(backlog.add(1, late + RECOVERY_TIME).is_none());
+    }
+
+    #[test]
+    fn only_a_lag_that_returns_makes_responses_wait_for_long() {
+        let mut backlog = Backlog::default();
+        let start = Instant::now();
+
+        for (second, recovery) in
+            [(0, FIRST_RECOVERY_TIME), (3, RECOVERY_TIME), (15, RECOVERY_TIME), (60, FIRST_RECOVERY_TIME)]
+        {
+            let begun = start + Duration::from_secs(second);
+            let ended = begun + MAX_LAG;
+            backlog.begin_read(begun);
+            backlog.end_read(ended);
+
+            assert!(backlog.add(1, ended + recovery / 2).is_some(), "after {second} s");
+            assert!(backlog.add(1, ended + recovery).is_none(), "after {second} s");
+        }
+    }
+
+    #[test]
+    fn pacing_stays_off_for_a_distant_leader_until_it_lags() {
+        for round_trip in [1, 80, 150, 250].map(Duration::from_millis) {
+            let mut distance = Distance::default();
+            distance.record(round_trip);
+            let mut backlog = Backlog { network_time: distance.network_time(), ..Backlog::default() };
+            let mut now = Instant::now();
+
+            for _ in 0..100 {
+                backlog.begin_read(now);
+                now += 2 * round_trip + MAX_LAG / 2;
+                assert!(backlog.add(1000, now).is_none(), "{round_trip:?}");
+                backlog.end_read(now);
+            }
+
+            backlog.begin_read(now);
+            assert!(backlog.add(1, now + 2 * round_trip + MAX_LAG).is_some(), "{round_trip:?}");
+        }
     }
 
     #[test]
