@@ -15,7 +15,7 @@
 //! * The member implements [`Handler`] to receive Raft messages and to serve the non-Raft requests of its peers. It
 //!   uses [`Client`] to make such requests itself.
 //! * When a peer's streams end and its URLs refuse connections, the transport calls [`Handler::report_down`].
-//! * The caller provides TLS by implementing [`net::Security`].
+//! * The caller provides TLS by implementing [`net::Security`]. Handshakes run on a second thread, `peer-tls`.
 //!
 //! # Invariants
 //!
@@ -32,6 +32,7 @@
 
 #![forbid(unsafe_code)]
 
+mod backoff;
 mod callers;
 mod client;
 pub mod codec;
@@ -39,6 +40,7 @@ mod context;
 mod down;
 mod endpoints;
 mod handler;
+mod handshakes;
 mod identity;
 mod link;
 mod log;

@@ -11,6 +11,7 @@ use hyper::body::Incoming;
 use hyper::client::conn::http1::{Builder, SendRequest};
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
+use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout};
 
 use crate::net::{Dialer, Timed};
@@ -72,6 +73,8 @@ struct OpenConnection {
     url: PeerUrl,
     sender: SendRequest<Body>,
     used: Instant,
+    /// Ends when the connection closes.
+    task: JoinHandle<hyper::Result<()>>,
 }
 
 impl Link {
@@ -148,11 +151,19 @@ impl Link {
         let io = self.dialer.dial(url).await.map_err(LinkError::Dial)?;
         let io = TokioIo::new(Timed::new(io, self.limits.write));
         let (sender, connection) = Builder::new().title_case_headers(true).handshake(io).await?;
-        // This task drives the HTTP connection. It needs no handle, because it ends when the connection closes or
+        // This task drives the HTTP connection. It ends when the connection closes or
         // when `sender` and the last response have been dropped. Its result can be ignored, because the request in
         // progress gets the same error.
-        tokio::spawn(connection);
-        Ok(OpenConnection { url: url.clone(), sender, used: Instant::now() })
+        let task = tokio::spawn(connection);
+        Ok(OpenConnection { url: url.clone(), sender, used: Instant::now(), task })
+    }
+
+    /// Completes when there is no connection any more. It is cancel-safe.
+    pub(crate) async fn closed(&mut self) {
+        if let Some(open) = &mut self.open {
+            let _ = (&mut open.task).await;
+        }
+        self.close();
     }
 
     /// Closes the connection, if there is one.

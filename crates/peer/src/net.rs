@@ -136,7 +136,7 @@ impl Accepted {
 #[derive(Clone)]
 pub struct Dialer {
     timeout: Duration,
-    security: Option<Arc<dyn Security>>,
+    pub(crate) security: Option<Arc<dyn Security>>,
     /// The source address of TCP connections. If it is `None`, the operating system chooses one.
     source: Option<IpAddr>,
     proxies: Proxies,

@@ -18,7 +18,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use parking_lot::Mutex;
 use proto::raftpb::{self, MessageType};
 use tokio::runtime::Handle;
-use tokio::sync::mpsc;
+use tokio::sync::{Notify, mpsc};
 use tokio::task::AbortHandle;
 use tokio::time::Instant;
 use types::MemberId;
@@ -127,6 +127,8 @@ pub(crate) struct Peer {
     append: Arc<Outbox>,
     message: Arc<Outbox>,
     down: Arc<DownDetector>,
+    /// See [`StreamReader::attached`].
+    attached: Arc<Notify>,
     paused: Arc<AtomicBool>,
     /// Whether a snapshot is currently being sent to this peer.
     sends_snapshot: Arc<AtomicBool>,
@@ -142,6 +144,7 @@ impl Peer {
             append: outbox(StreamKind::Append),
             message: outbox(StreamKind::Message),
             down: DownDetector::new(id, shared.clone(), base.picker.clone()),
+            attached: Arc::default(),
             paused: Arc::default(),
             sends_snapshot: Arc::default(),
             base,
@@ -165,6 +168,7 @@ impl Peer {
             status: self.base.status.clone(),
             metrics: self.base.metrics.clone(),
             down: self.down.clone(),
+            attached: self.attached.clone(),
             paused: self.paused.clone(),
         };
         self.base.spawn(reader.run());
@@ -230,6 +234,7 @@ impl Peer {
 
     /// Attaches a stream that the peer has requested.
     pub(crate) fn attach(&self, kind: StreamKind, writer: StreamWriter) -> OutgoingStream {
+        self.attached.notify_waiters();
         let open = self.down.stream_opened();
         match kind {
             StreamKind::Append => self.append.attach(writer, open),

@@ -1,7 +1,8 @@
 //! The reader for an incoming stream. It connects to the peer, decodes and delivers messages, and reconnects when the
 //! stream ends.
 //!
-//! Like etcd, it dials once every 100 ms, except for a few quicker attempts after a stream has ended. It closes a stream
+//! Like etcd, it dials once every 100 ms, except for a few quicker attempts after a stream has ended, and slower ones
+//! while the peer refuses the stream ([`crate::backoff`]). It closes a stream
 //! on which nothing arrives within the read timeout, because a healthy peer sends three link heartbeats in that time.
 //!
 //! **Source**: etcd `server/etcdserver/api/rafthttp/stream.go` (streamReader).
@@ -16,9 +17,11 @@ use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use prost::Message as _;
 use telemetry::log::Field;
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep, timeout};
 use types::MemberId;
 
+use crate::backoff::{Backoff, REDIAL_INTERVAL};
 use crate::codec::{AppendDecoder, DecodeError, Decoder, MessageDecoder, is_link_heartbeat};
 use crate::context::Shared;
 use crate::down::DownDetector;
@@ -30,8 +33,6 @@ use crate::outbox::StreamKind;
 use crate::status::{Failure, PeerStatus};
 use crate::url::{PeerUrl, UrlPicker};
 
-/// The usual interval between two connection attempts.
-const REDIAL_INTERVAL: Duration = Duration::from_millis(100);
 /// The number and the interval of the attempts that follow the end of a stream. A dying process may close its listener
 /// last, so the first attempt can be accepted and then reset. Only a later one shows that the peer is down.
 const QUICK_REDIALS: usize = 5;
@@ -86,6 +87,8 @@ pub(crate) struct StreamReader {
     pub(crate) status: Arc<PeerStatus>,
     pub(crate) metrics: Arc<PeerMetrics>,
     pub(crate) down: Arc<DownDetector>,
+    /// Signalled when the peer opens a stream from this member, and therefore knows it.
+    pub(crate) attached: Arc<Notify>,
     /// While this is set, received messages are discarded.
     pub(crate) paused: Arc<AtomicBool>,
 }
@@ -95,25 +98,46 @@ impl StreamReader {
         self.shared.log().info("started stream reader with remote peer", &self.fields());
         let mut link = Link::new(self.shared.config.dialer.clone(), self.shared.stream_limits());
         let mut quick_redials = 0;
+        let mut backoff = Backoff::default();
+
         loop {
             let dialed = Instant::now();
-            let mut interval = REDIAL_INTERVAL;
+            let attached = self.attached.notified();
+            let mut pause = REDIAL_INTERVAL;
             match self.dial(&mut link).await {
                 Ok(body) => {
                     self.read(body).await;
                     quick_redials = QUICK_REDIALS;
+                    pause = pause.saturating_sub(dialed.elapsed());
+                }
+                Err(error @ (DialError::Unknown { .. } | DialError::Precondition(_))) => {
+                    self.status.deactivate(self.failure("dial"), error);
+                    let peer_changed = async {
+                        tokio::select! {
+                            () = attached => {}
+                            () = link.closed() => {}
+                        }
+                    };
+                    backoff.pause(peer_changed).await;
+                    if backoff.is_at_maximum() {
+                        // The peer's host name may have another address by now.
+                        link.close();
+                    }
+                    continue;
                 }
                 Err(DialError::Unsupported) => {}
                 Err(error) => {
                     self.status.deactivate(self.failure("dial"), error);
                     if quick_redials > 0 {
                         quick_redials -= 1;
-                        interval = QUICK_REDIAL_INTERVAL;
+                        pause = QUICK_REDIAL_INTERVAL;
                     }
                 }
             }
+
+            backoff = Backoff::default();
             link.close();
-            sleep_until(dialed + interval).await;
+            sleep(pause).await;
         }
     }
 
@@ -152,7 +176,12 @@ impl StreamReader {
                 self.shared.handler().removed_from_cluster();
                 Err(DialError::Removed)
             }
-            StatusCode::NOT_FOUND => Err(DialError::Unknown { peer: self.peer, local }),
+            StatusCode::NOT_FOUND => {
+                // An unread body would close the connection.
+                read_body(response.into_body(), MAX_REFUSAL_BYTES, self.shared.config.read_timeout, url)
+                    .await?;
+                Err(DialError::Unknown { peer: self.peer, local })
+            }
             StatusCode::PRECONDITION_FAILED => {
                 let cluster = text(response.headers(), &CLUSTER_ID).to_owned();
                 let read_timeout = self.shared.config.read_timeout;

@@ -3,6 +3,7 @@
 //! | thread | work |
 //! |---|---|
 //! | `peer` | runs all connections, encoding and decoding on a single-threaded runtime |
+//! | `peer-tls` | performs TLS handshakes |
 //! | the Raft thread | calls [`Transport::send`], which queues messages and writes small batches, but never waits |
 //! | blocking threads | file I/O, one thread for each snapshot being sent or received |
 //!
@@ -21,6 +22,7 @@ use tokio::sync::oneshot;
 use types::MemberId;
 
 use crate::context::{Config, Shared};
+use crate::handshakes::HandshakeThread;
 use crate::metrics::Metrics;
 use crate::net::Listener;
 use crate::outgoing::Outgoing;
@@ -69,7 +71,10 @@ impl Transport {
     ///
     /// # Errors
     /// Fails if the thread or its runtime cannot be created, or if a socket cannot be used.
-    pub fn start(config: Config, listeners: Vec<Listener>) -> io::Result<Self> {
+    pub fn start(mut config: Config, listeners: Vec<Listener>) -> io::Result<Self> {
+        let handshakes = HandshakeThread::start()?;
+        handshakes.adopt(&mut config.dialer.security);
+
         let metrics = Arc::new(Metrics::new(config.identity.id));
         let shared = Arc::new(Shared::new(config, metrics));
         let runtime = tokio::runtime::Builder::new_current_thread()
@@ -91,7 +96,8 @@ impl Transport {
         });
         {
             let _in_runtime = runtime.enter();
-            for listener in listeners {
+            for mut listener in listeners {
+                handshakes.adopt(&mut listener.security);
                 let acceptor = listener.start()?;
                 runtime.spawn(server::serve(inner.clone(), acceptor));
             }
@@ -102,6 +108,7 @@ impl Transport {
             // Run until the transport is stopped. An error means that the `stop` sender was dropped. The thread exits
             // in that case too, because nothing could stop it later.
             let _ = runtime.block_on(stopped);
+            handshakes.stop();
             runtime.shutdown_timeout(SHUTDOWN_TIMEOUT);
         })?;
         *inner.thread.lock() = Some((stop, thread));

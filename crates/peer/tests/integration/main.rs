@@ -2,6 +2,7 @@
 
 mod codec;
 mod common;
+mod handshakes;
 mod requests;
 mod snapshots;
 mod transports;

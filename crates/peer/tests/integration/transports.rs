@@ -6,9 +6,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use peer::net::Security;
 use proto::raftpb::{Message, MessageType};
 use types::{ClusterId, MemberId};
 
+use crate::common::security::Tls;
 use crate::common::{
     CLUSTER, Setting, eventually, introduce, message, node, streams_established, wait_for_streams,
 };
@@ -396,7 +398,21 @@ fn an_unread_stream_is_closed_and_its_queue_is_bounded() {
 
 #[test]
 fn a_sender_never_waits_for_a_full_connection_and_its_messages_stay_in_order() {
-    let setting = || Setting { read_timeout: Duration::from_secs(3600), ..Setting::default() };
+    overfill_connection(None);
+}
+
+/// TLS has a buffer of its own, which can hold the end of a message that the sender counts as written.
+#[test]
+fn messages_stay_in_order_on_a_full_tls_connection() {
+    overfill_connection(Some(Tls::new()));
+}
+
+fn overfill_connection(security: Option<Arc<dyn Security>>) {
+    let setting = || Setting {
+        read_timeout: Duration::from_secs(3600),
+        security: security.clone(),
+        ..Setting::default()
+    };
     let (one, two) = (node(1, setting()), node(2, setting()));
     two.member.is_backlogged.store(true, Ordering::SeqCst);
     introduce(&one, &two);
@@ -568,6 +584,29 @@ fn a_stream_of_garbage_is_given_up_and_dialed_again() {
     assert!(one.member.logged("error limit exceeded"));
     assert!(one.member.logged("failed to parse type 128"));
     assert_eq!(one.transport.metrics().peer(MemberId(2)).sent_failures.get(), 0);
+}
+
+#[test]
+fn a_refused_stream_is_requested_on_the_same_connection_for_a_while() {
+    for (status, reason) in
+        [(404, "error sender not found"), (412, "cluster ID mismatch"), (412, "to field mismatch")]
+    {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let one = node(1, Setting { read_timeout: Duration::from_secs(3600), ..Setting::default() });
+        one.transport.add_peer(MemberId(2), &[format!("http://{}", listener.local_addr().unwrap())]).unwrap();
+        let refusal = format!(
+            "HTTP/1.1 {status} Refused\r\nX-Server-Version: 3.7.1\r\nContent-Length: {}\r\n\r\n{reason}",
+            reason.len()
+        );
+
+        let (mut connection, _) = listener.accept().unwrap();
+        let mut requests = 0;
+        while requests < 10 && read_head(&mut connection).starts_with("GET /raft/stream/") {
+            connection.write_all(refusal.as_bytes()).unwrap();
+            requests += 1;
+        }
+        assert!((2..=5).contains(&requests), "{reason}: {requests} requests");
+    }
 }
 
 #[test]

@@ -2,6 +2,8 @@
 
 #![allow(dead_code)]
 
+pub mod security;
+
 use std::collections::BTreeSet;
 use std::net::TcpListener;
 use std::sync::Arc;
@@ -13,7 +15,7 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use membership::Member;
 use parking_lot::Mutex;
-use peer::net::{Dialer, Listener, Socket};
+use peer::net::{Dialer, Listener, Security, Socket};
 use peer::{
     Config, Handler, HashKv, HashKvError, Identity, LeaseError, LeaseTimes, Log, OutgoingSnapshot,
     PromoteError, StepError, Transport,
@@ -24,6 +26,7 @@ use types::{ClusterId, CompatVersion, LeaseId, Level, MemberId, Version};
 pub const CLUSTER: ClusterId = ClusterId(0xc1);
 /// The timeout for anything that a test waits for. It is far longer than a healthy machine needs.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
+const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Waits until the condition is true.
 pub fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
@@ -250,16 +253,23 @@ pub struct Setting {
     pub read_timeout: Duration,
     /// The address to listen on, or `None` for any free port.
     pub listen: Option<std::net::SocketAddr>,
+    pub security: Option<Arc<dyn Security>>,
 }
 
 impl Default for Setting {
     fn default() -> Self {
-        Self { cluster: CLUSTER, capacity: None, read_timeout: Duration::from_secs(5), listen: None }
+        Self {
+            cluster: CLUSTER,
+            capacity: None,
+            read_timeout: Duration::from_secs(5),
+            listen: None,
+            security: None,
+        }
     }
 }
 
 pub fn dialer() -> Dialer {
-    Dialer::new(Duration::from_secs(2), None)
+    Dialer::new(DIAL_TIMEOUT, None)
 }
 
 pub fn node(id: u64, setting: Setting) -> Node {
@@ -267,7 +277,8 @@ pub fn node(id: u64, setting: Setting) -> Node {
     let listen = setting.listen.unwrap_or_else(|| "127.0.0.1:0".parse().unwrap());
     let listener = TcpListener::bind(listen).unwrap();
     let address = listener.local_addr().unwrap();
-    let url = format!("http://{address}");
+    let scheme = if setting.security.is_some() { "https" } else { "http" };
+    let url = format!("{scheme}://{address}");
     start(id, setting, url, address, Socket::Tcp(listener))
 }
 
@@ -294,14 +305,14 @@ fn start(id: MemberId, setting: Setting, url: String, address: std::net::SocketA
     let config = Config {
         identity: Identity::new(id, setting.cluster, CompatVersion::V3_7, &[&url]).unwrap(),
         handler: member.clone(),
-        dialer: dialer(),
+        dialer: Dialer::new(DIAL_TIMEOUT, setting.security.clone()),
         read_timeout: setting.read_timeout,
         write_timeout: setting.read_timeout,
         snapshot_dir: dir.path().to_owned(),
         disk: Arc::new(env::real::RealDisk),
         log,
     };
-    let listeners = vec![Listener::plain(socket, url.clone())];
+    let listeners = vec![Listener { socket, security: setting.security, name: url.clone() }];
     let transport = Transport::start(config, listeners).unwrap();
     Node { id, url, address, member, transport, dir }
 }
