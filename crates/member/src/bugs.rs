@@ -68,6 +68,8 @@ pub enum RuleBug {
     WaitForReplacedLeader,
     /// A running member gives up after one failed repair of its database.
     NeverRetryRepair,
+    /// A revocation or a compaction is answered before its commit index is durable.
+    AnswerBeforeDurableCommit,
 }
 
 impl RuleBug {
@@ -81,5 +83,6 @@ impl RuleBug {
         Self::RenewOnOldConfirmation,
         Self::WaitForReplacedLeader,
         Self::NeverRetryRepair,
+        Self::AnswerBeforeDurableCommit,
     ];
 }

@@ -41,6 +41,8 @@ mod bugs;
 pub mod catch_up;
 #[doc(hidden)]
 pub mod confirmation;
+#[doc(hidden)]
+pub mod durable_commit;
 mod followers;
 pub mod health;
 mod held_messages;

@@ -11,6 +11,7 @@
 //! - A new commit index reaches the disk with the next entries, or after 50 ms if there are none. On a slow disk, it is
 //!   then only handed to the operating system, and a later fsync makes it durable. After uncommitted entries, the
 //!   writer looks at its queue within that time by itself, so that it need not be woken for their commit index.
+//!   A commit index that a response waits for is fsynced without a delay (`durable_commit.rs`).
 //! - A snapshot record is written to the WAL only after its `.snap` file exists.
 //! - A received database replaces the local one only after its snapshot is recorded in the WAL. If the member crashes
 //!   between the two steps, the next startup completes the replacement. The write is reported last, so entries after

@@ -100,6 +100,8 @@ pub struct Wal {
     /// reserved`.
     reserved: u64,
     poisoned: bool,
+    /// `durable_commit <= hard_state.commit`.
+    durable_commit: u64,
 }
 
 struct Segment {
@@ -200,6 +202,7 @@ impl Wal {
             offset,
             space,
             reserved,
+            durable_commit: 0,
             poisoned: false,
         };
         wal.assert_invariants();
@@ -302,6 +305,7 @@ impl Wal {
             offset,
             space,
             reserved,
+            durable_commit: 0,
             poisoned: false,
         };
         if wal.offset == 0 {
@@ -358,8 +362,15 @@ impl Wal {
             let result = tail.file.sync_data().context("sync", &tail.path);
             self.guard(result)?;
         }
+        self.durable_commit = self.hard_state.commit;
         self.release_if_committed();
         Ok(())
+    }
+
+    /// Returns the commit index as of the last [`Wal::sync`], or 0 before the first.
+    #[doc(hidden)]
+    pub fn durable_commit(&self) -> u64 {
+        self.durable_commit
     }
 
     /// Writes the buffered records without an fsync. They then survive the end of the process, but not a power failure.

@@ -52,6 +52,17 @@ pub enum LogWork {
     Stop,
 }
 
+impl LogWork {
+    /// Only wakes the wal thread. This enum is released and cannot gain a variant, and no real snapshot has index 0.
+    pub(super) fn wake() -> Self {
+        Self::Snapshot(Snapshot::default())
+    }
+
+    fn is_wake(&self) -> bool {
+        matches!(self, Self::Snapshot(snapshot) if snapshot.position.index == 0)
+    }
+}
+
 /// Writes the WAL. It is used under a lock by the wal thread, or by the Raft thread of a member without peers.
 pub struct LogWriter {
     /// The open WAL.
@@ -110,6 +121,10 @@ impl LogWriter {
             return Ok(());
         }
 
+        self.write_buffer(write)
+    }
+
+    fn write_buffer(&mut self, write: CommitWrite) -> Result<(), wal::Error> {
         let start = Instant::now();
         self.metrics.wal_written(self.wal.buffered_bytes());
         if write == CommitWrite::Flush {
@@ -188,6 +203,7 @@ impl LogThread {
         let mut later = None;
         while let Some(work) = self.next_work(later.take())? {
             let mut round = match work {
+                _ if work.is_wake() => continue,
                 LogWork::Stop => return Ok(self.log.lock().wal.sync()?),
                 LogWork::StartSegment(answer) => {
                     // The requester may have stopped waiting.
@@ -219,9 +235,18 @@ impl LogThread {
     }
 
     /// Returns `taken`, which was already taken from the queue, or waits for more work. Fsyncs a buffered commit index
-    /// if its deadline passes meanwhile.
+    /// if its deadline passes meanwhile, or a response waits for it.
     fn next_work(&mut self, taken: Option<LogWork>) -> Result<Option<LogWork>, wal::Error> {
         loop {
+            if self.release_responses() && taken.is_none() {
+                // The fsync of a queued write would serve the responses too.
+                if let Some(work) = self.work.try_recv() {
+                    return Ok(Some(work));
+                }
+                self.log.lock().write_buffer(CommitWrite::Sync)?;
+                continue;
+            }
+
             let now = self.common.clock.now();
             let deadline = self.rules.sync_deadline(&self.log.lock().wal, now);
             let Some(deadline) = deadline.filter(|_| taken.is_none()) else {
@@ -241,12 +266,24 @@ impl LogThread {
         }
     }
 
+    /// Releases the responses whose commit index is durable. Returns whether an fsync would release more.
+    fn release_responses(&self) -> bool {
+        let log = self.log.lock();
+        let mut held = self.common.progress.held_responses.lock();
+        for response in held.release(&log.wal) {
+            // The client may have stopped waiting.
+            let _ = response.send(());
+        }
+        held.needs_sync(&log.wal)
+    }
+
     /// Adds queued writes to `round`, the batch of WAL work that is about to run. Returns the first queued item that
     /// cannot join the batch, if there is one.
     fn gather(&mut self, round: &mut Round) -> Option<LogWork> {
         loop {
             match self.work.try_recv() {
                 Some(LogWork::Persist(next)) if round.takes(&next) => round.join(next),
+                Some(work) if work.is_wake() => {}
                 other => return other,
             }
         }
@@ -327,13 +364,26 @@ mod tests {
 
     #[test]
     fn the_last_commit_index_survives_a_power_failure_without_another_write() {
-        assert_eq!(commit_index_after_crash(Duration::from_millis(1), Survival::Nothing), 1);
+        assert_eq!(commit_index_after_crash(Duration::from_millis(1), Survival::Nothing, |_| {}), 1);
     }
 
     #[test]
     fn on_a_slow_disk_the_last_commit_index_is_written_without_an_fsync() {
-        assert_eq!(commit_index_after_crash(Duration::from_secs(1), Survival::Everything), 1);
-        assert_eq!(commit_index_after_crash(Duration::from_secs(1), Survival::Nothing), 0);
+        assert_eq!(commit_index_after_crash(Duration::from_secs(1), Survival::Everything, |_| {}), 1);
+        assert_eq!(commit_index_after_crash(Duration::from_secs(1), Survival::Nothing, |_| {}), 0);
+    }
+
+    #[test]
+    fn a_commit_index_that_a_response_waits_for_is_durable_on_any_disk() {
+        let respond = |common: &Common| {
+            let mut uncommitted = common.sync_commit(2).unwrap();
+            common.sync_commit(1).unwrap().blocking_recv().unwrap();
+            assert!(uncommitted.try_recv().is_err());
+        };
+
+        for sync_time in [1, 1000].map(Duration::from_millis) {
+            assert_eq!(commit_index_after_crash(sync_time, Survival::Nothing, respond), 1);
+        }
     }
 
     #[test]
@@ -376,7 +426,7 @@ mod tests {
         }
     }
 
-    fn commit_index_after_crash(sync_time: Duration, survival: Survival) -> u64 {
+    fn commit_index_after_crash(sync_time: Duration, survival: Survival, before_crash: fn(&Common)) -> u64 {
         let clock = SteppingClock { step: sync_time, readings: AtomicU32::new(0) };
         let disk = SimDisk::new();
         let (common, mut work) = Common::new(Arc::new(disk.clone()), Arc::new(clock), MemberId(1));
@@ -410,6 +460,7 @@ mod tests {
             std::thread::yield_now();
         }
 
+        before_crash(&common);
         let restarted = Arc::new(disk.crash(survival));
         let (_, replayed) = Wal::open(restarted, Path::new("wal"), LogPosition::default(), options).unwrap();
         common.to_log.send(LogWork::Stop).unwrap();

@@ -128,6 +128,14 @@ impl Common {
         };
         (common, Work { raft, log, apply })
     }
+
+    /// Has a commit index of at least `index` made durable in the WAL. The result completes when it is.
+    pub(crate) fn sync_commit(&self, index: u64) -> Result<oneshot::Receiver<()>, mailbox::Closed> {
+        let (release, released) = oneshot::channel();
+        self.progress.held_responses.lock().hold(index, release);
+        self.to_log.send(LogWork::wake())?;
+        Ok(released)
+    }
 }
 
 /// An input for the Raft thread.

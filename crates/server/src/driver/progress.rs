@@ -17,11 +17,12 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
+use member::durable_commit::HeldResponses;
 use member::leases::host::LeaseState;
 use member::requests::LeaderHistory;
 use member::{Leadership, RaftStatus};
 use parking_lot::Mutex;
-use tokio::sync::watch;
+use tokio::sync::{oneshot, watch};
 use types::MemberId;
 
 use super::health::Health;
@@ -47,6 +48,8 @@ pub struct Progress {
     checks_suspended_until: Mutex<Option<Instant>>,
     /// Extended by the wal and apply threads, and taken by the purge thread.
     pub(super) obsolete_databases: ObsoleteDatabases,
+    /// Held by the workers, and released by the wal thread.
+    pub(super) held_responses: Mutex<HeldResponses<oneshot::Sender<()>>>,
     pub(crate) leases: LeaseState,
     /// What the member knows about damage to its own data.
     pub(crate) health: Health,

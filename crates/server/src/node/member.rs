@@ -14,6 +14,7 @@ use apply::{ApplyError, Reply, Shared};
 use backend::Backend;
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, TryFutureExt};
+use member::durable_commit::DurableChange;
 use membership::ConfChange;
 use mvcc::Store;
 use mvcc::watch::Hub;
@@ -77,6 +78,8 @@ impl Member for Node {
         deadline: Option<Instant>,
         mut waiter: impl Waiter,
     ) {
+        debug_assert!(DurableChange::of(&request, self.progress()).is_none(), "this request needs `propose`");
+
         let encoded = self.admit(request).inspect(|encoded| waiter.proposed(&encoded.payload));
         self.wait_then(encoded, deadline.map(Instant::into_std), |result, stages| {
             let too_late = || Err(Status::deadline_exceeded().into());

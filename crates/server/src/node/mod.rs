@@ -23,6 +23,7 @@ use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Acquire;
 use std::time::{Duration, Instant};
 
+use ::member::durable_commit::DurableChange;
 use api::grpc::{Bounds, Budget, Stages, note_stages, wants_stages};
 use api::member::Backups;
 use api::services::Passwords;
@@ -347,7 +348,34 @@ impl Node {
     /// Call this on a worker thread, because the answer returns through the thread's lane. The request is encoded
     /// immediately, so the future holds only its bytes.
     pub fn propose(&self, request: pb::InternalRaftRequest) -> impl Future<Output = Result<Reply, Error>> {
-        self.wait_for_answer(self.admit(request), Proposer::Client)
+        let change = DurableChange::of(&request, self.progress());
+        let encoded = self.admit(request);
+
+        async move {
+            let result = self.wait_for_answer(encoded, Proposer::Client).await;
+            match change {
+                // The box keeps the futures of other requests small.
+                Some(change) => Box::pin(self.once_durable(change, result)).await,
+                None => result,
+            }
+        }
+    }
+
+    /// Returns the result of an applied `change` when `--force-new-cluster` on this member would keep it.
+    async fn once_durable(
+        &self,
+        change: DurableChange,
+        result: Result<Reply, Error>,
+    ) -> Result<Reply, Error> {
+        let is_applied = matches!(result, Ok(_) | Err(Error::Apply(_)));
+        let Some(index) = change.awaited_index(self.progress()).filter(|_| is_applied) else { return result };
+
+        let synced = self.inner.common.sync_commit(index).map_err(|_| Error::Stopped)?;
+        match tokio::time::timeout(self.inner.api.request_timeout, synced).await {
+            Ok(Ok(())) => result,
+            Ok(Err(_)) => Err(Error::Stopped),
+            Err(_) => Err(Error::Timeout),
+        }
     }
 
     /// Proposes a client's request with a callback, so that no async task is needed. `then` is called on this thread

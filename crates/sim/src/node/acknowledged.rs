@@ -1,7 +1,7 @@
 //! Checks what a member still knows after a crash, without the help of its peers.
 //!
 //! - After any crash, it knows that the membership changes that it acknowledged are committed. The operator may have
-//!   stopped a removed member on the strength of that response.
+//!   stopped a removed member on the strength of that response. The same holds for revocations and compactions.
 //! - After its process is killed, `--force-new-cluster` keeps the writes that it acknowledged, except for the most recent.
 //!   If its last fsync was fast, that also holds after a power failure.
 
@@ -38,6 +38,8 @@ pub(super) struct Acknowledged {
     /// The writes since the member started.
     writes: Vec<Acknowledgement>,
     membership_change: Option<Acknowledgement>,
+    /// The highest index of an answered [`member::durable_commit::DurableChange`].
+    durable_change: u64,
     /// The time until which the WAL was slow or stalled.
     wal_delayed_until: u64,
     /// The end of the last fsync of the WAL.
@@ -52,6 +54,10 @@ impl Acknowledged {
         }
     }
 
+    pub(super) fn record_durable_change(&mut self, index: u64) {
+        self.durable_change = self.durable_change.max(index);
+    }
+
     pub(super) fn wal_delayed(&mut self, until: u64) {
         self.wal_delayed_until = self.wal_delayed_until.max(until);
     }
@@ -64,6 +70,13 @@ impl Acknowledged {
 
     /// Checks the commit index with which the member starts.
     pub(super) fn check_start(&self, name: &str, commit: u64) -> CheckResult {
+        if self.durable_change > commit {
+            return Err(format!(
+                "{name} forgot a revocation or compaction that it answered at entry {}: the commit index is {commit}",
+                self.durable_change
+            ));
+        }
+
         match self.membership_change {
             Some(Acknowledgement { index, .. }) if index > commit => Err(format!(
                 "{name} forgot an acknowledged membership change: it is entry {index}, but the commit index is {commit}"

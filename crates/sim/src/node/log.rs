@@ -4,13 +4,15 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use member::Persist;
+use member::durable_commit::HeldResponses;
 use member::log::{CommitWrite, Round, Step};
 use member::machine::Event as Input;
+use member::{Persist, RuleBug};
 use types::{Entry, HardState, Snapshot};
 use wal::{Batch, Wal};
 
-use super::{Action, Node, Running, StopReason};
+use super::serve::reply;
+use super::{Action, Answer, Node, Running, StopReason};
 use crate::bugs::Bug;
 use crate::context::Context;
 use crate::node::apply;
@@ -26,6 +28,15 @@ pub(super) enum Work {
 
 /// An entry and the term of the preceding entry.
 pub(super) type Logged = (Entry, u64);
+
+/// A response that waits until the commit index `index` is durable.
+#[derive(Debug)]
+pub(super) struct HeldResponse {
+    pub(super) index: u64,
+    pub(super) client: usize,
+    pub(super) op: u64,
+    pub(super) answer: Answer,
+}
 
 /// The state of the WAL writer.
 #[derive(Debug)]
@@ -52,6 +63,7 @@ pub(super) struct Log {
     unsynced: Vec<Logged>,
     /// The entry that [`Bug::LoseLastLogRecord`] is holding back.
     held: Option<Entry>,
+    responses: HeldResponses<HeldResponse>,
 }
 
 impl Log {
@@ -76,6 +88,7 @@ impl Log {
             own: None,
             unsynced: Vec::new(),
             held: None,
+            responses: HeldResponses::default(),
         }
     }
 
@@ -145,10 +158,24 @@ impl Node {
         Ok(())
     }
 
+    pub(super) fn hold_response(&self, running: &mut Running, ctx: &mut Context, response: HeldResponse) {
+        let index = if ctx.has(Bug::Rule(RuleBug::AnswerBeforeDurableCommit)) { 0 } else { response.index };
+        running.log.responses.hold(index, response);
+        self.after(ctx, 0, Action::SyncDue);
+    }
+
+    fn release_responses(&mut self, running: &mut Running, ctx: &mut Context) {
+        for HeldResponse { index, client, op, answer } in running.log.responses.release(&running.wal) {
+            self.acknowledged.record_durable_change(index);
+            reply(ctx, client, op, answer);
+        }
+    }
+
     /// Runs the WAL writer until it has to wait for the disk or has no more work.
     pub(super) fn log_next(&mut self, running: &mut Running, ctx: &mut Context) -> Result<(), StopReason> {
         running.log.awaits_deadline = false;
         while running.log.waits.is_none() {
+            self.release_responses(running, ctx);
             let Some(step) = running.log.next_step(&running.wal, ctx.now) else {
                 return self.write_commit_index(running, ctx);
             };
@@ -189,6 +216,11 @@ impl Node {
 
     /// Lets the idle WAL writer write a buffered commit index, now or at its deadline.
     fn write_commit_index(&mut self, running: &mut Running, ctx: &mut Context) -> Result<(), StopReason> {
+        if running.log.responses.needs_sync(&running.wal) {
+            self.wait_for_log(running, ctx, true);
+            return Ok(());
+        }
+
         let now = Duration::from_micros(ctx.now);
         while let Some(deadline) = running.log.rules.sync_deadline(&running.wal, now) {
             if deadline > now {

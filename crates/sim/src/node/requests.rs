@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use member::Leadership;
+use member::durable_commit::DurableChange;
 use member::machine::Event as Input;
 use member::requests::{GracePeriod, LeaderHistory, RequestTimeout};
 use types::{Entry, RequestId};
@@ -28,6 +29,7 @@ pub(super) enum Waiting {
         client: usize,
         op: u64,
         deadline: u64,
+        change: Option<DurableChange>,
     },
     Leases(LeaseProposal),
     /// The compactor, which requested a compaction to this revision.

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use apply::{ApplyError, Reply};
+use member::durable_commit::DurableChange;
 use member::health::State;
 use member::machine::Event as Input;
 use member::{Proposal, ReadState};
@@ -13,6 +14,7 @@ use server::reads::{Confirmed, Reads};
 use types::{LeaseId, MemberId, RequestId};
 
 use super::apply::encode;
+use super::log::HeldResponse;
 use super::requests::{REQUEST_TIMEOUT, Waiting};
 use super::{Node, Running, StopReason};
 use crate::bugs::Bug;
@@ -145,7 +147,7 @@ impl Node {
             }
             Body::Members(change) => {
                 let id = running.serving.next_id();
-                running.requests.add(ctx, id, Waiting::Client { client, op, deadline });
+                running.requests.add(ctx, id, Waiting::Client { client, op, deadline, change: None });
                 let payload = change.encode(id).encode_to_vec().into();
                 let change = Proposal { id: RequestId(id), payload, deadline: ctx.instant(deadline) };
                 self.input(running, ctx, Input::ProposeConfChange(change))
@@ -161,7 +163,8 @@ impl Node {
         request: pb::InternalRaftRequest,
     ) -> Result<(), StopReason> {
         let id = running.serving.next_id();
-        running.requests.add(ctx, id, Waiting::Client { client, op, deadline });
+        let change = DurableChange::of(&request, &running.standing);
+        running.requests.add(ctx, id, Waiting::Client { client, op, deadline, change });
         let (payload, deadline) = (encode(id, request), ctx.instant(ctx.now + REQUEST_TIMEOUT));
         let mut proposals = vec![Proposal { id: RequestId(id), payload, deadline }];
         if ctx.has(Bug::ProposeTwice) && ctx.random.percent(5) {
@@ -223,12 +226,17 @@ impl Node {
     ) {
         let Some(waiting) = running.requests.remove(id.0) else { return };
         match waiting {
-            Waiting::Client { client, op, .. } => {
+            Waiting::Client { client, op, change, .. } => {
                 let answer = match result {
                     Ok(reply) => Answer::Done(reply),
                     Err(error) => Answer::Refused(error.to_string()),
                 };
-                reply(ctx, client, op, answer);
+                match change.and_then(|change| change.awaited_index(&running.standing)) {
+                    Some(index) => {
+                        self.hold_response(running, ctx, HeldResponse { index, client, op, answer })
+                    }
+                    None => reply(ctx, client, op, answer),
+                }
             }
             Waiting::Leases(proposal) => self.lease_proposal_ended(running, ctx, proposal),
             Waiting::Compactor(revision) => self.compacted(running, ctx, revision, &result),

@@ -14,11 +14,11 @@ use interop::programs::{Program, ours, subject, yardstick};
 use interop::scripts::{get, put};
 use proto::etcdserverpb as pb;
 
-const STALLED: usize = 0;
+pub(super) const STALLED: usize = 0;
 const REFUSAL: &str = "the disk of this member is stalled";
 
 /// Starts a cluster in which the WAL of the first member can be stalled.
-fn start(programs: &[&Program], args: &[&str]) -> anyhow::Result<Cluster> {
+pub(super) fn start(programs: &[&Program], args: &[&str]) -> anyhow::Result<Cluster> {
     let cluster = Cluster::start_with(programs, args, |number, member| {
         if number == STALLED {
             let file = delay_file(member).display().to_string();
@@ -41,7 +41,7 @@ fn transfer(cluster: &Cluster, leader: usize) -> anyhow::Result<()> {
 }
 
 /// Makes `leader` the leader, and then stalls the first member's WAL.
-fn stall(cluster: &Cluster, leader: usize) -> anyhow::Result<()> {
+pub(super) fn stall(cluster: &Cluster, leader: usize) -> anyhow::Result<()> {
     transfer(cluster, leader)?;
     let member = &cluster.members[STALLED];
     // Hashing commits the database, which waits for the WAL.
@@ -50,7 +50,7 @@ fn stall(cluster: &Cluster, leader: usize) -> anyhow::Result<()> {
     Ok(fs::write(delay_file(member), "60000 wal")?)
 }
 
-fn resume(cluster: &Cluster) -> anyhow::Result<()> {
+pub(super) fn resume(cluster: &Cluster) -> anyhow::Result<()> {
     Ok(fs::remove_file(delay_file(&cluster.members[STALLED]))?)
 }
 
@@ -63,7 +63,7 @@ fn await_transfer(cluster: &Cluster) -> anyhow::Result<()> {
 }
 
 /// Writes a key. It retries, because a busy machine can cause an election at any time.
-fn write(member: &Member, key: &str, value: &str) -> anyhow::Result<()> {
+pub(super) fn write(member: &Member, key: &str, value: &str) -> anyhow::Result<()> {
     let attempt = || ask::<pb::PutResponse>(member, "/etcdserverpb.KV/Put", &put(key, value));
     eventually("a write succeeds", || Ok(attempt().is_ok()))
 }
