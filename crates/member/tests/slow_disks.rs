@@ -37,6 +37,8 @@ struct Node {
 struct Cluster {
     nodes: Vec<Node>,
     network: VecDeque<Message>,
+    /// Messages are delivered at this interval.
+    hop_time: u64,
     random: SeededRandom,
     began: Instant,
     now: u64,
@@ -82,6 +84,7 @@ impl Cluster {
         let mut cluster = Self {
             nodes: (1..=size).map(node).collect(),
             network: VecDeque::new(),
+            hop_time: 1,
             random: SeededRandom::new(size),
             began: Instant::now(),
             now: 0,
@@ -169,7 +172,9 @@ impl Cluster {
     /// Advances the time by one millisecond.
     fn step(&mut self) {
         self.now += 1;
-        for mut message in std::mem::take(&mut self.network) {
+        let is_due = self.now.is_multiple_of(self.hop_time);
+        let arrived = if is_due { std::mem::take(&mut self.network) } else { VecDeque::new() };
+        for mut message in arrived {
             if self.ignores_receipts && message.r#type() == MessageType::MsgHeartbeatResp {
                 message.index = None;
             }
@@ -390,6 +395,24 @@ fn short_stalls_do_not_move_leadership() {
     }
     cluster.assert_answered_within(FAST);
     assert_eq!(cluster.transfers, []);
+}
+
+#[test]
+fn leadership_transfer_stays_off_with_distant_members_and_uneven_disks() {
+    for (hop_time, own_sync, other_sync) in
+        [(50, (1, 2), (1, 2)), (1, (5, 20), (1, 2)), (40, (50, 100), (1, 2)), (1, (1, 2), (100, 300))]
+    {
+        let mut cluster = Cluster::start(3, LIMIT);
+        let term = cluster.term();
+        cluster.hop_time = hop_time;
+        cluster.nodes.iter_mut().for_each(|node| node.sync_time = other_sync);
+        cluster.nodes[0].sync_time = own_sync;
+
+        cluster.load(&[0, 1], 50, 30 * SECOND);
+        cluster.assert_answered_within(SECOND);
+        assert_eq!((cluster.term(), cluster.transfers.len()), (term, 0), "{hop_time} ms, {own_sync:?}");
+        assert_eq!(cluster.take_lease_pause(0), Duration::ZERO);
+    }
 }
 
 #[test]

@@ -20,6 +20,7 @@ mod quota_tools;
 mod reloaded_quota;
 mod repair;
 mod repair_combined;
+mod routine_work;
 mod sockets;
 mod space;
 mod space_settings;
