@@ -6,7 +6,7 @@
 //! stored membership.
 //!
 //! The stored commit index can lag behind the acknowledged writes. A sole voter does not depend on it, because its own
-//! WAL is the quorum. For other members, [`member::log`] bounds the lag.
+//! WAL is the quorum. For other members, [`member::log`] bounds the lag, and some responses wait until there is none.
 //!
 //! **Source**: etcd `server/etcdserver/bootstrap.go`, `server/storage/util.go`.
 
