@@ -8,10 +8,29 @@ use crate::{Location, cbor};
 
 /// Field numbers of `ObjectMeta`.
 const UID: u32 = 5;
+const GENERATION: u32 = 7;
 pub(crate) const DELETION_TIMESTAMP: u32 = 9;
 pub(crate) const DELETION_GRACE_PERIOD: u32 = 10;
 const OWNER_REFERENCES: u32 = 13;
 pub(crate) const FINALIZERS: u32 = 14;
+
+/// The groups under `k8s.io` that are left out of keys. Others, such as `gateway.networking`, consist of CRDs.
+const BUILT_IN_GROUPS: [&str; 14] = [
+    "admissionregistration",
+    "certificates",
+    "coordination",
+    "discovery",
+    "events",
+    "flowcontrol.apiserver",
+    "internal.apiserver",
+    "networking",
+    "node",
+    "rbac.authorization",
+    "resource",
+    "scheduling",
+    "storage",
+    "storagemigration",
+];
 
 /// The metadata that decides whether an old value can be written back.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -24,6 +43,9 @@ pub struct Lifecycle {
     pub is_encrypted: bool,
     pub owners: Vec<Owner>,
     pub finalizers: Vec<String>,
+    /// Counts the changes other than those of the status and the metadata. It is 0 for kinds that do not count them.
+    #[doc(hidden)]
+    pub generation: i64,
 }
 
 /// An owner reference. The garbage collector deletes an object when none of its owners exists.
@@ -50,6 +72,7 @@ struct Head {
 #[serde(rename_all = "camelCase")]
 struct Metadata {
     uid: Option<String>,
+    generation: Option<i64>,
     deletion_timestamp: Option<String>,
     owner_references: Option<Vec<Owner>>,
     finalizers: Option<Vec<String>>,
@@ -79,6 +102,7 @@ impl Lifecycle {
         };
         Some(Self {
             uid: metadata.uid,
+            generation: metadata.generation.unwrap_or_default(),
             is_terminating: metadata.deletion_timestamp.is_some(),
             is_encrypted: false,
             owners: metadata.owner_references.unwrap_or_default(),
@@ -98,6 +122,7 @@ impl Lifecycle {
             uid: Some(metadata.text(UID)).filter(|uid| !uid.is_empty()),
             is_terminating: !metadata.bytes(DELETION_TIMESTAMP).is_empty(),
             is_encrypted: false,
+            generation: metadata.integer(GENERATION),
             owners: owners.collect(),
             finalizers: metadata
                 .repeated(FINALIZERS)
@@ -111,21 +136,65 @@ impl Owner {
     /// Returns where the owner of `object` is stored if its kind has a regular plural. A reference names neither the
     /// owner's resource nor its scope.
     pub fn likely_keys(&self, object: &Location<'_>) -> Vec<String> {
+        let folder = format!("{}{}", object.root, self.folder());
+        let name = &self.name;
+        let namespaced = object.namespace.map(|namespace| format!("{folder}/{namespace}/{name}"));
+        namespaced.into_iter().chain([format!("{folder}/{name}")]).collect()
+    }
+
+    fn folder(&self) -> String {
         let kind = self.kind.to_lowercase();
         let plural = match kind.strip_suffix('y') {
             Some(stem) if !stem.ends_with(['a', 'e', 'o']) => format!("{stem}ies"),
-            _ if kind.ends_with(['s', 'x']) => format!("{kind}es"),
+            _ if ["s", "x", "ch", "sh"].iter().any(|end| kind.ends_with(end)) => format!("{kind}es"),
             _ => format!("{kind}s"),
         };
-        let folder = match self.api_version.split_once('/') {
-            Some((group, _)) if group.contains('.') => format!("{group}/{plural}"),
-            _ if kind == "service" => "services/specs".to_owned(),
-            _ if kind == "node" => "minions".to_owned(),
-            _ => plural,
-        };
 
-        let (root, name) = (object.root, &self.name);
-        let namespaced = object.namespace.map(|namespace| format!("{root}{folder}/{namespace}/{name}"));
-        namespaced.into_iter().chain([format!("{root}{folder}/{name}")]).collect()
+        let group = self.api_version.split_once('/').map_or("", |(group, _)| group);
+        let is_built_in = !group.contains('.')
+            || group.strip_suffix(".k8s.io").is_some_and(|name| BUILT_IN_GROUPS.contains(&name));
+        if !is_built_in {
+            return format!("{group}/{plural}");
+        }
+
+        let folder = match &*kind {
+            "endpoints" => "services/endpoints",
+            "ingress" => "ingress",
+            "node" => "minions",
+            "replicationcontroller" => "controllers",
+            "service" => "services/specs",
+            _ => &plural,
+        };
+        folder.to_owned()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_owner_is_looked_up_where_the_api_server_stores_it() {
+        let object = Location::of(b"/registry/configmaps/shop/owned").unwrap();
+        for (api_version, kind, folder) in [
+            ("networking.k8s.io/v1", "Ingress", "ingress/shop"),
+            ("networking.k8s.io/v1", "NetworkPolicy", "networkpolicies/shop"),
+            ("rbac.authorization.k8s.io/v1", "ClusterRole", "clusterroles"),
+            ("storage.k8s.io/v1", "StorageClass", "storageclasses"),
+            ("v1", "ReplicationController", "controllers/shop"),
+            ("v1", "Endpoints", "services/endpoints/shop"),
+            ("apiregistration.k8s.io/v1", "APIService", "apiregistration.k8s.io/apiservices"),
+            ("gateway.networking.k8s.io/v1", "Gateway", "gateway.networking.k8s.io/gateways/shop"),
+            ("example.com/v1", "Ingress", "example.com/ingresses/shop"),
+            ("example.com/v1", "Search", "example.com/searches/shop"),
+        ] {
+            let owner = Owner {
+                api_version: api_version.into(),
+                kind: kind.into(),
+                name: "a".into(),
+                ..Owner::default()
+            };
+            assert!(owner.likely_keys(&object).contains(&format!("/registry/{folder}/a")), "{kind}");
+        }
     }
 }

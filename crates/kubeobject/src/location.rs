@@ -91,6 +91,12 @@ impl<'a> Location<'a> {
         self.group.is_none() && resources.contains(&self.resource)
     }
 
+    /// Identifies the resource. A watch resumes after a revision, so one revision may change only one of its objects.
+    #[doc(hidden)]
+    pub fn resource_id(&self) -> [&'a str; 3] {
+        [self.root, self.group.unwrap_or_default(), self.resource]
+    }
+
     pub fn is_namespace(&self) -> bool {
         (self.group, self.resource, self.namespace) == (None, "namespaces", None)
     }
