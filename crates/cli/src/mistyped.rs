@@ -25,6 +25,11 @@ pub(crate) fn command<R>(path: &[&'static CommandSpec<R>], word: &str) -> String
     if similar.is_empty() {
         find_below(path[0], "", word, &mut similar);
     }
+    if similar.is_empty() {
+        // Added commands come last, so that upstream's suggestions stay as they are.
+        let is_close = |name: &&str| distance(word, name) <= (name.len() / 2).min(2);
+        similar.extend(here.children.iter().map(|child| child.name).filter(is_close).map(str::to_owned));
+    }
     text + &did_you_mean(&similar)
 }
 
