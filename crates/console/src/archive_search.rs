@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use backup::store::Store;
-use history::{Archive, Purpose, Query, Revisions, Row, Scope, Shown, Sources, Suggestion};
+use history::{Archive, Purpose, Query, Revisions, Row, Scope, Selection, Shown, Sources, Suggestion};
 use serde_json::{Value, json};
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, watch};
@@ -160,9 +160,9 @@ async fn search(
     let coverage = &findings.coverage;
 
     // A suggestion is a sentence, or the flags of an undo.
-    let undo = |mode: Option<&str>, revisions: Revisions| {
+    let undo = |mode: Option<&str>, selection: &Selection, revisions: Revisions| {
         let source = settings.undo_flags.iter().cloned().chain([format!("--timeline={}", archive.timeline)]);
-        let keys = query.selection.0.iter().map(|selector| selector.flag());
+        let keys = selection.0.iter().map(|selector| selector.flag());
         let keys = keys.flat_map(|(flag, value)| [json!(flag), octets(value)]);
         Value::from_iter(
             source
@@ -174,15 +174,17 @@ async fn search(
     };
     let mut suggestions = Vec::from_iter(coverage.suggestions.iter().map(|suggestion| match suggestion {
         Suggestion::Withheld(reason) => json!(reason),
-        Suggestion::Undo { revisions, .. } => undo(None, *revisions),
+        Suggestion::Undo { selection, revisions } => undo(None, selection, *revisions),
     }));
-    if findings.has_deletion_under_way() {
-        suggestions.push(json!(history::UNDER_WAY));
-    }
+    suggestions.extend(findings.under_way_warning().map(Value::from));
     for incident in findings.incidents.iter().take(MAX_ROWS) {
         let warnings = Vec::from_iter(incident.warnings()).join(" ");
         suggestions.push(json!(format!("Incident in {}. {warnings}", incident.summary())));
-        suggestions.extend(incident.is_verified.then(|| undo(Some("--deletes-only"), incident.revisions)));
+        suggestions.extend(
+            incident
+                .is_verified
+                .then(|| undo(Some("--deletes-only"), &incident.selection, incident.revisions)),
+        );
     }
 
     let (mut rows, mut total_bytes) = (Vec::new(), 0);

@@ -55,7 +55,7 @@ pub fn main() {
     if parse::is_version_flag(&words) {
         return say(format!("{}\n{}", version_lines(), stamp::built_from()));
     }
-    match v2::parse_backup(&words).unwrap_or_else(|| parse::parse(&table::ROOT, &words)) {
+    match v2::parse_backup(&words).unwrap_or_else(|| commands::revert::undo::arguments::parse(&words)) {
         Outcome::Run(invocation) => match run(invocation) {
             Ok(()) => std::process::exit(0),
             Err(failure) => end(failure),

@@ -57,9 +57,12 @@ const fn command(name: &'static str, arguments: &'static str, run: Run, short: &
     Command::command(name, arguments, run, short)
 }
 
-const UNDO: Command = command("undo", " --prefix <prefix> [options]", Run::BackupUndo, "Brings back deleted keys, and keeps later writes")
+const KUBECTL_FLAGS: &[(&str, &str)] = &[("namespace", "--kube-namespace"), ("all-namespaces", "--all-keys")];
+
+const UNDO: Command = command("undo", " [<key> [--prefix]] [options]", Run::BackupUndo, "Brings back deleted keys, and keeps later writes")
     .persistent(revert::undo::sources::FLAGS)
     .flags(revert::undo::FLAGS)
+    .moved_flags(KUBECTL_FLAGS)
     .exactly(0)
     .long(
         "Saves a snapshot of the cluster, searches its history for deletions of the selected keys, and asks which incident\n\
@@ -505,11 +508,12 @@ pub static ROOT: Command = group(
         )
         .in_full(),
         UNDO.under(MAINTENANCE).in_full(),
-        command("history", " --prefix <prefix> [options]", Run::History, "Shows the changes to keys, and how to undo them")
+        command("history", " [<key> [--prefix]] [options]", Run::History, "Shows the changes to keys, and how to undo them")
             .under(MAINTENANCE)
             .in_full()
             .persistent(revert::undo::sources::FLAGS)
             .flags(revert::undo::history::FLAGS)
+            .moved_flags(KUBECTL_FLAGS)
             .exactly(0)
             .long(
                 "Saves a snapshot of the cluster, and lists the revisions that changed the selected keys. It also reads the\n\

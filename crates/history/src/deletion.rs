@@ -7,18 +7,18 @@
 use std::collections::{BTreeMap, HashMap};
 use std::io;
 
+use backup::Moment;
 use bytes::Bytes;
 use kubeobject::Lifecycle;
 use proto::mvccpb::KeyValue;
 
+use crate::area::Area;
+use crate::churn::{self, TRANSIENT};
+use crate::helm::{Mark, Releases};
 use crate::segment::{Edit, Entry, Version};
 use crate::spool::Value;
-use crate::{Action, Cause, Journal, Query, Revisions, Scope, When};
+use crate::{Action, Cause, Incident, Journal, Query, Revisions, Scope, When};
 
-/// Resources whose objects come and go all the time.
-pub(crate) const TRANSIENT: [&str; 4] = ["events", "leases", "masterleases", "peerserverleases"];
-/// Resources whose objects hold no state of their own if a controller manages them.
-const REPLACEABLE: [&str; 5] = ["pods", "replicasets", "jobs", "endpointslices", "controllerrevisions"];
 /// Resources that are usually deleted in one step, so that their last value is the right one even if it is encrypted.
 const WITHOUT_FINALIZERS: [&str; 2] = ["secrets", "configmaps"];
 /// Owner references can form a cycle.
@@ -34,6 +34,12 @@ pub struct Deletion {
     /// Whether the key may have been written after the known value.
     pub is_in_gap: bool,
     pub is_churn: bool,
+    pub is_lock: bool,
+    /// Whether the user has chosen only other incidents.
+    is_excluded: bool,
+    area: Area,
+    /// The revision of the [`Mark`], if this is the first object or a record that `helm uninstall` has deleted.
+    pub uninstall_began: Option<i64>,
     value: Value,
     /// The last value that was written while the object was terminating.
     last_value: Option<Value>,
@@ -42,16 +48,17 @@ pub struct Deletion {
     /// The revision from which the same object exists again.
     undone: Option<i64>,
     pub(crate) identity: Option<u32>,
-    has_expired: bool,
+    pub(crate) has_expired: bool,
     /// Whether its revision has deleted other keys too. An API server never does that.
     pub(crate) is_bulk: bool,
     /// An index into [`Deletions::all`].
     origin: usize,
     pub(crate) when: When,
+    pub(crate) approximate_time: Option<Moment>,
     pub(crate) user: Option<String>,
     pub(crate) matches_query: bool,
-    /// The number of earlier revisions that [separate incidents](Edit::separates_incidents).
-    pub(crate) separators: usize,
+    /// The last earlier revision that [separates incidents](Edit::separates_incidents) in its area, or 0.
+    pub(crate) last_separator: i64,
     /// The start of the journal or the end of a gap, unless such a revision lies in between.
     pub(crate) last_unknown: Option<i64>,
 }
@@ -59,13 +66,18 @@ pub struct Deletion {
 impl Deletion {
     /// A deletion that was found in the cluster's own history.
     pub fn new(scope: &Scope, before: KeyValue, began: i64, ended: Option<i64>) -> Self {
+        let object = scope.object(&before);
         Self {
             key: before.key.to_vec().into(),
             began,
             ended,
-            object: scope.object(&before),
+            area: object.as_ref().map_or(Area::Keys, |_| Area::of_stored_object(scope, &before)),
+            object,
             is_in_gap: false,
             is_churn: false,
+            is_lock: churn::is_lock(&before),
+            is_excluded: false,
+            uninstall_began: None,
             value: Value::InMemory(Box::new(before)),
             last_value: None,
             updates: Vec::new(),
@@ -75,10 +87,11 @@ impl Deletion {
             is_bulk: false,
             origin: 0,
             when: When::UNKNOWN,
+            approximate_time: None,
             user: None,
             matches_query: true,
             last_unknown: None,
-            separators: 0,
+            last_separator: 0,
         }
     }
 
@@ -108,6 +121,20 @@ impl Deletion {
 
     pub fn uid(&self) -> Option<&str> {
         self.object.as_ref()?.uid.as_deref()
+    }
+
+    /// One request is one incident, even if it has deleted the objects of several namespaces.
+    pub(crate) fn area(&self) -> &Area {
+        if self.is_bulk { &Area::Keys } else { &self.area }
+    }
+
+    fn join_uninstall(&mut self, mark: &Mark) -> io::Result<()> {
+        self.uninstall_began = Some(mark.revision);
+        if let Some(before) = mark.value_before(&self.key) {
+            self.value = before.kept()?.clone();
+            self.identity = Some(before.identity);
+        }
+        Ok(())
     }
 
     pub(crate) fn is_open(&self) -> bool {
@@ -145,8 +172,9 @@ impl Deletions {
             all: Vec::new(),
             latest: HashMap::new(),
             updates: HashMap::new(),
-            last_unknown: Some(journal.start.revision),
-            separators: 0,
+            last_unknown: journal.start.revision,
+            last_separators: HashMap::new(),
+            releases: Releases::at(scope, &journal.start),
         };
         for version in journal.start.keys.values().filter(|version| version.is_terminating()) {
             let began = version.record.main;
@@ -182,7 +210,8 @@ impl Deletions {
         for index in 0..self.all.len() {
             let mut chain = std::iter::successors(Some(index), |effect| causes[*effect]).take(MAX_CAUSES);
             self.all[index].origin = chain.find(|cause| causes[*cause].is_none()).unwrap_or(index);
-            self.all[index].is_churn = self.is_churn(&self.all[index]);
+            let deletion = &self.all[index];
+            self.all[index].is_churn = churn::is_churn(&self.scope, deletion, self.origin(deletion));
         }
     }
 
@@ -192,22 +221,17 @@ impl Deletions {
 
     /// Returns whether an undo of `revisions` includes the deletion.
     pub fn is_chosen(&self, deletion: &Deletion, revisions: Revisions) -> bool {
-        revisions.contains(self.origin(deletion).began)
+        let origin = self.origin(deletion);
+        revisions.contains(origin.began) && !origin.is_excluded
     }
 
-    fn is_churn(&self, deletion: &Deletion) -> bool {
-        let Self { scope, all } = self;
-        let origin = &all[deletion.origin];
-        let is_replaced = |deletion: &Deletion| {
-            scope.is_any_of(&deletion.key, &REPLACEABLE)
-                && deletion.object.iter().flat_map(|object| &object.owners).any(|owner| owner.controller)
-        };
-
-        let is_transient = deletion.object.is_some() && scope.is_any_of(&deletion.key, &TRANSIENT);
-        let is_routine = is_transient
-            || (deletion.has_expired && !scope.includes_expired)
-            || (!origin.is_bulk && is_replaced(origin) && is_replaced(deletion));
-        is_routine && !scope.names(&deletion.key)
+    /// Leaves all other incidents out of an undo, even if they are in its revisions.
+    pub fn choose_only(&mut self, incidents: &[Incident]) {
+        for deletion in &mut self.all {
+            deletion.is_excluded = !incidents.iter().any(|incident| {
+                incident.revisions.contains(deletion.began) && incident.area == *deletion.area()
+            });
+        }
     }
 
     /// For each deletion, finds that of its Namespace or CRD if it was under way.
@@ -263,8 +287,9 @@ struct Finder<'a> {
     latest: HashMap<Bytes, usize>,
     /// What becomes [`Deletion::updates`].
     updates: HashMap<Bytes, Vec<(i64, Value)>>,
-    separators: usize,
-    last_unknown: Option<i64>,
+    last_separators: HashMap<Area, i64>,
+    last_unknown: i64,
+    releases: Releases,
 }
 
 impl Finder<'_> {
@@ -278,15 +303,7 @@ impl Finder<'_> {
     }
 
     fn read(&mut self, entry: &Entry) -> io::Result<()> {
-        let is_separator = entry.edits.iter().any(|edit| {
-            // Controllers and GitOps tools create objects again while an accident is still going on.
-            let is_repair =
-                self.latest.contains_key(&edit.key) && self.scope.roots.locate(&edit.key).is_some();
-            edit.separates_incidents()
-                && !is_repair
-                && self.scope.selects(&edit.key)
-                && !self.scope.is_any_of(&edit.key, &TRANSIENT)
-        });
+        let separated = Vec::from_iter(entry.edits.iter().filter_map(|edit| self.separated_area(edit)));
 
         for edit in &entry.edits {
             if let Some(before) = edit.before.as_ref().filter(|_| edit.removes()) {
@@ -302,31 +319,58 @@ impl Finder<'_> {
                 Some(after) => self.written(entry.revisions.last, edit, after)?,
                 None => {}
             }
+            self.follow_releases(entry, edit)?;
         }
 
-        self.separators += usize::from(is_separator);
-        self.last_unknown = match entry.cause {
-            Cause::Gap => Some(entry.revisions.last),
-            _ => self.last_unknown.filter(|_| !is_separator),
-        };
+        self.last_separators.extend(separated.into_iter().map(|area| (area, entry.revisions.last)));
+        if entry.cause == Cause::Gap {
+            self.last_unknown = entry.revisions.last;
+        }
         Ok(())
+    }
+
+    /// Returns the area in which the edit ends an incident.
+    fn separated_area(&self, edit: &Edit) -> Option<Area> {
+        // Controllers and GitOps tools create objects again while an accident is still going on.
+        let is_repair = self.latest.contains_key(&edit.key) && self.scope.roots.locate(&edit.key).is_some();
+        let is_separator = edit.separates_incidents()
+            && !is_repair
+            && self.scope.selects(&edit.key)
+            && !self.scope.is_any_of(&edit.key, &TRANSIENT);
+        let after = edit.after.as_ref().filter(|_| is_separator)?;
+        Some(Area::of_version(self.scope, &edit.key, after))
+    }
+
+    fn follow_releases(&mut self, entry: &Entry, edit: &Edit) -> io::Result<()> {
+        let revision = entry.revisions.first;
+        let is_restored = self.latest(edit).is_some_and(|deletion| deletion.undone == Some(revision));
+        let mark = self.releases.read(self.scope, revision, edit, is_restored)?;
+
+        // Helm deletes one object in each revision.
+        match mark.filter(|_| entry.edits.len() == 1).zip(self.latest(edit)) {
+            Some((mark, deletion)) => deletion.join_uninstall(&mark),
+            None => Ok(()),
+        }
     }
 
     /// Returns the key's open deletion, which it adds if there is none.
     fn begin(&mut self, entry: &Entry, edit: &Edit, before: &Version) -> io::Result<&mut Deletion> {
         if !self.latest(edit).is_some_and(|deletion| deletion.is_open()) {
             let is_in_gap = entry.cause == Cause::Gap;
+            let deletion = Deletion::of(self.scope, before, entry.revisions.first)?;
+            let last_separator = self.last_separators.get(&deletion.area).copied().unwrap_or_default();
             let deletion = Deletion {
                 is_in_gap,
                 updates: self.updates.remove(&edit.key).unwrap_or_default(),
                 has_expired: entry.cause == Cause::Lease
                     || (is_in_gap && self.journal.is_lease_gone(before.lease)),
                 when: entry.when,
+                approximate_time: entry.approximate_time,
                 user: entry.user.clone(),
                 matches_query: false,
-                separators: self.separators,
-                last_unknown: self.last_unknown,
-                ..Deletion::of(self.scope, before, entry.revisions.first)?
+                last_separator,
+                last_unknown: (last_separator <= self.last_unknown).then_some(self.last_unknown),
+                ..deletion
             };
             self.push(deletion);
         }

@@ -33,9 +33,9 @@ pub enum Suggestion {
 impl Suggestion {
     pub(crate) const UNVERIFIED: &str = "No undo is suggested, because these revisions are not verified. An undo of them needs --allow-unverified.";
 
-    pub(crate) fn new(query: &Query, revisions: Revisions, is_verified: bool) -> Self {
+    pub(crate) fn new(selection: &Selection, revisions: Revisions, is_verified: bool) -> Self {
         match is_verified {
-            true => Self::Undo { selection: query.selection.clone(), revisions },
+            true => Self::Undo { selection: selection.clone(), revisions },
             false => Self::Withheld(Self::UNVERIFIED.to_owned()),
         }
     }
@@ -125,6 +125,11 @@ impl Findings {
         self.incidents.iter().any(|incident| incident.under_way > 0)
     }
 
+    pub fn under_way_warning(&self) -> Option<String> {
+        let terminating = self.incidents.iter().flat_map(|incident| &incident.terminating);
+        crate::under_way_warning(&self.deletions.scope, terminating)
+    }
+
     fn suggest_last_change(&self, query: &Query) -> Option<Suggestion> {
         // After a deletion, the last change is probably the repair.
         let has_deletions = query.deletes_only || !self.incidents.is_empty() || self.present_again > 0;
@@ -137,7 +142,11 @@ impl Findings {
                     .to_owned(),
             ));
         }
-        Some(Suggestion::new(query, row.revisions, self.journal.doubt_about(row.revisions).is_none()))
+        Some(Suggestion::new(
+            &query.selection,
+            row.revisions,
+            self.journal.doubt_about(row.revisions).is_none(),
+        ))
     }
 
     /// Describes each part of the query's period that the journal lacks or doubts.

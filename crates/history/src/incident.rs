@@ -5,10 +5,16 @@
 
 use std::collections::{BTreeSet, HashMap};
 
+use backup::Moment;
 use bytes::Bytes;
 
+use crate::area::Area;
+use crate::overwrites::{LastEdits, kept_helm_record};
 use crate::segment::{Edit, Version};
-use crate::{Action, Deletion, Deletions, Journal, Query, Revisions, Selector, Suggestion, When, count_keys};
+use crate::{
+    Action, Deletion, Deletions, Journal, Overwrites, Revisions, Scope, Selection, Selector, Suggestion,
+    When, clock, count_keys,
+};
 
 /// An incident ends if no deletion follows within this many revisions, or this many milliseconds.
 pub(crate) const MAX_PAUSE_REVISIONS: i64 = 100;
@@ -18,16 +24,34 @@ pub const UNDER_WAY: &str = "A deletion is under way. If it is the accident, sto
     plane node NOW, and the operators and storage drivers that manage these objects. Do not remove finalizers: a deletion \
     can be cancelled only until it has finished.";
 
+/// Returns [`UNDER_WAY`] with the names of the terminating objects, if there are any.
+pub fn under_way_warning<'k>(
+    scope: &Scope,
+    terminating: impl IntoIterator<Item = &'k Bytes>,
+) -> Option<String> {
+    let kinds = scope.describe(terminating);
+    (!kinds.is_empty()).then(|| format!("{UNDER_WAY} Terminating: {}", kinds.join("; ")))
+}
+
 /// A run of deletions that belong together.
 pub struct Incident {
-    /// No other incident has an origin in these revisions.
+    /// No other incident of its area has an origin in these revisions.
     pub revisions: Revisions,
+    pub(crate) area: Area,
+    /// Selects its keys, and no other incident in its revisions.
+    pub selection: Selection,
     pub when: When,
+    /// The time according to Kubernetes objects, if `when` is unknown.
+    pub approximate_time: Option<Moment>,
+    pub overwrites: Vec<Overwrites>,
     pub keys: BTreeSet<Bytes>,
     /// How many of the keys are absent or terminating at the end of the journal.
     pub missing: usize,
     /// How many of those deletions can still be cancelled.
     pub under_way: usize,
+    pub(crate) terminating: Vec<Bytes>,
+    /// How many of the missing keys were meant to last, unlike Pods, Jobs and what they own.
+    pub missing_lasting: usize,
     /// Whether each key exists again with its old value or UID.
     pub(crate) is_undone: bool,
     pub is_in_gap: bool,
@@ -39,9 +63,11 @@ pub struct Incident {
 impl Incident {
     /// Returns a text such as `revisions 9-11: 2 keys deleted`.
     pub fn summary(&self) -> String {
-        let mut text = format!("revisions {}", self.revisions);
+        let mut text = self.revisions.in_words();
         if self.when.is_known() {
             text += &format!(", {} UTC", self.when);
+        } else if self.approximate_time.is_some() {
+            text += &format!(", approximately {} UTC", When::at(self.approximate_time));
         }
 
         text += &format!(": {} deleted", count_keys(self.keys.len()));
@@ -68,8 +94,8 @@ impl Incident {
         warnings.into_iter().filter_map(|(applies, warning)| applies.then_some(warning))
     }
 
-    pub(crate) fn suggestion(&self, query: &Query) -> Suggestion {
-        Suggestion::new(query, self.revisions, self.is_verified)
+    pub(crate) fn suggestion(&self) -> Suggestion {
+        Suggestion::new(&self.selection, self.revisions, self.is_verified)
     }
 }
 
@@ -88,30 +114,25 @@ struct Run<'a> {
     members: Vec<&'a Deletion>,
     keys: BTreeSet<Bytes>,
     matches_query: bool,
+    /// The revisions between the origins of its neighbours in the same area.
+    bounds: Revisions,
 }
 
 impl Deletions {
     /// Returns the incidents that match the query, the newest first.
     pub(crate) fn incidents(&self, journal: &Journal) -> Vec<Incident> {
-        let runs = self.runs();
-        let mut incidents = Vec::new();
-        for (number, run) in runs.iter().enumerate().rev().filter(|(_, run)| run.matches_query) {
-            let earlier = runs[..number].last().into_iter().flat_map(|earlier| &earlier.members);
-            let bounds = Revisions {
-                first: earlier.map(|member| self.origin(member).began + 1).max().unwrap_or(1),
-                last: runs.get(number + 1).map_or(i64::MAX, |next| next.first.began - 1),
-            };
-            incidents.push(self.incident(run, bounds, journal));
-        }
-        incidents
+        let edits = LastEdits::new(journal, &self.scope);
+        let runs = self.runs().into_iter().rev().filter(|run| run.matches_query);
+        runs.map(|run| self.incident(&run, journal, &edits)).collect()
     }
 
     fn runs(&self) -> Vec<Run<'_>> {
         let mut listed: Vec<_> = self.all.iter().filter(|deletion| !deletion.is_churn).collect();
         let mut by_origin = HashMap::<_, Vec<&Deletion>>::new();
-        listed
-            .iter()
-            .for_each(|deletion| by_origin.entry(self.origin(deletion).began).or_default().push(deletion));
+        for deletion in &listed {
+            let origin = self.origin(deletion);
+            by_origin.entry((origin.began, origin.area())).or_default().push(deletion);
+        }
 
         // The runs must be created in the order of their origins, even of those that are not listed.
         listed.sort_by_key(|deletion| {
@@ -120,30 +141,45 @@ impl Deletions {
         });
 
         let mut runs: Vec<Run<'_>> = Vec::new();
-        let mut run_of_revision = HashMap::new();
+        let mut run_of_origin = HashMap::new();
+        let mut last_of_area = HashMap::<&Area, usize>::new();
         for deletion in listed {
             let origin = self.origin(deletion);
-            let number = *run_of_revision.entry(origin.began).or_insert_with(|| {
-                let together = &by_origin[&origin.began];
-                let matches_query = together.iter().any(|deletion| deletion.matches_query);
-                let is_new =
-                    |run: &Run<'_>| together.iter().all(|deletion| !run.keys.contains(&deletion.key));
-                if !runs.last().is_some_and(|run| {
-                    run.matches_query == matches_query && self.continues(run, origin) && is_new(run)
-                }) {
-                    runs.push(Run {
-                        first: origin,
-                        members: Vec::new(),
-                        keys: BTreeSet::new(),
-                        matches_query,
-                    });
-                }
-                runs.len() - 1
+            let number = *run_of_origin.entry((origin.began, origin.area())).or_insert_with_key(|id| {
+                let last = last_of_area.get(origin.area()).copied();
+                let number = self.continue_or_begin(&mut runs, last, &by_origin[id]);
+                last_of_area.insert(origin.area(), number);
+                number
             });
             runs[number].members.push(deletion);
             runs[number].keys.insert(deletion.key.clone());
         }
         runs
+    }
+
+    /// Returns the run for the deletions that one revision has caused. `last` is the last run of their area.
+    fn continue_or_begin<'a>(
+        &'a self,
+        runs: &mut Vec<Run<'a>>,
+        last: Option<usize>,
+        together: &[&Deletion],
+    ) -> usize {
+        let origin = self.origin(together[0]);
+        let matches_query = together.iter().any(|deletion| deletion.matches_query);
+        let mut bounds = Revisions::ALL;
+
+        if let Some(number) = last {
+            let run = &mut runs[number];
+            let is_new = together.iter().all(|deletion| !run.keys.contains(&deletion.key));
+            if is_new && run.matches_query == matches_query && self.continues(run, origin) {
+                return number;
+            }
+            run.bounds.last = origin.began - 1;
+            bounds.first = run.members.iter().map(|member| self.origin(member).began + 1).fold(1, i64::max);
+        }
+
+        runs.push(Run { first: origin, members: Vec::new(), keys: BTreeSet::new(), matches_query, bounds });
+        runs.len() - 1
     }
 
     fn continues(&self, run: &Run<'_>, next: &Deletion) -> bool {
@@ -156,15 +192,15 @@ impl Deletions {
             && first.is_bulk == next.is_bulk
             && first.user.as_ref().zip(next.user.as_ref()).is_none_or(|(one, other)| one == other);
         let is_known = |deletion: &Deletion| !deletion.is_in_gap && !deletion.lacks_beginning();
-        is_alike
-            && is_known(first)
-            && is_known(next)
-            && first.separators == next.separators
-            && is_close(last.began, last.when, next)
+        let is_uninterrupted = next.last_separator < first.began && is_close(last.began, last.when, next);
+        // With --wait, Helm deletes its records long after the objects.
+        let ends_uninstall = next.uninstall_began.is_some()
+            && run.members.iter().any(|member| member.uninstall_began == next.uninstall_began);
+        is_alike && is_known(first) && is_known(next) && (is_uninterrupted || ends_uninstall)
     }
 
-    fn incident(&self, run: &Run<'_>, bounds: Revisions, journal: &Journal) -> Incident {
-        let Run { first, members, keys, .. } = run;
+    fn revisions_of(&self, run: &Run<'_>, journal: &Journal) -> Revisions {
+        let Run { first, members, bounds, .. } = run;
         // The last update of an encrypted Namespace or CRD is probably the request to delete it.
         let requests = members
             .iter()
@@ -179,14 +215,15 @@ impl Deletions {
         };
         for gap in journal.gaps().map(|gap| gap.revisions) {
             if gap.overlaps(revisions) {
-                revisions =
-                    Revisions { first: revisions.first.min(gap.first), last: revisions.last.max(gap.last) };
+                revisions = revisions.spanning(gap);
             }
         }
+        revisions
+    }
 
-        let now = |key: &&Bytes| journal.end.keys.get(*key).map(Version::is_terminating);
+    fn may_begin_by(&self, Run { first, keys, .. }: &Run<'_>, journal: &Journal) -> Option<i64> {
         let is_found = |selector: &Selector| matches!(selector, Selector::Key(key) if keys.contains(key) && !self.scope.is_container(key));
-        let may_begin_by = if first.is_in_gap {
+        if first.is_in_gap {
             None
         } else if first.lacks_beginning() {
             (!first.is_open() || self.scope.is_container(&first.key)).then_some(journal.start.revision)
@@ -196,16 +233,39 @@ impl Deletions {
             first
                 .last_unknown
                 .filter(|unknown| is_close(*unknown, When::at(journal.times.get(unknown).copied()), first))
+        }
+    }
+
+    fn incident(&self, run: &Run<'_>, journal: &Journal, edits: &LastEdits<'_>) -> Incident {
+        let Run { first, members, keys, .. } = run;
+        let revisions = self.revisions_of(run, journal);
+
+        let now = |key: &Bytes| journal.end.keys.get(key).map(Version::is_terminating);
+        let is_missing = |key: &Bytes| now(key) != Some(false);
+        let is_lasting = |member: &Deletion| {
+            member.is_bulk || !self.scope.is_any_of(&self.origin(member).key, &["pods", "jobs"])
         };
+        let terminating =
+            keys.iter().filter(|key| now(key) == Some(true) && !self.scope.is_any_of(key, &["pods"]));
+        let terminating = Vec::from_iter(terminating.cloned());
+
+        let uninstalls = BTreeSet::from_iter(members.iter().filter_map(|member| member.uninstall_began));
+        let kept_records = uninstalls.into_iter().filter_map(|mark| kept_helm_record(journal, mark));
         Incident {
             revisions,
+            area: first.area().clone(),
+            selection: self.narrowed(members, keys, revisions),
             when: first.when,
+            approximate_time: approximate_time(first).filter(|_| !first.when.is_known()),
+            overwrites: kept_records.chain(edits.around(first.area(), revisions, run.bounds.first)).collect(),
             keys: keys.clone(),
-            missing: keys.iter().filter(|key| now(key) != Some(false)).count(),
-            under_way: keys
+            missing: keys.iter().filter(|key| is_missing(key)).count(),
+            missing_lasting: members
                 .iter()
-                .filter(|key| now(key) == Some(true) && !self.scope.is_any_of(key, &["pods"]))
+                .filter(|member| is_missing(&member.key) && is_lasting(member))
                 .count(),
+            under_way: terminating.len(),
+            terminating,
             is_undone: members.iter().all(|member| {
                 journal
                     .end
@@ -215,9 +275,16 @@ impl Deletions {
             }),
             is_in_gap: members.iter().any(|member| member.is_in_gap),
             is_verified: journal.doubt_about(revisions).is_none(),
-            may_begin_by: may_begin_by.filter(|revision| *revision > 1),
+            may_begin_by: self.may_begin_by(run, journal).filter(|revision| *revision > 1),
         }
     }
+}
+
+fn approximate_time(deletion: &Deletion) -> Option<Moment> {
+    deletion.approximate_time.or_else(|| {
+        let last = deletion.last_value().ok()?.or_else(|| deletion.value(Revisions::ALL).ok())?;
+        deletion.object.as_ref().and(clock::deletion_time(&last))
+    })
 }
 
 fn is_close(revision: i64, when: When, next: &Deletion) -> bool {

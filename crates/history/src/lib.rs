@@ -20,12 +20,18 @@
 #![doc(hidden)]
 
 mod archive;
+mod area;
+mod churn;
+mod clock;
 mod database;
 mod deletion;
 mod findings;
 mod fingerprint;
+pub mod helm;
 mod incident;
 mod journal;
+mod narrowing;
+mod overwrites;
 mod query;
 mod row;
 mod scope;
@@ -38,18 +44,20 @@ mod value;
 mod wal_replay;
 
 pub use archive::{Archive, States};
+pub use churn::is_lock;
 pub use database::{Database, Keys, require_space};
 pub use deletion::{Deletion, Deletions};
 pub use findings::{Coverage, Findings, Suggestion};
-pub use incident::{Incident, UNDER_WAY};
+pub use incident::{Incident, UNDER_WAY, under_way_warning};
 pub use journal::Journal;
+pub use overwrites::Overwrites;
 pub use query::{Purpose, Query};
 pub use row::{Action, Cause, Change, Row, When, count_keys};
 pub use scope::{Scope, container};
 pub use search::{Download, MemberArchive, Sink, Sources, search};
 pub use selection::{Revisions, Selection, Selector};
 pub use snapshot::Snapshot;
-pub use value::{Shown, escaped};
+pub use value::{Shown, decode_object, escaped};
 
 /// Why a source cannot be searched or read.
 #[derive(Debug, thiserror::Error)]

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use kubeobject::{Lifecycle, Location, Roots};
 use proto::mvccpb::KeyValue;
 
+use crate::area::Area;
 use crate::{Selection, Selector, escaped};
 
 /// A description names at most this many keys.
@@ -37,7 +38,7 @@ impl Scope {
     }
 
     /// Returns whether the user has asked for exactly this key.
-    pub(crate) fn names(&self, key: &[u8]) -> bool {
+    pub fn names(&self, key: &[u8]) -> bool {
         self.selection.0.iter().any(|selector| matches!(selector, Selector::Key(named) if named == key))
     }
 
@@ -76,6 +77,16 @@ impl Scope {
         Some(Self { selection, ..self.clone() })
     }
 
+    /// Names the namespace of an object, or the top folder of another key.
+    pub fn namespace_or_prefix(&self, key: &[u8]) -> String {
+        match (Area::of_object(self, key), top_folder(key)) {
+            (Area::Namespace { name, .. }, _) => format!("namespace {}", escaped(name)),
+            (Area::Cluster { .. }, _) => "cluster-scoped".to_owned(),
+            (Area::Keys, []) => "no prefix".to_owned(),
+            (Area::Keys, folder) => format!("prefix {}", escaped(folder)),
+        }
+    }
+
     /// Returns a line for each resource, or for each top folder of other keys, with a count and the first names.
     pub fn describe<'k>(&self, keys: impl IntoIterator<Item = &'k Bytes>) -> Vec<String> {
         let mut kinds = BTreeMap::<_, Vec<_>>::new();
@@ -84,7 +95,7 @@ impl Scope {
                 Some(object) => {
                     key.len() - object.name.len() - object.namespace.map_or(0, |name| name.len() + 1)
                 }
-                None => key.iter().skip(1).position(|byte| *byte == b'/').map_or(0, |slash| slash + 2),
+                None => top_folder(key).len(),
             };
             let (folder, name) = key.split_at(folder_len);
             kinds.entry(folder).or_default().push(name);
@@ -98,6 +109,10 @@ impl Scope {
         });
         lines.collect()
     }
+}
+
+fn top_folder(key: &[u8]) -> &[u8] {
+    &key[..key.iter().skip(1).position(|byte| *byte == b'/').map_or(0, |slash| slash + 2)]
 }
 
 /// Like [`Scope::contents`], for the default key roots.

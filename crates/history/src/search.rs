@@ -63,10 +63,7 @@ pub async fn search(
         .await?;
 
     findings.rows(query).try_for_each(|row| sink.row(&row))?;
-    findings
-        .coverage
-        .suggestions
-        .extend(findings.incidents.iter().map(|incident| incident.suggestion(query)));
+    findings.coverage.suggestions.extend(findings.incidents.iter().map(|incident| incident.suggestion()));
     Ok(findings.coverage)
 }
 

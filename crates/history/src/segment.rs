@@ -12,9 +12,10 @@ use proto::mvccpb::KeyValue;
 use scratch::Space;
 use types::{LeaseId, RecordKey, Revision, varint};
 
+use crate::clock::Renewal;
 use crate::fingerprint::Fingerprint;
 use crate::spool::{Spool, Value};
-use crate::{Action, Cause, Error, Purpose, Query, Revisions, Scope, Snapshot, When};
+use crate::{Action, Cause, Error, Purpose, Query, Revisions, Scope, Snapshot, When, helm};
 
 /// A scan of a database reports its progress after this many bytes.
 const PROGRESS_BYTES: u64 = 16 << 20;
@@ -25,6 +26,8 @@ pub(crate) struct Version {
     pub record: Revision,
     pub create_revision: i64,
     pub lease: i64,
+    /// The revision of the last update that changed more than an object's status.
+    pub edited: Option<i64>,
     /// A checksum of the UID, or without one, of the value.
     pub identity: u32,
     pub object: Option<Object>,
@@ -35,6 +38,7 @@ pub(crate) struct Version {
 /// What a search remembers of each version of a Kubernetes object.
 #[derive(Clone, Copy)]
 pub(crate) struct Object {
+    pub generation: i64,
     pub has_owner: bool,
     pub is_terminating: bool,
     pub is_encrypted: bool,
@@ -52,6 +56,7 @@ pub(crate) struct Edit {
 pub(crate) struct Entry {
     pub revisions: Revisions,
     pub when: When,
+    pub approximate_time: Option<Moment>,
     /// Whether the request is known. Without it, the user is unknown and the cause is inferred.
     pub has_request: bool,
     pub user: Option<String>,
@@ -96,6 +101,7 @@ pub(crate) struct Recording {
     keys: BTreeMap<Bytes, Version>,
     entries: Vec<Entry>,
     fingerprint: Fingerprint,
+    last_renewal: Option<Renewal>,
 }
 
 /// What all segments of a search share.
@@ -114,6 +120,16 @@ pub(crate) struct Reader<'a> {
 impl Version {
     pub fn is_terminating(&self) -> bool {
         self.object.is_some_and(|object| object.is_terminating)
+    }
+
+    fn last_edit(&self, previous: Option<&Self>) -> Option<i64> {
+        let generation = |version: &Self| version.object.map_or(0, |object| object.generation);
+        let is_edit = match previous {
+            None => generation(self) == 0 && self.create_revision < self.record.main,
+            Some(previous) if self.object.is_none() => previous.identity != self.identity,
+            Some(previous) => generation(self) == 0 || generation(self) != generation(previous),
+        };
+        if is_edit { Some(self.record.main) } else { previous?.edited }
     }
 
     pub fn kept(&self) -> io::Result<&Value> {
@@ -149,13 +165,24 @@ impl Edit {
     /// Returns whether this may have begun or cancelled a deletion, or has ended one.
     fn concerns_deletion(&self) -> bool {
         let mut objects = [&self.before, &self.after].into_iter().filter_map(|side| side.as_ref()?.object);
-        self.removes() || objects.any(|object| object.is_terminating || object.is_encrypted)
+        self.removes()
+            || objects.any(|object| {
+                object.is_terminating || object.is_encrypted || helm::Record::of(&self.key).is_some()
+            })
     }
 }
 
 impl Entry {
     pub fn new(revisions: Revisions, cause: Cause, edits: Vec<Edit>) -> Self {
-        Self { revisions, when: When::UNKNOWN, has_request: false, user: None, cause, edits }
+        Self {
+            revisions,
+            when: When::UNKNOWN,
+            approximate_time: None,
+            has_request: false,
+            user: None,
+            cause,
+            edits,
+        }
     }
 
     pub fn matches(&self, query: &Query) -> bool {
@@ -255,7 +282,7 @@ impl Reader<'_> {
         let is_known = |user: &String| !(user.is_empty() || (cause == Cause::Lease && user == "root"));
         let user = request.header.map(|header| header.username).filter(is_known);
         let entry =
-            Entry { revisions: Revisions::only(events.main), when, has_request: true, user, cause, edits };
+            Entry { when, has_request: true, user, ..Entry::new(Revisions::only(events.main), cause, edits) };
         self.add(recording, entry, &store.backend().view())
     }
 
@@ -273,7 +300,14 @@ impl Reader<'_> {
 
     /// Updates the current state. Returns `None` for a key outside the scope.
     fn apply(&self, recording: &mut Recording, id: RecordKey, record: &[u8]) -> io::Result<Option<Edit>> {
-        let Some(key) = key_of(record).filter(|key| self.scope.follows(key)) else { return Ok(None) };
+        let Some(key) = key_of(record) else { return Ok(None) };
+        if !id.tombstone && self.scope.is_any_of(key, &["leases"]) {
+            recording.last_renewal = Some(Renewal::new(id.revision.main, record));
+        }
+
+        if !self.scope.follows(key) {
+            return Ok(None);
+        }
         if id.tombstone {
             return Ok(recording
                 .keys
@@ -286,18 +320,21 @@ impl Reader<'_> {
         let uid = object.as_ref().and_then(|object| object.uid.as_ref());
         let identity = crc32c::crc32c(uid.map_or(&kv.value[..], |uid| uid.as_bytes()));
         let object = object.map(|object| Object {
+            generation: object.generation,
             has_owner: !object.owners.is_empty(),
             is_terminating: object.is_terminating,
             is_encrypted: object.is_encrypted,
         });
-        let after = Version {
+        let mut after = Version {
             record: id.revision,
             create_revision: kv.create_revision,
             lease: kv.lease,
+            edited: None,
             identity,
             object,
             value: None,
         };
+        after.edited = after.last_edit(recording.keys.get(key));
         let before = recording.keys.insert(kv.key.clone(), after.clone());
         Ok(Some(Edit::new(kv.key, before, Some(after))))
     }
@@ -312,6 +349,10 @@ impl Reader<'_> {
             entry.edits.retain(|edit| !is_update(edit) || (!is_separated && edit.separates_incidents()));
         }
 
+        if entry.edits.iter().any(|edit| edit.action.is_deletion()) {
+            entry.approximate_time =
+                recording.last_renewal.as_ref().and_then(|renewal| renewal.time_of(entry.revisions.first));
+        }
         if !entry.edits.is_empty() {
             self.keep_values(&mut entry, view, view)?;
             entry.edits.shrink_to_fit();

@@ -113,6 +113,16 @@ impl Revisions {
         (self.first..=self.last).contains(&revision)
     }
 
+    /// Returns the smallest range that includes both.
+    pub fn spanning(self, other: Self) -> Self {
+        Self { first: self.first.min(other.first), last: self.last.max(other.last) }
+    }
+
+    /// Returns `revision 4` or `revisions 4-9`.
+    pub fn in_words(self) -> String {
+        format!("{} {self}", if self.first == self.last { "revision" } else { "revisions" })
+    }
+
     pub fn overlaps(self, other: Self) -> bool {
         self.first <= other.last && other.first <= self.last
     }

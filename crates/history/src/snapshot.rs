@@ -8,7 +8,7 @@ use backend::{Backend, BucketId, schema};
 use env::real::RealDisk;
 use types::Revision;
 
-use crate::deletion::TRANSIENT;
+use crate::churn::TRANSIENT;
 use crate::incident::MAX_PAUSE_REVISIONS;
 use crate::segment::key_of;
 use crate::{Error, Scope};

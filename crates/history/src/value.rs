@@ -15,6 +15,11 @@ pub fn escaped(bytes: impl AsRef<[u8]>) -> String {
     }
 }
 
+/// Returns a Kubernetes object as the API shows it.
+pub fn decode_object(kv: &KeyValue) -> Option<Value> {
+    serde_json::from_str(&kubeobject::read(&kv.key, &kv.value)?.json).ok()
+}
+
 /// What a diff shows of a value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Shown {

@@ -60,7 +60,7 @@ pub static UNDO: &[FlagSpec] = &[
     FlagSpec::new(
         "force",
         Kind::Bool,
-        "also restore keys that have changed since these revisions, which discards those changes, and objects that have lost their owner",
+        "also restore keys that were deleted again, and objects that have lost their owner; with --revisions and without --deletes-only, discard later changes",
     ),
     FlagSpec::new("without-leases", Kind::Bool, "restore keys whose lease is gone as keys that never expire"),
     FlagSpec::new(

@@ -5,17 +5,20 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use client::Client;
 use client::proto::mvccpb::KeyValue;
-use history::{Keys, Scope, Selector, count_keys, escaped};
+use history::{Keys, Scope, Selector, count_keys, decode_object, escaped};
 
-use super::plan::{Controllers, Plan};
-use super::write::batches;
+use super::plan::{Change, Controllers, Plan};
+use super::schedule::{Schedule, fit_into_transaction};
 use super::{failed, plugin};
 use crate::failure::Failure;
 
 pub const STOP_CONTROLLERS: &str = "Running controllers can delete restored objects again. Stop kube-controller-manager on all \
     control plane nodes, and the operators that manage these objects";
-const STORED_WARNING: &str = "Kubernetes objects are written as they were stored, which bypasses validation and admission. \
-    Deleted volumes and load balancers do not return.";
+const STORED_WARNING: &str =
+    "Kubernetes objects are written as they were stored, which bypasses validation and admission.";
+const VOLUME_WARNING: &str = "The data of a volume that its storage driver has deleted do not return.";
+const LOAD_BALANCER_WARNING: &str =
+    "A deleted load balancer does not return. Its replacement may get another address.";
 const SERVICE_WARNING: &str = "The addresses and node ports of these Services may have been reused. The API server reserves \
     them again only at its next check, so create no Service in the next three minutes.";
 
@@ -23,8 +26,7 @@ const SERVICE_WARNING: &str = "The addresses and node ports of these Services ma
 pub fn prepare(plan: &mut Plan, scope: &Scope, now: &Keys) -> Result<(), Failure> {
     require_one_control_plane(plan, scope)?;
 
-    // If a Namespace is created again in the meantime, the first transaction fails, and no object ends up in the wrong one.
-    plan.changes.sort_by_key(|change| !(change.then.is_some() && scope.is_container(&change.key)));
+    plan.schedule = Schedule::new(&mut plan.changes, scope, now);
 
     let values = plan.changes.iter().filter_map(|change| change.then.as_ref().or(now.get(&change.key)));
     let objects = Vec::from_iter(values.filter_map(|kv| scope.object(kv)));
@@ -35,14 +37,13 @@ pub fn prepare(plan: &mut Plan, scope: &Scope, now: &Keys) -> Result<(), Failure
     // A controller that has begun to empty a Namespace or a CRD does not look at it again.
     let mut replaced = plan.changes.iter().filter_map(|change| now.get(&change.key));
     let is_being_emptied = replaced.any(|kv| scope.is_container(&kv.key) && scope.is_terminating(kv));
-    let must_stop = is_being_emptied || batches(&plan.changes).len() > 1;
+    let must_stop =
+        is_being_emptied || plan.schedule.needs_stopped_controllers || !fit_into_transaction(&plan.changes);
     plan.controllers = if must_stop { Controllers::MustStop } else { Controllers::ShouldStop };
 
     plan.warnings.push(STORED_WARNING.to_owned());
-    let mut locations = plan.changes.iter().filter_map(|change| scope.roots.locate(&change.key));
-    if locations.any(|object| (object.group, object.resource) == (Some("services"), "specs")) {
-        plan.warnings.push(SERVICE_WARNING.to_owned());
-    }
+    let warnings = plan.changes.iter().flat_map(|change| warnings_about(scope, change, now));
+    plan.warnings.extend(BTreeSet::from_iter(warnings).into_iter().map(str::to_owned));
     if let count @ 1.. = objects.iter().filter(|object| object.is_encrypted).count() {
         plan.warnings.push(format!(
             "Encrypted, and so unchecked for a deletionTimestamp and owners: {}. The API server needs their old encryption key.",
@@ -50,6 +51,26 @@ pub fn prepare(plan: &mut Plan, scope: &Scope, now: &Keys) -> Result<(), Failure
         ));
     }
     Ok(())
+}
+
+/// Says what may have become of the things outside etcd that an object refers to.
+fn warnings_about(scope: &Scope, change: &Change, now: &Keys) -> Vec<&'static str> {
+    let Some((kv, object)) = change.then.as_ref().zip(scope.roots.locate(&change.key)) else {
+        return Vec::new();
+    };
+    let current = now.get(&change.key);
+    let spec = |kv| decode_object(kv).and_then(|object| object.get("spec").cloned());
+
+    match (object.group, object.resource) {
+        (None, "persistentvolumes" | "persistentvolumeclaims") if current.is_none() => vec![VOLUME_WARNING],
+        (Some("services"), "specs") => match spec(kv) {
+            Some(old) if old["clusterIP"] == "None" || old["type"] == "ExternalName" => Vec::new(),
+            Some(old) if old["type"] == "LoadBalancer" => vec![SERVICE_WARNING, LOAD_BALANCER_WARNING],
+            Some(old) if current.and_then(spec).as_ref() == Some(&old) => Vec::new(),
+            _ => vec![SERVICE_WARNING],
+        },
+        _ => Vec::new(),
+    }
 }
 
 /// Control planes that share an etcd can have namespaces of the same name.

@@ -13,6 +13,8 @@ mod local_replay;
 mod past;
 mod plan;
 mod plugin;
+mod preview;
+mod schedule;
 pub mod undo;
 mod write;
 
@@ -23,6 +25,7 @@ use history::{Scope, Selection, Selector, count_keys};
 use local_replay::LocalReplay;
 pub use local_replay::read_identities;
 use plan::{Plan, Rules};
+use schedule::Schedule;
 use write::{Consent, Guard};
 
 use super::backup::is_json;
@@ -46,7 +49,7 @@ pub async fn revert(session: &mut Session) -> Result<(), Failure> {
     let flags = session.flags();
     let prefix = flags.bytes("prefix");
     let wanted = point(flags, &prefix)?;
-    let scope = Scope::new(Selection(vec![Selector::Prefix(prefix)]));
+    let mut scope = Scope::new(Selection(vec![Selector::Prefix(prefix)]));
     let guard = if flags.bool("force") { Guard::None } else { Guard::Unchanged };
     let consent = Consent::from_flags(flags)?;
     let replay = LocalReplay::from_flags(flags)?;
@@ -59,7 +62,14 @@ pub async fn revert(session: &mut Session) -> Result<(), Failure> {
     let rules =
         Rules { leases: live::leases(&without_timeout, then.keys.values()).await?, ..Rules::default() };
 
-    let plan = Plan::new(&then.keys, &now, &now, &rules);
+    live::find_roots(&without_timeout, &mut scope).await?;
+    then.keys.iter().chain(&now).for_each(|(key, kv)| scope.roots.learn(key, &kv.value));
+
+    let mut plan = Plan::new(&then.keys, &now, &now, &rules);
+    plan.schedule = Schedule::new(&mut plan.changes, &scope, &now);
+    if plan.schedule.needs_stopped_controllers {
+        plan.warnings.push(format!("{}.", kubernetes::STOP_CONTROLLERS));
+    }
     let total = plan.changes.len();
     plan.show(is_json, consent, true);
     // The user may lack the permission to read beyond the prefix.
@@ -70,7 +80,7 @@ pub async fn revert(session: &mut Session) -> Result<(), Failure> {
     let mut written = write::Written::default();
     let mut result = Ok(());
     if total > 0 && consent.obtain(&format!("Revert these {total} keys?")).await? {
-        result = written.write(&settings, &client, &plan.changes, guard).await;
+        result = written.write(&settings, &client, &plan, guard).await;
     }
 
     let done = written.keys;
@@ -85,12 +95,12 @@ pub async fn revert(session: &mut Session) -> Result<(), Failure> {
         say(format!("Nothing can be reverted: skipped {}.", count_keys(plan.skipped.len())));
     } else if total == 0 {
         say(if plan.has_quota_rules { "No other key changed." } else { "Nothing changed since that point." });
-    } else if done == total && !plan.skipped.is_empty() {
+    } else if written.is_all_of(&plan) && !plan.skipped.is_empty() {
         say(format!("Reverted {}, skipped {}", count_keys(done), plan.skipped.len()));
-    } else if done == total {
+    } else if written.is_all_of(&plan) {
         say(format!("Reverted {}", count_keys(done)));
     } else if done > 0 {
-        say(format!("Reverted only the first {done} of {total} keys"));
+        say(format!("Reverted only {done} of {total} keys"));
     }
     result
 }

@@ -5,16 +5,11 @@ use std::collections::BTreeSet;
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use bytes::Bytes;
 use client::proto::mvccpb::KeyValue;
-use history::{Keys, Scope, escaped};
+use history::{Keys, Revisions, Scope, is_lock};
 use prefix_quota::is_rule_key;
 use serde_json::{Value, json};
 
-use super::write::Consent;
-use crate::advice;
-use crate::print::say;
-
-/// More re-created keys than this are shown as counts.
-const MAX_LISTED_KEYS: usize = 20;
+use super::schedule::Schedule;
 
 #[derive(Default)]
 pub struct Rules<'a> {
@@ -49,6 +44,7 @@ pub enum Skip {
     Gap,
     Deleted,
     LeaseGone,
+    Lock,
     Terminating,
     TerminatingPod,
     CannotCancel,
@@ -69,21 +65,24 @@ pub enum Controllers {
 }
 
 /// The deleted keys that are neither restored nor skipped.
-#[derive(Default)]
 pub struct Account {
+    pub scope: Scope,
     pub present: usize,
     /// Those of the present keys that have another value or UID.
     pub different: Vec<Bytes>,
-    pub outside: usize,
+    /// Those of the different keys that a forced reversal of these revisions can bring back.
+    pub reversible: Vec<(Bytes, Revisions)>,
+    /// The keys of the incidents that were not chosen.
+    pub outside: Vec<Bytes>,
+    /// Whether one of those incidents is in the chosen revisions.
+    pub shares_revisions: bool,
     pub churn: usize,
-    /// Counts by kind of the keys outside the revisions, and of those that the plan re-creates.
-    pub outside_kinds: Vec<String>,
-    pub created_kinds: Vec<String>,
 }
 
 #[derive(Default)]
 pub struct Plan {
     pub changes: Vec<Change>,
+    pub schedule: Schedule,
     pub skipped: Vec<(Bytes, Skip)>,
     /// Whether quota rules differ. They are left alone.
     pub has_quota_rules: bool,
@@ -124,62 +123,6 @@ impl Plan {
         self.changes == shown.changes
             && self.doubts == shown.doubts
             && self.skipped.len() == shown.skipped.len()
-    }
-
-    /// Prints the preview. If stdout is reserved for JSON, it is printed only before a question, on stderr.
-    pub fn show(&self, is_json: bool, consent: Consent, lists_keys: bool) {
-        if self.has_quota_rules {
-            advice::say(
-                "Quota rules have changed since that point, and are not reverted. See: etcdctl quota list",
-            );
-        }
-
-        for kv in self.changes.iter().flat_map(|change| &change.then).filter(|kv| kv.lease != 0) {
-            eprintln!("Warning: {} gets its old lease back, and expires with it.", escaped(&kv.key));
-        }
-
-        for line in self.lines(lists_keys) {
-            if !is_json {
-                say(line);
-            } else if consent == Consent::Ask {
-                eprintln!("{line}");
-            }
-        }
-        self.warnings
-            .iter()
-            .chain(&self.unchecked)
-            .chain(&self.doubts)
-            .for_each(|warning| eprintln!("Warning: {warning}"));
-    }
-
-    fn lines(&self, lists_keys: bool) -> Vec<String> {
-        let mut lines = Vec::new();
-        let is_created = |change: &&Change| change.mod_revision == 0;
-        let is_long = !lists_keys && self.changes.iter().filter(is_created).count() > MAX_LISTED_KEYS;
-        let counted = self.account.as_ref().filter(|_| is_long);
-        lines.extend(
-            counted.iter().flat_map(|account| &account.created_kinds).map(|kind| format!("+ {kind}")),
-        );
-
-        for change in
-            self.changes.iter().filter(|change| counted.is_none() || change.is_forced || !is_created(change))
-        {
-            let note = match self.account {
-                _ if change.is_forced => "   discards a later change",
-                Some(_) if !is_created(&change) => "   cancels its deletion",
-                _ => "",
-            };
-            lines.push(format!("{} {}{note}", change.action().0, escaped(&change.key)));
-        }
-
-        let different = self.account.iter().flat_map(|account| &account.different);
-        lines.extend(
-            different.map(|key| format!("= {}   kept: present again, with another value", escaped(key))),
-        );
-        lines.extend(
-            self.skipped.iter().map(|(key, skip)| format!("! {}   {}", escaped(key), skip.describe().1)),
-        );
-        lines
     }
 
     /// Returns the fields `changes` and, if there are any, `skipped`. Keys are in base64, as for other commands.
@@ -230,6 +173,10 @@ impl Rules<'_> {
         if has_lost_lease && !self.drops_leases {
             return Err(Skip::LeaseGone);
         }
+        if now.is_none() && before.is_some_and(is_lock) && !self.objects.is_some_and(|scope| scope.names(key))
+        {
+            return Err(Skip::Lock);
+        }
         if let (Some(scope), Some(before)) = (self.objects, before) {
             if scope.is_terminating(before) {
                 return Err(Skip::Terminating);
@@ -264,7 +211,7 @@ impl Change {
 
 impl Skip {
     /// Returns the name in JSON, and the text in the preview.
-    fn describe(self) -> (&'static str, String) {
+    pub fn describe(self) -> (&'static str, String) {
         let (name, text) = match self {
             Self::Written { revision } => {
                 return ("written-again", format!("kept: written again at revision {revision}"));
@@ -274,6 +221,9 @@ impl Skip {
                 ("deleted-later", "skipped: deleted after these revisions, which --force overrules")
             }
             Self::LeaseGone => ("lease-gone", "skipped: its lease has expired or was revoked"),
+            Self::Lock => {
+                ("lock", "skipped: it looks like a released lock, which only `undo --exact-key` restores")
+            }
             Self::Terminating => {
                 ("terminating", "skipped: its deletion was requested before these revisions")
             }
@@ -301,6 +251,8 @@ impl Skip {
 
 #[cfg(test)]
 mod tests {
+    use history::escaped;
+
     use super::*;
 
     /// Each key has a value, a lease and a modification revision.

@@ -1,24 +1,28 @@
 //! Asks for confirmation, and writes the changes of a plan in guarded transactions.
 
+use std::collections::BTreeSet;
 use std::io::IsTerminal as _;
 
+use bytes::Bytes;
 use cli::Flags;
 use client::proto::etcdserverpb as pb;
 use client::proto::etcdserverpb::compare::CompareResult;
 use client::proto::etcdserverpb::request_op::Request as Op;
 use client::{Client, Compare, Txn, delete, put};
-use history::Revisions;
+use futures_util::stream::{FuturesUnordered, StreamExt as _};
+use history::{Revisions, escaped};
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 
 use super::failed;
-use super::plan::Change;
+use super::plan::{Change, Plan};
+use super::schedule::MAX_TXN_KEYS;
 use crate::failure::Failure;
 use crate::session::Settings;
 
-/// The maximum number of keys per transaction, below the default `--max-txn-ops`.
-const MAX_TXN_KEYS: usize = 100;
-/// The maximum size of a transaction, below the default `--max-request-bytes`.
-const MAX_TXN_BYTES: usize = 1 << 20;
+/// Concurrent transactions share an fsync. One at a time, 10,000 objects would take minutes on a network disk.
+const MAX_CONCURRENT_TXNS: usize = 16;
+/// Without a terminal, a line reports each multiple of this many keys.
+const PROGRESS_KEYS: usize = 2_000;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Consent {
@@ -67,9 +71,10 @@ pub enum Guard {
 /// What the cluster has acknowledged. It is valid even after an error.
 #[derive(Default)]
 pub struct Written {
-    /// The number of changes, from the start of the list.
     pub keys: usize,
     pub revisions: Option<Revisions>,
+    /// The dispensable objects that Kubernetes has written first.
+    pub superseded: BTreeSet<Bytes>,
 }
 
 impl Written {
@@ -77,25 +82,84 @@ impl Written {
         &mut self,
         settings: &Settings,
         client: &Client,
-        changes: &[Change],
+        plan: &Plan,
         guard: Guard,
     ) -> Result<(), Failure> {
-        for batch in batches(changes) {
-            let answer = settings.limited(client).txn(transaction(batch, guard)).await.map_err(explain)?;
-            if !answer.succeeded {
-                return Err(failed(format!(
-                    "another client modified one of these keys after the preview, so {} of {} keys were not written: run the command again",
-                    changes.len() - self.keys,
-                    changes.len()
-                )));
+        let _progress = ClearProgress;
+        for concurrent in plan.schedule.stages.iter().flat_map(|stage| stage.chunks(MAX_CONCURRENT_TXNS)) {
+            let mut answers = FuturesUnordered::from_iter(concurrent.iter().map(|txn| async move {
+                let changes = &plan.changes[txn.changes.clone()];
+                (txn, changes, settings.limited(client).txn(transaction(changes, guard)).await)
+            }));
+
+            // After a failure, the other answers are still counted.
+            let earlier_keys = self.keys;
+            let mut result = Ok(());
+            let mut has_conflict = false;
+            while let Some((txn, changes, answer)) = answers.next().await {
+                match answer {
+                    Ok(answer) if answer.succeeded => {
+                        self.add(changes, answer.header.unwrap_or_default().revision)
+                    }
+                    Ok(_) if txn.is_dispensable => self.add_superseded(changes),
+                    Ok(_) => has_conflict = true,
+                    Err(error) => result = Err(explain(error)),
+                }
             }
 
-            let last = answer.header.unwrap_or_default().revision;
-            self.revisions =
-                Some(Revisions { first: self.revisions.map_or(last, |earlier| earlier.first), last });
-            self.keys += batch.len();
+            result?;
+            if has_conflict {
+                return Err(failed(format!(
+                    "another client modified one of these keys after the preview, so {} of {} keys were not written: run the command again",
+                    plan.changes.len() - self.keys,
+                    plan.changes.len()
+                )));
+            }
+            self.show_progress(earlier_keys, plan);
         }
+
+        assert!(self.is_all_of(plan), "each change is scheduled once");
         Ok(())
+    }
+
+    pub fn is_all_of(&self, plan: &Plan) -> bool {
+        self.keys + self.superseded.len() == plan.changes.len()
+    }
+
+    fn add(&mut self, changes: &[Change], revision: i64) {
+        let new = Revisions::only(revision);
+        self.revisions = Some(self.revisions.map_or(new, |earlier| earlier.spanning(new)));
+        self.keys += changes.len();
+    }
+
+    fn add_superseded(&mut self, changes: &[Change]) {
+        cli::progress::clear();
+        for Change { key, .. } in changes {
+            eprintln!("= {}   left to Kubernetes, which manages it and has just changed it", escaped(key));
+            self.superseded.insert(key.clone());
+        }
+    }
+
+    fn show_progress(&self, earlier_keys: usize, plan: &Plan) {
+        if self.is_all_of(plan) {
+            return;
+        }
+
+        let line = format!("writing: {} of {} keys", self.keys, plan.changes.len());
+        if std::io::stderr().is_terminal() {
+            cli::progress::show(&line);
+        } else if earlier_keys / PROGRESS_KEYS < self.keys / PROGRESS_KEYS {
+            eprintln!("{line}");
+        }
+    }
+}
+
+/// Erases the progress line, however the writing ends.
+struct ClearProgress;
+
+impl Drop for ClearProgress {
+    fn drop(&mut self) {
+        cli::progress::clear();
     }
 }
 
@@ -106,25 +170,6 @@ fn explain(error: client::Error) -> Failure {
         }
         false => error.into(),
     }
-}
-
-fn size(change: &Change) -> usize {
-    // The key counts twice, because it appears in both the transaction's comparison and its write.
-    2 * change.key.len() + change.then.as_ref().map_or(0, |then| then.value.len())
-}
-
-/// Splits the changes into batches that each fit into one transaction.
-pub fn batches(changes: &[Change]) -> Vec<&[Change]> {
-    let (mut parts, mut start, mut bytes) = (Vec::new(), 0, 0);
-    for (position, change) in changes.iter().enumerate() {
-        if position > start && (position - start == MAX_TXN_KEYS || bytes + size(change) > MAX_TXN_BYTES) {
-            parts.push(&changes[start..position]);
-            (start, bytes) = (position, 0);
-        }
-        bytes += size(change);
-    }
-    parts.push(&changes[start..]);
-    parts
 }
 
 fn transaction(changes: &[Change], guard: Guard) -> Txn {
@@ -141,24 +186,4 @@ fn transaction(changes: &[Change], guard: Guard) -> Txn {
         });
     }
     txn
-}
-
-#[cfg(test)]
-mod tests {
-    use client::proto::mvccpb::KeyValue;
-
-    use super::*;
-
-    #[test]
-    fn transactions_are_as_large_as_servers_take_them() {
-        let change = |bytes: usize| Change {
-            key: "k".into(),
-            then: Some(KeyValue { value: vec![0; bytes].into(), ..KeyValue::default() }),
-            mod_revision: 0,
-            is_forced: false,
-        };
-        let lengths = |changes: &[Change]| batches(changes).iter().map(|part| part.len()).collect::<Vec<_>>();
-        assert_eq!(lengths(&vec![change(1); 250]), [100, 100, 50]);
-        assert_eq!(lengths(&[change(600_000), change(600_000), change(2_000_000), change(1)]), [1, 1, 1, 1]);
-    }
 }

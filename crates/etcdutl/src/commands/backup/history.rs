@@ -76,8 +76,8 @@ pub fn run(invocation: &Invocation) -> Result<(), Failure> {
     drop(scratch);
     let (timeline, findings) = searched.map_err(|refusal| refusal.failure)?;
     findings.require_period(&query).map_err(Failure::error)?;
-    if findings.has_deletion_under_way() && !is_json {
-        eprintln!("{}", history::UNDER_WAY);
+    if let Some(warning) = findings.under_way_warning().filter(|_| !is_json) {
+        eprintln!("{warning}");
     }
     printer.print(&findings, &query)?;
 

@@ -1,14 +1,21 @@
 //! Prints what a search has covered, its incidents, and the commands that undo them.
 
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
 use std::path::Path;
 
-use history::{Findings, Incident, Revisions, Suggestion, When, count_keys};
+use history::{Findings, Incident, Overwrites, Revisions, Selection, Suggestion, When, count_keys};
 
 use super::output::texts;
 use super::selection::shell_words;
 use crate::failure::{Failure, INCOMPLETE};
 use crate::json::{Object, array};
 use crate::print::write_stdout;
+
+/// A longer list of incidents begins with an overview, and is sorted by size.
+const MAX_SHORT_LIST: usize = 10;
+const MAX_OVERVIEW_ROWS: usize = 20;
+const MAX_NUMBERS_PER_ROW: usize = 5;
 
 pub struct Report<'a> {
     pub findings: &'a Findings,
@@ -75,11 +82,64 @@ impl Report<'_> {
         lines.join("\n")
     }
 
+    /// Returns the numbers of the incidents in the order in which they are shown.
+    #[doc(hidden)]
+    pub fn order(&self) -> Vec<usize> {
+        let incidents = &self.findings.incidents;
+        let mut numbers = Vec::from_iter(1..=incidents.len());
+        if numbers.len() > MAX_SHORT_LIST {
+            numbers.sort_by_key(|number| {
+                let incident = &incidents[number - 1];
+                Reverse((incident.missing_lasting, incident.missing))
+            });
+        }
+        numbers
+    }
+
+    /// For a long list, counts the deleted keys by namespace or prefix.
+    #[doc(hidden)]
+    pub fn overview(&self) -> Option<String> {
+        let Findings { incidents, deletions, .. } = self.findings;
+        if incidents.len() <= MAX_SHORT_LIST {
+            return None;
+        }
+
+        // For each deleted key, the position of its incident in the list.
+        let order = self.order();
+        let mut places = BTreeMap::<_, Vec<_>>::new();
+        for (position, number) in order.iter().enumerate() {
+            for key in &incidents[number - 1].keys {
+                places.entry(deletions.scope.namespace_or_prefix(key)).or_default().push(position);
+            }
+        }
+        let mut places = Vec::from_iter(places);
+        places.sort_by_key(|(_, positions)| positions[0]);
+
+        let mut lines = vec![format!(
+            "\n{} incidents, numbered from the newest. The largest are shown first.",
+            incidents.len()
+        )];
+        for (place, positions) in places.iter_mut().take(MAX_OVERVIEW_ROWS) {
+            let keys = count_keys(positions.len());
+            positions.dedup();
+            let numbers = Vec::from_iter(positions.iter().map(|position| order[*position].to_string()));
+            lines.push(format!("{place}: {keys} in {}", name_incidents(&numbers)));
+        }
+        if places.len() > MAX_OVERVIEW_ROWS {
+            lines.push(format!("and {} more", places.len() - MAX_OVERVIEW_ROWS));
+        }
+        Some(lines.join("\n    "))
+    }
+
     /// Describes the incident with this number, which starts at 1.
     pub fn incident(&self, number: usize) -> String {
         let incident = &self.findings.incidents[number - 1];
         let mut lines = vec![format!("\nIncident {number}: {}", incident.summary())];
         lines.extend(self.findings.deletions.scope.describe(&incident.keys));
+        let overwritten = incident.overwrites.iter().flat_map(|overwrites| &overwrites.keys);
+        for kind in self.findings.deletions.scope.describe(overwritten) {
+            lines.push(format!("Overwritten just before or during it: {kind}"));
+        }
         lines.extend(incident.warnings().map(str::to_owned));
         lines.join("\n    ")
     }
@@ -87,7 +147,10 @@ impl Report<'_> {
     fn notes(&self) -> Vec<String> {
         let Findings { coverage, journal, churn, present_again, .. } = self.findings;
         let counts = [
-            (*churn, "Deleted by ordinary churn (Events, Lease objects, expired keys, replaced Pods)"),
+            (
+                *churn,
+                "Deleted by ordinary churn (Events, Lease objects, expired keys, released locks, replaced Pods)",
+            ),
             (*present_again, "Deleted, but present again with the same value or UID"),
             (journal.count_encrypted(), "Encrypted, and so unchecked for a deletion that is under way"),
         ];
@@ -100,19 +163,24 @@ impl Report<'_> {
         counts.map(|(count, what)| format!("{what}: {}.", count_keys(count))).chain(withheld).collect()
     }
 
-    fn command(&self, mode: &str, revisions: Revisions) -> String {
-        let selection = shell_words(&self.findings.deletions.scope.selection);
+    fn command(&self, mode: &str, selection: &Selection, revisions: Revisions) -> String {
+        let selection = shell_words(selection);
         let preview = if self.suggests_previews { " --dry-run" } else { "" };
         format!("{}{mode} {selection} --revisions {revisions}{preview}", self.undo)
     }
 
     fn command_for(&self, incident: &Incident) -> Option<String> {
-        incident.is_verified.then(|| self.command(" --deletes-only", incident.revisions))
+        incident.is_verified.then(|| self.command(" --deletes-only", &incident.selection, incident.revisions))
+    }
+
+    fn reversals_for(&self, incident: &Incident) -> Vec<String> {
+        let verified = incident.overwrites.iter().filter(|_| incident.is_verified);
+        verified.flat_map(|overwrites| reversal_commands(&self.undo, overwrites)).collect()
     }
 
     fn other_commands(&self) -> impl Iterator<Item = String> {
         self.findings.coverage.suggestions.iter().filter_map(|suggestion| match suggestion {
-            Suggestion::Undo { revisions, .. } => Some(self.command("", *revisions)),
+            Suggestion::Undo { selection, revisions } => Some(self.command("", selection, *revisions)),
             Suggestion::Withheld(_) => None,
         })
     }
@@ -130,13 +198,20 @@ impl Report<'_> {
             self.other_commands()
                 .map(|command| format!("To preview an undo of the last change:\n  {command}")),
         );
-        for (number, incident) in (1..).zip(incidents) {
+        lines.extend(self.overview());
+        for number in self.order() {
+            let incident = &incidents[number - 1];
             lines.push(self.incident(number));
             lines.extend(self.command_for(incident).map(|command| format!("  {heading}\n    {command}")));
+            for command in self.reversals_for(incident) {
+                lines.push(format!(
+                    "  If the overwrites were a mistake too, preview their reversal: {command}"
+                ));
+            }
         }
         if incidents.len() > 1 {
             lines.push(
-                "\nOne accident can appear as several incidents. To undo them together, widen --revisions."
+                "\nOne accident can appear as several incidents. Undo each of them, beginning with any namespace or CRD."
                     .to_owned(),
             );
         }
@@ -171,15 +246,38 @@ impl Report<'_> {
     }
 
     fn incident_json(&self, incident: &Incident) -> String {
-        let object = Object::new()
+        let mut object = Object::new()
             .text("revisions", incident.revisions.to_string())
             .raw("deleted", incident.keys.len())
             .raw("missing", incident.missing)
             .raw("underWay", incident.under_way)
             .raw("warnings", texts(&Vec::from_iter(incident.warnings())));
+        if let Some(time) = incident.approximate_time {
+            object = object.text("approximateTime", time.to_string());
+        }
+        if !incident.overwrites.is_empty() {
+            let count: usize = incident.overwrites.iter().map(|overwrites| overwrites.keys.len()).sum();
+            object = object.raw("overwritten", count).raw("reverse", texts(&self.reversals_for(incident)));
+        }
         match self.command_for(incident) {
             Some(command) => object.text("undo", command).end(),
             None => object.end(),
         }
+    }
+}
+
+/// Returns the commands that preview a reversal. Each begins with `undo`.
+#[doc(hidden)]
+pub fn reversal_commands(undo: &str, overwrites: &Overwrites) -> Vec<String> {
+    let revisions = overwrites.revisions;
+    let command = |keys| format!("{undo} {} --revisions {revisions} --dry-run", shell_words(&keys));
+    overwrites.selections().map(command).collect()
+}
+
+fn name_incidents(numbers: &[String]) -> String {
+    match numbers.len() {
+        1 => format!("incident {}", numbers[0]),
+        count if count <= MAX_NUMBERS_PER_ROW => format!("incidents {}", numbers.join(", ")),
+        count => format!("{count} incidents: {}, ...", numbers[..MAX_NUMBERS_PER_ROW].join(", ")),
     }
 }

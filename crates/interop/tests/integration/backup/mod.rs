@@ -14,6 +14,8 @@ mod servers;
 mod settings;
 mod status;
 mod undo;
+mod undo_applications;
+mod undo_incidents;
 mod undo_kubernetes;
 mod undo_sources;
 

@@ -10,26 +10,26 @@ use serde_json::{Value, json};
 
 use crate::backup::import::save;
 use crate::backup::undo_sources::{commands, search};
-use crate::backup::{assert_has, expect, facts};
+use crate::backup::{assert_has, expect, facts, with_client};
 
-const DEFINITION: &str = "apiextensions.k8s.io/customresourcedefinitions/widgets.example.com";
+pub const DEFINITION: &str = "apiextensions.k8s.io/customresourcedefinitions/widgets.example.com";
 
-struct Objects {
-    member: Member,
+pub struct Objects {
+    pub member: Member,
     root: &'static str,
-    written: BTreeMap<String, Value>,
+    pub written: BTreeMap<String, Value>,
     created: usize,
 }
 
 impl Objects {
-    fn start(root: &'static str) -> anyhow::Result<Self> {
+    pub fn start(root: &'static str) -> anyhow::Result<Self> {
         let mut objects =
             Self { member: Member::start(&yardstick(), &[])?, root, written: BTreeMap::new(), created: 0 };
         objects.create(&["namespaces/kube-system", "namespaces/shop"], None)?;
         Ok(objects)
     }
 
-    fn create(&mut self, keys: &[&str], owner: Option<&str>) -> anyhow::Result<()> {
+    pub fn create(&mut self, keys: &[&str], owner: Option<&str>) -> anyhow::Result<()> {
         let owners =
             owner.map(|owner| json!([{ "uid": self.written[owner]["metadata"]["uid"], "controller": true }]));
         for &key in keys {
@@ -43,29 +43,34 @@ impl Objects {
         Ok(())
     }
 
-    fn set(&mut self, key: &str, field: &str, value: Value) -> anyhow::Result<()> {
+    pub fn set(&mut self, key: &str, field: &str, value: Value) -> anyhow::Result<()> {
         let object = self.written.get_mut(key).context("an object")?;
         object["metadata"][field] = value;
         write_key(&self.member, format!("{}{key}", self.root), object.to_string())
     }
 
-    fn request_deletion(&mut self, key: &str) -> anyhow::Result<()> {
+    pub fn request_deletion(&mut self, key: &str) -> anyhow::Result<()> {
         self.set(key, "deletionTimestamp", "2026-01-01T00:00:00Z".into())
     }
 
-    fn delete(&self, keys: &[&str]) -> anyhow::Result<()> {
-        keys.iter().try_for_each(|key| expect(&self.member, 0, &format!("del {}{key}", self.root)).map(drop))
+    pub fn delete(&self, keys: &[&str]) -> anyhow::Result<()> {
+        with_client(&self.member, async |client| {
+            for key in keys {
+                client.call(client::delete(format!("{}{key}", self.root))).await?;
+            }
+            Ok(())
+        })
     }
 
-    fn stored(&self, key: &str) -> anyhow::Result<String> {
+    pub fn stored(&self, key: &str) -> anyhow::Result<String> {
         expect(&self.member, 0, &format!("get {}{key} --print-value-only", self.root))
     }
 
-    fn search(&self, selection: &str) -> anyhow::Result<String> {
+    pub fn search(&self, selection: &str) -> anyhow::Result<String> {
         search(&self.member, 0, &format!("undo {selection} --dry-run"))
     }
 
-    fn undo(&self, code: i32, command: &str) -> anyhow::Result<String> {
+    pub fn undo(&self, code: i32, command: &str) -> anyhow::Result<String> {
         expect(&self.member, code, &format!("{command} --controllers-stopped"))
     }
 }
@@ -83,10 +88,7 @@ fn an_uninstall_and_its_namespace_return_without_the_churn_under_any_root() -> a
         let found = commands(&objects.search("--kube-namespace=shop")?);
         let from_live_history = "undo --kube-namespace=shop --deletes-only --revisions=9-15 --dry-run";
         assert_has(&objects.undo(0, from_live_history)?, "re-create 4 keys");
-        assert_has(
-            &objects.undo(0, &found[0])?,
-            "Restored 4 keys, skipped 0. Present again: 0. Outside these revisions: 0. Ordinary churn: 2.",
-        );
+        assert_has(&objects.undo(0, &found[0])?, "Restored 4 keys. Ordinary churn: 2.");
         ensure!(!objects.stored("namespaces/shop")?.contains("deletionTimestamp"));
     }
     Ok(())
@@ -106,6 +108,8 @@ fn a_cancellation_keeps_later_changes_even_if_the_request_is_compacted() -> anyh
         }
 
         let found = objects.search(&format!("--exact-key=/registry/{key}"))?;
+        assert_has(&found, "Terminating: 1 in /registry/");
+        assert_has(&found, "approximately 2026-01-01 00:00:00 UTC");
         let warning = found.find("A deletion is under way");
         ensure!(warning.is_some() && warning < found.find("Saved a snapshot"), "{found}");
 
@@ -134,7 +138,7 @@ fn what_a_namespace_or_a_definition_loses_after_the_search_returns_too() -> anyh
         objects.delete(&[&second])?;
         objects.request_deletion(&third)?;
         assert_has(&expect(&objects.member, 1, &found[0])?, "--controllers-stopped");
-        assert_has(&objects.undo(0, &found[0])?, "Restored 4 keys, skipped 0.");
+        assert_has(&objects.undo(0, &found[0])?, "Restored 4 keys.");
         assert_has(&objects.stored(&second)?, "later");
     }
     Ok(())

@@ -56,14 +56,14 @@ fn an_incident_is_undone_from_the_saved_snapshot_after_a_compaction() -> anyhow:
     let found = search(&member, 0, "undo --prefix=a/ --dry-run")?;
     assert_eq!(scratch_files(&member)?.len(), 1);
     assert_has(&found, "Incident 1: revisions 8-12: 3 keys deleted, 1 present again");
-    assert_has(&found, "Incident 2: revisions 4: 1 key deleted");
+    assert_has(&found, "Incident 2: revision 4: 1 key deleted");
     assert_eq!(scratch_files(&member)?[0].metadata()?.permissions().mode() & 0o777, 0o600);
     assert_has(&search(&member, 2, "history --prefix=a/ --since=10m")?, "regardless of their time");
 
     run_all(&member, "put a/4 later; compaction 14")?;
     assert_has(
         &expect(&member, 2, &commands(&found)[0])?,
-        "Restored 2 keys, skipped 0. Present again: 1. Outside these revisions: 1. Ordinary churn: 1.",
+        "Restored 2 keys. Present again: 1. Outside these revisions: 1. Ordinary churn: 1.",
     );
     assert_eq!(values(&member)?, "a/1 1 a/2 2 a/3 later a/4 later");
     Ok(())

@@ -4,7 +4,7 @@
 
 use client::Client;
 use client::proto::mvccpb::KeyValue;
-use history::{Deletion, Keys, Scope};
+use history::{Deletion, Keys, Scope, helm};
 
 use super::cluster::Cluster;
 use crate::commands::revert::live;
@@ -46,6 +46,10 @@ impl Baseline {
         self.revision = revision;
 
         live::unless_compacted(bisect(&client, scope, &mut deleted).await)?;
+        for bounds in &mut deleted {
+            live::unless_compacted(rewind_uninstall(&client, &mut bounds.value).await)?;
+        }
+
         let deletions = deleted.into_iter().map(|bounds| {
             let is_in_gap = bounds.middle().is_some();
             let ended = bounds.is_removed.then_some(bounds.deleted_at);
@@ -55,6 +59,16 @@ impl Baseline {
         });
         Ok(deletions.collect())
     }
+}
+
+/// Gives a Helm record its value from before it was marked as uninstalling.
+async fn rewind_uninstall(client: &Client, record: &mut KeyValue) -> Result<(), client::Error> {
+    while helm::is_uninstalling(record) {
+        let mut found = live::get_all(client, [&record.key], record.mod_revision - 1).await?;
+        let Some((_, earlier)) = found.pop_first() else { break };
+        *record = earlier;
+    }
+    Ok(())
 }
 
 async fn bisect(client: &Client, scope: &Scope, deleted: &mut [Bounds]) -> Result<(), client::Error> {
@@ -87,7 +101,9 @@ impl Bounds {
         match found.filter(|kv| kv.create_revision == self.value.create_revision) {
             Some(kv) if !scope.is_terminating(&kv) => {
                 self.intact_at = revision;
-                if !Deletion::is_beginning_hidden(scope, &kv) {
+                let may_be_uninstalling = helm::Record::of(&kv.key).is_some()
+                    && scope.object(&kv).is_some_and(|record| record.is_encrypted);
+                if !may_be_uninstalling && !Deletion::is_beginning_hidden(scope, &kv) {
                     self.value = kv;
                 }
             }

@@ -1,5 +1,7 @@
 //! Asks which incident to undo.
 
+use std::collections::BTreeSet;
+
 use etcdutl::offline::history_report::Report;
 use history::Revisions;
 
@@ -9,45 +11,56 @@ use crate::failure::Failure;
 /// The number of incidents that are shown at a time.
 const PAGE: usize = 10;
 
+#[derive(Debug, PartialEq)]
+pub enum Answer {
+    /// The numbers of at least one incident.
+    Incidents(BTreeSet<usize>),
+    Revisions(Revisions),
+}
+
 /// Returns `None` if the user has chosen nothing.
-pub async fn choose(report: &Report<'_>) -> Result<Option<Revisions>, Failure> {
-    let incidents = Vec::from_iter(report.findings.incidents.iter().map(|incident| incident.revisions));
-    let mut unseen = 1..incidents.len() + 1;
+pub async fn choose(report: &Report<'_>) -> Result<Option<Answer>, Failure> {
+    let incidents = &report.findings.incidents;
+    let mut unseen = report.order().into_iter();
     eprintln!("{}", report.coverage());
+    if let Some(overview) = report.overview() {
+        eprintln!("{overview}");
+    }
 
     loop {
         unseen.by_ref().take(PAGE).for_each(|number| eprintln!("{}", report.incident(number)));
-        if let [only] = incidents[..] {
+        if incidents.len() == 1 {
             eprintln!("\nTo undo only a part, answer no, and pass --deletes-only with other --revisions.\n");
-            return Ok(Some(only));
+            return Ok(Some(Answer::Incidents([1].into())));
         }
-        if !unseen.is_empty() {
-            eprintln!("\nOlder incidents: {}. To see them, type: more", unseen.len());
+        if unseen.len() > 0 {
+            eprintln!("\nFurther incidents: {}. To see them, type: more", unseen.len());
         }
 
-        let example = incidents[0];
-        let answer = ask(&format!("\nWhich incident do you want to undo (such as 1, 1-2, or r{example} for revisions; Enter for none)?")).await?;
-        match parse(&answer, &incidents) {
-            Some(revisions) => return Ok(Some(revisions)),
+        let example = incidents[0].revisions;
+        let answer = ask(&format!("\nWhich incident do you want to undo (such as 1 or 1-2 or 1,3, or r{example} for revisions; Enter for none)?")).await?;
+        match parse(&answer, incidents.len()) {
+            Some(chosen) => return Ok(Some(chosen)),
             None if ["", "n", "no", "none", "q"].contains(&&*answer) => return Ok(None),
             None if answer == "more" => {}
-            None => eprintln!("Expected a number or a range between 1 and {}.", incidents.len()),
+            None => eprintln!("Expected numbers or ranges between 1 and {}.", incidents.len()),
         }
     }
 }
 
-/// `incidents` has the newest first.
-fn parse(answer: &str, incidents: &[Revisions]) -> Option<Revisions> {
+fn parse(answer: &str, incident_count: usize) -> Option<Answer> {
     if let Some(revisions) = answer.strip_prefix('r') {
-        return revisions
-            .parse()
-            .ok()
-            .filter(|revisions: &Revisions| revisions.first > 1 && revisions.last < i64::MAX);
+        let revisions: Revisions = revisions.parse().ok()?;
+        return (revisions.first > 1 && revisions.last < i64::MAX).then_some(Answer::Revisions(revisions));
     }
 
-    let numbers: Revisions = answer.parse().ok()?;
-    let incident = |number: i64| incidents.get(usize::try_from(number - 1).ok()?);
-    Some(Revisions { first: incident(numbers.last)?.first, last: incident(numbers.first)?.last })
+    let mut numbers = BTreeSet::new();
+    for part in answer.split(',') {
+        let range: Revisions = part.parse().ok()?;
+        let last = usize::try_from(range.last).ok().filter(|last| *last <= incident_count)?;
+        numbers.extend(usize::try_from(range.first).ok()?..=last);
+    }
+    Some(Answer::Incidents(numbers))
 }
 
 #[cfg(test)]
@@ -56,12 +69,13 @@ mod tests {
 
     #[test]
     fn an_answer_selects_incidents_or_revisions() {
-        let incidents = ["30-40", "20", "5-9"].map(|text| text.parse().unwrap());
-        for (answer, revisions) in [("2", "20"), ("1-3", "5-40"), ("2 - 3", "5-20"), ("r31-35", "31-35")] {
-            assert_eq!(parse(answer, &incidents).unwrap().to_string(), revisions);
+        for (answer, numbers) in [("2", &[2][..]), ("1-3", &[1, 2, 3]), ("2 - 3", &[2, 3]), ("3, 1", &[1, 3])]
+        {
+            assert_eq!(parse(answer, 3), Some(Answer::Incidents(numbers.iter().copied().collect())));
         }
-        for answer in ["", "0", "4", "30-40", "1-", "1,3", "y", "r", "r1", "r5-"] {
-            assert_eq!(parse(answer, &incidents), None, "{answer}");
+        assert_eq!(parse("r31-35", 3), Some(Answer::Revisions(Revisions { first: 31, last: 35 })));
+        for answer in ["", "0", "4", "30-40", "1-", "1,", "1,4", "y", "r", "r1", "r5-"] {
+            assert_eq!(parse(answer, 3), None, "{answer}");
         }
     }
 }

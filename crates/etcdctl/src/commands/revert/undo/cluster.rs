@@ -62,7 +62,7 @@ impl Cluster {
             live::find_roots(&client, &mut scope).await?;
             let most_urgent = Scope { selection: most_urgent(&scope), ..scope.clone() };
             for scope in [most_urgent, scope] {
-                self.warn_if_under_way(has_deletion_under_way(
+                self.warn_if_under_way(under_way_warning(
                     &scope,
                     &live::sample(&client, &scope, SAMPLE_KEYS).await?,
                 ));
@@ -73,9 +73,11 @@ impl Cluster {
         let _ = tokio::time::timeout(FIRST_LOOK_TIMEOUT, look).await;
     }
 
-    pub fn warn_if_under_way(&self, is_under_way: bool) {
-        if is_under_way && !self.has_warned.replace(true) {
-            eprintln!("{}", history::UNDER_WAY);
+    pub fn warn_if_under_way(&self, warning: Option<String>) {
+        if let Some(warning) = warning
+            && !self.has_warned.replace(true)
+        {
+            eprintln!("{warning}");
         }
     }
 
@@ -125,8 +127,10 @@ impl Cluster {
     }
 }
 
-fn has_deletion_under_way(scope: &Scope, keys: &Keys) -> bool {
-    keys.values().any(|kv| scope.is_terminating(kv) && !scope.is_any_of(&kv.key, &["pods"]))
+fn under_way_warning(scope: &Scope, keys: &Keys) -> Option<String> {
+    let terminating =
+        keys.values().filter(|kv| scope.is_terminating(kv) && !scope.is_any_of(&kv.key, &["pods"]));
+    history::under_way_warning(scope, terminating.map(|kv| &kv.key))
 }
 
 /// Returns the selected Namespaces and volumes, which need few requests.

@@ -3,11 +3,13 @@
 //! An undo is a [`Restoration`] of deleted keys, or a [`Reversal`] of all changes in explicit revisions. Both get their old
 //! values once, and plan against the live state before the preview and again after the confirmation.
 
+pub mod arguments;
 mod baseline;
 mod choice;
 mod cluster;
 pub mod history;
 mod member_archive;
+mod next_steps;
 mod object_checks;
 mod outcome;
 mod restoration;
@@ -16,7 +18,10 @@ mod saved_snapshot;
 pub mod sources;
 mod summary;
 
-use ::history::{Findings, Keys, Purpose, Query, Revisions, Scope, Selector};
+use std::io::IsTerminal as _;
+
+use ::history::{Findings, Keys, Purpose, Query, Revisions, Scope, Selection, Selector};
+use choice::Answer;
 use cli::progress::Watched;
 use cli::{FlagSpec, Flags, Kind};
 use cluster::Cluster;
@@ -26,7 +31,7 @@ use reversal::Reversal;
 use sources::Sources;
 
 use super::plan::{Controllers, Plan};
-use super::write::{Consent, Guard, Written, batches};
+use super::write::{Consent, Guard, Written};
 use super::{failed, kubernetes, live, plugin};
 use crate::commands::backup::is_json;
 use crate::failure::{Failure, INCOMPLETE};
@@ -49,13 +54,13 @@ pub static FLAGS: &[FlagSpec] = &[
     FlagSpec::new(
         "force",
         Kind::Bool,
-        "also restore keys that have changed since these revisions, which discards those changes, and objects that have lost their owner",
+        "also restore keys that were deleted again, and objects that have lost their owner; with --revisions and without --deletes-only, discard later changes",
     ),
     FlagSpec::new("without-leases", Kind::Bool, "restore keys whose lease is gone as keys that never expire"),
     FlagSpec::new(
         "controllers-stopped",
         Kind::Bool,
-        "confirm that the Kubernetes controllers are stopped; --yes requires it for several transactions or a terminating namespace",
+        "confirm that the Kubernetes controllers are stopped; --yes requires it for more than 100 keys, or if no order of writing is safe",
     ),
     super::DRY_RUN,
     super::YES,
@@ -69,6 +74,8 @@ struct Undo {
     sources: Sources,
     query: Query,
     scope: Scope,
+    /// The keys and revisions of each incident that the user has chosen at the prompt, the oldest first.
+    chosen: Vec<(Selection, Revisions)>,
     consent: Consent,
     is_json: bool,
     is_forced: bool,
@@ -97,6 +104,7 @@ pub async fn undo(session: &mut Session) -> Result<(), Failure> {
             ..Scope::new(query.selection.clone())
         },
         query,
+        chosen: Vec::new(),
         consent,
         is_forced: flags.bool("force"),
         lists_keys: flags.bool("keys"),
@@ -116,6 +124,9 @@ fn query(flags: &Flags) -> Result<Query, Failure> {
                 "--yes requires --revisions: pass --dry-run instead, which prints the command for each incident",
             ));
         }
+        None if !flags.bool("dry-run") && !std::io::stdin().is_terminal() => {
+            "cannot ask which incident to undo, because stdin is not a terminal: pass --dry-run, which prints the command for each"
+        }
         None => return Ok(Query { deletes_only: true, ..query }),
         Some(Revisions { first, last })
             if flags.repeated("revisions").len() > 1 || first < 2 || last == i64::MAX =>
@@ -132,7 +143,7 @@ fn query(flags: &Flags) -> Result<Query, Failure> {
 
 impl Undo {
     async fn search_and_ask(&mut self) -> Result<(), Failure> {
-        let findings = self.search(Purpose::Restore).await?;
+        let mut findings = self.search(Purpose::Restore).await?;
         if findings.incidents.is_empty() {
             eprintln!(
                 "This searches for deletions. For values that were overwritten, run `{} --diff` now.",
@@ -144,13 +155,49 @@ impl Undo {
         if self.consent == Consent::DryRun || findings.incidents.is_empty() {
             return Ok(report.print(self.is_json)?);
         }
-        let Some(revisions) = choice::choose(&report).await? else {
+        let Some(answer) = choice::choose(&report).await? else {
             eprintln!("Nothing was written.");
             return Ok(());
         };
 
+        let revisions = self.accept(answer, &mut findings);
         let restoration = Restoration::from_findings(self, findings, revisions).await?;
         self.carry_out(Task::Restore(restoration), revisions).await
+    }
+
+    /// Reduces the findings to what the user has chosen, and returns the revisions that include it.
+    fn accept(&mut self, answer: Answer, findings: &mut Findings) -> Revisions {
+        match answer {
+            Answer::Revisions(revisions) => self.chosen.push((self.query.selection.clone(), revisions)),
+            Answer::Incidents(numbers) => {
+                let all = (1..).zip(std::mem::take(&mut findings.incidents));
+                findings.incidents.extend(
+                    all.filter_map(|(number, incident)| numbers.contains(&number).then_some(incident)),
+                );
+                findings.deletions.choose_only(&findings.incidents);
+
+                let incidents = findings.incidents.iter().rev();
+                self.chosen
+                    .extend(incidents.map(|incident| (incident.selection.clone(), incident.revisions)));
+            }
+        }
+        let ranges = self.chosen.iter().map(|(_, revisions)| *revisions);
+        ranges.reduce(Revisions::spanning).expect("an answer chooses something")
+    }
+
+    /// Returns the commands that write whatever this undo has not written yet.
+    fn resume_commands(&self) -> Vec<String> {
+        let mut undo = self.sources.undo_command();
+        undo.extend(self.query.deletes_only.then_some(" --deletes-only"));
+        undo.extend(self.is_forced.then_some(" --force"));
+
+        let named = self.query.revisions.map(|revisions| (self.query.selection.clone(), revisions));
+        let parts = self.chosen.iter().chain(&named);
+        parts
+            .map(|(keys, revisions)| {
+                format!("{undo} {} --revisions {revisions}", selection::shell_words(keys))
+            })
+            .collect()
     }
 
     async fn undo_revisions(&mut self, revisions: Revisions) -> Result<(), Failure> {
@@ -221,13 +268,14 @@ impl Undo {
         let mut written = Written::default();
         let mut result = Ok(());
         if is_confirmed && !plan.changes.is_empty() {
-            if batches(&plan.changes).len() > 1 {
-                eprintln!("Writing in several transactions. If this is interrupted, run the command again.");
+            if !plan.schedule.is_atomic() {
+                eprintln!(
+                    "Writing in several transactions. If this is interrupted, run: {}",
+                    self.resume_commands().join("; ")
+                );
             }
-            let _progress = Watched::start("writing", 0, || 0);
-            result = written
-                .write(&self.cluster.settings, &self.cluster.client(), &plan.changes, Guard::Unchanged)
-                .await;
+            result =
+                written.write(&self.cluster.settings, &self.cluster.client(), &plan, Guard::Unchanged).await;
         }
         say(match self.is_json {
             true => summary::json(revisions, &plan, self.consent == Consent::DryRun, &written),
@@ -235,7 +283,16 @@ impl Undo {
         });
         result?;
 
-        if written.keys > 0 && plan.controllers != Controllers::Unaffected {
+        if let (Task::Restore(restoration), Some(account)) = (&task, &plan.account) {
+            next_steps::print(
+                &self.sources.undo_command(),
+                account,
+                &restoration.overwrites,
+                self.lists_keys,
+            );
+        }
+        let were_stopped = self.are_controllers_stopped || self.consent == Consent::Ask;
+        if written.keys > 0 && were_stopped && plan.controllers != Controllers::Unaffected {
             eprintln!(
                 "Start the controllers again when you have checked the warnings, and everything is back."
             );
@@ -246,7 +303,7 @@ impl Undo {
         // The accident may have been larger than the chosen revisions.
         if written.keys > 0
             && plan.unchecked.is_empty()
-            && plan.account.is_some_and(|account| account.outside == 0)
+            && plan.account.is_some_and(|account| account.outside.is_empty())
         {
             self.sources.finish(&self.scope, revisions.first);
         }

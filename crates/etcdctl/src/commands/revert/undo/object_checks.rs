@@ -1,7 +1,10 @@
 //! Says why writing a Kubernetes object may not bring all of it back.
 
+use std::collections::BTreeMap;
+
+use cli::text::shell_word;
 use client::proto::mvccpb::KeyValue;
-use history::{Deletion, Keys, Selector, escaped};
+use history::{Deletion, Keys, Selector, decode_object, escaped, helm};
 use kubeobject::{Location, Owner};
 use serde_json::{Value, json};
 
@@ -31,8 +34,9 @@ impl Written<'_> {
         }
         if chosen.has_late_edit && *is_created && !object.is_any_of(&["pods"]) {
             doubt(format!(
-                "{key} returns without the changes from while it was terminating. `{} --diff` shows them.",
-                plugin::command("history")
+                "{key} returns without the changes from while it was terminating. `{} --exact-key {} --diff` shows them.",
+                plugin::command("history"),
+                shell_word(&value.key)
             ));
         }
 
@@ -41,8 +45,9 @@ impl Written<'_> {
                 "The search has not seen the end of the deletion of {key}, so it may return without its last changes."
             ));
         }
-        let has_no_finalizer =
-            |kv: &KeyValue| decode(kv).is_some_and(|namespace| namespace["spec"]["finalizers"][0].is_null());
+        let has_no_finalizer = |kv: &KeyValue| {
+            decode_object(kv).is_some_and(|namespace| namespace["spec"]["finalizers"][0].is_null())
+        };
         if object.is_namespace()
             && has_no_finalizer(value)
             && (before.is_terminating || !has_no_finalizer(&chosen.value))
@@ -50,6 +55,17 @@ impl Written<'_> {
             doubt(format!(
                 "{key} has lost its spec.finalizers, so its next deletion would leave its objects behind. Add `kubernetes` \
                  again through its finalize subresource."
+            ));
+        }
+
+        if *is_created
+            && object.is_any_of(&["persistentvolumes"])
+            && decode_object(value)
+                .is_some_and(|volume| volume["spec"]["persistentVolumeReclaimPolicy"] == "Delete")
+        {
+            doubt(format!(
+                "{key} has the reclaim policy Delete, so its storage driver has probably erased the disk. Check that the disk \
+                 exists before you start the controllers."
             ));
         }
 
@@ -102,20 +118,41 @@ impl Written<'_> {
     }
 }
 
-fn decode(kv: &KeyValue) -> Option<Value> {
-    serde_json::from_str(&kubeobject::read(&kv.key, &kv.value)?.json).ok()
+/// Names the Helm releases that return, or may return, in a state in which Helm refuses to upgrade them.
+pub fn check_helm_records(choice: &Choice<'_>, plan: &mut Plan) {
+    let mut newest = BTreeMap::new();
+    let values = plan.changes.iter().flat_map(|change| &change.then);
+    let mut records = Vec::from_iter(values.filter_map(|kv| Some((helm::Record::of(&kv.key)?, kv))));
+    records.sort_by_key(|(record, _)| record.number);
+    for (record, kv) in records {
+        newest.insert([record.namespace, record.release].map(shell_word), (record.number, kv));
+    }
+
+    for ([namespace, release], (number, kv)) in newest {
+        let repair = format!("`helm rollback --namespace {namespace} {release} {number}`");
+        if helm::is_uninstalling(kv) {
+            plan.doubts.insert(format!(
+                "The Helm release {release} returns as uninstalling. After the undo, run {repair}."
+            ));
+        } else if choice.scope.object(kv).is_some_and(|object| object.is_encrypted) {
+            plan.unchecked.insert(format!(
+                "Encryption hides the status of a Helm release. If `helm status --namespace {namespace} {release}` shows \
+                 uninstalling or pending after the undo, run {repair}."
+            ));
+        }
+    }
 }
 
 /// If the object is a bound PersistentVolumeClaim, returns the key of its volume.
 pub fn volume_key(object: &Location<'_>, kv: &KeyValue) -> Option<String> {
-    let claim = object.is_any_of(&["persistentvolumeclaims"]).then(|| decode(kv))??;
+    let claim = object.is_any_of(&["persistentvolumeclaims"]).then(|| decode_object(kv))??;
     Some(format!("{}persistentvolumes/{}", object.root, claim["spec"]["volumeName"].as_str()?))
 }
 
 /// Returns whether two versions of an object differ in more than a deletion changes.
 pub fn is_edited(old: &KeyValue, new: &KeyValue) -> bool {
     let [old, new] = [old, new].map(|kv| {
-        let mut object = decode(kv).filter(Value::is_object)?;
+        let mut object = decode_object(kv).filter(Value::is_object)?;
         object["metadata"] = json!([object["metadata"]["labels"], object["metadata"]["annotations"]]);
         object["status"] = Value::Null;
         if object["kind"] == "Namespace" {

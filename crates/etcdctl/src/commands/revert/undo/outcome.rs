@@ -21,6 +21,7 @@ pub struct Choice<'a> {
     /// In the order of their deletion, so that owners come first.
     pub keys: Vec<Chosen<'a>>,
     outside: Vec<&'a Deletion>,
+    shares_revisions: bool,
     churn: usize,
     /// The key of each deleted object.
     pub keys_by_uid: BTreeMap<&'a str, &'a Bytes>,
@@ -50,7 +51,14 @@ impl<'a> Choice<'a> {
         all.iter().for_each(|deletion| by_key.entry(&deletion.key).or_default().push(deletion));
 
         let keys_by_uid = all.iter().filter_map(|deletion| Some((deletion.uid()?, &deletion.key))).collect();
-        let mut choice = Self { scope, keys: Vec::new(), outside: Vec::new(), churn: 0, keys_by_uid };
+        let mut choice = Self {
+            scope,
+            keys: Vec::new(),
+            outside: Vec::new(),
+            shares_revisions: false,
+            churn: 0,
+            keys_by_uid,
+        };
         let is_chosen = |deletion: &&Deletion| !deletion.is_churn && deletions.is_chosen(deletion, revisions);
         for of_key in by_key.into_values() {
             let Some(first) = of_key.iter().copied().find(is_chosen) else {
@@ -84,6 +92,8 @@ impl<'a> Choice<'a> {
             });
         }
 
+        choice.shares_revisions =
+            choice.outside.iter().any(|other| revisions.contains(deletions.origin(other).began));
         choice.keys.sort_by_key(|chosen| chosen.deletion.began);
         Ok(choice)
     }
@@ -134,7 +144,15 @@ impl<'a> Choice<'a> {
         let afterwards = self.skip_orphans(&mut outcomes, now, is_forced);
 
         let mut plan = Plan::default();
-        let mut account = Account { outside: self.outside.len(), churn: self.churn, ..Account::default() };
+        let mut account = Account {
+            scope: self.scope.clone(),
+            present: 0,
+            different: Vec::new(),
+            reversible: Vec::new(),
+            outside: self.outside.iter().map(|deletion| deletion.key.clone()).collect(),
+            shares_revisions: self.shares_revisions,
+            churn: self.churn,
+        };
         for (chosen, outcome) in self.keys.iter().zip(outcomes) {
             let key = chosen.value.key.clone();
             for other in &chosen.others {
@@ -151,7 +169,12 @@ impl<'a> Choice<'a> {
                 Outcome::Skipped(skip) => plan.skipped.push((key, skip)),
                 Outcome::Present { differs } => {
                     account.present += 1;
-                    account.different.extend(differs.then_some(key));
+                    if differs {
+                        account
+                            .reversible
+                            .extend(self.reversal(chosen, &afterwards).map(|range| (key.clone(), range)));
+                        account.different.push(key);
+                    }
                 }
                 Outcome::Write(value) => {
                     plan.doubts.extend(chosen.deletion.is_in_gap.then(|| super::GAP_WARNING.to_owned()));
@@ -182,15 +205,22 @@ impl<'a> Choice<'a> {
             .filter(|kv| self.scope.is_terminating(kv));
         plan.warnings.extend(terminating.map(|kv| {
             format!(
-                "The deletion of {} is outside these revisions, and continues when its controller runs.",
+                "The deletion of {} is not part of this undo, and continues when its controller runs.",
                 escaped(&kv.key)
             )
         }));
-        account.outside_kinds = self.scope.describe(self.outside.iter().map(|deletion| &deletion.key));
-        account.created_kinds = self.scope.describe(
-            plan.changes.iter().filter(|change| change.mod_revision == 0).map(|change| &change.key),
-        );
+        object_checks::check_helm_records(self, &mut plan);
         Plan { account: Some(account), ..plan }
+    }
+
+    /// Returns the revisions whose reversal replaces a key that was created again, unless that would harm other objects.
+    fn reversal(&self, chosen: &Chosen<'a>, afterwards: &Keys) -> Option<Revisions> {
+        let Deletion { key, began, ended, uninstall_began, .. } = chosen.deletion;
+        // Most other objects can own something, which Kubernetes deletes when their UID changes.
+        let is_only_data =
+            chosen.deletion.object.is_none() || self.scope.is_any_of(key, &["secrets", "configmaps"]);
+        let is_safe = is_only_data && self.why_orphaned(chosen, afterwards).is_none();
+        is_safe.then_some(Revisions { first: uninstall_began.unwrap_or(*began), last: (*ended)? })
     }
 
     fn decide(

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use history::{Deletion, Deletions, Findings, Keys, Purpose, Revisions, Selector};
+use history::{Deletion, Deletions, Findings, Keys, Overwrites, Purpose, Revisions, Selector};
 
 use super::Undo;
 use super::baseline::Baseline;
@@ -24,6 +24,7 @@ pub struct Restoration {
     unchecked_after: Option<i64>,
     /// Why deletions in the range may be unknown.
     doubts: Vec<String>,
+    pub overwrites: Vec<Overwrites>,
 }
 
 impl Restoration {
@@ -84,6 +85,7 @@ impl Restoration {
             endangered,
             unchecked_after: None,
             doubts,
+            overwrites: Vec::new(),
         })
     }
 
@@ -111,13 +113,15 @@ impl Restoration {
             .keys
             .iter()
             .filter(|chosen| !Deletion::is_beginning_hidden(&deletions.scope, &chosen.value));
-        let old = Vec::from_iter(
-            old.map(|chosen| (&chosen.value, chosen.value.mod_revision.max(chosen.deletion.began - 1))),
-        );
+        let old = Vec::from_iter(old.map(|chosen| {
+            let began = chosen.deletion.uninstall_began.unwrap_or(chosen.deletion.began);
+            (&chosen.value, chosen.value.mod_revision.max(began - 1))
+        }));
         undo.cluster.require_same_history(&findings, &old).await?;
 
         let mut doubts = Vec::new();
         let incidents = findings.incidents.iter().filter(|incident| incident.revisions.overlaps(revisions));
+        let overwrites = incidents.clone().flat_map(|incident| incident.overwrites.clone()).collect();
         let cuts = incidents.filter_map(|incident| Some(incident.may_begin_by? + 1));
         for first in cuts.chain((revisions.first < known.first).then_some(known.first)) {
             doubts.push(format!("The accident may have begun before revision {first}. Keys that were gone by then may stay missing."));
@@ -131,7 +135,7 @@ impl Restoration {
             None => (dependents(&findings, &choice)?, Some(known.last)),
         };
         let endangered = Baseline { revision: known.last, keys };
-        Ok(Self { revisions, deletions: findings.deletions, endangered, unchecked_after, doubts })
+        Ok(Self { revisions, deletions: findings.deletions, endangered, unchecked_after, doubts, overwrites })
     }
 
     pub async fn plan(&mut self, undo: &Undo) -> Result<Plan, Failure> {
@@ -172,7 +176,25 @@ impl Restoration {
                 format!("To find further deletions after revision {revision}, search again.")
             }),
         );
+        self.name_what_stays(&mut plan);
         Ok(plan)
+    }
+
+    /// Names the changes that may belong to the accident, but that the plan does not reverse.
+    fn name_what_stays(&self, plan: &mut Plan) {
+        let Deletions { scope, all } = &self.deletions;
+        for kind in scope.describe(self.overwrites.iter().flat_map(|overwrites| &overwrites.keys)) {
+            plan.unchecked.insert(format!(
+                "Overwritten just before or during these deletions, and not reversed: {kind}"
+            ));
+        }
+
+        let locks = all.iter().filter(|deletion| {
+            deletion.is_lock && deletion.is_churn && self.deletions.is_chosen(deletion, self.revisions)
+        });
+        for kind in scope.describe(BTreeSet::from_iter(locks.map(|lock| &lock.key))) {
+            plan.warnings.push(format!("Taken for released locks, which only --exact-key restores: {kind}"));
+        }
     }
 }
 

@@ -53,7 +53,8 @@ impl Reversal {
 
         if !plan.changes.is_empty() {
             plan.warnings.push(format!(
-                "This reverses the changes of all clients to the selected keys in revisions {revisions}."
+                "This reverses the changes of all clients to the selected keys in {}.",
+                revisions.in_words()
             ));
         }
         plan.unchecked.extend(spans_gap.then(|| super::GAP_WARNING.to_owned()));

@@ -137,7 +137,7 @@ impl Sources {
         let findings =
             scratch.map_err(without_snapshot)?.run(async |dir| self.search_in(dir, search).await).await?;
 
-        cluster.warn_if_under_way(findings.has_deletion_under_way());
+        cluster.warn_if_under_way(findings.under_way_warning());
         Ok(findings)
     }
 
@@ -249,13 +249,18 @@ impl Sources {
         Ok(Some(archive))
     }
 
-    pub fn report<'a>(&'a self, findings: &'a Findings) -> Report<'a> {
+    /// Returns the start of an undo command with the same connection and sources.
+    pub fn undo_command(&self) -> String {
         let saved = self.saved.as_deref().map(|path| format!(" --snapshot={}", saved_snapshot::quoted(path)));
+        self.command.clone() + &saved.unwrap_or_default()
+    }
+
+    pub fn report<'a>(&'a self, findings: &'a Findings) -> Report<'a> {
         Report {
             findings,
             timeline: self.timeline,
             saved_snapshot: self.saved.as_deref(),
-            undo: self.command.clone() + &saved.unwrap_or_default(),
+            undo: self.undo_command(),
             suggests_previews: false,
         }
     }

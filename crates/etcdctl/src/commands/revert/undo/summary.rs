@@ -9,12 +9,21 @@ use crate::commands::revert::write::Written;
 
 pub fn intention(plan: &Plan) -> String {
     let count = |sign| plan.changes.iter().filter(|change| change.action().0 == sign).count();
-    let others = match (&plan.account, count('~')) {
-        (None, changed) => format!(", change {changed}, delete {}", count('-')),
-        (Some(_), 0) => String::new(),
-        (Some(_), cancelled) => format!(", cancel the deletion of {cancelled}"),
-    };
-    format!("The undo would re-create {}{others} and skip {}", count_keys(count('+')), plan.skipped.len())
+    let update = if plan.account.is_some() { "cancel the deletion of" } else { "change" };
+    let counts = [
+        ("re-create", count('+')),
+        (update, count('~')),
+        ("delete", count('-')),
+        ("skip", plan.skipped.len()),
+    ];
+    let steps = counts.into_iter().filter(|(_, count)| *count > 0);
+    let steps = Vec::from_iter(steps.map(|(verb, count)| format!("{verb} {}", count_keys(count))));
+
+    match &steps[..] {
+        [] => "The undo would change nothing".to_owned(),
+        [only] => format!("The undo would {only}"),
+        [others @ .., last] => format!("The undo would {} and {last}", others.join(", ")),
+    }
 }
 
 /// `written` is `None` unless the undo was confirmed.
@@ -24,22 +33,34 @@ pub fn text(plan: &Plan, written: Option<&Written>) -> String {
             "Nothing to undo: these revisions did not change the selected keys, or the keys have their earlier values again.".to_owned()
         }
         None => format!("{}. Nothing was written.", intention(plan)),
-        Some(written) if written.keys < plan.changes.len() => {
+        Some(written) if !written.is_all_of(plan) => {
             return format!(
-                "The cluster has confirmed only the first {} of {}. Once the error below is resolved, run the command again to complete the undo.",
+                "The cluster has confirmed only {} of {}. Once the error below is resolved, run the command again to complete the undo.",
                 written.keys,
                 count_keys(plan.changes.len())
             );
         }
-        Some(written) => format!("Restored {}, skipped {}.", count_keys(written.keys), plan.skipped.len()),
+        Some(written) => match (written.keys, plan.skipped.len()) {
+            (0, 0) => "Nothing was restored.".to_owned(),
+            (0, skipped) => format!("Nothing was restored: skipped {}.", count_keys(skipped)),
+            (keys, 0) => format!("Restored {}.", count_keys(keys)),
+            (keys, skipped) => format!("Restored {}, skipped {skipped}.", count_keys(keys)),
+        },
     };
 
     let revisions = written.and_then(|written| written.revisions);
-    if let Some(Account { present, outside, churn, outside_kinds, .. }) = &plan.account {
-        text += &format!(
-            " Present again: {present}. Outside these revisions: {outside}. Ordinary churn: {churn}."
-        );
-        text.extend(outside_kinds.iter().map(|kind| format!("\nDeleted outside these revisions: {kind}")));
+    if let Some(Account { scope, present, outside, shares_revisions, churn, .. }) = &plan.account {
+        let chosen = if *shares_revisions { "the chosen incidents" } else { "these revisions" };
+        let outside_label = format!("Outside {chosen}");
+        let counts = [
+            ("Present again", *present),
+            (outside_label.as_str(), outside.len()),
+            ("Ordinary churn", *churn),
+        ];
+        for (label, count) in counts.into_iter().filter(|(_, count)| *count > 0) {
+            text += &format!(" {label}: {count}.");
+        }
+        text.extend(scope.describe(outside).iter().map(|kind| format!("\nDeleted outside {chosen}: {kind}")));
     } else if let Some(revisions) = revisions {
         text += &format!(" To reverse this, preview an undo of --revisions {revisions}.");
     }
@@ -55,8 +76,13 @@ pub fn json(revisions: Revisions, plan: &Plan, is_dry_run: bool, written: &Writt
     if let Some(revisions) = written.revisions {
         fields += &format!(",\"writtenRevisions\":\"{revisions}\"");
     }
+    if !written.superseded.is_empty() {
+        let keys = json!(Vec::from_iter(written.superseded.iter().map(|key| BASE64_STANDARD.encode(key))));
+        fields += &format!(",\"superseded\":{keys}");
+    }
     if let Some(Account { present, different, outside, churn, .. }) = &plan.account {
         let different = json!(Vec::from_iter(different.iter().map(|key| BASE64_STANDARD.encode(key))));
+        let outside = outside.len();
         let problems = json!(plan.doubts);
         fields += &format!(
             ",\"presentAgain\":{present},\"different\":{different},\"outside\":{outside},\"churn\":{churn},\"problems\":{problems}"

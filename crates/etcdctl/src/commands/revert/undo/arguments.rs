@@ -1,0 +1,46 @@
+//! Lets `undo` and `history` take `KEY` and `KEY --prefix`, as `get` and `del` do, beside `--prefix KEY`.
+
+use bytes::Bytes;
+use cli::parse::{self, Invocation, Outcome};
+use etcdutl::offline::selection::{EXACT_KEY, PREFIX};
+
+use crate::commands::Run;
+use crate::table::ROOT;
+
+const AMBIGUOUS: &str = "expected `KEY` or `KEY --prefix`. To select more, leave out the argument, and repeat \
+    `--exact-key KEY` or `--prefix PREFIX`";
+
+/// Parses any command line of etcdctl. The key of these two commands becomes the value of a flag.
+pub fn parse(words: &[Bytes]) -> Outcome<Run> {
+    let mut kept = Vec::new();
+    let mut flag = EXACT_KEY.name;
+    for word in words {
+        if word == "--prefix" && ends_after_key(&kept) {
+            flag = PREFIX.name;
+        } else {
+            kept.push(word.clone());
+        }
+    }
+
+    match parse::parse(&ROOT, &kept) {
+        Outcome::Run(mut invocation) if has_key(&invocation) => {
+            // In `--prefix --dry-run KEY`, the first flag has taken the second as its value.
+            if invocation.args.len() > 1 || invocation.flags.is_given(PREFIX.name) {
+                return Outcome::Unknown(AMBIGUOUS.to_owned(), invocation.path);
+            }
+            let key = invocation.args.remove(0);
+            invocation.flags.set(flag, &key).expect("the flag accepts any text");
+            Outcome::Run(invocation)
+        }
+        outcome => outcome,
+    }
+}
+
+/// Returns whether the words include a key, and a flag can follow them.
+fn ends_after_key(words: &[Bytes]) -> bool {
+    matches!(parse::parse(&ROOT, words), Outcome::Run(start) if has_key(&start) && start.before_dash.is_none())
+}
+
+fn has_key(invocation: &Invocation<Run>) -> bool {
+    matches!(invocation.command().run, Some(Run::BackupUndo | Run::History)) && !invocation.args.is_empty()
+}

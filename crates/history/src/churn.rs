@@ -1,0 +1,49 @@
+//! Recognises the deletions that happen all the time, and that an undo must not reverse.
+
+use kubeobject::Lifecycle;
+use proto::mvccpb::KeyValue;
+
+use crate::{Deletion, Scope};
+
+/// Resources whose objects come and go all the time, or which the API server repairs.
+pub(crate) const TRANSIENT: [&str; 5] =
+    ["events", "leases", "masterleases", "peerserverleases", "ipaddresses"];
+/// Resources whose objects hold no state of their own if a controller manages them.
+const REPLACEABLE: [&str; 5] = ["pods", "replicasets", "jobs", "endpointslices", "controllerrevisions"];
+/// Controllers whose Pods own only ephemeral volumes. A StatefulSet hands lasting claims to a Pod when it scales down.
+const STATELESS_CONTROLLERS: [&str; 5] = ["ReplicaSet", "Deployment", "DaemonSet", "Job", "CronJob"];
+
+/// Returns whether the key is named after its lease, as those of etcd's locks and elections are.
+pub fn is_lock(kv: &KeyValue) -> bool {
+    kv.lease != 0 && kv.key.ends_with(format!("/{:x}", kv.lease).as_bytes())
+}
+
+impl Scope {
+    /// Returns whether a controller would create an equivalent of the object.
+    pub fn is_replaceable(&self, key: &[u8], object: &Lifecycle) -> bool {
+        self.is_any_of(key, &REPLACEABLE) && object.owners.iter().any(|owner| owner.controller)
+    }
+}
+
+pub(crate) fn is_churn(scope: &Scope, deletion: &Deletion, origin: &Deletion) -> bool {
+    if scope.names(&deletion.key) {
+        return false;
+    }
+
+    let is_replaced = !origin.is_bulk
+        && origin.object.as_ref().is_some_and(|object| scope.is_replaceable(&origin.key, object));
+    let is_caused_by_churn = is_replaced || is_short_lived(scope, origin);
+    is_short_lived(scope, deletion) || (is_caused_by_churn && !may_lose_volume(scope, deletion, origin))
+}
+
+fn is_short_lived(scope: &Scope, deletion: &Deletion) -> bool {
+    let is_transient = deletion.object.is_some() && scope.is_any_of(&deletion.key, &TRANSIENT);
+    let is_released = deletion.is_lock && (deletion.has_expired || !deletion.is_bulk);
+    is_transient || is_released || (deletion.has_expired && !scope.includes_expired)
+}
+
+fn may_lose_volume(scope: &Scope, deletion: &Deletion, origin: &Deletion) -> bool {
+    let mut controllers = origin.object.iter().flat_map(|object| &object.owners);
+    scope.is_any_of(&deletion.key, &["persistentvolumeclaims"])
+        && !controllers.any(|owner| STATELESS_CONTROLLERS.contains(&&*owner.kind))
+}
