@@ -547,6 +547,27 @@ test("deleted keys can be restored", async () => {
   });
 });
 
+test("a mass deletion is one row with its undo command", async () => {
+  const lose = async (/** @type {number} */ length) => {
+    await member.call("kv/txn", { success: Array.from({ length }, (_, number) => ({ requestPut: { key: base64(`mass/${number}`) } })) });
+    await member.call("kv/deleterange", { key: base64("mass/"), range_end: base64("mass0") });
+  };
+  await lose(30);
+  await visit(browser, server.line, async (page) => {
+    await page.getByRole("link", { name: "Changes" }).click();
+    const group = page.getByRole("row", { name: /30 keys/ });
+    const singles = page.getByRole("row", { name: /mass\// }).getByRole("button", { name: "Restore" });
+    assert.match(await group.innerText(), /undo --prefix mass\/ --deletes-only --revisions=\d+ --dry-run/);
+    assert.equal(await singles.count(), 0);
+    await group.getByRole("button", { name: "List keys" }).click();
+    assert.equal(await singles.count(), 30);
+
+    await page.getByRole("button", { name: "Live" }).click();
+    await lose(40);
+    await page.getByRole("row", { name: /40 keys/ }).waitFor();
+  });
+});
+
 test("the page recovers after the console restarts", async () => {
   await put("again/key", "one");
   const first = await openConsole();

@@ -10,10 +10,13 @@ import { watch } from "./live.js";
 import { beginning, everything, facts, load, message } from "./session.js";
 import { startingWith } from "./tree.js";
 
-/** @import { Change, Changes } from "./types.d.ts" */
+/** @import { Change, Changes, MassDeletion, Octets } from "./types.d.ts" */
 
 /** The maximum number of changes shown. */
 const MAX_RESULTS = 1_000;
+/** In a live update, a revision with this many deletions is a mass deletion. */
+const MASS_DELETION_KEYS = 20;
+const MAX_LIVE_MASS_DELETIONS = 100;
 
 /**
  * @param {HTMLElement} main
@@ -32,6 +35,10 @@ export function changes(main, place) {
   const result = h("div", { class: "stack" });
   /** The listed changes, newest first. @type {Change[]} */
   let known = [];
+  /** @type {MassDeletion[]} */
+  let masses = [];
+  /** The mass deletions whose keys are listed. @type {Set<string>} */
+  const expanded = new Set();
   let revision = "0";
   /** The status line that describes the list. */
   let about = "";
@@ -45,7 +52,11 @@ export function changes(main, place) {
 
   const drawSoon = throttled(draw);
   function draw() {
-    fill(list, known.map(row));
+    const collapsed = masses.filter((mass) => !expanded.has(mass.first));
+    const single = known.filter((change) => !collapsed.some((mass) => includes(mass, change)));
+    const rows = [...masses.map((mass) => ({ at: mass.last, row: massRow(mass) })), ...single.map((change) => ({ at: change.revision, row: row(change) }))];
+    rows.sort((one, other) => Number(BigInt(other.at) - BigInt(one.at)));
+    fill(list, rows.map(({ row }) => row));
     if (known.length === 0) fill(list, h("tr", {}, h("td", { class: "soft" }, deletions.checked ? "Nothing was deleted in these revisions." : "Nothing has changed in these revisions.")));
     fill(note, about);
   }
@@ -76,6 +87,27 @@ export function changes(main, place) {
     );
   }
 
+  /** @param {MassDeletion} mass */
+  function massRow(mass) {
+    const isOneRequest = mass.first === mass.last;
+    const keys = mass.prefix === "" ? ["--all-keys"] : ["--prefix", mass.prefix];
+    // A run can include unrelated deletions, which a search tells apart.
+    const revisions = isOneRequest ? ["--deletes-only", `--revisions=${mass.first}`] : [];
+    const summary = `${mass.atLeast ? "At least " : ""}${count(mass.count)} keys${isOneRequest ? "" : ` since revision ${count(mass.first)}`}.`;
+    const toggle = () => {
+      if (!expanded.delete(mass.first)) expanded.add(mass.first);
+      draw();
+    };
+    return h(
+      "tr",
+      {},
+      h("td", { class: "number soft" }, count(mass.last)),
+      h("td", {}, h("span", { class: "tag bad" }, "deleted")),
+      h("td", { class: "grow alone" }, h("p", {}, summary, " To preview an undo:"), command("undo", ...keys, ...revisions, "--dry-run")),
+      h("td", { class: "number" }, known.some((change) => includes(mass, change)) && h("button", { onclick: toggle }, expanded.has(mass.first) ? "Hide keys" : "List keys")),
+    );
+  }
+
   /** @param {Change} change */
   async function restore({ key, revision }) {
     try {
@@ -100,6 +132,7 @@ export function changes(main, place) {
       if (!isLatest()) return [];
       revision = now.revision;
       known = answer.changes;
+      masses = answer.massDeletions ?? [];
       const left = answer.count > known.length ? ` The newest ${count(known.length)} of ${count(answer.count)} are shown.` : "";
       about = `From revision ${count(answer.from)} to ${count(revision)}.${left}${answer.compacted ? " Earlier revisions have been compacted." : ""}`;
       draw();
@@ -121,6 +154,7 @@ export function changes(main, place) {
       return drawSoon();
     }
     live.setAttribute("aria-pressed", "true");
+    const watched = isText ? prefix.value : key;
     stop = watch("changes", span(), revision, ({ changes = [], leftOut, ended }) => {
       if (ended) {
         end();
@@ -132,6 +166,7 @@ export function changes(main, place) {
       // out of the list.
       const wanted = deletions.checked ? changes.filter((change) => change.deleted) : changes;
       known = [...wanted.reverse(), ...known].slice(0, MAX_RESULTS);
+      masses = [...masses, ...massDeletions(changes, watched, Boolean(leftOut))].slice(-MAX_LIVE_MASS_DELETIONS);
       about = `Live: up to revision ${count(revision)}.${leftOut ? ` ${count(leftOut)} changes arrived too fast to be shown.` : ""}`;
       drawSoon();
     });
@@ -147,4 +182,29 @@ export function changes(main, place) {
   fill(main, h("div", { class: "stack wide" }, form, archive, result));
   void read();
   return end;
+}
+
+/**
+ * @param {MassDeletion} mass
+ * @param {Change} change
+ */
+function includes({ first, last }, { deleted, revision }) {
+  return deleted && BigInt(first) <= BigInt(revision) && BigInt(revision) <= BigInt(last);
+}
+
+/**
+ * Finds the mass deletions in a live update.
+ * @param {Change[]} changes
+ * @param {Octets} prefix
+ * @param {boolean} atLeast whether the update lacks some changes
+ * @returns {MassDeletion[]}
+ */
+function massDeletions(changes, prefix, atLeast) {
+  /** @type {Map<string, number>} */
+  const counts = new Map();
+  for (const { deleted, revision } of changes) {
+    if (deleted) counts.set(revision, (counts.get(revision) ?? 0) + 1);
+  }
+  const all = Array.from(counts, ([revision, count]) => ({ first: revision, last: revision, count, prefix, atLeast }));
+  return all.filter((mass) => mass.count >= MASS_DELETION_KEYS);
 }

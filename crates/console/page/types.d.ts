@@ -43,7 +43,8 @@ export type Version = { revision: string; at: string; version: string; size: num
 export type History = { versions: Version[]; next: string | null; end: "created" | "compacted" | null };
 
 export type Change = { deleted: boolean; key: Octets; revision: string; version: string; size: number; lease: string | null };
-export type Changes = { changes: Change[]; count: number; from: string; compacted: boolean };
+export type MassDeletion = { first: string; last: string; count: number; prefix: Octets; atLeast?: boolean };
+export type Changes = { changes: Change[]; count: number; massDeletions?: MassDeletion[]; from: string; compacted: boolean };
 export type Watched = { watch: string; changes?: Change[]; leftOut?: number; ended?: string };
 
 export type Found = { key: Octets; excerpt?: [string, string, string] };

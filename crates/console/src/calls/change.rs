@@ -12,8 +12,8 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use web::Refusal;
 
-use super::read;
 use super::value::entry;
+use super::{objects, read};
 use crate::sessions::Connection;
 use crate::wire::{Id, Long, Octets, Span};
 
@@ -107,7 +107,7 @@ struct Rename {
 }
 
 /// Renames a key in one transaction and keeps its lease. It fails if the key has changed or the new name exists. The
-/// value does not pass through the browser.
+/// value does not pass through the browser. A Kubernetes object takes two transactions: see [`objects`].
 async fn rename(connection: &Connection, asked: Rename) -> Result<Value, Refusal> {
     let (old, new) = (asked.key.0, asked.to.0);
     let conflict = |text: &str| Refusal::new("conflict", format!("Nothing was renamed: {text}."));
@@ -118,15 +118,26 @@ async fn rename(connection: &Connection, asked: Rename) -> Result<Value, Refusal
     let answer = connection.ask(client::get(old.clone())).await?;
     let kv =
         answer.kvs.into_iter().next().filter(|kv| kv.mod_revision == asked.seen.0).ok_or_else(changed)?;
+    let is_object = objects::scope_above(connection, &old).await?.object(&kv).is_some();
+
+    let delete_old = Request::RequestDeleteRange(client::delete(old.clone()));
     let put = pb::PutRequest { lease: kv.lease, ..client::put(new.clone(), kv.value) };
     let txn = Txn::new()
         .when(Compare::mod_revision(old.clone(), CompareResult::Equal, asked.seen.0))
         .when(Compare::create_revision(new.clone(), CompareResult::Equal, 0))
         .and_then(Request::RequestPut(put))
-        .and_then(Request::RequestDeleteRange(client::delete(old)))
         .or_else(Request::RequestRange(pb::RangeRequest { count_only: true, ..client::get(new) }));
+    let txn = if is_object { txn } else { txn.and_then(delete_old.clone()) };
     let answer = connection.ask(txn.build()).await?;
     if answer.succeeded {
+        if is_object
+            && if_unchanged(connection, Octets(old), asked.seen, delete_old).await?["revision"].is_null()
+        {
+            return Err(Refusal::new(
+                "conflict",
+                "The key was copied but not deleted, because it has just changed.",
+            ));
+        }
         return Ok(json!({}));
     }
     let is_taken = answer.responses.iter().any(|answer| match &answer.response {
@@ -184,9 +195,7 @@ async fn delete_span(connection: &Connection, asked: DeleteSpan) -> Result<Value
         let text = format!("Nothing was deleted: there are now {count} keys instead of {}.", asked.count);
         return Err(Refusal::new("conflict", text));
     }
-    let request =
-        pb::DeleteRangeRequest { key: asked.span.from.0, range_end: asked.span.to.0, prev_kv: false };
-    Ok(json!({ "deleted": connection.ask(request).await?.deleted }))
+    Ok(json!({ "deleted": objects::delete_span(connection, asked.span).await? }))
 }
 
 #[derive(Deserialize)]

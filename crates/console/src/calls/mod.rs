@@ -6,6 +6,8 @@ mod change;
 mod cluster;
 mod formats;
 mod leases;
+mod mass_deletions;
+mod objects;
 mod overview;
 mod recent_changes;
 mod scan;

@@ -8,6 +8,7 @@ use std::time::Duration;
 use client::proto::etcdserverpb as pb;
 use client::proto::etcdserverpb::watch_create_request::FilterType;
 use client::proto::etcdserverpb::watch_request::RequestUnion;
+use client::proto::mvccpb::event::EventType;
 use client::{Error, cancel_error, is_progress};
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -16,6 +17,7 @@ use tokio::time::{Instant, timeout};
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use web::Refusal;
 
+use super::mass_deletions::MassDeletions;
 use crate::errors::refusal;
 use crate::sessions::Connection;
 use crate::tabs::change;
@@ -41,8 +43,12 @@ pub struct Changes {
 }
 
 enum Read {
-    /// The newest changes, and the total number of changes.
-    Whole(VecDeque<Value>, usize),
+    /// `changes` has only the newest ones. The other fields cover all.
+    Whole {
+        changes: VecDeque<Value>,
+        count: usize,
+        mass_deletions: MassDeletions,
+    },
     Compacted(i64),
 }
 
@@ -53,11 +59,15 @@ pub async fn changes(connection: &Connection, asked: Changes) -> Result<Value, R
     loop {
         match read(connection, &asked, from).await? {
             Read::Compacted(revision) => (from, is_cut) = (revision.max(from) + 1, true),
-            Read::Whole(changes, count) => {
+            Read::Whole { changes, count, mass_deletions } => {
                 let changes: Vec<_> = changes.into_iter().rev().collect();
-                return Ok(
-                    json!({ "changes": changes, "count": count, "from": Long(from), "compacted": is_cut }),
-                );
+                return Ok(json!({
+                    "changes": changes,
+                    "count": count,
+                    "massDeletions": mass_deletions.into_json(),
+                    "from": Long(from),
+                    "compacted": is_cut,
+                }));
             }
         }
         if from > asked.revision.0 {
@@ -88,7 +98,9 @@ async fn read(connection: &Connection, asked: &Changes, from: i64) -> Result<Rea
         .await
         .map_err(|_| refused(Error::DeadlineExceeded))?
         .map_err(refused)?;
-    let (mut changes, mut count) = (VecDeque::new(), 0);
+    let mut changes = VecDeque::new();
+    let mut count = 0;
+    let mut mass_deletions = MassDeletions::default();
     loop {
         let Ok(answer) = timeout(PROGRESS_REQUEST_INTERVAL, answers.message()).await else {
             if Instant::now() > deadline {
@@ -115,11 +127,14 @@ async fn read(connection: &Connection, asked: &Changes, from: i64) -> Result<Rea
             if revision <= to {
                 count += 1;
                 changes.extend(change(event));
+                if let Some(kv) = event.kv.as_ref().filter(|_| event.r#type() == EventType::Delete) {
+                    mass_deletions.add(&kv.key, revision);
+                }
             }
         }
         changes.drain(..changes.len().saturating_sub(MAX_CHANGES));
         if is_last {
-            return Ok(Read::Whole(changes, count));
+            return Ok(Read::Whole { changes, count, mass_deletions });
         }
     }
 }

@@ -83,6 +83,7 @@ fn keys_are_read_and_written_as_people_see_them() -> anyhow::Result<()> {
             tree(&tab).await.context("tree")?;
             writes(&tab).await.context("writes")?;
             past(&tab).await.context("past")?;
+            mass_deletions(&tab).await.context("mass deletions")?;
             busy(&tab).await.context("busy")?;
             let reader = Tab::open(&member, true);
             ensure!(
@@ -236,6 +237,47 @@ async fn writes(tab: &Tab) -> anyhow::Result<()> {
     let too_few = json!({ "span": { "from": "many/", "to": "many0" }, "count": 3 });
     ensure!(tab.refused("change/delete-span", too_few).await? == "conflict");
     ensure!(tab.refused("change/put", json!({ "key": "w" })).await? == "input");
+    Ok(())
+}
+
+/// Kubernetes objects change in one revision each, and other keys together.
+async fn mass_deletions(tab: &Tab) -> anyhow::Result<()> {
+    let revision = async || anyhow::Ok(tab.revision().await?.as_str().context("a revision")?.parse::<i64>()?);
+    let object = r#"{"apiVersion":"v1","kind":"Namespace"}"#;
+    tab.put("/tenant/namespaces/kube-system", object, &json!("0")).await?;
+
+    for (folder, value, renaming, deleting) in [
+        ("/registry/roles", object, 2, 21),
+        ("/tenant/a.io/things", object, 2, 21),
+        ("/registry/hosts", "text", 1, 1),
+    ] {
+        tab.put(format!("{folder}/plain/key/below"), "text", &json!("0")).await?;
+        for number in 0..20 {
+            tab.put(format!("{folder}/{number}"), value, &json!("0")).await?;
+        }
+
+        let start = revision().await?;
+        let rename = json!({ "key": format!("{folder}/19"), "to": format!("{folder}/new"), "seen": start.to_string() });
+        tab.call("change/rename", rename).await?;
+        assert_eq!(revision().await? - start, renaming);
+
+        let span = json!({ "from": format!("{folder}/"), "to": format!("{folder}0") });
+        assert_eq!(
+            tab.call("change/delete-span", json!({ "span": span, "count": 21 })).await?["deleted"],
+            21
+        );
+        let end = revision().await?;
+        assert_eq!(end - start - renaming, deleting);
+
+        let changes = tab
+            .call(
+                "changes",
+                json!({ "span": span, "revision": end.to_string(), "back": deleting.to_string() }),
+            )
+            .await?;
+        let group = &changes["massDeletions"][0];
+        ensure!(group["count"] == 21 && group["prefix"] == span["from"], "{changes}");
+    }
     Ok(())
 }
 
