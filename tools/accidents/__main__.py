@@ -36,10 +36,16 @@ def main() -> int:
     parser.add_argument("--route", type=Route, choices=list(Route), help="commands to use (default: by seed)")
     parser.add_argument("--jobs", type=int, default=4, help="number of concurrent clusters (default: 4)")
     parser.add_argument("--logs", type=Path, help="directory for the transcripts (default: target/accident-logs)")
+    parser.add_argument("--no-informer", action="store_true", help="do not compile and run the client-go informer")
     parser.add_argument("--cache", type=Path, help=SUPPRESS)
     options = parser.parse_args()
 
-    runner = Runner(binaries=options.binaries.resolve(), cache=options.cache.resolve(), logs=options.logs)
+    runner = Runner(
+        binaries=options.binaries.resolve(),
+        cache=options.cache.resolve(),
+        logs=options.logs,
+        has_informer=not options.no_informer,
+    )
     cases = [generate(seed, options.route) for seed in options.seeds]
     with ThreadPoolExecutor(options.jobs) as pool:
         failed = sorted(seed for group in pool.map(runner.run, by_cluster(cases)) for seed in group)

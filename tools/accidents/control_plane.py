@@ -4,10 +4,12 @@ import json
 import secrets
 import ssl
 from contextlib import closing
+from functools import cached_property
 from http.client import HTTPSConnection
 from pathlib import Path
 from typing import Any
 
+from .informer import Informer
 from .member import Member, encode
 from .processes import TIMEOUT, Server, reserve_port, run, wait_for
 
@@ -18,7 +20,9 @@ CONTROLLERS = (
 
 
 class ControlPlane:
-    def __init__(self, binaries: Path, directory: Path) -> None:
+    def __init__(self, binaries: Path, directory: Path, has_informer: bool = False) -> None:
+        self.binaries = binaries
+        self.informer = Informer(binaries / "informer") if has_informer else None
         self.directory = directory
         self.api_server = Server(binaries / "kube-apiserver", directory)
         self.controllers = Server(binaries / "kube-controller-manager", directory)
@@ -50,6 +54,7 @@ class ControlPlane:
             "--permit-address-sharing",
             f"--cert-dir={self.certificate.parent}",
             f"--token-auth-file={tokens}",
+            "--authorization-mode=RBAC",
             "--service-account-issuer=test",
             f"--service-account-key-file={signing_key}",
             f"--service-account-signing-key-file={signing_key}",
@@ -64,17 +69,8 @@ class ControlPlane:
         if self.controllers.process:
             return
 
-        cluster = {"server": f"https://127.0.0.1:{self.port}", "certificate-authority": str(self.certificate)}
-        config = self.write_config(
-            "Config",
-            apiVersion="v1",
-            clusters=[{"name": "test", "cluster": cluster}],
-            users=[{"name": "test", "user": {"token": self.token}}],
-            contexts=[{"name": "test", "context": {"cluster": "test", "user": "test"}}],
-            **{"current-context": "test"},
-        )
         flags = [
-            f"--kubeconfig={config}",
+            f"--kubeconfig={self.kubeconfig}",
             f"--controllers={CONTROLLERS}",
             f"--flex-volume-plugin-dir={self.directory}/plugins",
             "--secure-port=0",
@@ -90,7 +86,21 @@ class ControlPlane:
         second = self.create_orphan()
         wait_for("the garbage collector", lambda: not self.exists(second))
 
+    @cached_property
+    def kubeconfig(self) -> Path:
+        cluster = {"server": f"https://127.0.0.1:{self.port}", "certificate-authority": str(self.certificate)}
+        return self.write_config(
+            "Config",
+            apiVersion="v1",
+            clusters=[{"name": "test", "cluster": cluster}],
+            users=[{"name": "test", "user": {"token": self.token}}],
+            contexts=[{"name": "test", "context": {"cluster": "test", "user": "test"}}],
+            **{"current-context": "test"},
+        )
+
     def close(self) -> None:
+        if self.informer:
+            self.informer.stop()
         self.controllers.stop()
         self.api_server.stop()
         self.reservation.close()

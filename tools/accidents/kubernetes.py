@@ -1,14 +1,18 @@
 """An application in a Kubernetes namespace, beside another namespace with a similar name."""
 
+from collections.abc import Iterator
 from random import Random
 
-from .case import Accident, Case
+from .applications import Applications
+from .case import WITH_WHOLE_ACCIDENT, Accident, Case
 from .control_plane import ControlPlane
 from .journal import Journal
 from .namespace import CRD, Namespace, pod_spec
+from .neighbour import Neighbour
 from .processes import wait_for
 
-RELEASE = ["Service", "Deployment", "Secret", "ConfigMap"]
+# These accidents happen on a busy cluster, and their user searches all of it.
+AMID_OTHER_DELETIONS = {Accident.LOOP, Accident.DELETE_ALL, Accident.UNINSTALL}
 
 
 class Kubernetes:
@@ -25,12 +29,21 @@ class Kubernetes:
         self.has_gitops = self.random.random() < 0.35
         self.settings = [f"setting-{number}" for number in range(self.random.choice([3, 3, 25, 110]))]
         self.definitions: list[str] = []
+        self.applications = Applications(self.shop)
+        self.neighbour = Neighbour(Namespace(plane, f"ci{case.seed}"))
+        self.is_recoverable = case.left in WITH_WHOLE_ACCIDENT
+        self.is_busy = self.is_recoverable and case.accident in AMID_OTHER_DELETIONS
+        if self.is_busy:
+            self.selection = ["--all-keys"]
 
     def install(self) -> None:
         shop = self.shop
         self.plane.run_controllers()
         self.staging.create_namespace()
         self.sync_from_git()
+        self.applications.install()
+        if self.random.random() < 0.5:
+            self.applications.upgrade()
         shop.create_deployment("worker")
         shop.create("Service", "web", spec={"selector": {"app": "web"}, "ports": [{"port": 80}]})
         shop.create("Secret", "web", stringData={"password": "first"})
@@ -56,6 +69,7 @@ class Kubernetes:
         self.shop.patch("Secret", "web", stringData={"password": "second"})
         self.work(self.shop)
         self.churn()
+        self.delete_elsewhere(100)
 
     def have_accident(self) -> None:
         shop = self.shop
@@ -66,6 +80,7 @@ class Kubernetes:
                 shop.delete("Secret", "web")
                 for name in self.settings:
                     shop.delete("ConfigMap", name)
+                    self.delete_elsewhere(1)
             case Accident.WRONG_APPLY:
                 shop.patch("ConfigMap", "web", data={"mode": "wrong"})
                 shop.patch("Secret", "web", stringData={"password": "wrong"})
@@ -73,12 +88,14 @@ class Kubernetes:
             case Accident.DELETE_ALL:
                 for kind in ["Pod", "Service", "Deployment", "ReplicaSet", "Secret", "ConfigMap"]:
                     shop.delete(kind)
+                    self.delete_elsewhere(3)
             case Accident.NAMESPACE | Accident.NAMESPACE_TWICE:
                 shop.delete_and_wait("Namespace", shop.name)
             case Accident.UNINSTALL:
-                for kind in RELEASE:
-                    shop.delete(kind, "web")
-                shop.delete_and_wait("Namespace", shop.name)
+                self.applications.uninstall()
+                self.delete_elsewhere(3)
+                if self.random.random() < 0.5:
+                    shop.delete_and_wait("Namespace", shop.name)
             case Accident.CRDS:
                 self.selection = self.random.choice([["--prefix", f"{self.root}/"], ["--all-keys"]])
                 for name in self.definitions:
@@ -101,6 +118,7 @@ class Kubernetes:
     def work_after(self) -> None:
         shop = self.shop
         self.work(self.staging)
+        self.delete_elsewhere(100)
         if self.accident == Accident.HELD_VOLUME:
             shop.patch("PersistentVolume", shop.name, metadata={"labels": {"keep": "yes"}})
         if self.accident in (Accident.HELD_RESOURCE, Accident.STUCK_NAMESPACE):
@@ -122,6 +140,18 @@ class Kubernetes:
 
     def resume(self) -> None:
         self.plane.run_controllers()
+
+    def complaints(self) -> Iterator[str]:
+        yield from self.applications.complaints(must_have_release=self.is_recoverable)
+        for name in self.neighbour.revived():
+            yield f"deleted on purpose in another namespace, but returned: {name}"
+
+    def recognises(self, incident: str) -> bool:
+        return self.shop.name in incident
+
+    def delete_elsewhere(self, count: int) -> None:
+        if self.is_busy:
+            self.neighbour.run_jobs(count)
 
     def owns(self, key: str) -> bool:
         # The API server registers the group of each CRD, and records an Event when it repairs a Service's address.

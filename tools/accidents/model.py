@@ -1,6 +1,7 @@
 """Judges an undo by its promises. The model knows what really happened, and not how the commands group deletions."""
 
 import re
+from collections import Counter
 from collections.abc import Iterator
 from dataclasses import replace
 
@@ -9,7 +10,7 @@ from .journal import Span, Write
 from .user import RANGE, User, span_of
 from .values import Value
 
-CHURN = re.compile(r"/(events|leases)/|-session$")
+CHURN = re.compile(r"/(events|leases|ipaddresses)/|-session$")
 # Controllers replace and remove these objects in their ordinary work.
 REPLACEABLE = re.compile(r"/(pods|endpointslices)/")
 
@@ -44,6 +45,7 @@ class Model:
         for write in self.written:
             if fault := self.judge_write(write):
                 yield f"{fault}: {write.key}"
+        yield from self.judge_revisions()
         yield from self.judge_output()
 
     def faults_after_resuming(self) -> Iterator[str]:
@@ -116,6 +118,21 @@ class Model:
             is_warned = any(undo.status == 2 and "gap" in undo.text for undo in self.user.undos)
             return None if is_warned else "restored from before a gap, without a warning and exit code 2"
         return "wrong value" if key in self.harmed else "deleted outside the accident, but returned"
+
+    def judge_revisions(self) -> Iterator[str]:
+        """A revision changes at most one object of each resource, and no object precedes its owner."""
+        if not self.user.case.cluster.key_root:
+            return
+
+        counts = Counter((write.revision, write.key.rpartition("/")[0]) for write in self.written)
+        for (revision, folder), count in counts.items():
+            if count > 1:
+                yield f"{count} objects in revision {revision}: {folder}"
+
+        revisions = {write.value.uid: write.revision for write in self.written if write.value and write.value.uid}
+        for write in self.written:
+            if write.value and revisions.get(write.value.owner, 0) > write.revision:
+                yield f"written before its owner: {write.key}"
 
     def judge_output(self) -> Iterator[str]:
         for output in self.user.shell.outputs:

@@ -11,6 +11,7 @@ API_VERSIONS = {
     "Deployment": "apps/v1",
     "ReplicaSet": "apps/v1",
     "Lease": "coordination.k8s.io/v1",
+    "RoleBinding": "rbac.authorization.k8s.io/v1",
     CRD: "apiextensions.k8s.io/v1",
 }
 

@@ -1,5 +1,6 @@
 """An application that keeps plain keys under a prefix."""
 
+from collections.abc import Iterator
 from random import Random
 
 from .case import WITH_WHOLE_ACCIDENT, Accident, Case
@@ -74,6 +75,12 @@ class Plain:
 
     def resume(self) -> None:
         """Nothing watches plain keys."""
+
+    def complaints(self) -> Iterator[str]:
+        return iter(())
+
+    def recognises(self, incident: str) -> bool:
+        return True
 
     def owns(self, key: str) -> bool:
         return True

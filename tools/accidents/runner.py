@@ -25,6 +25,7 @@ class Runner:
     binaries: Path
     cache: Path
     logs: Path
+    has_informer: bool
 
     def run(self, cases: list[Case]) -> list[int]:
         """Returns the seeds that failed."""
@@ -37,7 +38,7 @@ class Runner:
 
             plane = None
             if cluster.key_root:
-                plane = stack.enter_context(closing(ControlPlane(self.cache / "k8s", directory)))
+                plane = stack.enter_context(closing(ControlPlane(self.cache / "k8s", directory, self.has_informer)))
                 plane.start(member, cluster.key_root)
             return [case.seed for case in cases if not self.passes(case, member, plane, directory)]
 
@@ -88,4 +89,5 @@ def play(case: Case, workload: Workload, journal: Journal, shell: Shell) -> tupl
     faults = list(model.faults())
     workload.resume()
     faults += model.faults_after_resuming()
+    faults += workload.complaints()
     return f"revisions {accident} harmed {len(model.harmed)} keys, the undo wrote {len(model.written)}", faults

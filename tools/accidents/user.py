@@ -12,6 +12,7 @@ from .workload import Workload
 RANGE = r"(?P<first>\d+)(?:-(?P<last>\d+))?"
 COMMAND = re.compile(rf"^ +(?P<command>etcdctl .*undo .*--revisions {RANGE}.*)$", re.MULTILINE)
 INCIDENT = re.compile(rf"^Incident (?P<number>\d+): revisions? {RANGE}.*", re.MULTILINE)
+DESCRIPTION = re.compile(r"^Incident \d+: .*(\n .*)*", re.MULTILINE)
 ROW = re.compile(rf"^\S.*?  +{RANGE}  +\S", re.MULTILINE)
 
 
@@ -70,6 +71,8 @@ class User:
         return archive
 
     def recognise(self, pattern: re.Pattern[str], text: str) -> list[re.Match[str]]:
+        text = DESCRIPTION.sub(lambda match: match[0] if self.workload.recognises(match[0]) else "", text)
+
         # A terminating object is recognised even if no source shows when its deletion began.
         under_way = [span_of(match) for match in INCIDENT.finditer(text) if "still terminating" in match[0]]
         wanted = [self.accident, *under_way]
@@ -103,6 +106,8 @@ class User:
     def converse(self, undo: str, narrowed: Span | None) -> None:
         def answer(text: str) -> str:
             numbers = [int(match["number"]) for match in self.recognise(INCIDENT, text)]
+            if "type: more" in text.splitlines()[-3]:
+                return "more"
             if not numbers:
                 return ""
             if text.endswith("[y/N] "):
@@ -110,7 +115,7 @@ class User:
                 return "y"
             if narrowed:
                 return f"r{narrowed}"
-            return f"{min(numbers)}-{max(numbers)}" if len(numbers) > 1 else str(numbers[0])
+            return ",".join(map(str, numbers))
 
         output = self.shell.converse(undo, answer)
         if self.recognise(INCIDENT, output.text):

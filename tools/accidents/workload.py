@@ -1,5 +1,6 @@
 """The steps of an application's day, in their order."""
 
+from collections.abc import Iterator
 from typing import Protocol
 
 
@@ -22,6 +23,12 @@ class Workload(Protocol):
 
     def resume(self) -> None:
         """Returns when the application has reacted to the undo."""
+
+    def complaints(self) -> Iterator[str]:
+        """Says what does not work for the application after the undo."""
+
+    def recognises(self, incident: str) -> bool:
+        """Returns whether the description of an incident names the application's keys."""
 
     def owns(self, key: str) -> bool:
         """Returns false for keys that a server writes for its own purposes, even during an undo."""
