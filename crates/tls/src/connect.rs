@@ -75,6 +75,35 @@ impl Connector {
             (false, "") => Some(Trust::of_system()),
             (false, file) => Some(Trust::of_file(file, &report)?),
         };
+        Self::assemble(settings, protocols, provider, pair, trust)
+    }
+
+    /// Uses PEM text instead of files. `identity` is a certificate chain and its key. Without `ca`, the system's CAs are
+    /// trusted.
+    ///
+    /// # Errors
+    /// Fails if `ca` contains no certificate, or if `identity` cannot be used.
+    #[doc(hidden)]
+    pub fn from_pem(
+        ca: Option<&[u8]>,
+        identity: Option<(&[u8], &[u8])>,
+        protocols: &[&str],
+    ) -> Result<Self, SetupError> {
+        let settings = Settings::default();
+        let provider = crypto::provider(&settings.suites);
+        let pair = identity.map(|(chain, key)| KeyPair::of_pem(chain, key, &provider)).transpose()?;
+        let trust = ca.map(Trust::of_pem).transpose()?.unwrap_or_else(Trust::of_system);
+
+        Self::assemble(&settings, protocols, provider, pair, Some(trust))
+    }
+
+    fn assemble(
+        settings: &Settings,
+        protocols: &[&str],
+        provider: Arc<CryptoProvider>,
+        pair: Option<KeyPair>,
+        trust: Option<Trust>,
+    ) -> Result<Self, SetupError> {
         let inner = Inner {
             provider,
             versions: settings.versions,

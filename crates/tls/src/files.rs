@@ -1,17 +1,13 @@
-//! Reads TLS files, and detects changes so that they can be reloaded at the next handshake.
+//! Reads TLS files, and explains why one cannot be read.
 
-use std::collections::HashSet;
 use std::fs;
 use std::io;
 use std::os::unix::fs::MetadataExt;
-use std::sync::{Arc, Mutex, PoisonError};
 
 use keyfile::Text;
-use x509_parser::prelude::{CertificateRevocationList, FromDer};
 
 use crate::certificate::Certificate;
 use crate::text;
-use crate::verify::VerifyError;
 
 /// The reason why a file cannot be used.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -99,79 +95,6 @@ pub(crate) fn certificate_of_file(path: &str) -> Result<Certificate, FileError> 
         Ok(certificate) => Ok(certificate),
         Err(error) => content(format!("{path}: {}", error.reason())),
     }
-}
-
-/// File metadata that changes whenever the file is modified or replaced.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Stamp(Option<[i64; 7]>);
-
-impl Stamp {
-    pub(crate) fn of(path: &str) -> Self {
-        Self(fs::metadata(path).ok().map(|meta| {
-            [
-                meta.dev() as i64,
-                meta.ino() as i64,
-                meta.size() as i64,
-                meta.mtime(),
-                meta.mtime_nsec(),
-                meta.ctime(),
-                meta.ctime_nsec(),
-            ]
-        }))
-    }
-}
-
-/// A certificate revocation list (CRL). A certificate is revoked if its serial number is listed, regardless of its
-/// issuer.
-pub(crate) struct RevocationList {
-    path: String,
-    state: Mutex<Option<(Stamp, Arc<Revoked>)>>,
-}
-
-type Revoked = Result<HashSet<Vec<u8>>, VerifyError>;
-
-impl RevocationList {
-    pub(crate) fn new(path: &str) -> Self {
-        Self { path: path.to_owned(), state: Mutex::new(None) }
-    }
-
-    /// Fails if one of the certificates is revoked, or if the list cannot be read.
-    pub(crate) fn check(&self, presented: &[&Certificate]) -> Result<(), VerifyError> {
-        let revoked = self.current();
-        let revoked = revoked.as_ref().as_ref().map_err(VerifyError::clone)?;
-        match presented.iter().find(|certificate| revoked.contains(&certificate.serial)) {
-            None => Ok(()),
-            Some(certificate) => Err(VerifyError::Revoked(text::hex(&certificate.serial))),
-        }
-    }
-
-    fn current(&self) -> Arc<Revoked> {
-        let stamp = Stamp::of(&self.path);
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
-        match &*state {
-            Some((known, revoked)) if *known == stamp => revoked.clone(),
-            _ => {
-                let revoked = Arc::new(load_list(&self.path).map_err(VerifyError::RevocationList));
-                *state = Some((stamp, revoked.clone()));
-                revoked
-            }
-        }
-    }
-}
-
-pub(crate) fn load_list(path: &str) -> Result<HashSet<Vec<u8>>, String> {
-    let bytes = read(path).map_err(|error| error.to_string())?;
-    // Accept PEM as well as DER. etcd accepts only DER, and rejects every client if the file is PEM.
-    let text = Text::read(&bytes);
-    let block = text.blocks.iter().find(|block| block.label.ends_with("CRL"));
-    let list = match CertificateRevocationList::from_der(block.map_or(&bytes, |block| &block.der)) {
-        Ok((_, list)) => list,
-        Err(_) => return Err(format!("x509: malformed crl: {path} is not a certificate revocation list")),
-    };
-
-    // Version 1 is accepted too, as in etcd 3.5.
-    let serials = list.iter_revoked_certificates();
-    Ok(serials.map(|revoked| revoked.serial().to_bytes_be()).collect())
 }
 
 #[cfg(test)]

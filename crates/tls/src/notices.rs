@@ -5,7 +5,8 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use keyfile::Text;
 
 use crate::certificate::Certificate;
-use crate::files::{load_list, read};
+use crate::files::read;
+use crate::revocation::load_list;
 use crate::settings::{Settings, Warning};
 use crate::trust::CaSet;
 use crate::verify::{VerifyError, check_time};
@@ -26,7 +27,7 @@ impl Settings {
             notices.push(Warning {
                 text: "the CRL file is unusable; all certificates are rejected until it is corrected"
                     .to_owned(),
-                fields: vec![("error", error)],
+                fields: vec![("error", error.to_string())],
             });
         }
         if !self.suites.left_out().is_empty() {

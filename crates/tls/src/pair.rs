@@ -3,7 +3,7 @@
 //! The two files are replaced one after the other, so for a moment they do not match, or one is missing. In that case
 //! the last valid pair stays in use, and a warning is logged once.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use keyfile::{Form, Kind, PrivateKey, Text};
 use rustls::crypto::CryptoProvider;
@@ -11,8 +11,9 @@ use rustls::pki_types::PrivateKeyDer;
 use rustls::sign::{CertifiedKey, SigningKey};
 
 use crate::certificate::Certificate;
-use crate::files::{FileError, Stamp, content, read};
+use crate::files::{FileError, content, read};
 use crate::notices;
+use crate::reload::Reloading;
 use crate::settings::{Report, Warning};
 
 /// A certificate file and its key file.
@@ -23,12 +24,7 @@ pub(crate) struct KeyPair {
     /// The name used in warnings: `peer` or `client`.
     role: &'static str,
     report: Report,
-    state: Mutex<State>,
-}
-
-struct State {
-    stamps: (Stamp, Stamp),
-    good: Arc<CertifiedKey>,
+    loaded: Reloading<CertifiedKey>,
 }
 
 impl KeyPair {
@@ -39,34 +35,49 @@ impl KeyPair {
         role: &'static str,
         report: &Report,
     ) -> Result<Self, FileError> {
-        let stamps = (Stamp::of(certificate), Stamp::of(key));
-        let good = load(certificate, key, provider)?;
         Ok(Self {
             certificate: certificate.to_owned(),
             key: key.to_owned(),
             provider: provider.clone(),
             role,
             report: report.clone(),
-            state: Mutex::new(State { stamps, good }),
+            loaded: Reloading::open(&[certificate, key], || load(certificate, key, provider))?,
+        })
+    }
+
+    /// Returns a pair that has no files, and so never changes.
+    pub(crate) fn of_pem(
+        certificate: &[u8],
+        key: &[u8],
+        provider: &Arc<CryptoProvider>,
+    ) -> Result<Self, FileError> {
+        let certificate = Pem { name: "the certificate text", bytes: certificate };
+        let key = Pem { name: "the key text", bytes: key };
+
+        Ok(Self {
+            certificate: String::new(),
+            key: String::new(),
+            provider: provider.clone(),
+            role: "client",
+            report: Arc::new(|_| {}),
+            loaded: Reloading::open(&[], || parse(certificate, key, provider))?,
         })
     }
 
     /// Returns the current certificate and key, reloading them if a file has changed.
     pub(crate) fn current(&self) -> Arc<CertifiedKey> {
-        let stamps = (Stamp::of(&self.certificate), Stamp::of(&self.key));
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
-        if state.stamps == stamps {
-            return state.good.clone();
-        }
-        state.stamps = stamps;
-        match load(&self.certificate, &self.key, &self.provider) {
-            Ok(pair) => {
-                state.good = pair;
-                notices::of_certificate(&self.certificate).iter().for_each(|notice| (self.report)(notice));
+        let current = self.loaded.current(|_| {
+            let pair = load(&self.certificate, &self.key, &self.provider)?;
+            notices::of_certificate(&self.certificate).iter().for_each(|notice| (self.report)(notice));
+            Ok(pair)
+        });
+
+        current.unwrap_or_else(|stale| {
+            if stale.is_new {
+                self.warn(&stale.error);
             }
-            Err(error) => self.warn(&error),
-        }
-        state.good.clone()
+            stale.previous
+        })
     }
 
     fn warn(&self, error: &FileError) {
@@ -86,21 +97,42 @@ impl KeyPair {
     }
 }
 
-fn load(
-    certificate_path: &str,
-    key_path: &str,
+/// The content of a file, and what errors call it.
+#[derive(Clone, Copy)]
+pub(crate) struct Pem<'a> {
+    pub(crate) name: &'a str,
+    pub(crate) bytes: &'a [u8],
+}
+
+pub(crate) fn load(
+    certificate: &str,
+    key: &str,
     provider: &CryptoProvider,
-) -> Result<Arc<CertifiedKey>, FileError> {
-    let (certificate, key) = (read(certificate_path)?, read(key_path)?);
-    let chain = read_chain(certificate_path, &Text::read(&certificate))?;
-    let key = read_key(key_path, &Text::read(&key), provider)?;
-    let fits = |certificate: &Certificate| key.public_key().is_none_or(|info| *info == *certificate.key_info);
+) -> Result<CertifiedKey, FileError> {
+    parse(
+        Pem { name: certificate, bytes: &read(certificate)? },
+        Pem { name: key, bytes: &read(key)? },
+        provider,
+    )
+}
+
+pub(crate) fn parse(
+    certificate: Pem<'_>,
+    key: Pem<'_>,
+    provider: &CryptoProvider,
+) -> Result<CertifiedKey, FileError> {
+    let chain = read_chain(certificate.name, &Text::read(certificate.bytes))?;
+    let signer = read_key(key.name, &Text::read(key.bytes), provider)?;
+
+    let fits =
+        |certificate: &Certificate| signer.public_key().is_none_or(|info| *info == *certificate.key_info);
     if !fits(&chain[0]) {
         let position = chain.iter().position(fits).map(|position| position + 1);
-        return content(mismatch(certificate_path, key_path, position));
+        return content(mismatch(certificate.name, key.name, position));
     }
+
     let chain = chain.into_iter().map(|certificate| certificate.der).collect();
-    Ok(Arc::new(CertifiedKey::new(chain, key)))
+    Ok(CertifiedKey::new(chain, signer))
 }
 
 fn mismatch(certificate: &str, key: &str, position: Option<usize>) -> String {

@@ -5,29 +5,29 @@
 //! until a restart. Clients with old certificates can therefore still connect if the CA file is replaced before their
 //! certificates are.
 
-use std::fs;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use keyfile::{Block, Text, der};
 use rustls::DistinguishedName;
 
 use crate::certificate::Certificate;
-use crate::files::{FileError, Stamp, content, read};
+use crate::files::{FileError, content, read};
+use crate::reload::Reloading;
 use crate::settings::{Report, Warning};
+use crate::system_roots;
 use crate::verify::VerifyError;
 
 /// A set of trusted CAs that is reloaded when its file changes.
 pub(crate) struct Trust {
-    /// The path of the CA file, and the callback for warnings about it. `None` for the CAs of the operating system,
-    /// which are read only once.
+    /// The path of the CA file, and the callback for warnings about it. CAs from elsewhere are loaded only once.
     file: Option<(String, Report)>,
-    state: Mutex<(Stamp, Arc<CaSet>)>,
+    cas: Reloading<CaSet>,
 }
 
 /// The maximum total size of the CA names sent to clients. Java rejects handshake messages larger than 32 KiB.
 const MAX_NAME_BYTES: usize = 30_000;
 
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub(crate) struct CaSet {
     pub(crate) roots: Vec<Certificate>,
     /// The subjects of the CAs, which clients use to choose among several certificates. The list is empty in two cases:
@@ -42,42 +42,62 @@ impl Trust {
     /// Loads the CAs from a file. As in etcd, a file without any CA is accepted here, but every verification then
     /// fails.
     pub(crate) fn of_file(path: &str, report: &Report) -> Result<Self, FileError> {
-        let stamp = Stamp::of(path);
-        let cas = Arc::new(CaSet::of_file(path)?);
-        Ok(Self { file: Some((path.to_owned(), report.clone())), state: Mutex::new((stamp, cas)) })
+        let cas = Reloading::open(&[path], || CaSet::of_file(path))?;
+        Ok(Self { file: Some((path.to_owned(), report.clone())), cas })
     }
 
-    /// Loads the CAs of the operating system.
+    /// Loads the CAs from PEM text, which must contain at least one.
+    pub(crate) fn of_pem(pem: &[u8]) -> Result<Self, FileError> {
+        let cas = CaSet::parse("the CA text", pem)?;
+        match cas.problem {
+            Some(problem) => content(problem),
+            None => Ok(Self { file: None, cas: Reloading::open(&[], || Ok(cas))? }),
+        }
+    }
+
+    /// Loads the CAs of the operating system. If none can be read now, each handshake tries again.
     pub(crate) fn of_system() -> Self {
-        let cas = CaSet { roots: system_roots(), names: Vec::new(), problem: None };
-        Self { file: None, state: Mutex::new((Stamp::of(""), Arc::new(cas))) }
+        let cas = Reloading::open(&[], CaSet::of_system).unwrap_or_else(|_| Reloading::lazy(&[]));
+        Self { file: None, cas }
     }
 
     pub(crate) fn current(&self) -> Arc<CaSet> {
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
-        let Some((path, report)) = &self.file else { return state.1.clone() };
-        let stamp = Stamp::of(path);
-        if state.0 != stamp {
-            state.0 = stamp;
-            match CaSet::of_file(path) {
-                Ok(read) => state.1 = Arc::new(read.and(&state.1)),
-                Err(error) => report(&Warning {
+        let current = self.cas.current(|before| match &self.file {
+            Some((path, _)) => Ok(CaSet::of_file(path)?.and(before)),
+            None => CaSet::of_system(),
+        });
+
+        current.unwrap_or_else(|stale| {
+            if let Some((path, report)) = self.file.as_ref().filter(|_| stale.is_new) {
+                report(&Warning {
                     text: "failed to reload the CA file".to_owned(),
                     fields: vec![
                         ("trusted-ca-file", path.clone()),
-                        ("error", error.to_string()),
+                        ("error", stale.error.to_string()),
                         ("in-use", "the previously loaded CAs".to_owned()),
                     ],
-                }),
+                });
             }
-        }
-        state.1.clone()
+            stale.previous
+        })
     }
 }
 
 impl CaSet {
+    fn of_system() -> Result<Self, FileError> {
+        let roots = system_roots::load();
+        if roots.is_empty() {
+            return content("the operating system has no readable CA");
+        }
+        Ok(Self { roots, ..Self::default() })
+    }
+
     pub(crate) fn of_file(path: &str) -> Result<Self, FileError> {
-        let text = Text::read(&read(path)?);
+        Self::parse(path, &read(path)?)
+    }
+
+    fn parse(path: &str, bytes: &[u8]) -> Result<Self, FileError> {
+        let text = Text::read(bytes);
         let (distrusted, blocks): (Vec<_>, Vec<_>) =
             text.blocks.iter().partition(|block| is_distrusted(block));
         let roots = blocks.into_iter().filter_map(|block| read_root(path, block).transpose());
@@ -135,7 +155,7 @@ const PURPOSES: [&[u8]; 3] =
 
 /// Returns whether a `TRUSTED CERTIFICATE` block must not be used as a CA because of its OpenSSL trust settings. That
 /// is the case if the settings reject any purpose, or if they list trusted purposes that do not include TLS.
-fn is_distrusted(block: &Block) -> bool {
+pub(crate) fn is_distrusted(block: &Block) -> bool {
     if block.label != "TRUSTED CERTIFICATE" {
         return false;
     }
@@ -151,40 +171,4 @@ fn is_distrusted(block: &Block) -> bool {
 
 fn elements(bytes: &[u8]) -> impl Iterator<Item = der::Element<'_>> {
     std::iter::successors(der::element(bytes), |element| der::element(element.rest))
-}
-
-const SYSTEM_FILES: [&str; 6] = [
-    "/etc/ssl/certs/ca-certificates.crt",
-    "/etc/pki/tls/certs/ca-bundle.crt",
-    "/etc/ssl/ca-bundle.pem",
-    "/etc/pki/tls/cacert.pem",
-    "/etc/pki/ca-trust/extracted/pem/tls-ca-bundle.pem",
-    "/etc/ssl/cert.pem",
-];
-const SYSTEM_DIRS: [&str; 2] = ["/etc/ssl/certs", "/etc/pki/tls/certs"];
-
-/// Loads the root CAs of the operating system, or those in `SSL_CERT_FILE` and `SSL_CERT_DIR`. Unreadable entries are
-/// skipped, because these files are not part of the member's configuration.
-fn system_roots() -> Vec<Certificate> {
-    let named = |variable: &str| std::env::var(variable).ok().filter(|value| !value.is_empty());
-    let files = match named("SSL_CERT_FILE") {
-        Some(file) => vec![file],
-        None => SYSTEM_FILES.map(str::to_owned).to_vec(),
-    };
-    let from_text = |file: Vec<u8>| -> Vec<Certificate> {
-        let text = Text::read(&file);
-        let blocks = text.blocks.iter().filter(|block| !is_distrusted(block));
-        blocks.filter_map(|block| read_root("", block).ok().flatten()).collect()
-    };
-    let mut roots = files.iter().find_map(|file| fs::read(file).ok()).map(from_text).unwrap_or_default();
-    let dirs: Vec<String> = match named("SSL_CERT_DIR") {
-        Some(dirs) => dirs.split(':').map(str::to_owned).collect(),
-        // Skip the default directories if a bundle file was loaded, because they contain the same certificates.
-        None if !roots.is_empty() => Vec::new(),
-        None => SYSTEM_DIRS.map(str::to_owned).to_vec(),
-    };
-    for entry in dirs.iter().filter_map(|dir| fs::read_dir(dir).ok()).flatten().flatten() {
-        roots.extend(fs::read(entry.path()).map(from_text).unwrap_or_default());
-    }
-    roots
 }
