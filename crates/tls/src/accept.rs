@@ -20,6 +20,7 @@ use crate::ServerStream;
 use crate::address;
 use crate::certificate::Certificate;
 use crate::crypto;
+use crate::negotiation;
 use crate::pair::KeyPair;
 use crate::revocation::RevocationList;
 use crate::settings::{Report, Settings, SetupError, Versions};
@@ -113,7 +114,7 @@ impl Acceptor {
     /// Fails if the settings are inconsistent or a file cannot be used.
     pub fn new(settings: &Settings, protocols: &[&str], report: Report) -> Result<Self, SetupError> {
         settings.check()?;
-        let provider = crypto::provider(&settings.suites);
+        let provider = negotiation::provider(&settings.suites);
         let pair = KeyPair::open(&settings.cert_file, &settings.key_file, &provider, "peer", &report)?;
         if !settings.client_cert_file.is_empty() {
             KeyPair::open(
@@ -140,7 +141,9 @@ impl Acceptor {
             rules,
             check_address: settings.check_client_address,
         };
-        inner.config(None, Arc::default()).map_err(|error| SetupError::NothingLeft(error.to_string()))?;
+        inner
+            .config(inner.provider.clone(), None, Arc::default())
+            .map_err(|error| SetupError::NothingLeft(error.to_string()))?;
         Ok(Self(Arc::new(inner)))
     }
 
@@ -180,18 +183,12 @@ impl Acceptor {
         IO: AsyncRead + AsyncWrite + Unpin,
     {
         let inner = &self.0;
-        let verifier = inner.rules.as_ref().map(|rules| Verifier {
-            cas: rules.trust.current(),
-            rules: rules.clone(),
-            record: record.clone(),
-        });
-        let config = inner.config(verifier, record.clone()).map_err(|error| (error.to_string(), false))?;
-        let handshake = tokio_rustls::TlsAcceptor::from(Arc::new(config)).accept(io).into_fallible();
-        let stream = match handshake.await {
+        // The box keeps the handshake's state out of the task of an established connection.
+        let stream = match Box::pin(inner.negotiate(io, record)).await {
             Ok(stream) => stream,
             Err((error, io)) => {
                 let is_silent = error.kind() == io::ErrorKind::UnexpectedEof;
-                if !is_silent {
+                if !is_silent && let Some(io) = io {
                     drain_and_close(io).await;
                 }
                 return Err(match record.reason() {
@@ -227,14 +224,40 @@ async fn drain_and_close<IO: AsyncRead + AsyncWrite + Unpin>(mut io: IO) {
 }
 
 impl Inner {
+    /// Reads the client's offer, and completes the handshake. An error returns the connection, so that it can be drained.
+    async fn negotiate<IO>(
+        &self,
+        io: IO,
+        record: &Arc<HandshakeRecord>,
+    ) -> Result<ServerStream<IO>, (io::Error, Option<IO>)>
+    where
+        IO: AsyncRead + AsyncWrite + Unpin,
+    {
+        let mut reading = tokio_rustls::LazyConfigAcceptor::new(rustls::server::Acceptor::default(), io);
+        let start = (&mut reading).await.map_err(|error| (error, reading.take_io()))?;
+
+        let provider = negotiation::for_client(&self.provider, &start.client_hello());
+        let verifier = self.rules.as_ref().map(|rules| Verifier {
+            cas: rules.trust.current(),
+            rules: rules.clone(),
+            record: record.clone(),
+        });
+        let config = self
+            .config(provider, verifier, record.clone())
+            .map_err(|error| (io::Error::other(error), None))?;
+
+        start.into_stream(Arc::new(config)).into_fallible().await.map_err(|(error, io)| (error, Some(io)))
+    }
+
     /// Builds a rustls configuration for one connection. Each connection gets its own, so that the verifier and the
     /// certificate resolver can hold per-connection state. Building it only copies a few pointers.
     fn config(
         &self,
+        provider: Arc<CryptoProvider>,
         verifier: Option<Verifier>,
         record: Arc<HandshakeRecord>,
     ) -> Result<ServerConfig, Error> {
-        let builder = ServerConfig::builder_with_provider(self.provider.clone());
+        let builder = ServerConfig::builder_with_provider(provider);
         let builder = builder.with_protocol_versions(self.versions.list())?;
         let builder = match verifier {
             None => builder.with_no_client_auth(),
@@ -242,6 +265,7 @@ impl Inner {
         };
         let mut config = builder.with_cert_resolver(Arc::new(Resolver { key: self.pair.current(), record }));
         config.alpn_protocols = self.protocols.clone();
+        config.ignore_client_order = true;
         config.session_storage = Arc::new(NoServerSessionStorage {});
         config.send_tls13_tickets = 0;
         Ok(config)

@@ -15,6 +15,7 @@ use crate::ClientStream;
 use crate::accept::Allowed;
 use crate::certificate::Certificate;
 use crate::crypto;
+use crate::negotiation;
 use crate::pair::KeyPair;
 use crate::settings::{Report, Settings, SetupError, Versions};
 use crate::text;
@@ -52,7 +53,7 @@ impl Connector {
     /// # Errors
     /// Fails if the settings are inconsistent or a file cannot be used.
     pub fn new(settings: &Settings, protocols: &[&str], report: Report) -> Result<Self, SetupError> {
-        let provider = crypto::provider(&settings.suites);
+        let provider = negotiation::provider(&settings.suites);
         let pair = match settings.is_empty() {
             true => None,
             false => {
@@ -90,7 +91,7 @@ impl Connector {
         protocols: &[&str],
     ) -> Result<Self, SetupError> {
         let settings = Settings::default();
-        let provider = crypto::provider(&settings.suites);
+        let provider = negotiation::provider(&settings.suites);
         let pair = identity.map(|(chain, key)| KeyPair::of_pem(chain, key, &provider)).transpose()?;
         let trust = ca.map(Trust::of_pem).transpose()?.unwrap_or_else(Trust::of_system);
 

@@ -1,46 +1,15 @@
-//! Cryptographic primitives, taken from two libraries.
-//!
-//! `ring` does encryption, key exchange and signing, because it makes handshakes cheaper for a server. AWS-LC verifies
-//! signatures, because it supports all combinations of curve and hash that Go accepts. AWS-LC also signs with keys that
-//! `ring` does not support: P-521, RSA above 4,096 bits, and EC keys without their public part.
-//!
-//! Neither library is enough by itself: `ring` lacks those keys, and AWS-LC costs the server more per connection. With
-//! AWS-LC alone instead of `ring` alone, a connection took 1,060 instead of 860 µs with a P-256 certificate, and 2,210
-//! instead of 2,080 µs with RSA-2048. These are medians of three runs of `openssl s_time` against unoptimised builds on a
-//! busy machine; the comparison has not been repeated with release builds.
-
-use std::sync::Arc;
+//! Verifies the signatures of certificates and handshakes with AWS-LC.
 
 use aws_lc_rs::signature::{
     RSA_PKCS1_1024_8192_SHA256_FOR_LEGACY_USE_ONLY, RSA_PKCS1_1024_8192_SHA512_FOR_LEGACY_USE_ONLY,
     UnparsedPublicKey,
 };
 use keyfile::der;
-use rustls::crypto::{CryptoProvider, KeyProvider, WebPkiSupportedAlgorithms, aws_lc_rs as library, ring};
-use rustls::pki_types::{AlgorithmIdentifier, PrivateKeyDer, SignatureVerificationAlgorithm, alg_id};
-use rustls::sign::SigningKey;
+use rustls::crypto::{WebPkiSupportedAlgorithms, aws_lc_rs as library};
+use rustls::pki_types::{AlgorithmIdentifier, SignatureVerificationAlgorithm, alg_id};
 use rustls::{DigitallySignedStruct, Error, SignatureScheme, client::danger::HandshakeSignatureValid};
 
 use crate::certificate::Certificate;
-use crate::suites::CipherSuites;
-
-/// Returns a rustls provider that is restricted to `suites`.
-pub(crate) fn provider(suites: &CipherSuites) -> Arc<CryptoProvider> {
-    let mut provider = ring::default_provider();
-    provider.cipher_suites.retain(|suite| suites.allows(*suite));
-    provider.key_provider = &Keys;
-    Arc::new(provider)
-}
-
-#[derive(Debug)]
-struct Keys;
-
-impl KeyProvider for Keys {
-    fn load_private_key(&self, key: PrivateKeyDer<'static>) -> Result<Arc<dyn SigningKey>, Error> {
-        let first = ring::default_provider().key_provider.load_private_key(key.clone_key());
-        first.or_else(|_| library::default_provider().key_provider.load_private_key(key))
-    }
-}
 
 fn algorithms() -> WebPkiSupportedAlgorithms {
     library::default_provider().signature_verification_algorithms

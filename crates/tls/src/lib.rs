@@ -36,6 +36,7 @@ mod files;
 mod generate;
 mod info;
 mod names;
+mod negotiation;
 mod notices;
 mod pair;
 mod policy;
