@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use keyfile::{Block, der};
 use rustls::pki_types::CertificateDer;
 use x509_parser::der_parser::asn1_rs::{Oid, Tag};
-use x509_parser::extensions::{GeneralName, ParsedExtension};
+use x509_parser::extensions::{GeneralName, ParsedExtension, X509Extension};
 use x509_parser::oid_registry as oid;
 use x509_parser::prelude::{FromDer, X509Certificate, X509Version};
 use x509_parser::x509::AttributeTypeAndValue;
@@ -17,7 +17,7 @@ use crate::verify::VerifyError;
 /// The purposes that the extended key usage extension allows.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Usages {
-    /// Whether the certificate has this extension.
+    /// Whether the certificate lists any purpose. Go treats an empty list like a missing extension.
     pub(crate) restricted: bool,
     pub(crate) any: bool,
     pub(crate) server: bool,
@@ -29,8 +29,9 @@ pub(crate) struct Usages {
 pub(crate) enum Subtree {
     Dns(String),
     Ip(Vec<u8>),
-    Email,
-    Uri,
+    /// A domain, or one complete address.
+    Email(String),
+    Uri(String),
 }
 
 /// The name constraints that a CA imposes on the certificates issued under it.
@@ -169,18 +170,14 @@ impl Certificate {
             if !seen.insert(extension.oid.to_string()) {
                 return Err(malformed("duplicate extension"));
             }
-            certificate.note(extension.parsed_extension(), extension.critical, &extension.oid)?;
+            certificate.note(extension)?;
         }
         Ok(certificate)
     }
 
-    fn note(
-        &mut self,
-        extension: &ParsedExtension<'_>,
-        critical: bool,
-        oid: &Oid<'_>,
-    ) -> Result<(), VerifyError> {
-        match extension {
+    fn note(&mut self, extension: &X509Extension<'_>) -> Result<(), VerifyError> {
+        let &X509Extension { ref oid, critical, value, .. } = extension;
+        match extension.parsed_extension() {
             ParsedExtension::BasicConstraints(basic) => {
                 self.ca = Some(basic.ca);
                 self.path_len = basic.path_len_constraint;
@@ -190,7 +187,7 @@ impl Certificate {
             }
             ParsedExtension::ExtendedKeyUsage(usage) => {
                 self.usages = Usages {
-                    restricted: true,
+                    restricted: value != [der::SEQUENCE, 0],
                     any: usage.any,
                     server: usage.server_auth,
                     client: usage.client_auth,
@@ -233,8 +230,8 @@ impl Certificate {
                                 malformed = Some("invalid IP range in a name constraint".to_owned());
                                 continue;
                             }
-                            GeneralName::RFC822Name(_) => Subtree::Email,
-                            GeneralName::URI(_) => Subtree::Uri,
+                            GeneralName::RFC822Name(name) => Subtree::Email((*name).to_owned()),
+                            GeneralName::URI(name) => Subtree::Uri((*name).to_owned()),
                             _ => {
                                 unknown = true;
                                 continue;

@@ -30,6 +30,7 @@ mod address;
 pub mod ca;
 mod certificate;
 mod connect;
+mod constraints;
 mod crypto;
 mod der;
 mod files;

@@ -10,16 +10,14 @@
 //! - The common name is never treated as a host name.
 //!
 //! This module must reject every chain that Go rejects. The tests in `crates/interop/tests/certificates/` compare it
-//! with Go on generated chains. This module is stricter in one common case: if a CA constrains email addresses or URIs,
-//! no certificate issued under it may have a name of that kind.
-
-use std::net::IpAddr;
+//! with Go on generated chains.
 
 use gotext::quote;
 use x509_parser::time::ASN1Time;
 
-use crate::certificate::{Certificate, Constraints, Subtree};
-use crate::{crypto, names, policy};
+use crate::certificate::Certificate;
+use crate::constraints::check_constraints;
+use crate::{crypto, policy};
 
 /// The maximum number of signatures checked in one chain search. It limits the CPU time that malicious certificates can
 /// use.
@@ -349,139 +347,6 @@ fn check_usages(chain: &[&Certificate], purpose: Purpose) -> Result<(), VerifyEr
     }
 }
 
-fn check_constraints(chain: &[&Certificate]) -> Result<(), VerifyError> {
-    for (position, issuer) in chain.iter().enumerate().skip(1) {
-        let Some(constraints) = &issuer.constraints else { continue };
-        for below in &chain[..position] {
-            check_names(below, constraints).map_err(VerifyError::NameConstraint)?;
-        }
-    }
-    Ok(())
-}
-
-fn check_names(certificate: &Certificate, constraints: &Constraints) -> Result<(), String> {
-    check_name_syntax(certificate)?;
-    for name in &certificate.dns_names {
-        let within = |subtree: &Subtree| matches!(subtree, Subtree::Dns(tree) if in_domain(name, tree));
-        let kind = |subtree: &Subtree| matches!(subtree, Subtree::Dns(_));
-        // Reject a wildcard name that could match an excluded name: `*.example.org` is rejected if `a.example.org` is
-        // excluded.
-        let base = name.split_once('.').filter(|(first, _)| first.starts_with('*')).map(|(_, base)| base);
-        let touched = constraints.excluded.iter().any(|subtree| match (subtree, base) {
-            (Subtree::Dns(tree), Some(base)) => {
-                tree.split_once('.').is_some_and(|(_, parent)| parent.eq_ignore_ascii_case(base))
-            }
-            _ => false,
-        });
-        if touched {
-            return Err(format!("DNS name {name:?} is excluded by a constraint"));
-        }
-        check_subtrees(constraints, kind, within, &format!("DNS name {name:?}"))?;
-    }
-    for address in &certificate.ip_addresses {
-        let bytes = match address {
-            IpAddr::V4(address) => address.octets().to_vec(),
-            IpAddr::V6(address) => address.octets().to_vec(),
-        };
-        let within = |subtree: &Subtree| matches!(subtree, Subtree::Ip(tree) if in_network(&bytes, tree));
-        let kind = |subtree: &Subtree| matches!(subtree, Subtree::Ip(_));
-        check_subtrees(constraints, kind, within, &format!("IP address {address}"))?;
-        if !is_permitted_by_go(&bytes, &constraints.permitted) {
-            return Err(format!("IP address {address} is not permitted by any constraint"));
-        }
-    }
-    // etcd does not use email addresses or URIs, so matching them against constraints is not implemented. Instead, a
-    // certificate that has such a name is rejected if its CA constrains that kind of name.
-    let restricts = |wanted: &Subtree| {
-        constraints.permitted.iter().chain(&constraints.excluded).any(|subtree| subtree == wanted)
-    };
-    if !certificate.emails.is_empty() && restricts(&Subtree::Email)
-        || !certificate.uris.is_empty() && restricts(&Subtree::Uri)
-    {
-        return Err(
-            "retcd cannot check the certificate's email addresses or URIs against its CA's name constraints"
-                .to_owned(),
-        );
-    }
-    Ok(())
-}
-
-/// Checks that every name in the certificate is well-formed enough to be matched against name constraints. This check
-/// applies if a CA in the chain has constraints of any kind.
-fn check_name_syntax(certificate: &Certificate) -> Result<(), String> {
-    let has_domain = |uri: &str| {
-        names::uri_host(uri).is_some_and(|host| {
-            !host.is_empty()
-                && names::is_domain(host)
-                && !host.starts_with('[')
-                && host.parse::<IpAddr>().is_err()
-        })
-    };
-    let invalid = (certificate.dns_names.iter().find(|name| !names::is_domain(name)))
-        .or_else(|| certificate.emails.iter().find(|email| !names::is_mailbox(email)))
-        .or_else(|| certificate.uris.iter().find(|uri| !has_domain(uri)));
-    invalid.map_or(Ok(()), |name| {
-        Err(format!("{name:?} is malformed, so it cannot be checked against the CA's name constraints"))
-    })
-}
-
-/// Returns whether Go would find `address` in the permitted networks of a name constraint. Go sorts the networks, and
-/// tests only the last network that starts at or before the address. This shortcut wrongly rejects some addresses if a
-/// network has host bits set or is IPv4-mapped. retcd reproduces it, because retcd must reject every certificate that
-/// Go rejects.
-fn is_permitted_by_go(address: &[u8], permitted: &[Subtree]) -> bool {
-    let len = address.len();
-    let is_mapped = |bytes: &[u8]| bytes.starts_with(b"\0\0\0\0\0\0\0\0\0\0\xff\xff");
-    let contains = |tree: &[u8], address: &[u8]| {
-        in_network(address, tree) && is_mapped(&tree[..len]) == is_mapped(address)
-    };
-    let networks = permitted.iter().filter_map(|subtree| match subtree {
-        Subtree::Ip(tree) if tree.len() == 2 * len => Some(&tree[..]),
-        _ => None,
-    });
-    let mut networks: Vec<_> = networks.collect();
-    networks.sort_unstable();
-    networks.dedup_by(|inner, outer| {
-        let (base, mask) = inner.split_at(len);
-        let last: Vec<u8> = base.iter().zip(mask).map(|(base, mask)| base | !mask).collect();
-        contains(outer, base) && contains(outer, &last)
-    });
-    let nearest = networks.iter().rfind(|tree| tree[..len] <= *address).or(networks.first());
-    nearest.is_none_or(|tree| contains(tree, address))
-}
-
-fn check_subtrees(
-    constraints: &Constraints,
-    kind: impl Fn(&Subtree) -> bool,
-    within: impl Fn(&Subtree) -> bool,
-    name: &str,
-) -> Result<(), String> {
-    if constraints.excluded.iter().any(&within) {
-        return Err(format!("{name} is excluded by a constraint"));
-    }
-    if constraints.permitted.iter().any(kind) && !constraints.permitted.iter().any(within) {
-        return Err(format!("{name} is not permitted by any constraint"));
-    }
-    Ok(())
-}
-
-/// Returns whether `name` is in a DNS subtree. `example.org` covers itself and its subdomains; `.example.org` covers
-/// only the subdomains.
-fn in_domain(name: &str, tree: &str) -> bool {
-    let (name, tree) = (name.to_ascii_lowercase(), tree.to_ascii_lowercase());
-    let bare = tree.strip_prefix('.').unwrap_or(&tree);
-    let below = name.strip_suffix(bare).is_some_and(|rest| rest.ends_with('.'));
-    tree.is_empty() || below || name == tree
-}
-
-fn in_network(address: &[u8], tree: &[u8]) -> bool {
-    if tree.len() != 2 * address.len() {
-        return false;
-    }
-    let (network, mask) = tree.split_at(address.len());
-    address.iter().zip(network).zip(mask).all(|((byte, network), mask)| byte & mask == network & mask)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -490,41 +355,5 @@ mod tests {
     fn dates() {
         assert_eq!(date(0), "1970-01-01T00:00:00Z");
         assert_eq!(date(1_795_249_564), "2026-11-21T08:26:04Z");
-    }
-
-    #[test]
-    fn subtrees() {
-        for (name, tree, expected) in [
-            ("a.example.org", "example.org", true),
-            ("example.org", "example.org", true),
-            ("badexample.org", "example.org", false),
-            ("example.org", ".example.org", false),
-            ("a.example.org", ".example.org", true),
-            ("anything", "", true),
-        ] {
-            assert_eq!(in_domain(name, tree), expected, "{name} {tree}");
-        }
-        assert!(in_network(&[10, 1, 2, 3], &[10, 0, 0, 0, 255, 0, 0, 0]));
-        assert!(!in_network(&[11, 1, 2, 3], &[10, 0, 0, 0, 255, 0, 0, 0]));
-        assert!(!in_network(&[11, 1, 2, 3], &[0; 32]));
-    }
-
-    #[test]
-    fn permitted_networks_are_searched_as_in_go() {
-        let is_permitted = |address: &[u8], networks: &[&[u8]]| {
-            is_permitted_by_go(
-                address,
-                &networks.iter().map(|tree| Subtree::Ip(tree.to_vec())).collect::<Vec<_>>(),
-            )
-        };
-        let (ten, nested) = ([10, 0, 0, 0, 255, 0, 0, 0], [10, 0, 0, 0, 255, 255, 255, 0]);
-        assert!(is_permitted(&[10, 1, 2, 3], &[&nested, &ten]));
-        let (host_bits, nine) = ([10, 1, 2, 3, 255, 0, 0, 0], [9, 0, 0, 0, 255, 0, 0, 0]);
-        assert!(is_permitted(&[10, 0, 0, 1], &[&host_bits]));
-        assert!(!is_permitted(&[10, 0, 0, 1], &[&host_bits, &nine]));
-        let mapped = std::net::Ipv4Addr::new(10, 0, 0, 1).to_ipv6_mapped().octets();
-        assert!(!is_permitted(&mapped, &[&[0; 32]]));
-        assert!(is_permitted(&[0xfd; 16], &[&[0; 32]]));
-        assert!(!is_permitted(&[0xfd; 16], &[&[0; 32], &[mapped, [0xff; 16]].concat()]));
     }
 }

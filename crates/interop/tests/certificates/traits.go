@@ -28,6 +28,7 @@ var groups = []group{
 	{"host name", 1, varyHost},
 	{"DNS constraints", 2, constrainDNS},
 	{"IP constraints", 2, constrainIP},
+	{"URI and email constraints", 2, constrainURIAndEmail},
 	{"other names", 2, varyOtherNames},
 	{"policies", 3, varyPolicies},
 	{"chain building", 3, varyPaths},
@@ -76,10 +77,10 @@ func varyKeyUsage(s *scenario, c *certificate) {
 
 func varyExtendedKeyUsage(s *scenario, c *certificate) {
 	purpose := func(arc int) string { return oid(1, 3, 6, 1, 5, 5, 7, 3, arc) }
-	known := []string{purpose(1), purpose(2), purpose(1) + purpose(2), purpose(3), oid(2, 5, 29, 37, 0), oid(1, 2, 3),
+	known := []string{"", purpose(1), purpose(2), purpose(1) + purpose(2), purpose(3), oid(2, 5, 29, 37, 0), oid(1, 2, 3),
 		oid(1, 3, 6, 1, 4, 1, 311, 10, 3, 3), oid(2, 16, 840, 1, 113730, 4, 1)}
 	c.set(extendedKeyUsage, maybeCritical(), sequence(several(func() string {
-		return s.mostly(known, "", null, der(0x06, ""), der(0x06, "\x2a\x80\x01"), der(0x06, "\x2a\x88\x80\x80\x80\x00"))
+		return s.mostly(known, null, der(0x06, ""), der(0x06, "\x2a\x80\x01"), der(0x06, "\x2a\x88\x80\x80\x80\x00"))
 	})))
 }
 
@@ -191,6 +192,18 @@ func constrainIP(s *scenario, c *certificate) {
 		}
 		return der(0x87, string(prefix.Addr().AsSlice())+string(mask))
 	}, ipAddress)
+}
+
+func constrainURIAndEmail(s *scenario, c *certificate) {
+	constrain(s, c, func(*scenario) string {
+		tree := pick("example.org", ".example.org", "EXAMPLE.org", "a.example.org", "a-example.org", "org", "example.com", "")
+		return pick(der(0x86, tree), der(0x81, tree), der(0x81, pick("a@example.org", "A@example.org", "a@A.example.org")))
+	}, func(s *scenario) string {
+		host := s.mostly([]string{"example.org", "a.example.org", "A.Example.ORG", "b.a.example.org", "*.example.org", "badexample.org", "example.com"},
+			"", "example.org.", "example.org@example.com", "example.com#example.org", "example.com\\.example.org", "%65xample.org")
+		uri := pick("spiffe://", "https://example.org@", "//") + host + pick("", "/app", ":1", "?example.org")
+		return pick(der(0x86, uri), der(0x81, pick("a@", "A@", "b@")+host))
+	})
 }
 
 func varyOtherNames(s *scenario, c *certificate) {
