@@ -246,6 +246,7 @@ pub static ROOT: Command = Command::group(
             ],
         )
         .moved(&[("save", "etcdctl snapshot save")]),
+        crate::commands::cert::COMMAND,
         command("hashkv", " <filename>", Run::HashKv, "Shows the hash of the key-value history in a database file")
             .flags(&[FlagSpec::new("rev", Kind::Int, "hash the history up to this revision (default: the latest)")])
             .offers(Arguments::Files)

@@ -29,6 +29,8 @@ const GUIDES: [(&str, &str); 12] = [
     ("etcdutl backup history", "backup/undo.md"),
     ("etcdutl backup import", "backup/restore.md#restore-to-a-point-between-two-snapshots"),
     ("etcdutl backup restore", "backup/restore.md"),
+    ("etcdutl cert create", "operate/tls.md"),
+    ("etcdutl cert renew", "operate/tls.md#renew-a-certificate"),
     ("etcdutl salvage", "recover/damaged-data.md#salvage-a-member"),
 ];
 

@@ -8,9 +8,10 @@ use std::time::{Duration, SystemTime};
 
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateRevocationListParams, DistinguishedName, DnType,
-    ExtendedKeyUsagePurpose, IsCa, Issuer, KeyIdMethod, KeyPair, KeyUsagePurpose, RevokedCertParams, SanType,
-    SerialNumber,
+    ExtendedKeyUsagePurpose, IsCa, Issuer, KeyIdMethod, KeyPair, RevokedCertParams, SanType, SerialNumber,
 };
+
+use crate::issuing::ca_params;
 
 const DAY: Duration = Duration::from_secs(86_400);
 
@@ -91,7 +92,7 @@ impl Ca {
     /// # Errors
     /// Fails only if key generation or signing fails.
     pub fn new(name: &str) -> Result<Self, rcgen::Error> {
-        let (params, key) = (ca(name), KeyPair::generate()?);
+        let (params, key) = (ca_params(name), KeyPair::generate()?);
         let pem = params.self_signed(&key)?.pem();
         Ok(Self { issuer: Issuer::new(params, key), pem })
     }
@@ -101,7 +102,7 @@ impl Ca {
     /// # Errors
     /// Fails only if key generation or signing fails.
     pub fn intermediate(&self, name: &str) -> Result<Self, rcgen::Error> {
-        let (params, key) = (ca(name), KeyPair::generate()?);
+        let (params, key) = (ca_params(name), KeyPair::generate()?);
         let pem = params.signed_by(&key, &self.issuer)?.pem();
         Ok(Self { issuer: Issuer::new(params, key), pem })
     }
@@ -161,15 +162,6 @@ pub fn self_signed(leaf: &Leaf) -> Result<Issued, rcgen::Error> {
     let key = KeyPair::generate()?;
     let cert = params(leaf)?.self_signed(&key)?.pem();
     Ok(Issued { cert, key: key.serialize_pem() })
-}
-
-fn ca(name: &str) -> CertificateParams {
-    let mut params = CertificateParams::default();
-    params.distinguished_name = DistinguishedName::new();
-    params.distinguished_name.push(DnType::CommonName, name);
-    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-    params
 }
 
 fn params(leaf: &Leaf) -> Result<CertificateParams, rcgen::Error> {

@@ -36,6 +36,8 @@ mod der;
 mod files;
 mod generate;
 mod info;
+#[doc(hidden)]
+pub mod issuing;
 mod names;
 mod negotiation;
 mod notices;

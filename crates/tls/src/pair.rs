@@ -99,9 +99,9 @@ impl KeyPair {
 
 /// The content of a file, and what errors call it.
 #[derive(Clone, Copy)]
-pub(crate) struct Pem<'a> {
-    pub(crate) name: &'a str,
-    pub(crate) bytes: &'a [u8],
+pub struct Pem<'a> {
+    pub name: &'a str,
+    pub bytes: &'a [u8],
 }
 
 pub(crate) fn load(
@@ -146,7 +146,7 @@ fn mismatch(certificate: &str, key: &str, position: Option<usize>) -> String {
 }
 
 /// Parses the certificates in a file. Fails if there is none.
-fn read_chain(path: &str, text: &Text) -> Result<Vec<Certificate>, FileError> {
+pub(crate) fn read_chain(path: &str, text: &Text) -> Result<Vec<Certificate>, FileError> {
     let blocks: Vec<_> = text.blocks.iter().filter(|block| block.is_certificate()).collect();
     if blocks.is_empty() {
         let is_key = text.blocks.iter().any(|block| block.is_private_key());

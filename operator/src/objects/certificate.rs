@@ -2,21 +2,17 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use rcgen::{
-    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer,
-    KeyPair, KeyUsagePurpose, SanType,
-};
 use rustls::pki_types::pem::PemObject as _;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
+use tls::ca::Issued;
+pub(crate) use tls::issuing::is_valid_name;
+use tls::issuing::{self, Subject};
 
 use crate::api::names;
 
 #[doc(hidden)]
 pub use crate::released_names::certificate::authority;
-
-/// Certificates are backdated by this much to tolerate clock skew.
-const BACKDATED: Duration = Duration::from_secs(3600);
 
 /// A certificate and its key, as PEM.
 #[derive(Clone, PartialEq, Eq)]
@@ -26,6 +22,10 @@ pub struct Pair {
 }
 
 impl Pair {
+    fn of(issued: Issued) -> Self {
+        Self { certificate: issued.cert, key: issued.key }
+    }
+
     /// Returns whether the private key matches the certificate.
     pub fn key_matches(&self) -> bool {
         let provider = rustls::crypto::aws_lc_rs::default_provider();
@@ -51,10 +51,6 @@ pub struct Span {
 }
 
 impl Span {
-    fn starting(now: SystemTime, lifetime: Duration) -> Self {
-        Self { from: now - BACKDATED, until: now + lifetime }
-    }
-
     /// Returns whether the certificate should be renewed. That is the case when two thirds of its validity period have
     /// passed, or when the period has not begun yet because the issuer's clock was ahead.
     pub fn needs_renewal(&self, now: SystemTime) -> bool {
@@ -76,21 +72,7 @@ fn facts(pem: &str) -> Option<tls::CertificateInfo> {
 
 /// Generates a CA. `name` should distinguish it from earlier CAs.
 pub fn ca(name: &str, now: SystemTime, lifetime: Duration) -> Result<Pair, rcgen::Error> {
-    let key = KeyPair::generate()?;
-    let mut params = signer(name);
-    let span = Span::starting(now, lifetime);
-    (params.not_before, params.not_after) = (span.from.into(), span.until.into());
-    Ok(Pair { certificate: params.self_signed(&key)?.pem(), key: key.serialize_pem() })
-}
-
-/// Returns the subject and key usages of a CA, which are needed to sign with it.
-fn signer(name: &str) -> CertificateParams {
-    let mut params = CertificateParams::default();
-    params.distinguished_name = DistinguishedName::new();
-    params.distinguished_name.push(DnType::CommonName, name);
-    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-    params
+    issuing::ca(name, now, lifetime).map(Pair::of)
 }
 
 /// The subject of a certificate.
@@ -131,47 +113,19 @@ impl Holder {
     }
 }
 
-/// Returns whether `name` is a DNS name, a wildcard or an IP address.
-pub(crate) fn is_valid_name(name: &str) -> bool {
-    let is_valid = match name.strip_prefix("*.") {
-        Some(domain) => matches!(ServerName::try_from(domain), Ok(ServerName::DnsName(_))),
-        None => ServerName::try_from(name).is_ok(),
-    };
-    is_valid && !name.ends_with('.')
-}
-
 /// Issues a certificate signed by the given CA.
 ///
 /// # Errors
-/// Fails if the CA's key cannot be parsed or a host name is invalid.
+/// Fails if the CA cannot be parsed or a host name is invalid.
 pub fn issue(ca: &Pair, holder: &Holder, now: SystemTime, lifetime: Duration) -> Result<Pair, rcgen::Error> {
-    let name = facts(&ca.certificate).map(|facts| facts.title).unwrap_or_default();
-    let issuer = Issuer::new(signer(&name), KeyPair::from_pem(&ca.key)?);
-    let key = KeyPair::generate()?;
-    let mut params = CertificateParams::default();
-    params.distinguished_name = DistinguishedName::new();
-    params.is_ca = IsCa::ExplicitNoCa;
-    params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
-    params.use_authority_key_identifier_extension = true;
-    params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
-    match holder {
-        Holder::Clients => {}
-        Holder::Operator => params.distinguished_name.push(DnType::CommonName, "root"),
-        Holder::Members { hosts } => {
-            params.extended_key_usages.push(ExtendedKeyUsagePurpose::ServerAuth);
-            for host in hosts {
-                params.subject_alt_names.push(match host.parse() {
-                    Ok(address) => SanType::IpAddress(address),
-                    Err(_) => SanType::DnsName(host.as_str().try_into()?),
-                });
-            }
-        }
-    }
-    // A certificate must not outlive its CA.
-    let own = Span::starting(now, lifetime);
-    let until = Span::of(&ca.certificate).map_or(own.until, |span| span.until.min(own.until));
-    (params.not_before, params.not_after) = (own.from.into(), until.into());
-    Ok(Pair { certificate: params.signed_by(&key, &issuer)?.pem(), key: key.serialize_pem() })
+    let subject = match holder {
+        Holder::Clients => Subject::default(),
+        Holder::Operator => Subject { common_name: Some("root".to_owned()), ..Subject::default() },
+        Holder::Members { hosts } => Subject { hosts: hosts.clone(), ..Subject::default() },
+    };
+    let ca = Issued { cert: ca.certificate.clone(), key: ca.key.clone() };
+
+    issuing::issue(&ca, &subject, now, lifetime).map(Pair::of)
 }
 
 /// Returns whether `certificate` is valid for `host` and chains to one of the CAs. Intermediate certificates follow the

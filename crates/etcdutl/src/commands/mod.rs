@@ -2,6 +2,7 @@
 
 mod auth;
 pub mod backup;
+pub mod cert;
 mod check;
 pub mod defrag;
 pub mod directory_backup;
@@ -39,6 +40,10 @@ pub enum Run {
     BackupRestore,
     BackupShow,
     BackupVerify,
+    CertAddClient,
+    CertAddMember,
+    CertCreate,
+    CertRenew,
     Check,
     CheckV2Store,
     Completion,
@@ -71,6 +76,10 @@ pub fn run(run: Run, invocation: &Invocation) -> Result<(), Failure> {
         Run::BackupRestore => backup::restore::run(invocation),
         Run::BackupShow => backup::show::run(invocation),
         Run::BackupVerify => backup::verify::run(invocation),
+        Run::CertAddClient => cert::run(invocation, cert::add_client),
+        Run::CertAddMember => cert::run(invocation, cert::add_member),
+        Run::CertCreate => cert::run(invocation, cert::create),
+        Run::CertRenew => cert::run(invocation, cert::renew),
         Run::Check => check::run(invocation),
         Run::CheckV2Store => v2store::run(invocation),
         Run::Defrag => defrag::run(invocation),

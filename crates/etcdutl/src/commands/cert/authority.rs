@@ -1,0 +1,127 @@
+//! The two CAs of a cluster, and the validity period of what they issue.
+
+use std::path::Path;
+use std::time::{Duration, SystemTime};
+
+use base64::prelude::{BASE64_STANDARD, Engine as _};
+use cli::Flags;
+use tls::issuing::{self, Pem, Signer, Subject};
+
+use super::folders::{CA, Folder};
+use super::word;
+use crate::failure::Failure;
+use crate::files::refused;
+
+/// The file names of the CAs, without their extensions.
+pub const CLIENT_CA: &str = "ca";
+pub const PEER_CA: &str = "peer-ca";
+
+const MAX_DAYS: u64 = 36_500;
+
+pub struct Authority {
+    stem: &'static str,
+    signer: Signer,
+}
+
+impl Authority {
+    /// Generates a CA, and adds its files to `folder`.
+    pub fn generate(
+        stem: &'static str,
+        cluster: &str,
+        period: Period,
+        folder: &mut Folder,
+    ) -> Result<Self, Failure> {
+        let ca =
+            issuing::ca(&format!("{cluster}-{stem}"), period.start, period.length).map_err(Failure::error)?;
+        let signer = Signer::new(
+            Pem { name: stem, bytes: ca.cert.as_bytes() },
+            Pem { name: stem, bytes: ca.key.as_bytes() },
+        );
+
+        let authority = Self { stem, signer: signer.map_err(Failure::error)? };
+        folder.add_pair(stem, ca);
+        Ok(authority)
+    }
+
+    pub fn open(dir: &Path, stem: &'static str) -> Result<Self, Failure> {
+        if matches!(dir.join(CA).try_exists(), Ok(false)) {
+            return Err(Failure::error(format!(
+                "{} does not exist: name the directory that `etcdutl cert create` has written",
+                word(&dir.join(CA))
+            )));
+        }
+
+        Ok(Self { stem, signer: with_pair(&dir.join(CA).join(format!("{stem}.crt")), Signer::new)? })
+    }
+
+    /// Adds a new certificate, its key and the CA's certificate to `folder`.
+    pub fn issue(
+        &self,
+        stem: &str,
+        subject: &Subject,
+        period: Period,
+        folder: &mut Folder,
+    ) -> Result<(), Failure> {
+        folder
+            .add_pair(stem, self.signer.issue(subject, period.start, period.length).map_err(Failure::error)?);
+        folder.add(&format!("{}.crt", self.stem), pem(self.signer.der()));
+        Ok(())
+    }
+
+    /// Returns the successor of the certificate at `path`.
+    pub fn renew(&self, path: &Path, period: Period) -> Result<String, Failure> {
+        with_pair(path, |certificate, key| self.signer.renew(certificate, key, period.start, period.length))
+    }
+}
+
+/// Encodes a certificate again, because the CA's own file may also hold its key, or have an encoding that etcd rejects.
+fn pem(der: &[u8]) -> String {
+    let lines: String = der.chunks(48).map(|chunk| BASE64_STANDARD.encode(chunk) + "\n").collect();
+    format!("-----BEGIN CERTIFICATE-----\n{lines}-----END CERTIFICATE-----\n")
+}
+
+/// Reads a certificate and the key beside it.
+fn with_pair<T>(
+    path: &Path,
+    action: impl FnOnce(Pem<'_>, Pem<'_>) -> Result<T, issuing::Error>,
+) -> Result<T, Failure> {
+    let key_path = path.with_extension("key");
+    let certificate = std::fs::read(path).map_err(refused("open", path))?;
+    let key = std::fs::read(&key_path).map_err(refused("open", &key_path))?;
+
+    action(Pem { name: &word(path), bytes: &certificate }, Pem { name: &word(&key_path), bytes: &key })
+        .map_err(Failure::error)
+}
+
+#[derive(Clone, Copy)]
+pub struct Period {
+    start: SystemTime,
+    length: Duration,
+}
+
+impl Period {
+    /// Begins now, and lasts for the days in the flag `name`.
+    pub fn new(flags: &Flags, name: &str) -> Result<Self, Failure> {
+        match flags.uint(name) {
+            days @ 1..=MAX_DAYS => {
+                Ok(Self { start: SystemTime::now(), length: Duration::from_hours(24 * days) })
+            }
+            _ => Err(Failure::arguments(format!("--{name} must be from 1 to {MAX_DAYS}"))),
+        }
+    }
+
+    /// Says until when the certificates from these CAs are valid.
+    pub fn describe(self, authorities: &[&Authority]) -> String {
+        let wanted = self.start + self.length;
+        let end = authorities.iter().map(|ca| ca.signer.expiry()).fold(wanted, SystemTime::min);
+        let date = jiff::Timestamp::try_from(end).unwrap_or_default().strftime("%Y-%m-%d");
+
+        if end < wanted {
+            format!(
+                "Warning: the certificates are valid only until {date}, because their CA expires first. Replace the CA before then.\n"
+            )
+        } else {
+            format!("The certificates are valid until {date}.\n")
+        }
+    }
+}

@@ -1,0 +1,209 @@
+//! `cert`: issues and renews the certificates of a cluster. The files are the only state:
+//!
+//! ```text
+//! ca/       ca.crt  ca.key  peer-ca.crt  peer-ca.key
+//! MEMBER/   ca.crt  member.crt  member.key  peer-ca.crt  peer.crt  peer.key  etcd.conf.yml
+//! CLIENT/   ca.crt  client.crt  client.key  (in admin/ also etcdctl.env)
+//! ```
+//!
+//! Each command builds and verifies its result in memory before it writes. It returns the text to print.
+
+mod authority;
+mod folders;
+mod members;
+mod table;
+#[cfg(test)]
+mod tests;
+
+use std::path::{Path, PathBuf};
+
+use gotext::{quote, shell_word};
+use tls::issuing::Subject;
+
+use self::authority::{Authority, CLIENT_CA, PEER_CA, Period};
+use self::folders::{ADMIN, CA, Folder};
+use self::members::{CONFIG_FILE, Cluster, Member, Start};
+use super::Invocation;
+use crate::failure::{BAD_FEATURE, Failure};
+use crate::files::refused;
+use crate::print::write_stdout;
+
+pub use table::COMMAND;
+
+const ENVIRONMENT_FILE: &str = "etcdctl.env";
+
+pub fn run(
+    invocation: &Invocation,
+    command: fn(&Invocation) -> Result<String, Failure>,
+) -> Result<(), Failure> {
+    if invocation.flags.text("write-out") != "simple" {
+        return Err(Failure::new(BAD_FEATURE, "this command supports only the output format simple"));
+    }
+
+    command(invocation).map(|text| write_stdout(&text))
+}
+
+pub fn create(invocation: &Invocation) -> Result<String, Failure> {
+    let dir = directory(invocation)?;
+    let absolute = absolute(&dir)?;
+    let cluster = Cluster::new(&invocation.flags, &absolute)?;
+    let period = Period::new(&invocation.flags, "days")?;
+    let ca_period = Period::new(&invocation.flags, "ca-days")?;
+
+    let mut random = [0; 4];
+    aws_lc_rs::rand::fill(&mut random).map_err(|_| Failure::error("cannot read random bytes"))?;
+    let token = format!("etcd-{:08x}", u32::from_be_bytes(random));
+
+    let mut cas = Folder::new(CA);
+    let clients = Authority::generate(CLIENT_CA, &token, ca_period, &mut cas)?;
+    let peers = Authority::generate(PEER_CA, &token, ca_period, &mut cas)?;
+
+    let mut admin = Folder::new(ADMIN);
+    let root = Subject { common_name: Some("root".to_owned()), ..Subject::default() };
+    clients.issue("client", &root, period, &mut admin)?;
+    admin.add(ENVIRONMENT_FILE, environment(&cluster, &absolute.join(ADMIN)));
+
+    let mut folders = vec![cas, admin];
+    let mut starts = String::new();
+    for member in &cluster.members {
+        folders.push(member_folder(
+            &cluster,
+            member,
+            Start::New { token: &token },
+            [&clients, &peers],
+            period,
+        )?);
+        starts += &cluster.start_advice(member, &dir);
+    }
+    folders::create(&dir, &folders)?;
+
+    Ok(format!(
+        "{}Keep {} secret, and back it up. No member needs it.\nStart the members:\n{starts}Then set up etcdctl:\n  . {}\n",
+        period.describe(&[&clients, &peers]),
+        word(&dir.join(CA)),
+        word(&dir.join(ADMIN).join(ENVIRONMENT_FILE)),
+    ))
+}
+
+pub fn add_member(invocation: &Invocation) -> Result<String, Failure> {
+    let dir = directory(invocation)?;
+    let name = invocation.arg_text(1);
+    let cluster = Cluster::new(&invocation.flags, &absolute(&dir)?)?;
+    let period = Period::new(&invocation.flags, "days")?;
+    let member = cluster.members.iter().find(|member| member.name == name);
+    let Some(member) = member.filter(|_| cluster.members.len() > 1) else {
+        return Err(Failure::arguments(format!(
+            "--initial-cluster must list the current members and {}",
+            quote(&name)
+        )));
+    };
+
+    let clients = Authority::open(&dir, CLIENT_CA)?;
+    let peers = Authority::open(&dir, PEER_CA)?;
+    folders::create(&dir, &[member_folder(&cluster, member, Start::Existing, [&clients, &peers], period)?])?;
+
+    Ok(format!(
+        "{}Add the member as a learner, and start it:\n  etcdctl member add {} --learner --peer-urls {}\n{}\
+         Then make it a voter with `etcdctl member promote`.\n",
+        period.describe(&[&clients, &peers]),
+        shell_word(&name),
+        shell_word(member.peer_urls()),
+        cluster.start_advice(member, &dir),
+    ))
+}
+
+pub fn add_client(invocation: &Invocation) -> Result<String, Failure> {
+    let dir = directory(invocation)?;
+    let name = invocation.arg_text(1);
+    folders::check_name(&name)?;
+    let period = Period::new(&invocation.flags, "days")?;
+    let subject = if invocation.flags.bool("no-common-name") {
+        Subject { organization: Some(name.clone()), ..Subject::default() }
+    } else {
+        Subject { common_name: Some(name.clone()), ..Subject::default() }
+    };
+
+    let clients = Authority::open(&dir, CLIENT_CA)?;
+    let mut folder = Folder::new(&name);
+    clients.issue("client", &subject, period, &mut folder)?;
+    folders::create(&dir, &[folder])?;
+
+    Ok(format!("{}Give the client the files in {}.\n", period.describe(&[&clients]), word(&dir.join(name))))
+}
+
+pub fn renew(invocation: &Invocation) -> Result<String, Failure> {
+    let dir = directory(invocation)?;
+    let period = Period::new(&invocation.flags, "days")?;
+    let names: Vec<_> = (1..invocation.args.len()).map(|index| invocation.arg_text(index)).collect();
+    let clients = Authority::open(&dir, CLIENT_CA)?;
+    let peers = Authority::open(&dir, PEER_CA)?;
+
+    let mut renewed = Vec::new();
+    let mut text = String::new();
+    for path in folders::certificates(&dir, &names)? {
+        let authority = if path.ends_with("peer.crt") { &peers } else { &clients };
+        let certificate = authority.renew(&path, period)?;
+        text += &format!("Renewed {}\n", word(&path));
+        renewed.push((path, certificate));
+    }
+    folders::replace(&renewed)?;
+
+    Ok(format!(
+        "{text}{}Copy them to where they are used, and run `etcdctl doctor`. Members need no restart.\n",
+        period.describe(&[&clients, &peers])
+    ))
+}
+
+fn member_folder(
+    cluster: &Cluster,
+    member: &Member,
+    start: Start<'_>,
+    [clients, peers]: [&Authority; 2],
+    period: Period,
+) -> Result<Folder, Failure> {
+    let name = Some(member.name.clone());
+    let hosts = cluster.hosts(member);
+    let mut folder = Folder::new(&member.name);
+
+    // With a common name, the server certificate would log in as the user who has the member's name.
+    let server = Subject { common_name: None, organization: name.clone(), hosts: hosts.clone() };
+    clients.issue("member", &server, period, &mut folder)?;
+    peers.issue("peer", &Subject { common_name: name, organization: None, hosts }, period, &mut folder)?;
+
+    folder.add(CONFIG_FILE, cluster.configuration(member, start));
+    Ok(folder)
+}
+
+fn environment(cluster: &Cluster, admin: &Path) -> String {
+    let endpoints: Vec<_> = cluster.members.iter().map(Member::client_urls).collect();
+    format!(
+        "export ETCDCTL_ENDPOINTS={}\nexport ETCDCTL_CACERT={}\nexport ETCDCTL_CERT={}\nexport ETCDCTL_KEY={}\n",
+        shell_word(endpoints.join(",")),
+        word(&admin.join("ca.crt")),
+        word(&admin.join("client.crt")),
+        word(&admin.join("client.key")),
+    )
+}
+
+fn directory(invocation: &Invocation) -> Result<PathBuf, Failure> {
+    match invocation.args.first().map(|bytes| str::from_utf8(bytes)) {
+        Some(Ok("")) | None => {
+            Err(Failure::arguments("name the directory of the certificates, such as certs"))
+        }
+        Some(Ok(dir)) => Ok(dir.into()),
+        Some(Err(_)) => Err(Failure::arguments("the name of the directory must be valid UTF-8")),
+    }
+}
+
+/// Returns the path for a configuration file, which can hold only text.
+fn absolute(dir: &Path) -> Result<PathBuf, Failure> {
+    let path = std::path::absolute(dir).map_err(refused("resolve", dir))?;
+    if path.to_str().is_none() {
+        return Err(Failure::arguments(format!("the path {} must be valid UTF-8", word(&path))));
+    }
+    Ok(path)
+}
+
+fn word(path: &Path) -> String {
+    shell_word(path.as_os_str().as_encoded_bytes())
+}

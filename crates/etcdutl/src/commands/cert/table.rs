@@ -1,0 +1,70 @@
+//! The subcommands and flags of `cert`.
+
+use cli::{Arguments, CommandSpec, FlagSpec, Kind};
+
+use crate::commands::Run;
+
+const DAYS: FlagSpec =
+    FlagSpec::new("days", Kind::Uint, "validity period of the certificates, in days").default("365");
+const CA_DAYS: FlagSpec =
+    FlagSpec::new("ca-days", Kind::Uint, "validity period of the CAs, in days").default("3650");
+const INITIAL_CLUSTER: FlagSpec = FlagSpec::new(
+    "initial-cluster",
+    Kind::Text,
+    "all members, as comma-separated name=peer-url pairs (required)",
+)
+.required();
+const HOSTS: FlagSpec = FlagSpec::new(
+    "hosts",
+    Kind::List,
+    "further host names and IP addresses of the members, such as a load balancer's",
+);
+const INSTALL_DIR: FlagSpec = FlagSpec::path(
+    "install-dir",
+    "where each member's files will be on its machine (default: where they are written)",
+);
+const DATA_DIR: FlagSpec = FlagSpec::path(
+    "data-dir",
+    "data directory on each member's machine (default: its name followed by .etcd)",
+);
+const NO_COMMON_NAME: FlagSpec = FlagSpec::new(
+    "no-common-name",
+    Kind::Bool,
+    "identify no user, as the JSON API requires when authentication is enabled",
+);
+
+pub const COMMAND: CommandSpec<Run> = CommandSpec::group(
+    "cert",
+    "Issues and renews the TLS certificates of a cluster",
+    &[
+        CommandSpec::command("create", " <directory>", Run::CertCreate, "Creates the CAs, certificates and configuration files of a cluster")
+            .flags(&[INITIAL_CLUSTER, HOSTS, INSTALL_DIR, DATA_DIR, DAYS, CA_DAYS])
+            .offers(Arguments::Files)
+            .exactly(1)
+            .long(
+                "Writes one folder for each member, the folder admin for etcdctl, and the folder ca with one CA for\n\
+                 clients and one for peers. Nothing is overwritten. A member serves clients one port below its peer\n\
+                 port, and metrics one port above it: 2379 and 2381 for m1=https://10.0.0.1:2380.\n",
+            ),
+        CommandSpec::command("add-member", " <directory> <name>", Run::CertAddMember, "Creates the folder of a member that joins the cluster")
+            .flags(&[INITIAL_CLUSTER, HOSTS, INSTALL_DIR, DATA_DIR, DAYS])
+            .offers(Arguments::Files)
+            .exactly(2)
+            .long(
+                "Creates the folder of a member that joins the cluster. List the current members and the new one in\n\
+                 --initial-cluster. Run `etcdctl member add` before you start the member.\n",
+            ),
+        CommandSpec::command("add-client", " <directory> <name>", Run::CertAddClient, "Creates a folder with a client certificate for the user with this name")
+            .flags(&[NO_COMMON_NAME, DAYS])
+            .offers(Arguments::Files)
+            .exactly(2),
+        CommandSpec::command("renew", " <directory> [name...]", Run::CertRenew, "Renews the certificates of members and clients")
+            .flags(&[DAYS])
+            .offers(Arguments::Files)
+            .long(
+                "Renews the certificates in the named folders, or in all. Each keeps its CA, names and key, and may\n\
+                 have expired. No file is replaced until every new certificate is verified against its CA and key.\n",
+            ),
+    ],
+)
+.in_full();

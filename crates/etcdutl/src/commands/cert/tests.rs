@@ -1,0 +1,169 @@
+use std::collections::BTreeMap;
+use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
+use std::time::{Duration, SystemTime};
+
+use bytes::Bytes;
+use tempfile::TempDir;
+use tls::CertificateInfo;
+
+use super::*;
+
+const CLUSTER: &str = "--initial-cluster=m1=https://[fd00::1]:2380,m2=https://etcd-2.example:2380";
+
+fn cert(command: &str, dir: &Path, arguments: &[&str]) -> Result<String, String> {
+    let words = [&["cert", command, dir.to_str().unwrap()], arguments].concat();
+    let words: Vec<_> = words.iter().map(|word| Bytes::copy_from_slice(word.as_bytes())).collect();
+    let cli::Outcome::Run(invocation) = cli::parse::parse(&crate::ROOT, &words) else { panic!("{words:?}") };
+
+    let result = match command {
+        "create" => create(&invocation),
+        "add-member" => add_member(&invocation),
+        "add-client" => add_client(&invocation),
+        _ => renew(&invocation),
+    };
+    result.map_err(|failure| failure.text.unwrap())
+}
+
+fn created(flags: &[&str]) -> TempDir {
+    let dir = tempfile::tempdir().unwrap();
+    cert("create", dir.path(), &[&[CLUSTER], flags].concat()).unwrap();
+    dir
+}
+
+/// Returns the text of every file by its relative path, and an empty text for every folder.
+fn contents(dir: &Path) -> BTreeMap<String, String> {
+    let list = |dir: &Path| fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()).collect::<Vec<_>>();
+    let paths = list(dir).into_iter().flat_map(|folder| [list(&folder), vec![folder]].concat());
+    let read = |path: PathBuf| {
+        (path.strip_prefix(dir).unwrap().display().to_string(), fs::read_to_string(&path).unwrap_or_default())
+    };
+    paths.map(read).collect()
+}
+
+#[track_caller]
+fn check_refused(command: &str, dir: &Path, arguments: &[&str], expected: &str) {
+    let before = contents(dir);
+    let error = cert(command, dir, arguments).unwrap_err();
+
+    assert!(error.contains(expected), "{arguments:?}: {error}");
+    assert!(contents(dir) == before, "{arguments:?} changed the directory");
+}
+
+#[test]
+fn each_key_is_private_and_in_one_file() {
+    let dir = created(&[]);
+    let files = contents(dir.path());
+    let keys: Vec<_> = files.iter().filter(|(_, text)| text.contains("PRIVATE KEY")).collect();
+
+    assert_eq!(keys.len(), 7);
+    for (name, key) in keys {
+        assert_eq!(dir.path().join(name).metadata().unwrap().permissions().mode() & 0o777, 0o600);
+        assert_eq!(files.values().filter(|text| text.contains(key)).count(), 1, "{name}");
+    }
+}
+
+#[test]
+fn the_configuration_follows_the_addresses_and_directories() {
+    let files = contents(created(&["--install-dir=/etc/a \"b\"", "--data-dir=/data"]).path());
+
+    for (member, line) in [
+        ("m1", r#"listen-metrics-urls: "http://[fd00::1]:2381""#),
+        ("m1", r#"  key-file: "/etc/a \"b\"/peer.key""#),
+        ("m2", r#"listen-client-urls: "https://0.0.0.0:2379""#),
+        ("m2", r#"advertise-client-urls: "https://etcd-2.example:2379""#),
+        ("m2", r#"data-dir: "/data""#),
+    ] {
+        let text = &files[&format!("{member}/{CONFIG_FILE}")];
+        assert!(text.lines().any(|found| found == line), "{line} in {text}");
+    }
+}
+
+#[test]
+fn bad_input_changes_nothing() {
+    let empty = tempfile::tempdir().unwrap();
+    for (cluster, expected) in [
+        (",", "no member"),
+        ("10.0.0.1", "not a name and a URL"),
+        ("a=http://a:2380", "must begin with https"),
+        ("a=https://a", "host:port"),
+        ("a=https://a:65535", "a port from"),
+        ("a=https://0.0.0.0:2380", "not an address"),
+        ("a=https://u@a:2380", "not an address"),
+        ("a=https://localhost:2380,b=https://127.0.0.1:2382", "both use port 2381"),
+        ("a/../../b=https://a:2380", "slash"),
+        ("..=https://a:2380", "a dot"),
+        ("ca=https://a:2380", "reserved"),
+    ] {
+        check_refused("create", empty.path(), &["--initial-cluster", cluster], expected);
+    }
+    check_refused("create", empty.path(), &[CLUSTER, "--days=0"], "--days");
+    check_refused("create", empty.path(), &[CLUSTER, "--hosts=a:1"], "--hosts");
+    check_refused("renew", empty.path(), &[], "etcdutl cert create");
+
+    let dir = created(&[]);
+    check_refused("create", dir.path(), &[CLUSTER], "never overwritten");
+    check_refused("add-member", dir.path(), &["m2", CLUSTER], "never overwritten");
+    check_refused("add-member", dir.path(), &["m3", CLUSTER], "must list");
+    check_refused("add-client", dir.path(), &["m1"], "never overwritten");
+    check_refused("renew", dir.path(), &["m1", "m3"], "holds no certificate");
+}
+
+#[test]
+fn a_renewal_changes_only_certificates_and_keeps_their_names() {
+    let dir = created(&["--days=1", "--ca-days=100", "--hosts=lb.example"]);
+    cert("add-client", dir.path(), &["zoë", "--no-common-name"]).unwrap();
+    for (name, text) in contents(dir.path()).iter().filter(|(_, text)| !text.is_empty()) {
+        fs::write(dir.path().join(name), format!("\u{feff}{}", text.replace('\n', "\r\n"))).unwrap();
+    }
+    let info = |name| CertificateInfo::of_file(dir.path().join(name).to_str().unwrap()).unwrap();
+    let old = info("m2/peer.crt");
+    let before = contents(dir.path());
+
+    let text = cert("renew", dir.path(), &["m2", "zoë"]).unwrap();
+
+    let mut changed = contents(dir.path());
+    changed.retain(|name, text| before[name] != *text);
+    assert_eq!(Vec::from_iter(changed.keys()), ["m2/member.crt", "m2/peer.crt", "zoë/client.crt"]);
+    assert_eq!(info("m2/peer.crt").names, old.names);
+    assert_eq!(info("m2/peer.crt").not_after, info("ca/peer-ca.crt").not_after);
+    assert!(text.contains("CA expires first"), "{text}");
+}
+
+#[test]
+fn one_wrong_file_prevents_every_renewal() {
+    for (sources, target, expected) in [
+        (&["m1/peer.key"][..], "m2/peer.key", "does not match"),
+        (&["ca/ca.key"], "ca/peer-ca.key", "does not match"),
+        (&["m2/member.crt"], "m2/peer.crt", "was not issued by"),
+        (&["m2/peer.crt", "m2/peer.key"], "m2/peer.crt", "also holds a key"),
+        (&[], "m2/peer.crt", "no certificate in"),
+    ] {
+        let dir = created(&[]);
+        let files = contents(dir.path());
+        fs::write(dir.path().join(target), sources.iter().map(|name| &*files[*name]).collect::<String>())
+            .unwrap();
+
+        check_refused("renew", dir.path(), &[], expected);
+    }
+}
+
+#[test]
+fn an_expired_certificate_is_renewed_unless_its_ca_has_expired() {
+    let day = Duration::from_hours(24);
+    let past = SystemTime::now() - 10 * day;
+    let subject = Subject { common_name: Some("root".to_owned()), ..Subject::default() };
+    let with_ca_for = |lifetime| {
+        let dir = created(&[]);
+        let ca = tls::issuing::ca("old", past, lifetime).unwrap();
+        ca.write(&dir.path().join(CA), "ca").unwrap();
+        tls::issuing::issue(&ca, &subject, past, day)
+            .unwrap()
+            .write(&dir.path().join(ADMIN), "client")
+            .unwrap();
+        dir
+    };
+
+    cert("renew", with_ca_for(20 * day).path(), &[ADMIN]).unwrap();
+    check_refused("renew", with_ca_for(5 * day).path(), &[ADMIN], "replace the CA");
+}

@@ -1,0 +1,236 @@
+//! Issues and renews certificates, for `etcdutl cert` and the Kubernetes operator.
+//!
+//! Keys use the curve P-256. No certificate outlives its CA. Only CAs from [`ca`] can sign, because a CA's subject and
+//! key identifier are rebuilt from its name and key.
+
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use keyfile::Text;
+use rcgen::{
+    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer,
+    KeyPair, KeyUsagePurpose, SanType, SerialNumber,
+};
+use rustls::pki_types::ServerName;
+
+use crate::ca::Issued;
+use crate::certificate::Certificate;
+use crate::files::FileError;
+use crate::pair::{self, read_chain};
+use crate::verify::{Purpose, VerifyError, verify};
+use crate::{CertificateInfo, CipherSuites, crypto, negotiation};
+
+pub use crate::pair::Pem;
+
+/// Certificates are backdated by this much to tolerate clock skew.
+const BACKDATED: Duration = Duration::from_secs(3600);
+
+/// Whom a certificate identifies. Every certificate is valid for a client, and one with hosts also for a server.
+#[derive(Clone, Debug, Default)]
+pub struct Subject {
+    /// On the client port, etcd takes this for a user name.
+    pub common_name: Option<String>,
+    pub organization: Option<String>,
+    /// DNS names and IP addresses.
+    pub hosts: Vec<String>,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error(transparent)]
+    File(#[from] FileError),
+    #[error("cannot sign a certificate: {0}")]
+    Signing(#[from] rcgen::Error),
+    #[error("the CA in {ca} cannot issue a valid certificate: {reason}. Check the clock, or replace the CA")]
+    Invalid { ca: String, reason: VerifyError },
+    #[error(
+        "{certificate} was not issued by the CA in {ca}. Renew it with the tool and the CA that issued it"
+    )]
+    OtherCa { certificate: String, ca: String },
+    #[error(
+        "{0} has names, usages or a key format that a renewal cannot keep. Renew it with the tool that issued it"
+    )]
+    Foreign(String),
+    #[error("{0} also holds a key, which a renewal would overwrite. Keep the key in a file of its own")]
+    HoldsKey(String),
+}
+
+/// Returns whether `name` is a DNS name, a wildcard or an IP address.
+pub fn is_valid_name(name: &str) -> bool {
+    let is_valid = match name.strip_prefix("*.") {
+        Some(domain) => matches!(ServerName::try_from(domain), Ok(ServerName::DnsName(_))),
+        None => ServerName::try_from(name).is_ok(),
+    };
+    is_valid && !name.ends_with('.')
+}
+
+/// Generates a CA. `name` should distinguish it from earlier CAs.
+pub fn ca(name: &str, now: SystemTime, lifetime: Duration) -> Result<Issued, rcgen::Error> {
+    let key = KeyPair::generate()?;
+    let mut params = ca_params(name);
+    params.not_before = (now - BACKDATED).into();
+    params.not_after = (now + lifetime).into();
+
+    Ok(Issued { cert: params.self_signed(&key)?.pem(), key: key.serialize_pem() })
+}
+
+/// Issues a certificate with a new key. Unlike [`Signer::issue`], it verifies neither the CA nor the result.
+pub fn issue(
+    ca: &Issued,
+    subject: &Subject,
+    now: SystemTime,
+    lifetime: Duration,
+) -> Result<Issued, rcgen::Error> {
+    let certificate = first_certificate(Pem { name: "", bytes: ca.cert.as_bytes() });
+    let certificate = certificate.map_err(|_| rcgen::Error::CouldNotParseCertificate)?;
+    let signer = Signer { name: String::new(), certificate, key: KeyPair::from_pem(&ca.key)? };
+
+    let key = KeyPair::generate()?;
+    Ok(Issued { cert: signer.sign(subject, &key, now, lifetime)?.pem(), key: key.serialize_pem() })
+}
+
+/// A CA that verifies what it issues.
+pub struct Signer {
+    /// What errors call the CA.
+    name: String,
+    certificate: Certificate,
+    key: KeyPair,
+}
+
+impl Signer {
+    pub fn new(certificate: Pem<'_>, key: Pem<'_>) -> Result<Self, Error> {
+        Ok(Self {
+            name: certificate.name.to_owned(),
+            key: matching_key(certificate, key)?,
+            certificate: first_certificate(certificate)?,
+        })
+    }
+
+    /// Returns the CA's certificate.
+    pub fn der(&self) -> &[u8] {
+        &self.certificate.der
+    }
+
+    pub fn expiry(&self) -> SystemTime {
+        UNIX_EPOCH + Duration::from_secs(self.certificate.not_after.try_into().unwrap_or_default())
+    }
+
+    /// Issues a certificate with a new key.
+    pub fn issue(&self, subject: &Subject, now: SystemTime, lifetime: Duration) -> Result<Issued, Error> {
+        let key = KeyPair::generate()?;
+        let signed = self.sign(subject, &key, now, lifetime)?;
+        self.verify(&signed, now)?;
+
+        Ok(Issued { cert: signed.pem(), key: key.serialize_pem() })
+    }
+
+    /// Returns a certificate with the CA, names, usages and key of `certificate`, which may have expired.
+    pub fn renew(
+        &self,
+        certificate: Pem<'_>,
+        key: Pem<'_>,
+        now: SystemTime,
+        lifetime: Duration,
+    ) -> Result<String, Error> {
+        let old = first_certificate(certificate)?;
+        if Text::read(certificate.bytes).blocks.iter().any(|block| block.is_private_key()) {
+            return Err(Error::HoldsKey(certificate.name.to_owned()));
+        }
+        if crypto::is_signed_by(&old, &self.certificate) != Some(true) {
+            return Err(Error::OtherCa { certificate: certificate.name.to_owned(), ca: self.name.clone() });
+        }
+
+        let subject = Subject {
+            common_name: Some(old.common_name.clone()).filter(|name| !name.is_empty()),
+            organization: old.common_name.is_empty().then(|| old.title.clone()),
+            hosts: CertificateInfo::from(old.clone()).names,
+        };
+        let signed = self.sign(&subject, &matching_key(certificate, key)?, now, lifetime)?;
+        let new = self.verify(&signed, now)?;
+
+        let identity = |of: Certificate| {
+            (of.subject, of.key_info, of.usages, of.dns_names, of.ip_addresses, of.emails, of.uris)
+        };
+        if identity(new) != identity(old) {
+            return Err(Error::Foreign(certificate.name.to_owned()));
+        }
+        Ok(signed.pem())
+    }
+
+    fn sign(
+        &self,
+        subject: &Subject,
+        key: &KeyPair,
+        now: SystemTime,
+        lifetime: Duration,
+    ) -> Result<rcgen::Certificate, rcgen::Error> {
+        let mut params = leaf_params(subject)?;
+        params.not_before = (now - BACKDATED).into();
+        params.not_after = self.expiry().min(now + lifetime).into();
+
+        // rcgen would derive the serial number from the key, which a renewal keeps.
+        let mut serial = [1; 17];
+        aws_lc_rs::rand::fill(&mut serial[1..]).map_err(|_| rcgen::Error::RingUnspecified)?;
+        params.serial_number = Some(SerialNumber::from_slice(&serial));
+
+        params.signed_by(key, &Issuer::new(ca_params(&self.certificate.title), &self.key))
+    }
+
+    fn verify(&self, signed: &rcgen::Certificate, now: SystemTime) -> Result<Certificate, Error> {
+        let invalid = |reason| Error::Invalid { ca: self.name.clone(), reason };
+        let now = now.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs().cast_signed();
+
+        let leaf = Certificate::parse(signed.der()).map_err(invalid)?;
+        verify(&leaf, &[], std::slice::from_ref(&self.certificate), Purpose::Client, now).map_err(invalid)?;
+        Ok(leaf)
+    }
+}
+
+fn first_certificate(file: Pem<'_>) -> Result<Certificate, FileError> {
+    Ok(read_chain(file.name, &Text::read(file.bytes))?.swap_remove(0))
+}
+
+/// Loads a key as a member would, which checks that it belongs to the certificate.
+fn matching_key(certificate: Pem<'_>, key: Pem<'_>) -> Result<KeyPair, Error> {
+    pair::parse(certificate, key, &negotiation::provider(&CipherSuites::default()))?;
+
+    let block = Text::read(key.bytes).blocks.into_iter().find(|block| block.is_private_key());
+    block
+        .and_then(|block| KeyPair::try_from(block.der).ok())
+        .ok_or_else(|| Error::Foreign(certificate.name.to_owned()))
+}
+
+pub(crate) fn ca_params(name: &str) -> CertificateParams {
+    let mut params = CertificateParams::default();
+    params.distinguished_name = DistinguishedName::new();
+    params.distinguished_name.push(DnType::CommonName, name);
+    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+    params
+}
+
+fn leaf_params(subject: &Subject) -> Result<CertificateParams, rcgen::Error> {
+    let mut params = CertificateParams::default();
+    params.is_ca = IsCa::ExplicitNoCa;
+    params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+    params.use_authority_key_identifier_extension = true;
+
+    params.distinguished_name = DistinguishedName::new();
+    if let Some(name) = &subject.organization {
+        params.distinguished_name.push(DnType::OrganizationName, name.as_str());
+    }
+    if let Some(name) = &subject.common_name {
+        params.distinguished_name.push(DnType::CommonName, name.as_str());
+    }
+
+    params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
+    if !subject.hosts.is_empty() {
+        params.extended_key_usages.push(ExtendedKeyUsagePurpose::ServerAuth);
+    }
+    for host in &subject.hosts {
+        params.subject_alt_names.push(match host.parse() {
+            Ok(address) => SanType::IpAddress(address),
+            Err(_) => SanType::DnsName(host.as_str().try_into()?),
+        });
+    }
+    Ok(params)
+}
