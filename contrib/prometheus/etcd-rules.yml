@@ -178,6 +178,26 @@ groups:
         annotations:
           summary: "{{ $labels.job }}: members have run {{ $value }} different versions for a day; finish the upgrade"
 
+  # The thresholds shrink with the validity period, so short-lived certificates that are renewed in time raise nothing.
+  - name: etcd-certificates
+    rules:
+      - alert: EtcdCertificateExpiresSoon
+        expr: >-
+          retcd_tls_not_after_timestamp_seconds{job=~".*etcd.*"} - time()
+          < clamp_max((retcd_tls_not_after_timestamp_seconds - retcd_tls_not_before_timestamp_seconds) / 5, 30 * 86400)
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }}: {{ $labels.subject }} ({{ $labels.kind }}) in {{ $labels.file }} is due for renewal"
+      - alert: EtcdCertificateExpiryImminent
+        expr: >-
+          retcd_tls_not_after_timestamp_seconds{job=~".*etcd.*", kind!="crl"} - time()
+          < clamp_max((retcd_tls_not_after_timestamp_seconds - retcd_tls_not_before_timestamp_seconds) / 10, 7 * 86400)
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }}: {{ $labels.subject }} ({{ $labels.kind }}) in {{ $labels.file }} is about to expire, or has expired"
+
   # These alerts apply only to members with --backup-url.
   - name: etcd-backup
     rules:

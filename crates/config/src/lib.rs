@@ -46,9 +46,9 @@ use url::Url;
 pub use flags::what_was_meant;
 // Earlier releases had the modules `scalars` and `duration` in this crate. These re-exports keep their paths working.
 pub use gotext::{self as scalars, duration};
-#[doc(hidden)]
-pub use load::forces_next_start;
 pub use load::{Failure, Loaded, Notice, Outcome, load, quota_in_file, read_file};
+#[doc(hidden)]
+pub use load::{forces_next_start, of_next_start};
 pub use telemetry::otlp::Tracing;
 pub use telemetry::secrets;
 pub use usage::{USAGE_LINES, flags_text, version_text};

@@ -117,13 +117,18 @@ pub(super) fn reread(path: &str) -> Result<Config, Failure> {
     Ok(loaded.config)
 }
 
-/// Returns whether the next start would have `--force-new-cluster`. Only a configuration file can be read again, so flags
-/// and environment variables count as unchanged.
-pub fn forces_next_start(config: &Config) -> bool {
+/// Returns the settings of the next start, unless its configuration file no longer loads. Only that file can be read
+/// again, so flags and environment variables count as unchanged.
+pub fn of_next_start(config: &Config) -> Option<Config> {
     match config.config_file.as_str() {
-        "" => config.force_new_cluster,
-        path => reread(path).is_ok_and(|current| current.force_new_cluster),
+        "" => Some(config.clone()),
+        path => reread(path).ok(),
     }
+}
+
+/// Returns whether the next start would have `--force-new-cluster`.
+pub fn forces_next_start(config: &Config) -> bool {
+    of_next_start(config).is_some_and(|next| next.force_new_cluster)
 }
 
 /// Loads the configuration from the arguments after the program name and from the environment. If they name a

@@ -3,6 +3,7 @@
 //! They contain no values, passwords or tokens. Key names are included only with `--big-keys` or `--hot-keys`. Without
 //! these flags, the only parts of keys are the prefixes of quota rules and a prefix that takes most of the quota.
 
+use client::proto::retcdpb::member_report::Validity;
 use serde::Serialize;
 
 use crate::keys::{Key, Sizes, Writes};
@@ -171,6 +172,13 @@ impl Endpoint {
         self.is_open() && !self.answers() && !is_explained
     }
 
+    /// Returns why a member that could not check a password is not ready, if the reason is a missing quorum.
+    #[doc(hidden)]
+    pub fn missing_quorum(&self) -> Option<&str> {
+        let reason = self.readiness.as_ref()?.as_ref().err().filter(|_| !self.answers())?;
+        reason.to_lowercase().contains("no leader").then_some(reason)
+    }
+
     /// Returns the authentication or permission error with which the member refused its status, if any.
     pub fn wanted_login(&self) -> Option<&str> {
         self.status.unseen().filter(|reason| is_refusal(reason))
@@ -221,6 +229,15 @@ pub struct Certificate {
     pub not_after: i64,
     /// The host names and IP addresses for which it is valid.
     pub names: Vec<String>,
+}
+
+impl Certificate {
+    /// Returns whether a member's report describes this certificate.
+    pub(crate) fn is(&self, reported: &Validity) -> bool {
+        self.title == reported.subject
+            && self.not_before == reported.not_before
+            && self.not_after == reported.not_after
+    }
 }
 
 /// The result of probing a peer URL.
@@ -534,7 +551,8 @@ impl Observed {
         let Some(first) = asked.next() else {
             return !member.client_urls.is_empty() && !self.is_disconnected(member.id);
         };
-        first.answers() || asked.any(Endpoint::answers)
+        let responds = |endpoint: &Endpoint| endpoint.answers() || endpoint.missing_quorum().is_some();
+        responds(first) || asked.any(responds)
     }
 
     /// Returns whether members report their links, and none is connected to member `id`.

@@ -100,7 +100,14 @@ pub struct Report {
 impl Report {
     /// Runs the checks on the observations and ranks the selected findings.
     pub fn new(observed: &Observed, choice: &Choice) -> Self {
-        let found = judge(observed).into_iter().filter(|finding| choice.wants(finding.cause)).collect();
+        Self::with_cas(observed, choice, &[])
+    }
+
+    /// Like [`Report::new`], and also checks the CAs that the client trusts.
+    #[doc(hidden)]
+    pub fn with_cas(observed: &Observed, choice: &Choice, cas: &[client::tls::expiry::Validity]) -> Self {
+        let found = judge(observed).into_iter().chain(crate::judge::tls_files::own_cas(cas, observed.now));
+        let found = found.filter(|finding| choice.wants(finding.cause)).collect();
         let findings = rank(found);
         let running: Vec<_> = observed.servers().into_iter().map(|server| observed.name(server.id)).collect();
         let stopped = observed.files.iter().filter(|files| files.content.known().is_some());

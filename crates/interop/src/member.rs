@@ -86,6 +86,16 @@ pub fn free_port() -> anyhow::Result<u16> {
     }
 }
 
+/// Returns the first of three consecutive unused ports, like 2379, 2380 and 2381.
+#[doc(hidden)]
+pub fn three_free_ports() -> anyhow::Result<u16> {
+    let mut ports = [0; 3];
+    while ports[1] != ports[0] + 1 || ports[2] != ports[0] + 2 {
+        ports = [ports[1], ports[2], free_port()?];
+    }
+    Ok(ports[0])
+}
+
 /// A member's directory and ports, and its process while it is running. The process is killed on drop.
 pub struct Member {
     program: Program,

@@ -17,7 +17,7 @@ const REGENERATE: &str = "cargo xtask generate";
 /// A command that shares at least this many flags with an earlier one links to it, instead of describing them again.
 const MIN_SHARED_FLAGS: usize = 4;
 /// The commands whose long help a guide repeats, each with that guide's path under `docs/`.
-const GUIDES: [(&str, &str); 12] = [
+const GUIDES: [(&str, &str); 14] = [
     ("etcdctl backup revert", "backup/undo.md#revert-a-prefix"),
     ("etcdctl backup undo", "backup/undo.md"),
     ("etcdctl console", "operate/top.md#browse-and-edit-in-the-console"),

@@ -27,6 +27,7 @@ use crate::log;
 use crate::otlp::{self, Tracer};
 use crate::start::failure::FailedStart;
 use crate::start::{self, Cancellation, Options, Running, StartError, ending, warnings};
+use crate::tls_check::{self, TlsCheck};
 
 pub use crate::driver::fatal::REMOVED;
 #[doc(hidden)]
@@ -242,6 +243,7 @@ fn launch(
     options.initial_corrupt_check &= !standby.follows_repair();
     let running = start::start_with(disk, clock, &options, peers, Some(peer_security), extra, cancellation)?;
     running.node.parts().config.get_or_init(|| config.clone());
+    start_tls_checks(config, &options, &running);
     crate::node::state_dump::register(&running.node);
 
     runtime.block_on(standby.leave_metrics_ports());
@@ -268,6 +270,17 @@ fn launch(
     });
     let config = config.clone();
     Ok(Serving { config, addresses, running, listeners, socket_files, spares, tracer, runtime })
+}
+
+fn start_tls_checks(config: &Config, options: &Options, running: &Running) {
+    let node = running.node.clone();
+    if let Some(own) = node.shared().cluster().member(node.id()) {
+        tls_check::scheme::warn(config, own);
+    }
+
+    let check = Arc::new(TlsCheck::new(config, |security| start::peer_dialer(options, Some(security))));
+    node.parts().tls_check.get_or_init(|| check.clone());
+    running.workers.spawn_on(0, move || certificate_expiry::export(node, check));
 }
 
 /// Blocks until the member has published its client URLs to the cluster.

@@ -34,6 +34,8 @@ mod released_names;
 pub mod repair;
 pub mod start;
 pub mod systemd;
+mod tls_check;
+mod tls_settings;
 
 pub use api::listen;
 pub use background::{compactor, space, versions};

@@ -33,9 +33,13 @@ mod connect;
 mod constraints;
 mod crypto;
 mod der;
+#[doc(hidden)]
+pub mod expiry;
 mod files;
 mod generate;
 mod info;
+#[doc(hidden)]
+pub mod inspect;
 #[doc(hidden)]
 pub mod issuing;
 mod names;

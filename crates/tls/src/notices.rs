@@ -45,7 +45,7 @@ fn blocks(path: &str) -> Option<Text> {
 }
 
 /// Returns the current time in seconds since the Unix epoch.
-fn now() -> i64 {
+pub(crate) fn now() -> i64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     i64::try_from(since.as_secs()).unwrap_or(i64::MAX)
 }

@@ -239,6 +239,7 @@ async fn ask(access: &Arc<Access>, endpoint: &mut Endpoint, scope: Scope) {
     endpoint.members = members.map(rows).into();
     endpoint.read_seconds = read;
     endpoint.report = report.filter(|report| report.member_id == endpoint.member_id);
+    state::check_own_certificate(access, endpoint);
     endpoint.leases = leases;
     endpoint.metrics = metrics;
     endpoint.backup = backup;

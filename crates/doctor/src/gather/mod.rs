@@ -242,6 +242,7 @@ async fn cluster(access: &Arc<Access>, plan: &Plan, window: Duration) -> Observe
         // Without any report, the member would be judged by its metrics, which omit some faults.
         let unconfirmed = endpoint.report.take().map(crate::state::unconfirmed);
         endpoint.report = report.filter(|report| report.member_id == endpoint.member_id).or(unconfirmed);
+        state::check_own_certificate(access, endpoint);
     }
     for (index, hash) in hashes {
         observed.endpoints[index].hash = hash;
@@ -397,7 +398,7 @@ pub(crate) async fn ask_hashes(
     .await
 }
 
-/// Asks for the reports again, so that they cover the whole observation.
+/// Asks for the reports again, so that they cover the whole observation. This time the members check their TLS files.
 async fn second_reports(
     access: &Arc<Access>,
     observed: &Observed,
@@ -409,7 +410,7 @@ async fn second_reports(
         let access = access.clone();
         async move {
             let client = access.client(&url, access.options.credentials.clone()).await.ok()?;
-            state::report(&access, &client, false).await
+            state::report(&access, &client, true).await
         }
     })
     .await

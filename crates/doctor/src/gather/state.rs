@@ -6,6 +6,7 @@ use std::time::Duration;
 use client::Client;
 use client::proto::etcdserverpb as pb;
 use client::proto::retcdpb::StateReportRequest;
+use client::tls::inspect::Chain;
 use tokio::time::Instant;
 use types::Version;
 
@@ -83,6 +84,23 @@ async fn is_auth_enabled(client: &Client) -> Option<bool> {
 /// Asks a member for its report. Without one, the adapter uses the member's status and metrics.
 pub(super) async fn report(access: &Access, client: &Client, with_rollback: bool) -> Option<MemberReport> {
     client.with_timeout(access.patience).call(StateReportRequest { with_rollback }).await.ok()?.report
+}
+
+/// Adds a problem to the member's report if it accepts this client only through a CA that has left its CA file.
+pub(super) fn check_own_certificate(access: &Access, endpoint: &mut Endpoint) {
+    let Some(tls) = endpoint.report.as_mut().and_then(|report| report.tls.as_mut()) else { return };
+    let cas = std::mem::take(&mut tls.client_cas);
+    let file = &access.tls.cert_file;
+
+    // Behind a proxy that terminates TLS, the member never sees this client's certificate.
+    let is_direct =
+        endpoint.certificate.known().is_some_and(|shown| tls.in_use.iter().any(|own| shown.is(own)));
+    if is_direct && !cas.is_empty() && Chain::of_file(file).is_ok_and(|chain| chain.is_unknown_to(&cas)) {
+        tls.problems.push(format!(
+            "its CA file {} lacks the CA of this client's certificate {file}",
+            tls.client_ca_file
+        ));
+    }
 }
 
 /// Runs the health checks that need no login. Returns `None` if the port does not serve them.

@@ -3,7 +3,7 @@
 use cli::text::shell_word;
 use gotext::quote;
 
-use super::{list, peers};
+use super::{list, peers, tls_files};
 use crate::cause::{Cause, Depth};
 use crate::finding::{Finding, Level};
 use crate::observed::{Certificate, Endpoint, Observed};
@@ -14,6 +14,10 @@ const SOON: i64 = 30 * DAY;
 /// A certificate that expires within this many seconds is reported as an error. A week leaves time to renew it even
 /// over a weekend and a holiday.
 const URGENT: i64 = 7 * DAY;
+/// A short-lived certificate gets the warning only in the last fifth of its validity period, and the error in the last
+/// tenth. Automatic renewal comes before that. The alert rules in `contrib/` have the same thresholds.
+const SOON_DIVISOR: i64 = 5;
+const URGENT_DIVISOR: i64 = 10;
 /// The clock difference, in seconds, from which a finding is reported. etcd itself warns from one second, but the
 /// doctor reads the member's time from the HTTP Date header, which has only whole seconds.
 const CLOCK_SECONDS: f64 = 2.0;
@@ -48,18 +52,20 @@ pub static CAUSES: &[Cause] = &[
             "member-unreached",
             "never-started",
             "certificate-wanted",
+            "tls-unusable",
         ],
     },
     Cause {
         code: "certificate-expires",
         title: "a certificate expires soon",
         depth: Depth::Port,
-        about: "The doctor reports a warning if a certificate expires within 30 days, and an error if it expires \
-                within 7 days. Peer certificates are checked only if this machine can reach the peer ports. The \
-                doctor does not check the CA certificate, which often expires at the same time as the certificates \
-                that it signed.",
-        remedy: "Renew the certificate that the finding names, and check the other members and the CA too. Members \
-                 load the new files automatically for the next connection.",
+        about: "The doctor reports a warning if a certificate or CA expires within 30 days and is in the last fifth of \
+                its validity period, and an error within 7 days and the last tenth. It checks `--cert`, `--cacert` and \
+                the ports that this machine can reach. With the root role, it also checks all TLS files of retcd \
+                members. A CRL that is due for an update gets a warning.",
+        remedy: "Renew the certificate that the finding names, for example with `etcdutl cert renew`, and check the \
+                 other members too. Members load the new files automatically for the next connection. Replace an \
+                 expiring CA, and then remove it from the CA files.",
         brings: &[],
     },
     Cause {
@@ -107,6 +113,19 @@ pub static CAUSES: &[Cause] = &[
                  member's `--tls-min-version` and `--cipher-suites`.",
         brings: BREAKS_MEMBER,
     },
+    Cause {
+        code: "tls-unusable",
+        title: "a member's TLS files would not work after a restart",
+        depth: Depth::Port,
+        about: "A retcd member has loaded its TLS files again and tried them on its peers, and this failed. The cluster \
+                may still work, because established connections, the last valid key pair and removed CAs last until \
+                a restart. With authentication enabled, this check needs the root role.",
+        remedy: "Do not restart any member yet. Correct the file that the first finding names, which needs no restart, \
+                 and run the doctor again. A peer certificate must come from a CA in the other members' \
+                 `--peer-trusted-ca-file`. A running member cannot see changed flags or environment variables: if they \
+                 now name correct files, check with `etcdctl member safe-to-stop NAME --then=nothing`, and restart it.",
+        brings: &[],
+    },
 ];
 
 /// Runs all checks of this section.
@@ -121,6 +140,7 @@ pub fn judge(observed: &Observed) -> Vec<Finding> {
     }));
     found.extend(peers::certificates(observed));
     found.extend(own(observed));
+    found.extend(tls_files::judge(observed));
     found
 }
 
@@ -185,6 +205,8 @@ pub(super) fn validity(certificate: &Certificate, what: &str, now: i64) -> Optio
     };
     let invalid = |state: String| Some(report("certificate-expired", Level::Error, &state));
     let left = certificate.not_after - now;
+    let lifetime = certificate.not_after - certificate.not_before;
+    let soon = SOON.min(lifetime / SOON_DIVISOR);
     let (level, state) = match left {
         _ if now < certificate.not_before => {
             return invalid(format!(
@@ -193,11 +215,18 @@ pub(super) fn validity(certificate: &Certificate, what: &str, now: i64) -> Optio
             ));
         }
         ..0 => return invalid(format!("has expired: it was valid until {}", date(certificate.not_after))),
-        0..URGENT => (Level::Error, "expires within days"),
-        URGENT..SOON => (Level::Warning, "expires soon"),
+        _ if left < URGENT.min(lifetime / URGENT_DIVISOR) => (Level::Error, "expires within days"),
+        _ if left < soon => (Level::Warning, "expires soon"),
         _ => return None,
     };
-    Some(report("certificate-expires", level, state).measured(format!("{} days left", left / DAY), "30 days"))
+    let period = |seconds: i64| {
+        if seconds < 2 * DAY {
+            super::leader::span(seconds as f64)
+        } else {
+            format!("{} days", seconds / DAY)
+        }
+    };
+    Some(report("certificate-expires", level, state).measured(format!("{} left", period(left)), period(soon)))
 }
 
 /// Checks the certificate given with `--cert`.

@@ -363,6 +363,11 @@ const EXAMPLES: &[(&str, Change)] = &[
     ("certificate-expires", |o| {
         o.own_certificate = Seen::Known(Certificate { not_after: NOW + 3 * DAY, ..Certificate::default() });
     }),
+    ("tls-unusable", |o| {
+        let mut report = o.report(1).unwrap();
+        report.tls.get_or_insert_default().problems.push("m2 rejects its peer certificate".to_owned());
+        o.endpoints[0].report = Some(report);
+    }),
     ("certificate-name", |o| {
         o.handshake(1, Err("tls: failed to verify certificate: x509: certificate is valid for a, not b"))
     }),
@@ -1103,5 +1108,27 @@ fn feature_gates_differ_only_between_members_that_have_them() {
         observed.counts(0, "", &gate("A", 1));
         observed.counts(1, "", &of_m2);
         assert_eq!(!judge(&observed).is_empty(), differs, "{of_m2}");
+    }
+}
+
+#[test]
+fn members_that_cannot_check_a_password_without_a_quorum_are_not_blamed() {
+    for (count, survivors, root) in
+        [(3, 0..1, "unreachable"), (5, 3..5, "unreachable"), (1, 0..1, "no-leader")]
+    {
+        let mut observed = healthy_of(count);
+        for number in 0..observed.endpoints.len() {
+            if survivors.contains(&number) {
+                observed.handshake(number, Ok(()));
+                observed.endpoints[number].readiness = Some(Err("RAFT NO LEADER".to_owned()));
+            } else {
+                observed.close(number, "connection refused");
+            }
+        }
+
+        let found = rank(judge(&observed));
+        assert_eq!(Vec::from_iter(found.iter().map(|finding| finding.cause.code)), [root]);
+        let last = found[0].all().pop().unwrap();
+        assert_eq!((last.cause.code, last.members.len()), ("no-leader", survivors.len()));
     }
 }

@@ -15,6 +15,7 @@ mod peers;
 pub(crate) mod prefixes;
 pub mod reach;
 pub mod space;
+pub(crate) mod tls_files;
 pub mod versions;
 
 #[cfg(test)]

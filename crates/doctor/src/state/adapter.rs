@@ -200,6 +200,7 @@ impl Endpoint {
                 .known()
                 .map(|backup| member_report::Backup { is_enabled: matches!(backup, Backup::On(_)) }),
             rollback: metrics.filter(|_| has_rollback).map(rollback),
+            tls: None,
         }
     }
 }

@@ -343,6 +343,14 @@ fn config_obstacle(target: &Member) -> Option<Obstacle> {
         return Some(Obstacle::permanent("cannot-restart", text));
     }
 
+    if let Some(problem) = target.report.as_ref()?.tls.as_ref().and_then(|tls| tls.problems.first()) {
+        let text = format!(
+            "{} might not work after a restart, because {problem}. See `etcdctl doctor --explain tls-unusable`",
+            target.name
+        );
+        return Some(Obstacle::temporary("cannot-restart", text));
+    }
+
     let text = format!(
         "{} might not start again, because its configuration file no longer loads. Correct the file that --config-file names",
         target.name

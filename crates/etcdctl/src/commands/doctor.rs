@@ -108,8 +108,10 @@ pub async fn doctor(session: &mut Session) -> Result<(), Failure> {
     let bundle = session.flags().text("bundle");
     // Open the file first, so that an unwritable path is reported before a long observation.
     let bundle = (!bundle.is_empty()).then(|| Bundle::open(bundle)).transpose()?;
+    let cas =
+        client::tls::expiry::of_cas(&access.tls.trusted_ca_file, &access.tls.cert_file).unwrap_or_default();
     let observed = gather(access, &plan).await;
-    let report = Report::new(&observed, &plan.choice);
+    let report = Report::with_cas(&observed, &plan.choice, &cas);
     let shown = match settings.printer.format {
         Format::Json => text::json(&report),
         _ => text::report(&report) + &missing_flags_note(&report, connection_flags),

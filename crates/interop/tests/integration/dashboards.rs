@@ -138,7 +138,11 @@ fn every_series_of_the_mixin_and_of_ours_is_there() -> anyhow::Result<()> {
     let program = subject();
     let archive = tempfile::tempdir()?;
     let url = archive.path().display().to_string();
-    let args = ["--metrics", "extensive", "--backup-url", &url];
+    let certificates = tempfile::tempdir()?;
+    let (cert, key) =
+        tls::ca::self_signed(&tls::ca::Leaf::new("metrics", &[]))?.write(certificates.path(), "metrics")?;
+    let tls = ["--listen-metrics-urls", "https://127.0.0.1:0", "--cert-file", &cert, "--key-file", &key];
+    let args = [&["--metrics", "extensive", "--backup-url", &url][..], &tls].concat();
     let mut cluster = Cluster::start(&[&program, &program, &program], &args)?;
     ctl(&cluster.members[0]).run(&["put", "k", "v"])?.success()?;
     ctl(&cluster.members[0]).run_until(&["watch", "k", "--rev", "1"], "", Until::Lines(3))?;

@@ -450,7 +450,7 @@ pub struct QuotaUnreadableRule {
 #[doc(hidden)]
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct StateReportRequest {
-    /// Whether to fill in `rollback`, for which the member reads its configuration file again.
+    /// Whether to fill in `rollback` and `tls`, for which the member reads its configuration again.
     #[prost(bool, tag = "1")]
     pub with_rollback: bool,
 }
@@ -515,6 +515,8 @@ pub struct MemberReport {
     pub backup: ::core::option::Option<member_report::Backup>,
     #[prost(message, optional, tag = "21")]
     pub rollback: ::core::option::Option<member_report::Rollback>,
+    #[prost(message, optional, tag = "22")]
+    pub tls: ::core::option::Option<member_report::Tls>,
 }
 /// Nested message and enum types in `MemberReport`.
 pub mod member_report {
@@ -547,7 +549,7 @@ pub mod member_report {
         /// For how long the running commit of the database has lasted, or 0 if there is none.
         #[prost(double, tag = "10")]
         pub commit_pending_seconds: f64,
-        /// Whether the configuration file no longer loads. It is read only for the part about a rollback.
+        /// Whether the next start would fail on the configuration or the TLS files. They are read only with `with_rollback`.
         #[prost(bool, tag = "11")]
         pub has_unusable_config: bool,
     }
@@ -599,6 +601,36 @@ pub mod member_report {
         /// What else to know, such as the features that end.
         #[prost(string, repeated, tag = "2")]
         pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    }
+    /// The validity period of a certificate, CA or CRL, in seconds since 1970.
+    #[doc(hidden)]
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Validity {
+        #[prost(string, tag = "1")]
+        pub file: ::prost::alloc::string::String,
+        /// "certificate", "ca" or "crl".
+        #[prost(string, tag = "2")]
+        pub kind: ::prost::alloc::string::String,
+        #[prost(string, tag = "3")]
+        pub subject: ::prost::alloc::string::String,
+        #[prost(int64, tag = "4")]
+        pub not_before: i64,
+        #[prost(int64, tag = "5")]
+        pub not_after: i64,
+    }
+    #[doc(hidden)]
+    #[derive(Clone, PartialEq, ::prost::Message)]
+    pub struct Tls {
+        /// What would fail after a restart. Each text names a file and the cause.
+        #[prost(string, repeated, tag = "1")]
+        pub problems: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+        #[prost(message, repeated, tag = "2")]
+        pub in_use: ::prost::alloc::vec::Vec<Validity>,
+        /// The CA file of the client port, and the DER certificates that the next start would load from it.
+        #[prost(string, tag = "3")]
+        pub client_ca_file: ::prost::alloc::string::String,
+        #[prost(bytes = "bytes", repeated, tag = "4")]
+        pub client_cas: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
     }
     #[doc(hidden)]
     #[derive(

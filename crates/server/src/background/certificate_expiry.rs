@@ -4,6 +4,7 @@
 //! file in advance. Self-signed certificates that the member generated are renewed automatically.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use tls::CertificateInfo;
@@ -11,7 +12,9 @@ use tokio::time::{MissedTickBehavior, interval};
 
 use crate::config::Config;
 use crate::listeners::security;
-use crate::log;
+use crate::node::Node;
+use crate::tls_check::TlsCheck;
+use crate::{log, polling};
 
 /// The interval between two checks of the certificates' expiry times.
 const CHECK_INTERVAL: Duration = Duration::from_secs(8 * 60 * 60);
@@ -19,6 +22,22 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(8 * 60 * 60);
 /// certificate, that is its last month.
 const WARNING_DIVISOR: i64 = 12;
 const DAY_SECONDS: i64 = 24 * 60 * 60;
+const EXPORT_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Keeps the expiry metrics current. A scrape reads no file, because a stalled disk could block it.
+pub async fn export(node: Node, check: Arc<TlsCheck>) {
+    if check.expiry.is_empty() {
+        return;
+    }
+
+    loop {
+        let check = check.clone();
+        if let Ok(periods) = tokio::task::spawn_blocking(move || check.expiry.current()).await {
+            node.metrics().tls_expiry.set(periods);
+        }
+        polling::pause(EXPORT_INTERVAL).await;
+    }
+}
 
 /// Checks the member's certificates periodically, for as long as the member runs. The first check does not report an
 /// expired certificate, because startup has already reported it.

@@ -12,11 +12,11 @@ use std::{fmt, io};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use peer::net::BoxIo;
-use tls::{Acceptor, CipherSuites, Connector, Rejected, Settings, Versions};
+use tls::{Acceptor, CipherSuites, Connector, Rejected, Settings};
 
 use crate::config::url::Url;
 use crate::config::{Config, TlsFiles};
-use crate::log;
+use crate::{log, tls_settings};
 
 /// The ALPN protocols that are offered to peers and clients.
 const PEER_PROTOCOLS: [&str; 1] = ["http/1.1"];
@@ -85,22 +85,7 @@ impl Security {
     /// The flags or the files are invalid.
     pub fn new(config: &Config) -> Result<Self, SecurityError> {
         let suites = CipherSuites::from_names(&config.cipher_suites)?;
-        let versions = Versions::from_names(&config.tls_min_version, &config.tls_max_version);
-        let settings = |files: TlsFiles| Settings {
-            cert_file: files.cert_file,
-            key_file: files.key_file,
-            client_cert_file: files.client_cert_file,
-            client_key_file: files.client_key_file,
-            trusted_ca_file: files.trusted_ca_file,
-            client_cert_auth: files.client_cert_auth,
-            crl_file: files.crl_file,
-            allowed_cns: files.allowed_cns,
-            allowed_hostnames: files.allowed_hostnames,
-            check_client_address: !files.skip_client_san_verification,
-            insecure_skip_verify: false,
-            suites: suites.clone(),
-            versions,
-        };
+        let settings = |files| tls_settings::new(config, files, &suites);
         let peer = match with_generated(config, "peer", &config.peer_tls, &[&config.listen_peer_urls])? {
             // Members with self-signed certificates do not verify each other.
             Some(files) => Settings { insecure_skip_verify: true, ..settings(files) },
@@ -137,9 +122,7 @@ impl Security {
             None => settings(config.client_tls.clone()),
         };
         check_client_urls(config, &client)?;
-        // Ignore the client TLS flags if no listener uses TLS, because they may be leftovers that name missing or
-        // unreadable files.
-        let is_used = lists.into_iter().flatten().chain(&config.listen_metrics_urls).any(Url::is_tls);
+        let is_used = tls_settings::uses_client_files(config);
         let security = Self {
             client: Some(client).filter(|client| is_used && !client.is_empty()),
             peer,

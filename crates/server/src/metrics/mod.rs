@@ -14,6 +14,7 @@ mod operations;
 mod prefix_quotas;
 mod reads;
 pub(crate) mod scrape;
+mod tls_expiry;
 
 use std::ops::Deref;
 use std::time::Duration;
@@ -48,6 +49,7 @@ pub struct Metrics {
     pub(crate) commit_pending_since: parking_lot::Mutex<Option<std::time::Instant>>,
     pub(crate) kept_damaged_bytes: kinds::Gauge,
     pub(crate) catch_up: catch_up::CatchUpMetrics,
+    pub(crate) tls_expiry: tls_expiry::TlsExpiry,
 }
 
 impl Default for Metrics {
@@ -62,6 +64,7 @@ impl Default for Metrics {
             commit_pending_since: Default::default(),
             kept_damaged_bytes: kinds::Gauge::default(),
             catch_up: Default::default(),
+            tls_expiry: Default::default(),
         }
     }
 }
@@ -219,6 +222,7 @@ impl Metrics {
     pub fn render(&self, methods: &[MethodCounts<'_>], peers: Option<&peer::Metrics>) -> String {
         self.families.render(methods, |out| {
             self.migration.lock().print(out);
+            self.tls_expiry.print(out);
             let age = Families::WAL_PENDING_WRITE_AGE;
             out.value(age.name, age.kind, age.help, &[], self.wal_pending_write_millis.get() as f64 / 1000.0);
             let kept = Families::KEPT_DAMAGED_BYTES;

@@ -95,6 +95,8 @@ pub(crate) struct Inner {
     pub started: jiff::Timestamp,
     /// The configuration, unless the member was started from [`Options`] alone.
     pub config: std::sync::OnceLock<crate::config::Config>,
+    /// Set together with `config`.
+    pub(crate) tls_check: std::sync::OnceLock<Arc<crate::tls_check::TlsCheck>>,
     /// Whether the next start would be refused with `unknown-members`. Written by `joining::next_start`.
     pub has_unknown_members: AtomicBool,
     /// Written by [`report::watch_disk`].
@@ -311,6 +313,7 @@ impl Node {
             started: jiff::Timestamp::now(),
             config: Default::default(),
             has_unknown_members: false.into(),
+            tls_check: std::sync::OnceLock::new(),
             disk_state: Mutex::default(),
             is_repairing: false.into(),
             repair_prepared: Notify::new(),

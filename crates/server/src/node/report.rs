@@ -7,7 +7,7 @@ use std::time::Duration;
 use api::member::Member as _;
 use proto::etcdserverpb::AlarmType;
 use proto::retcdpb::MemberReport;
-use proto::retcdpb::member_report::{Health, Links, Product, Rollback};
+use proto::retcdpb::member_report::{Health, Links, Product, Rollback, Tls};
 use rustix::fs::statvfs;
 use rustix::io::Errno;
 use tokio::task::spawn_blocking;
@@ -33,6 +33,11 @@ pub(super) async fn build(node: &Node, with_rollback: bool) -> MemberReport {
     health.wal_pending_seconds = health.wal_pending_seconds.max(waited.as_secs_f64());
 
     let rollback = if with_rollback { describe_rollback(node, &mut health).await } else { None };
+
+    // A TLS problem is no `restart_obstacle`: the Kubernetes operator would take that for damaged data, and would not
+    // restart the member with corrected files.
+    let tls = if with_rollback { Box::pin(check_tls(node)).await } else { None };
+    health.has_unusable_config |= tls.as_ref().is_some_and(|tls| !tls.problems.is_empty());
 
     let raft = node.raft();
     let cluster = node.shared().cluster();
@@ -63,7 +68,22 @@ pub(super) async fn build(node: &Node, with_rollback: bool) -> MemberReport {
         comparisons: node.metrics().comparisons(),
         backup: None,
         rollback,
+        tls,
     }
+}
+
+async fn check_tls(node: &Node) -> Option<Tls> {
+    let cluster = node.shared().cluster();
+    let others = || cluster.members().filter(|member| member.id != node.id());
+    let own = cluster.member(node.id()).filter(|_| others().next().is_some());
+    let own_urls = own.map(|own| own.peer_urls.clone()).unwrap_or_default();
+
+    // A member that works without some peer will also do so after a restart.
+    let has_leader = node.raft().leader.is_some();
+    let peers = others().filter(|peer| !has_leader || node.parts().transport.active_since(peer.id).is_some());
+    let peers = peers.cloned().collect();
+
+    node.parts().tls_check.get()?.clone().run(own_urls, peers).await
 }
 
 /// Waits until the applied entries are durable, so that a stall shows with its first write. Returns how long it has

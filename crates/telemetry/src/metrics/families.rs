@@ -56,6 +56,8 @@ macro_rules! families {
                 Self::LAST_COMPARED,
                 Self::LAST_COMPARED_REVISION,
                 Self::ROLLBACK_SETTING,
+                Self::TLS_NOT_AFTER,
+                Self::TLS_NOT_BEFORE,
             ];
 
             fn print(&self, out: &mut Exposition) {
@@ -226,6 +228,23 @@ impl Families {
         kind: Kind::Gauge,
         labels: &["server_id"],
         help: "Revision up to which this member last compared its key-value data with that of the member in the server_id label.",
+    };
+
+    /// A gauge that only a member exports.
+    #[doc(hidden)]
+    pub const TLS_NOT_AFTER: Description = Description {
+        name: "retcd_tls_not_after_timestamp_seconds",
+        kind: Kind::Gauge,
+        labels: &["file", "kind", "subject"],
+        help: "When a certificate or CA in this member's TLS files expires, or a CRL is due for an update. The kind is certificate, ca or crl.",
+    };
+
+    /// A gauge that only a member exports.
+    #[doc(hidden)]
+    pub const TLS_NOT_BEFORE: Description = Description {
+        name: "retcd_tls_not_before_timestamp_seconds",
+        help: "When a certificate, CA or CRL in this member's TLS files became valid.",
+        ..Self::TLS_NOT_AFTER
     };
 
     /// A gauge that only a member exports.

@@ -476,3 +476,22 @@ fn mistakes_are_named() {
     let nothing = Settings { suites: only13, versions: Versions::Only12, ..server };
     assert!(error(nothing).contains("no cipher suite is left"));
 }
+
+#[tokio::test]
+async fn pem_text_works_like_files_even_with_a_server_that_is_limited_to_tls_1_2() {
+    let ca = Ca::new("ca").unwrap();
+    let issued = ca.issue(&Leaf::new("both", &["localhost"])).unwrap();
+    let dir = CertDir::new();
+    let server =
+        acceptor(&Settings { versions: Versions::Only12, ..dir.settings(&issued, "server", Some(&ca)) });
+    let from_pem = |ca: &str, key: &str| {
+        Connector::from_pem(Some(ca.as_bytes()), Some((issued.cert.as_bytes(), key.as_bytes())), &[])
+    };
+
+    let (identity, result) = handshake(&server, &from_pem(ca.pem(), &issued.key).unwrap(), "localhost").await;
+    assert_eq!(result, Ok(()));
+    assert_eq!(identity.unwrap().common_name, "both");
+
+    assert!(from_pem("", &issued.key).unwrap_err().to_string().contains("no certificate in the CA text"));
+    assert!(from_pem(ca.pem(), "").unwrap_err().to_string().contains("no key in the key text"));
+}

@@ -66,7 +66,10 @@ fn certificates() -> anyhow::Result<()> {
         };
         let expired = office.issue("expired", |leaf| leaf.not_after = SystemTime::now() - DAY / 2)?;
         check(&expired, &ca, "certificate-expired")?;
-        let soon = office.issue("soon", |leaf| leaf.not_after = SystemTime::now() + DAY * 20)?;
+        let soon = office.issue("soon", |leaf| {
+            leaf.not_before = SystemTime::now() - DAY * 345;
+            leaf.not_after = SystemTime::now() + DAY * 20;
+        })?;
         check(&soon, &ca, "certificate-expires")?;
         let elsewhere = office.issue("elsewhere", |leaf| leaf.hosts = vec!["etcd-1.example".to_owned()])?;
         check(&elsewhere, &ca, "certificate-name")?;

@@ -1,0 +1,133 @@
+//! Runs retcd and etcd with the files that `etcdutl cert` writes.
+
+mod negotiation;
+mod next_start;
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use anyhow::ensure;
+use interop::cluster::eventually;
+use interop::ctl::{Ctl, Ran};
+use interop::member::{Member, three_free_ports};
+use interop::programs::{Program, ours, real, subject, upstream};
+use tempfile::TempDir;
+
+/// The members m0, m1 and so on. Their folders are in `certs`.
+struct Cluster {
+    members: Vec<Member>,
+    client_ports: Vec<u16>,
+    dir: TempDir,
+}
+
+impl Cluster {
+    fn start(programs: &[&Program]) -> anyhow::Result<Self> {
+        let client_ports = programs.iter().map(|_| three_free_ports()).collect::<Result<_, _>>()?;
+        let mut cluster = Self { members: Vec::new(), client_ports, dir: tempfile::tempdir()? };
+        let ports = cluster.client_ports.iter().enumerate();
+        let initial: Vec<_> =
+            ports.map(|(number, port)| format!("m{number}=https://127.0.0.1:{}", port + 1)).collect();
+        cluster.shell(&format!("$ETCDUTL cert create certs --initial-cluster {}", initial.join(",")))?;
+
+        for (number, program) in programs.iter().enumerate() {
+            let file = cluster.path(&format!("m{number}/etcd.conf.yml"));
+            let dir = cluster.dir.path().join(format!("m{number}"));
+            // The members inherit this process's working directory.
+            let text = std::fs::read_to_string(&file)?;
+            std::fs::write(&file, text.replace("data-dir: \"", &format!("data-dir: \"{}/", dir.display())))?;
+
+            let mut member = Member::prepare(program, &[&format!("--config-file={}", file.display())], &dir)?;
+            member.spawn()?;
+            cluster.members.push(member);
+        }
+
+        for number in 0..programs.len() {
+            eventually("the member serves", || {
+                cluster.members[number].check_alive()?;
+                Ok(cluster.run(&ours("etcdctl"), number, "endpoint health")?.code == 0)
+            })?;
+        }
+        Ok(cluster)
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.dir.path().join("certs").join(name)
+    }
+
+    fn shell(&self, script: &str) -> anyhow::Result<String> {
+        let output = Command::new("sh")
+            .args(["-ec", script])
+            .env("ETCDUTL", ours("etcdutl"))
+            .current_dir(self.dir.path())
+            .output()?;
+        ensure!(output.status.success(), "{script}: {output:?}");
+        Ok(String::from_utf8(output.stdout)?)
+    }
+
+    /// Runs an etcdctl as the administrator.
+    fn run(&self, program: &Path, member: usize, line: &str) -> anyhow::Result<Ran> {
+        let flags = [("cacert", "ca.crt"), ("cert", "client.crt"), ("key", "client.key")]
+            .map(|(flag, file)| format!("--{flag}={}", self.path("admin").join(file).display()));
+        let words: Vec<_> = flags.iter().map(String::as_str).chain(line.split(' ')).collect();
+
+        Ctl {
+            program: program.to_owned(),
+            endpoint: format!("https://127.0.0.1:{}", self.client_ports[member]),
+        }
+        .run(&words)
+    }
+}
+
+const STRICT_CLIENTS: &str = r#"
+. certs/admin/etcdctl.env
+openssl verify -x509_strict -purpose sslclient -CAfile certs/ca/ca.crt certs/admin/client.crt
+openssl verify -x509_strict -purpose sslserver -CAfile certs/ca/ca.crt certs/*/member.crt
+openssl verify -x509_strict -purpose sslserver -CAfile certs/ca/peer-ca.crt certs/*/peer.crt
+if openssl verify -CAfile certs/ca/peer-ca.crt certs/admin/client.crt; then exit 1; fi
+for url in $(echo "$ETCDCTL_ENDPOINTS" | tr , ' '); do
+    curl -fsS --noproxy '*' --cacert "$ETCDCTL_CACERT" --cert "$ETCDCTL_CERT" --key "$ETCDCTL_KEY" "$url/version"
+    if curl -fs --noproxy '*' --cacert "$ETCDCTL_CACERT" "$url/version"; then exit 1; fi
+done
+"#;
+
+#[test]
+fn strict_clients_accept_a_mixed_cluster_and_a_renewal_fails_no_request() -> anyhow::Result<()> {
+    let cluster = Cluster::start(&[&subject(), &upstream("3.7"), &subject()])?;
+    cluster.shell(STRICT_CLIENTS)?;
+
+    std::thread::scope(|scope| {
+        let load = scope.spawn(|| {
+            // Each request makes a handshake. Unlike a write, it cannot fail because of an election.
+            let get = |round: usize| {
+                cluster.run(&real("3.7", "etcdctl"), round % 3, "get a --consistency=s")?.success()
+            };
+            (0..12).try_for_each(|round| get(round).map(drop))
+        });
+        eventually("the requests are done", || {
+            cluster.shell("$ETCDUTL cert renew certs --days 500").map(|_| load.is_finished())
+        })?;
+        load.join().expect("the load does not panic")
+    })?;
+    cluster.shell(STRICT_CLIENTS)?;
+
+    for file in ["member.crt", "peer.crt", "ca.crt", "peer-ca.crt"] {
+        let file = cluster.path("m0").join(file).display().to_string();
+        let expiry = tls::CertificateInfo::of_file(&file)?.not_after as f64;
+        let series = format!("retcd_tls_not_after_timestamp_seconds{{file=\"{file}\"");
+
+        eventually(&series, || {
+            let page = interop::http::request(
+                &format!("127.0.0.1:{}", cluster.client_ports[0] + 2),
+                "GET",
+                "/metrics",
+                &[],
+                "",
+            )?;
+            let page = String::from_utf8_lossy(&page.body);
+            let value =
+                page.lines().find_map(|line| line.strip_prefix(&series)?.rsplit(' ').next()?.parse().ok());
+            Ok(value == Some(expiry))
+        })?;
+    }
+    Ok(())
+}
