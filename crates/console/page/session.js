@@ -131,7 +131,7 @@ export function follow(warn) {
     isBusy = true;
     const warning = await call("now").then(
       ({ stale }) => (stale ? "The cluster has no leader. Writes are unavailable, and the data shown may be stale." : ""),
-      (error) => (isSilence(error.code) ? "The cluster is not responding. The data shown may be out of date. See the Members page for details." : ""),
+      (error) => (isSilence(error.code) ? "The cluster is not responding. The data shown may be out of date. See the Doctor page for details." : ""),
     );
     isBusy = false;
     warn(warning);

@@ -6,7 +6,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use client::{Credentials, Options};
 use doctor::gather::{Access, glance};
 use doctor::state::State;
-use doctor::{Endpoint, Observed};
+use doctor::{Endpoint, Member, Observed, Seen};
 
 /// All sessions share this.
 pub struct Endpoints {
@@ -26,6 +26,8 @@ struct Learned {
     members: BTreeMap<u64, String>,
     /// The given endpoints that have led to a member, for which `members` may have a better URL.
     identified: BTreeSet<String>,
+    /// The last member list that was read.
+    roster: Vec<Member>,
 }
 
 impl Endpoints {
@@ -79,6 +81,14 @@ impl Endpoints {
         }
 
         self.learn(&observed);
+
+        // The member list needs a login, and a login needs a quorum.
+        if observed.roster().is_empty()
+            && let Some(survivor) =
+                observed.endpoints.iter_mut().find(|endpoint| endpoint.missing_quorum().is_some())
+        {
+            survivor.members = Seen::Known(self.learned().roster.clone());
+        }
         observed
     }
 
@@ -98,6 +108,7 @@ impl Endpoints {
             return;
         }
 
+        learned.roster = observed.roster().to_vec();
         learned.locate_members(observed, options);
 
         let voter_at = |endpoint: &Endpoint| cluster.voters().find(|voter| voter.id == endpoint.member_id);

@@ -6,6 +6,7 @@
 
 use crate::cause::{Cause, Section, cause};
 use crate::finding::Finding;
+use crate::judge::reach::NO_LOGIN;
 use crate::metrics::SINCE_START;
 
 pub fn rank(findings: Vec<Finding>) -> Vec<Finding> {
@@ -98,6 +99,11 @@ fn shares_member(one: &Finding, other: &Finding) -> bool {
 /// Returns whether a cause can explain a consequence, given the members they affect. Some effects are local: a slow
 /// disk causes leader changes for all members, but slow commits only on its own member.
 fn concerns(cause: &Finding, consequence: &Finding) -> bool {
+    // An unreachable endpoint is in no member list. It can be a member only if no login was possible to read that list.
+    if cause.cause.code == "unreachable" {
+        return consequence.cause.code == "no-leader" && consequence.text.contains(NO_LOGIN);
+    }
+
     let own = [Section::Reach, Section::Certificates, Section::Members, Section::Disk];
     let of_nobody = cause.members.is_empty() || consequence.members.is_empty();
     let is_own = own.contains(&consequence.cause.section()) || consequence.cause.code == "member-unreached";

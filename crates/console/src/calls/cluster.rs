@@ -11,6 +11,7 @@ use tokio::time::Instant;
 use web::Refusal;
 
 use super::overview::backup_verdict;
+use crate::endpoints::Endpoints;
 use crate::sessions::Connection;
 use crate::wire::{Id, Long};
 
@@ -133,9 +134,9 @@ pub async fn backups(connection: &Connection) -> Result<Value, Refusal> {
 }
 
 /// Returns the report of `etcdctl doctor`.
-pub async fn doctor(connection: &Connection) -> Result<Value, Refusal> {
+pub async fn doctor(endpoints: &Endpoints, credentials: &client::Credentials) -> Result<Value, Refusal> {
     let plan = Plan::default();
-    let access = connection.endpoints.access(&connection.options.credentials, connection.endpoints.shown());
+    let access = endpoints.access(credentials, endpoints.shown());
     let observed = gather(access, &plan).await;
     Ok(json!(doctor::Report::new(&observed, &plan.choice)))
 }

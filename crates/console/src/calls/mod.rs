@@ -35,7 +35,17 @@ pub async fn call(console: &Console, caller: &Caller, name: &str, input: Value) 
         }
         _ => {}
     }
-    let connection = console.sessions.connection(caller).await?;
+    let connection = match console.sessions.connection(caller).await {
+        // The doctor explains why the login from the command line fails, for example without a quorum.
+        Err(_) if name == "doctor" && !console.settings.asks_who => {
+            return cluster::doctor(
+                &console.sessions.endpoints,
+                &console.settings.access.options.credentials,
+            )
+            .await;
+        }
+        result => result?,
+    };
     if let Some(name) = name.strip_prefix("change/") {
         return match console.settings.read_only {
             true => Err(Refusal::new(
@@ -76,7 +86,7 @@ pub async fn call(console: &Console, caller: &Caller, name: &str, input: Value) 
         "metrics" => cluster::metrics(&connection).await,
         "top" => top::top(&connection, read(input)?).await,
         "backups" => cluster::backups(&connection).await,
-        "doctor" => cluster::doctor(&connection).await,
+        "doctor" => cluster::doctor(&connection.endpoints, &connection.options.credentials).await,
         _ => Err(Refusal::unknown(name)),
     }
 }

@@ -9,6 +9,8 @@ use crate::cause::{Cause, Depth};
 use crate::finding::{Finding, Level};
 use crate::observed::{Endpoint, Member, Observed, is_refusal, same_address, without_scheme};
 
+pub(crate) const NO_LOGIN: &str = "cannot check a password without a quorum";
+
 pub static CAUSES: &[Cause] = &[
     Cause {
         code: "wrong-scheme",
@@ -118,7 +120,7 @@ pub static CAUSES: &[Cause] = &[
                 this address in its member list, so the doctor cannot tell which member it belongs to.",
         remedy: "Check that the member is running, and compare the endpoint with its `--listen-client-urls`. Then \
                  check the firewalls between this machine and the member.",
-        brings: &[],
+        brings: &["no-leader"],
     },
     Cause {
         code: "open-to-all",
@@ -197,6 +199,11 @@ fn connection(observed: &Observed, endpoint: &Endpoint) -> Option<Finding> {
         return Some(
             Finding::error("login-wanted", text, "etcdctl --endpoints VOTER_URL --user root doctor").of(who),
         );
+    }
+    if let Some(reason) = endpoint.missing_quorum() {
+        let text = format!("{there}runs, but has no leader, and {NO_LOGIN} ({reason})");
+        let next = "etcdctl doctor --explain no-leader # check the other members; do not restart this one";
+        return Some(Finding::error("no-leader", text, next).of(who));
     }
     if let Some(Err(reason)) = &endpoint.readiness {
         let text = format!("{there}runs, but cannot check a password, which needs a quorum ({reason})");

@@ -95,9 +95,15 @@ impl Cluster {
     }
 
     fn writes_without_login(&self) -> Writes {
+        let voters = self.voters().count();
+        let down = self.voters().filter(|member| member.state() == State::Down).count();
+
         match self.readiness.iter().min_by_key(|(_, result)| result.is_err()) {
             Some((url, Ok(()))) => {
                 Writes::new(Some(true), &format!("no login was possible, but /readyz passes at {url}"))
+            }
+            Some((_, Err(_))) if voters > 0 && !quorum::is_reached(voters - down, voters) => {
+                Writes::new(Some(false), &format!("it has no quorum, with {down} of {voters} voters down"))
             }
             Some((url, Err(reason))) => {
                 Writes::new(None, &format!("no login was possible, and at {url}, {reason}"))

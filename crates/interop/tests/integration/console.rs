@@ -6,6 +6,7 @@ use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, ensure};
 use console::{Console, Settings};
+use interop::cluster::WAIT_TIMEOUT;
 use interop::ctl::Ctl;
 use interop::member::{Member, free_port};
 use interop::programs::{ours, subject_as, upstream};
@@ -381,6 +382,34 @@ fn only_root_searches_the_archive_and_secrets_stay_hidden() -> anyhow::Result<()
         for name in ["archive/start", "archive/poll", "archive/cancel"] {
             assert_eq!(tab.refused(name, json!({ "key": key, "id": 2 })).await?, "denied");
         }
+        Ok(())
+    })
+}
+
+#[test]
+fn a_lost_quorum_is_explained_although_no_password_can_be_checked() -> anyhow::Result<()> {
+    let program = subject_as("3.6");
+    let mut cluster = interop::cluster::Cluster::start(&[&program; 3], &["--bcrypt-cost=4"])?;
+    for words in ["user add root:secret", "user grant-role root root", "auth enable"] {
+        interop::cluster::ctl(&cluster.members[0]).run(&words.split(' ').collect::<Vec<_>>())?.success()?;
+    }
+
+    interop::block_on(async {
+        let tab = Tab::open(&cluster.members[0], false);
+        tab.call("login", json!({ "name": "root", "password": "secret" })).await?;
+        let overview_with = async |field: &str, expected: Value| loop {
+            let overview = tab.call("overview", json!({})).await?;
+            if overview.pointer(field) == Some(&expected) {
+                return anyhow::Ok(overview);
+            }
+        };
+        timeout(WAIT_TIMEOUT, overview_with("/available", json!(3))).await??;
+
+        cluster.members[1..].iter_mut().try_for_each(Member::kill)?;
+        let overview =
+            timeout(WAIT_TIMEOUT, overview_with("/cluster_writes/accepted", json!(false))).await??;
+        ensure!(overview["voters"] == 3 && overview["responding"] == 1, "{overview:#}");
+        ensure!(overview["findings"][0]["code"] == "member-down", "{overview:#}");
         Ok(())
     })
 }
