@@ -23,7 +23,7 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
-use interop::member::free_port;
+use interop::member::{free_port, three_free_ports};
 use interop::programs::ours;
 use rustix::process::{Pid, Signal, kill_process_group};
 
@@ -40,8 +40,11 @@ const READY: [(&str, &str); 5] = [
     ("etcd grpc-proxy ", "started gRPC proxy"),
     ("", "ready to serve client requests"),
 ];
-/// Ports that are used without being named: defaults, and those of the Procfile.
-const PORTS: [u16; 10] = [2379, 2380, 2381, 4317, 12379, 12380, 22379, 22380, 32379, 32380];
+/// The default client port, and those of the Procfile. The peer port and the metrics port follow each, also after the
+/// replacement, because `etcdutl cert` derives one from another.
+const CLIENT_PORTS: [u16; 4] = [2379, 12379, 22379, 32379];
+/// The default port for traces, which is used without being named.
+const TRACING_PORT: u16 = 4317;
 
 fn repository() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")
@@ -145,8 +148,12 @@ impl Stage {
     fn build(steps: &[Step]) -> anyhow::Result<Self> {
         let dir = tempfile::Builder::new().prefix("retcd-guide-").tempdir()?;
         let mut ports = HashMap::new();
+        for port in CLIENT_PORTS {
+            ports.extend((port..port + 3).zip(three_free_ports()?..));
+        }
+
         let commands = steps.iter().filter_map(Step::command);
-        for port in PORTS.into_iter().chain(commands.flat_map(named_ports)) {
+        for port in [TRACING_PORT].into_iter().chain(commands.flat_map(named_ports)) {
             if let Entry::Vacant(unknown) = ports.entry(port) {
                 unknown.insert(free_port()?);
             }
