@@ -66,3 +66,5 @@ pub const DESCRIPTORS: &[u8] = include_bytes!("generated/descriptors.bin");
 pub mod reflection {
     include!("generated/grpc.reflection.v1.rs");
 }
+
+mod operations;
