@@ -1,4 +1,5 @@
-//! Checks that building one binary after another does not recompile the dependencies that they share.
+//! Checks that building one binary after another does not recompile the dependencies that they share, and that
+//! their features do not reach a program that uses the client.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -10,6 +11,7 @@ const BINARIES: [&str; 4] = ["etcd", "etcdctl", "etcdutl", "bench"];
 fn built_for(binaries: &[&str]) -> BTreeSet<String> {
     let mut cargo = Command::new(env!("CARGO"));
     cargo.args(["tree", "--offline", "--edges", "normal,build", "--prefix", "none", "--format", "{p} [{f}]"]);
+    cargo.env_remove("CARGO_RESOLVER_FEATURE_UNIFICATION");
     for binary in binaries {
         cargo.args(["--package", binary]);
     }
@@ -35,5 +37,24 @@ fn binaries_enable_the_same_features() {
             "these crates have fewer features when {binary} is built alone than with the other binaries: {different:?}. \
              Add the missing features to crates/features/Cargo.toml"
         );
+    }
+}
+
+/// Cargo unifies features, so these would change what the host program's own code does.
+#[test]
+fn the_client_enables_no_feature_that_alters_its_host() {
+    const ALTERING: [(&str, &[&str]); 5] = [
+        ("rustls", &["ring", "fips", "custom-provider", "prefer-post-quantum", "logging", "brotli", "zlib"]),
+        ("serde_json", &["preserve_order", "arbitrary_precision", "float_roundtrip"]),
+        ("prost", &["no-recursion-limit"]),
+        ("tokio", &["test-util", "parking_lot"]),
+        ("tracing", &["log", "max_level_", "release_max_level_"]),
+    ];
+
+    let built = built_for(&["client"]);
+    for (name, altering) in ALTERING {
+        let line = built.iter().find(|line| line.starts_with(&format!("{name} v"))).expect(name);
+        let mut enabled = line.split(['[', ',']).skip(1);
+        assert!(!enabled.any(|feature| altering.iter().any(|start| feature.starts_with(start))), "{line}");
     }
 }
