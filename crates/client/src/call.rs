@@ -18,11 +18,11 @@ use proto::{retcdpb as retcd, v3electionpb as election, v3lockpb as lock};
 use tokio::time::Instant;
 use tokio_stream::Stream;
 use tonic::client::Grpc;
-use tonic::metadata::{Ascii, MetadataValue};
+use tonic::metadata::MetadataValue;
 use tonic::{Code, Request, Streaming};
 use tonic_prost::ProstCodec;
 
-use crate::client::{Client, FailedAttempt};
+use crate::client::{Client, FailedAttempt, parse_token};
 use crate::connection::Connection;
 use crate::encoded::{BytesCodec, EncodedRequest, decode};
 use crate::error::Error;
@@ -119,7 +119,8 @@ impl Client {
     /// # Errors
     /// Fails if the server returns an error, the request exceeds
     /// [`Options::max_send_bytes`](crate::Options::max_send_bytes), or the client's deadline passes.
-    pub async fn call<R: Rpc>(&self, request: R) -> Result<R::Response, Error> {
+    pub async fn call<R: Rpc>(&self, mut request: R) -> Result<R::Response, Error> {
+        self.namespace.prefix_request(&mut request);
         if let Err(error) = self.check_size(&request) {
             self.report(R::PATH, 0, None, &error, None);
             return Err(error);
@@ -127,7 +128,9 @@ impl Client {
 
         let encoded = EncodedRequest::new(&request);
         drop(request);
-        decode(self.call_encoded(encoded).await?)
+        let mut response: R::Response = decode(self.call_encoded(encoded).await?)?;
+        self.namespace.strip_response(&mut response);
+        Ok(response)
     }
 
     /// The future is boxed, so that it is compiled here, and not again in each crate that makes a call.
@@ -141,7 +144,7 @@ impl Client {
     async fn attempts(&self, request: EncodedRequest) -> Result<Bytes, Error> {
         let mut attempt = 0;
         loop {
-            let connection = self.shared.pool.ready().await;
+            let connection = self.connection().await;
             let error = match self.attempt(connection, &request, attempt).await {
                 Ok(response) => return Ok(response),
                 Err(error) => error,
@@ -179,7 +182,7 @@ impl Client {
     ) -> Result<Bytes, Error> {
         let peer = connection.peer().clone();
         let mut message = Request::new(request.message.clone());
-        self.add_metadata(&mut message, false);
+        self.add_metadata(&mut message)?;
         let result = self.unary(connection, message, request.path).await;
         result.inspect_err(|error| self.report(request.path, attempt, Some(&peer), error, None))
     }
@@ -199,6 +202,7 @@ impl Client {
     ///
     /// # Errors
     /// Fails if the server rejects the call or the connection fails.
+    #[doc(hidden)]
     pub async fn server_stream<Q, A>(&self, request: Q, path: &'static str) -> Result<Streaming<A>, Error>
     where
         Q: Message + Clone + 'static,
@@ -226,14 +230,14 @@ impl Client {
     {
         let mut grpc = self.grpc_for_stream().await?;
         let mut message = Request::new(request);
-        self.add_metadata(&mut message, false);
+        self.add_metadata(&mut message)?;
         let codec = ProstCodec::<Q, A>::default();
         Ok(grpc.server_streaming(message, PathAndQuery::from_static(path), codec).await?.into_inner())
     }
 
     /// Picks the next connection for a stream and fetches a fresh auth token over it.
     async fn grpc_for_stream(&self) -> Result<Grpc<Connection>, Error> {
-        let connection = self.shared.pool.ready().await;
+        let connection = self.connection().await;
         self.refresh_for_stream(&connection).await?;
         let mut grpc = self.grpc(connection);
         grpc.ready().await?;
@@ -247,6 +251,7 @@ impl Client {
     ///
     /// # Errors
     /// Fails if the server rejects the call or the connection fails.
+    #[doc(hidden)]
     pub async fn open_stream<Q, A, S>(
         &self,
         requests: S,
@@ -258,20 +263,36 @@ impl Client {
         A: Message + Default + 'static,
         S: Stream<Item = Q> + Send + 'static,
     {
-        let mut grpc = self.grpc_for_stream().await?;
+        let client = Self { requires_leader: require_leader, ..self.clone() };
+        client.open_stream_with_limit(requests, path, self.shared.options.max_receive_bytes).await
+    }
+
+    pub(crate) async fn open_stream_with_limit<Q, A, S>(
+        &self,
+        requests: S,
+        path: &'static str,
+        max_receive_bytes: usize,
+    ) -> Result<Streaming<A>, Error>
+    where
+        Q: Message + 'static,
+        A: Message + Default + 'static,
+        S: Stream<Item = Q> + Send + 'static,
+    {
+        let mut grpc = self.grpc_for_stream().await?.max_decoding_message_size(max_receive_bytes);
         let mut message = Request::new(requests);
-        self.add_metadata(&mut message, require_leader);
+        self.add_metadata(&mut message)?;
         let codec = ProstCodec::<Q, A>::default();
         Ok(grpc.streaming(message, PathAndQuery::from_static(path), codec).await?.into_inner())
     }
 
-    /// Runs `work` until it finishes or the client's deadline passes.
+    /// Runs `work` until it finishes or the client's deadline or call timeout passes.
     pub(crate) async fn within_deadline<T>(
         &self,
         path: &'static str,
         work: impl Future<Output = Result<T, Error>>,
     ) -> Result<T, Error> {
-        let Some(deadline) = self.deadline else { return work.await };
+        let deadline = self.deadline.or_else(|| Instant::now().checked_add(self.call_timeout?));
+        let Some(deadline) = deadline else { return work.await };
         match tokio::time::timeout_at(deadline, work).await {
             // The server enforces the same deadline, and its DeadlineExceeded status may arrive before the local timer
             // fires. Return the same error in both cases.
@@ -289,7 +310,11 @@ impl Client {
                 };
                 let error = Error::Rpc { code: Code::DeadlineExceeded, message };
                 self.report(path, 0, None, &error, unreachable.as_ref());
-                Err(Error::DeadlineExceeded)
+                Err(if self.explains_timeouts && unreachable.is_some() {
+                    error
+                } else {
+                    Error::DeadlineExceeded
+                })
             }
         }
     }
@@ -300,7 +325,7 @@ impl Client {
             .max_decoding_message_size(self.shared.options.max_receive_bytes)
     }
 
-    fn check_size(&self, request: &impl Message) -> Result<(), Error> {
+    pub(crate) fn check_size(&self, request: &impl Message) -> Result<(), Error> {
         let (length, limit) = (request.encoded_len(), self.shared.options.max_send_bytes);
         match length <= limit {
             true => Ok(()),
@@ -311,19 +336,20 @@ impl Client {
         }
     }
 
-    fn add_metadata<T>(&self, request: &mut Request<T>, require_leader: bool) {
+    fn add_metadata<T>(&self, request: &mut Request<T>) -> Result<(), Error> {
         if let Some(deadline) = self.deadline {
             request.set_timeout(deadline.saturating_duration_since(Instant::now()));
         }
         let metadata = request.metadata_mut();
         metadata.insert("client-api-version", MetadataValue::from_static(API_VERSION));
-        if require_leader {
+        if self.requires_leader {
             metadata.insert("hasleader", MetadataValue::from_static("true"));
         }
-        let token: Option<MetadataValue<Ascii>> = self.token.clone().or_else(|| self.shared.token());
-        if let Some(token) = token {
+        let token = self.token.as_deref().map(parse_token).transpose()?;
+        if let Some(token) = token.or_else(|| self.shared.token()) {
             metadata.insert("token", token);
         }
+        Ok(())
     }
 
     fn report(
@@ -334,6 +360,11 @@ impl Client {
         error: &Error,
         unreachable: Option<&(String, String)>,
     ) {
+        // The client's own search for a member with a leader is not a failure of the caller's request.
+        if !self.reports_failures || (self.requires_leader && error.is_server("no leader")) {
+            return;
+        }
+
         if let Some(hook) = &self.shared.options.on_failure {
             let unreachable = unreachable.map(|(endpoint, reason)| (&endpoint[..], &reason[..]));
             hook(&FailedAttempt { method, attempt, peer, error, unreachable });

@@ -1,9 +1,11 @@
 //! The client handle, its options, and the management of auth tokens.
 
+use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
 use proto::etcdserverpb as pb;
+use tokio::runtime::Handle;
 use tokio::time::Instant;
 use tonic::metadata::{Ascii, MetadataValue};
 use types::ProxyRules;
@@ -11,7 +13,11 @@ use types::ProxyRules;
 use crate::connection::{Connection, Dial, Pool};
 use crate::encoded::{EncodedRequest, decode};
 use crate::endpoint::Endpoint;
-use crate::error::Error;
+use crate::error::{Code, Error};
+use crate::lease::LeaseStream;
+use crate::namespace::Namespace;
+use crate::streams::SharedStreams;
+use crate::watch::WatchTask;
 
 const DEFAULT_SEND_BYTES: usize = 2 << 20;
 const DEFAULT_RECEIVE_BYTES: usize = i32::MAX as usize;
@@ -57,7 +63,8 @@ pub type PeerUrlHook = Arc<dyn Fn(&str, &str) + Send + Sync>;
 /// The timeout for a connection attempt if [`Options::dial_timeout`] is zero. It is gRPC's default.
 pub(crate) const GRPC_DIAL_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// The settings of a [`Client`]. Start with [`Options::new`] and change the fields that you need.
+/// The connection settings of a [`Client`]. Most programs need only [`Client::builder`]. For the other settings, start
+/// with [`Options::new`], and convert the result into a [`ClientBuilder`](crate::ClientBuilder).
 #[derive(Clone)]
 pub struct Options {
     /// The endpoints of the cluster. Each has one of the forms `host:port`, `http://host:port`, `https://host:port`,
@@ -120,6 +127,8 @@ impl Options {
 pub(crate) struct Shared {
     pub options: Options,
     pub pool: Pool,
+    pub lease_streams: SharedStreams<LeaseStream>,
+    pub watch_streams: SharedStreams<WatchTask>,
     token: RwLock<Option<MetadataValue<Ascii>>>,
 }
 
@@ -128,10 +137,19 @@ impl Shared {
         self.token.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    fn set_token(&self, text: &str) {
-        let token = if text.is_empty() { None } else { text.parse().ok() };
+    fn set_token(&self, text: &str) -> Result<(), Error> {
+        let token = if text.is_empty() { None } else { Some(parse_token(text)?) };
         *self.token.write().unwrap_or_else(PoisonError::into_inner) = token;
+        Ok(())
     }
+}
+
+/// A token that cannot be sent is an error. Without it, the call would run as another user.
+pub(crate) fn parse_token(text: &str) -> Result<MetadataValue<Ascii>, Error> {
+    text.parse().map_err(|_| Error::Rpc {
+        code: Code::Unauthenticated,
+        message: "the auth token contains a line break or another control character; remove it".to_owned(),
+    })
 }
 
 /// A client for an etcd or retcd cluster.
@@ -143,11 +161,23 @@ pub struct Client {
     pub(crate) shared: Arc<Shared>,
     pub(crate) deadline: Option<Instant>,
     /// An auth token that overrides the client's own, for calls on behalf of another user.
-    pub(crate) token: Option<MetadataValue<Ascii>>,
+    pub(crate) token: Option<Arc<str>>,
+    /// The limit for each call while there is no deadline.
+    pub(crate) call_timeout: Option<Duration>,
+    /// It is equal in all handles that use keys, because they share their watch streams.
+    pub(crate) namespace: Namespace,
+    /// Whether a timeout names the connection error. Callers of [`Client::connect`] expect [`Error::DeadlineExceeded`].
+    pub(crate) explains_timeouts: bool,
+    /// Whether [`Options::on_failure`] is called.
+    pub(crate) reports_failures: bool,
+    /// Whether a member without a leader must refuse the calls.
+    pub(crate) requires_leader: bool,
+    /// The handle's own round-robin position, with which each retry reaches another endpoint.
+    pub(crate) rotation: Option<Arc<AtomicUsize>>,
 }
 
 impl Client {
-    /// Creates a client and starts connecting to the endpoints in the background.
+    /// Creates a client and starts connecting to the endpoints in the background. Prefer [`Client::builder`].
     ///
     /// It does not wait for a connection, so success does not mean that the cluster is reachable. The exception is
     /// [`Credentials::Password`]: the client then logs in first, waiting up to the dial timeout.
@@ -155,7 +185,16 @@ impl Client {
     /// # Errors
     /// Fails if there are no endpoints, if `max_send_bytes` exceeds a non-zero `max_receive_bytes`, or if the login
     /// fails.
-    pub async fn connect(mut options: Options) -> Result<Self, Error> {
+    pub async fn connect(options: Options) -> Result<Self, Error> {
+        let timeout = options.dial_timeout;
+        let client = Self::start(options)?;
+
+        let first = if timeout.is_zero() { client.without_timeout() } else { client.with_timeout(timeout) };
+        first.login(None).await?;
+        Ok(client)
+    }
+
+    pub(crate) fn start(mut options: Options) -> Result<Self, Error> {
         if options.endpoints.is_empty() {
             return Err(Error::NoEndpoints);
         }
@@ -179,17 +218,49 @@ impl Client {
             on_peer_url: options.on_peer_url.clone(),
             proxies: ProxyRules::from_variables(|name| std::env::var(name).ok()),
         };
-        let timeout = options.dial_timeout;
-        let pool = Pool::start(endpoints, dial);
-        let client = Self::new(options, pool);
-        let first = if timeout.is_zero() { client.without_timeout() } else { client.with_timeout(timeout) };
-        first.login(None).await?;
-        Ok(client)
+        Ok(Self::new(options, Pool::start(endpoints, dial)))
     }
 
     pub(crate) fn new(options: Options, pool: Pool) -> Self {
-        let shared = Arc::new(Shared { options, pool, token: RwLock::default() });
-        Self { shared, deadline: None, token: None }
+        Self::from_shared(Arc::new(Shared {
+            options,
+            pool,
+            lease_streams: SharedStreams::new(),
+            watch_streams: SharedStreams::new(),
+            token: RwLock::default(),
+        }))
+    }
+
+    pub(crate) fn from_shared(shared: Arc<Shared>) -> Self {
+        Self {
+            shared,
+            deadline: None,
+            token: None,
+            call_timeout: None,
+            namespace: Namespace::default(),
+            explains_timeouts: false,
+            reports_failures: true,
+            requires_leader: false,
+            rotation: None,
+        }
+    }
+
+    /// Returns a handle for work that has no timeout, and tries the endpoints in turn.
+    pub(crate) fn for_background(&self, requires_leader: bool) -> Self {
+        let rotation = Some(Arc::new(self.shared.pool.new_rotation()));
+        Self { requires_leader, rotation, ..self.without_timeout() }
+    }
+
+    /// Returns the runtime of the connections. Background tasks run there, because callers on other runtimes share them.
+    pub(crate) fn runtime(&self) -> &Handle {
+        self.shared.pool.runtime()
+    }
+
+    pub(crate) async fn connection(&self) -> Connection {
+        match &self.rotation {
+            Some(rotation) => self.shared.pool.ready_in(rotation).await,
+            None => self.shared.pool.ready().await,
+        }
     }
 
     /// Returns the endpoints exactly as they were given in the options.
@@ -207,23 +278,23 @@ impl Client {
     /// The deadline is fixed when this method is called and is shared by all calls on the handle, so create a new
     /// handle for each operation. Watches, lease keepalives and sessions ignore the deadline.
     pub fn with_timeout(&self, limit: Duration) -> Self {
-        Self { deadline: Instant::now().checked_add(limit), ..self.clone() }
+        self.with_deadline(Instant::now().checked_add(limit))
     }
 
     /// Returns a handle whose calls must complete by `deadline`. `None` removes the deadline.
     pub fn with_deadline(&self, deadline: Option<Instant>) -> Self {
-        Self { deadline, ..self.clone() }
+        Self { deadline, call_timeout: None, ..self.clone() }
     }
 
     /// Returns a handle that sends `token` instead of the client's own auth token, to make calls on behalf of another
-    /// user. The client never renews this token. A string that is not valid gRPC metadata is ignored.
+    /// user. The client never renews this token. If it contains a line break, every call fails.
     pub fn with_token(&self, token: &str) -> Self {
-        Self { token: token.parse().ok(), ..self.clone() }
+        Self { token: Some(token.into()), ..self.clone() }
     }
 
     /// Returns a handle whose calls have no deadline.
     pub fn without_timeout(&self) -> Self {
-        Self { deadline: None, ..self.clone() }
+        self.with_deadline(None)
     }
 
     /// Replaces the endpoints of this client and all its clones. An empty list is ignored.
@@ -238,13 +309,10 @@ impl Client {
     }
 
     /// Fetches an auth token over `connection`, or over the next available connection if it is `None`.
-    async fn login(&self, connection: Option<&Connection>) -> Result<(), Error> {
+    pub(crate) async fn login(&self, connection: Option<&Connection>) -> Result<(), Error> {
         match &self.shared.options.credentials {
             Credentials::None => Ok(()),
-            Credentials::Token(token) => {
-                self.shared.set_token(token);
-                Ok(())
-            }
+            Credentials::Token(token) => self.shared.set_token(token),
             Credentials::Password { name, password } => {
                 let request = pb::AuthenticateRequest { name: name.clone(), password: password.clone() };
                 let answer = match connection {
@@ -255,12 +323,12 @@ impl Client {
                     None => self.call(request).await,
                 };
                 match answer {
-                    Ok(response) => self.shared.set_token(&response.token),
+                    Ok(response) => self.shared.set_token(&response.token)?,
                     Err(error) if error.is_server("authentication is not enabled") => {
                         // Keep a token that no member has refused. Without one, the client certificate would name the
                         // user once authentication is enabled again.
                         if connection.is_none() {
-                            self.shared.set_token("");
+                            self.shared.set_token("")?;
                         }
                     }
                     Err(error) => return Err(error),
@@ -292,10 +360,17 @@ impl Client {
     /// Fetches a fresh auth token before a stream is opened, because an open stream cannot change its token. The login
     /// uses the stream's own connection, because other members may be unresponsive.
     pub(crate) async fn refresh_for_stream(&self, connection: &Connection) -> Result<(), Error> {
-        match self.shared.options.credentials {
-            Credentials::Password { .. } if self.token.is_none() => self.login(Some(connection)).await,
-            _ => Ok(()),
-        }
+        if self.can_log_in() { self.login(Some(connection)).await } else { Ok(()) }
+    }
+
+    pub(crate) fn can_log_in(&self) -> bool {
+        self.token.is_none() && matches!(self.shared.options.credentials, Credentials::Password { .. })
+    }
+
+    /// Returns a handle that opens streams without a new login, if the client has a token.
+    pub(crate) fn with_current_token(&self) -> Self {
+        let token = self.token.clone().or_else(|| Some(self.shared.token()?.to_str().ok()?.into()));
+        Self { token, ..self.clone() }
     }
 }
 

@@ -36,7 +36,7 @@ use crate::client::PeerUrlHook;
 use crate::endpoint::{Address, Endpoint};
 use crate::error::NOT_SENT;
 use crate::preface::PrefaceCheck;
-use crate::{peer_url, tunnel};
+use crate::{http_status, peer_url, tunnel};
 
 const MIN_BACKOFF: Duration = Duration::from_millis(50);
 const MAX_BACKOFF: Duration = Duration::from_secs(1);
@@ -131,6 +131,7 @@ impl tower::Service<Request<Body>> for Connection {
             match response.await {
                 Ok(response) => {
                     has_responded.store(true, Ordering::Relaxed);
+                    http_status::check(&response)?;
                     Ok(response.map(|body| body.map_err(body_error as fn(_) -> _)))
                 }
                 Err(mut error) => Err(match error.take_message() {
@@ -252,10 +253,23 @@ impl Pool {
 
     /// Returns the next live connection in round-robin order, waiting until there is one.
     pub async fn ready(&self) -> Connection {
+        self.ready_in(&self.next_index).await
+    }
+
+    /// Returns a round-robin position for [`Pool::ready_in`] that other calls do not advance.
+    pub fn new_rotation(&self) -> AtomicUsize {
+        AtomicUsize::new(self.next_index.fetch_add(1, Ordering::Relaxed))
+    }
+
+    pub fn runtime(&self) -> &Handle {
+        &self.runtime
+    }
+
+    pub async fn ready_in(&self, rotation: &AtomicUsize) -> Connection {
         let mut changed = self.changed.clone();
         loop {
             changed.mark_unchanged();
-            if let Some(connection) = self.pick() {
+            if let Some(connection) = self.pick(rotation) {
                 return connection;
             }
             if changed.changed().await.is_err() {
@@ -266,8 +280,8 @@ impl Pool {
         }
     }
 
-    fn pick(&self) -> Option<Connection> {
-        let start = self.next_index.fetch_add(1, Ordering::Relaxed);
+    fn pick(&self, rotation: &AtomicUsize) -> Option<Connection> {
+        let start = rotation.fetch_add(1, Ordering::Relaxed);
         let slots = self.slots();
         let count = slots.len();
         (0..count).find_map(|step| slots[start.wrapping_add(step) % count].live())

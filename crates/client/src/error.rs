@@ -79,7 +79,12 @@ const KNOWN: &[&str] = &[
 /// The status message for a request that certainly was not processed by any server.
 pub(crate) const NOT_SENT: &str = "there is no connection available";
 
-/// An error from a call, a watch, a lock or an election.
+/// tonic's messages for a response that ends early, as it does when a load balancer loses the member or closes an idle
+/// stream.
+const TRUNCATED: [&str; 3] =
+    ["protocol error: missing grpc-status", "Unexpected EOF decoding stream", "Missing response message"];
+
+/// An error from a call, a watch, a lock or an election. To tell errors apart, match on [`Error::kind`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
     /// The server or the transport returned a gRPC status other than OK.
@@ -148,13 +153,36 @@ impl Error {
             && !self.is_server("too many requests")
     }
 
+    /// Returns whether a failed member or load balancer can have caused this error. etcd reports some failures of Raft as
+    /// `Unknown`, and its own shutdown as `Cancelled`.
+    pub(crate) fn is_temporary(&self) -> bool {
+        !self.is_final()
+            || matches!(self.code(), Some(Code::DeadlineExceeded | Code::Unknown | Code::Cancelled))
+    }
+
+    /// Returns whether a new login may help. The reason for a refused watch has the same texts after a prefix.
+    pub(crate) fn is_stale_token(&self) -> bool {
+        const TEXTS: [&str; 3] =
+            ["invalid auth token", "revision of auth store is old", "user name is empty"];
+        matches!(self, Self::Rpc { message, .. } if TEXTS.iter().any(|text| message.ends_with(text)))
+    }
+
+    pub(crate) fn stream_ended() -> Self {
+        Self::Rpc { code: Code::Unavailable, message: "error reading from server: EOF".to_owned() }
+    }
+
+    pub(crate) fn response_too_large(length: impl fmt::Display, limit: impl fmt::Display) -> Self {
+        let message = format!("grpc: received message larger than max ({length} vs. {limit})");
+        Self::Rpc { code: Code::ResourceExhausted, message }
+    }
+
     /// Returns whether the requested revision has been compacted.
     pub(crate) fn is_compacted(&self) -> bool {
         self.is_server("mvcc: required revision has been compacted")
     }
 
-    /// Returns whether the request certainly was not processed by any server.
-    pub(crate) fn is_not_sent(&self) -> bool {
+    /// Returns whether no connection accepted the request, so that no server can have processed it.
+    pub fn is_not_sent(&self) -> bool {
         matches!(self, Self::Rpc { code: Code::Unavailable, message } if message == NOT_SENT)
     }
 
@@ -173,19 +201,20 @@ impl Error {
 
 impl From<tonic::Status> for Error {
     fn from(status: tonic::Status) -> Self {
-        match too_large(status.message()) {
-            Some(message) => Self::Rpc { code: Code::ResourceExhausted, message },
-            None => Self::Rpc { code: status.code(), message: status.message().to_owned() },
+        if TRUNCATED.iter().any(|text| status.message().starts_with(text)) {
+            return Self::stream_ended();
         }
+        too_large(status.message())
+            .unwrap_or_else(|| Self::Rpc { code: status.code(), message: status.message().to_owned() })
     }
 }
 
 /// Translates tonic's message for an oversized response into the gRPC-Go equivalent.
-fn too_large(message: &str) -> Option<String> {
+fn too_large(message: &str) -> Option<Error> {
     let rest = message.strip_prefix("Error, decoded message length too large: found ")?;
     let (found, rest) = rest.split_once(" bytes, the limit is: ")?;
     let limit = rest.strip_suffix(" bytes")?;
-    Some(format!("grpc: received message larger than max ({found} vs. {limit})"))
+    Some(Error::response_too_large(found, limit))
 }
 
 struct StatusText<'a> {

@@ -28,9 +28,14 @@ pub(crate) struct Call<'a> {
     pub member: usize,
     pub method: &'a str,
     headers: &'a HeaderMap,
+    message: Bytes,
 }
 
 impl Call<'_> {
+    pub fn request<M: Message + Default>(&self) -> M {
+        M::decode(self.message.clone()).unwrap()
+    }
+
     /// Returns a request header, or an empty string if it is missing.
     pub fn header(&self, name: &str) -> &str {
         self.headers.get(name).map_or("", |value| value.to_str().unwrap())
@@ -87,7 +92,6 @@ async fn serve(
 ) {
     let (head, mut body) = request.into_parts();
     let method = head.uri.path().rsplit('/').next().unwrap();
-    let call = Call { member, method, headers: &head.headers };
     // Ignore send errors: the client may have dropped the call.
     let send = |frame| drop(answers.send(Ok(frame)));
     let end = |code: Code, text: &'static str| {
@@ -102,7 +106,8 @@ async fn serve(
         while let Some(length) = received.get(1..5).map(|mut length| length.get_u32() as usize)
             && received.len() >= 5 + length
         {
-            received.advance(5 + length);
+            let message = received.split_to(5 + length).freeze().slice(5..);
+            let call = Call { member, method, headers: &head.headers, message };
             let reply = match script(&call) {
                 Reply::Late(delay, message) => {
                     tokio::time::sleep(delay).await;

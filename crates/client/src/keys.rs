@@ -45,6 +45,11 @@ macro_rules! key_selectors {
             self
         }
 
+        /// Like [`Self::with_range`], but also accepts borrowed text or bytes.
+        pub fn with_range_end(self, end: impl AsRef<[u8]>) -> Self {
+            self.with_range(crate::borrowed::copy(end))
+        }
+
         /// Selects the key and all keys after it.
         pub fn with_from_key(mut self) -> Self {
             self.keys = Keys::From;

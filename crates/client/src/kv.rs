@@ -53,7 +53,7 @@ pub fn delete(key: impl Into<Bytes>) -> pb::DeleteRangeRequest {
     pb::DeleteRangeRequest { key: key.into(), ..Default::default() }
 }
 
-/// Constructors for the comparisons of a [`Txn`].
+/// Constructors for the comparisons of a [`Txn`], from owned keys. Prefer [`Condition`](crate::Condition).
 pub struct Compare;
 
 impl Compare {
@@ -98,7 +98,7 @@ impl Compare {
     }
 }
 
-/// A transaction builder: `Txn::new().when(…).and_then(…).or_else(…)`. Run it with [`Client::txn`].
+/// A transaction builder: `Txn::new().when(…).and_then(…).or_else(…)`. Run it with [`Kv::txn`](crate::Kv::txn).
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Txn(pb::TxnRequest);
 
@@ -138,6 +138,13 @@ impl From<Txn> for pb::TxnRequest {
     }
 }
 
+impl From<Txn> for Op {
+    fn from(txn: Txn) -> Self {
+        txn.0.into()
+    }
+}
+
+/// These methods take only owned or static keys. [`Client::kv`] also takes borrowed ones.
 impl Client {
     /// Reads one key, using a linearizable read.
     pub async fn get(&self, key: impl Into<Bytes>) -> Result<pb::RangeResponse, Error> {
@@ -197,8 +204,9 @@ impl Client {
     }
 
     /// Reads a range with the streaming `RangeStream` call, and merges the chunks into one response.
-    pub async fn range_stream(&self, request: pb::RangeRequest) -> Result<pb::RangeResponse, Error> {
+    pub async fn range_stream(&self, mut request: pb::RangeRequest) -> Result<pb::RangeResponse, Error> {
         const PATH: &str = "/etcdserverpb.KV/RangeStream";
+        self.namespace.prefix_request(&mut request);
         let work = async {
             let mut stream = self.server_stream::<_, pb::RangeStreamResponse>(request, PATH).await?;
             let mut whole = pb::RangeResponse::default();
@@ -209,6 +217,7 @@ impl Client {
                 whole.count += piece.count;
                 whole.header = piece.header.or(whole.header);
             }
+            self.namespace.strip_kvs(&mut whole.kvs);
             Ok(whole)
         };
         self.within_deadline(PATH, work).await

@@ -1,21 +1,22 @@
 //! Granting, revoking and renewing leases.
 //!
-//! The keepalive task sends a renewal immediately, and then after every third of the granted TTL. If its stream ends
-//! for any reason, including an expired token or a leader change, the task logs in again and opens a new stream. It
-//! keeps trying for as long as the lease can still be alive, which is one TTL after the last successful renewal. If a
-//! member has no leader or does not respond within a third of the TTL, the task switches to the next member.
+//! Each lease has a task that requests a renewal immediately, and then after every third of the granted TTL. The
+//! renewals of all leases share one stream. The task waits for as long as the lease is certain to be alive, which is
+//! one TTL after the last successful request.
 //!
 //! **Source**: etcd `client/v3/lease.go`.
 
-use std::future::Future;
+mod stream;
+
 use std::time::Duration;
 
 use proto::etcdserverpb as pb;
 use tokio::sync::mpsc;
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep_until, timeout_at};
-use tokio_stream::wrappers::UnboundedReceiverStream;
 
+pub(crate) use self::stream::LeaseStream;
+use self::stream::Renewed;
 use crate::client::Client;
 use crate::error::{Code, Error};
 
@@ -27,6 +28,8 @@ const MIN_RENEWAL_TIMEOUT: Duration = Duration::from_secs(1);
 const RESPONSE_QUEUE_LEN: usize = 16;
 
 /// A handle to a background task that renews a lease. The task stops when the handle is dropped or the lease is gone.
+#[derive(Debug)]
+#[must_use = "dropping the handle lets the lease expire"]
 pub struct KeepAlive {
     responses: mpsc::Receiver<pb::LeaseKeepAliveResponse>,
     task: AbortHandle,
@@ -34,6 +37,7 @@ pub struct KeepAlive {
 
 impl KeepAlive {
     /// Waits for the next renewal. Returns `None` if the lease expired, was revoked, or could not be renewed in time.
+    /// Dropping the future has no effect, and the renewals continue without this call.
     pub async fn next(&mut self) -> Option<pb::LeaseKeepAliveResponse> {
         self.responses.recv().await
     }
@@ -78,7 +82,7 @@ impl Client {
     async fn renew_once(&self, id: i64) -> Result<pb::LeaseKeepAliveResponse, Error> {
         let request = tokio_stream::once(pb::LeaseKeepAliveRequest { id });
         let mut stream = self.open_stream(request, PATH, false).await?;
-        stream.message().await?.ok_or_else(ended)
+        stream.message().await?.ok_or_else(Error::stream_ended)
     }
 
     /// Keeps a lease alive in the background until the returned handle is dropped.
@@ -87,7 +91,10 @@ impl Client {
         // response for the dial timeout plus 1 s, or for 5 s if there is no dial timeout.
         let dial = self.shared.options.dial_timeout;
         let first = if dial.is_zero() { Duration::from_secs(5) } else { dial + Duration::from_secs(1) };
-        self.start_renewals(id, LeaseTiming { expires_at: Instant::now() + first, renewal_timeout: first })
+        self.start_renewals(
+            id,
+            LeaseTiming { expires_at: Instant::now() + first, renewal_timeout: first, is_ttl_unknown: true },
+        )
     }
 
     /// Like [`Client::keep_alive`], for a newly granted lease whose grant was requested at `requested_at`.
@@ -105,22 +112,21 @@ impl Client {
 
     fn start_renewals(&self, id: i64, timing: LeaseTiming) -> KeepAlive {
         let (sender, responses) = mpsc::channel(RESPONSE_QUEUE_LEN);
-        let client = self.without_timeout();
-        let task = tokio::spawn(async move { renew(&client, id, &sender, timing).await }).abort_handle();
-        KeepAlive { responses, task }
+        let stream = self.shared.lease_streams.get_or_start(self, true, LeaseStream::start);
+        let task = self.runtime().spawn(async move { keep_alive(&stream, id, &sender, timing).await });
+        KeepAlive { responses, task: task.abort_handle() }
     }
 }
 
-fn ended() -> Error {
-    Error::Rpc { code: Code::Unavailable, message: "error reading from server: EOF".to_owned() }
-}
-
 /// The timing limits for renewing one lease.
+#[derive(Clone, Copy)]
 struct LeaseTiming {
     /// The lease certainly exists until this time, unless it is revoked.
     expires_at: Instant,
     /// The maximum time to wait for one member.
     renewal_timeout: Duration,
+    /// If set, `expires_at` only limits the wait for the first response.
+    is_ttl_unknown: bool,
 }
 
 impl LeaseTiming {
@@ -129,57 +135,53 @@ impl LeaseTiming {
     /// receives the request, so the lease cannot expire before the computed time.
     fn since(requested_at: Instant, ttl_seconds: i64) -> Self {
         let ttl = Duration::from_secs(ttl_seconds.unsigned_abs());
-        Self { expires_at: requested_at + ttl, renewal_timeout: (ttl / 3).max(MIN_RENEWAL_TIMEOUT) }
-    }
-
-    /// Waits for a member's response, but gives up early enough to try another member before the lease expires.
-    async fn wait<T, E: Into<Error>>(&self, work: impl Future<Output = Result<T, E>>) -> Result<T, Error> {
-        let limit = self.expires_at.min(Instant::now() + self.renewal_timeout);
-        timeout_at(limit, work).await.map_or_else(|_| Err(ended()), |result| result.map_err(Into::into))
+        Self {
+            expires_at: requested_at + ttl,
+            renewal_timeout: (ttl / 3).max(MIN_RENEWAL_TIMEOUT),
+            is_ttl_unknown: false,
+        }
     }
 }
 
-async fn renew(
-    client: &Client,
+async fn keep_alive(
+    stream: &LeaseStream,
     id: i64,
     responses: &mpsc::Sender<pb::LeaseKeepAliveResponse>,
     mut timing: LeaseTiming,
 ) {
-    while renew_on_one_stream(client, id, responses, &mut timing).await.is_err() {
-        let again = Instant::now() + RETRY_DELAY;
-        if again >= timing.expires_at {
-            return;
-        }
-        sleep_until(again).await;
+    while let Some(Renewed { requested_at, response }) = renew(stream, id, timing).await
+        && response.ttl > 0
+    {
+        timing = LeaseTiming::since(requested_at, response.ttl);
+        let next = requested_at + Duration::from_secs(response.ttl.unsigned_abs()) / 3;
+
+        // Ignore send errors. A full queue means that the caller is not reading, so the response is dropped. A closed
+        // queue means that this task is about to be aborted.
+        let _ = responses.try_send(response);
+        sleep_until(next).await;
     }
 }
 
-/// Renews the lease until the stream fails. Returns `Ok` if the server reports that the lease no longer exists.
-async fn renew_on_one_stream(
-    client: &Client,
-    id: i64,
-    responses: &mpsc::Sender<pb::LeaseKeepAliveResponse>,
-    timing: &mut LeaseTiming,
-) -> Result<(), Error> {
-    let (requests, queue) = mpsc::unbounded_channel();
-    let ask = || requests.send(pb::LeaseKeepAliveRequest { id }).map_err(|_| ended());
-    let mut requested_at = Instant::now();
-    ask()?;
-    let opening = client.open_stream(UnboundedReceiverStream::new(queue), PATH, true);
-    let mut stream: tonic::Streaming<pb::LeaseKeepAliveResponse> = timing.wait(opening).await?;
+/// Waits for one renewal. Returns `None` once the lease may have expired.
+async fn renew(stream: &LeaseStream, id: i64, mut timing: LeaseTiming) -> Option<Renewed> {
+    let mut renewal = stream.renew(id, timing);
     loop {
-        let answer = timing.wait(stream.message()).await?.ok_or_else(ended)?;
-        if answer.ttl <= 0 {
-            return Ok(());
+        let count_before = stream.response_count();
+        match timeout_at(timing.expires_at, &mut renewal).await {
+            Ok(Ok(renewed)) => return Some(renewed),
+            Ok(Err(_refused)) => {
+                sleep_until(timing.expires_at.min(Instant::now() + timing.renewal_timeout)).await;
+                if Instant::now() >= timing.expires_at {
+                    return None;
+                }
+                renewal = stream.renew(id, timing);
+            }
+            // The member is still answering the renewals that were queued before this one.
+            Err(_) if timing.is_ttl_unknown && stream.response_count() > count_before => {
+                timing.expires_at += timing.renewal_timeout;
+            }
+            Err(_) => return None,
         }
-        *timing = LeaseTiming::since(requested_at, answer.ttl);
-        let next = requested_at + Duration::from_secs(answer.ttl.unsigned_abs()) / 3;
-        // Ignore send errors. A full queue means that the caller is not reading, so the response is dropped. A closed
-        // queue means that this task is about to be aborted.
-        let _ = responses.try_send(answer);
-        sleep_until(next).await;
-        requested_at = Instant::now();
-        ask()?;
     }
 }
 
@@ -284,6 +286,32 @@ mod tests {
         let (client, requested_at) = (client.await, Instant::now());
         tokio::time::advance(3 * TTL).await;
         assert!(client.keep_alive_granted(&granted(), requested_at).next().await.is_some());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn many_leases_on_a_slow_member_need_one_login_and_survive_refused_ones() {
+        let has_logged_in = AtomicBool::new(false);
+        let client = fake::client(1, move |call| {
+            if call.method == "Authenticate" {
+                assert!(!has_logged_in.swap(true, Ordering::Relaxed));
+                return say(&pb::AuthenticateResponse { token: "t".into(), ..Default::default() });
+            }
+            match call.request::<pb::LeaseKeepAliveRequest>().id {
+                0 | 1 => Reply::Fail(Code::PermissionDenied, "etcdserver: permission denied"),
+                id => {
+                    let response = pb::LeaseKeepAliveResponse { id, ttl: 60, ..Default::default() };
+                    Reply::Late(Duration::from_millis(10), prost::Message::encode_to_vec(&response))
+                }
+            }
+        })
+        .await;
+
+        let mut leases: Vec<_> = (0..700).map(|id| client.keep_alive(id)).collect();
+        for _ in 0..2 {
+            for (id, lease) in (0..).zip(&mut leases) {
+                assert_eq!(lease.next().await.map(|response| response.id), (id > 1).then_some(id));
+            }
+        }
     }
 
     #[tokio::test(start_paused = true)]

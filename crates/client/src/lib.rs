@@ -1,98 +1,48 @@
-//! An async Rust client for etcd and retcd clusters, built on Tokio.
-//!
-//! It uses the etcd v3 gRPC API and follows etcd's Go client in its retry rules, error messages and lock format.
-//!
-//! # Getting started
+//! An async Rust client for etcd and retcd clusters, built on Tokio. Its locks, leases and watches continue through
+//! failed members, partitions and expired auth tokens.
 //!
 //! ```no_run
 //! use std::time::Duration;
 //!
-//! use client::{Client, Options};
+//! use client::Client;
 //!
-//! # async fn example() -> Result<(), client::Error> {
-//! let client = Client::connect(Options::new(["127.0.0.1:2379"])).await?;
-//! let timeout = Duration::from_secs(5);
+//! # async fn example(key: &str) -> Result<(), client::Error> {
+//! let client = Client::builder(["127.0.0.1:2379"]).call_timeout(Duration::from_secs(5)).connect().await?;
 //!
-//! client.with_timeout(timeout).put("greeting", "hello").await?;
-//! let response = client.with_timeout(timeout).get("greeting").await?;
-//! for kv in &response.kvs {
+//! client.kv().put(key, "hello").await?;
+//! for kv in client.kv().get(key).await?.kvs {
 //!     println!("{}", String::from_utf8_lossy(&kv.value));
 //! }
 //! # Ok(())
 //! # }
 //! ```
 //!
-//! A [`Client`] is cheap to clone, so create one and share it. **Calls have no timeout by default**: if no member is
-//! reachable, a call waits until one is. Use [`Client::with_timeout`] to limit each operation.
+//! A [`Client`] is cheap to clone, so create one and share it. `docs/rust/client.md` is the guide, and this crate's
+//! `examples/` has complete programs.
 //!
-//! # Requests and transactions
-//!
-//! [`Client`] has named methods for keys, users, roles and members. Requests and responses are etcd's protobuf messages,
-//! re-exported as [`proto`], and [`Client::call`] sends any unary request. [`Txn`] and [`Compare`] build transactions.
-//!
-//! ```no_run
-//! use client::proto::etcdserverpb::compare::CompareResult;
-//! use client::proto::etcdserverpb::request_op::Request;
-//! use client::{Compare, GetOptions, Txn};
-//!
-//! # async fn example(client: &client::Client) -> Result<(), client::Error> {
-//! // Read all keys with a prefix.
-//! let config = client.get_with("/config/", GetOptions::new().with_prefix()).await?;
-//! println!("{} keys", config.count);
-//!
-//! // Create a key only if it does not exist.
-//! let txn = Txn::new()
-//!     .when(Compare::create_revision("/config/mode", CompareResult::Equal, 0))
-//!     .and_then(Request::RequestPut(client::put("/config/mode", "default")));
-//! println!("created: {}", client.txn(txn).await?.succeeded);
-//! # Ok(())
-//! # }
-//! ```
-//!
-//! # Watches
-//!
-//! A [`WatchStream`] resumes automatically after a connection failure, without losing or repeating events. It ends with
-//! an error if the server cancels it, for example after a compaction. Use a [`Watcher`] to run many watches on one gRPC
-//! stream.
-//!
-//! ```no_run
-//! use client::WatchOptions;
-//!
-//! # async fn example(client: &client::Client) -> Result<(), client::WatchError> {
-//! let mut watch = client.watch_stream("/config/", WatchOptions::new().with_prefix()).await?;
-//! while let Some(response) = watch.message().await? {
-//!     for event in &response.events {
-//!         println!("{:?} {:?}", event.r#type(), event.kv);
-//!     }
-//! }
-//! # Ok(())
-//! # }
-//! ```
-//!
-//! # Leases, locks and elections
-//!
-//! [`Client::grant`] creates a lease, and [`Client::keep_alive`] renews it in the background until the returned
-//! [`KeepAlive`] is dropped. The [`concurrency`] module provides distributed locks and leader elections.
+//! | Task | Start at |
+//! |---|---|
+//! | TLS, login, timeouts, a key namespace, endpoint sync | [`ClientBuilder`] |
+//! | Read, write and watch keys | [`Kv`] |
+//! | Transactions | [`Txn`], [`Condition`], [`Op`] |
+//! | Keep a copy of a prefix | [`ListWatch`] |
+//! | Leases, locks and elections | [`concurrency::Session`] |
+//! | Tell errors apart | [`ErrorKind`] |
+//! | Users, roles, members, and any other request of [`proto`] | [`Client`], [`Client::call`] |
 //!
 //! # Connections and retries
 //!
 //! The client keeps one HTTP/2 connection to each endpoint, reconnects in the background, and distributes calls
-//! round-robin over the connections that are up. It runs on the caller's Tokio runtime, which can be single-threaded.
+//! round-robin over the connections that are up. It runs on the Tokio runtime that created it, which can be
+//! single-threaded. Like gRPC-Go, it honors the `HTTPS_PROXY` and `NO_PROXY` environment variables.
 //!
 //! A failed call is retried only if that cannot apply a write twice. If a write fails with a timeout or a connection
 //! error, it may or may not have been applied.
 //!
-//! Like gRPC-Go, the client honors the `HTTPS_PROXY` and `NO_PROXY` environment variables.
+//! # Dropping a future
 //!
-//! # TLS and authentication
-//!
-//! `https` endpoints are verified against the system's CAs by default. To use a private CA or a client certificate, set
-//! [`Options::tls`] to a [`tls::Connector`] that offers the `h2` protocol. To log in as a user, set
-//! [`Options::credentials`]. With a password, the client fetches and renews auth tokens automatically.
-//!
-//! # Not included
-//!
-//! The client does not cache values or add a namespace prefix to keys. `etcd grpc-proxy` provides both.
+//! Every future can be dropped, for example by `tokio::select!`. Unless its method says otherwise, that cancels the
+//! request, which the server may still execute.
 //!
 //! **Source**: etcd `client/v3` (behaviour, retry rules, error messages).
 
@@ -101,47 +51,74 @@
 
 mod advertised;
 mod auth;
+mod backoff;
+mod borrowed;
+mod builder;
 mod call;
 mod client;
 mod cluster;
 pub mod concurrency;
 mod connection;
+mod debug;
 mod discover;
 mod encoded;
 mod endpoint;
+mod endpoint_sync;
 mod error;
+mod error_kind;
 #[cfg(test)]
 mod fake;
+#[doc(hidden)]
 pub mod http1;
+mod http_status;
 mod keys;
 mod kv;
 mod lease;
+mod list_watch;
 mod maintenance;
+mod namespace;
 mod peer_url;
 mod preface;
 mod request_options;
+mod retry;
 #[cfg(test)]
 mod send_tests;
+mod streams;
 mod tunnel;
 mod watch;
 mod watch_stream;
+mod weak_map;
 
 pub use auth::Permission;
+pub use borrowed::{Condition, Kv, Op};
+pub use builder::ClientBuilder;
 pub use call::Rpc;
 pub use client::{Client, Credentials, FailedAttempt, Options, PeerUrlHook};
+#[doc(hidden)]
 pub use connection::{detect_death, dial};
 pub use discover::{DiscoverError, discover, discover_records};
+#[doc(hidden)]
 pub use endpoint::{Address, Encryption, Endpoint};
 pub use error::{Code, Error};
+pub use error_kind::ErrorKind;
 pub use kv::{Compare, Txn, delete, get, prefix_end, put, with_prefix};
 pub use lease::KeepAlive;
+pub use list_watch::ListWatch;
 pub use maintenance::Snapshot;
+#[doc(hidden)]
+pub use namespace::Namespace;
 pub use request_options::{DeleteOptions, GetOptions, PutOptions, WatchOptions};
 pub use watch::{Watch, Watcher, cancel_error, is_progress};
 pub use watch_stream::{WatchError, WatchStream};
 
+pub use bytes::Bytes;
 pub use proto;
+pub use proto::etcdserverpb::compare::CompareResult;
 pub use proto::etcdserverpb::range_request::{SortOrder, SortTarget};
+pub use proto::etcdserverpb::response_op::Response as OpResponse;
 pub use proto::etcdserverpb::watch_create_request::FilterType;
+pub use proto::mvccpb::event::EventType;
+pub use proto::mvccpb::{Event, KeyValue};
 pub use tls;
+#[doc(hidden)]
 pub use tonic::Streaming;

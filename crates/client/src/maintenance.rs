@@ -27,7 +27,7 @@ impl Snapshot {
         self.size_bytes
     }
 
-    /// Returns the next chunk, or `None` at the end of the snapshot.
+    /// Returns the next chunk, or `None` at the end of the snapshot. Dropping the future loses no chunk.
     pub async fn next(&mut self) -> Result<Option<Bytes>, Error> {
         let piece = match self.first.take() {
             Some(first) => Some(first),

@@ -157,7 +157,7 @@ fn host(endpoint: &Endpoint) -> String {
     without_port(&endpoint.authority).to_ascii_lowercase()
 }
 
-fn is_local(endpoint: &Endpoint) -> bool {
+pub(crate) fn is_local(endpoint: &Endpoint) -> bool {
     let host = host(endpoint);
     host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback() || ip.is_unspecified())
 }

@@ -7,7 +7,7 @@ use proto::etcdserverpb::watch_create_request::FilterType;
 
 use crate::keys::{Keys, key_selectors};
 
-/// The options of [`Client::get_with`](crate::Client::get_with).
+/// The options of [`Kv::get_with`](crate::Kv::get_with).
 #[derive(Clone, Debug, Default)]
 #[must_use]
 #[non_exhaustive]
@@ -92,7 +92,7 @@ impl GetOptions {
     }
 }
 
-/// The options of [`Client::put_with`](crate::Client::put_with).
+/// The options of [`Kv::put_with`](crate::Kv::put_with).
 #[derive(Clone, Debug, Default)]
 #[must_use]
 #[non_exhaustive]
@@ -136,7 +136,7 @@ impl PutOptions {
     }
 }
 
-/// The options of [`Client::delete_with`](crate::Client::delete_with).
+/// The options of [`Kv::delete_with`](crate::Kv::delete_with).
 #[derive(Clone, Debug, Default)]
 #[must_use]
 #[non_exhaustive]
@@ -166,7 +166,7 @@ impl DeleteOptions {
     }
 }
 
-/// The options of [`Client::watch_stream`](crate::Client::watch_stream).
+/// The options of [`Kv::watch`](crate::Kv::watch).
 #[derive(Clone, Debug, Default)]
 #[must_use]
 #[non_exhaustive]
@@ -208,7 +208,7 @@ impl WatchOptions {
         self
     }
 
-    /// Ends the stream with an error if its member has no leader. Otherwise, a watch on a partitioned member is silent.
+    /// Ends the stream with an error if its member has no leader.
     pub fn with_require_leader(mut self) -> Self {
         self.requires_leader = true;
         self

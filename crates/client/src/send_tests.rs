@@ -2,8 +2,8 @@
 
 use proto::etcdserverpb as pb;
 
-use crate::concurrency::{Election, Mutex, Session};
-use crate::{Client, KeepAlive, Options, Permission, Snapshot, Txn, Watch, WatchStream};
+use crate::concurrency::{Election, LockGuard, Mutex, Session};
+use crate::{Client, KeepAlive, ListWatch, Options, Permission, Snapshot, Txn, Watch, WatchStream};
 
 fn assert_send(_: impl Send) {}
 
@@ -63,4 +63,27 @@ const _: fn(&Client, Session, &mut Mutex<'_>, &mut Election<'_>) = |client, sess
     assert_send(election.proclaim("v".into()));
     assert_send(election.resign());
     assert_send(election.observe(drop));
+};
+
+const _: fn(&Client, &str, Txn, &mut ListWatch) = |client, key, txn, list| {
+    let kv = client.kv();
+    assert_send((
+        Client::builder([key]).connect(),
+        kv.get(key),
+        kv.put(key, key),
+        kv.delete(key),
+        kv.txn(txn),
+    ));
+    assert_send((kv.watch(key, Default::default()), kv.list_and_watch(key), list.next()));
+};
+
+const _: fn(&Session, &str, LockGuard, &Election<'_>) = |session, name, guard, election| {
+    assert_send((
+        session.lock(name),
+        session.try_lock(name),
+        session.campaign(name, name),
+        election.leader(),
+    ));
+    assert_send(guard.lost());
+    assert_send(guard.unlock());
 };

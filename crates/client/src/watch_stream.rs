@@ -10,7 +10,7 @@ use tokio_stream::{Stream, StreamExt as _};
 use crate::client::Client;
 use crate::error::Error;
 use crate::request_options::WatchOptions;
-use crate::watch::{PATH, Watch};
+use crate::watch::{PATH, Policy, Watch};
 
 /// The reason why a [`WatchStream`] could not be created, or has ended.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -35,8 +35,11 @@ pub enum WatchError {
 
 /// The responses of a watch. It resumes after a connection failure, without losing or repeating events.
 ///
-/// An error is the last item of the stream. Dropping the stream cancels the watch. Unread responses are queued in memory
-/// without a limit.
+/// An error is the last item of the stream. Dropping the stream cancels the watch.
+///
+/// A slow consumer delays no other watch. At 4 MiB of unread responses, the client cancels the watch on the server, and
+/// resumes it without a gap once they have been read. It fails with [`WatchError::Compacted`] if that is too late.
+#[derive(Debug)]
 #[must_use = "dropping the stream cancels the watch"]
 #[non_exhaustive]
 pub struct WatchStream {
@@ -44,7 +47,23 @@ pub struct WatchStream {
 }
 
 impl WatchStream {
+    pub(crate) async fn create(
+        client: &Client,
+        key: Bytes,
+        options: WatchOptions,
+        fails_over: bool,
+    ) -> Result<Self, WatchError> {
+        let policy = Policy { reports_creation: true, pauses: true, fails_over, requests_progress: true };
+        let mut watch =
+            client.shared_watcher(options.requires_leader).start(options.into_request(key), policy);
+
+        let created = async { watch.next().await.unwrap_or(Err(Error::Canceled)) };
+        fail_if_canceled(client.within_deadline(PATH, created).await?)?;
+        Ok(watch.into())
+    }
+
     /// Waits for the next response, without the need for a `StreamExt` trait. Returns `None` once the stream has ended.
+    /// Dropping the future loses no response.
     pub async fn message(&mut self) -> Result<Option<pb::WatchResponse>, WatchError> {
         self.next().await.transpose()
     }
@@ -76,17 +95,12 @@ fn fail_if_canceled(response: pb::WatchResponse) -> Result<pb::WatchResponse, Wa
 }
 
 impl Client {
-    /// Watches the keys that `key` and `options` select. Returns once the server has created the watch, so the stream
-    /// has every write that begins afterwards. The client's deadline limits only that wait.
+    /// Like [`Kv::watch`](crate::Kv::watch), but the watch stays on a member without a leader, where it is silent.
     pub async fn watch_stream(
         &self,
         key: impl Into<Bytes>,
         options: WatchOptions,
     ) -> Result<WatchStream, WatchError> {
-        let mut watch = self.watcher(options.requires_leader).watch_and_notify(options.into_request(key));
-
-        let created = async { watch.next().await.unwrap_or(Err(Error::Canceled)) };
-        fail_if_canceled(self.within_deadline(PATH, created).await?)?;
-        Ok(watch.into())
+        WatchStream::create(self, key.into(), options, false).await
     }
 }

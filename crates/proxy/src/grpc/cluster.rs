@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use api::grpc::{CallContext, Code, Status};
 use bytes::Bytes;
+use client::Namespace;
 use client::concurrency::Session;
 use client::{Client, Error};
 use parking_lot::Mutex;
@@ -25,7 +26,6 @@ use telemetry::log;
 use tokio::time::sleep;
 
 use super::Proxy;
-use super::namespace::Namespace;
 
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 

@@ -28,7 +28,6 @@ mod kv;
 mod leader;
 mod lease;
 mod leasing;
-mod namespace;
 mod payloads;
 mod start;
 mod upstream;

@@ -8,11 +8,10 @@ use std::sync::atomic::{AtomicI64, Ordering};
 
 use api::grpc::{CallContext, Code, Status};
 use bytes::Bytes;
+use client::Namespace;
 use client::{Client, Rpc};
 use proto::etcdserverpb as pb;
 use proto::etcdserverpb::request_op::Request;
-
-use super::namespace::Namespace;
 
 thread_local! {
     /// The index of the worker that runs on this thread.

@@ -1,12 +1,17 @@
 //! Tests the embedding API and the client against members in this process.
 
+mod client_builder;
 mod client_calls;
+mod client_locks;
+mod client_watches;
 mod lifecycle;
 mod settings;
 
 use std::path::Path;
 
 use retcd::{EmbeddedMember, MemberBuilder, Url};
+
+const WAIT: waiting::Wait = waiting::Wait::up_to(std::time::Duration::from_secs(60));
 
 fn url(port: u16) -> Url {
     Url::from_parts("http", &format!("127.0.0.1:{port}"))

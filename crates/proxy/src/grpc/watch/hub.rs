@@ -10,6 +10,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use client::Namespace;
 use client::{Client, Watcher};
 use proto::etcdserverpb as pb;
 use telemetry::log;
@@ -20,7 +21,6 @@ use tokio::task::AbortHandle;
 use super::body::Body;
 use super::groups::{BroadcastId, Effect, Groups, Range, StreamId, Watch};
 use super::outlet::Outlet;
-use crate::grpc::namespace::Namespace;
 
 /// An input to the hub.
 pub(crate) enum Input {

@@ -1,9 +1,11 @@
-//! `--namespace`: adds a prefix to every key in requests and strips it from every key in responses.
+//! Adds a prefix to every key in requests and strips it from every key in responses.
 //!
 //! The open range end `\0` becomes the end of the prefix, so no range extends beyond the namespace. The namespace does
-//! not apply to locks, elections, members, users or roles.
+//! not apply to the Lock, Election, Cluster and Auth services. `etcd grpc-proxy --namespace` uses this module too.
 //!
 //! **Source**: etcd `client/v3/namespace`.
+
+use std::any::Any;
 
 use bytes::Bytes;
 use proto::etcdserverpb as pb;
@@ -13,25 +15,61 @@ use proto::mvccpb::{Event, KeyValue};
 
 /// A key prefix. The empty prefix leaves keys unchanged.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Namespace(Bytes);
+#[doc(hidden)]
+pub struct Namespace(Bytes);
 
 impl Namespace {
-    pub(crate) fn new(prefix: &str) -> Self {
-        Self(Bytes::copy_from_slice(prefix.as_bytes()))
+    pub fn new(prefix: impl AsRef<[u8]>) -> Self {
+        Self(Bytes::copy_from_slice(prefix.as_ref()))
     }
 
-    pub(crate) fn is_empty(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
+    /// Adds the prefix to the keys of any unary request. A missing key stays missing, so that the server refuses it.
+    pub(crate) fn prefix_request(&self, request: &mut dyn Any) {
+        if let Some(range) = request.downcast_mut::<pb::RangeRequest>().filter(|range| !range.key.is_empty())
+        {
+            self.prefix_range(range);
+        } else if let Some(put) = request.downcast_mut::<pb::PutRequest>().filter(|put| !put.key.is_empty()) {
+            self.prefix_put(put);
+        } else if let Some(delete) =
+            request.downcast_mut::<pb::DeleteRangeRequest>().filter(|delete| !delete.key.is_empty())
+        {
+            self.prefix_delete(delete);
+        } else if let Some(txn) = request.downcast_mut() {
+            self.prefix_txn(txn);
+        }
+    }
+
+    /// Strips the prefix from the keys of any unary response.
+    pub(crate) fn strip_response(&self, response: &mut dyn Any) {
+        if self.is_empty() {
+            return;
+        }
+
+        if let Some(range) = response.downcast_mut::<pb::RangeResponse>() {
+            self.strip_kvs(&mut range.kvs);
+        } else if let Some(put) = response.downcast_mut::<pb::PutResponse>() {
+            self.strip_kvs(put.prev_kv.as_mut_slice());
+        } else if let Some(delete) = response.downcast_mut::<pb::DeleteRangeResponse>() {
+            self.strip_kvs(&mut delete.prev_kvs);
+        } else if let Some(lease) = response.downcast_mut::<pb::LeaseTimeToLiveResponse>() {
+            self.strip_lease_keys(&mut lease.keys);
+        } else if let Some(txn) = response.downcast_mut() {
+            self.strip_txn(txn);
+        }
+    }
+
     /// Adds the prefix to a key or range.
-    pub(crate) fn add_prefix(&self, key: &mut Bytes, range_end: &mut Bytes) {
+    pub fn add_prefix(&self, key: &mut Bytes, range_end: &mut Bytes) {
         if self.is_empty() {
             return;
         }
         self.prefix_key(key);
         if &range_end[..] == b"\0" {
-            *range_end = client::prefix_end(&self.0);
+            *range_end = crate::prefix_end(&self.0);
         } else if !range_end.is_empty() {
             self.prefix_key(range_end);
         }
@@ -41,19 +79,19 @@ impl Namespace {
         *key = [&self.0[..], &key[..]].concat().into();
     }
 
-    pub(crate) fn prefix_range(&self, request: &mut pb::RangeRequest) {
+    pub fn prefix_range(&self, request: &mut pb::RangeRequest) {
         self.add_prefix(&mut request.key, &mut request.range_end);
     }
 
-    pub(crate) fn prefix_put(&self, request: &mut pb::PutRequest) {
+    pub fn prefix_put(&self, request: &mut pb::PutRequest) {
         self.add_prefix(&mut request.key, &mut Bytes::new());
     }
 
-    pub(crate) fn prefix_delete(&self, request: &mut pb::DeleteRangeRequest) {
+    pub fn prefix_delete(&self, request: &mut pb::DeleteRangeRequest) {
         self.add_prefix(&mut request.key, &mut request.range_end);
     }
 
-    pub(crate) fn prefix_txn(&self, request: &mut pb::TxnRequest) {
+    pub fn prefix_txn(&self, request: &mut pb::TxnRequest) {
         if self.is_empty() {
             return;
         }
@@ -78,11 +116,11 @@ impl Namespace {
         }
     }
 
-    pub(crate) fn strip_kvs(&self, kvs: &mut [KeyValue]) {
+    pub fn strip_kvs(&self, kvs: &mut [KeyValue]) {
         kvs.iter_mut().for_each(|kv| self.strip_prefix(&mut kv.key));
     }
 
-    pub(crate) fn strip_txn(&self, response: &mut pb::TxnResponse) {
+    pub fn strip_txn(&self, response: &mut pb::TxnResponse) {
         for operation in &mut response.responses {
             match &mut operation.response {
                 Some(Response::ResponseRange(range)) => self.strip_kvs(&mut range.kvs),
@@ -94,7 +132,7 @@ impl Namespace {
         }
     }
 
-    pub(crate) fn strip_events(&self, events: &mut [Event]) {
+    pub fn strip_events(&self, events: &mut [Event]) {
         if self.is_empty() {
             return;
         }
@@ -105,7 +143,7 @@ impl Namespace {
     }
 
     /// Removes the keys outside the namespace from a lease's key list, and strips the prefix from the rest.
-    pub(crate) fn strip_lease_keys(&self, keys: &mut Vec<Bytes>) {
+    pub fn strip_lease_keys(&self, keys: &mut Vec<Bytes>) {
         keys.retain(|key| key.starts_with(&self.0));
         keys.iter_mut().for_each(|key| self.strip_prefix(key));
     }

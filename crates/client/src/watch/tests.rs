@@ -1,0 +1,77 @@
+//! Watches against scripted members.
+
+use std::panic::{RefUnwindSafe, UnwindSafe};
+
+use proto::etcdserverpb::watch_request::RequestUnion;
+
+use super::*;
+use crate::fake::{self, Reply, say};
+use crate::{WatchError, WatchOptions, WatchStream};
+
+const fn assert_released_traits<T: Send + Sync + Unpin + UnwindSafe + RefUnwindSafe>() {}
+const _: () = assert_released_traits::<(Watch, Watcher, WatchStream)>();
+
+fn response(revision: i64) -> pb::WatchResponse {
+    pb::WatchResponse {
+        header: Some(pb::ResponseHeader { revision, ..Default::default() }),
+        ..Default::default()
+    }
+}
+
+fn created() -> pb::WatchResponse {
+    pb::WatchResponse { created: true, ..response(5) }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_watch_that_is_refused_for_its_token_gets_a_new_stream() {
+    for text in ["invalid auth token", "revision of auth store is old", "user name is empty"] {
+        let logins = AtomicU64::new(0);
+        let client = fake::client(1, move |call| {
+            if call.method == "Authenticate" {
+                let token = (logins.fetch_add(1, Ordering::Relaxed) + 1).to_string();
+                return say(&pb::AuthenticateResponse { token, ..Default::default() });
+            }
+            let Some(RequestUnion::CreateRequest(request)) = call.request::<pb::WatchRequest>().request_union
+            else {
+                return Reply::Silence;
+            };
+
+            let canceled = request.key == "never" || (request.key == "late" && call.header("token") == "1");
+            let cancel_reason = format!("rpc error: code = Unauthenticated desc = etcdserver: {text}");
+            say(&pb::WatchResponse { canceled, cancel_reason, ..created() })
+        })
+        .await;
+
+        let _early = client.watch_stream("early", WatchOptions::new()).await.unwrap();
+        let _late = client.watch_stream("late", WatchOptions::new()).await.unwrap();
+        let never = client.watch_stream("never", WatchOptions::new()).await;
+        assert!(matches!(never, Err(WatchError::Canceled { reason }) if reason.ends_with(text)));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_quiet_watch_resumes_at_the_progress_of_a_member_that_reports_it_reliably() {
+    for (version, expected) in [("3.7.0-rc.1", 21), ("3.5.13", 21), ("3.5.9", 6), ("3.4.23", 6), ("", 6)] {
+        let (starts, mut seen) = tokio::sync::mpsc::unbounded_channel();
+        let client = fake::client(1, move |call| match call.method {
+            "Status" => say(&pb::StatusResponse { version: version.into(), ..Default::default() }),
+            "Watch" => match call.request::<pb::WatchRequest>().request_union.unwrap() {
+                RequestUnion::CreateRequest(request) if request.key == "quiet" => {
+                    starts.send(request.start_revision).unwrap();
+                    say(&created())
+                }
+                RequestUnion::ProgressRequest(_) => say(&pb::WatchResponse { watch_id: -1, ..response(20) }),
+                _ => Reply::Fail(Code::Unavailable, "etcdserver: no leader"),
+            },
+            _ => say(&()),
+        })
+        .await;
+
+        let mut quiet = client.kv().watch("quiet", WatchOptions::new()).await.unwrap();
+        assert!(tokio::time::timeout(3 * progress::INTERVAL, quiet.message()).await.is_err());
+
+        // This ends the shared stream, but only the watch that has asked for an error.
+        assert!(client.kv().watch("strict", WatchOptions::new().with_require_leader()).await.is_err());
+        assert_eq!([seen.recv().await, seen.recv().await], [Some(0), Some(expected)], "{version}");
+    }
+}
