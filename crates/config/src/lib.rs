@@ -362,6 +362,9 @@ pub struct Config {
     /// The values that were accepted in a form that etcd refuses.
     #[doc(hidden)]
     pub lenient_values: Vec<rollback::LenientValue>,
+    /// Whether the member has one worker and small WAL segments, so that many fit into the process of a test.
+    #[doc(hidden)]
+    pub small_footprint: bool,
 
     /// Whether `--version` was given.
     pub show_version: bool,
@@ -472,6 +475,7 @@ impl Default for Config {
             given: BTreeSet::new(),
             given_as_flags: BTreeSet::new(),
             lenient_values: Vec::new(),
+            small_footprint: false,
             show_version: false,
         }
     }

@@ -149,6 +149,11 @@ impl MemberBuilder {
         EmbeddedMember::start(self.into_config()?).await
     }
 
+    pub(crate) fn small_footprint(mut self) -> Self {
+        self.config.small_footprint = true;
+        self
+    }
+
     fn into_config(self) -> Result<Config, Error> {
         if let Some(error) = self.first_error {
             return Err(Error::Config(error));

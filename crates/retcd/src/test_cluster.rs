@@ -13,7 +13,8 @@ use crate::{Client, EmbeddedMember, Error, MemberBuilder, StopReason, Url};
 
 const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Members on free loopback ports, with their data in a temporary directory. They do not call fsync.
+/// Members on free loopback ports, with their data in a temporary directory. They do not call fsync, and each has one
+/// worker thread and WAL segments of 1 MiB.
 ///
 /// Dropping the cluster stops the members and deletes the directory.
 #[derive(Debug)]
@@ -56,6 +57,7 @@ impl TestCluster {
                 .client_url(ports.reserve()?)
                 .peer_url(peer_url.clone())
                 .initial_cluster(peers.clone())
+                .small_footprint()
                 .flag("unsafe-no-fsync", true);
             starts.push(configure(index, builder).start());
         }

@@ -5,6 +5,8 @@
 
 use std::fmt::Debug;
 use std::fs;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
 use std::sync::mpsc::{self, Sender};
 use std::time::Duration;
 
@@ -21,7 +23,11 @@ fn a_cluster_logs_through_tracing_and_leaves_nothing_behind() -> Result<()> {
     tracing::subscriber::set_global_default(Recorder(sender))?;
     let threads_before = thread_names()?;
 
-    tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(watch_through_restarts())?;
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    runtime.block_on(check_footprint(1, 40))?;
+    runtime.block_on(check_footprint(3, 140))?;
+    runtime.block_on(watch_through_restarts())?;
+    drop(runtime);
 
     // The kernel lists a thread for a moment after it was joined, and password threads exit without being joined.
     let wait = waiting::Wait::up_to(Duration::from_secs(60));
@@ -31,6 +37,27 @@ fn a_cluster_logs_through_tracing_and_leaves_nothing_behind() -> Result<()> {
     let expected = r#"INFO message=closed etcd server fields={"name": "member-2", "#;
     assert!(log.try_iter().any(|line| line.starts_with(expected)));
     Ok(())
+}
+
+async fn check_footprint(size: usize, max_descriptors: usize) -> Result<()> {
+    let descriptors_before = fs::read_dir("/proc/self/fd")?.count();
+    let cluster = TestCluster::start(size).await?;
+    let client = cluster.client().await?;
+    client.put("key", "value").await?;
+
+    let descriptors = fs::read_dir("/proc/self/fd")?.count() - descriptors_before;
+    let bytes = allocated_bytes(cluster.directory());
+    println!("{size} members: {descriptors} descriptors, {bytes} bytes");
+    assert!(descriptors <= max_descriptors);
+    assert!(bytes < 20_000_000);
+    Ok(())
+}
+
+fn allocated_bytes(path: &Path) -> u64 {
+    match fs::read_dir(path) {
+        Ok(entries) => entries.flatten().map(|entry| allocated_bytes(&entry.path())).sum(),
+        Err(_) => fs::metadata(path).map_or(0, |metadata| metadata.blocks() * 512),
+    }
 }
 
 /// Stops each member in turn, so that the watch loses both the leader and its own connection.

@@ -25,6 +25,9 @@ const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(5 * 60);
 /// them immediately.
 const SMALL_BATCH_INTERVAL: Duration = Duration::from_secs(1);
 
+/// The size of a WAL segment in a test cluster. A member preallocates two segments.
+const SMALL_SEGMENT_BYTES: u64 = 1 << 20;
+
 impl Options {
     /// Derives the options from the configuration.
     ///
@@ -65,7 +68,11 @@ impl Options {
                     "off" => u64::MAX,
                     _ => backend::Options::default().shrink_from_bytes,
                 },
-                wal_segment_bytes: wal::SEGMENT_BYTES,
+                wal_segment_bytes: if config.small_footprint {
+                    SMALL_SEGMENT_BYTES
+                } else {
+                    wal::SEGMENT_BYTES
+                },
                 seed: OsRandom.next_u64(),
                 tokens: auth_token::token_options(
                     &config.auth_token,
@@ -89,7 +96,7 @@ impl Options {
             join_existing: !config.is_new_cluster(),
             discovery: Some(config.discovery.clone()).filter(|discovery| !discovery.endpoints.is_empty()),
             advertise_client_urls: texts(&config.advertise_client_urls),
-            workers: 0,
+            workers: if config.small_footprint { 1 } else { 0 },
             max_request_bytes: usize::try_from(config.max_request_bytes).unwrap_or(usize::MAX),
             max_txn_ops: usize::try_from(config.max_txn_ops).unwrap_or(usize::MAX),
             backend_batch_interval: config.batch_interval(),
