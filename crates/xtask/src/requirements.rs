@@ -100,6 +100,12 @@ pub const ALL: &[Requirement] = &[
         tests: &["clients::python_", "clients::node_", "clients::rust_"],
     },
     Requirement {
+        suite: "the Rust client behind load balancers",
+        provider: "PATH=$PATH:/usr/sbin; command -v haproxy && command -v nginx",
+        remedy: "apt install haproxy nginx",
+        tests: &["client_faults::"],
+    },
+    Requirement {
         suite: "DNS discovery and the systemd journal",
         provider: r#"unshare $([ "$(id -u)" = 0 ] || echo --map-root-user) --net --mount \
             sh -c 'ip link set lo up && test -w /proc/sys/net/unix/max_dgram_qlen'"#,

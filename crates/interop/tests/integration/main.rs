@@ -3,6 +3,7 @@
 mod agreement;
 mod auth;
 mod backup;
+mod client_faults;
 mod clients;
 mod clusters;
 mod console;
