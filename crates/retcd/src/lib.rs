@@ -33,5 +33,9 @@ pub use test_cluster::TestCluster;
 struct EmbeddingGuide;
 
 #[cfg(doctest)]
+#[doc = include_str!("../../../docs/rust/client.md")]
+struct ClientGuide;
+
+#[cfg(doctest)]
 #[doc = include_str!("../tests/released-examples.md")]
 struct ReleasedExamples;
