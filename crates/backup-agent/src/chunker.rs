@@ -20,7 +20,6 @@ use types::{Entry, LogPosition};
 use crate::entry_times::EntryTimes;
 use crate::shipper::Shipping;
 use crate::tap::Batch;
-use crate::wal_reader;
 
 /// The approximate maximum size of the entries in one chunk, in bytes.
 const CHUNK_BYTES: usize = 8 << 20;
@@ -166,8 +165,15 @@ impl Chunker {
         let earlier = self.missing_since.map(|(_, applied)| applied).filter(|applied| applied.index >= last);
         let applied = earlier.unwrap_or_else(|| shipping.backend.consistent_position());
         let is_durable = shipping.backend.is_durable_in_wal(applied.index);
-        let entries =
-            wal_reader::read(&**shipping.host.disk(), &shipping.wal_dir, missing, applied, CHUNK_BYTES);
+        // A record can look damaged while it is being written, so an error also becomes a gap only after the timeout.
+        let entries = wal::read_committed_range(
+            &**shipping.host.disk(),
+            &shipping.wal_dir,
+            missing,
+            applied,
+            CHUNK_BYTES,
+        )
+        .unwrap_or_default();
         if !entries.is_empty() {
             self.missing_since = None;
             return Ok(self.encode_from_wal(shipping, &entries, times));

@@ -48,7 +48,6 @@ mod scratch_restore;
 mod shipper;
 mod status;
 mod tap;
-mod wal_reader;
 mod worker;
 
 use std::path::Path;

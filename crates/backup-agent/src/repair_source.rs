@@ -15,7 +15,7 @@ use backup::{Catalog, Target};
 use env::Disk;
 use types::{Entry, LogPosition};
 
-use crate::{Settings, wal_reader};
+use crate::Settings;
 
 /// The number of archived entries that are compared with the WAL.
 const COMPARED_ENTRIES: usize = 64;
@@ -98,7 +98,8 @@ async fn last_entries(store: &Store, catalog: &Catalog, line: u64, up_to: u64) -
 
 fn are_in_wal(archived: &[Entry], disk: &dyn Disk, wal_dir: &Path, committed: LogPosition) -> bool {
     let (Some(first), Some(last)) = (archived.first(), archived.last()) else { return false };
-    let own = wal_reader::read(disk, wal_dir, first.index..=last.index, committed, usize::MAX);
+    let own = wal::read_committed_range(disk, wal_dir, first.index..=last.index, committed, usize::MAX)
+        .unwrap_or_default();
     own.len() == archived.len()
         && own.iter().zip(archived).all(|(own, archived)| own == archived || *redacted(own) == *archived)
 }

@@ -42,7 +42,7 @@ use crate::maintenance::Maintenance;
 use crate::scratch_restore::ScratchRestore;
 use crate::status::{Operation, Reporter};
 use crate::tap::Tap;
-use crate::{Options, acceptance, wal_reader};
+use crate::{Options, acceptance};
 
 /// The interval at which the shipper polls local state, such as whether this member has caught up and whether the
 /// holder of the claim is still connected.
@@ -496,7 +496,9 @@ impl Shipping {
         }
         let is_durable = self.backend.is_durable_in_wal(witness.index);
         let range = header.first()..=header.last.index;
-        match &wal_reader::read(&**self.host.disk(), &self.wal_dir, range, *witness, usize::MAX)[..] {
+        let entries =
+            wal::read_committed_range(&**self.host.disk(), &self.wal_dir, range, *witness, usize::MAX);
+        match &entries.unwrap_or_default()[..] {
             found @ [.., last] if last.index == header.last.index => {
                 // The archive may hold these entries unchanged, as the first retcd release wrote them, or with login
                 // tokens redacted. The two forms can have different fingerprints, so try both.
@@ -518,7 +520,9 @@ impl Shipping {
     fn timeline_start(&self, applied: LogPosition) -> LogPosition {
         let range = applied.index..=applied.index;
         let is_gone = self.backend.is_durable_in_wal(applied.index)
-            && wal_reader::read(&**self.host.disk(), &self.wal_dir, range, applied, 0).is_empty();
+            && wal::read_committed_range(&**self.host.disk(), &self.wal_dir, range, applied, 0)
+                .unwrap_or_default()
+                .is_empty();
         match is_gone {
             true => applied,
             false => LogPosition { index: applied.index - 1, term: 0 },

@@ -9,6 +9,7 @@
 //!   that this member never received, and the entries before its record may never have been committed.
 
 use std::collections::VecDeque;
+use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 
 use env::Disk;
@@ -18,7 +19,7 @@ use types::raft::Entry;
 use crate::error::{Context, Error};
 use crate::format::{
     Bookmark, DecodeError, Record, RecordKind, Scan, ScanError, decode_entry, decode_hard_state,
-    decode_wal_snapshot,
+    decode_wal_snapshot, entry_index,
 };
 use crate::segment::{SegmentName, check_sequence, open_segment, path_of, segments, select};
 
@@ -64,10 +65,56 @@ pub fn read_committed<E: From<HistoryError>>(
     Ok(reader.log.finish()?)
 }
 
+/// Returns consecutive committed entries from the start of `range`, while the member may be appending to the WAL.
+/// `applied` must be committed, which shows that the entries before it are committed too.
+///
+/// The result ends early once it has `max_bytes`, and before a gap or damage. It is empty if the WAL does not show yet
+/// that the first entry is committed.
+///
+/// # Errors
+/// The reason why the WAL cannot supply the first entry.
+#[doc(hidden)]
+pub fn read_committed_range(
+    disk: &dyn Disk,
+    dir: &Path,
+    range: RangeInclusive<u64>,
+    applied: LogPosition,
+    max_bytes: usize,
+) -> Result<Vec<Entry>, HistoryError> {
+    let previous = range.start().checked_sub(1).ok_or(HistoryError::Purged(0))?;
+    let mut reader = CommittedReader::open_after(disk, dir, previous)?;
+    let mut entries = Vec::new();
+    let mut bytes = 0;
+    let mut collect = |entry: Entry| {
+        bytes += entry.data.len();
+        let is_enough = entry.index >= *range.end() || bytes >= max_bytes;
+        entries.push(entry);
+        if is_enough { Err(Stop::Enough) } else { Ok(()) }
+    };
+
+    loop {
+        match reader.read_segment(disk, Some(applied), &mut collect) {
+            Ok(true) => {}
+            Ok(false) | Err(Stop::Enough) => return Ok(entries),
+            Err(Stop::Failed(error)) => return if entries.is_empty() { Err(error) } else { Ok(entries) },
+        }
+    }
+}
+
+/// Why [`read_committed_range`] stops before the end of the WAL.
+enum Stop {
+    Enough,
+    Failed(HistoryError),
+}
+
+impl From<HistoryError> for Stop {
+    fn from(error: HistoryError) -> Self {
+        Self::Failed(error)
+    }
+}
+
 /// The end position of a reader that has none.
 const UNBOUNDED: LogPosition = LogPosition { index: u64::MAX, term: u64::MAX };
-/// The term of a start position that is known only by its index.
-const ANY_TERM: u64 = u64::MAX;
 
 /// Reads the committed entries of a WAL that another process may be appending to. It keeps no file open between calls.
 #[doc(hidden)]
@@ -83,16 +130,14 @@ impl CommittedReader {
     pub fn open(disk: &dyn Disk, dir: &Path, from: LogPosition) -> Result<Self, HistoryError> {
         let segment = select(disk, dir, from.index)?[0];
         let has_from = from.index == 0;
-        let log = Log { from, to: UNBOUNDED, has_from, last: from, waiting: VecDeque::new(), commit: 0 };
+        let log = Log { from, has_from, ..Log::after(from) };
         Ok(Self { dir: dir.to_owned(), segment, bookmark: Bookmark::default(), log })
     }
 
     /// Prepares to read the entries after `index`. The WAL need not have that entry, and its term is not checked.
     pub fn open_after(disk: &dyn Disk, dir: &Path, index: u64) -> Result<Self, HistoryError> {
         let segment = select(disk, dir, index.saturating_add(1))?[0];
-        let from = LogPosition { index, term: ANY_TERM };
-        let log =
-            Log { from, to: UNBOUNDED, has_from: true, last: from, waiting: VecDeque::new(), commit: 0 };
+        let log = Log::after(LogPosition { index, term: 0 });
         Ok(Self { dir: dir.to_owned(), segment, bookmark: Bookmark::default(), log })
     }
 
@@ -160,11 +205,12 @@ impl CommittedReader {
 
 /// The part of the Raft log that has been read.
 struct Log {
+    /// The position that the log must contain. Every log contains index 0.
     from: LogPosition,
     to: LogPosition,
     /// Whether the log, as read so far, contains `from`.
     has_from: bool,
-    /// The last entry that was passed on, or `from`.
+    /// The last entry that was passed on, or the one before the first that is wanted.
     last: LogPosition,
     /// The entries after `last`. A later record may still overwrite them.
     waiting: VecDeque<Entry>,
@@ -172,9 +218,26 @@ struct Log {
 }
 
 impl Log {
+    /// Starts after `last`, and requires no earlier entry.
+    fn after(last: LogPosition) -> Self {
+        Self {
+            from: LogPosition::default(),
+            to: UNBOUNDED,
+            has_from: true,
+            last,
+            waiting: VecDeque::new(),
+            commit: 0,
+        }
+    }
+
     /// Processes a record. The outer error means that the record is invalid.
     fn add(&mut self, record: Record<'_>) -> Result<Result<(), HistoryError>, DecodeError> {
         Ok(match record.kind {
+            // Most of the first segment may precede the start, so do not copy those entries.
+            RecordKind::Entry if self.from.index == 0 && entry_index(record.data)? <= self.last.index => {
+                self.waiting.clear();
+                Ok(())
+            }
             RecordKind::Entry => self.entry(decode_entry(record.data)?),
             RecordKind::Snapshot => self.snapshot(decode_wal_snapshot(record.data)?.position),
             RecordKind::State => {
@@ -186,7 +249,7 @@ impl Log {
     }
 
     fn entry(&mut self, entry: Entry) -> Result<(), HistoryError> {
-        if entry.index <= self.from.index && self.from.term != ANY_TERM {
+        if entry.index <= self.from.index {
             self.has_from = LogPosition { index: entry.index, term: entry.term } == self.from;
         }
         if entry.index <= self.last.index {

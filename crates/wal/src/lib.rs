@@ -34,7 +34,7 @@ mod survey;
 mod wal;
 
 #[doc(hidden)]
-pub use committed::CommittedReader;
+pub use committed::{CommittedReader, read_committed_range};
 pub use committed::{HistoryError, read_committed};
 pub use error::{Damage, Error};
 pub use format::{Metadata, WalSnapshot};
