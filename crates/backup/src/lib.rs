@@ -48,6 +48,8 @@ pub mod restore;
 pub mod retention;
 mod revision_check;
 mod schedule;
+#[doc(hidden)]
+pub mod snapshot_file;
 pub mod store;
 pub mod survey;
 pub mod timeline;

@@ -42,6 +42,9 @@ impl Format {
     }
 }
 
+/// Receives consecutive chunks, each with its offset.
+type Sink<'a> = &'a mut dyn FnMut(&[u8], u64) -> Result<(), Failure>;
+
 /// A compressed snapshot file.
 pub struct Compressed {
     path: PathBuf,
@@ -72,6 +75,13 @@ impl Compressed {
 
     /// Writes the snapshot to `target`, an empty file in the directory `dir`.
     pub fn decompress(&self, target: &dyn File, dir: &Path) -> Result<(), Failure> {
+        self.decompress_with(dir, &mut |chunk, offset| {
+            target.write_at(chunk, offset).map_err(refused("write to", dir))
+        })
+    }
+
+    /// Passes the snapshot to `target`, which writes it to the directory `dir`.
+    pub fn decompress_with(&self, dir: &Path, target: Sink<'_>) -> Result<(), Failure> {
         // A zip archive seeks to each entry, and each seek refills the buffer.
         let buffer_bytes = if self.format == Format::Zip { ZIP_BUFFER_BYTES } else { CHUNK_BYTES };
         let input = BufReader::with_capacity(buffer_bytes, Reader::new(&self.file));
@@ -105,7 +115,7 @@ impl Compressed {
         }
     }
 
-    fn write(&self, mut content: impl Read, target: &dyn File, dir: &Path) -> Result<(), Failure> {
+    fn write(&self, mut content: impl Read, target: Sink<'_>, dir: &Path) -> Result<(), Failure> {
         let head = head(&mut content).map_err(|error| self.damaged(error))?;
         let declared = match Meta::parse(&head) {
             Ok(meta) => meta.high_water * u64::from(meta.page_size),
@@ -133,7 +143,7 @@ impl Compressed {
                     "expands to more than {limit}, but the database in it declares a size of only {declared}: use another backup"
                 )));
             }
-            target.write_at(&buffer[..count], offset).map_err(refused("write to", dir))?;
+            target(&buffer[..count], offset)?;
             offset += count as u64;
             progress.advance(count as u64);
         }

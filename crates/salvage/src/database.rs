@@ -12,7 +12,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use backend::{BucketId, schema};
 use bolt::format::PageId;
 use bytes::Bytes;
-use sha2::{Digest as _, Sha256};
 use types::{LogPosition, RecordKey, Version};
 
 use crate::history::{History, PreviousTree, Trees};
@@ -123,7 +122,7 @@ impl Root {
 impl Database {
     pub fn read(reader: Reader) -> Self {
         let pages = Pages::new(&reader);
-        let mut database = Self { matches_checksum: matches_checksum(&reader), ..Self::default() };
+        let mut database = Self { matches_checksum: reader.matches_checksum(), ..Self::default() };
         let mut roots: Vec<Root> = pages.metas.iter().map(|meta| Root::read(&pages, meta.root)).collect();
         let mut damaged: BTreeSet<_> =
             roots.iter().take(1).flat_map(|root| root.damaged_pages.clone()).collect();
@@ -264,18 +263,4 @@ fn compaction_revision(value: &[u8]) -> Option<i64> {
 
 fn version(value: &[u8]) -> Option<Version> {
     std::str::from_utf8(value).ok()?.parse::<Version>().ok().filter(|version| version.major == 3)
-}
-
-/// Compares a snapshot file with the SHA-256 checksum at its end. Returns `None` if the file has none.
-fn matches_checksum(reader: &Reader) -> Option<bool> {
-    const DIGEST_BYTES: u64 = 32;
-    const CHUNK_BYTES: u64 = 1 << 20;
-    if reader.len % 512 != DIGEST_BYTES {
-        return None;
-    }
-    let (len, mut hasher) = (reader.len - DIGEST_BYTES, Sha256::new());
-    for offset in (0..len).step_by(CHUNK_BYTES as usize) {
-        hasher.update(reader.read(offset, CHUNK_BYTES.min(len - offset)));
-    }
-    Some(hasher.finalize()[..] == reader.read(len, DIGEST_BYTES))
 }

@@ -7,6 +7,7 @@ use std::cell::Cell;
 use std::io;
 use std::sync::Arc;
 
+use backup::snapshot_file::{SnapshotFile, Verdict};
 use env::File;
 
 /// After a read error, the range is read again in blocks of this size.
@@ -27,6 +28,18 @@ impl Reader {
     /// Returns whether a block has been replaced with zeros.
     pub fn has_failed(&self) -> bool {
         self.has_failed.get()
+    }
+
+    /// Compares a snapshot file with its checksum. Returns `None` if it has none. An unreadable file does not match.
+    pub fn matches_checksum(&self) -> Option<bool> {
+        match SnapshotFile::new(self.file.clone()).and_then(|file| file.verify()) {
+            Ok(Verdict::NoChecksum) => None,
+            Ok(verdict) => Some(verdict == Verdict::Valid),
+            Err(_) => {
+                self.has_failed.set(true);
+                Some(false)
+            }
+        }
     }
 
     /// Returns `len` bytes from `offset`, or fewer at the end of the file.

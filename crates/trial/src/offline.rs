@@ -1,27 +1,44 @@
 //! A trial on two snapshot files and a copy of the WAL.
 
-use std::io::{self, Read as _};
+use std::io;
 use std::path::Path;
 
-use sha2::{Digest as _, Sha256};
+use backup::snapshot_file::{Layout, SnapshotFile, Verdict};
 
 use crate::replay::{Database, Replay};
 use crate::{Error, Report, Settings, wal_owner};
 
 /// Replays the WAL from the snapshot `first` to the snapshot `second`. Neither file is modified.
 pub fn run(settings: &Settings, first: &Path, second: &Path, skips_hash_check: bool) -> Report {
+    run_with(settings, [first, second], skips_hash_check, |source, copy| {
+        Ok(settings.space.copy(source, copy, u64::MAX)?)
+    })
+}
+
+/// Like [`run`], but `unpack` writes the scratch copy of each snapshot, so that it can decompress them.
+#[doc(hidden)]
+pub fn run_with(
+    settings: &Settings,
+    sources: [&Path; 2],
+    skips_hash_check: bool,
+    unpack: impl Fn(&Path, &Path) -> Result<(), Error>,
+) -> Report {
+    let load = |source, name| {
+        let copy = settings.space.dir().join(name);
+        unpack(source, &copy)?;
+        if !skips_hash_check {
+            require_valid_hash(source, &copy)?;
+        }
+        open(source, &copy)
+    };
+
     Report::of(settings, |report| {
         let owner = wal_owner(&settings.wal_dir)?;
         report.set_owner(owner);
         report.assume_etcd();
 
-        for path in [first, second].into_iter().filter(|_| !skips_hash_check) {
-            require_valid_hash(path)?;
-        }
-
-        let sources = [first, second];
-        let first = load(settings, first, "first.db")?;
-        let second = load(settings, second, "second.db")?;
+        let first = load(sources[0], "first.db")?;
+        let second = load(sources[1], "second.db")?;
         require_same_cluster([&first, &second], sources, owner)?;
         if second.position().index < first.position().index {
             return Err(Error::Failed(
@@ -38,33 +55,37 @@ pub fn run(settings: &Settings, first: &Path, second: &Path, skips_hash_check: b
     })
 }
 
-fn require_valid_hash(path: &Path) -> Result<(), Error> {
-    match has_valid_hash(path).map_err(scratch::refused("read", path))? {
-        true => Ok(()),
-        false => Err(Error::Failed(format!(
-            "{} does not match its SHA-256 checksum: copy it again, or pass --skip-hash-check",
-            path.display()
-        ))),
+fn require_valid_hash(source: &Path, copy: &Path) -> Result<(), Error> {
+    let file = SnapshotFile::open(copy).map_err(scratch::refused("open", copy))?;
+    if file.verify().map_err(scratch::refused("read", copy))? == Verdict::Valid {
+        return Ok(());
     }
+
+    let problem = match file.layout() {
+        Layout::WithoutChecksum => {
+            "has no SHA-256 checksum: if it is a copy of member/snap/db, pass --skip-hash-check"
+        }
+        Layout::WithChecksum | Layout::Irregular => {
+            "does not match its SHA-256 checksum: copy it again, or pass --skip-hash-check"
+        }
+    };
+    Err(Error::Failed(format!("{} {problem}", source.display())))
 }
 
 /// A snapshot ends with the SHA-256 checksum of the database.
 #[doc(hidden)]
 pub fn has_valid_hash(path: &Path) -> io::Result<bool> {
-    let mut file = std::fs::File::open(path)?;
-    let mut stored = [0; 32];
-    let Some(len) = file.metadata()?.len().checked_sub(stored.len() as u64) else { return Ok(false) };
-
-    let mut hasher = Sha256::new();
-    io::copy(&mut (&mut file).take(len), &mut hasher)?;
-    file.read_exact(&mut stored)?;
-    Ok(hasher.finalize()[..] == stored)
+    Ok(SnapshotFile::open(path)?.verify()? == Verdict::Valid)
 }
 
 pub(crate) fn load(settings: &Settings, source: &Path, name: &str) -> Result<Database, Error> {
     let path = settings.space.dir().join(name);
     settings.space.copy(source, &path, u64::MAX)?;
-    Database::open(&path).map_err(|error| Error::Failed(format!("{}: {error}", source.display())))
+    open(source, &path)
+}
+
+fn open(source: &Path, copy: &Path) -> Result<Database, Error> {
+    Database::open(copy).map_err(|error| Error::Failed(format!("{}: {error}", source.display())))
 }
 
 /// Compares the members, because a snapshot does not record its cluster ID. The owner of the WAL may have joined after the

@@ -22,12 +22,9 @@ use crate::failure::{Failure, INTERRUPTED};
 use crate::log::{Field, Level, log};
 use crate::print::{OutputVersion, say};
 use crate::session::{Session, Settings};
+use backup::snapshot_file::Layout;
 use cli::progress::Progress;
 use cli::text::lossy;
-
-/// The size of the SHA-256 checksum that follows the database.
-pub const HASH_BYTES: u64 = 32;
-pub const SECTOR_BYTES: u64 = 512;
 
 pub async fn save(session: &mut Session) -> Result<(), Failure> {
     let [name] = &session.invocation.args[..] else {
@@ -205,8 +202,8 @@ async fn copy(
             Err(_) => return Err(cannot(client::Error::DeadlineExceeded.to_string())),
         },
     }
-    match size % SECTOR_BYTES {
-        HASH_BYTES => Ok(size),
+    match Layout::of_len(size) {
+        Layout::WithChecksum => Ok(size),
         _ => Err(failed(format!("sha256 checksum not found [bytes: {size}]"))),
     }
 }

@@ -11,6 +11,7 @@ mod dump;
 pub mod hash_kv;
 mod migrate;
 pub mod restore;
+mod restore_source;
 mod salvage;
 pub mod status;
 pub mod trial;

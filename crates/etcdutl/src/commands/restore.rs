@@ -27,7 +27,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use aws_lc_rs::digest::{self, SHA256};
 use backend::{BucketId, schema};
 use backup::records::RESTORING;
 use bytes::Bytes;
@@ -40,19 +39,11 @@ use types::{
 };
 use wal::Wal;
 
-use crate::compressed::Compressed;
+use super::restore_source::Source;
 use crate::failure::Failure;
 use crate::files::{self, MemberFiles, reason, refused};
 use crate::log;
-use crate::progress::Progress;
 
-/// The size of the SHA-256 checksum that follows the database.
-pub const DIGEST_BYTES: u64 = 32;
-/// The size of a database is a multiple of this. If dividing a file's size by it leaves a remainder of `DIGEST_BYTES`,
-/// the file ends with a checksum.
-pub const SECTOR_BYTES: u64 = 512;
-/// The size of the copy buffer.
-const CHUNK_BYTES: usize = 1 << 20;
 /// How long to keep retrying the resolution of a host name.
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The interval between two attempts to resolve a host name.
@@ -170,7 +161,7 @@ impl Restore {
     }
 
     fn run(&self, disk: Arc<dyn Disk>) -> Result<(), Failure> {
-        self.run_with(disk.clone(), || SnapshotFile::open(&*disk, &self.file, self.skip_hash_check))
+        self.run_with(disk.clone(), || Source::open(&*disk, &self.file, self.skip_hash_check))
     }
 
     /// Raises the revision by `revisions`, and marks all earlier revisions as compacted.
@@ -421,131 +412,6 @@ fn is_vacant(disk: &dyn Disk, dir: &Path) -> bool {
         Ok(true) => disk.list(dir).is_ok_and(|entries| entries.iter().all(is_ignored)),
         Err(_) => false,
     }
-}
-
-/// The file given to `snapshot restore`.
-enum SnapshotFile {
-    Plain(Source),
-    Compressed { archive: Compressed, skip_hash_check: bool },
-}
-
-impl SnapshotFile {
-    fn open(disk: &dyn Disk, path: &Path, skip_hash_check: bool) -> Result<Self, Failure> {
-        let file = disk.open(path, OpenMode::Read).map_err(refused("open", path))?;
-        match Compressed::detect(path, &file)? {
-            Some(archive) => Ok(Self::Compressed { archive, skip_hash_check }),
-            None => Source::new(file, path, skip_hash_check).map(Self::Plain),
-        }
-    }
-}
-
-impl Material for SnapshotFile {
-    fn place(&self, disk: &Arc<dyn Disk>, db: &Path) -> Result<(), Failure> {
-        let target = disk.open(db, OpenMode::CreateNew(0o600)).map_err(refused("open", db))?;
-        match self {
-            Self::Plain(source) => {
-                source
-                    .verify(|chunk, offset| target.write_at(chunk, offset).map_err(refused("write", db)))?;
-            }
-            Self::Compressed { archive, skip_hash_check } => {
-                archive.decompress(&*target, &disk.parent_of(db))?;
-                let source = Source::new(target.clone(), db, *skip_hash_check)?;
-                source.verify(|_, _| Ok(()))?;
-                target.set_len(source.bytes).map_err(refused("truncate", db))?;
-            }
-        }
-        target.sync_all().map_err(refused("sync", db))
-    }
-}
-
-/// An uncompressed snapshot file, treated as raw bytes.
-struct Source {
-    path: PathBuf,
-    file: Arc<dyn File>,
-    /// The length of the database, without the checksum.
-    bytes: u64,
-    /// The checksum that follows the database. `None` if the checksum is not verified.
-    digest: Option<[u8; DIGEST_BYTES as usize]>,
-}
-
-impl Source {
-    fn new(file: Arc<dyn File>, path: &Path, skip_hash_check: bool) -> Result<Self, Failure> {
-        let bytes = file.len().map_err(refused("stat", path))?;
-        if bytes < DIGEST_BYTES {
-            return Err(Failure::error(format!("seek {}: invalid argument", path.display())));
-        }
-        let mut source = Self { path: path.to_owned(), file, bytes, digest: None };
-        if bytes % SECTOR_BYTES != DIGEST_BYTES {
-            return match skip_hash_check {
-                true => Ok(source),
-                false => Err(source.without_hash()),
-            };
-        }
-        source.bytes -= DIGEST_BYTES;
-        if !skip_hash_check {
-            let mut digest = [0; DIGEST_BYTES as usize];
-            source.read(&mut digest, source.bytes)?;
-            source.digest = Some(digest);
-        }
-        Ok(source)
-    }
-
-    /// Returns the error for a file without a checksum, with a hint.
-    fn without_hash(&self) -> Failure {
-        let mut start = [0; 32];
-        let hint = match self.read(&mut start, 0) {
-            Ok(()) if start.starts_with(b"age-encryption.org/") => {
-                "the file is encrypted; decrypt it first: age -d -i key.txt FILE | zstd -d > copy.db"
-            }
-            _ => "a copy of member/snap/db has no checksum: add --skip-hash-check",
-        };
-        Failure::error(format!("snapshot missing hash but --skip-hash-check=false\nhint: {hint}"))
-    }
-
-    fn read(&self, buffer: &mut [u8], offset: u64) -> Result<(), Failure> {
-        let count = self.file.read_at(buffer, offset).map_err(refused("read", &self.path))?;
-        match count == buffer.len() {
-            true => Ok(()),
-            false => Err(Failure::error(format!(
-                "read {}: the file was truncated while it was being read",
-                self.path.display()
-            ))),
-        }
-    }
-
-    /// Passes each chunk of the database and its offset to `write`, then compares the checksum.
-    fn verify(&self, write: impl Fn(&[u8], u64) -> Result<(), Failure>) -> Result<(), Failure> {
-        let mut progress = Progress::start("copying", self.bytes);
-        let mut hasher = digest::Context::new(&SHA256);
-        let mut buffer = vec![0; CHUNK_BYTES];
-        let mut offset = 0;
-        while offset < self.bytes {
-            let count = (self.bytes - offset).min(CHUNK_BYTES as u64);
-            let chunk = &mut buffer[..count as usize];
-            self.read(chunk, offset)?;
-            write(chunk, offset)?;
-            if self.digest.is_some() {
-                hasher.update(chunk);
-            }
-            offset += count;
-            progress.advance(count);
-        }
-        let found = hasher.finish();
-        match self.digest {
-            Some(expected) if expected != found.as_ref() => Err(Failure::error(format!(
-                "expected sha256 {}, got {}",
-                go_bytes(&expected),
-                go_bytes(found.as_ref())
-            ))),
-            _ => Ok(()),
-        }
-    }
-}
-
-/// Formats bytes as Go's `%v` does.
-fn go_bytes(bytes: &[u8]) -> String {
-    let numbers: Vec<_> = bytes.iter().map(u8::to_string).collect();
-    format!("[{}]", numbers.join(" "))
 }
 
 pub fn cluster_version(tx: &bolt::ReadTx) -> Result<Option<Version>, Failure> {

@@ -5,11 +5,14 @@ use std::path::{Path, PathBuf};
 
 use cli::size::Size;
 use cli::{FlagSpec, Flags, Kind};
+use env::OpenMode;
 use scratch::{Scratch, Space};
 use trial::{Report, Settings, Verdict};
 
 use super::Invocation;
+use crate::compressed::Compressed;
 use crate::failure::{BAD_FEATURE, Failure};
+use crate::files::{self, refused};
 use crate::print::{self, Format, write_stdout};
 
 /// The flags of both forms of a trial.
@@ -112,13 +115,49 @@ pub fn run(invocation: &Invocation) -> Result<(), Failure> {
     let (first, second) = (invocation.arg_text(0), invocation.arg_text(1));
 
     let progress = cli::progress::Watched::start("replaying", 0, || 0);
-    let report = trial::offline::run(
+    let report = trial::offline::run_with(
         &prepared.settings,
-        Path::new(&first),
-        Path::new(&second),
+        [Path::new(&first), Path::new(&second)],
         invocation.flags.bool("skip-hash-check"),
+        |source, copy| {
+            unpack(&prepared.settings.space, source, copy)
+                .map_err(|failure| trial::Error::Failed(failure.text.unwrap_or_default()))
+        },
     );
     drop(progress);
 
     prepared.finish(&report)
+}
+
+/// Copies a snapshot into the scratch directory, and decompresses it if necessary.
+fn unpack(space: &Space, source: &Path, copy: &Path) -> Result<(), Failure> {
+    let file = files::disk().open(source, OpenMode::Read).map_err(refused("open", source))?;
+    let Some(archive) = Compressed::detect(source, &file)? else {
+        return space.copy(source, copy, u64::MAX).map_err(Failure::error);
+    };
+
+    let mut writer = space.create(copy).map_err(Failure::error)?;
+    archive.decompress_with(space.dir(), &mut |chunk, _| writer.append(chunk).map_err(Failure::error))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::test_files::{gzip, snapshot, zip};
+
+    #[test]
+    fn a_trial_unpacks_every_format_that_a_restore_accepts() {
+        let whole = snapshot();
+        let dir = tempfile::tempdir().unwrap();
+        let source = dir.path().join("source");
+        let copy = dir.path().join("copy");
+
+        for packed in
+            [whole.clone(), gzip(&whole), zip(&[("db", &whole)]), zstd::encode_all(&whole[..], 1).unwrap()]
+        {
+            std::fs::write(&source, packed).unwrap();
+            unpack(&Space::new(dir.path(), 0), &source, &copy).unwrap();
+            assert!(std::fs::read(&copy).unwrap() == whole);
+        }
+    }
 }

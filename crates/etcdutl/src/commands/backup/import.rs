@@ -13,6 +13,7 @@ use backup::full::Packed;
 use backup::layout::{FullName, LogName, Name};
 use backup::records::{self, Line, Manifest};
 use backup::redact::redacted;
+use backup::snapshot_file::Layout;
 use backup::store::{Missing, Store};
 use cli::progress::Watched;
 use cli::text::shell_word;
@@ -26,7 +27,6 @@ use super::output::{self, Reason, Refusal, Report, texts};
 use super::source_file::{SKIP_HASH_CHECK, SourceFile};
 use super::{block_on, now, open_as};
 use crate::commands::Invocation;
-use crate::commands::restore::DIGEST_BYTES;
 use crate::commands::trial::Prepared;
 use crate::failure::{ERROR, Failure, INCOMPLETE};
 use crate::files::refused;
@@ -74,7 +74,8 @@ async fn import(invocation: &Invocation, settings: &trial::Settings) -> Result<I
     let extraction = Extraction::open(settings, &older.file.path, &newer.file.path).map_err(Failure::from)?;
     let points = extraction.points;
     let mut spool = Spool::new(settings, &extraction)?;
-    let imported = extract(extraction, &mut spool, !newer.has_checksum()).map_err(Failure::from)?;
+    let imported = extract(extraction, &mut spool, newer.content.layout() != Layout::WithChecksum)
+        .map_err(Failure::from)?;
 
     require_empty(&store).await?;
     // If the import fails halfway, the older snapshot must not pass for the latest state.
@@ -186,7 +187,7 @@ impl Imported {
 impl SourceFile {
     async fn upload(&self, store: &Store, name: FullName) -> Result<(), Refusal> {
         let path = &self.file.path;
-        let len = self.metadata.len() - if self.has_checksum() { DIGEST_BYTES } else { 0 };
+        let len = self.content.database_len();
         let mut packed =
             File::open(path).and_then(|file| Packed::new(file.take(len))).map_err(refused("open", path))?;
 

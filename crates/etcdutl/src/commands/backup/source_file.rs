@@ -2,11 +2,11 @@
 
 use std::path::Path;
 
+use backup::snapshot_file::{Layout, SnapshotFile, Verdict};
 use cli::progress::Watched;
 use cli::{FlagSpec, Kind};
 use history::Snapshot;
 
-use crate::commands::restore::SECTOR_BYTES;
 use crate::compressed::Decompressed;
 use crate::failure::Failure;
 use crate::files::refused;
@@ -20,6 +20,7 @@ pub const SKIP_HASH_CHECK: FlagSpec = FlagSpec::new(
 pub struct SourceFile {
     name: String,
     pub(super) file: Decompressed,
+    pub(super) content: SnapshotFile,
     pub(super) metadata: std::fs::Metadata,
 }
 
@@ -32,7 +33,9 @@ impl SourceFile {
                 "{path} is empty or not a file: name a file from `etcdctl snapshot save`"
             )));
         }
-        Ok(Self { name: path.to_owned(), file, metadata })
+
+        let content = SnapshotFile::open(&file.path).map_err(refused("open", &file.path))?;
+        Ok(Self { name: path.to_owned(), file, content, metadata })
     }
 
     /// Verifies the file and opens it for a search. The result must not outlive this value.
@@ -42,19 +45,17 @@ impl SourceFile {
         Snapshot::open(&self.file.path, &self.name).map_err(Failure::error)
     }
 
-    pub(super) fn has_checksum(&self) -> bool {
-        !self.metadata.len().is_multiple_of(SECTOR_BYTES)
-    }
-
     pub(super) fn verify(&self, may_lack_checksum: bool) -> Result<(), Failure> {
-        let path = &self.file.path;
-        let problem = match self.has_checksum() {
-            false if may_lack_checksum => return Ok(()),
-            false => {
+        if self.content.verify().map_err(refused("read", &self.file.path))? == Verdict::Valid {
+            return Ok(());
+        }
+
+        let problem = match self.content.layout() {
+            Layout::WithoutChecksum if may_lack_checksum => return Ok(()),
+            Layout::WithoutChecksum => {
                 "has no SHA-256 checksum: if it is a whole copy of a stopped member's database, pass --skip-hash-check"
             }
-            true if trial::offline::has_valid_hash(path).map_err(refused("read", path))? => return Ok(()),
-            true => {
+            Layout::WithChecksum | Layout::Irregular => {
                 "has no valid SHA-256 checksum: copy it again, or use another file from `etcdctl snapshot save`"
             }
         };

@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use backup::snapshot_file::Layout;
 use cli::progress::Progress;
 use cli::text::shell_word;
 use client::proto::etcdserverpb as pb;
@@ -15,7 +16,7 @@ use tokio::time::timeout;
 use super::cluster::Cluster;
 use crate::commands::endpoint::ask_each;
 use crate::commands::revert::failed;
-use crate::commands::snapshot::{HASH_BYTES, SECTOR_BYTES, is_corrupt, newest};
+use crate::commands::snapshot::{is_corrupt, newest};
 use crate::failure::Failure;
 
 const NAME_PREFIX: &str = "etcdctl-undo-";
@@ -69,7 +70,7 @@ async fn download(client: &client::Client, path: &Path, dir: &Path) -> Result<()
         progress.advance(piece.len() as u64);
     }
 
-    if len % SECTOR_BYTES != HASH_BYTES {
+    if Layout::of_len(len) != Layout::WithChecksum {
         return Err(failed(format!("it ends after {len} bytes, without its checksum")));
     }
     std::fs::File::open(path).and_then(|file| file.sync_all()).map_err(failed)
