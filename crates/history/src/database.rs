@@ -42,9 +42,10 @@ pub(crate) async fn restore(
     file: &Path,
     observer: &mut dyn Observer,
 ) -> Result<Replayed, Error> {
+    let space = Space::above_eviction(&RealDisk.parent_of(file), RESERVE_BYTES)?;
     let watch_space = async {
         loop {
-            require_space(&RealDisk.parent_of(file))?;
+            space.require(0)?;
             tokio::time::sleep(SPACE_CHECK_INTERVAL).await;
         }
     };

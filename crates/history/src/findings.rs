@@ -51,6 +51,8 @@ pub struct Findings {
     pub is_current: bool,
     /// Whether the archive has earlier parts, which the query did not need.
     pub has_earlier: bool,
+    /// Whether [`crate::WalFindings`] cover the time before the journal.
+    pub has_searched_wal: bool,
     pub journal: Journal,
     pub deletions: Deletions,
     /// The incidents that have not been undone, the newest first.
@@ -87,6 +89,7 @@ impl Findings {
             coverage,
             searched_until: When::at(journal.end.time),
             is_current,
+            has_searched_wal: false,
             has_earlier: known.first < wanted.first || (known.first > 2 && unread_from < i64::MAX),
             present_again: healed.iter().map(|incident| incident.keys.len()).sum(),
             churn: deletions
@@ -213,7 +216,8 @@ impl Findings {
     /// Returns an error that says why the journal lacks `revision`.
     pub fn lacks(&self, revision: i64) -> Error {
         let advice = if self.journal.is_empty() || revision < self.journal.revisions().first {
-            "it is compacted. Pass --archive, or an older snapshot with --snapshot and the WAL with --source-wal-dir"
+            "it is compacted. Pass --archive, or an older --snapshot. With only a member's WAL, pass --source-wal-dir \
+             and leave out --revisions"
         } else {
             "check --revisions, or name no source, so that the cluster's own history is read"
         };

@@ -1,7 +1,10 @@
 //! Decides whether two sources have one history. IDs cannot show that: a snapshot has no cluster ID, and a restored
 //! cluster can keep all its IDs while it uses revisions a second time.
 
-use types::RecordKey;
+use types::{RecordKey, Revision};
+
+use crate::segment::key_of;
+use crate::{Error, Snapshot};
 
 /// The checksums of all records of a segment and of its first database, whether their keys are selected or not.
 #[derive(Default)]
@@ -16,6 +19,27 @@ pub(crate) struct Fingerprint {
 }
 
 impl Fingerprint {
+    pub fn of(database: &Snapshot) -> Result<Self, Error> {
+        let mut fingerprint = Self {
+            records: Vec::new(),
+            compacted: database.compacted,
+            purged: database.purged,
+            last_revision: database.revision,
+        };
+
+        let view = database.backend.view();
+        for record in view.records(Revision::new(0, 0), Revision::new(i64::MAX, 0))? {
+            let (id, record) = record?;
+            fingerprint.add(id, &record);
+        }
+        Ok(fingerprint)
+    }
+
+    pub fn add(&mut self, id: RecordKey, record: &[u8]) {
+        let Some(key) = key_of(record) else { return };
+        self.records.push((id, crc32c::crc32c(if id.tombstone { key } else { record })));
+    }
+
     /// Returns the newest revision of which both have the same record, or 0. The error is a revision in which they differ.
     pub fn compare(&self, other: &Self) -> Result<i64, i64> {
         self.find_in(other).and(other.find_in(self))
@@ -41,8 +65,6 @@ impl Fingerprint {
 
 #[cfg(test)]
 mod tests {
-    use types::Revision;
-
     use super::*;
 
     fn fingerprint(compacted: i64, records: &[(i64, u32)]) -> Fingerprint {

@@ -11,6 +11,7 @@ use types::{LeaseId, RecordKey};
 
 use crate::fingerprint::Fingerprint;
 use crate::segment::{Edit, Entry, Reader, Segment, Source, State};
+use crate::trust::{self, Agreement, Reach, Trust};
 use crate::{Cause, Error, Revisions, Snapshot, When};
 
 #[derive(Default)]
@@ -44,11 +45,7 @@ impl Journal {
                 segment.database.backend.view().scan(BucketId::Lease)?.into_iter().map(|(key, _)| key),
             );
             self.begin(&mut segment, reader);
-        } else if let Err(revision) = self.verify(&segment) {
-            reader.problems.push(format!(
-                "{} is not used, because it has another history: revision {revision} differs",
-                segment.database.name
-            ));
+        } else if !self.admit(&segment, &mut reader.problems) {
             return Ok(());
         }
 
@@ -89,31 +86,41 @@ impl Journal {
         self.newest = (!reader.purpose.is_listing()).then(|| segment.database.clone());
     }
 
-    /// Doubts the revisions that nothing links to the journal. The error is a revision that contradicts it.
-    fn verify(&mut self, segment: &Segment) -> Result<(), i64> {
-        // A timeline is one history, and its replay is verified against its full backups.
-        let is_same_archive = |source: Source| [source, segment.source] == [Source::Archive; 2];
-        let mut confirmed = 0;
-        for (_, known) in self.fingerprints.iter().filter(|(source, _)| !is_same_archive(*source)) {
-            confirmed = confirmed.max(known.compare(&segment.fingerprint)?);
-        }
-
-        let is_same_cluster =
-            confirmed > 0 || segment.database.members.iter().any(|id| self.members.contains(id));
-        let is_trusted = match segment.source {
-            // The caller has compared the cluster ID.
-            Source::Archive => true,
-            Source::Wal { has_reached_snapshot: true } => true,
-            // The gap is reported instead.
-            Source::Snapshot | Source::Wal { .. } => {
-                is_same_cluster && segment.end.revision < self.start.revision
-            }
+    /// Records how far the segment is trusted, and returns whether to use it.
+    fn admit(&mut self, segment: &Segment, problems: &mut Vec<String>) -> bool {
+        let last_shared = self.last_shared_revision(segment);
+        let shares_member = segment.database.members.iter().any(|id| self.members.contains(id));
+        let agreement = match last_shared {
+            Err(revision) => Agreement::Contradicted { revision },
+            Ok(revision) if revision >= segment.end.revision => Agreement::Confirmed,
+            Ok(revision) if revision > 0 || shares_member => Agreement::SameCluster,
+            Ok(_) => Agreement::Unknown,
         };
-        if !is_trusted && confirmed < segment.end.revision {
-            let reason = format!("no newer source confirms what {} has of them", segment.database.name);
-            self.doubt(confirmed.max(segment.start.revision), Some(reason));
+        let reach = if segment.end.revision < self.start.revision { Reach::Gap } else { Reach::Journal };
+
+        let name = &segment.database.name;
+        match trust::decide(segment.source, agreement, reach) {
+            Trust::Full => true,
+            Trust::Doubted => {
+                let reason = format!("no newer source confirms what {name} has of them");
+                self.doubt(last_shared.unwrap_or_default().max(segment.start.revision), Some(reason));
+                true
+            }
+            Trust::Rejected { revision } => {
+                problems.push(format!(
+                    "{name} is not used, because it has another history: revision {revision} differs"
+                ));
+                false
+            }
         }
-        Ok(())
+    }
+
+    /// Returns 0 if the journal shares no record with the segment. The error is a revision in which they differ.
+    fn last_shared_revision(&self, segment: &Segment) -> Result<i64, i64> {
+        // A timeline is one history.
+        let mut others =
+            self.fingerprints.iter().filter(|(source, _)| [*source, segment.source] != [Source::Archive; 2]);
+        others.try_fold(0, |last, (_, known)| Ok(known.compare(&segment.fingerprint)?.max(last)))
     }
 
     /// Doubts what the next segment adds after `revision`. That includes a gap after it, whose old values it supplies.

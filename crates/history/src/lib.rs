@@ -9,6 +9,7 @@
 //! A *segment* is a run of revisions from one source: the uncompacted history of a database, or a replay. A WAL and an
 //! archive hold requests, and only applying them shows which branch of a transaction ran, and which keys a lease removed.
 //! The *journal* joins the segments, from the newest backwards. Nothing after it depends on the kind of source.
+//! A WAL that cannot be replayed is no segment: [`WalFindings`] keeps its unverified values apart from the journal.
 //!
 //! Invariants:
 //! - Each revision is reported at most once, in ascending order.
@@ -30,6 +31,7 @@ mod fingerprint;
 pub mod helm;
 mod incident;
 mod journal;
+mod lineage;
 mod narrowing;
 mod overwrites;
 mod query;
@@ -40,8 +42,12 @@ mod segment;
 mod selection;
 mod snapshot;
 mod spool;
+#[cfg(test)]
+mod tests;
+mod trust;
 mod value;
 mod wal_replay;
+mod wal_search;
 
 pub use archive::{Archive, States};
 pub use churn::is_lock;
@@ -50,6 +56,7 @@ pub use deletion::{Deletion, Deletions};
 pub use findings::{Coverage, Findings, Suggestion};
 pub use incident::{Incident, UNDER_WAY, under_way_warning};
 pub use journal::Journal;
+pub use lineage::Lineage;
 pub use overwrites::Overwrites;
 pub use query::{Purpose, Query};
 pub use row::{Action, Cause, Change, Row, When, count_keys};
@@ -58,6 +65,7 @@ pub use search::{Download, MemberArchive, Sink, Sources, search};
 pub use selection::{Revisions, Selection, Selector};
 pub use snapshot::Snapshot;
 pub use value::{Shown, decode_object, escaped};
+pub use wal_search::WalFindings;
 
 /// Why a source cannot be searched or read.
 #[derive(Debug, thiserror::Error)]

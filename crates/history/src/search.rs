@@ -91,7 +91,7 @@ impl Sources<'_> {
         ];
         let compares_sources =
             self.snapshots.len() + others.into_iter().filter(|is_named| *is_named).count() > 1;
-        let space = Space::new(dir, RESERVE_BYTES);
+        let space = Space::above_eviction(dir, RESERVE_BYTES)?;
         let spool = Spool::new(&space)?;
         let reader = Reader {
             scope,
@@ -176,8 +176,10 @@ impl<'a> Search<'a, '_> {
             snapshots.sort_by_key(|snapshot| snapshot.revision);
             let mut older = None;
             for &newer in &snapshots {
-                // The WAL of a young or idle cluster still begins with its first write.
-                let is_expected = older.is_some() || snapshots.len() == 1;
+                // The WAL of a young or idle cluster still begins with its first write. If not, a search without
+                // revisions continues with `WalFindings`.
+                let needs_replay = self.reader.query.revisions.is_some() || sources.current.is_none();
+                let is_expected = older.is_some() || (snapshots.len() == 1 && needs_replay);
                 self.queue.push(Part::Wal { dir, older: older.replace(newer), newer, is_expected });
             }
         }

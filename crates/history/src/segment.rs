@@ -290,7 +290,7 @@ impl Reader<'_> {
     fn survey(&mut self, recording: &mut Recording, id: RecordKey, record: &[u8]) -> io::Result<()> {
         let Some(key) = key_of(record) else { return Ok(()) };
         if self.compares_sources {
-            recording.fingerprint.records.push((id, crc32c::crc32c(if id.tombstone { key } else { record })));
+            recording.fingerprint.add(id, record);
         }
         if self.scope.roots.candidate(key).is_some() {
             self.scope.roots.learn(key, &KeyValue::decode(record)?.value);

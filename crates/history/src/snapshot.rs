@@ -6,11 +6,12 @@ use std::time::Duration;
 
 use backend::{Backend, BucketId, schema};
 use env::real::RealDisk;
-use types::Revision;
+use prost::Message as _;
+use proto::mvccpb::KeyValue;
+use types::{RecordKey, Revision};
 
 use crate::churn::TRANSIENT;
 use crate::incident::MAX_PAUSE_REVISIONS;
-use crate::segment::key_of;
 use crate::{Error, Scope};
 
 /// Only a running member holds the lock for long.
@@ -24,7 +25,7 @@ pub struct Snapshot {
     pub(crate) path: PathBuf,
     pub(crate) backend: Backend,
     /// The oldest revision whose state it has.
-    pub(crate) compacted: i64,
+    pub compacted: i64,
     /// The revision of the last compaction that has finished.
     pub(crate) purged: i64,
     /// The IDs of the current and the removed members.
@@ -45,12 +46,34 @@ impl Snapshot {
     /// Returns whether an accident that began at `revision` may have deleted keys outside the scope too.
     pub fn has_deletions_outside(&self, scope: &Scope, revision: i64) -> Result<bool, Error> {
         let first = (revision - MAX_PAUSE_REVISIONS).max(self.compacted + 1);
+        self.any_record(|id, kv| {
+            id.tombstone
+                && id.revision.main >= first
+                && !scope.selects(&kv.key)
+                && !scope.is_any_of(&kv.key, &TRANSIENT)
+        })
+    }
+
+    /// Returns whether it has an overwritten value of a selected key, or of any key around or after `revision`.
+    pub fn has_overwritten_values(&self, scope: &Scope, revision: i64) -> Result<bool, Error> {
+        self.any_record(|id, kv| {
+            let is_related = scope.selects(&kv.key) || id.revision.main >= revision - MAX_PAUSE_REVISIONS;
+            kv.version > 1
+                && id.revision.main > self.compacted
+                && is_related
+                && !scope.is_any_of(&kv.key, &TRANSIENT)
+        })
+    }
+
+    /// Visits the records in order, until one matches.
+    pub(crate) fn any_record(
+        &self,
+        mut matches: impl FnMut(RecordKey, &KeyValue) -> bool,
+    ) -> Result<bool, Error> {
         let view = self.backend.view();
-        for record in view.records(Revision::new(first, 0), Revision::new(i64::MAX, 0))? {
+        for record in view.records(Revision::new(0, 0), Revision::new(i64::MAX, 0))? {
             let (id, record) = record?;
-            if id.tombstone
-                && key_of(&record).is_some_and(|key| !scope.selects(key) && !scope.is_any_of(key, &TRANSIENT))
-            {
+            if matches(id, &KeyValue::decode(&*record).map_err(std::io::Error::from)?) {
                 return Ok(true);
             }
         }

@@ -1,0 +1,17 @@
+//! Compares searches with a naive history, which keeps every state.
+
+mod journal;
+mod member;
+mod wal_only;
+
+use proptest::prelude::*;
+use proptest::test_runner::RngSeed;
+
+fn config() -> ProptestConfig {
+    ProptestConfig {
+        cases: 48,
+        rng_seed: RngSeed::Fixed(1),
+        failure_persistence: None,
+        ..ProptestConfig::default()
+    }
+}

@@ -1,0 +1,160 @@
+//! Searches a WAL whose beginning is purged.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use bytes::Bytes;
+use proptest::prelude::*;
+use scratch::{OpenWal, Space};
+
+use super::member::Member;
+use crate::{Revisions, WalFindings, escaped};
+
+const KEYS: &[&str] = &["/a", "/b", "/c"];
+
+fn values(found: &WalFindings) -> BTreeMap<Bytes, Option<Bytes>> {
+    let offered = found.deletions.all.iter().filter(|deletion| found.unverified.contains(&deletion.key));
+    let offered =
+        offered.map(|deletion| deletion.value(Revisions::ALL).unwrap()).map(|kv| (kv.key, Some(kv.value)));
+    offered.chain(found.without_value.iter().map(|key| (key.clone(), None))).collect()
+}
+
+fn outline(found: &WalFindings) -> String {
+    let pairs = values(found)
+        .into_iter()
+        .map(|(key, value)| format!("{}={}", escaped(key), escaped(value.unwrap_or("?".into()))));
+    Vec::from_iter(pairs).join(" ")
+}
+
+/// The last key has revision 4, and the next write gets revision 6.
+fn purged_member() -> Member {
+    let mut member = Member::new();
+    for key in ["/a", "/b", "/registry/secrets/shop/old"] {
+        member.write(key, Some("purged"), None);
+    }
+    member.purge();
+    assert_eq!(member.revision(), 5);
+    member
+}
+
+proptest! {
+    #![proptest_config(super::config())]
+
+    /// Each step is a race between clients that have read the same revision, as API servers do.
+    #[test]
+    fn the_winners_of_races_are_offered(
+        steps in prop::collection::vec((prop::sample::select(KEYS), prop::collection::vec(any::<bool>(), 1..4)), 1..25),
+    ) {
+        let mut member = purged_member();
+        let mut lost = BTreeMap::new();
+        for (key, clients) in steps {
+            let before = member.state().get(key.as_bytes()).cloned();
+            let expected = before.as_ref().map_or(0, |(_, revision)| *revision);
+            for puts in clients {
+                let value = (puts || before.is_none()).then(|| member.index().to_string());
+                member.write(key, value.as_deref(), Some(expected));
+            }
+            lost.insert(Bytes::from(key), before.map(|(value, _)| value).filter(|value| value != "purged"));
+        }
+        lost.retain(|key, _| !member.state().contains_key(key));
+
+        let found = member.search_wal();
+        prop_assert_eq!(values(&found), lost);
+        prop_assert!(found.problems.is_empty());
+    }
+}
+
+#[test]
+fn later_comparisons_expose_a_failed_write() {
+    for stale in [0, 1, 5, 7, 9999] {
+        let mut member = purged_member();
+        member.write("/c", Some("right"), None);
+        member.write("/d", Some("kept"), None);
+        member.write("/c", Some("wrong"), Some(stale));
+        member.write("/c", None, Some(6));
+
+        assert_eq!(outline(&member.search_wal()), "/c=right", "{stale}");
+    }
+}
+
+#[test]
+fn a_failed_creation_is_not_the_value_of_an_older_key() {
+    for (key, revision) in [("/a", 2), ("/b", 3)] {
+        let mut member = purged_member();
+        member.write(key, Some("wrong"), Some(0));
+        member.write(key, None, Some(revision));
+
+        assert_eq!(outline(&member.search_wal()), format!("{key}=?"));
+    }
+
+    let key = "/registry/secrets/shop/old";
+    let mut member = purged_member();
+    (0..3).for_each(|_| member.purge());
+    member.write(key, Some("wrong"), Some(0));
+    member.write(key, Some("right"), Some(4));
+    member.write(key, None, Some(member.revision()));
+    assert_eq!(outline(&member.search_wal()), format!("{key}=right"));
+}
+
+#[test]
+fn an_overwritten_entry_is_ignored() {
+    let mut member = purged_member();
+    member.propose("/b", "uncommitted");
+    member.write("/a", Some("committed"), None);
+    member.propose("/a", "uncommitted");
+    member.delete_from("/");
+
+    let found = member.search_wal();
+    assert_eq!(outline(&found), "/a=committed");
+    assert!(found.problems[0].contains("range deletion"));
+}
+
+#[test]
+fn the_search_continues_after_a_damaged_segment() {
+    let damages: [fn(&Path); 3] = [
+        |path| std::fs::write(path, [0xff; 64]).unwrap(),
+        |path| std::fs::write(path, &std::fs::read(path).unwrap()[..300]).unwrap(),
+        |path| std::fs::remove_file(path).unwrap(),
+    ];
+    for damage in damages {
+        let mut member = purged_member();
+        member.cut();
+        member.cut();
+        member.write("/a", Some("last"), None);
+        member.write("/a", None, None);
+        damage(&member.segments()[1]);
+
+        let found = member.search_wal();
+        assert_eq!(outline(&found), "/a=last");
+        assert!(found.problems[0].contains("keys may be missing"), "{:?}", found.problems);
+    }
+}
+
+#[test]
+fn a_copy_grows_with_its_wal_and_outlives_a_purge() {
+    let scratch = tempfile::tempdir().unwrap();
+    let copy = tempfile::tempdir().unwrap();
+    let space = Space::new(scratch.path(), 0);
+    let open = |dir: &Path| OpenWal::open(dir).unwrap();
+
+    let mut member = purged_member();
+    member.write("/a", Some("copied"), None);
+    open(&member.wal_dir()).copy_to(copy.path(), &space).unwrap();
+
+    let mut other = purged_member();
+    other.write("/a", Some("differs"), None);
+    assert!(!open(&other.wal_dir()).continues(&open(copy.path())));
+
+    let mut source = open(&member.wal_dir());
+    member.write("/a", None, None);
+    member.purge();
+    assert!(!open(&member.wal_dir()).continues(&open(copy.path())));
+
+    source.open_new_segments().unwrap();
+    assert!(source.continues(&open(copy.path())));
+    source.copy_to(copy.path(), &space).unwrap();
+
+    let purged = wal::segments(&env::real::RealDisk, copy.path()).unwrap()[0].file_name();
+    std::fs::copy(copy.path().join(&purged), member.wal_dir().join(&purged)).unwrap();
+    assert_eq!(outline(&member.search_wal()), "/a=copied");
+}
