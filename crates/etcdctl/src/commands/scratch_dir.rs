@@ -20,6 +20,11 @@ impl ScratchDir {
         Ok(Self(scratch))
     }
 
+    /// For a command that handles the signals itself.
+    pub fn path(&self) -> &Path {
+        &self.0.dir
+    }
+
     /// Runs `work` in the directory. A process can do this only once, because a later signal ends it at once.
     pub async fn run<T>(self, work: impl AsyncFnOnce(&Path) -> Result<T, Failure>) -> Result<T, Failure> {
         let interrupted = || Failure::new(INTERRUPTED, "interrupted");
@@ -28,7 +33,7 @@ impl ScratchDir {
             result = work(&self.0.dir) => result,
             () = signals.any() => Err(interrupted()),
         };
-        self.0.remover()();
+        drop(self);
 
         // The handlers cannot be uninstalled, so these signals no longer terminate the process by default.
         tokio::spawn(async move {
@@ -36,6 +41,12 @@ impl ScratchDir {
             crate::end(interrupted());
         });
         result
+    }
+}
+
+impl Drop for ScratchDir {
+    fn drop(&mut self) {
+        self.0.remover()();
     }
 }
 

@@ -156,7 +156,7 @@ mod tests {
     #[test]
     fn the_flags_are_those_of_etcdctl() {
         // These apply only to other archives, and to files from a member's data directory.
-        let left_out = ["timeline", "skip-hash-check"];
+        let left_out = ["timeline", "skip-hash-check", "accept-wal-values"];
         // `--write-out` is a global flag of etcdctl.
         let added = [IMAGE.name, "write-out"];
 

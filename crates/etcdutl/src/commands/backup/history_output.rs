@@ -165,7 +165,8 @@ impl Printer {
 }
 
 /// Escapes the characters that could control a terminal.
-fn printable(text: &str) -> String {
+#[doc(hidden)]
+pub fn printable(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     for character in text.chars() {
         match gotext::is_printable(character) || matches!(character, '\n' | '\t') {

@@ -45,7 +45,8 @@ impl Report<'_> {
 
         let mut lines = Vec::new();
         if self.findings.is_empty() {
-            lines.push("No matching changes were found.".to_owned());
+            let place = if first > 2 { " in the searched revisions" } else { "" };
+            lines.push(format!("No matching changes were found{place}."));
         }
 
         let verdict = if coverage.problems.is_empty() { " No gaps." } else { "" };
@@ -71,9 +72,9 @@ impl Report<'_> {
                 "To search earlier revisions, pass --since, or `--revisions 1-` to the history command."
                     .to_owned(),
             );
-        } else if first > 2 {
+        } else if first > 2 && !self.findings.has_searched_wal {
             lines.push(
-                "Earlier revisions are compacted. To search them, give etcdctl an older --snapshot and --source-wal-dir, or --archive."
+                "Earlier revisions are compacted. To search them, give etcdctl --source-wal-dir, an older --snapshot, or --archive."
                     .to_owned(),
             );
         }

@@ -15,9 +15,11 @@ mod settings;
 mod status;
 mod undo;
 mod undo_applications;
+mod undo_evidence;
 mod undo_incidents;
 mod undo_kubernetes;
 mod undo_sources;
+mod undo_wal;
 
 use std::time::{Duration, Instant};
 

@@ -29,15 +29,15 @@ pub fn commands(printed: &str) -> Vec<String> {
     lines.map(|line| format!("{} --yes", line.trim_end_matches(" --dry-run"))).collect()
 }
 
-fn values(member: &Member) -> anyhow::Result<String> {
+pub fn values(member: &Member) -> anyhow::Result<String> {
     Ok(expect(member, 0, "get a/ --prefix")?.trim().replace('\n', " "))
 }
 
-fn scratch_files(member: &Member) -> anyhow::Result<Vec<PathBuf>> {
+pub fn scratch_files(member: &Member) -> anyhow::Result<Vec<PathBuf>> {
     std::fs::read_dir(member.dir().join("scratch"))?.map(|file| Ok(file?.path())).collect()
 }
 
-fn grant(member: &Member) -> anyhow::Result<String> {
+pub fn grant(member: &Member) -> anyhow::Result<String> {
     Ok(expect(member, 0, "lease grant 1000")?.split(' ').nth(1).context("a lease")?.to_owned())
 }
 

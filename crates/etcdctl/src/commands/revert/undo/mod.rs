@@ -1,13 +1,16 @@
 //! `undo`, which is also `backup undo`, and [`history`](self::history).
 //!
-//! An undo is a [`Restoration`] of deleted keys, or a [`Reversal`] of all changes in explicit revisions. Both get their old
-//! values once, and plan against the live state before the preview and again after the confirmation.
+//! An undo is a [`Restoration`] of deleted keys, or a [`Reversal`] of all changes in explicit revisions, or a
+//! [`wal_restoration`]. All get their old values once, and plan against the live state before the preview and again after the confirmation.
 
 pub mod arguments;
 mod baseline;
 mod choice;
 mod cluster;
+mod command_line;
+mod evidence;
 pub mod history;
+mod interruption;
 mod member_archive;
 mod next_steps;
 mod object_checks;
@@ -17,22 +20,25 @@ mod reversal;
 mod saved_snapshot;
 pub mod sources;
 mod summary;
+mod wal_report;
+mod wal_restoration;
 
 use std::io::IsTerminal as _;
 
-use ::history::{Findings, Keys, Purpose, Query, Revisions, Scope, Selection, Selector};
+use ::history::{Findings, Keys, Purpose, Query, Revisions, Scope, Selection, Selector, WalFindings};
 use choice::Answer;
 use cli::progress::Watched;
 use cli::{FlagSpec, Flags, Kind};
 use cluster::Cluster;
 use etcdutl::offline::{history_output, selection};
+use interruption::{is_interrupted, print_resumption, unless_interrupted};
 use restoration::Restoration;
 use reversal::Reversal;
 use sources::Sources;
 
 use super::plan::{Controllers, Plan};
 use super::write::{Consent, Guard, Written};
-use super::{failed, kubernetes, live, plugin};
+use super::{failed, kubernetes, live};
 use crate::commands::backup::is_json;
 use crate::failure::{Failure, INCOMPLETE};
 use crate::print::say;
@@ -51,6 +57,7 @@ pub static FLAGS: &[FlagSpec] = &[
     ),
     history_output::KEYS,
     super::ALLOW_UNVERIFIED,
+    wal_restoration::FLAG,
     FlagSpec::new(
         "force",
         Kind::Bool,
@@ -81,17 +88,20 @@ struct Undo {
     is_forced: bool,
     lists_keys: bool,
     are_controllers_stopped: bool,
+    accepts_wal_values: bool,
+    has_begun_writing: bool,
 }
 
 enum Task {
     Restore(Restoration),
     Reverse(Reversal),
+    FromWal(WalFindings),
 }
 
 pub async fn undo(session: &mut Session) -> Result<(), Failure> {
     let query = query(session.flags())?;
     let consent = Consent::from_flags(session.flags())?;
-    let sources = Sources::from_flags(session.flags())?;
+    let sources = Sources::from_flags("undo", session.flags())?;
     let (settings, client) = session.open().await?;
 
     let flags = session.flags();
@@ -109,16 +119,32 @@ pub async fn undo(session: &mut Session) -> Result<(), Failure> {
         is_forced: flags.bool("force"),
         lists_keys: flags.bool("keys"),
         are_controllers_stopped: flags.bool("controllers-stopped"),
+        accepts_wal_values: flags.bool(wal_restoration::FLAG.name),
+        has_begun_writing: false,
     };
-    match undo.query.revisions {
-        Some(revisions) => undo.undo_revisions(revisions).await,
-        None => undo.search_and_ask().await,
+
+    let result = unless_interrupted(undo.run()).await;
+    if is_interrupted(&result) {
+        if !undo.has_begun_writing {
+            eprintln!("Nothing was written.");
+        }
+        print_resumption(&undo.resume_commands().join("\n  "));
     }
+    result
 }
 
 fn query(flags: &Flags) -> Result<Query, Failure> {
     let query = selection::query(flags, selection::selectors(flags))?;
+    let accepts_wal_values = flags.bool(wal_restoration::FLAG.name);
+    let has_period = query.revisions.is_some() || query.since.or(query.until).is_some();
     let problem = match query.revisions {
+        _ if accepts_wal_values && !flags.is_given("source-wal-dir") => {
+            "--accept-wal-values requires --source-wal-dir"
+        }
+        _ if accepts_wal_values && has_period => {
+            "a WAL has neither revisions nor times, so --accept-wal-values takes only a selection of keys"
+        }
+        None if accepts_wal_values => return Ok(Query { deletes_only: true, ..query }),
         None if flags.bool("yes") && !flags.bool("dry-run") => {
             return Err(failed(
                 "--yes requires --revisions: pass --dry-run instead, which prints the command for each incident",
@@ -142,21 +168,58 @@ fn query(flags: &Flags) -> Result<Query, Failure> {
 }
 
 impl Undo {
-    async fn search_and_ask(&mut self) -> Result<(), Failure> {
-        let mut findings = self.search(Purpose::Restore).await?;
-        if findings.incidents.is_empty() {
-            eprintln!(
-                "This searches for deletions. For values that were overwritten, run `{} --diff` now.",
-                plugin::command("history")
-            );
+    async fn run(&mut self) -> Result<(), Failure> {
+        if let Some(revisions) = self.query.revisions {
+            return self.undo_revisions(revisions).await;
         }
 
+        let findings = self.search(Purpose::Restore).await?;
+        let offers_wal_values = self.accepts_wal_values || self.consent == Consent::Ask;
+        match self.sources.wal_findings.take_if(|_| offers_wal_values) {
+            Some(found) => self.undo_from_wal(found, findings).await,
+            None => self.offer_incidents(findings).await,
+        }
+    }
+
+    /// The WAL's values come first, because an incident in a gap would restore older ones.
+    async fn undo_from_wal(&mut self, mut found: WalFindings, findings: Findings) -> Result<(), Failure> {
+        found.problems.extend(findings.coverage.problems.iter().cloned());
+        eprintln!("{}", wal_report::heading(&found));
+
+        let result = self.carry_out(Task::FromWal(found), Revisions::ALL).await;
+        let has_failed = result.as_ref().is_err_and(|failure| failure.text.is_some());
+        if has_failed || findings.incidents.is_empty() {
+            return result;
+        }
+
+        eprintln!("\nThe other sources have further deletions.");
+        self.offer_incidents(findings).await.and(result)
+    }
+
+    /// Lists the incidents. On a terminal, it undoes those that the user chooses.
+    async fn offer_incidents(&mut self, mut findings: Findings) -> Result<(), Failure> {
+        wal_report::print(&self.sources, &mut findings, wal_report::Detail::Keys, self.is_json)?;
         let report = self.sources.report(&findings);
-        if self.consent == Consent::DryRun || findings.incidents.is_empty() {
-            return Ok(report.print(self.is_json)?);
+        if findings.incidents.is_empty() {
+            let result = report.print(self.is_json);
+            eprintln!(
+                "This searches for deletions. For values that were overwritten, run `{} --diff` now.",
+                self.sources.search_command("history", &self.query.selection)
+            );
+            return Ok(result?);
+        }
+
+        match self.consent {
+            Consent::Ask => {}
+            Consent::DryRun => return Ok(report.print(self.is_json)?),
+            Consent::Given => {
+                eprintln!("--accept-wal-values does not undo incidents. Run their commands to do that.");
+                report.print(self.is_json)?;
+                return Err(Failure::silent(INCOMPLETE));
+            }
         }
         let Some(answer) = choice::choose(&report).await? else {
-            eprintln!("Nothing was written.");
+            eprintln!("Nothing {}was written.", if self.has_begun_writing { "more " } else { "" });
             return Ok(());
         };
 
@@ -187,9 +250,13 @@ impl Undo {
 
     /// Returns the commands that write whatever this undo has not written yet.
     fn resume_commands(&self) -> Vec<String> {
+        if self.chosen.is_empty() && self.query.revisions.is_none() {
+            return vec![self.sources.same_command(&self.query.selection)];
+        }
+
         let mut undo = self.sources.undo_command();
         undo.extend(self.query.deletes_only.then_some(" --deletes-only"));
-        undo.extend(self.is_forced.then_some(" --force"));
+        undo += &self.sources.command_line.given(&["force", "controllers-stopped", "dry-run", "yes"]);
 
         let named = self.query.revisions.map(|revisions| (self.query.selection.clone(), revisions));
         let parts = self.chosen.iter().chain(&named);
@@ -252,7 +319,7 @@ impl Undo {
     async fn carry_out(&mut self, mut task: Task, revisions: Revisions) -> Result<(), Failure> {
         let mut plan = self.plan(&mut task).await?;
         let is_confirmed = loop {
-            let is_confirmed = self.confirm(&plan).await?;
+            let is_confirmed = self.confirm(&task, &plan).await?;
             if !is_confirmed || self.consent != Consent::Ask {
                 break is_confirmed;
             }
@@ -274,12 +341,19 @@ impl Undo {
                     self.resume_commands().join("; ")
                 );
             }
+
+            self.has_begun_writing = true;
+            let client = self.cluster.client();
             result =
-                written.write(&self.cluster.settings, &self.cluster.client(), &plan, Guard::Unchanged).await;
+                unless_interrupted(written.write(&self.cluster.settings, &client, &plan, Guard::Unchanged))
+                    .await;
         }
-        say(match self.is_json {
-            true => summary::json(revisions, &plan, self.consent == Consent::DryRun, &written),
-            false => summary::text(&plan, is_confirmed.then_some(&written)),
+        say(match &task {
+            Task::FromWal(found) => {
+                wal_restoration::summary(self, found, &plan, is_confirmed.then_some(&written))
+            }
+            _ if self.is_json => summary::json(revisions, &plan, self.consent == Consent::DryRun, &written),
+            _ => summary::text(&plan, is_confirmed.then_some(&written)),
         });
         result?;
 
@@ -297,7 +371,7 @@ impl Undo {
                 "Start the controllers again when you have checked the warnings, and everything is back."
             );
         }
-        if !plan.is_complete() {
+        if !plan.is_complete() || (matches!(task, Task::FromWal(_)) && !is_confirmed) {
             return Err(Failure::silent(INCOMPLETE));
         }
         // The accident may have been larger than the chosen revisions.
@@ -315,14 +389,22 @@ impl Undo {
         match task {
             Task::Restore(restoration) => restoration.plan(self).await,
             Task::Reverse(reversal) => reversal.plan(self).await,
+            Task::FromWal(found) => wal_restoration::plan(self, found).await,
         }
     }
 
     /// Shows the plan, and returns whether to write it.
-    async fn confirm(&self, plan: &Plan) -> Result<bool, Failure> {
+    async fn confirm(&self, task: &Task, plan: &Plan) -> Result<bool, Failure> {
         plan.show(self.is_json, self.consent, self.lists_keys);
         if plan.changes.is_empty() {
             return Ok(self.consent != Consent::DryRun);
+        }
+
+        if matches!(task, Task::FromWal(_)) && !self.accepts_wal_values {
+            assert!(self.consent == Consent::Ask, "--yes does not accept unverified values");
+            if !self.consent.obtain(wal_restoration::QUESTION).await? {
+                return Ok(false);
+            }
         }
 
         let mut question = "Continue?";

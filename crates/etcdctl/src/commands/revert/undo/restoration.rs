@@ -142,13 +142,8 @@ impl Restoration {
         let later = self.endangered.advance(&undo.cluster, &self.deletions.scope).await?;
         self.deletions.extend(later);
 
-        let client = undo.cluster.client();
         let choice = Choice::new(&self.deletions, self.revisions)?;
-        let mut now = live::get_all(&client, &choice.required_keys(), 0).await?;
-        now.extend(live::unless_denied(live::get_all(&client, &choice.related_keys(), 0).await)?);
-        let leases = live::leases(&client, choice.keys.iter().map(|chosen| &chosen.value)).await?;
-
-        let mut plan = choice.plan(&now, &leases, undo.is_forced);
+        let (mut plan, now) = compare_with_cluster(undo, &choice).await?;
         if choice.keys.is_empty() {
             let mut effects = self
                 .deletions
@@ -196,6 +191,16 @@ impl Restoration {
             plan.warnings.push(format!("Taken for released locks, which only --exact-key restores: {kind}"));
         }
     }
+}
+
+/// Returns the plan for a choice, and the current values on which it rests.
+pub async fn compare_with_cluster(undo: &Undo, choice: &Choice<'_>) -> Result<(Plan, Keys), Failure> {
+    let client = undo.cluster.client();
+    let mut now = live::get_all(&client, &choice.required_keys(), 0).await?;
+    now.extend(live::unless_denied(live::get_all(&client, &choice.related_keys(), 0).await)?);
+    let leases = live::leases(&client, choice.keys.iter().map(|chosen| &chosen.value)).await?;
+
+    Ok((choice.plan(&now, &leases, undo.is_forced), now))
 }
 
 /// Returns the lasting keys at the end of the search, unless there are too many.

@@ -1,18 +1,22 @@
-//! Opens and searches the sources of old values: a new snapshot, those that the flags name, and the cluster's archive.
+//! Opens and searches the sources of old values: a new snapshot, those of earlier searches, those that
+//! the flags name, and the cluster's archive.
 
 use std::path::{Path, PathBuf};
 
 use backup::store::{Missing, Store};
-use cli::text::{lossy, shell_word};
+use cli::text::lossy;
 use cli::{FlagSpec, Flags, Kind};
 use client::proto::etcdserverpb::ResponseHeader;
 use etcdutl::offline::history_output::progress_bar;
 use etcdutl::offline::history_report::Report;
 use etcdutl::offline::selection;
 use etcdutl::offline::source_file::{SKIP_HASH_CHECK, SourceFile};
-use history::{Archive, Findings, Purpose, Query, Scope, Snapshot};
+use history::{Archive, Findings, Purpose, Query, Revisions, Scope, Selection, Snapshot, WalFindings};
+use scratch::OpenWal;
 
 use super::cluster::Cluster;
+use super::command_line::CommandLine;
+use super::evidence::{self, Evidence};
 use super::member_archive::MemberArchive;
 use super::saved_snapshot;
 use crate::commands::revert::local_replay::LocalReplay;
@@ -31,7 +35,7 @@ pub static FLAGS: &[FlagSpec] = &[
     FlagSpec::path("snapshot", "also read this snapshot file; may be repeated"),
     FlagSpec::path(
         "source-wal-dir",
-        "also replay this WAL directory, such as /var/lib/etcd/member/wal, from each --snapshot",
+        "also search this WAL directory, such as /var/lib/etcd/member/wal, and keep a copy of it",
     ),
     FlagSpec::new(
         "archive",
@@ -43,33 +47,9 @@ pub static FLAGS: &[FlagSpec] = &[
     SKIP_HASH_CHECK,
     FlagSpec::path(
         "scratch-dir",
-        "directory for the new snapshot and for replays (default: $TMPDIR, or /var/tmp)",
+        "directory for saved snapshots and for replays (default: $TMPDIR, or /var/tmp)",
     ),
 ];
-
-/// The flags that a printed command repeats. Passwords and tokens are never printed.
-const REPEATED: [&str; 18] = [
-    "endpoints",
-    "cacert",
-    "cert",
-    "key",
-    "insecure-transport",
-    "insecure-skip-tls-verify",
-    "discovery-srv",
-    "discovery-srv-name",
-    "insecure-discovery",
-    "snapshot",
-    "source-wal-dir",
-    "archive",
-    "timeline",
-    "identity",
-    "skip-hash-check",
-    "scratch-dir",
-    "without-leases",
-    "allow-unverified",
-];
-/// The same for `kubectl etcd undo`, which supplies the connection and the private key itself.
-const REPEATED_FOR_PLUGIN: [&str; 3] = ["snapshot", "without-leases", "allow-unverified"];
 
 pub struct Sources {
     snapshots: Vec<String>,
@@ -78,21 +58,16 @@ pub struct Sources {
     archive: Option<String>,
     timeline: Option<u64>,
     pub replay: LocalReplay,
-    /// The start of an undo command with the same connection and sources.
-    command: String,
-    saved: Option<PathBuf>,
+    pub command_line: CommandLine,
+    evidence: Evidence,
+    /// What the last search has found in the part of the WAL that cannot be replayed.
+    pub wal_findings: Option<WalFindings>,
 }
 
 impl Sources {
     /// Call this before the environment variables are added to the flags.
-    pub fn from_flags(flags: &Flags) -> Result<Self, Failure> {
+    pub fn from_flags(command: &'static str, flags: &Flags) -> Result<Self, Failure> {
         let given = |name| flags.is_given(name).then(|| flags.text(name));
-        let repeated = if plugin::is_caller() { &REPEATED_FOR_PLUGIN[..] } else { &REPEATED };
-        let mut command = plugin::command("undo") + &selection::repeat(flags, repeated);
-        if let Some(user) = given("user") {
-            command += &format!(" --user={}", shell_word(user.split(':').next().unwrap_or_default()));
-        }
-
         let sources = Self {
             snapshots: flags.repeated("snapshot").iter().map(|path| lossy(path)).collect(),
             skips_hash_check: flags.bool(SKIP_HASH_CHECK.name),
@@ -100,8 +75,9 @@ impl Sources {
             archive: given("archive"),
             timeline: selection::timeline(flags),
             replay: LocalReplay::from_flags(flags)?,
-            command,
-            saved: None,
+            command_line: CommandLine::new(command, flags),
+            evidence: Evidence::default(),
+            wal_findings: None,
         };
         if sources.timeline.is_some() && sources.archive.is_none() {
             return Err(Failure::arguments("--timeline requires --archive"));
@@ -133,17 +109,25 @@ impl Sources {
             }
             parent => ScratchDir::new(parent),
         };
-        let search = Search { cluster, header, query, scope, purpose };
-        let findings =
-            scratch.map_err(without_snapshot)?.run(async |dir| self.search_in(dir, search).await).await?;
+        let scratch = scratch.map_err(without_snapshot)?;
+        let named = self.snapshots.iter().map(PathBuf::from).chain(self.wal_dir.clone());
+        self.evidence = Evidence::new(scratch.path(), named)?;
 
+        let may_need_wal = self.wal_dir.is_none() && self.archive.is_none() && query.revisions.is_none();
+        if may_need_wal && !plugin::is_caller() && cluster.is_compacted().await? {
+            let copy = self.evidence.wal_copies(header.cluster_id).pop();
+            eprintln!("{}", self.command_line.suggest_wal(&query.selection, header.cluster_id, copy));
+        }
+
+        let findings =
+            self.search_in(scratch.path(), Search { cluster, header, query, scope, purpose }).await?;
         cluster.warn_if_under_way(findings.under_way_warning());
         Ok(findings)
     }
 
     async fn search_in(&mut self, dir: &Path, search: Search<'_>) -> Result<Findings, Failure> {
         let Search { cluster, header, query, scope, purpose } = search;
-        self.check_wal(header.cluster_id)?;
+        let wal = self.open_wal(header.cluster_id)?;
 
         // The next compaction can come at any time, so the snapshot precedes the other long steps if it is certain to be needed.
         let is_undo = matches!(purpose, Purpose::Restore | Purpose::Reverse(_));
@@ -161,14 +145,22 @@ impl Sources {
             // Only a new snapshot shows whether a file has this cluster's history, unless a search has saved that file.
             let newest = snapshots.iter().zip(&self.snapshots).max_by_key(|(snapshot, _)| snapshot.revision);
             let has_revisions = newest.is_some_and(|(snapshot, path)| {
-                saved_snapshot::is_saved(Path::new(path))
+                evidence::is_saved(Path::new(path))
                     && snapshot.revision >= undone.last
                     && snapshot.has_member(header.member_id)
             });
-            let wants_snapshot = self.has_files() || (self.archive.is_none() && purpose == Purpose::Restore);
+            let is_useful = purpose == Purpose::Restore || self.evidence.has_snapshot_of(header.member_id);
+            let wants_snapshot = self.has_files() || (self.archive.is_none() && is_useful);
             if wants_snapshot && !has_revisions {
                 current = Some(self.save(cluster, dir).await);
             }
+        }
+
+        // The copy follows the snapshot, so that it reaches at least as far.
+        if let Some(wal) = wal
+            && cluster.is_compacted().await?
+        {
+            self.preserve(wal, &header, dir);
         }
 
         let archive = self.open_archive(header.cluster_id).await?;
@@ -202,32 +194,86 @@ impl Sources {
         };
         let sources = history::Sources {
             current: current.as_ref(),
-            snapshots: snapshots.iter().collect(),
-            wal_dir: self.wal_dir.as_deref(),
+            snapshots: snapshots
+                .iter()
+                .chain(self.evidence.earlier.iter().map(|(_, earlier)| earlier))
+                .collect(),
+            wal_dir: self.wal(),
             archive: archive.as_ref(),
             member_archive: member_archive.as_ref().map(|archive| archive as _),
         };
         let mut findings = sources.search(query, scope, purpose, dir, &mut progress_bar()).await?;
         findings.coverage.problems.extend(problem);
+
+        if findings.journal.revisions().first > 2 || findings.journal.has_gap_in(Revisions::ALL) {
+            findings.coverage.problems.append(&mut self.evidence.problems);
+            if let (Some(wal), Some(current), None) = (self.wal(), &current, query.revisions) {
+                self.wal_findings = self.search_wal(wal, current, &mut findings).await?;
+            }
+        }
         Ok(findings)
     }
 
-    async fn save(&mut self, cluster: &Cluster, dir: &Path) -> Result<Snapshot, Failure> {
-        let saved = saved_snapshot::save(cluster, dir).await;
-        let (snapshot, path) = saved.map_err(|failure| {
-            failed(format!("cannot save a snapshot: {}", failure.text.unwrap_or_default()))
-        })?;
-        self.saved = Some(path);
-        Ok(snapshot)
+    async fn search_wal(
+        &self,
+        wal: &Path,
+        current: &Snapshot,
+        findings: &mut Findings,
+    ) -> Result<Option<WalFindings>, Failure> {
+        let is_replayed = findings.coverage.problems.is_empty()
+            && self.snapshots.iter().any(|path| !evidence::has_saved_name(Path::new(path)))
+            && findings.incidents.iter().any(|incident| incident.revisions.first <= current.compacted);
+        if is_replayed {
+            eprintln!(
+                "To search the WAL for deletions before the oldest snapshot too, leave out --snapshot."
+            );
+            return Ok(None);
+        }
+
+        findings.has_searched_wal = true;
+        let found = WalFindings::search(wal, current, findings, &mut progress_bar()).await?;
+        if found.is_empty() && findings.is_empty() && self.snapshots.is_empty() {
+            findings.coverage.problems.push(
+"the WAL names no missing key, but its beginning is purged: an older deletion needs --snapshot or --archive".to_owned());
+        }
+        Ok((!found.is_empty()).then_some(found))
     }
 
-    fn check_wal(&self, cluster_id: u64) -> Result<(), Failure> {
+    async fn save(&mut self, cluster: &Cluster, dir: &Path) -> Result<Snapshot, Failure> {
+        let saved =
+            saved_snapshot::save(cluster, dir).await.and_then(|part| self.evidence.add_snapshot(&part));
+        saved.map_err(|failure| {
+            failed(format!("cannot save a snapshot: {}", failure.text.unwrap_or_default()))
+        })
+    }
+
+    /// Without a copy, the search reads the member's own files.
+    fn preserve(&mut self, mut wal: OpenWal, header: &ResponseHeader, dir: &Path) {
+        if let Err(failure) = self.evidence.add_wal(&mut wal, header.cluster_id, header.revision, dir) {
+            eprintln!(
+                "Warning: cannot save the WAL: {}. Copy {} elsewhere now, before the member purges it.",
+                failure.text.unwrap_or_default(),
+                wal.dir().display()
+            );
+        }
+    }
+
+    /// Returns the named WAL, or its copy.
+    fn wal(&self) -> Option<&Path> {
+        self.evidence.wal.as_deref().or(self.wal_dir.as_deref())
+    }
+
+    /// Returns the named WAL, unless it is already a saved copy.
+    fn open_wal(&self, cluster_id: u64) -> Result<Option<OpenWal>, Failure> {
         match self.wal_dir.as_deref().map(trial::wal_owner).transpose().map_err(failed)? {
             Some(owner) if owner.cluster.0 != cluster_id => Err(failed(format!(
                 "the WAL belongs to cluster {}, but the endpoints to cluster {cluster_id:x}: check --source-wal-dir and --endpoints",
                 owner.cluster
             ))),
-            _ => Ok(()),
+            _ => {
+                let unsaved = self.wal_dir.as_deref().filter(|dir| !evidence::has_saved_name(dir));
+                unsaved.map(OpenWal::open).transpose().map_err(failed)
+            }
         }
     }
 
@@ -249,39 +295,41 @@ impl Sources {
         Ok(Some(archive))
     }
 
-    /// Returns the start of an undo command with the same connection and sources.
-    pub fn undo_command(&self) -> String {
-        let saved = self.saved.as_deref().map(|path| format!(" --snapshot={}", saved_snapshot::quoted(path)));
-        self.command.clone() + &saved.unwrap_or_default()
-    }
-
     pub fn report<'a>(&'a self, findings: &'a Findings) -> Report<'a> {
         Report {
             findings,
             timeline: self.timeline,
-            saved_snapshot: self.saved.as_deref(),
+            saved_snapshot: self.evidence.newest.as_deref(),
             undo: self.undo_command(),
             suggests_previews: false,
         }
     }
 
-    /// Deletes the snapshot after a complete undo, unless it shows that more was deleted than selected.
-    pub fn finish(&mut self, scope: &Scope, first_revision: i64) {
-        let Some(path) = &self.saved else { return };
-        let snapshot = Snapshot::open(path, "the new snapshot");
-        match snapshot.and_then(|snapshot| snapshot.has_deletions_outside(scope, first_revision)) {
-            Ok(false) => self.delete_snapshot(),
-            Ok(true) => {
-                eprintln!("Keys outside the selection were deleted too. To see them, search with --all-keys.")
-            }
-            Err(error) => eprintln!("Warning: {error}"),
-        }
+    /// Returns the start of an undo command that reads the same sources, even after a compaction or a purge.
+    pub fn undo_command(&self) -> String {
+        let mut command = self.command_line.start("undo", self.wal());
+        command.extend(
+            self.evidence
+                .used_snapshots()
+                .iter()
+                .map(|path| format!(" --snapshot={}", evidence::quoted(path))),
+        );
+        command
     }
 
-    /// Deletes the snapshot that this command has saved. A file that the user has named is never deleted.
-    fn delete_snapshot(&mut self) {
-        if self.saved.take_if(|path| std::fs::remove_file(path).is_ok()).is_some() {
-            eprintln!("Deleted the snapshot.");
+    /// Returns a new search by the command `name`, which finds the saved snapshots itself.
+    pub fn search_command(&self, name: &str, selection: &Selection) -> String {
+        format!("{} {}", self.command_line.start(name, self.wal()), selection::shell_words(selection))
+    }
+
+    pub fn same_command(&self, selection: &Selection) -> String {
+        self.command_line.repeated(selection, self.wal())
+    }
+
+    /// Call this after a complete undo of the deletions from `first_revision` on.
+    pub fn finish(&mut self, scope: &Scope, first_revision: i64) {
+        if let Err(error) = self.evidence.release_snapshot(scope, first_revision) {
+            eprintln!("Warning: {error}");
         }
     }
 }
@@ -289,16 +337,9 @@ impl Sources {
 impl Drop for Sources {
     fn drop(&mut self) {
         // The plugin lists the snapshots itself, and says how to delete their volume.
-        if plugin::is_caller() {
-            return;
+        if !plugin::is_caller() {
+            self.evidence.print_remaining();
         }
-
-        let earlier = self
-            .snapshots
-            .iter()
-            .map(Path::new)
-            .filter(|path| saved_snapshot::is_saved(path) && path.exists());
-        earlier.chain(self.saved.as_deref()).for_each(saved_snapshot::remind);
     }
 }
 

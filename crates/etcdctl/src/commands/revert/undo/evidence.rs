@@ -1,0 +1,269 @@
+//! Owns the snapshots and WAL copies that searches keep. After a compaction, they may be the only copy of a value.
+//!
+//! Invariants:
+//! - A file that another user could have written is read only if the user names it.
+//! - An earlier file is never deleted. It is only replaced by one with all its history, under the same name, so that
+//!   printed commands keep working.
+
+use std::collections::BTreeSet;
+use std::fs::{DirBuilder, File};
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::{Path, PathBuf};
+
+use cli::text::shell_word;
+use env::Random as _;
+use env::real::OsRandom;
+use etcdutl::offline::source_file::SourceFile;
+use history::{Lineage, Scope, Snapshot};
+use scratch::{OpenWal, Ownership, Space};
+
+use super::saved_snapshot::{MIN_RESERVE_BYTES, NEW_SNAPSHOT};
+use crate::commands::revert::{failed, plugin};
+use crate::failure::Failure;
+
+const NAME_PREFIX: &str = "etcdctl-undo-";
+const SNAPSHOT_EXTENSION: &str = "db";
+const WAL_EXTENSION: &str = "wal";
+
+#[derive(Default)]
+pub struct Evidence {
+    /// Canonical, like all paths here. Empty until a search begins.
+    dir: PathBuf,
+    /// The sources that the flags name.
+    named: BTreeSet<PathBuf>,
+    /// The snapshot that has the cluster's newest revision.
+    pub newest: Option<PathBuf>,
+    /// Whether no earlier command relies on `newest`.
+    is_newest_own: bool,
+    /// The snapshots that add older revisions, apart from named ones.
+    pub earlier: Vec<(PathBuf, Snapshot)>,
+    pub wal: Option<PathBuf>,
+    /// The files that may have compacted revisions, and why they are not used.
+    pub problems: Vec<String>,
+}
+
+impl Evidence {
+    /// Manages the files beside the scratch directory `scratch`.
+    pub fn new(scratch: &Path, named: impl Iterator<Item = PathBuf>) -> Result<Self, Failure> {
+        Ok(Self {
+            dir: scratch.join("..").canonicalize().map_err(failed)?,
+            named: named.filter_map(|path| path.canonicalize().ok()).collect(),
+            ..Self::default()
+        })
+    }
+
+    pub fn has_snapshot_of(&self, member_id: u64) -> bool {
+        self.files(SNAPSHOT_EXTENSION).iter().any(|path| {
+            !is_private(path) || Snapshot::open(path, "").is_ok_and(|snapshot| snapshot.has_member(member_id))
+        })
+    }
+
+    /// Finds the earlier snapshots of the same history, and keeps the file `part` unless it adds nothing to them.
+    pub fn add_snapshot(&mut self, part: &Path) -> Result<Snapshot, Failure> {
+        let new = Snapshot::open(part, NEW_SNAPSHOT)?;
+        let mut replaced = None;
+        for path in self.files(SNAPSHOT_EXTENSION) {
+            let is_named = self.named.contains(&path);
+            match compare(&path, &new) {
+                Ok((Lineage::Superset, snapshot)) => {
+                    self.newest = Some(path.clone());
+                    self.earlier.extend(
+                        (!is_named && snapshot.compacted < new.compacted).then_some((path, snapshot)),
+                    );
+                }
+                _ if is_named => {}
+                Ok((Lineage::Predecessor, snapshot)) => self.earlier.push((path, snapshot)),
+                Ok((Lineage::Subset, _)) => replaced = Some(path),
+                Ok((Lineage::Unproven, _)) => {
+                    self.pass_over(&path, "snapshot", "it shares no data with the cluster")
+                }
+                Err(reason) if new.compacted > 1 => self.pass_over(&path, "snapshot", &reason),
+                Ok((Lineage::Foreign, _)) | Err(_) => {}
+            }
+        }
+
+        for path in self.used_snapshots() {
+            eprintln!("Using the snapshot of an earlier search: {}", path.display());
+        }
+        if self.newest.is_some() {
+            return Ok(new);
+        }
+
+        self.is_newest_own = replaced.is_none();
+        let path = replaced.unwrap_or_else(|| self.new_path(new.revision, SNAPSHOT_EXTENSION));
+        self.install(part, &path)?;
+        eprintln!("Saved a snapshot of all data, including Secrets: {}", path.display());
+        if !self.is_newest_own {
+            eprintln!("It replaces the earlier snapshot of that name, and has all of its history.");
+        }
+        Ok(Snapshot::open(self.newest.insert(path), NEW_SNAPSHOT)?)
+    }
+
+    /// Copies the WAL, or adds its new entries to an earlier copy.
+    pub fn add_wal(
+        &mut self,
+        source: &mut OpenWal,
+        cluster_id: u64,
+        revision: i64,
+        scratch: &Path,
+    ) -> Result<(), Failure> {
+        source.open_new_segments().map_err(failed)?;
+        let mut continued = None;
+        for copy in self.wal_copies(cluster_id) {
+            if OpenWal::open(&copy).is_ok_and(|copy| source.continues(&copy)) {
+                continued = Some(copy);
+            } else {
+                self.pass_over(&copy, "source-wal-dir", "the named WAL does not continue it");
+            }
+        }
+
+        let space = Space::above_eviction(scratch, MIN_RESERVE_BYTES).map_err(failed)?;
+        let path = match continued {
+            Some(copy) => source.copy_to(&copy, &space).map(|()| copy).map_err(failed)?,
+            None => {
+                let part = scratch.join("wal.part");
+                DirBuilder::new().mode(0o700).create(&part).map_err(failed)?;
+                source.copy_to(&part, &space).map_err(failed)?;
+
+                let path = self.new_path(revision, WAL_EXTENSION);
+                self.install(&part, &path)?;
+                path
+            }
+        };
+
+        eprintln!("Saved a copy of the WAL, including Secrets: {}", path.display());
+        self.wal = Some(path);
+        Ok(())
+    }
+
+    pub fn wal_copies(&self, cluster_id: u64) -> Vec<PathBuf> {
+        let mut copies = self.files(WAL_EXTENSION);
+        copies.retain(|dir| {
+            is_private(dir) && trial::wal_owner(dir).is_ok_and(|owner| owner.cluster.0 == cluster_id)
+        });
+        copies
+    }
+
+    /// Returns the snapshots that the search reads without being told.
+    pub fn used_snapshots(&self) -> BTreeSet<&PathBuf> {
+        let all = self.earlier.iter().map(|(path, _)| path).chain(&self.newest);
+        all.filter(|path| !self.named.contains(*path)).collect()
+    }
+
+    /// After a complete undo, deletes this command's snapshot, unless it has other values that may be wanted back.
+    pub fn release_snapshot(&mut self, scope: &Scope, first_revision: i64) -> Result<(), history::Error> {
+        let Some(path) = &self.newest else { return Ok(()) };
+        let snapshot = Snapshot::open(path, NEW_SNAPSHOT)?;
+
+        if snapshot.has_deletions_outside(scope, first_revision)? {
+            eprintln!("Keys outside the selection were deleted too. To see them, search with --all-keys.");
+        } else if snapshot.has_overwritten_values(scope, first_revision)? {
+            eprintln!("The snapshot also has values that were overwritten, and may soon be their only copy.");
+        } else if self.is_newest_own {
+            std::fs::remove_file(path)?;
+            self.newest = None;
+            eprintln!("Deleted the snapshot.");
+        }
+        Ok(())
+    }
+
+    /// Lists the files that remain. Those that this command has not used may be the evidence of another accident.
+    pub fn print_remaining(&self) {
+        let files = [SNAPSHOT_EXTENSION, WAL_EXTENSION].map(|extension| self.files(extension)).concat();
+        if files.is_empty() {
+            return;
+        }
+
+        eprintln!("These files are kept. They hold all data, including Secrets.");
+        let mut used = self.used_snapshots();
+        used.extend(self.named.iter().chain(&self.wal));
+        for path in &files {
+            let note = if used.contains(path) { "" } else { " (not used)" };
+            eprintln!("  {:>8}  {}{note}", gotext::size(bytes_of(path)), path.display());
+        }
+
+        if let Some(path) = &self.newest {
+            eprintln!(
+                "  To use it again: --snapshot {} (automatic with the same --scratch-dir)",
+                quoted(path)
+            );
+        }
+        let removable = Vec::from_iter(files.iter().filter(|path| used.contains(path)));
+        if !removable.is_empty() {
+            let command = if removable.iter().any(|path| path.is_dir()) { "rm -r" } else { "rm" };
+            let words = Vec::from_iter(removable.iter().map(|path| quoted(path))).join(" ");
+            eprintln!("  When nothing is missing any more: {command} {words}");
+        }
+    }
+
+    /// Returns this user's files of one kind.
+    fn files(&self, extension: &str) -> Vec<PathBuf> {
+        let entries = self.dir.read_dir().into_iter().flatten().flatten();
+        let mut paths = Vec::from_iter(entries.map(|entry| entry.path()).filter(|path| {
+            has_saved_name(path)
+                && path.extension() == Some(extension.as_ref())
+                && Ownership::of(path).is_ok_and(|ownership| ownership != Ownership::Foreign)
+        }));
+        paths.sort();
+        paths
+    }
+
+    fn new_path(&self, revision: i64, extension: &str) -> PathBuf {
+        self.dir.join(format!("{NAME_PREFIX}{revision}-{:08x}.{extension}", OsRandom.next_u64() as u32))
+    }
+
+    fn install(&self, part: &Path, path: &Path) -> Result<(), Failure> {
+        std::fs::rename(part, path).and_then(|()| File::open(&self.dir)?.sync_all()).map_err(failed)
+    }
+
+    fn pass_over(&mut self, path: &Path, flag: &str, reason: &str) {
+        self.problems.push(format!(
+            "a file of an earlier search is not used: {reason}. If it is intact, and from this cluster since its last \
+             restore, pass --{flag}={}",
+            quoted(path)
+        ));
+    }
+}
+
+/// The error says why the file cannot be compared.
+fn compare(path: &Path, new: &Snapshot) -> Result<(Lineage, Snapshot), String> {
+    if !is_private(path) {
+        return Err("another user can write it, or a directory above it".to_owned());
+    }
+
+    let name = path.to_string_lossy();
+    let verified = SourceFile::open(&name).and_then(|file| file.read(false));
+    let snapshot = verified.map_err(|failure| failure.text.unwrap_or_default())?;
+    Ok((Lineage::of(&snapshot, new).map_err(|error| error.to_string())?, snapshot))
+}
+
+/// Returns whether a search of this user has saved the file.
+pub fn is_saved(path: &Path) -> bool {
+    path.canonicalize().is_ok_and(|path| has_saved_name(&path) && is_private(&path))
+}
+
+pub fn has_saved_name(path: &Path) -> bool {
+    path.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(NAME_PREFIX.as_bytes()))
+}
+
+fn is_private(path: &Path) -> bool {
+    match Ownership::of(path) {
+        Ok(Ownership::Private) => true,
+        // Kubernetes makes the plugin's volume writable for the pod's group, which has no other user.
+        Ok(Ownership::Exposed) => plugin::is_caller(),
+        Ok(Ownership::Foreign) | Err(_) => false,
+    }
+}
+
+fn bytes_of(path: &Path) -> u64 {
+    match path.read_dir() {
+        Ok(entries) => {
+            entries.flatten().filter_map(|entry| entry.metadata().ok()).map(|file| file.len()).sum()
+        }
+        Err(_) => path.metadata().map_or(0, |file| file.len()),
+    }
+}
+
+pub fn quoted(path: &Path) -> String {
+    shell_word(path.as_os_str().as_encoded_bytes())
+}

@@ -1,0 +1,69 @@
+//! An undo with the unverified values that only a WAL has.
+//!
+//! Invariants:
+//! - It only creates keys.
+//! - It needs [`FLAG`] or an answer to [`QUESTION`], besides the consent that every undo needs.
+
+use cli::{FlagSpec, Kind};
+use history::{Revisions, Selection, WalFindings, count_keys};
+use serde_json::json;
+
+use super::outcome::Choice;
+use super::sources::Sources;
+use super::{Undo, restoration, summary, wal_report};
+use crate::commands::revert::kubernetes;
+use crate::commands::revert::plan::{Plan, Skip};
+use crate::commands::revert::write::{Consent, Written};
+use crate::failure::Failure;
+
+pub const FLAG: FlagSpec = FlagSpec::new(
+    "accept-wal-values",
+    Kind::Bool,
+    "re-create the deleted keys that only --source-wal-dir has, with their unverified last values",
+);
+pub const QUESTION: &str = "Do you accept these unverified values?";
+
+/// Returns the command that restores the unverified values of these keys.
+pub fn command(sources: &Sources, selection: &Selection) -> String {
+    format!("{} --{}", sources.search_command("undo", selection), FLAG.name)
+}
+
+pub async fn plan(undo: &Undo, found: &WalFindings) -> Result<Plan, Failure> {
+    let choice = Choice::new(&found.deletions, Revisions::ALL)?;
+    let (mut plan, now) = restoration::compare_with_cluster(undo, &choice).await?;
+    plan.changes.retain(|change| change.mod_revision == 0 && found.unverified.contains(&change.key));
+    plan.skipped.retain(|(key, _)| found.unverified.contains(key));
+
+    // Without an account, the preview names every key.
+    let different = plan.account.take().into_iter().flat_map(|account| account.different);
+    for key in different.filter(|key| found.unverified.contains(key)) {
+        plan.skipped.extend(now.get(&key).map(|kv| (key, Skip::Written { revision: kv.mod_revision })));
+    }
+
+    kubernetes::prepare(&mut plan, &found.deletions.scope, &now)?;
+    plan.warnings.extend((!plan.changes.is_empty()).then(|| wal_report::WARNING.to_owned()));
+    plan.doubts.append(&mut plan.unchecked);
+    plan.doubts.extend(found.problems.iter().cloned());
+    if let count @ 1.. = found.without_value.len() {
+        plan.doubts
+            .insert(format!("The WAL has no value of {}. An older --snapshot may have.", count_keys(count)));
+    }
+    Ok(plan)
+}
+
+/// `written` is `None` unless the undo was confirmed.
+pub fn summary(undo: &Undo, found: &WalFindings, plan: &Plan, written: Option<&Written>) -> String {
+    let restored = written.map_or(0, |written| written.keys);
+    if undo.is_json {
+        return format!(
+            "{{{},\"dryRun\":{},{},\"restored\":{restored},\"problems\":{}}}",
+            wal_report::json_fields(found),
+            undo.consent == Consent::DryRun,
+            plan.json_fields(),
+            json!(plan.doubts)
+        );
+    }
+
+    let reminder = if restored > 0 { "\nThe restored values are unverified: check them." } else { "" };
+    summary::text(plan, written) + reminder
+}

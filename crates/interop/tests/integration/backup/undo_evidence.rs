@@ -1,0 +1,106 @@
+//! The snapshots that searches keep: which ones are used again, kept and deleted.
+
+use std::fs::{Permissions, set_permissions};
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::Path;
+
+use anyhow::ensure;
+use interop::member::Member;
+use interop::programs::yardstick;
+
+use crate::backup::import::{restore_upstream, save};
+use crate::backup::undo_sources::{commands, run_all, scratch_files, search, values};
+use crate::backup::{assert_has, expect};
+
+const SEARCH: &str = "undo --prefix=a/ --dry-run";
+
+#[test]
+fn searches_share_one_snapshot_and_use_it_after_a_compaction() -> anyhow::Result<()> {
+    let member = Member::start(&yardstick(), &[])?;
+    run_all(&member, "put a/1 1; put a/2 2; del a/1")?;
+    let first = commands(&search(&member, 0, SEARCH)?);
+
+    for change in ["get a/1", "put a/2 wrong", "compaction 5 --physical"] {
+        run_all(&member, change)?;
+        let found = search(&member, 0, SEARCH)?;
+        assert_eq!(commands(&found), first, "{change}");
+
+        let files = scratch_files(&member)?;
+        assert_eq!(files.len(), 1, "{change}");
+        assert_has(&found, &format!("B  {}\n", files[0].display()));
+    }
+
+    expect(&member, 0, &first[0])?;
+    search(&member, 0, "undo --exact-key=a/2 --revisions=5 --yes")?;
+    assert_eq!(values(&member)?, "a/1 1 a/2 2");
+    Ok(())
+}
+
+#[test]
+fn a_snapshot_that_is_not_trusted_is_only_named() -> anyhow::Result<()> {
+    let member = Member::start(&yardstick(), &[])?;
+    run_all(&member, "put b 1; put a/1 1; del a/1")?;
+    search(&member, 0, SEARCH)?;
+    let file = scratch_files(&member)?.remove(0);
+    let chmod = |path: &Path, mode| set_permissions(path, Permissions::from_mode(mode));
+    let expect_unused = |reason: &str| {
+        let found = search(&member, 2, SEARCH)?;
+        assert_has(&found, reason);
+        assert_has(&found, &format!("pass --snapshot={}", file.display()));
+        ensure!(commands(&found).is_empty(), "{found}");
+        Ok(())
+    };
+
+    run_all(&member, "put c 1; compaction 5 --physical")?;
+    assert_eq!(commands(&search(&member, 2, SEARCH)?).len(), 1);
+
+    for path in [&file, &member.dir().join("scratch")] {
+        chmod(path, 0o777)?;
+        expect_unused("another user can write it")?;
+        chmod(path, 0o700)?;
+    }
+
+    run_all(&member, "put b 2; compaction 6 --physical")?;
+    expect_unused("shares no data")?;
+
+    std::fs::write(&file, &std::fs::read(&file)?[1..])?;
+    expect_unused("checksum")
+}
+
+#[test]
+fn a_snapshot_from_before_a_restore_is_neither_used_nor_replaced() -> anyhow::Result<()> {
+    let mut member = Member::start(&yardstick(), &[])?;
+    run_all(&member, "put b 1; put b 2; put b 3; put b 4")?;
+    let seed = save(&member, "seed.db")?;
+    run_all(&member, "put a/1 abandoned; del a/1")?;
+    search(&member, 0, SEARCH)?;
+    let abandoned = scratch_files(&member)?.remove(0);
+
+    restore_upstream(&mut member, &seed)?;
+    for (change, code) in [("put c 1", 0), ("put c 2", 0), ("put c 3; compaction 8 --physical", 2)] {
+        run_all(&member, change)?;
+        let found = search(&member, code, SEARCH)?;
+        ensure!(commands(&found).is_empty(), "{found}");
+        assert_has(&found, &format!("{} (not used)", abandoned.display()));
+    }
+    Ok(())
+}
+
+#[test]
+fn a_snapshot_with_overwritten_values_is_kept() -> anyhow::Result<()> {
+    for (accident, revision) in
+        [("put a/2 wrong; del a/1", 6), ("del a/1; put a/2 wrong", 5), ("put b wrong; del a/1", 6)]
+    {
+        let member = Member::start(&yardstick(), &[])?;
+        let empty = save(&member, "empty.db")?;
+        run_all(&member, &format!("put a/1 1; put a/2 2; put b 1; {accident}"))?;
+
+        search(
+            &member,
+            0,
+            &format!("undo --prefix=a/ --deletes-only --revisions={revision} --snapshot={empty} --yes"),
+        )?;
+        assert_eq!(scratch_files(&member)?.len(), 1, "{accident}");
+    }
+    Ok(())
+}
