@@ -129,7 +129,7 @@ fn members_of(
     }
     let asked = |error| format!("error querying DNS SRV records for _{service} {error}");
     let servers = resolver.servers(&format!("_{service}._tcp.{}", config.discovery_srv)).map_err(asked)?;
-    let (mut members, mut unnamed, mut last_error) = (Vec::new(), 0, None);
+    let (mut members, mut unnamed, mut last_error) = (Vec::new(), 0_u32, None);
     for server in servers {
         // The target ends with a dot, which stops the resolver from appending a search domain. Not every hosts file
         // lists that spelling, so also try the name without the dot.
@@ -153,7 +153,8 @@ fn members_of(
             }
             Some(_) => config.name.clone(),
             None => {
-                unnamed += 1;
+                // Skip a number that is this member's name, or the two would merge into one member.
+                unnamed += if unnamed.to_string() == config.name { 2 } else { 1 };
                 (unnamed - 1).to_string()
             }
         };
@@ -252,5 +253,19 @@ mod tests {
         );
         // A record that does not resolve does not invalidate the others.
         check(&[(PLAIN, &["m1.", "q."])], "http://m1:2380", "own=http://m1:2380");
+    }
+
+    #[test]
+    fn no_other_member_gets_a_numeric_name_of_this_member() {
+        let resolver = Fixed(vec![(PLAIN, vec!["m1.", "m2.", "m3."])]);
+        for name in ["0", "1", "2"] {
+            let config = Config {
+                name: name.to_owned(),
+                discovery_srv: "example.org".to_owned(),
+                advertise_peer_urls: vec![Url::from_parts("http", "m2:2380")],
+                ..Config::default()
+            };
+            assert_eq!(ask(&config, &resolver).unwrap().len(), 3, "{name}");
+        }
     }
 }

@@ -33,7 +33,25 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(256);
 /// v3 discovery failed.
 #[derive(Debug, thiserror::Error)]
 #[error("failed to join discovery cluster ({0})")]
-pub struct DiscoveryError(#[from] Reason);
+pub struct DiscoveryError(#[source] Cause);
+
+impl From<Reason> for DiscoveryError {
+    fn from(reason: Reason) -> Self {
+        Self(reason.into())
+    }
+}
+
+/// Extends [`Reason`], which is exhaustive.
+#[derive(Debug, thiserror::Error)]
+enum Cause {
+    #[error(transparent)]
+    Reason(#[from] Reason),
+    #[error(
+        "discovery: members share a name or a peer URL in {0}; give each member its own --name and \
+         --initial-advertise-peer-urls, and use a new discovery token"
+    )]
+    NotDistinct(InitialCluster),
+}
 
 /// The cause of a [`DiscoveryError`].
 #[derive(Debug, thiserror::Error)]
@@ -74,7 +92,7 @@ pub async fn join(
     log::info!("Bootstrapping cluster using v3 discovery.");
     let registry = connect(settings).await?;
     let mut joining = Joining { settings, registry, own: member_key(&settings.token, member), tries: 0 };
-    let joined = joining.join(&own.to_string()).await;
+    let joined = joining.join(own).await;
     match &joined {
         Ok(found) => joining.log(
             Level::Info,
@@ -87,7 +105,7 @@ pub async fn join(
             &[("cluster", "".into()), ("error", error.to_string().into())],
         ),
     }
-    Ok(joined?)
+    joined.map_err(DiscoveryError)
 }
 
 async fn connect(settings: &Discovery) -> Result<Client, Reason> {
@@ -204,17 +222,17 @@ struct Joining<'a, R> {
 }
 
 impl<R: Registry> Joining<'_, R> {
-    async fn join(&mut self, own: &str) -> Result<InitialCluster, Reason> {
+    async fn join(&mut self, own: &InitialCluster) -> Result<InitialCluster, Cause> {
         self.check_status().await?;
-        self.register(own).await;
+        self.register(&own.to_string()).await;
         loop {
             let (mut entries, size, revision) = self.check_status().await?;
             if entries.0.len() >= size {
-                return entries.cluster(size);
+                return entries.cluster(size, own);
             }
             self.wait(&mut entries, size, revision).await;
             if entries.0.len() >= size {
-                return entries.cluster(size);
+                return entries.cluster(size, own);
             }
             // The watch ended before enough members had registered, for example because its revision was compacted.
             // Pause, then read the registry again.
@@ -381,14 +399,20 @@ impl Entries {
         Ok(())
     }
 
-    /// Builds the initial cluster from the first `size` members.
-    fn cluster(&self, size: usize) -> Result<InitialCluster, Reason> {
+    /// Builds the initial cluster from the first `size` members, which must include `own`.
+    fn cluster(&self, size: usize, own: &InitialCluster) -> Result<InitialCluster, Cause> {
         let texts: Vec<&str> = self.0.iter().take(size).map(|entry| entry.info.as_str()).collect();
         let cluster = InitialCluster::parse(&texts.join(",")).map_err(|_| Reason::InvalidUrl)?;
-        match cluster.has_duplicate_url() {
-            true => Err(Reason::DuplicateUrl(cluster)),
-            false => Ok(cluster),
+        if cluster.has_duplicate_url() {
+            return Err(Reason::DuplicateUrl(cluster).into());
         }
+
+        // Registrations with one name merge into one member, and each of its processes would cast that member's vote.
+        // Registrations with the same URLs have one key, so the later one replaces the earlier.
+        if cluster.len() != size || own.iter().any(|(name, urls)| cluster.urls(name) != Some(urls)) {
+            return Err(Cause::NotDistinct(cluster));
+        }
+        Ok(cluster)
     }
 }
 
@@ -481,7 +505,7 @@ mod tests {
         runtime.block_on(async {
             let own = member_key("t", MemberId(0x2a));
             let mut joining = Joining { settings: &settings, registry: memory, own, tries: 0 };
-            let joined = joining.join("own=http://h:9").await;
+            let joined = joining.join(&InitialCluster::parse("own=http://h:9").unwrap()).await;
             let paused = std::mem::take(&mut *memory.paused.lock());
             (joined.map_or_else(|error| error.to_string(), |found| found.to_string()), paused)
         })
@@ -495,7 +519,7 @@ mod tests {
             memory.put(SIZE, bad);
             assert_eq!(enter(&memory).0, "discovery: size key is bad", "{bad:?}");
         }
-        let error = DiscoveryError(Reason::BadSize);
+        let error = DiscoveryError::from(Reason::BadSize);
         assert_eq!(error.to_string(), "failed to join discovery cluster (discovery: size key is bad)");
     }
 
@@ -553,5 +577,24 @@ mod tests {
         assert_eq!(key("t", "members"), "/_etcd/registry/t/members");
         assert_eq!(key("/a//b/", "_config/size"), "/_etcd/registry/a/b/_config/size");
         assert_eq!(key("../x", "members"), "/_etcd/x/members");
+    }
+
+    /// Three members with the default name each became the only voter of a cluster.
+    #[test]
+    fn members_with_equal_names_are_refused() {
+        for (first, second) in [
+            ("own=http://h:1", "own=http://h:2"),
+            ("a=http://h:1", "own=http://h:2"),
+            ("a=http://h:1", "a=http://h:2"),
+            ("a=http://h:1,own=http://h:3", "b=http://h:2"),
+        ] {
+            let memory = Memory::default();
+            memory.put(SIZE, "3");
+            memory.put(A.0, first);
+            memory.late.lock().push((B.0, second));
+
+            let (result, _) = enter(&memory);
+            assert!(result.contains("its own --name"), "{result}");
+        }
     }
 }
