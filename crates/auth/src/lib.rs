@@ -27,6 +27,7 @@
 
 mod check;
 mod error;
+mod grant;
 mod order;
 pub mod password;
 mod ranges;
@@ -38,6 +39,8 @@ pub mod tokens;
 
 pub use check::Identity;
 pub use error::AuthError;
+#[doc(hidden)]
+pub use grant::exceeds_grant;
 pub use ranges::RangeSet;
 pub use record::{
     AuthKeyError, Permission, PermissionKind, RecordError, Role, User, decode_enabled, decode_revision,

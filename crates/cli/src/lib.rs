@@ -18,6 +18,8 @@ pub mod mistyped;
 pub mod name_service;
 pub mod number;
 pub mod parse;
+#[doc(hidden)]
+pub mod password;
 pub mod print;
 pub mod progress;
 pub mod signals;
@@ -27,6 +29,8 @@ pub mod size {
 }
 pub mod spec;
 pub mod stderr;
+#[doc(hidden)]
+pub mod stdin;
 pub mod terminal;
 pub mod text;
 pub mod time;

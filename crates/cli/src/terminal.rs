@@ -33,12 +33,11 @@ pub fn ask(prompt: &str) -> std::io::Result<String> {
     let guard = EchoGuard::begin(|_| {})?;
     print!("{prompt}");
     std::io::stdout().flush()?;
-    let mut line = String::new();
-    let read = std::io::stdin().read_line(&mut line);
+    let read = crate::password::read_line(std::io::stdin().lock());
     drop(guard);
     println!();
     // End of input is treated as an empty answer.
-    read.map(|_| line.trim().to_owned())
+    read.map(|line| line.trim().to_owned())
 }
 
 /// The terminal settings from before the first prompt.

@@ -309,10 +309,7 @@ async fn auth_change(connection: &Connection, name: &str, asked: AuthChange) -> 
             let kind = permission::Type::from_str_name(&kind.to_uppercase());
             let kind =
                 kind.ok_or(Refusal::new("input", "The permission must be read, write or readwrite."))?;
-            let grant = Permission { perm_type: kind.into(), key, range_end };
-            nothing(
-                connection.ask(pb::AuthRoleGrantPermissionRequest { name: role, perm: Some(grant) }).await,
-            )
+            nothing(grant(connection, role, Permission { perm_type: kind.into(), key, range_end }).await)
         }
         "role-revoke" => {
             let request =
@@ -321,4 +318,24 @@ async fn auth_change(connection: &Connection, name: &str, asked: AuthChange) -> 
         }
         _ => Err(Refusal::unknown(name)),
     }
+}
+
+/// Grants a permission, and checks that it has replaced the role's earlier one for the same keys.
+async fn grant(connection: &Connection, role: String, granted: Permission) -> Result<(), Refusal> {
+    connection
+        .ask(pb::AuthRoleGrantPermissionRequest { name: role.clone(), perm: Some(granted.clone()) })
+        .await?;
+
+    let held = connection.ask(pb::AuthRoleGetRequest { role: role.clone() }).await.map_err(|refusal| {
+        Refusal::new(
+            refusal.code,
+            format!("The permission was added, but the result is unchecked. {}", refusal.text),
+        )
+    })?;
+    if auth::exceeds_grant(&role, &held.perm, &granted) {
+        let text = "The permission was added, but the role also keeps its earlier permission for these keys. \
+                    Revoke that permission, and then repeat the grant.";
+        return Err(Refusal::new("input", text));
+    }
+    Ok(())
 }

@@ -4,9 +4,10 @@ use bytes::Bytes;
 use client::proto::authpb::permission::Type as PermissionType;
 use client::proto::authpb::{Permission, UserAddOptions};
 use client::proto::etcdserverpb as pb;
-use std::io::BufRead as _;
+use gotext::{quote, shell_word};
 
-use crate::failure::Failure;
+use crate::advice;
+use crate::failure::{ERROR, Failure};
 use crate::print::{Answer, say};
 use crate::recovery::ManageUsers as _;
 use crate::session::{Session, ask};
@@ -65,9 +66,18 @@ pub async fn user_add(session: &mut Session) -> Result<(), Failure> {
         None => (args[0].clone(), new_password(session, &args[0])?),
     };
     let (settings, client) = session.open().await?;
+    let accepts_empty_password = password.is_empty() && !no_password;
     let options = Some(UserAddOptions { no_password });
     let request = pb::AuthUserAddRequest { name: name.clone(), password, options, ..Default::default() };
     let response = settings.limited_if_asked(&client).manage(request).await?;
+
+    if accepts_empty_password {
+        advice::say(&format!(
+            "warning: the password is empty, so anyone can log in as {}. Set one with `etcdctl user passwd`. \
+             To create a user who cannot log in with a password, pass --no-password",
+            quote(&name)
+        ));
+    }
     session.print(&settings, Answer::UserAdd(&name, &response))
 }
 
@@ -75,17 +85,22 @@ pub async fn user_passwd(session: &mut Session) -> Result<(), Failure> {
     let args = exactly(session, 1, "user passwd command requires user name as its argument")?;
     let name = args[0].clone();
     let password = new_password(session, &name)?;
+    let is_empty = password.is_empty();
     let (settings, client) = session.open().await?;
     let request = pb::AuthUserChangePasswordRequest { name, password, ..Default::default() };
     let response = settings.limited_if_asked(&client).manage(request).await?;
+
+    if is_empty {
+        advice::say("warning: the new password is empty, so the user can no longer log in with a password");
+    }
     session.print(&settings, Answer::UserPasswd(&response))
 }
 
 fn new_password(session: &Session, name: &str) -> Result<String, Failure> {
     if !session.flags().bool("interactive") {
-        let mut line = String::new();
-        // As in upstream etcdctl, empty input means an empty password.
-        let _ = std::io::stdin().lock().read_line(&mut line);
+        let line = cli::password::read_line(std::io::stdin().lock()).map_err(|error| {
+            Failure::arguments(format!("cannot read the password: {}", types::os_reason(&error)))
+        })?;
         return one_word(&line);
     }
     let asked = |prompt: &str| {
@@ -206,10 +221,34 @@ pub async fn role_grant_permission(session: &mut Session) -> Result<(), Failure>
     };
     let (key, range_end) = permission_range(session, &session.invocation.args[2..])?;
     let (settings, client) = session.open().await?;
-    let perm = Some(Permission { perm_type: perm_type.into(), key, range_end });
-    let request = pb::AuthRoleGrantPermissionRequest { name: role.clone(), perm };
-    let response = settings.limited_if_asked(&client).manage(request).await?;
+    let client = settings.limited_if_asked(&client);
+    let granted = Permission { perm_type: perm_type.into(), key, range_end };
+    let request = pb::AuthRoleGrantPermissionRequest { name: role.clone(), perm: Some(granted.clone()) };
+    let response = client.manage(request).await?;
+
+    match client.manage(pb::AuthRoleGetRequest { role: role.clone() }).await {
+        Ok(held) if auth::exceeds_grant(&role, &held.perm, &granted) => {
+            return Err(not_lowered(session));
+        }
+        Ok(_) => {}
+        Err(error) => advice::say(&format!("cannot read the role to check the result: {error}")),
+    }
     session.print(&settings, Answer::RoleGrant(&role, &response))
+}
+
+/// Returns the error for a grant that left an earlier permission for the same keys in effect.
+fn not_lowered(session: &Session) -> Failure {
+    let flag = ["prefix", "from-key"].into_iter().find(|name| session.flags().bool(name));
+    let flag = flag.map(|name| format!(" --{name}")).unwrap_or_default();
+    let role = shell_word(&session.invocation.args[0]);
+    let keys: Vec<_> = session.invocation.args[2..].iter().map(shell_word).collect();
+
+    let text = format!(
+        "the permission was added, but the role also keeps its earlier permission for these keys. \
+         Revoke both, and then repeat the grant: etcdctl role revoke-permission{flag} -- {role} {}",
+        keys.join(" ")
+    );
+    Failure::new(ERROR, text)
 }
 
 pub async fn role_revoke_permission(session: &mut Session) -> Result<(), Failure> {

@@ -114,8 +114,7 @@ fn read_stdin() -> Bytes {
     }
     let mut value = Vec::new();
     // A failed read is treated like empty input: the value is missing.
-    let _ = std::io::stdin().read_to_end(&mut value);
-    value.into()
+    std::io::stdin().read_to_end(&mut value).map(|_| value.into()).unwrap_or_default()
 }
 
 /// Whether `--consistency` asks for a serializable read instead of a linearizable one.

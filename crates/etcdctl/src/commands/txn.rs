@@ -4,9 +4,12 @@
 //!
 //! The last block does not need a terminating empty line. If a pipe ends in an earlier block or in the middle of a
 //! line, the input may be truncated, so nothing is executed. A regular file is assumed to be complete.
+//!
+//! Text after the last block is rejected too. It shows that an extra empty line has moved requests into the wrong block.
 
 use std::fmt::Display;
-use std::io::{BufRead, IsTerminal as _};
+use std::io::{BufRead, BufReader, IsTerminal as _};
+use std::time::Duration;
 
 use bytes::Bytes;
 use client::Compare;
@@ -25,6 +28,9 @@ use cli::help;
 use cli::parse::{Outcome, parse};
 use cli::text::{lossy, misquoted, word_places, words};
 
+/// How long to wait for the end of a pipe after the last block. Its writer may keep it open until it has the result.
+const PIPE_END_TIMEOUT: Duration = Duration::from_millis(250);
+
 pub async fn txn(session: &mut Session) -> Result<(), Failure> {
     if !session.invocation.args.is_empty() {
         return Err(Failure::arguments("txn command does not accept argument"));
@@ -41,7 +47,13 @@ pub async fn txn(session: &mut Session) -> Result<(), Failure> {
         () if std::fs::metadata("/dev/stdin").is_ok_and(|stdin| stdin.is_file()) => End::OfFile,
         () => End::OfPipe,
     };
-    let request = read(std::io::stdin().lock(), end, prompt).await?;
+    let mut input = BufReader::new(cli::stdin::Unbuffered::default());
+    let request = read(&mut input, end, prompt).await?;
+    if !std::io::stdin().is_terminal() {
+        input.get_mut().end_after_silence(PIPE_END_TIMEOUT);
+        refuse_rest(input)?;
+    }
+
     let response = settings.limited_if_asked(&client).call(request).await?;
     session.print(&settings, Answer::Txn(&response))
 }
@@ -75,6 +87,25 @@ async fn read(input: impl BufRead, end: End, prompt: impl Fn(&str)) -> Result<pb
     }
     lines.refuse_end(end == End::Cancels || (request.success.is_empty() && request.failure.is_empty()))?;
     Ok(request)
+}
+
+/// Fails if `input` has anything but empty lines and comments.
+fn refuse_rest(input: impl BufRead) -> Result<(), Failure> {
+    for line in input.split(b'\n') {
+        let line = line.map_err(invalid)?;
+        let text = line.trim_ascii();
+        if !is_empty_or_comment(text) {
+            return Err(invalid(format!(
+                "{} is left over after the failure requests; separate the three blocks with exactly one empty line",
+                quote(text)
+            )));
+        }
+    }
+    Ok(())
+}
+
+fn is_empty_or_comment(text: &[u8]) -> bool {
+    text.is_empty() || text.starts_with(b"#") || text.starts_with(b"//")
 }
 
 fn invalid(text: impl ToString) -> Failure {
@@ -154,7 +185,7 @@ fn parse_compare(whole: &Line) -> Result<pb::Compare, Failure> {
         invalid(format!("malformed comparison: {shown}; got {got}"))
     })?;
     let rest = rest.trim_ascii();
-    if !rest.is_empty() && !rest.starts_with(b"#") && !rest.starts_with(b"//") {
+    if !is_empty_or_comment(rest) {
         return Err(whole.refuse(format!("{} is left over; write one condition per line", quote(rest))));
     }
     let result = match &operator[..] {

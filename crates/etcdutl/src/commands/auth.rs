@@ -91,9 +91,7 @@ fn ask_for_password() -> Result<String, Failure> {
         Failure::error(format!("cannot read the password: {}", files::reason(&error)))
     };
     if !std::io::stdin().is_terminal() {
-        let mut line = String::new();
-        std::io::stdin().read_line(&mut line).map_err(failed)?;
-        return Ok(line.trim_end_matches(['\n', '\r']).to_owned());
+        return cli::password::read_line(std::io::stdin().lock()).map_err(failed);
     }
     let first = cli::terminal::ask("New root password: ").map_err(failed)?;
     let second = cli::terminal::ask("Type it again: ").map_err(failed)?;

@@ -1,6 +1,7 @@
 //! Tests typical operator mistakes with `etcdctl`. A command must have no partial effect, exit with an error status,
 //! and say in one sentence what to do.
 
+mod auth;
 mod backup;
 mod scripts_of_3_5;
 
@@ -32,6 +33,10 @@ fn a_value_is_stored_whole_or_not_at_all() -> anyhow::Result<()> {
         ("\nput a \"half\nput b 1\n\n", "line 2: a quote is never closed"),
         ("val(\"a\") = \"1\" \"2\"\n\nput a 1\n\n\n", "line 1: \"\\\"2\\\"\" is left over"),
         ("ver(\"a\") = \"0\"\n", "EOF"),
+        // An extra empty line moves requests into the next block.
+        ("ver(\"a\") = \"1\"\n\n\nput a 1\n\n\nget a\n\n", "\"get a\" is left over after"),
+        ("\r\n\r\n\r\nput a 1\r\n", "\"put a 1\" is left over after"),
+        ("\nput a 1\n\nput b 1\n\n# otherwise\nget a", "\"get a\" is left over after"),
         // The input was cut off, as by a broken pipe.
         ("\nput balance 100", "EOF"),
         ("\nput a 1\n", "EOF"),

@@ -1,0 +1,44 @@
+//! Reads a password from a terminal, a pipe or a file.
+
+use std::io::{self, BufRead};
+
+/// Returns the next line, without a byte order mark and the line ending.
+///
+/// # Errors
+/// The input cannot be read, or is not UTF-8 text.
+pub fn read_line(mut input: impl BufRead) -> io::Result<String> {
+    let mut line = Vec::new();
+    input.read_until(b'\n', &mut line)?;
+
+    // UTF-16 without a byte order mark can be valid UTF-8, with a zero beside each letter.
+    let Some(text) = str::from_utf8(&line).ok().filter(|text| !text.contains('\0')) else {
+        let reason = "the input is not UTF-8 text (it may be UTF-16): save it as UTF-8";
+        return Err(io::Error::new(io::ErrorKind::InvalidData, reason));
+    };
+    Ok(text.trim_start_matches('\u{feff}').trim_end_matches(['\n', '\r']).to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn byte_order_marks_and_line_endings_are_removed() {
+        for input in ["sé cret", "sé cret\nmore\n", "sé cret\r\n", "\u{feff}sé cret\r\n"] {
+            assert_eq!(read_line(input.as_bytes()).unwrap(), "sé cret", "{input:?}");
+        }
+    }
+
+    #[test]
+    fn other_encodings_are_refused() {
+        for input in [&b"\xff\xfep\0w\0"[..], b"\xfe\xff\0p\0w", b"p\0w\0\n\0", b"s\xe9cret\n"] {
+            assert_eq!(read_line(input).unwrap_err().kind(), io::ErrorKind::InvalidData, "{input:?}");
+        }
+    }
+
+    #[test]
+    fn a_failed_read_is_not_an_empty_password() {
+        let directory = io::BufReader::new(std::fs::File::open(".").unwrap());
+        assert_eq!(read_line(directory).unwrap_err().kind(), io::ErrorKind::IsADirectory);
+    }
+}
