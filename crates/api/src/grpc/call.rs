@@ -30,6 +30,7 @@ use super::admission;
 use super::answering::{Answering, BoxedEnding, Ending, Running};
 use super::bounds::{Hold, Kind};
 use super::budget::Permit;
+use super::half_closed::ClientEof;
 use super::inner::InnerCall;
 use super::message::{Accept, Answer, MessageReader, decode};
 use super::metadata::{CallContext, parse_timeout};
@@ -156,6 +157,10 @@ impl Call {
     {
         let start = move |message, context| Ok(handler(decode(message)?, context));
         begin(self.run_unary(method, OnCancel::KeepRunning, start));
+    }
+
+    pub(crate) fn client_eof(&self) -> ClientEof {
+        self.shared.client_eof.get().cloned().unwrap_or_default()
     }
 
     /// Like [`Call::unary`], but drops the handler if the client cancels the call.

@@ -96,6 +96,7 @@ pub(crate) async fn serve_connection<IO, S>(
         observation: options.observation.clone(),
         in_flight: Cell::new(0),
         stopping: Stopping::default(),
+        client_eof: std::cell::OnceCell::new(),
         is_released: Cell::new(false),
     });
     match protocol {
@@ -313,6 +314,7 @@ where
     let bodies = leftover.clone();
     let answers = Answers::default();
     let (io, requests) = (HalfClosed::new(io, answers.clone()), answers.clone());
+    shared.client_eof.get_or_init(|| io.client_eof());
     let of_handler = shared.clone();
     let handler = hyper::service::service_fn(move |request: http::Request<hyper::body::Incoming>| {
         request_seen.set(true);

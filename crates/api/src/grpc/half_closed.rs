@@ -4,6 +4,8 @@
 //! the EOF from hyper until the response has been written, or until nothing has been written for [`HALF_CLOSED_TIMEOUT`]. The
 //! timeout is needed because a client that has really disconnected looks the same until something is sent to it.
 //!
+//! A call that waits for a lock must not get it for a client that has gone, so it watches [`ClientEof`].
+//!
 //! **Source**: the behaviour of Go's `net/http`, which also responds to such clients.
 
 use std::future::Future;
@@ -19,12 +21,27 @@ use http::Response;
 use http_body_util::BodyExt;
 use hyper::body::{Body, Frame, SizeHint};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::sync::watch;
 use tokio::time::{Instant, Sleep, sleep};
 
 use super::body::HttpBody;
 
 /// How long a half-closed connection stays open without any response data being written.
 const HALF_CLOSED_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Reports that an HTTP/1 client has closed at least its sending side. The default never does.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct ClientEof(Option<watch::Receiver<bool>>);
+
+impl ClientEof {
+    pub(crate) async fn reached(&mut self) {
+        match &mut self.0 {
+            // An error means that the whole connection is closed.
+            Some(is_reached) => drop(is_reached.wait_for(|is_reached| *is_reached).await),
+            None => std::future::pending().await,
+        }
+    }
+}
 
 /// Tracks the unfinished responses of a connection.
 #[derive(Clone, Default)]
@@ -110,11 +127,23 @@ pub(super) struct HalfClosed<IO> {
     blocked: bool,
     /// The timer for [`HALF_CLOSED_TIMEOUT`]. It is `None` until the client closes its sending side.
     ended: Option<Pin<Box<Sleep>>>,
+    is_at_eof: watch::Sender<bool>,
 }
 
 impl<IO> HalfClosed<IO> {
     pub(super) fn new(io: IO, answers: Answers) -> Self {
-        Self { io, answers, response_due: false, blocked: false, ended: None }
+        Self {
+            io,
+            answers,
+            response_due: false,
+            blocked: false,
+            ended: None,
+            is_at_eof: watch::Sender::new(false),
+        }
+    }
+
+    pub(super) fn client_eof(&self) -> ClientEof {
+        ClientEof(Some(self.is_at_eof.subscribe()))
     }
 
     fn wrote(&mut self, written: &Poll<io::Result<usize>>) {
@@ -146,6 +175,7 @@ impl<IO: AsyncRead + Unpin> AsyncRead for HalfClosed<IO> {
             if has_read || !self.is_answering() {
                 return Poll::Ready(Ok(()));
             }
+            self.is_at_eof.send_replace(true);
             self.ended = Some(Box::pin(sleep(HALF_CLOSED_TIMEOUT)));
         }
         let (is_answering, blocked) = (self.is_answering(), self.blocked);

@@ -70,6 +70,7 @@ pub(crate) use budget::{Permit, SMALL_RESPONSE_BYTES, Transfer};
 pub(crate) use bulk::BULK_TURN_BYTES;
 pub use call::{Call, Requests};
 pub use caller::Caller;
+pub(crate) use half_closed::ClientEof;
 pub(crate) use inner::InnerPieces;
 #[cfg(test)]
 pub(crate) use inner::loopback;

@@ -1,12 +1,13 @@
 //! The state that a connection shares with its calls and plain HTTP requests.
 
-use std::cell::Cell;
+use std::cell::{Cell, OnceCell};
 use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
 
 use super::bounds::Bounds;
 use super::budget::Budget;
+use super::half_closed::ClientEof;
 use super::metadata::Peer;
 use super::metrics::Shard;
 use super::observe::Observation;
@@ -32,6 +33,8 @@ pub(crate) struct Shared {
     pub(crate) stopping: Stopping,
     /// Whether the client is asked to reconnect, with GOAWAY or `Connection: close`.
     pub(crate) is_released: Cell<bool>,
+    /// Set only for HTTP/1.
+    pub(crate) client_eof: OnceCell<ClientEof>,
 }
 
 /// Counts a plain HTTP response as in flight until it is dropped.

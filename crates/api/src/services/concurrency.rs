@@ -20,7 +20,7 @@ use types::{KeyRange, LeaseId};
 use super::watch::Watcher;
 use super::{access, kv, lease};
 use crate::error::Error;
-use crate::grpc::{CallContext, Code, Responses, SMALL_REQUEST_BYTES, Status};
+use crate::grpc::{CallContext, ClientEof, Code, Responses, SMALL_REQUEST_BYTES, Status};
 use crate::member::{Headers, Member};
 
 /// The TTL of the lease that the server grants if the request has none. The server does not renew it.
@@ -33,13 +33,15 @@ pub async fn lock<M: Member>(
     context: &CallContext,
     request: lockpb::LockRequest,
 ) -> Result<lockpb::LockResponse, Error> {
-    try_lock(member, context, request).await.map_err(as_client_error)
+    lock_until(member, context, request, ClientEof::default()).await.map_err(as_client_error)
 }
 
-async fn try_lock<M: Member>(
+/// Like [`lock`], but also leaves the queue at `eof`. The caller applies [`as_client_error`].
+pub(super) async fn lock_until<M: Member>(
     member: &Arc<M>,
     context: &CallContext,
     request: lockpb::LockRequest,
+    eof: ClientEof,
 ) -> Result<lockpb::LockResponse, Error> {
     let lease = session_lease(&**member, context, request.lease).await?;
     let prefix = prefix_of(&request.name);
@@ -57,7 +59,7 @@ async fn try_lock<M: Member>(
         return Ok(lockpb::LockResponse { header, key });
     }
     let guard = KeyGuard::hold(member, context, &key);
-    wait_for_deletions(&**member, context, &prefix, mine - 1).await?;
+    wait_for_deletions(&**member, context, &prefix, mine - 1, eof).await?;
     let own = read_own_key(&**member, context, &key, mine).await?;
     guard.keep();
     let own = own.ok_or_else(|| Error::Other("mutex: session is expired".to_owned()))?;
@@ -81,13 +83,15 @@ pub async fn campaign<M: Member>(
     context: &CallContext,
     request: electionpb::CampaignRequest,
 ) -> Result<electionpb::CampaignResponse, Error> {
-    try_campaign(member, context, request).await.map_err(as_client_error)
+    campaign_until(member, context, request, ClientEof::default()).await.map_err(as_client_error)
 }
 
-async fn try_campaign<M: Member>(
+/// Like [`campaign`], but also leaves the queue at `eof`. The caller applies [`as_client_error`].
+pub(super) async fn campaign_until<M: Member>(
     member: &Arc<M>,
     context: &CallContext,
     request: electionpb::CampaignRequest,
+    eof: ClientEof,
 ) -> Result<electionpb::CampaignResponse, Error> {
     let lease = session_lease(&**member, context, request.lease).await?;
     let prefix = prefix_of(&request.name);
@@ -101,7 +105,7 @@ async fn try_campaign<M: Member>(
     {
         put_if_created_at(&**member, context, &leader, request.value).await?;
     }
-    wait_for_deletions(&**member, context, &prefix, rev - 1).await?;
+    wait_for_deletions(&**member, context, &prefix, rev - 1, eof).await?;
     let own = read_own_key(&**member, context, &key, rev).await?;
     guard.keep();
     own.ok_or_else(|| Error::Other("election: session is expired".to_owned()))?;
@@ -344,11 +348,13 @@ async fn put_if_created_at<M: Member>(
 }
 
 /// Waits until all keys under the prefix that were created at or before `max_create_revision` are deleted.
+/// Fails at `eof`, unless there is nothing to wait for.
 async fn wait_for_deletions<M: Member>(
     member: &M,
     context: &CallContext,
     prefix: &Bytes,
     max_create_revision: i64,
+    mut eof: ClientEof,
 ) -> Result<(), Error> {
     loop {
         let newest_before = pb::RangeRequest {
@@ -359,7 +365,16 @@ async fn wait_for_deletions<M: Member>(
         let Some(before) = reply.decode_kvs()?.pop() else { return Ok(()) };
         let revision = reply.header.map_or(0, |header| header.revision);
         let mut changes = watcher(member, context, before.key, Bytes::new(), revision).await?;
-        while changes.next().await?.kind != EventKind::Delete {}
+        loop {
+            let event = tokio::select! {
+                biased;
+                () = eof.reached() => return Err(Error::Status(Status::canceled())),
+                event = changes.next() => event?,
+            };
+            if event.kind == EventKind::Delete {
+                break;
+            }
+        }
     }
 }
 
@@ -432,7 +447,7 @@ fn missing_leader() -> Error {
 
 /// Changes an error's code to `Unknown` and keeps its message. etcd does the same, because its Lock and Election
 /// services call the server through an internal client that loses the code.
-fn as_client_error(error: Error) -> Error {
+pub(super) fn as_client_error(error: Error) -> Error {
     match error {
         // Prefix quotas and memory bounds exist only in retcd, so they keep their code.
         Error::Status(status) if matches!(status.code, Code::Canceled | Code::ResourceExhausted) => {

@@ -20,8 +20,8 @@ use super::{
 };
 use crate::error::Error;
 use crate::grpc::{
-    Answer, Answering, Bounds, Budget, Call, CallContext, Caller, Eventually, HttpBody, MethodId, MethodInfo,
-    Permit, Reply, Requests, Reserved, Responses, Service, Stages, Status,
+    Answer, Answering, Bounds, Budget, Call, CallContext, Caller, ClientEof, Eventually, HttpBody, MethodId,
+    MethodInfo, Permit, Reply, Requests, Reserved, Responses, Service, Stages, Status,
 };
 use crate::http::HttpSide;
 use crate::json;
@@ -183,6 +183,19 @@ impl<M: Member> EtcdService<M> {
         });
     }
 
+    /// Like [`Self::waiting`], for a handler that leaves its queue when a client of the JSON gateway disconnects.
+    fn contending<Req, Res, H>(self: &Rc<Self>, call: Call, id: MethodId, handler: H)
+    where
+        Req: Message + Default + 'static,
+        Res: Reply + 'static,
+        H: AsyncFnOnce(&Arc<M>, &CallContext, Req, ClientEof) -> Result<Res, Error> + 'static,
+    {
+        let eof = call.client_eof();
+        self.waiting(call, id, async move |member: &Arc<M>, context: &CallContext, request: Req| {
+            handler(member, context, request, eof).await.map_err(concurrency::as_client_error)
+        });
+    }
+
     fn server_stream<Req, H>(self: &Rc<Self>, call: Call, id: MethodId, on_learner: bool, handler: H)
     where
         Req: Message + Default + 'static,
@@ -333,9 +346,9 @@ impl<M: Member> Service for EtcdService<M> {
             }
             path::HEALTH_LIST => self.unary(call, id::HEALTH_LIST, health::list::<M>),
             path::HEALTH_WATCH => self.server_stream(call, id::HEALTH_WATCH, false, health::watch::<M>),
-            path::LOCK => self.waiting(call, id::LOCK, concurrency::lock::<M>),
+            path::LOCK => self.contending(call, id::LOCK, concurrency::lock_until::<M>),
             path::UNLOCK => self.unary(call, id::UNLOCK, concurrency::unlock),
-            path::CAMPAIGN => self.waiting(call, id::CAMPAIGN, concurrency::campaign::<M>),
+            path::CAMPAIGN => self.contending(call, id::CAMPAIGN, concurrency::campaign_until::<M>),
             path::PROCLAIM => self.unary(call, id::PROCLAIM, concurrency::proclaim),
             path::LEADER => self.large_read(call, id::LEADER, concurrency::leader),
             path::OBSERVE => self.server_stream(call, id::OBSERVE, false, concurrency::observe),

@@ -7,7 +7,7 @@ use tokio::net::TcpStream;
 use types::CompatVersion;
 
 use crate::support::member::{Fixture, start, start_as, start_with};
-use crate::support::within;
+use crate::support::{WAIT, within};
 
 struct Page {
     status: u16,
@@ -192,4 +192,36 @@ async fn it_can_be_turned_off() {
     let fixture = start_with(Config::default(), |http| http.json_gateway = false);
     let page = post(&fixture, "/v3/kv/range", "", "{}").await;
     assert_eq!((page.status, page.body.as_str()), (404, "404 page not found\n"));
+}
+
+/// A client that had timed out stayed in the queue for two seconds, and could get the lock meanwhile.
+#[tokio::test]
+async fn a_contender_leaves_the_queue_when_its_client_closes_the_connection() {
+    for path in ["/v3/lock/lock", "/v3/election/campaign", "/v3beta/lock/lock"] {
+        let fixture = start();
+        let contend = async || {
+            let mut socket = connect(&fixture).await;
+            let request =
+                format!("POST {path} HTTP/1.1\r\nhost: h\r\ncontent-length: 15\r\n\r\n{{\"name\":\"YQ==\"}}");
+            socket.write_all(request.as_bytes()).await.unwrap();
+            socket
+        };
+        let close = async |mut socket: TcpStream| {
+            socket.shutdown().await.unwrap();
+            read_until(&mut socket, "}").await
+        };
+        let has_keys = async |count: usize| {
+            let all = post(&fixture, "/v3/kv/range", "", r#"{"key":"AA==","range_end":"AA=="}"#).await;
+            all.body.contains(&format!(r#""count":"{count}""#))
+        };
+
+        // A call that need not wait is answered, as `nc -N` expects.
+        assert!(close(contend().await).await.starts_with("HTTP/1.1 200"), "{path}");
+
+        let waiting = contend().await;
+        WAIT.until("the contender is in the queue", async || has_keys(2).await).await;
+        assert!(close(waiting).await.contains("context canceled"), "{path}");
+        assert!(close(contend().await).await.contains("context canceled"), "{path}");
+        WAIT.until("only the holder is left", async || has_keys(1).await).await;
+    }
 }
