@@ -1,7 +1,7 @@
 //! Hashes and verifies passwords on dedicated threads.
 //!
-//! - The number of hashing threads is at most half the number of cores. They run at a lower priority, but not in the
-//!   idle scheduling class: on a busy machine, a thread in that class can delay the exit of the process for half a minute.
+//! - The number of hashing threads is at most half the number of cores. That protects other requests. The threads run
+//!   at normal priority, because a lower one would also yield to other programs, and logins would time out on a busy host.
 //! - Users are served round-robin, so guessing one user's password delays only that user.
 //! - The queue is bounded, both per user and in total. Logins beyond those limits are rejected.
 //!
@@ -20,8 +20,6 @@ use crate::error::Error;
 const MAX_WAITING_PER_USER: usize = 64;
 /// The maximum number of queued jobs in total.
 const MAX_WAITING: usize = 4096;
-/// The niceness of the threads.
-const NICENESS: i32 = 10;
 
 type Job = Box<dyn FnOnce() + Send>;
 
@@ -152,9 +150,7 @@ impl Passwords {
                 Err(_) => {}
             }
         }
-        // Release the mutex before waking a hashing thread. Otherwise the mutex would be handed directly to that
-        // thread. It runs at low priority, so it might not be scheduled for a long time, and every other thread that
-        // needs the mutex would wait.
+        // Release the mutex first, so that it is not handed to a hashing thread that has yet to be scheduled.
         drop(state);
         self.queue.wake.notify_one();
         Ok(())
@@ -172,9 +168,7 @@ impl Drop for Passwords {
 
 impl Queue {
     fn serve(&self) {
-        // Lower the priority of hashing. If that fails, hashing still works but competes with serving requests.
         env::scheduler::restore_default_slices();
-        env::platform::lower_thread_priority(NICENESS);
 
         while let Some(job) = self.next() {
             job();
@@ -271,9 +265,9 @@ mod tests {
 
     env::linux_only! {
         #[tokio::test]
-        async fn hashing_stays_in_the_scheduling_class_of_the_process() {
-            // SAFETY: the call has no preconditions.
-            let class = || unsafe { libc::sched_getscheduler(0) };
+        async fn hashing_has_the_scheduling_class_and_priority_of_the_process() {
+            // SAFETY: the calls have no preconditions.
+            let class = || unsafe { (libc::sched_getscheduler(0), libc::getpriority(libc::PRIO_PROCESS, 0)) };
             assert_eq!(Passwords::new(4).run("u", class).await, Ok(class()));
         }
     }
