@@ -1,4 +1,4 @@
-//! Binds one TCP socket for a listen address, choosing the address as Go does.
+//! Binds one socket for a listen address, choosing the address as Go does.
 //!
 //! A host name resolves to its first IPv4 address, or else to its first address. `localhost` therefore means
 //! `127.0.0.1`, even if the resolver prefers IPv6. An empty host, `0.0.0.0` and `[::]` all mean every IPv4 and IPv6
@@ -8,8 +8,10 @@
 
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, ToSocketAddrs};
+use std::os::unix::net::UnixListener;
+use std::path::Path;
 
-use socket2::{Domain, Socket, Type};
+use socket2::{Domain, SockAddr, Socket, Type};
 
 /// The maximum number of connections waiting to be accepted.
 const BACKLOG: i32 = 4096;
@@ -35,6 +37,30 @@ pub fn tcp(text: &str, options: Options) -> io::Result<TcpListener> {
         }
         opened => opened,
     }
+}
+
+/// Listens on a Unix socket, and replaces a file that an earlier process has left there.
+///
+/// # Errors
+/// Fails if the path cannot be bound, or if it has a listener and [`Options::reuse_port`] is not set.
+#[doc(hidden)]
+pub fn unix(path: &Path, options: Options) -> io::Result<UnixListener> {
+    if options.reuse_port || !has_listener(path)? {
+        match std::fs::remove_file(path) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+            _ => {}
+        }
+    }
+    UnixListener::bind(path)
+}
+
+fn has_listener(path: &Path) -> io::Result<bool> {
+    let socket = Socket::new(Domain::UNIX, Type::STREAM, None)?;
+    // A blocking call would wait for as long as the listener's queue is full.
+    socket.set_nonblocking(true)?;
+
+    let connected = socket.connect(&SockAddr::unix(path)?);
+    Ok(connected.err().is_none_or(|error| error.kind() == io::ErrorKind::WouldBlock))
 }
 
 /// Resolves `host:port`, and tries to bind it without listening. Returns the address, and whether a listener has it.

@@ -226,18 +226,14 @@ fn bind_all(
 }
 
 fn bind(url: &Url, config: &Config, files: &mut Vec<SocketFile>) -> std::io::Result<Listener> {
+    let options = listen::Options { reuse_port: config.socket_reuse_port };
     if url.is_unix() {
         // `unix:///abs/path` has an empty host and a path. `unix://name:port` means a file named `name:port`.
         let path = PathBuf::from(format!("{}{}", url.host(), url.path()));
-        match std::fs::remove_file(&path) {
-            Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(error),
-            _ => {}
-        }
-        let listener = std::os::unix::net::UnixListener::bind(&path)?;
+        let listener = listen::unix(&path, options)?;
         files.push(SocketFile::at(&path)?);
         return Ok(Listener::Unix(listener));
     }
-    let options = listen::Options { reuse_port: config.socket_reuse_port };
     listen::tcp(url.host(), options).map(Listener::Tcp)
 }
 
@@ -252,7 +248,7 @@ mod tests {
         let path = dir.path().join("socket");
         let url = Url::parse(&format!("unix://{}", path.display())).unwrap();
         let (mut first, mut second) = (Vec::new(), Vec::new());
-        let config = Config::default();
+        let config = Config { socket_reuse_port: true, ..Config::default() };
         let _older = bind(&url, &config, &mut first).unwrap();
         let _newer = bind(&url, &config, &mut second).unwrap();
         first[0].remove();
@@ -260,5 +256,24 @@ mod tests {
         second[0].remove();
         assert!(!path.exists());
         second[0].remove();
+    }
+
+    #[test]
+    fn a_socket_with_a_listener_is_not_replaced() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("socket");
+        let listen = |scheme: &str| {
+            let url = Url::parse(&format!("{scheme}://{}", path.display())).unwrap();
+            bind(&url, &Config::default(), &mut Vec::new()).map_err(|error| error.kind())
+        };
+        let Ok(Listener::Unix(first)) = listen("unix") else { panic!("the path should be free") };
+        let file = SocketFile::at(&path).unwrap();
+        // On Linux, the first attempt fills this queue.
+        rustix::net::listen(&first, if cfg!(target_os = "linux") { 0 } else { 8 }).unwrap();
+
+        for scheme in ["unix", "unixs", "unix"] {
+            assert_eq!(listen(scheme).err(), Some(std::io::ErrorKind::AddrInUse));
+            assert_eq!(SocketFile::at(&path).unwrap(), file);
+        }
     }
 }
