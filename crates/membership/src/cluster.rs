@@ -343,6 +343,18 @@ impl Cluster {
         next_cluster_version(self.version, &self.downgrade, servers)
     }
 
+    /// Returns the cluster version if `member`, which runs as version `server`, must stop because it is too old.
+    ///
+    /// A member that joins during or after a downgrade replays entries of the higher version before the entry that adds
+    /// it. That is safe for the releases that retcd implements, because `--compat-version` does not change what an
+    /// entry writes.
+    #[doc(hidden)]
+    pub fn version_too_new_for(&self, member: MemberId, server: Version) -> Option<Version> {
+        let is_before_joining = self.members().next().is_some() && self.member(member).is_none();
+        let supported = if is_before_joining { types::CompatVersion::V3_7.server_version() } else { server };
+        self.version.filter(|version| crate::is_server_too_old(supported, Some(*version)))
+    }
+
     /// Returns whether a running downgrade job is complete, meaning that every server runs the target's major and minor
     /// version.
     pub fn is_downgrade_complete(&self, servers: impl IntoIterator<Item = Option<Version>>) -> bool {

@@ -87,10 +87,10 @@ pub(super) fn assemble(
     };
     check_learners(options, cluster.members())?;
     let server = options.compat.server_version();
+    if let Some(version) = cluster.version_too_new_for(log.member_id, server) {
+        return Err(Error::ServerTooOld { server, cluster: version });
+    }
     if let Some(version) = cluster.version() {
-        if membership::is_server_too_old(server, Some(version)) {
-            return Err(Error::ServerTooOld { server, cluster: version });
-        }
         let text = format!("{}.{}", version.major, version.minor);
         log::info!("set cluster version from store", "cluster-version" => text);
     }

@@ -148,3 +148,21 @@ fn errors_name_the_invalid_record() {
     );
     assert_eq!(load(&[], &[(b"downgrade", b"1")]), "bucket cluster: the downgrade job cannot be read");
 }
+
+#[test]
+fn a_higher_cluster_version_is_tolerated_only_before_the_member_is_added() {
+    let is_refused = |members: &[u64], minor| {
+        let mut cluster = Cluster::new(ClusterId(1), 1);
+        for id in members {
+            cluster.apply(&ConfChange::Add(member(*id, &format!("http://a:{id}")))).unwrap();
+        }
+        cluster.set_version(Version::new(3, minor, 0));
+        cluster.version_too_new_for(MemberId(2), Version::new(3, 6, 14)).is_some()
+    };
+
+    assert!(!is_refused(&[1, 2], 6));
+    assert!(is_refused(&[1, 2], 7));
+    assert!(!is_refused(&[1], 7));
+    assert!(is_refused(&[1], 8), "retcd does not implement that release");
+    assert!(is_refused(&[], 7), "the members are unknown");
+}

@@ -265,7 +265,7 @@ impl ApplyHooks for ServerHooks {
         match follow_up {
             FollowUp::Compact(job) => drop(self.compactions.send(CompactionWork { job })),
             FollowUp::ClusterVersionSet { previous, current } => {
-                self.check_version(current);
+                self.check_version();
                 if let Some(previous) = previous.filter(|previous| current < *previous) {
                     log::info!("Cluster version downgrade detected, forcing snapshot",
                         "prev-cluster-version" => previous.to_string(),
@@ -278,6 +278,7 @@ impl ApplyHooks for ServerHooks {
             }
             FollowUp::ConfChange { change } => {
                 self.log_conf_change(&change);
+                self.check_version();
                 self.follow_members();
                 let _ = self.common.to_raft.send(Input::ConfChangeApplied(change));
             }
@@ -362,7 +363,7 @@ impl ApplyHooks for ServerHooks {
         self.follow_members();
         self.alarms = self.shared.alarms().list(AlarmType::None as i32);
         if let Some(version) = self.shared.cluster().version() {
-            self.check_version(version);
+            self.check_version();
             self.common.metrics.agree_on_cluster_version(version);
         }
         // The snapshot may include compactions that never ran here. Loading the store has already read this value.
@@ -440,9 +441,9 @@ impl ServerHooks {
 
     /// Stops the member if its server version is lower than the cluster version, because it might not understand every
     /// Raft entry.
-    fn check_version(&self, cluster: Version) {
+    fn check_version(&self) {
         let server = self.server_version;
-        if membership::is_server_too_old(server, Some(cluster)) {
+        if let Some(cluster) = self.shared.cluster().version_too_new_for(self.member_id, server) {
             self.common.fatal.stop(bootstrap::Error::ServerTooOld { server, cluster }.to_string());
         }
     }

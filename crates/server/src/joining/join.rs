@@ -22,10 +22,6 @@ use crate::start::{Cancellation, Options, StartError};
 const LOWEST: Version = Version::new(3, 0, 0);
 /// How long to wait for a peer to apply the change that added this member.
 const LAG_TIMEOUT: Duration = Duration::from_secs(2);
-/// The timeout for asking a peer whether a downgrade is in progress. The peer needs a quorum to answer. If this
-/// member was just added as the second voter, there is no quorum until it has started, so no answer will come. The
-/// timeout is short to keep that case from delaying startup.
-const DOWNGRADE_STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 /// The interval between two queries to a lagging peer.
 const LAG_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -157,35 +153,19 @@ async fn is_compatible(client: &Client, others: &[&Member], own: Version, each: 
         (member.id, reported.ok().and_then(|versions| versions.cluster_version()))
     });
     let versions = futures_util::future::join_all(ask).await;
-    let mut downgrading = false;
-    let each = each.min(DOWNGRADE_STATUS_TIMEOUT);
-    for member in others {
-        match client.downgrade_enabled(member.id, &member.peer_urls, each).await {
-            Ok(enabled) => {
-                downgrading = enabled;
-                break;
-            }
-            Err(error) => log::warn!("failed to get downgrade enabled status",
-                "remote-member-id" => member.id, "error" => error.to_string()),
-        }
-    }
-    fits(&versions, own, downgrading)
+    fits(&versions, own)
 }
 
 /// Returns whether a server of version `own` is compatible with every cluster version in `versions`. Returns `false`
-/// if no member reported a version. Normally the cluster version must be at most `own`. During a downgrade it must be
-/// exactly one minor version above `own`.
-fn fits(versions: &[(MemberId, Option<Version>)], own: Version, downgrading: bool) -> bool {
-    let own = own.without_patch();
-    let (lowest, highest) = match downgrading {
-        true => (Version::new(own.major, own.minor + 1, 0), Version::new(own.major, own.minor + 1, 0)),
-        false => (LOWEST, own),
-    };
+/// if no member reported a version. The cluster version must be at most `own`. That also holds during a downgrade,
+/// which begins by lowering the cluster version.
+fn fits(versions: &[(MemberId, Option<Version>)], own: Version) -> bool {
+    let highest = own.without_patch();
     let mut known = false;
     for (id, version) in versions {
         let Some(version) = *version else { continue };
-        let (direction, limit_name, limit) = if version < lowest {
-            ("low", "minimum-cluster-version-supported", lowest)
+        let (direction, limit_name, limit) = if version < LOWEST {
+            ("low", "minimum-cluster-version-supported", LOWEST)
         } else if version > highest {
             ("high", "maximum-cluster-version-supported", highest)
         } else {
@@ -212,18 +192,16 @@ mod tests {
 
     #[test]
     fn clusters_up_to_the_own_version_can_be_joined() {
-        let check = |versions: &[Option<&str>], downgrading| {
+        let check = |versions: &[Option<&str>]| {
             let versions: Vec<_> =
                 versions.iter().map(|text| (MemberId(1), text.map(|text| text.parse().unwrap()))).collect();
-            fits(&versions, Version::new(3, 6, 14), downgrading)
+            fits(&versions, Version::new(3, 6, 14))
         };
-        assert!(check(&[Some("3.5.0"), None], false));
-        assert!(check(&[Some("3.6.0")], false));
-        assert!(!check(&[Some("3.6.0"), Some("3.7.0")], false));
-        assert!(!check(&[None, None], false), "no member knows the cluster version");
-        assert!(!check(&[], false));
-        assert!(!check(&[Some("2.9.0")], false));
-        assert!(check(&[Some("3.7.0")], true), "the cluster is downgrading to this version");
-        assert!(!check(&[Some("3.6.0")], true));
+        assert!(check(&[Some("3.5.0"), None]));
+        assert!(check(&[Some("3.6.0")]));
+        assert!(!check(&[Some("3.6.0"), Some("3.7.0")]));
+        assert!(!check(&[None, None]), "no member knows the cluster version");
+        assert!(!check(&[]));
+        assert!(!check(&[Some("2.9.0")]));
     }
 }

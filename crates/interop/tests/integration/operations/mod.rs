@@ -7,6 +7,7 @@ mod counters;
 mod damage;
 mod discovery;
 mod dns_discovery;
+mod downgrade;
 mod memory;
 mod memory_limit;
 mod missing_files;
