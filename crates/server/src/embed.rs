@@ -217,6 +217,7 @@ fn launch(
         .enable_all()
         .build()
         .map_err(|source| RunError::Start(StartError::Thread(source)))?;
+    crate::joining::name::check(config).map_err(RunError::Fatal)?;
     let discovered = discovery::begin(config)?;
     let config = discovered.as_ref().unwrap_or(config);
     let security = Security::new(config)?;
