@@ -1,7 +1,7 @@
 //! `etcd gateway`: a TCP proxy that forwards each connection to a reachable endpoint.
 //!
-//! An endpoint that cannot be connected to is deactivated, and is checked again once per retry interval. The gateway
-//! does not inspect the traffic.
+//! An endpoint that cannot be connected to is deactivated, and is checked again once per retry interval, or as soon
+//! as a client finds no active endpoint. The gateway does not inspect the traffic.
 //!
 //! It runs on the caller's Tokio runtime. Each connection uses one task and two 16 KiB buffers.
 //!
@@ -12,6 +12,8 @@ mod pick;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use telemetry::log;
 use tokio::net::{TcpListener, TcpStream};
@@ -71,7 +73,29 @@ impl Gateway {
     }
 
     /// Connects to the next reachable endpoint. Returns `None` if none is reachable.
-    async fn connect(&self) -> Option<TcpStream> {
+    async fn connect(self: &Arc<Self>) -> Option<TcpStream> {
+        if let Some(stream) = self.connect_to_active().await {
+            return Some(stream);
+        }
+
+        // A rolling restart deactivates every endpoint. The checks are tasks, so that they finish after the first success.
+        let inactive = self.picker.lock().inactive();
+        let check = |(number, address)| tokio::spawn(self.clone().reactivate(number, address));
+        let mut checks: FuturesUnordered<_> = inactive.into_iter().map(check).collect();
+        while let Some(Ok(Err(_))) = checks.next().await {}
+
+        self.connect_to_active().await
+    }
+
+    /// Activates an endpoint if it accepts a connection.
+    async fn reactivate(self: Arc<Self>, number: usize, address: String) -> Result<(), String> {
+        dial(&address).await?;
+        self.picker.lock().set_active(number, true);
+        log::info!("activated", "address" => address);
+        Ok(())
+    }
+
+    async fn connect_to_active(&self) -> Option<TcpStream> {
         loop {
             let (number, address) = self.picker.lock().pick()?;
             match dial(&address).await {
@@ -96,17 +120,13 @@ impl Gateway {
             for (number, address) in inactive {
                 let gateway = self.clone();
                 tokio::spawn(async move {
-                    match dial(&address).await {
-                        Ok(_) => {
-                            gateway.picker.lock().set_active(number, true);
-                            log::info!("activated", "address" => address);
-                        }
-                        Err(error) => log::warn!(
+                    if let Err(error) = gateway.clone().reactivate(number, address.clone()).await {
+                        log::warn!(
                             "failed to activate endpoint (stay inactive for another interval)",
                             "address" => address,
                             "interval" => gateway.interval,
                             "error" => error
-                        ),
+                        );
                     }
                 });
             }
@@ -185,5 +205,26 @@ mod tests {
         let gateway = Gateway::new(vec![Endpoint::new("127.0.0.1", closed_port)], Duration::from_secs(600));
         tokio::spawn(gateway.run(front));
         assert_eq!(ask(port).await, None);
+    }
+
+    /// After a rolling restart, the gateway closed every connection until its next retry.
+    #[tokio::test]
+    async fn inactive_endpoints_are_tried_when_no_active_one_is_reachable() {
+        for inactive in [&[0, 1, 2][..], &[1], &[1, 2]] {
+            let (member, member_port) = listen().await;
+            answer(member, b"1");
+            let closed = tokio::net::TcpSocket::new_v4().unwrap();
+            closed.bind(([127, 0, 0, 1], 0).into()).unwrap();
+            let closed_port = closed.local_addr().unwrap().port();
+
+            let endpoints =
+                [closed_port, member_port, closed_port].map(|port| Endpoint::new("127.0.0.1", port));
+            let gateway = Gateway::new(endpoints.to_vec(), Duration::from_secs(600));
+            inactive.iter().for_each(|number| gateway.picker.lock().set_active(*number, false));
+            let (front, port) = listen().await;
+            tokio::spawn(gateway.run(front));
+
+            assert_eq!(ask(port).await, Some(b'1'), "{inactive:?}");
+        }
     }
 }
