@@ -153,6 +153,45 @@ fn a_thousand_watches_are_one_before_ours() -> anyhow::Result<()> {
     a_thousand_watches(&our_program())
 }
 
+/// The proxy replaced the IDs that a client had chosen, so one watch got the events of another.
+#[test]
+fn watch_ids_are_assigned_as_by_a_member() -> anyhow::Result<()> {
+    let member = Member::start(&yardstick(), &[])?;
+    let front = proxy(&[&member], &[])?;
+    let answers = async |authority: String| {
+        let create = |watch_id| {
+            RequestUnion::CreateRequest(pb::WatchCreateRequest {
+                key: bytes("k"),
+                watch_id,
+                ..Default::default()
+            })
+        };
+        let cancel = |watch_id| RequestUnion::CancelRequest(pb::WatchCancelRequest { watch_id });
+
+        let mut stream = Watching::open(&authority).await?;
+        let mut answers = Vec::new();
+        for request in [
+            create(1),
+            create(7),
+            create(0),
+            create(0),
+            create(7),
+            cancel(7),
+            create(7),
+            cancel(0),
+            create(0),
+        ] {
+            stream.0.send(&pb::WatchRequest { request_union: Some(request) })?;
+            answers.push(pb::WatchResponse { header: None, ..stream.next().await? });
+        }
+        anyhow::Ok(answers)
+    };
+
+    let proxied = block_on(answers(front.authority()))?;
+    ensure!(proxied == block_on(answers(member.authority()))?, "{proxied:?}");
+    Ok(())
+}
+
 /// When a member dies, the gateway and the proxy switch to the other members, and an open watch misses no event.
 #[test]
 fn an_endpoint_dies_under_traffic() -> anyhow::Result<()> {
@@ -380,6 +419,9 @@ fn users_are_told_apart() -> anyhow::Result<()> {
     ] {
         ctl.run(args)?.success()?;
     }
+    eventually("the proxy is healthy", || {
+        Ok(http::request(&front.authority(), "GET", "/health", &[], "")?.status == 200)
+    })?;
     let denied = "Error: etcdserver: permission denied";
     ensure!(ctl.run(&["--user=root:r", "get", "secret"])?.success()? == "secret\n2\n");
     for consistency in ["--consistency=s", "--consistency=l"] {

@@ -107,10 +107,22 @@ impl Cluster {
                 request = requests.next() => request,
             };
             let Some(request) = request else { std::future::pending().await };
-            if let Some(RequestUnion::CreateRequest(_)) = request?.request_union {
+            if let Some(RequestUnion::CreateRequest(create)) = request?.request_union {
+                let header = self.header();
+                if create.key == create.range_end {
+                    let refusal = pb::WatchResponse {
+                        header,
+                        watch_id: -1,
+                        created: true,
+                        canceled: true,
+                        ..Default::default()
+                    };
+                    responses.send(&refusal).await?;
+                    continue;
+                }
+
                 self.watches.send_modify(|watches| watches.push(context.requires_leader()));
                 let watch_id = self.watches.borrow().len() as i64;
-                let header = self.header();
                 responses
                     .send(&pb::WatchResponse { header, watch_id, created: true, ..Default::default() })
                     .await?;

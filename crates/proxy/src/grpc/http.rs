@@ -199,11 +199,13 @@ fn health_read() -> pb::RangeRequest {
     pb::RangeRequest { key: HEALTH_KEY.into(), ..Default::default() }
 }
 
-/// Returns the failure reason for a health check read. "Permission denied" counts as healthy, because the cluster
-/// responded.
+/// Returns the failure reason for a health check read. A demand for credentials counts as healthy, because a member
+/// reaches its quorum before it checks them.
 fn failure_reason<T>(outcome: Result<T, client::Error>) -> Option<String> {
     match outcome {
-        Err(error) if !error.is_server("permission denied") => Some(format!("GET ERROR:{error}")),
+        Err(error) if !error.is_server("permission denied") && !error.is_server("user name is empty") => {
+            Some(format!("GET ERROR:{error}"))
+        }
         _ => None,
     }
 }

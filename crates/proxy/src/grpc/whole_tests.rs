@@ -88,3 +88,23 @@ async fn a_watch_that_requires_a_leader_fails_without_one() {
     assert!(timeout(Duration::ZERO, lenient.next()).await.is_err());
     drop(proxy);
 }
+
+/// A partitioned member answered the permission check, and the watch began at its old revision.
+#[tokio::test]
+async fn a_new_watch_does_not_start_at_the_revision_of_a_lagging_member() {
+    let cluster = Fake::start();
+    let (_proxy, client) = start(settings(&cluster)).await;
+    let watcher = client.watcher(false);
+    let mut watches = Vec::new();
+
+    for (key, checked, serving) in [("a", 5, 50), ("b", 5, 60), ("c", 70, 60), ("a", 5, 80)] {
+        cluster.watches(watches.len()).await;
+        cluster.revisions([checked, serving]);
+        let mut watch =
+            watcher.watch_and_notify(pb::WatchCreateRequest { key: key.into(), ..Default::default() });
+
+        let created = timeout(TEST_TIMEOUT, watch.next()).await.unwrap().unwrap().unwrap();
+        assert_eq!(created.header.unwrap().revision, checked.max(serving));
+        watches.push(watch);
+    }
+}

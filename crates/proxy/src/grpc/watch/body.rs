@@ -31,6 +31,17 @@ impl Body {
         Self::with_events(response, response.events.iter().cloned())
     }
 
+    /// Encodes the response that rejects a create request.
+    pub(crate) fn refusal(cancel_reason: String) -> Arc<Self> {
+        Self::new(&pb::WatchResponse {
+            header: Some(pb::ResponseHeader::default()),
+            created: true,
+            canceled: true,
+            cancel_reason,
+            ..Default::default()
+        })
+    }
+
     /// Encodes a response with `events` in place of its own events.
     fn with_events(response: &pb::WatchResponse, events: impl Iterator<Item = Event>) -> Arc<Self> {
         let (mut head, mut rest) = (BytesMut::new(), BytesMut::new());

@@ -38,6 +38,7 @@ use super::outlet::{End, Outlet};
 const SHORT_HISTORY: i64 = 1000;
 /// The cluster's error messages for an auth token that is no longer valid.
 const EXPIRED_TOKEN_ERRORS: [&str; 2] = ["invalid auth token", "revision of auth store is old"];
+const DUPLICATE_ID: &str = "mvcc: duplicate watch ID provided on the WatchStream";
 
 /// Identifies a client's watch stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -63,12 +64,12 @@ pub(crate) struct Range {
 /// A watch requested by a client.
 pub(crate) struct Watch {
     pub(crate) stream: StreamId,
+    /// The ID that the client chose, or 0 for the next free one.
     pub(crate) id: i64,
     pub(crate) range: Range,
     /// The first revision to deliver, or 0 to deliver only new events.
     pub(crate) start_revision: i64,
-    /// The response header of the read with which the proxy checked the client's permission. It gives the cluster's
-    /// revision at the time of that read.
+    /// A header with the current revision, which is at least that of the member that serves the watch.
     pub(crate) header: pb::ResponseHeader,
     pub(crate) progress: bool,
     pub(crate) view: View,
@@ -96,8 +97,8 @@ struct Receiver {
 struct Broadcast {
     next_revision: i64,
     joinable_from: i64,
-    /// The cluster's revision when this shared watch started, as reported by the member that checked the client's
-    /// permission. Events up to this revision are history that must be replayed.
+    /// The cluster's revision when this shared watch started. Events up to this revision are history that must be
+    /// replayed.
     history_until: i64,
     token: Token,
     receivers: BTreeMap<ReceiverId, Receiver>,
@@ -106,6 +107,12 @@ struct Broadcast {
 impl Broadcast {
     fn has_caught_up(&self) -> bool {
         self.next_revision > self.history_until
+    }
+
+    /// Returns whether this watch has passed the cluster's revision. After a restore, it then stays silent until the
+    /// cluster has reached its revision again, so it must not take on more receivers.
+    fn is_ahead_of(&self, header: &pb::ResponseHeader) -> bool {
+        self.next_revision > header.revision + 1
     }
 
     /// Returns whether a client watch that starts at `revision` can join this shared watch without missing events and
@@ -132,6 +139,8 @@ pub(crate) struct Groups {
     ranges: HashMap<BroadcastId, Range>,
     /// The watches of each stream, by watch ID.
     streams: HashMap<StreamId, BTreeMap<i64, Range>>,
+    /// For each stream, the lowest ID that may be assigned next.
+    next_ids: HashMap<StreamId, i64>,
     last_broadcast: u64,
     /// The highest revision seen in any response. A watch on the cluster never starts later than `newest_revision + 1`.
     newest_revision: i64,
@@ -148,22 +157,22 @@ impl Groups {
         std::mem::take(&mut self.effects)
     }
 
-    /// Adds a watch and queues its `created` response.
-    pub(crate) fn add(&mut self, watch: Watch) {
-        let Watch { stream, id, range, mut start_revision, mut header, progress, view, token, outlet } =
-            watch;
+    /// Adds a watch, queues its `created` response and returns its ID. Refuses an ID that is in use.
+    pub(crate) fn add(&mut self, watch: Watch) -> Option<i64> {
+        let Watch { stream, id, range, mut start_revision, header, progress, view, token, outlet } = watch;
+        let Some(id) = self.assign_id(stream, id) else {
+            outlet.push(-1, &Body::refusal(DUPLICATE_ID.to_owned()));
+            return None;
+        };
+
         self.newest_revision = self.newest_revision.max(header.revision);
         let group = self.groups.entry(range.clone()).or_default();
         if group.header.revision < header.revision {
             group.header = header;
         }
-        let newest = group.broadcasts.values().map(|broadcast| broadcast.joinable_from).max();
         let history_until = header.revision;
         if start_revision == 0 {
-            // The client wants only new events. Start after the cluster's current revision, or later if the shared
-            // watches on this range have already delivered newer events.
-            start_revision = (header.revision + 1).max(newest.unwrap_or(0));
-            header.revision = start_revision - 1;
+            start_revision = header.revision + 1;
         }
         let created = pb::WatchResponse { header: Some(header), created: true, ..Default::default() };
         outlet.push(id, &Body::new(&created));
@@ -172,11 +181,14 @@ impl Groups {
         outlet.set_watches(watches.len());
         let next_revision = start_revision;
         let receiver = Receiver { outlet, next_revision, progress, view, token: token.clone() };
-        let joinable = group.broadcasts.iter_mut().filter(|(_, known)| known.suits(start_revision));
+        let joinable = group
+            .broadcasts
+            .iter_mut()
+            .filter(|(_, known)| known.suits(start_revision) && !known.is_ahead_of(&header));
         if let Some((_, broadcast)) = joinable.max_by_key(|(_, known)| known.joinable_from) {
             broadcast.receivers.insert((stream, id), receiver);
             self.coalesced += 1;
-            return;
+            return Some(id);
         }
         let receivers = BTreeMap::from([((stream, id), receiver)]);
         let next_revision = start_revision.min(self.newest_revision + 1);
@@ -184,6 +196,20 @@ impl Groups {
             range,
             Broadcast { next_revision, joinable_from: next_revision, history_until, token, receivers },
         );
+        Some(id)
+    }
+
+    /// Chooses a watch's ID as a member does. Returns `None` if the requested ID is in use.
+    fn assign_id(&mut self, stream: StreamId, requested: i64) -> Option<i64> {
+        let watches = self.streams.entry(stream).or_default();
+        if requested != 0 {
+            return (!watches.contains_key(&requested)).then_some(requested);
+        }
+
+        let next_id = self.next_ids.entry(stream).or_default();
+        let id = (*next_id..i64::MAX).find(|id| !watches.contains_key(id))?;
+        *next_id = id + 1;
+        Some(id)
     }
 
     fn open(&mut self, range: Range, broadcast: Broadcast) {
@@ -225,6 +251,7 @@ impl Groups {
 
     /// Removes all watches of a stream that has ended.
     pub(crate) fn stream_gone(&mut self, stream: StreamId) {
+        self.next_ids.remove(&stream);
         for (id, range) in self.streams.remove(&stream).unwrap_or_default() {
             self.remove(&range, (stream, id));
         }
@@ -293,13 +320,15 @@ impl Groups {
     /// is merged only if its client watches would neither miss events nor have to wait for history again.
     fn coalesce(&mut self, range: &Range) {
         let Some(group) = self.groups.get(range) else { return };
-        let newest = group.broadcasts.iter().max_by_key(|(id, known)| {
+        let current = group.broadcasts.iter().filter(|(_, known)| !known.is_ahead_of(&group.header));
+        let newest = current.max_by_key(|(id, known)| {
             // If several shared watches have advanced equally far, choose the oldest one, so that the choice is stable.
             (known.joinable_from, std::cmp::Reverse(**id))
         });
         let Some((&newest, target)) = newest else { return };
         let can_merge = |(id, own): &(&BroadcastId, &Broadcast)| {
             **id != newest
+                && !own.is_ahead_of(&group.header)
                 && own.next_revision >= target.joinable_from
                 && (target.has_caught_up() || !own.has_caught_up())
         };

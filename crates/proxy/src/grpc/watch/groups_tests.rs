@@ -245,17 +245,35 @@ fn a_watch_for_a_future_revision_waits_for_it() {
 }
 
 #[test]
-fn a_watch_for_new_events_starts_after_delivered_ones() {
+fn an_event_that_overtakes_a_new_watch_is_delivered() {
     let mut bench = Bench::default();
     bench.add(1, 0, 10);
     bench.events(0, &[11], 11);
-    let outlet = Arc::new(Outlet::default());
-    bench.outlets.insert(2, outlet);
-    // The member that handles the permission check has not applied revision 11 yet.
+
+    // Revision 11 was written after the member had reported its revision for the second watch.
     bench.add(2, 0, 10);
+    bench.events(1, &[11], 11);
     assert_eq!(bench.open.len(), 1);
+
     bench.events(0, &[12], 12);
-    assert_eq!(bench.seen(2), [12]);
+    assert_eq!(bench.seen(2), [11, 12]);
+}
+
+/// After a restore, a new watch shared a cluster watch that waited for a revision of the lost history.
+#[test]
+fn a_new_watch_gets_events_after_a_restore() {
+    for (last_event, start_revision) in [(100, 0), (20, 0), (51, 51)] {
+        let mut bench = Bench::default();
+        bench.add(1, 0, 10);
+        bench.events(0, &[last_event], last_event);
+        bench.respond(0, at(100));
+
+        bench.add(2, start_revision, 50);
+        assert_eq!(bench.opened[1].1, 51);
+        bench.events(1, &[51], 51);
+        bench.events(1, &[52], 52);
+        assert_eq!(bench.seen(2), [51, 52]);
+    }
 }
 
 #[test]

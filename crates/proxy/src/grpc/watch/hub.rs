@@ -16,14 +16,20 @@ use proto::etcdserverpb as pb;
 use telemetry::log;
 use telemetry::metrics::Families;
 use tokio::sync::mpsc::{self, UnboundedReceiver, UnboundedSender};
+use tokio::sync::oneshot;
 use tokio::task::AbortHandle;
 
 use super::body::Body;
+use super::cluster_stream::{ClusterStream, StreamKey};
 use super::groups::{BroadcastId, Effect, Groups, Range, StreamId, Watch};
 use super::outlet::Outlet;
 
 /// An input to the hub.
 pub(crate) enum Input {
+    /// Return a handle to a stream to the cluster.
+    Borrow(StreamKey, oneshot::Sender<ClusterStream>),
+    /// A [`ClusterStream`] was dropped.
+    Release(StreamKey),
     /// Add a watch that has passed the permission check.
     Add(Watch),
     /// Tell a client that its request to create a watch was rejected. This goes through the hub task, like the stream's
@@ -55,16 +61,13 @@ pub(crate) struct Hub {
 /// A watch that is open on the cluster.
 struct Open {
     task: AbortHandle,
-    stream_key: StreamKey,
+    _stream: ClusterStream,
 }
-
-/// Identifies a stream to the cluster by its auth token and by whether it requires a leader.
-type StreamKey = (Option<Arc<str>>, bool);
 
 /// A stream to the cluster, shared by all watches with the same [`StreamKey`].
 struct Shared {
     watcher: Watcher,
-    watches: usize,
+    handles: usize,
 }
 
 impl Hub {
@@ -100,7 +103,9 @@ impl Hub {
 
     fn handle(&mut self, input: Input) {
         match input {
-            Input::Add(watch) => self.groups.add(watch),
+            Input::Borrow(key, reply) => drop(reply.send(self.stream(key))),
+            Input::Release(key) => self.release(&key),
+            Input::Add(watch) => self.add(watch),
             Input::Refuse(outlet, body) => outlet.push(-1, &body),
             Input::Cancel(stream, id) => self.groups.cancel(stream, id),
             Input::Gone(stream) => self.groups.stream_gone(stream),
@@ -109,20 +114,20 @@ impl Hub {
         }
     }
 
+    fn add(&mut self, watch: Watch) {
+        let key = String::from_utf8_lossy(&watch.range.key).into_owned();
+        let end = String::from_utf8_lossy(&watch.range.range_end).into_owned();
+        if let Some(id) = self.groups.add(watch) {
+            log::debug!("create watcher", "key" => key, "end" => end, "watcherId" => id);
+        }
+    }
+
     fn open(&mut self, id: BroadcastId, range: Range, start_revision: i64, token: Option<Arc<str>>) {
         log::debug!("watch", "key" => String::from_utf8_lossy(&range.key).into_owned());
         let Range { mut key, mut range_end, needs_leader } = range;
-        let stream_key = (token, needs_leader);
-        let shared = self.watchers.entry(stream_key.clone()).or_insert_with(|| {
-            let client = match &stream_key.0 {
-                Some(token) => self.client.with_token(token),
-                None => self.client.clone(),
-            };
-            Shared { watcher: client.watcher(needs_leader), watches: 0 }
-        });
-        shared.watches += 1;
+        let stream = self.stream((token, needs_leader));
         self.namespace.add_prefix(&mut key, &mut range_end);
-        let mut watch = shared.watcher.watch(pb::WatchCreateRequest {
+        let mut watch = stream.watcher.watch(pb::WatchCreateRequest {
             key,
             range_end,
             start_revision,
@@ -145,17 +150,33 @@ impl Hub {
                 let _ = inputs.send(input);
             }
         });
-        self.open.insert(id, Open { task: task.abort_handle(), stream_key });
+        self.open.insert(id, Open { task: task.abort_handle(), _stream: stream });
     }
 
     fn close(&mut self, id: BroadcastId) {
         let Some(open) = self.open.remove(&id) else { return };
         open.task.abort();
-        if let Some(shared) = self.watchers.get_mut(&open.stream_key) {
-            shared.watches -= 1;
-            if shared.watches == 0 {
-                self.watchers.remove(&open.stream_key);
-            }
+    }
+
+    fn stream(&mut self, key: StreamKey) -> ClusterStream {
+        let shared = self.watchers.entry(key.clone()).or_insert_with(|| {
+            let (token, needs_leader) = &key;
+            let client = match token {
+                Some(token) => self.client.with_token(token),
+                None => self.client.clone(),
+            };
+            Shared { watcher: client.watcher(*needs_leader), handles: 0 }
+        });
+
+        shared.handles += 1;
+        ClusterStream { watcher: shared.watcher.clone(), key, hub: self.inputs.clone() }
+    }
+
+    fn release(&mut self, key: &StreamKey) {
+        let shared = self.watchers.get_mut(key).expect("a stream outlives its handles");
+        shared.handles -= 1;
+        if shared.handles == 0 {
+            self.watchers.remove(key);
         }
     }
 }

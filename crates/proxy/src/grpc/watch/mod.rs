@@ -5,18 +5,19 @@
 //!        ◀──────────── outlet ◀──────── groups ◀───────────── responses ───────┘
 //! ```
 //!
-//! Before it adds a watch, the proxy reads the range with the client's auth token. This checks the client's permission
-//! and returns the current revision. The proxy can then confirm the watch immediately and attach it to a cluster watch
-//! that another client started.
+//! Before it adds a watch, the proxy reads the range with the client's auth token. This checks the client's permission.
+//! It then asks the member that serves its watches for the current revision. The proxy can then confirm the watch
+//! immediately and attach it to a cluster watch that another client started.
 //!
-//! As in etcd's proxy, watch IDs are assigned from 0 regardless of the ID that the client requests, responses are never
-//! fragmented, and progress requests are not supported. Unlike etcd's proxy, this one closes the stream of a client
+//! As in etcd's proxy, responses are never fragmented, and progress requests are not supported. Unlike etcd's proxy,
+//! this one keeps the watch ID that a client chooses, and closes the stream of a client
 //! that requires a leader when the member serving its watch has none. Such watches use a separate stream to the
 //! cluster, which also requires a leader.
 //!
 //! **Source**: etcd `server/proxy/grpcproxy/watch.go`.
 
 mod body;
+mod cluster_stream;
 mod groups;
 mod hub;
 mod outlet;
@@ -31,10 +32,12 @@ use bytes::{Bytes, BytesMut};
 use proto::etcdserverpb as pb;
 use proto::etcdserverpb::watch_request::RequestUnion;
 use telemetry::log;
+use tokio::sync::oneshot;
 
 use super::Proxy;
 use super::leader::NO_LEADER;
 use super::payloads::Payloads;
+use super::upstream::status_of;
 use body::{Body, View};
 use groups::{Range, StreamId, Watch};
 use outlet::{End, Outlet};
@@ -76,16 +79,12 @@ struct Stream<'a> {
 
 impl Stream<'_> {
     async fn take_requests(&self, mut requests: Requests<pb::WatchRequest>) -> Result<(), Status> {
-        let mut next_id = 0;
         while let Some(request) = requests.next().await {
             let request = request.inspect_err(|status| self.payloads.receives_no_more(Some(status)))?;
             self.payloads.received(&request);
             match request.request_union {
                 Some(RequestUnion::CreateRequest(request)) => match self.check_request(&request).await {
-                    Ok(header) => {
-                        self.send_to_hub(Input::Add(self.watch(next_id, header, request)));
-                        next_id += 1;
-                    }
+                    Ok(header) => self.add(header, request).await?,
                     Err(reason) => self.refuse(reason),
                 },
                 Some(RequestUnion::CancelRequest(request)) => {
@@ -139,14 +138,24 @@ impl Stream<'_> {
         }
     }
 
-    fn watch(&self, id: i64, header: pb::ResponseHeader, request: pb::WatchCreateRequest) -> Watch {
+    /// Adds a watch. `checked` is the header of its permission check, which a partitioned member may have answered.
+    async fn add(&self, checked: pb::ResponseHeader, request: pb::WatchCreateRequest) -> Result<(), Status> {
+        let (reply, lent) = oneshot::channel();
+        self.send_to_hub(Input::Borrow((self.token.clone(), self.context.requires_leader()), reply));
+        let cluster_stream = lent.await.map_err(|_| Status::canceled())?;
+
+        let current = cluster_stream.current_header().await.map_err(|error| status_of(&error))?;
+        let header = std::cmp::max_by_key(checked, current, |header| header.revision);
+        // The stream is still borrowed, so the hub opens the watch on the member that has answered.
+        self.send_to_hub(Input::Add(self.watch(header, request)));
+        Ok(())
+    }
+
+    fn watch(&self, header: pb::ResponseHeader, request: pb::WatchCreateRequest) -> Watch {
         let view = View::of(&request);
-        let key = String::from_utf8_lossy(&request.key).into_owned();
-        let end = String::from_utf8_lossy(&request.range_end).into_owned();
-        log::debug!("create watcher", "key" => key, "end" => end, "watcherId" => id);
         Watch {
             stream: self.id,
-            id,
+            id: request.watch_id,
             range: Range {
                 key: request.key,
                 range_end: request.range_end,
@@ -162,14 +171,7 @@ impl Stream<'_> {
     }
 
     fn refuse(&self, cancel_reason: String) {
-        let refusal = pb::WatchResponse {
-            header: Some(pb::ResponseHeader::default()),
-            created: true,
-            canceled: true,
-            cancel_reason,
-            ..Default::default()
-        };
-        self.send_to_hub(Input::Refuse(self.outlet.clone(), Body::new(&refusal)));
+        self.send_to_hub(Input::Refuse(self.outlet.clone(), Body::refusal(cancel_reason)));
     }
 
     fn send_to_hub(&self, input: Input) {
