@@ -1,15 +1,20 @@
 //! `make-mirror`: copies a prefix to another cluster, then replicates its changes until it is stopped.
 //!
+//! The watch starts before the first copy is written, and its events wait in memory. So the mirror needs no history that
+//! the source may compact meanwhile.
+//!
 //! Quota rules are not mirrored. They are settings of a cluster, like its users, and the destination has its own.
 
 use std::cell::Cell;
+use std::collections::HashSet;
 use std::time::Duration;
 
 use bytes::Bytes;
 use client::proto::etcdserverpb as pb;
 use client::proto::etcdserverpb::request_op::Request as Op;
+use client::proto::mvccpb::Event;
 use client::proto::mvccpb::event::EventType;
-use client::{Client, Code, Options, cancel_error, delete, put, with_prefix};
+use client::{Client, Code, Options, Watch, cancel_error, delete, put, with_prefix};
 use prefix_quota::is_rule_key;
 
 use crate::advice;
@@ -68,7 +73,10 @@ pub async fn make_mirror(session: &mut Session) -> Result<(), Failure> {
         destination,
         destination_prefix: if keep { prefix.clone() } else { replacement },
         prefix,
-        max_operations: usize::try_from(flags.uint("max-txn-ops")).unwrap_or(usize::MAX),
+        max_operations: usize::try_from(flags.uint("max-txn-ops"))
+            .ok()
+            .filter(|limit| *limit > 0)
+            .unwrap_or(usize::MAX),
         copied: Cell::new(0),
     };
     let revision = flags.int("rev");
@@ -86,8 +94,15 @@ pub async fn make_mirror(session: &mut Session) -> Result<(), Failure> {
 
 impl Mirror {
     async fn run(&self, revision: i64) -> Result<(), Failure> {
-        let from = if revision > 1 { revision } else { self.copy_all().await? + 1 };
-        self.follow(from).await
+        if revision > 1 {
+            return self.follow(self.watch(revision)).await;
+        }
+
+        let first_page = self.read_page(self.range().0, 0).await?;
+        let revision = first_page.header.unwrap_or_default().revision;
+        let watch = self.watch(revision + 1);
+        self.copy_all(first_page, revision).await?;
+        self.follow(watch).await
     }
 
     fn range(&self) -> (Bytes, Bytes) {
@@ -107,35 +122,33 @@ impl Mirror {
         self.copied.set(self.copied.get() + 1);
     }
 
-    /// Copies all keys at the current revision, and returns that revision.
-    async fn copy_all(&self) -> Result<i64, Failure> {
-        let (mut key, range_end) = self.range();
-        let mut revision = 0;
+    /// Copies the keys that exist at `revision`, beginning with `page`.
+    async fn copy_all(&self, mut page: pb::RangeResponse, revision: i64) -> Result<(), Failure> {
         loop {
-            let request = pb::RangeRequest {
-                key,
-                range_end: range_end.clone(),
-                limit: BATCH,
-                revision,
-                ..Default::default()
-            };
-            let response = self.source.call(request).await?;
-            if revision == 0 {
-                revision = response.header.unwrap_or_default().revision;
-            }
-            for kv in &response.kvs {
+            // A later change is left to the watch, so that no key returns to an older value.
+            for kv in page.kvs.iter().filter(|kv| kv.mod_revision <= revision) {
                 let Some(key) = self.renamed(&kv.key) else { continue };
                 self.write(put(key, kv.value.clone())).await?;
                 self.count();
             }
-            match response.kvs.last() {
-                Some(last) if response.more => key = [&last.key[..], b"\0"].concat().into(),
-                _ => return Ok(revision),
-            }
+
+            let Some(last) = page.kvs.last().filter(|_| page.more) else { return Ok(()) };
+            page = self.read_page([&last.key[..], b"\0"].concat().into(), revision).await?;
         }
     }
 
-    async fn follow(&self, start_revision: i64) -> Result<(), Failure> {
+    /// Reads from `key` on at `revision`, or at the current revision if that one is compacted.
+    async fn read_page(&self, key: Bytes, revision: i64) -> Result<pb::RangeResponse, client::Error> {
+        let current = pb::RangeRequest { key, range_end: self.range().1, limit: BATCH, ..Default::default() };
+        match self.source.call(pb::RangeRequest { revision, ..current.clone() }).await {
+            Err(error) if error.is_server("mvcc: required revision has been compacted") => {
+                self.source.call(current).await
+            }
+            page => page,
+        }
+    }
+
+    fn watch(&self, start_revision: i64) -> Watch {
         let (key, range_end) = self.range();
         let request = pb::WatchCreateRequest {
             key,
@@ -146,7 +159,11 @@ impl Mirror {
             progress_notify: true,
             ..Default::default()
         };
-        let mut watch = self.source.watch(request);
+        // A watcher keeps receiving while its responses are not read.
+        self.source.watcher(false).watch(request)
+    }
+
+    async fn follow(&self, mut watch: Watch) -> Result<(), Failure> {
         while let Some(response) = watch.next().await {
             let response = response?;
             if let Some(error) = cancel_error(&response) {
@@ -159,31 +176,33 @@ impl Mirror {
 
     /// Writes one transaction per revision, split into several if it exceeds `--max-txn-ops`.
     async fn apply(&self, response: &pb::WatchResponse) -> Result<(), Failure> {
-        let mut operations = Vec::new();
-        let mut last_revision = 0;
-        for event in &response.events {
-            let kv = event.kv.clone().unwrap_or_default();
-            let Some(key) = self.renamed(&kv.key) else { continue };
-            let next_revision = last_revision != 0 && kv.mod_revision > last_revision;
-            if next_revision || operations.len() == self.max_operations {
-                self.commit(&mut operations).await?;
+        let revision_of = |event: &Event| event.kv.as_ref().map(|kv| kv.mod_revision);
+        for events in response.events.chunk_by(|left, right| revision_of(left) == revision_of(right)) {
+            for operations in self.operations(events).chunks(self.max_operations) {
+                self.write(pb::TxnRequest { success: operations.to_vec(), ..Default::default() }).await?;
             }
-            last_revision = kv.mod_revision;
-            operations.push(match event.r#type() {
-                EventType::Put => Op::RequestPut(put(key, kv.value)),
-                EventType::Delete => Op::RequestDeleteRange(delete(key)),
-            });
-            self.count();
         }
-        self.commit(&mut operations).await
+        Ok(())
     }
 
-    async fn commit(&self, operations: &mut Vec<Op>) -> Result<(), Failure> {
-        if operations.is_empty() {
-            return Ok(());
+    /// Returns the writes for the events of one revision. It can both delete and put a key, which the destination would
+    /// refuse as a duplicate, so only each key's last event is used.
+    fn operations(&self, events: &[Event]) -> Vec<pb::RequestOp> {
+        let mut seen = HashSet::new();
+        let mut operations = Vec::new();
+        for event in events.iter().rev() {
+            let Some(kv) = event.kv.as_ref().filter(|&kv| seen.insert(&kv.key[..])) else { continue };
+            let Some(key) = self.renamed(&kv.key) else { continue };
+            let request = match event.r#type() {
+                EventType::Put => Op::RequestPut(put(key, kv.value.clone())),
+                EventType::Delete => Op::RequestDeleteRange(delete(key)),
+            };
+            operations.push(pb::RequestOp { request: Some(request) });
+            self.count();
         }
-        let success = operations.drain(..).map(|request| pb::RequestOp { request: Some(request) }).collect();
-        self.write(pb::TxnRequest { success, ..Default::default() }).await
+
+        operations.reverse();
+        operations
     }
 
     /// Writes to the destination, retrying while it is unavailable. There is only one writer, so repeating a write

@@ -227,3 +227,45 @@ fn get_stream_shows_the_same() -> anyhow::Result<()> {
     }
     Ok(())
 }
+
+/// A compaction during the first copy ended the mirror, and so did a revision that both deletes and puts a key.
+#[test]
+fn a_mirror_survives_a_compaction_and_rewritten_keys() -> anyhow::Result<()> {
+    let source = Member::start(&subject_as("3.7"), &["--max-txn-ops=2000"])?;
+    let destination = Member::start(&subject_as("3.7"), &["--unsafe-no-fsync"])?;
+    let txn = |requests: &str| {
+        our_ctl(&source).run_with(&["txn"], &[], format!("\n{requests}\n\n").as_bytes())?.success()
+    };
+    let all = |member: &Member| our_ctl(member).run(&["get", "", "--prefix"])?.success();
+    txn(&(0..1010).map(|number| format!("put {number:04} old\n")).collect::<String>())?;
+
+    // The mirror reads its first page, and then waits for the destination.
+    destination.pause()?;
+    let mut mirror = std::process::Command::new(ours("etcdctl"))
+        .args([
+            "make-mirror",
+            "--dial-timeout=60s",
+            "--endpoints",
+            &source.client_url(),
+            &destination.authority(),
+        ])
+        .spawn()?;
+    let mirrored = (|| {
+        eventually("the mirror watches", || Ok(source.metric("etcd_debugging_mvcc_watcher_total")? == 1.0))?;
+        txn("put 0001 new\nput 1001 new\ndel 0002\ndel 1002")?;
+        txn("del 1005 --from-key\nput 1006 again")?;
+        txn("put 1008 brief\ndel 1007 --from-key")?;
+        eventually("the watch has caught up", || {
+            Ok(source.metric("etcd_debugging_mvcc_slow_watcher_total")? == 0.0)
+        })?;
+        our_ctl(&source).run(&["compaction", "5"])?.success()?;
+        txn("put last 1")?;
+
+        destination.resume()?;
+        eventually("the keys are equal", || Ok(all(&destination)? == all(&source)?))
+    })();
+
+    mirror.kill()?;
+    mirror.wait()?;
+    mirrored
+}
