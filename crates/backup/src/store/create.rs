@@ -14,6 +14,7 @@ use object_store::{Error, ObjectStore as _, PutMode, PutPayload};
 
 use super::directory::make_folders;
 use super::requests::RequestKind;
+use super::retry::THROTTLED_WRITE_PAUSE;
 use super::{Created, Store, StoreError};
 use crate::layout::Name;
 
@@ -53,7 +54,11 @@ impl Store {
             // Detect support for conditional writes by writing twice. If the storage honours the condition, the second
             // write fails with a conflict.
             for _ in 0..2 {
-                match self.put_if_absent(name, &content).await? {
+                let put = || self.put_if_absent(name, &content);
+                let Some(outcome) = self.repeat_if_throttled(name, &content, put).await? else {
+                    break 'attempts;
+                };
+                match outcome {
                     ConditionalPut::Written if has_conditional_writes => return Ok(Created::Ours),
                     ConditionalPut::Written => {}
                     // An archive in a directory is assumed to support exclusive creation. This attempt showed that its
@@ -70,7 +75,7 @@ impl Store {
                 }
             }
             if !self.has_conditional_writes.load(Relaxed) {
-                self.put(name, content.clone()).await?;
+                self.repeat_if_throttled(name, &content, || self.overwrite(name, content.clone())).await?;
                 tokio::time::sleep(SETTLE_TIME).await;
             }
             if let Some(found) = self.find(name).await? {
@@ -79,6 +84,26 @@ impl Store {
             tokio::time::sleep(PAUSE).await;
         }
         self.get(name).await.map(|found| compare_content(found, &content))
+    }
+
+    /// Runs `write`, and repeats it after a pause if it was throttled. Returns `None` instead if another writer has
+    /// stored the object: that writer may have won during the pause, and the storage may ignore conditions.
+    async fn repeat_if_throttled<T, F: Future<Output = Result<T, StoreError>>>(
+        &self,
+        name: &Name,
+        content: &Bytes,
+        write: impl Fn() -> F,
+    ) -> Result<Option<T>, StoreError> {
+        match write().await {
+            Err(error) if error.is_throttled() => {}
+            result => return result.map(Some),
+        }
+
+        tokio::time::sleep(THROTTLED_WRITE_PAUSE).await;
+        if self.find(name).await?.is_some_and(|found| found != content) {
+            return Ok(None);
+        }
+        write().await.map(Some)
     }
 
     async fn find(&self, name: &Name) -> Result<Option<Bytes>, StoreError> {

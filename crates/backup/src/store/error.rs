@@ -21,6 +21,11 @@ impl StoreError {
         matches!(*self.source, object_store::Error::NotFound { .. })
     }
 
+    /// Whether the server answered 429 Too Many Requests.
+    pub(super) fn is_throttled(&self) -> bool {
+        types::error_chain(&*self.source).contains("status code: 429")
+    }
+
     /// Whether the server rejected the credentials or denied access. Retrying does not help then.
     pub fn is_refusal(&self) -> bool {
         use object_store::Error::{PermissionDenied, Unauthenticated};

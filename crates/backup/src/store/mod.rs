@@ -33,7 +33,7 @@ use object_store::{ObjectStore, ObjectStoreExt as _, PutPayload};
 
 use self::open::{Pages, Storage};
 use self::requests::{Counters, RequestKind};
-use self::retry::Retries;
+use self::retry::{Retries, THROTTLED_WRITE_PAUSE};
 use self::settings::Variable;
 use self::transport::Transport;
 use crate::age::Identity;
@@ -185,6 +185,14 @@ impl Store {
     /// # Errors
     /// A request to the object storage failed.
     pub async fn put(&self, name: &Name, content: Bytes) -> Result<(), StoreError> {
+        match self.overwrite(name, content.clone()).await {
+            Err(error) if error.is_throttled() => tokio::time::sleep(THROTTLED_WRITE_PAUSE).await,
+            result => return result,
+        }
+        self.overwrite(name, content).await
+    }
+
+    async fn overwrite(&self, name: &Name, content: Bytes) -> Result<(), StoreError> {
         self.count_local(RequestKind::Put);
         let stored = self.objects.put(&self.path(name), PutPayload::from(content)).await;
         stored.map(drop).map_err(self.failed("write", name))

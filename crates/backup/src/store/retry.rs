@@ -11,6 +11,10 @@ use object_store::{BackoffConfig, RetryConfig};
 /// exhausted.
 const PART_RESTARTS: usize = 4;
 
+/// The pause before a throttled write is repeated. Google Cloud Storage and R2 allow one write per second to a name,
+/// and [`Retries::Brief`] gives up sooner.
+pub(super) const THROTTLED_WRITE_PAUSE: Duration = Duration::from_millis(1100);
+
 /// How long failed requests are retried.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Retries {

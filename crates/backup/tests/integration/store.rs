@@ -11,7 +11,7 @@ use bytes::Bytes;
 use futures_util::TryStreamExt as _;
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 
-use crate::support::s3::{Fault, KEYS, S3};
+use crate::support::s3::{Conditions, Fault, KEYS, S3};
 
 fn variables<'a>(more: &'a [(&str, &str)]) -> impl Fn(&str) -> Option<String> + 'a {
     move |name| {
@@ -318,4 +318,40 @@ async fn an_upload_succeeds_exactly_if_its_object_is_stored() {
         assert_eq!(upload.finish().await.is_ok(), is_stored, "{completion:?}");
         assert_eq!(store.get(&Name::Line(1)).await.unwrap() == "new", is_stored);
     }
+}
+
+/// A storage that allows one write per second to a name refused the probe for conditional writes, so no backup began.
+#[tokio::test]
+async fn throttled_writes_are_repeated_after_a_pause() {
+    let name = Name::Line(1);
+    let throttled = || repeat_n(Fault::Status(429, "TooManyRequests"), 4);
+    let check = async |conditions, requests_before| {
+        let s3 = S3::start().await;
+        s3.set_conditions(conditions);
+        let store = open(&s3.archive("a"));
+
+        s3.inject(repeat_n(Fault::None, requests_before).chain(throttled()));
+        assert_eq!(store.create(&name, "ours".into()).await.unwrap(), Created::Ours, "{conditions:?}");
+
+        s3.inject(throttled());
+        store.put(&name, "renewed".into()).await.unwrap();
+        assert_eq!(store.get(&name).await.unwrap(), "renewed");
+    };
+    let lose_race = async {
+        let s3 = S3::start().await;
+        s3.set_conditions(Conditions::Ignored);
+        let store = open(&s3.archive("a"));
+        store.put(&name, "theirs".into()).await.unwrap();
+
+        // The other writer's object appears just after the check for it.
+        s3.inject([Fault::Status(404, "NoSuchKey")].into_iter().chain(throttled()));
+        assert_eq!(store.create(&name, "ours".into()).await.unwrap(), Created::Theirs("theirs".into()));
+    };
+
+    tokio::join!(
+        check(Conditions::Kept, 2),
+        check(Conditions::Ignored, 3),
+        check(Conditions::Refused, 2),
+        lose_race
+    );
 }
