@@ -20,7 +20,7 @@ pub(crate) fn command<R>(path: &[&'static CommandSpec<R>], word: &str) -> String
     if let Some((_, instead)) = here.moved.iter().find(|(was, _)| *was == word) {
         return format!("{text}, use: {instead}");
     }
-    let names = here.children.iter().filter(|child| !child.in_full).map(|child| child.name);
+    let names = here.children.iter().map(|child| child.name);
     let mut similar: Vec<_> = names.filter(|name| is_like(word, name)).map(str::to_owned).collect();
     if similar.is_empty() {
         find_below(path[0], "", word, &mut similar);

@@ -186,8 +186,9 @@ fn explain_stray(before: Option<&String>, word: &str) -> Option<String> {
         let name = word.split('=').next().unwrap_or_default();
         let advice =
             "remove it: etcd takes only flags to start a member. To send a command to a member, use etcdctl";
-        let command =
-            suggest::nearest(word, COMMANDS.into_iter()).map(|name| format!("did you mean `etcd {name}`?"));
+        let command = suggest::nearest(word, COMMANDS.into_iter())
+            .or_else(|| COMMANDS.into_iter().find(|name| word.starts_with(name)))
+            .map(|name| format!("did you mean `etcd {name}`?"));
         return command.or_else(|| suggest_flag(name)).or_else(|| Some(advice.to_owned()));
     };
     if COMMANDS.contains(&word) {
@@ -281,6 +282,8 @@ mod tests {
                     "remove it: etcd takes only flags to start a member. To send a command to a member, use etcdctl",
                 ),
             ),
+            (&["playground"], Some("did you mean `etcd play`?")),
+            (&["preflight-check"], Some("did you mean `etcd preflight`?")),
             (&["grpcproxy"], Some("did you mean `etcd grpc-proxy`?")),
             (&["--name=m1", "preflight"], Some("the command comes before its flags: etcd preflight [flags]")),
             (&["help"], Some("did you mean --help?")),

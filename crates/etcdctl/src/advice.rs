@@ -138,6 +138,10 @@ static ERRORS: Table = &[
     ),
     (&["user name is empty"], "Authentication is enabled: pass --user NAME:PASSWORD."),
     (
+        &["user name not found"],
+        "The user does not exist. With --cert and without --user, the certificate's common name (CN) must be a user too. To see the users, run as root: etcdctl user list",
+    ),
+    (
         &["etcdserver: permission denied"],
         "To see the user's permissions, run: etcdctl user get NAME --detail",
     ),

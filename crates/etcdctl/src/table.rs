@@ -263,10 +263,15 @@ const LOAD: FlagSpec = FlagSpec::new(
 const MOVED: &[(&str, &str)] = &[
     ("cluster-health", "etcdctl endpoint health --cluster"),
     ("exec-watch", "etcdctl watch KEY -- COMMAND"),
+    ("gateway", "etcd gateway"),
+    ("grpc-proxy", "etcd grpc-proxy"),
     ("ls", "etcdctl get --prefix --keys-only KEY"),
     ("migrate", "etcdutl migrate"),
     ("mk", "etcdctl put"),
     ("mkdir", "etcdctl put (there are no directories)"),
+    ("play", "etcd play"),
+    ("playground", "etcd play"),
+    ("preflight", "etcd preflight"),
     ("restore", "etcdutl snapshot restore"),
     ("rm", "etcdctl del"),
     ("rmdir", "etcdctl del --prefix"),
@@ -785,6 +790,19 @@ mod tests {
             assert!(matches!(line(text), Outcome::Help(_)), "{text:?}");
         }
         assert_eq!(run("--version").command().name, "version");
+    }
+
+    #[test]
+    fn commands_that_retcd_adds_are_suggested() {
+        for (typed, meant) in [
+            ("docter", "\tdoctor\n"),
+            ("hist", "\thistory\n"),
+            ("member replce", "\treplace\n"),
+            ("play", "use: etcd play"),
+            ("preflight", "use: etcd preflight"),
+        ] {
+            assert!(matches!(line(typed), Outcome::Unknown(text, _) if text.contains(meant)), "{typed}");
+        }
     }
 
     #[test]

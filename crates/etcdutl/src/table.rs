@@ -482,7 +482,7 @@ pub static ROOT: Command = Command::group(
             .long("Help about any command: etcdutl help [path to command].\n"),
     ],
 )
-.moved(&[("revert", "etcdctl backup revert"), ("undo", "etcdctl undo")])
+.moved(&[("console", "etcdctl console"), ("play", "etcd play"), ("preflight", "etcd preflight"), ("revert", "etcdctl backup revert"), ("undo", "etcdctl undo")])
 .persistent(GLOBAL);
 
 #[cfg(test)]

@@ -118,9 +118,18 @@ async fn resolve(text: &str) -> Result<SocketAddr, ListenError> {
     // As in etcd, an empty host means all addresses.
     let whole = if text.starts_with(':') { format!("0.0.0.0{text}") } else { text.to_owned() };
     let failed = |source| ListenError::Address { address: text.to_owned(), source };
-    if whole.rsplit_once(':').is_none_or(|(_, port)| port.parse::<u16>().is_err()) {
-        return Err(failed(io::Error::other("the port is missing")));
+    let mistake = match whole.rsplit_once(':') {
+        Some((_, port)) if port.parse::<u16>().is_ok() => None,
+        Some((_, port)) if !port.is_empty() && !port.ends_with(']') => {
+            Some("the port must be a number up to 65535")
+        }
+        None if text.parse::<u32>().is_ok() => Some("the host is missing"),
+        _ => Some("the port is missing"),
+    };
+    if let Some(mistake) = mistake {
+        return Err(failed(io::Error::other(mistake)));
     }
+
     let mut found = tokio::net::lookup_host(&whole).await.map_err(failed)?;
     found.next().ok_or_else(|| failed(io::Error::other("no such host")))
 }
@@ -212,5 +221,18 @@ mod tests {
         check(&["*.a.example:1"], |host| {
             host.strip_suffix(".a.example").is_some_and(|name| !name.is_empty())
         });
+    }
+
+    #[tokio::test]
+    async fn the_error_names_the_wrong_part_of_an_address() {
+        for (address, expected) in [
+            ("8080", "the host is missing"),
+            ("localhost", "the port is missing"),
+            ("[::1]", "the port is missing"),
+            ("localhost:80800", "up to 65535"),
+        ] {
+            let error = resolve(address).await.unwrap_err().to_string();
+            assert!(error.contains(expected), "{error}");
+        }
     }
 }
