@@ -2,7 +2,7 @@
 
 import sys
 from argparse import SUPPRESS, ArgumentParser
-from collections import defaultdict
+from collections import Counter, defaultdict
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -32,7 +32,7 @@ def by_cluster(cases: list[Case]) -> list[list[Case]]:
 def main() -> int:
     parser = ArgumentParser(prog="tools/check-accidents")
     parser.add_argument("binaries", type=Path, help="directory with retcd's etcd, etcdctl and etcdutl")
-    parser.add_argument("--seeds", type=seeds, default="0-199", help="such as 7 or 0-9,15 (default: 0-199)")
+    parser.add_argument("--seeds", type=seeds, default="0-299", help="such as 7 or 0-9,15 (default: 0-299)")
     parser.add_argument("--route", type=Route, choices=list(Route), help="commands to use (default: by seed)")
     parser.add_argument("--jobs", type=int, default=4, help="number of concurrent clusters (default: 4)")
     parser.add_argument("--logs", type=Path, help="directory for the transcripts (default: target/accident-logs)")
@@ -49,6 +49,12 @@ def main() -> int:
     cases = [generate(seed, options.route) for seed in options.seeds]
     with ThreadPoolExecutor(options.jobs) as pool:
         failed = sorted(seed for group in pool.map(runner.run, by_cluster(cases)) for seed in group)
+
+    totals: Counter[str] = Counter()
+    for counts in runner.counts:
+        totals.update(counts)
+    for name, count in totals.items():
+        print(f"{count:6}  {name}")
 
     print(f"{len(cases) - len(failed)} of {len(cases)} accidents passed. The transcripts are in {options.logs}.")
     if failed:

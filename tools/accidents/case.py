@@ -1,6 +1,6 @@
 """Turns a seed into the outline of a test case."""
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from enum import StrEnum, auto
 from random import Random
 
@@ -37,6 +37,7 @@ class Left(StrEnum):
     ARCHIVE = auto()
     STALE_ARCHIVE = auto()  # Uploads stopped before the accident.
     DAMAGED_ARCHIVE = auto()  # The objects that hold the accident are corrupt.
+    PURGED_WAL = auto()  # Only a WAL whose beginning is purged.
 
 
 class Route(StrEnum):
@@ -52,6 +53,20 @@ ONLY_PLAIN = [Accident.PREFIX, Accident.SCRIPT, Accident.WIPE]
 PLAIN = [*ONLY_PLAIN, Accident.SINGLE, Accident.LOOP, Accident.WRONG_APPLY]
 KUBERNETES = [accident for accident in Accident if accident not in ONLY_PLAIN]
 
+# From this seed on, two users in five are late, and one is interrupted.
+FIRST_DELAYED_SEED = 200
+# The accidents that leave keys absent after one deletion. A WAL alone undoes no other.
+ONLY_DELETING = {
+    *ONLY_PLAIN,
+    Accident.SINGLE,
+    Accident.LOOP,
+    Accident.DELETE_ALL,
+    Accident.NAMESPACE,
+    Accident.UNINSTALL,
+    Accident.CRDS,
+    Accident.FINALIZED,
+}
+
 WITH_ARCHIVE = {Left.ARCHIVE, Left.STALE_ARCHIVE, Left.DAMAGED_ARCHIVE}
 WITH_OLD_SNAPSHOT = {Left.RECENT_HISTORY, Left.HALF_HISTORY, Left.OLD_SNAPSHOT, Left.WAL, Left.SHORT_WAL}
 WITH_WHOLE_ACCIDENT = {Left.HISTORY, Left.RECENT_HISTORY, Left.NEW_SNAPSHOT, Left.WAL, Left.ARCHIVE}
@@ -66,6 +81,7 @@ class Cluster:
     has_backup: bool
     # The API server's --etcd-prefix. Empty without Kubernetes.
     key_root: str
+    purges_wal: bool = False
 
 
 @dataclass(frozen=True)
@@ -75,10 +91,12 @@ class Case:
     accident: Accident
     left: Left
     route: Route
+    is_interrupted: bool = False
 
     def __str__(self) -> str:
         keys = f"Kubernetes in {self.cluster.key_root}" if self.cluster.key_root else "plain keys"
-        return f"seed {self.seed} ({self.cluster.store}, {keys}, {self.accident}, left: {self.left}, by {self.route})"
+        route = f"{self.route}, interrupted" if self.is_interrupted else self.route
+        return f"seed {self.seed} ({self.cluster.store}, {keys}, {self.accident}, left: {self.left}, by {route})"
 
 
 def generate(seed: int, route: Route | None) -> Case:
@@ -93,6 +111,7 @@ def generate(seed: int, route: Route | None) -> Case:
     accident = KUBERNETES[(rounds + position) % len(KUBERNETES)] if key_root else random.choice(PLAIN)
 
     possible = set(Left) if store == "retcd" else set(Left) - WITH_ARCHIVE
+    possible.remove(Left.PURGED_WAL)
     is_shared_retcd = store == "retcd" and bool(key_root)
     if is_shared_retcd:
         possible &= {Left.HISTORY, Left.ARCHIVE, Left.WAL}
@@ -103,4 +122,18 @@ def generate(seed: int, route: Route | None) -> Case:
 
     left = random.choices(sorted(possible), [WEIGHTS.get(each, 1) for each in sorted(possible)])[0]
     cluster = Cluster(store, has_backup=is_shared_retcd or left in WITH_ARCHIVE, key_root=key_root)
-    return Case(seed, cluster, accident, left, route)
+    case = Case(seed, cluster, accident, left, route)
+    return delay(case, random) if seed >= FIRST_DELAYED_SEED and seed % 5 < 3 else case
+
+
+def delay(case: Case, random: Random) -> Case:
+    """Makes the user late, or interrupts the undo."""
+    accidents = sorted(ONLY_DELETING.intersection(KUBERNETES if case.cluster.key_root else PLAIN))
+    accident = case.accident if case.accident in accidents else random.choice(accidents)
+    is_late = case.seed % 5 < 2
+    cluster = replace(case.cluster, has_backup=False, purges_wal=is_late)
+
+    if is_late:
+        route = Route.TERMINAL if case.route == Route.ETCDUTL else case.route
+        return Case(case.seed, cluster, accident, Left.PURGED_WAL, route)
+    return Case(case.seed, cluster, accident, Left.HISTORY, Route.TERMINAL, is_interrupted=True)

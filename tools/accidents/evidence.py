@@ -3,9 +3,13 @@
 import shutil
 import sys
 from pathlib import Path
+from random import Random
 
 from .case import WITH_ARCHIVE, WITH_OLD_SNAPSHOT, Case, Left, Route
 from .journal import Journal, Span
+
+# The value of a failed write that no other request exposes.
+GUARDED_BY_LOCK = "written without the lock"
 
 
 class Evidence:
@@ -23,12 +27,26 @@ class Evidence:
         # The sources show every state up to the first of these revisions, and from the second on.
         self.known_until = 0
         self.known_from = 0
+        self.random = Random(f"evidence {case.seed}")
+        self.has_plain_keys = not case.cluster.key_root
+        self.has_older_keys = self.random.random() < 0.3
+        # The last revision that the WAL has lost.
+        self.purged_until = 0
+
+    def before_install(self) -> None:
+        if self.left == Left.PURGED_WAL and not self.has_older_keys:
+            self.purge_wal()
 
     def last_night(self) -> None:
+        if self.left == Left.PURGED_WAL and self.has_older_keys:
+            self.purge_wal()
         if self.left in WITH_OLD_SNAPSHOT:
             self.save_snapshot()
 
     def before_accident(self) -> None:
+        if self.left == Left.PURGED_WAL and self.has_plain_keys:
+            self.fail_writes()
+
         # An import requires a WAL, even one that is too short.
         if self.left == Left.SHORT_WAL or (self.needs_import and self.left != Left.WAL):
             self.copy_wal()
@@ -77,3 +95,17 @@ class Evidence:
     def copy_wal(self) -> None:
         self.wal = self.directory / "wal"
         shutil.copytree(self.member.data / "member/wal", self.wal, ignore=shutil.ignore_patterns("*.tmp"))
+
+    def purge_wal(self) -> None:
+        self.member.purge_wal()
+        self.purged_until = self.journal.sync()
+
+    def fail_writes(self) -> None:
+        """Leaves values in the WAL that the keys never had."""
+        guarded, *contended = self.random.sample(sorted(self.journal.current()), 6)
+        self.member.put_if(guarded, GUARDED_BY_LOCK, "lock", result="GREATER", version=0)
+
+        for key in contended:
+            revision = max(write.revision for write in self.journal.writes if write.key == key)
+            for value, expected in [("won the race", revision), ("lost the race", revision), ("created again", 0)]:
+                self.member.put_if(key, value, key, target="MOD", mod_revision=expected)

@@ -10,6 +10,8 @@ from typing import Any
 
 from .processes import TIMEOUT, Server, reserve_port, run, wait_for
 
+SNAPSHOT_COUNT = 20
+
 
 def encode(text: str) -> str:
     return b64encode(text.encode()).decode()
@@ -29,7 +31,7 @@ class Member:
         self.ports = [reserve_port(), reserve_port()]
         self.url, self.peer_url = (f"http://127.0.0.1:{port.getsockname()[1]}" for port in self.ports)
 
-    def start(self, *, with_backup: bool) -> None:
+    def start(self, *, with_backup: bool, purges_wal: bool = False) -> None:
         flags = [
             f"--data-dir={self.data}",
             f"--listen-client-urls={self.url}",
@@ -40,6 +42,8 @@ class Member:
         ]
         if with_backup:
             flags += [f"--backup-url={self.archive.as_uri()}", "--backup-interval=200ms"]
+        if purges_wal:
+            flags += ["--max-wals=1", f"--snapshot-count={SNAPSHOT_COUNT}"]
 
         self.server.start(flags, self.revision)
         if with_backup:
@@ -67,6 +71,20 @@ class Member:
     def put(self, values: dict[str, str], lease: int = 0) -> None:
         puts = [{"key": encode(key), "value": encode(value), "lease": lease} for key, value in values.items()]
         self.call("kv/txn", success=[{"request_put": put} for put in puts])
+
+    def put_if(self, key: str, value: str, compared: str, **comparison: object) -> None:
+        put = {"key": encode(key), "value": encode(value)}
+        self.call("kv/txn", compare=[{"key": encode(compared), **comparison}], success=[{"request_put": put}])
+
+    def purge_wal(self) -> None:
+        """Fills the WAL with requests that fail, until the member has purged all earlier entries."""
+        wal = self.data / "member/wal"
+        earlier = set(wal.glob("*.wal"))
+        while set(wal.glob("*.wal")) <= earlier:
+            self.put_if("filler", "x" * 2**20, "filler", result="LESS", version=0)
+        for _ in range(2 * SNAPSHOT_COUNT):
+            self.put_if("filler", "", "filler", result="LESS", version=0)
+        wait_for("the purge of the WAL", lambda: not any(path.exists() for path in earlier))
 
     def delete(self, key: str) -> None:
         self.call("kv/deleterange", key=encode(key))

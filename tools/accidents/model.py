@@ -7,6 +7,7 @@ from dataclasses import replace
 
 from .case import Accident, Route
 from .journal import Span, Write
+from .shell import Output
 from .user import RANGE, User, span_of
 from .values import Value
 
@@ -137,12 +138,12 @@ class Model:
     def judge_output(self) -> Iterator[str]:
         for output in self.user.shell.outputs:
             was_declined = output not in self.user.undos and re.search(r"(\?|\[y/N\]) \n", output.text)
-            if not was_declined and (output.status not in (0, 2) or "Error:" in output.text):
+            if not was_declined and self.has_failed(output):
                 yield f"command failed: {output.command}"
 
         claimed = sum(int(count) for count in re.findall(r"^Restored (\d+) key", self.text, re.MULTILINE))
         written = len(self.written) + len(self.restored_for_server())
-        if claimed != written:
+        if not self.is_count_right(claimed, written):
             yield f"wrong count: {claimed} keys reported, {written} written"
 
         has_encrypted = any(write.value and write.value.is_encrypted for write in self.written)
@@ -155,9 +156,19 @@ class Model:
             if "A deletion is under way" not in first_line:
                 yield "missing warning: the first line must say that a deletion is under way"
 
-        for path in self.user.shell.scratch.rglob("*"):
-            if path.is_file() and (path.stat().st_mode & 0o077 or str(path) not in self.text):
+        for path in self.user.shell.scratch.iterdir():
+            if path.stat().st_mode & 0o077 or str(path) not in self.text:
                 yield f"file left readable or unmentioned: {path}"
+
+    def has_failed(self, output: Output) -> bool:
+        return output.status not in (0, 2) or "Error:" in output.text
+
+    def is_count_right(self, claimed: int, written: int) -> bool:
+        return claimed == written
+
+    def counts(self) -> Counter[str]:
+        """Returns the figures that the report adds up."""
+        return Counter()
 
     def restored_for_server(self) -> set[str]:
         """Returns the server's own keys that came back with their old values, such as the APIService of a CRD."""

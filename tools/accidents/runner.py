@@ -2,16 +2,19 @@
 
 import shutil
 import traceback
+from collections import Counter
 from contextlib import ExitStack, closing
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from .case import Case
+from .case import Case, Left
 from .control_plane import ControlPlane
 from .evidence import Evidence
+from .interrupted import InterruptedModel, InterruptedUser
 from .journal import Journal, Span
 from .kubernetes import Kubernetes
+from .late import LateModel, LateUser
 from .member import Member
 from .model import Model
 from .plain import Plain
@@ -26,6 +29,8 @@ class Runner:
     cache: Path
     logs: Path
     has_informer: bool
+    # The figures of each case that has run.
+    counts: list[Counter[str]] = field(default_factory=list)
 
     def run(self, cases: list[Case]) -> list[int]:
         """Returns the seeds that failed."""
@@ -34,7 +39,7 @@ class Runner:
         with ExitStack() as stack:
             directory = Path(stack.enter_context(TemporaryDirectory(prefix="accidents-")))
             member = stack.enter_context(closing(Member(store, directory)))
-            member.start(with_backup=cluster.has_backup)
+            member.start(with_backup=cluster.has_backup, purges_wal=cluster.purges_wal)
 
             plane = None
             if cluster.key_root:
@@ -48,7 +53,8 @@ class Runner:
         with TemporaryDirectory(dir=directory) as home:
             shell = Shell(self.binaries, member.url, Path(home))
             try:
-                summary, faults = play(case, workload, journal, shell)
+                summary, faults, counts = play(case, workload, journal, shell)
+                self.counts.append(counts)
             except Exception:
                 summary, faults = "not completed", [traceback.format_exc()]
 
@@ -66,9 +72,16 @@ class Runner:
         return not faults
 
 
-def play(case: Case, workload: Workload, journal: Journal, shell: Shell) -> tuple[str, list[str]]:
-    """Returns a summary and the faults."""
+def roles(case: Case) -> tuple[type[User], type[Model]]:
+    if case.left == Left.PURGED_WAL:
+        return LateUser, LateModel
+    return (InterruptedUser, InterruptedModel) if case.is_interrupted else (User, Model)
+
+
+def play(case: Case, workload: Workload, journal: Journal, shell: Shell) -> tuple[str, list[str], Counter[str]]:
+    """Returns a summary, the faults and the figures."""
     evidence = Evidence(case, journal, shell.directory)
+    evidence.before_install()
     workload.install()
     evidence.last_night()
     workload.work_before()
@@ -82,12 +95,16 @@ def play(case: Case, workload: Workload, journal: Journal, shell: Shell) -> tupl
     workload.work_after()
     evidence.before_search(accident)
 
-    user = User(case, workload, evidence, shell, accident)
+    user_type, model_type = roles(case)
+    user = user_type(case, workload, evidence, shell, accident)
     user.recover()
 
-    model = Model(user)
+    model = model_type(user)
     faults = list(model.faults())
     workload.resume()
     faults += model.faults_after_resuming()
+    user.follow_up()
     faults += workload.complaints()
-    return f"revisions {accident} harmed {len(model.harmed)} keys, the undo wrote {len(model.written)}", faults
+
+    summary = f"revisions {accident} harmed {len(model.harmed)} keys, the undo wrote {len(model.written)}"
+    return summary, faults, model.counts()

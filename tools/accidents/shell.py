@@ -5,6 +5,7 @@ import os
 import pty
 import re
 import select
+import signal
 import subprocess
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -30,6 +31,8 @@ class Shell:
     def __init__(self, binaries: Path, endpoint: str, directory: Path) -> None:
         self.directory = directory
         self.outputs: list[Output] = []
+        # A command on a terminal gets SIGINT when its output matches this.
+        self.interrupt_at: re.Pattern[str] | None = None
         self.scratch = directory / "scratch"
         self.scratch.mkdir()
         self.environment = {
@@ -60,7 +63,10 @@ class Shell:
                 while chunk := read(terminal):
                     received += chunk
                     text = visible(received)
-                    if PROMPT.search(text):
+                    if self.interrupt_at and self.interrupt_at.search(text):
+                        self.interrupt_at = None
+                        process.send_signal(signal.SIGINT)
+                    elif PROMPT.search(text):
                         os.write(terminal, f"{answer(text)}\n".encode())
                 process.wait(TIMEOUT)
             finally:

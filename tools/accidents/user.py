@@ -51,6 +51,9 @@ class User:
         else:
             self.follow(f"{history} --deletes-only", self.narrowed(history))
 
+    def follow_up(self) -> None:
+        """Follows the advice for the time after the controllers have started."""
+
     def sources(self) -> str:
         words = [f"--snapshot={path}" for path in self.evidence.snapshots]
         if self.evidence.wal:

@@ -1,0 +1,101 @@
+"""A user who prepared nothing, and has only a WAL whose beginning is purged."""
+
+import re
+import shlex
+from collections import Counter
+from collections.abc import Iterator
+
+from .case import Route
+from .evidence import GUARDED_BY_LOCK
+from .journal import Span, Write
+from .kubernetes import Kubernetes
+from .model import CHURN, Model, is_deletion
+from .user import User
+
+NEXT_COMMAND = re.compile(r"\A.*history is compacted.*\n.*[Rr]un: (etcdctl .*)")
+WAL_COMMAND = re.compile(r"^ +(etcdctl undo .*--accept-wal-values)$", re.MULTILINE)
+HELM_REPAIR = re.compile(r"`helm (rollback [^`]*)`")
+
+
+class LateUser(User):
+    def recover(self) -> None:
+        verb = "history --deletes-only" if self.case.route == Route.HISTORY else "undo --dry-run"
+        advice = NEXT_COMMAND.search(self.shell.run(f"etcdctl {verb} {self.selection}").text)
+        assert advice, "the first lines do not have the next command"
+        search = advice[1].replace("DATA_DIR", str(self.evidence.member.data))
+
+        if self.case.route == Route.TERMINAL:
+            self.undos.append(self.shell.converse(search.replace(" --dry-run", ""), self.agree))
+        else:
+            for command in WAL_COMMAND.findall(self.shell.run(search).text):
+                self.preview_and_confirm(command)
+
+    def agree(self, text: str) -> str:
+        if not text.endswith("[y/N] "):
+            return ""
+        self.prepare_to_confirm()
+        return "y"
+
+    def follow_up(self) -> None:
+        if isinstance(self.workload, Kubernetes):
+            for repair in {repair for undo in self.undos for repair in HELM_REPAIR.findall(undo.text)}:
+                self.workload.applications.helm(*shlex.split(repair))
+                self.workload.applications.upgrade()
+
+
+class LateModel(Model):
+    """A WAL shows no intent, so keys that were deleted on purpose may return. They are counted."""
+
+    def counts(self) -> Counter[str]:
+        lost = self.harmed.keys() - self.before_undo.keys()
+        written = {write.key for write in self.written}
+        return Counter(
+            {
+                "late accidents": 1,
+                "keys lost in them": len(lost),
+                "of these, with a value in the WAL": sum(map(self.has_value_in_wal, lost)),
+                "of these, restored": len(lost & written),
+                "restored although deleted on purpose": len(written - lost),
+                "wrong unverified values": sum(not self.is_last_value(write) for write in self.written),
+            }
+        )
+
+    def judge_loss(self, key: str) -> str | None:
+        original = self.before_accident.get(key)
+        if key in self.after_undo or not original or self.was_replaced(key, original):
+            return None
+
+        is_orphan = original.owner and all(value.uid != original.owner for value in self.after_undo.values())
+        if self.has_value_in_wal(key) and not is_orphan:
+            return "in the WAL, but not restored"
+        if self.user.shell.outputs[-1].status != 2:
+            return "not restored, but the exit code is not 2"
+
+        was_range = sum(write.revision == self.harmed[key] for write in self.journal.writes) > 1
+        is_admitted = f"! {key} " in self.text or (was_range and "list may be incomplete" in self.text)
+        return None if is_admitted else "neither restored nor named"
+
+    def judge_write(self, write: Write) -> str | None:
+        if write.key in self.before_undo or not write.value:
+            return "later write lost"
+        if write.value.is_terminating:
+            return "restored with the marks of its deletion"
+        if CHURN.search(write.key):
+            return "ordinary churn returned"
+        if self.is_last_value(write) or write.value.content == GUARDED_BY_LOCK.encode():
+            return None
+        return "wrong value"
+
+    def judge_output(self) -> Iterator[str]:
+        yield from super().judge_output()
+        if self.written and "restored values are unverified" not in self.text:
+            yield "missing warning: the values are unverified"
+
+    def has_value_in_wal(self, key: str) -> bool:
+        span = Span(self.user.evidence.purged_until + 1, self.start)
+        return any(write.value for write in self.journal.history(key, span))
+
+    def is_last_value(self, write: Write) -> bool:
+        history = self.journal.history(write.key, Span(1, self.start))
+        values = [each.value for each in history if not is_deletion(each)]
+        return values[-1:] == [write.value]
