@@ -64,6 +64,8 @@ pub(crate) struct Profile {
     /// Whether members forward renewals. Otherwise clients try one member after another, and so reach deposed leaders more
     /// often.
     pub(crate) forwarding: bool,
+    /// Whether revocations and compactions are answered only after an fsync of their commit index.
+    pub(crate) durable_changes: bool,
     pub(crate) segment_bytes: u64,
     pub(crate) snapshot_count: u64,
     pub(crate) catch_up_entries: u64,
@@ -184,6 +186,7 @@ impl Profile {
             link_reports: true,
             wal_catch_up: true,
             forwarding: false,
+            durable_changes: true,
             segment_bytes: random.pick(&[8 << 10, 16 << 10, 64 << 10]),
             snapshot_count: random.pick(&[20, 50, 150, 1000]),
             catch_up_entries: random.pick(&[5, 20, 100, 1000]),

@@ -12,7 +12,7 @@ use crate::run::{Options, run};
 type Part = (&'static str, fn(&mut Profile));
 
 /// The parts that can be disabled in addition to the kinds of faults.
-const OTHERS: [Part; 22] = [
+const OTHERS: [Part; 23] = [
     ("watchers", |profile| profile.watchers = 0),
     ("leases", |profile| profile.lease_clients = 0),
     ("other-clients", |profile| profile.clients = 1),
@@ -35,6 +35,7 @@ const OTHERS: [Part; 22] = [
     ("shared-confirmations", |profile| profile.shared_confirmations = false),
     ("link-reports", |profile| profile.link_reports = false),
     ("forwarding", |profile| profile.forwarding = false),
+    ("durable-changes", |profile| profile.durable_changes = false),
 ];
 
 /// A set of disabled parts of a run. Its text form is a comma-separated list of their names.

@@ -27,9 +27,19 @@ fn seeds(bug: Bug) -> impl Iterator<Item = u64> {
         Bug::Rule(member::RuleBug::LeadInQuarantine) => (94, 1),
         Bug::CountRevokedKeysTwice => (19, 1),
         Bug::ForgetQuarantine => (14, 1),
+        Bug::Rule(member::RuleBug::AnswerBeforeDurableCommit) => (14, 1),
         _ => (0, 1),
     };
     (first..).step_by(step).take(MAX_SEEDS)
+}
+
+fn options(bug: Bug) -> Options {
+    let mut options = Options { bug: Some(bug), damage: bug.needs_damage(), ..Options::default() };
+    if bug != Bug::Rule(member::RuleBug::AnswerBeforeDurableCommit) {
+        // This part would change the course of the known seeds.
+        options.without = "durable-changes".parse().unwrap();
+    }
+    options
 }
 
 #[test]
@@ -44,8 +54,7 @@ fn every_injected_bug_is_detected() {
             scope.spawn(|| {
                 loop {
                     let Some(bug) = todo.lock().unwrap().pop() else { return };
-                    let options =
-                        Options { bug: Some(bug), damage: bug.needs_damage(), ..Options::default() };
+                    let options = options(bug);
                     let found = seeds(bug).find_map(|seed| Some((seed, run(seed, options).finding?)));
                     let is_found = found.is_some_and(|(seed, finding)| {
                         println!("{}: seed {seed}: {finding}", bug.name());

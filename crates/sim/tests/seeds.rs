@@ -105,8 +105,7 @@ fn three_hundred_seeds_find_nothing() {
 fn a_mistaken_restore_waits_until_every_peer_knows_the_member() {
     let seed = 1_798_296_003_702;
     // These parts would change the course of this run.
-    let without =
-        "fast-failover,apply-ahead,early-renewals,wal-catch-up,shared-confirmations,link-reports,forwarding";
+    let without = "fast-failover,apply-ahead,early-renewals,wal-catch-up,shared-confirmations,link-reports,forwarding,durable-changes";
     let options = Options { without: without.parse().unwrap(), ..Options::default() };
     assert_eq!(findings(&run_all(seed..seed + 1, options), &format!(" --without {without}")), "");
 }
@@ -116,7 +115,9 @@ fn a_mistaken_restore_waits_until_every_peer_knows_the_member() {
 fn seeds_of_earlier_findings_find_nothing() {
     // These parts would change the course of these runs.
     let options = Options {
-        without: "early-renewals,wal-catch-up,shared-confirmations,link-reports,forwarding".parse().unwrap(),
+        without: "early-renewals,wal-catch-up,shared-confirmations,link-reports,forwarding,durable-changes"
+            .parse()
+            .unwrap(),
         ..Options::default()
     };
     for (seed, finding) in [
@@ -130,7 +131,7 @@ fn seeds_of_earlier_findings_find_nothing() {
         assert_eq!(
             findings(
                 &run_all(seed..seed + 1, options),
-                " --without early-renewals,wal-catch-up,shared-confirmations,link-reports,forwarding"
+                " --without early-renewals,wal-catch-up,shared-confirmations,link-reports,forwarding,durable-changes"
             ),
             "",
             "{finding}"
@@ -141,7 +142,8 @@ fn seeds_of_earlier_findings_find_nothing() {
 #[test]
 fn a_learner_is_forced_to_start_after_its_second_addition_was_rejected() {
     let seed = 1_798_872_898_618;
-    assert_eq!(findings(&run_all(seed..seed + 1, Options::default()), ""), "");
+    let options = Options { without: "durable-changes".parse().unwrap(), ..Options::default() };
+    assert_eq!(findings(&run_all(seed..seed + 1, options), " --without durable-changes"), "");
 }
 
 #[test]
@@ -170,13 +172,13 @@ fn the_same_seed_gives_the_same_trace() {
 fn a_quarantined_member_does_not_compact_from_its_own_revision() {
     let seed = 1_798_434_313_149;
     let options = Options {
-        without: "wal-catch-up,shared-confirmations,link-reports,forwarding".parse().unwrap(),
+        without: "wal-catch-up,shared-confirmations,link-reports,forwarding,durable-changes".parse().unwrap(),
         ..Options::default()
     };
     assert_eq!(
         findings(
             &run_all(seed..seed + 1, options),
-            " --without wal-catch-up,shared-confirmations,link-reports,forwarding"
+            " --without wal-catch-up,shared-confirmations,link-reports,forwarding,durable-changes"
         ),
         ""
     );
@@ -184,5 +186,6 @@ fn a_quarantined_member_does_not_compact_from_its_own_revision() {
 
 #[test]
 fn a_stale_rejection_during_a_snapshot_keeps_the_next_index_above_the_matched_one() {
-    assert_eq!(findings(&run_all(1056..1057, Options::default()), ""), "");
+    let options = Options { without: "durable-changes".parse().unwrap(), ..Options::default() };
+    assert_eq!(findings(&run_all(1056..1057, options), " --without durable-changes"), "");
 }

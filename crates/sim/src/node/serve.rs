@@ -163,7 +163,7 @@ impl Node {
         request: pb::InternalRaftRequest,
     ) -> Result<(), StopReason> {
         let id = running.serving.next_id();
-        let change = DurableChange::of(&request, &running.standing);
+        let change = DurableChange::of(&request, &running.standing).filter(|_| ctx.profile.durable_changes);
         running.requests.add(ctx, id, Waiting::Client { client, op, deadline, change });
         let (payload, deadline) = (encode(id, request), ctx.instant(ctx.now + REQUEST_TIMEOUT));
         let mut proposals = vec![Proposal { id: RequestId(id), payload, deadline }];
