@@ -49,7 +49,7 @@ pub(crate) struct LastEdits<'a>(HashMap<Area, Vec<LastEdit<'a>>>);
 struct LastEdit<'a> {
     key: &'a Bytes,
     revision: i64,
-    last_write: i64,
+    version: &'a Version,
 }
 
 impl<'a> LastEdits<'a> {
@@ -65,7 +65,7 @@ impl<'a> LastEdits<'a> {
                 && scope.selects(key)
                 && !is_routine(scope, key, version)
             {
-                let edit = LastEdit { key, revision, last_write: version.record.main };
+                let edit = LastEdit { key, revision, version };
                 areas.entry(Area::of_version(scope, key, version)).or_default().push(edit);
             }
         }
@@ -74,21 +74,29 @@ impl<'a> LastEdits<'a> {
     }
 
     /// Returns the edits in `incident`, and those from `earliest` on that lead up to it without a pause.
-    pub fn around(&self, area: &Area, incident: Revisions, earliest: i64) -> Option<Overwrites> {
-        let edits = self.0.get(area)?;
+    pub fn around(&self, area: &Area, incident: Revisions, earliest: i64) -> Vec<Overwrites> {
+        let edits = self.0.get(area).map_or(&[][..], Vec::as_slice);
         let end = edits.partition_point(|edit| edit.revision <= incident.last);
-
-        let mut found = Overwrites { keys: Vec::new(), revisions: incident };
-        for edit in edits[..end].iter().rev().filter(|edit| helm::Record::of(edit.key).is_none()) {
-            if edit.revision < earliest.max(found.revisions.first - MAX_PAUSE_REVISIONS) {
-                break;
-            }
-            found.keys.push(edit.key.clone());
-            found.revisions =
-                found.revisions.spanning(Revisions { first: edit.revision, last: edit.last_write });
+        let mut start = end;
+        let mut next = incident.first;
+        while start > 0 && edits[start - 1].revision >= earliest.max(next - MAX_PAUSE_REVISIONS) {
+            start -= 1;
+            next = next.min(edits[start].revision);
         }
-        found.keys.sort();
-        (!found.keys.is_empty()).then_some(found)
+
+        let mut found = Vec::<Overwrites>::new();
+        for edit in edits[start..end].iter().filter(|edit| helm::Record::of(edit.key).is_none()) {
+            let revisions = Revisions { first: edit.revision, last: edit.version.record.main };
+            // Reversing a range that includes the creation of a key would delete it.
+            match found.last_mut().filter(|last| edit.version.create_revision < last.revisions.first) {
+                Some(last) => {
+                    last.keys.push(edit.key.clone());
+                    last.revisions = last.revisions.spanning(revisions);
+                }
+                None => found.push(Overwrites { keys: vec![edit.key.clone()], revisions }),
+            }
+        }
+        found
     }
 }
 

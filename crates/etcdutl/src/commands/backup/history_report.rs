@@ -204,10 +204,13 @@ impl Report<'_> {
             let incident = &incidents[number - 1];
             lines.push(self.incident(number));
             lines.extend(self.command_for(incident).map(|command| format!("  {heading}\n    {command}")));
-            for command in self.reversals_for(incident) {
+            let reversals = self.reversals_for(incident);
+            if let [command] = &reversals[..] {
                 lines.push(format!(
                     "  If the overwrites were a mistake too, preview their reversal: {command}"
                 ));
+            } else if !reversals.is_empty() {
+                lines.push("  That command also says how to reverse the overwrites.".to_owned());
             }
         }
         if incidents.len() > 1 {

@@ -90,12 +90,12 @@ fn printed_commands_reverse_overwrites_and_replace_a_key_that_was_created_again(
     run_all(&member, "put a/1 old; put a/2 old; put a/3 old; put a/4 old; put a/5 old")?;
     run_all(
         &member,
-        "put a/1 bad; put a/2 bad; put a/5 old; put a/6 new; del a/3 a/5; put a/2 later; put a/4 again",
+        "put a/1 bad; put a/2 bad; put a/5 old; put a/6 new; put a/6 bad; del a/3 a/5; put a/2 later; put a/4 again",
     )?;
 
     let found = search(&member, 0, "undo --prefix=a/ --dry-run")?;
-    assert_has(&found, "Overwritten just before or during it: 1 in a/: 1");
-    run_all(&member, "compaction 13")?;
+    assert_has(&found, "Overwritten just before or during it: 2 in a/: 1, 6");
+    run_all(&member, "compaction 14")?;
     for command in commands(&expect(&member, 2, &commands(&found)[0])?) {
         expect(&member, 0, &command)?;
     }
