@@ -145,6 +145,7 @@ impl Client {
         let mut attempt = 0;
         loop {
             let connection = self.connection().await;
+            let token = self.shared.token();
             let error = match self.attempt(connection, &request, attempt).await {
                 Ok(response) => return Ok(response),
                 Err(error) => error,
@@ -153,7 +154,7 @@ impl Client {
             let again = error.is_not_sent()
                 || self.should_try_voter(&error)
                 || (request.is_repeatable && error.code() == Some(Code::Unavailable))
-                || self.renew_token(request.path, &error).await?;
+                || self.renew_token(request.path, token, &error).await?;
             if !again || attempt == MAX_ATTEMPTS {
                 return Err(error);
             }
@@ -420,6 +421,23 @@ mod tests {
             client.range_stream(pb::RangeRequest::default()).await.unwrap();
             assert_eq!(client.shared.token().unwrap(), "t");
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn concurrent_calls_share_one_login() {
+        let login =
+            std::sync::Mutex::new(Some(pb::AuthenticateResponse { token: "t".into(), ..Default::default() }));
+        let client = fake::client(3, move |call| match (call.method, call.header("token")) {
+            ("Authenticate", _) => match login.lock().unwrap().take() {
+                Some(response) => say(&response),
+                None => Reply::Fail(Code::Unknown, "a second login"),
+            },
+            (_, "t") => say(&()),
+            _ => Reply::Fail(Code::Unauthenticated, "etcdserver: invalid auth token"),
+        })
+        .await;
+
+        tokio::try_join!(client.get("k"), client.put("k", "v"), client.grant(5)).unwrap();
     }
 
     #[tokio::test(start_paused = true)]

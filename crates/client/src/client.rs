@@ -21,6 +21,8 @@ use crate::watch::WatchTask;
 
 const DEFAULT_SEND_BYTES: usize = 2 << 20;
 const DEFAULT_RECEIVE_BYTES: usize = i32::MAX as usize;
+/// How long a call waits for the login of another call, which may have gone to an unresponsive member.
+const SHARED_LOGIN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The credentials with which a client authenticates.
 #[derive(Clone, Default, PartialEq, Eq)]
@@ -130,6 +132,8 @@ pub(crate) struct Shared {
     pub lease_streams: SharedStreams<LeaseStream>,
     pub watch_streams: SharedStreams<WatchTask>,
     token: RwLock<Option<MetadataValue<Ascii>>>,
+    /// Lets the calls that find the token expired share one login.
+    login_lock: tokio::sync::Mutex<()>,
 }
 
 impl Shared {
@@ -228,6 +232,7 @@ impl Client {
             lease_streams: SharedStreams::new(),
             watch_streams: SharedStreams::new(),
             token: RwLock::default(),
+            login_lock: tokio::sync::Mutex::default(),
         }))
     }
 
@@ -338,9 +343,13 @@ impl Client {
         }
     }
 
-    /// Fetches a new auth token if `error` shows that the current one is no longer valid. Returns whether to retry the
-    /// call.
-    pub(crate) async fn renew_token(&self, path: &'static str, error: &Error) -> Result<bool, Error> {
+    /// Fetches a new auth token if `error` shows that `used` is no longer valid. Returns whether to retry the call.
+    pub(crate) async fn renew_token(
+        &self,
+        path: &'static str,
+        used: Option<MetadataValue<Ascii>>,
+        error: &Error,
+    ) -> Result<bool, Error> {
         let with_password = matches!(self.shared.options.credentials, Credentials::Password { .. });
         let with_token = matches!(self.shared.options.credentials, Credentials::Token(_));
         let stale = match error {
@@ -352,7 +361,10 @@ impl Client {
             error => error.is_server("revision of auth store is old"),
         };
         if stale && with_password {
-            self.login(None).await?;
+            let _lock = tokio::time::timeout(SHARED_LOGIN_TIMEOUT, self.shared.login_lock.lock()).await;
+            if self.shared.token() == used {
+                self.login(None).await?;
+            }
         }
         Ok(stale)
     }

@@ -220,7 +220,7 @@ mod tests {
                 *logins += 1;
                 return say(&pb::AuthenticateResponse { token: logins.to_string(), ..Default::default() });
             }
-            // Each stream must use a fresh token and must require a leader.
+            // Each stream must use the newest token and must require a leader.
             let headers = [call.header("token"), call.header("hasleader")];
             match refusals.next() {
                 _ if headers != [&logins.to_string()[..], "true"] => Reply::Silence,
@@ -312,6 +312,22 @@ mod tests {
                 assert_eq!(lease.next().await.map(|response| response.id), (id > 1).then_some(id));
             }
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn short_leases_do_not_interrupt_a_slow_login_forever() {
+        let client = fake::client(1, |call| match call.method {
+            "Authenticate" => Reply::Late(Duration::from_millis(2_500), Vec::new()),
+            _ => renewal(30),
+        })
+        .await;
+        let start = move |id, ttl| {
+            client.keep_alive_granted(&pb::LeaseGrantResponse { id, ttl, ..granted() }, Instant::now())
+        };
+
+        let mut long = start(7, 30);
+        tokio::spawn(async move { while start(8, 2).next().await.is_none() {} });
+        assert!(long.next().await.is_some());
     }
 
     #[tokio::test(start_paused = true)]

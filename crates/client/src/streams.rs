@@ -33,9 +33,11 @@ impl<T> SharedStreams<T> {
     }
 }
 
+type Opening<A> = Pin<Box<dyn Future<Output = Result<Streaming<A>, Error>> + Send>>;
+
 /// The receiving half of a bidirectional stream.
 pub(crate) enum Responses<A> {
-    Opening(Pin<Box<dyn Future<Output = Result<Streaming<A>, Error>> + Send>>),
+    Opening(Opening<A>),
     Open(Box<Streaming<A>>),
 }
 

@@ -1,7 +1,8 @@
 //! The stream that carries the renewals of all leases with the same credentials.
 //!
 //! Its task repeats a renewal until a member answers it, or its caller stops waiting. It moves to the next member if
-//! the stream fails, or if no response arrives for the shortest timeout among the pending renewals.
+//! the stream fails, or if no response arrives for the shortest timeout among the pending renewals. That timeout
+//! grows while it keeps expiring, so that on a slow cluster, short leases do not interrupt the renewals of long ones.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -21,6 +22,7 @@ use crate::streams;
 
 /// A member answers in order, so this is the most that an urgent renewal waits behind.
 const MAX_UNANSWERED: usize = 512;
+const MAX_TIMEOUT_FACTOR: u32 = 8;
 const DELAYS: Backoff = Backoff::new(Duration::from_millis(10), RETRY_DELAY);
 
 /// The handle of the stream's task, which exits when the handle is dropped.
@@ -48,6 +50,7 @@ impl LeaseStream {
             incoming,
             queued: BTreeMap::new(),
             sequence: 0,
+            timeouts_in_a_row: 0,
             unanswered: VecDeque::new(),
             response_count: response_count.clone(),
         };
@@ -86,6 +89,7 @@ struct Task {
     queued: BTreeMap<Priority, Renewal>,
     sequence: u64,
     unanswered: VecDeque<Sent>,
+    timeouts_in_a_row: u32,
     response_count: Arc<AtomicU64>,
 }
 
@@ -103,7 +107,7 @@ impl Task {
 
             let count_before = self.response_count.load(Ordering::Relaxed);
             let opener = if needs_login { client.clone() } else { client.with_current_token() };
-            let Err(error) = self.run_stream(opener).await else { return };
+            let Err(error) = self.run_stream(opener.clone()).await else { return };
 
             // A member refuses one lease by ending the stream. That lease must not block the others.
             let was_refused = error.is_server("permission denied") && self.unanswered.pop_front().is_some();
@@ -112,7 +116,9 @@ impl Task {
             }
 
             let has_progressed = was_refused || self.response_count.load(Ordering::Relaxed) > count_before;
-            needs_login = !has_progressed || error.is_stale_token();
+            // A login is slow, so first try a token that has been fetched in the meantime.
+            let has_newer_token = opener.token != client.with_current_token().token;
+            needs_login = !has_newer_token && (!has_progressed || error.is_stale_token());
             if has_progressed {
                 delays.reset();
             } else {
@@ -130,6 +136,7 @@ impl Task {
 
         loop {
             self.send_queued(&requests);
+            let deadline = silent_since + timeout * self.timeouts_in_a_row.clamp(1, MAX_TIMEOUT_FACTOR);
             tokio::select! {
                 biased;
                 renewal = self.incoming.recv() => {
@@ -145,7 +152,8 @@ impl Task {
                     self.complete(response?);
                     silent_since = Instant::now();
                 }
-                () = sleep_until(silent_since + timeout), if !self.unanswered.is_empty() => {
+                () = sleep_until(deadline), if !self.unanswered.is_empty() => {
+                    self.timeouts_in_a_row += 1;
                     return Err(Error::DeadlineExceeded);
                 }
             }
@@ -178,6 +186,7 @@ impl Task {
         let position = self.unanswered.iter().position(|sent| sent.renewal.id == response.id);
         let Some(sent) = position.and_then(|position| self.unanswered.remove(position)) else { return };
 
+        self.timeouts_in_a_row = 0;
         self.response_count.fetch_add(1, Ordering::Relaxed);
         let _ = sent.renewal.reply.send(Renewed { requested_at: sent.requested_at, response });
     }
