@@ -9,7 +9,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
@@ -125,7 +124,7 @@ func compactEverywhere() {
 func shrinkDatabases() {
 	for _, m := range members() {
 		if m.disk.usage().database > coldBytes+compactEveryBytes {
-			maintenance(m).Defragment(within(livenessTimeout), &pb.DefragmentRequest{})
+			defragment(m)
 		}
 	}
 }

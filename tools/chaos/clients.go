@@ -119,7 +119,7 @@ func useKeys(slot int) {
 }
 
 func (op *operation) perform(c context.Context) error {
-	client := op.via.client
+	client := op.via.appClient()
 	switch op.kind {
 	case "put":
 		op.value = unique()
@@ -175,24 +175,25 @@ func (op *operation) noteRead(kvs []*mvccpb.KeyValue) {
 
 func watch(m *member) {
 	for last := int64(1); !m.gone.Load(); time.Sleep(200 * time.Millisecond) {
-		last = watchAfter(context.Background(), m, last, func(revision int64) { watched[m] = revision })
+		last = watchAfter(context.Background(), m, m.client, last, func(revision int64) { watched[m] = revision })
 	}
 }
 
 // watchAnyMember keeps resuming a watch on another member, which may be ahead or behind.
 func watchAnyMember() {
 	for last := int64(1); ; nap(3 * time.Second) {
-		last = watchAfter(within(time.Second), anyMember(), last, func(int64) {})
+		m := anyMember()
+		last = watchAfter(within(time.Second), m, m.appClient(), last, func(int64) {})
 	}
 }
 
 // watchAfter records events until the watch ends, and returns the last revision. It holds lock while it calls received.
-func watchAfter(parent context.Context, m *member, last int64, received func(revision int64)) int64 {
+func watchAfter(parent context.Context, m *member, client *clientv3.Client, last int64, received func(revision int64)) int64 {
 	c, cancel := context.WithCancel(parent)
 	defer cancel()
 
 	// A stream of its own keeps this watch from disturbing another one.
-	watcher := clientv3.NewWatcher(m.client)
+	watcher := clientv3.NewWatcher(client)
 	defer watcher.Close()
 
 	for r := range watcher.Watch(c, "\x00", clientv3.WithRange(largePrefix), clientv3.WithRev(last+1), clientv3.WithProgressNotify()) {

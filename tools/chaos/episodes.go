@@ -14,6 +14,7 @@ import (
 // Each function gets the number of earlier episodes of its kind.
 var episodes = map[string]func(r *rand.Rand, n int){
 	"overlap": overlapEpisode,
+	"routine": routineEpisode,
 	"stall":   stallEpisode,
 	"slow":    slowEpisode,
 	"single":  singleEpisode,
@@ -66,7 +67,7 @@ func overlapEpisode(r *rand.Rand, n int) {
 	}
 
 	time.Sleep(upTo(r, 5*time.Second))
-	anyMember().client.Compact(within(time.Second), max(1, completeUntil()-500))
+	workDuringFaults()
 	active.Wait()
 	settle()
 

@@ -11,6 +11,7 @@ import (
 	"maps"
 	"math/rand"
 	"slices"
+	"sync/atomic"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -44,6 +45,7 @@ var (
 	leases       = map[string]*lease{}           // those that are not checked yet, by key
 	writeTimes   []time.Duration                 // when any member acknowledged a probe
 	contactTimes = map[*member][]time.Duration{} // when each member acknowledged a probe or a renewal
+	lostLeases   atomic.Int64                    // those that ended although their keeper stayed in the cluster
 )
 
 // grant returns a lease with one key, or nil. It also returns nil if the key may be missing.
@@ -72,7 +74,16 @@ func (l *lease) noteResponse(sent time.Duration, ttlSeconds int64) {
 	l.promised = period{from: sent, to: sent + time.Duration(ttlSeconds)*time.Second}
 }
 
-func (l *lease) noteEnd() { l.ended = cmp.Or(l.ended, now()) }
+func (l *lease) noteEnd() {
+	if l.ended != 0 {
+		return
+	}
+
+	l.ended = now()
+	if l.keeper != nil && !l.keeper.leaving.Load() {
+		lostLeases.Add(1)
+	}
+}
 
 // useShortLeases renews each lease a few times through any member, sometimes too late, and then abandons it.
 func useShortLeases() {
@@ -95,6 +106,15 @@ func useShortLeases() {
 			anyMember().client.Revoke(within(time.Second), l.id)
 		}
 	}
+}
+
+// leasesToKeep returns how many leases one stream can sustain. An etcd follower forwards their renewals one at a time,
+// and a new connection for one takes up to four round trips.
+func leasesToKeep() int {
+	if conditions.roundTrip == 0 {
+		return leasesPerStream
+	}
+	return min(leasesPerStream, int(renewalInterval/2/(4*conditions.roundTrip)))
 }
 
 // keptBy returns the leases that are renewed through m.
@@ -123,7 +143,7 @@ func keepLeases(m *member) {
 	})
 	clients.Go(func() {
 		repeat(time.Second, func() {
-			for range leasesPerStream - len(keptBy(m)) {
+			for range leasesToKeep() - len(keptBy(m)) {
 				l := grant(m, keptTTL, maxGap)
 				if l == nil {
 					return

@@ -2,13 +2,14 @@
 package main
 
 import (
+	"context"
 	"errors"
 	"flag"
 	"fmt"
 	"maps"
 	"math/rand"
 	"os"
-	"os/exec"
+	"os/signal"
 	"runtime"
 	"slices"
 	"strings"
@@ -22,9 +23,9 @@ var (
 	releasesDir  = flag.String("releases", ".cache/etcd", "directory with a subdirectory for each etcd release")
 	outDir       = flag.String("out", "chaos-logs", "directory for the members' logs")
 	size         = flag.Int("members", 3, "number of members")
-	seed         = flag.Int64("seed", 0, "selects the placements, faults and settings; 0 draws a seed")
-	duration     = flag.Duration("time", 2*time.Minute, "how long episodes are started")
-	episodeNames = flag.String("episodes", "overlap,stall,slow,single,batch", "kinds of episodes, which take turns")
+	seed         = flag.Int64("seed", 0, "selects the conditions, placements, faults and settings; 0 draws a seed")
+	duration     = flag.Duration("time", 2*time.Minute, "how long episodes or comparisons are started")
+	episodeNames = flag.String("episodes", "overlap,routine,stall,slow,single,batch", "kinds of episodes, which take turns")
 	faultNames   = flag.String("faults", "stall,stall,slow,stall-cut,cut,cut-all,kill,term,pause,isolate,link,throttle,reset,move,defrag,replace,damage", "faults that overlap episodes draw from")
 	maxOutage    = flag.Duration("max-outage", 30*time.Second, "how long a healthy quorum may refuse writes; 0 skips that check")
 	keepGoing    = flag.Bool("keep-going", false, "start further episodes after a violation")
@@ -34,29 +35,60 @@ var (
 	padding      = flag.Int("padding", 0, "values get up to this many more bytes, so that power cuts tear records")
 	serializable = flag.Bool("serializable", false, "control: read without ReadIndex, which must fail the check")
 	sabotage     = flag.Bool("sabotage", false, "control: clients repeat puts, drop events and revoke leases, which must fail the check")
+
+	drawnConditions    = flag.String("draw", strings.Join(conditionNames(), ","), "conditions that the seed may draw; can be empty")
+	requiredConditions = flag.String("with", "", "conditions that hold whatever the seed draws")
+	previousDir        = flag.String("previous", "", "directory with the previous release of retcd, for the condition of that name")
+	compares           = flag.Bool("compare", false, "inject no faults, and compare routine work with etcd under the same conditions")
+	trialRole          = flag.String("trial", "", "run only one side of a comparison: retcd or etcd")
 )
 
 func main() {
+	if len(os.Args) > 3 && os.Args[1] == interceptCommand {
+		execIntercepted(os.Args[2], os.Args[3:])
+	}
+
 	flag.Parse()
 	must(findBinaries())
 	must(checkFlags())
-	enterNamespaces()
-
-	// A second thread would mostly spin, and take CPU time from the members.
-	runtime.GOMAXPROCS(1)
-
 	if *seed == 0 {
 		*seed = 1 + rand.Int63n(1e9)
 	}
-	say("seed %d", *seed)
 
+	if isInNamespaces() {
+		testCluster()
+		return
+	}
+
+	running, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
+	defer stop()
+	if *compares {
+		compareWithEtcd(running)
+	} else {
+		os.Exit(runInNamespaces(running, os.Stdout))
+	}
+}
+
+func testCluster() {
+	// A second thread would mostly spin, and take CPU time from the members.
+	runtime.GOMAXPROCS(1)
+
+	description := drawConditions()
+	say("seed %d, conditions %s", *seed, description)
+
+	prepareNamespaces()
 	startCluster()
 	writeColdData()
 	startClients()
-	if *maxOutage > 0 {
-		failLeaders()
+
+	if isTrial() {
+		runTrial(description)
+	} else {
+		if *maxOutage > 0 {
+			failLeaders()
+		}
+		runEpisodes()
 	}
-	runEpisodes()
 
 	stopping.Store(true)
 	clients.Wait()
@@ -68,39 +100,48 @@ func main() {
 }
 
 func checkFlags() error {
+	if flag.NArg() > 0 {
+		return fmt.Errorf("unexpected argument %q; -help lists the flags", flag.Arg(0))
+	}
+	if isTrial() && product(*trialRole) != productUnderTest() {
+		return errors.New("-trial must be retcd or etcd")
+	}
+	if (*compares || isTrial()) && *size < 3 {
+		return errors.New("a comparison needs at least 3 members")
+	}
 	if *size < 2 || *busyPause <= 0 {
 		return errors.New("-members must be at least 2, and -pause must be positive")
 	}
 	if _, err := os.Stat(retcd.binary()); err != nil {
 		return fmt.Errorf("%w; check -bin", err)
 	}
-	if _, err := os.Stat(etcd.binary()); isMixed() && err != nil {
+	if _, err := os.Stat(etcd.binary()); (isMixed() || *compares || isTrial()) && err != nil {
 		return fmt.Errorf("%w; check -etcd, and run tools/fetch-etcd", err)
 	}
-	return errors.Join(checkNames("-episodes", *episodeNames, episodes), checkNames("-faults", *faultNames, faults))
+	if _, err := os.Stat(previousBinary()); *previousDir != "" && err != nil {
+		return fmt.Errorf("%w; check -previous", err)
+	}
+
+	return errors.Join(
+		checkNames("-episodes", strings.Split(*episodeNames, ","), episodes),
+		checkNames("-faults", strings.Split(*faultNames, ","), faults),
+		checkNames("-draw", splitList(*drawnConditions), knownConditions),
+		checkNames("-with", splitList(*requiredConditions), knownConditions),
+	)
 }
 
-func checkNames[T any](option, list string, known map[string]T) error {
-	for name := range strings.SplitSeq(list, ",") {
+// splitList splits a list that may be empty.
+func splitList(list string) []string {
+	return strings.FieldsFunc(list, func(c rune) bool { return c == ',' })
+}
+
+func checkNames[T any](option string, names []string, known map[string]T) error {
+	for _, name := range names {
 		if _, ok := known[name]; !ok {
 			return fmt.Errorf("%s: %q is not one of %v", option, name, slices.Sorted(maps.Keys(known)))
 		}
 	}
 	return nil
-}
-
-// enterNamespaces restarts the test in new namespaces. Its processes, mounts and addresses all end with them.
-func enterNamespaces() {
-	if os.Getpid() != 1 {
-		self, _ := os.Executable()
-		unshare, err := exec.LookPath("unshare")
-		must(err)
-		must(syscall.Exec(unshare, append([]string{"unshare", "--net", "--pid", "--mount-proc", "--kill-child", self}, os.Args[1:]...), []string{"PATH=" + os.Getenv("PATH")}))
-	}
-
-	must(os.MkdirAll(*outDir, 0o755))
-	must(syscall.Mount("none", "/run", "tmpfs", 0, ""))
-	createBridge()
 }
 
 // finish pauses the members, checks the history, and exits.

@@ -4,6 +4,7 @@ package main
 
 import (
 	"bufio"
+	"crypto/tls"
 	"fmt"
 	"io"
 	"math/rand"
@@ -31,8 +32,11 @@ const (
 type member struct {
 	sync.Mutex   // held while the process is started or is kept down
 	n            int
+	slot         int // from 0 to lastSlot; a replacement inherits it
 	disk         *disk
 	client       *clientv3.Client
+	proxyClient  *clientv3.Client
+	wrapper      []string // the words before its binary
 	log          *os.File
 	clusterState string
 	settings     *rand.Rand
@@ -52,20 +56,34 @@ type member struct {
 
 var created int
 
-func newMember(p product, clusterState string) *member {
+func newMember(p product, slot int, clusterState string) *member {
 	created++
-	m := &member{n: created, disk: newDisk(fmt.Sprint("/run/disk", created)), clusterState: clusterState, settings: seeded("settings", created)}
+	m := &member{n: created, slot: slot, disk: newDisk(fmt.Sprint("/run/disk", created)), clusterState: clusterState, settings: seeded("settings", created)}
 	m.runsEtcd.Store(p == etcd)
 	m.createNamespace()
+	m.issueCertificate()
+	if conditions.freeTime > 0 {
+		m.wrapper = interceptCalls(fmt.Sprintf("/run/%v.calls", m), m.freeingTime)
+	}
 
 	var err error
 	m.log, err = os.Create(fmt.Sprintf("%s/%v.log", *outDir, m))
 	must(err)
 
-	redial := grpc.ConnectParams{Backoff: backoff.Config{BaseDelay: 100 * time.Millisecond, Multiplier: 1, MaxDelay: time.Second}, MinConnectTimeout: 3 * time.Second}
-	m.client, err = clientv3.New(clientv3.Config{Endpoints: []string{m.url(2379)}, Logger: zap.NewNop(), DialOptions: []grpc.DialOption{grpc.WithConnectParams(redial)}})
-	must(err)
+	m.client = newClient(m.url(clientPort), clientTLS())
+	if conditions.proxy {
+		m.proxyClient = newClient(m.address(proxyPort), nil)
+	}
 	return m
+}
+
+func newClient(endpoint string, security *tls.Config) *clientv3.Client {
+	redial := grpc.ConnectParams{Backoff: backoff.Config{BaseDelay: 100 * time.Millisecond, Multiplier: 1, MaxDelay: time.Second}, MinConnectTimeout: 3 * time.Second}
+	options := []grpc.DialOption{grpc.WithConnectParams(redial), grpc.WithPerRPCCredentials(tokenCredentials{})}
+
+	client, err := clientv3.New(clientv3.Config{Endpoints: []string{endpoint}, TLS: security, Logger: zap.NewNop(), DialOptions: options})
+	must(err)
+	return client
 }
 
 func (m *member) String() string { return fmt.Sprint("m", m.n) }
@@ -77,32 +95,39 @@ func (m *member) product() product {
 	return retcd
 }
 
+func (m *member) binary() string {
+	if conditions.previous && m.slot == lastSlot() && m.product() == retcd {
+		return previousBinary()
+	}
+	return m.product().binary()
+}
+
 // identityFlags returns the flags that the server and a restore have in common.
 func (m *member) identityFlags() []string {
 	var initial []string
 	for _, other := range members() {
-		initial = append(initial, fmt.Sprint(other, "=", other.url(2380)))
+		initial = append(initial, fmt.Sprint(other, "=", other.url(peerPort)))
 	}
 	return []string{"--name", m.String(), "--data-dir", m.disk.path + "/data",
-		"--initial-advertise-peer-urls", m.url(2380), "--initial-cluster", strings.Join(initial, ",")}
+		"--initial-advertise-peer-urls", m.url(peerPort), "--initial-cluster", strings.Join(initial, ",")}
 }
 
 func (m *member) command() *exec.Cmd {
 	prefix := "--"
-	if m.product() == etcd && *etcdRelease == "3.5" {
+	if m.product() == etcd && etcdVersion() == "3.5" {
 		prefix = "--experimental-"
 	}
-	common := []string{m.product().binary(), "--initial-cluster-state", m.clusterState, "--strict-reconfig-check=false",
-		"--listen-client-urls", m.url(2379), "--advertise-client-urls", m.url(2379), "--listen-peer-urls", m.url(2380),
+	common := []string{m.binary(), "--initial-cluster-state", m.clusterState, "--strict-reconfig-check=false",
+		"--listen-client-urls", m.url(clientPort), "--advertise-client-urls", m.url(clientPort), "--listen-peer-urls", m.url(peerPort),
 		"--max-wals=2", fmt.Sprint("--snapshot-count=", snapshotCount), fmt.Sprint(prefix, "snapshot-catchup-entries=", catchUpEntries),
 		prefix + "watch-progress-notify-interval=500ms"}
 	if m.product() == retcd && isMixed() {
-		common = append(common, "--compat-version="+*etcdRelease)
+		common = append(common, "--compat-version="+etcdVersion())
 	}
 
 	settings := m.drawSettings()
-	say("%v starts %s %s", m, m.product(), strings.Join(settings, " "))
-	return m.inNamespace(slices.Concat(common, m.identityFlags(), settings, strings.Fields(*extraFlags))...)
+	say("%v starts %s %s", m, m.binary(), strings.Join(settings, " "))
+	return m.inNamespace(slices.Concat(m.wrapper, common, m.identityFlags(), m.tlsFlags(), authFlags(), settings, strings.Fields(*extraFlags))...)
 }
 
 func (m *member) drawSettings() (flags []string) {
@@ -134,6 +159,9 @@ func (m *member) supervise() {
 	for m.Lock(); !m.gone.Load(); m.Lock() {
 		cmd, running := m.command(), m.product()
 		output := startWithOutput(cmd)
+		if conditions.millicores > 0 {
+			m.limitCPU(cmd.Process)
+		}
 		m.killed.Store(false)
 		m.process.Store(cmd.Process)
 		m.Unlock()
@@ -222,4 +250,7 @@ func (m *member) retire() {
 	m.gone.Store(true)
 	m.disk.erase()
 	m.client.Close()
+	if conditions.proxy {
+		m.proxyClient.Close()
+	}
 }

@@ -22,7 +22,7 @@ func listed(m *member) (uint64, bool, error) {
 		return 0, false, err
 	}
 	for _, entry := range list.Members {
-		if entry.PeerURLs[0] == m.url(2380) {
+		if entry.PeerURLs[0] == m.url(peerPort) {
 			return entry.ID, entry.IsLearner, nil
 		}
 	}
@@ -46,17 +46,18 @@ func changeMembership(what string, m *member, done func(id uint64, isLearner boo
 	say("%s %v: done", what, m)
 }
 
-func addMember(p product, asLearner bool) {
-	m := newMember(p, "existing")
+func addMember(p product, slot int, asLearner bool) {
+	m := newMember(p, slot, "existing")
 	changeMembership("add", m, func(id uint64, _ bool) bool { return id != 0 }, func(c *clientv3.Client, _ uint64) {
 		add := c.MemberAdd
 		if asLearner {
 			add = c.MemberAddAsLearner
 		}
-		add(within(time.Second), []string{m.url(2380)})
+		add(within(time.Second), []string{m.url(peerPort)})
 	})
 
 	launch(m)
+	m.attachClients()
 	changeMembership("promote", m, func(id uint64, isLearner bool) bool { return id != 0 && !isLearner },
 		func(c *clientv3.Client, id uint64) { c.MemberPromote(within(time.Second), id) })
 }
@@ -69,7 +70,7 @@ func removeMember(m *member) {
 
 // replaceRunning adds a learner, promotes it, and then removes the old member.
 func replaceRunning(old *member) {
-	addMember(old.product(), true)
+	addMember(old.product(), old.slot, true)
 	removeMember(old)
 	old.kill(old.retire)
 }
@@ -90,12 +91,17 @@ func replaceLost(f fault, restores bool) {
 	})
 
 	removeMember(m)
-	addMember(retcd, draw(f.random, true, false))
+	addMember(retcd, m.slot, draw(f.random, true, false))
 }
 
 func restoreSnapshot(m *member) {
 	const path = "/run/snapshot.db"
-	mustRun(exec.Command(*retcdDir+"/etcdctl", "--endpoints", without(members(), m)[0].url(2379), "snapshot", "save", path))
+	save := append(clientTLSFlags(), "--endpoints", without(members(), m)[0].url(clientPort), "snapshot", "save", path)
+	if conditions.auth {
+		save = append(save, "--user", rootUser+":"+password, "--dial-timeout", livenessTimeout.String())
+	}
+
+	mustRun(exec.Command(*retcdDir+"/etcdctl", save...))
 	mustRun(exec.Command(*retcdDir+"/etcdutl", append([]string{"snapshot", "restore", path}, m.identityFlags()...)...))
 }
 

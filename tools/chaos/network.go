@@ -4,9 +4,18 @@ package main
 
 import (
 	"fmt"
+	"net"
 	"os/exec"
 	"strings"
 )
+
+const (
+	clientPort = 2379
+	peerPort   = 2380
+	proxyPort  = 23790
+)
+
+var unusedAddress = net.HardwareAddr{2, 0, 0, 0, 0xff, 0}
 
 // run runs a command whose words are separated by spaces.
 func run(format string, args ...any) {
@@ -26,7 +35,18 @@ func createBridge() {
 	run("ip link set br0 up")
 }
 
-func (m *member) url(port int) string { return fmt.Sprintf("http://10.77.0.%d:%d", m.n, port) }
+func hardwareAddress(n int) net.HardwareAddr { return net.HardwareAddr{2, 0, 0, 0, 0, byte(n)} }
+
+func (m *member) ip() string { return fmt.Sprint("10.77.0.", m.n) }
+
+func (m *member) address(port int) string { return fmt.Sprint(m.ip(), ":", port) }
+
+func (m *member) url(port int) string {
+	if conditions.tls {
+		return "https://" + m.address(port)
+	}
+	return "http://" + m.address(port)
+}
 
 func (m *member) inNamespace(words ...string) *exec.Cmd {
 	return exec.Command("nsenter", append([]string{"--net=/run/netns/" + m.String()}, words...)...)
@@ -34,19 +54,33 @@ func (m *member) inNamespace(words ...string) *exec.Cmd {
 
 func (m *member) createNamespace() {
 	run("ip netns add %v", m)
-	run("ip link add v%v type veth peer name eth0 address 02:00:00:00:00:%02x netns %v", m, m.n, m)
+	run("ip link add v%v type veth peer name eth0 address %v netns %v", m, hardwareAddress(m.n), m)
 	run("ip link set v%v master br0 up", m)
-	run("ip -n %v addr add 10.77.0.%d/24 dev eth0", m, m.n)
+	run("ip -n %v addr add %s/24 dev eth0", m, m.ip())
 	run("ip -n %v link set eth0 up", m)
 	run("ip -n %v link set lo up", m)
 
-	// As in production, a database must not fit into the socket buffers.
-	mustRun(m.inNamespace("sh", "-c", "echo 4096 65536 262144 | tee /proc/sys/net/ipv4/tcp_[rw]mem"))
+	// As in production, a database must not fit into the socket buffers. Distance needs larger ones for the same rate.
+	bufferBytes := 256<<10 + (16<<10)*conditions.roundTrip.Milliseconds()
+	mustRun(m.inNamespace("sh", "-c", fmt.Sprintf("echo 4096 65536 %d | tee /proc/sys/net/ipv4/tcp_[rw]mem", bufferBytes)))
 }
 
 // link drops or passes the packets from m to other, by giving m a wrong or the right hardware address.
 func (m *member) link(other *member, works bool) {
-	run("ip -n %v neigh replace 10.77.0.%d dev eth0 lladdr 02:00:00:00:%s:%02x", m, other.n, map[bool]string{true: "00", false: "ff"}[works], other.n)
+	nextHop := hardwareAddress(other.n)
+	if !works {
+		nextHop = unusedAddress
+	} else if conditions.roundTrip > 0 {
+		nextHop = relayAddress
+	}
+	run("ip -n %v neigh replace %s dev eth0 lladdr %v", m, other.ip(), nextHop)
+}
+
+func (m *member) linkToAll() {
+	for _, other := range without(members(), m) {
+		m.link(other, true)
+		other.link(m, true)
+	}
 }
 
 // throttle limits the traffic to m to 2 MB per second while hold runs.
@@ -60,5 +94,5 @@ func (m *member) throttle(hold func()) {
 }
 
 func (m *member) resetPeerConnections() {
-	run("ss --net %v --kill --tcp state established ( sport = :2380 or dport = :2380 )", m)
+	run("ss --net %v --kill --tcp state established ( sport = :%d or dport = :%d )", m, peerPort, peerPort)
 }

@@ -3,6 +3,7 @@ package main
 // Which members run etcd, and which product leads.
 
 import (
+	"cmp"
 	"fmt"
 	"math/rand"
 	"os/exec"
@@ -19,7 +20,10 @@ const (
 	etcd  product = "etcd"
 )
 
-func isMixed() bool { return *etcdRelease != "" }
+func isMixed() bool { return *etcdRelease != "" || conditions.etcdLeader }
+
+// etcdVersion returns the release of the etcd members, which a comparison has even without -etcd.
+func etcdVersion() string { return cmp.Or(*etcdRelease, "3.7") }
 
 func products() []product {
 	if isMixed() {
@@ -32,9 +36,18 @@ var binaries = map[product]string{}
 
 func (p product) binary() string { return binaries[p] }
 
+func previousBinary() string { return filepath.Join(*previousDir, "etcd") }
+
+func initialProduct(slot int) product {
+	if isTrial() {
+		return trialProduct(slot)
+	}
+	return inTurn("products", slot, products())
+}
+
 // findBinaries resolves -etcd and -bin.
 func findBinaries() error {
-	binaries[etcd] = filepath.Join(*releasesDir, *etcdRelease, "etcd")
+	binaries[etcd] = filepath.Join(*releasesDir, etcdVersion(), "etcd")
 
 	for dir := range strings.SplitSeq(*retcdDir, ",") {
 		path := filepath.Join(dir, "etcd")

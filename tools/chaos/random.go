@@ -1,6 +1,6 @@
 package main
 
-// Placements, faults and settings follow from the seed. The clients' choices do not, because they depend on timing anyway.
+// Conditions, placements, faults and settings follow from the seed. The clients' choices do not, because they depend on timing anyway.
 
 import (
 	"fmt"
