@@ -46,6 +46,8 @@ enum Task {
     KubernetesStorage(conformance::Options),
     /// Run etcd's tests/e2e and tests/common (needs `ip` and user namespaces)
     EtcdE2e(conformance::Options),
+    /// Run etcd's tests/integration on server processes (needs `ip` and user namespaces)
+    EtcdIntegration(conformance::Options),
     /// Run the scenarios of etcd's tests/robustness (needs `ip` and user namespaces)
     Robustness(conformance::robustness::Options),
     /// Check random watchers against a model, under load and faults (needs `ip` and user namespaces)
@@ -77,6 +79,7 @@ fn run_task(task: Task) -> Result<()> {
         Task::Chaos { flags } => chaos(&flags),
         Task::KubernetesStorage(options) => conformance::kubernetes_storage(&options),
         Task::EtcdE2e(options) => conformance::etcd_e2e(&options),
+        Task::EtcdIntegration(options) => conformance::integration::run(&options),
         Task::Robustness(options) => conformance::robustness::run(&options),
         Task::WatchCheck(options) => conformance::watch_check::run(&options),
         Task::Upgrade { previous } => upgrade(&original_dir.join(previous)),

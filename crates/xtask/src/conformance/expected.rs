@@ -20,7 +20,7 @@ impl Verdict {
     pub fn label(self) -> &'static str {
         match self {
             Self::Passed => "passed",
-            Self::PassedUnexpectedly => "FAILED: it passed, but expected.tsv says that it fails",
+            Self::PassedUnexpectedly => "FAILED: it passed, but is listed as failing",
             Self::Failed => "FAILED",
             Self::FailedAsExpected => "failed as expected",
             Self::Skipped => "skipped",
@@ -35,7 +35,7 @@ enum Rule<'a> {
     Set(&'a str),
 }
 
-/// The rows of `expected.tsv`, by test or subtest. The file's header describes the columns.
+/// The rows of `expected.tsv` or `integration.tsv`, by test or subtest. The former's header describes the columns.
 #[derive(Default)]
 pub struct Expected<'a>(HashMap<&'a str, Rule<'a>>);
 
@@ -49,7 +49,7 @@ impl<'a> Expected<'a> {
                 [test, "set", setting, _reason] if setting.contains('=') => {
                     rules.insert(test, Rule::Set(setting))
                 }
-                _ => bail!("invalid row in expected.tsv: {row:?}"),
+                _ => bail!("invalid row in the list of expected differences: {row:?}"),
             };
         }
         Ok(Self(rules))
@@ -133,6 +133,7 @@ mod tests {
     #[test]
     fn a_row_needs_a_known_rule_and_a_reason() {
         assert!(Expected::parse(include_str!("../../../../tools/conformance/etcd/expected.tsv")).is_ok());
+        assert!(Expected::parse(include_str!("../../../../tools/conformance/etcd/integration.tsv")).is_ok());
 
         for row in ["T\tfails\tmessage\t", "T\tflaky\tmessage\twhy", "T/a\texclude\t-\twhy"] {
             assert!(Expected::parse(row).is_err(), "{row}");

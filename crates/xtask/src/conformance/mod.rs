@@ -2,6 +2,7 @@
 //! check of watches.
 
 mod expected;
+pub mod integration;
 mod package;
 pub mod robustness;
 pub mod watch_check;

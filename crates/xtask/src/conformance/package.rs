@@ -18,8 +18,10 @@ pub struct Package {
     pub flags: Vec<String>,
     /// The package's directory, which is read-only for a published package.
     source_dir: PathBuf,
-    /// The working directory of the tests. It also holds their binary and output.
+    /// Holds the tests' binary and output.
     work_dir: PathBuf,
+    /// The directory in which the tests run.
+    current_dir: PathBuf,
 }
 
 impl Package {
@@ -36,13 +38,18 @@ impl Package {
         let source_dir = source_dir(module, import_path)?;
         let listing = stdout(isolated().arg(binary).arg("-test.list=^Test"))?;
         let tests = listing.lines().map(str::to_owned).collect();
-        Ok(Self { name, tests, flags: Vec::new(), source_dir, work_dir })
+        Ok(Self { name, tests, flags: Vec::new(), source_dir, current_dir: work_dir.clone(), work_dir })
     }
 
     pub fn keep_tests_in(&mut self, file: &str) -> Result<()> {
         let source = fs::read_to_string(self.source_dir.join(file))?;
         self.tests.retain(|test| source.contains(&format!("func {test}(")));
         Ok(())
+    }
+
+    /// Lets the tests find all files of their module, which must be writable.
+    pub fn run_in_source_dir(&mut self) {
+        self.current_dir.clone_from(&self.source_dir);
     }
 
     /// Lets the tests find a directory of their module at `../NAME`.
@@ -57,8 +64,9 @@ impl Package {
         let log = File::create(&log_path)?;
 
         let mut process = isolated();
-        process.arg("./tests").args(TEST_FLAGS).args(&self.flags).arg(format!("-test.run=^{test}$"));
-        process.current_dir(&self.work_dir).stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
+        process.arg(self.work_dir.join("tests"));
+        process.args(TEST_FLAGS).args(&self.flags).arg(format!("-test.run=^{test}$"));
+        process.current_dir(&self.current_dir).stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
         // etcd's tests parse the server log from a terminal, where retcd's default is plain text.
         process.env("ETCD_LOG_FORMAT", "json").env("RETCD_BIN_DIR", binaries).envs(setting);
 
