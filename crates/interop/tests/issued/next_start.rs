@@ -70,7 +70,13 @@ fn a_wrong_file_is_named_before_the_restart() -> anyhow::Result<()> {
     cluster.expect("member safe-to-stop m0 --then=nothing", true, &[])?;
 
     cluster.shell(PRELUDE)?;
-    cluster.expect(SAFE_TO_STOP, true, &[])
+    cluster.expect(SAFE_TO_STOP, true, &[])?;
+
+    // Now no member can verify another, but the CA files are not to blame.
+    cluster.shell(
+        "for dir in certs/m?; do cp $dir/member.crt $dir/peer.crt; cp $dir/member.key $dir/peer.key; done",
+    )?;
+    cluster.expect(SAFE_TO_STOP, false, &["rejects its peer certificate", "m0/peer.crt"])
 }
 
 #[test]
@@ -82,15 +88,15 @@ fn a_rotation_or_a_stopped_peer_is_no_fault_but_an_expiring_ca_is() -> anyhow::R
          cp new/m0/peer.crt new/m0/peer.key certs/m0",
     )?;
     cluster.expect(SAFE_TO_STOP, true, &[])?;
-    cluster.expect(DOCTOR, true, &[])?;
+    cluster.expect(DOCTOR, true, &["3 members checked, nothing wrong"])?;
 
     cluster.members[2].kill()?;
-    cluster.expect(DOCTOR, true, &[])?;
+    cluster.expect(DOCTOR, true, &["2 members checked"])?;
 
     let day = Duration::from_hours(24);
     tls::issuing::ca("old", SystemTime::now() - 345 * day, 365 * day)?.write(cluster.dir.path(), "old")?;
     cluster.shell("cat old.crt >> certs/m1/peer-ca.crt; cat old.crt >> certs/admin/ca.crt")?;
-    cluster.expect(DOCTOR, false, &["certificate-expires", "m1/peer-ca.crt", "a CA given with --cacert"])
+    cluster.expect(DOCTOR, true, &["0 errors, 2 warnings", "m1/peer-ca.crt", "a CA given with --cacert"])
 }
 
 #[test]

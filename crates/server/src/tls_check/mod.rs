@@ -59,9 +59,8 @@ impl TlsCheck {
         let (files::Loaded { mut report, probe }, in_use) = timeout_at(deadline, reading).await.ok()?.ok()?;
 
         if let Some(probe) = probe {
-            let attempts =
-                peers.iter().map(|peer| timeout_at(deadline, probe.problem_with(peer, &self.dialer)));
-            report.problems.extend(join_all(attempts).await.into_iter().flatten().flatten());
+            let attempts = peers.iter().map(|peer| probe.problem_with(peer, &self.dialer, deadline));
+            report.problems.extend(join_all(attempts).await.into_iter().flatten());
         }
 
         report.in_use.extend(in_use.into_iter().map(|period| Validity {

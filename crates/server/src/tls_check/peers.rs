@@ -10,12 +10,15 @@ use peer::PeerUrl;
 use peer::net::{BoxIo, Dialer, Security};
 use tls::{Connector, Settings, SetupError};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::time::{Instant, timeout_at};
 
 const UNKNOWN_CA_ALERT: &str = "unknown certificate authority";
 
 pub(super) struct Probe {
     settings: Settings,
     connector: Connector,
+    /// Gets the verdict of a peer that this member cannot verify. It sends nothing secret.
+    unverified: Connector,
     /// Presents a separate server certificate as a client would. The peer's alert shows whether it knows that CA.
     as_server: Option<Connector>,
 }
@@ -36,36 +39,62 @@ impl Probe {
         let connector = |settings: &Settings| Connector::new(settings, &["http/1.1"], Arc::new(|_| {}));
         let server =
             Settings { client_cert_file: String::new(), client_key_file: String::new(), ..settings.clone() };
+        let unverified = Settings {
+            insecure_skip_verify: true,
+            allowed_cns: Vec::new(),
+            allowed_hostnames: Vec::new(),
+            ..settings.clone()
+        };
 
         Ok(Self {
             connector: connector(&settings)?,
+            unverified: connector(&unverified)?,
             as_server: doubts_server_certificate.then(|| connector(&server)).transpose()?,
             settings,
         })
     }
 
     /// Returns a problem if TLS fails at every URL of the peer.
-    pub(super) async fn problem_with(&self, peer: &Member, dialer: &Dialer) -> Option<String> {
+    pub(super) async fn problem_with(
+        &self,
+        peer: &Member,
+        dialer: &Dialer,
+        deadline: Instant,
+    ) -> Option<String> {
         let urls = PeerUrl::parse_all(&peer.peer_urls).ok()?;
         if !urls.iter().all(|url| url.scheme().is_secure()) {
             return None;
         }
 
         let problems =
-            join_all(urls.iter().map(|url| self.problem_at(&peer.attributes.name, url, dialer))).await;
+            join_all(urls.iter().map(|url| self.problem_at(&peer.attributes.name, url, dialer, deadline)))
+                .await;
         problems.into_iter().collect::<Option<Vec<_>>>()?.pop()
     }
 
-    async fn problem_at(&self, name: &str, url: &PeerUrl, dialer: &Dialer) -> Option<String> {
+    async fn problem_at(
+        &self,
+        name: &str,
+        url: &PeerUrl,
+        dialer: &Dialer,
+        deadline: Instant,
+    ) -> Option<String> {
         let Settings { cert_file, client_cert_file, trusted_ca_file, .. } = &self.settings;
         let presented = if client_cert_file.is_empty() { cert_file } else { client_cert_file };
         let cas = if trusted_ca_file.is_empty() { "the system's CAs" } else { trusted_ca_file };
         let name = if name.is_empty() { url.as_str() } else { name };
 
-        let mut outcome = attempt(&self.connector, url, dialer).await;
+        let mut outcome = attempt(&self.connector, url, dialer, deadline).await;
         // A peer that is stopping closes a connection too, but does not complete another handshake.
         if matches!(outcome, Outcome::Closed) {
-            outcome = attempt(&self.connector, url, dialer).await;
+            outcome = attempt(&self.connector, url, dialer, deadline).await;
+        }
+
+        // If all members were renewed with the wrong CA, the file to correct is the certificate, and not the CA file.
+        if matches!(outcome, Outcome::Untrusted(_))
+            && let rejected @ Outcome::Rejected(_) = attempt(&self.unverified, url, dialer, deadline).await
+        {
+            outcome = rejected;
         }
 
         match outcome {
@@ -80,7 +109,7 @@ impl Probe {
                 "{name} closes connections that present its peer certificate {presented}, as it does if that is revoked or \
                  lacks this member's source address"
             )),
-            Outcome::Accepted => match attempt(self.as_server.as_ref()?, url, dialer).await {
+            Outcome::Accepted => match attempt(self.as_server.as_ref()?, url, dialer, deadline).await {
                 Outcome::Rejected(alert) if alert.ends_with(UNKNOWN_CA_ALERT) => {
                     Some(format!("{name} rejects its peer certificate {cert_file}: {alert}"))
                 }
@@ -90,7 +119,11 @@ impl Probe {
     }
 }
 
-async fn attempt(connector: &Connector, url: &PeerUrl, dialer: &Dialer) -> Outcome {
+async fn attempt(connector: &Connector, url: &PeerUrl, dialer: &Dialer, deadline: Instant) -> Outcome {
+    timeout_at(deadline, exchange(connector, url, dialer)).await.unwrap_or(Outcome::Unknown)
+}
+
+async fn exchange(connector: &Connector, url: &PeerUrl, dialer: &Dialer) -> Outcome {
     let Ok(io) = dialer.dial(url).await else { return Outcome::Unknown };
     let mut stream = match connector.connect(io, url.host()).await {
         Ok(stream) => stream,

@@ -78,7 +78,7 @@ pub fn create(invocation: &Invocation) -> Result<String, Failure> {
     folders::create(&dir, &folders)?;
 
     Ok(format!(
-        "{}Keep {} secret, and back it up. No member needs it.\nStart the members:\n{starts}Then set up etcdctl:\n  . {}\n",
+        "{}Keep {} secret, and back it up. No member needs it.\nIf the cluster is new, start its members:\n{starts}Then set up etcdctl:\n  . {}\n",
         period.describe(&[&clients, &peers]),
         word(&dir.join(CA)),
         word(&dir.join(ADMIN).join(ENVIRONMENT_FILE)),
