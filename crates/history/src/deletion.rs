@@ -141,6 +141,11 @@ impl Deletion {
         self.ended.is_none() && self.undone.is_none()
     }
 
+    /// Returns whether the same Kubernetes object has come back since.
+    pub fn is_undone(&self) -> bool {
+        self.undone.is_some()
+    }
+
     pub fn lacks_beginning(&self) -> bool {
         self.object.as_ref().is_some_and(|object| object.is_terminating)
     }

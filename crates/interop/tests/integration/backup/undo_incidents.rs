@@ -65,6 +65,19 @@ fn an_owner_or_a_definition_joins_namespaces() -> anyhow::Result<()> {
 }
 
 #[test]
+fn an_incident_that_was_undone_causes_no_warning() -> anyhow::Result<()> {
+    let mut objects = Objects::start("/registry/")?;
+    let keys = ["roles/shop/a", "roles/shop/b"];
+    objects.create(&keys, None)?;
+    for lost in [&keys[..], &keys[..1]] {
+        objects.delete(lost)?;
+        let undone = objects.undo(0, &commands(&objects.search("--all-keys")?)[0])?;
+        ensure!(!undone.contains("outside") && !undone.contains("more than once"), "{undone}");
+    }
+    Ok(())
+}
+
+#[test]
 fn what_churn_deletes_is_churn() -> anyhow::Result<()> {
     let mut objects = Objects::start("/registry/")?;
     objects.create(&["cronjobs/shop/a"], None)?;

@@ -96,12 +96,11 @@ fn an_uninstall_and_its_namespace_return_without_the_churn_under_any_root() -> a
 
 #[test]
 fn a_cancellation_keeps_later_changes_even_if_the_request_is_compacted() -> anyhow::Result<()> {
-    let mut objects = Objects::start("/registry/")?;
-    objects.create(&[DEFINITION], None)?;
     for (key, is_compacted) in
         [("persistentvolumes/a", false), ("example.com/widgets/shop/a", false), ("namespaces/a", true)]
     {
-        objects.create(&[key], None)?;
+        let mut objects = Objects::start("/registry/")?;
+        objects.create(&[DEFINITION, key], None)?;
         objects.request_deletion(key)?;
         if is_compacted {
             expect(&objects.member, 0, &format!("compaction {}", facts(&objects.member)?.revision))?;

@@ -22,6 +22,8 @@ pub struct Choice<'a> {
     pub keys: Vec<Chosen<'a>>,
     outside: Vec<&'a Deletion>,
     shares_revisions: bool,
+    /// The number of objects outside the range that have come back already.
+    undone: usize,
     churn: usize,
     /// The key of each deleted object.
     pub keys_by_uid: BTreeMap<&'a str, &'a Bytes>,
@@ -56,6 +58,7 @@ impl<'a> Choice<'a> {
             keys: Vec::new(),
             outside: Vec::new(),
             shares_revisions: false,
+            undone: 0,
             churn: 0,
             keys_by_uid,
         };
@@ -63,6 +66,7 @@ impl<'a> Choice<'a> {
         for of_key in by_key.into_values() {
             let Some(first) = of_key.iter().copied().find(is_chosen) else {
                 match of_key.into_iter().rfind(|deletion| !deletion.is_churn) {
+                    Some(deletion) if deletion.is_undone() => choice.undone += 1,
                     Some(deletion) => choice.outside.push(deletion),
                     None => choice.churn += 1,
                 }
@@ -80,11 +84,12 @@ impl<'a> Choice<'a> {
             // Removing the copy of a whole namespace is no decision against its original objects.
             let is_deliberate =
                 |other: &Deletion| !other.is_churn && !scope.is_container(&deletions.origin(other).key);
+            let is_settled = |other: &Deletion| other.began < deletion.began && other.is_undone();
             let value = deletion.value(revisions)?;
             choice.keys.push(Chosen {
                 deletion,
                 is_deleted_again: later.any(|other| is_same(other) || is_deliberate(other)),
-                others: others.into_iter().filter(|other| !other.is_churn).collect(),
+                others: others.into_iter().filter(|other| !other.is_churn && !is_settled(other)).collect(),
                 has_late_edit: deletion
                     .last_value()?
                     .is_some_and(|last| object_checks::is_edited(&value, &last)),
@@ -146,7 +151,7 @@ impl<'a> Choice<'a> {
         let mut plan = Plan::default();
         let mut account = Account {
             scope: self.scope.clone(),
-            present: 0,
+            present: self.undone,
             different: Vec::new(),
             reversible: Vec::new(),
             outside: self.outside.iter().map(|deletion| deletion.key.clone()).collect(),
