@@ -94,9 +94,9 @@ impl CommandLine {
         selection::repeat(&self.flags, names)
     }
 
-    /// Says how to continue if the accident is compacted. `copy` is a WAL that an earlier search has saved.
-    pub fn suggest_wal(&self, selection: &Selection, cluster_id: u64, copy: Option<PathBuf>) -> String {
-        let (place, dir) = match kubeadm_wal_dir(Path::new(KUBEADM_WAL_DIR), cluster_id).or(copy) {
+    /// Says how to continue if the accident is compacted.
+    pub fn suggest_wal(&self, selection: &Selection, cluster_id: u64) -> String {
+        let (place, dir) = match kubeadm_wal_dir(cluster_id) {
             Some(dir) if dir.read_dir().is_ok() => ("Run", dir),
             Some(dir) => ("As root, run", dir),
             None => {
@@ -112,7 +112,8 @@ impl CommandLine {
 }
 
 /// Returns the directory unless it is known to be absent, or to belong to another cluster.
-fn kubeadm_wal_dir(dir: &Path, cluster_id: u64) -> Option<PathBuf> {
+fn kubeadm_wal_dir(cluster_id: u64) -> Option<PathBuf> {
+    let dir = Path::new(KUBEADM_WAL_DIR);
     let is_foreign = trial::wal_owner(dir).is_ok_and(|owner| owner.cluster.0 != cluster_id);
     (dir.try_exists().unwrap_or(true) && !is_foreign).then(|| dir.to_owned())
 }

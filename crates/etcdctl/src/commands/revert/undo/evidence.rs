@@ -136,7 +136,7 @@ impl Evidence {
         Ok(())
     }
 
-    pub fn wal_copies(&self, cluster_id: u64) -> Vec<PathBuf> {
+    fn wal_copies(&self, cluster_id: u64) -> Vec<PathBuf> {
         let mut copies = self.files(WAL_EXTENSION);
         copies.retain(|dir| {
             is_private(dir) && trial::wal_owner(dir).is_ok_and(|owner| owner.cluster.0 == cluster_id)

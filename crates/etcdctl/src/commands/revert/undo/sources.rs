@@ -115,8 +115,7 @@ impl Sources {
 
         let may_need_wal = self.wal_dir.is_none() && self.archive.is_none() && query.revisions.is_none();
         if may_need_wal && !plugin::is_caller() && cluster.is_compacted().await? {
-            let copy = self.evidence.wal_copies(header.cluster_id).pop();
-            eprintln!("{}", self.command_line.suggest_wal(&query.selection, header.cluster_id, copy));
+            eprintln!("{}", self.command_line.suggest_wal(&query.selection, header.cluster_id));
         }
 
         let findings =
