@@ -129,7 +129,9 @@ def generate(seed: int, route: Route | None) -> Case:
 def delay(case: Case, random: Random) -> Case:
     """Makes the user late, or interrupts the undo."""
     accidents = sorted(ONLY_DELETING.intersection(KUBERNETES if case.cluster.key_root else PLAIN))
-    accident = case.accident if case.accident in accidents else random.choice(accidents)
+    # Each twenty seeds have two late users of Kubernetes, whose accidents take turns.
+    turn = case.seed // 20 * 2 + case.seed % 5
+    accident = accidents[turn % len(accidents)] if case.cluster.key_root else random.choice(accidents)
     is_late = case.seed % 5 < 2
     cluster = replace(case.cluster, has_backup=False, purges_wal=is_late)
 
