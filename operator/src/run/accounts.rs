@@ -252,7 +252,7 @@ async fn make_roles(client: &Client, roles: &[Role]) -> Result<(), Missing> {
     )?;
     for role in roles {
         let name = role.name.clone();
-        let has = match client.call(pb::AuthRoleGetRequest { role: name.clone() }).await {
+        let mut has = match client.call(pb::AuthRoleGetRequest { role: name.clone() }).await {
             Ok(role) => role.perm,
             Err(error) if error.is_server("role name not found") => {
                 client.call(pb::AuthRoleAddRequest { name: name.clone() }).await.map_err(failed)?;
@@ -261,11 +261,9 @@ async fn make_roles(client: &Client, roles: &[Role]) -> Result<(), Missing> {
             Err(error) => return Err(failed(error)),
         };
         let wanted: Vec<_> = role.permissions.iter().map(permission).collect();
-        let is_same_range = |one: &authpb::Permission, other: &authpb::Permission| {
-            one.key == other.key && one.range_end == other.range_end
-        };
-        for old in has.iter().filter(|old| !wanted.iter().any(|new| is_same_range(old, new))) {
-            let (role, key, range_end) = (name.clone(), old.key.clone(), old.range_end.clone());
+        while let Some(old) = has.iter().find(|old| must_revoke(old, &has, &wanted)).cloned() {
+            has.retain(|other| !is_same_range(other, &old));
+            let (role, key, range_end) = (name.clone(), old.key, old.range_end);
             let request = pb::AuthRoleRevokePermissionRequest { role, key, range_end };
             client.call(request).await.map_err(failed)?;
         }
@@ -275,6 +273,19 @@ async fn make_roles(client: &Client, roles: &[Role]) -> Result<(), Missing> {
         }
     }
     Ok(())
+}
+
+/// A grant replaces the access to a range only if no other range begins at the same key. Otherwise it may add an entry.
+fn must_revoke(old: &authpb::Permission, has: &[authpb::Permission], wanted: &[authpb::Permission]) -> bool {
+    let shares_key = has.iter().any(|other| other != old && other.key == old.key)
+        || wanted.iter().any(|new| new.key == old.key && !is_same_range(old, new));
+    let is_replaced = !shares_key && wanted.iter().any(|new| is_same_range(old, new));
+
+    !wanted.contains(old) && !is_replaced
+}
+
+fn is_same_range(one: &authpb::Permission, other: &authpb::Permission) -> bool {
+    one.key == other.key && one.range_end == other.range_end
 }
 
 fn permission(declared: &Permission) -> authpb::Permission {
@@ -348,6 +359,19 @@ mod tests {
         assert_eq!(calls[calls.len() - 2..], ["AuthEnable", "UserChangePassword"]);
         let last: pb::AuthUserChangePasswordRequest = member.last("UserChangePassword");
         assert_eq!((last.name.as_str(), last.password.as_str()), ("root", "of root"));
+    }
+
+    #[test]
+    fn lowered_access_is_revoked_if_another_range_begins_at_its_key() {
+        let entry = |kind: &str, access: &str| {
+            permission(&serde_json::from_value(serde_json::json!({kind: "/app", "access": access})).unwrap())
+        };
+        let has = [entry("prefix", "ReadWrite"), entry("key", "Read")];
+        let wanted = [entry("prefix", "Read"), entry("key", "Read")];
+
+        assert!(must_revoke(&has[0], &has, &wanted));
+        assert!(!must_revoke(&has[1], &has, &wanted));
+        assert!(!must_revoke(&has[0], &has[..1], &wanted[..1]));
     }
 
     #[test]
