@@ -13,6 +13,12 @@ pub const ROLE: &str = "retcd.io/role";
 pub const POD_NAME: &str = "retcd.io/pod-name";
 /// PVC annotation: a copy of the EtcdMember's spec, from which the operator can re-create the EtcdMember.
 pub const MEMBER: &str = "retcd.io/member";
+/// PVC annotation: the namespace in the peer URLs that the volume stores.
+pub(crate) const NAMESPACE: &str = "retcd.io/namespace";
+/// EtcdMember annotation: the settings with which this member last served.
+pub(crate) const LAST_SETTINGS: &str = "retcd.io/last-settings";
+/// Pod annotation: the pod template that the API server rejected for this member, and its reason.
+pub(crate) const REJECTED: &str = "retcd.io/rejected";
 /// Pod annotation: the fingerprint of the pod template.
 pub const TEMPLATE: &str = "retcd.io/template";
 /// Pod annotation: the fingerprint of the archive's Secret when the pod was created.

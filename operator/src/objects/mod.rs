@@ -4,10 +4,12 @@ pub mod ca;
 pub mod certificate;
 pub(crate) mod copy;
 pub mod credentials;
+pub(crate) mod drift;
 mod extras;
 pub mod job;
 pub mod pod;
 pub mod promotion;
+pub(crate) mod resource_quota;
 pub mod services;
 pub(crate) mod undo;
 pub mod volume;
@@ -49,6 +51,7 @@ fn permitted(cluster: &EtcdCluster, mut extra: ExtraMetadata) -> ExtraMetadata {
     let own = labels(cluster);
     extra.labels.retain(|key, _| !own.contains_key(key));
     extra.annotations.remove(names::MEMBER);
+    extra.annotations.remove(names::NAMESPACE);
     extra
 }
 

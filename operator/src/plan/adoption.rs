@@ -2,7 +2,7 @@
 
 use super::step::{Why, doing};
 use super::world::{DEFAULT_QUOTA_BYTES, Peer, Roster, World};
-use super::{Decision, pods, safety};
+use super::{Constraints, Decision, pods, safety};
 use crate::api::Program;
 
 /// What the StatefulSet has, and the new members would lack.
@@ -19,11 +19,11 @@ pub struct Adoption {
 }
 
 /// Stops all membership changes while the adoption is refused.
-pub(super) fn check(world: &World) -> Option<Decision> {
+pub(super) fn check(world: &World, constraints: &Constraints) -> Option<Decision> {
     let reason = refusal(world)?;
 
     // Members that have joined already may need the corrected flags.
-    let restart = pods::roll(world).filter(|decision| matches!(decision, Decision::Do(..)));
+    let restart = pods::roll(world, constraints).filter(|decision| matches!(decision, Decision::Do(..)));
     restart.or(Some(Decision::Hold(doing(Why::Adopting, reason))))
 }
 

@@ -297,8 +297,8 @@ pub fn birth(world: &World) -> Option<Decision> {
     if open_restore(world).is_some() {
         return Some(Decision::Hold(doing(Why::Restoring, "waiting for the restored data")));
     }
-    if let Some(refusal) = adoption::check(world) {
-        return Some(refusal);
+    if let Some(reason) = adoption::refusal(world) {
+        return Some(Decision::Hold(doing(Why::Adopting, reason)));
     }
     let has_others = world.roster.as_ref().is_some_and(|roster| roster.peers.iter().any(|peer| peer.foreign));
     let (start, why) = match world.wanted.adopt {

@@ -15,7 +15,7 @@ pub fn stop(world: &World) -> Option<Decision> {
 
 fn stop_member(world: &World, member: &Member) -> Option<Decision> {
     let name = &member.name;
-    let pod = member.pod.as_ref().filter(|pod| !matches!(pod.state, PodState::Leaving { .. }))?;
+    let pod = member.created_pod().filter(|pod| !matches!(pod.state, PodState::Leaving { .. }))?;
     if let Some(reason) = obstacle(world, member) {
         return Some(Decision::Background(doing(
             Why::Waiting,

@@ -3,12 +3,17 @@
 //!
 //! The convention requires that each of these conditions is present only while it is true.
 
+use super::admission::{QUOTA_EXCEEDED, REJECTED};
+use super::copies::OTHER_NAMESPACE;
 use super::report::Finding;
 
 /// The reasons of a false `Available` condition from which the cluster cannot recover without the user.
-const LOST: [&str; 2] = ["QuorumLost", "DataLost"];
+pub(super) const LOST: [&str; 2] = ["QuorumLost", "DataLost"];
 /// Reasons of `Degraded` that stop a change until the user acts.
-const BLOCKING: [&str; 7] = [
+const BLOCKING: [&str; 10] = [
+    QUOTA_EXCEEDED,
+    REJECTED,
+    OTHER_NAMESPACE,
     "AdoptionRefused",
     "VolumeCannotGrow",
     "ImageMissing",

@@ -50,7 +50,7 @@ fn obstacle(world: &World, member: &Member) -> Option<String> {
 
     let is_superseded = match member.epoch < world.epoch() {
         true => world.current().any(|member| member.begun && !member.is_lost()),
-        false => world.was_removed(member),
+        false => world.was_removed(member) && safety::has_serving_voter(world),
     };
 
     let name = &member.name;

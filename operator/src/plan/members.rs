@@ -44,8 +44,11 @@ fn remove_leaving(world: &World, member: &Member) -> Option<Decision> {
         return None;
     }
     let uid = |uid: &String| (name.clone(), uid.clone());
-    match (&member.pod, &member.volume) {
+    match (member.created_pod(), &member.volume) {
         (Some(pod), _) if matches!(pod.state, PodState::Leaving { .. }) => wait("is stopping"),
+        (Some(_), Volume::Leaving { .. }) if member.voted && !safety::has_serving_voter(world) => {
+            wait("keeps its pod until another voter serves")
+        }
         (Some(pod), _) => {
             let (name, uid) = uid(&pod.uid);
             say(Step::DeletePod { name, uid })
@@ -55,7 +58,7 @@ fn remove_leaving(world: &World, member: &Member) -> Option<Decision> {
         (None, Volume::Here { .. } | Volume::Other { .. })
             if member.voted && !safety::has_lasting_copies(world) =>
         {
-            wait("keeps its PVC while that of a voter is terminating or lost")
+            wait("keeps its PVC until the voters serve from lasting volumes")
         }
         (None, Volume::Here { uid: volume, .. } | Volume::Other { uid: volume }) => {
             let (name, uid) = uid(volume);
@@ -246,7 +249,7 @@ pub fn promote(world: &World) -> Option<Decision> {
 
 /// Removes a member before its replacement has joined, if that is the only way to give the replacement a node.
 fn free_a_node(world: &World, roster: &Roster, learner: &Peer) -> Option<Decision> {
-    let trouble = world.member_of(learner)?.trouble()?;
+    let trouble = world.member_of(learner).filter(|member| member.created_pod().is_some())?.trouble()?;
     if !CROWDED.iter().any(|words| trouble.text.contains(words)) {
         return None;
     }
@@ -284,7 +287,7 @@ fn replace_first_pod(world: &World, learner: &Peer) -> Option<Decision> {
 fn mark_voters(world: &World) -> Option<Decision> {
     let is_unmarked = |member: &&Member| {
         world.peer(member).is_some_and(|peer| !peer.learner)
-            && member.pod.as_ref().is_some_and(|pod| !pod.voter)
+            && member.created_pod().is_some_and(|pod| !pod.voter)
     };
     let member = world.current().find(is_unmarked)?;
     let step = Step::MarkVoter { name: member.name.clone() };

@@ -10,12 +10,18 @@
 //!   marked as begun before it has a pod.
 //! - No step removes a member that the quorum depends on: see [`Roster::can_do_without`] and [`Roster::can_spare`].
 //!   Voluntary stops, deletions of data and the advice to delete data also pass the verdicts in [`safety`].
+//! - No member is stopped for a pod that the API server would reject: see `admission`.
 //! - No rule can stop a pod whose terminating PVC holds data that is still needed: [`next`] checks each step.
 //! - A PVC that may hold data is deleted only after the operator has removed its member from a working cluster. PVCs
 //!   left by a restore, a manual removal or the deletion of the cluster stay until the user deletes them.
 
+#[doc(hidden)]
+pub mod admission;
 mod adoption;
 mod bootstrap;
+mod constraints;
+#[doc(hidden)]
+pub mod copies;
 mod fencing;
 pub mod kstatus;
 pub(crate) mod last_copy;
@@ -35,6 +41,8 @@ mod world;
 
 pub use adoption::Adoption;
 pub(crate) use bootstrap::BIRTH;
+#[doc(hidden)]
+pub use constraints::{Constraints, Failures};
 pub(crate) use problems::HEALTH_CHECK_FAILED;
 pub use promotion::raise_template;
 pub use rollout_slots::RolloutSlots;
@@ -55,45 +63,53 @@ enum Decision {
     Background(Doing),
 }
 
-type PlanRule = fn(&World) -> Option<Decision>;
+type PlanRule<'a> = &'a dyn Fn(&World) -> Option<Decision>;
 
-/// The planning rules, in order of priority. The first `Do` or `Hold` wins.
-const RULES: &[PlanRule] = &[
-    bootstrap::refuse_other_data,
-    bootstrap::find_records,
-    bootstrap::record_observations,
-    bootstrap::answer,
-    old_members::stop,
-    volumes::correct_claims,
-    members::leave,
-    versions::first,
-    pods::hibernate,
-    promotion::recover,
-    bootstrap::restore,
-    bootstrap::birth,
-    versions::correct,
-    promotion::raise_revision,
-    pods::ensure_pods,
-    pods::replace_first_pod,
-    volumes::grow,
-    fencing::stop,
-    adoption::check,
-    members::enter,
-    members::need_quorum,
-    members::replace_lost,
-    members::promote,
-    members::resize,
-    versions::change,
-    pods::roll,
-    old_members::delete_records,
-    volumes::await_expansion,
-];
-
-/// Returns the next step.
+/// Returns the next step, provided that the API server rejects nothing and all volumes belong to this namespace.
 pub fn next(world: &World) -> Next {
+    decide(world, &Constraints::default())
+}
+
+/// Returns the next step. [`Constraints::apply`] must have prepared `world`.
+#[doc(hidden)]
+pub fn decide(world: &World, constraints: &Constraints) -> Next {
+    // The rules are in order of priority. The first `Do` or `Hold` wins.
+    let rules: &[PlanRule<'_>] = &[
+        &bootstrap::refuse_other_data,
+        &bootstrap::find_records,
+        &bootstrap::record_observations,
+        &|world| copies::stop(world, constraints),
+        &bootstrap::answer,
+        &old_members::stop,
+        &volumes::correct_claims,
+        &members::leave,
+        &versions::first,
+        &pods::hibernate,
+        &promotion::recover,
+        &bootstrap::restore,
+        &bootstrap::birth,
+        &versions::correct,
+        &promotion::raise_revision,
+        &|world| pods::ensure_pods(world, constraints),
+        &|world| copies::hold(world, constraints),
+        &pods::replace_first_pod,
+        &volumes::grow,
+        &fencing::stop,
+        &|world| adoption::check(world, constraints),
+        &members::enter,
+        &members::need_quorum,
+        &members::replace_lost,
+        &members::promote,
+        &members::resize,
+        &versions::change,
+        &|world| pods::roll(world, constraints),
+        &old_members::delete_records,
+        &volumes::await_expansion,
+    ];
+
     let mut beside = None;
-    for concern in RULES {
-        match concern(world) {
+    for rule in rules {
+        match rule(world).map(|decision| admission::check_switch(constraints, decision)) {
             None => {}
             Some(Decision::Do(step, doing)) => {
                 return match last_copy::step_obstacle(world, &step) {
@@ -105,7 +121,10 @@ pub fn next(world: &World) -> Next {
             Some(Decision::Background(doing)) => beside = beside.or(Some(doing)),
         }
     }
-    beside.map_or(Next::Settled, Next::Wait)
+
+    let blocked =
+        constraints.failures.release.as_ref().map(|problem| step::doing(Why::Upgrading, &problem.message));
+    beside.or(blocked).map_or(Next::Settled, Next::Wait)
 }
 
 /// Describes the progress of the current EtcdRestore.

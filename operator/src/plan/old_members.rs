@@ -39,7 +39,7 @@ pub fn stop(world: &World) -> Option<Decision> {
 
     let mut stopping = Vec::new();
     for member in members {
-        let Some(pod) = &member.pod else { continue };
+        let Some(pod) = member.created_pod() else { continue };
         match pod.state {
             PodState::Leaving { stuck: true } if !may_serve(world, member.epoch, None) => {}
             PodState::Leaving { .. } => stopping.push(member),

@@ -4,7 +4,7 @@ use doctor::state::Action;
 
 use super::step::{Change, Step, Why, doing};
 use super::world::{Member, Peer, Pod, PodState, Roster, Run, TroubleKind, World};
-use super::{Decision, last_copy, problems, safety};
+use super::{Constraints, Decision, admission, last_copy, problems, safety};
 
 /// With size 0, stops all members, the leader last, and keeps their PVCs.
 pub fn hibernate(world: &World) -> Option<Decision> {
@@ -48,11 +48,13 @@ pub fn hibernate(world: &World) -> Option<Decision> {
 
 /// Ensures that every member with data has a pod, and replaces pods that the kubelet will not restart. Also replaces
 /// outdated pods that fail or find no quorum, because the new settings may fix the problem.
-pub fn ensure_pods(world: &World) -> Option<Decision> {
+pub fn ensure_pods(world: &World, constraints: &Constraints) -> Option<Decision> {
     let mut members: Vec<_> =
         world.current().filter(|member| member.begun && !world.is_fenced(member)).collect();
-    // Voters first, because the quorum depends on them.
-    members.sort_by_key(|member| !member.voted);
+    members.retain(|member| !constraints.origins.contains_key(&member.name));
+    // Voters first, because the quorum depends on them. Missing pods next, because their rejection holds the restarts.
+    members.sort_by_key(|member| (!member.voted, member.pod.is_some()));
+
     for member in members {
         let name = &member.name;
         if member.alone && world.peer(member).is_some_and(|peer| peer.serves) {
@@ -71,10 +73,13 @@ pub fn ensure_pods(world: &World) -> Option<Decision> {
             None if world.wanted.template.is_some() => {
                 let run = member.run();
                 let voter = run != Run::First && world.peer(member).is_none_or(|peer| !peer.learner);
-                let as_before = world.noted.template.is_some() && are_in_doubt(world, member);
+                let as_before =
+                    starts_as_before(world, member) || constraints.fallback_cause(member).is_some();
                 let step = Step::CreatePod { name: name.clone(), run, voter, as_before };
                 return Some(Decision::Do(step, doing(Why::Starting, format!("starting {name}"))));
             }
+            Some(_)
+                if awaits_restart(world, member) && admission::holds_restart(world, constraints, member) => {}
             Some(pod) if has_to_go(world, member, pod) => {
                 return Some(Decision::Do(
                     delete(member, pod),
@@ -85,6 +90,27 @@ pub fn ensure_pods(world: &World) -> Option<Decision> {
         }
     }
     None
+}
+
+/// Returns whether the member has a pod that could keep running, and that the operator wants to replace.
+pub(super) fn awaits_restart(world: &World, member: &Member) -> bool {
+    let Some(pod) = member.created_pod().filter(|pod| !pod.run.is_job()) else { return false };
+    if member.alone || member.is_lost() || world.was_removed(member) {
+        return false;
+    }
+
+    match pod.state {
+        PodState::Running { .. } => needs_rolling_restart(world, pod),
+        PodState::Down(_) => {
+            pod.run == member.run() && (is_outdated(world, pod) || starts_as_before(world, member))
+        }
+        PodState::Ended { .. } | PodState::Leaving { .. } => false,
+    }
+}
+
+/// Returns whether the member's next pod gets `status.lastSettings`.
+pub(super) fn starts_as_before(world: &World, member: &Member) -> bool {
+    world.noted.template.is_some() && are_in_doubt(world, member)
 }
 
 fn has_to_go(world: &World, member: &Member, pod: &Pod) -> bool {
@@ -119,9 +145,7 @@ fn has_to_go(world: &World, member: &Member, pod: &Pod) -> bool {
 fn are_in_doubt(world: &World, member: &Member) -> bool {
     let mut others = world.current().filter(|other| other.name != member.name && !world.was_removed(other));
     let is_stuck = |member: &Member| {
-        // Check whether the member's pod has tried the new settings. A pod without a UID is a placeholder for a pod
-        // that the API server rejected, so it has not.
-        let is_new = member.pod.as_ref().is_some_and(|pod| !is_outdated(world, pod) && !pod.uid.is_empty());
+        let is_new = member.created_pod().is_some_and(|pod| !is_outdated(world, pod));
         // Check whether the new settings may have caused the failure. Damaged data and a full disk are unrelated to
         // them. An unschedulable pod counts only if the cluster has a quorum; without a quorum, a missing node is the
         // likelier cause.
@@ -149,20 +173,24 @@ pub fn replace_first_pod(world: &World) -> Option<Decision> {
     ))
 }
 
-/// Returns the members whose pods must be replaced, with the leader last. A pod must be replaced in two cases:
+/// A pod must be replaced in two cases:
 ///
 /// - It has outdated settings.
 /// - It was created for a first start or a promotion, so the kubelet would never restart it. This case applies only if
 ///   the cluster has more than two voters, and so keeps its quorum during the restart.
+fn needs_rolling_restart(world: &World, pod: &Pod) -> bool {
+    let voters = world.roster.as_ref().map_or(0, |roster| roster.voters().count());
+    is_outdated(world, pod) || (pod.run != Run::Member && voters > 2)
+}
+
+/// Returns the members whose pods must be replaced, with the leader last.
 fn outdated<'a>(world: &'a World, roster: &Roster) -> Vec<(&'a Member, &'a Pod, &'a Peer)> {
-    let is_old =
-        |pod: &Pod| is_outdated(world, pod) || (pod.run != Run::Member && roster.voters().count() > 2);
     let mut outdated: Vec<_> = world
         .current()
         .filter_map(|member| Some((member, member.pod.as_ref()?, world.peer(member)?)))
         // Skip members whose data counts as lost. For example, if a member's PVC is being deleted, deleting its pod
         // would let Kubernetes remove the volume from which the member is still serving.
-        .filter(|(member, pod, _)| is_old(pod) && !member.is_lost())
+        .filter(|(member, pod, _)| needs_rolling_restart(world, pod) && !member.is_lost())
         .collect();
     outdated.sort_by_key(|(_, _, peer)| peer.id == roster.leader);
     outdated
@@ -176,7 +204,7 @@ pub(super) fn left(world: &World) -> Option<usize> {
 
 /// Performs a rolling restart: replaces one outdated pod at a time, only while all members are serving, and only
 /// if the others can commit writes without it.
-pub fn roll(world: &World) -> Option<Decision> {
+pub fn roll(world: &World, constraints: &Constraints) -> Option<Decision> {
     let roster = world.roster.as_ref()?;
     let outdated = outdated(world, roster);
     let is_going = |name: &str| {
@@ -196,7 +224,12 @@ pub fn roll(world: &World) -> Option<Decision> {
     }
 
     let text = format!("rolling restart: {} of {} members remaining", outdated.len(), roster.peers.len());
-    let obstacle = |peer| safety::stop_obstacle(world, peer, Action::Restart);
+    let obstacle = |peer: &Peer| {
+        if world.member_of(peer).is_some_and(|member| admission::holds_restart(world, constraints, member)) {
+            return Some("the API server has not accepted a pod with the new settings".to_owned());
+        }
+        safety::stop_obstacle(world, peer, Action::Restart)
+    };
     let is_due = |peer: &Peer| {
         peer.id != roster.leader || outdated.len() == 1 || safety::is_allowed(world, &peer.name)
     };

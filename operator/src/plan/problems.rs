@@ -76,12 +76,13 @@ pub(super) fn recovery_advice(world: &World) -> Option<String> {
     }
 }
 
-/// Describes a wait for terminating pods. Kubernetes shows only later that a node has failed, so this always names the remedy.
+/// Describes a wait for terminating pods, with the remedy for those whose node does not respond.
 pub(super) fn awaited_stops(members: &[&Member]) -> Option<String> {
     let names: Vec<_> = members.iter().map(|member| member.name.as_str()).collect();
+    let lost: Vec<_> = members.iter().copied().filter(|member| member.is_on_lost_node()).collect();
+    let advice = if lost.is_empty() { String::new() } else { format!(". Next: {}", taint_advice(&lost)) };
 
-    (!names.is_empty())
-        .then(|| format!("waiting for {} to stop. Next: {}", names.join(", "), taint_advice(members)))
+    (!names.is_empty()).then(|| format!("waiting for {} to stop{advice}", names.join(", ")))
 }
 
 fn taint_advice(members: &[&Member]) -> String {
@@ -128,7 +129,7 @@ fn no_voter(world: &World) -> Option<Problem> {
     let has_only_learners = world.current().next().is_some()
         && world.current().all(|member| member.start == Start::Join && !member.voted);
 
-    (has_only_learners && !world.wanted.adopt && world.is_without_quorum())
+    (has_only_learners && !world.has_incomplete_records() && !world.wanted.adopt && world.is_without_quorum())
         .then(|| Problem { reason: "VolumeLost", message: "No voter has a PVC".to_owned() })
 }
 
@@ -224,7 +225,16 @@ fn absence(world: &World, member: &Member) -> Option<Problem> {
 fn foreign_absence(world: &World) -> Option<Problem> {
     let is_down = |id| world.state.member(id).is_some_and(|member| member.state() == State::Down);
     let mut absent = world.roster.as_ref()?.voters().filter(|peer| peer.foreign && !peer.serves);
-    absent.find(|peer| world.wanted.adopt || is_down(peer.id)).map(|peer| not_serving(world, &peer.name))
+    let peer = absent.find(|peer| world.wanted.adopt || is_down(peer.id))?;
+
+    let mut problem = not_serving(world, &peer.name);
+    if !world.wanted.adopt && safety::removal_obstacle(world, peer).is_none() {
+        problem.message += &format!(
+            ". If it is permanently lost, run `etcdctl member remove {:x}` in another member's pod",
+            peer.id
+        );
+    }
+    Some(problem)
 }
 
 fn not_serving(world: &World, name: &str) -> Problem {
@@ -272,7 +282,8 @@ fn trouble(world: &World, member: &Member) -> Option<Problem> {
         );
         return problem("VolumeCannotGrow", text);
     }
-    if let Some(Trouble { kind, text }) = member.trouble() {
+    // The failure to create a pod is reported with the API server's own reason.
+    if let Some(Trouble { kind, text }) = member.created_pod().and(member.trouble()) {
         // A failed restore does not degrade a cluster that has a quorum. The EtcdRestore reports the failure.
         if kind.is_failed_restore() && !world.is_without_quorum() {
             return None;

@@ -2,7 +2,7 @@
 
 use super::step::{Next, Why};
 use super::world::{DEFAULT_QUOTA_BYTES, Member, PodState, Volume, World};
-use super::{old_members, problems, safety};
+use super::{copies, kstatus, old_members, problems, safety};
 use crate::api::Start;
 
 /// A condition without its timestamps.
@@ -23,7 +23,10 @@ pub struct Problem {
 
 /// Returns the conditions of a cluster, `Available` first.
 pub fn conditions(world: &World, next: &Next, paused: bool, problems: &[Problem]) -> Vec<Finding> {
-    let mut all = vec![available(world, paused), progressing(world, next, paused), degraded(world, problems)];
+    let available = available(world, paused, problems);
+    let degraded = degraded(world, problems, &available);
+
+    let mut all = vec![available, progressing(world, next, paused), degraded];
     all.push(ready(world, &all));
     all.extend(small_volume(world));
     all
@@ -57,7 +60,7 @@ fn ready(world: &World, others: &[Finding]) -> Finding {
     Finding { kind: "Ready", holds, reason, message }
 }
 
-fn available(world: &World, paused: bool) -> Finding {
+fn available(world: &World, paused: bool, problems: &[Problem]) -> Finding {
     let finding = |holds, reason, message: String| Finding { kind: "Available", holds, reason, message };
     if world.beginner().is_some() {
         return finding(false, "Starting", "The first member is restarting after bootstrap".to_owned());
@@ -99,6 +102,12 @@ fn available(world: &World, paused: bool) -> Finding {
 
         let text = "The members seem to have a quorum, but the operator cannot confirm it";
         return finding(true, "Serving", text.to_owned());
+    }
+    if world.has_incomplete_records() && (world.is_born() || !world.strays.is_empty()) {
+        return finding(false, "Starting", "The cluster has not started from its PVCs yet".to_owned());
+    }
+    if let Some(problem) = problems.iter().find(|problem| problem.reason == copies::OTHER_NAMESPACE) {
+        return finding(false, problem.reason, problem.message.clone());
     }
     if !world.is_born() && !world.current().any(Member::is_lost) {
         return finding(false, "Starting", "The first member has not served yet".to_owned());
@@ -202,7 +211,12 @@ fn progressing(world: &World, next: &Next, paused: bool) -> Finding {
         Next::Do(_, doing) | Next::Wait(doing)
             if world.roster.as_ref().is_some_and(|roster| roster.voters().count() < world.wanted.size) =>
         {
-            finding(true, doing.why.name(), &format!("{}{}", doing.text, old_members::undo_hint(world)))
+            let hint = old_members::undo_hint(world);
+            finding(
+                true,
+                doing.why.name(),
+                &format!("{}{hint}", doing.text.strip_suffix(&hint).unwrap_or(&doing.text)),
+            )
         }
         Next::Do(_, doing) | Next::Wait(doing) => finding(true, doing.why.name(), &doing.text),
     }
@@ -224,9 +238,12 @@ fn left_behind(world: &World) -> String {
     format!(". {} {hold} data from before the last restore{next}", names.join(", "))
 }
 
-fn degraded(world: &World, problems: &[Problem]) -> Finding {
+fn degraded(world: &World, problems: &[Problem], available: &Finding) -> Finding {
     let finding = |holds, reason, message| Finding { kind: "Degraded", holds, reason, message };
     let mut all = [problems, &problems::all(world)].concat();
+    if available.reason == copies::OTHER_NAMESPACE {
+        all.retain(|problem| problem.reason != "NotServing");
+    }
 
     // Other problems describe the faults of a member better, but none covers a link.
     if all.is_empty() || safety::broken_link(world).is_some() {
@@ -234,6 +251,9 @@ fn degraded(world: &World, problems: &[Problem]) -> Finding {
     }
 
     match all.first() {
+        None if kstatus::LOST.contains(&available.reason) => {
+            finding(true, "VolumeLost", available.message.clone())
+        }
         None => finding(false, "Healthy", "No problems found".to_owned()),
         Some(first) => {
             let message = all.iter().map(|problem| problem.message.as_str()).collect::<Vec<_>>().join(". ");

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use super::step::{Next, Why};
 use super::world::World;
-use super::{next, pods};
+use super::{Constraints, decide, pods};
 
 /// The maximum number of concurrent rolling restarts.
 const MAX_CONCURRENT_ROLLOUTS: usize = 5;
@@ -39,12 +39,22 @@ impl RolloutSlots {
 
     /// Returns the next step for a cluster. A rolling restart waits if no slot is free.
     pub fn next(&mut self, uid: &str, world: &mut World, now: Instant) -> Next {
-        let mut next = next(world);
+        self.decide(uid, world, &Constraints::default(), now)
+    }
+
+    pub(crate) fn decide(
+        &mut self,
+        uid: &str,
+        world: &mut World,
+        constraints: &Constraints,
+        now: Instant,
+    ) -> Next {
+        let mut next = decide(world, constraints);
         let is_rolling_restart = next.is_rolling_restart();
         let has_slot = self.has(uid, pods::left(world), is_rolling_restart, now);
         if is_rolling_restart && !has_slot {
             world.wanted.may_roll = false;
-            return super::next(world);
+            return decide(world, constraints);
         }
         if let Next::Do(_, doing) | Next::Wait(doing) = &mut next
             && has_slot

@@ -136,7 +136,12 @@ pub(super) fn has_lasting_copies(world: &World) -> bool {
     let serving = roster.voters().filter(|peer| peer.serves).filter_map(|peer| world.member_of(peer));
     let lasting = serving.filter(|member| !member.is_lost()).count();
 
-    has_all_volumes(world) || quorum::is_reached(lasting, roster.voters().count())
+    (has_serving_voter(world) && has_all_volumes(world))
+        || quorum::is_reached(lasting, roster.voters().count())
+}
+
+pub(super) fn has_serving_voter(world: &World) -> bool {
+    world.roster.as_ref().is_some_and(|roster| roster.voters().any(|peer| peer.serves))
 }
 
 /// A member whose PVC is terminating or has lost its PersistentVolume reports no fault, but loses its data when its pod ends.

@@ -15,7 +15,7 @@ pub fn correct_claims(world: &World) -> Option<Decision> {
     let Volume::Here { uid, .. } = &member.volume else { return None };
     let (name, uid) = (member.name.clone(), uid.clone());
     let doing = doing(Why::Replacing, format!("re-creating the PVC {name} with the new storage settings"));
-    let step = match member.pod.as_ref().filter(|pod| !pod.uid.is_empty()) {
+    let step = match member.created_pod() {
         Some(pod) if matches!(pod.state, PodState::Leaving { .. }) => {
             return Some(Decision::Background(doing));
         }

@@ -392,7 +392,30 @@ impl World {
     /// Returns whether a quorum confirms that the member is no longer in the member list.
     pub fn was_removed(&self, member: &Member) -> bool {
         let is_current = member.epoch == self.epoch() && member.begun;
-        is_current && self.roster.is_some() && self.peer(member).is_none()
+        let lacks_id = |roster: &Roster| roster.peers.iter().all(|peer| Some(peer.id) != member.known_id());
+
+        is_current && self.roster.as_ref().is_some_and(lacks_id) && self.peer(member).is_none()
+    }
+
+    /// Assigns each entry of the member list to the member with its ID, whatever its peer URL suggests.
+    #[doc(hidden)]
+    pub fn identify_peers(&mut self) {
+        let Some(mut roster) = self.roster.take() else { return };
+
+        for peer in &mut roster.peers {
+            if let Some(member) = self.current().find(|member| member.known_id() == Some(peer.id)) {
+                peer.name.clone_from(&member.name);
+                peer.foreign = false;
+                peer.serves &= peer.learner || member.is_ready();
+            }
+        }
+        self.roster = Some(roster);
+    }
+
+    /// Returns whether the EtcdMembers or the epoch are still to be recorded. Until then, a member that seems to be
+    /// missing is not known to be lost.
+    pub(super) fn has_incomplete_records(&self) -> bool {
+        !self.strays.is_empty() || self.newest_epoch() > self.epoch()
     }
 
     /// Returns the unused member name with the lowest number.
@@ -455,6 +478,15 @@ impl World {
 }
 
 impl Member {
+    /// Returns the pod, unless it is the placeholder for one that could not be created.
+    pub(crate) fn created_pod(&self) -> Option<&Pod> {
+        self.pod.as_ref().filter(|pod| !pod.uid.is_empty())
+    }
+
+    fn known_id(&self) -> Option<u64> {
+        self.id.or(self.answer.as_ref().map(|answer| answer.id))
+    }
+
     pub fn is_ready(&self) -> bool {
         self.pod
             .as_ref()

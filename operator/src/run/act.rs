@@ -17,19 +17,18 @@ use std::fmt::Debug;
 
 use super::Failed;
 use super::context::Operator;
-use super::observe::{Objects, Seen, common, expansion, holds_data_of, is_of};
+use super::observe::{Objects, Seen, common, expansion, has_owner_named, holds_data_of, is_of};
 use super::secrets::{Material, Missing};
 use super::upgrade_check::examine;
-use super::{accounts, credentials, pod_status, refusals, restore};
-use crate::api::{EtcdCluster, EtcdMember, EtcdMemberSpec, Program, Release, Settings, Start, names};
-use crate::objects::credentials::ArchiveSecret;
-use crate::objects::job::{self, Archive};
-use crate::objects::pod::{DATA_DIR, Own};
+use super::{pod_status, refusals, restore};
+use crate::api::{EtcdCluster, EtcdMember, EtcdMemberSpec, Release, Settings, Start, names};
+use crate::objects::job;
+use crate::objects::pod::DATA_DIR;
 use crate::objects::volume::{VolumeRecord, is_copy, restore_target, volume};
 use crate::objects::{metadata, promotion};
 use crate::plan::report::Problem;
 use crate::plan::versions::minor;
-use crate::plan::{Change, Member, Note, Run, Step, raise_template};
+use crate::plan::{Change, Member, Note, Step};
 
 /// Part of the API server's error for the eviction of a pod that several budgets select. It has no reason code.
 const SEVERAL_BUDGETS: &str = "more than one PodDisruptionBudget";
@@ -160,7 +159,7 @@ impl StepContext<'_> {
         self.cluster.uid().unwrap_or_default().chars().take(8).collect()
     }
 
-    fn record(&self, name: &str) -> Option<&EtcdMember> {
+    pub(super) fn record(&self, name: &str) -> Option<&EtcdMember> {
         self.objects.members.iter().find(|record| record.name_any() == name).map(|record| &**record)
     }
 
@@ -195,15 +194,19 @@ impl StepContext<'_> {
         self.create_member(name, EtcdMemberSpec { cluster: self.cluster.name_any(), volume, ..record }).await
     }
 
-    fn api<K>(&self) -> Api<K>
+    pub(super) fn api<K>(&self) -> Api<K>
     where
         K: Resource<DynamicType = (), Scope = NamespaceResourceScope>,
     {
-        Api::namespaced(self.operator.client.clone(), &self.cluster.namespace().unwrap_or_default())
+        self.operator.api(self.cluster)
     }
 
     /// Creates an object. An existing object is not an error if it belongs to this cluster.
-    async fn create<K>(&self, object: &K, is_its: fn(&K, &EtcdCluster) -> bool) -> Result<Outcome, Missing>
+    pub(super) async fn create<K>(
+        &self,
+        object: &K,
+        is_its: fn(&K, &EtcdCluster) -> bool,
+    ) -> Result<Outcome, Missing>
     where
         K: Resource<DynamicType = (), Scope = NamespaceResourceScope>
             + Clone
@@ -216,13 +219,9 @@ impl StepContext<'_> {
             Err(kube::Error::Api(status)) if status.code == 409 => {}
             written => return Ok(written.map(|_| Outcome::Done)?),
         }
-        let is_from_before = |other: &K| {
-            let mut owners = other.owner_references().iter();
-            owners.any(|owner| owner.kind == "EtcdCluster" && owner.name == self.cluster.name_any())
-        };
         match api.get_opt(&name).await? {
             // The object belongs to an earlier cluster with the same name, so the garbage collector will delete it.
-            Some(other) if !is_its(&other, self.cluster) && is_from_before(&other) => {
+            Some(other) if !is_its(&other, self.cluster) && has_owner_named(&other, self.cluster) => {
                 Ok(Outcome::NotYet("an earlier cluster of this name is still being deleted".to_owned()))
             }
             Some(other) if !is_its(&other, self.cluster) => {
@@ -277,7 +276,7 @@ impl StepContext<'_> {
         }
     }
 
-    async fn patch<K>(&self, name: &str, patch: Value) -> Result<(), Failed>
+    pub(super) async fn patch<K>(&self, name: &str, patch: Value) -> Result<(), Failed>
     where
         K: Resource<DynamicType = (), Scope = NamespaceResourceScope> + Clone + Debug + DeserializeOwned,
     {
@@ -390,7 +389,11 @@ impl StepContext<'_> {
                 memo.target = Some(restore_target(self.cluster));
             }
         };
-        self.update_volume_record(name, update).await?;
+        if let Some(volume) = self.volume(name) {
+            // After these changes, the member's data has peer URLs of this namespace.
+            let has_new_data = matches!(change, Change::Begin(_) | Change::Filled | Change::Raised(Ok(())));
+            self.annotate_volume(volume, self.cluster.namespace().filter(|_| has_new_data), update).await?;
+        }
 
         let version = record.resource_version();
         let patch =
@@ -410,59 +413,44 @@ impl StepContext<'_> {
     }
 
     /// Updates the member annotation on a PVC.
-    async fn update_volume_record(
+    pub(super) async fn update_volume_record(
         &self,
         name: &str,
         change: impl FnOnce(&mut VolumeRecord),
     ) -> Result<(), Failed> {
-        let Some((volume, old)) =
-            self.volume(name).and_then(|volume| Some((volume, VolumeRecord::of(volume)?)))
-        else {
-            return Ok(());
-        };
+        let Some(volume) = self.volume(name) else { return Ok(()) };
+        self.annotate_volume(volume, None, change).await
+    }
+
+    /// Updates the member annotation and, in the same write, the namespace of the data.
+    pub(super) async fn annotate_volume(
+        &self,
+        volume: &PersistentVolumeClaim,
+        namespace: Option<String>,
+        change: impl FnOnce(&mut VolumeRecord),
+    ) -> Result<(), Failed> {
+        let Some(old) = VolumeRecord::of(volume) else { return Ok(()) };
         let mut new = old.clone();
         change(&mut new);
         if new == old || volume.metadata.deletion_timestamp.is_some() {
             return Ok(());
         }
-        let annotations = json!({names::MEMBER: new.text()});
+
+        let mut annotations = json!({names::MEMBER: new.text()});
+        if let Some(namespace) = namespace {
+            annotations[names::NAMESPACE] = json!(namespace);
+        }
         let metadata = json!({"resourceVersion": volume.resource_version(), "annotations": annotations});
-        self.patch::<PersistentVolumeClaim>(name, json!({"metadata": metadata})).await
+        self.patch::<PersistentVolumeClaim>(&volume.name_any(), json!({"metadata": metadata})).await
     }
 
-    fn volume(&self, name: &str) -> Option<&PersistentVolumeClaim> {
+    pub(super) fn volume(&self, name: &str) -> Option<&PersistentVolumeClaim> {
         self.objects.volumes.iter().find(|volume| volume.name_any() == name).map(|volume| &**volume)
     }
 
-    fn peer_url(&self, member: &str) -> String {
+    pub(super) fn peer_url(&self, member: &str) -> String {
         let (name, namespace) = (self.cluster.name_any(), self.cluster.namespace().unwrap_or_default());
         names::peer_url(&name, &namespace, member, self.cluster.spec.tls.is_some())
-    }
-
-    /// Returns the value of `--initial-cluster`. A member that joins with an empty volume uses this list to find the
-    /// cluster. A member that restarts as a single-member cluster uses it to check whether the other members are still
-    /// running.
-    async fn initial_cluster(&self, record: &EtcdMember, run: Run) -> String {
-        let own = self.peer_url(&record.name_any());
-        let mut pairs = vec![format!("{}={own}", record.name_any())];
-        if run == Run::Alone {
-            let others = self.objects.members.iter().map(|other| other.name_any());
-            let others = others.filter(|other| *other != record.name_any());
-            pairs.extend(others.map(|other| format!("{other}={}", self.peer_url(&other))));
-        }
-        if run == Run::First
-            && record.spec.start == Start::Join
-            && let Ok(client) = self.client()
-            && let Ok(list) = client.call(pb::MemberListRequest { linearizable: true }).await
-        {
-            // Use each peer's member ID as its name in `--initial-cluster`. The names must be unique, and members of an
-            // adopted StatefulSet may all have the same name.
-            let others = list.members.iter().filter(|peer| !peer.peer_ur_ls.contains(&own));
-            pairs.extend(
-                others.flat_map(|peer| peer.peer_ur_ls.iter().map(|url| format!("{:x}={url}", peer.id))),
-            );
-        }
-        pairs.join(",")
     }
 
     async fn grow(&self, name: &str) -> Result<(), Missing> {
@@ -480,90 +468,7 @@ impl StepContext<'_> {
         }
     }
 
-    async fn create_pod(
-        &self,
-        name: &str,
-        run: Run,
-        voter: bool,
-        as_before: bool,
-    ) -> Result<Outcome, Missing> {
-        let world = &self.seen.world;
-        let (Some(record), Some(release)) = (self.record(name), &world.noted.release) else {
-            return Ok(Outcome::Done);
-        };
-        if run == Run::Restore {
-            return self.fill(record, release).await;
-        }
-        if run == Run::Raise {
-            let image =
-                if release.program == Program::Retcd { &release.image } else { &world.wanted.images.retcd };
-            let template =
-                raise_template(&common(self.cluster, release, self.material).template(), record.spec.epoch);
-            return self.create(&promotion::pod(self.cluster, record, image, template), is_of).await;
-        }
-
-        let before = Settings::noted(self.cluster).filter(|_| as_before);
-        let applied = before.as_ref().map(|before| before.applied(self.cluster));
-        let cluster = applied.as_ref().unwrap_or(self.cluster);
-        let release = before.as_ref().map_or(release, |before| &before.release);
-        self.update_volume_record(name, |memo| memo.release = Some(release.clone())).await?;
-        let epoch = record.spec.data_epoch.unwrap_or(record.spec.epoch);
-        let own = Own {
-            name,
-            begins: run == Run::First && record.spec.start == Start::New && !world.is_born(),
-            initial_cluster: &self.initial_cluster(record, run).await,
-            directory: record.spec.directory.as_deref().unwrap_or(DATA_DIR),
-            run,
-            voter,
-            had_users: run == Run::Alone
-                && accounts::may_have_ours(self.operator, self.cluster, epoch).await?,
-        };
-        let mut pod = common(cluster, release, self.material).pod(&own);
-        // Read the Secret again, because a pod that is created with the previous settings may use a different Secret
-        // than the current spec.
-        let archive = Archive::of(cluster, None).filter(|_| release.program == Program::Retcd);
-        if let Some((archive, secret)) =
-            archive.zip(credentials::read(self.operator, cluster, archive, false).await?)
-        {
-            secret.apply(&mut pod, archive.url);
-        }
-        self.create(&pod, is_of).await
-    }
-
-    /// Creates the pod that restores an archive onto the member's volume.
-    async fn fill(&self, record: &EtcdMember, release: &Release) -> Result<Outcome, Missing> {
-        let Some(point) = restore::point(self.cluster, self.objects, self.seen.world.epoch()) else {
-            return Ok(Outcome::Done);
-        };
-        let Some(archive) = Archive::of(self.cluster, Some(&point)) else { return Ok(Outcome::Done) };
-        let secret = self.seen.credentials.restore.as_ref();
-        let archive = Archive { has_identity: secret.is_some_and(ArchiveSecret::has_identity), ..archive };
-        let uid = self.cluster.uid().unwrap_or_default();
-        let has_old_tools = self.operator.remember(&uid, |memory| memory.has_old_tools);
-        let tools = job::Tools::of(self.cluster, &self.operator.settings.images, has_old_tools);
-        // Record retcd as the PVC's release. If a re-created cluster later resumes from this PVC, it must open the
-        // restored data with retcd.
-        let (program, version) = (Program::Retcd, release.version.clone());
-        let release = Release { program, version, image: tools.image.to_owned() };
-        self.update_volume_record(&record.name_any(), |memo| memo.release = Some(release)).await?;
-
-        // The cluster's own archive may be from any epoch. Another archive holds no users of this cluster.
-        let had_users = point.url.is_none()
-            && self.seen.world.epoch() > 0
-            && accounts::may_have_ours(self.operator, self.cluster, 0).await?;
-        let mut pod = job::restore(self.cluster, record, &point, archive, tools, had_users);
-        if let Some(secret) = secret {
-            secret.apply(&mut pod, archive.url);
-        }
-        let filled = self.volume(&record.name_any()).and_then(|volume| VolumeRecord::of(volume)?.filled);
-        if filled.is_some() && filled == job::order(&pod) {
-            // An earlier pod has already restored the data, so skip the restore container and only set the password.
-            pod.spec.get_or_insert_default().init_containers = None;
-        }
-        self.create(&pod, is_of).await
-    }
-
-    fn client(&self) -> Result<Client, Failed> {
+    pub(super) fn client(&self) -> Result<Client, Failed> {
         let link = self.seen.link.as_ref();
         link.map(|link| link.client()).ok_or_else(|| Failed::Other("no member is reachable".to_owned()))
     }

@@ -297,7 +297,10 @@ async fn request(operator: &Operator, cluster: &EtcdCluster, issuer: &Issuer) ->
         wanted[0]["spec"]["ipAddresses"] = json!(addresses);
     }
 
-    let (uid, mark) = (cluster.uid().unwrap_or_default(), fingerprint(&[format!("{wanted:?}").as_bytes()]));
+    // Certificates are not watched, so apply them each minute in case they were changed or deleted.
+    let minute = Timestamp::now().as_second() / 60;
+    let mark = fingerprint(&[format!("{wanted:?} {minute}").as_bytes()]);
+    let uid = cluster.uid().unwrap_or_default();
     if operator.remember(&uid, |memory| memory.requested == mark) {
         return Ok(());
     }
@@ -310,7 +313,12 @@ async fn request(operator: &Operator, cluster: &EtcdCluster, issuer: &Issuer) ->
                 let text = "The Certificate CRD of cert-manager is not installed. Next: install cert-manager";
                 return Err(problem("SecretMissing", text.to_owned()));
             }
-            applied => drop(applied?),
+            // An outage of cert-manager's webhook must not keep the operator from restarting a member.
+            Err(error) => {
+                let text = format!("Applying the Certificate {name} failed: {}", Failed::from(error));
+                return Err(problem("StepFailed", text));
+            }
+            Ok(_) => {}
         }
     }
     operator.remember(&uid, |memory| memory.requested = mark);
@@ -333,7 +341,7 @@ async fn generate_ca(operator: &Operator, cluster: &EtcdCluster) -> Result<Ca, M
     let lifetime = operator.settings.authority_lifetime;
     let ca = Ca::new(&name, &asked(cluster), SystemTime::now(), lifetime).map_err(unmade)?;
     let secret = names::ca_secret(&cluster.name_any());
-    write(operator, cluster, (&secret, "Opaque", Then::Goes), ca.data()).await?;
+    write(operator, cluster, (&secret, "Opaque", Then::Stays), ca.data()).await?;
     Ok(ca)
 }
 
@@ -393,7 +401,9 @@ async fn bring(
         let kept = old.and_then(|old| {
             let certificate = old.get("tls.crt")?;
             let is_it = old.get("made-from") == Some(&mark) && source.is_fresh(certificate, now);
-            (is_it || (!trust.covers(&wanted) && is_taken)).then_some(old)
+            let is_intact =
+                Pair { certificate: certificate.clone(), key: old.get("tls.key")?.clone() }.key_matches();
+            (is_intact && (is_it || (!trust.covers(&wanted) && is_taken))).then_some(old)
         });
         let mut data: BTreeMap<String, String> = match kept {
             Some(old) => old.clone(),

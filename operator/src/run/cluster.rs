@@ -1,6 +1,5 @@
 //! Reconciles one cluster: observes it and executes all steps that are possible now.
 
-use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use kube::runtime::controller::Action;
@@ -10,12 +9,14 @@ use super::act::{self, Outcome, StepContext};
 use super::context::Operator;
 use super::observe::{self, Objects, Seen};
 use super::secrets::{self, Material, Missing};
-use super::{Failed, accounts, backup, log, orphans, placement, quotas, restore, services, status, volumes};
-use crate::api::EtcdCluster;
-use crate::plan::report::{self, Finding, Problem};
-use crate::plan::{
-    Doing, Next, Note, Pod, PodState, Run, Step, Trouble, TroubleKind, Volume, Why, World, kstatus, safety,
+use super::{
+    Failed, accounts, admission, backup, labels, log, orphans, placement, quotas, restore, services, status,
+    volumes,
 };
+use crate::api::{EtcdCluster, names};
+use crate::plan::admission::{QUOTA_EXCEEDED, replacements};
+use crate::plan::report::{self, Finding, Problem};
+use crate::plan::{Doing, Failures, Next, Step, Why, kstatus, safety};
 
 /// The maximum number of steps in one reconcile, so that other clusters are not starved.
 const STEPS: usize = 40;
@@ -59,7 +60,7 @@ pub async fn reconcile(operator: &Operator, cluster: &EtcdCluster) -> Result<Act
                 Ok(Outcome::Done) => {}
                 Ok(Outcome::NotYet(_)) => break,
                 // Plan again without the failed step, because another step may resolve the problem.
-                Err(problem) if pass.before.set_aside(&step, &problem) => {}
+                Err(problem) if pass.before.failures.set_aside(&step, &problem) => {}
                 Err(problem) => {
                     pass.problems.push(problem);
                     has_failed = true;
@@ -80,63 +81,14 @@ pub async fn reconcile(operator: &Operator, cluster: &EtcdCluster) -> Result<Act
 /// State that is carried from step to step within one reconcile.
 #[derive(Default)]
 struct Carried {
-    /// The problem that blocks a version change.
-    unfit: Option<Problem>,
-    /// Members whose pod or PVC the API server rejected.
-    no_pod: BTreeMap<String, Problem>,
-    no_volume: BTreeMap<String, Problem>,
+    failures: Failures,
     last: Option<Step>,
-}
-
-impl Carried {
-    /// Records a failed step so that planning continues without it. Returns false if it was already recorded or cannot
-    /// be skipped.
-    fn set_aside(&mut self, step: &Step, problem: &Problem) -> bool {
-        match step {
-            Step::Note(Note::Release(_)) => self.unfit.replace(problem.clone()).is_none(),
-            Step::CreatePod { name, .. } => self.no_pod.insert(name.clone(), problem.clone()).is_none(),
-            Step::CreateVolume { name } => self.no_volume.insert(name.clone(), problem.clone()).is_none(),
-            _ => false,
-        }
-    }
-
-    /// Modifies `world` so that the planner does not choose the failed steps again. For example, a blocked version
-    /// change is no longer wanted, and a pod that the API server rejected appears as a pod that cannot be scheduled.
-    fn pretend(&self, world: &mut World) {
-        if let (Some(_), Some(now)) = (&self.unfit, &world.noted.release) {
-            world.wanted.release = now.clone();
-        }
-        if world.wanted.size == 0 {
-            return;
-        }
-        let (template, filler) =
-            (world.wanted.template.clone().unwrap_or_default(), world.wanted.filler.clone());
-        for member in world.members.iter_mut().filter(|member| !member.leaving) {
-            if let Some(problem) = self.no_pod.get(&member.name)
-                && member.pod.is_none()
-            {
-                let trouble = Trouble { kind: TroubleKind::Schedule, text: problem.message.clone() };
-                let run = member.run();
-                let template = if run == Run::Restore { filler.clone() } else { template.clone() };
-                let state = PodState::Down(Some(trouble));
-                let (uid, voter, is_cut_off) = (String::new(), false, false);
-                member.pod = Some(Pod { uid, run, template, voter, state, is_cut_off, node: None });
-            }
-            if self.no_volume.contains_key(&member.name) && member.volume == Volume::None {
-                member.volume = Volume::Leaving { uid: String::new() };
-            }
-        }
-    }
-
-    fn problems(&self) -> impl Iterator<Item = &Problem> {
-        self.unfit.iter().chain(self.no_pod.values()).chain(self.no_volume.values())
-    }
 }
 
 fn refused(what: &str, failed: &Failed) -> Problem {
     let (reason, message) = match failed.to_string() {
         text if text.contains("exceeded quota") => (
-            "QuotaExceeded",
+            QUOTA_EXCEEDED,
             format!("The namespace's ResourceQuota is exceeded: {text}. Next: raise the quota"),
         ),
         text => ("StepFailed", format!("{what} failed: {text}")),
@@ -164,9 +116,11 @@ impl<'a> Reconcile<'a> {
     async fn new(
         operator: &'a Operator,
         cluster: EtcdCluster,
-        objects: Objects,
+        mut objects: Objects,
         before: Carried,
     ) -> Result<Self, Failed> {
+        labels::find_unlisted(operator, &cluster, &mut objects).await?;
+
         let mut problems = Vec::new();
         let mut note = |missing: Missing| match missing {
             Missing::Failed(failed) if !failed.is_refusal() => Err(failed),
@@ -187,13 +141,29 @@ impl<'a> Reconcile<'a> {
             }
         };
         let mut seen = observe::observe(operator, &cluster, &objects, material.as_ref()).await?;
-        before.pretend(&mut seen.world);
-        let mut next = match (operator.next(&cluster, &mut seen.world), &before.unfit) {
-            (Next::Settled, Some(problem)) => {
-                Next::Wait(Doing { why: Why::Upgrading, text: problem.message.clone() })
+        seen.constraints.failures = before.failures.clone();
+        seen.constraints.apply(&mut seen.world);
+        let mut next = operator.decide(&cluster, &mut seen.world, &seen.constraints);
+
+        if !cluster.spec.paused {
+            let context = StepContext {
+                operator,
+                cluster: &cluster,
+                objects: &objects,
+                seen: &seen,
+                material: material.as_ref(),
+            };
+            // This precedes the step, because a copy shows its peer URLs only until it is stopped.
+            if let Err(failed) = context.record_origins().await {
+                note(Missing::Problem(refused("Recording the namespace of the members", &failed)))?;
             }
-            (next, _) => next,
-        };
+
+            let pods =
+                replacements(&seen.world, &next, status::reason(&cluster, "Degraded").unwrap_or_default());
+            seen.constraints = context.check_replacements(&pods).await;
+            next = operator.decide(&cluster, &mut seen.world, &seen.constraints);
+        }
+
         // This precedes the step, so that the budget is closed before a restarted pod can become ready.
         if !cluster.spec.paused
             && let Err(missing) = services::keep(operator, &cluster, &seen.world, &next).await
@@ -211,7 +181,9 @@ impl<'a> Reconcile<'a> {
             doing.text +=
                 &format!(". This keeps being refused: {reason}. Next: run `kubectl etcd doctor {cluster}`");
         }
-        problems.extend(before.problems().cloned());
+
+        // The first problem decides whether the cluster is `Stalled`.
+        let problems = [seen.constraints.problems(&seen.world), problems].concat();
         Ok(Self {
             operator,
             cluster,
@@ -288,18 +260,31 @@ impl<'a> Reconcile<'a> {
             // the step is planned again.
             Err(Missing::Failed(failed)) if failed.code() == 409 => return Ok(Ok(Outcome::Done)),
             Err(Missing::Failed(failed)) if failed.is_namespace_leaving() => return Err(failed),
-            Err(Missing::Failed(failed)) => refused(name, &failed),
+            Err(Missing::Failed(failed)) => match step {
+                Step::CreatePod { name, .. } => admission::problem(&format!("the pod {name}"), &failed),
+                Step::CreateVolume { name } => admission::problem(&format!("the PVC {name}"), &failed),
+                _ => refused(name, &failed),
+            },
         };
         log::warn(&log::name(cluster), &problem.message);
         Ok(Err(problem))
     }
 
-    /// Applies PVC metadata, users, roles and quota rules, then advances a CA rotation if the cluster is settled. Returns
+    /// Applies metadata, users, roles and quota rules, then advances a CA rotation if the cluster is settled. Returns
     /// whether the cluster must be observed again.
     async fn finish(&mut self) -> Result<bool, Failed> {
         let (operator, cluster) = (self.operator, &self.cluster);
         if let Err(failed) = volumes::update_metadata(operator, cluster, &self.objects).await {
             self.problems.push(refused("Updating the labels and annotations of the PVCs", &failed));
+        }
+        if let Err(failed) =
+            admission::record_settings(operator, cluster, &self.objects, &self.seen.world).await
+        {
+            self.problems.push(refused("Recording the settings of the members", &failed));
+        }
+        if let Err(failed) = secrets::retain(operator, cluster, &names::ca_secret(&cluster.name_any())).await
+        {
+            self.problems.push(refused("Removing the owner of the CA's Secret", &failed));
         }
 
         let Some(link) = self.seen.link.clone().filter(|_| self.seen.world.roster.is_some()) else {

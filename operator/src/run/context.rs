@@ -5,9 +5,10 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use k8s_openapi::NamespaceResourceScope;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
 use kube::runtime::events::{Event, EventType, Recorder, Reporter};
-use kube::{Client, Resource, ResourceExt as _};
+use kube::{Api, Client, Resource, ResourceExt as _};
 
 use super::caches::Caches;
 use super::members::Link;
@@ -16,7 +17,7 @@ use super::secrets::Known;
 use crate::api::{EtcdCluster, names};
 use crate::objects::certificate::Pair;
 use crate::plan::versions::Images;
-use crate::plan::{self, Next, RolloutSlots, Timers, Why, World};
+use crate::plan::{self, Constraints, Next, RolloutSlots, Timers, Why, World};
 
 /// A step that etcd has refused for longer than this is reported to the user.
 const LONG: Duration = Duration::from_secs(60);
@@ -71,7 +72,7 @@ pub struct Operator {
 #[derive(Default)]
 pub struct Memory {
     pub link: Option<Arc<Link>>,
-    /// The fingerprint of the Services and the PodDisruptionBudget that were last applied.
+    /// The fingerprint of the Services and the PodDisruptionBudget that were last applied, with their resource versions.
     pub standing: String,
     /// Why the PodDisruptionBudget was closed when the members last answered.
     pub drain_obstacle: Option<String>,
@@ -135,6 +136,14 @@ impl Operator {
         }
     }
 
+    /// Returns the API for objects in the cluster's namespace.
+    pub(super) fn api<K>(&self, cluster: &EtcdCluster) -> Api<K>
+    where
+        K: Resource<DynamicType = (), Scope = NamespaceResourceScope>,
+    {
+        Api::namespaced(self.client.clone(), &cluster.namespace().unwrap_or_default())
+    }
+
     /// Runs `action` on the cached state of the cluster with this UID.
     pub fn remember<R>(&self, uid: &str, action: impl FnOnce(&mut Memory) -> R) -> R {
         let mut memories = self.memories.lock().unwrap_or_else(PoisonError::into_inner);
@@ -156,8 +165,12 @@ impl Operator {
 
     /// Plans the next step for a cluster, subject to the limit on concurrent rolling restarts.
     pub fn next(&self, cluster: &EtcdCluster, world: &mut World) -> Next {
+        self.decide(cluster, world, &Constraints::default())
+    }
+
+    pub(super) fn decide(&self, cluster: &EtcdCluster, world: &mut World, constraints: &Constraints) -> Next {
         if cluster.spec.paused {
-            return plan::next(world);
+            return plan::decide(world, constraints);
         }
         let now = Instant::now();
         let mut rollout_slots = self.rollout_slots.lock().unwrap_or_else(PoisonError::into_inner);
@@ -165,7 +178,7 @@ impl Operator {
             let clusters = self.caches.clusters.state_filter(says_rolling);
             RolloutSlots::after(clusters.iter().filter_map(|cluster| cluster.uid()), now)
         });
-        rollout_slots.next(&cluster.uid().unwrap_or_default(), world, now)
+        rollout_slots.decide(&cluster.uid().unwrap_or_default(), world, constraints, now)
     }
 
     /// Publishes an event on `object`. A failure is only logged.

@@ -13,6 +13,8 @@ use kube::client::Body;
 use serde_json::{Value, json};
 
 type Answer = Response<UnsyncBoxBody<Bytes, Infallible>>;
+/// Returns why a new object is forbidden. The second argument says whether the request is a dry run.
+type Policy = Box<dyn Fn(&Value, bool) -> Option<String> + Send>;
 
 #[derive(Default)]
 pub struct Server {
@@ -36,6 +38,7 @@ struct State {
     full: Option<&'static str>,
     /// The status with which evictions are refused.
     eviction_refusal: Option<(u16, &'static str)>,
+    policy: Option<Policy>,
 }
 
 /// The parts of `/apis/GROUP/VERSION/namespaces/NAMESPACE/PLURAL/NAME/SUB`.
@@ -88,12 +91,23 @@ impl Server {
             }
             state.writes += 1;
         }
-        let body = serde_json::from_slice(body).unwrap_or_default();
+        let body: Value = serde_json::from_slice(body).unwrap_or_default();
+        let is_dry_run = query.contains("dryRun=");
+        let policy = state.policy.as_ref().filter(|_| head.method == Method::POST);
+        if let Some(message) = policy.and_then(|policy| policy(&body, is_dry_run)) {
+            return Some(response(403, &json!({"status": "Failure", "code": 403, "message": message})));
+        }
+
+        let unchanged = is_dry_run.then(|| state.objects.clone());
         let refusal = state.eviction_refusal.filter(|_| head.uri.path().ends_with("/eviction"));
         let result = match refusal {
             Some((code, _)) => Err(code),
             None => state.carry_out(&head.method, &ResourcePath::of(head.uri.path()), body),
         };
+        if let Some(objects) = unchanged {
+            state.objects = objects;
+        }
+
         let (code, answer) = match result {
             Ok(answer) => (200, answer),
             Err(code) => {
@@ -105,13 +119,16 @@ impl Server {
                     refusal.map_or("no", |(_, text)| text)
                 };
                 let (message, details) = (format!("{text} ({code})"), json!({"causes": causes}));
-                let answer =
-                    json!({"status": "Failure", "code": code, "message": message, "details": details});
+                let reason = if code == 409 && head.method == Method::POST { "AlreadyExists" } else { "" };
+                let answer = json!({"status": "Failure", "code": code, "reason": reason, "message": message, "details": details});
                 (code, answer)
             }
         };
-        let body = Full::new(Bytes::from(answer.to_string())).boxed_unsync();
-        Some(Response::builder().status(code).body(body).expect("an answer"))
+        Some(response(code, &answer))
+    }
+
+    pub fn admit(&self, policy: impl Fn(&Value, bool) -> Option<String> + Send + 'static) {
+        self.state.lock().expect("the lock is not poisoned").policy = Some(Box::new(policy));
     }
 
     fn ignores(&self) -> bool {
@@ -207,6 +224,9 @@ impl State {
                 Err(409)
             }
             (&Method::PATCH | &Method::PUT, Some(mut new)) => {
+                if method == Method::PUT {
+                    new["metadata"] = json!({"uid": new["metadata"]["uid"], "namespace": namespace});
+                }
                 merge(&mut new, body);
                 self.version += 1;
                 new["metadata"]["resourceVersion"] = json!(self.version.to_string());
@@ -245,6 +265,11 @@ impl State {
         let items: Vec<_> = found.map(|(_, object)| object).collect();
         json!({"metadata": {"resourceVersion": self.version.to_string()}, "items": items})
     }
+}
+
+fn response(code: u16, answer: &Value) -> Answer {
+    let body = Full::new(Bytes::from(answer.to_string())).boxed_unsync();
+    Response::builder().status(code).body(body).expect("an answer")
 }
 
 /// Applies a JSON merge patch (RFC 7386).

@@ -5,6 +5,7 @@
 
 mod accounts;
 mod act;
+mod admission;
 mod adopted;
 mod backup;
 mod caches;
@@ -14,6 +15,7 @@ pub(crate) mod context;
 mod credentials;
 #[cfg(test)]
 mod fake_member;
+mod labels;
 mod leader_election;
 mod log;
 pub(crate) mod members;
@@ -21,10 +23,12 @@ pub(crate) mod metrics;
 #[cfg(test)]
 pub(crate) mod mock;
 mod observe;
+mod origins;
 mod orphans;
 mod ownership;
 mod placement;
 mod pod_status;
+mod pods;
 mod quotas;
 mod refusals;
 mod reports;
@@ -226,6 +230,11 @@ impl Failed {
     /// Returns whether the API server rejected the request, and will keep doing so until something is changed.
     pub fn is_refusal(&self) -> bool {
         matches!(self.code(), 400..=408 | 410..=428) && !self.is_namespace_leaving()
+    }
+
+    /// Returns whether the API server has certainly not created the object. An unreachable webhook causes the status 500.
+    fn is_rejection(&self) -> bool {
+        self.is_refusal() || (self.code() == 500 && self.to_string().contains("webhook"))
     }
 
     /// Returns the HTTP status of the API server's response, or 0 if there was none.

@@ -21,7 +21,7 @@ use super::context::Operator;
 use super::credentials::Credentials;
 use super::members::{ConnectionSettings, Link, Responses, Target};
 use super::secrets::Material;
-use super::{accounts, pod_status, reports, restore, status, unreadable};
+use super::{accounts, admission, origins, pod_status, reports, restore, status, unreadable};
 use crate::api::{EtcdCluster, EtcdMember, EtcdRestore, Program, Release, Settings, names};
 use crate::objects::job;
 use crate::objects::pod::{Common, run_of};
@@ -29,7 +29,8 @@ use crate::objects::volume::{VolumeRecord, bytes, has_other_target, is_copy};
 use crate::plan;
 use crate::plan::versions::minor;
 use crate::plan::{
-    Answer, Grow, Member, Noted, Peer, PodState, Roster, TroubleKind, Volume, Wanted, World, report::Problem,
+    Answer, Constraints, Grow, Member, Noted, Peer, PodState, Roster, TroubleKind, Volume, Wanted, World,
+    report::Problem,
 };
 
 /// The Kubernetes objects of one cluster.
@@ -45,7 +46,7 @@ impl Objects {
         let caches = &operator.caches;
         Self {
             members: caches.members.state_filter(|object| is_of(object, cluster)),
-            pods: caches.pods.state_filter(|pod| runs_for(pod, cluster)),
+            pods: caches.pods.state_filter(|pod| has_owner_named(pod, cluster)),
             volumes: caches.volumes.state_filter(|volume| holds_data_of(volume, cluster)),
             restores: caches.restores.state_filter(|restore| is_for(restore, cluster)),
         }
@@ -82,7 +83,7 @@ impl Objects {
         };
         Ok(Self {
             members: members.into_iter().map(Arc::new).collect(),
-            pods: own(pods.items, |pod| runs_for(pod, cluster)),
+            pods: own(pods.items, |pod| has_owner_named(pod, cluster)),
             volumes: own(volumes.items, |volume| holds_data_of(volume, cluster)),
             restores: own(restores, |restore| is_for(restore, cluster)),
         })
@@ -93,11 +94,11 @@ fn own<K>(objects: Vec<K>, is_its: impl Fn(&K) -> bool) -> Vec<Arc<K>> {
     objects.into_iter().filter(is_its).map(Arc::new).collect()
 }
 
-/// Returns whether a pod belongs to a cluster with this name. This includes the pods of a deleted cluster that had the
+/// Returns whether an object belongs to a cluster with this name. This includes the pods of a deleted cluster that had the
 /// same name, because they run the same members and may be stuck on a node that is down.
-fn runs_for(pod: &Pod, cluster: &EtcdCluster) -> bool {
+pub fn has_owner_named(object: &impl Resource, cluster: &EtcdCluster) -> bool {
     let is_its = |owner: &OwnerReference| owner.kind == "EtcdCluster" && owner.name == cluster.name_any();
-    pod.namespace() == cluster.namespace() && pod.owner_references().iter().any(is_its)
+    object.namespace() == cluster.namespace() && object.owner_references().iter().any(is_its)
 }
 
 /// Returns whether a PVC belongs to a current or earlier cluster with this name, or is a copy of such a PVC.
@@ -121,6 +122,9 @@ pub fn is_of<K: Resource>(object: &K, cluster: &EtcdCluster) -> bool {
 /// The observed state of a cluster, with the connections to its members.
 pub struct Seen {
     pub world: World,
+    pub constraints: Constraints,
+    /// The namespace that each member's data is known to belong to.
+    pub namespaces: BTreeMap<String, String>,
     pub link: Option<Arc<Link>>,
     pub cluster_id: Option<u64>,
     pub credentials: Credentials,
@@ -247,10 +251,38 @@ pub async fn observe(
         adoption: adopted.comparison,
         order: restore::order(cluster, objects),
     };
+    world.identify_peers();
     operator.remember(&cluster.uid().unwrap_or_default(), |memory| {
         memory.timers.update(&mut world, Instant::now())
     });
-    Ok(Seen { world, link, cluster_id, credentials, problems })
+
+    let list = responses.list.map(|list| list.members).unwrap_or_default();
+    let namespaces = origins::observe(operator, objects, &world, &list);
+    let constraints = constraints(cluster, objects, &world, &namespaces);
+    Ok(Seen { world, constraints, namespaces, link, cluster_id, credentials, problems })
+}
+
+fn constraints(
+    cluster: &EtcdCluster,
+    objects: &Objects,
+    world: &World,
+    namespaces: &BTreeMap<String, String>,
+) -> Constraints {
+    let current = world.noted.release.clone().map(|release| Settings::of(&cluster.spec, release));
+    let has_fallback = |member: &&Member| {
+        admission::fallback(cluster, objects, member).is_some_and(|earlier| Some(earlier) != current)
+    };
+    let rejection = |pod: &Arc<Pod>| Some((pod.name_any(), admission::recorded_rejection(pod, world)?));
+
+    let mut origins = namespaces.clone();
+    origins.retain(|_, namespace| Some(&*namespace) != cluster.metadata.namespace.as_ref());
+
+    Constraints {
+        recorded_rejections: objects.pods.iter().filter_map(rejection).collect(),
+        fallbacks: world.current().filter(has_fallback).map(|member| member.name.clone()).collect(),
+        origins,
+        ..Constraints::default()
+    }
 }
 
 /// Returns for how long a member may not have served, according to the status that an earlier operator has written.

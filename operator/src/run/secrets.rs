@@ -8,12 +8,12 @@ use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
 use kube::api::PostParams;
 use kube::runtime::reflector::ObjectRef;
-use kube::{Api, ResourceExt as _};
+use kube::{Api, Resource, ResourceExt as _};
 
 use super::Failed;
 pub use super::certificates::{Material, advance, prepare};
 use super::context::Operator;
-use super::observe::is_of;
+use super::observe::{has_owner_named, is_of};
 use super::orphans::is_orphan;
 use crate::api::{EtcdCluster, names};
 use crate::objects::metadata;
@@ -51,6 +51,20 @@ impl From<kube::Error> for Missing {
 
 pub fn problem(reason: &'static str, message: String) -> Missing {
     Missing::Problem(Problem { reason, message })
+}
+
+/// Reports an object that is in the way. That of a deleted cluster needs no action, so it must not cause `Stalled`.
+pub fn name_taken<K: Resource<DynamicType = ()>>(
+    other: &K,
+    cluster: &EtcdCluster,
+    message: String,
+) -> Missing {
+    if has_owner_named(other, cluster) {
+        let text =
+            format!("The {} {} of an earlier cluster is still being deleted", K::kind(&()), other.name_any());
+        return problem("StepFailed", text);
+    }
+    problem("NameTaken", message)
 }
 
 /// Returns the name of the Secret that cert-manager writes, and that the operator copies into `secret`.
@@ -193,14 +207,18 @@ pub async fn write(
     let written = match secrets.get_opt(name).await? {
         None => secrets.create(&PostParams::default(), &secret).await?,
         Some(old) if is_ours(&old, cluster) => {
-            secret.metadata.resource_version = old.resource_version();
+            // Keep the metadata of other tools, such as those that copy Secrets to other namespaces.
+            let own = std::mem::replace(&mut secret.metadata, old.metadata);
+            secret.labels_mut().extend(own.labels.unwrap_or_default());
+            secret.metadata.owner_references = own.owner_references;
+
             secrets.replace(name, &PostParams::default(), &secret).await?
         }
-        Some(_) => {
+        Some(other) => {
             let text = format!(
                 "The Secret {name} already exists and was not created by the operator. Next: move its contents to a Secret with another name, or rename the cluster"
             );
-            return Err(problem("NameTaken", text));
+            return Err(name_taken(&other, cluster, text));
         }
     };
     // Put the written Secret into the cache now, because the watch may report it only later.
@@ -209,6 +227,20 @@ pub async fn write(
         Known { uid: written.uid().unwrap_or_default(), version, is_ours: true, contents: Arc::new(data) };
     let uid = cluster.uid().unwrap_or_default();
     operator.remember(&uid, |memory| memory.secrets.insert(name.to_owned(), known));
+    Ok(())
+}
+
+/// Lets a Secret outlast its cluster, if an earlier release has made the cluster its owner.
+pub async fn retain(operator: &Operator, cluster: &EtcdCluster, name: &str) -> Result<(), Failed> {
+    let key = ObjectRef::new(name).within(&cluster.namespace().unwrap_or_default());
+    if !operator.caches.secrets.get(&key).is_some_and(|secret| is_of(&*secret, cluster)) {
+        return Ok(());
+    }
+
+    let secrets = api(operator, cluster);
+    let Some(mut secret) = secrets.get_opt(name).await? else { return Ok(()) };
+    secret.metadata.owner_references = None;
+    secrets.replace(name, &PostParams::default(), &secret).await?;
     Ok(())
 }
 

@@ -1,4 +1,4 @@
-//! Applies the Services and the PodDisruptionBudget when they are missing or their desired state has changed.
+//! Applies the Services and the PodDisruptionBudget whenever they or their desired state have changed.
 
 use std::fmt::Debug;
 
@@ -6,16 +6,17 @@ use k8s_openapi::NamespaceResourceScope;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use kube::api::{DeleteParams, PartialObjectMeta, Patch, PatchParams};
 use kube::runtime::reflector::{ObjectRef, Store};
-use kube::{Api, Resource, ResourceExt as _};
+use kube::{Resource, ResourceExt as _};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use serde_json::json;
 
 use super::context::Operator;
 use super::observe::is_of;
-use super::secrets::Missing;
+use super::secrets::{Missing, name_taken, problem};
 use crate::api::{EtcdCluster, names};
+use crate::objects::drift::Desired;
 use crate::objects::{self, fingerprint};
-use crate::plan::report::Problem;
 use crate::plan::{Next, Step, World, last_copy, safety};
 
 pub async fn keep(
@@ -28,31 +29,32 @@ pub async fn keep(
     let services = [objects::services::peers(cluster), objects::services::clients(cluster)];
     let budget = budget(operator, cluster, world, next);
     let text = serde_json::to_vec(&(&services, &budget)).unwrap_or_default();
-    let wanted = fingerprint(&[&text]);
+    let state = |versions: &[Option<String>]| fingerprint(&[&text, format!("{versions:?}").as_bytes()]);
+
     let caches = &operator.caches;
-    let are_there = has(&caches.services, cluster, &names::peers(&name))
-        && has(&caches.services, cluster, &name)
-        && has(&caches.budgets, cluster, &name) == budget.is_some();
-    if are_there && operator.remember(&uid, |memory| memory.standing == wanted) {
+    let cached = [
+        version(&caches.services, cluster, &names::peers(&name)),
+        version(&caches.services, cluster, &name),
+        version(&caches.budgets, cluster, &name),
+    ];
+    if operator.remember(&uid, |memory| memory.standing == state(&cached)) {
         return Ok(());
     }
 
     // A Service that is rejected, as for an invalid label, must not keep the budget from closing.
-    let mut applied = Ok(());
-    for service in &services {
-        applied = applied.and(apply(operator, cluster, service).await);
-    }
-    match &budget {
+    let peers = apply(operator, cluster, &services[0]).await;
+    let clients = apply(operator, cluster, &services[1]).await;
+    let budget = match &budget {
         Some(budget) => apply(operator, cluster, budget).await?,
-        None if has(&caches.budgets, cluster, &name) => {
-            let budgets: Api<PodDisruptionBudget> = api(operator, cluster);
-            budgets.delete_opt(&name, &DeleteParams::default()).await?;
+        None if version(&caches.budgets, cluster, &name).is_some() => {
+            operator.api::<PodDisruptionBudget>(cluster).delete_opt(&name, &DeleteParams::default()).await?;
+            None
         }
-        None => {}
-    }
-    applied?;
+        None => None,
+    };
 
-    operator.remember(&uid, |memory| memory.standing = wanted);
+    let applied = [peers?, clients?, budget];
+    operator.remember(&uid, |memory| memory.standing = state(&applied));
     Ok(())
 }
 
@@ -88,39 +90,68 @@ fn budget(
     Some(budget)
 }
 
-fn api<K>(operator: &Operator, cluster: &EtcdCluster) -> Api<K>
-where
-    K: Resource<DynamicType = (), Scope = NamespaceResourceScope>,
-{
-    Api::namespaced(operator.client.clone(), &cluster.namespace().unwrap_or_default())
-}
-
-fn has<K>(store: &Store<PartialObjectMeta<K>>, cluster: &EtcdCluster, name: &str) -> bool
+fn version<K>(store: &Store<PartialObjectMeta<K>>, cluster: &EtcdCluster, name: &str) -> Option<String>
 where
     K: Resource<DynamicType = ()> + Clone + 'static,
 {
-    store.get(&ObjectRef::new(name).within(&cluster.namespace().unwrap_or_default())).is_some()
+    store.get(&ObjectRef::new(name).within(&cluster.namespace().unwrap_or_default()))?.resource_version()
 }
 
-async fn apply<K>(operator: &Operator, cluster: &EtcdCluster, object: &K) -> Result<(), Missing>
+/// Returns the resource version of the applied object.
+async fn apply<K>(operator: &Operator, cluster: &EtcdCluster, object: &K) -> Result<Option<String>, Missing>
 where
     K: Resource<DynamicType = (), Scope = NamespaceResourceScope>
+        + Desired
         + Clone
         + Debug
         + Serialize
         + DeserializeOwned,
 {
-    let (api, name) = (api::<K>(operator, cluster), object.name_any());
-    if let Some(old) = api.get_metadata_opt(&name).await?
-        && !is_of(&old, cluster)
-    {
-        let kind = K::kind(&());
-        let message = format!(
-            "The {kind} {name} already exists and does not belong to this cluster. Next: rename the cluster, or delete that {kind} if nothing uses it"
-        );
-        return Err(Missing::Problem(Problem { reason: "NameTaken", message }));
+    let api = operator.api::<K>(cluster);
+    let name = object.name_any();
+    let kind = K::kind(&());
+
+    if let Some(old) = api.get_opt(&name).await? {
+        if !is_of(&old, cluster) {
+            let message = format!(
+                "The {kind} {name} already exists and does not belong to this cluster. Next: rename the cluster, or delete that {kind} if nothing uses it"
+            );
+            return Err(name_taken(&old, cluster, message));
+        }
+        revert_changes(operator, cluster, object, &old).await?;
     }
+
     let parameters = PatchParams::apply(names::MANAGER).force();
-    api.patch(&name, &parameters, &Patch::Apply(object)).await?;
+    let applied = api.patch(&name, &parameters, &Patch::Apply(object)).await?;
+    if let Some(defect) = object.defect(&applied) {
+        let message = format!("The {kind} {name} has {defect}. Next: take that change back");
+        return Err(problem("ChangedByOthers", message));
+    }
+    Ok(applied.resource_version())
+}
+
+async fn revert_changes<K>(
+    operator: &Operator,
+    cluster: &EtcdCluster,
+    object: &K,
+    old: &K,
+) -> Result<(), Missing>
+where
+    K: Resource<DynamicType = (), Scope = NamespaceResourceScope>
+        + Desired
+        + Clone
+        + Debug
+        + DeserializeOwned,
+{
+    let Some(spec) = object.repair(old) else { return Ok(()) };
+    let name = object.name_any();
+
+    let patch = Patch::Merge(json!({"metadata": {"resourceVersion": old.resource_version()}, "spec": spec}));
+    let repaired = operator.api::<K>(cluster).patch(&name, &PatchParams::default(), &patch).await?;
+
+    if object.repair(&repaired).is_none() {
+        let text = format!("reverted a change to the {} {name} with the patch {spec}", K::kind(&()));
+        operator.publish_event(cluster, true, "ChangeReverted", &text).await;
+    }
     Ok(())
 }

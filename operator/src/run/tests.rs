@@ -1,5 +1,7 @@
 //! Tests of the reconcile loop against an in-memory API server.
 
+mod admission;
+mod drift;
 mod metadata;
 mod unreadable;
 mod volumes;

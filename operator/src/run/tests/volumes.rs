@@ -111,3 +111,32 @@ async fn a_pod_on_a_terminating_pvc_outlasts_its_etcdmember_and_cannot_be_evicte
         "{budget}"
     );
 }
+
+#[tokio::test]
+async fn a_pvc_from_another_namespace_gets_no_pod() {
+    let earlier = restored(&json!({})).await;
+    let original = &earlier.all(PVCS)["demo-1"];
+    assert_eq!(original["metadata"]["annotations"]["retcd.io/namespace"], "shop");
+
+    for (namespace, sees_original, starts) in
+        [(Some("shop"), false, true), (Some("prod"), false, false), (None, false, true), (None, true, false)]
+    {
+        let server = server(spec(&Value::Null));
+        server.put(PVCS, original.clone());
+        server.change(
+            PVCS,
+            "demo-1",
+            &json!({"metadata": {"annotations": {"retcd.io/namespace": namespace}}}),
+        );
+        if sees_original {
+            server.put(PVCS, json!({"metadata": {"name": "original", "namespace": "prod"}}));
+            server.change(PVCS, "original", &json!({"metadata": {"uid": original["metadata"]["uid"]}}));
+        }
+        assert!(reconcile_once(&server).await);
+
+        assert_eq!(server.all("pods").len(), usize::from(starts));
+        assert_eq!(condition(&server, "Stalled").0, if starts { "" } else { "OtherNamespace" });
+        let recorded = &server.all(PVCS)["demo-1"]["metadata"]["annotations"]["retcd.io/namespace"];
+        assert_eq!(recorded.as_str(), namespace.or(sees_original.then_some("prod")));
+    }
+}

@@ -1,0 +1,164 @@
+//! Keeps the operator from stopping a member that the API server would not let it start again.
+//!
+//! - A restart, a restore and a promotion wait until the new pod has passed a dry run.
+//! - If a pod is rejected all the same, its member returns with its last working settings. That pod records the
+//!   rejection, and no member is stopped for the rejected settings while the record lasts.
+
+use super::report::Problem;
+use super::step::{Change, Next, Step, Why, doing};
+use super::world::{Member, Source, TroubleKind, World};
+use super::{Constraints, Decision, pods, safety};
+
+pub(crate) const QUOTA_EXCEEDED: &str = "QuotaExceeded";
+pub(super) const REJECTED: &str = "Rejected";
+
+/// A pod to check with a dry run.
+#[derive(Debug)]
+pub struct Replacement {
+    pub name: String,
+    /// As in [`Step::CreatePod`].
+    pub as_before: bool,
+    /// The pods that are gone by the time it is created.
+    pub stopped: Vec<String>,
+}
+
+/// The result of a dry run.
+#[derive(Debug)]
+pub enum DryRun {
+    Accepted,
+    /// A quota is full, but only until the stopped pods are gone. The API server names just one quota, so another may
+    /// still reject the pod.
+    FitsAfterStop {
+        /// Whether this is the quota of the member's recorded rejection, with other limits.
+        has_quota_changed: bool,
+    },
+    Failed(Problem),
+}
+
+/// Describes the API server's rejection of `object`.
+pub fn rejection(object: &str, error: &str) -> Problem {
+    let reason = reason_of(error);
+    let remedy = if reason == QUOTA_EXCEEDED { "raise the quota" } else { "correct the cause" };
+
+    Problem {
+        reason,
+        message: format!("The API server rejects {object}: {error}. Next: {remedy}, or change the spec"),
+    }
+}
+
+fn reason_of(message: &str) -> &'static str {
+    if message.contains("exceeded quota") { QUOTA_EXCEEDED } else { REJECTED }
+}
+
+pub(super) fn is_rejection(reason: &str) -> bool {
+    [QUOTA_EXCEEDED, REJECTED].contains(&reason)
+}
+
+/// Returns the pods to check before `next` is decided again. `degraded` is the last reason of that condition: a reported
+/// rejection is checked even while nothing is about to stop, so that it stays in the status for as long as it is true.
+pub fn replacements(world: &World, next: &Next, degraded: &str) -> Vec<Replacement> {
+    let may_stop = matches!(
+        next,
+        Next::Do(
+            Step::DeletePod { .. }
+                | Step::EvictPod { .. }
+                | Step::MoveLeader { .. }
+                | Step::ChangeMember { change: Change::Filled | Change::Alone(..), .. },
+            _
+        )
+    );
+    if world.wanted.size == 0 || !(may_stop || is_rejection(degraded)) {
+        return Vec::new();
+    }
+
+    let restarts =
+        world.current().filter(|member| pods::awaits_restart(world, member)).map(|member| Replacement {
+            name: member.name.clone(),
+            as_before: pods::starts_as_before(world, member),
+            stopped: vec![member.name.clone()],
+        });
+    let switch = successor(world).map(|member| Replacement {
+        name: member.name.clone(),
+        as_before: false,
+        stopped: world.members.iter().map(|member| member.name.clone()).collect(),
+    });
+    restarts.chain(switch).collect()
+}
+
+/// Returns the member for which an EtcdRestore is going to stop a serving cluster.
+fn successor(world: &World) -> Option<&Member> {
+    match &world.order.as_ref().filter(|_| !world.is_without_quorum())?.source {
+        Source::Archive => world.members.iter().find(|member| member.filling && !member.leaving),
+        Source::Member { name, .. } => world.left().find(|member| member.name == *name),
+    }
+}
+
+impl Constraints {
+    /// Adds the result of a dry run. Returns whether it ends the member's recorded rejection, which the caller must then
+    /// remove from the pod.
+    pub fn add_dry_run(&mut self, name: &str, result: DryRun) -> bool {
+        let recorded = self.recorded_rejections.get(name).map(|message| reason_of(message));
+        let ends_record = match &result {
+            DryRun::Accepted => recorded == Some(QUOTA_EXCEEDED),
+            DryRun::FitsAfterStop { has_quota_changed } => *has_quota_changed,
+            // Dry runs show this rejection, so they will also show its end.
+            DryRun::Failed(problem) => recorded == Some(REJECTED) && problem.reason == REJECTED,
+        };
+
+        if let DryRun::Failed(problem) = result {
+            self.failed_dry_runs.insert(name.to_owned(), problem);
+        }
+        if ends_record {
+            self.recorded_rejections.remove(name);
+        }
+        ends_record
+    }
+}
+
+/// Returns whether a member must keep its pod, because it might not get another.
+pub(super) fn holds_restart(world: &World, constraints: &Constraints, member: &Member) -> bool {
+    // A rejected pod also waits to take the part of a quota that a stop would free.
+    let was_any_rejected =
+        !constraints.recorded_rejections.is_empty() || !constraints.failures.pods.is_empty();
+
+    // A pod that cannot start is no loss, and it may be what fills the quota.
+    let is_useless = !constraints.recorded_rejections.contains_key(&member.name)
+        && member
+            .trouble()
+            .is_some_and(|trouble| matches!(trouble.kind, TroubleKind::Schedule | TroubleKind::Image));
+
+    let is_at_risk =
+        constraints.failed_dry_runs.contains_key(&member.name) || (was_any_rejected && !is_useless);
+    is_at_risk && !safety::is_allowed(world, &member.name)
+}
+
+/// Postpones the decision to replace a serving cluster with a member that would get no pod.
+pub(super) fn check_switch(constraints: &Constraints, decision: Decision) -> Decision {
+    match decision {
+        Decision::Do(Step::ChangeMember { name, change: Change::Filled | Change::Alone(..) }, _)
+            if constraints.failed_dry_runs.contains_key(&name) =>
+        {
+            Decision::Background(doing(
+                Why::Waiting,
+                format!("waiting until the API server accepts a pod for {name}"),
+            ))
+        }
+        decision => decision,
+    }
+}
+
+/// Returns why members are not stopped.
+pub(super) fn problem(world: &World, constraints: &Constraints) -> Option<Problem> {
+    let Some((name, message)) = constraints.recorded_rejections.first_key_value() else {
+        return constraints.failed_dry_runs.values().next().cloned();
+    };
+
+    Some(Problem {
+        reason: reason_of(message),
+        message: format!(
+            "{name} has its last working settings. {message}. If the rolling restart does not resume then, run \
+             `kubectl etcd restart {}`",
+            world.cluster
+        ),
+    })
+}
