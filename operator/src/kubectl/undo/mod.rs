@@ -6,6 +6,7 @@
 mod exec;
 pub(super) mod flags;
 mod inputs;
+mod sizes;
 mod workspace;
 
 use std::io::IsTerminal as _;

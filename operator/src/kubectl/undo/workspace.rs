@@ -7,10 +7,11 @@
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
-use kube::api::{DeleteParams, PostParams, Preconditions};
+use kube::api::{DeleteParams, Preconditions};
 use kube::{Api, Resource, ResourceExt as _};
 use tokio::time::{Instant, sleep, timeout};
 
+use super::sizes;
 use crate::api::names;
 use crate::kubectl::Session;
 
@@ -46,7 +47,7 @@ pub async fn wait_for_turn(session: &Session, cluster: &str) -> anyhow::Result<(
 impl<'a> Workspace<'a> {
     /// Creates the pod. The caller must [`close`](Self::close) the result.
     pub async fn create(session: &'a Session, pod: &Pod) -> anyhow::Result<Self> {
-        let pod = pods(session).create(&PostParams::default(), pod).await?;
+        let pod = sizes::create(&pods(session), "temporary pod", sizes::pods(pod)).await?;
         Ok(Self { session, pod, volume: None, snapshots: None })
     }
 
@@ -82,7 +83,7 @@ impl<'a> Workspace<'a> {
             sleep(INTERVAL).await;
         }
 
-        self.volume = Some(volumes.create(&PostParams::default(), wanted).await?);
+        self.volume = Some(sizes::create(&volumes, "PVC for snapshots", sizes::volumes(wanted)).await?);
         self.snapshots = Some(Vec::new());
         Ok(())
     }
