@@ -18,10 +18,10 @@ impl Sim {
                 self.allowed_stops.push(name.clone());
             }
 
-            let id = self.records.get(&name).and_then(|record| record.id);
-            if id.is_some_and(|id| status.says(&format!("`etcdctl member remove {id:x}`"))) {
-                return self.remove_by_hand(&name);
+            if status.says(&format!("`kubectl etcd promote {name}`")) && self.orders.is_empty() {
+                return self.order_member(&name);
             }
+
             if status.says(&format!("no longer needed, delete the PVC {name}")) {
                 return self.delete_claim(&name);
             }
@@ -33,6 +33,14 @@ impl Sim {
             {
                 return self.delete_claim(&name);
             }
+        }
+
+        let is_named = |id: &u64| status.says(&format!("`etcdctl member remove {id:x}`"));
+        let named = self
+            .serving()
+            .and_then(|cluster| self.clusters[cluster].peers.iter().find(|(id, _)| is_named(id)));
+        if let Some(name) = named.map(|(_, row)| row.name.clone()) {
+            return self.remove_by_hand(&name);
         }
 
         if status.says("delete the EtcdCluster and create it again") {
@@ -54,6 +62,12 @@ impl Sim {
 
         if status.says("remove spec.restore") {
             (self.restore, self.target) = (false, None);
+        } else if status.says("raise the quota") && self.admission.quota.is_some() {
+            self.admission.quota = None;
+        } else if status.says("correct the cause, or") && self.admission.policy.is_some() {
+            self.admission.policy = None;
+        } else if status.says("`kubectl etcd restart demo`") {
+            self.template += 1;
         } else if status.says("NetworkPolicy") && self.is_filtered {
             self.is_filtered = false;
         } else if status.says("check the network") && self.cut_link.is_some() {

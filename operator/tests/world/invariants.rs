@@ -3,16 +3,16 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use operator::plan::{Change, Doing, Note, PodState, Run, Step};
+use operator::plan::{Change, Doing, Note, PodState, Run, Step, World};
 
 use super::sequence::{Status, TURN};
-use super::{Disk, Sim};
+use super::{Disk, Sim, truth};
 
 /// How long the status may stay `Healthy` during a fault.
 const REPORT_LIMIT: Duration = Duration::from_secs(60);
 const CUT_LINK: &str = "Healthy although a link is cut";
 
-type Checked = Result<(), &'static str>;
+pub(super) type Checked = Result<(), &'static str>;
 
 #[derive(Default)]
 pub(super) struct Invariants {
@@ -20,9 +20,11 @@ pub(super) struct Invariants {
     faults: BTreeMap<(&'static str, u64), Duration>,
     /// The cluster that a restore is replacing, while nothing else happens.
     replaced: Option<usize>,
+    /// The voters that the operator has stopped for a restart, while nothing else happens.
+    restarted: Vec<String>,
 }
 
-fn require(holds: bool, violation: &'static str) -> Checked {
+pub(super) fn require(holds: bool, violation: &'static str) -> Checked {
     if holds { Ok(()) } else { Err(violation) }
 }
 
@@ -34,6 +36,13 @@ impl Invariants {
 
     pub(super) fn user_acted(&mut self) {
         self.replaced = None;
+        self.restarted.clear();
+    }
+
+    /// A pod without a UID stands for one that the API server has rejected in every form.
+    pub(super) fn check_restart(&self, world: &World) -> Checked {
+        let mut pods = self.restarted.iter().filter_map(|name| world.member(name)?.pod.as_ref());
+        require(pods.all(|pod| !pod.uid.is_empty()), "a member was stopped, and cannot start again")
     }
 
     /// Executes a step, and checks its effect.
@@ -50,6 +59,11 @@ impl Invariants {
                 self.replaced = serving.filter(|_| sim.roster().is_some());
             }
             Step::ChangeMember { change: Change::Filled | Change::Alone(..), .. } => check_undoable(sim)?,
+            Step::DeletePod { name, .. } | Step::EvictPod { name, .. }
+                if doing.text.contains("restart") && !is_unused && sim.would_run(name) =>
+            {
+                self.restarted.push(name.clone())
+            }
             Step::Promote { id, .. } => check_promotion(sim, *id)?,
             Step::ChangeMember { name, change: Change::Leave } if doing.text.contains("scale down") => {
                 check_choice(sim, name)?;
@@ -80,6 +94,15 @@ impl Invariants {
     }
 
     pub(super) fn check_status(&mut self, sim: &Sim, status: &Status) -> Checked {
+        truth::check(sim, status)?;
+
+        let mut running =
+            sim.pods.keys().filter_map(|name| sim.live(name)).map(|data| &sim.clusters[data.cluster]);
+        require(
+            running.all(|cluster| cluster.namespace == sim.namespace || cluster.peers.len() == 1),
+            "a copy connects to the members of its original",
+        )?;
+
         require(!status.condition("Available").holds || sim.has_quorum(), "Available without a quorum")?;
         require(
             !status.says("ll members are stopped") || sim.pods.is_empty(),
@@ -175,14 +198,26 @@ fn check_placement(sim: &Sim, removed: &str) -> Checked {
     }
 
     let peers = &sim.clusters[sim.serving().expect("a removal needs a quorum")].peers;
-    let staying = || peers.values().map(|row| &row.name).filter(|name| !sim.records[*name].leaving);
+    let staying = || {
+        peers
+            .values()
+            .map(|row| &row.name)
+            .filter(|name| sim.records.get(*name).is_none_or(|record| !record.leaving))
+    };
     let load = |name: &str| staying().filter(|other| sim.node_of(other) == sim.node_of(name)).count();
 
     require(staying().all(|name| load(name) <= load(removed)), "scaling down spared the fullest node")
 }
 
 impl Sim {
-    fn voters(&self, cluster: usize) -> Vec<u64> {
+    /// Returns whether a voter runs, or only waits for the kubelet.
+    fn would_run(&self, name: &str) -> bool {
+        let is_backing_off =
+            self.backoffs.iter().any(|(pod, end)| *pod == self.pods[name].uid && *end > self.turns);
+        self.records[name].voted && (self.live(name).is_some() || is_backing_off)
+    }
+
+    pub(super) fn voters(&self, cluster: usize) -> Vec<u64> {
         self.clusters[cluster].peers.iter().filter(|(_, row)| !row.learner).map(|(id, _)| *id).collect()
     }
 

@@ -1,11 +1,15 @@
 //! A simulation of one cluster: volumes, pods, member lists and versions. Each etcd rule that the planner must obey is
 //! an assertion.
 
+pub mod admission;
 mod advice;
 mod invariants;
+mod neighbours;
 mod nodes;
+mod reconciler;
 mod reports;
 pub mod sequence;
+mod truth;
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -49,6 +53,8 @@ pub struct Record {
     leaving: bool,
     /// The epoch at whose end it was the leader.
     last_led: Option<Epoch>,
+    /// The settings with which it last served.
+    last_template: Option<String>,
 }
 
 #[derive(Clone, Debug)]
@@ -58,6 +64,8 @@ pub struct Disk {
     /// The copy of the member's record, with the release that it was last started with.
     memo: Record,
     release: Option<Release>,
+    /// The namespace that its PVC names.
+    namespace: Option<u32>,
     /// Its storage class.
     class: String,
     /// The node that the disk is attached to.
@@ -91,6 +99,8 @@ struct Process {
     is_dead: bool,
     /// The turn in which the pod got its address.
     created: u64,
+    /// The template that was rejected for this member, and the reason.
+    rejected: Option<(String, String)>,
     state: PodState,
 }
 
@@ -104,6 +114,8 @@ struct Cluster {
     leader: u64,
     /// Whether clients have written to it.
     served: bool,
+    /// The namespace in its peer URLs.
+    namespace: u32,
 }
 
 #[derive(Clone, Debug)]
@@ -173,6 +185,12 @@ pub struct Sim {
     /// For how long members that do not serve have been in that state.
     pub absence: Duration,
     pub raise_failure: Option<TroubleKind>,
+    pub admission: admission::Admission,
+    namespace: u32,
+    /// The IDs of the members that a user has given another peer URL.
+    pub edited_urls: Vec<u64>,
+    /// The UIDs of crashed pods, with the turn in which the kubelet restarts them.
+    backoffs: Vec<(u64, u64)>,
     turns: u64,
     is_adopting: bool,
     wanted: Release,
@@ -240,6 +258,10 @@ impl Sim {
             dns_turns: 0,
             absence: Duration::ZERO,
             raise_failure: None,
+            admission: admission::Admission::default(),
+            namespace: 0,
+            edited_urls: Vec::new(),
+            backoffs: Vec::new(),
             turns: 0,
             is_adopting: false,
             wanted: images().release(Program::Retcd, "3.7", None),
@@ -527,6 +549,7 @@ impl Sim {
         self.turns += 1;
         self.unready.retain(|_, end| *end > self.turns);
         self.mark_stuck_pods();
+        self.end_backoffs();
         for name in self.pods.keys().cloned().collect::<Vec<_>>() {
             self.start(&name);
         }
@@ -596,6 +619,7 @@ impl Sim {
         }
         let Some(data) = self.volumes.get(name).map(|disk| disk.data) else { return };
         let server = minor(&pod.release.version).expect("a version");
+        let namespace = self.namespace;
         let alone = |id, confirmed| Cluster {
             peers: BTreeMap::from([(id, Row { name: name.to_owned(), learner: false, foreign: false })]),
             confirmed,
@@ -604,6 +628,7 @@ impl Sim {
             downgrade: None,
             leader: id,
             served: false,
+            namespace,
         };
         let gone = || Trouble { kind: TroubleKind::Data, text: "its data are gone".to_owned() };
         let is_filling = self.records.get(name).is_some_and(|record| record.filling);
@@ -815,7 +840,7 @@ impl Sim {
         let strays =
             self.volumes.iter().filter(|(name, disk)| !self.records.contains_key(*name) && !disk.leaving);
         let stray_pods = self.pods.iter().filter(|(name, _)| !self.records.contains_key(*name));
-        World {
+        let mut world = World {
             cluster: "demo".to_owned(),
             stray_pods: stray_pods.map(|(name, pod)| (name.clone(), pod.uid.to_string())).collect(),
             wanted: Wanted {
@@ -855,7 +880,9 @@ impl Sim {
                     }
                 },
             }),
-        }
+        };
+        world.identify_peers();
+        world
     }
 
     fn conflicting_volumes(&self) -> Vec<String> {
@@ -885,7 +912,7 @@ impl Sim {
         let peers = state.peers.iter().map(|(id, row)| Peer {
             id: *id,
             name: row.name.clone(),
-            foreign: row.foreign,
+            foreign: row.foreign || state.namespace != self.namespace || self.edited_urls.contains(id),
             place: ordinal(&row.name),
             learner: row.learner,
             serves: if row.learner { self.is_up(cluster, *id) } else { self.serves(cluster, *id) },
@@ -966,12 +993,14 @@ impl Sim {
                     raise_failure: None,
                     leaving: false,
                     last_led: None,
+                    last_template: None,
                 });
             }
             Step::RecallMember { name } => {
                 let Some(disk) = self.volumes.get(name) else { return };
                 let volume = disk.memo.volume.map(|_| disk.uid);
-                let record = Record { version, volume, last_led: None, ..disk.memo.clone() };
+                let record =
+                    Record { version, volume, last_led: None, last_template: None, ..disk.memo.clone() };
                 self.records.entry(name.clone()).or_insert(record);
             }
             Step::ChangeMember { name, change } => {
@@ -999,6 +1028,9 @@ impl Sim {
                 }
                 if let Some(disk) = self.volumes.get_mut(name) {
                     disk.memo = record.clone();
+                    if matches!(change, Change::Begin(_) | Change::Filled | Change::Raised(Ok(()))) {
+                        disk.namespace = Some(self.namespace);
+                    }
                     if *change == Change::Filled {
                         disk.target = self.target;
                     }
@@ -1014,6 +1046,7 @@ impl Sim {
                     data: None,
                     memo,
                     release: None,
+                    namespace: None,
                     class,
                     node: self.next_node(),
                     target: self.target,
@@ -1052,6 +1085,11 @@ impl Sim {
                     let program = if *run == Run::Restore { Program::Retcd } else { release.program };
                     disk.release = Some(Release { program, ..release.clone() });
                 }
+                if let Some(record) =
+                    self.records.get_mut(name).filter(|_| self.noted.template.is_none() && !run.is_job())
+                {
+                    record.last_template.get_or_insert_with(|| template.clone());
+                }
                 let pod = Process {
                     uid,
                     run: *run,
@@ -1062,6 +1100,7 @@ impl Sim {
                     joins,
                     is_dead: false,
                     created: self.turns,
+                    rejected: None,
                     state,
                 };
                 self.pods.entry(name.clone()).or_insert(pod);

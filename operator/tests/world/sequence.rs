@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use doctor::state::Health;
 use operator::plan::report::{self, Finding};
-use operator::plan::{Next, Source, Timers, next, restore_text};
+use operator::plan::{Failures, Next, Source, Timers, World, kstatus, restore_text};
 
 use super::invariants::Invariants;
 use super::{Random, Sim};
@@ -23,6 +23,8 @@ pub enum Faults {
     Outages,
     /// Members also vote without being ready, learners have stalled disks, and the cluster loses its status.
     All,
+    /// Besides outages, the API server rejects objects, and other tools edit, prune and move them.
+    Neighbours,
 }
 
 /// What the user can see.
@@ -38,6 +40,13 @@ impl Status {
         self.conditions.iter().find(|finding| finding.kind == kind).expect("it is always there")
     }
 
+    /// Returns the reason of `Stalled`, if that condition is present.
+    pub fn stalled(&self) -> Option<&'static str> {
+        kstatus::condition(&self.conditions)
+            .filter(|finding| finding.kind == "Stalled")
+            .map(|finding| finding.reason)
+    }
+
     pub fn says(&self, words: &str) -> bool {
         let messages = self.conditions.iter().map(|finding| &finding.message);
         messages.chain(&self.restore).any(|message| message.contains(words))
@@ -50,6 +59,8 @@ pub struct Sequence {
     timers: Timers,
     /// `notServingSince` of each member, which outlasts the operator.
     absent_since: BTreeMap<String, Instant>,
+    /// The last reason of `Degraded`.
+    degraded: &'static str,
     invariants: Invariants,
     /// The actions and steps so far.
     log: Vec<String>,
@@ -62,6 +73,7 @@ impl Sequence {
             now: Instant::now(),
             timers: Timers::default(),
             absent_since: BTreeMap::new(),
+            degraded: "",
             invariants: Invariants::default(),
             log: Vec::new(),
         }
@@ -76,7 +88,7 @@ impl Sequence {
 
         let kinds;
         (kinds, sim.probe_turns) = match faults {
-            Faults::Outages => (14, 0),
+            Faults::Outages | Faults::Neighbours => (14, 0),
             Faults::All => (20, 5),
         };
 
@@ -86,7 +98,13 @@ impl Sequence {
         }
 
         for _ in 0..ACTIONS {
-            sequence.act(&mut random, kinds);
+            if matches!(faults, Faults::Neighbours) && random.below(3) > 0 {
+                sequence.log.push(sequence.sim.interfere(&mut random));
+            } else {
+                sequence.act(&mut random, kinds);
+            }
+            sequence.invariants.user_acted();
+
             let longest = [3, 12, 40][random.below(3)];
             for _ in 0..random.below(longest) {
                 sequence.turn();
@@ -116,6 +134,35 @@ impl Sequence {
         self.sim.tick();
         self.sim.allowed_stops.retain(|pod| self.sim.pods.contains_key(pod));
 
+        // As in one reconcile, a step that the API server rejects is set aside, and another is planned.
+        let mut failures = Failures::default();
+        loop {
+            let mut world = self.observe();
+            let (next, constraints) = self.sim.decide(&mut world, &failures, self.degraded);
+            let conditions = report::conditions(&world, &next, false, &constraints.problems(&world));
+            let status = Status { conditions, restore: world.order.is_some().then(|| restore_text(&world)) };
+
+            if let Next::Do(step, _) = &next
+                && let Err(problem) = self.sim.submit(step, &world, &constraints)
+            {
+                assert!(failures.set_aside(step, &problem), "seed {}: {step:?} is repeated", self.sim.seed);
+                continue;
+            }
+
+            let mut result = self.invariants.check_status(&self.sim, &status);
+            if let Next::Do(step, doing) = &next {
+                self.log.push(format!("  {step:?}"));
+                result = result.and(self.invariants.take(&mut self.sim, step, doing));
+            }
+            if let Err(violation) = self.invariants.check_restart(&world).and(result) {
+                self.fail(violation, &status);
+            }
+            self.degraded = status.condition("Degraded").reason;
+            return status;
+        }
+    }
+
+    fn observe(&mut self) -> World {
         let mut world = self.sim.world();
         for member in &mut world.members {
             member.absence = self.absent_since.get(&member.name).map(|since| self.now - *since);
@@ -124,20 +171,7 @@ impl Sequence {
         let absent =
             world.members.iter().filter_map(|member| Some((member.name.clone(), self.now - member.absence?)));
         self.absent_since = absent.collect();
-
-        let next = next(&world);
-        let restore = world.order.is_some().then(|| restore_text(&world));
-        let status = Status { conditions: report::conditions(&world, &next, false, &[]), restore };
-
-        let mut result = self.invariants.check_status(&self.sim, &status);
-        if let Next::Do(step, doing) = &next {
-            self.log.push(format!("  {step:?}"));
-            result = result.and(self.invariants.take(&mut self.sim, step, doing));
-        }
-        if let Err(violation) = result {
-            self.fail(violation, &status);
-        }
-        status
+        world
     }
 
     fn act(&mut self, random: &mut Random, kinds: usize) {
@@ -212,7 +246,6 @@ impl Sequence {
             }
         };
         self.log.push(action);
-        self.invariants.user_acted();
     }
 
     /// Does only what the status advises, until all members serve. Dead nodes stay dead.

@@ -1,0 +1,184 @@
+//! Tests single cases of rejected pods, re-created clusters and moved volumes.
+
+use operator::plan::{PodState, Source, TroubleKind, restore_text};
+
+use super::settle;
+use super::world::Sim;
+use super::world::admission::{Admission, Policy};
+use super::world::sequence::Sequence;
+
+fn settled(size: usize) -> Sequence {
+    let mut sim = Sim::new(size);
+    settle(&mut sim);
+
+    let mut cluster = Sequence::new(sim);
+    cluster.turns(1);
+    cluster
+}
+
+fn pods(sim: &Sim) -> Vec<u64> {
+    (1..=sim.size).map(|number| sim.pod_of(&format!("demo-{number}"))).collect()
+}
+
+#[test]
+fn rejected_settings_replace_no_pod_even_after_a_crash() {
+    for (size, quota, policy, reason) in [
+        (3, Some(6), None, "QuotaExceeded"),
+        (1, None, Some(Policy::Settings(1)), "Rejected"),
+        (2, None, Some(Policy::Pods), "Rejected"),
+    ] {
+        let mut cluster = settled(size);
+        let before = pods(&cluster.sim);
+        cluster.sim.template = 1;
+        cluster.sim.admission = Admission { quota, large: vec![1], policy };
+        cluster.turns(10);
+
+        cluster.sim.crash("demo-1");
+        for _ in 0..20 {
+            assert_eq!(cluster.turns(1).stalled(), Some(reason));
+        }
+        assert_eq!(pods(&cluster.sim), before);
+
+        cluster.sim.admission = Admission::default();
+        cluster.turns(30);
+        assert!(cluster.sim.is_as_wanted());
+    }
+}
+
+#[test]
+fn a_quota_that_the_old_pods_fill_holds_no_restart() {
+    let mut cluster = settled(3);
+    cluster.sim.template = 1;
+    cluster.sim.admission.quota = Some(6);
+
+    for _ in 0..30 {
+        assert_eq!(cluster.turns(1).stalled(), None);
+    }
+    assert!(cluster.sim.is_as_wanted());
+}
+
+#[test]
+fn a_rejection_that_no_dry_run_shows_costs_one_restart() {
+    for size in [1, 3, 5] {
+        let mut cluster = settled(size);
+        let before = pods(&cluster.sim);
+        cluster.sim.template = 1;
+        cluster.sim.admission.policy = Some(Policy::SettingsUnlessDryRun(1));
+        cluster.turns(10);
+        let after = pods(&cluster.sim);
+        assert_eq!(after.iter().filter(|pod| !before.contains(pod)).count(), 1);
+
+        cluster.restart_operator();
+        cluster.sim.crash("demo-1");
+        assert_eq!(cluster.turns(30).stalled(), Some("Rejected"));
+        assert_eq!(pods(&cluster.sim), after);
+    }
+}
+
+#[test]
+fn a_lost_pod_returns_after_another_member_has_taken_the_rest_of_the_quota() {
+    let mut cluster = settled(3);
+    cluster.sim.template = 1;
+    cluster.sim.admission = Admission { quota: Some(7), large: vec![1], policy: None };
+    cluster.turns(20);
+
+    for name in ["demo-1", "demo-2", "demo-3"] {
+        cluster.sim.lose_pod(name);
+        assert_eq!(cluster.turns(10).stalled(), Some("QuotaExceeded"));
+        assert_eq!(cluster.sim.running(), 3);
+    }
+}
+
+#[test]
+fn undoing_a_restore_waits_until_its_pod_is_accepted() {
+    let mut cluster = settled(3);
+    cluster.sim.order(Source::Archive);
+    settle(&mut cluster.sim);
+
+    cluster.sim.admission.policy = Some(Policy::Pods);
+    cluster.sim.order_member("demo-1");
+    assert_eq!(cluster.turns(30).stalled(), Some("Rejected"));
+    assert_eq!(cluster.sim.running(), 3);
+}
+
+#[test]
+fn a_re_created_cluster_is_never_stalled() {
+    for (size, restores) in [(1, 0), (5, 0), (3, 2)] {
+        let mut cluster = settled(size);
+        for _ in 0..restores {
+            cluster.sim.order(Source::Archive);
+            settle(&mut cluster.sim);
+        }
+
+        cluster.sim.make_again();
+        for _ in 0..30 {
+            assert_eq!(cluster.turns(1).stalled(), None);
+        }
+        assert!(cluster.sim.is_as_wanted());
+    }
+}
+
+#[test]
+fn copied_volumes_run_only_after_a_promotion_or_a_restore() {
+    let promotion = Source::Member { name: "demo-1".to_owned(), has_waited: false };
+    for (size, source) in [(1, promotion.clone()), (3, promotion), (5, Source::Archive)] {
+        let mut cluster = settled(size);
+        cluster.sim.move_volumes();
+        assert_eq!(cluster.turns(30).stalled(), Some("OtherNamespace"));
+        assert_eq!(cluster.sim.running(), 0);
+
+        cluster.sim.order(source);
+        cluster.turns(100);
+        assert!(cluster.sim.is_as_wanted());
+    }
+}
+
+#[test]
+fn a_promotion_that_cannot_give_a_copy_a_new_identity_fails() {
+    let mut cluster = settled(3);
+    cluster.sim.move_volumes();
+    cluster.sim.raise_failure = Some(TroubleKind::DiskFull);
+    cluster.sim.order_member("demo-2");
+
+    assert_eq!(cluster.turns(60).stalled(), Some("OtherNamespace"));
+    assert!(cluster.sim.ended[0].is_err() && cluster.sim.running() == 0);
+}
+
+#[test]
+fn a_moved_single_member_of_an_earlier_release_serves_and_grows() {
+    let mut cluster = settled(1);
+    cluster.sim.move_volumes();
+    cluster.sim.forget_namespaces();
+    cluster.sim.size = 3;
+
+    assert_eq!(cluster.turns(60).condition("Degraded").reason, "Healthy");
+    assert!(cluster.sim.is_as_wanted());
+}
+
+#[test]
+fn a_member_with_an_edited_peer_url_is_not_removed() {
+    for size in [1, 3] {
+        let mut cluster = settled(size);
+        cluster.sim.edited_urls.push(cluster.sim.id_of("demo-1"));
+
+        assert_eq!(cluster.turns(20).condition("Degraded").reason, "Healthy");
+        assert_eq!(cluster.sim.volumes.len(), size);
+    }
+}
+
+#[test]
+fn a_restore_on_sound_nodes_names_no_taint_and_gives_its_hint_once() {
+    let mut cluster = settled(3);
+    cluster.sim.order(Source::Archive);
+
+    for _ in 0..60 {
+        let status = cluster.turns(1);
+        assert!(status.condition("Progressing").message.matches("To undo").count() <= 1, "{status:?}");
+
+        let mut world = cluster.sim.world();
+        for pod in world.members.iter_mut().filter_map(|member| member.pod.as_mut()) {
+            pod.state = PodState::Leaving { stuck: false };
+        }
+        assert!(!restore_text(&world).contains("taint"));
+    }
+}
