@@ -78,6 +78,23 @@ fn later_comparisons_expose_a_failed_write() {
 }
 
 #[test]
+fn a_wal_that_ends_early_offers_the_same_value() {
+    let mut member = purged_member();
+    member.write("/b", Some("first"), None);
+    member.write("/c", Some("right"), None);
+    member.write("/d", Some("kept"), None);
+    member.write("/c", Some("wrong"), Some(6));
+    member.write("/c", None, Some(7));
+    member.cut();
+    member.write("/b", Some("unread"), None);
+    std::fs::remove_file(member.segments().pop().unwrap()).unwrap();
+
+    let found = member.search_wal();
+    assert_eq!(outline(&found), "/c=right");
+    assert!(found.problems[0].contains("the WAL ends at"));
+}
+
+#[test]
 fn a_failed_creation_is_not_the_value_of_an_older_key() {
     for (key, revision) in [("/a", 2), ("/b", 3)] {
         let mut member = purged_member();

@@ -24,14 +24,21 @@ impl RevisionBounds {
     }
 
     /// After the last put of a key, the cluster had reached the key's last modification revision. The key has that
-    /// revision now, or its deletion has compared it. This holds only if no entry is missing.
-    pub fn tighten(&mut self, by_key: &BTreeMap<Bytes, Vec<Attempt>>, now: &BTreeMap<Bytes, Version>) {
+    /// revision now, or its deletion has compared it. This holds only if no entry up to `read_until` is missing.
+    pub fn tighten(
+        &mut self,
+        by_key: &BTreeMap<Bytes, Vec<Attempt>>,
+        now: &BTreeMap<Bytes, Version>,
+        read_until: u64,
+    ) {
+        // A higher revision may come from an entry that was not read.
+        let last_read = self.lowest_at(read_until);
         for (key, attempts) in by_key {
             let Some(last_put) = attempts.iter().rposition(|attempt| !attempt.is_deletion()) else {
                 continue;
             };
             let revision = match (now.get(key), &attempts[last_put + 1..]) {
-                (Some(version), _) => Some(version.record.main),
+                (Some(version), _) => Some(version.record.main).filter(|revision| *revision <= last_read),
                 (None, [deletion]) => deletion.expected_revision(),
                 (None, _) => None,
             };

@@ -10,13 +10,20 @@ use wal::{CommittedReader, HistoryError, SEGMENT_BYTES, SegmentName};
 use crate::Error;
 use crate::wal_replay::describe;
 
-/// Visits the requests up to `end` with their indexes, in ascending order. Returns what could not be read.
+/// How much of a WAL was read.
+pub struct Extent {
+    pub last_index: u64,
+    /// Describes each part that could not be read.
+    pub problems: Vec<String>,
+}
+
+/// Visits the requests up to `end` with their indexes, in ascending order.
 pub async fn read(
     dir: &Path,
     end: LogPosition,
     progress: &mut dyn FnMut(u64, u64),
     mut visit: impl FnMut(u64, &InternalRaftRequest),
-) -> Result<Vec<String>, Error> {
+) -> Result<Extent, Error> {
     let segments =
         wal::segments(&RealDisk, dir).map_err(|error| Error::Refused(types::error_chain(&error)))?;
     let mut next = segments.first().map(Start::of_segment);
@@ -52,13 +59,7 @@ pub async fn read(
                 .to_owned(),
         ));
     }
-    if last != end {
-        problems.push(format!(
-            "the WAL ends at index {}, but the cluster is at index {}, so later writes and deletions are unknown",
-            last.index, end.index
-        ));
-    }
-    Ok(problems)
+    Ok(Extent { last_index: last.index, problems })
 }
 
 /// A point after which entries can be read without the earlier ones.

@@ -51,11 +51,18 @@ impl WalFindings {
         let end = current.backend.consistent_position();
 
         let mut attempts = Attempts::new(scope);
-        let mut problems =
+        let entries::Extent { last_index, mut problems } =
             entries::read(dir, end, progress, |index, request| attempts.add(index, request)).await?;
         let mut bounds = RevisionBounds::new(attempts.first_index, end.index, current.revision);
         if problems.is_empty() {
-            bounds.tighten(&attempts.by_key, now);
+            bounds.tighten(&attempts.by_key, now, last_index);
+        }
+
+        if last_index < end.index {
+            problems.push(format!(
+                "the WAL ends at index {last_index}, but the cluster is at index {}, so later writes and deletions are unknown",
+                end.index
+            ));
         }
         problems.extend(attempts.problems());
 
