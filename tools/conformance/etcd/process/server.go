@@ -42,6 +42,8 @@ type Server struct {
 	control *grpc.ClientConn
 	links   links
 
+	lastRecord string // of the log; may be read once the process has exited
+
 	running context.Context
 	stop    context.CancelFunc
 
@@ -89,7 +91,7 @@ func Start(settings Settings) (*Server, error) {
 	case <-s.identified:
 		return s, nil
 	case <-s.exited:
-		return nil, fmt.Errorf("the server did not start: %v", command.ProcessState)
+		return nil, fmt.Errorf("the server did not start (%v): %s", command.ProcessState, s.lastRecord)
 	}
 }
 
@@ -119,7 +121,8 @@ func (s *Server) forwardLog(log io.Reader) {
 		if err != nil {
 			return
 		}
-		s.Cfg.Logger.Info(strings.TrimSpace(line))
+		s.lastRecord = strings.TrimSpace(line)
+		s.Cfg.Logger.Info(s.lastRecord)
 
 		var record struct {
 			Message string `json:"msg"`
