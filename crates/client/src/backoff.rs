@@ -13,6 +13,10 @@ impl Backoff {
         Self { min, max, current: min }
     }
 
+    pub fn current(&self) -> Duration {
+        self.current
+    }
+
     /// Returns the current duration, and doubles the next one.
     pub fn step(&mut self) -> Duration {
         let current = self.current;

@@ -10,6 +10,7 @@ use prost::Message as _;
 use proto::etcdserverpb as pb;
 use proto::etcdserverpb::watch_request::RequestUnion;
 use tokio::sync::mpsc::{self, UnboundedReceiver, UnboundedSender};
+use tokio::time::{Instant, sleep_until};
 
 use super::progress::ProgressRequests;
 use super::subs::{Sub, Subs};
@@ -20,6 +21,9 @@ use crate::error::Error;
 use crate::streams;
 
 const DELAYS: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_millis(100));
+/// How long a shared stream may be silent while a watch awaits its creation. Without a limit, a member that hangs behind
+/// a load balancer would block every later watch of the client.
+const CREATE_TIMEOUTS: Backoff = Backoff::new(Duration::from_secs(3), Duration::from_secs(60));
 /// A new token can be outdated at once by a change of users or roles, but a watch must not reopen its stream forever.
 const MAX_TOKEN_REFUSALS: usize = 5;
 
@@ -56,13 +60,21 @@ struct Actor {
     commands: UnboundedReceiver<Command>,
     subs: Subs,
     delays: Backoff,
+    create_timeouts: Backoff,
     /// Whether the caller requests progress. It then receives all notifications, and the task requests none.
     forwards_progress: bool,
 }
 
 impl Actor {
     fn new(client: Client, commands: UnboundedReceiver<Command>) -> Self {
-        Self { client, commands, subs: Subs::default(), delays: DELAYS, forwards_progress: false }
+        Self {
+            client,
+            commands,
+            subs: Subs::default(),
+            delays: DELAYS,
+            create_timeouts: CREATE_TIMEOUTS,
+            forwards_progress: false,
+        }
     }
 
     async fn run(mut self) {
@@ -89,20 +101,36 @@ impl Actor {
         self.subs.forget_ids();
         self.subs.by_key.values().filter(|sub| !sub.is_paused).for_each(|sub| request_sender.create(sub));
 
+        let is_shared = self.subs.by_key.values().any(|sub| sub.policy.pauses);
+        let mut silent_since = Instant::now();
+
         loop {
+            let is_creating = !request_sender.creating.is_empty();
+            if !is_creating {
+                self.create_timeouts.reset();
+            }
+
             tokio::select! {
                 response = responses.next() => {
                     let response = response?;
                     if self.needs_new_token(&response, &request_sender) {
                         return Err(Error::stream_ended());
                     }
+                    silent_since = Instant::now();
                     self.delays.reset();
                     self.dispatch(response, &mut request_sender);
                 }
-                command = self.commands.recv() => match command {
-                    Some(command) => self.execute(command, &mut request_sender),
-                    None => return Ok(()),
-                },
+                command = self.commands.recv() => {
+                    let Some(command) = command else { return Ok(()) };
+                    if !is_creating {
+                        silent_since = Instant::now();
+                    }
+                    self.execute(command, &mut request_sender);
+                }
+                () = sleep_until(silent_since + self.create_timeouts.current()), if is_shared && is_creating => {
+                    self.create_timeouts.step();
+                    return Err(Error::stream_ended());
+                }
             }
         }
     }

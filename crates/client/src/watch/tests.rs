@@ -75,3 +75,20 @@ async fn a_quiet_watch_resumes_at_the_progress_of_a_member_that_reports_it_relia
         assert_eq!([seen.recv().await, seen.recv().await], [Some(0), Some(expected)], "{version}");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_new_watch_moves_the_shared_stream_away_from_a_member_that_hangs() {
+    // The member hangs at the login, at the first watch, or at the second.
+    for answers in 0..3 {
+        let requests = AtomicU64::new(0);
+        let client = fake::client(2, move |call| match call.method {
+            _ if call.member == 0 && requests.fetch_add(1, Ordering::Relaxed) >= answers => Reply::Silence,
+            "Watch" => say(&created()),
+            _ => say(&()),
+        });
+        let client = client.await.with_timeout(std::time::Duration::from_secs(5));
+
+        let _first = client.kv().watch("a", WatchOptions::new()).await.unwrap();
+        assert!(client.kv().watch("b", WatchOptions::new()).await.is_ok());
+    }
+}
