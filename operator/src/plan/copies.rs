@@ -1,7 +1,7 @@
 //! Keeps members from running on volumes that come from another namespace.
 //!
-//! Their data holds the member IDs and peer URLs of the original cluster, so they would displace its connections. A PVC
-//! does not show whether its member had peers. A promotion or a restore gives the data new IDs and URLs.
+//! Their data holds the member IDs and peer URLs of the original cluster, so they would displace its connections.
+//! A promotion or a restore gives the data new IDs and URLs.
 
 use super::report::Problem;
 use super::step::{Step, Why, doing};
@@ -22,6 +22,14 @@ pub fn moved_voter<'a>(world: &'a World, constraints: &Constraints) -> Option<&'
     let [only] = voters[..] else { return None };
 
     world.member_of(only).filter(|member| constraints.origins.contains_key(&member.name))
+}
+
+/// Returns the member that has no peer and is not about to get one. Its PVC names no namespace, so that it can be moved.
+pub fn single_member(world: &World) -> Option<&Member> {
+    let [only] = world.roster.as_ref()?.peers.as_slice() else { return None };
+    let stays_single = world.wanted.size <= 1 && world.current().count() == 1;
+
+    world.member_of(only).filter(|member| stays_single && member.voted)
 }
 
 /// Stops the copies that run, because their pods were copied too or their PVCs named no namespace.

@@ -46,7 +46,7 @@ fn in_peer_url(cluster: &str, url: &str) -> Option<String> {
     Some(rest.split_once(".svc")?.0.to_owned())
 }
 
-/// A PVC of release 0.6.0 or earlier names no namespace, but a copy still names the UID of its original.
+/// A PVC may name no namespace, but a copy still names the UID of its original.
 fn of_original(operator: &Operator, volume: &PersistentVolumeClaim) -> Option<String> {
     let uid = VolumeRecord::of(volume)?.record.volume?;
     let is_original = |other: &PersistentVolumeClaim| {
@@ -76,7 +76,12 @@ impl StepContext<'_> {
         for volume in &self.objects.volumes {
             let name = volume.name_any();
             let Some(namespace) = self.seen.namespaces.get(&name) else { continue };
-            if volume.annotations().get(names::NAMESPACE) == Some(namespace) {
+
+            // Without the annotation, a copy whose original still exists would not start again.
+            let is_movable = copies::single_member(world).is_some_and(|member| member.name == name)
+                && of_original(self.operator, volume).is_none();
+            let namespace = (!is_movable).then_some(namespace);
+            if volume.annotations().get(names::NAMESPACE) == namespace {
                 continue;
             }
 

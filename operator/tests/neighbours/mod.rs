@@ -1,5 +1,6 @@
 //! Tests single cases of rejected pods, re-created clusters and moved volumes.
 
+use operator::plan::copies::single_member;
 use operator::plan::{PodState, Source, TroubleKind, restore_text};
 
 use super::settle;
@@ -153,6 +154,20 @@ fn a_moved_single_member_of_an_earlier_release_serves_and_grows() {
 
     assert_eq!(cluster.turns(60).condition("Degraded").reason, "Healthy");
     assert!(cluster.sim.is_as_wanted());
+}
+
+#[test]
+fn only_a_member_that_is_known_to_stay_single_can_be_moved() {
+    for (size, wanted, is_movable) in
+        [(1, 1, true), (1, 0, true), (1, 3, false), (2, 1, false), (3, 3, false)]
+    {
+        let mut world = settled(size).sim.world();
+        world.wanted.size = wanted;
+        assert_eq!(single_member(&world).is_some(), is_movable, "from {size} to {wanted}");
+
+        world.roster = None;
+        assert!(single_member(&world).is_none());
+    }
 }
 
 #[test]
