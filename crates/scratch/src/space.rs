@@ -1,6 +1,5 @@
 //! Keeps temporary files from filling or stalling a disk that a member may be using.
 
-use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -13,7 +12,6 @@ use crate::{Error, refused};
 const STEP_BYTES: usize = 1 << 20;
 /// By default, a kubelet evicts pods below these shares of free space: for images, for the node, and in k3s.
 const EVICTION_PERCENTS: [u64; 3] = [15, 10, 5];
-const KUBELET_DIR: &str = "/var/lib/kubelet";
 
 /// A directory whose file system must keep some space free.
 #[derive(Clone, Debug)]
@@ -30,9 +28,7 @@ impl Space {
     /// Keeps `margin` bytes free above the level at which a kubelet would evict pods.
     #[doc(hidden)]
     pub fn above_eviction(dir: &Path, margin: u64) -> Result<Self, Error> {
-        let device = dir.metadata().map_err(refused("stat", dir))?.dev();
-        let has_kubelet = Path::new(KUBELET_DIR).metadata().is_ok_and(|kubelet| kubelet.dev() == device);
-        Ok(Self::new(dir, Usage::of(dir)?.eviction_level(has_kubelet).saturating_add(margin)))
+        Ok(Self::new(dir, Usage::of(dir)?.eviction_level().saturating_add(margin)))
     }
 
     pub fn dir(&self) -> &Path {
@@ -109,11 +105,11 @@ impl Usage {
         })
     }
 
-    /// A container cannot see its kubelet, so no level is ever crossed. But a workstation's disk that is already
-    /// below a level stays usable.
-    fn eviction_level(&self, has_kubelet: bool) -> u64 {
+    /// The kubelet's settings are unknown, so no level is ever crossed. A disk that is already below a level stays
+    /// usable, because a refusal would prevent no eviction.
+    fn eviction_level(&self) -> u64 {
         let levels = EVICTION_PERCENTS.map(|percent| self.total / 100 * percent);
-        levels.into_iter().find(|level| has_kubelet || *level <= self.free).unwrap_or(0)
+        levels.into_iter().find(|level| *level <= self.free).unwrap_or(0)
     }
 }
 
@@ -146,10 +142,9 @@ mod tests {
 
     #[test]
     fn the_reserve_is_the_next_eviction_level() {
-        for (free, without_kubelet) in [(900, 150), (150, 150), (149, 100), (60, 50), (49, 0)] {
+        for (free, level) in [(900, 150), (150, 150), (149, 100), (60, 50), (49, 0)] {
             let usage = Usage { total: 1000, free };
-            assert_eq!(usage.eviction_level(false), without_kubelet);
-            assert_eq!(usage.eviction_level(true), 150);
+            assert_eq!(usage.eviction_level(), level);
         }
     }
 }

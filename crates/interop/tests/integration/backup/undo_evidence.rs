@@ -68,6 +68,35 @@ fn a_snapshot_that_is_not_trusted_is_only_named() -> anyhow::Result<()> {
 }
 
 #[test]
+fn an_unrelated_snapshot_does_not_make_a_search_incomplete() -> anyhow::Result<()> {
+    let member = Member::start(&yardstick(), &[])?;
+    run_all(&member, "put b 1")?;
+    search(&member, 0, SEARCH)?;
+    run_all(&member, "put c 1; put c 2; compaction 4 --physical; put a/1 1; del a/1")?;
+
+    for line in [SEARCH, "history --prefix=a/", "undo --all-keys --dry-run"] {
+        assert_has(&search(&member, 0, line)?, "Searched revisions 5 to 6");
+    }
+    assert_eq!(scratch_files(&member)?.len(), 2);
+    Ok(())
+}
+
+#[test]
+fn explicit_revisions_work_in_a_shared_scratch_directory() -> anyhow::Result<()> {
+    let member = Member::start(&yardstick(), &[])?;
+    run_all(&member, "put a/1 1; del a/1")?;
+    let found = commands(&search(&member, 0, SEARCH)?);
+    run_all(&member, "put b 1; compaction 4 --physical; put b 2")?;
+
+    for mode in [0o777, 0o775, 0o770] {
+        set_permissions(member.dir().join("scratch"), Permissions::from_mode(mode))?;
+        assert_has(&expect(&member, 0, &format!("{} --dry-run", found[0]))?, "+ a/1");
+        search(&member, 0, "history --exact-key=b --revisions=5")?;
+    }
+    Ok(())
+}
+
+#[test]
 fn a_snapshot_from_before_a_restore_is_neither_used_nor_replaced() -> anyhow::Result<()> {
     let mut member = Member::start(&yardstick(), &[])?;
     run_all(&member, "put b 1; put b 2; put b 3; put b 4")?;
@@ -77,9 +106,9 @@ fn a_snapshot_from_before_a_restore_is_neither_used_nor_replaced() -> anyhow::Re
     let abandoned = scratch_files(&member)?.remove(0);
 
     restore_upstream(&mut member, &seed)?;
-    for (change, code) in [("put c 1", 0), ("put c 2", 0), ("put c 3; compaction 8 --physical", 2)] {
+    for change in ["put c 1", "put c 2", "put c 3; compaction 8 --physical"] {
         run_all(&member, change)?;
-        let found = search(&member, code, SEARCH)?;
+        let found = search(&member, 0, SEARCH)?;
         ensure!(commands(&found).is_empty(), "{found}");
         assert_has(&found, &format!("{} (not used)", abandoned.display()));
     }

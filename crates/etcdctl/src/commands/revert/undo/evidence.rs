@@ -237,9 +237,11 @@ fn compare(path: &Path, new: &Snapshot) -> Result<(Lineage, Snapshot), String> {
     Ok((Lineage::of(&snapshot, new).map_err(|error| error.to_string())?, snapshot))
 }
 
-/// Returns whether a search of this user has saved the file.
+/// Returns whether a search of this user has saved a file that the user has named.
 pub fn is_saved(path: &Path) -> bool {
-    path.canonicalize().is_ok_and(|path| has_saved_name(&path) && is_private(&path))
+    path.canonicalize().is_ok_and(|path| {
+        has_saved_name(&path) && Ownership::of(&path).is_ok_and(|ownership| ownership != Ownership::Foreign)
+    })
 }
 
 pub fn has_saved_name(path: &Path) -> bool {

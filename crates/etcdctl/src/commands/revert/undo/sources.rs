@@ -201,10 +201,24 @@ impl Sources {
             archive: archive.as_ref(),
             member_archive: member_archive.as_ref().map(|archive| archive as _),
         };
-        let mut findings = sources.search(query, scope, purpose, dir, &mut progress_bar()).await?;
+        let mut findings = sources.search(query, scope.clone(), purpose, dir, &mut progress_bar()).await?;
+
+        // The gap after an unrelated snapshot must not make every later search incomplete.
+        if let Some(current) = &current
+            && !self.are_named()
+            && member_archive.is_none()
+            && findings.journal.has_gap_in(Revisions::ALL)
+            && !needs_history_until(current.compacted, &findings, query, purpose)
+        {
+            eprintln!("The earlier snapshots add nothing to this search, so it continues without them.");
+            self.evidence.earlier.clear();
+            let sources = history::Sources { current: Some(current), ..history::Sources::default() };
+            findings = sources.search(query, scope, purpose, dir, &mut progress_bar()).await?;
+        }
         findings.coverage.problems.extend(problem);
 
-        if findings.journal.revisions().first > 2 || findings.journal.has_gap_in(Revisions::ALL) {
+        let wanted = query.revisions.unwrap_or(Revisions::ALL);
+        if findings.journal.revisions().first > wanted.first.max(2) || findings.journal.has_gap_in(wanted) {
             findings.coverage.problems.append(&mut self.evidence.problems);
             if let (Some(wal), Some(current), None) = (self.wal(), &current, query.revisions) {
                 self.wal_findings = self.search_wal(wal, current, &mut findings).await?;
@@ -348,6 +362,14 @@ struct Search<'a> {
     query: &'a Query,
     scope: Scope,
     purpose: Purpose,
+}
+
+/// Returns whether the query has a period, or the search has a result at or before `revision`.
+fn needs_history_until(revision: i64, findings: &Findings, query: &Query, purpose: Purpose) -> bool {
+    let has_period = query.revisions.is_some() || query.since.or(query.until).is_some();
+    let has_incident = findings.incidents.iter().any(|incident| incident.revisions.first <= revision);
+    let has_row = findings.rows(query).any(|row| row.revisions.first <= revision);
+    has_period || has_incident || (has_row && purpose != Purpose::Restore)
 }
 
 fn without_snapshot(failure: Failure) -> Failure {
