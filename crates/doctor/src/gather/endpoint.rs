@@ -41,23 +41,20 @@ pub async fn inspect(
     if !endpoint.is_open() {
         return endpoint;
     }
-    let (asked, start) = (SystemTime::now(), Instant::now());
     let shown = async {
         match encrypted {
             true => certificate(access, &parsed).await.into(),
             false => Seen::default(),
         }
     };
-    let answer = async { (http::get(access, &parsed, encrypted, "/version").await, start.elapsed()) };
-    let (shown, (version, took)) = tokio::join!(shown, answer);
+    let (shown, version) = tokio::join!(shown, http::get(access, &parsed, encrypted, "/version"));
     endpoint.certificate = shown;
-    let halfway = asked + took / 2;
     match version {
         Ok(page) => {
             endpoint.handshake = Seen::Known(());
             let versions: serde_json::Value = serde_json::from_str(&page.body).unwrap_or_default();
             endpoint.cluster_version = versions["etcdcluster"].as_str().unwrap_or_default().to_owned();
-            let ahead = page.date.map(|date| seconds_between(halfway, date));
+            let ahead = page.date.map(|date| seconds_between(page.halfway, date));
             endpoint.clock_ahead_seconds = ahead.ok_or("the response has no Date header").into();
         }
         Err(reason) if reason.starts_with(http::TIMED_OUT) => {

@@ -10,6 +10,7 @@ use client::tls::{ClientStream, Connector, Settings, explain};
 use http::header;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::UnixStream;
+use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 use super::Access;
@@ -26,6 +27,8 @@ pub struct Page {
     pub body: String,
     /// The server's time from the Date header, in whole seconds.
     pub date: Option<SystemTime>,
+    /// This machine's time halfway between the request and the response.
+    pub halfway: SystemTime,
 }
 
 /// A TCP, Unix or TLS connection.
@@ -39,10 +42,12 @@ pub async fn get(
     encrypted: bool,
     path: &str,
 ) -> Result<Page, String> {
+    let connector = if encrypted { Some(load_connector(&access.tls).await?) } else { None };
+
     let fetched = async {
-        let stream: Box<dyn Stream> = match encrypted {
-            true => Box::new(connect_encrypted(&access.tls, endpoint, access.patience).await?),
-            false => connect(endpoint).await.map_err(|error| explain(&error))?,
+        let stream: Box<dyn Stream> = match &connector {
+            Some(connector) => Box::new(handshake(connector, endpoint).await?),
+            None => connect(endpoint).await.map_err(|error| explain(&error))?,
         };
         fetch(stream, &endpoint.authority, path).await.map_err(|error| reason(&*error))
     };
@@ -72,14 +77,26 @@ pub async fn connect_encrypted(
     endpoint: &client::Endpoint,
     limit: Duration,
 ) -> Result<ClientStream<Box<dyn Stream>>, String> {
-    let connector =
-        Connector::new(settings, &["http/1.1"], Arc::new(|_| {})).map_err(|error| error.to_string())?;
-    let connected = async {
-        let stream = connect(endpoint).await.map_err(|error| explain(&error))?;
-        // The connector's errors already use Go's wording.
-        connector.connect(stream, &endpoint.server_name).await.map_err(|error| error.to_string())
-    };
-    timeout(limit, connected).await.map_err(|_| format!("{TIMED_OUT} {limit:?}"))?
+    let connector = load_connector(settings).await?;
+    timeout(limit, handshake(&connector, endpoint)).await.map_err(|_| format!("{TIMED_OUT} {limit:?}"))?
+}
+
+/// Loading the system's CAs is slow on a busy machine. Call this before a timeout starts, so that the member is not
+/// blamed. It runs on another thread, because the timeouts of concurrent requests have started already.
+async fn load_connector(settings: &Settings) -> Result<Connector, String> {
+    let settings = settings.clone();
+    let load =
+        move || Connector::new(&settings, &["http/1.1"], Arc::new(|_| {})).map_err(|error| error.to_string());
+    spawn_blocking(load).await.map_err(|error| error.to_string())?
+}
+
+async fn handshake(
+    connector: &Connector,
+    endpoint: &client::Endpoint,
+) -> Result<ClientStream<Box<dyn Stream>>, String> {
+    let stream = connect(endpoint).await.map_err(|error| explain(&error))?;
+    // The connector's errors already use Go's wording.
+    connector.connect(stream, &endpoint.server_name).await.map_err(|error| error.to_string())
 }
 
 async fn fetch(
@@ -87,13 +104,16 @@ async fn fetch(
     host: &str,
     path: &str,
 ) -> Result<Page, Box<dyn Error + Send + Sync>> {
+    let asked = SystemTime::now();
     let answer = client::http1::get(stream, host, path, MAX_BODY_BYTES).await?;
+    let halfway = asked + asked.elapsed().unwrap_or_default() / 2;
+
     let date = answer.headers().get(header::DATE).and_then(|date| {
         let date = jiff::fmt::rfc2822::parse(date.to_str().ok()?).ok()?;
         Some(SystemTime::from(date.timestamp()))
     });
     let is_ok = answer.status().is_success();
-    Ok(Page { is_ok, body: String::from_utf8_lossy(answer.body()).into_owned(), date })
+    Ok(Page { is_ok, body: String::from_utf8_lossy(answer.body()).into_owned(), date, halfway })
 }
 
 /// Returns the text of the innermost error. The outer errors only name the layer that failed.
