@@ -34,20 +34,18 @@ impl Backend {
         let temporary = self.temporary_path()?;
         self.shared.is_defragmenting.store(true, Ordering::Relaxed);
         let copied = self.copy_to_new_file(&file.db.read(), &temporary);
-        self.shared.is_defragmenting.store(false, Ordering::Relaxed);
         let renamed = copied.and_then(|()| self.adopt(&mut file, &temporary, None, false));
-        let has_leftover = renamed.is_err() && self.shared.disk.exists(&temporary).unwrap_or(false);
-        let after_bytes = file.db.stats().size_bytes;
-        // Commits must not wait while a file is freed.
-        drop(file);
 
-        self.free_replaced_files();
-        if has_leftover {
+        // The copy may have filled the disk. Free the space before the next commit, whose failure would stop the member.
+        if renamed.is_err() && self.shared.disk.exists(&temporary).unwrap_or(false) {
             // The old file is still in use. If this removal fails, the next startup removes the temporary file.
             let _ = self.shared.disk.remove_file(&temporary);
         }
+        self.free_replaced_files();
+        self.shared.is_defragmenting.store(false, Ordering::Relaxed);
+
         renamed?;
-        Ok(Defragmented { before_bytes, after_bytes })
+        Ok(Defragmented { before_bytes, after_bytes: file.db.stats().size_bytes })
     }
 
     fn temporary_path(&self) -> Result<PathBuf, Error> {

@@ -104,6 +104,25 @@ mod tests {
     }
 
     #[test]
+    fn no_commit_can_start_before_a_defragmentation_has_freed_the_old_file() {
+        let (backend, is_closed) = open();
+        backend.keep_replaced_files();
+
+        std::thread::scope(|scope| {
+            // This lock keeps the defragmentation from ending before it has been seen to start.
+            let replaced = backend.shared.replaced.0.lock();
+            let worker = scope.spawn(|| defragment(&backend));
+            while !backend.shared.db.is_locked() && !worker.is_finished() {
+                std::thread::yield_now();
+            }
+            drop(replaced);
+
+            let _commit = backend.shared.db.lock();
+            assert!(is_closed());
+        });
+    }
+
+    #[test]
     fn by_default_no_file_is_kept() {
         let (backend, is_closed) = open();
         install(&backend);
