@@ -1,7 +1,8 @@
 //! The task that owns a watch stream, and reopens it when it fails.
 //!
-//! The server responds to create requests in order, so each `created` response belongs to the oldest request that has
-//! none yet. Other responses are routed by their watch ID.
+//! A member responds to create requests in order, so each `created` response belongs to the oldest request that has
+//! none yet. Other responses are routed by their watch ID. etcd's gRPC proxy responds in any order, so a shared stream
+//! has only one unanswered create request, as in Go.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -186,6 +187,7 @@ impl Actor {
     fn dispatch(&mut self, response: pb::WatchResponse, request_sender: &mut RequestSender) {
         if response.created {
             self.created(response, request_sender);
+            request_sender.create_next(&self.subs);
         } else if response.watch_id == -1 && is_progress(&response) {
             self.progressed(&response, request_sender);
         } else if response.canceled || response.compact_revision != 0 {
@@ -261,12 +263,14 @@ struct RequestSender {
     /// The local IDs of the watches that are waiting for their `created` response, in the order of their requests. A
     /// watch that is canceled in the meantime stays in the queue, because its response still arrives.
     creating: VecDeque<u64>,
+    /// The local IDs of the watches on a shared stream whose requests wait until `creating` is empty.
+    unsent: VecDeque<u64>,
     progress: Option<ProgressRequests>,
 }
 
 impl RequestSender {
     fn new(requests: UnboundedSender<pb::WatchRequest>) -> Self {
-        Self { requests, creating: VecDeque::new(), progress: None }
+        Self { requests, creating: VecDeque::new(), unsent: VecDeque::new(), progress: None }
     }
 
     fn send(&self, union: RequestUnion) {
@@ -275,10 +279,27 @@ impl RequestSender {
     }
 
     fn create(&mut self, sub: &Sub) {
+        let is_shared = sub.policy.pauses;
+        if is_shared && !self.creating.is_empty() {
+            self.unsent.push_back(sub.key);
+            return;
+        }
+
         let mut request = sub.request.clone();
         request.start_revision = sub.next_revision;
         self.creating.push_back(sub.key);
         self.send(RequestUnion::CreateRequest(request));
+    }
+
+    /// Sends the oldest unsent request whose watch has not been dropped.
+    fn create_next(&mut self, subs: &Subs) {
+        while self.creating.is_empty()
+            && let Some(key) = self.unsent.pop_front()
+        {
+            if let Some(sub) = subs.by_key.get(&key) {
+                self.create(sub);
+            }
+        }
     }
 
     fn cancel(&self, watch_id: i64) {

@@ -71,6 +71,27 @@ fn created_answers_belong_to_the_watches_in_order() {
 }
 
 #[test]
+fn a_shared_stream_creates_one_watch_at_a_time() {
+    let (mut subs, _responses): (Vec<_>, Vec<_>) = (0..4).map(sub).unzip();
+    for watch in &mut subs {
+        watch.policy.pauses = true;
+    }
+    let (mut actor, mut request_sender, mut sent) = opened(subs);
+    actor.cancel(1, &request_sender);
+
+    let refused = pb::WatchResponse { canceled: true, ..created(-1, 5) };
+    for response in [created(7, 5), refused, created(8, 5)] {
+        assert!(sent.try_recv().is_ok());
+        assert!(sent.try_recv().is_err());
+        actor.dispatch(response, &mut request_sender);
+    }
+
+    assert!(sent.try_recv().is_err());
+    assert_eq!(actor.subs.by_key[&0].id, Some(7));
+    assert_eq!(actor.subs.by_key[&3].id, Some(8));
+}
+
+#[test]
 fn fragments_arrive_as_one_response() {
     let (watch, mut responses) = sub(0);
     let (mut actor, mut request_sender, _sent) = opened(vec![watch]);
