@@ -25,10 +25,10 @@ impl Space {
         Self { dir: dir.to_owned(), reserve }
     }
 
-    /// Keeps `margin` bytes free above the level at which a kubelet would evict pods.
+    /// Keeps `margin` bytes free, and stays above the level at which a kubelet would evict pods.
     #[doc(hidden)]
     pub fn above_eviction(dir: &Path, margin: u64) -> Result<Self, Error> {
-        Ok(Self::new(dir, Usage::of(dir)?.eviction_level().saturating_add(margin)))
+        Ok(Self::new(dir, Usage::of(dir)?.reserve(margin)))
     }
 
     pub fn dir(&self) -> &Path {
@@ -105,6 +105,12 @@ impl Usage {
         })
     }
 
+    /// Just above a level, half of the distance to it stays usable, so that small files still fit.
+    fn reserve(&self, margin: u64) -> u64 {
+        let level = self.eviction_level();
+        (level + margin.min((self.free - level) / 2)).max(margin)
+    }
+
     /// The kubelet's settings are unknown, so no level is ever crossed. A disk that is already below a level stays
     /// usable, because a refusal would prevent no eviction.
     fn eviction_level(&self) -> u64 {
@@ -139,6 +145,13 @@ impl Writer<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn small_files_fit_just_above_an_eviction_level() {
+        for (free, reserve) in [(900, 170), (160, 155), (104, 102), (52, 51), (30, 20), (10, 20)] {
+            assert_eq!(Usage { total: 1000, free }.reserve(20), reserve);
+        }
+    }
 
     #[test]
     fn the_reserve_is_the_next_eviction_level() {

@@ -65,8 +65,10 @@ impl OpenWal {
             let copy = target.join(name.file_name());
             let len = self.used_bytes(name, &**file).map_err(refused("read", &source))?;
 
-            space.copy_open(&**file, &source, &part, len)?;
-            sync(&part)?;
+            if let Err(error) = space.copy_open(&**file, &source, &part, len).and_then(|()| sync(&part)) {
+                let _ = std::fs::remove_file(&part);
+                return Err(error);
+            }
             RealDisk.rename(&part, &copy).map_err(refused("rename", &part))?;
         }
         sync(target)

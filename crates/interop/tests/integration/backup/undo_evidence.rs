@@ -22,11 +22,13 @@ fn searches_share_one_snapshot_and_use_it_after_a_compaction() -> anyhow::Result
 
     for change in ["get a/1", "put a/2 wrong", "compaction 5 --physical"] {
         run_all(&member, change)?;
+        let modified = scratch_files(&member)?[0].metadata()?.modified()?;
         let found = search(&member, 0, SEARCH)?;
         assert_eq!(commands(&found), first, "{change}");
 
         let files = scratch_files(&member)?;
         assert_eq!(files.len(), 1, "{change}");
+        assert_ne!(files[0].metadata()?.modified()?, modified, "not marked as needed after {change}");
         assert_has(&found, &format!("B  {}\n", files[0].display()));
     }
 

@@ -4,11 +4,13 @@
 //! - A file that another user could have written is read only if the user names it.
 //! - An earlier file is never deleted. It is only replaced by one with all its history, under the same name, so that
 //!   printed commands keep working.
+//! - A search that relies on a snapshot changes its modification time, so that its creator does not delete it.
 
 use std::collections::BTreeSet;
 use std::fs::{DirBuilder, File};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 
 use cli::text::shell_word;
 use env::Random as _;
@@ -33,8 +35,8 @@ pub struct Evidence {
     named: BTreeSet<PathBuf>,
     /// The snapshot that has the cluster's newest revision.
     pub newest: Option<PathBuf>,
-    /// Whether no earlier command relies on `newest`.
-    is_newest_own: bool,
+    /// The modification time with which this command has saved `newest`. `None` if an earlier command relies on it.
+    saved_at: Option<SystemTime>,
     /// The snapshots that add older revisions, apart from named ones.
     pub earlier: Vec<(PathBuf, Snapshot)>,
     pub wal: Option<PathBuf>,
@@ -45,11 +47,13 @@ pub struct Evidence {
 impl Evidence {
     /// Manages the files beside the scratch directory `scratch`.
     pub fn new(scratch: &Path, named: impl Iterator<Item = PathBuf>) -> Result<Self, Failure> {
-        Ok(Self {
-            dir: scratch.join("..").canonicalize().map_err(failed)?,
-            named: named.filter_map(|path| path.canonicalize().ok()).collect(),
-            ..Self::default()
-        })
+        let named = BTreeSet::from_iter(named.filter_map(|path| path.canonicalize().ok()));
+        for path in named.iter().filter(|path| is_saved(path)) {
+            // A named file may be on a read-only file system.
+            let _ = mark_as_needed(path);
+        }
+
+        Ok(Self { dir: scratch.join("..").canonicalize().map_err(failed)?, named, ..Self::default() })
     }
 
     pub fn has_snapshot_of(&self, member_id: u64) -> bool {
@@ -89,11 +93,12 @@ impl Evidence {
             return Ok(new);
         }
 
-        self.is_newest_own = replaced.is_none();
+        let is_replacement = replaced.is_some();
+        self.saved_at = modified_at(part).filter(|_| !is_replacement);
         let path = replaced.unwrap_or_else(|| self.new_path(new.revision, SNAPSHOT_EXTENSION));
         self.install(part, &path)?;
         eprintln!("Saved a snapshot of all data, including Secrets: {}", path.display());
-        if !self.is_newest_own {
+        if is_replacement {
             eprintln!("It replaces the earlier snapshot of that name, and has all of its history.");
         }
         Ok(Snapshot::open(self.newest.insert(path), NEW_SNAPSHOT)?)
@@ -123,7 +128,11 @@ impl Evidence {
             None => {
                 let part = scratch.join("wal.part");
                 DirBuilder::new().mode(0o700).create(&part).map_err(failed)?;
-                source.copy_to(&part, &space).map_err(failed)?;
+                if let Err(error) = source.copy_to(&part, &space) {
+                    // The search continues, and needs the space.
+                    let _ = std::fs::remove_dir_all(&part);
+                    return Err(failed(error));
+                }
 
                 let path = self.new_path(revision, WAL_EXTENSION);
                 self.install(&part, &path)?;
@@ -159,12 +168,16 @@ impl Evidence {
             eprintln!("Keys outside the selection were deleted too. To see them, search with --all-keys.");
         } else if snapshot.has_overwritten_values(scope, first_revision)? {
             eprintln!("The snapshot also has values that were overwritten, and may soon be their only copy.");
-        } else if self.is_newest_own {
+        } else if self.is_only_user_of(path) {
             std::fs::remove_file(path)?;
             self.newest = None;
             eprintln!("Deleted the snapshot.");
         }
         Ok(())
+    }
+
+    fn is_only_user_of(&self, newest: &Path) -> bool {
+        self.saved_at.is_some() && self.saved_at == modified_at(newest)
     }
 
     /// Lists the files that remain. Those that this command has not used may be the evidence of another accident.
@@ -225,7 +238,7 @@ impl Evidence {
     }
 }
 
-/// The error says why the file cannot be compared.
+/// Also marks a related file as needed. The error says why the file cannot be compared.
 fn compare(path: &Path, new: &Snapshot) -> Result<(Lineage, Snapshot), String> {
     if !is_private(path) {
         return Err("another user can write it, or a directory above it".to_owned());
@@ -234,7 +247,20 @@ fn compare(path: &Path, new: &Snapshot) -> Result<(Lineage, Snapshot), String> {
     let name = path.to_string_lossy();
     let verified = SourceFile::open(&name).and_then(|file| file.read(false));
     let snapshot = verified.map_err(|failure| failure.text.unwrap_or_default())?;
-    Ok((Lineage::of(&snapshot, new).map_err(|error| error.to_string())?, snapshot))
+    let lineage = Lineage::of(&snapshot, new).map_err(|error| error.to_string())?;
+    if lineage != Lineage::Foreign {
+        mark_as_needed(path).map_err(|error| error.to_string())?;
+    }
+    Ok((lineage, snapshot))
+}
+
+/// The undo that has saved the file may still be waiting at its prompt.
+fn mark_as_needed(path: &Path) -> std::io::Result<()> {
+    File::open(path)?.set_modified(SystemTime::now())
+}
+
+fn modified_at(path: &Path) -> Option<SystemTime> {
+    path.metadata().and_then(|file| file.modified()).ok()
 }
 
 /// Returns whether a search of this user has saved a file that the user has named.
@@ -268,4 +294,25 @@ fn bytes_of(path: &Path) -> u64 {
 
 pub fn quoted(path: &Path) -> String {
     shell_word(path.as_os_str().as_encoded_bytes())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_snapshot_that_another_search_has_named_is_shared() -> std::io::Result<()> {
+        let dir = std::env::temp_dir();
+        let mut creator = Evidence { dir: dir.clone(), ..Evidence::default() };
+        let path = creator.new_path(1, "test");
+        File::create_new(&path)?.set_modified(SystemTime::UNIX_EPOCH)?;
+        assert!(!creator.is_only_user_of(&path));
+
+        creator.saved_at = modified_at(&path);
+        assert!(creator.is_only_user_of(&path));
+
+        assert!(Evidence::new(&dir, std::iter::once(path.clone())).is_ok());
+        assert!(!creator.is_only_user_of(&path));
+        std::fs::remove_file(path)
+    }
 }
