@@ -103,9 +103,20 @@ fn link(objects: &mut [Object<'_>]) {
         let companion = object.companion_key().and_then(|key| by_key.get(key.as_bytes()));
         let is_alike = |first: &usize| objects[*first].change.then.is_some() == object.change.then.is_some();
         let prerequisites = owners.chain(companion).copied().filter(is_alike);
-        let prerequisites = Vec::from_iter(
+        let mut prerequisites = Vec::from_iter(
             prerequisites.filter(|first| objects[*first].stage.phase != Phase::DeleteContainers),
         );
+
+        // An owner can delay a ServiceAccount beyond its phase. Its tokens must then wait too.
+        let is_delayed = |account: &usize| {
+            let mut owners =
+                objects[*account].lifecycle.owners.iter().filter_map(|owner| by_uid.get(&owner.uid));
+            owners.any(|owner| objects[*owner].stage.phase > Phase::ServiceAccounts)
+        };
+        let account = object.service_account_key().and_then(|key| by_key.get(key.as_bytes())).copied();
+        let account =
+            account.filter(|account| objects[*account].is_created() && !prerequisites.contains(account));
+        prerequisites.extend(account.filter(is_delayed));
 
         for first in &prerequisites {
             objects[*first].is_prerequisite = true;
@@ -159,6 +170,14 @@ impl<'a> Object<'a> {
             }
             _ => location.namespace_key().filter(|_| self.is_namespace_default()),
         }
+    }
+
+    /// For the Secret of a token, returns the key of its ServiceAccount.
+    fn service_account_key(&self) -> Option<String> {
+        let location = self.location.filter(|_| self.is_any_of(&["secrets"]))?;
+        let secret = decode_object(self.change.then.as_ref()?)?;
+        let name = secret["metadata"]["annotations"]["kubernetes.io/service-account.name"].as_str()?;
+        Some(format!("{}serviceaccounts/{}/{name}", location.root, location.namespace?))
     }
 
     pub fn is_any_of(&self, resources: &[&str]) -> bool {

@@ -18,7 +18,11 @@ fn check(words: &str, expected: &str) {
         let object = json!({
             "apiVersion": "v1",
             "kind": "Thing",
-            "metadata": { "uid": name(&key), "ownerReferences": owners },
+            "metadata": {
+                "uid": name(&key),
+                "ownerReferences": owners,
+                "annotations": { "kubernetes.io/service-account.name": "robot" },
+            },
             "spec": { "claimRef": { "namespace": "n", "name": "claim" } },
         });
         let value = if word.ends_with('?') { "k8s:enc:aescbc:v1:k:x".to_owned() } else { object.to_string() };
@@ -64,6 +68,16 @@ fn workloads_follow_what_they_need() {
     );
     check("deployments/n/web secrets/n/tls<cert a.io/certs/n/cert secrets/n/key", "key | cert+tls | web");
     check("-namespaces/n -secrets/n/a -secrets/n/b -deployments/n/web", "web | a b | n");
+}
+
+#[test]
+fn a_token_never_precedes_its_service_account() {
+    check("secrets/n/a secrets/n/b serviceaccounts/n/robot", "robot | a b");
+    check(
+        "secrets/n/a serviceaccounts/n/robot<db a.io/things/n/db a.io/things/n/other",
+        "db+robot+a | other",
+    );
+    check("secrets/n/a secrets/n/b serviceaccounts/n/robot<web deployments/n/web", "web+robot+a | b (stop)");
 }
 
 #[test]
