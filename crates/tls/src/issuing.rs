@@ -35,6 +35,8 @@ pub struct Subject {
 }
 
 #[derive(Debug, thiserror::Error)]
+#[doc(hidden)]
+#[non_exhaustive]
 pub enum Error {
     #[error(transparent)]
     File(#[from] FileError),
