@@ -14,20 +14,22 @@ const MAX_SEEDS: usize = 1000;
 fn seeds(bug: Bug) -> impl Iterator<Item = u64> {
     let (first, step) = match bug {
         // Every sixteenth run concentrates on the message order that this bug needs.
-        Bug::Member(member::Bug::RepeatReadContext) => (14494, 16),
-        Bug::Member(member::Bug::ReadBeforeCaughtUp) => (41, 1),
+        Bug::Member(member::Bug::RepeatReadContext) => (17934, 16),
+        Bug::Member(member::Bug::ReadBeforeCaughtUp) => (85, 1),
         Bug::Member(member::Bug::SnapshotTooEarly) => (50, 1),
         Bug::CopyWithoutBarrier => (238, 1),
         Bug::ForgetVote => (104, 1),
-        Bug::CopyFromQuarantinedPeer => (157, 1),
+        Bug::CopyFromQuarantinedPeer => (589, 1),
         Bug::AdmitRestored => (34, 1),
-        Bug::Rule(member::RuleBug::RenewRevokedLease) => (23, 1),
-        Bug::Rule(member::RuleBug::RenewOnOldConfirmation) => (32, 1),
-        Bug::Rule(member::RuleBug::CommitIndexWithoutFsync) => (32, 1),
-        Bug::Rule(member::RuleBug::LeadInQuarantine) => (94, 1),
+        Bug::Rule(member::RuleBug::RenewRevokedLease) => (68, 1),
+        Bug::Rule(member::RuleBug::RenewOnOldConfirmation) => (65, 1),
+        Bug::Rule(member::RuleBug::CommitIndexWithoutFsync) => (36, 1),
+        Bug::Rule(member::RuleBug::LeadInQuarantine) => (95, 1),
         Bug::CountRevokedKeysTwice => (23, 1),
         Bug::ForgetQuarantine => (15, 1),
         Bug::Rule(member::RuleBug::AnswerBeforeDurableCommit) => (14, 1),
+        Bug::Rule(member::RuleBug::NeverRetryRepair) => (766, 1),
+        Bug::Rule(member::RuleBug::WaitForReplacedLeader) => (16, 1),
         _ => (0, 1),
     };
     (first..).step_by(step).take(MAX_SEEDS)
