@@ -234,7 +234,7 @@ test("changes are seen as they happen, and a lease stays", async () => {
     const renamed = await member.call("kv/range", { key: base64("live/renamed") });
     assert.equal(renamed.kvs[0].lease, lease);
     await go(page, "changes");
-    await page.getByRole("button", { name: "Live" }).click();
+    await page.getByRole("button", { name: "Live", exact: true }).click();
     const seen = await page.evaluateHandle(() => {
       const seen = { looks: 0, lags: /** @type {string[]} */ ([]) };
       const look = () => {
@@ -533,7 +533,7 @@ test("deleted keys can be restored", async () => {
     await page.getByRole("row", { name: /lost\/key/ }).getByRole("button", { name: "Restore" }).click();
     await page.getByText("Restored the key").waitFor();
     assert.equal(String(await get("lost/key")), "precious");
-    await page.getByRole("button", { name: "Live" }).click();
+    await page.getByRole("button", { name: "Live", exact: true }).click();
     const lose = async (/** @type {string} */ key) => {
       await put(key, "x");
       await member.call("kv/deleterange", { key: base64(key) });
@@ -562,7 +562,7 @@ test("a mass deletion is one row with its undo command", async () => {
     await group.getByRole("button", { name: "List keys" }).click();
     assert.equal(await singles.count(), 30);
 
-    await page.getByRole("button", { name: "Live" }).click();
+    await page.getByRole("button", { name: "Live", exact: true }).click();
     await lose(40);
     await page.getByRole("row", { name: /40 keys/ }).waitFor();
   });
@@ -623,7 +623,7 @@ test("browsing and editing with only the keyboard", () =>
     await page.keyboard.press("t");
     await page.getByRole("heading", { name: "Top" }).waitFor();
     await page.keyboard.press("3");
-    await page.getByRole("button", { name: "Live" }).waitFor();
+    await page.getByRole("button", { name: "Live", exact: true }).waitFor();
   }));
 
 test("every view at 360 pixels, dark", () =>
