@@ -29,10 +29,17 @@ fn put(front: &Front, key: &str, value: &str) -> anyhow::Result<()> {
     through(front).run(&["put", key, value])?.success().map(drop)
 }
 
+/// Reads the key `k` until the proxy owns it. A proxy serves before its session has begun, and claims no key until then.
+fn read_until_claimed(member: &Member, front: &Front, expected: &str) -> anyhow::Result<()> {
+    eventually("the proxy owns the key", || {
+        assert_eq!(value(front, "k")?, expected);
+        Ok(claims(member)? == ["k"])
+    })
+}
+
 /// The proxies take turns writing, and each immediately reads what the other has written.
 fn in_turns(member: &Member, fronts: &[Front; 2]) -> anyhow::Result<()> {
-    ensure!(value(&fronts[0], "k")?.is_empty());
-    ensure!(claims(member)? == ["k"], "{:?}", claims(member)?);
+    read_until_claimed(member, &fronts[0], "")?;
     for round in 0..8 {
         let (writer, reader) = (&fronts[round % 2], &fronts[(round + 1) % 2]);
         put(writer, "k", &round.to_string())?;
@@ -226,8 +233,7 @@ fn nothing_claimed_outlives_that_authentication_is_turned_on() -> anyhow::Result
     let member = Member::start(&yardstick(), &[])?;
     let front = Front::start(&our_program(), "grpc-proxy", &[member.authority()], ARGS)?;
     put(&front, "k", "v")?;
-    ensure!(value(&front, "k")? == "v");
-    ensure!(claims(&member)? == ["k"]);
+    read_until_claimed(&member, &front, "v")?;
     for command in
         [&["user", "add", "root:pw"][..], &["user", "grant-role", "root", "root"], &["auth", "enable"]]
     {
