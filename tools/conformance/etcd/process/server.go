@@ -132,7 +132,8 @@ func (s *Server) forwardLog(log io.Reader) {
 			continue
 		}
 
-		if id, _ := types.IDFromString(record.ID); id != 0 {
+		// A member that refuses to start can name its ID in earlier records.
+		if id, _ := types.IDFromString(record.ID); id != 0 && record.Message == "starting etcd server" {
 			s.id.Store(uint64(id))
 			setIdentified()
 		}

@@ -34,7 +34,9 @@ func (s Settings) flags(listen sockets) []string {
 	if s.NewCluster {
 		state = "new"
 	}
-	gates := fmt.Sprintf("InitialCorruptCheck=%v,LeaseCheckpoint=%v,LeaseCheckpointPersist=%v", s.InitialCorruptCheck,
+
+	// The framework also sets InitialCorruptCheck, but never runs that check.
+	gates := fmt.Sprintf("LeaseCheckpoint=%v,LeaseCheckpointPersist=%v",
 		s.ServerFeatureGate.Enabled(features.LeaseCheckpoint), s.ServerFeatureGate.Enabled(features.LeaseCheckpointPersist))
 
 	flags := nonzeroFlags("--", map[string]any{
