@@ -1,7 +1,7 @@
 //! Writes log records to stderr in the format of upstream etcdutl: tab-separated columns, with the fields as JSON.
 //!
 //! ```text
-//! 2026-11-21T09:01:19Z<TAB>info<TAB>commands/restore.rs:80<TAB>restoring snapshot<TAB>{"path": "s.db"}
+//! 2026-11-21T09:01:19Z<TAB>info<TAB>restore/mod.rs:80<TAB>restoring snapshot<TAB>{"path": "s.db"}
 //! ```
 
 use std::panic::Location;

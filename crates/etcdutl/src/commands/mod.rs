@@ -11,7 +11,6 @@ mod dump;
 pub mod hash_kv;
 mod migrate;
 pub mod restore;
-mod restore_source;
 mod salvage;
 pub mod status;
 pub mod trial;

@@ -1,4 +1,7 @@
+use backend::{BucketId, schema};
+use env::OpenMode;
 use env::sim::{Fault, SimDisk, Survival};
+use types::Revision;
 
 use super::*;
 use crate::test_files::{gzip, snapshot, without_one_meta_page, zip};

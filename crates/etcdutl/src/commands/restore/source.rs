@@ -7,7 +7,7 @@ use std::sync::Arc;
 use backup::snapshot_file::{CHECKSUM_BYTES, CopyError, Layout, SnapshotFile, Verdict};
 use env::{Disk, File, OpenMode};
 
-use super::restore::Material;
+use super::Material;
 use crate::compressed::Compressed;
 use crate::failure::Failure;
 use crate::files::refused;
