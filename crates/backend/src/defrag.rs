@@ -8,6 +8,7 @@
 //! step fails, it is unknown whether a restart would find the old or the new file. The backend then rejects all further
 //! commits.
 
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 
@@ -28,13 +29,27 @@ pub struct Defragmented {
 impl Backend {
     /// Commits, then rewrites the file without its free pages. Reads and appends continue meanwhile, and commits wait.
     pub fn defragment(&self) -> Result<Defragmented, Error> {
+        self.defragment_within(&|| u64::MAX)
+    }
+
+    /// Like [`Backend::defragment`], on a disk whose free space `free_bytes` returns.
+    ///
+    /// # Errors
+    /// Also if a long read would keep the old file, and the disk has too little space for writing beside it.
+    #[doc(hidden)]
+    pub fn defragment_within(&self, free_bytes: &dyn Fn() -> u64) -> Result<Defragmented, Error> {
         let mut file = self.shared.db.lock();
         self.commit_locked(&mut file)?;
+        // Reads that start from now on share this view, so those that are already running can be told from them.
+        self.publish_file(&file.db);
+
         let before_bytes = file.db.stats().size_bytes;
         let temporary = self.temporary_path()?;
         self.shared.is_defragmenting.store(true, Ordering::Relaxed);
         let copied = self.copy_to_new_file(&file.db.read(), &temporary);
-        let renamed = copied.and_then(|()| self.adopt(&mut file, &temporary, None, false));
+        let renamed = copied
+            .and_then(|()| self.check_space_beside_readers(&file.db, free_bytes()))
+            .and_then(|()| self.adopt(&mut file, &temporary, None, false));
 
         // The copy may have filled the disk. Free the space before the next commit, whose failure would stop the member.
         if renamed.is_err() && self.shared.disk.exists(&temporary).unwrap_or(false) {
@@ -46,6 +61,22 @@ impl Backend {
 
         renamed?;
         Ok(Defragmented { before_bytes, after_bytes: file.db.stats().size_bytes })
+    }
+
+    /// A read that has outlasted the copy, such as a snapshot download, keeps the old file on the disk. etcd blocks all
+    /// writes until that read ends. Here they continue, and a full disk would stop the member. So at least as much space
+    /// must be free as the old file takes, which is half or more of the space that was free before the copy.
+    fn check_space_beside_readers(&self, old: &bolt::Db, free_bytes: u64) -> Result<(), Error> {
+        let bolt::Stats { open_readers, size_bytes, .. } = old.stats();
+        // The current view is one reader.
+        if open_readers <= 1 || free_bytes >= size_bytes {
+            return Ok(());
+        }
+
+        let reason = "a snapshot download or another long read still uses it, and the disk has too little free space for \
+                      two copies; nothing was changed, so defragment again when that read has ended";
+        let source = io::Error::new(io::ErrorKind::StorageFull, reason);
+        Err(Error::Io { action: "replace", path: self.shared.path.clone(), source })
     }
 
     fn temporary_path(&self) -> Result<PathBuf, Error> {
@@ -83,9 +114,11 @@ impl Backend {
 
 #[cfg(test)]
 mod tests {
+    use std::any::Any;
     use std::path::Path;
     use std::sync::Arc;
 
+    use env::Disk as _;
     use env::sim::SimDisk;
 
     use crate::{Backend, BucketId, Change, Options, WriteSet};
@@ -117,6 +150,30 @@ mod tests {
             backend.append(WriteSet { changes, ..WriteSet::default() });
             backend.commit().unwrap();
             assert!(disk.locked_bytes() as u64 >= backend.size_bytes(), "after {key} values");
+        }
+    }
+
+    #[test]
+    fn a_nearly_full_disk_keeps_no_second_copy_for_a_long_read() {
+        let view = |backend: &Backend| Box::new(backend.view()) as Box<dyn Any>;
+        let download = |backend: &Backend| Box::new(backend.snapshot().unwrap()) as Box<dyn Any>;
+
+        for begin_read in [view, download] {
+            let disk = SimDisk::new();
+            let backend = Backend::open(Arc::new(disk.clone()), Path::new("db"), Options::default()).unwrap();
+            let too_little = || backend.size_bytes() - 1;
+            let reader = begin_read(&backend);
+
+            let error = backend.defragment_within(&too_little).unwrap_err().to_string();
+            assert!(error.contains("too little free space"), "{error}");
+            assert!(!disk.exists(Path::new("db.tmp.0")).unwrap());
+            assert!(!backend.is_defragmenting() && !backend.has_failed());
+
+            drop(reader);
+            backend.defragment_within(&too_little).unwrap();
+
+            let _reader = begin_read(&backend);
+            backend.defragment_within(&|| backend.size_bytes()).unwrap();
         }
     }
 
