@@ -76,7 +76,7 @@ pub(crate) fn is_satisfied(chain: &[&Certificate]) -> bool {
             expected.remove(&from[..]);
         }
         for (from, to) in &policies.mappings {
-            if from == ANY_POLICY || to == ANY_POLICY {
+            if mapping > 0 && (from == ANY_POLICY || to == ANY_POLICY) {
                 return false;
             }
             if mapping > 0 && (valid.contains(&from[..]) || valid.contains(ANY_POLICY)) {

@@ -26,6 +26,10 @@ const URI: u8 = 0x86;
 const IP_ADDRESS: u8 = 0x87;
 
 const AUTHORITY_INFO_ACCESS: &[u8] = b"\x2b\x06\x01\x05\x05\x07\x01\x01";
+/// The OID of DSA keys, with its tag and length.
+const DSA: &[u8] = b"\x06\x07\x2a\x86\x48\xce\x38\x04\x01";
+/// Go ends a handshake that presents a longer key, even in a certificate that the chain does not need.
+const MAX_RSA_MODULUS_BYTES: usize = 8192 / 8;
 
 /// Returns the policy extensions of a well-formed certificate, or a description of its defect.
 pub(crate) fn check(certificate: &[u8]) -> Result<Policies, &'static str> {
@@ -133,7 +137,14 @@ fn public_key(mut info: Reader<'_>) -> Option<()> {
     if is_like(&alg_id::RSA_ENCRYPTION) {
         let mut numbers = Reader::only(key, SEQUENCE).filter(|_| *algorithm == *alg_id::RSA_ENCRYPTION)?;
         let (modulus, exponent) = (numbers.unsigned()?, numbers.unsigned()?);
+        require(modulus.strip_prefix(&[0]).unwrap_or(modulus).len() <= MAX_RSA_MODULUS_BYTES)?;
         require(modulus != [0] && exponent != [0] && exponent.len() <= 4 && numbers.is_empty())
+    } else if let Some(parameters) = algorithm.strip_prefix(DSA) {
+        let mut parameters = Reader::only(parameters, SEQUENCE)?;
+        let mut key = Reader::new(key);
+        let numbers =
+            [parameters.unsigned()?, parameters.unsigned()?, parameters.unsigned()?, key.unsigned()?];
+        require(numbers.iter().all(|number| **number != [0]) && parameters.is_empty() && key.is_empty())
     } else if is_like(&alg_id::ECDSA_P256) {
         let curves: [(_, &'static dyn VerificationAlgorithm); 3] = [
             (alg_id::ECDSA_P256, &signature::ECDSA_P256_SHA256_ASN1),
@@ -273,4 +284,48 @@ fn access_descriptions(list: Reader<'_>) -> Option<()> {
 
 fn require(condition: bool) -> Option<()> {
     condition.then_some(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn element(tag: u8, content: &[u8]) -> Vec<u8> {
+        let len = u16::try_from(content.len()).unwrap().to_be_bytes();
+        let header = match len {
+            [0, short @ 0..0x80] => vec![tag, short],
+            [0, low] => vec![tag, 0x81, low],
+            [high, low] => vec![tag, 0x82, high, low],
+        };
+        [&header, content].concat()
+    }
+
+    fn numbers(values: &[&[u8]]) -> Vec<u8> {
+        element(SEQUENCE, &values.iter().flat_map(|value| element(INTEGER, value)).collect::<Vec<_>>())
+    }
+
+    fn is_accepted(algorithm: &[u8], key: &[u8]) -> bool {
+        let info = [element(SEQUENCE, algorithm), element(BIT_STRING, &[&[0], key].concat())].concat();
+        public_key(Reader::new(&info)).is_some()
+    }
+
+    #[test]
+    fn an_rsa_key_has_at_most_8192_bits() {
+        for (first_byte, expected) in [(0, true), (1, false)] {
+            let modulus = [&[first_byte][..], &[0xff; 1024]].concat();
+            assert_eq!(is_accepted(&alg_id::RSA_ENCRYPTION, &numbers(&[&modulus, &[3]])), expected);
+        }
+    }
+
+    #[test]
+    fn a_dsa_key_needs_three_positive_parameters() {
+        let key = element(INTEGER, &[5]);
+        let with = |parameters: &[&[u8]]| [DSA, &numbers(parameters)].concat();
+
+        assert!(is_accepted(&with(&[&[1], &[2], &[3]]), &key));
+        assert!(!is_accepted(DSA, &key));
+        assert!(!is_accepted(&with(&[&[1], &[2]]), &key));
+        assert!(!is_accepted(&with(&[&[1], &[0], &[3]]), &key));
+        assert!(!is_accepted(&with(&[&[1], &[2], &[3]]), &element(INTEGER, &[0x80])));
+    }
 }
