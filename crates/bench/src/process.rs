@@ -245,6 +245,18 @@ pub fn cpu_time(pid: u32) -> anyhow::Result<Duration> {
     Ok(Duration::new(time.tv_sec.try_into()?, time.tv_nsec.try_into()?))
 }
 
+/// Returns the user and system CPU time of all child processes that have been waited for.
+pub(crate) fn cpu_time_of_exited_children() -> anyhow::Result<Duration> {
+    // SAFETY: the structure consists of integers, and the call writes only to it.
+    let usage = unsafe {
+        let mut usage: libc::rusage = std::mem::zeroed();
+        ensure!(libc::getrusage(libc::RUSAGE_CHILDREN, &raw mut usage) == 0, "getrusage failed");
+        usage
+    };
+    let micros = |time: libc::timeval| time.tv_sec * 1_000_000 + time.tv_usec;
+    Ok(Duration::from_micros((micros(usage.ru_utime) + micros(usage.ru_stime)).try_into()?))
+}
+
 /// What a process has done so far.
 pub(crate) struct Activity {
     pub cpu: Duration,

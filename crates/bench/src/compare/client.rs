@@ -1,10 +1,13 @@
 //! One connection, for the occasional requests of a scenario.
 
 use anyhow::{Context, ensure};
+use bytes::Bytes;
 use prost::Message;
-use proto::etcdserverpb::{self as pb, watch_request::RequestUnion};
+use proto::etcdserverpb::{self as pb, request_op::Request, watch_request::RequestUnion};
 
 use crate::wire::{Channel, Duplex, Method};
+
+const KEYS_PER_REVISION: usize = 100;
 
 pub(super) struct Client<'a> {
     authority: &'a str,
@@ -31,6 +34,25 @@ impl<'a> Client<'a> {
         let probe = pb::RangeRequest { key: "probe".into(), ..Default::default() };
         let response: pb::RangeResponse = self.call("KV/Range", &probe).await?;
         Ok(response.header.context("the response has no header")?.revision)
+    }
+
+    /// Writes the keys in transactions of [`KEYS_PER_REVISION`].
+    pub async fn put_all(&self, keys: impl Iterator<Item = Bytes>, value: &Bytes) -> anyhow::Result<()> {
+        let put = |key| {
+            let put = pb::PutRequest { key, value: value.clone(), ..Default::default() };
+            pb::RequestOp { request: Some(Request::RequestPut(put)) }
+        };
+
+        for puts in keys.map(put).collect::<Vec<_>>().chunks(KEYS_PER_REVISION) {
+            let request = pb::TxnRequest { success: puts.to_vec(), ..Default::default() };
+            self.call::<pb::TxnResponse>("KV/Txn", &request).await?;
+        }
+        Ok(())
+    }
+
+    /// Makes the server commit its buffered writes, so that they do not count towards the next measurement.
+    pub async fn commit_database(&self) -> anyhow::Result<()> {
+        self.call::<pb::HashResponse>("Maintenance/Hash", &pb::HashRequest {}).await.map(drop)
     }
 
     pub async fn compact(&self, revision: i64) -> anyhow::Result<pb::CompactionResponse> {

@@ -5,9 +5,11 @@
 //! are medians over all rounds. The load generator always runs on core 1. With placement `one` the server is pinned to
 //! core 0, and with `both` it may use both cores.
 
+mod bulk_requests;
 pub mod chart;
 mod client;
 mod cluster;
+mod cost;
 mod everyday;
 mod failover;
 mod json;
@@ -129,6 +131,10 @@ pub enum Scenario {
     Everyday,
     /// Those puts in the production profile: latency beside its physical limit, and the bytes that reach the volumes.
     EverydayProduction,
+    /// Saves, restores and exports an idle store of 0.5 GB, with the etcdctl and etcdutl beside each server.
+    WholeStore,
+    /// Puts and gets of 1 MB, a compaction of 200,000 deleted keys, and the creation of 20,000 watches.
+    BulkRequests,
 }
 
 impl Scenario {
@@ -166,6 +172,7 @@ impl Scenario {
             Self::MemoryBurst | Self::Json if plan.tls => {
                 Some("its JSON clients do not support --tls".to_owned())
             }
+            Self::WholeStore if plan.tls => Some("it does not support --tls".to_owned()),
             Self::MemoryBurst | Self::MemoryCluster => memory::obstacle(),
             _ if self.has_volumes() => production::obstacle(plan),
             _ if plan.tls && self.has_large_store() => Some("it does not support --tls".to_owned()),
@@ -359,6 +366,8 @@ impl Bench<'_> {
             None if scenario == Scenario::Everyday => everyday::round(self, which),
             None if scenario == Scenario::Json => json::round(self, which),
             None if scenario == Scenario::WatchResume => resume::round(self, which),
+            None if scenario == Scenario::WholeStore => scale::whole_store::round(self, which),
+            None if scenario == Scenario::BulkRequests => bulk_requests::round(self, which),
             None => small::round(self, which, scenario),
         })?;
         for fill in filled.into_iter().flatten() {

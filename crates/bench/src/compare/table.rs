@@ -276,6 +276,32 @@ fn everyday_rows() -> Vec<Row> {
     ]
 }
 
+fn bulk_rows() -> Vec<Row> {
+    let with_goals = |what, metric, unit, goals| row(what, metric, unit, goals, goals);
+    let time = |what, metric| with_goals(what, metric, "ms", [Goal::AtMost(1.0), Goal::None]);
+    let cpu = |what, metric| with_goals(what, metric, "ms", [Goal::AtMost(1.0), Goal::AtMost(0.3)]);
+    let relative = |what, metric| with_goals(what, metric, "× control", [Goal::None, Goal::Absolute(1.25)]);
+    vec![
+        with_goals("control: the slower of a SHA-256 pass and a copy", "control.ms", "ms", [Goal::None; 2]),
+        time("snapshot save", "save.ms"),
+        relative("snapshot save", "save.times_control"),
+        time("snapshot save: CPU, with the member", "save.cpu_ms"),
+        time("snapshot restore", "restore.ms"),
+        relative("snapshot restore", "restore.times_control"),
+        time("snapshot restore: CPU", "restore.cpu_ms"),
+        time("get --prefix -w json", "export.ms"),
+        cpu("get --prefix -w json: CPU, with the member", "export.cpu_ms"),
+        time("200 puts of 1 MB", "large_put.ms"),
+        cpu("200 puts of 1 MB: CPU", "large_put.cpu_ms"),
+        time("400 gets of 1 MB", "large_get.ms"),
+        cpu("400 gets of 1 MB: CPU", "large_get.cpu_ms"),
+        time("compaction of 200,000 deleted keys", "compaction.ms"),
+        cpu("compaction of 200,000 deleted keys: CPU", "compaction.cpu_ms"),
+        time("creating 20,000 watches", "new_watches.ms"),
+        cpu("creating 20,000 watches: CPU", "new_watches.cpu_ms"),
+    ]
+}
+
 fn production_rows() -> Vec<Row> {
     let with_goal =
         |what, metric, unit, goal| row(what, metric, unit, [goal, Goal::None], [goal, Goal::None]);
@@ -324,7 +350,8 @@ pub fn render(runs: &[Results]) -> String {
     let mut notes = String::new();
     for results in runs {
         for &placement in results.values.keys() {
-            for row in everyday_rows().into_iter().chain(rows(results.sync_us)).chain(production_rows()) {
+            let groups = [everyday_rows(), rows(results.sync_us), bulk_rows(), production_rows()];
+            for row in groups.into_iter().flatten() {
                 let Some(values) = results.medians(placement, row.metric) else { continue };
                 let what = format!("{}{}", row_prefix(results), row.what);
                 let goals = if placement == Placement::One { row.one } else { row.both };

@@ -8,6 +8,7 @@ use tokio::time::{sleep, timeout};
 
 use super::members::Members;
 use crate::compare::client::Client;
+use crate::compare::cost::Cost;
 use crate::compare::small::plan_of;
 use crate::compare::{Figures, Scenario, resume};
 use crate::load::LoadPlan;
@@ -100,7 +101,7 @@ async fn progress_p99(members: &Members<'_>, end: Instant) -> anyhow::Result<Dur
 }
 
 /// Updates every key while no watcher is connected, and then resumes the watches of one API server per member.
-fn reconnect(members: &Members<'_>, plan: &LoadPlan) -> anyhow::Result<resume::Cost> {
+fn reconnect(members: &Members<'_>, plan: &LoadPlan) -> anyhow::Result<Cost> {
     let authority = &members.servers[0].authority;
     let last_seen =
         local_runtime()?.block_on(async { Client::connect(authority).await?.revision().await })?;

@@ -6,6 +6,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::ensure;
+use aws_lc_rs::digest::{Context, SHA256};
 use rustix::fs::{Advice, fadvise};
 
 use super::workload;
@@ -48,6 +49,34 @@ pub(super) fn copy_and_sync(from: &Path, to: &Path) -> io::Result<()> {
     let mut target = File::create(to)?;
     transfer(from, &mut target)?;
     target.sync_all()
+}
+
+/// Returns the control for a job that checks and stores a whole file: the seconds of one SHA-256 pass, or of one plain
+/// copy with its fsync, whichever is slower.
+pub(super) fn time_hash_or_copy(path: &Path) -> io::Result<f64> {
+    let copy = path.with_extension("control");
+    let begun = Instant::now();
+    copy_and_sync(path, &copy)?;
+    let copying = begun.elapsed();
+    std::fs::remove_file(copy)?;
+    rustix::fs::sync();
+
+    let begun = Instant::now();
+    transfer(path, &mut Hasher(Context::new(&SHA256)))?;
+    Ok(copying.max(begun.elapsed()).as_secs_f64())
+}
+
+struct Hasher(Context);
+
+impl Write for Hasher {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0.update(bytes);
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
 }
 
 /// Reads and writes each byte. [`io::copy`] might let the file system share the blocks instead.

@@ -8,6 +8,7 @@ mod plain_log;
 mod recovery;
 mod steady;
 mod traffic;
+pub(super) mod whole_store;
 mod workload;
 
 use std::path::PathBuf;
@@ -28,7 +29,8 @@ const TIMEOUT: Duration = Duration::from_secs(3600);
 #[command(next_help_heading = "Large stores and the soak")]
 #[non_exhaustive]
 pub struct ScaleSettings {
-    /// Gigabytes of live values. The default is 15 for large-objects, 10 for many-objects, and otherwise 7.
+    /// Gigabytes of live values. The default is 15 for large-objects, 10 for many-objects, 0.5 for whole-store, and
+    /// otherwise 7.
     #[arg(long)]
     store_gb: Option<f64>,
     /// Multiplies the rate of updates.

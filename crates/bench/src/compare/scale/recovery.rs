@@ -15,6 +15,7 @@ use crate::process::ServerPlan;
 
 /// etcd refuses membership changes until its peers have been connected for five seconds.
 const SETTLE_TIME: Duration = Duration::from_secs(10);
+const CONTROL: &str = "control, the slower of a SHA-256 pass and a copy, s";
 
 /// Saves a snapshot to the member's own disk under load, and restores it.
 pub(super) async fn snapshot(run: &mut Run<'_>, workload: Workload) -> anyhow::Result<()> {
@@ -109,6 +110,7 @@ async fn restore(run: &mut Run<'_>, member: Member, revision: i64, command: &[&s
     let restored = Member::start(&plan, None).await?;
     run.record("restore until the first read, s", begun.elapsed().as_secs_f64());
     ensure!(restored.hash(revision).await? == hash, "the restored data has another hash");
+    run.record(CONTROL, disk::time_hash_or_copy(&restored.database())?);
     Ok(())
 }
 
@@ -157,6 +159,7 @@ pub(super) async fn replace(run: &mut Run<'_>, workload: Workload) -> anyhow::Re
     drop(traffic);
     new.wait_serving().await?;
     ensure!(new.hash(revision).await? == members[0].hash(revision).await?, "the new member has another hash");
+    run.record(CONTROL, disk::time_hash_or_copy(&new.database())?);
     Ok(())
 }
 
