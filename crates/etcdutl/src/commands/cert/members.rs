@@ -153,7 +153,10 @@ fn check_ports(members: &[Member]) -> Result<(), Failure> {
     let mut owners = BTreeMap::new();
     for member in members {
         for address in &member.addresses {
-            let host = address.host.to_ascii_lowercase();
+            let host = match address.host.parse::<IpAddr>() {
+                Ok(ip) => ip.to_canonical().to_string(),
+                Err(_) => address.host.to_ascii_lowercase(),
+            };
             let host = if host == "localhost" { LOOPBACK } else { &host };
 
             for port in [Port::Peer, Port::Client, Port::Metrics].map(|port| address.number(port)) {

@@ -91,6 +91,7 @@ fn bad_input_changes_nothing() {
         ("a=https://0.0.0.0:2380", "not an address"),
         ("a=https://u@a:2380", "not an address"),
         ("a=https://localhost:2380,b=https://127.0.0.1:2382", "both use port 2381"),
+        ("a=https://[::1]:2380,b=https://[0:0::1]:2380", "both use port 2380"),
         ("a/../../b=https://a:2380", "slash"),
         ("..=https://a:2380", "a dot"),
         ("ca=https://a:2380", "reserved"),
