@@ -1,15 +1,17 @@
-//! Runs the commands in README.md and in the pages under docs/ as written. [`page`] describes their markup.
+//! Runs the commands in README.md and in the pages under docs/ as written. Each such page has a steps file under
+//! `tests/guides/`, whose format [`steps`] describes.
 //!
-//! Each scene has its own directory and ports. The test replaces well-known ports with free ones, and sets default ports
+//! Each scenario has its own directory and ports. The test replaces well-known ports with free ones, and sets default ports
 //! and longer timeouts through environment variables. The binaries under test appear where `cargo build --release` would
-//! put them. A hidden block can read the output of the scene's earlier blocks from the files `.output-*`.
+//! put them. A step can read the output of the scenario's earlier steps from the files `.output-*`.
 //!
 //! | Environment variable | Effect |
 //! |---|---|
-//! | `RETCD_GUIDES` | Runs only these pages, and prints each command with its output. The paths are separated by colons, and are absolute or relative to the repository |
-//! | `RETCD_SCENE` | Runs only the scenes with this name |
+//! | `RETCD_GUIDES` | Runs only these pages, and prints each command with its output. The paths are separated by colons, and are relative to the repository |
+//! | `RETCD_SCENARIO` | Runs only the scenarios with this name |
 
 mod page;
+mod steps;
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
@@ -27,7 +29,7 @@ use interop::member::{free_port, three_free_ports};
 use interop::programs::ours;
 use rustix::process::{Pid, Signal, kill_process_group};
 
-use self::page::{Scene, Step};
+use self::steps::{Scenario, Step};
 
 /// How long one block may take.
 const BLOCK_TIMEOUT: Duration = Duration::from_secs(90);
@@ -50,21 +52,42 @@ fn repository() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")
 }
 
-/// Returns the Markdown files under a directory, given relative to the repository.
-fn pages_under(directory: &Path) -> anyhow::Result<Vec<PathBuf>> {
-    let mut pages = Vec::new();
-    for entry in std::fs::read_dir(repository().join(directory))? {
+/// The directory of the steps files, which has the layout of the repository.
+fn steps_directory() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/guides")
+}
+
+/// Returns the files under `root/directory`, relative to `root`.
+fn files_under(root: &Path, directory: &Path) -> anyhow::Result<Vec<PathBuf>> {
+    let mut files = Vec::new();
+    for entry in std::fs::read_dir(root.join(directory))? {
         let entry = entry?;
         let path = directory.join(entry.file_name());
         if entry.file_type()?.is_dir() {
-            pages.extend(pages_under(&path)?);
-        } else if path.extension().is_some_and(|extension| extension == "md") {
-            pages.push(path);
+            files.extend(files_under(root, &path)?);
+        } else {
+            files.push(path);
         }
     }
 
-    pages.sort();
+    files.sort();
+    Ok(files)
+}
+
+/// Returns the paths of README.md and the pages under docs/.
+fn all_pages() -> anyhow::Result<Vec<PathBuf>> {
+    let mut pages = files_under(&repository(), Path::new("docs"))?;
+    pages.retain(|path| path.extension().is_some_and(|extension| extension == "md"));
+    pages.insert(0, PathBuf::from("README.md"));
     Ok(pages)
+}
+
+/// Reads a page, given relative to the repository, together with its steps file.
+fn scenarios_of(page: &Path) -> anyhow::Result<Vec<Scenario>> {
+    let text = std::fs::read_to_string(repository().join(page))?;
+    let steps_file = steps_directory().join(page).with_extension("steps");
+    let steps = steps_file.exists().then(|| std::fs::read_to_string(&steps_file)).transpose()?;
+    steps::scenarios(&text, steps.as_deref())
 }
 
 struct Server {
@@ -108,7 +131,7 @@ fn wait(child: &mut Child) -> anyhow::Result<ExitStatus> {
     exited.map(|()| status)
 }
 
-/// A scene that is played.
+/// A scenario that is played.
 struct Stage {
     dir: tempfile::TempDir,
     ports: HashMap<u16, u16>,
@@ -286,7 +309,7 @@ impl Stage {
                 for part in parts {
                     let part = self.with_ports(part);
                     let waited = WAIT.block_until("the server prints it", || {
-                        let is_shown = page::shows(&self.output(), &part);
+                        let is_shown = steps::shows(&self.output(), &part);
                         ensure!(is_shown || self.printed.is_none(), "the command has ended");
                         Ok(is_shown)
                     });
@@ -316,13 +339,13 @@ fn executable(path: &Path, text: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Plays a scene, and appends each command and its output to `transcript`.
-fn play(scene: &Scene, transcript: &mut String) -> anyhow::Result<()> {
-    let mut stage = Stage::build(&scene.steps)?;
+/// Plays a scenario, and appends each command and its output to `transcript`.
+fn play(scenario: &Scenario, transcript: &mut String) -> anyhow::Result<()> {
+    let mut stage = Stage::build(&scenario.steps)?;
     let page_ports = stage.ports.iter().map(|(named, used)| (*used, *named)).collect();
 
-    for step in &scene.steps {
-        stage.play(step).with_context(|| format!("scene {:?}, {step:?}", scene.name))?;
+    for step in &scenario.steps {
+        stage.play(step).with_context(|| format!("scenario {:?}, {step:?}", scenario.name))?;
         if let Step::Run { command, .. } = step {
             writeln!(transcript, "$ {command}\n{}", replace_ports(&stage.output(), &page_ports))?;
         }
@@ -330,40 +353,49 @@ fn play(scene: &Scene, transcript: &mut String) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Runs the scenes of all pages, two at a time, and reports every failure.
+#[test]
+fn every_steps_file_has_its_page() -> anyhow::Result<()> {
+    let expected = Vec::from_iter(all_pages()?.iter().map(|page| page.with_extension("steps")));
+    for file in files_under(&steps_directory(), Path::new(""))? {
+        ensure!(expected.contains(&file), "tests/guides/{} belongs to no page", file.display());
+    }
+    Ok(())
+}
+
+/// Runs the scenarios of all pages, two at a time, and reports every failure.
 #[test]
 fn the_commands_of_the_manual_work() -> anyhow::Result<()> {
     let selection = std::env::var_os("RETCD_GUIDES");
     let pages = match &selection {
         Some(paths) => std::env::split_paths(paths).collect(),
-        None => [vec![PathBuf::from("README.md")], pages_under(Path::new("docs"))?].concat(),
+        None => all_pages()?,
     };
 
-    let mut scenes = Vec::new();
+    let mut scenarios = Vec::new();
     for path in &pages {
         let name = || path.display().to_string();
-        let text = std::fs::read_to_string(repository().join(path)).with_context(name)?;
-        scenes.extend(page::scenes(&text).with_context(name)?.into_iter().map(|scene| (name(), scene)));
+        scenarios
+            .extend(scenarios_of(path).with_context(name)?.into_iter().map(|scenario| (name(), scenario)));
     }
-    ensure!(selection.is_some() || scenes.len() > 20, "only {} scenes were found", scenes.len());
+    ensure!(selection.is_some() || scenarios.len() > 20, "only {} scenarios were found", scenarios.len());
 
     let next = std::sync::atomic::AtomicUsize::new(0);
-    let only = std::env::var("RETCD_SCENE").ok();
+    let only = std::env::var("RETCD_SCENARIO").ok();
     let failures = std::sync::Mutex::new(Vec::new());
     std::thread::scope(|scope| {
         for _ in 0..2 {
             scope.spawn(|| {
-                while let Some((path, scene)) =
-                    scenes.get(next.fetch_add(1, std::sync::atomic::Ordering::Relaxed))
+                while let Some((path, scenario)) =
+                    scenarios.get(next.fetch_add(1, std::sync::atomic::Ordering::Relaxed))
                 {
-                    if only.as_ref().is_some_and(|only| *only != scene.name) {
+                    if only.as_ref().is_some_and(|only| *only != scenario.name) {
                         continue;
                     }
                     let started = Instant::now();
                     let mut transcript = String::new();
-                    let played = play(scene, &mut transcript);
+                    let played = play(scenario, &mut transcript);
                     let shown = if selection.is_some() { transcript.as_str() } else { "" };
-                    print!("{path}, {}: {:?}\n{shown}", scene.name, started.elapsed());
+                    print!("{path}, {}: {:?}\n{shown}", scenario.name, started.elapsed());
                     if let Err(error) = played {
                         failures.lock().expect("no thread panics with it").push(format!("{path}: {error:?}"));
                     }
