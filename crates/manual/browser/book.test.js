@@ -53,8 +53,9 @@ function resolves(target) {
   return existsSync(target) && (!target.hash || readFileSync(target, "utf8").includes(`id="${target.hash.slice(1)}"`));
 }
 
-test("every page is in the book", () => {
-  const missing = filesUnder("docs", ".md").filter((page) => !existsSync(urlOf(`docs/${page.replace(/md$/, "html")}`)));
+test("every page is in the book, apart from the design notes", () => {
+  const pages = filesUnder("docs", ".md").filter((page) => !page.startsWith("design/"));
+  const missing = pages.filter((page) => !existsSync(urlOf(`docs/${page.replace(/md$/, "html")}`)));
   assert.deepEqual(missing, [], `add these pages to docs/README.md: ${missing}`);
 });
 

@@ -20,7 +20,7 @@ const MIN_SHARED_FLAGS: usize = 4;
 const GUIDES: [(&str, &str); 14] = [
     ("etcdctl backup revert", "backup/undo.md#revert-a-prefix"),
     ("etcdctl backup undo", "backup/undo.md"),
-    ("etcdctl console", "operate/top.md#browse-and-edit-in-the-console"),
+    ("etcdctl console", "operate/console.md"),
     ("etcdctl member replace", "operate/membership.md#replace-a-failed-member"),
     ("etcdctl undo", "backup/undo.md"),
     ("etcdutl auth disable", "operate/authentication.md#alternative-disable-authentication-offline"),

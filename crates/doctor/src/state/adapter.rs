@@ -1,5 +1,5 @@
 //! Builds a [`Cluster`] from observations. etcd and retcd before 0.5.0 have no report, so this module fills one in from
-//! their status and metrics. `docs/design/member-state.md` lists these fallbacks.
+//! their status and metrics. `docs/reference/member-state.md` lists these fallbacks.
 
 use client::proto::retcdpb::member_report::{self, CatchUp, Comparison, Links, Rollback};
 use types::Version;
