@@ -14,12 +14,12 @@ import { launch, visit } from "../../web/browser/browser.js";
 const SEARCHES = {
   "mvcc: database space exceeded": "recover/full-volume",
   "etcdserver: no leader": "recover/troubleshooting",
-  "has already been bootstrapped": "recover/refusals",
+  "has already been bootstrapped": "recover/does-not-start",
   "certificate signed by unknown authority": "recover/troubleshooting",
   "this member is quarantined": "recover/damaged-data",
   "lost root password": "operate/authentication",
   "replace a failed member": "operate/membership",
-  "roll back to etcd": "start/migration",
+  "roll back to etcd": "recover/back-to-etcd",
   "restore kubeadm": "kubernetes/kubeadm",
   "quorum lost": "recover/disaster-recovery",
 };

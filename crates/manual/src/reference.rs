@@ -25,7 +25,7 @@ const GUIDES: [(&str, &str); 14] = [
     ("etcdctl undo", "backup/undo.md"),
     ("etcdutl auth disable", "operate/authentication.md#alternative-disable-authentication-offline"),
     ("etcdutl auth reset-root", "operate/authentication.md#reset-a-lost-root-password"),
-    ("etcdutl backup accept", "backup/restore.md#timelines"),
+    ("etcdutl backup accept", "backup/timelines.md"),
     ("etcdutl backup history", "backup/undo.md"),
     ("etcdutl backup import", "backup/restore.md#restore-to-a-point-between-two-snapshots"),
     ("etcdutl backup restore", "backup/restore.md"),

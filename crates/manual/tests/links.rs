@@ -130,9 +130,9 @@ fn the_addresses_in_released_files_keep_working() {
 fn a_missing_file_or_anchor_is_reported() {
     let readme = repository().join("README.md");
     assert!(resolves(&readme, "#retcd"));
-    assert!(resolves(&readme, "docs/operations.md#operations"));
+    assert!(resolves(&readme, "docs/doctor.md#codes"));
     assert!(!resolves(&readme, "#no-such-heading"));
-    assert!(!resolves(&readme, "docs/operations.md#no-such-heading"));
+    assert!(!resolves(&readme, "docs/doctor.md#no-such-heading"));
     assert!(!resolves(&readme, "docs/no-such-page.md"));
 }
 
