@@ -34,7 +34,7 @@ fn is_path(span: &str) -> bool {
 #[test]
 fn every_path_in_the_index_exists() {
     let mut existing = Vec::new();
-    for directory in [".ci", ".github", "crates", "docs", "operator", "packaging", "tools"] {
+    for directory in [".ci", ".config", ".github", "crates", "docs", "operator", "packaging", "tools"] {
         existing.push(root().join(directory));
         collect_paths(&root().join(directory), &mut existing);
     }
