@@ -101,8 +101,8 @@ fn lint(no_clippy: bool) -> Result<()> {
     for manifest in MANIFESTS {
         run(command("cargo fmt --all --check").arg(manifest))?;
     }
-    for linter in ["tools/lint-shell", "tools/lint-python", "tools/lint-go", "tools/lint-workflows"] {
-        run(&mut command(linter))?;
+    for language in ["shell", "python", "go", "markdown", "workflows"] {
+        run(&mut command(&format!("tools/lint-{language}")))?;
     }
 
     // The advisory database is hosted on GitHub, which other machines may not be able to reach.
