@@ -125,7 +125,8 @@ pub enum Scenario {
     Volume,
     /// What that member writes to its volume for 200 puts of 2 kB per second. Use --seconds 600.
     VolumeBytes,
-    /// Two hours in the production profile, with backup and short-lived clients. It runs only for B, which must be retcd.
+    /// Two hours in the production profile at 200 requests per second, with backup and short-lived clients. It reports
+    /// whether the heap, descriptors, threads, files or latency grow. It runs only for B, which must be retcd.
     Soak,
     /// Three members with TLS between them, at 0, 20 and 200 puts per second: CPU time, wake-ups, bytes and memory.
     Everyday,
