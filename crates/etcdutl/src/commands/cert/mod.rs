@@ -8,7 +8,7 @@
 //!
 //! Each command builds and verifies its result in memory before it writes. It returns the text to print.
 
-mod authority;
+mod ca;
 mod folders;
 mod members;
 mod table;
@@ -20,7 +20,7 @@ use std::path::{Path, PathBuf};
 use gotext::{quote, shell_word};
 use tls::issuing::Subject;
 
-use self::authority::{Authority, CLIENT_CA, PEER_CA, Period};
+use self::ca::{CLIENT_CA, Ca, PEER_CA, Period};
 use self::folders::{ADMIN, CA, Folder};
 use self::members::{CONFIG_FILE, Cluster, Member, Start};
 use super::Invocation;
@@ -55,8 +55,8 @@ pub fn create(invocation: &Invocation) -> Result<String, Failure> {
     let token = format!("etcd-{:08x}", u32::from_be_bytes(random));
 
     let mut cas = Folder::new(CA);
-    let clients = Authority::generate(CLIENT_CA, &token, ca_period, &mut cas)?;
-    let peers = Authority::generate(PEER_CA, &token, ca_period, &mut cas)?;
+    let clients = Ca::generate(CLIENT_CA, &token, ca_period, &mut cas)?;
+    let peers = Ca::generate(PEER_CA, &token, ca_period, &mut cas)?;
 
     let mut admin = Folder::new(ADMIN);
     let root = Subject { common_name: Some("root".to_owned()), ..Subject::default() };
@@ -98,8 +98,8 @@ pub fn add_member(invocation: &Invocation) -> Result<String, Failure> {
         )));
     };
 
-    let clients = Authority::open(&dir, CLIENT_CA)?;
-    let peers = Authority::open(&dir, PEER_CA)?;
+    let clients = Ca::open(&dir, CLIENT_CA)?;
+    let peers = Ca::open(&dir, PEER_CA)?;
     folders::create(&dir, &[member_folder(&cluster, member, Start::Existing, [&clients, &peers], period)?])?;
 
     Ok(format!(
@@ -123,7 +123,7 @@ pub fn add_client(invocation: &Invocation) -> Result<String, Failure> {
         Subject { common_name: Some(name.clone()), ..Subject::default() }
     };
 
-    let clients = Authority::open(&dir, CLIENT_CA)?;
+    let clients = Ca::open(&dir, CLIENT_CA)?;
     let mut folder = Folder::new(&name);
     clients.issue("client", &subject, period, &mut folder)?;
     folders::create(&dir, &[folder])?;
@@ -135,14 +135,14 @@ pub fn renew(invocation: &Invocation) -> Result<String, Failure> {
     let dir = directory(invocation)?;
     let period = Period::new(&invocation.flags, "days")?;
     let names: Vec<_> = (1..invocation.args.len()).map(|index| invocation.arg_text(index)).collect();
-    let clients = Authority::open(&dir, CLIENT_CA)?;
-    let peers = Authority::open(&dir, PEER_CA)?;
+    let clients = Ca::open(&dir, CLIENT_CA)?;
+    let peers = Ca::open(&dir, PEER_CA)?;
 
     let mut renewed = Vec::new();
     let mut text = String::new();
     for path in folders::certificates(&dir, &names)? {
-        let authority = if path.ends_with("peer.crt") { &peers } else { &clients };
-        let certificate = authority.renew(&path, period)?;
+        let ca = if path.ends_with("peer.crt") { &peers } else { &clients };
+        let certificate = ca.renew(&path, period)?;
         text += &format!("Renewed {}\n", word(&path));
         renewed.push((path, certificate));
     }
@@ -158,7 +158,7 @@ fn member_folder(
     cluster: &Cluster,
     member: &Member,
     start: Start<'_>,
-    [clients, peers]: [&Authority; 2],
+    [clients, peers]: [&Ca; 2],
     period: Period,
 ) -> Result<Folder, Failure> {
     let name = Some(member.name.clone());

@@ -18,12 +18,12 @@ pub const PEER_CA: &str = "peer-ca";
 
 const MAX_DAYS: u64 = 36_500;
 
-pub struct Authority {
+pub struct Ca {
     stem: &'static str,
     signer: Signer,
 }
 
-impl Authority {
+impl Ca {
     /// Generates a CA, and adds its files to `folder`.
     pub fn generate(
         stem: &'static str,
@@ -38,9 +38,9 @@ impl Authority {
             Pem { name: stem, bytes: ca.key.as_bytes() },
         );
 
-        let authority = Self { stem, signer: signer.map_err(Failure::error)? };
+        let generated = Self { stem, signer: signer.map_err(Failure::error)? };
         folder.add_pair(stem, ca);
-        Ok(authority)
+        Ok(generated)
     }
 
     pub fn open(dir: &Path, stem: &'static str) -> Result<Self, Failure> {
@@ -111,9 +111,9 @@ impl Period {
     }
 
     /// Says until when the certificates from these CAs are valid.
-    pub fn describe(self, authorities: &[&Authority]) -> String {
+    pub fn describe(self, cas: &[&Ca]) -> String {
         let wanted = self.start + self.length;
-        let end = authorities.iter().map(|ca| ca.signer.expiry()).fold(wanted, SystemTime::min);
+        let end = cas.iter().map(|ca| ca.signer.expiry()).fold(wanted, SystemTime::min);
         let date = jiff::Timestamp::try_from(end).unwrap_or_default().strftime("%Y-%m-%d");
 
         if end < wanted {
