@@ -361,8 +361,9 @@ impl Client {
         error: &Error,
         unreachable: Option<&(String, String)>,
     ) {
-        // The client's own search for a member with a leader is not a failure of the caller's request.
-        if !self.reports_failures || (self.requires_leader && error.is_server("no leader")) {
+        // The client's own search for a responsive member with a leader is not a failure of the caller's request.
+        let is_search = error.is_server("no leader") || error.code() == Some(Code::DeadlineExceeded);
+        if !self.reports_failures || (self.requires_leader && is_search) {
             return;
         }
 

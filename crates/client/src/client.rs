@@ -1,6 +1,6 @@
 //! The client handle, its options, and the management of auth tokens.
 
-use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
@@ -132,6 +132,8 @@ pub(crate) struct Shared {
     pub lease_streams: SharedStreams<LeaseStream>,
     pub watch_streams: SharedStreams<WatchTask>,
     token: RwLock<Option<MetadataValue<Ascii>>>,
+    /// Whether a member has refused the token, and no login has replaced it yet.
+    needs_login: AtomicBool,
     /// Lets the calls that find the token expired share one login.
     login_lock: tokio::sync::Mutex<()>,
 }
@@ -144,6 +146,7 @@ impl Shared {
     fn set_token(&self, text: &str) -> Result<(), Error> {
         let token = if text.is_empty() { None } else { Some(parse_token(text)?) };
         *self.token.write().unwrap_or_else(PoisonError::into_inner) = token;
+        self.needs_login.store(false, Ordering::Relaxed);
         Ok(())
     }
 }
@@ -219,6 +222,7 @@ impl Client {
             keepalive_timeout: options.keepalive_timeout,
             keepalive_while_idle: options.keepalive_while_idle,
             tls: options.tls.clone(),
+            default_tls: Arc::default(),
             on_peer_url: options.on_peer_url.clone(),
             proxies: ProxyRules::from_variables(|name| std::env::var(name).ok()),
         };
@@ -232,6 +236,7 @@ impl Client {
             lease_streams: SharedStreams::new(),
             watch_streams: SharedStreams::new(),
             token: RwLock::default(),
+            needs_login: AtomicBool::new(false),
             login_lock: tokio::sync::Mutex::default(),
         }))
     }
@@ -361,12 +366,27 @@ impl Client {
             error => error.is_server("revision of auth store is old"),
         };
         if stale && with_password {
-            let _lock = tokio::time::timeout(SHARED_LOGIN_TIMEOUT, self.shared.login_lock.lock()).await;
-            if self.shared.token() == used {
-                self.login(None).await?;
-            }
+            self.replace_token(used).await?;
         }
         Ok(stale)
+    }
+
+    /// Logs in if an earlier call has not finished its login. Otherwise a load balancer that alternates between two members
+    /// could send each refused token to the working one, and each login to the other.
+    pub(crate) async fn resume_login(&self) -> Result<(), Error> {
+        if self.can_log_in() && self.shared.needs_login.load(Ordering::Relaxed) {
+            self.replace_token(self.shared.token()).await?;
+        }
+        Ok(())
+    }
+
+    async fn replace_token(&self, refused: Option<MetadataValue<Ascii>>) -> Result<(), Error> {
+        let _lock = tokio::time::timeout(SHARED_LOGIN_TIMEOUT, self.shared.login_lock.lock()).await;
+        if self.shared.token() == refused {
+            self.shared.needs_login.store(true, Ordering::Relaxed);
+            self.login(None).await?;
+        }
+        Ok(())
     }
 
     /// Fetches a fresh auth token before a stream is opened, because an open stream cannot change its token. The login

@@ -66,6 +66,8 @@ pub(crate) struct Dial {
     pub keepalive_timeout: Duration,
     pub keepalive_while_idle: bool,
     pub tls: Option<tls::Connector>,
+    /// Replaces a missing `tls`. It is created on first use, because loading the system's CAs is slow.
+    pub default_tls: Arc<OnceLock<Result<tls::Connector, String>>>,
     pub on_peer_url: Option<PeerUrlHook>,
     pub proxies: ProxyRules,
 }
@@ -76,12 +78,15 @@ impl Dial {
         match (endpoint.is_encrypted(self.tls.is_some()), &self.tls) {
             (false, _) => Ok(None),
             (true, Some(connector)) => Ok(Some(connector.clone())),
-            (true, None) => {
-                let connector = tls::Connector::new(&tls::Settings::default(), &["h2"], Arc::new(|_| {}));
-                connector.map(Some).map_err(|error| error.to_string())
-            }
+            (true, None) => self.default_tls.get_or_init(default_connector).clone().map(Some),
         }
     }
+}
+
+/// Unreadable CAs are no error here. The connector tries to load them again for each handshake.
+fn default_connector() -> Result<tls::Connector, String> {
+    tls::Connector::new(&tls::Settings::default(), &["h2"], Arc::new(|_| {}))
+        .map_err(|error| error.to_string())
 }
 
 type Body = body::Body;
@@ -650,6 +655,7 @@ mod tests {
             keepalive_timeout: Duration::ZERO,
             keepalive_while_idle: false,
             tls: None,
+            default_tls: Arc::default(),
             on_peer_url: None,
             proxies: ProxyRules::from_variables(|name| find(name).map(|(_, value)| value.clone())),
         }
@@ -658,6 +664,18 @@ mod tests {
     fn connect_to(endpoint: &str, dial: &Dial) -> Result<(), String> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         runtime.block_on(connect(&Endpoint::parse(endpoint), dial)).map(drop)
+    }
+
+    #[test]
+    fn the_system_cas_are_loaded_for_the_first_tls_endpoint_and_shared() {
+        let dial = plaintext_dial(&[]);
+        let of_other_task = dial.clone();
+
+        assert!(dial.connector_for(&Endpoint::parse("http://m:1")).unwrap().is_none());
+        assert!(of_other_task.default_tls.get().is_none());
+
+        assert!(dial.connector_for(&Endpoint::parse("https://m:1")).unwrap().is_some());
+        assert!(of_other_task.default_tls.get().is_some());
     }
 
     #[test]

@@ -3,6 +3,7 @@
 
 use std::convert::Infallible;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
@@ -26,6 +27,8 @@ const STREAMS: [&str; 2] = ["LeaseKeepAlive", "Watch"];
 pub(crate) struct Call<'a> {
     /// The index of the member that received it.
     pub member: usize,
+    /// The number of earlier gRPC calls on its connection. All messages of a stream have the same number.
+    pub number: usize,
     pub method: &'a str,
     headers: &'a HeaderMap,
     message: Bytes,
@@ -65,9 +68,11 @@ where
     for member in 0..members {
         let (ours, theirs) = tokio::io::duplex(1 << 16);
         let script = script.clone();
+        let calls = AtomicUsize::new(0);
         let service = service_fn(move |request| {
+            let number = calls.fetch_add(1, Ordering::Relaxed);
             let (answers, queue) = mpsc::unbounded_channel();
-            tokio::spawn(serve(member, request, answers, script.clone()));
+            tokio::spawn(serve(member, number, request, answers, script.clone()));
             let mut response = Response::new(StreamBody::new(UnboundedReceiverStream::new(queue)));
             response.headers_mut().insert("content-type", HeaderValue::from_static("application/grpc"));
             async { Ok::<_, Infallible>(response) }
@@ -86,6 +91,7 @@ type Answers = UnboundedSender<Result<Frame<Bytes>, Infallible>>;
 
 async fn serve(
     member: usize,
+    number: usize,
     request: Request<Incoming>,
     answers: Answers,
     script: Arc<impl Fn(&Call<'_>) -> Reply>,
@@ -107,7 +113,7 @@ async fn serve(
             && received.len() >= 5 + length
         {
             let message = received.split_to(5 + length).freeze().slice(5..);
-            let call = Call { member, method, headers: &head.headers, message };
+            let call = Call { member, number, method, headers: &head.headers, message };
             let reply = match script(&call) {
                 Reply::Late(delay, message) => {
                     tokio::time::sleep(delay).await;

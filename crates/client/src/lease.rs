@@ -22,7 +22,7 @@ use crate::error::{Code, Error};
 
 const PATH: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
 const RETRY_DELAY: Duration = Duration::from_millis(500);
-/// The minimum time to wait for a member to renew a lease, even if the TTL is very short.
+/// The minimum time that is allowed for a renewal, even if the TTL is very short.
 const MIN_RENEWAL_TIMEOUT: Duration = Duration::from_secs(1);
 /// The number of unread responses that are buffered. Further responses are dropped, but the renewals continue.
 const RESPONSE_QUEUE_LEN: usize = 16;
@@ -123,7 +123,7 @@ impl Client {
 struct LeaseTiming {
     /// The lease certainly exists until this time, unless it is revoked.
     expires_at: Instant,
-    /// The maximum time to wait for one member.
+    /// The time that is allowed for one renewal, and the pause after a member has refused it.
     renewal_timeout: Duration,
     /// If set, `expires_at` only limits the wait for the first response.
     is_ttl_unknown: bool,

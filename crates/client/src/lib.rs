@@ -52,6 +52,8 @@
 mod advertised;
 mod auth;
 mod backoff;
+#[cfg(test)]
+mod balancer_tests;
 mod borrowed;
 mod builder;
 mod call;
@@ -84,6 +86,7 @@ mod retry;
 #[cfg(test)]
 mod send_tests;
 mod streams;
+mod timeouts;
 mod tunnel;
 mod watch;
 mod watch_stream;

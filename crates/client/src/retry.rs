@@ -1,4 +1,4 @@
-//! Repeats the requests of locks, elections and lists for as long as a failure of the cluster lasts.
+//! Repeats the requests of sessions, locks, elections and lists for as long as a failure of the cluster lasts.
 
 use std::time::Duration;
 
@@ -8,9 +8,9 @@ use crate::backoff::Backoff;
 use crate::call::Rpc;
 use crate::client::Client;
 use crate::error::Error;
+use crate::timeouts::Timeouts;
 
-/// The first attempt soon leaves an unresponsive member. Later ones are long enough for a slow cluster.
-const TIMEOUTS: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(120));
+const TIMEOUTS: Timeouts = Timeouts::new(Duration::from_secs(2));
 const DELAYS: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_millis(500));
 
 impl Client {
@@ -25,16 +25,20 @@ impl Client {
         let client = self.for_background(true);
         let mut timeouts = TIMEOUTS;
         let mut delays = DELAYS;
-        let mut timeout = timeouts.step();
 
         loop {
-            let error = match client.with_timeout(timeout).call(request.clone()).await {
+            let limited = client.with_timeout(timeouts.current());
+            let attempt = async {
+                limited.resume_login().await?;
+                limited.call(request.clone()).await
+            };
+            let error = match attempt.await {
                 Err(error) if error.is_temporary() && should_retry(&error) => error,
                 result => return result,
             };
 
             if error.code() == Some(crate::Code::DeadlineExceeded) {
-                timeout = timeouts.step();
+                timeouts.advance();
             }
             tokio::time::sleep(delays.step()).await;
         }

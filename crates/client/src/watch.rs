@@ -9,6 +9,8 @@
 mod actor;
 mod progress;
 mod queue;
+mod requests;
+mod silence;
 mod subs;
 #[cfg(test)]
 mod tests;
@@ -131,7 +133,7 @@ impl Client {
     /// Creates a watcher, which runs any number of watches on one stream. With `require_leader`, its watches fail if
     /// the member that it is connected to has no leader.
     pub fn watcher(&self, require_leader: bool) -> Watcher {
-        Watcher { task: Arc::new(WatchTask::start(self.for_background(require_leader))) }
+        Watcher { task: Arc::new(WatchTask::start_exclusive(self.for_background(require_leader))) }
     }
 
     /// Starts a watch from a raw request, and returns immediately. Prefer [`Kv::watch`](crate::Kv::watch).
@@ -152,7 +154,9 @@ impl Client {
     }
 
     pub(crate) fn shared_watcher(&self, require_leader: bool) -> Watcher {
-        Watcher { task: self.shared.watch_streams.get_or_start(self, require_leader, WatchTask::start) }
+        Watcher {
+            task: self.shared.watch_streams.get_or_start(self, require_leader, WatchTask::start_shared),
+        }
     }
 }
 
@@ -177,8 +181,8 @@ impl Watcher {
         Watch { key, responses, task: self.task.clone() }
     }
 
-    /// Requests a progress notification for all watches on the stream. The server sends none while any of them is still
-    /// catching up.
+    /// Requests a progress notification for all watches that have been started on the stream. The server sends none while
+    /// any of them is still catching up.
     pub fn request_progress(&self) {
         self.task.send(Command::Progress);
     }

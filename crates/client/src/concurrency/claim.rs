@@ -5,7 +5,7 @@ use proto::etcdserverpb as pb;
 use tokio::sync::oneshot;
 
 use super::contender::Contender;
-use super::key_task::Command;
+use super::key_task::{Command, Entered};
 use crate::Error;
 
 pub(super) enum Goal {
@@ -41,27 +41,39 @@ impl Claim {
 
     async fn compete(self, goal: Goal) -> Result<Won, Error> {
         let contender = self.contender.clone();
-        let value = if let Goal::Lead { proposal } = &goal { proposal.clone() } else { Bytes::new() };
-        let (reply, entered) = oneshot::channel();
-        contender.send(Command::Enter { value, reply });
-        let entered = entered.await.map_err(|_| Error::Canceled)??;
+        let entered = match &goal {
+            Goal::Lock | Goal::TryLock => self.enter(Bytes::new()).await?,
+            Goal::Lead { proposal } => self.enter_with_proposal(proposal).await?,
+        };
         let create_revision = entered.own.create_revision;
 
-        match goal {
-            Goal::TryLock if !entered.is_first => {
-                drop(self);
-                contender.confirm_cleanup().await?;
-                return Err(Error::Locked);
-            }
-            Goal::Lead { proposal } if proposal != entered.own.value => {
-                contender.proclaim(create_revision, proposal).await?;
-            }
-            _ => {}
+        if matches!(goal, Goal::TryLock) && !entered.is_first {
+            drop(self);
+            contender.confirm_cleanup().await?;
+            return Err(Error::Locked);
         }
 
         let header =
             if entered.is_first { entered.header } else { contender.wait_turn(create_revision).await? };
         Ok(Won { claim: self, create_revision, header })
+    }
+
+    async fn enter(&self, value: Bytes) -> Result<Entered, Error> {
+        let (reply, entered) = oneshot::channel();
+        self.contender.send(Command::Enter { value, reply });
+        entered.await.map_err(|_| Error::Canceled)?
+    }
+
+    /// Also replaces the value of a key that an earlier attempt has created.
+    async fn enter_with_proposal(&self, proposal: &Bytes) -> Result<Entered, Error> {
+        loop {
+            let entered = self.enter(proposal.clone()).await?;
+            if entered.own.value == proposal
+                || self.contender.replace_value(entered.own.mod_revision, proposal.clone()).await?
+            {
+                return Ok(entered);
+            }
+        }
     }
 }
 

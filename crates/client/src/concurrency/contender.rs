@@ -13,8 +13,8 @@ use crate::{
     Txn, WatchOptions, cancel_error,
 };
 
-/// A member that hangs behind a load balancer leaves its watches silent. So a waiter also reads the keys once per TTL,
-/// but not more often than this.
+/// A member with a stalled disk can answer requests, but leave its watches silent. So a waiter also reads the keys once
+/// per TTL, but not more often than this.
 const MIN_REREAD_INTERVAL: Duration = Duration::from_secs(10);
 
 #[derive(Clone)]
@@ -52,6 +52,13 @@ impl Contender {
     pub async fn proclaim(&self, create_revision: i64, proposal: Bytes) -> Result<(), Error> {
         let txn = Txn::new().when(self.is_created_at(create_revision)).and_then(self.put_request(proposal));
         if self.client().txn(txn).await?.succeeded { Ok(()) } else { Err(Error::NotLeader) }
+    }
+
+    /// Returns whether the key still had `mod_revision`. Because of that comparison, a delayed attempt changes nothing.
+    pub async fn replace_value(&self, mod_revision: i64, value: Bytes) -> Result<bool, Error> {
+        let is_unchanged = Condition::mod_revision(&self.key, CompareResult::Equal, mod_revision);
+        let txn = Txn::new().when(is_unchanged).and_then(self.put_request(value));
+        Ok(self.client().call_while(txn.build(), |_| true).await?.succeeded)
     }
 
     /// Waits until all older keys in the queue have been deleted. Fails if this contender's key is deleted first.

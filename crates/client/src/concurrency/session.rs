@@ -104,15 +104,12 @@ impl Session {
     }
 }
 
-/// Waits for a member that has a leader, and asks it for a lease.
+/// Asks for a lease until a member with a leader responds. The leases of earlier attempts have no keys, and expire.
 async fn grant(client: &Client, ttl_seconds: i64) -> Result<pb::LeaseGrantResponse, Error> {
-    let client = client.for_background(true);
-    loop {
-        match client.grant(ttl_seconds).await {
-            Err(error) if error.is_server("no leader") => {}
-            result => return result,
-        }
-    }
+    let request = pb::LeaseGrantRequest { ttl: ttl_seconds, id: 0 };
+    client
+        .call_while(request, |error| error.is_server("no leader") || error.kind() == ErrorKind::Timeout)
+        .await
 }
 
 impl Drop for Session {

@@ -1,8 +1,11 @@
 //! The stream that carries the renewals of all leases with the same credentials.
 //!
-//! Its task repeats a renewal until a member answers it, or its caller stops waiting. It moves to the next member if
-//! the stream fails, or if no response arrives for the shortest timeout among the pending renewals. That timeout
-//! grows while it keeps expiring, so that on a slow cluster, short leases do not interrupt the renewals of long ones.
+//! Its task repeats a renewal until a member answers it, or its caller stops waiting. It opens another stream if the
+//! current one fails.
+//!
+//! A silent stream may lead to a hung member or to a slow one, and behind a load balancer the next stream can reach the
+//! same member. So the task keeps a silent stream, and opens *probes* beside it: further streams with one renewal each.
+//! The first stream that is answered carries all renewals from then on.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -12,18 +15,24 @@ use std::time::Duration;
 use proto::etcdserverpb as pb;
 use tokio::sync::mpsc::{self, UnboundedReceiver, UnboundedSender};
 use tokio::sync::oneshot;
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::{LeaseTiming, PATH, RETRY_DELAY};
 use crate::backoff::Backoff;
 use crate::client::Client;
 use crate::error::Error;
-use crate::streams;
+use crate::streams::{self, Responses};
 
 /// A member answers in order, so this is the most that an urgent renewal waits behind.
 const MAX_UNANSWERED: usize = 512;
-const MAX_TIMEOUT_FACTOR: u32 = 8;
 const DELAYS: Backoff = Backoff::new(Duration::from_millis(10), RETRY_DELAY);
+/// How long all streams may be silent before the next probe.
+const PROBE_INTERVAL: Duration = Duration::from_millis(500);
+/// The same after a stream that logs in. It grows, because logins may be what overloads the cluster.
+const LOGIN_INTERVALS: Backoff = Backoff::new(PROBE_INTERVAL, Duration::from_secs(4));
+/// A probe lasts for this many of its intervals, which limits the number of streams.
+const PROBE_LIFETIME_INTERVALS: u32 = 16;
 
 /// The handle of the stream's task, which exits when the handle is dropped.
 pub(crate) struct LeaseStream {
@@ -47,15 +56,17 @@ impl LeaseStream {
         let (renewals, incoming) = mpsc::unbounded_channel();
         let response_count = Arc::<AtomicU64>::default();
         let task = Task {
+            client: client.clone(),
             incoming,
             queued: BTreeMap::new(),
             sequence: 0,
-            timeouts_in_a_row: 0,
             unanswered: VecDeque::new(),
+            refused_token: None,
+            login_intervals: LOGIN_INTERVALS,
             response_count: response_count.clone(),
         };
 
-        client.runtime().spawn(task.run(client.clone()));
+        client.runtime().spawn(task.run());
         Self { renewals, response_count }
     }
 
@@ -84,19 +95,46 @@ struct Sent {
     requested_at: Instant,
 }
 
+struct Stream {
+    requests: UnboundedSender<pb::LeaseKeepAliveRequest>,
+    responses: Responses<pb::LeaseKeepAliveResponse>,
+    /// `None` if the stream logs in, or needs no token.
+    token: Option<Arc<str>>,
+    /// How long its first response may take before the next probe.
+    probe_interval: Duration,
+}
+
+impl Stream {
+    fn request(&self, id: i64) {
+        // A send fails only if the stream is broken, which the receiving half reports.
+        let _ = self.requests.send(pb::LeaseKeepAliveRequest { id });
+    }
+}
+
+/// A probe that was answered, or has failed.
+struct Probe {
+    stream: Stream,
+    /// The position of its renewal in [`Task::unanswered`]. All probes are dropped when an entry leaves that queue.
+    position: usize,
+    requested_at: Instant,
+    result: Result<pb::LeaseKeepAliveResponse, Error>,
+}
+
 struct Task {
+    client: Client,
     incoming: UnboundedReceiver<Renewal>,
     queued: BTreeMap<Priority, Renewal>,
     sequence: u64,
     unanswered: VecDeque<Sent>,
-    timeouts_in_a_row: u32,
+    /// While this is the client's token, a new stream logs in.
+    refused_token: Option<Arc<str>>,
+    login_intervals: Backoff,
     response_count: Arc<AtomicU64>,
 }
 
 impl Task {
-    async fn run(mut self, client: Client) {
+    async fn run(mut self) {
         let mut delays = DELAYS;
-        let mut needs_login = true;
 
         loop {
             self.queued.retain(|_, renewal| !renewal.reply.is_closed());
@@ -106,19 +144,17 @@ impl Task {
             }
 
             let count_before = self.response_count.load(Ordering::Relaxed);
-            let opener = if needs_login { client.clone() } else { client.with_current_token() };
-            let Err(error) = self.run_stream(opener.clone()).await else { return };
+            let mut stream = self.open();
+            let Err(error) = self.run_stream(&mut stream).await else { return };
 
             // A member refuses one lease by ending the stream. That lease must not block the others.
-            let was_refused = error.is_server("permission denied") && self.unanswered.pop_front().is_some();
-            while let Some(sent) = self.unanswered.pop_front() {
-                self.enqueue(sent.renewal);
-            }
+            let was_refused = is_refusal(&error) && self.unanswered.pop_front().is_some();
+            self.enqueue_unanswered();
 
             let has_progressed = was_refused || self.response_count.load(Ordering::Relaxed) > count_before;
-            // A login is slow, so first try a token that has been fetched in the meantime.
-            let has_newer_token = opener.token != client.with_current_token().token;
-            needs_login = !has_newer_token && (!has_progressed || error.is_stale_token());
+            if !has_progressed || error.is_stale_token() {
+                self.refused_token = stream.token;
+            }
             if has_progressed {
                 delays.reset();
             } else {
@@ -127,37 +163,92 @@ impl Task {
         }
     }
 
-    /// Runs one stream until it fails. Returns `Ok` if the handle has been dropped.
-    async fn run_stream(&mut self, client: Client) -> Result<(), Error> {
-        let (requests, mut responses) = streams::open(client, PATH);
-        let timeouts = self.queued.values().map(|renewal| renewal.timing.renewal_timeout);
-        let mut timeout = timeouts.min().expect("a stream is opened only for a renewal");
-        let mut silent_since = Instant::now();
+    fn open(&mut self) -> Stream {
+        // A login is slow, so first try the token that the client has.
+        let with_token = self.client.with_current_token();
+        let opener = if with_token.token == self.refused_token { self.client.clone() } else { with_token };
+
+        let token = opener.token.clone();
+        let probe_interval = if opener.can_log_in() { self.login_intervals.step() } else { PROBE_INTERVAL };
+        let (requests, responses) = streams::open(opener, PATH);
+        Stream { requests, responses, token, probe_interval }
+    }
+
+    /// Runs a stream, and the probes that replace it, until it fails. Returns `Ok` if the handle has been dropped.
+    async fn run_stream(&mut self, stream: &mut Stream) -> Result<(), Error> {
+        let mut probes = JoinSet::new();
+        let mut probe_at = Instant::now() + stream.probe_interval;
 
         loop {
-            self.send_queued(&requests);
-            let deadline = silent_since + timeout * self.timeouts_in_a_row.clamp(1, MAX_TIMEOUT_FACTOR);
-            tokio::select! {
+            self.send_queued(stream);
+            let result = tokio::select! {
                 biased;
                 renewal = self.incoming.recv() => {
                     let Some(renewal) = renewal else { return Ok(()) };
                     if self.unanswered.is_empty() {
-                        silent_since = Instant::now();
-                        timeout = Duration::MAX;
+                        probe_at = Instant::now() + PROBE_INTERVAL;
                     }
-                    timeout = timeout.min(renewal.timing.renewal_timeout);
                     self.enqueue(renewal);
+                    continue;
                 }
-                response = responses.next() => {
-                    self.complete(response?);
-                    silent_since = Instant::now();
+                result = stream.responses.next() => result,
+                Some(ended) = probes.join_next() => {
+                    let Ok(Some(probe)) = ended else { continue };
+                    let Some(result) = self.switch_to(probe, stream) else { continue };
+                    result
                 }
-                () = sleep_until(deadline), if !self.unanswered.is_empty() => {
-                    self.timeouts_in_a_row += 1;
-                    return Err(Error::DeadlineExceeded);
+                () = sleep_until(probe_at), if !self.unanswered.is_empty() => {
+                    probe_at = Instant::now() + self.start_probe(&mut probes)?;
+                    continue;
                 }
+            };
+
+            self.complete(result?);
+            probe_at = Instant::now() + PROBE_INTERVAL;
+            if !probes.is_empty() {
+                probes = JoinSet::new();
             }
         }
+    }
+
+    /// Returns the time until the next probe. Fails if no caller waits for a response from the silent stream.
+    fn start_probe(&mut self, probes: &mut JoinSet<Option<Probe>>) -> Result<Duration, Error> {
+        self.queued.retain(|_, renewal| !renewal.reply.is_closed());
+        let awaited = self.unanswered.iter().position(|sent| !sent.renewal.reply.is_closed());
+        let position = awaited.ok_or(Error::DeadlineExceeded)?;
+
+        let mut stream = self.open();
+        let interval = stream.probe_interval;
+        let requested_at = Instant::now();
+        stream.request(self.unanswered[position].renewal.id);
+
+        probes.spawn(async move {
+            let result = timeout(interval * PROBE_LIFETIME_INTERVALS, stream.responses.next()).await.ok()?;
+            Some(Probe { stream, position, requested_at, result })
+        });
+        Ok(interval)
+    }
+
+    /// If a member has decided on the probe's renewal, replaces `stream` with the probe, and returns that decision.
+    fn switch_to(
+        &mut self,
+        probe: Probe,
+        stream: &mut Stream,
+    ) -> Option<Result<pb::LeaseKeepAliveResponse, Error>> {
+        if let Err(error) = &probe.result
+            && !is_refusal(error)
+        {
+            if error.is_stale_token() {
+                self.refused_token = probe.stream.token;
+            }
+            return None;
+        }
+
+        let probed = self.unanswered.remove(probe.position).expect("a probe's renewal is unanswered");
+        self.enqueue_unanswered();
+        self.unanswered.push_back(Sent { renewal: probed.renewal, requested_at: probe.requested_at });
+        *stream = probe.stream;
+        Some(probe.result)
     }
 
     fn enqueue(&mut self, renewal: Renewal) {
@@ -166,7 +257,13 @@ impl Task {
         self.queued.insert(Priority { is_ttl_unknown, expires_at, sequence: self.sequence }, renewal);
     }
 
-    fn send_queued(&mut self, requests: &UnboundedSender<pb::LeaseKeepAliveRequest>) {
+    fn enqueue_unanswered(&mut self) {
+        while let Some(sent) = self.unanswered.pop_front() {
+            self.enqueue(sent.renewal);
+        }
+    }
+
+    fn send_queued(&mut self, stream: &Stream) {
         while self.unanswered.len() < MAX_UNANSWERED
             && let Some((_, renewal)) = self.queued.pop_first()
         {
@@ -174,10 +271,9 @@ impl Task {
                 continue;
             }
 
-            let request = pb::LeaseKeepAliveRequest { id: renewal.id };
+            let id = renewal.id;
             self.unanswered.push_back(Sent { renewal, requested_at: Instant::now() });
-            // A send fails only if the stream is broken, which the receiving half reports.
-            let _ = requests.send(request);
+            stream.request(id);
         }
     }
 
@@ -186,8 +282,13 @@ impl Task {
         let position = self.unanswered.iter().position(|sent| sent.renewal.id == response.id);
         let Some(sent) = position.and_then(|position| self.unanswered.remove(position)) else { return };
 
-        self.timeouts_in_a_row = 0;
+        self.login_intervals.reset();
         self.response_count.fetch_add(1, Ordering::Relaxed);
         let _ = sent.renewal.reply.send(Renewed { requested_at: sent.requested_at, response });
     }
+}
+
+/// Returns whether the user may not renew the oldest unanswered lease of the stream that has failed.
+fn is_refusal(error: &Error) -> bool {
+    error.is_server("permission denied")
 }

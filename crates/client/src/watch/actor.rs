@@ -1,19 +1,17 @@
 //! The task that owns a watch stream, and reopens it when it fails.
 //!
-//! A member responds to create requests in order, so each `created` response belongs to the oldest request that has
-//! none yet. Other responses are routed by their watch ID. etcd's gRPC proxy responds in any order, so a shared stream
-//! has only one unanswered create request, as in Go.
+//! A `created` response belongs to the only unanswered create request. Other responses are routed by their watch ID.
 
-use std::collections::VecDeque;
 use std::time::Duration;
 
 use prost::Message as _;
 use proto::etcdserverpb as pb;
-use proto::etcdserverpb::watch_request::RequestUnion;
 use tokio::sync::mpsc::{self, UnboundedReceiver, UnboundedSender};
 use tokio::time::{Instant, sleep_until};
 
 use super::progress::ProgressRequests;
+use super::requests::{Request, RequestSender};
+use super::silence::{Limit, SilenceLimits};
 use super::subs::{Sub, Subs};
 use super::{PATH, cancel_error, is_progress};
 use crate::backoff::Backoff;
@@ -22,9 +20,6 @@ use crate::error::Error;
 use crate::streams;
 
 const DELAYS: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_millis(100));
-/// How long a shared stream may be silent while a watch awaits its creation. Without a limit, a member that hangs behind
-/// a load balancer would block every later watch of the client.
-const CREATE_TIMEOUTS: Backoff = Backoff::new(Duration::from_secs(3), Duration::from_secs(60));
 /// A new token can be outdated at once by a change of users or roles, but a watch must not reopen its stream forever.
 const MAX_TOKEN_REFUSALS: usize = 5;
 
@@ -40,9 +35,17 @@ pub(super) enum Command {
 pub(crate) struct WatchTask(UnboundedSender<Command>);
 
 impl WatchTask {
-    pub(super) fn start(client: Client) -> Self {
+    pub(super) fn start_shared(client: Client) -> Self {
+        Self::start(client, true)
+    }
+
+    pub(super) fn start_exclusive(client: Client) -> Self {
+        Self::start(client, false)
+    }
+
+    fn start(client: Client, is_shared: bool) -> Self {
         let (commands, queue) = mpsc::unbounded_channel();
-        client.runtime().spawn(Actor::new(client.clone(), queue).run());
+        client.runtime().spawn(Actor::new(client.clone(), queue, is_shared).run());
         Self(commands)
     }
 
@@ -56,29 +59,42 @@ impl WatchTask {
     }
 }
 
+/// Why a stream has ended.
+enum End {
+    /// All handles have been dropped.
+    Dropped,
+    Silent,
+    Failed(Error),
+}
+
 struct Actor {
     client: Client,
     commands: UnboundedReceiver<Command>,
     subs: Subs,
     delays: Backoff,
-    create_timeouts: Backoff,
+    /// Whether all watches of the client use this stream. It then leaves a member that is silent for too long.
+    is_shared: bool,
+    silence_limits: SilenceLimits,
     /// Whether the caller requests progress. It then receives all notifications, and the task requests none.
     forwards_progress: bool,
 }
 
 impl Actor {
-    fn new(client: Client, commands: UnboundedReceiver<Command>) -> Self {
+    fn new(client: Client, commands: UnboundedReceiver<Command>, is_shared: bool) -> Self {
         Self {
             client,
             commands,
             subs: Subs::default(),
             delays: DELAYS,
-            create_timeouts: CREATE_TIMEOUTS,
+            is_shared,
+            silence_limits: SilenceLimits::new(),
             forwards_progress: false,
         }
     }
 
     async fn run(mut self) {
+        let mut opener = self.client.clone();
+
         loop {
             // The next stream creates all watches, so the requests of these commands are discarded.
             let mut unconnected = RequestSender::new(mpsc::unbounded_channel().0);
@@ -87,50 +103,74 @@ impl Actor {
                 self.execute(command, &mut unconnected);
             }
 
-            let Err(error) = self.run_stream().await else { return };
+            let token_before = self.client.shared.token();
+            let error = match self.run_stream(opener).await {
+                End::Dropped => return,
+                // A load balancer that alternates between two members would send each login to the working one, and each
+                // stream to the other.
+                End::Silent if self.client.shared.token() != token_before => {
+                    opener = self.client.with_current_token();
+                    continue;
+                }
+                End::Silent => Error::stream_ended(),
+                End::Failed(error) => error,
+            };
+
             if !self.client.should_try_voter(&error) {
                 self.subs.fail(&error, |sub| !sub.policy.survives(&error));
             }
+            opener = self.client.clone();
             tokio::time::sleep(self.delays.step()).await;
         }
     }
 
-    /// Runs one stream until it fails. Returns `Ok` if all handles have been dropped.
-    async fn run_stream(&mut self) -> Result<(), Error> {
-        let (requests, mut responses) = streams::open(self.client.clone(), PATH);
+    async fn run_stream(&mut self, opener: Client) -> End {
+        let (requests, mut responses) = streams::open(opener, PATH);
         let mut request_sender = RequestSender::new(requests);
         self.subs.forget_ids();
-        self.subs.by_key.values().filter(|sub| !sub.is_paused).for_each(|sub| request_sender.create(sub));
+        for sub in self.subs.by_key.values().filter(|sub| !sub.is_paused) {
+            request_sender.enqueue(Request::Create(sub.key), &self.subs);
+        }
 
-        let is_shared = self.subs.by_key.values().any(|sub| sub.policy.pauses);
+        // The time of the last response, or of the request that awaits the next one.
         let mut silent_since = Instant::now();
 
         loop {
-            let is_creating = !request_sender.creating.is_empty();
-            if !is_creating {
-                self.create_timeouts.reset();
+            let limit = request_sender.limit();
+            if limit != Limit::Creation {
+                self.silence_limits.note_all_created();
             }
+            let is_limited = self.is_shared && !self.subs.by_key.is_empty();
 
             tokio::select! {
+                command = self.commands.recv() => {
+                    let Some(command) = command else { return End::Dropped };
+                    self.execute(command, &mut request_sender);
+                    if limit == Limit::Idle && request_sender.limit() != Limit::Idle {
+                        silent_since = Instant::now();
+                    }
+                }
                 response = responses.next() => {
-                    let response = response?;
+                    let response = match response {
+                        Ok(response) => response,
+                        Err(error) => return End::Failed(error),
+                    };
                     if self.needs_new_token(&response, &request_sender) {
-                        return Err(Error::stream_ended());
+                        return End::Failed(Error::stream_ended());
                     }
                     silent_since = Instant::now();
                     self.delays.reset();
                     self.dispatch(response, &mut request_sender);
                 }
-                command = self.commands.recv() => {
-                    let Some(command) = command else { return Ok(()) };
-                    if !is_creating {
-                        silent_since = Instant::now();
+                () = sleep_until(silent_since + self.silence_limits.of(limit)), if is_limited => {
+                    if limit != Limit::Idle {
+                        self.silence_limits.note_expired(limit);
+                        // The next stream may reuse an expired token, which must not count against the watches.
+                        self.subs.by_key.values_mut().for_each(|sub| sub.token_refusals = 0);
+                        return End::Silent;
                     }
-                    self.execute(command, &mut request_sender);
-                }
-                () = sleep_until(silent_since + self.create_timeouts.current()), if is_shared && is_creating => {
-                    self.create_timeouts.step();
-                    return Err(Error::stream_ended());
+                    request_sender.enqueue(Request::Heartbeat, &self.subs);
+                    silent_since = Instant::now();
                 }
             }
         }
@@ -142,14 +182,14 @@ impl Actor {
             Command::Resume(key) => {
                 if let Some(sub) = self.subs.by_key.get_mut(&key) {
                     sub.is_paused = false;
-                    request_sender.create(sub);
+                    request_sender.enqueue(Request::Create(key), &self.subs);
                 }
             }
             Command::Cancel(key) => self.cancel(key, request_sender),
             Command::Progress => {
                 self.forwards_progress = true;
                 request_sender.progress = None;
-                request_sender.send(RequestUnion::ProgressRequest(pb::WatchProgressRequest {}));
+                request_sender.enqueue(Request::Progress, &self.subs);
             }
         }
     }
@@ -161,8 +201,9 @@ impl Actor {
             return sub.responses.send(Err(error));
         }
 
-        request_sender.create(&sub);
+        let key = sub.key;
         self.subs.add(sub);
+        request_sender.enqueue(Request::Create(key), &self.subs);
     }
 
     fn cancel(&mut self, key: u64, request_sender: &RequestSender) {
@@ -178,7 +219,7 @@ impl Actor {
             return false;
         }
 
-        let refused = request_sender.creating.front().and_then(|key| self.subs.by_key.get_mut(key));
+        let refused = request_sender.creating().and_then(|key| self.subs.by_key.get_mut(&key));
         let Some(sub) = refused else { return false };
         sub.token_refusals += 1;
         sub.token_refusals <= MAX_TOKEN_REFUSALS
@@ -187,7 +228,7 @@ impl Actor {
     fn dispatch(&mut self, response: pb::WatchResponse, request_sender: &mut RequestSender) {
         if response.created {
             self.created(response, request_sender);
-            request_sender.create_next(&self.subs);
+            request_sender.note_created(&self.subs);
         } else if response.watch_id == -1 && is_progress(&response) {
             self.progressed(&response, request_sender);
         } else if response.canceled || response.compact_revision != 0 {
@@ -201,7 +242,11 @@ impl Actor {
     }
 
     fn created(&mut self, response: pb::WatchResponse, request_sender: &mut RequestSender) {
-        let key = request_sender.creating.pop_front();
+        let key = request_sender.creating();
+        if key.is_none() {
+            self.silence_limits.note_caught_up();
+        }
+
         if response.canceled {
             if let Some(sub) = key.and_then(|key| self.subs.remove(key)) {
                 sub.responses.send(Ok(response));
@@ -228,8 +273,9 @@ impl Actor {
         if let Some(progress) = &request_sender.progress {
             progress.note_response();
         }
+        self.silence_limits.note_caught_up();
 
-        for sub in self.subs.by_key.values_mut() {
+        for sub in self.subs.by_key.values_mut().filter(|sub| sub.id.is_some()) {
             sub.stream_progressed(response.header.unwrap_or_default().revision);
             if self.forwards_progress {
                 sub.responses.send(Ok(response.clone()));
@@ -254,56 +300,6 @@ impl Actor {
             self.client.namespace.strip_events(&mut response.events);
             sub.deliver(response);
         }
-    }
-}
-
-/// The sending half of the open stream, with its pending create requests.
-struct RequestSender {
-    requests: UnboundedSender<pb::WatchRequest>,
-    /// The local IDs of the watches that are waiting for their `created` response, in the order of their requests. A
-    /// watch that is canceled in the meantime stays in the queue, because its response still arrives.
-    creating: VecDeque<u64>,
-    /// The local IDs of the watches on a shared stream whose requests wait until `creating` is empty.
-    unsent: VecDeque<u64>,
-    progress: Option<ProgressRequests>,
-}
-
-impl RequestSender {
-    fn new(requests: UnboundedSender<pb::WatchRequest>) -> Self {
-        Self { requests, creating: VecDeque::new(), unsent: VecDeque::new(), progress: None }
-    }
-
-    fn send(&self, union: RequestUnion) {
-        // A send fails only if the stream is broken, which the receiving half reports.
-        let _ = self.requests.send(pb::WatchRequest { request_union: Some(union) });
-    }
-
-    fn create(&mut self, sub: &Sub) {
-        let is_shared = sub.policy.pauses;
-        if is_shared && !self.creating.is_empty() {
-            self.unsent.push_back(sub.key);
-            return;
-        }
-
-        let mut request = sub.request.clone();
-        request.start_revision = sub.next_revision;
-        self.creating.push_back(sub.key);
-        self.send(RequestUnion::CreateRequest(request));
-    }
-
-    /// Sends the oldest unsent request whose watch has not been dropped.
-    fn create_next(&mut self, subs: &Subs) {
-        while self.creating.is_empty()
-            && let Some(key) = self.unsent.pop_front()
-        {
-            if let Some(sub) = subs.by_key.get(&key) {
-                self.create(sub);
-            }
-        }
-    }
-
-    fn cancel(&self, watch_id: i64) {
-        self.send(RequestUnion::CancelRequest(pb::WatchCancelRequest { watch_id }));
     }
 }
 

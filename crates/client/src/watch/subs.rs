@@ -59,7 +59,7 @@ impl Sub {
     /// Handles a progress notification for the whole stream. etcd may have queued it before it created this watch, which
     /// only a later revision rules out.
     pub fn stream_progressed(&mut self, revision: i64) {
-        if self.id.is_some() && revision > self.created_at_revision {
+        if revision > self.created_at_revision {
             self.next_revision = self.next_revision.max(revision + 1);
         }
     }

@@ -2,6 +2,8 @@
 
 use std::task::{Context, Poll, Waker};
 
+use proto::etcdserverpb::watch_request::RequestUnion;
+
 use super::*;
 use crate::watch::queue::{self, Item};
 use crate::watch::{Policy, WatchResult};
@@ -45,10 +47,9 @@ fn opened(subs: Vec<Sub>) -> (Actor, RequestSender, UnboundedReceiver<pb::WatchR
     let client = runtime.block_on(Client::connect(options)).unwrap();
     let (requests, sent) = mpsc::unbounded_channel();
     let mut request_sender = RequestSender::new(requests);
-    subs.iter().for_each(|sub| request_sender.create(sub));
     let (_, commands) = mpsc::unbounded_channel();
-    let mut actor = Actor::new(client, commands);
-    subs.into_iter().for_each(|sub| actor.subs.add(sub));
+    let mut actor = Actor::new(client, commands, false);
+    subs.into_iter().for_each(|sub| actor.create(sub, &mut request_sender));
     (actor, request_sender, sent)
 }
 
@@ -71,11 +72,8 @@ fn created_answers_belong_to_the_watches_in_order() {
 }
 
 #[test]
-fn a_shared_stream_creates_one_watch_at_a_time() {
-    let (mut subs, _responses): (Vec<_>, Vec<_>) = (0..4).map(sub).unzip();
-    for watch in &mut subs {
-        watch.policy.pauses = true;
-    }
+fn a_stream_creates_one_watch_at_a_time() {
+    let (subs, _responses): (Vec<_>, Vec<_>) = (0..4).map(sub).unzip();
     let (mut actor, mut request_sender, mut sent) = opened(subs);
     actor.cancel(1, &request_sender);
 
@@ -89,6 +87,26 @@ fn a_shared_stream_creates_one_watch_at_a_time() {
     assert!(sent.try_recv().is_err());
     assert_eq!(actor.subs.by_key[&0].id, Some(7));
     assert_eq!(actor.subs.by_key[&3].id, Some(8));
+}
+
+#[test]
+fn progress_is_requested_after_earlier_watches_and_not_reported_to_later_ones() {
+    let (earlier, mut earlier_responses) = sub(0);
+    let (later, mut later_responses) = sub(1);
+    let (mut actor, mut request_sender, mut sent) = opened(vec![earlier]);
+    let mut take_sent = || sent.try_recv().ok().and_then(|request| request.request_union);
+
+    actor.execute(Command::Progress, &mut request_sender);
+    actor.create(later, &mut request_sender);
+    assert!(matches!([take_sent(), take_sent()], [Some(RequestUnion::CreateRequest(_)), None]));
+
+    actor.dispatch(created(0, 5), &mut request_sender);
+    assert!(matches!(take_sent(), Some(RequestUnion::ProgressRequest(_))));
+    assert!(matches!(take_sent(), Some(RequestUnion::CreateRequest(_))));
+
+    actor.dispatch(response(-1, 20, &[]), &mut request_sender);
+    assert!(is_progress(&earlier_responses.try_recv().unwrap().unwrap()));
+    assert_eq!(later_responses.try_recv(), Err("empty"));
 }
 
 #[test]
@@ -156,7 +174,7 @@ fn ids_of_a_lost_stream_mean_nothing_on_the_next() {
     actor.subs.forget_ids();
     actor.dispatch(response(1, 6, &["b"]), &mut request_sender);
     assert!(first_answers.try_recv().is_err() && second_answers.try_recv().is_err());
-    request_sender.creating = VecDeque::from([0, 1]);
+    (0..2).for_each(|key| request_sender.enqueue(Request::Create(key), &actor.subs));
     actor.dispatch(created(1, 7), &mut request_sender);
     actor.dispatch(response(1, 8, &["a"]), &mut request_sender);
     assert_eq!(first_answers.try_recv().unwrap().unwrap().events.len(), 1);
