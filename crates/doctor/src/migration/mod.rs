@@ -185,6 +185,8 @@ fn describe(member: &state::Member) -> Member {
         state::Product::Etcd => Some(Default::default()),
         _ => report.and_then(|report| report.rollback.clone()),
     };
+    let unchecked = report.iter().flat_map(|report| &report.tls).flat_map(|tls| &tls.unchecked);
+    let unchecked = unchecked.map(|text| format!("not checked: {text}"));
 
     Member {
         name: member.name.clone(),
@@ -204,7 +206,7 @@ fn describe(member: &state::Member) -> Member {
         },
         version: report.map(|report| report.etcd_version.clone()),
         rollback_changes: rollback.as_ref().map(|rollback| rollback.changes.clone()),
-        rollback_warnings: rollback.unwrap_or_default().warnings,
+        rollback_warnings: rollback.unwrap_or_default().warnings.into_iter().chain(unchecked).collect(),
     }
 }
 

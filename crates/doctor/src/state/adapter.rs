@@ -1,6 +1,7 @@
 //! Builds a [`Cluster`] from observations. etcd and retcd before 0.5.0 have no report, so this module fills one in from
 //! their status and metrics. `docs/reference/member-state.md` lists these fallbacks.
 
+use client::Encryption;
 use client::proto::retcdpb::member_report::{self, CatchUp, Comparison, Links, Rollback};
 use types::Version;
 
@@ -8,6 +9,7 @@ use super::{Cluster, Contact, Health, Member, MemberReport, Obstacle, Product, Q
 use crate::judge::{members, reach, space};
 use crate::metrics::{Metrics, Samples};
 use crate::observed::{self, Backup, Endpoint, Observed, Seen, Status, is_from_learner, is_refusal};
+use crate::text::plain;
 
 /// The first retcd release that has a report.
 const REPORTS_SINCE: Version = Version::new(0, 5, 0);
@@ -43,6 +45,26 @@ impl Observed {
             readiness: readiness.collect(),
             members,
         }
+    }
+
+    /// Returns what is unknown about the TLS of a running member after a restart. None of it is an obstacle.
+    #[doc(hidden)]
+    pub fn unchecked_tls(&self, id: u64) -> Vec<String> {
+        let Some(report) = self.report(id) else { return Vec::new() };
+        let listed = self.roster().iter().filter(|member| member.id == id);
+        let mut urls = listed.flat_map(|member| member.peer_urls.iter().chain(&member.client_urls));
+
+        let texts = match report.tls {
+            Some(tls) => tls.unchecked,
+            None if urls.any(|url| client::Endpoint::parse(url).encryption == Encryption::Always) => {
+                vec![
+                    "its TLS files. Only retcd after 0.6.0 reports on them, and only to the root role"
+                        .to_owned(),
+                ]
+            }
+            None => Vec::new(),
+        };
+        texts.iter().map(|text| plain(&format!("{}: {text}", self.name(id)))).collect()
     }
 
     /// Returns the report of the member with this ID.

@@ -38,11 +38,17 @@ pub async fn safe_to_stop(session: &mut Session) -> Result<(), Failure> {
     };
 
     let examine = async || {
-        let cluster = probe(&check.access).await.cluster();
-        (obstacles(&cluster, &name, action, &check.risks), cluster)
+        let observed = probe(&check.access).await;
+        (obstacles(&observed.cluster(), &name, action, &check.risks), observed)
     };
-    let (blockers, cluster) = check.repeat(examine, |(blockers, _)| Obstacle::awaited(blockers)).await;
+    let (blockers, observed) = check.repeat(examine, |(blockers, _)| Obstacle::awaited(blockers)).await;
     let is_safe = blockers.is_empty();
+
+    let cluster = observed.cluster();
+    let unchecked = match named(&cluster, &name)[..] {
+        [member] if action == Action::Restart => observed.unchecked_tls(member.id),
+        _ => Vec::new(),
+    };
 
     if check.is_json {
         let verdict = serde_json::json!({
@@ -50,11 +56,13 @@ pub async fn safe_to_stop(session: &mut Session) -> Result<(), Failure> {
             "cluster_writes": cluster.writes(),
             "states": cluster.summaries(),
             "blockers": blockers,
+            "unchecked": unchecked,
         });
         say(verdict.to_string());
     } else {
         say(cluster.writes().text);
         blockers.iter().for_each(|blocker| say(format!("Blocker: {}", blocker.text)));
+        unchecked.iter().for_each(|text| say(format!("Not checked: {text}")));
         say(format!("It is {} to stop {}.", if is_safe { "safe" } else { "NOT safe" }, name.escape_debug()));
     }
     safety::exit_status(is_safe, cluster.members.len())
@@ -65,11 +73,19 @@ fn obstacles(cluster: &Cluster, name: &str, action: Action, risks: &Risks) -> Ve
         return cluster.identity_obstacles(risks);
     }
 
-    let is_meant = |member: &&Member| member.name == name || format!("{:x}", member.id) == name;
-    let text = match cluster.members.iter().filter(is_meant).collect::<Vec<_>>()[..] {
+    let text = match named(cluster, name)[..] {
         [member] => return cluster.obstacles(member.id, action, risks),
         [] => format!("no member is called {name:?}: see `etcdctl member list`"),
         _ => format!("several members are called {name:?}: give the ID, which `etcdctl member list` shows"),
     };
     vec![Obstacle::permanent("no-such-member", text)]
+}
+
+/// Returns the members with this name or ID.
+fn named<'a>(cluster: &'a Cluster, name: &str) -> Vec<&'a Member> {
+    cluster
+        .members
+        .iter()
+        .filter(|member| member.name == name || format!("{:x}", member.id) == name)
+        .collect()
 }

@@ -100,6 +100,24 @@ fn a_rotation_or_a_stopped_peer_is_no_fault_but_an_expiring_ca_is() -> anyhow::R
 }
 
 #[test]
+fn an_unfinished_check_is_reported_but_is_no_blocker() -> anyhow::Result<()> {
+    let mut cluster = Cluster::start(&[&subject(), &upstream("3.7"), &upstream("3.7")])?;
+    let as_json = format!("{SAFE_TO_STOP} -w json");
+    cluster.shell("cp -R certs original")?;
+    cluster.expect(&as_json, true, &[r#""unchecked":[]"#])?;
+    cluster.expect("member safe-to-stop m1", true, &["Not checked: m1: its TLS files"])?;
+
+    // Reading a named pipe hangs, as reading from a failed mount does.
+    cluster.shell(&format!("{PRELUDE}mkfifo pipe.crt; edit s/peer.crt/pipe.crt/"))?;
+    cluster.expect(SAFE_TO_STOP, true, &["Not checked: m0: its TLS files, which it could not read"])?;
+
+    cluster.shell(PRELUDE)?;
+    cluster.members[1].kill()?;
+    cluster.members[2].kill()?;
+    cluster.expect(&format!("{as_json} --command-timeout=2s"), false, &["m0: its TLS connection to m2"])
+}
+
+#[test]
 fn a_member_names_a_stored_peer_url_with_another_scheme() -> anyhow::Result<()> {
     let mut cluster = Cluster::start(&[&subject()])?;
     cluster.members[0].kill()?;

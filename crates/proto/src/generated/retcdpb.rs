@@ -631,6 +631,9 @@ pub mod member_report {
         pub client_ca_file: ::prost::alloc::string::String,
         #[prost(bytes = "bytes", repeated, tag = "4")]
         pub client_cas: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+        /// What the member could not check, each with the reason.
+        #[prost(string, repeated, tag = "5")]
+        pub unchecked: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     }
     #[doc(hidden)]
     #[derive(

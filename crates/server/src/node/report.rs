@@ -83,7 +83,7 @@ async fn check_tls(node: &Node) -> Option<Tls> {
     let peers = others().filter(|peer| !has_leader || node.parts().transport.active_since(peer.id).is_some());
     let peers = peers.cloned().collect();
 
-    node.parts().tls_check.get()?.clone().run(own_urls, peers).await
+    Some(node.parts().tls_check.get()?.clone().run(own_urls, peers).await)
 }
 
 /// Waits until the applied entries are durable, so that a stall shows with its first write. Returns how long it has

@@ -23,8 +23,11 @@ pub(super) fn load(running: &Config, own_urls: &[String]) -> Loaded {
     let Some(next) = of_next_start(running) else { return loaded };
 
     for (side, result) in [("client", loaded.add_client(&next)), ("peer", loaded.add_peer(&next, own_urls))] {
-        if let Some(error) = result.err().filter(is_lasting) {
+        let Err(error) = result else { continue };
+        if is_lasting(&error) {
             loaded.report.problems.push(format!("its {side} TLS files cannot be loaded: {error}"));
+        } else {
+            loaded.report.unchecked.push(format!("its {side} TLS files, which it cannot read now: {error}"));
         }
     }
 

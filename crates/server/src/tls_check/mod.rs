@@ -2,7 +2,7 @@
 //!
 //! Established connections, the last valid key pair and removed CAs all last until then, so a wrong file shows no
 //! symptom. The check loads the files again, and connects to the peers with them. It reports only what it has proved: a
-//! timeout or an unreachable peer is no problem. It changes nothing in the running member.
+//! timeout or an unreachable peer is no problem, and is listed as unchecked. It changes nothing in the running member.
 
 mod files;
 mod peers;
@@ -20,6 +20,7 @@ use tls::expiry::Tracker;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, timeout_at};
 
+use self::peers::Verdict;
 use crate::config::Config;
 use crate::config::url::Url;
 use crate::tls_settings;
@@ -52,15 +53,25 @@ impl TlsCheck {
     }
 
     /// `own_urls` are the stored peer URLs at which other members reach this one.
-    pub(crate) async fn run(self: Arc<Self>, own_urls: Vec<String>, peers: Vec<Member>) -> Option<Tls> {
+    pub(crate) async fn run(self: Arc<Self>, own_urls: Vec<String>, peers: Vec<Member>) -> Tls {
         let deadline = Instant::now() + CHECK_TIMEOUT;
         let check = self.clone();
         let reading = spawn_blocking(move || (files::load(&check.config, &own_urls), check.expiry.current()));
-        let (files::Loaded { mut report, probe }, in_use) = timeout_at(deadline, reading).await.ok()?.ok()?;
+        let Ok(Ok((files::Loaded { mut report, probe }, in_use))) = timeout_at(deadline, reading).await
+        else {
+            let unchecked = vec![format!("its TLS files, which it could not read within {CHECK_TIMEOUT:?}")];
+            return Tls { unchecked, ..Tls::default() };
+        };
 
         if let Some(probe) = probe {
-            let attempts = peers.iter().map(|peer| probe.problem_with(peer, &self.dialer, deadline));
-            report.problems.extend(join_all(attempts).await.into_iter().flatten());
+            let attempts = peers.iter().map(|peer| probe.check(peer, &self.dialer, deadline));
+            for verdict in join_all(attempts).await {
+                match verdict {
+                    Verdict::Works => {}
+                    Verdict::Unchecked(text) => report.unchecked.push(text),
+                    Verdict::Fails(problem) => report.problems.push(problem),
+                }
+            }
         }
 
         report.in_use.extend(in_use.into_iter().map(|period| Validity {
@@ -70,6 +81,6 @@ impl TlsCheck {
             not_before: period.not_before,
             not_after: period.not_after,
         }));
-        Some(report)
+        report
     }
 }

@@ -23,6 +23,14 @@ pub(super) struct Probe {
     as_server: Option<Connector>,
 }
 
+/// The variants are ordered from best to worst.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Verdict {
+    Works,
+    Unchecked(String),
+    Fails(String),
+}
+
 enum Outcome {
     Accepted,
     /// The peer has sent this alert.
@@ -54,31 +62,18 @@ impl Probe {
         })
     }
 
-    /// Returns a problem if TLS fails at every URL of the peer.
-    pub(super) async fn problem_with(
-        &self,
-        peer: &Member,
-        dialer: &Dialer,
-        deadline: Instant,
-    ) -> Option<String> {
-        let urls = PeerUrl::parse_all(&peer.peer_urls).ok()?;
+    /// Returns the best verdict among the peer's URLs, because one working URL is enough.
+    pub(super) async fn check(&self, peer: &Member, dialer: &Dialer, deadline: Instant) -> Verdict {
+        let urls = PeerUrl::parse_all(&peer.peer_urls).unwrap_or_default();
         if !urls.iter().all(|url| url.scheme().is_secure()) {
-            return None;
+            return Verdict::Works;
         }
 
-        let problems =
-            join_all(urls.iter().map(|url| self.problem_at(&peer.attributes.name, url, dialer, deadline)))
-                .await;
-        problems.into_iter().collect::<Option<Vec<_>>>()?.pop()
+        let attempts = urls.iter().map(|url| self.check_url(&peer.attributes.name, url, dialer, deadline));
+        join_all(attempts).await.into_iter().min().unwrap_or(Verdict::Works)
     }
 
-    async fn problem_at(
-        &self,
-        name: &str,
-        url: &PeerUrl,
-        dialer: &Dialer,
-        deadline: Instant,
-    ) -> Option<String> {
+    async fn check_url(&self, name: &str, url: &PeerUrl, dialer: &Dialer, deadline: Instant) -> Verdict {
         let Settings { cert_file, client_cert_file, trusted_ca_file, .. } = &self.settings;
         let presented = if client_cert_file.is_empty() { cert_file } else { client_cert_file };
         let cas = if trusted_ca_file.is_empty() { "the system's CAs" } else { trusted_ca_file };
@@ -97,23 +92,27 @@ impl Probe {
             outcome = rejected;
         }
 
-        match outcome {
-            Outcome::Unknown => None,
-            Outcome::Rejected(alert) => {
-                Some(format!("{name} rejects its peer certificate {presented}: {alert}"))
+        let unchecked =
+            || Verdict::Unchecked(format!("its TLS connection to {name}, which did not complete"));
+        match (outcome, &self.as_server) {
+            (Outcome::Unknown, _) => unchecked(),
+            (Outcome::Rejected(alert), _) => {
+                Verdict::Fails(format!("{name} rejects its peer certificate {presented}: {alert}"))
             }
-            Outcome::Untrusted(reason) => {
-                Some(format!("it cannot verify the peer certificate of {name} with {cas}: {reason}"))
-            }
-            Outcome::Closed => Some(format!(
+            (Outcome::Untrusted(reason), _) => Verdict::Fails(format!(
+                "it cannot verify the peer certificate of {name} with {cas}: {reason}"
+            )),
+            (Outcome::Closed, _) => Verdict::Fails(format!(
                 "{name} closes connections that present its peer certificate {presented}, as it does if that is revoked or \
                  lacks this member's source address"
             )),
-            Outcome::Accepted => match attempt(self.as_server.as_ref()?, url, dialer, deadline).await {
+            (Outcome::Accepted, None) => Verdict::Works,
+            (Outcome::Accepted, Some(as_server)) => match attempt(as_server, url, dialer, deadline).await {
                 Outcome::Rejected(alert) if alert.ends_with(UNKNOWN_CA_ALERT) => {
-                    Some(format!("{name} rejects its peer certificate {cert_file}: {alert}"))
+                    Verdict::Fails(format!("{name} rejects its peer certificate {cert_file}: {alert}"))
                 }
-                _ => None,
+                Outcome::Unknown => unchecked(),
+                _ => Verdict::Works,
             },
         }
     }
