@@ -11,7 +11,7 @@ mod object;
 #[cfg(test)]
 mod tests;
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::ops::Range;
 
 use history::{Keys, Scope, helm};
@@ -67,6 +67,7 @@ impl Schedule {
         let mut schedule = Self::in_batches(changes);
         schedule.needs_stopped_controllers = separates_state_from_owner(&objects, &heads)
             || may_hide_owners(&objects)
+            || may_write_token_early(&objects, &heads)
             || may_leave_orphans(&objects);
         for stage in stages.into_values() {
             let transactions = stage.into_values().map(|together| {
@@ -156,6 +157,27 @@ fn may_hide_owners(objects: &[Object<'_>]) -> bool {
     let has_custom = created().any(Object::is_custom);
     created().filter(|object| helm::Record::of(&object.change.key).is_none()).any(|object| {
         object.lifecycle.is_encrypted && (has_custom || !object.is_any_of(&["secrets", "configmaps"]))
+    })
+}
+
+/// A ServiceAccount can wait for its owner or its Namespace, and encryption hides which Secrets are its tokens.
+fn may_write_token_early(objects: &[Object<'_>], heads: &[usize]) -> bool {
+    let created = || objects.iter().zip(heads).filter(|(object, _)| object.is_created());
+    let mut late_accounts = HashMap::<_, Vec<_>>::new();
+    for (account, &head) in created().filter(|(object, _)| object.is_any_of(&["serviceaccounts"])) {
+        if objects[head].stage.phase > Phase::ServiceAccounts {
+            late_accounts.entry(account.namespace()).or_default().push((&account.change.key, head));
+        }
+    }
+
+    created().filter(|(object, _)| object.is_any_of(&["secrets"])).any(|(secret, &head)| {
+        let Some(accounts) = late_accounts.get(&secret.namespace()) else { return false };
+        let may_be_any = secret.lifecycle.is_encrypted && helm::Record::of(&secret.change.key).is_none();
+        let named = secret.service_account_key();
+        accounts.iter().any(|&(key, other)| {
+            let may_be_token = may_be_any || named.as_ref().is_some_and(|named| key == named);
+            may_be_token && other != head && objects[other].stage >= objects[head].stage
+        })
     })
 }
 

@@ -173,11 +173,15 @@ impl<'a> Object<'a> {
     }
 
     /// For the Secret of a token, returns the key of its ServiceAccount.
-    fn service_account_key(&self) -> Option<String> {
+    pub fn service_account_key(&self) -> Option<String> {
         let location = self.location.filter(|_| self.is_any_of(&["secrets"]))?;
         let secret = decode_object(self.change.then.as_ref()?)?;
         let name = secret["metadata"]["annotations"]["kubernetes.io/service-account.name"].as_str()?;
         Some(format!("{}serviceaccounts/{}/{name}", location.root, location.namespace?))
+    }
+
+    pub fn namespace(&self) -> Option<&'a str> {
+        self.location?.namespace
     }
 
     pub fn is_any_of(&self, resources: &[&str]) -> bool {

@@ -81,6 +81,22 @@ fn a_token_never_precedes_its_service_account() {
 }
 
 #[test]
+fn controllers_must_stop_if_a_token_may_precede_its_service_account() {
+    check(
+        "secrets/n/a? secrets/n/b? serviceaccounts/n/robot<web deployments/n/web",
+        "a b | web+robot (stop)",
+    );
+    check(
+        "secrets/other/a? secrets/other/b? serviceaccounts/n/robot<web deployments/n/web",
+        "a b | web+robot",
+    );
+    check(
+        "secrets/n/a serviceaccounts/n/robot<parent serviceaccounts/n/parent<web deployments/n/web",
+        "a | web+parent | robot (stop)",
+    );
+}
+
+#[test]
 fn controllers_must_stop_if_no_order_is_safe() {
     check("secrets/n/a<db secrets/n/b<db a.io/databases/n/db", "db+a | b (stop)");
     check("secrets/n/a? secrets/n/b? a.io/databases/n/db", "a b | db (stop)");
