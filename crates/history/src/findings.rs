@@ -61,6 +61,8 @@ pub struct Findings {
     pub present_again: usize,
     /// The number of deletions that belong to no incident.
     pub churn: usize,
+    /// Like [`Coverage::problems`], but about the revisions before those that the search had to cover.
+    pub warnings: Vec<String>,
 }
 
 impl Findings {
@@ -100,10 +102,12 @@ impl Findings {
             journal,
             deletions,
             incidents,
+            warnings: Vec::new(),
         };
 
         findings.coverage.rows = findings.rows(query).count() as u64;
         findings.coverage.suggestions.extend(findings.suggest_last_change(query));
+        findings.report_uncertain(query);
         findings.coverage.problems.extend(findings.uncovered(query));
         let mut seen = HashSet::new();
         findings.coverage.problems.retain(|problem| seen.insert(problem.clone()));
@@ -152,22 +156,38 @@ impl Findings {
         ))
     }
 
-    /// Describes each part of the query's period that the journal lacks or doubts.
+    /// Reports the gaps and doubts in the query's period. Without a beginning, that begins with the required sources.
+    fn report_uncertain(&mut self, query: &Query) {
+        let Self { journal, coverage, warnings, .. } = self;
+        let wanted = query.revisions.unwrap_or(Revisions::ALL);
+        let has_beginning = wanted.first > 1 || query.since.is_some();
+        let start = journal.required_start.filter(|start| !has_beginning && *start <= wanted.last);
+
+        let gaps = journal.gaps().filter(|gap| gap.matches(query)).map(|gap| {
+            let text = "are missing from the sources, so at most their combined effect is shown";
+            (gap.revisions, text.to_owned())
+        });
+        let doubts = journal.doubts.iter().filter(|(revisions, _)| revisions.overlaps(wanted));
+        let doubts =
+            doubts.map(|(revisions, reason)| (*revisions, format!("may be missing or wrong: {reason}")));
+
+        for (revisions, text) in gaps.chain(doubts) {
+            if start.is_some_and(|start| revisions.last <= start) {
+                coverage.searched.first = coverage.searched.first.max(revisions.last + 1);
+                warnings.push(format!(
+                    "an earlier search has saved older history, but revisions {revisions} {text}"
+                ));
+            } else {
+                coverage.problems.push(format!("revisions {revisions} {text}"));
+            }
+        }
+    }
+
+    /// Describes what else the journal lacks of the query's period.
     fn uncovered(&self, query: &Query) -> Vec<String> {
         let journal = &self.journal;
         let (known, wanted) = (journal.revisions(), query.revisions.unwrap_or(Revisions::ALL));
-        let gaps = journal.gaps().filter(|gap| gap.matches(query)).map(|gap| {
-            format!(
-                "revisions {} are missing from the sources, so at most their combined effect is shown",
-                gap.revisions
-            )
-        });
-        let doubts = journal.doubts.iter().filter(|(revisions, _)| revisions.overlaps(wanted));
-        let mut problems: Vec<_> = gaps
-            .chain(doubts.map(|(revisions, reason)| {
-                format!("revisions {revisions} may be missing or wrong: {reason}")
-            }))
-            .collect();
+        let mut problems = Vec::new();
 
         let begins_later = (2..known.first).contains(&wanted.first)
             || query

@@ -24,6 +24,8 @@ pub struct Journal {
     pub(crate) doubts: Vec<(Revisions, String)>,
     /// Times at which these revisions were the current ones.
     pub(crate) times: BTreeMap<i64, Moment>,
+    /// Where the journal would start without [optional](Snapshot::is_optional) snapshots.
+    pub(crate) required_start: Option<i64>,
     /// The databases with the values of `start` and of `end`.
     oldest: Option<Snapshot>,
     newest: Option<Snapshot>,
@@ -62,6 +64,7 @@ impl Journal {
             [&segment.end, &segment.start].iter().filter_map(|state| Some((state.revision, state.time?))),
         );
         self.members.extend(&segment.database.members);
+        self.require_from(&segment.database, segment.start.revision);
         // Later segments are older, so they overlap most with the oldest one of the archive.
         self.fingerprints.retain(|(source, _)| [*source, segment.source] != [Source::Archive; 2]);
         self.fingerprints.push((segment.source, segment.fingerprint));
@@ -71,6 +74,12 @@ impl Journal {
             self.oldest = Some(segment.database);
         }
         Ok(())
+    }
+
+    pub(crate) fn require_from(&mut self, source: &Snapshot, start: i64) {
+        if !source.is_optional {
+            self.required_start = Some(self.required_start.map_or(start, |known| known.min(start)));
+        }
     }
 
     fn begin(&mut self, segment: &mut Segment, reader: &mut Reader<'_>) {

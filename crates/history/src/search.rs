@@ -169,17 +169,24 @@ impl<'a> Search<'a, '_> {
             let segment = self.read_snapshot(current)?;
             self.journal.join(segment, &mut self.reader)?;
         }
-        self.queue.extend(sources.snapshots.iter().copied().map(Part::Snapshot));
+        for &snapshot in &sources.snapshots {
+            // This holds even if another snapshot makes it unnecessary.
+            self.journal.require_from(snapshot, snapshot.compacted);
+            self.queue.push(Part::Snapshot(snapshot));
+        }
 
         if let Some(dir) = sources.wal_dir {
             let mut snapshots = Vec::from_iter(sources.snapshots.iter().copied().chain(sources.current));
             snapshots.sort_by_key(|snapshot| snapshot.revision);
-            let mut older = None;
+            let mut older = None::<&Snapshot>;
             for &newer in &snapshots {
                 // The WAL of a young or idle cluster still begins with its first write. If not, a search without
                 // revisions continues with `WalFindings`.
                 let needs_replay = self.reader.query.revisions.is_some() || sources.current.is_none();
-                let is_expected = older.is_some() || (snapshots.len() == 1 && needs_replay);
+                let is_expected = match older {
+                    Some(older) => needs_replay || !older.is_optional,
+                    None => needs_replay && snapshots.len() == 1,
+                };
                 self.queue.push(Part::Wal { dir, older: older.replace(newer), newer, is_expected });
             }
         }

@@ -30,6 +30,8 @@ pub struct Snapshot {
     pub(crate) purged: i64,
     /// The IDs of the current and the removed members.
     pub(crate) members: Vec<u64>,
+    /// Whether it is read although the user has not named it. It then does not widen the period that must be complete.
+    pub is_optional: bool,
 }
 
 impl Snapshot {
@@ -114,6 +116,7 @@ impl Snapshot {
             compacted,
             purged,
             members,
+            is_optional: false,
         })
     }
 }

@@ -146,7 +146,7 @@ impl Report<'_> {
     }
 
     fn notes(&self) -> Vec<String> {
-        let Findings { coverage, journal, churn, present_again, .. } = self.findings;
+        let Findings { coverage, journal, churn, present_again, warnings, .. } = self.findings;
         let counts = [
             (
                 *churn,
@@ -161,7 +161,8 @@ impl Report<'_> {
             Suggestion::Withheld(reason) => Some(reason.clone()),
             Suggestion::Undo { .. } => None,
         });
-        counts.map(|(count, what)| format!("{what}: {}.", count_keys(count))).chain(withheld).collect()
+        let counts = counts.map(|(count, what)| format!("{what}: {}.", count_keys(count)));
+        warnings.iter().map(|warning| format!("Warning: {warning}")).chain(counts).chain(withheld).collect()
     }
 
     fn command(&self, mode: &str, selection: &Selection, revisions: Revisions) -> String {

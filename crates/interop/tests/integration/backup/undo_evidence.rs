@@ -1,6 +1,6 @@
 //! The snapshots that searches keep: which ones are used again, kept and deleted.
 
-use std::fs::{Permissions, set_permissions};
+use std::fs::{File, Permissions, set_permissions};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
@@ -50,11 +50,16 @@ fn a_snapshot_that_is_not_trusted_is_only_named() -> anyhow::Result<()> {
         assert_has(&found, reason);
         assert_has(&found, &format!("pass --snapshot={}", file.display()));
         ensure!(commands(&found).is_empty(), "{found}");
+
+        // Only an undo that finds nothing would claim a false success.
+        for line in ["history --prefix=a/", "undo --prefix=new/ --dry-run"] {
+            assert_has(&search(&member, 0, line)?, reason);
+        }
         Ok(())
     };
 
-    run_all(&member, "put c 1; compaction 5 --physical")?;
-    assert_eq!(commands(&search(&member, 2, SEARCH)?).len(), 1);
+    run_all(&member, "put c 1; compaction 5 --physical; put new/1 1; del new/1")?;
+    assert_eq!(commands(&search(&member, 0, SEARCH)?).len(), 1);
 
     for path in [&file, &member.dir().join("scratch")] {
         chmod(path, 0o777)?;
@@ -62,7 +67,7 @@ fn a_snapshot_that_is_not_trusted_is_only_named() -> anyhow::Result<()> {
         chmod(path, 0o700)?;
     }
 
-    run_all(&member, "put b 2; compaction 6 --physical")?;
+    run_all(&member, "put b 2; compaction 8 --physical; put new/2 1; del new/2")?;
     expect_unused("shares no data")?;
 
     std::fs::write(&file, &std::fs::read(&file)?[1..])?;
@@ -80,6 +85,49 @@ fn an_unrelated_snapshot_does_not_make_a_search_incomplete() -> anyhow::Result<(
         assert_has(&search(&member, 0, line)?, "Searched revisions 5 to 6");
     }
     assert_eq!(scratch_files(&member)?.len(), 2);
+    Ok(())
+}
+
+#[test]
+fn a_gap_after_an_earlier_snapshot_is_a_problem_only_if_its_period_was_requested() -> anyhow::Result<()> {
+    let member = Member::start(&yardstick(), &[])?;
+    run_all(&member, "put b 1; put a/0 0; del a/0")?;
+    search(&member, 0, SEARCH)?;
+    let earlier = format!("--snapshot={}", scratch_files(&member)?[0].display());
+    run_all(&member, "put c 1; put c 2; compaction 6 --physical")?;
+    let named = format!("--snapshot={}", save(&member, "named.db")?);
+    run_all(&member, "put a/1 1; del a/1")?;
+
+    for line in [SEARCH, "history --prefix=a/", &format!("{SEARCH} {named}")] {
+        let found = search(&member, 0, line)?;
+        assert_has(&found, "Searched revisions 7 to 8");
+        assert_has(
+            &found,
+            "Warning: an earlier search has saved older history, but revisions 5-6 are missing",
+        );
+        assert_eq!(commands(&found).len(), 2, "{line}");
+    }
+
+    for line in ["history --prefix=a/ --revisions=3-8", &format!("{SEARCH} {earlier}")] {
+        assert_has(&search(&member, 2, line)?, "INCOMPLETE: revisions 5-6 are missing");
+    }
+    assert_has(&expect(&member, 2, &commands(&search(&member, 0, SEARCH)?)[1])?, "Restored 1 key");
+    Ok(())
+}
+
+#[test]
+fn a_snapshot_that_another_search_is_reading_is_not_replaced() -> anyhow::Result<()> {
+    let member = Member::start(&yardstick(), &[])?;
+    run_all(&member, "put a/1 1; del a/1")?;
+    search(&member, 0, SEARCH)?;
+
+    let reader = File::open(&scratch_files(&member)?[0])?;
+    reader.lock_shared()?;
+    for change in ["put b 1", "put b 2"] {
+        run_all(&member, change)?;
+        search(&member, 0, SEARCH)?;
+        assert_eq!(scratch_files(&member)?.len(), 2, "{change}");
+    }
     Ok(())
 }
 

@@ -4,10 +4,10 @@
 //! - A file that another user could have written is read only if the user names it.
 //! - An earlier file is never deleted. It is only replaced by one with all its history, under the same name, so that
 //!   printed commands keep working.
-//! - A search that relies on a snapshot changes its modification time, so that its creator does not delete it.
+//! - No search deletes a snapshot on which another one relies, or replaces one unseen: see [`super::shared_file`].
 
 use std::collections::BTreeSet;
-use std::fs::{DirBuilder, File};
+use std::fs::{DirBuilder, File, TryLockError};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
@@ -20,6 +20,7 @@ use history::{Lineage, Scope, Snapshot};
 use scratch::{OpenWal, Ownership, Space};
 
 use super::saved_snapshot::{MIN_RESERVE_BYTES, NEW_SNAPSHOT};
+use super::shared_file::{SharedFile, delete_unless_needed, mark_as_needed};
 use crate::commands::revert::{failed, plugin};
 use crate::failure::Failure;
 
@@ -65,9 +66,10 @@ impl Evidence {
     /// Finds the earlier snapshots of the same history, and keeps the file `part` unless it adds nothing to them.
     pub fn add_snapshot(&mut self, part: &Path) -> Result<Snapshot, Failure> {
         let new = Snapshot::open(part, NEW_SNAPSHOT)?;
-        let mut replaced = None;
+        let mut outdated = Vec::new();
         for path in self.files(SNAPSHOT_EXTENSION) {
             let is_named = self.named.contains(&path);
+            let compared = is_private(&path).then(|| SharedFile::open(&path).ok()).flatten();
             match compare(&path, &new) {
                 Ok((Lineage::Superset, snapshot)) => {
                     self.newest = Some(path.clone());
@@ -77,11 +79,13 @@ impl Evidence {
                 }
                 _ if is_named => {}
                 Ok((Lineage::Predecessor, snapshot)) => self.earlier.push((path, snapshot)),
-                Ok((Lineage::Subset, _)) => replaced = Some(path),
+                Ok((Lineage::Subset, _)) => outdated.extend(compared),
                 Ok((Lineage::Unproven, _)) => {
                     self.pass_over(&path, "snapshot", "it shares no data with the cluster")
                 }
-                Err(reason) if new.compacted > 1 => self.pass_over(&path, "snapshot", &reason),
+                Err(reason) if new.compacted > 1 && path.exists() => {
+                    self.pass_over(&path, "snapshot", &reason)
+                }
                 Ok((Lineage::Foreign, _)) | Err(_) => {}
             }
         }
@@ -93,9 +97,13 @@ impl Evidence {
             return Ok(new);
         }
 
+        let replaced = outdated.into_iter().find(SharedFile::try_claim);
         let is_replacement = replaced.is_some();
         self.saved_at = modified_at(part).filter(|_| !is_replacement);
-        let path = replaced.unwrap_or_else(|| self.new_path(new.revision, SNAPSHOT_EXTENSION));
+        let path = match &replaced {
+            Some(claimed) => claimed.path.clone(),
+            None => self.new_path(new.revision, SNAPSHOT_EXTENSION),
+        };
         self.install(part, &path)?;
         eprintln!("Saved a snapshot of all data, including Secrets: {}", path.display());
         if is_replacement {
@@ -124,7 +132,12 @@ impl Evidence {
 
         let space = Space::above_eviction(scratch, MIN_RESERVE_BYTES).map_err(failed)?;
         let path = match continued {
-            Some(copy) => source.copy_to(&copy, &space).map(|()| copy).map_err(failed)?,
+            Some(copy) => {
+                // It may have segments that the member has purged.
+                extend_wal(source, &copy, &space)
+                    .inspect_err(|_| self.pass_over(&copy, "source-wal-dir", "it cannot be extended"))?;
+                copy
+            }
             None => {
                 let part = scratch.join("wal.part");
                 DirBuilder::new().mode(0o700).create(&part).map_err(failed)?;
@@ -162,22 +175,19 @@ impl Evidence {
     /// After a complete undo, deletes this command's snapshot, unless it has other values that may be wanted back.
     pub fn release_snapshot(&mut self, scope: &Scope, first_revision: i64) -> Result<(), history::Error> {
         let Some(path) = &self.newest else { return Ok(()) };
-        let snapshot = Snapshot::open(path, NEW_SNAPSHOT)?;
+        let open = || Snapshot::open(path, NEW_SNAPSHOT);
 
-        if snapshot.has_deletions_outside(scope, first_revision)? {
+        if open()?.has_deletions_outside(scope, first_revision)? {
             eprintln!("Keys outside the selection were deleted too. To see them, search with --all-keys.");
-        } else if snapshot.has_overwritten_values(scope, first_revision)? {
+        } else if open()?.has_overwritten_values(scope, first_revision)? {
             eprintln!("The snapshot also has values that were overwritten, and may soon be their only copy.");
-        } else if self.is_only_user_of(path) {
-            std::fs::remove_file(path)?;
+        } else if let Some(saved_at) = self.saved_at
+            && delete_unless_needed(path, saved_at)?
+        {
             self.newest = None;
             eprintln!("Deleted the snapshot.");
         }
         Ok(())
-    }
-
-    fn is_only_user_of(&self, newest: &Path) -> bool {
-        self.saved_at.is_some() && self.saved_at == modified_at(newest)
     }
 
     /// Lists the files that remain. Those that this command has not used may be the evidence of another accident.
@@ -246,7 +256,9 @@ fn compare(path: &Path, new: &Snapshot) -> Result<(Lineage, Snapshot), String> {
 
     let name = path.to_string_lossy();
     let verified = SourceFile::open(&name).and_then(|file| file.read(false));
-    let snapshot = verified.map_err(|failure| failure.text.unwrap_or_default())?;
+    let mut snapshot = verified.map_err(|failure| failure.text.unwrap_or_default())?;
+    snapshot.is_optional = true;
+
     let lineage = Lineage::of(&snapshot, new).map_err(|error| error.to_string())?;
     if lineage != Lineage::Foreign {
         mark_as_needed(path).map_err(|error| error.to_string())?;
@@ -254,9 +266,15 @@ fn compare(path: &Path, new: &Snapshot) -> Result<(Lineage, Snapshot), String> {
     Ok((lineage, snapshot))
 }
 
-/// The undo that has saved the file may still be waiting at its prompt.
-fn mark_as_needed(path: &Path) -> std::io::Result<()> {
-    File::open(path)?.set_modified(SystemTime::now())
+/// Without the lock, a slower search could replace a complete segment with a shorter one.
+fn extend_wal(source: &OpenWal, copy: &Path, space: &Space) -> Result<(), Failure> {
+    let lock = File::open(copy).map_err(failed)?;
+    let is_busy = matches!(lock.try_lock(), Err(TryLockError::WouldBlock));
+    if is_busy || !source.continues(&OpenWal::open(copy).map_err(failed)?) {
+        return Err(failed(format!("another search is extending {}", copy.display())));
+    }
+
+    source.copy_to(copy, space).map_err(failed)
 }
 
 fn modified_at(path: &Path) -> Option<SystemTime> {
@@ -294,25 +312,4 @@ fn bytes_of(path: &Path) -> u64 {
 
 pub fn quoted(path: &Path) -> String {
     shell_word(path.as_os_str().as_encoded_bytes())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_snapshot_that_another_search_has_named_is_shared() -> std::io::Result<()> {
-        let dir = std::env::temp_dir();
-        let mut creator = Evidence { dir: dir.clone(), ..Evidence::default() };
-        let path = creator.new_path(1, "test");
-        File::create_new(&path)?.set_modified(SystemTime::UNIX_EPOCH)?;
-        assert!(!creator.is_only_user_of(&path));
-
-        creator.saved_at = modified_at(&path);
-        assert!(creator.is_only_user_of(&path));
-
-        assert!(Evidence::new(&dir, std::iter::once(path.clone())).is_ok());
-        assert!(!creator.is_only_user_of(&path));
-        std::fs::remove_file(path)
-    }
 }

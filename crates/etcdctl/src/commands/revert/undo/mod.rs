@@ -18,6 +18,7 @@ mod outcome;
 mod restoration;
 mod reversal;
 mod saved_snapshot;
+mod shared_file;
 pub mod sources;
 mod summary;
 mod wal_report;

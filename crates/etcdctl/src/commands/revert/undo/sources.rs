@@ -203,7 +203,7 @@ impl Sources {
         };
         let mut findings = sources.search(query, scope.clone(), purpose, dir, &mut progress_bar()).await?;
 
-        // The gap after an unrelated snapshot must not make every later search incomplete.
+        // An unrelated snapshot must not appear in the printed commands, least of all in `rm`.
         if let Some(current) = &current
             && !self.are_named()
             && member_archive.is_none()
@@ -219,12 +219,22 @@ impl Sources {
 
         let wanted = query.revisions.unwrap_or(Revisions::ALL);
         if findings.journal.revisions().first > wanted.first.max(2) || findings.journal.has_gap_in(wanted) {
-            findings.coverage.problems.append(&mut self.evidence.problems);
             if let (Some(wal), Some(current), None) = (self.wal(), &current, query.revisions) {
                 self.wal_findings = self.search_wal(wal, current, &mut findings).await?;
             }
+            self.report_unused_files(&mut findings, purpose);
         }
         Ok(findings)
+    }
+
+    /// An unused file makes a search incomplete only if an undo would otherwise claim that there is nothing to do.
+    fn report_unused_files(&mut self, findings: &mut Findings, purpose: Purpose) {
+        let finds_nothing = purpose == Purpose::Restore && findings.incidents.is_empty();
+        if finds_nothing || !findings.coverage.problems.is_empty() {
+            findings.coverage.problems.append(&mut self.evidence.problems);
+        } else {
+            findings.warnings.append(&mut self.evidence.problems);
+        }
     }
 
     async fn search_wal(
