@@ -10,10 +10,12 @@ from .evidence import GUARDED_BY_LOCK
 from .journal import Span, Write
 from .kubernetes import Kubernetes
 from .model import CHURN, Model, is_deletion
-from .user import User
+from .user import RANGE, User, span_of
 
 NEXT_COMMAND = re.compile(r"\A.*history is compacted.*\n.*[Rr]un: (etcdctl .*)")
 WAL_COMMAND = re.compile(r"^ +(etcdctl undo .*--accept-wal-values)$", re.MULTILINE)
+GROUP = re.compile(rf"^Group (?P<number>\d+): WAL index(?:es)? {RANGE}:.*(?:\n .*)*", re.MULTILINE)
+KEY = re.compile(r"^\? (.*)   unverified: deleted at WAL index (\d+)$", re.MULTILINE)
 HELM_REPAIR = re.compile(r"`helm (rollback [^`]*)`")
 
 
@@ -24,17 +26,30 @@ class LateUser(User):
         assert advice, "the first lines do not have the next command"
         search = advice[1].replace("DATA_DIR", str(self.evidence.member.data))
 
-        if self.case.route == Route.TERMINAL:
-            self.undos.append(self.shell.converse(search.replace(" --dry-run", ""), self.agree))
-        else:
-            for command in WAL_COMMAND.findall(self.shell.run(search).text):
-                self.preview_and_confirm(command)
+        found = self.shell.run(search).text
+        writes = self.evidence.journal.writes
+        lost = {write.key for write in writes if write.revision in self.accident and is_deletion(write)}
+        indexes = [int(index) for key, index in KEY.findall(found) if key in lost and not CHURN.search(key)]
 
-    def agree(self, text: str) -> str:
-        if not text.endswith("[y/N] "):
-            return ""
-        self.prepare_to_confirm()
-        return "y"
+        def recognised(text: str) -> list[re.Match[str]]:
+            return [group for group in GROUP.finditer(text) if any(index in span_of(group) for index in indexes)]
+
+        def answer(text: str) -> str:
+            if text.endswith("[y/N] "):
+                self.prepare_to_confirm()
+                return "y"
+            if "Which groups" not in text.splitlines()[-1]:
+                return ""
+            if "type: more" in text.splitlines()[-4]:
+                return "more"
+            return ",".join(group["number"] for group in recognised(text))
+
+        if self.case.route == Route.TERMINAL:
+            self.undos.append(self.shell.converse(search.replace(" --dry-run", ""), answer))
+        else:
+            chosen = "\n".join(group[0] for group in recognised(found)) if GROUP.search(found) else found
+            for command in WAL_COMMAND.findall(chosen):
+                self.preview_and_confirm(command)
 
     def follow_up(self) -> None:
         if isinstance(self.workload, Kubernetes):
@@ -44,7 +59,7 @@ class LateUser(User):
 
 
 class LateModel(Model):
-    """A WAL shows no intent, so keys that were deleted on purpose may return. They are counted."""
+    """The user chooses the groups that have a lost key. No other key may return."""
 
     def counts(self) -> Counter[str]:
         lost = self.harmed.keys() - self.before_undo.keys()
@@ -82,6 +97,8 @@ class LateModel(Model):
             return "restored with the marks of its deletion"
         if CHURN.search(write.key):
             return "ordinary churn returned"
+        if write.key not in self.harmed:
+            return "deleted outside the accident, but returned"
         if self.is_last_value(write) or write.value.content == GUARDED_BY_LOCK.encode():
             return None
         return "wrong value"
@@ -92,8 +109,10 @@ class LateModel(Model):
             yield "missing warning: the values are unverified"
 
     def has_value_in_wal(self, key: str) -> bool:
+        """The deletion of a Pod cannot be cancelled, so a terminating value cannot bring it back."""
         span = Span(self.user.evidence.purged_until + 1, self.start)
-        return any(write.value for write in self.journal.history(key, span))
+        values = [write.value for write in self.journal.history(key, span) if write.value]
+        return any(not (value.is_terminating and "/pods/" in key) for value in values)
 
     def is_last_value(self, write: Write) -> bool:
         history = self.journal.history(write.key, Span(1, self.start))

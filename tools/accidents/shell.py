@@ -13,7 +13,7 @@ from pathlib import Path
 
 from .processes import TIMEOUT
 
-PROMPT = re.compile(r"(Which incident[^\n]*\? |\[y/N\] )\Z")
+PROMPT = re.compile(r"(Which (incident|groups)[^\n]*\? |\[y/N\] )\Z")
 ESCAPE_SEQUENCE = re.compile(r"\x1b\[[0-9;?]*[A-Za-z]")
 
 

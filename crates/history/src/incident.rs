@@ -109,10 +109,10 @@ impl Edit {
     }
 }
 
-struct Run<'a> {
+pub(crate) struct Run<'a> {
     first: &'a Deletion,
-    members: Vec<&'a Deletion>,
-    keys: BTreeSet<Bytes>,
+    pub members: Vec<&'a Deletion>,
+    pub keys: BTreeSet<Bytes>,
     matches_query: bool,
     /// The revisions between the origins of its neighbours in the same area.
     bounds: Revisions,
@@ -126,7 +126,12 @@ impl Deletions {
         runs.map(|run| self.incident(&run, journal, &edits)).collect()
     }
 
-    fn runs(&self) -> Vec<Run<'_>> {
+    /// Returns false for Pods, Jobs and what they own.
+    pub(crate) fn is_lasting(&self, deletion: &Deletion) -> bool {
+        deletion.is_bulk || !self.scope.is_any_of(&self.origin(deletion).key, &["pods", "jobs"])
+    }
+
+    pub(crate) fn runs(&self) -> Vec<Run<'_>> {
         let mut listed: Vec<_> = self.all.iter().filter(|deletion| !deletion.is_churn).collect();
         let mut by_origin = HashMap::<_, Vec<&Deletion>>::new();
         for deletion in &listed {
@@ -242,9 +247,6 @@ impl Deletions {
 
         let now = |key: &Bytes| journal.end.keys.get(key).map(Version::is_terminating);
         let is_missing = |key: &Bytes| now(key) != Some(false);
-        let is_lasting = |member: &Deletion| {
-            member.is_bulk || !self.scope.is_any_of(&self.origin(member).key, &["pods", "jobs"])
-        };
         let terminating =
             keys.iter().filter(|key| now(key) == Some(true) && !self.scope.is_any_of(key, &["pods"]));
         let terminating = Vec::from_iter(terminating.cloned());
@@ -254,7 +256,7 @@ impl Deletions {
         Incident {
             revisions,
             area: first.area().clone(),
-            selection: self.narrowed(members, keys, revisions),
+            selection: self.narrowed(members, keys, revisions, usize::MAX).expect("there is no limit"),
             when: first.when,
             approximate_time: approximate_time(first).filter(|_| !first.when.is_known()),
             overwrites: kept_records.chain(edits.around(first.area(), revisions, run.bounds.first)).collect(),
@@ -262,7 +264,7 @@ impl Deletions {
             missing: keys.iter().filter(|key| is_missing(key)).count(),
             missing_lasting: members
                 .iter()
-                .filter(|member| is_missing(&member.key) && is_lasting(member))
+                .filter(|member| is_missing(&member.key) && self.is_lasting(member))
                 .count(),
             under_way: terminating.len(),
             terminating,

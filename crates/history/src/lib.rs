@@ -65,7 +65,7 @@ pub use search::{Download, MemberArchive, Sink, Sources, search};
 pub use selection::{Revisions, Selection, Selector};
 pub use snapshot::Snapshot;
 pub use value::{Shown, decode_object, escaped};
-pub use wal_search::WalFindings;
+pub use wal_search::{WalFindings, WalGroup};
 
 /// Why a source cannot be searched or read.
 #[derive(Debug, thiserror::Error)]

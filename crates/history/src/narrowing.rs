@@ -8,19 +8,21 @@ use crate::area::Area;
 use crate::{Deletion, Deletions, Revisions, Selection, Selector};
 
 impl Deletions {
-    /// `members` are the deletions of the incident, and `keys` are their keys.
+    /// `members` are the deletions of the incident, and `keys` are their keys. Returns `None` if it needs more selectors
+    /// than `limit`.
     pub(crate) fn narrowed(
         &self,
         members: &[&Deletion],
         keys: &BTreeSet<Bytes>,
         revisions: Revisions,
-    ) -> Selection {
+        limit: usize,
+    ) -> Option<Selection> {
         let start = self.all.partition_point(|deletion| deletion.began < revisions.first);
         let meanwhile = self.all[start..].iter().take_while(|deletion| deletion.began <= revisions.last);
         let others =
             Vec::from_iter(meanwhile.filter(|deletion| !deletion.is_churn && !keys.contains(&deletion.key)));
         if !others.iter().any(|other| self.is_chosen(other, revisions)) {
-            return self.scope.selection.clone();
+            return Some(self.scope.selection.clone());
         }
 
         let selects = |selector: &Selector, deletion: &Deletion| {
@@ -39,11 +41,15 @@ impl Deletions {
             {
                 continue;
             }
+            if selectors.len() == limit {
+                return None;
+            }
+
             let mut wide = self.wide_selectors(member).into_iter();
             let exact = wide.find(|selector| !others.iter().any(|other| revives(selector, other)));
             selectors.push(exact.unwrap_or_else(|| Selector::Key(member.key.clone())));
         }
-        Selection(selectors)
+        Some(Selection(selectors))
     }
 
     /// Selecting a Namespace or a CRD also selects what was deleted with it.

@@ -124,9 +124,13 @@ impl Member {
 
     /// Compacts the history, and searches the WAL.
     pub fn search_wal(&mut self) -> WalFindings {
+        self.search_wal_beside(Vec::new())
+    }
+
+    pub fn search_wal_beside(&mut self, snapshots: Vec<&Snapshot>) -> WalFindings {
         self.compact();
         let current = self.snapshot();
-        let known = self.search(&Sources { current: Some(&current), ..Sources::default() });
+        let known = self.search(&Sources { current: Some(&current), snapshots, ..Sources::default() });
         block_on(WalFindings::search(&self.wal_dir(), &current, &known, &mut |_, _| {})).unwrap()
     }
 

@@ -6,6 +6,7 @@ use std::path::Path;
 use bytes::Bytes;
 use proptest::prelude::*;
 use scratch::{OpenWal, Space};
+use serde_json::json;
 
 use super::member::Member;
 use crate::{Revisions, WalFindings, escaped};
@@ -111,6 +112,60 @@ fn a_failed_creation_is_not_the_value_of_an_older_key() {
     member.write(key, Some("right"), Some(4));
     member.write(key, None, Some(member.revision()));
     assert_eq!(outline(&member.search_wal()), format!("{key}=right"));
+}
+
+#[test]
+fn an_older_deletion_in_a_snapshot_does_not_hide_the_newer_value() {
+    for key in ["/a", "/b", "/registry/secrets/shop/old"] {
+        let mut member = purged_member();
+        member.write(key, None, None);
+        let earlier = member.snapshot();
+        member.purge();
+        member.write(key, Some("newer"), None);
+        member.write(key, None, None);
+
+        assert_eq!(outline(&member.search_wal_beside(vec![&earlier])), format!("{key}=newer"));
+    }
+}
+
+/// Each word creates an object under `/registry/`, or deletes it if it begins with `-`. `KEY<NAME` has an owner.
+fn group_objects(words: &str) -> String {
+    let mut member = purged_member();
+    for word in words.split(' ') {
+        let mut parts = word.trim_start_matches('-').split('<');
+        let path = parts.next().unwrap();
+        let owners = Vec::from_iter(parts.map(|uid| json!({ "uid": uid })));
+        let metadata = json!({ "uid": path.rsplit('/').next(), "ownerReferences": owners });
+        let object = json!({ "apiVersion": "v1", "kind": "Thing", "metadata": metadata }).to_string();
+
+        let key = format!("/registry/{path}");
+        match word.starts_with('-') {
+            true => member.write(&key, None, None),
+            false => member.write(&key, Some(&object), Some(0)),
+        }
+    }
+
+    let found = member.search_wal();
+    let groups = found.groups.iter().map(|group| {
+        let selection = found.selection_of(group).unwrap();
+        assert!(found.unverified.iter().all(|key| selection.contains(key) == group.keys.contains(key)));
+        Vec::from_iter(group.keys.iter().map(|key| escaped(key).rsplit('/').next().unwrap().to_owned()))
+            .join(" ")
+    });
+    Vec::from_iter(groups).join(" | ")
+}
+
+#[test]
+fn deletions_are_grouped_as_incidents_are() {
+    for (words, expected) in [
+        ("roles/n/a roles/n/b roles/m/c -roles/n/a -roles/m/c -roles/n/b", "a b | c"),
+        ("roles/n/a roles/n/b roles/n/c -roles/n/a roles/n/new -roles/n/b -roles/n/c", "b c | a"),
+        ("roles/n/a roles/n/b -roles/n/a roles/m/elsewhere roles/n/owned<x -roles/n/b", "a b"),
+        ("roles/n/a roles/n/b<a -roles/n/a roles/n/new -roles/n/b", "a b"),
+        ("secrets/n/a pods/ci/b pods/ci/c -secrets/n/a -pods/ci/b -pods/ci/c", "a | b c"),
+    ] {
+        assert_eq!(group_objects(words), expected, "{words}");
+    }
 }
 
 #[test]

@@ -3,12 +3,15 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
 use bytes::Bytes;
+use kubeobject::Lifecycle;
 use proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use proto::etcdserverpb::{Compare, DeleteRangeRequest, InternalRaftRequest, PutRequest};
 use proto::mvccpb::KeyValue;
 use types::KeyRange;
 
 use super::writes::{Branch, Write, WriteId, visit_writes};
+use crate::area::Area;
+use crate::churn::TRANSIENT;
 use crate::{Scope, Selector, helm};
 
 pub struct Attempt {
@@ -46,6 +49,8 @@ pub struct Condition {
 pub struct Attempts<'a> {
     pub by_key: BTreeMap<Bytes, Vec<Attempt>>,
     pub first_index: u64,
+    /// The indexes of the puts that [separate incidents](crate::segment::Edit::separates_incidents), in ascending order.
+    pub separators: HashMap<Area, Vec<u64>>,
     scope: &'a Scope,
     /// The keys that were put since their last range deletion. Visiting only these keeps the time linear.
     written: BTreeSet<Bytes>,
@@ -61,6 +66,7 @@ impl<'a> Attempts<'a> {
         Self {
             by_key: BTreeMap::new(),
             first_index: u64::MAX,
+            separators: HashMap::new(),
             scope,
             written: BTreeSet::new(),
             attached: HashMap::new(),
@@ -109,15 +115,37 @@ impl<'a> Attempts<'a> {
         self.written.insert(key.clone());
 
         let kv = KeyValue { key: key.clone(), value: put.value.clone(), ..KeyValue::default() };
+        let object = self.scope.object(&kv);
         let value = PutValue {
             checksum: checksum(&kv.value),
-            is_terminating: self.scope.is_terminating(&kv) || helm::is_uninstalling(&kv),
+            is_terminating: object.as_ref().is_some_and(|object| object.is_terminating)
+                || helm::is_uninstalling(&kv),
         };
         let effect = Effect::Put {
             value: (!put.ignore_value).then_some(value),
             lease: (!put.ignore_lease).then_some(put.lease),
         };
-        self.push(key, Attempt { id, effect, conditions: conditions(branches, &put.key) });
+        let attempt = Attempt { id, effect, conditions: conditions(branches, &put.key) };
+
+        if put.lease == 0
+            && let Some(area) = self.separated_area(&key, object.as_ref(), &attempt)
+        {
+            self.separators.entry(area).or_default().push(id.index);
+        }
+        self.push(key, attempt);
+    }
+
+    /// Returns the area in which a put shows that a client has gone on with other work.
+    fn separated_area(&self, key: &[u8], object: Option<&Lifecycle>, put: &Attempt) -> Option<Area> {
+        let Some(object) = object else { return self.scope.selects(key).then_some(Area::Keys) };
+
+        // Controllers and GitOps tools create objects again while an accident is still going on.
+        let is_new = put.expected_revision() == Some(0) && !self.by_key.contains_key(key);
+        let is_separator = is_new
+            && object.owners.is_empty()
+            && self.scope.selects(key)
+            && !self.scope.is_any_of(key, &TRANSIENT);
+        is_separator.then(|| Area::of_object(self.scope, key))
     }
 
     fn delete(&mut self, id: WriteId, delete: &DeleteRangeRequest, branches: &[Branch<'_>]) {

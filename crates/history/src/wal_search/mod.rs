@@ -7,6 +7,7 @@
 mod attempts;
 mod bounds;
 mod entries;
+mod groups;
 mod inference;
 mod writes;
 
@@ -16,12 +17,13 @@ use std::path::Path;
 use attempts::Attempts;
 use bounds::RevisionBounds;
 use bytes::Bytes;
+pub use groups::WalGroup;
 use inference::{Loss, Presence};
 use proto::mvccpb::KeyValue;
 use writes::{Write, WriteId, visit_writes};
 
 use crate::churn::TRANSIENT;
-use crate::{Deletion, Deletions, Error, Findings, Scope, Snapshot};
+use crate::{Deletion, Deletions, Error, Findings, Revisions, Scope, Snapshot};
 
 pub struct WalFindings {
     /// The last deletion of each key that has a value. Raft indexes take the place of revisions. Keys that exist
@@ -29,6 +31,10 @@ pub struct WalFindings {
     pub deletions: Deletions,
     /// The keys of `deletions` that are absent now, without ordinary churn.
     pub unverified: BTreeSet<Bytes>,
+    /// Each unverified key is in one group.
+    pub groups: Vec<WalGroup>,
+    /// The number of keys in the groups that the user has left out.
+    pub not_chosen: usize,
     /// The keys that are absent now, and that an entry has tried to delete, but whose values are not in the WAL.
     pub without_value: Vec<Bytes>,
     /// The number of absent keys that are ordinary churn.
@@ -66,11 +72,18 @@ impl WalFindings {
         }
         problems.extend(attempts.problems());
 
-        for exact in known.deletions.all.iter().filter(|found| !found.is_in_gap && !found.lacks_beginning()) {
+        // In a later gap, the key may have been deleted again, with a newer value.
+        let is_exact = |found: &&Deletion| {
+            let later = found.ended.map(|ended| Revisions { first: ended + 1, last: i64::MAX });
+            !found.is_in_gap
+                && !found.lacks_beginning()
+                && !later.is_some_and(|later| known.journal.has_gap_in(later))
+        };
+        for exact in known.deletions.all.iter().filter(is_exact) {
             attempts.by_key.remove(&exact.key);
         }
 
-        let mut absent = BTreeSet::new();
+        let mut without_value = Vec::new();
         let mut losses = BTreeMap::new();
         for (key, on_key) in attempts.by_key {
             if !on_key.iter().any(|attempt| attempt.is_deletion()) {
@@ -81,29 +94,35 @@ impl WalFindings {
             let before_wal = scope.roots.locate(&key).is_some() && bounds.predates_wal(&on_key);
             let loss = inference::last_loss(&on_key, &bounds, Presence { before_wal, now: is_present });
             losses.extend(loss.map(|loss| (loss.value, loss)));
-            absent.extend((!is_present).then_some(key));
+            without_value.extend((!is_present && loss.is_none()).then_some(key));
         }
 
-        let deletions = read_values(dir, current, scope, losses, progress).await?;
-        Ok(Self::new(deletions, absent, problems))
-    }
-
-    fn new(deletions: Deletions, mut absent: BTreeSet<Bytes>, problems: Vec<String>) -> Self {
-        let total = absent.len();
-        let mut unverified = BTreeSet::new();
-        for deletion in &deletions.all {
-            unverified.extend(absent.take(&deletion.key).filter(|_| !deletion.is_churn));
+        let mut all = read_values(dir, current, scope, losses, progress).await?;
+        for deletion in &mut all {
+            let indexes = attempts.separators.get(deletion.area()).map_or(&[][..], Vec::as_slice);
+            let earlier = &indexes[..indexes.partition_point(|index| (*index as i64) < deletion.began)];
+            deletion.last_separator = earlier.last().map_or(0, |index| *index as i64);
         }
 
-        let scope = &deletions.scope;
-        absent.retain(|key| scope.names(key) || !scope.is_any_of(key, &TRANSIENT));
-        Self {
-            churn: total - unverified.len() - absent.len(),
-            without_value: absent.into_iter().collect(),
+        let deletions = Deletions::new(scope.clone(), all);
+        let (churn, unverified): (Vec<_>, Vec<_>) = deletions
+            .all
+            .iter()
+            .filter(|found| !now.contains_key(&found.key))
+            .partition(|found| found.is_churn);
+        let unverified = BTreeSet::from_iter(unverified.into_iter().map(|deletion| deletion.key.clone()));
+        let transient =
+            without_value.extract_if(.., |key| !scope.names(key) && scope.is_any_of(key, &TRANSIENT));
+
+        Ok(Self {
+            churn: churn.len() + transient.count(),
+            groups: groups::divide(&deletions, &unverified),
+            not_chosen: 0,
             deletions,
             unverified,
+            without_value,
             problems,
-        }
+        })
     }
 
     pub fn is_empty(&self) -> bool {
@@ -117,7 +136,7 @@ async fn read_values(
     scope: &Scope,
     mut losses: BTreeMap<WriteId, Loss>,
     progress: &mut dyn FnMut(u64, u64),
-) -> Result<Deletions, Error> {
+) -> Result<Vec<Deletion>, Error> {
     let mut all = Vec::new();
     entries::read(dir, current.backend.consistent_position(), progress, |index, request| {
         visit_writes(index, request, &mut |id, write, _| {
@@ -141,5 +160,5 @@ async fn read_values(
             dir.display()
         )));
     }
-    Ok(Deletions::new(scope.clone(), all))
+    Ok(all)
 }

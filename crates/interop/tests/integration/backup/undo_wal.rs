@@ -54,6 +54,42 @@ fn unverified_values_need_their_own_consent_and_replace_nothing() -> anyhow::Res
 }
 
 #[test]
+fn a_group_is_restored_without_the_keys_that_were_deleted_on_purpose() -> anyhow::Result<()> {
+    let (member, wal) = member_with_short_wal()?;
+    run_all(&member, "put a/retired 1; del a/retired; put a/1 1; put a/2 2; del a/1; del a/2")?;
+    run_all(&member, "put a/temporary 1; del a/temporary")?;
+    compact(&member)?;
+
+    let found = search(&member, 2, &format!("undo --prefix=a/ {wal} --dry-run"))?;
+    assert_has(&found, "2 keys deleted\n    2 in a/: 1, 2\n");
+    let commands = commands(&found);
+    assert_eq!(commands.len(), 4, "{found}");
+    assert_has(&expect(&member, 2, &format!("{} --dry-run", commands[3]))?, "in 3 separate groups");
+
+    assert_has(&expect(&member, 0, &commands[0])?, "deleted ON PURPOSE return too");
+    assert_eq!(values(&member)?, "a/1 1 a/2 2 a/old 1");
+    Ok(())
+}
+
+#[test]
+fn a_saved_copy_that_cannot_be_extended_is_named() -> anyhow::Result<()> {
+    let (member, wal) = member_with_short_wal()?;
+    run_all(&member, "put a/1 1; del a/1")?;
+    compact(&member)?;
+    let line = format!("undo --prefix=a/ {wal} --dry-run");
+    search(&member, 2, &line)?;
+
+    let copy = scratch_files(&member)?.into_iter().find(|path| path.is_dir()).context("the copy")?;
+    let other_search = std::fs::File::open(&copy)?;
+    other_search.lock()?;
+
+    let found = search(&member, 2, &line)?;
+    assert_has(&found, "? a/1");
+    assert_has(&found, &format!("pass --source-wal-dir={}", copy.display()));
+    Ok(())
+}
+
+#[test]
 fn a_deletion_that_names_no_keys_makes_the_list_incomplete() -> anyhow::Result<()> {
     let (member, wal) = member_with_short_wal()?;
     let lease = grant(&member)?;

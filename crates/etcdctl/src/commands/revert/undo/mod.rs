@@ -186,8 +186,19 @@ impl Undo {
     async fn undo_from_wal(&mut self, mut found: WalFindings, findings: Findings) -> Result<(), Failure> {
         found.problems.extend(findings.coverage.problems.iter().cloned());
         eprintln!("{}", wal_report::heading(&found));
+        wal_report::keys_without_value(&found).for_each(|line| eprintln!("{line}"));
 
-        let result = self.carry_out(Task::FromWal(found), Revisions::ALL).await;
+        let offers_choice = !self.accepts_wal_values && found.groups.len() > 1;
+        if offers_choice {
+            found.choose_only(&choice::choose_groups(&found).await?);
+        }
+
+        let result = if offers_choice && found.groups.is_empty() {
+            eprintln!("Nothing was written.");
+            Err(Failure::silent(INCOMPLETE))
+        } else {
+            self.carry_out(Task::FromWal(found), Revisions::ALL).await
+        };
         let has_failed = result.as_ref().is_err_and(|failure| failure.text.is_some());
         if has_failed || findings.incidents.is_empty() {
             return result;

@@ -27,6 +27,8 @@ pub struct Choice<'a> {
     churn: usize,
     /// The key of each deleted object.
     pub keys_by_uid: BTreeMap<&'a str, &'a Bytes>,
+    /// Whether a deletion that is under way is left alone.
+    pub keeps_terminating: bool,
 }
 
 pub struct Chosen<'a> {
@@ -61,6 +63,7 @@ impl<'a> Choice<'a> {
             undone: 0,
             churn: 0,
             keys_by_uid,
+            keeps_terminating: false,
         };
         let is_chosen = |deletion: &&Deletion| !deletion.is_churn && deletions.is_chosen(deletion, revisions);
         for of_key in by_key.into_values() {
@@ -250,6 +253,7 @@ impl<'a> Choice<'a> {
             _ if is_rule_key(&value.key) => Err(Skip::QuotaRule),
             _ if *is_deleted_again && !is_forced => Err(Skip::Deleted),
             Some(_) if !is_same_object => Err(Skip::NameInUse),
+            Some(now) if self.keeps_terminating => Err(Skip::Written { revision: now.mod_revision }),
             Some(now) => self.cancel(chosen, now),
             None if self.scope.is_terminating(value) => self.cancel(chosen, value).or(Err(Skip::Terminating)),
             None if value.lease == 0 || leases.contains(&value.lease) => Ok(value.clone()),

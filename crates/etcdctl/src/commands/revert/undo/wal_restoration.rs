@@ -29,19 +29,25 @@ pub fn command(sources: &Sources, selection: &Selection) -> String {
 }
 
 pub async fn plan(undo: &Undo, found: &WalFindings) -> Result<Plan, Failure> {
-    let choice = Choice::new(&found.deletions, Revisions::ALL)?;
+    // The plan must not count on a namespace or an owner that it will not write.
+    let mut choice = Choice::new(&found.deletions, Revisions::ALL)?;
+    choice.keys.retain(|chosen| found.unverified.contains(&chosen.value.key));
+    choice.keeps_terminating = true;
     let (mut plan, now) = restoration::compare_with_cluster(undo, &choice).await?;
-    plan.changes.retain(|change| change.mod_revision == 0 && found.unverified.contains(&change.key));
-    plan.skipped.retain(|(key, _)| found.unverified.contains(key));
+    assert!(
+        plan.changes.iter().all(|change| change.mod_revision == 0),
+        "an unverified value replaces no key"
+    );
 
     // Without an account, the preview names every key.
-    let different = plan.account.take().into_iter().flat_map(|account| account.different);
-    for key in different.filter(|key| found.unverified.contains(key)) {
+    for key in plan.account.take().into_iter().flat_map(|account| account.different) {
         plan.skipped.extend(now.get(&key).map(|kv| (key, Skip::Written { revision: kv.mod_revision })));
     }
 
     kubernetes::prepare(&mut plan, &found.deletions.scope, &now)?;
-    plan.warnings.extend((!plan.changes.is_empty()).then(|| wal_report::WARNING.to_owned()));
+    if !plan.changes.is_empty() {
+        plan.warnings.extend([wal_report::UNVERIFIED.to_owned(), wal_report::intent_warning(found)]);
+    }
     plan.doubts.append(&mut plan.unchecked);
     plan.doubts.extend(found.problems.iter().cloned());
     if let count @ 1.. = found.without_value.len() {
@@ -64,6 +70,12 @@ pub fn summary(undo: &Undo, found: &WalFindings, plan: &Plan, written: Option<&W
         );
     }
 
-    let reminder = if restored > 0 { "\nThe restored values are unverified: check them." } else { "" };
-    summary::text(plan, written) + reminder
+    let mut text = summary::text(plan, written);
+    if found.not_chosen > 0 {
+        text += &format!(" Outside the chosen groups: {}.", found.not_chosen);
+    }
+    if restored > 0 {
+        text += "\nThe restored values are unverified: check them, and whether any of these keys was deleted on purpose.";
+    }
+    text
 }
