@@ -75,7 +75,7 @@ mod tests {
 
         mark_as_needed(&path)?;
         assert!(!delete_unless_needed(&path, SAVED_AT)?);
-        assert!(delete_unless_needed(&save(dir.path(), "db")?, SAVED_AT)?);
+        assert!(delete_unless_needed(&save(dir.path(), "other")?, SAVED_AT)?);
         Ok(())
     }
 
