@@ -34,13 +34,13 @@ impl<'a> Excess<'a> {
         })
     }
 
-    /// Returns whether the request fits once these pods are gone.
-    pub fn fits_without(&self, pods: &[&Pod]) -> bool {
+    /// Returns whether the request fits once the given amount of each resource is free.
+    pub fn fits_after(&self, freed: impl Fn(&str) -> i128) -> bool {
         self.requested.iter().all(|(resource, requested)| {
             let Some((used, limit)) = self.used.get(resource).zip(self.limited.get(resource)) else {
                 return false;
             };
-            let freed: i128 = pods.iter().map(|pod| usage(pod, resource)).sum();
+            let freed = freed(resource);
 
             // A quota with a scope may not count these pods.
             freed <= *used && used - freed + requested <= *limit
@@ -54,7 +54,11 @@ impl<'a> Excess<'a> {
     }
 }
 
-/// Returns how much of a quota's resource a pod takes.
+/// Returns how much of a quota's resource these pods take.
+pub fn total_usage(pods: &[&Pod], resource: &str) -> i128 {
+    pods.iter().map(|pod| usage(pod, resource)).sum()
+}
+
 fn usage(pod: &Pod, resource: &str) -> i128 {
     let phase = pod.status.as_ref().and_then(|status| status.phase.as_deref());
     let has_ended = matches!(phase, Some("Succeeded" | "Failed"));
@@ -135,7 +139,11 @@ mod tests {
             ("memory", ["256Mi", "0", "1e8"], false),
         ] {
             let message = error(resource, figures);
-            assert_eq!(Excess::parse(&message).unwrap().fits_without(&[&pod()]), fits, "{message}");
+            assert_eq!(
+                Excess::parse(&message).unwrap().fits_after(|name| usage(&pod(), name)),
+                fits,
+                "{message}"
+            );
         }
     }
 
@@ -148,7 +156,8 @@ mod tests {
             for inserted in ["é", ",", "=", "-", "e999", "Pi", "NaN", "99999999999999999999"] {
                 let mutated = format!("{}{inserted}{}", &message[..position], &message[position + 1..]);
                 assert!(
-                    !Excess::parse(&mutated).is_some_and(|excess| excess.fits_without(&[&pod])),
+                    !Excess::parse(&mutated)
+                        .is_some_and(|excess| excess.fits_after(|name| usage(&pod, name))),
                     "{mutated}"
                 );
             }

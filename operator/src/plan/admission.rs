@@ -8,6 +8,7 @@ use super::report::Problem;
 use super::step::{Change, Next, Step, Why, doing};
 use super::world::{Member, Source, TroubleKind, World};
 use super::{Constraints, Decision, pods, safety};
+use crate::objects::resource_quota::Excess;
 
 pub(crate) const QUOTA_EXCEEDED: &str = "QuotaExceeded";
 pub(super) const REJECTED: &str = "Rejected";
@@ -20,19 +21,6 @@ pub struct Replacement {
     pub as_before: bool,
     /// The pods that are gone by the time it is created.
     pub stopped: Vec<String>,
-}
-
-/// The result of a dry run.
-#[derive(Debug)]
-pub enum DryRun {
-    Accepted,
-    /// A quota is full, but only until the stopped pods are gone. The API server names just one quota, so another may
-    /// still reject the pod.
-    FitsAfterStop {
-        /// Whether this is the quota of the member's recorded rejection, with other limits.
-        has_quota_changed: bool,
-    },
-    Failed(Problem),
 }
 
 /// Describes the API server's rejection of `object`.
@@ -94,20 +82,36 @@ fn successor(world: &World) -> Option<&Member> {
 }
 
 impl Constraints {
-    /// Adds the result of a dry run. Returns whether it ends the member's recorded rejection, which the caller must then
-    /// remove from the pod.
-    pub fn add_dry_run(&mut self, name: &str, result: DryRun) -> bool {
-        let recorded = self.recorded_rejections.get(name).map(|message| reason_of(message));
+    /// Adds the result of a dry run. `freed` returns how many thousandths of a quota's resource the stopped pods hold.
+    ///
+    /// Returns whether the result ends the member's recorded rejection, which the caller must then remove from the pod.
+    pub fn add_dry_run(
+        &mut self,
+        name: &str,
+        result: Result<(), Problem>,
+        freed: impl Fn(&str) -> i128,
+    ) -> bool {
+        let recorded = self.recorded_rejections.get(name);
+        let recorded_reason = recorded.map(|message| reason_of(message));
+
         let ends_record = match &result {
-            DryRun::Accepted => recorded == Some(QUOTA_EXCEEDED),
-            DryRun::FitsAfterStop { has_quota_changed } => *has_quota_changed,
-            // Dry runs show this rejection, so they will also show its end.
-            DryRun::Failed(problem) => recorded == Some(REJECTED) && problem.reason == REJECTED,
+            Ok(()) => recorded_reason == Some(QUOTA_EXCEEDED),
+            Err(problem) => {
+                match Excess::parse(&problem.message).filter(|excess| excess.fits_after(&freed)) {
+                    // The quota is full only until the stopped pods are gone. The API server names just one quota, so
+                    // another may still reject the pod.
+                    Some(excess) => recorded
+                        .and_then(|message| Excess::parse(message))
+                        .is_some_and(|earlier| excess.has_changed_since(&earlier)),
+                    None => {
+                        self.failed_dry_runs.insert(name.to_owned(), problem.clone());
+                        // Dry runs show this rejection, so they will also show its end.
+                        recorded_reason == Some(REJECTED) && problem.reason == REJECTED
+                    }
+                }
+            }
         };
 
-        if let DryRun::Failed(problem) = result {
-            self.failed_dry_runs.insert(name.to_owned(), problem);
-        }
         if ends_record {
             self.recorded_rejections.remove(name);
         }

@@ -2,7 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::origins::Origins;
 use super::report::Problem;
+use super::settings::KnownSettings;
 use super::step::{Note, Step};
 use super::world::{Member, Pod, PodState, Run, Trouble, TroubleKind, Volume, World};
 use super::{admission, copies};
@@ -47,8 +49,20 @@ impl Failures {
 }
 
 impl Constraints {
+    /// Returns the constraints that follow from the cluster's objects, before any step or dry run has failed.
+    pub fn new(world: &World, settings: &KnownSettings, origins: &Origins) -> Self {
+        let with_fallback = world.current().filter(|member| settings.fallback(member).is_some());
+
+        Self {
+            recorded_rejections: settings.current_rejections(world),
+            fallbacks: with_fallback.map(|member| member.name.clone()).collect(),
+            origins: origins.foreign(world),
+            ..Self::default()
+        }
+    }
+
     /// If the member's next pod is to have the member's last working settings, returns the rejection that causes this.
-    pub fn fallback_cause(&self, member: &Member) -> Option<&Problem> {
+    pub(super) fn fallback_cause(&self, member: &Member) -> Option<&Problem> {
         let problem = self.failures.pods.get(&member.name)?;
         let is_possible = member.run() == Run::Member
             && self.fallbacks.contains(&member.name)

@@ -17,7 +17,7 @@ fn copies<'a>(world: &'a World, constraints: &'a Constraints) -> impl Iterator<I
 }
 
 /// Returns a copy that already runs, and has turned out to be the only voter. It needs just a new peer URL.
-pub fn moved_voter<'a>(world: &'a World, constraints: &Constraints) -> Option<&'a Member> {
+pub(super) fn moved_voter<'a>(world: &'a World, constraints: &Constraints) -> Option<&'a Member> {
     let voters = Vec::from_iter(world.roster.as_ref()?.voters());
     let [only] = voters[..] else { return None };
 

@@ -27,12 +27,16 @@ pub mod kstatus;
 pub(crate) mod last_copy;
 mod members;
 mod old_members;
+#[doc(hidden)]
+pub mod origins;
 mod pods;
 mod problems;
 mod promotion;
 pub mod report;
 mod rollout_slots;
 pub mod safety;
+#[doc(hidden)]
+pub mod settings;
 mod step;
 mod timers;
 pub mod versions;

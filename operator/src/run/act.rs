@@ -26,6 +26,7 @@ use crate::objects::job;
 use crate::objects::pod::DATA_DIR;
 use crate::objects::volume::{VolumeRecord, is_copy, restore_target, volume};
 use crate::objects::{metadata, promotion};
+use crate::plan::origins::gives_own_urls;
 use crate::plan::report::Problem;
 use crate::plan::versions::minor;
 use crate::plan::{Change, Member, Note, Step};
@@ -390,9 +391,8 @@ impl StepContext<'_> {
             }
         };
         if let Some(volume) = self.volume(name) {
-            // After these changes, the member's data has peer URLs of this namespace.
-            let has_new_data = matches!(change, Change::Begin(_) | Change::Filled | Change::Raised(Ok(())));
-            self.annotate_volume(volume, self.cluster.namespace().filter(|_| has_new_data), update).await?;
+            let namespace = self.cluster.namespace().filter(|_| gives_own_urls(change));
+            self.annotate_volume(volume, namespace, update).await?;
         }
 
         let version = record.resource_version();

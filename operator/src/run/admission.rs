@@ -9,18 +9,18 @@ use serde_json::json;
 use super::Failed;
 use super::act::StepContext;
 use super::context::Operator;
-use super::observe::Objects;
+use super::observe::{Objects, Seen};
 use crate::api::{EtcdCluster, EtcdMember, Settings, names};
-use crate::objects::resource_quota::Excess;
-use crate::plan::admission::{DryRun, Replacement, rejection};
+use crate::objects::resource_quota::total_usage;
+use crate::plan::admission::{Replacement, rejection};
 use crate::plan::report::Problem;
-use crate::plan::{Constraints, Member, World};
+use crate::plan::settings::{KnownSettings, Rejection};
+use crate::plan::{Constraints, World};
 
 /// The version of both annotations. One with another version is ignored.
 const FORMAT: u32 = 1;
 
-/// The annotation [`names::LAST_SETTINGS`]. `status.lastSettings` cannot take its place, because that changes as soon as
-/// one member has new settings, and a quota may have room for only one.
+/// The annotation [`names::LAST_SETTINGS`].
 #[derive(Serialize, Deserialize)]
 struct LastSettings {
     version: u32,
@@ -43,64 +43,52 @@ pub fn problem(object: &str, failed: &Failed) -> Problem {
     Problem { reason: "StepFailed", message: format!("Creating {object} failed: {failed}") }
 }
 
-/// Returns a member's last working settings. The release is the one that last ran on its volume, because an earlier one
-/// might no longer open the data.
-pub fn fallback(cluster: &EtcdCluster, objects: &Objects, member: &Member) -> Option<Settings> {
-    let record = objects.members.iter().find(|record| record.name_any() == member.name)?;
-    let stored = record.annotations().get(names::LAST_SETTINGS);
-    let own = stored
-        .and_then(|text| serde_json::from_str::<LastSettings>(text).ok())
-        .filter(|own| own.version == FORMAT);
+/// Reads the settings from the spec, the status and the annotations.
+pub fn known_settings(cluster: &EtcdCluster, objects: &Objects, world: &World) -> KnownSettings {
+    let release = world.noted.release.as_ref().unwrap_or(&world.wanted.release);
+    let own = objects.members.iter().filter_map(|record| Some((record.name_any(), last_settings(record)?)));
+    let rejections = objects.pods.iter().filter_map(|pod| Some((pod.name_any(), recorded_rejection(pod)?)));
 
-    let settings = own.map(|own| own.settings).or_else(|| Settings::noted(cluster))?;
-    Some(Settings { release: member.release.clone()?, ..settings })
+    KnownSettings {
+        current: Settings::of(&cluster.spec, release.clone()),
+        served: Settings::noted(cluster),
+        own: own.collect(),
+        rejections: rejections.collect(),
+    }
 }
 
-/// Copies `status.lastSettings` to the members that serve with them. Until a re-created cluster has that field, settings
-/// that the API server has accepted are better than none.
-pub async fn record_settings(
-    operator: &Operator,
-    cluster: &EtcdCluster,
-    objects: &Objects,
-    world: &World,
-) -> Result<(), Failed> {
-    let served = Settings::noted(cluster);
-    let template = if served.is_some() { &world.noted.template } else { &world.wanted.template };
-    let current = || Some(Settings::of(&cluster.spec, world.noted.release.clone()?));
-    let Some(settings) = served.clone().or_else(current) else { return Ok(()) };
+fn last_settings(record: &EtcdMember) -> Option<Settings> {
+    let stored: LastSettings = serde_json::from_str(record.annotations().get(names::LAST_SETTINGS)?).ok()?;
+    (stored.version == FORMAT).then_some(stored.settings)
+}
 
-    let text = json!(LastSettings { version: FORMAT, settings }).to_string();
+fn recorded_rejection(pod: &Pod) -> Option<Rejection> {
+    let Rejected { version, template, message } =
+        serde_json::from_str(pod.annotations().get(names::REJECTED)?).ok()?;
+    (version == FORMAT).then_some(Rejection { template, message })
+}
+
+/// Stores the members' last working settings in their EtcdMembers.
+pub async fn record_settings(operator: &Operator, cluster: &EtcdCluster, seen: &Seen) -> Result<(), Failed> {
+    let (settings, members) = seen.settings.to_record(&seen.world);
+    let text = json!(LastSettings { version: FORMAT, settings: settings.clone() }).to_string();
+    let patch = Patch::Merge(json!({"metadata": {"annotations": {names::LAST_SETTINGS: text}}}));
     let records: Api<EtcdMember> = operator.api(cluster);
 
-    for record in &objects.members {
-        let Some(member) = world.member(&record.name_any()) else { continue };
-        let stored = record.annotations().get(names::LAST_SETTINGS);
-        let has_them = member.created_pod().is_some_and(|pod| Some(&pod.template) == template.as_ref());
-
-        if has_them && stored.is_none_or(|stored| *stored != text && world.serves(member)) {
-            let patch = Patch::Merge(json!({"metadata": {"annotations": {names::LAST_SETTINGS: text}}}));
-            match records.patch(&member.name, &PatchParams::default(), &patch).await {
-                // The EtcdMember has just been deleted.
-                Err(kube::Error::Api(status)) if status.code == 404 => {}
-                patched => drop(patched?),
-            }
+    for member in members {
+        match records.patch(&member.name, &PatchParams::default(), &patch).await {
+            // The EtcdMember has just been deleted.
+            Err(kube::Error::Api(status)) if status.code == 404 => {}
+            patched => drop(patched?),
         }
     }
     Ok(())
 }
 
 /// Notes on a pod with earlier settings why it does not have the current ones.
-pub fn record_rejection(pod: &mut Pod, world: &World, cause: &Problem) {
-    let template = world.wanted.template.clone().unwrap_or_default();
-    let rejected = Rejected { version: FORMAT, template, message: cause.message.clone() };
+pub fn record_rejection(pod: &mut Pod, rejection: Rejection) {
+    let rejected = Rejected { version: FORMAT, template: rejection.template, message: rejection.message };
     pod.annotations_mut().insert(names::REJECTED.to_owned(), json!(rejected).to_string());
-}
-
-/// Returns the pod's record of a rejection, if it concerns the current settings.
-pub fn recorded_rejection(pod: &Pod, world: &World) -> Option<String> {
-    let rejected: Rejected = serde_json::from_str(pod.annotations().get(names::REJECTED)?).ok()?;
-    (rejected.version == FORMAT && Some(rejected.template) == world.wanted.template)
-        .then_some(rejected.message)
 }
 
 impl StepContext<'_> {
@@ -108,11 +96,14 @@ impl StepContext<'_> {
     pub async fn check_replacements(&self, replacements: &[Replacement]) -> Constraints {
         let mut constraints = self.seen.constraints.clone();
 
-        for replacement in replacements {
-            let name = &replacement.name;
-            let result = self.check_replacement(replacement).await;
+        for Replacement { name, as_before, stopped } in replacements {
+            let attempt = async { self.dry_run(&self.replacement_pod(name, *as_before).await?).await };
+            let result = attempt.await.map_err(|failed| problem(&format!("a new pod for {name}"), &failed));
 
-            if constraints.add_dry_run(name, result) {
+            let pods = self.objects.pods.iter().map(|pod| &**pod);
+            let stopped = Vec::from_iter(pods.filter(|pod| stopped.contains(&pod.name_any())));
+
+            if constraints.add_dry_run(name, result, |resource| total_usage(&stopped, resource)) {
                 // If this fails, the next reconcile finds the record again.
                 let _ = self
                     .patch::<Pod>(name, json!({"metadata": {"annotations": {names::REJECTED: null}}}))
@@ -120,25 +111,6 @@ impl StepContext<'_> {
             }
         }
         constraints
-    }
-
-    async fn check_replacement(&self, replacement: &Replacement) -> DryRun {
-        let Replacement { name, as_before, stopped } = replacement;
-        let attempt = async { self.dry_run(&self.replacement_pod(name, *as_before).await?).await };
-        let Err(failed) = attempt.await else { return DryRun::Accepted };
-
-        let error = failed.to_string();
-        let pods = self.objects.pods.iter().map(|pod| &**pod);
-        let stopped = Vec::from_iter(pods.filter(|pod| stopped.contains(&pod.name_any())));
-        let Some(excess) = Excess::parse(&error).filter(|excess| excess.fits_without(&stopped)) else {
-            return DryRun::Failed(problem(&format!("a new pod for {name}"), &failed));
-        };
-
-        let earlier =
-            self.seen.constraints.recorded_rejections.get(name).and_then(|message| Excess::parse(message));
-        DryRun::FitsAfterStop {
-            has_quota_changed: earlier.is_some_and(|earlier| excess.has_changed_since(&earlier)),
-        }
     }
 
     pub(super) async fn dry_run(&self, pod: &Pod) -> Result<(), Failed> {

@@ -277,9 +277,7 @@ impl<'a> Reconcile<'a> {
         if let Err(failed) = volumes::update_metadata(operator, cluster, &self.objects).await {
             self.problems.push(refused("Updating the labels and annotations of the PVCs", &failed));
         }
-        if let Err(failed) =
-            admission::record_settings(operator, cluster, &self.objects, &self.seen.world).await
-        {
+        if let Err(failed) = admission::record_settings(operator, cluster, &self.seen).await {
             self.problems.push(refused("Recording the settings of the members", &failed));
         }
         if let Err(failed) = secrets::retain(operator, cluster, &names::ca_secret(&cluster.name_any())).await

@@ -27,6 +27,8 @@ use crate::objects::job;
 use crate::objects::pod::{Common, run_of};
 use crate::objects::volume::{VolumeRecord, bytes, has_other_target, is_copy};
 use crate::plan;
+use crate::plan::origins::Origins;
+use crate::plan::settings::KnownSettings;
 use crate::plan::versions::minor;
 use crate::plan::{
     Answer, Constraints, Grow, Member, Noted, Peer, PodState, Roster, TroubleKind, Volume, Wanted, World,
@@ -123,8 +125,8 @@ pub fn is_of<K: Resource>(object: &K, cluster: &EtcdCluster) -> bool {
 pub struct Seen {
     pub world: World,
     pub constraints: Constraints,
-    /// The namespace that each member's data is known to belong to.
-    pub namespaces: BTreeMap<String, String>,
+    pub settings: KnownSettings,
+    pub origins: Origins,
     pub link: Option<Arc<Link>>,
     pub cluster_id: Option<u64>,
     pub credentials: Credentials,
@@ -257,32 +259,10 @@ pub async fn observe(
     });
 
     let list = responses.list.map(|list| list.members).unwrap_or_default();
-    let namespaces = origins::observe(operator, objects, &world, &list);
-    let constraints = constraints(cluster, objects, &world, &namespaces);
-    Ok(Seen { world, constraints, namespaces, link, cluster_id, credentials, problems })
-}
-
-fn constraints(
-    cluster: &EtcdCluster,
-    objects: &Objects,
-    world: &World,
-    namespaces: &BTreeMap<String, String>,
-) -> Constraints {
-    let current = world.noted.release.clone().map(|release| Settings::of(&cluster.spec, release));
-    let has_fallback = |member: &&Member| {
-        admission::fallback(cluster, objects, member).is_some_and(|earlier| Some(earlier) != current)
-    };
-    let rejection = |pod: &Arc<Pod>| Some((pod.name_any(), admission::recorded_rejection(pod, world)?));
-
-    let mut origins = namespaces.clone();
-    origins.retain(|_, namespace| Some(&*namespace) != cluster.metadata.namespace.as_ref());
-
-    Constraints {
-        recorded_rejections: objects.pods.iter().filter_map(rejection).collect(),
-        fallbacks: world.current().filter(has_fallback).map(|member| member.name.clone()).collect(),
-        origins,
-        ..Constraints::default()
-    }
+    let origins = origins::observe(operator, cluster, objects, &list);
+    let settings = admission::known_settings(cluster, objects, &world);
+    let constraints = Constraints::new(&world, &settings, &origins);
+    Ok(Seen { world, constraints, settings, origins, link, cluster_id, credentials, problems })
 }
 
 /// Returns for how long a member may not have served, according to the status that an earlier operator has written.

@@ -1,6 +1,4 @@
-//! Finds out and records which namespace the data of a member belongs to. See [`crate::plan::copies`].
-
-use std::collections::BTreeMap;
+//! Reads the evidence for [`crate::plan::origins`], and makes the writes that it asks for.
 
 use client::proto::etcdserverpb as pb;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
@@ -11,34 +9,30 @@ use super::Failed;
 use super::act::StepContext;
 use super::context::Operator;
 use super::observe::Objects;
-use crate::api::names;
+use crate::api::{EtcdCluster, names};
 use crate::objects::volume::VolumeRecord;
-use crate::plan::{Member, Volume, World, copies};
+use crate::plan::origins::{Origins, Update, VolumeOrigin};
 
-/// Returns the namespace of each member for which there is evidence. The stored peer URL outranks the PVC.
 pub fn observe(
     operator: &Operator,
+    cluster: &EtcdCluster,
     objects: &Objects,
-    world: &World,
     list: &[pb::Member],
-) -> BTreeMap<String, String> {
-    let namespace = |member: &Member| {
-        let entry = world.peer(member).and_then(|peer| list.iter().find(|entry| entry.id == peer.id));
-        let stored = entry.and_then(|entry| in_peer_url(&world.cluster, entry.peer_ur_ls.first()?));
-        let volume = objects.volumes.iter().find(|volume| volume.name_any() == member.name)?;
+) -> Origins {
+    let name = cluster.name_any();
+    let in_peer_urls =
+        list.iter().filter_map(|entry| Some((entry.id, in_peer_url(&name, entry.peer_ur_ls.first()?)?)));
 
-        stored
-            .or_else(|| volume.annotations().get(names::NAMESPACE).cloned())
-            .or_else(|| of_original(operator, volume))
-    };
+    let volumes = objects.volumes.iter().map(|volume| {
+        let recorded = volume.annotations().get(names::NAMESPACE).cloned();
+        (volume.name_any(), VolumeOrigin { recorded, of_original: of_original(operator, volume) })
+    });
 
-    let has_data = |member: &&Member| member.begun && !matches!(member.volume, Volume::Other { .. });
-    world
-        .members
-        .iter()
-        .filter(has_data)
-        .filter_map(|member| Some((member.name.clone(), namespace(member)?)))
-        .collect()
+    Origins {
+        namespace: cluster.namespace().unwrap_or_default(),
+        in_peer_urls: in_peer_urls.collect(),
+        volumes: volumes.collect(),
+    }
 }
 
 fn in_peer_url(cluster: &str, url: &str) -> Option<String> {
@@ -48,7 +42,8 @@ fn in_peer_url(cluster: &str, url: &str) -> Option<String> {
 
 /// A PVC may name no namespace, but a copy still names the UID of its original.
 fn of_original(operator: &Operator, volume: &PersistentVolumeClaim) -> Option<String> {
-    let uid = VolumeRecord::of(volume)?.record.volume?;
+    let uid =
+        VolumeRecord::of(volume)?.record.volume.filter(|uid| volume.metadata.uid.as_ref() != Some(uid))?;
     let is_original = |other: &PersistentVolumeClaim| {
         other.metadata.uid.as_ref() == Some(&uid) && other.metadata.namespace != volume.metadata.namespace
     };
@@ -57,42 +52,28 @@ fn of_original(operator: &Operator, volume: &PersistentVolumeClaim) -> Option<St
 }
 
 impl StepContext<'_> {
-    /// Writes the observed namespaces to the PVCs. A moved sole voter first gets a peer URL in this namespace.
     pub async fn record_origins(&self) -> Result<(), Failed> {
-        let world = &self.seen.world;
-        if let Some(peer) =
-            copies::moved_voter(world, &self.seen.constraints).and_then(|member| world.peer(member))
-        {
-            let request =
-                pb::MemberUpdateRequest { id: peer.id, peer_ur_ls: vec![self.peer_url(&peer.name)] };
-            return self
-                .client()?
-                .call(request)
-                .await
-                .map(drop)
-                .map_err(|error| Failed::Other(error.to_string()));
-        }
-
-        for volume in &self.objects.volumes {
-            let name = volume.name_any();
-            let Some(namespace) = self.seen.namespaces.get(&name) else { continue };
-
-            // Without the annotation, a copy whose original still exists would not start again.
-            let is_movable = copies::single_member(world).is_some_and(|member| member.name == name)
-                && of_original(self.operator, volume).is_none();
-            let namespace = (!is_movable).then_some(namespace);
-            if volume.annotations().get(names::NAMESPACE) == namespace {
-                continue;
-            }
-
-            let metadata = json!({"resourceVersion": volume.resource_version(), "annotations": {names::NAMESPACE: namespace}});
-            match self.patch::<PersistentVolumeClaim>(&name, json!({"metadata": metadata})).await {
-                // The PVC has changed, which causes another reconcile.
-                Err(failed) if matches!(failed.code(), 404 | 409) => {}
-                patched => patched?,
+        for update in self.seen.origins.updates(&self.seen.world, &self.seen.constraints) {
+            match update {
+                Update::PeerUrl { name, id } => {
+                    let request = pb::MemberUpdateRequest { id, peer_ur_ls: vec![self.peer_url(&name)] };
+                    self.client()?.call(request).await.map_err(|error| Failed::Other(error.to_string()))?;
+                }
+                Update::Volume { name, namespace } => self.record_namespace(&name, namespace).await?,
             }
         }
         Ok(())
+    }
+
+    async fn record_namespace(&self, name: &str, namespace: Option<String>) -> Result<(), Failed> {
+        let version = self.volume(name).expect("only observed PVCs are updated").resource_version();
+        let metadata = json!({"resourceVersion": version, "annotations": {names::NAMESPACE: namespace}});
+
+        match self.patch::<PersistentVolumeClaim>(name, json!({"metadata": metadata})).await {
+            // The PVC has changed, which causes another reconcile.
+            Err(failed) if matches!(failed.code(), 404 | 409) => Ok(()),
+            patched => patched,
+        }
     }
 }
 

@@ -47,20 +47,20 @@ impl StepContext<'_> {
             return self.create(&promotion::pod(self.cluster, record, image, template), is_of).await;
         }
 
-        if let Some(cause) = self.seen.constraints.fallback_cause(member)
-            && let Some(settings) = admission::fallback(self.cluster, self.objects, member)
+        if let Some((settings, rejection)) =
+            self.seen.settings.after_rejection(world, &self.seen.constraints, member)
         {
             let mut pod = self.member_pod(record, &settings, run, voter).await?;
-            admission::record_rejection(&mut pod, world, cause);
+            admission::record_rejection(&mut pod, rejection);
             return self.create(&pod, is_of).await;
         }
 
-        let settings = self.settings(as_before);
-        let pod = self.member_pod(record, &settings, run, voter).await?;
+        let settings = self.seen.settings.requested(as_before);
+        let pod = self.member_pod(record, settings, run, voter).await?;
         if member.voted && !member.is_overdue() {
             self.await_quota(&pod).await;
         }
-        self.start(member, &pod, settings.release).await
+        self.start(member, &pod, settings.release.clone()).await
     }
 
     /// Gives the quota controller time to notice that the member's previous pod is gone.
@@ -96,15 +96,7 @@ impl StepContext<'_> {
     /// Returns the pod that a member would get after a restart.
     pub(super) async fn replacement_pod(&self, name: &str, as_before: bool) -> Result<Pod, Failed> {
         let record = self.record(name).expect("each observed member has an EtcdMember");
-        self.member_pod(record, &self.settings(as_before), Run::Member, true).await
-    }
-
-    fn settings(&self, as_before: bool) -> Settings {
-        let world = &self.seen.world;
-        let release = world.noted.release.as_ref().unwrap_or(&world.wanted.release);
-
-        let before = Settings::noted(self.cluster).filter(|_| as_before);
-        before.unwrap_or_else(|| Settings::of(&self.cluster.spec, release.clone()))
+        self.member_pod(record, self.seen.settings.requested(as_before), Run::Member, true).await
     }
 
     async fn member_pod(

@@ -1,10 +1,10 @@
 //! The simulated ResourceQuota and admission policies.
 
-use operator::plan::admission::{DryRun, Replacement, rejection};
+use operator::plan::admission::{Replacement, rejection};
 use operator::plan::report::Problem;
 use operator::plan::{Constraints, Run, Step, World};
 
-use super::Sim;
+use super::{Sim, template_of};
 
 #[derive(Debug, Default)]
 pub struct Admission {
@@ -33,15 +33,17 @@ impl Sim {
         2 + usize::from(self.admission.large.iter().any(|large| has_settings(template, *large)))
     }
 
-    pub fn quota_used(&self, without: &[String]) -> usize {
-        self.pods
-            .iter()
-            .filter(|(name, _)| !without.contains(name))
-            .map(|(_, pod)| self.cost(&pod.template))
-            .sum()
+    pub fn quota_used(&self) -> usize {
+        self.pods.values().map(|pod| self.cost(&pod.template)).sum()
     }
 
-    fn admit(&self, template: &str, without: &[String], is_dry_run: bool) -> Result<(), Problem> {
+    /// Returns the thousandths of the quota that these pods hold.
+    pub(super) fn quota_held(&self, names: &[String]) -> i128 {
+        let pods = names.iter().filter_map(|name| self.pods.get(name));
+        pods.map(|pod| 1000 * self.cost(&pod.template) as i128).sum()
+    }
+
+    fn admit(&self, template: &str, is_dry_run: bool) -> Result<(), Problem> {
         let is_forbidden = match self.admission.policy {
             Some(Policy::Settings(settings)) => has_settings(template, settings),
             Some(Policy::SettingsUnlessDryRun(settings)) => has_settings(template, settings) && !is_dry_run,
@@ -52,29 +54,20 @@ impl Sim {
         if is_forbidden {
             return Err(rejection("a pod", "denied by a policy"));
         }
-        if self.admission.quota.is_some_and(|quota| self.quota_used(without) + self.cost(template) > quota) {
-            return Err(rejection("a pod", "exceeded quota"));
-        }
-        Ok(())
+
+        let used = self.quota_used();
+        let requested = self.cost(template);
+        let Some(quota) = self.admission.quota.filter(|quota| used + requested > *quota) else {
+            return Ok(());
+        };
+
+        let error =
+            format!("exceeded quota: q, requested: cpu={requested}, used: cpu={used}, limited: cpu={quota}");
+        Err(rejection("a pod", &error))
     }
 
-    fn template_for(&self, as_before: bool) -> String {
-        self.noted.template.clone().filter(|_| as_before).unwrap_or_else(|| self.wanted_template())
-    }
-
-    pub(super) fn fallback(&self, name: &str) -> Option<String> {
-        let earlier = self.records[name].last_template.clone().or(self.noted.template.clone());
-        earlier.filter(|earlier| *earlier != self.wanted_template())
-    }
-
-    pub(super) fn dry_run(&self, pod: &Replacement) -> DryRun {
-        let template = self.template_for(pod.as_before);
-
-        match self.admit(&template, &pod.stopped, true) {
-            Err(problem) => DryRun::Failed(problem),
-            Ok(()) if self.admit(&template, &[], true).is_ok() => DryRun::Accepted,
-            Ok(()) => DryRun::FitsAfterStop { has_quota_changed: false },
-        }
+    pub(super) fn dry_run(&self, pod: &Replacement) -> Result<(), Problem> {
+        self.admit(&template_of(self.known_settings().requested(pod.as_before)), true)
     }
 
     /// Passes a step through admission. A pod with its member's last working settings is created here.
@@ -88,18 +81,14 @@ impl Sim {
             return Err(rejection("a PVC", "denied by a policy"));
         }
         let Step::CreatePod { name, as_before, voter, .. } = step else { return Ok(()) };
-        let Some(cause) = constraints.fallback_cause(world.member(name).expect("it exists")) else {
-            return self.admit(&self.template_for(*as_before), &[], false);
+        let known = self.known_settings();
+        let member = world.member(name).expect("it exists");
+        let Some((settings, rejection)) = known.after_rejection(world, constraints, member) else {
+            return self.admit(&template_of(known.requested(*as_before)), false);
         };
 
-        let template = self.fallback(name).expect("the planner knows of it");
-        self.admit(&template, &[], false)?;
-        self.take(&Step::CreatePod { name: name.clone(), run: Run::Member, voter: *voter, as_before: false });
-
-        let rejected = (self.wanted_template(), cause.message.clone());
-        let pod = self.pods.get_mut(name).expect("it was created");
-        pod.template = template;
-        pod.rejected = Some(rejected);
+        self.admit(&template_of(&settings), false)?;
+        self.create_pod(name, Run::Member, *voter, &settings, Some(rejection));
         Ok(())
     }
 }

@@ -15,7 +15,9 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use doctor::state::Health;
-use operator::api::{Program, Release, Start};
+use operator::api::{PodSettings, Program, Release, Settings, Start};
+use operator::plan::origins::gives_own_urls;
+use operator::plan::settings::Rejection;
 use operator::plan::versions::{Images, minor};
 use operator::plan::{
     Adoption, Answer, Change, Epoch, Grow, Member, Next, Note, Noted, Peer, Pod, PodState, RestoreRequest,
@@ -54,7 +56,7 @@ pub struct Record {
     /// The epoch at whose end it was the leader.
     last_led: Option<Epoch>,
     /// The settings with which it last served.
-    last_template: Option<String>,
+    last_settings: Option<Settings>,
 }
 
 #[derive(Clone, Debug)]
@@ -66,6 +68,8 @@ pub struct Disk {
     release: Option<Release>,
     /// The namespace that its PVC names.
     namespace: Option<u32>,
+    /// The namespace of the PVC that it was copied from, while the operator can find that PVC.
+    original: Option<u32>,
     /// Its storage class.
     class: String,
     /// The node that the disk is attached to.
@@ -99,8 +103,7 @@ struct Process {
     is_dead: bool,
     /// The turn in which the pod got its address.
     created: u64,
-    /// The template that was rejected for this member, and the reason.
-    rejected: Option<(String, String)>,
+    rejected: Option<Rejection>,
     state: PodState,
 }
 
@@ -195,8 +198,8 @@ pub struct Sim {
     is_adopting: bool,
     wanted: Release,
     noted: Noted,
-    /// The last release with which a member served.
-    served: Option<Release>,
+    /// The last settings with which a member served.
+    served: Option<Settings>,
     noted_version: u64,
     pub records: BTreeMap<String, Record>,
     pub volumes: BTreeMap<String, Disk>,
@@ -214,6 +217,12 @@ pub struct Sim {
 fn crashed(text: &str) -> PodState {
     let trouble = Trouble { kind: TroubleKind::Crash, text: text.to_owned() };
     PodState::Ended { trouble: Some(trouble), rested: true }
+}
+
+/// Returns the fingerprint of a pod template, which begins with the number of its settings.
+fn template_of(settings: &Settings) -> String {
+    let number = settings.pod.as_ref().and_then(|pod| pod.priority_class_name.as_ref());
+    format!("{} {:?}", number.expect("all settings have one"), settings.release)
 }
 
 fn images() -> Images {
@@ -339,8 +348,15 @@ impl Sim {
         self.ids
     }
 
+    fn settings(&self) -> Settings {
+        let pod =
+            PodSettings { priority_class_name: Some(self.template.to_string()), ..PodSettings::default() };
+        let release = self.noted.release.as_ref().unwrap_or(&self.wanted).clone();
+        Settings { release, pod: Some(pod), flags: BTreeMap::new(), backup: None }
+    }
+
     fn wanted_template(&self) -> String {
-        format!("{} {:?}", self.template, self.noted.release.as_ref().unwrap_or(&self.wanted))
+        template_of(&self.settings())
     }
 
     /// Returns the data of a running member.
@@ -973,7 +989,7 @@ impl Sim {
             Step::Note(Note::Adopted) => self.is_adopting = false,
             Step::Note(Note::Served) => {
                 self.noted.template = Some(self.wanted_template());
-                self.served = self.noted.release.clone();
+                self.served = Some(self.settings());
             }
             Step::Note(Note::Release(release)) => self.noted.release = Some(release.clone()),
             Step::CreateMember { name, epoch, start, restore } => {
@@ -993,14 +1009,14 @@ impl Sim {
                     raise_failure: None,
                     leaving: false,
                     last_led: None,
-                    last_template: None,
+                    last_settings: None,
                 });
             }
             Step::RecallMember { name } => {
                 let Some(disk) = self.volumes.get(name) else { return };
                 let volume = disk.memo.volume.map(|_| disk.uid);
                 let record =
-                    Record { version, volume, last_led: None, last_template: None, ..disk.memo.clone() };
+                    Record { version, volume, last_led: None, last_settings: None, ..disk.memo.clone() };
                 self.records.entry(name.clone()).or_insert(record);
             }
             Step::ChangeMember { name, change } => {
@@ -1028,7 +1044,9 @@ impl Sim {
                 }
                 if let Some(disk) = self.volumes.get_mut(name) {
                     disk.memo = record.clone();
-                    if matches!(change, Change::Begin(_) | Change::Filled | Change::Raised(Ok(()))) {
+                    // The record no longer names the UID of the original.
+                    disk.original = None;
+                    if gives_own_urls(change) {
                         disk.namespace = Some(self.namespace);
                     }
                     if *change == Change::Filled {
@@ -1047,6 +1065,7 @@ impl Sim {
                     memo,
                     release: None,
                     namespace: None,
+                    original: None,
                     class,
                     node: self.next_node(),
                     target: self.target,
@@ -1065,45 +1084,8 @@ impl Sim {
             Step::GrowVolume { .. } => {}
             Step::DeleteVolume { name, uid } => self.delete_volume(name, uid),
             Step::CreatePod { name, run, voter, as_before } => {
-                let uid = self.next_id();
-                let (template, release) = match as_before {
-                    _ if *run == Run::Restore => (Some(self.filler.to_string()), self.noted.release.clone()),
-                    _ if *run == Run::Raise => (
-                        Some(raise_template(&self.wanted_template(), self.noted.epoch)),
-                        self.noted.release.clone(),
-                    ),
-                    true => (self.noted.template.clone(), self.served.clone()),
-                    false => (Some(self.wanted_template()), self.noted.release.clone()),
-                };
-                let Some((template, release)) = template.zip(release) else { return };
-                let is_new = self.records.get(name).is_some_and(|record| record.start == Start::New);
-                let is_first = *run == Run::First;
-                let begins = is_first && is_new && !self.world().is_born();
-                let joins = is_first && !is_new && self.roster().is_some();
-                let state = PodState::Down(None);
-                if let Some(disk) = self.volumes.get_mut(name) {
-                    let program = if *run == Run::Restore { Program::Retcd } else { release.program };
-                    disk.release = Some(Release { program, ..release.clone() });
-                }
-                if let Some(record) =
-                    self.records.get_mut(name).filter(|_| self.noted.template.is_none() && !run.is_job())
-                {
-                    record.last_template.get_or_insert_with(|| template.clone());
-                }
-                let pod = Process {
-                    uid,
-                    run: *run,
-                    template,
-                    release,
-                    voter: *voter,
-                    begins,
-                    joins,
-                    is_dead: false,
-                    created: self.turns,
-                    rejected: None,
-                    state,
-                };
-                self.pods.entry(name.clone()).or_insert(pod);
+                let settings = self.known_settings().requested(*as_before).clone();
+                self.create_pod(name, *run, *voter, &settings, None);
             }
             Step::DeletePod { name, uid } | Step::EvictPod { name, uid } => {
                 let is_it = self.pods.get(name).is_some_and(|pod| pod.uid.to_string() == *uid);
@@ -1119,6 +1101,48 @@ impl Sim {
             Step::ScaleAdopted { replicas } => self.scale(*replicas),
             step => self.change_cluster(step),
         }
+    }
+
+    fn create_pod(
+        &mut self,
+        name: &str,
+        run: Run,
+        voter: bool,
+        settings: &Settings,
+        rejected: Option<Rejection>,
+    ) {
+        let uid = self.next_id();
+        if self.noted.release.is_none() {
+            return;
+        }
+
+        let release = settings.release.clone();
+        if let Some(disk) = self.volumes.get_mut(name) {
+            let program = if run == Run::Restore { Program::Retcd } else { release.program };
+            disk.release = Some(Release { program, ..release.clone() });
+        }
+
+        let template = match run {
+            Run::Restore => self.filler.to_string(),
+            Run::Raise => raise_template(&self.wanted_template(), self.noted.epoch),
+            _ => template_of(settings),
+        };
+        let is_new = self.records.get(name).is_some_and(|record| record.start == Start::New);
+        let is_first = run == Run::First;
+        let pod = Process {
+            uid,
+            run,
+            template,
+            release,
+            voter,
+            begins: is_first && is_new && !self.world().is_born(),
+            joins: is_first && !is_new && self.roster().is_some(),
+            is_dead: false,
+            created: self.turns,
+            rejected,
+            state: PodState::Down(None),
+        };
+        self.pods.entry(name.to_owned()).or_insert(pod);
     }
 
     /// Stops a pod. In a cluster of three or more, one member may be down if all others are up.

@@ -17,7 +17,7 @@ impl Sim {
             (0 | 1, _) => {
                 self.template += 1;
                 self.admission.large.extend((random.below(3) > 0).then_some(self.template));
-                self.admission.quota = Some(self.quota_used(&[]) + random.below(3));
+                self.admission.quota = Some(self.quota_used() + random.below(3));
                 format!("change the settings under {:?}", self.admission)
             }
             (2 | 3, _) => {

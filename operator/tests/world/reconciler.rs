@@ -1,7 +1,9 @@
 //! Stands in for the reconciler's I/O around the planner: the annotations that it reads and writes, and its dry runs.
+//! Every decision is made by the functions that the reconciler calls.
 
 use operator::plan::admission::replacements;
-use operator::plan::copies::moved_voter;
+use operator::plan::origins::{Origins, Update, VolumeOrigin};
+use operator::plan::settings::KnownSettings;
 use operator::plan::{Constraints, Failures, Next, World, decide};
 
 use super::Sim;
@@ -14,55 +16,77 @@ impl Sim {
         failures: &Failures,
         degraded: &str,
     ) -> (Next, Constraints) {
-        let mut constraints = Constraints { failures: failures.clone(), ..self.constraints(world) };
+        let origins = self.origins();
+        let mut constraints = Constraints::new(world, &self.known_settings(), &origins);
+        constraints.failures = failures.clone();
         constraints.apply(world);
-        self.annotate(world, &constraints);
+
+        for update in origins.updates(world, &constraints) {
+            self.record_origin(update);
+        }
 
         for pod in replacements(world, &decide(world, &constraints), degraded) {
-            if constraints.add_dry_run(&pod.name, self.dry_run(&pod)) {
+            if constraints.add_dry_run(&pod.name, self.dry_run(&pod), |_| self.quota_held(&pod.stopped)) {
                 self.pods.get_mut(&pod.name).expect("it has the record").rejected = None;
             }
         }
         (decide(world, &constraints), constraints)
     }
 
-    fn constraints(&self, world: &World) -> Constraints {
-        let mut constraints = Constraints::default();
+    pub(super) fn known_settings(&self) -> KnownSettings {
+        let own = self
+            .records
+            .iter()
+            .filter_map(|(name, record)| Some((name.clone(), record.last_settings.clone()?)));
+        let rejections =
+            self.pods.iter().filter_map(|(name, pod)| Some((name.clone(), pod.rejected.clone()?)));
 
-        for member in &world.members {
-            let name = &member.name;
-            constraints.fallbacks.extend(self.fallback(name).map(|_| name.clone()));
-
-            if let Some((template, message)) = self.pods.get(name).and_then(|pod| pod.rejected.clone())
-                && template == self.wanted_template()
-            {
-                constraints.recorded_rejections.insert(name.clone(), message);
-            }
-
-            let stored =
-                world.peer(member).and(self.serving()).map(|cluster| self.clusters[cluster].namespace);
-            let namespace = stored.or_else(|| self.volumes.get(name)?.namespace);
-            if let Some(other) = namespace.filter(|namespace| *namespace != self.namespace) {
-                constraints.origins.insert(name.clone(), other.to_string());
-            }
+        KnownSettings {
+            current: self.settings(),
+            served: self.served.clone(),
+            own: own.collect(),
+            rejections: rejections.collect(),
         }
-        constraints
     }
 
-    fn annotate(&mut self, world: &World, constraints: &Constraints) {
-        let Some(cluster) = self.serving() else { return };
-        if moved_voter(world, constraints).is_some() {
-            self.clusters[cluster].namespace = self.namespace;
+    pub(super) fn record_settings(&mut self) {
+        let world = self.world();
+        let known = self.known_settings();
+        let (settings, members) = known.to_record(&world);
+
+        for member in members {
+            self.records.get_mut(&member.name).expect("it exists").last_settings = Some(settings.clone());
         }
+    }
 
-        for member in world.members.iter().filter(|member| world.peer(member).is_some()) {
-            if let Some(disk) = self.volumes.get_mut(&member.name) {
-                disk.namespace = Some(self.clusters[cluster].namespace);
+    fn origins(&self) -> Origins {
+        let cluster = self.serving().map(|cluster| &self.clusters[cluster]);
+        let in_peer_urls = cluster
+            .iter()
+            .flat_map(|cluster| cluster.peers.keys().map(|id| (*id, cluster.namespace.to_string())));
+
+        let volumes = self.volumes.iter().map(|(name, disk)| {
+            let recorded = disk.namespace.map(|namespace| namespace.to_string());
+            let of_original = disk.original.map(|namespace| namespace.to_string());
+            (name.clone(), VolumeOrigin { recorded, of_original })
+        });
+
+        Origins {
+            namespace: self.namespace.to_string(),
+            in_peer_urls: in_peer_urls.collect(),
+            volumes: volumes.collect(),
+        }
+    }
+
+    fn record_origin(&mut self, update: Update) {
+        match update {
+            Update::PeerUrl { .. } => {
+                let cluster = self.serving().expect("its member list was read");
+                self.clusters[cluster].namespace = self.namespace;
             }
-
-            let template = member.pod.as_ref().map(|pod| pod.template.clone());
-            if world.serves(member) && template == self.noted.template {
-                self.records.get_mut(&member.name).expect("it exists").last_template = template;
+            Update::Volume { name, namespace } => {
+                let namespace = namespace.map(|namespace| namespace.parse().expect("it is a number"));
+                self.volumes.get_mut(&name).expect("it exists").namespace = namespace;
             }
         }
     }

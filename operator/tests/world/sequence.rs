@@ -157,6 +157,7 @@ impl Sequence {
             if let Err(violation) = self.invariants.check_restart(&world).and(result) {
                 self.fail(violation, &status);
             }
+            self.sim.record_settings();
             self.degraded = status.condition("Degraded").reason;
             return status;
         }

@@ -1,0 +1,80 @@
+//! Decides which namespace the data of a member belongs to, and what its PVC is to record. `copies` acts on the result.
+
+use std::collections::BTreeMap;
+
+use super::step::Change;
+use super::world::{Member, Volume, World};
+use super::{Constraints, copies};
+
+/// The evidence for the namespaces of the members' data.
+#[derive(Clone, Debug)]
+pub struct Origins {
+    /// The cluster's own namespace.
+    pub namespace: String,
+    /// The namespace in each peer URL of the member list, by member ID.
+    pub in_peer_urls: BTreeMap<u64, String>,
+    pub volumes: BTreeMap<String, VolumeOrigin>,
+}
+
+/// The evidence that a PVC gives.
+#[derive(Clone, Debug)]
+pub struct VolumeOrigin {
+    /// The namespace in its annotation.
+    pub recorded: Option<String>,
+    /// The namespace of the PVC that it was copied from, if the operator sees that PVC.
+    pub of_original: Option<String>,
+}
+
+/// A write that precedes the next step.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Update {
+    /// Gives a member a peer URL in the cluster's namespace.
+    PeerUrl { name: String, id: u64 },
+    /// Sets or removes the annotation of a PVC.
+    Volume { name: String, namespace: Option<String> },
+}
+
+impl Origins {
+    /// Returns the namespace of a member's data, if there is evidence. The stored peer URL outranks the PVC.
+    fn of(&self, world: &World, member: &Member) -> Option<&String> {
+        let has_data = member.begun && !matches!(member.volume, Volume::Other { .. });
+        let volume = self.volumes.get(&member.name).filter(|_| has_data)?;
+        let stored = world.peer(member).and_then(|peer| self.in_peer_urls.get(&peer.id));
+
+        stored.or(volume.recorded.as_ref()).or(volume.of_original.as_ref())
+    }
+
+    /// Returns the members whose data belongs to another namespace, and that namespace.
+    pub(super) fn foreign(&self, world: &World) -> BTreeMap<String, String> {
+        let foreign = |member: &Member| {
+            let namespace = self.of(world, member).filter(|namespace| **namespace != self.namespace)?;
+            Some((member.name.clone(), namespace.clone()))
+        };
+        world.members.iter().filter_map(foreign).collect()
+    }
+
+    /// Returns the writes that record the observed namespaces. A moved sole voter first gets a new peer URL.
+    pub fn updates(&self, world: &World, constraints: &Constraints) -> Vec<Update> {
+        if let Some(peer) = copies::moved_voter(world, constraints).and_then(|member| world.peer(member)) {
+            return vec![Update::PeerUrl { name: peer.name.clone(), id: peer.id }];
+        }
+
+        let update = |member: &Member| {
+            let observed = self.of(world, member)?;
+            let volume = &self.volumes[&member.name];
+
+            // Without the annotation, a copy whose original still exists would not start again.
+            let is_movable = copies::single_member(world).is_some_and(|single| single.name == member.name)
+                && volume.of_original.is_none();
+            let namespace = (!is_movable).then(|| observed.clone());
+
+            (namespace != volume.recorded).then(|| Update::Volume { name: member.name.clone(), namespace })
+        };
+        world.members.iter().filter_map(update).collect()
+    }
+}
+
+/// Returns whether a member's data has peer URLs of the cluster's namespace after this change.
+pub fn gives_own_urls(change: &Change) -> bool {
+    matches!(change, Change::Begin(_) | Change::Filled | Change::Raised(Ok(())))
+}
