@@ -6,7 +6,7 @@
 
 use super::report::Problem;
 use super::step::{Change, Next, Step, Why, doing};
-use super::world::{Member, Source, TroubleKind, World};
+use super::world::{Member, Source, World};
 use super::{Constraints, Decision, pods, safety};
 use crate::objects::resource_quota::Excess;
 
@@ -126,10 +126,7 @@ pub(super) fn holds_restart(world: &World, constraints: &Constraints, member: &M
         !constraints.recorded_rejections.is_empty() || !constraints.failures.pods.is_empty();
 
     // A pod that cannot start is no loss, and it may be what fills the quota.
-    let is_useless = !constraints.recorded_rejections.contains_key(&member.name)
-        && member
-            .trouble()
-            .is_some_and(|trouble| matches!(trouble.kind, TroubleKind::Schedule | TroubleKind::Image));
+    let is_useless = !constraints.recorded_rejections.contains_key(&member.name) && member.has_useless_pod();
 
     let is_at_risk =
         constraints.failed_dry_runs.contains_key(&member.name) || (was_any_rejected && !is_useless);

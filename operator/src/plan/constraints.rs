@@ -7,7 +7,7 @@ use super::report::Problem;
 use super::settings::KnownSettings;
 use super::step::{Note, Step};
 use super::world::{Member, Pod, PodState, Run, Trouble, TroubleKind, Volume, World};
-use super::{admission, copies};
+use super::{admission, copies, scheduling};
 
 /// The planner's second input. Each collection is indexed by the member's name.
 #[derive(Clone, Debug, Default)]
@@ -19,6 +19,8 @@ pub struct Constraints {
     pub recorded_rejections: BTreeMap<String, String>,
     /// The members that have earlier settings to fall back on.
     pub fallbacks: BTreeSet<String>,
+    /// The members that last worked with pod settings which may fit on other nodes than the current ones.
+    pub new_placements: BTreeSet<String>,
     /// The members whose data belongs to another namespace, and that namespace.
     pub origins: BTreeMap<String, String>,
 }
@@ -52,10 +54,12 @@ impl Constraints {
     /// Returns the constraints that follow from the cluster's objects, before any step or dry run has failed.
     pub fn new(world: &World, settings: &KnownSettings, origins: &Origins) -> Self {
         let with_fallback = world.current().filter(|member| settings.fallback(member).is_some());
+        let with_new_placement = world.current().filter(|member| settings.may_change_placement(member));
 
         Self {
             recorded_rejections: settings.current_rejections(world),
             fallbacks: with_fallback.map(|member| member.name.clone()).collect(),
+            new_placements: with_new_placement.map(|member| member.name.clone()).collect(),
             origins: origins.foreign(world),
             ..Self::default()
         }
@@ -110,6 +114,7 @@ impl Constraints {
         if pods.is_empty() {
             problems.extend(admission::problem(world, self));
         }
+        problems.extend(scheduling::problem(world, self));
         problems
     }
 }

@@ -10,7 +10,8 @@
 //!   marked as begun before it has a pod.
 //! - No step removes a member that the quorum depends on: see [`Roster::can_do_without`] and [`Roster::can_spare`].
 //!   Voluntary stops, deletions of data and the advice to delete data also pass the verdicts in [`safety`].
-//! - No member is stopped for a pod that the API server would reject: see `admission`.
+//! - No member is stopped for a pod that the API server would reject: see `admission`. At most one is stopped
+//!   for a pod that fits on no node: see `scheduling`.
 //! - No rule can stop a pod whose terminating PVC holds data that is still needed: [`next`] checks each step.
 //! - A PVC that may hold data is deleted only after the operator has removed its member from a working cluster. PVCs
 //!   left by a restore, a manual removal or the deletion of the cluster stay until the user deletes them.
@@ -35,6 +36,7 @@ mod promotion;
 pub mod report;
 mod rollout_slots;
 pub mod safety;
+mod scheduling;
 #[doc(hidden)]
 pub mod settings;
 mod step;

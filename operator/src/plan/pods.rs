@@ -4,7 +4,7 @@ use doctor::state::Action;
 
 use super::step::{Change, Step, Why, doing};
 use super::world::{Member, Peer, Pod, PodState, Roster, Run, TroubleKind, World};
-use super::{Constraints, Decision, admission, last_copy, problems, safety};
+use super::{Constraints, Decision, admission, last_copy, problems, safety, scheduling};
 
 /// With size 0, stops all members, the leader last, and keeps their PVCs.
 pub fn hibernate(world: &World) -> Option<Decision> {
@@ -78,8 +78,7 @@ pub fn ensure_pods(world: &World, constraints: &Constraints) -> Option<Decision>
                 let step = Step::CreatePod { name: name.clone(), run, voter, as_before };
                 return Some(Decision::Do(step, doing(Why::Starting, format!("starting {name}"))));
             }
-            Some(_)
-                if awaits_restart(world, member) && admission::holds_restart(world, constraints, member) => {}
+            Some(_) if keeps_pod(world, constraints, member) => {}
             Some(pod) if has_to_go(world, member, pod) => {
                 return Some(Decision::Do(
                     delete(member, pod),
@@ -90,6 +89,13 @@ pub fn ensure_pods(world: &World, constraints: &Constraints) -> Option<Decision>
         }
     }
     None
+}
+
+/// Returns whether a pod that could keep running stays, because its replacement might not start.
+fn keeps_pod(world: &World, constraints: &Constraints, member: &Member) -> bool {
+    awaits_restart(world, member)
+        && (admission::holds_restart(world, constraints, member)
+            || scheduling::awaited(world, constraints, member).is_some())
 }
 
 /// Returns whether the member has a pod that could keep running, and that the operator wants to replace.
@@ -159,7 +165,7 @@ fn are_in_doubt(world: &World, member: &Member) -> bool {
     world.noted.template != world.wanted.template && others.any(is_stuck)
 }
 
-fn is_outdated(world: &World, pod: &Pod) -> bool {
+pub(super) fn is_outdated(world: &World, pod: &Pod) -> bool {
     world.wanted.template.as_ref().is_some_and(|template| *template != pod.template)
 }
 

@@ -528,6 +528,12 @@ impl Member {
         }
     }
 
+    /// Returns whether the member's pod lacks a node or its image, so that deleting it stops nothing.
+    pub(super) fn has_useless_pod(&self) -> bool {
+        self.trouble()
+            .is_some_and(|trouble| matches!(trouble.kind, TroubleKind::Schedule | TroubleKind::Image))
+    }
+
     /// Returns whether a cluster can be recovered from this member.
     pub fn has_data(&self) -> bool {
         self.voted && !self.filling && !self.leaving && !self.is_lost()

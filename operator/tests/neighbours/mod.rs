@@ -6,6 +6,7 @@ use operator::plan::{PodState, Source, TroubleKind, restore_text};
 use super::settle;
 use super::world::Sim;
 use super::world::admission::{Admission, Policy};
+use super::world::nodes::Shortage;
 use super::world::sequence::Sequence;
 
 fn settled(size: usize) -> Sequence {
@@ -44,6 +45,43 @@ fn rejected_settings_replace_no_pod_even_after_a_crash() {
         cluster.turns(30);
         assert!(cluster.sim.is_as_wanted());
     }
+}
+
+#[test]
+fn settings_that_fit_on_no_node_cost_one_member_even_after_a_crash() {
+    for (size, room, crashed) in [(3, 0, &["demo-1"][..]), (3, 1, &["demo-1"]), (5, 0, &["demo-1", "demo-5"])]
+    {
+        let mut cluster = settled(size);
+        cluster.sim.template = 1;
+        cluster.sim.shortage = Some(Shortage { settings: 1, room });
+        cluster.turns(20);
+        let before = pods(&cluster.sim);
+
+        crashed.iter().for_each(|name| cluster.sim.crash(name));
+        assert!(cluster.turns(1).says("keeps its earlier spec.pod"));
+        cluster.turns(20);
+        assert_eq!(pods(&cluster.sim), before);
+        assert_eq!(cluster.sim.running(), size - 1);
+
+        cluster.sim.end_shortage();
+        cluster.turns(30);
+        assert!(cluster.sim.is_as_wanted());
+    }
+}
+
+#[test]
+fn new_settings_reach_a_crashing_member_while_the_node_of_another_is_lost() {
+    let mut cluster = settled(3);
+    cluster.sim.template = 1;
+    cluster.sim.lose_pod("demo-1");
+    cluster.turns(1);
+    cluster
+        .sim
+        .unplace("demo-1", "1 node(s) had untolerated taint, 2 node(s) had volume node affinity conflict");
+    cluster.sim.fail("demo-2", TroubleKind::Memory);
+
+    cluster.turns(10);
+    assert!(cluster.sim.has_quorum());
 }
 
 #[test]
@@ -124,7 +162,10 @@ fn copied_volumes_run_only_after_a_promotion_or_a_restore() {
     let promotion = Source::Member { name: "demo-1".to_owned(), has_waited: false };
     for (size, source) in [(1, promotion.clone()), (3, promotion), (5, Source::Archive)] {
         let mut cluster = settled(size);
-        cluster.sim.move_volumes();
+        match size {
+            1 => cluster.sim.copy_volumes(),
+            _ => cluster.sim.move_volumes(),
+        }
         assert_eq!(cluster.turns(30).stalled(), Some("OtherNamespace"));
         assert_eq!(cluster.sim.running(), 0);
 
@@ -146,14 +187,17 @@ fn a_promotion_that_cannot_give_a_copy_a_new_identity_fails() {
 }
 
 #[test]
-fn a_moved_single_member_of_an_earlier_release_serves_and_grows() {
+fn a_moved_single_member_serves_and_is_guarded_once_it_has_grown() {
     let mut cluster = settled(1);
     cluster.sim.move_volumes();
-    cluster.sim.forget_namespaces();
     cluster.sim.size = 3;
 
     assert_eq!(cluster.turns(60).condition("Degraded").reason, "Healthy");
     assert!(cluster.sim.is_as_wanted());
+
+    cluster.sim.move_volumes();
+    assert_eq!(cluster.turns(30).stalled(), Some("OtherNamespace"));
+    assert_eq!(cluster.sim.running(), 0);
 }
 
 #[test]

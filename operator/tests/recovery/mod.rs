@@ -30,6 +30,11 @@ fn sequences_with_rejections_moved_volumes_and_foreign_edits_do_so_too() {
     run_seeds(Faults::Neighbours, &[200, 559, 576]);
 }
 
+#[test]
+fn sequences_with_full_nodes_and_copied_volumes_do_so_too() {
+    run_seeds(Faults::Crowding, &[]);
+}
+
 fn run_seeds(faults: Faults, rare: &[u64]) {
     let count = std::env::var("SEEDS").map_or(100, |count| count.parse().expect("SEEDS is a number"));
     let seeds = (1..=count).chain(rare.iter().copied());

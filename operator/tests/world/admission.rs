@@ -24,7 +24,7 @@ pub enum Policy {
     Volumes,
 }
 
-fn has_settings(template: &str, settings: u32) -> bool {
+pub(super) fn has_settings(template: &str, settings: u32) -> bool {
     template.starts_with(&format!("{settings} "))
 }
 

@@ -66,6 +66,8 @@ impl Sim {
             self.admission.quota = None;
         } else if status.says("correct the cause, or") && self.admission.policy.is_some() {
             self.admission.policy = None;
+        } else if status.says("free resources on the nodes") {
+            self.end_shortage();
         } else if status.says("`kubectl etcd restart demo`") {
             self.template += 1;
         } else if status.says("NetworkPolicy") && self.is_filtered {

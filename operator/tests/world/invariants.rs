@@ -62,7 +62,8 @@ impl Invariants {
             Step::DeletePod { name, .. } | Step::EvictPod { name, .. }
                 if doing.text.contains("restart") && !is_unused && sim.would_run(name) =>
             {
-                self.restarted.push(name.clone())
+                check_room(sim, name)?;
+                self.restarted.push(name.clone());
             }
             Step::Promote { id, .. } => check_promotion(sim, *id)?,
             Step::ChangeMember { name, change: Change::Leave } if doing.text.contains("scale down") => {
@@ -170,6 +171,20 @@ fn check_undoable(sim: &Sim) -> Checked {
     let lasts = complete().any(|(name, disk)| !disk.leaving && !sim.is_on_dead_node(name));
 
     require(!is_at_risk || lasts, "a recovery destroys the last copy within reach")
+}
+
+/// Only a restart shows that the nodes lack room for new settings. That may cost one member, but no second.
+fn check_room(sim: &Sim, stopped: &String) -> Checked {
+    let template = sim.wanted_template();
+    let is_known = sim.pods.values().any(|pod| pod.template == template && pod.waits_for_room());
+
+    require(
+        !is_known
+            || !sim.lacks_room(&template)
+            || sim.pods[stopped].template == template
+            || sim.allowed_stops.contains(stopped),
+        "a second member is stopped for a pod that fits on no node",
+    )
 }
 
 fn check_promotion(sim: &Sim, learner: u64) -> Checked {

@@ -5,7 +5,7 @@ pub mod admission;
 mod advice;
 mod invariants;
 mod neighbours;
-mod nodes;
+pub mod nodes;
 mod reconciler;
 mod reports;
 pub mod sequence;
@@ -145,6 +145,7 @@ pub struct Sim {
     /// The nodes on which new volumes are placed in turn. Without any, members have no known node.
     pub nodes: Vec<String>,
     dead_nodes: Vec<String>,
+    pub shortage: Option<nodes::Shortage>,
     /// The IDs of two members that cannot reach each other.
     pub cut_link: Option<[u64; 2]>,
     /// Whether a packet filter hides the members from the operator.
@@ -242,6 +243,7 @@ impl Sim {
             target: None,
             nodes: Vec::new(),
             dead_nodes: Vec::new(),
+            shortage: None,
             cut_link: None,
             is_filtered: false,
             archive_works: true,
@@ -606,6 +608,9 @@ impl Sim {
         }
         if self.is_on_dead_node(name) {
             return self.unplace(name, "2 node(s) had volume node affinity conflict");
+        }
+        if !pod.run.is_job() && self.lacks_room(&pod.template) {
+            return self.unplace(name, nodes::NO_ROOM);
         }
         if self.bad_template.is_some_and(|bad| pod.template.starts_with(&format!("{bad} "))) {
             let trouble = Trouble { kind: TroubleKind::Image, text: "no such image".to_owned() };

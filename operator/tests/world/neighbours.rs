@@ -3,6 +3,7 @@
 use operator::plan::{PodState, Run, TroubleKind};
 
 use super::admission::Policy;
+use super::nodes::Shortage;
 use super::{Random, Sim};
 
 /// For how many turns the kubelet waits before it restarts a container.
@@ -10,10 +11,10 @@ const BACKOFF_TURNS: u64 = 6;
 
 impl Sim {
     /// Does one such thing, and describes it.
-    pub(super) fn interfere(&mut self, random: &mut Random) -> String {
+    pub(super) fn interfere(&mut self, random: &mut Random, kinds: usize) -> String {
         let name = self.pods.keys().nth(random.below(self.pods.len().max(1))).cloned();
 
-        match (random.below(13), name) {
+        match (random.below(kinds), name) {
             (0 | 1, _) => {
                 self.template += 1;
                 self.admission.large.extend((random.below(3) > 0).then_some(self.template));
@@ -28,7 +29,7 @@ impl Sim {
                 self.admission.policy = Some(policies[random.below(policies.len())]);
                 format!("change the settings under {:?}", self.admission)
             }
-            (4 | 5, Some(name)) => {
+            (4 | 5 | 13..=17, Some(name)) => {
                 self.crash(&name);
                 format!("kill the process of {name}")
             }
@@ -56,6 +57,19 @@ impl Sim {
                 self.forget_namespaces();
                 "move a volume of an earlier release to another namespace".to_owned()
             }
+            (18..=22, _) => {
+                self.template += 1;
+                self.shortage = Some(Shortage { settings: self.template, room: random.below(2) });
+                format!("change the settings under {:?}", self.shortage)
+            }
+            (23 | 24, _) => {
+                self.copy_volumes();
+                let is_old = random.below(2) == 0;
+                if is_old {
+                    self.forget_namespaces();
+                }
+                format!("copy the volumes to another namespace, from an earlier release: {is_old}")
+            }
             _ => {
                 self.make_again();
                 "prune the cluster, and apply it again".to_owned()
@@ -80,10 +94,18 @@ impl Sim {
         }
     }
 
-    /// Continues in a new namespace, with the volumes or copies of them. The operator cannot tell which.
+    /// Continues in a new namespace, with the volumes or with copies whose originals the operator does not see.
     pub fn move_volumes(&mut self) {
         self.make_again();
         self.namespace += 1;
+    }
+
+    /// Continues in a new namespace, with copies of the volumes. The operator also sees the originals.
+    pub fn copy_volumes(&mut self) {
+        for disk in self.volumes.values_mut().filter(|disk| disk.memo.volume.is_some()) {
+            disk.original.get_or_insert(self.namespace);
+        }
+        self.move_volumes();
     }
 
     /// Makes the PVCs look like those of release 0.6.0.

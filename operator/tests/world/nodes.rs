@@ -2,12 +2,44 @@
 
 use operator::plan::{PodState, Run};
 
-use super::{Sim, crashed};
+use super::admission::has_settings;
+use super::{Process, Sim, crashed};
 
 /// A pod that cannot terminate counts as stuck within this many turns.
 const STUCK_TURNS: u64 = 18;
 
+pub(super) const NO_ROOM: &str = "3 Insufficient memory";
+
+/// Settings for which the nodes have too little memory. No dry run shows that.
+#[derive(Clone, Copy, Debug)]
+pub struct Shortage {
+    pub settings: u32,
+    /// How many pods with these settings fit.
+    pub room: usize,
+}
+
+impl Process {
+    pub(super) fn waits_for_room(&self) -> bool {
+        matches!(&self.state, PodState::Down(Some(trouble)) if trouble.text == NO_ROOM)
+    }
+}
+
 impl Sim {
+    pub(super) fn lacks_room(&self, template: &str) -> bool {
+        let Some(Shortage { settings, room }) = self.shortage else { return false };
+        let is_placed = |pod: &&Process| pod.state != PodState::Down(None) && !pod.waits_for_room();
+        let placed = self.pods.values().filter(is_placed).filter(|pod| has_settings(&pod.template, settings));
+
+        has_settings(template, settings) && placed.count() >= room
+    }
+
+    pub fn end_shortage(&mut self) {
+        self.shortage = None;
+        for pod in self.pods.values_mut().filter(|pod| pod.waits_for_room()) {
+            pod.state = PodState::Down(None);
+        }
+    }
+
     pub fn node_of(&self, name: &str) -> Option<&String> {
         self.volumes.get(name)?.node.as_ref()
     }

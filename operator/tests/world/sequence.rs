@@ -25,6 +25,8 @@ pub enum Faults {
     All,
     /// Besides outages, the API server rejects objects, and other tools edit, prune and move them.
     Neighbours,
+    /// Besides all that the neighbours do, nodes lack room for new settings, and copies have visible originals.
+    Crowding,
 }
 
 /// What the user can see.
@@ -88,8 +90,13 @@ impl Sequence {
 
         let kinds;
         (kinds, sim.probe_turns) = match faults {
-            Faults::Outages | Faults::Neighbours => (14, 0),
+            Faults::Outages | Faults::Neighbours | Faults::Crowding => (14, 0),
             Faults::All => (20, 5),
+        };
+        let interferences = match faults {
+            Faults::Outages | Faults::All => 0,
+            Faults::Neighbours => 13,
+            Faults::Crowding => 25,
         };
 
         let mut sequence = Self::new(sim);
@@ -98,8 +105,8 @@ impl Sequence {
         }
 
         for _ in 0..ACTIONS {
-            if matches!(faults, Faults::Neighbours) && random.below(3) > 0 {
-                sequence.log.push(sequence.sim.interfere(&mut random));
+            if interferences > 0 && random.below(3) > 0 {
+                sequence.log.push(sequence.sim.interfere(&mut random, interferences));
             } else {
                 sequence.act(&mut random, kinds);
             }

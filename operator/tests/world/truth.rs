@@ -42,8 +42,8 @@ pub(super) fn check(sim: &Sim, status: &Status) -> Checked {
         )?;
     }
 
-    let has_copy =
-        sim.volumes.values().any(|disk| disk.namespace.is_some_and(|namespace| namespace != sim.namespace));
+    let mut namespaces = sim.volumes.values().filter_map(|disk| disk.namespace.or(disk.original));
+    let has_copy = namespaces.any(|namespace| namespace != sim.namespace);
     require(degraded.reason != "OtherNamespace" || has_copy, "OtherNamespace without such a volume")?;
 
     let is_rejected = status.says("API server rejects") && status.condition("Progressing").holds;

@@ -1,0 +1,51 @@
+//! Keeps the operator from stopping further members for settings that fit on no node.
+//!
+//! No dry run shows that, so the first member that gets such settings stays down. A rolling restart then waits. But a
+//! member that crashes or finds no quorum is replaced outside the rolling restart, and would stay down too.
+
+use super::report::Problem;
+use super::world::{Member, PodState, TroubleKind, World};
+use super::{Constraints, pods, problems, safety};
+
+/// If a member must keep its outdated pod, returns the member whose new pod has to start first.
+pub(super) fn awaited<'a>(
+    world: &'a World,
+    constraints: &Constraints,
+    member: &Member,
+) -> Option<&'a Member> {
+    let is_at_risk = constraints.new_placements.contains(&member.name)
+        && member.pod.as_ref().is_some_and(|pod| pods::is_outdated(world, pod))
+        && !member.has_useless_pod()
+        && !safety::is_allowed(world, &member.name);
+
+    world.current().filter(|_| is_at_risk).find(|other| is_pending(world, other))
+}
+
+/// Returns whether the member's pod has the current settings, and they may be why no node has started it.
+fn is_pending(world: &World, member: &Member) -> bool {
+    let Some(pod) = member.created_pod().filter(|pod| !pods::is_outdated(world, pod)) else { return false };
+    if member.is_lost() || world.was_removed(member) {
+        return false;
+    }
+
+    match member.trouble() {
+        Some(trouble) => trouble.kind == TroubleKind::Schedule && !problems::lacks_only_its_node(trouble),
+        // The scheduler's verdict on a young pod is not reported yet.
+        None => pod.state == PodState::Down(None) && pod.node.is_none(),
+    }
+}
+
+/// Explains why new settings, which may be meant to end an outage, do not reach a member.
+pub(super) fn problem(world: &World, constraints: &Constraints) -> Option<Problem> {
+    let mut held =
+        world.current().filter(|member| world.is_without_quorum() && pods::awaits_restart(world, member));
+    let (member, pending) = held.find_map(|member| Some((member, awaited(world, constraints, member)?)))?;
+    pending.trouble()?;
+
+    let message = format!(
+        "{} keeps its earlier spec.pod, because the new pod of {} has not started. Next: correct that. Only if the new \
+         settings are not its cause, delete the pod {}",
+        member.name, pending.name, member.name
+    );
+    Some(Problem { reason: "Unschedulable", message })
+}
