@@ -11,6 +11,7 @@ pub mod list;
 mod output;
 pub mod prune;
 mod rebuild;
+mod rebuild_report;
 pub mod restore;
 pub mod selection;
 pub mod show;
@@ -18,6 +19,7 @@ mod snapshot_file;
 pub mod source_file;
 mod target;
 pub mod verify;
+mod verify_report;
 
 use std::future::Future;
 use std::path::Path;
