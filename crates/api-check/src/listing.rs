@@ -54,6 +54,11 @@ impl Listing {
         self.items.contains_key(item)
     }
 
+    /// Returns the items that are new in `current`.
+    pub fn new_items<'a>(&self, current: &'a Self) -> Vec<&'a str> {
+        current.items.keys().map(String::as_str).filter(|item| !self.has_item(item)).collect()
+    }
+
     /// Returns whether a `#[doc(hidden)]` path is part of the API. The first listing includes all hidden paths, and
     /// later listings add none.
     pub fn offers_hidden(&self, path: &str) -> bool {

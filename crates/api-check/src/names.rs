@@ -103,7 +103,7 @@ impl<'a> Names<'a> {
     }
 }
 
-fn crate_of(path: &str) -> &str {
+pub fn crate_of(path: &str) -> &str {
     path.split_once("::").map_or(path, |(name, _)| name)
 }
 

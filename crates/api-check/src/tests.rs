@@ -3,6 +3,7 @@
 use std::fs;
 use std::process::Command;
 
+use crate::additions::Additions;
 use crate::describe;
 use crate::listing::Listing;
 use crate::rustdoc::{self, Crate, run};
@@ -136,6 +137,19 @@ fn other_crates_are_checked_as_far_as_they_are_exposed() {
         released.breaks_in(&listing(offered, &new, &released)),
         ["config::Inner exhaustive: lost [], gained [B]", "config::f is: lost [fn()], gained [fn(u8)]"]
     );
+}
+
+#[test]
+fn a_new_method_needs_approval_once_its_type_is_exposed() {
+    let offered = "pub fn f(_: config::Exposed) {}";
+    let old = "pub struct Exposed; pub struct Internal;";
+    let new = format!(
+        "{old} impl Exposed {{ pub fn new() {{}} #[doc(hidden)] pub fn hidden() {{}} }} impl Internal {{ pub fn new() {{}} }}"
+    );
+
+    let released = listing(offered, old, &Listing::default());
+    let current = listing(offered, &new, &released);
+    assert_eq!(Additions::parse("").unlisted(&released, &current), ["config::Exposed::new"]);
 }
 
 #[test]
