@@ -33,6 +33,8 @@ const visit = (browser, url, work, options) => visitUrl(browser, `${url}#keys`, 
 const item = (/** @type {Page} */ page, /** @type {string | RegExp} */ name) => page.getByRole("treeitem", { name });
 const place = (/** @type {string} */ key) => `#keys/${encodeURIComponent(`t${key}`)}`;
 const go = (/** @type {Page} */ page, /** @type {string} */ hash) => page.evaluate((hash) => void (location.hash = hash), hash);
+const tabs = (/** @type {Page} */ page) => page.getByRole("navigation", { name: "Views", exact: true });
+const currentTab = (/** @type {Page} */ page, /** @type {string} */ name) => tabs(page).locator("[aria-current]", { hasText: name });
 
 /** Returns the last etcdctl command on the page. @param {Page} page */
 const shownCommand = async (page) => (await page.locator(".command code").last().textContent()) ?? "";
@@ -374,18 +376,13 @@ test("the Backups view appears only if backup is configured", async () => {
   const its = await start("etcdctl", [`--endpoints=${shipping.url}`, "console", "--listen=127.0.0.1:0"], /^http/);
   try {
     await visit(browser, server.line, async (page) => {
-      await item(page, /^odd\//).waitFor();
+      await go(page, "overview");
+      await page.getByRole("region", { name: "Backup" }).getByText("Not configured").waitFor();
       assert.equal(await page.getByRole("link", { name: "Backups" }).count(), 0);
     });
-    await visit(browser, its.line, async (page) => {
-      const link = page.getByRole("link", { name: "Backups" });
-      // If the backup status takes too long, the page loads without the Backups link.
-      for (let look = 0; look < 5; look += 1) {
-        await page.getByRole("treeitem").first().waitFor();
-        if (await link.isVisible()) break;
-        await page.reload();
-      }
-      await link.click();
+    await visitUrl(browser, its.line, async (page) => {
+      await page.getByRole("link", { name: "Backups" }).click();
+      await currentTab(page, "Overview").waitFor();
       await page.getByRole("cell", { name: `file://${archive}` }).waitFor();
       assert.match(String(inShell(await shownCommand(page))), /LAST FULL/);
     });
@@ -419,6 +416,7 @@ test("the overview, Members and Backups while members fail", async () => {
     await visitUrl(browser, `${all.line}#members`, async (page) => {
       await page.getByText("Tolerates no further failure").waitFor();
       await page.locator(".card", { hasText: "orders-2" }).getByText("no response").waitFor();
+      await page.locator(".card", { hasText: "orders-2" }).getByText(/^Down since /).waitFor();
       assert.equal(await page.getByText("orders-2").count(), 1);
     });
     await visitUrl(browser, `${one.line}#members`, async (page) => {
@@ -466,6 +464,15 @@ test("the overview shows the size, the keys and the traffic, and an alarm", asyn
   }
 });
 
+test("the overview opens with the load from before it was opened", async () => {
+  await putMany(1_000);
+  await visitUrl(browser, server.line, async (page) => {
+    // A scale beyond 1 shows a peak. The page itself never writes.
+    const scale = page.locator("figure", { hasText: "Load of puts, deletes and transactions" }).locator(".axis.values span").first();
+    await scale.filter({ hasNotText: /^1$/ }).waitFor();
+  });
+});
+
 test("maintenance reaches members that are not in --endpoints", async () => {
   const cluster = await startCluster(["m1", "m2", "m3"]);
   const its = await start("etcdctl", [`--endpoints=${cluster.members[0]?.url}`, "console", "--listen=127.0.0.1:0"], /^http/);
@@ -501,8 +508,13 @@ test("the console outlives its only endpoint", async () => {
 
     await cluster.members[0]?.end();
     await visitUrl(browser, its.line, async (page) => {
-      await page.getByText("The cluster accepts writes:").waitFor();
-      await page.getByRole("row", { name: /^m1 unknown down/ }).waitFor();
+      // A string would also match "It is unknown whether the cluster accepts writes:".
+      await page.getByText(/^The cluster accepts writes:/).waitFor();
+      await page.getByRole("row", { name: /^m1 unknown down Down since .* Last seen running at / }).waitFor();
+
+      // The tree recovers from a request that times out during the failover.
+      const refusal = { code: "no-leader", text: "The request timed out." };
+      await page.route("**/call/children", (route) => route.fulfill({ json: { refusal } }), { times: 1 });
       await go(page, "keys");
       await item(page, "survivor").waitFor();
     });
@@ -632,7 +644,8 @@ test("every view at 360 pixels, dark", () =>
     server.line,
     async (page) => {
       await item(page, /app\//).waitFor();
-      for (const view of await page.getByRole("navigation").getByRole("link").all()) {
+      const keyViews = page.getByRole("navigation", { name: "Views of the keys" });
+      for (const view of [...(await keyViews.getByRole("link").all()), ...(await tabs(page).getByRole("link").all())]) {
         const name = await view.innerText();
         await view.click();
         await view.and(page.locator("[aria-current]")).waitFor();
@@ -648,6 +661,8 @@ test("every view at 360 pixels, dark", () =>
 test("search stops and finds", () =>
   visit(browser, server.line, async (page) => {
     await page.getByRole("link", { name: "Search" }).click();
+    await page.getByLabel("Search text").waitFor();
+    await currentTab(page, "Keys").waitFor();
     await page.getByLabel("Search text").fill("REPLICAS");
     await page.keyboard.press("Enter");
     await page.getByRole("link", { name: "app/service.yaml" }).waitFor();
@@ -754,9 +769,9 @@ test("a changed password, and a user without roles", async () => {
   });
   await visit(browser, server.line, async (page) => {
     await login(page, "bob", "pw");
-    for (const view of ["changes", "search", "space"]) {
+    for (const [view, title] of Object.entries({ changes: "Changes", search: "Search", space: "Sizes" })) {
       await go(page, view);
-      await page.locator(`nav [aria-current][href="#${view}"]`).waitFor();
+      await page.waitForFunction((title) => document.title.startsWith(title), title);
       await page.getByRole("heading", { name: "This user cannot read any keys" }).waitFor();
     }
   });

@@ -52,8 +52,11 @@ export function backups(main) {
   reload();
 }
 
-/** @param {BackupVerdict} found */
-export function backupVerdict({ state, range }) {
+/**
+ * @param {BackupVerdict} found
+ * @param {import("./dom.js").Child} [more] follows the explanation
+ */
+export function backupVerdict({ state, range }, more) {
   const [level, title] = STATES[state];
   const time = (/** @type {number} */ at) => h("time", { datetime: utc(at), title: new Date(at).toLocaleString() }, utc(at));
   const detail = () => {
@@ -65,7 +68,7 @@ export function backupVerdict({ state, range }) {
     const { from, to } = wholeSeconds(range);
     return [isConfirmed ? "Can restore from " : "Last reported restorable range (not confirmed): ", time(from), " to ", time(to), "."];
   };
-  return verdict("Backup", level, title, h("p", {}, detail()));
+  return verdict("Backup", level, title, h("p", {}, detail(), more));
 }
 
 /** @param {Backup} status */

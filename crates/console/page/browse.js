@@ -6,6 +6,7 @@ import { ask, notify } from "./dialogs.js";
 import { command, spanWords } from "./command.js";
 import { fill, h } from "./dom.js";
 import { go, hold, note } from "./frame.js";
+import { keyViews } from "./key-views.js";
 import { keyPane } from "./key.js";
 import { shortcut } from "./keyboard.js";
 import { facts, notifyOnError, problem } from "./session.js";
@@ -171,7 +172,7 @@ export function browse(main, place) {
   );
   if (!facts().readOnly) ends.push(shortcut("n", "New key", () => void create()));
 
-  const tools = h("div", { class: "stack tree-tools" }, h("div", { class: "row" }, h("label", { class: "grow" }, "Prefix", prefix), h("label", {}, "Separator", separator), h("label", {}, "Revision", revision)), state);
+  const tools = h("div", { class: "stack tree-tools" }, keyViews("keys"), h("div", { class: "row" }, h("label", { class: "grow" }, "Prefix", prefix), h("label", {}, "Separator", separator), h("label", {}, "Revision", revision)), state);
   fill(split, h("section", { class: "side", "aria-label": "All keys" }, tools, trunk), pane.node);
   main.classList.add("whole");
   hold(pane.isFree);

@@ -6,6 +6,7 @@ import { chart } from "./chart.js";
 import { command, commandAt, done, follows, line } from "./command.js";
 import { ask } from "./dialogs.js";
 import { fill, h } from "./dom.js";
+import { outageNote } from "./outage.js";
 import { tolerance } from "./quorum.js";
 import { attempt, facts, message, problem } from "./session.js";
 
@@ -61,12 +62,13 @@ async function quorumNote() {
 }
 
 /** Shows a member that has never answered the console. @param {Member} member */
-function unreachedCard({ id, name, clientUrls, peerUrls }) {
+function unreachedCard({ id, name, clientUrls, peerUrls, outage }) {
   const hasStarted = clientUrls.length > 0;
   return h(
     "div",
     { class: "card stack" },
     h("div", { class: "row" }, h("h2", { class: "grow" }, name || id), h("span", { class: "tag warn" }, hasStarted ? "not reached" : "not started")),
+    hasStarted && outage && outageNote(outage),
     hasStarted && h("p", { class: "soft" }, "The console gets no status from this member at its client URL. The ", h("a", { href: "#overview" }, "overview"), " says whether it runs."),
     h("dl", {}, fact("Member ID", mono(id)), hasStarted && fact("Client URL", mono(clientUrls.join(", "))), fact("Peer URL", mono(peerUrls.join(", ")))),
   );
@@ -175,7 +177,14 @@ export function cluster(main) {
     const identity = member && [fact("Member ID", mono(member.id)), fact("Endpoint", mono(status.endpoint)), fact("Peer URL", mono(member.peerUrls.join(", ")))];
     const history = samples.get(status.endpoint) ?? [];
     if (status.problem) {
-      return h("div", { class: "card stack" }, h("div", { class: "row" }, h("h2", { class: "grow" }, member?.name || status.endpoint), h("span", { class: `tag ${status.denied ? "warn" : "bad"}` }, status.denied ? "permission denied" : "no response")), h("p", { class: status.denied ? "soft" : "problem" }, status.problem), identity && h("dl", {}, identity));
+      return h(
+        "div",
+        { class: "card stack" },
+        h("div", { class: "row" }, h("h2", { class: "grow" }, member?.name || status.endpoint), h("span", { class: `tag ${status.denied ? "warn" : "bad"}` }, status.denied ? "permission denied" : "no response")),
+        !status.denied && member?.outage && outageNote(member.outage),
+        h("p", { class: status.denied ? "soft" : "problem" }, status.problem),
+        identity && h("dl", {}, identity),
+      );
     }
     const isLeader = status.member === leader;
     const unapplied = BigInt(status.index) - BigInt(status.applied);

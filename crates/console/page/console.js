@@ -64,15 +64,15 @@ function draw() {
 const views = [
   { id: "overview", title: "Overview", key: "0", show: forUsers(overview) },
   { id: "keys", title: "Keys", key: "1", show: forUsers(browse) },
-  { id: "search", title: "Search", key: "2", show: forReaders(search) },
+  { id: "search", title: "Search", key: "2", tab: "keys", show: forReaders(search) },
   { id: "changes", title: "Changes", key: "3", show: forReaders(changes) },
-  { id: "space", title: "Sizes", key: "4", show: forReaders(space) },
+  { id: "space", title: "Sizes", key: "4", tab: "keys", show: forReaders(space) },
   { id: "top", title: "Top", key: "t", show: forUsers(top) },
   { id: "leases", title: "Leases", key: "5", show: forUsers(leases) },
   { id: "users", title: "Users", key: "6", show: forUsers(access) },
   { id: "members", title: "Members", key: "7", show: cluster },
   { id: "doctor", title: "Doctor", key: "8", show: doctor },
-  { id: "backups", title: "Backups", key: "b", show: backups, isThere: () => facts().backups },
+  { id: "backups", title: "Backups", key: "b", tab: "overview", show: backups, isThere: () => facts().backups },
   { id: "account", title: "Account", key: "9", show: account },
 ];
 

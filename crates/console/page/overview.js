@@ -2,16 +2,17 @@
 
 import { backupVerdict } from "./backups.js";
 import { count, size } from "./bytes.js";
-import { call } from "./calls.js";
+import { Refusal, call } from "./calls.js";
 import { findingCard } from "./doctor.js";
 import { fill, h } from "./dom.js";
+import { outageNote } from "./outage.js";
 import { tolerance } from "./quorum.js";
 import { facts, foundBackups, problem } from "./session.js";
-import { record, trafficCharts } from "./traffic.js";
+import { loadCharts, record, trafficCharts } from "./traffic.js";
 import { verdict } from "./verdict.js";
 
 /** @import { Child } from "./dom.js" */
-/** @import { Overview, OverviewMember } from "./types.d.ts" */
+/** @import { Overview, OverviewMember, TopReport } from "./types.d.ts" */
 
 const REFRESH_MS = 10_000;
 /** A rate needs two samples, so the first ones follow each other sooner. */
@@ -33,10 +34,13 @@ const STATES = { sound: "healthy", "no-leader": "without a leader", "not-ready":
 /** @param {HTMLElement} main */
 export function overview(main) {
   const place = h("div", { class: "stack wide", "aria-busy": "true" }, h("p", { class: "soft waiting" }, "Loading …"));
+  const load = h("section", { class: "card traffic", "aria-label": "Load", hidden: true });
   const sections = [heading, verdicts, memberTable, problems, totals, traffic, notes].map((draw) => ({ draw, node: h("div", { class: "contents" }) }));
   let isClosed = false;
   let isBusy = false;
   let timer = 0;
+  /** False while a request for the load runs, and after the user was refused. */
+  let mayAskForLoad = true;
 
   /** Redraws only the sections that have changed, so that the user keeps the focus and any selected text. @param {Overview} found */
   function show(found) {
@@ -44,7 +48,24 @@ export function overview(main) {
       const drawn = h("div", { class: "contents" }, draw(found));
       if (!drawn.isEqualNode(node)) fill(node, [...drawn.children]);
     }
-    if (!sections[0]?.node.isConnected) fill(place, sections.map(({ node }) => node));
+    if (!sections[0]?.node.isConnected) fill(place, sections.map(({ draw, node }) => [draw === traffic && load, node]));
+  }
+
+  /** Shows the history that the members keep, unless none of them reports. The overview does not wait for it. */
+  async function pollLoad() {
+    if (!mayAskForLoad) return;
+    mayAskForLoad = false;
+
+    try {
+      /** @type {{ report: TopReport }} */
+      const { report } = await call("top", { by: "call", sort: "weight", seconds: 5 });
+      fill(load, loadCharts(report));
+      load.hidden = report.members.length === 0;
+      mayAskForLoad = true;
+    } catch (error) {
+      load.hidden = true;
+      mayAskForLoad = !(error instanceof Refusal && error.code === "denied");
+    }
   }
 
   async function poll() {
@@ -52,6 +73,7 @@ export function overview(main) {
     isBusy = true;
     clearTimeout(timer);
     let delay = REFRESH_MS;
+    void pollLoad();
 
     try {
       /** @type {Overview} */
@@ -113,7 +135,7 @@ function verdicts(found) {
     found.id !== null && found.toleranceKnown
       ? verdict("Fault tolerance", quorum.level, quorum.title, h("p", {}, quorum.detail))
       : verdict("Fault tolerance", "none", "Unknown", h("p", {}, "The state of some members or links could not be read.")),
-    backupVerdict(found.backup),
+    backupVerdict(found.backup, facts().backups && [" ", h("a", { href: "#backups", title: "Shortcut: b" }, "Backups by member")]),
   );
 }
 
@@ -165,7 +187,7 @@ function memberTable({ members }) {
 
 /** @param {OverviewMember} member */
 function row(member) {
-  const { name, role, state, text, product, productVersion, version } = member;
+  const { name, role, state, text, outage, product, productVersion, version } = member;
   const level = { sound: "good", unknown: "warn" }[state] ?? "bad";
   const runs = product === null ? "unknown" : [`${product} ${productVersion}`, product === "retcd" && h("span", { class: "soft" }, ` as etcd ${version}`)];
   return h(
@@ -173,7 +195,7 @@ function row(member) {
     {},
     h("td", { class: "breaks" }, name),
     h("td", {}, version === null && role !== "learner" ? "unknown" : role),
-    h("td", {}, h("span", { class: `tag ${level}` }, STATES[state] ?? state), state !== "sound" && h("p", { class: "soft" }, text)),
+    h("td", {}, h("span", { class: `tag ${level}` }, STATES[state] ?? state), outage && outageNote(outage), state !== "sound" && h("p", { class: "soft" }, text)),
     h("td", { class: "alone", "data-title": "Runs" }, runs),
     h("td", { class: "alone", "data-title": "Database" }, quotaUse(member)),
   );

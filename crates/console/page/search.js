@@ -4,6 +4,7 @@ import { identity, name } from "./bytes.js";
 import { call } from "./calls.js";
 import { copied, line, quote, spanWords } from "./command.js";
 import { fill, h } from "./dom.js";
+import { keyViews } from "./key-views.js";
 import { scan } from "./scan.js";
 import { beginning, everything, load } from "./session.js";
 import { startingWith } from "./tree.js";
@@ -64,7 +65,7 @@ export function search(main) {
     });
   });
 
-  fill(main, h("div", { class: "stack wide" }, form, results));
+  fill(main, h("div", { class: "stack wide" }, keyViews("search"), form, results));
   text.focus();
   return () => stop();
 }

@@ -45,7 +45,7 @@ export async function loadFacts() {
 }
 
 /**
- * Adds the Backups view to the navigation, once some member turns out to have a backup archive. The view is hidden at
+ * Makes the Backups view available, once some member turns out to have a backup archive. The view is hidden at
  * first if the one member that the console asked at startup has none.
  */
 export function foundBackups() {
@@ -121,6 +121,19 @@ const isSilence = (code) => code === "unreachable" || code === "no-leader";
 const missed = new Map();
 
 /**
+ * If a request has failed because the cluster did not respond, calls `again` when it responds, unless `node` has left the
+ * page by then. Returns whether that was the cause.
+ * @param {unknown} error
+ * @param {Element} node
+ * @param {() => void} again
+ */
+export function retryAfterSilence(error, node, again) {
+  const isSilent = error instanceof Refusal && isSilence(error.code);
+  if (isSilent) missed.set(node, again);
+  return isSilent;
+}
+
+/**
  * Polls the cluster, and warns that the page may be out of date while the cluster is unreachable or has no leader.
  * @param {(warning: string) => void} warn
  */
@@ -180,7 +193,7 @@ export function problem(error, again) {
     h("p", {}, message(error)),
     h("p", { class: "row middle" }, h("button", { onclick: again }, "Try again")),
   );
-  if (isSilence(code)) missed.set(node, again);
+  retryAfterSilence(error, node, again);
   return node;
 }
 

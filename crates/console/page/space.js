@@ -5,6 +5,7 @@ import { call } from "./calls.js";
 import { command, spanWords } from "./command.js";
 import { fill, h, throttled } from "./dom.js";
 import { go } from "./frame.js";
+import { keyViews } from "./key-views.js";
 import { scan } from "./scan.js";
 import { beginning, everything, load } from "./session.js";
 import { startingWith } from "./tree.js";
@@ -47,7 +48,7 @@ export function space(main, folder) {
   }
 
   const place = h("div");
-  fill(main, place);
+  fill(main, h("div", { class: "stack wide" }, keyViews("space"), place));
   void load(place, async () => {
     const { revision } = await call("now");
     const [total] = (await call("counts", { spans: [span], revision })).counts;
@@ -72,7 +73,7 @@ export function space(main, folder) {
     const up = prefix && h("button", { onclick: () => go("space") }, "All keys");
     return h(
       "div",
-      { class: "stack wide" },
+      { class: "stack" },
       h("div", { class: "row" }, h("h1", { class: "grow" }, prefix ? ["Space used under ", h("code", {}, plainName(prefix))] : "Space used by prefix"), up, running.node),
       h("div", { class: "card table" }, h("table", {}, h("thead", {}, h("tr", {}, h("th", {}, "Prefix"), h("th", { class: "share" }), h("th", { class: "number" }, "Size"), h("th", { class: "number" }, "Keys"))), folders)),
       h("h2", {}, "Largest keys"),

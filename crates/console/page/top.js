@@ -116,8 +116,7 @@ export function top(main) {
     const focused = body.contains(document.activeElement) ? document.activeElement?.textContent : null;
     fill(body, [...report.rows, report.total].map(line));
     [...body.querySelectorAll("button")].find((button) => button.textContent === focused)?.focus({ preventScroll: true });
-    const points = (report.total.load_history ?? []).map((value, age) => ({ at: -age * STEP, value })).reverse();
-    fill(graph, chart({ label: "Total load: a score that weights requests, writes, bytes and events by their cost", points, minutes: (STEPS * STEP) / 60_000, write: number }));
+    fill(graph, loadChart("Total load: a score that weights requests, writes, bytes and events by their cost", report.total.load_history ?? []));
     fill(notes, describe(report, count));
     results.hidden = report.members.length === 0;
   }
@@ -144,6 +143,16 @@ export function top(main) {
     latest += 1;
     clearTimeout(timer);
   };
+}
+
+/**
+ * Draws the history that the members keep.
+ * @param {string} label
+ * @param {number[]} loads the newest first
+ */
+export function loadChart(label, loads) {
+  const points = loads.map((value, age) => ({ at: -age * STEP, value })).reverse();
+  return chart({ label, points, minutes: (STEPS * STEP) / 60_000, write: number });
 }
 
 /**

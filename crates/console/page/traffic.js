@@ -1,13 +1,18 @@
-// The overview's charts of the whole cluster. The members keep no history, so the charts cover the time since the page was opened.
+// The overview's charts of the whole cluster. The members keep a history only of their load, so the other charts cover the
+// time since the page was opened.
 
 import { perSecond } from "./bytes.js";
 import { chart } from "./chart.js";
+import { h } from "./dom.js";
+import { loadChart } from "./top.js";
 
-/** @import { Overview, OverviewFigures } from "./types.d.ts" */
+/** @import { Overview, OverviewFigures, TopReport } from "./types.d.ts" */
 
 /** The time axis grows through these lengths as samples accumulate. */
 const MINUTES = [1, 5, 15];
 const KEPT_MS = Math.max(...MINUTES) * 60_000;
+/** The names of the rows of `etcdctl top --by=call` that can change keys. */
+const WRITING_CALLS = ["KV.Put", "KV.DeleteRange", "KV.Txn"];
 
 /** @typedef {{ at: number, members: Map<string, OverviewFigures> }} Sample */
 
@@ -62,6 +67,20 @@ function writeRates() {
 
 const sum = (/** @type {number[]} */ ...values) => values.reduce((total, value) => total + value, 0);
 const milliseconds = (/** @type {number} */ value) => `${value.toLocaleString("en", { maximumFractionDigits: value < 10 ? 1 : 0 })} ms`;
+
+/** @param {TopReport} report grouped by call */
+export function loadCharts({ total, rows, missing }) {
+  const all = total.load_history ?? [];
+  const writing = rows.filter(({ name }) => WRITING_CALLS.includes(name));
+  const writes = all.map((_, age) => sum(...writing.map((row) => row.load_history?.[age] ?? 0)));
+
+  const lacking = missing.length > 0 && `Not included: ${missing.map(({ member }) => member).join(", ")}. `;
+  return [
+    loadChart("Load of all calls", all),
+    loadChart("Load of puts, deletes and transactions", writes),
+    h("p", { class: "soft" }, "Load weights requests, writes, bytes and events by their cost. ", lacking, h("a", { href: "#top" }, "Find its cause"), "."),
+  ];
+}
 
 export function trafficCharts() {
   const covered = (Date.now() - (samples[0]?.at ?? NaN)) / 60_000;

@@ -4,7 +4,7 @@ import { withoutPrefix, count, fromBytes, identity, name, toBytes } from "./byte
 import { Refusal, call } from "./calls.js";
 import { h } from "./dom.js";
 import { rows } from "./rows.js";
-import { everything, facts, message } from "./session.js";
+import { everything, facts, message, retryAfterSilence } from "./session.js";
 
 /** @import { Children, Octets, Span } from "./types.d.ts" */
 
@@ -22,6 +22,7 @@ import { everything, facts, message } from "./session.js";
  * @property {Octets | null} [after]
  * @property {string} [text]
  * @property {boolean} [busy]
+ * @property {Row | false} [retry] replaces a note about a failed request when the cluster responds again
  */
 
 const HEIGHT = 28;
@@ -156,7 +157,8 @@ export function tree({ choose, chooseFolder, renew }) {
         missed = more.prefix || null;
         return read(-1);
       }
-      next = [{ ...more, kind: "note", text: message(error) }];
+      const retry = retryAfterSilence(error, list.node, retryPages) && { ...more, busy: false };
+      next = [{ ...more, kind: "note", text: message(error), retry }];
     }
     read(-1);
     const place = all.indexOf(more);
@@ -169,6 +171,11 @@ export function tree({ choose, chooseFolder, renew }) {
     const [only] = all;
     if (all.length === 1 && only?.kind === "folder") turn(only);
     seek();
+  }
+
+  function retryPages() {
+    all = all.map((row) => row.retry || row);
+    list.redraw();
   }
 
   /**

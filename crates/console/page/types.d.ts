@@ -64,7 +64,10 @@ export type People = {
   roles: { name: string; grants: Grant[] }[];
 };
 
-export type Member = { id: string; name: string; peerUrls: string[]; clientUrls: string[]; learner: boolean };
+/** Times are seconds since 1970. */
+export type Outage = { since: number; lastRunning: number | null };
+
+export type Member = { id: string; name: string; peerUrls: string[]; clientUrls: string[]; learner: boolean; outage: Outage | null };
 export type Status = {
   endpoint: string;
   problem?: string;
@@ -106,6 +109,7 @@ export type OverviewMember = {
   available: boolean;
   state: string;
   text: string;
+  outage: Outage | null;
   product: "etcd" | "retcd" | null;
   productVersion: string | null;
   version: string | null;

@@ -2,11 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Instant;
 
 use client::{Credentials, Options};
 use doctor::gather::{Access, glance};
 use doctor::state::State;
 use doctor::{Endpoint, Member, Observed, Seen};
+
+use crate::outages::{Outage, Outages};
 
 /// All sessions share this.
 pub struct Endpoints {
@@ -28,6 +31,9 @@ struct Learned {
     identified: BTreeSet<String>,
     /// The last member list that was read.
     roster: Vec<Member>,
+    /// When the observation that read `roster` began.
+    observed_at: Option<Instant>,
+    outages: Outages,
 }
 
 impl Endpoints {
@@ -66,6 +72,10 @@ impl Endpoints {
         !self.learned().spares.is_empty()
     }
 
+    pub fn outage(&self, member_id: u64) -> Option<Outage> {
+        self.learned().outages.of(member_id)
+    }
+
     /// Returns the doctor's settings for a user.
     pub fn access(&self, credentials: &Credentials, endpoints: Vec<String>) -> Access {
         let options = Options { endpoints, credentials: credentials.clone(), ..self.given.options.clone() };
@@ -74,13 +84,14 @@ impl Endpoints {
 
     /// Looks at all members, and chooses the endpoints again.
     pub async fn observe(&self, credentials: &Credentials) -> Observed {
+        let began = Instant::now();
         let mut observed = glance(self.access(credentials, self.shown())).await;
         if observed.roster().is_empty() && self.has_spares() {
             let all = [&self.given.options.endpoints[..], &self.learned().spares].concat();
             observed = glance(self.access(credentials, all)).await;
         }
 
-        self.learn(&observed);
+        self.learn(&observed, began);
 
         // The member list needs a login, and a login needs a quorum.
         if observed.roster().is_empty()
@@ -89,16 +100,26 @@ impl Endpoints {
         {
             survivor.members = Seen::Known(self.learned().roster.clone());
         }
+
+        let members = observed.cluster().members;
+        let mut learned = self.learned();
+        if !learned.is_newer_than(began) {
+            learned.outages.record(&members, observed.now);
+        }
         observed
     }
 
-    fn learn(&self, observed: &Observed) {
+    fn learn(&self, observed: &Observed, began: Instant) {
         let options = &self.given.options;
         let cluster = observed.cluster();
         let is_given = |endpoint: &&Endpoint| options.endpoints.contains(&endpoint.url);
         let answering = observed.endpoints.iter().filter(|endpoint| endpoint.member_id != 0);
 
         let mut learned = self.learned();
+        if learned.is_newer_than(began) {
+            return;
+        }
+
         let cluster_id =
             answering.clone().find(is_given).map(|endpoint| endpoint.cluster_id).or(learned.cluster_id);
         if cluster_id != learned.cluster_id {
@@ -108,6 +129,7 @@ impl Endpoints {
             return;
         }
 
+        learned.observed_at = Some(began);
         learned.roster = observed.roster().to_vec();
         learned.locate_members(observed, options);
 
@@ -137,6 +159,11 @@ impl Endpoints {
 }
 
 impl Learned {
+    /// Observations overlap. A slow one must not bring back an endpoint that a later one has found dead.
+    fn is_newer_than(&self, began: Instant) -> bool {
+        self.observed_at.is_some_and(|observed_at| observed_at > began)
+    }
+
     /// Prefers a member's own URL, because a given endpoint may be a load balancer. So may a URL that several members advertise.
     fn locate_members(&mut self, observed: &Observed, options: &Options) {
         let answering = observed.endpoints.iter().filter(|endpoint| endpoint.member_id != 0);
@@ -173,6 +200,8 @@ impl Learned {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use doctor::{Member, Seen, Status};
 
     use super::*;
@@ -200,10 +229,15 @@ mod tests {
             patience: Default::default(),
         });
         for (observed, expected) in [(&all, urls[0]), (&without_first, urls[1]), (&all, urls[0])] {
-            endpoints.learn(observed);
+            endpoints.learn(observed, Instant::now());
             assert_eq!(endpoints.active(), [expected]);
             assert_eq!(endpoints.of_members(), urls[..2], "a member that is down stays listed");
         }
+
+        let earlier = Instant::now();
+        endpoints.learn(&without_first, earlier + Duration::from_secs(1));
+        endpoints.learn(&all, earlier);
+        assert_eq!(endpoints.active(), [urls[1]], "an observation that was overtaken changes nothing");
     }
 
     #[test]
@@ -225,7 +259,7 @@ mod tests {
             tls: Default::default(),
             patience: Default::default(),
         });
-        endpoints.learn(&Observed { endpoints: answers.to_vec(), ..Observed::default() });
+        endpoints.learn(&Observed { endpoints: answers.to_vec(), ..Observed::default() }, Instant::now());
         assert_eq!(endpoints.of_members(), given);
     }
 }

@@ -24,6 +24,7 @@ mod calls;
 mod endpoints;
 mod errors;
 mod kinds;
+mod outages;
 mod sessions;
 mod tabs;
 mod wire;
@@ -123,9 +124,11 @@ static FILES: &[File] = web::files![
     "formats.js",
     "history.js",
     "index.html",
+    "key-views.js",
     "key.js",
     "leases.js",
     "live.js",
+    "outage.js",
     "overview.js",
     "quorum.js",
     "scan.js",

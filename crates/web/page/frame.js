@@ -11,6 +11,7 @@ import { shortcut, showShortcuts } from "./keyboard.js";
  * @property {string} title
  * @property {string} key its keyboard shortcut
  * @property {(main: HTMLElement, place: string) => void | (() => void)} show renders the view, and may return a cleanup function
+ * @property {string} [tab] the ID of the view under whose tab it is shown, if it has no tab of its own
  * @property {() => boolean} [isThere] whether the view is available; if not, its link is hidden
  */
 
@@ -83,7 +84,7 @@ function where() {
 export function frame({ name, command, views, facts }) {
   applyTheme(localStorage.getItem("theme") ?? "");
   const main = h("main", { id: "main", tabindex: "-1" });
-  const links = new Map(views.map((view) => [view.id, h("a", { href: `#${view.id}`, title: `Shortcut: ${view.key}` }, view.title)]));
+  const links = new Map(views.filter(({ tab }) => !tab).map((view) => [view.id, h("a", { href: `#${view.id}`, title: `Shortcut: ${view.key}` }, view.title)]));
   const banner = h("div", { class: "banner", role: "alert", hidden: true });
   const head = h(
     "header",
@@ -131,7 +132,7 @@ export function frame({ name, command, views, facts }) {
     shortcuts = present.map((view) => shortcut(view.key, view.title, () => go(view.id)));
     for (const [id, link] of links) {
       link.hidden = !present.some((view) => view.id === id);
-      if (id === view.id) link.setAttribute("aria-current", "page");
+      if (id === (view.tab ?? view.id)) link.setAttribute("aria-current", "page");
       else link.removeAttribute("aria-current");
     }
     document.title = `${view.title} · ${name}`;

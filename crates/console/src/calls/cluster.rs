@@ -35,6 +35,7 @@ pub async fn members(connection: &Connection) -> Result<Value, Refusal> {
             "peerUrls": member.peer_ur_ls,
             "clientUrls": member.client_ur_ls,
             "learner": member.is_learner,
+            "outage": connection.endpoints.outage(member.id),
         })
     };
     let alarm = |alarm: &pb::AlarmMember| json!({ "member": Id(alarm.member_id), "kind": alarm.alarm().as_str_name() });

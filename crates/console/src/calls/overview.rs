@@ -7,6 +7,7 @@ use doctor::{Choice, Endpoint, Finding, Level, Member, Observed, Report, Server}
 use serde_json::{Value, json};
 use web::Refusal;
 
+use crate::outages::Outage;
 use crate::sessions::Connection;
 use crate::wire::{Id, Long};
 
@@ -52,6 +53,11 @@ pub async fn overview(connection: &Connection, given_name: Option<&str>) -> Resu
         _ => "unknown",
     };
 
+    let members = cluster
+        .members
+        .iter()
+        .map(|member| describe(&observed, &cluster, member, connection.endpoints.outage(member.id)));
+
     Ok(json!({
         "name": given_name.map(str::to_owned).or_else(|| Some(cluster_name(&names, id?))),
         "id": id.map(Id),
@@ -62,14 +68,14 @@ pub async fn overview(connection: &Connection, given_name: Option<&str>) -> Resu
         "responding": cluster.voters().filter(|member| member.state() != State::Down).count(),
         "alarm": cluster.alarm(),
         "toleranceKnown": cluster.is_fully_known(),
-        "members": cluster.members.iter().map(|member| describe(&observed, &cluster, member)).collect::<Vec<_>>(),
+        "members": members.collect::<Vec<_>>(),
         "findings": report.findings,
         "unseen": report.unseen,
         "backup": backup_verdict(&observed),
     }))
 }
 
-fn describe(observed: &Observed, cluster: &Cluster, member: &state::Member) -> Value {
+fn describe(observed: &Observed, cluster: &Cluster, member: &state::Member, outage: Option<Outage>) -> Value {
     let report = member.report.as_ref();
     let summary = member.summary();
     json!({
@@ -79,6 +85,7 @@ fn describe(observed: &Observed, cluster: &Cluster, member: &state::Member) -> V
         "available": cluster.can_rely_on(member),
         "state": summary.state,
         "text": summary.text,
+        "outage": outage.filter(|_| summary.state == State::Down),
         "product": (member.product() != Product::Unknown).then(|| member.product().as_str_name().to_lowercase()),
         "productVersion": report.map(|report| &report.product_version),
         "version": report.map(|report| &report.etcd_version),
