@@ -13,6 +13,7 @@
 
 #![forbid(unsafe_code)]
 
+pub mod age_header;
 pub mod bolt_image;
 pub mod bolt_page;
 pub mod certificates;
@@ -83,4 +84,5 @@ pub const TARGETS: &[Target] = targets![
     repair_records 1_000,
     salvage_files 300,
     process_files 5_000,
+    age_header 5_000,
 ];
