@@ -10,6 +10,8 @@
 //!
 //! Environment variables, exit codes and the content of each output format are left to the tools.
 //!
+//! `clap` is not used, because scripts rely on how cobra parses a command line, and on its messages.
+//!
 //! **Source**: `spf13/cobra`, `spf13/pflag`.
 
 pub mod complete;

@@ -1,4 +1,6 @@
 //! Output formats and tables, matching those of the upstream tools.
+//!
+//! No table library is used, because scripts parse these tables, so every space and border must be upstream's.
 
 pub use gotext::json_string;
 

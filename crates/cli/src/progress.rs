@@ -1,5 +1,7 @@
 //! Progress bars for long operations. A bar is one line on stderr that is redrawn in place, and appears only on a
 //! terminal.
+//!
+//! No library is used, because the tools need only one bar at a time, in one style.
 
 use std::io::{IsTerminal as _, Write as _};
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -6,6 +6,8 @@
 //! Content that follows the document without `---` is an error, whereas etcd silently ignores it. This happens when the
 //! first key of a file is indented further than the others.
 //!
+//! A serde-based parser is not used, because a value must have the same type as in etcd, and each error needs its line.
+//!
 //! **Source**: behaviour of `go.yaml.in/yaml/v2`.
 
 mod events;

@@ -8,6 +8,9 @@
 //! - A message may be split into several frames, with control frames between them.
 //! - After an error, the connection must be closed with the error's close code.
 //!
+//! No library is used, because a server without extensions needs little code, and this crate does no I/O. The frame
+//! parser is fuzzed.
+//!
 //! **Source**: RFC 6455.
 
 use base64::Engine as _;

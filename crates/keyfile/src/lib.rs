@@ -7,6 +7,9 @@
 //!
 //! This crate performs no cryptography and does not validate certificates.
 //!
+//! No library is used, because the parser must accept every file that Go accepts, and must say what is wrong with the
+//! others.
+//!
 //! **Source**: RFC 7468 (PEM), RFC 5915 and 5208 (keys), RFC 8017 (RSA). Go's `encoding/pem` determines what is
 //! skipped.
 

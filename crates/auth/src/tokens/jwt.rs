@@ -5,6 +5,8 @@
 //!
 //! RSA keys shorter than 2048 bits are not supported, because AWS-LC does not sign with them.
 //!
+//! The `jsonwebtoken` crate is not used, because it lacks ES512, which etcd accepts.
+//!
 //! **Source**: etcd `server/auth/{jwt,options}.go`.
 
 use std::time::Duration;

@@ -1,6 +1,9 @@
 //! A safe wrapper around libyaml's parser, which yields events with their line numbers.
 //!
 //! etcd's YAML parser is a port of libyaml, so both accept the same input and give the same error messages.
+//!
+//! `libyaml-safer` would need no `unsafe` code, but its release 0.3.0 panics on some input, such as a valid file that
+//! ends in a block scalar without a final newline.
 
 use std::ffi::CStr;
 use std::marker::PhantomData;

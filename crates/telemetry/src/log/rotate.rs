@@ -12,6 +12,9 @@
 //!   compression leaves the uncompressed file, which is compressed after the next start.
 //! - Only files with names of the form above are touched. Other files in the directory are ignored.
 //!
+//! No library is used, because retcd must recognise and remove the files that etcd has rotated, and accept etcd's
+//! settings.
+//!
 //! **Source**: the file names and rules of `gopkg.in/natefinch/lumberjack.v2`, which etcd uses.
 
 use std::fs::{self, File, OpenOptions, Permissions};

@@ -1,4 +1,6 @@
 //! Prometheus metrics: the metric types, the families that retcd exports, and the text format of Go's client library.
+//!
+//! No Prometheus library is used, because the output must be that of Go's client, down to the format of numbers.
 
 mod description;
 mod families;

@@ -6,6 +6,8 @@
 //!
 //! The contents of the spans are defined by the code that uses this module.
 //!
+//! The OpenTelemetry SDK is not used, so that a call that is not traced costs no more than that decision.
+//!
 //! **Source**: etcd `server/embed/config_tracing.go`; W3C Trace Context.
 
 mod environment;

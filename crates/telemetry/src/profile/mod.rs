@@ -11,6 +11,9 @@
 //! Profiles have no line numbers, and inlined functions are attributed to their callers. `pprof` can recover both from
 //! a binary with debug information.
 //!
+//! The `pprof` crate is not used, because its default unwinder runs in the signal handler and is not safe there. Here
+//! the handler only copies the stack.
+//!
 //! **Source**: the behaviour of Go's `net/http/pprof`.
 
 mod encode;
