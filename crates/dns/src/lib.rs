@@ -1,8 +1,9 @@
 //! A minimal DNS client for SRV (service) and PTR (reverse) lookups. Host names are resolved by the system resolver,
 //! and [`dial`] chooses among their addresses.
 //!
-//! The available libraries pull in about sixty crates for caching, DNSSEC and four more transports. That is too much
-//! for two kinds of query that are rarely made.
+//! The available resolvers pull in about sixty crates for caching, DNSSEC and four more transports. Even the parser
+//! `hickory-proto` adds 36 crates to a program that uses only `client`, because it needs internationalised names, and
+//! saves about 40 lines. That is too much for two kinds of query that are rarely made.
 //!
 //! A query is sent to each server in `/etc/resolv.conf` in turn. It uses UDP, and is repeated over TCP if the response
 //! is truncated. SRV lookups also try the search domains in that file. The parser checks every length in a response
