@@ -43,7 +43,7 @@ pub async fn reconcile(operator: &Operator, cluster: &EtcdCluster) -> Result<Act
     orphans::reclaim(operator, cluster).await?;
 
     let objects = Objects::cached(operator, cluster);
-    let mut pass = Reconcile::new(operator, cluster.clone(), objects, Carried::default()).await?;
+    let mut pass = Box::pin(Reconcile::new(operator, cluster.clone(), objects, Carried::default())).await?;
     let mut has_failed = false;
     if let (Next::Do(..), false) = (&pass.next, cluster.spec.paused) {
         pass = pass.again().await?;
@@ -207,7 +207,7 @@ impl<'a> Reconcile<'a> {
             return Err(Failed::Other("the cluster was deleted during the reconcile".to_owned()));
         }
         let objects = Objects::read(self.operator, &cluster).await?;
-        Reconcile::new(self.operator, cluster, objects, self.before).await
+        Box::pin(Reconcile::new(self.operator, cluster, objects, self.before)).await
     }
 
     /// Executes a step. The inner error is a problem to report to the user.

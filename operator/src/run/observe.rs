@@ -125,7 +125,7 @@ pub fn is_of<K: Resource>(object: &K, cluster: &EtcdCluster) -> bool {
 pub struct Seen {
     pub world: World,
     pub constraints: Constraints,
-    pub settings: KnownSettings,
+    pub settings: Box<KnownSettings>,
     pub origins: Origins,
     pub link: Option<Arc<Link>>,
     pub cluster_id: Option<u64>,
@@ -260,7 +260,7 @@ pub async fn observe(
 
     let list = responses.list.map(|list| list.members).unwrap_or_default();
     let origins = origins::observe(operator, cluster, objects, &list);
-    let settings = admission::known_settings(cluster, objects, &world);
+    let settings = Box::new(admission::known_settings(cluster, objects, &world));
     let constraints = Constraints::new(&world, &settings, &origins);
     Ok(Seen { world, constraints, settings, origins, link, cluster_id, credentials, problems })
 }
