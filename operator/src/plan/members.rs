@@ -342,9 +342,9 @@ pub fn resize(world: &World) -> Option<Decision> {
         let last = ours.iter().max_by_key(loss)?;
         let dismiss = |peer: &Peer| dismiss(world, roster, peer, Why::Shrinking, "is removed to scale down");
 
-        // The quorum may need that member until a voter that stays down is gone.
-        let stays_down =
-            |peer: &&&Peer| !peer.serves && world.member_of(peer).is_some_and(Member::is_overdue);
+        // The quorum may need that member until a voter that stays down is gone. One that is only unready still votes.
+        let is_down = |member: &Member| member.is_overdue() && !member.knows_leader();
+        let stays_down = |peer: &&&Peer| !peer.serves && world.member_of(peer).is_some_and(is_down);
         let instead = || ours.iter().filter(stays_down).find_map(|peer| dismiss(peer).ok());
         return Some(dismiss(last).unwrap_or_else(|wait| instead().unwrap_or(Decision::Hold(wait))));
     }

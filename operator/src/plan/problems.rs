@@ -158,6 +158,12 @@ fn keep_disk(world: &World, member: &Member) -> String {
             "{advice}. If that node is permanently lost, run `etcdctl member remove {:x}` in another member's pod",
             peer.id
         ),
+        // No EtcdRestore applies to such a cluster, and clients may have written to it without the operator's knowledge.
+        None if !world.is_born() && !world.wanted.adopt => {
+            format!(
+                "{advice}. If that node is permanently lost, create the EtcdCluster again under another name"
+            )
+        }
         None => advice.to_owned(),
     }
 }

@@ -118,10 +118,11 @@ pub(super) fn fault(world: &World) -> Option<String> {
     voters.faults(&Risks::default()).first().map(finding)
 }
 
-/// Names two serving voters that are not connected.
+/// Names two voters that follow a leader, but are not connected. A failed readiness probe must not restart the timer.
 pub(super) fn broken_link(world: &World) -> Option<String> {
-    let serving = world.roster.as_ref()?.voters().filter(|peer| peer.serves);
-    let members: Vec<_> = serving.filter_map(|peer| world.state.member(peer.id)).collect();
+    let follows = |peer: &&Peer| peer.serves || world.member_of(peer).is_some_and(Member::knows_leader);
+    let following = world.roster.as_ref()?.voters().filter(follows);
+    let members: Vec<_> = following.filter_map(|peer| world.state.member(peer.id)).collect();
 
     members.iter().find_map(|one| {
         let other =

@@ -433,9 +433,7 @@ impl World {
     /// leader, and no pod is ready. A ready pod proves a quorum, because its readiness probe performs a linearizable
     /// read.
     pub fn is_without_quorum(&self) -> bool {
-        let knows_one = |member: &Member| {
-            member.is_ready() || member.answer.as_ref().is_some_and(|answer| answer.leader != 0)
-        };
+        let knows_one = |member: &Member| member.is_ready() || member.knows_leader();
         self.roster.is_none() && !self.current().any(knows_one)
     }
 
@@ -491,6 +489,11 @@ impl Member {
         self.pod
             .as_ref()
             .is_some_and(|pod| !pod.run.is_job() && pod.state == PodState::Running { ready: true })
+    }
+
+    /// Returns whether the member answers and knows a leader. It then takes part in Raft, even if it is not ready.
+    pub(super) fn knows_leader(&self) -> bool {
+        self.answer.as_ref().is_some_and(|answer| answer.leader != 0)
     }
 
     /// Returns whether this voter has not served for longer than a restart takes.

@@ -14,7 +14,7 @@ use super::world::sequence::{Faults, Sequence};
 /// Higher seeds that reach rare combinations, such as the loss of a node during a download.
 const RARE_SEEDS: [u64; 8] = [113, 143, 173, 192, 230, 391, 418, 528];
 
-/// `SEEDS=5000` runs more sequences.
+/// `SEEDS=5000` runs more sequences, and `SEED=7,9` only those.
 #[test]
 fn sequences_keep_the_data_and_the_quorum_and_the_advice_leads_to_a_serving_cluster() {
     run_seeds(Faults::Outages, &RARE_SEEDS);
@@ -22,7 +22,7 @@ fn sequences_keep_the_data_and_the_quorum_and_the_advice_leads_to_a_serving_clus
 
 #[test]
 fn sequences_with_unready_voters_faulty_learners_and_a_lost_status_do_so_too() {
-    run_seeds(Faults::All, &[]);
+    run_seeds(Faults::All, &[227, 253, 371, 507, 589]);
 }
 
 #[test]
@@ -37,9 +37,12 @@ fn sequences_with_full_nodes_and_copied_volumes_do_so_too() {
 
 fn run_seeds(faults: Faults, rare: &[u64]) {
     let count = std::env::var("SEEDS").map_or(100, |count| count.parse().expect("SEEDS is a number"));
-    let seeds = (1..=count).chain(rare.iter().copied());
+    let seeds: Vec<u64> = match std::env::var("SEED") {
+        Ok(list) => list.split(',').map(|seed| seed.parse().expect("SEED is a list of numbers")).collect(),
+        Err(_) => (1..=count).chain(rare.iter().copied()).collect(),
+    };
     let failed: Vec<_> =
-        seeds.filter(|seed| catch_unwind(|| Sequence::run(*seed, faults)).is_err()).collect();
+        seeds.into_iter().filter(|seed| catch_unwind(|| Sequence::run(*seed, faults)).is_err()).collect();
 
     assert!(failed.is_empty(), "failed seeds: {failed:?}");
 }
@@ -152,6 +155,18 @@ fn missing_evidence_is_reported_only_once_it_lasts() {
             timers.update(&mut world, start + Duration::from_secs(seconds));
             assert_eq!(report::conditions(&world, &next(&world), false, &[])[2].reason, expected);
         }
+    }
+}
+
+#[test]
+fn a_failed_probe_does_not_delay_the_report_of_a_cut_link() {
+    for (start, length) in [(0, 5), (6, 2), (6, 40)] {
+        let mut cluster = placed("abc");
+        cluster.sim.cut_link = Some(["demo-2", "demo-3"].map(|name| cluster.sim.id_of(name)));
+
+        cluster.turns(1 + start);
+        cluster.sim.fail_probe("demo-3", length);
+        assert!(cluster.turns(10 - start).says("demo-2 and demo-3 are not connected"));
     }
 }
 

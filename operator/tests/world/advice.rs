@@ -47,6 +47,12 @@ impl Sim {
             return self.make_again();
         }
 
+        if status.says("create the EtcdCluster again under another name") {
+            // The existing PVCs keep the earlier name.
+            self.volumes.clear();
+            return self.make_again();
+        }
+
         let world = self.world();
         let survivors = world.current().filter(|member| member.has_data() && member.answer.is_some());
         match survivors.max_by_key(|member| member.answer.as_ref().map(|answer| answer.raft_index)) {
