@@ -2,9 +2,9 @@
 //!
 //! As in etcd, the length shows whether the checksum is there, because a database consists of whole sectors.
 
-use std::io;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, mpsc};
+use std::{io, thread};
 
 use aws_lc_rs::digest::{Context, SHA256};
 use env::real::RealDisk;
@@ -13,6 +13,8 @@ use env::{Disk as _, File, OpenMode};
 pub const CHECKSUM_BYTES: u64 = 32;
 const SECTOR_BYTES: u64 = 512;
 const CHUNK_BYTES: usize = 1 << 20;
+/// The number of chunks by which a copy may be ahead of its checksum.
+const BUFFERS: usize = 8;
 
 pub type Checksum = [u8; CHECKSUM_BYTES as usize];
 
@@ -83,7 +85,7 @@ impl SnapshotFile {
     /// Does [`Self::copy`] and [`Self::verify`] in one pass. It copies nothing from a file without a checksum.
     pub fn copy_and_verify(
         &self,
-        mut write: impl FnMut(&[u8], u64) -> io::Result<()>,
+        write: impl FnMut(&[u8], u64) -> io::Result<()>,
     ) -> Result<Verdict, CopyError> {
         if self.layout() != Layout::WithChecksum {
             return Ok(Verdict::NoChecksum);
@@ -91,28 +93,61 @@ impl SnapshotFile {
         let mut stored = Checksum::default();
         self.read(&mut stored, self.database_len())?;
 
-        let mut hasher = Context::new(&SHA256);
-        self.copy(|chunk, offset| {
-            hasher.update(chunk);
-            write(chunk, offset)
-        })?;
-
-        let mut computed = Checksum::default();
-        computed.copy_from_slice(hasher.finish().as_ref());
+        let computed = self.copy_and_hash(write)?;
         Ok(if stored == computed { Verdict::Valid } else { Verdict::Mismatch { stored, computed } })
+    }
+
+    /// Hashing can take as long as the I/O, so another thread does it, on the same buffers that `write` was given.
+    fn copy_and_hash(
+        &self,
+        mut write: impl FnMut(&[u8], u64) -> io::Result<()>,
+    ) -> Result<Checksum, CopyError> {
+        let (written_sender, written) = mpsc::channel::<Vec<u8>>();
+        let (free_sender, free) = mpsc::channel();
+        for _ in 0..BUFFERS {
+            free_sender.send(Vec::new()).expect("the receiver is in scope");
+        }
+
+        let hash = move || {
+            let mut hasher = Context::new(&SHA256);
+            for chunk in written {
+                hasher.update(&chunk);
+                free_sender.send(chunk).expect("the receiver outlives this thread");
+            }
+            Checksum::try_from(hasher.finish().as_ref()).expect("a SHA-256 checksum has 32 bytes")
+        };
+
+        thread::scope(|scope| {
+            let hashing = thread::Builder::new().spawn_scoped(scope, hash).map_err(CopyError::Read)?;
+            for offset in self.chunk_offsets() {
+                let mut chunk = free.recv().expect("the hashing thread returns each buffer");
+                self.read_chunk(&mut chunk, offset)?;
+                write(&chunk, offset).map_err(CopyError::Write)?;
+                written_sender.send(chunk).expect("the hashing thread waits for the last chunk");
+            }
+
+            drop(written_sender);
+            Ok(hashing.join().expect("hashing does not panic"))
+        })
     }
 
     /// Passes each chunk of the database and its offset to `write`.
     pub fn copy(&self, mut write: impl FnMut(&[u8], u64) -> io::Result<()>) -> Result<(), CopyError> {
-        let len = self.database_len();
-        let mut buffer = vec![0; CHUNK_BYTES];
-
-        for offset in (0..len).step_by(CHUNK_BYTES) {
-            let chunk = &mut buffer[..(len - offset).min(CHUNK_BYTES as u64) as usize];
-            self.read(chunk, offset)?;
-            write(chunk, offset).map_err(CopyError::Write)?;
+        let mut chunk = Vec::new();
+        for offset in self.chunk_offsets() {
+            self.read_chunk(&mut chunk, offset)?;
+            write(&chunk, offset).map_err(CopyError::Write)?;
         }
         Ok(())
+    }
+
+    fn chunk_offsets(&self) -> impl Iterator<Item = u64> {
+        (0..self.database_len()).step_by(CHUNK_BYTES)
+    }
+
+    fn read_chunk(&self, chunk: &mut Vec<u8>, offset: u64) -> Result<(), CopyError> {
+        chunk.resize((self.database_len() - offset).min(CHUNK_BYTES as u64) as usize, 0);
+        self.read(chunk, offset)
     }
 
     fn read(&self, buffer: &mut [u8], offset: u64) -> Result<(), CopyError> {
@@ -151,6 +186,30 @@ mod tests {
             let file = file_with(&whole[..len]);
             assert_eq!(file.layout(), layout);
             assert_eq!(file.verify().unwrap(), Verdict::NoChecksum);
+        }
+    }
+
+    #[test]
+    fn a_copy_with_more_chunks_than_buffers_is_whole_or_ends_at_the_first_failed_write() {
+        let chunks = (0..BUFFERS as u8 + 2).map(|number| vec![number; CHUNK_BYTES]);
+        let database = chunks.chain([vec![99; 512]]).collect::<Vec<_>>().concat();
+        let snapshot = file_with(&[&database[..], digest(&SHA256, &database).as_ref()].concat());
+
+        let mut copied = Vec::new();
+        let verdict = snapshot.copy_and_verify(|chunk, offset| {
+            assert_eq!(offset, copied.len() as u64);
+            copied.extend_from_slice(chunk);
+            Ok(())
+        });
+        assert_eq!(verdict.unwrap(), Verdict::Valid);
+        assert!(copied == database);
+
+        for failing_offset in [0, (BUFFERS * CHUNK_BYTES) as u64] {
+            let result = snapshot.copy_and_verify(|_, offset| {
+                assert!(offset <= failing_offset);
+                if offset == failing_offset { Err(io::ErrorKind::StorageFull.into()) } else { Ok(()) }
+            });
+            assert!(matches!(result, Err(CopyError::Write(_))));
         }
     }
 

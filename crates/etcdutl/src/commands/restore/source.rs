@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use backup::snapshot_file::{CHECKSUM_BYTES, CopyError, Layout, SnapshotFile, Verdict};
+use env::pacing::PacedWriter;
 use env::{Disk, File, OpenMode};
 
 use super::Material;
@@ -35,16 +36,15 @@ impl Source {
         Ok(Self { path: path.to_owned(), content, skip_hash_check })
     }
 
-    /// Passes each chunk of the database and its offset to `write`, then compares the checksum.
+    /// Passes each chunk of the database to `write`, then compares the checksum.
     fn copy(
         &self,
         snapshot: &SnapshotFile,
         db: &Path,
-        write: impl Fn(&[u8], u64) -> io::Result<()>,
+        mut write: impl FnMut(&[u8]) -> io::Result<()>,
     ) -> Result<(), Failure> {
         let mut progress = Progress::start("copying", snapshot.database_len());
-        let write =
-            |chunk: &[u8], offset| write(chunk, offset).map(|()| progress.advance(chunk.len() as u64));
+        let write = |chunk: &[u8], _| write(chunk).map(|()| progress.advance(chunk.len() as u64));
         let failed = |error| match error {
             CopyError::Read(error) => refused("read", &self.path)(error),
             CopyError::Write(error) => refused("write", db)(error),
@@ -71,12 +71,14 @@ impl Material for Source {
 
         match &self.content {
             Content::Plain(snapshot) => {
-                self.copy(snapshot, db, |chunk, offset| target.write_at(chunk, offset))?
+                // The disk then writes while the checksum is computed, and the final fsync has little to do.
+                let mut writer = PacedWriter::new(target.clone());
+                self.copy(snapshot, db, |chunk| writer.append(chunk))?;
             }
             Content::Compressed(archive) => {
                 archive.decompress(&*target, &disk.parent_of(db))?;
                 let snapshot = check_length(&target, db, self.skip_hash_check)?;
-                self.copy(&snapshot, db, |_, _| Ok(()))?;
+                self.copy(&snapshot, db, |_| Ok(()))?;
                 target.set_len(snapshot.database_len()).map_err(refused("truncate", db))?;
             }
         }
