@@ -44,10 +44,10 @@ fn render_3_5(hex: bool, answer: Answer<'_>) -> String {
 
 fn render_3_7(hex: bool, answer: Answer<'_>) -> String {
     match answer {
-        Answer::Get(response) => range(response),
-        Answer::Put(response) => put(response),
-        Answer::Del(response) => delete_range(response),
-        Answer::Txn(response) => txn(response),
+        Answer::Get(response) => range(Object::new(), response).end(),
+        Answer::Put(response) => put(Object::new(), response).end(),
+        Answer::Del(response) => delete_range(Object::new(), response).end(),
+        Answer::Txn(response) => txn(Object::new(), response).end(),
         Answer::Watch(response) => watch(OutputVersion::V3_7, response),
         Answer::Grant(response) => Object::embedding(&response.header)
             .number("ID", response.id)
@@ -126,7 +126,7 @@ fn render_3_7(hex: bool, answer: Answer<'_>) -> String {
 
 type Header = Option<pb::ResponseHeader>;
 
-/// An object under construction.
+/// The output so far, which ends inside an object. Keys and values are encoded in place, because they can be large.
 struct Object(String);
 
 impl Object {
@@ -136,7 +136,11 @@ impl Object {
 
     /// Starts an object with the response header nested under the key `header`.
     fn with(header: &Header) -> Self {
-        Self::new().option("header", header.as_ref().map(response_header))
+        Self::new().header(header)
+    }
+
+    fn header(self, header: &Header) -> Self {
+        self.object("header", header.as_ref(), Self::header_members)
     }
 
     /// Starts an object with the fields of the response header at the top level.
@@ -152,7 +156,7 @@ impl Object {
     }
 
     fn raw(mut self, name: &str, value: impl Display) -> Self {
-        if self.0.len() > 1 {
+        if !self.0.ends_with('{') {
             self.0.push(',');
         }
         let _ = write!(self.0, "\"{name}\":{value}");
@@ -168,7 +172,7 @@ impl Object {
 
     fn number(self, name: &str, value: impl Into<i128>) -> Self {
         let value = value.into();
-        self.option(name, (value != 0).then(|| value.to_string()))
+        if value == 0 { self } else { self.raw(name, value) }
     }
 
     fn flag(self, name: &str, value: bool) -> Self {
@@ -179,8 +183,33 @@ impl Object {
         self.option(name, (!value.is_empty()).then(|| string(value)))
     }
 
-    fn bytes(self, name: &str, value: &[u8]) -> Self {
-        self.option(name, (!value.is_empty()).then(|| base64(value)))
+    fn bytes(mut self, name: &str, value: &[u8]) -> Self {
+        if !value.is_empty() {
+            self = self.raw(name, '"');
+            STANDARD.encode_string(value, &mut self.0);
+            self.0.push('"');
+        }
+        self
+    }
+
+    /// Adds an object, whose members `fill` adds.
+    fn object<T>(self, name: &str, value: Option<&T>, fill: fn(Self, &T) -> Self) -> Self {
+        match value {
+            Some(value) => Self(fill(self.raw(name, '{'), value).end()),
+            None => self,
+        }
+    }
+
+    /// Adds a list of objects, unless it is empty.
+    fn objects<T>(mut self, name: &str, items: &[T], fill: fn(Self, &T) -> Self) -> Self {
+        let Some((first, others)) = items.split_first() else { return self };
+        self = fill(self.raw(name, "[{"), first);
+        for item in others {
+            self.0.push_str("},{");
+            self = fill(self, item);
+        }
+        self.0.push_str("}]");
+        self
     }
 
     fn list(self, name: &str, items: impl ExactSizeIterator<Item = String>) -> Self {
@@ -214,63 +243,62 @@ fn header_only(header: &Header) -> String {
     Object::with(header).end()
 }
 
-fn key_value(kv: &KeyValue) -> String {
-    Object::new()
+fn key_value(object: Object, kv: &KeyValue) -> Object {
+    object
         .bytes("key", &kv.key)
         .number("create_revision", kv.create_revision)
         .number("mod_revision", kv.mod_revision)
         .number("version", kv.version)
         .bytes("value", &kv.value)
         .number("lease", kv.lease)
-        .end()
 }
 
-fn range(response: &pb::RangeResponse) -> String {
-    Object::with(&response.header)
-        .list("kvs", response.kvs.iter().map(key_value))
+fn range(object: Object, response: &pb::RangeResponse) -> Object {
+    object
+        .header(&response.header)
+        .objects("kvs", &response.kvs, key_value)
         .flag("more", response.more)
         .number("count", response.count)
-        .end()
 }
 
-fn put(response: &pb::PutResponse) -> String {
-    Object::with(&response.header).option("prev_kv", response.prev_kv.as_ref().map(key_value)).end()
+fn put(object: Object, response: &pb::PutResponse) -> Object {
+    object.header(&response.header).object("prev_kv", response.prev_kv.as_ref(), key_value)
 }
 
-fn delete_range(response: &pb::DeleteRangeResponse) -> String {
-    Object::with(&response.header)
-        .number("deleted", response.deleted)
-        .list("prev_kvs", response.prev_kvs.iter().map(key_value))
-        .end()
+fn delete_range(object: Object, response: &pb::DeleteRangeResponse) -> Object {
+    object.header(&response.header).number("deleted", response.deleted).objects(
+        "prev_kvs",
+        &response.prev_kvs,
+        key_value,
+    )
 }
 
-fn txn(response: &pb::TxnResponse) -> String {
-    Object::with(&response.header)
-        .flag("succeeded", response.succeeded)
-        .list("responses", response.responses.iter().map(operation))
-        .end()
+fn txn(object: Object, response: &pb::TxnResponse) -> Object {
+    object.header(&response.header).flag("succeeded", response.succeeded).objects(
+        "responses",
+        &response.responses,
+        operation,
+    )
 }
 
-fn operation(operation: &pb::ResponseOp) -> String {
-    let object = Object::new();
-    let inner = match &operation.response {
-        Some(Response::ResponseRange(response)) => object.raw("response_range", range(response)),
-        Some(Response::ResponsePut(response)) => object.raw("response_put", put(response)),
+fn operation(object: Object, operation: &pb::ResponseOp) -> Object {
+    object.object("Response", Some(&operation.response), |object, response| match response {
+        Some(Response::ResponseRange(response)) => object.object("response_range", Some(response), range),
+        Some(Response::ResponsePut(response)) => object.object("response_put", Some(response), put),
         Some(Response::ResponseDeleteRange(response)) => {
-            object.raw("response_delete_range", delete_range(response))
+            object.object("response_delete_range", Some(response), delete_range)
         }
-        Some(Response::ResponseTxn(response)) => object.raw("response_txn", txn(response)),
+        Some(Response::ResponseTxn(response)) => object.object("response_txn", Some(response), txn),
         None => object,
-    };
-    Object::new().raw("Response", inner.end()).end()
+    })
 }
 
 fn watch(version: OutputVersion, response: &pb::WatchResponse) -> String {
     let event = |event: &Event| {
         Object::new()
             .number("type", event.r#type)
-            .option("kv", event.kv.as_ref().map(key_value))
-            .option("prev_kv", event.prev_kv.as_ref().map(key_value))
+            .object("kv", event.kv.as_ref(), key_value)
+            .object("prev_kv", event.prev_kv.as_ref(), key_value)
             .end()
     };
     let events = response.events.iter().map(event);
