@@ -18,18 +18,22 @@ pub(super) fn awaited<'a>(
         && !member.has_useless_pod()
         && !safety::is_allowed(world, &member.name);
 
-    world.current().filter(|_| is_at_risk).find(|other| is_pending(world, other))
+    world.current().filter(|_| is_at_risk).find(|other| is_pending(world, constraints, other))
 }
 
 /// Returns whether the member's pod has the current settings, and they may be why no node has started it.
-fn is_pending(world: &World, member: &Member) -> bool {
+fn is_pending(world: &World, constraints: &Constraints, member: &Member) -> bool {
     let Some(pod) = member.created_pod().filter(|pod| !pods::is_outdated(world, pod)) else { return false };
     if member.is_lost() || world.was_removed(member) {
         return false;
     }
 
     match member.trouble() {
-        Some(trouble) => trouble.kind == TroubleKind::Schedule && !problems::lacks_only_its_node(trouble),
+        Some(trouble) if trouble.kind != TroubleKind::Schedule => false,
+        // The scheduler reports a lost node and a missing toleration in the same words.
+        Some(trouble) => {
+            !problems::lacks_only_its_node(trouble) || constraints.lost_tolerations.contains(&member.name)
+        }
         // The scheduler's verdict on a young pod is not reported yet.
         None => pod.state == PodState::Down(None) && pod.node.is_none(),
     }

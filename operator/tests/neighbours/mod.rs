@@ -85,6 +85,28 @@ fn new_settings_reach_a_crashing_member_while_the_node_of_another_is_lost() {
 }
 
 #[test]
+fn a_removed_toleration_costs_one_member_even_after_a_crash() {
+    let mut cluster = settled(3);
+    cluster.sim.template = 1;
+    cluster.sim.tolerating_template = Some(1);
+    cluster.turns(40);
+    assert!(cluster.sim.is_as_wanted());
+
+    cluster.sim.template = 2;
+    cluster.sim.lose_pod("demo-1");
+    cluster.turns(1);
+    cluster
+        .sim
+        .unplace("demo-1", "1 node(s) had untolerated taint, 2 node(s) had volume node affinity conflict");
+    let before = pods(&cluster.sim);
+
+    cluster.sim.crash("demo-2");
+    assert!(cluster.turns(1).says("keeps its earlier spec.pod"));
+    cluster.turns(20);
+    assert_eq!(pods(&cluster.sim), before);
+}
+
+#[test]
 fn a_quota_that_the_old_pods_fill_holds_no_restart() {
     let mut cluster = settled(3);
     cluster.sim.template = 1;
