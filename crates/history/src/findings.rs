@@ -158,7 +158,7 @@ impl Findings {
 
     /// Reports the gaps and doubts in the query's period. Without a beginning, that begins with the required sources.
     fn report_uncertain(&mut self, query: &Query) {
-        let Self { journal, coverage, warnings, .. } = self;
+        let Self { journal, coverage, warnings, incidents, .. } = self;
         let wanted = query.revisions.unwrap_or(Revisions::ALL);
         let has_beginning = wanted.first > 1 || query.since.is_some();
         let start = journal.required_start.filter(|start| !has_beginning && *start <= wanted.last);
@@ -171,8 +171,12 @@ impl Findings {
         let doubts =
             doubts.map(|(revisions, reason)| (*revisions, format!("may be missing or wrong: {reason}")));
 
+        let newest_incident = incidents.iter().map(|incident| incident.revisions.first).max();
         for (revisions, text) in gaps.chain(doubts) {
-            if start.is_some_and(|start| revisions.last <= start) {
+            // The user would take an older incident for an accident that happened in these revisions.
+            let may_hide_accident = newest_incident.is_some_and(|newest| newest <= revisions.last);
+
+            if start.is_some_and(|start| revisions.last <= start) && !may_hide_accident {
                 coverage.searched.first = coverage.searched.first.max(revisions.last + 1);
                 warnings.push(format!(
                     "an earlier search has saved older history, but revisions {revisions} {text}"

@@ -59,7 +59,7 @@ fn a_snapshot_that_is_not_trusted_is_only_named() -> anyhow::Result<()> {
     };
 
     run_all(&member, "put c 1; compaction 5 --physical; put new/1 1; del new/1")?;
-    assert_eq!(commands(&search(&member, 0, SEARCH)?).len(), 1);
+    assert_eq!(commands(&search(&member, 2, SEARCH)?).len(), 1);
 
     for path in [&file, &member.dir().join("scratch")] {
         chmod(path, 0o777)?;
@@ -112,6 +112,17 @@ fn a_gap_after_an_earlier_snapshot_is_a_problem_only_if_its_period_was_requested
         assert_has(&search(&member, 2, line)?, "INCOMPLETE: revisions 5-6 are missing");
     }
     assert_has(&expect(&member, 2, &commands(&search(&member, 0, SEARCH)?)[1])?, "Restored 1 key");
+    Ok(())
+}
+
+#[test]
+fn a_gap_after_the_newest_incident_makes_the_search_incomplete() -> anyhow::Result<()> {
+    let member = Member::start(&yardstick(), &[])?;
+    run_all(&member, "put b 1; put a/0 old; del a/0")?;
+    search(&member, 0, SEARCH)?;
+    run_all(&member, "put a/0 new; del a/0; put c 1; put c 2; compaction 8 --physical")?;
+
+    assert_has(&search(&member, 2, SEARCH)?, "INCOMPLETE: revisions 5-8 are missing");
     Ok(())
 }
 
