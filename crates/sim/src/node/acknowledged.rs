@@ -89,7 +89,11 @@ impl Acknowledged {
 impl Node {
     /// Kills the process, and checks `--force-new-cluster` on a copy of its disk.
     pub(crate) fn kill(&mut self, ctx: &mut Context) {
-        let required = self.last_settled_write(ctx);
+        // Like etcd, `--force-new-cluster` refuses a received database whose last entries have not arrived.
+        let lacks_entries = self.running.as_ref().is_some_and(|running| {
+            running.backend.stored_consistent_position().index > running.member.progress().log.1
+        });
+        let required = self.last_settled_write(ctx).filter(|_| !lacks_entries);
         if let (Some(write), Some(running)) = (required, &self.running) {
             let is_last = running.member.progress().log.1 == write.index;
             let is_stored = running.backend.stored_consistent_position().index >= write.index;
