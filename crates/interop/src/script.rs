@@ -19,6 +19,7 @@ use proto::etcdserverpb::{
 };
 use proto::mvccpb::Event;
 
+use crate::cluster::eventually;
 use crate::ctl::Ctl;
 use crate::http;
 use crate::known::Known;
@@ -65,6 +66,8 @@ impl Script {
 
     /// Like [`Self::connect`], but through a proxy or gateway at `authority`.
     pub async fn connect_through(member: &Member, authority: String, ctl: PathBuf) -> anyhow::Result<Self> {
+        wait_for_versions(member)?;
+
         let channel = Channel::connect(&authority).await?;
         let mut normaliser = Normaliser::default();
         normaliser.replace(&authority, "<client>");
@@ -378,6 +381,19 @@ impl Watching {
             Err(_) => Err(Status { code: 4, message: "the test timed out waiting for a response".into() }),
         }
     }
+}
+
+/// Waits until a new member has set its cluster version and storage version. etcd sets both in the background, and
+/// may serve before that.
+fn wait_for_versions(member: &Member) -> anyhow::Result<()> {
+    eventually("the member has set its versions", || {
+        let answer = http::request(&member.authority(), "GET", "/version", &[], "")?;
+        let versions: serde_json::Value = serde_json::from_slice(&answer.body)?;
+        let cluster = &versions["etcdcluster"];
+
+        // etcd 3.5 has no storage version.
+        Ok(cluster != "not_decided" && versions.get("storage").is_none_or(|storage| storage == cluster))
+    })
 }
 
 /// Compares two transcripts of the same script. The error lists every difference that is not a known one.
