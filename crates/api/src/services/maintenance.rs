@@ -2,31 +2,19 @@
 //!
 //! **Source**: etcd `server/etcdserver/api/v3rpc/maintenance.go`.
 
-use std::io::Read;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use apply::Reply;
-use aws_lc_rs::digest::{self, SHA256};
-use bytes::Bytes;
-use gotext::GoDuration;
 use proto::etcdserverpb as pb;
 use proto::membershippb::DowngradeInfoSetRequest;
-use tokio::time::timeout;
 use types::{CompatVersion, MemberId, Version};
 
 use super::access;
 use super::kv::{off_thread, unexpected};
+pub use super::snapshot::snapshot;
 use crate::error::Error;
-use crate::grpc::{CallContext, Code, Hold, Kind, Responses, Status};
+use crate::grpc::CallContext;
 use crate::member::{Headers, Member, Work};
-
-/// The amount of data in one snapshot message, which is the same as in etcd.
-const SNAPSHOT_BLOB_BYTES: usize = 32 * 1024;
-/// The time after which a snapshot transfer is aborted if the client reads nothing. The limit is needed because the
-/// database pages of an open snapshot cannot be reused, so the database grows.
-const SNAPSHOT_SEND_TIMEOUT: Duration = Duration::from_secs(10 * 60);
-/// The number of bytes read from the backend at once.
-const SNAPSHOT_READ_BYTES: usize = 8 * SNAPSHOT_BLOB_BYTES;
 
 /// Handles `Maintenance.Alarm`. Even listing alarms goes through Raft.
 pub async fn alarm<M: Member>(
@@ -168,92 +156,6 @@ pub async fn hash_kv<M: Member>(
         compact_revision: hash.compact_revision,
         hash_revision,
     })
-}
-
-/// Handles `Maintenance.Snapshot`. Streams the database file, followed by its SHA-256 hash. The responses have no
-/// header.
-pub async fn snapshot<M: Member>(
-    member: &M,
-    context: &CallContext,
-    _: pb::SnapshotRequest,
-    responses: &mut Responses,
-) -> Result<(), Error> {
-    access::maintain(member, context).await?;
-    let _hold = Hold::new(member.bounds(), Kind::StreamBuffer, 2 * SNAPSHOT_READ_BYTES)?;
-
-    let version = match member.config().compat {
-        CompatVersion::V3_5 => String::new(),
-        _ => member.storage_version().map(|version| version.to_string()).unwrap_or_default(),
-    };
-    let start = Instant::now();
-    let backend = member.backend().clone();
-    let mut reader = off_thread(move || backend.snapshot()).await??;
-    let total = reader.size();
-    let size = gotext::size(total);
-    tracing::info!(
-        "total-bytes" = total,
-        size,
-        "storage-version" = version,
-        "sending database snapshot to client"
-    );
-    responses.send_as_bulk();
-    let mut digest = digest::Context::new(&SHA256);
-    let mut left = total;
-    let mut data = Bytes::new();
-    while left > 0 {
-        // The next part is read while the previous one is hashed and sent.
-        let wanted = (left - data.len() as u64).min(SNAPSHOT_READ_BYTES as u64);
-        let reading = off_thread(move || {
-            let mut next = vec![0; wanted as usize];
-            reader.read_exact(&mut next).map(|()| (reader, Bytes::from(next)))
-        });
-        let unhashed = data.clone();
-        let hashing = off_thread(move || {
-            digest.update(&unhashed);
-            digest
-        });
-        let sending = async {
-            while !data.is_empty() {
-                let blob = data.split_to(SNAPSHOT_BLOB_BYTES.min(data.len()));
-                left -= blob.len() as u64;
-                let part = pb::SnapshotResponse {
-                    header: None,
-                    remaining_bytes: left,
-                    blob,
-                    version: version.clone(),
-                };
-                let sent = timeout(SNAPSHOT_SEND_TIMEOUT, responses.send(&part)).await;
-                sent.map_err(|_| {
-                    Status::new(Code::Unavailable, "timed out waiting for the client to read the snapshot")
-                })??;
-            }
-            Ok(())
-        };
-
-        let (hashed, read, ()) = futures_util::future::try_join3(hashing, reading, sending).await?;
-        digest = hashed;
-        (reader, data) =
-            read.map_err(|error| Error::Other(format!("failed to read the snapshot: {error}")))?;
-    }
-
-    let blob = Bytes::copy_from_slice(digest.finish().as_ref());
-    tracing::info!(
-        "total-bytes" = total,
-        "checksum-size" = blob.len(),
-        "sending database sha256 checksum to client"
-    );
-    let last = pb::SnapshotResponse { header: None, remaining_bytes: 0, blob, version };
-    responses.send(&last).await?;
-    let took = start.elapsed();
-    member.count_work(Work::Snapshot, took);
-    tracing::info!(
-        "total-bytes" = total,
-        size,
-        took = %GoDuration::from(took),
-        "storage-version" = last.version,
-        "successfully sent database snapshot to client"
-    );
-    Ok(())
 }
 
 /// Handles `Maintenance.MoveLeader`. The response has no header.

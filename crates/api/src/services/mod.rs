@@ -21,6 +21,7 @@ pub mod prefix_quotas;
 pub(crate) mod quarantine;
 pub mod reflection;
 mod reserving;
+mod snapshot;
 pub(crate) mod state;
 pub mod top;
 mod validate;
