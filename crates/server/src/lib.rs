@@ -1,6 +1,7 @@
 //! The etcd server: startup, the threads of a member, background tasks and listeners. See [`embed`] to run a member.
 //!
-//! Four modules make up a member. Each uses only those below it, which `tests/integration/layers.rs` checks.
+//! `tests/integration/layers.rs` ranks all modules, and checks that each uses only lower ones. These four make up a
+//! member, from the highest to the lowest:
 //!
 //! | Module | Contents |
 //! |---|---|
@@ -20,11 +21,13 @@ pub mod driver;
 pub mod eager_purge;
 pub mod embed;
 mod joining;
+mod lane_index;
 mod listeners;
 pub mod memory;
 pub mod metrics;
 pub mod node;
 mod observe;
+mod old_peers;
 mod options;
 mod panics;
 mod polling;
@@ -32,7 +35,9 @@ mod polling;
 pub mod preflight;
 mod released_names;
 pub mod repair;
+pub mod security;
 pub mod start;
+mod startup_gate;
 pub mod systemd;
 mod tls_check;
 mod tls_settings;
@@ -42,7 +47,6 @@ pub use background::{compactor, space, versions};
 pub use config;
 pub use driver::{Fatal, lanes, mailbox, reads};
 pub use joining::{discovery, restored};
-pub use listeners::security;
 pub use panics::abort_on_panic;
 #[doc(hidden)]
 pub use released_names::duties;

@@ -11,8 +11,8 @@ use tls::CertificateInfo;
 use tokio::time::{MissedTickBehavior, interval};
 
 use crate::config::Config;
-use crate::listeners::security;
 use crate::node::Node;
+use crate::security;
 use crate::tls_check::TlsCheck;
 use crate::{log, polling};
 

@@ -25,13 +25,13 @@ use crate::config::auth_token;
 use crate::driver::Input;
 use crate::driver::apply_thread::ApplyWork;
 use crate::driver::log_thread::LogWork;
-use crate::listeners::security::Security;
 use crate::log;
 use crate::node::Node;
 use crate::node::damage::{ask_peers, cause};
 use crate::options::Options;
 use crate::polling;
 use crate::repair::RemoteSources;
+use crate::security::Security;
 
 /// How often the member looks for reported damage and, while there is some, asks its peers for their health.
 const INTERVAL: Duration = Duration::from_millis(500);

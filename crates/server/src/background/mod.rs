@@ -16,6 +16,7 @@ pub(crate) mod deleted_files;
 mod divergence;
 mod health;
 mod lease_expiry;
+mod memory;
 mod prefix_quotas;
 pub(crate) mod quota_file;
 pub mod space;
@@ -92,7 +93,7 @@ pub(crate) fn start(
     let (own, settings) = (node.clone(), options.clone());
     workers.spawn_on(0, move || health::watch(own, settings));
     let (own, shares) = (node.clone(), options.memory);
-    workers.spawn_on(0, move || crate::memory::monitor::run(own, shares));
+    workers.spawn_on(0, move || memory::run(own, shares));
     if let Some(path) = options.config_file.clone() {
         let own = node.clone();
         workers.spawn_on(0, move || quota_file::watch(own, path));

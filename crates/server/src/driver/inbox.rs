@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
 
-use crate::memory::backlog::Backlog;
+use super::backlog::Backlog;
 
 /// The maximum number of peer messages that may wait for the Raft thread.
 const MAX_WAITING_MESSAGES: usize = 4096;

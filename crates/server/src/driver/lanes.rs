@@ -47,13 +47,12 @@ use types::{BytesArena, MemberId, RequestId, RequestIdGenerator};
 use super::mailbox::Sender;
 use super::progress::Progress;
 use super::{Common, Input};
+use crate::lane_index;
 
+pub use crate::lane_index::{LANE_COUNT, current};
 #[doc(hidden)]
 pub use crate::released_names::Patience;
 
-/// The maximum number of lanes. A lane is the request queue of one worker thread, so this also limits the number of
-/// worker threads. The low bits of a request ID hold the index of its lane.
-pub const LANE_COUNT: u16 = 16;
 /// The maximum total payload size of one worker thread's unanswered proposals. This bounds the memory that proposals
 /// use in all queues.
 const MAX_BYTES_IN_FLIGHT: usize = 128 << 20;
@@ -199,7 +198,6 @@ struct Waiter {
 /// The request queue of one worker thread, with the proposals that are waiting for their answers. Only that thread
 /// accesses it.
 struct Lane {
-    index: u8,
     ids: RequestIdGenerator,
     waiters: RefCell<HashMap<u64, Waiter, BuildHasherDefault<IdHasher>>>,
     bytes_in_flight: Cell<usize>,
@@ -244,7 +242,6 @@ pub fn enter(
 ) -> impl Future<Output = ()> + use<> {
     let ids = RequestIdGenerator::with_lane(lanes.member, lanes.started_unix_ms, index, LANE_COUNT);
     let lane = Rc::new(Lane {
-        index,
         ids,
         waiters: RefCell::default(),
         bytes_in_flight: Cell::new(0),
@@ -260,6 +257,7 @@ pub fn enter(
     });
     let entered = LANE.with(|cell| cell.set(lane.clone()).is_ok());
     assert!(entered, "the thread already serves a lane");
+    lane_index::set(index);
     let lanes = lanes.clone();
     async move {
         let _last = ForgetWaiters(&lane);
@@ -295,12 +293,6 @@ pub fn build_payload(len: usize, write: impl FnOnce(&mut BytesMut)) -> Bytes {
         cpu_cache::prefetch(arena.spare_capacity(len));
         payload
     })
-}
-
-/// Returns the index of this worker thread's lane (its request queue), for per-worker metrics. Returns 0 on a thread
-/// that is not a worker.
-pub fn current() -> usize {
-    LANE.with(|lane| lane.get().map_or(0, |lane| lane.index.into()))
 }
 
 /// Proposes an encoded request and waits up to `timeout` for its answer. `started` must be the current time.
@@ -643,13 +635,13 @@ mod tests {
     fn a_proposal_is_withdrawn_at_its_client_deadline() {
         on_a_lane(async |_lanes, mut raft| {
             let id = next_id();
-            let mut patient = propose_for(next_id(), Some(Duration::from_secs(600)));
+            let mut unexpired = propose_for(next_id(), Some(Duration::from_secs(600)));
             let later = propose_for(next_id(), Some(Duration::from_millis(50)));
             assert!(propose_for(id, Some(Duration::from_millis(1))).await.unwrap().is_none());
             assert!(matches!(next(&mut raft), Input::Propose(proposals) if proposals.len() == 3));
             assert!(matches!(next(&mut raft), Input::Withdraw(withdrawn) if withdrawn == id));
             assert!(later.await.unwrap().is_none());
-            assert_eq!(patient.try_recv().unwrap_err(), TryRecvError::Empty);
+            assert_eq!(unexpired.try_recv().unwrap_err(), TryRecvError::Empty);
         });
     }
 

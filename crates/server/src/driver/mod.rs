@@ -38,6 +38,7 @@
 
 pub mod apply_thread;
 mod archive_hold;
+pub(crate) mod backlog;
 pub(crate) mod catch_up;
 pub(crate) mod fatal;
 pub(crate) mod health;

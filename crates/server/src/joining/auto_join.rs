@@ -15,10 +15,10 @@ use proto::etcdserverpb as pb;
 use tokio::time::{Instant, sleep};
 use types::MemberId;
 
-use super::old_peers::{self, Known, OldCluster};
 use crate::config::Config;
 use crate::log;
 use crate::node::Node;
+use crate::old_peers::{self, Known, OldCluster};
 
 /// The timeout of one request to the cluster.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);

@@ -1,9 +1,7 @@
 //! The errors with which a start reports that the member was not admitted.
 
-use datadir::admission::{Notice, Reason};
+use datadir::admission::Notice;
 use types::MemberId;
-
-use crate::start::StartError;
 
 /// Other members run on data that this member does not share, for example after it was restored without them.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -36,15 +34,4 @@ pub struct ClusterNotLost {
 pub struct NotRestored {
     pub data_dir: String,
     pub member: MemberId,
-}
-
-/// Logs a refusal, and returns the error with which the start fails.
-pub fn refuse(notice: Notice) -> StartError {
-    notice.log();
-    match notice.reason {
-        Reason::Emptied => StartError::Emptied(notice.member),
-        Reason::DirectoryInUse => DirectoryInUse { notice }.into(),
-        Reason::NotLost => ClusterNotLost { notice }.into(),
-        _ => StillRunning { notice }.into(),
-    }
 }

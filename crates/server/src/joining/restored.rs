@@ -12,11 +12,11 @@ use membership::{Cluster, Member};
 use peer::Client;
 use types::{ClusterId, MemberId, quorum};
 
-pub use super::gate::StartupGate;
 use super::refusals::NotRestored;
 pub use super::refusals::StillRunning;
 use crate::bootstrap;
 use crate::driver::Fatal;
+pub use crate::startup_gate::StartupGate;
 
 #[doc(hidden)]
 pub use crate::released_names::{Door, Question, Word, weigh};

@@ -13,7 +13,7 @@ use peer::MIN_CLUSTER;
 use proto::etcdserverpb::legacy::Request;
 use types::{MemberId, Version};
 
-use super::old_peers::UNDECIDED;
+use crate::old_peers::UNDECIDED;
 
 /// Whether this member must propose its attributes and the cluster version as v2 requests, which etcd 3.4 can apply.
 /// `servers` has the version of every member, including this one, or `None` where it is unknown.

@@ -7,14 +7,14 @@ use api::grpc::{Observation, Options as ListenOptions, Protocols};
 use api::http::{AccessControl, Allowed, HealthCounters, HttpSide};
 use api::services::EtcdService;
 
-use super::security::Security;
-use super::{Bound, RESERVED_DESCRIPTORS, descriptor_limit};
+use super::{Bound, RESERVED_DESCRIPTORS, descriptor_limit, scrape};
 use crate::config::Config;
-use crate::embed::RunError;
 use crate::log;
 use crate::node::Node;
 use crate::observe::CallObserver;
 use crate::otlp::Tracer;
+use crate::security::Security;
+use crate::start::run_error::RunError;
 use crate::start::{Running, StartError};
 
 /// The purpose of a listener.
@@ -60,9 +60,9 @@ impl<'a> Frontend<'a> {
     fn side(&self, purpose: Purpose) -> Arc<HttpSide> {
         let config = self.config;
         let (node, calls, checks) = (self.running.node.clone(), self.counters.clone(), self.health.clone());
-        let metrics = Box::new(move || crate::metrics::scrape::metrics(&node, &calls, &checks));
+        let metrics = Box::new(move || scrape::metrics(&node, &calls, &checks));
         let node = self.running.node.clone();
-        let debug_vars = Box::new(move || crate::metrics::scrape::debug_vars(&node));
+        let debug_vars = Box::new(move || scrape::debug_vars(&node));
         let mut side = HttpSide::new(metrics, debug_vars);
         side.access = AccessControl {
             hosts: Allowed::from_list(config.host_whitelist.clone()),

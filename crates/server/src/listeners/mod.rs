@@ -6,7 +6,7 @@
 //! **Source**: etcd `server/embed/{etcd,serve}.go`.
 
 mod frontend;
-pub mod security;
+mod scrape;
 mod standby;
 
 use std::os::unix::fs::MetadataExt;
@@ -17,9 +17,9 @@ use api::grpc::{Listener, Protocols};
 
 use crate::config::Config;
 use crate::config::url::Url;
-use crate::embed::RunError;
 use crate::listen;
 use crate::log;
+use crate::start::run_error::RunError;
 pub(crate) use frontend::Frontend;
 use frontend::Purpose;
 pub(crate) use standby::Spare;

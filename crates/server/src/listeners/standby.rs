@@ -10,11 +10,11 @@ use std::time::Duration;
 use api::grpc::{Listener, Options, Protocols, Serving, Workers};
 use api::http::Repairing;
 
-use super::security::Security;
 use super::{Bound, address_of};
 use crate::config::Config;
 use crate::config::url::Url;
 use crate::log;
+use crate::security::Security;
 
 /// How long a probe that has arrived gets to finish.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);

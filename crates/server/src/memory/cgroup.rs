@@ -11,7 +11,7 @@ use std::path::{Component, Path, PathBuf};
 const UNLIMITED_FROM_BYTES: u64 = 1 << 60;
 
 /// Returns the limit in bytes, if there is one.
-pub(super) fn limit_bytes() -> Option<u64> {
+pub(crate) fn limit_bytes() -> Option<u64> {
     // Mount points need not be UTF-8.
     find(&|path| Some(String::from_utf8_lossy(&std::fs::read(path).ok()?).into_owned()))
 }

@@ -1,27 +1,24 @@
 //! Keeps a member within its memory limit.
 //!
 //! Large requests, responses and watch events share one [`api::grpc::Budget`], which follows the size of the key index and
-//! the limit of the cgroup (`monitor.rs`). The buffers behind Raft get fixed shares at startup (`shares.rs`). Each applies
-//! backpressure when it is full:
+//! the limit of the cgroup (`background/memory/`). The buffers behind Raft get fixed shares at startup (`shares.rs`). Each
+//! applies backpressure when it is full:
 //!
 //! | buffer | when it is full |
 //! |---|---|
 //! | large requests and responses | they wait for their turn ([`api::grpc::Budget`]) |
-//! | entries that are not applied yet | the member stops reading entries, and refuses large writes (`backlog.rs`) |
+//! | entries that are not applied yet | the member stops reading entries, and refuses large writes (`driver/backlog.rs`) |
 //! | applied entries for slow followers | the oldest are discarded, also during the WAL replay (`replay.rs`) |
 //! | applied entries that are not durable in the WAL yet | further entries wait for the fsync |
 //! | writes that are not in the database file yet | the apply thread waits for a commit |
 //! | watch events, and entries for the backup | they are read back from the database or the WAL later |
 //!
-//! The key index cannot shrink, so the member only warns about its size (`index.rs`).
+//! The key index cannot shrink, so the member only warns about its size (`background/memory/index.rs`).
 //!
 //! A wrong limit never stops a member. A value that cannot be parsed is ignored, and one below [`MIN_LIMIT_BYTES`] is
 //! raised to that.
 
-pub(crate) mod backlog;
-mod cgroup;
-mod index;
-pub(crate) mod monitor;
+pub(crate) mod cgroup;
 mod shares;
 
 use gotext::{Size, size};

@@ -30,7 +30,7 @@ pub struct Shares {
 }
 
 impl Shares {
-    pub(super) fn of(limit_bytes: u64) -> Self {
+    pub(crate) fn of(limit_bytes: u64) -> Self {
         Self { limit_bytes, hard_limit_bytes: Some(limit_bytes), setting: None }
     }
 

@@ -27,7 +27,7 @@ pub(super) struct State {
 }
 
 impl Metrics {
-    pub(super) fn set_rollback_changes(&self, changes: Vec<rollback::Change>) {
+    pub(crate) fn set_rollback_changes(&self, changes: Vec<rollback::Change>) {
         self.migration.lock().rollback_changes = changes;
     }
 

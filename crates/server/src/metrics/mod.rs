@@ -11,9 +11,7 @@
 pub(crate) mod catch_up;
 pub(crate) mod migration;
 mod operations;
-mod prefix_quotas;
 mod reads;
-pub(crate) mod scrape;
 mod tls_expiry;
 
 use std::ops::Deref;
@@ -44,7 +42,7 @@ pub struct Metrics {
     migration: parking_lot::Mutex<migration::State>,
     reads: Reads,
     /// The value of [`Families::WAL_PENDING_WRITE_AGE`], in milliseconds.
-    wal_pending_write_millis: kinds::Gauge,
+    pub(crate) wal_pending_write_millis: kinds::Gauge,
     /// When the backend thread began its current round of work.
     pub(crate) commit_pending_since: parking_lot::Mutex<Option<std::time::Instant>>,
     pub(crate) kept_damaged_bytes: kinds::Gauge,

@@ -5,7 +5,7 @@ use api::member::{ReadKind, ReadTimes};
 
 use telemetry::metrics::kinds::{APPLY, Bounds, DISK, Histogram};
 
-use crate::driver::lanes::{self, LANE_COUNT};
+use crate::lane_index::{self, LANE_COUNT};
 
 const KINDS: [ReadKind; 2] = [ReadKind::Range, ReadKind::ReadonlyTxn];
 
@@ -35,7 +35,7 @@ impl Default for Reads {
 impl Reads {
     /// Records one read in the histograms of the current worker.
     pub fn observe(&self, times: &ReadTimes) {
-        let Some(worker) = self.workers.get(lanes::current()) else { return };
+        let Some(worker) = self.workers.get(lane_index::current()) else { return };
         let success = usize::from(times.success);
         worker.requests[times.kind as usize][success].observe(times.total);
         if let (ReadKind::Range, Some(in_store)) = (times.kind, times.in_store) {

@@ -30,13 +30,13 @@ use super::space_report::Known;
 use super::{Node, damage, hashing};
 use crate::bootstrap::{self, Parts};
 use crate::driver::apply_thread::ApplyWork;
+use crate::driver::backlog::Backlog;
 use crate::driver::fatal::REMOVED;
 use crate::driver::inbox::Inbox;
 use crate::driver::{Common, Input};
-use crate::joining::gate::StartupGate;
 use crate::log;
-use crate::memory::backlog::Backlog;
 use crate::metrics::catch_up::CountedSnapshot;
+use crate::startup_gate::StartupGate;
 
 /// After so many election timeouts without a completed WAL write, a member receives no snapshot.
 const STALLED_AFTER: u32 = 3;

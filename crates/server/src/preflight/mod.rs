@@ -21,8 +21,8 @@ use scratch::{Space, member_copy};
 
 use crate::bootstrap::{self, Parts};
 use crate::config::{Config, Notice};
-use crate::listeners::security::Security;
 use crate::repair::NoSources;
+use crate::security::Security;
 use crate::start::{Options, warnings};
 use crate::{embed, error_chain, log};
 pub use report::{Report, Stop};

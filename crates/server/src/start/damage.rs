@@ -4,8 +4,8 @@
 
 use super::StartError;
 use super::bootstrap::Error as BootstrapError;
+use super::run_error::RunError;
 use crate::config::Config;
-use crate::embed::RunError;
 use crate::log;
 
 /// Logs the ways to recover, if `error` means that the member's files are damaged.

@@ -14,9 +14,9 @@ use wal::format::ScanError;
 
 use super::StartError;
 use super::bootstrap::Error as BootstrapError;
+use super::run_error::RunError;
 use crate::config::startup::DataDirError;
-use crate::embed::RunError;
-use crate::listeners::security::SecurityError;
+use crate::security::SecurityError;
 
 /// Whether etcd refuses to start for the same reason.
 pub fn etcd_refuses_too(error: &RunError) -> bool {

@@ -6,8 +6,8 @@ use std::io;
 use datadir::admission::Reason;
 
 use super::bootstrap::Error as BootstrapError;
+use super::run_error::RunError;
 use super::{Running, StartError, damage};
-use crate::embed::RunError;
 
 pub const INVALID_SETTINGS: &str = "invalid-settings";
 const OTHER: &str = "other";

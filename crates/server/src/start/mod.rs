@@ -11,9 +11,13 @@ pub mod damage;
 pub mod ending;
 #[doc(hidden)]
 pub mod failure;
+mod first_start;
 pub(crate) mod lock_holder;
 mod network;
 mod options;
+mod restart;
+pub(crate) mod run_error;
+mod shipper;
 pub(crate) mod warnings;
 
 use std::sync::Arc;
@@ -22,7 +26,7 @@ use std::time::Duration;
 
 use api::grpc::Workers;
 use crossbeam_channel::{Sender as Ending, bounded};
-use datadir::admission::{self, Directory, LostEntries, Overrides, REPLACE, State};
+use datadir::admission::{self, Directory, LostEntries, Notice, Overrides, REPLACE, Reason, State};
 use datadir::stored::Stored;
 use env::{Clock, Disk};
 use member::applying::Applying;
@@ -35,8 +39,8 @@ use tokio::sync::watch;
 use types::{MemberId, ProxyRules};
 
 use crate::background::corruption::{self, HashRequester};
-use crate::backup::Shipper;
 use crate::driver::apply_thread::{ApplyThread, Machine, Outputs, ServerHooks};
+use crate::driver::backlog::Backlog;
 use crate::driver::catch_up::CatchUpHandle;
 use crate::driver::lanes::{self, LANE_COUNT};
 use crate::driver::log_thread::{LogThread, LogWriter};
@@ -49,17 +53,16 @@ use crate::driver::threads::{Threads, join};
 use crate::driver::watching::Watching;
 use crate::driver::{Common, Fatal, Work, purge, scrub};
 use crate::joining::discovery::registry::DiscoveryError;
-use crate::joining::gate::StartupGate;
-use crate::joining::join::{ask_cluster, discover};
-use crate::joining::old_peers::{Guard, OldCluster, Outcome};
-use crate::joining::refusals::{ClusterNotLost, DirectoryInUse, StillRunning, refuse};
-use crate::joining::restart;
-use crate::memory::backlog::Backlog;
+use crate::joining::refusals::{ClusterNotLost, DirectoryInUse, StillRunning};
 use crate::node::{Extras, Node, peers};
+use crate::old_peers::{Guard, OldCluster, Outcome};
+use crate::startup_gate::StartupGate;
 use crate::{background, log};
 use bootstrap::Parts;
+use first_start::{ask_cluster, discover};
 use lock_holder::warn_of_holder;
 use network::Network;
+use shipper::Shipper;
 
 #[doc(hidden)]
 pub use crate::cancellation::Cancellation;
@@ -137,6 +140,17 @@ pub enum StartError {
     /// A thread or a runtime could not be started.
     #[error("cannot start a thread: {0}")]
     Thread(#[from] std::io::Error),
+}
+
+/// Logs a refusal, and returns the error with which the start fails.
+fn refuse(notice: Notice) -> StartError {
+    notice.log();
+    match notice.reason {
+        Reason::Emptied => StartError::Emptied(notice.member),
+        Reason::DirectoryInUse => DirectoryInUse { notice }.into(),
+        Reason::NotLost => ClusterNotLost { notice }.into(),
+        _ => StillRunning { notice }.into(),
+    }
 }
 
 /// Starts a member and returns once its threads are running. It can serve clients when [`Running::published`] becomes

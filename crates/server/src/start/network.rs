@@ -10,10 +10,10 @@ use peer::{Client, Identity, Transport};
 use super::{Options, StartError};
 use crate::bootstrap::{Existing, Parts};
 use crate::driver::Common;
+use crate::driver::backlog::Backlog;
 use crate::driver::inbox::Inbox;
-use crate::joining::gate::StartupGate;
-use crate::memory::backlog::Backlog;
 use crate::node::peers::{PeerSide, Peers, peer_logger};
+use crate::startup_gate::StartupGate;
 
 /// The network resources of a starting member.
 pub struct Network {

@@ -8,10 +8,10 @@ use env::Random;
 use env::real::OsRandom;
 use gotext::GoDuration;
 
+use super::run_error::RunError;
 use crate::config::gates::Gate;
 use crate::config::url::{Url, texts};
 use crate::config::{Config, auth_token};
-use crate::embed::RunError;
 use crate::log;
 use crate::memory::{Limit, Shares};
 use crate::options::{Options, Recovery, Retention};

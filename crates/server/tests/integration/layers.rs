@@ -1,14 +1,82 @@
-//! The four modules of a member depend on one another in one direction only.
+//! The top-level modules of the crate depend on one another in one direction only.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-/// From the bottom to the top, each with the names under which the crate's root offers parts of it.
-const LAYERS: [(&str, &[&str]); 4] = [
-    ("driver", &[]),
-    ("node", &[]),
-    ("background", &["compactor", "duties", "space", "versions"]),
-    ("start", &[]),
+/// Every top-level module, from the lowest to the highest. Each may use only earlier ones, also in its tests.
+const MODULES: &[&str] = &[
+    // Helpers
+    "cancellation",
+    "eager_purge",
+    "lane_index",
+    "panics",
+    "polling",
+    "systemd",
+    // Settings and files
+    "tls_settings",
+    "tls_check",
+    "security",
+    "backup",
+    "memory",
+    "repair",
+    "bootstrap",
+    "options",
+    // A running member
+    "metrics",
+    "observe",
+    "driver",
+    "old_peers",
+    "startup_gate",
+    "node",
+    "joining",
+    "background",
+    // Starting and serving
+    "start",
+    "listeners",
+    "embed",
+    "preflight",
+    "released_names",
 ];
+
+/// The names that the crate's root re-exports from a module, with that module.
+const ALIASES: &[(&str, &str)] = &[
+    ("Fatal", "driver"),
+    ("abort_on_panic", "panics"),
+    ("compactor", "background"),
+    ("discovery", "joining"),
+    ("duties", "background"),
+    ("lanes", "driver"),
+    ("mailbox", "driver"),
+    ("reads", "driver"),
+    ("restored", "joining"),
+    ("run", "embed"),
+    ("space", "background"),
+    ("versions", "background"),
+];
+
+/// The names that the crate's root re-exports from other crates.
+const OTHER_CRATES: &[&str] = &["config", "error_chain", "listen", "log", "otlp", "profile"];
+
+/// A line with this prefix only gives an item of its own module a former name.
+const FORMER_NAME: &str = "pub use crate::released_names::";
+
+fn rank(name: &str) -> usize {
+    let module = ALIASES.iter().find(|(alias, _)| *alias == name).map_or(name, |(_, module)| module);
+    let position = MODULES.iter().position(|ranked| *ranked == module);
+    position.unwrap_or_else(|| panic!("`{name}` has no rank: add it to a list in layers.rs"))
+}
+
+fn entries(dir: &Path) -> Vec<PathBuf> {
+    dir.read_dir().unwrap().map(|entry| entry.unwrap().path()).collect()
+}
+
+/// Returns the name and the file or directory of each top-level module.
+fn top_level_modules() -> Vec<(String, PathBuf)> {
+    entries(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src"))
+        .into_iter()
+        .map(|path| (path.file_stem().unwrap().to_str().unwrap().to_owned(), path))
+        .filter(|(name, _)| name != "lib")
+        .collect()
+}
 
 /// Returns the first segment of each path that begins with `crate::`, also inside braces.
 fn modules_used(code: &str) -> Vec<String> {
@@ -36,24 +104,39 @@ fn modules_used(code: &str) -> Vec<String> {
     modules
 }
 
-fn check(path: &Path, forbidden: &[&str]) {
+fn check(path: &Path, own_rank: usize) {
     if path.is_dir() {
-        return path.read_dir().unwrap().for_each(|entry| check(&entry.unwrap().path(), forbidden));
+        return entries(path).iter().for_each(|entry| check(entry, own_rank));
     }
 
     let text = std::fs::read_to_string(path).unwrap();
-    let code: Vec<_> = text.lines().filter(|line| !line.trim_start().starts_with("//")).collect();
-    for module in modules_used(&code.join("\n")) {
-        assert!(!forbidden.contains(&module.as_str()), "{} uses `{module}`", path.display());
+    let code: Vec<_> = text
+        .lines()
+        .filter(|line| !line.trim_start().starts_with("//") && !line.starts_with(FORMER_NAME))
+        .collect();
+
+    for name in modules_used(&code.join("\n")) {
+        if !OTHER_CRATES.contains(&name.as_str()) {
+            assert!(rank(&name) <= own_rank, "{} uses `{name}`, which ranks higher", path.display());
+        }
     }
 }
 
 #[test]
+fn every_module_is_ranked_once() {
+    let mut found: Vec<_> = top_level_modules().into_iter().map(|(name, _)| name).collect();
+    found.sort_unstable();
+    found.dedup();
+
+    let mut ranked = MODULES.to_vec();
+    ranked.sort_unstable();
+    assert_eq!(found, ranked);
+}
+
+#[test]
 fn no_module_uses_a_higher_one() {
-    for (level, (module, _)) in LAYERS.iter().enumerate() {
-        let higher = LAYERS[level + 1..].iter().flat_map(|(name, aliases)| aliases.iter().chain([name]));
-        let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("src").join(module);
-        check(&source, &higher.copied().collect::<Vec<_>>());
+    for (name, path) in top_level_modules() {
+        check(&path, rank(&name));
     }
 }
 

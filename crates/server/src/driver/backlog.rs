@@ -25,8 +25,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 use api::grpc::SMALL_REQUEST_BYTES;
 use proto::raftpb::{EntryType, Message, MessageType};
 
-use super::Shares;
-use crate::driver::store_threads::BackendSignal;
+use super::store_threads::BackendSignal;
+use crate::memory::Shares;
 
 /// The member never counts as full with fewer unapplied requests of the maximum size than this.
 const MIN_FULL_REQUESTS: u64 = 4;
@@ -64,7 +64,7 @@ impl Backlog {
     }
 
     /// Follows a changed memory limit.
-    pub(super) fn resize(&self, shares: Shares) {
+    pub(crate) fn resize(&self, shares: Shares) {
         self.pause_bytes.store(shares.pause_bytes(), Relaxed);
         self.full_bytes.store(shares.full_bytes(), Relaxed);
     }

@@ -8,8 +8,8 @@ use datadir::admission::{self, Directory};
 use peer::Client;
 use types::{MemberId, Version};
 
-use super::old_peers::Guard;
 use crate::driver::Fatal;
+use crate::old_peers::Guard;
 
 /// Drops incoming Raft messages until the peers have confirmed this member's identity. Clones share the state.
 #[derive(Clone, Debug)]

@@ -11,12 +11,11 @@ use peer::net::Listener;
 use peer::{Client, JOIN_TIMEOUT, RemoteCluster};
 use types::{MemberId, Version};
 
-use super::discovery::registry;
-use super::old_peers::{self, Known, Outcome};
-use super::refusals::refuse;
+use super::{Cancellation, Options, StartError, refuse};
 use crate::bootstrap::{self, Existing};
+use crate::joining::discovery::registry;
 use crate::log;
-use crate::start::{Cancellation, Options, StartError};
+use crate::old_peers::{self, Known, Outcome};
 
 /// The lowest cluster version that a member can join.
 const LOWEST: Version = Version::new(3, 0, 0);

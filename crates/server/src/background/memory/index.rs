@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 
 use gotext::size;
 
-use super::Shares;
 use crate::log;
+use crate::memory::Shares;
 use crate::node::Node;
 
 const WARNING_INTERVAL: Duration = Duration::from_secs(10 * 60);

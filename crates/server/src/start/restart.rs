@@ -5,10 +5,9 @@ use datadir::stored::{Releases, Stored};
 use peer::Client;
 use peer::net::Listener;
 
-use super::old_peers::{self, Known, OldCluster, Outcome};
-use super::refusals::refuse;
+use super::{StartError, refuse};
 use crate::bootstrap::Options;
-use crate::start::StartError;
+use crate::old_peers::{self, Known, OldCluster, Outcome};
 
 /// Asks for admission. Returns `None` if the files must be repaired before they show what the directory is.
 pub async fn admit(

@@ -1,15 +1,17 @@
 //! Collects the values that are read at scrape time: sizes, revisions, Raft indexes and watcher counts.
 
+mod prefix_quotas;
+
 use std::sync::atomic::Ordering::{Acquire, Relaxed};
 
 use api::http::HealthCounters;
 use proto::etcdserverpb::AlarmType;
 use proto::retcdpb::member_report::Quarantine;
 
-use super::Metrics;
-use super::grpc::MethodCounts;
-use super::kinds::{CALL, Histogram};
 use crate::config::rollback;
+use crate::metrics::Metrics;
+use crate::metrics::grpc::MethodCounts;
+use crate::metrics::kinds::{CALL, Histogram};
 use crate::node::{Node, report};
 
 /// Returns the body of `/metrics`.
@@ -79,7 +81,7 @@ fn refresh(node: &Node, metrics: &Metrics) {
         metrics.set_rollback_changes(rollback::changes_for(config, release));
     }
     refresh_cluster(node, metrics);
-    super::prefix_quotas::refresh(node, metrics);
+    prefix_quotas::refresh(node, metrics);
 }
 
 fn refresh_cluster(node: &Node, metrics: &Metrics) {

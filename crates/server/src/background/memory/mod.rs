@@ -1,19 +1,21 @@
 //! Adapts a running member to the size of its key index, and to changes of its cgroup's limit.
 
+mod index;
+
 use std::time::Duration;
 
 use tokio::time::{MissedTickBehavior, interval};
 
-use super::index::IndexSize;
-use super::{Shares, cgroup};
 use crate::log;
+use crate::memory::{Shares, cgroup};
 use crate::node::Node;
+use index::IndexSize;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 const UNLIMITED_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Runs for as long as the member does. `shares` are those that it started with.
-pub(crate) async fn run(node: Node, shares: Option<Shares>) {
+pub(super) async fn run(node: Node, shares: Option<Shares>) {
     let parts = node.parts();
     let (Some(mut shares), Some(budget), Some(backlog)) = (shares, &parts.budget, &parts.inbox.backlog)
     else {

@@ -27,7 +27,7 @@ use crate::driver::Fatal;
 
 /// The placeholder cluster version that applies until the leader has reached every member once. It does not reveal
 /// which releases the members run.
-pub(super) const UNDECIDED: Version = Version::new(3, 0, 0);
+pub(crate) const UNDECIDED: Version = Version::new(3, 0, 0);
 
 const HOW_TO_UPGRADE: &str = "Run this member with etcd for now. Upgrade every member to etcd 3.5 first, one at a time. \
     When /version reports cluster version 3.5.0, start retcd with --compat-version=3.5";

@@ -202,8 +202,8 @@ impl Security {
         Ok(Some(encryption(acceptor, false)))
     }
 
-    /// Returns the TLS settings of a [`super::Standby`]. It rejects gRPC clients on purpose, and does not log that.
-    pub(super) fn of_standby(&self, plain_too: bool) -> Result<Option<api::grpc::Security>, SecurityError> {
+    /// Returns the TLS settings of a [`crate::listeners::Standby`]. It rejects gRPC clients on purpose, and does not log that.
+    pub(crate) fn of_standby(&self, plain_too: bool) -> Result<Option<api::grpc::Security>, SecurityError> {
         let Some(client) = &self.client else { return Ok(None) };
         let acceptor =
             Acceptor::new(client, &["http/1.1"], log::tls_report()).map_err(SecurityError::Client)?;

@@ -3,7 +3,7 @@
 use apply::prefix_quotas::RuleReport;
 use prefix_quota::label;
 
-use super::Metrics;
+use crate::metrics::Metrics;
 use crate::node::Node;
 
 pub(super) fn refresh(node: &Node, metrics: &Metrics) {
