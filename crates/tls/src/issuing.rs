@@ -38,8 +38,9 @@ pub struct Subject {
 #[doc(hidden)]
 #[non_exhaustive]
 pub enum Error {
+    // A `From` implementation would add this type to the API, because `FileError` is part of it.
     #[error(transparent)]
-    File(#[from] FileError),
+    File(FileError),
     #[error("cannot sign a certificate: {0}")]
     Signing(#[from] rcgen::Error),
     #[error("the CA in {ca} cannot issue a valid certificate: {reason}. Check the clock, or replace the CA")]
@@ -103,7 +104,7 @@ impl Signer {
         Ok(Self {
             name: certificate.name.to_owned(),
             key: matching_key(certificate, key)?,
-            certificate: first_certificate(certificate)?,
+            certificate: first_certificate(certificate).map_err(Error::File)?,
         })
     }
 
@@ -133,7 +134,7 @@ impl Signer {
         now: SystemTime,
         lifetime: Duration,
     ) -> Result<String, Error> {
-        let old = first_certificate(certificate)?;
+        let old = first_certificate(certificate).map_err(Error::File)?;
         if Text::read(certificate.bytes).blocks.iter().any(|block| block.is_private_key()) {
             return Err(Error::HoldsKey(certificate.name.to_owned()));
         }
@@ -193,7 +194,7 @@ fn first_certificate(file: Pem<'_>) -> Result<Certificate, FileError> {
 
 /// Loads a key as a member would, which checks that it belongs to the certificate.
 fn matching_key(certificate: Pem<'_>, key: Pem<'_>) -> Result<KeyPair, Error> {
-    pair::parse(certificate, key, &negotiation::provider(&CipherSuites::default()))?;
+    pair::parse(certificate, key, &negotiation::provider(&CipherSuites::default())).map_err(Error::File)?;
 
     let block = Text::read(key.bytes).blocks.into_iter().find(|block| block.is_private_key());
     block
