@@ -17,6 +17,7 @@ use backup::store::Store;
 use backup::timeline::{ChoiceError, Timelines};
 use backup::verify::verify;
 use backup::{Catalog, Moment, Plan, PlanError, Target};
+use env::disk_space::DiskSpace;
 use env::real::OsRandom;
 use env::{Disk, Random as _};
 use gotext::size;
@@ -87,9 +88,9 @@ impl ScratchRestore {
 
     /// Fails if the disk has less than `needed` bytes free.
     fn check_free(&self, needed: u64) -> Result<(), String> {
-        match self.db.parent().map(rustix::fs::statvfs) {
-            Some(Ok(stats)) if stats.f_bavail * stats.f_frsize < needed => {
-                let free = size(stats.f_bavail * stats.f_frsize);
+        match self.db.parent().map(DiskSpace::of) {
+            Some(Ok(space)) if space.free_bytes < needed => {
+                let free = size(space.free_bytes);
                 let text = format!(
                     "the restore needs {} of free disk space on this member, but only {free} is available",
                     size(needed)

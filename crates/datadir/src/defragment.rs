@@ -6,6 +6,7 @@ use std::path::Path;
 use std::time::Instant;
 
 use backend::Backend;
+use env::disk_space;
 use gotext::size;
 
 use crate::log::{self, Field};
@@ -20,7 +21,7 @@ pub fn defragment(backend: &Backend, path: &Path) -> Result<(), backend::Error> 
     let mut fields: Vec<Field<'_>> = vec![("path", path.display().to_string().into())];
     fields.extend(sizes(before));
     log::info("defragmenting", &fields);
-    backend.defragment_within(&|| free_bytes(path))?;
+    backend.defragment_within(&|| disk_space::free_bytes(path).unwrap_or(u64::MAX))?;
     let after = (backend.size_bytes(), backend.size_in_use_bytes());
     let [total, total_text, used, used_text] = sizes(after);
     let change = |before: u64, after: u64| after as i64 - before as i64;
@@ -59,12 +60,6 @@ pub(crate) fn defragment_at_start(
     fields.push(("bootstrap-defrag-threshold", size(threshold_bytes).into()));
     log::info("Skipping defragmentation", &fields);
     Ok(())
-}
-
-/// Returns the free space on the file system of `path`, or the largest number if it reports none.
-fn free_bytes(path: &Path) -> u64 {
-    let stats = rustix::fs::statvfs(path).ok().filter(|stats| stats.f_blocks > 0);
-    stats.map_or(u64::MAX, |stats| stats.f_bavail.saturating_mul(stats.f_frsize))
 }
 
 fn sizes((total, used): (u64, u64)) -> [Field<'static>; 4] {

@@ -3,17 +3,19 @@
 use std::fs;
 use std::path::Path;
 
+use env::disk_space::DiskSpace;
+
 use crate::observed::{DirectoryInfo, Seen};
 
 /// Describes the file system that holds a directory.
 pub fn directory_info(path: &Path) -> Seen<DirectoryInfo> {
     let inspect = || -> Result<DirectoryInfo, String> {
-        let stats = rustix::fs::statvfs(path).map_err(|error| format!("{}: {error}", path.display()))?;
+        let space = DiskSpace::of(path).map_err(|error| format!("{}: {error}", path.display()))?;
         Ok(DirectoryInfo {
             path: path.display().to_string(),
             file_system: file_system(path).unwrap_or_default(),
-            free_bytes: stats.f_bavail * stats.f_frsize,
-            size_bytes: stats.f_blocks * stats.f_frsize,
+            free_bytes: space.free_bytes,
+            size_bytes: space.total_bytes,
         })
     };
     inspect().into()

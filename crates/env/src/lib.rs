@@ -8,6 +8,8 @@ mod clock;
 pub mod cpu_cache;
 mod disk;
 #[doc(hidden)]
+pub mod disk_space;
+#[doc(hidden)]
 pub mod pacing;
 pub mod platform;
 #[doc(hidden)]

@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use anyhow::ensure;
+use env::disk_space::DiskSpace;
 
 /// The memory needed by a mostly idle member.
 const MEMORY_BYTES: u64 = 64 << 20;
@@ -15,8 +16,8 @@ pub fn check(size: usize, data_bytes: u64, dir: &Path) -> anyhow::Result<()> {
     if let Some(available) = memory_available() {
         judge("memory", size, MEMORY_BYTES, available)?;
     }
-    match rustix::fs::statvfs(dir) {
-        Ok(disk) => judge("disk", size, DISK_BYTES + data_bytes, disk.f_bavail * disk.f_frsize),
+    match DiskSpace::of(dir) {
+        Ok(disk) => judge("disk", size, DISK_BYTES + data_bytes, disk.free_bytes),
         Err(_) => Ok(()),
     }
 }

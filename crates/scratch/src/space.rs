@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use env::disk_space::DiskSpace;
 use env::real::RealDisk;
 use env::{Disk as _, File, OpenMode};
 
@@ -98,11 +99,8 @@ struct Usage {
 
 impl Usage {
     fn of(dir: &Path) -> Result<Self, Error> {
-        let stats = rustix::fs::statvfs(dir).map_err(|error| refused("stat", dir)(error.into()))?;
-        Ok(Self {
-            total: stats.f_blocks.saturating_mul(stats.f_frsize),
-            free: stats.f_bavail.saturating_mul(stats.f_frsize),
-        })
+        let space = DiskSpace::of(dir).map_err(refused("stat", dir))?;
+        Ok(Self { total: space.total_bytes, free: space.free_bytes })
     }
 
     /// Just above a level, half of the distance to it stays usable, so that small files still fit.

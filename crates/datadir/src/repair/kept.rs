@@ -5,6 +5,8 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use env::disk_space;
+
 use super::install::DAMAGED_PREFIX;
 use crate::log;
 
@@ -32,12 +34,7 @@ pub fn size_bytes(dir: &Path) -> u64 {
 
 /// Returns whether `dir` has `needed` bytes of free space. Deletes kept files if that is what it takes.
 pub fn ensure_free_space(dir: &Path, needed: u64) -> bool {
-    match rustix::fs::statvfs(dir) {
-        Ok(stats) if stats.f_blocks > 0 => {
-            release(dir, needed.saturating_sub(stats.f_bavail * stats.f_frsize))
-        }
-        _ => true,
-    }
+    disk_space::free_bytes(dir).is_none_or(|free| release(dir, needed.saturating_sub(free)))
 }
 
 /// Like [`ensure_free_space`], for a starting member. Its database may be truncated or missing, so the kept files also

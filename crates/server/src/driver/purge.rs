@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 
 use backend::Backend;
 use crossbeam_channel::Receiver;
+use env::disk_space;
 use env::{Disk, OpenMode};
 
 use super::Common;
@@ -96,9 +97,7 @@ fn purge_closed_wal(disk: &Arc<dyn Disk>, db: &Path, dir: &Path, keep: usize) {
 }
 
 fn is_space_low(dir: &Path) -> bool {
-    rustix::fs::statvfs(dir).is_ok_and(|stats| {
-        stats.f_blocks > 0 && stats.f_bavail.saturating_mul(stats.f_frsize) < LOW_SPACE_BYTES
-    })
+    disk_space::free_bytes(dir).is_some_and(|free| free < LOW_SPACE_BYTES)
 }
 
 /// Starts the purge thread, which runs until `ending` is closed.

@@ -5,6 +5,8 @@
 use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
 
+use env::disk_space;
+
 use crate::bootstrap;
 
 /// The WAL that is kept may be twice as large as the database, or this large if that is more. A link that is faster than
@@ -30,8 +32,7 @@ impl WalBudget {
 
     /// Returns the current budget, which is 0 if the free space is unknown.
     pub fn bytes(&self, database_bytes: u64) -> u64 {
-        let free_bytes = rustix::fs::statvfs(&self.wal_dir)
-            .map_or(0, |stats| stats.f_bavail.saturating_mul(stats.f_frsize));
+        let free_bytes = disk_space::free_bytes(&self.wal_dir).unwrap_or(0);
         self.limit_bytes(database_bytes, free_bytes)
     }
 

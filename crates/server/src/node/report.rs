@@ -1,15 +1,15 @@
 //! The member's account of its own state, for `State.Report` and the metrics. It needs no quorum.
 
+use std::io::ErrorKind;
 use std::path::PathBuf;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use api::member::Member as _;
+use env::disk_space::DiskSpace;
 use proto::etcdserverpb::AlarmType;
 use proto::retcdpb::MemberReport;
 use proto::retcdpb::member_report::{Health, Links, Product, Rollback, Tls};
-use rustix::fs::statvfs;
-use rustix::io::Errno;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout};
 use types::CompatVersion;
@@ -193,14 +193,13 @@ pub(super) struct DiskState {
 pub(crate) async fn watch_disk(node: Node, paths: Vec<PathBuf>) {
     loop {
         let paths = paths.clone();
-        let results =
-            spawn_blocking(move || paths.iter().map(statvfs).collect::<Vec<_>>()).await.unwrap_or_default();
+        let measure = move || paths.iter().map(|path| DiskSpace::of(path)).collect::<Vec<_>>();
+        let results = spawn_blocking(measure).await.unwrap_or_default();
 
-        // Some file systems report no size.
-        let sized = results.iter().flatten().filter(|stats| stats.f_blocks > 0);
+        let mut errors = results.iter().filter_map(|result| result.as_ref().err());
         *node.parts().disk_state.lock() = DiskState {
-            free_bytes: sized.map(|stats| stats.f_bavail.saturating_mul(stats.f_frsize)).min(),
-            are_files_missing: results.iter().any(|result| matches!(result, Err(Errno::NOENT))),
+            free_bytes: results.iter().flatten().filter_map(DiskSpace::known_free_bytes).min(),
+            are_files_missing: errors.any(|error| error.kind() == ErrorKind::NotFound),
         };
 
         polling::pause(DISK_INTERVAL).await;

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::ensure;
 use aws_lc_rs::digest::{Context, SHA256};
+use env::disk_space::DiskSpace;
 use rustix::fs::{Advice, fadvise};
 
 use super::workload;
@@ -95,9 +96,8 @@ fn transfer(from: &Path, to: &mut impl Write) -> io::Result<()> {
 /// Fails when the disk is nearly full.
 pub(super) async fn watch_free_space(dir: &Path) -> anyhow::Result<std::convert::Infallible> {
     loop {
-        let stats = rustix::fs::statvfs(dir)?;
         ensure!(
-            stats.f_bavail * stats.f_frsize >= MIN_FREE_BYTES,
+            DiskSpace::of(dir)?.free_bytes >= MIN_FREE_BYTES,
             "less than 5 GB are free; lower --store-gb or --load"
         );
         tokio::time::sleep(Duration::from_secs(1)).await;
