@@ -36,7 +36,7 @@ use crate::client::PeerUrlHook;
 use crate::endpoint::{Address, Endpoint};
 use crate::error::NOT_SENT;
 use crate::preface::PrefaceCheck;
-use crate::{http_status, peer_url, tunnel};
+use crate::{http_status, peer_url};
 
 const MIN_BACKOFF: Duration = Duration::from_millis(50);
 const MAX_BACKOFF: Duration = Duration::from_secs(1);
@@ -416,6 +416,7 @@ pub async fn dial(host: &str) -> Result<TcpStream, String> {
 }
 
 pub(crate) async fn dial_through(host: &str, proxies: &ProxyRules) -> Result<TcpStream, String> {
+    // As in gRPC-Go, `HTTPS_PROXY` selects the proxy regardless of the endpoint's scheme.
     let proxy = proxies.proxy_for(true, host);
     let first = proxy.map_or(host, |proxy| &proxy.authority[..]);
     let proxy_failed = |text: String| format!("transport: Error while dialing: proxy {first}: {text}");
@@ -428,7 +429,7 @@ pub(crate) async fn dial_through(host: &str, proxies: &ProxyRules) -> Result<Tcp
     stream.set_nodelay(true).map_err(failed)?;
     detect_death(&stream);
     if let Some(proxy) = proxy {
-        tunnel::open(&mut stream, proxy, host).await.map_err(proxy_failed)?;
+        dns::tunnel::open(&mut stream, proxy, host).await.map_err(failed)?.map_err(proxy_failed)?;
     }
     Ok(stream)
 }

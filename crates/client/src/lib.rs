@@ -87,7 +87,6 @@ mod retry;
 mod send_tests;
 mod streams;
 mod timeouts;
-mod tunnel;
 mod watch;
 mod watch_stream;
 mod weak_map;

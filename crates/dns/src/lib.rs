@@ -1,5 +1,5 @@
 //! A minimal DNS client for SRV (service) and PTR (reverse) lookups. Host names are resolved by the system resolver,
-//! and [`dial`] chooses among their addresses.
+//! and [`dial`] chooses among their addresses. The module `tunnel` continues a connection through an HTTP proxy.
 //!
 //! The available resolvers pull in about sixty crates for caching, DNSSEC and four more transports. Even the parser
 //! `hickory-proto` adds 36 crates to a program that uses only `client`, because it needs internationalised names, and
@@ -26,6 +26,8 @@ pub mod dial;
 pub mod message;
 mod resolve;
 mod settings;
+#[doc(hidden)]
+pub mod tunnel;
 
 pub use message::Srv;
 use message::{Answer, Malformed, PTR, Records, SRV, question, read};

@@ -8,13 +8,10 @@ use std::sync::Arc;
 
 use http::header::PROXY_AUTHORIZATION;
 use http::{HeaderValue, Request, Uri};
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncWrite};
 use types::{Proxy, ProxyRules};
 
 use crate::url::{PeerUrl, Scheme};
-
-/// The size limit for the proxy's response to a `CONNECT` request.
-const MAX_HEADER_BYTES: usize = 16 << 10;
 
 #[derive(Clone, Default)]
 pub(crate) struct Proxies(Arc<ProxyRules>);
@@ -48,13 +45,7 @@ impl Proxies {
         stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
     ) -> io::Result<()> {
         let Some(proxy) = self.of(url).filter(|_| url.scheme().is_secure()) else { return Ok(()) };
-        stream.write_all(proxy.tunnel_request(url.authority()).as_bytes()).await?;
-        let mut head = Vec::new();
-        while !head.ends_with(b"\r\n\r\n") && head.len() < MAX_HEADER_BYTES {
-            // Read one byte at a time, because the bytes after the headers come from the peer.
-            head.push(stream.read_u8().await?);
-        }
-        let opened = Proxy::check_tunnel(&String::from_utf8_lossy(&head));
+        let opened = dns::tunnel::open(stream, proxy, url.authority()).await?;
         opened.map_err(|refusal| io::Error::other(format!("proxy {proxy:?}: {refusal}")))
     }
 
@@ -73,6 +64,8 @@ impl Proxies {
 
 #[cfg(test)]
 mod tests {
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
     use super::*;
 
     fn proxies(value: &'static str) -> Proxies {

@@ -14,14 +14,12 @@ use std::time::Duration;
 use http::Uri;
 use hyper_util::client::legacy::connect::{Connected, Connection};
 use hyper_util::rt::TokioIo;
-use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, ReadBuf};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use types::{Proxy, ProxyRules};
 
 /// The total time allowed for name resolution, the TCP connection, the proxy tunnel and the TLS handshake.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-/// The maximum size of a proxy's response to a CONNECT request, in bytes.
-const MAX_TUNNEL_RESPONSE_BYTES: usize = 16 << 10;
 
 /// The text in a TLS handshake error which shows that the server's CA is not trusted.
 const UNKNOWN_CA: &str = "signed by unknown authority";
@@ -121,14 +119,7 @@ async fn dial(access: &Access, uri: &Uri) -> io::Result<Stream> {
         return Ok(Stream { io, is_forwarded: proxy.is_some() });
     }
     if let Some(proxy) = proxy {
-        io.write_all(proxy.tunnel_request(&target).as_bytes()).await?;
-        io.flush().await?;
-        let mut response = Vec::new();
-        // Read byte by byte, because the data after the response belongs to the tunneled connection.
-        while !response.ends_with(b"\r\n\r\n") && response.len() < MAX_TUNNEL_RESPONSE_BYTES {
-            response.push(io.read_u8().await?);
-        }
-        Proxy::check_tunnel(&String::from_utf8_lossy(&response)).map_err(io::Error::other)?;
+        dns::tunnel::open(&mut io, proxy, &target).await?.map_err(io::Error::other)?;
     }
     let io = access.tls.connect(io, uri.host().unwrap_or_default()).await?;
     Ok(Stream { io: Box::new(io), is_forwarded: false })
