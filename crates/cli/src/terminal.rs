@@ -40,6 +40,12 @@ pub fn ask(prompt: &str) -> std::io::Result<String> {
     read.map(|line| line.trim().to_owned())
 }
 
+/// Returns whether a line confirms a question that ends in `[y/N]`.
+#[doc(hidden)]
+pub fn is_yes(line: &str) -> bool {
+    ["y", "yes"].iter().any(|word| line.trim().eq_ignore_ascii_case(word))
+}
+
 /// The terminal settings from before the first prompt.
 static ORIGINAL_SETTINGS: OnceLock<Termios> = OnceLock::new();
 static IS_ECHO_DISABLED: AtomicBool = AtomicBool::new(false);
@@ -128,6 +134,16 @@ pub(crate) fn restore_echo() {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_y_and_yes_confirm() {
+        for line in ["y\n", "Y\n", " Yes \r\n"] {
+            assert!(is_yes(line), "{line:?}");
+        }
+        for line in ["", "\n", "n\n", "ye\n", "yes no\n"] {
+            assert!(!is_yes(line), "{line:?}");
+        }
+    }
 
     #[test]
     fn a_window_is_as_wide_as_it_is() {

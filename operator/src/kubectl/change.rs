@@ -3,6 +3,7 @@
 use std::fmt::Debug;
 
 use cli::Flags;
+use cli::terminal::is_yes;
 use jiff::{Timestamp, Zoned};
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::api::{ListParams, Patch, PatchParams, PostParams};
@@ -201,7 +202,7 @@ fn confirm(yes: bool, question: &str) -> anyhow::Result<()> {
     eprint!("{question} [y/N] ");
     let mut line = String::new();
     std::io::stdin().read_line(&mut line)?;
-    if matches!(line.trim(), "y" | "yes") {
+    if is_yes(&line) {
         return Ok(());
     }
     anyhow::bail!("nothing was changed")

@@ -5,6 +5,7 @@ use std::io::IsTerminal as _;
 
 use bytes::Bytes;
 use cli::Flags;
+use cli::terminal::is_yes;
 use client::proto::etcdserverpb as pb;
 use client::proto::etcdserverpb::compare::CompareResult;
 use client::proto::etcdserverpb::request_op::Request as Op;
@@ -49,7 +50,7 @@ impl Consent {
             return Ok(self == Self::Given);
         }
 
-        Ok(["y", "yes"].contains(&&*ask(&format!("{question} [y/N]")).await?))
+        Ok(is_yes(&ask(&format!("{question} [y/N]")).await?))
     }
 }
 
