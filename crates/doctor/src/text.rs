@@ -3,6 +3,7 @@
 use std::fmt::Write as _;
 
 pub(crate) use cli::text::printable as plain;
+pub(crate) use gotext::counted;
 
 use crate::cause::{Cause, Depth, Section};
 use crate::finding::{Finding, Level};
@@ -33,11 +34,6 @@ pub fn report(report: &Report) -> String {
     out.extend(report.sizes.iter().map(ToString::to_string));
     out.extend(report.writes.iter().map(ToString::to_string));
     out + &verdict(report)
-}
-
-/// Formats a count with its noun, such as `2 keys`.
-pub(crate) fn counted(count: u64, what: &str) -> String {
-    format!("{count} {what}{}", if count == 1 { "" } else { "s" })
 }
 
 fn block(out: &mut String, finding: &Finding) {

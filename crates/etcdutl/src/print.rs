@@ -4,7 +4,8 @@ use std::io::{self, Write as _};
 
 pub use cli::print::Format;
 use cli::print::table;
-use gotext::{json_string, size};
+use gotext::json_writer::Object;
+use gotext::size;
 
 use crate::commands::hash_kv::HashKv;
 use crate::commands::status::Status;
@@ -94,11 +95,14 @@ fn render(format: Format, borders: OutputVersion, cells: &[Cell]) -> Result<Stri
         }
         Format::Fields => cells.iter().map(|cell| format!("\"{}\" : {}\n", cell.field, cell.value)).collect(),
         Format::Json => {
-            let member = |cell: &Cell| {
-                let value = if cell.is_text { json_string(&cell.value) } else { cell.value.clone() };
-                format!("\"{}\":{value}", cell.key)
+            let add = |object: Object, cell: &Cell| {
+                if cell.is_text {
+                    object.text(cell.key, &cell.value)
+                } else {
+                    object.raw(cell.key, &cell.value)
+                }
             };
-            format!("{{{}}}\n", cells.iter().map(member).collect::<Vec<_>>().join(","))
+            cells.iter().fold(Object::new(), add).end() + "\n"
         }
         Format::Protobuf => {
             return Err(Failure::new(BAD_FEATURE, "protobuf not supported as output format"));

@@ -14,7 +14,10 @@
 
 pub mod duration;
 mod json;
+#[doc(hidden)]
+pub mod json_writer;
 mod number;
+mod plural;
 mod quoted;
 mod shell;
 mod size;
@@ -23,6 +26,8 @@ mod typed_size;
 pub use duration::GoDuration;
 pub use json::{Escapes, json_string, log_string, write_json_string};
 pub use number::{NumberFault, boolean, float, int, parse_bool, parse_int, parse_uint, uint};
+#[doc(hidden)]
+pub use plural::counted;
 pub use quoted::{is_printable, quote, quote_list, unquote_front};
 #[doc(hidden)]
 pub use shell::shell_word;

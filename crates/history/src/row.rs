@@ -102,7 +102,7 @@ impl<'a> Row<'a> {
 
 /// Returns `1 key` or `2 keys`.
 pub fn count_keys(count: usize) -> String {
-    format!("{count} {}", if count == 1 { "key" } else { "keys" })
+    gotext::counted(count, "key")
 }
 
 impl Action {

@@ -11,10 +11,11 @@
 //! **Source**: etcd `server/etcdserver/api/membership/cluster.go`.
 
 use bytes::Bytes;
+use gotext::json_writer::Object as ObjectWriter;
 use proto::raftpb;
 use types::MemberId;
 
-use crate::json::{JsonError, Object, ObjectWriter};
+use crate::json::{JsonError, Object};
 use crate::member::Member;
 
 /// A change to the cluster's membership.
@@ -141,11 +142,7 @@ fn read_context(context: &[u8]) -> Result<(Member, bool), JsonError> {
 }
 
 fn promote_context(id: MemberId) -> String {
-    let mut writer = ObjectWriter::new();
-    writer.raw("id", &id.0.to_string());
-    writer.raw("peerURLs", "null");
-    writer.raw("isPromote", "true");
-    writer.finish()
+    ObjectWriter::new().raw("id", id.0).raw("peerURLs", "null").raw("isPromote", true).end()
 }
 
 #[cfg(test)]

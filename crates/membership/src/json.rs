@@ -1,6 +1,5 @@
-//! Reads and writes JSON in the same way as Go's `encoding/json`.
+//! Reads JSON in the same way as Go's `encoding/json`.
 
-use gotext::json_string;
 use serde_json::Value;
 
 /// JSON is invalid or does not have the expected structure.
@@ -17,50 +16,6 @@ pub enum JsonError {
         /// A description of the expected type.
         expected: &'static str,
     },
-}
-
-/// Writes one JSON object, field by field, without whitespace.
-pub(crate) struct ObjectWriter {
-    text: String,
-}
-
-impl ObjectWriter {
-    pub(crate) fn new() -> Self {
-        Self { text: "{".to_owned() }
-    }
-
-    fn name(&mut self, name: &str) {
-        if self.text.len() > 1 {
-            self.text.push(',');
-        }
-        self.text.push_str(&json_string(name));
-        self.text.push(':');
-    }
-
-    /// Writes a field whose value is already encoded as JSON.
-    pub(crate) fn raw(&mut self, name: &str, json: &str) {
-        self.name(name);
-        self.text.push_str(json);
-    }
-
-    pub(crate) fn string(&mut self, name: &str, value: &str) {
-        self.name(name);
-        self.text.push_str(&json_string(value));
-    }
-
-    pub(crate) fn strings(&mut self, name: &str, values: &[String]) {
-        self.name(name);
-        for (at, value) in values.iter().enumerate() {
-            self.text.push(if at == 0 { '[' } else { ',' });
-            self.text.push_str(&json_string(value));
-        }
-        self.text.push_str(if values.is_empty() { "[]" } else { "]" });
-    }
-
-    pub(crate) fn finish(mut self) -> String {
-        self.text.push('}');
-        self.text
-    }
 }
 
 /// A parsed JSON object. A field that is `null` is treated as missing.

@@ -10,9 +10,11 @@
 //!
 //! **Source**: etcd `server/etcdserver/api/membership/member.go`.
 
+use gotext::json_string;
+use gotext::json_writer::{Object as ObjectWriter, array};
 use types::MemberId;
 
-use crate::json::{JsonError, Object, ObjectWriter};
+use crate::json::{JsonError, Object};
 
 /// The attributes that a member publishes after it has started.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -39,9 +41,7 @@ pub struct Member {
 impl Attributes {
     /// Encodes the attributes as JSON.
     pub fn to_json(&self) -> String {
-        let mut writer = ObjectWriter::new();
-        self.write(&mut writer);
-        writer.finish()
+        self.write(ObjectWriter::new()).end()
     }
 
     /// Parses the attributes from JSON.
@@ -49,13 +49,8 @@ impl Attributes {
         Self::read(&Object::parse(json)?)
     }
 
-    fn write(&self, writer: &mut ObjectWriter) {
-        if !self.name.is_empty() {
-            writer.string("name", &self.name);
-        }
-        if !self.client_urls.is_empty() {
-            writer.strings("clientURLs", &self.client_urls);
-        }
+    fn write(&self, writer: ObjectWriter) -> ObjectWriter {
+        writer.text_if_any("name", &self.name).list("clientURLs", self.client_urls.iter().map(json_string))
     }
 
     fn read(object: &Object) -> Result<Self, JsonError> {
@@ -77,15 +72,8 @@ impl Member {
 
     /// Encodes the member as JSON, as used in the `members` bucket, the `/members` endpoint and configuration changes.
     pub fn to_json(&self) -> String {
-        let mut writer = ObjectWriter::new();
-        self.write(&mut writer);
-        writer.finish()
-    }
-
-    pub(crate) fn write(&self, writer: &mut ObjectWriter) {
-        writer.raw("id", &self.id.0.to_string());
-        self.write_raft_attributes(writer);
-        self.attributes.write(writer);
+        let writer = ObjectWriter::new().raw("id", self.id.0);
+        self.attributes.write(self.write_raft_attributes(writer)).end()
     }
 
     /// Parses a member from JSON.
@@ -101,16 +89,13 @@ impl Member {
     }
 
     pub(crate) fn raft_attributes_to_json(&self) -> String {
-        let mut writer = ObjectWriter::new();
-        self.write_raft_attributes(&mut writer);
-        writer.finish()
+        self.write_raft_attributes(ObjectWriter::new()).end()
     }
 
-    fn write_raft_attributes(&self, writer: &mut ObjectWriter) {
-        writer.strings("peerURLs", &self.peer_urls);
-        if self.is_learner {
-            writer.raw("isLearner", "true");
-        }
+    fn write_raft_attributes(&self, writer: ObjectWriter) -> ObjectWriter {
+        writer
+            .raw("peerURLs", array(self.peer_urls.iter().map(json_string)))
+            .flag("isLearner", self.is_learner)
     }
 
     pub(crate) fn read_raft_attributes(&mut self, object: &Object) -> Result<(), JsonError> {

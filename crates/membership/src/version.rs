@@ -5,9 +5,10 @@
 //!
 //! **Source**: etcd `server/etcdserver/version/{monitor,downgrade}.go`.
 
+use gotext::json_writer::Object as ObjectWriter;
 use types::Version;
 
-use crate::json::{JsonError, Object, ObjectWriter};
+use crate::json::{JsonError, Object};
 
 /// The state of the downgrade job, stored under `downgrade` in the `cluster` bucket. A finished or cancelled job is
 /// stored as the default value.
@@ -22,10 +23,7 @@ pub struct DowngradeInfo {
 impl DowngradeInfo {
     /// Encodes the job as the JSON that is stored.
     pub fn to_json(&self) -> String {
-        let mut writer = ObjectWriter::new();
-        writer.string("target-version", &self.target_version);
-        writer.raw("enabled", if self.enabled { "true" } else { "false" });
-        writer.finish()
+        ObjectWriter::new().text("target-version", &self.target_version).raw("enabled", self.enabled).end()
     }
 
     /// Parses the stored JSON.

@@ -6,6 +6,7 @@ use cli::print::table;
 use cli::text::printable;
 use client::proto::retcdpb::{BackupStatusRequest, BackupStatusResponse};
 use gotext::json_string;
+use gotext::json_writer::{Object, array};
 use jiff::Timestamp;
 
 use super::backup::is_json;
@@ -109,23 +110,21 @@ impl Report {
 
     fn json(&self) -> String {
         let status = &self.status;
-        let errors: Vec<_> = status.errors.iter().map(json_string).collect();
-        let fields = [
-            ("endpoint", json_string(&self.endpoint)),
-            ("url", json_string(&status.url)),
-            ("line", status.line.to_string()),
-            ("shipper", json_string(format!("{:x}", status.shipper))),
-            ("shipperName", json_string(&status.shipper_name)),
-            ("storedIndex", status.stored_index.to_string()),
-            ("storedUntil", json_string(time(status.stored_until))),
-            ("lastFull", json_string(time(status.last_full))),
-            ("windowStart", json_string(time(status.window_start))),
-            ("errors", format!("[{}]", errors.join(","))),
-            ("healthy", self.is_healthy().to_string()),
-            ("writeRequestsPerHour", status.write_requests_per_hour.to_string()),
-            ("readRequestsPerHour", status.read_requests_per_hour.to_string()),
-        ];
-        format!("{{{}}}", fields.map(|(name, value)| format!("\"{name}\":{value}")).join(","))
+        Object::new()
+            .text("endpoint", &self.endpoint)
+            .text("url", &status.url)
+            .raw("line", status.line)
+            .text("shipper", format!("{:x}", status.shipper))
+            .text("shipperName", &status.shipper_name)
+            .raw("storedIndex", status.stored_index)
+            .text("storedUntil", time(status.stored_until))
+            .text("lastFull", time(status.last_full))
+            .text("windowStart", time(status.window_start))
+            .raw("errors", array(status.errors.iter().map(json_string)))
+            .raw("healthy", self.is_healthy())
+            .raw("writeRequestsPerHour", status.write_requests_per_hour)
+            .raw("readRequestsPerHour", status.read_requests_per_hour)
+            .end()
     }
 }
 

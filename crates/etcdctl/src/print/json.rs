@@ -1,15 +1,16 @@
 //! The `json` output format. It matches Go's encoder: keys are in declaration order, zero values are omitted, bytes are
 //! base64, and `<`, `>` and `&` are escaped.
 
-use std::fmt::{Display, Write as _};
+use std::fmt::{self, Display};
 
-use base64::Engine as _;
+use base64::display::Base64Display;
 use base64::engine::general_purpose::STANDARD;
 use client::proto::authpb::Permission;
 use client::proto::etcdserverpb as pb;
 use client::proto::etcdserverpb::response_op::Response;
 use client::proto::mvccpb::{Event, KeyValue};
 use gotext::json_string as string;
+use gotext::json_writer::{Object, array};
 
 use super::{Answer, Health, OutputVersion};
 
@@ -33,10 +34,10 @@ fn render_3_5(hex: bool, answer: Answer<'_>) -> String {
         }
         Answer::EndpointHealth(list) => array(list.iter().map(health)),
         Answer::EndpointStatus(list) => array(list.iter().map(|(endpoint, response)| {
-            Object::new().raw("Endpoint", string(endpoint)).raw("Status", status_3_5(response).end()).end()
+            Object::new().text("Endpoint", endpoint).raw("Status", status_3_5(response).end()).end()
         })),
         Answer::EndpointHashKv(list) => array(list.iter().map(|(endpoint, response)| {
-            Object::new().raw("Endpoint", string(endpoint)).raw("HashKV", hash_3_5(response).end()).end()
+            Object::new().text("Endpoint", endpoint).raw("HashKV", hash_3_5(response).end()).end()
         })),
         _ => render_3_7(false, answer),
     }
@@ -49,25 +50,25 @@ fn render_3_7(hex: bool, answer: Answer<'_>) -> String {
         Answer::Del(response) => delete_range(Object::new(), response).end(),
         Answer::Txn(response) => txn(Object::new(), response).end(),
         Answer::Watch(response) => watch(OutputVersion::V3_7, response),
-        Answer::Grant(response) => Object::embedding(&response.header)
+        Answer::Grant(response) => embedding(&response.header)
             .number("ID", response.id)
             .number("TTL", response.ttl)
-            .raw("Error", string(&response.error))
+            .text("Error", &response.error)
             .end(),
         Answer::Revoke(_, response) => header_only(&response.header),
         Answer::KeepAlive(response) => {
-            Object::embedding(&response.header).raw("ID", response.id).raw("TTL", response.ttl).end()
+            embedding(&response.header).raw("ID", response.id).raw("TTL", response.ttl).end()
         }
         Answer::TimeToLive(response, _) => time_to_live(response),
         Answer::Leases(response) => {
             let lease = |lease: &pb::LeaseStatus| Object::new().raw("id", lease.id).end();
-            Object::embedding(&response.header).raw("leases", array(response.leases.iter().map(lease))).end()
+            embedding(&response.header).raw("leases", array(response.leases.iter().map(lease))).end()
         }
         Answer::Alarm(response) => {
             let alarm = |alarm: &pb::AlarmMember| {
                 Object::new().number("memberID", alarm.member_id).number("alarm", alarm.alarm).end()
             };
-            Object::with(&response.header).list("alarms", response.alarms.iter().map(alarm)).end()
+            with_header(&response.header).list("alarms", response.alarms.iter().map(alarm)).end()
         }
         Answer::MemberAdd(response) => match hex {
             true => Object::new()
@@ -75,7 +76,7 @@ fn render_3_7(hex: bool, answer: Answer<'_>) -> String {
                 .raw("member", response.member.as_ref().map_or("null".to_owned(), hex_member))
                 .raw("members", array(response.members.iter().map(hex_member)))
                 .end(),
-            false => Object::with(&response.header)
+            false => with_header(&response.header)
                 .option("member", response.member.as_ref().map(member))
                 .list("members", response.members.iter().map(member))
                 .end(),
@@ -86,29 +87,29 @@ fn render_3_7(hex: bool, answer: Answer<'_>) -> String {
         Answer::MemberList(response) => members(hex, &response.header, &response.members),
         Answer::EndpointHealth(list) => array_or_null(list.iter().map(health)),
         Answer::EndpointStatus(list) => array_or_null(list.iter().map(|(endpoint, response)| {
-            Object::new().raw("Endpoint", string(endpoint)).raw("Status", status(response)).end()
+            Object::new().text("Endpoint", endpoint).raw("Status", status(response)).end()
         })),
         Answer::EndpointHashKv(list) => array_or_null(list.iter().map(|(endpoint, response)| {
             let hash = hash_3_5(response).number("hash_revision", response.hash_revision).end();
-            Object::new().raw("Endpoint", string(endpoint)).raw("HashKV", hash).end()
+            Object::new().text("Endpoint", endpoint).raw("HashKV", hash).end()
         })),
         Answer::MoveLeader(_, _, response) => header_only(&response.header),
         Answer::Downgrade(_, response) => {
-            Object::with(&response.header).text("version", &response.version).end()
+            with_header(&response.header).text_if_any("version", &response.version).end()
         }
         Answer::RoleGet(_, response) => {
-            Object::with(&response.header).list("perm", response.perm.iter().map(permission)).end()
+            with_header(&response.header).list("perm", response.perm.iter().map(permission)).end()
         }
         Answer::RoleList(response) => {
-            Object::with(&response.header).list("roles", response.roles.iter().map(string)).end()
+            with_header(&response.header).list("roles", response.roles.iter().map(string)).end()
         }
         Answer::UserGet(_, response) => {
-            Object::with(&response.header).list("roles", response.roles.iter().map(string)).end()
+            with_header(&response.header).list("roles", response.roles.iter().map(string)).end()
         }
         Answer::UserList(response) => {
-            Object::with(&response.header).list("users", response.users.iter().map(string)).end()
+            with_header(&response.header).list("users", response.users.iter().map(string)).end()
         }
-        Answer::AuthStatus(response) => Object::with(&response.header)
+        Answer::AuthStatus(response) => with_header(&response.header)
             .flag("enabled", response.enabled)
             .number("authRevision", response.auth_revision)
             .end(),
@@ -126,147 +127,79 @@ fn render_3_7(hex: bool, answer: Answer<'_>) -> String {
 
 type Header = Option<pb::ResponseHeader>;
 
-/// The output so far, which ends inside an object. Keys and values are encoded in place, because they can be large.
-struct Object(String);
+/// Bytes as a JSON string. They are encoded in place, because keys and values can be large.
+struct Base64<'a>(&'a [u8]);
 
-impl Object {
-    fn new() -> Self {
-        Self("{".to_owned())
-    }
-
-    /// Starts an object with the response header nested under the key `header`.
-    fn with(header: &Header) -> Self {
-        Self::new().header(header)
-    }
-
-    fn header(self, header: &Header) -> Self {
-        self.object("header", header.as_ref(), Self::header_members)
-    }
-
-    /// Starts an object with the fields of the response header at the top level.
-    fn embedding(header: &Header) -> Self {
-        Self::new().header_members(&header.unwrap_or_default())
-    }
-
-    fn header_members(self, header: &pb::ResponseHeader) -> Self {
-        self.number("cluster_id", header.cluster_id)
-            .number("member_id", header.member_id)
-            .number("revision", header.revision)
-            .number("raft_term", header.raft_term)
-    }
-
-    fn raw(mut self, name: &str, value: impl Display) -> Self {
-        if !self.0.ends_with('{') {
-            self.0.push(',');
-        }
-        let _ = write!(self.0, "\"{name}\":{value}");
-        self
-    }
-
-    fn option(self, name: &str, value: Option<String>) -> Self {
-        match value {
-            Some(value) => self.raw(name, value),
-            None => self,
-        }
-    }
-
-    fn number(self, name: &str, value: impl Into<i128>) -> Self {
-        let value = value.into();
-        if value == 0 { self } else { self.raw(name, value) }
-    }
-
-    fn flag(self, name: &str, value: bool) -> Self {
-        self.option(name, value.then(|| "true".to_owned()))
-    }
-
-    fn text(self, name: &str, value: &str) -> Self {
-        self.option(name, (!value.is_empty()).then(|| string(value)))
-    }
-
-    fn bytes(mut self, name: &str, value: &[u8]) -> Self {
-        if !value.is_empty() {
-            self = self.raw(name, '"');
-            STANDARD.encode_string(value, &mut self.0);
-            self.0.push('"');
-        }
-        self
-    }
-
-    /// Adds an object, whose members `fill` adds.
-    fn object<T>(self, name: &str, value: Option<&T>, fill: fn(Self, &T) -> Self) -> Self {
-        match value {
-            Some(value) => Self(fill(self.raw(name, '{'), value).end()),
-            None => self,
-        }
-    }
-
-    /// Adds a list of objects, unless it is empty.
-    fn objects<T>(mut self, name: &str, items: &[T], fill: fn(Self, &T) -> Self) -> Self {
-        let Some((first, others)) = items.split_first() else { return self };
-        self = fill(self.raw(name, "[{"), first);
-        for item in others {
-            self.0.push_str("},{");
-            self = fill(self, item);
-        }
-        self.0.push_str("}]");
-        self
-    }
-
-    fn list(self, name: &str, items: impl ExactSizeIterator<Item = String>) -> Self {
-        let value = (items.len() > 0).then(|| array(items));
-        self.option(name, value)
-    }
-
-    fn end(mut self) -> String {
-        self.0.push('}');
-        self.0
+impl Display for Base64<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("\"")?;
+        Display::fmt(&Base64Display::new(self.0, &STANDARD), f)?;
+        f.write_str("\"")
     }
 }
 
-fn array(items: impl Iterator<Item = String>) -> String {
-    format!("[{}]", items.collect::<Vec<_>>().join(","))
+/// Returns `None` for empty bytes, which are omitted.
+fn bytes(value: &[u8]) -> Option<Base64<'_>> {
+    (!value.is_empty()).then_some(Base64(value))
+}
+
+/// Starts an object with the response header nested under the key `header`.
+fn with_header(header: &Header) -> Object {
+    add_header(Object::new(), header)
+}
+
+fn add_header(object: Object, header: &Header) -> Object {
+    object.object("header", header.as_ref(), header_fields)
+}
+
+/// Starts an object with the fields of the response header at the top level.
+fn embedding(header: &Header) -> Object {
+    header_fields(Object::new(), &header.unwrap_or_default())
+}
+
+fn header_fields(object: Object, header: &pb::ResponseHeader) -> Object {
+    object
+        .number("cluster_id", header.cluster_id)
+        .number("member_id", header.member_id)
+        .number("revision", header.revision)
+        .number("raft_term", header.raft_term)
 }
 
 fn array_or_null(items: impl ExactSizeIterator<Item = String>) -> String {
     if items.len() == 0 { "null".to_owned() } else { array(items) }
 }
 
-fn base64(bytes: &[u8]) -> String {
-    format!("\"{}\"", STANDARD.encode(bytes))
-}
-
 fn response_header(header: &pb::ResponseHeader) -> String {
-    Object::new().header_members(header).end()
+    header_fields(Object::new(), header).end()
 }
 
 fn header_only(header: &Header) -> String {
-    Object::with(header).end()
+    with_header(header).end()
 }
 
 fn key_value(object: Object, kv: &KeyValue) -> Object {
     object
-        .bytes("key", &kv.key)
+        .option("key", bytes(&kv.key))
         .number("create_revision", kv.create_revision)
         .number("mod_revision", kv.mod_revision)
         .number("version", kv.version)
-        .bytes("value", &kv.value)
+        .option("value", bytes(&kv.value))
         .number("lease", kv.lease)
 }
 
 fn range(object: Object, response: &pb::RangeResponse) -> Object {
-    object
-        .header(&response.header)
+    add_header(object, &response.header)
         .objects("kvs", &response.kvs, key_value)
         .flag("more", response.more)
         .number("count", response.count)
 }
 
 fn put(object: Object, response: &pb::PutResponse) -> Object {
-    object.header(&response.header).object("prev_kv", response.prev_kv.as_ref(), key_value)
+    add_header(object, &response.header).object("prev_kv", response.prev_kv.as_ref(), key_value)
 }
 
 fn delete_range(object: Object, response: &pb::DeleteRangeResponse) -> Object {
-    object.header(&response.header).number("deleted", response.deleted).objects(
+    add_header(object, &response.header).number("deleted", response.deleted).objects(
         "prev_kvs",
         &response.prev_kvs,
         key_value,
@@ -274,7 +207,7 @@ fn delete_range(object: Object, response: &pb::DeleteRangeResponse) -> Object {
 }
 
 fn txn(object: Object, response: &pb::TxnResponse) -> Object {
-    object.header(&response.header).flag("succeeded", response.succeeded).objects(
+    add_header(object, &response.header).flag("succeeded", response.succeeded).objects(
         "responses",
         &response.responses,
         operation,
@@ -321,11 +254,11 @@ fn watch(version: OutputVersion, response: &pb::WatchResponse) -> String {
 }
 
 fn time_to_live(response: &pb::LeaseTimeToLiveResponse) -> String {
-    Object::embedding(&response.header)
+    embedding(&response.header)
         .raw("id", response.id)
         .raw("ttl", response.ttl)
         .raw("granted-ttl", response.granted_ttl)
-        .raw("keys", array_or_null(response.keys.iter().map(|key| base64(key))))
+        .raw("keys", array_or_null(response.keys.iter().map(|key| Base64(key).to_string())))
         .end()
 }
 
@@ -341,7 +274,7 @@ fn hex_member(member: &pb::Member) -> String {
 fn hex_member_3_5(member: &pb::Member) -> String {
     Object::new()
         .raw("ID", format_args!("\"{:x}\"", member.id))
-        .raw("name", string(&member.name))
+        .text("name", &member.name)
         .raw("peerURLs", array_or_null(member.peer_ur_ls.iter().map(string)))
         .raw("clientURLS", array_or_null(member.client_ur_ls.iter().map(string)))
         .end()
@@ -349,7 +282,7 @@ fn hex_member_3_5(member: &pb::Member) -> String {
 
 fn member_with(object: Object, member: &pb::Member) -> String {
     object
-        .text("name", &member.name)
+        .text_if_any("name", &member.name)
         .list("peerURLs", member.peer_ur_ls.iter().map(string))
         .list("clientURLs", member.client_ur_ls.iter().map(string))
         .flag("isLearner", member.is_learner)
@@ -372,30 +305,30 @@ fn members(hex: bool, header: &Header, list: &[pb::Member]) -> String {
             .raw("header", hex_header(header))
             .raw("members", array(list.iter().map(hex_member)))
             .end(),
-        false => Object::with(header).list("members", list.iter().map(member)).end(),
+        false => with_header(header).list("members", list.iter().map(member)).end(),
     }
 }
 
 fn health(health: &Health) -> String {
     Object::new()
-        .raw("endpoint", string(&health.endpoint))
+        .text("endpoint", &health.endpoint)
         .raw("health", health.health)
-        .raw("took", string(&health.took))
-        .text("error", &health.error)
+        .text("took", &health.took)
+        .text_if_any("error", &health.error)
         .end()
 }
 
 /// Starts an object with the fields of a hash that etcd 3.5 knows.
 fn hash_3_5(response: &pb::HashKvResponse) -> Object {
-    Object::with(&response.header)
+    with_header(&response.header)
         .number("hash", response.hash)
         .number("compact_revision", response.compact_revision)
 }
 
 /// Starts an object with the fields of a status that etcd 3.5 knows.
 fn status_3_5(response: &pb::StatusResponse) -> Object {
-    Object::with(&response.header)
-        .text("version", &response.version)
+    with_header(&response.header)
+        .text_if_any("version", &response.version)
         .number("dbSize", response.db_size)
         .number("leader", response.leader)
         .number("raftIndex", response.raft_index)
@@ -408,10 +341,10 @@ fn status_3_5(response: &pb::StatusResponse) -> Object {
 
 fn status(response: &pb::StatusResponse) -> String {
     let downgrade = |info: &pb::DowngradeInfo| {
-        Object::new().flag("enabled", info.enabled).text("targetVersion", &info.target_version).end()
+        Object::new().flag("enabled", info.enabled).text_if_any("targetVersion", &info.target_version).end()
     };
     status_3_5(response)
-        .text("storageVersion", &response.storage_version)
+        .text_if_any("storageVersion", &response.storage_version)
         .number("dbSizeQuota", response.db_size_quota)
         .option("downgradeInfo", response.downgrade_info.as_ref().map(downgrade))
         .end()
@@ -420,7 +353,7 @@ fn status(response: &pb::StatusResponse) -> String {
 fn permission(permission: &Permission) -> String {
     Object::new()
         .number("permType", permission.perm_type)
-        .bytes("key", &permission.key)
-        .bytes("range_end", &permission.range_end)
+        .option("key", bytes(&permission.key))
+        .option("range_end", bytes(&permission.range_end))
         .end()
 }

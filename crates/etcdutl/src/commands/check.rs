@@ -23,7 +23,8 @@ use backend::{Backend, BucketId, View, schema};
 use bytes::Bytes;
 use cli::text::printable;
 use env::{DirEntry, Disk, OpenMode};
-use gotext::size;
+use gotext::json_writer::{Object, array};
+use gotext::{counted, size};
 use membership::{Cluster, EntryError};
 use mvcc::Store;
 use types::{
@@ -34,7 +35,6 @@ use wal::WalSnapshot;
 use super::Invocation;
 use crate::failure::{ERROR, Failure};
 use crate::files::{self, MemberFiles};
-use crate::json::{Object, array};
 use crate::print::{self, Format, write_stdout};
 use crate::progress::Progress;
 
@@ -297,7 +297,11 @@ fn examine(backend: &Backend, report: &mut Report) -> Result<Database, Failure> 
     report.add(
         PART,
         Severity::Fact,
-        format!("{} at revision {}, {compacted}", count(store.live_keys(), "key"), store.current_revision()),
+        format!(
+            "{} at revision {}, {compacted}",
+            counted(store.live_keys(), "key"),
+            store.current_revision()
+        ),
     );
     if restored.resume_compaction.is_some() {
         report.add(PART, Severity::Note, "a compaction was interrupted; the member completes it at startup");
@@ -379,8 +383,8 @@ fn check_leases(view: &View, attached: &[(Bytes, LeaseId)], report: &mut Report)
         }
     }
     let lost = attached.iter().filter(|(_, lease)| !leases.contains(lease)).count();
-    let attached = count(attached.len() - lost, "key");
-    let text = format!("{}, {attached} attached", count(leases.len(), "lease"));
+    let attached = counted(attached.len() - lost, "key");
+    let text = format!("{}, {attached} attached", counted(leases.len(), "lease"));
     report.add("database", Severity::Fact, text);
     if lost > 0 {
         report.add(
@@ -388,7 +392,7 @@ fn check_leases(view: &View, attached: &[(Bytes, LeaseId)], report: &mut Report)
             Severity::Note,
             format!(
                 "{} attached to a lease that does not exist; such keys are kept without a lease",
-                count(lost, "key")
+                counted(lost, "key")
             ),
         );
     }
@@ -439,7 +443,7 @@ fn check_members(view: &View, position: LogPosition, report: &mut Report) -> Res
             report.add(
                 "database",
                 Severity::Fact,
-                format!("{}: {}", count(names.len(), "member"), names.join(", ")),
+                format!("{}: {}", counted(names.len(), "member"), names.join(", ")),
             );
             Ok(Database { position, members: cluster })
         }
@@ -490,7 +494,7 @@ fn read_log(disk: &dyn Disk, files: &MemberFiles, report: &mut Report) -> Result
     let described = format!(
         "{}: {}, entries up to index {last}, term {}, committed up to {commit}",
         dir.display(),
-        count(names.len(), "segment"),
+        counted(names.len(), "segment"),
         replayed.hard_state.term
     );
     report.add(PART, Severity::Fact, described);
@@ -541,7 +545,7 @@ fn check_v2_keys(disk: &dyn Disk, files: &MemberFiles, report: &mut Report) {
         let text = format!(
             "{} of the retired v2 API, starting with {first}: from 3.6 on, a member refuses to start with them; to \
              keep them, start the member with --compat-version=3.5",
-            count(keys.len(), "key")
+            counted(keys.len(), "key")
         );
         report.add("snapshots", Severity::Note, text);
     }
@@ -586,7 +590,7 @@ fn check_snapshots(disk: &dyn Disk, files: &MemberFiles, log: Option<&Log>, repo
     let Some(log) = log else { return };
     let wanted = log.newest.position;
     let known = usable.iter().filter(|position| log.valid.contains(position)).count();
-    report.add(PART, Severity::Fact, format!("{} referenced by the WAL", count(known, "file")));
+    report.add(PART, Severity::Fact, format!("{} referenced by the WAL", counted(known, "file")));
     if wanted.index > 0 && !usable.contains(&wanted) {
         let text = format!(
             "{}: missing; this release and etcd 3.7 start without this file, but etcd 3.5 and 3.6 do not",
@@ -712,11 +716,6 @@ fn check_together(disk: &dyn Disk, files: &MemberFiles, database: &Database, log
             format!("at startup, the member applies {} and reaches index {commit}", entries(again)),
         );
     }
-}
-
-/// Formats a count with a singular or plural noun.
-pub(super) fn count(number: usize, what: &str) -> String {
-    if number == 1 { format!("1 {what}") } else { format!("{number} {what}s") }
 }
 
 #[cfg(test)]

@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 
 use backend::{BucketId, schema};
 use env::Disk;
+use gotext::json_writer::{Object, array};
 use prost::Message as _;
 use proto::etcdserverpb::{self as pb, InternalRaftRequest};
 use types::{ConfState, Entry, EntryKind, RecordKey};
@@ -21,7 +22,7 @@ use super::Invocation;
 use crate::compressed::Decompressed;
 use crate::failure::Failure;
 use crate::files::{self, refused};
-use crate::json::{Object, array};
+use crate::json::BytesFields as _;
 use crate::print::exit_on_output_error;
 
 /// Receives the output lines. It fails if they can no longer be written.

@@ -12,6 +12,7 @@ use cli::progress::Watched;
 use cli::text::shell_word;
 use env::{Disk, OpenMode, small_file};
 use gotext::json_string;
+use gotext::json_writer::{Object, array};
 use salvage::{Auth, Code, Finding, Report, Severity, Source, Span};
 use types::MemberId;
 
@@ -20,7 +21,7 @@ use super::restore::{Material, Restore, with_suffix};
 use crate::compressed::Compressed;
 use crate::failure::{BAD_FEATURE, Failure, INCOMPLETE};
 use crate::files::{self, MemberFiles, refused};
-use crate::json::{Object, array};
+use crate::json::BytesFields as _;
 use crate::print::{self, Format, write_stdout};
 
 /// The name of the saved report in the new `member` directory.

@@ -6,7 +6,7 @@
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use client::proto::mvccpb::KeyValue;
 use client::proto::retcdpb::{QuotaChild, QuotaListResponse, QuotaRule, QuotaUnreadableRule};
-use gotext::{quote, size};
+use gotext::{counted, quote, size};
 use prefix_quota::{MAX_PREFIX_BYTES, MAX_RULES, Mode, RULE_PREFIX, Rule, label};
 use serde_json::{Value, json};
 
@@ -44,7 +44,7 @@ pub fn limits(rule: &Rule) -> String {
 }
 
 fn keys(count: u64) -> String {
-    format!("{count} {}", if count == 1 { "key" } else { "keys" })
+    counted(count, "key")
 }
 
 impl Listing {

@@ -21,6 +21,7 @@ mod write;
 use cli::{FlagSpec, Flags, Kind};
 use client::proto::retcdpb::BackupReadRequest;
 use client::with_prefix;
+use gotext::json_writer::Object;
 use history::{Scope, Selection, Selector, count_keys};
 use local_replay::LocalReplay;
 pub use local_replay::read_identities;
@@ -85,12 +86,8 @@ pub async fn revert(session: &mut Session) -> Result<(), Failure> {
 
     let done = written.keys;
     if is_json {
-        let is_dry = consent == Consent::DryRun;
-        say(format!(
-            "{{\"revision\":{},\"dryRun\":{is_dry},{},\"reverted\":{done}}}",
-            then.revision,
-            plan.json_fields()
-        ));
+        let object = Object::new().raw("revision", then.revision).raw("dryRun", consent == Consent::DryRun);
+        say(plan.add_json_fields(object).raw("reverted", done).end());
     } else if total == 0 && !plan.skipped.is_empty() {
         say(format!("Nothing can be reverted: skipped {}.", count_keys(plan.skipped.len())));
     } else if total == 0 {

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use bytes::Bytes;
 use client::proto::mvccpb::KeyValue;
+use gotext::json_writer::Object;
 use history::{Keys, Revisions, Scope, is_lock};
 use prefix_quota::is_rule_key;
 use serde_json::{Value, json};
@@ -125,8 +126,8 @@ impl Plan {
             && self.skipped.len() == shown.skipped.len()
     }
 
-    /// Returns the fields `changes` and, if there are any, `skipped`. Keys are in base64, as for other commands.
-    pub fn json_fields(&self) -> String {
+    /// Adds the fields `changes` and, if there are any, `skipped`. Keys are in base64, as for other commands.
+    pub fn add_json_fields(&self, object: Object) -> Object {
         let change = |change: &Change| {
             let mut record =
                 json!({ "key": BASE64_STANDARD.encode(&change.key), "action": change.action().1 });
@@ -137,11 +138,9 @@ impl Plan {
         };
         let skip = |(key, skip): &(Bytes, Skip)| json!({ "key": BASE64_STANDARD.encode(key), "reason": skip.describe().0 });
 
-        let mut fields = format!("\"changes\":{}", Value::from_iter(self.changes.iter().map(change)));
-        if !self.skipped.is_empty() {
-            fields += &format!(",\"skipped\":{}", Value::from_iter(self.skipped.iter().map(skip)));
-        }
-        fields
+        object
+            .raw("changes", Value::from_iter(self.changes.iter().map(change)))
+            .list("skipped", self.skipped.iter().map(|skipped| skip(skipped).to_string()))
     }
 }
 

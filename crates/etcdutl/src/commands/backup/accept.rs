@@ -2,13 +2,13 @@
 //! before it.
 
 use backup::timeline::accept;
+use gotext::json_writer::Object;
 
 use super::archive::Archive;
 use super::output::{self, Reason, Refusal, Report};
 use super::{block_on, named_timeline, now, open};
 use crate::commands::Invocation;
 use crate::failure::Failure;
-use crate::json::Object;
 
 /// Runs `backup accept`.
 pub fn run(invocation: &Invocation) -> Result<(), Failure> {

@@ -4,12 +4,12 @@ use backup::layout::Name;
 use backup::mirror::{MirrorError, mirror};
 use backup::store::Missing;
 use backup::timeline::Timelines;
+use gotext::json_writer::Object;
 
 use super::output::{self, Reason, Report, texts};
 use super::{block_on, open, open_as};
 use crate::commands::Invocation;
 use crate::failure::Failure;
-use crate::json::Object;
 use crate::print::write_stdout;
 
 /// Runs `backup copy`.

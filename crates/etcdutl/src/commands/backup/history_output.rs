@@ -6,11 +6,11 @@ use std::time::Duration;
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use cli::progress::Progress;
 use cli::{FlagSpec, Flags, Kind};
+use gotext::json_writer::Object;
 use history::{Cause, Change, Findings, Purpose, Query, Row, Shown, escaped};
 use similar::TextDiff;
 
 use crate::failure::Failure;
-use crate::json::Object;
 use crate::print::exit_on_output_error;
 
 pub const KEYS: FlagSpec = FlagSpec::new("keys", Kind::Bool, "list every key instead of counts");

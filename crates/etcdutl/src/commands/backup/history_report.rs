@@ -4,12 +4,12 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use gotext::json_writer::{Object, array};
 use history::{Findings, Incident, Overwrites, Revisions, Selection, Suggestion, When, count_keys};
 
 use super::output::texts;
 use super::selection::shell_words;
 use crate::failure::{Failure, INCOMPLETE};
-use crate::json::{Object, array};
 use crate::print::write_stdout;
 
 /// A longer list of incidents begins with an overview, and is sorted by size.

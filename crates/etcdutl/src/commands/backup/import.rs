@@ -19,6 +19,7 @@ use cli::progress::Watched;
 use cli::text::shell_word;
 use env::Random as _;
 use env::real::OsRandom;
+use gotext::json_writer::Object;
 use scratch::Space;
 use trial::extract::{Extraction, Point};
 use types::Entry;
@@ -30,7 +31,6 @@ use crate::commands::Invocation;
 use crate::commands::trial::Prepared;
 use crate::failure::{ERROR, Failure, INCOMPLETE};
 use crate::files::refused;
-use crate::json::Object;
 
 const TIMELINE: u64 = 1;
 const CHUNK_BYTES: usize = 8 << 20;

@@ -7,6 +7,7 @@ use backup::gap::{Gap, missing_tail};
 use backup::layout::Name;
 use backup::records::{self, Line, Manifest};
 use cli::print::table;
+use gotext::json_writer::{Object, array};
 use gotext::size;
 
 use super::archive::Archive;
@@ -14,7 +15,6 @@ use super::output::{self, Reason, Refusal, Report, texts};
 use super::{block_on, open, point_json};
 use crate::commands::Invocation;
 use crate::failure::Failure;
-use crate::json::{Object, array};
 
 /// The data that `backup list` shows: an archive, its manifest, and the origin record of each timeline.
 struct Listing {

@@ -29,11 +29,11 @@ use backup::age::Identity;
 use backup::catalog::Point;
 use backup::store::{Missing, Store};
 use cli::Flags;
+use gotext::json_writer::Object;
 use output::{Reason, Refusal};
 
 use crate::failure::Failure;
 use crate::files::refused;
-use crate::json::Object;
 
 /// Runs async work on the current thread. One worker thread prefetches objects while this thread applies entries.
 fn block_on<T>(work: impl Future<Output = Result<T, Refusal>>) -> Result<T, Refusal> {

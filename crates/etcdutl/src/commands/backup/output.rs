@@ -4,10 +4,10 @@ use backup::PlanError;
 use backup::restore::RestoreError;
 use backup::store::StoreError;
 use gotext::json_string;
+use gotext::json_writer::{Object, array};
 
 use crate::commands::Invocation;
 use crate::failure::{BAD_ARGUMENTS, BAD_FEATURE, Failure};
-use crate::json::{Object, array};
 use crate::print::{self, Format, write_stdout};
 
 /// The result of a command that completed, in both output formats.

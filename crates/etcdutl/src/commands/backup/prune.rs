@@ -6,12 +6,12 @@ use backup::layout::Name;
 use backup::maintenance::{delete, due};
 use backup::retention::Policy;
 use backup::timeline::Timelines;
+use gotext::json_writer::Object;
 
 use super::output::{self, Report, texts};
 use super::{block_on, now, open};
 use crate::commands::Invocation;
 use crate::failure::Failure;
-use crate::json::Object;
 use crate::print::write_stdout;
 
 /// Runs `backup prune`.

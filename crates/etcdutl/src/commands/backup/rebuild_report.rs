@@ -4,11 +4,11 @@ use std::fmt;
 
 use backup::layout::Name;
 use backup::restore::{Damage, Restored};
+use gotext::json_writer::Object;
 
 use super::output::{Reason, Refusal, Report, texts};
 use super::point;
 use super::rebuild::{Gap, Keys, Outcome, Rejection};
-use crate::json::Object;
 use crate::log;
 
 /// The maximum number of gaps that the summary line lists.

@@ -16,7 +16,7 @@ use backup::{Catalog, Plan, Target};
 use bytes::Bytes;
 use cli::Flags;
 use env::Disk;
-use gotext::size;
+use gotext::{counted, size};
 use membership::{InitialCluster, cluster_id};
 use types::ClusterId;
 
@@ -26,7 +26,6 @@ use super::snapshot_file::SnapshotFile;
 use super::target::{Choice, Wanted};
 use super::{block_on, open_with_key, shown};
 use crate::commands::Invocation;
-use crate::commands::check::count;
 use crate::commands::restore::{Material, Restore, next_step, requested_bump};
 use crate::failure::Failure;
 use crate::files;
@@ -74,7 +73,7 @@ fn dry_run(choice: &Choice, flags: &Flags) -> Result<Report, Refusal> {
         plan.line,
         shown(&plan.full.name.point()),
         size(plan.full.bytes),
-        count(plan.logs.len(), "log object"),
+        counted(plan.logs.len(), "log object"),
         size(plan.logs.iter().map(|log| log.bytes).sum())
     );
     report.text.insert_str(0, &objects);

@@ -4,6 +4,7 @@ use backup::Catalog;
 use backup::layout::{MarkName, Name};
 use backup::records::{self, Mark};
 use cli::print::table;
+use gotext::json_writer::{Object, array};
 use gotext::size;
 
 use super::archive::Archive;
@@ -11,7 +12,6 @@ use super::output::{self, Report};
 use super::{block_on, open};
 use crate::commands::Invocation;
 use crate::failure::Failure;
-use crate::json::{Object, array};
 
 /// Runs `backup show`.
 pub fn run(invocation: &Invocation) -> Result<(), Failure> {

@@ -3,12 +3,12 @@
 use backup::catalog::Point;
 use backup::restore::Restored;
 use backup::verify::Verification;
+use gotext::json_writer::{Object, array};
 
 use super::archive::Archive;
 use super::output::Report;
 use super::verify::{Fault, Verdict};
 use super::{point_json, shown};
-use crate::json::{Object, array};
 
 const UNVERIFIED: &str = "NOT VERIFIED: the archive does not show whether etcdutl auth was run, or has imported \
                           entries that no snapshot confirms\n";

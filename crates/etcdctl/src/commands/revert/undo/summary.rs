@@ -1,6 +1,7 @@
 //! Says what an undo would do, or has done.
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
+use gotext::json_writer::Object;
 use history::{Revisions, count_keys};
 use serde_json::json;
 
@@ -68,25 +69,23 @@ pub fn text(plan: &Plan, written: Option<&Written>) -> String {
 }
 
 pub fn json(revisions: Revisions, plan: &Plan, is_dry_run: bool, written: &Written) -> String {
-    let mut fields = format!(
-        "\"revisions\":\"{revisions}\",\"dryRun\":{is_dry_run},{},\"restored\":{}",
-        plan.json_fields(),
-        written.keys
-    );
+    let mut object = Object::new().text("revisions", revisions.to_string()).raw("dryRun", is_dry_run);
+    object = plan.add_json_fields(object).raw("restored", written.keys);
     if let Some(revisions) = written.revisions {
-        fields += &format!(",\"writtenRevisions\":\"{revisions}\"");
+        object = object.text("writtenRevisions", revisions.to_string());
     }
     if !written.superseded.is_empty() {
         let keys = json!(Vec::from_iter(written.superseded.iter().map(|key| BASE64_STANDARD.encode(key))));
-        fields += &format!(",\"superseded\":{keys}");
+        object = object.raw("superseded", keys);
     }
     if let Some(Account { present, different, outside, churn, .. }) = &plan.account {
         let different = json!(Vec::from_iter(different.iter().map(|key| BASE64_STANDARD.encode(key))));
-        let outside = outside.len();
-        let problems = json!(plan.doubts);
-        fields += &format!(
-            ",\"presentAgain\":{present},\"different\":{different},\"outside\":{outside},\"churn\":{churn},\"problems\":{problems}"
-        );
+        object = object
+            .raw("presentAgain", present)
+            .raw("different", different)
+            .raw("outside", outside.len())
+            .raw("churn", churn)
+            .raw("problems", json!(plan.doubts));
     }
-    format!("{{{fields}}}")
+    object.end()
 }

@@ -4,6 +4,7 @@ use base64::prelude::{BASE64_STANDARD, Engine as _};
 use bytes::Bytes;
 use cli::Flags;
 use etcdutl::offline::history_output::{DIFF, SHOW_SECRETS, printable};
+use gotext::json_writer::Object;
 use history::{Findings, Revisions, Shown, WalFindings, WalGroup, count_keys, escaped};
 use serde_json::json;
 
@@ -59,7 +60,7 @@ pub fn print(
             json!({ "indexes": group.indexes.to_string(), "missing": group.keys.len(), "undo": undo })
         });
         let groups = json!(Vec::from_iter(groups));
-        say(format!("{{{},\"undo\":{},\"groups\":{groups}}}", json_fields(found), json!(undo)));
+        say(json_fields(found).raw("undo", json!(undo)).raw("groups", groups).end());
         return Ok(());
     }
 
@@ -144,12 +145,11 @@ pub fn heading(found: &WalFindings) -> String {
     format!("Deleted in the compacted history according to the WAL, and absent now: {counts}.")
 }
 
-pub fn json_fields(found: &WalFindings) -> String {
+pub fn json_fields(found: &WalFindings) -> Object {
     let encode = |key: &Bytes| BASE64_STANDARD.encode(key);
-    format!(
-        "\"type\":\"wal\",\"unverified\":{},\"withoutValue\":{},\"churn\":{}",
-        json!(Vec::from_iter(found.unverified.iter().map(encode))),
-        json!(Vec::from_iter(found.without_value.iter().map(encode))),
-        found.churn
-    )
+    Object::new()
+        .text("type", "wal")
+        .raw("unverified", json!(Vec::from_iter(found.unverified.iter().map(encode))))
+        .raw("withoutValue", json!(Vec::from_iter(found.without_value.iter().map(encode))))
+        .raw("churn", found.churn)
 }

@@ -61,13 +61,12 @@ pub async fn plan(undo: &Undo, found: &WalFindings) -> Result<Plan, Failure> {
 pub fn summary(undo: &Undo, found: &WalFindings, plan: &Plan, written: Option<&Written>) -> String {
     let restored = written.map_or(0, |written| written.keys);
     if undo.is_json {
-        return format!(
-            "{{{},\"dryRun\":{},{},\"restored\":{restored},\"problems\":{}}}",
-            wal_report::json_fields(found),
-            undo.consent == Consent::DryRun,
-            plan.json_fields(),
-            json!(plan.doubts)
-        );
+        let object = wal_report::json_fields(found).raw("dryRun", undo.consent == Consent::DryRun);
+        return plan
+            .add_json_fields(object)
+            .raw("restored", restored)
+            .raw("problems", json!(plan.doubts))
+            .end();
     }
 
     let mut text = summary::text(plan, written);
