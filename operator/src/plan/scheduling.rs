@@ -21,11 +21,15 @@ pub(super) fn awaited<'a>(
     world.current().filter(|_| is_at_risk).find(|other| is_pending(world, constraints, other))
 }
 
-/// Returns whether the member's pod has the current settings, and they may be why no node has started it.
+/// Returns whether the member is getting the current settings, and they may be why no node starts it.
 fn is_pending(world: &World, constraints: &Constraints, member: &Member) -> bool {
-    let Some(pod) = member.created_pod().filter(|pod| !pods::is_outdated(world, pod)) else { return false };
+    let Some(pod) = member.created_pod() else { return false };
     if member.is_lost() || world.was_removed(member) {
         return false;
+    }
+    // A terminating pod is about to be replaced, unless its node is lost.
+    if pods::is_outdated(world, pod) {
+        return matches!(pod.state, PodState::Leaving { .. }) && !member.is_on_lost_node();
     }
 
     match member.trouble() {

@@ -1,7 +1,7 @@
 //! Tests single cases of rejected pods, re-created clusters and moved volumes.
 
 use operator::plan::copies::single_member;
-use operator::plan::{PodState, Source, TroubleKind, restore_text};
+use operator::plan::{Constraints, Next, PodState, Source, Step, TroubleKind, decide, restore_text};
 
 use super::settle;
 use super::world::Sim;
@@ -67,6 +67,29 @@ fn settings_that_fit_on_no_node_cost_one_member_even_after_a_crash() {
         cluster.turns(30);
         assert!(cluster.sim.is_as_wanted());
     }
+}
+
+#[test]
+fn without_a_quorum_new_pod_settings_wait_for_a_terminating_pod_unless_its_node_is_lost() {
+    let mut cluster = settled(3);
+    cluster.sim.template = 1;
+    cluster.sim.crash("demo-1");
+    cluster.sim.crash("demo-2");
+
+    let next = |stuck, is_cut_off| {
+        let mut world = cluster.sim.world();
+        assert!(world.is_without_quorum());
+        let pod = world.members[0].pod.as_mut().unwrap();
+        pod.state = PodState::Leaving { stuck };
+        pod.is_cut_off = is_cut_off;
+
+        let new_placements = world.members.iter().map(|member| member.name.clone()).collect();
+        decide(&world, &Constraints { new_placements, ..Constraints::default() })
+    };
+
+    assert!(matches!(next(false, false), Next::Wait(_)));
+    assert!(matches!(next(true, false), Next::Do(Step::DeletePod { .. }, _)));
+    assert!(matches!(next(false, true), Next::Do(Step::DeletePod { .. }, _)));
 }
 
 #[test]
