@@ -5,7 +5,8 @@ import re
 from .checks import replace, require
 from .cluster import MANIFEST, Cluster, etcd_image
 from .editing import edit_configuration, remove_entry, set_entry
-from .machines import Node
+from .machines import ROOT, Node
+from .page import Page
 
 CHECK = "Check before you switch"
 SWITCH = "Switch each control-plane node"
@@ -51,13 +52,18 @@ def switch(cluster: Cluster, node: Node) -> str:
     return wait_for_switch(cluster, node)
 
 
+def rollback_command(command: str) -> str:
+    """The kubeadm page leaves these commands to the general procedure."""
+    return Page(ROOT / "docs/recover/back-to-etcd.md").inline("Roll back one member at a time", command)
+
+
 def rollback_status(cluster: Cluster) -> str:
-    return cluster.run(cluster.nodes[0], cluster.page.inline(ROLLBACK, "etcdctl migration status --rollback"))
+    return cluster.run(cluster.nodes[0], rollback_command("etcdctl migration status --rollback"))
 
 
 def wait_for_rollback(cluster: Cluster, node: Node) -> str:
-    command = cluster.page.inline(ROLLBACK, "etcdctl migration status --rollback --wait --expect NODE")
-    return cluster.run(node, replace(command, {"NODE": node.name}))
+    command = rollback_command("etcdctl migration status --rollback --wait --expect NAME")
+    return cluster.run(node, replace(command, {"NAME": node.name}))
 
 
 def migrate(cluster: Cluster) -> None:

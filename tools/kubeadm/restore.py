@@ -6,10 +6,13 @@ import time
 from .backup import check_backup, run_with_archive
 from .checks import replace, require, wait_until
 from .cluster import COMPONENTS, Cluster, containers
-from .machines import Node
+from .machines import ROOT, Node
+from .page import Page
 from .workload import CLOCK_TOLERANCE
 
 SECTION = "Restore the control plane"
+PROCEDURE_PAGE = ROOT / "docs/backup/restore.md"
+PROCEDURE = "Restore a production cluster"
 
 
 def start_pod(cluster: Cluster, node: Node, name: str) -> None:
@@ -19,12 +22,22 @@ def start_pod(cluster: Cluster, node: Node, name: str) -> None:
 
 
 def restore_command(cluster: Cluster, node: Node, point: int) -> str:
-    values = {"2026-12-20T09:42:07Z": time.strftime("%FT%TZ", time.gmtime(point))}
+    values = {
+        "sudo -E ": "",
+        "s3://example-backups/prod": '"$archive"',
+        "--identity backup-key.txt ": "",
+        "2026-12-20T09:42:07Z": time.strftime("%FT%TZ", time.gmtime(point)),
+    }
     for each in cluster.nodes:
-        values[f"cp{each.number}=https://10.0.0.{each.number}:"] = f"{each.name}=https://{each.address}:"
-    values |= {"--name cp1": f"--name {node.name}", "https://10.0.0.1:": f"https://{node.address}:"}
+        values[f"m{each.number}=https://10.0.0.{each.number}:"] = f"{each.name}=https://{each.address}:"
+    values |= {"--name m1": f"--name {node.name}", "https://10.0.0.1:": f"https://{node.address}:"}
 
-    return replace(cluster.page.block(SECTION, "backup restore"), values)
+    return replace(Page(PROCEDURE_PAGE).block(PROCEDURE, "backup restore"), values)
+
+
+def check_command() -> str:
+    example = Page(PROCEDURE_PAGE).inline(PROCEDURE, "sudo etcdutl check --data-dir DIR")
+    return replace(example, {"sudo ": "", "DIR": "/var/lib/etcd/restored"})
 
 
 def follow_steps(cluster: Cluster, point: int) -> float:
@@ -34,6 +47,7 @@ def follow_steps(cluster: Cluster, point: int) -> float:
         for node in cluster.nodes:
             run_with_archive(cluster, node, cluster.page.block(SECTION, word))
 
+    on_all_nodes("backup list")
     on_all_nodes("mkdir -p")
     wait_until(
         "the control plane stops",
@@ -41,10 +55,13 @@ def follow_steps(cluster: Cluster, point: int) -> float:
     )
     stopped = time.time()
 
-    on_all_nodes("backup list")
+    on_all_nodes("grep -e")
     outputs = [run_with_archive(cluster, node, restore_command(cluster, node, point)) for node in cluster.nodes]
     last_lines = {output.splitlines()[-1] for output in outputs}
     require(len(last_lines) == 1, f"the nodes have restored different data: {last_lines}")
+
+    for node in cluster.nodes:
+        cluster.run(node, check_command())
 
     on_all_nodes("member.before-restore")
     on_all_nodes("mv /etc/kubernetes/stopped/etcd.yaml")
