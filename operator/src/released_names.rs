@@ -7,7 +7,7 @@ use std::time::SystemTime;
 use kube::Resource;
 
 use crate::objects::certificate::{Pair, Span};
-use crate::plan::{Next, Peer, Roster, World};
+use crate::plan::{Member, Next, Peer, PodFailure, Roster, World};
 use crate::run::Operator;
 use crate::run::context::Memory;
 use crate::run::members::{Link, Responses};
@@ -17,7 +17,9 @@ pub use crate::api::NoQuorumPeriod as Silence;
 pub use crate::api::names::ca_secret as authority_secret;
 pub use crate::objects::services as standing;
 pub use crate::objects::volume::VolumeRecord as Memo;
-pub use crate::plan::{RestoreRequest as Order, RolloutSlots as Turns};
+pub use crate::plan::{
+    PodFailure as Trouble, PodFailureKind as TroubleKind, RestoreRequest as Order, RolloutSlots as Turns,
+};
 
 pub mod authority {
     pub use crate::objects::ca::{Ca as Authority, CaBundle as Authorities, Members, Trust};
@@ -52,6 +54,13 @@ impl World {
     #[doc(hidden)]
     pub fn has_lost_majority(&self) -> bool {
         self.has_lost_quorum()
+    }
+}
+
+impl Member {
+    #[doc(hidden)]
+    pub fn trouble(&self) -> Option<&PodFailure> {
+        self.pod_failure()
     }
 }
 

@@ -13,7 +13,7 @@ mod world;
 use std::time::{Duration, Instant};
 
 use operator::api::Program;
-use operator::plan::{Next, RolloutSlots, Source, Step, TroubleKind, Why};
+use operator::plan::{Next, PodFailureKind, RolloutSlots, Source, Step, Why};
 use world::{Random, Sim};
 
 /// The number of turns within which the cluster must reach its desired state.
@@ -89,7 +89,9 @@ fn releases_go_one_by_one_up_and_down_and_from_program_to_program() {
 
 #[test]
 fn no_release_is_skipped_because_a_pod_does_not_run() {
-    for kind in [TroubleKind::Schedule, TroubleKind::Memory, TroubleKind::Image, TroubleKind::Crash] {
+    for kind in
+        [PodFailureKind::Schedule, PodFailureKind::Memory, PodFailureKind::Image, PodFailureKind::Crash]
+    {
         let mut sim = Sim::new(1);
         sim.release(Program::Etcd, "3.5.30");
         settle(&mut sim);
@@ -108,7 +110,7 @@ fn a_failing_release_is_rolled_back_without_a_quorum() {
     let mut sim = Sim::new(3);
     sim.release(Program::Etcd, "3.6.14");
     settle(&mut sim);
-    sim.bad_release = Some((7, TroubleKind::Image));
+    sim.bad_release = Some((7, PodFailureKind::Image));
     sim.release(Program::Etcd, "3.7.1");
     wait(&mut sim);
     let name = sim.ready().expect("two serve");
@@ -176,7 +178,7 @@ fn an_image_that_does_not_exist_stops_one_member_until_it_is_corrected() {
 /// Otherwise a node drain would cost the quorum, because the evicted member would get the missing image.
 #[test]
 fn a_lost_pod_gets_the_previous_settings_while_new_ones_fail() {
-    for kind in [TroubleKind::Image, TroubleKind::Config, TroubleKind::Crash] {
+    for kind in [PodFailureKind::Image, PodFailureKind::Config, PodFailureKind::Crash] {
         let mut sim = Sim::new(3);
         sim.release(Program::Etcd, "3.6.14");
         settle(&mut sim);

@@ -18,7 +18,7 @@ pub enum Kind {
     /// A normal event in the cluster.
     Event,
     /// A problem that deserves attention.
-    Trouble,
+    Problem,
 }
 
 impl Kind {
@@ -27,7 +27,7 @@ impl Kind {
         match self {
             Self::Act => "act",
             Self::Event => "event",
-            Self::Trouble => "trouble",
+            Self::Problem => "trouble",
         }
     }
 }

@@ -122,7 +122,7 @@ impl Observer {
             Some(Leader { number, term }) => {
                 play.events.record(Kind::Event, format!("{} is the leader in term {term}.", name(number)));
             }
-            None => play.events.record(Kind::Trouble, "There is no leader, so writes are blocked."),
+            None => play.events.record(Kind::Problem, "There is no leader, so writes are blocked."),
         }
         self.leader = leader;
     }
@@ -134,7 +134,7 @@ impl Observer {
             .filter(|(_, error)| error.contains("alarm"))
             .collect();
         for (number, alarm) in now.difference(&self.alarms) {
-            play.events.record(Kind::Trouble, format!("{} reports: {alarm}", name(*number)));
+            play.events.record(Kind::Problem, format!("{} reports: {alarm}", name(*number)));
         }
         self.alarms = now;
     }

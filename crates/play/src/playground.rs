@@ -549,7 +549,7 @@ impl Playground {
             });
             if let Ok(Some(status)) = ended {
                 let text = self.describe_exit(number, status);
-                self.events.record(Kind::Trouble, &text);
+                self.events.record(Kind::Problem, &text);
                 self.last_exit.replace(text);
                 self.exits.set(self.exits.get() + 1);
             }

@@ -84,8 +84,8 @@ fn links(play: &Playground) -> Vec<Value> {
     let numbers = play.numbers();
     let pairs = numbers.iter().flat_map(|from| numbers.iter().map(move |to| (*from, *to)));
     let links = pairs.map(|(from, to)| (from, to, play.net.link(from, to)));
-    let troubled = links.filter(|(_, _, link)| *link != Link::GOOD);
-    troubled
+    let faulty = links.filter(|(_, _, link)| *link != Link::GOOD);
+    faulty
         .map(|(from, to, link)| {
             json!({
                 "from": from,

@@ -1,7 +1,9 @@
 //! Decides how a cluster gets its data: bootstrap, restore, recovery from one member or existing volumes, or adoption.
 
 use super::step::{Change, Note, Step, Why, doing};
-use super::world::{Member, PodState, RestoreRequest, Run, Source, Trouble, TroubleKind, Volume, World};
+use super::world::{
+    Member, PodFailure, PodFailureKind, PodState, RestoreRequest, Run, Source, Volume, World,
+};
 use super::{Decision, adoption, last_copy, old_members, versions};
 use crate::api::Start;
 
@@ -167,10 +169,10 @@ fn success(world: &World, member: &Member) -> String {
 /// retried only if the cluster has no quorum and the cause of the failure is transient.
 fn final_failure(world: &World, id: &String) -> Option<String> {
     let is_its = |member: &&Member| member.filling && !member.leaving && member.restore.as_ref() == Some(id);
-    let Trouble { kind, text } = world.members.iter().find(is_its)?.trouble()?;
+    let PodFailure { kind, text } = world.members.iter().find(is_its)?.pod_failure()?;
     let is_final = match kind {
-        TroubleKind::RestoreRejected | TroubleKind::ArchiveEmpty => true,
-        TroubleKind::RestoreInterrupted | TroubleKind::Memory | TroubleKind::DiskFull => {
+        PodFailureKind::RestoreRejected | PodFailureKind::ArchiveEmpty => true,
+        PodFailureKind::RestoreInterrupted | PodFailureKind::Memory | PodFailureKind::DiskFull => {
             !world.is_without_quorum()
         }
         _ => false,
@@ -185,7 +187,7 @@ fn final_failure(world: &World, id: &String) -> Option<String> {
 
 /// Returns whether the member is not running and is unlikely to run soon.
 fn does_not_run(member: &Member) -> bool {
-    member.trouble().is_some() || member.is_on_lost_node()
+    member.pod_failure().is_some() || member.is_on_lost_node()
 }
 
 fn is_begun(world: &World, id: &String) -> bool {
@@ -223,7 +225,7 @@ pub fn restore(world: &World) -> Option<Decision> {
     }
     // The restore pod found data from an earlier pod on the volume. That data may be incomplete or from another
     // recovery target, so start again with a new member and volume.
-    if member.trouble().is_some_and(|trouble| trouble.kind == TroubleKind::Data) {
+    if member.pod_failure().is_some_and(|failure| failure.kind == PodFailureKind::Data) {
         let change = Change::Leave;
         return say(
             Step::ChangeMember { name: name.clone(), change },
@@ -271,7 +273,7 @@ pub fn restore(world: &World) -> Option<Decision> {
                 say(Step::DeletePod { name: name.clone(), uid: pod.uid.clone() }, "retrying the restore")
             }
             _ => {
-                let text = member.trouble().map_or("downloading the data", |trouble| &trouble.text);
+                let text = member.pod_failure().map_or("downloading the data", |failure| &failure.text);
                 Some(Decision::Background(doing(Why::Restoring, format!("{name}: {text}"))))
             }
         },
@@ -285,7 +287,7 @@ pub fn restore(world: &World) -> Option<Decision> {
 /// Returns whether the cluster may start empty because its archive is empty. That requires a restore pod with the
 /// current settings that reported `ArchiveEmpty`, which happens only if `restore.ifArchiveHasData` is set.
 fn has_found_nothing(world: &World, member: &Member) -> bool {
-    member.trouble().is_some_and(|trouble| trouble.kind == TroubleKind::ArchiveEmpty)
+    member.pod_failure().is_some_and(|failure| failure.kind == PodFailureKind::ArchiveEmpty)
         && member.pod.as_ref().is_some_and(|pod| pod.template == world.wanted.filler)
 }
 

@@ -6,7 +6,7 @@ use super::origins::Origins;
 use super::report::Problem;
 use super::settings::KnownSettings;
 use super::step::{Note, Step};
-use super::world::{Member, Pod, PodState, Run, Trouble, TroubleKind, Volume, World};
+use super::world::{Member, Pod, PodFailure, PodFailureKind, PodState, Run, Volume, World};
 use super::{admission, copies, scheduling};
 
 /// The planner's second input. Each collection is indexed by the member's name.
@@ -124,8 +124,8 @@ impl Constraints {
 }
 
 fn placeholder(run: Run, template: String, problem: &Problem) -> Pod {
-    let trouble = Trouble { kind: TroubleKind::Schedule, text: problem.message.clone() };
-    let state = PodState::Down(Some(trouble));
+    let failure = PodFailure { kind: PodFailureKind::Schedule, text: problem.message.clone() };
+    let state = PodState::Down(Some(failure));
 
     Pod { uid: String::new(), run, template, voter: false, state, is_cut_off: false, node: None }
 }

@@ -249,8 +249,8 @@ pub fn promote(world: &World) -> Option<Decision> {
 
 /// Removes a member before its replacement has joined, if that is the only way to give the replacement a node.
 fn free_a_node(world: &World, roster: &Roster, learner: &Peer) -> Option<Decision> {
-    let trouble = world.member_of(learner).filter(|member| member.created_pod().is_some())?.trouble()?;
-    if !CROWDED.iter().any(|words| trouble.text.contains(words)) {
+    let failure = world.member_of(learner).filter(|member| member.created_pod().is_some())?.pod_failure()?;
+    if !CROWDED.iter().any(|words| failure.text.contains(words)) {
         return None;
     }
     if let Some(scale_down) = leave_behind(world, roster) {

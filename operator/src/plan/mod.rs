@@ -58,7 +58,7 @@ pub use timers::Timers;
 pub use world::*;
 
 #[doc(hidden)]
-pub use crate::released_names::{Order, Turns};
+pub use crate::released_names::{Order, Trouble, TroubleKind, Turns};
 
 /// The decision of one planning rule.
 enum Decision {

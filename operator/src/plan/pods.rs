@@ -3,7 +3,7 @@
 use doctor::state::Action;
 
 use super::step::{Change, Step, Why, doing};
-use super::world::{Member, Peer, Pod, PodState, Roster, Run, TroubleKind, World};
+use super::world::{Member, Peer, Pod, PodFailureKind, PodState, Roster, Run, World};
 use super::{Constraints, Decision, admission, last_copy, problems, safety, scheduling};
 
 /// With size 0, stops all members, the leader last, and keeps their PVCs.
@@ -156,9 +156,9 @@ fn are_in_doubt(world: &World, member: &Member) -> bool {
         // them. An unschedulable pod counts only if the cluster has a quorum; without a quorum, a missing node is the
         // likelier cause.
         is_new
-            && member.trouble().is_some_and(|trouble| match trouble.kind {
-                TroubleKind::Data | TroubleKind::Refused | TroubleKind::DiskFull => false,
-                TroubleKind::Schedule => world.roster.is_some(),
+            && member.pod_failure().is_some_and(|failure| match failure.kind {
+                PodFailureKind::Data | PodFailureKind::Refused | PodFailureKind::DiskFull => false,
+                PodFailureKind::Schedule => world.roster.is_some(),
                 _ => true,
             })
     };

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use doctor::state::{Quarantine, State};
 
 use super::report::Problem;
-use super::world::{Grow, Member, Trouble, TroubleKind, Volume, World};
+use super::world::{Grow, Member, PodFailure, PodFailureKind, Volume, World};
 use super::{FAULT_LIMIT, adoption, bootstrap, fencing, safety};
 use crate::api::{Start, names};
 
@@ -38,7 +38,9 @@ pub(super) fn all(world: &World) -> Vec<Problem> {
     let conflict = bootstrap::conflict(world).map(|message| Problem { reason: "NameTaken", message });
     let fences = world.wanted.fenced.iter().map(|name| fence(world, name));
     let members = world.members.iter().filter(|member| !world.is_fenced(member)).filter_map(|member| {
-        trouble(world, member).or_else(|| reported(world, member)).or_else(|| absence(world, member))
+        pod_or_volume_problem(world, member)
+            .or_else(|| reported(world, member))
+            .or_else(|| absence(world, member))
     });
 
     let mut found: Vec<_> = refusal.into_iter().chain(conflict).chain(fences).chain(members).collect();
@@ -52,8 +54,8 @@ pub(super) fn all(world: &World) -> Vec<Problem> {
 }
 
 /// Returns whether the scheduler finds room for a pod, but not on a node that has the pod's volume.
-pub(super) fn lacks_only_its_node(trouble: &Trouble) -> bool {
-    let says = |words: &[&str]| words.iter().any(|words| trouble.text.contains(words));
+pub(super) fn lacks_only_its_node(failure: &PodFailure) -> bool {
+    let says = |words: &[&str]| words.iter().any(|words| failure.text.contains(words));
     says(&BOUND_DISKS) && !says(&FULL_NODES) && !says(&[OTHER_LABELS])
 }
 
@@ -74,7 +76,7 @@ pub(super) fn recovery_advice(world: &World) -> Option<String> {
     let lost: Vec<_> = world.members.iter().filter(|member| member.is_on_lost_node()).collect();
 
     match world.seed() {
-        Some(seed) if seed.is_on_lost_node() || seed.trouble().is_some() => {
+        Some(seed) if seed.is_on_lost_node() || seed.pod_failure().is_some() => {
             Some(format!("run `kubectl etcd status {}` to see why {} does not run", world.cluster, seed.name))
         }
         Some(seed) if world.is_fenced(seed) => {
@@ -258,7 +260,7 @@ fn not_serving(world: &World, name: &str) -> Problem {
 }
 
 /// Returns the problem of a member's pod or volume.
-fn trouble(world: &World, member: &Member) -> Option<Problem> {
+fn pod_or_volume_problem(world: &World, member: &Member) -> Option<Problem> {
     let name = &member.name;
     let problem = |reason, message| Some(Problem { reason, message });
     if member.leaving {
@@ -297,7 +299,7 @@ fn trouble(world: &World, member: &Member) -> Option<Problem> {
         return problem("VolumeCannotGrow", text);
     }
     // The failure to create a pod is reported with the API server's own reason.
-    if let Some(Trouble { kind, text }) = member.created_pod().and(member.trouble()) {
+    if let Some(PodFailure { kind, text }) = member.created_pod().and(member.pod_failure()) {
         // A failed restore does not degrade a cluster that has a quorum. The EtcdRestore reports the failure.
         if kind.is_failed_restore() && !world.is_without_quorum() {
             return None;
@@ -305,72 +307,76 @@ fn trouble(world: &World, member: &Member) -> Option<Problem> {
         let says = |words: &[&str]| words.iter().any(|words| text.contains(words));
         let choose_data = choose_data(world);
         let (reason, next) = match kind {
-            TroubleKind::Image => ("ImageMissing", "correct spec.image or spec.version"),
-            TroubleKind::Schedule if says(&BOUND_DISKS) && says(&FULL_NODES) => (
+            PodFailureKind::Image => ("ImageMissing", "correct spec.image or spec.version"),
+            PodFailureKind::Schedule if says(&BOUND_DISKS) && says(&FULL_NODES) => (
                 "Unschedulable",
                 "free resources on the node that has the member's disk, uncordon that node, or bring it back online",
             ),
-            TroubleKind::Schedule if says(&BOUND_DISKS) && member.filling => (
+            PodFailureKind::Schedule if says(&BOUND_DISKS) && member.filling => (
                 "Unschedulable",
                 "bring back the node that has the disk for the restored data, or delete the PVC with the member's name to \
                  download the data again",
             ),
-            TroubleKind::Schedule if says(&BOUND_DISKS) && !safety::can_replace(world, member) => {
+            PodFailureKind::Schedule if says(&BOUND_DISKS) && !safety::can_replace(world, member) => {
                 return problem(
                     "Unschedulable",
                     format!("{name}: {text}. Next: {}", keep_disk(world, member)),
                 );
             }
-            TroubleKind::Schedule if says(&BOUND_DISKS) => (
+            PodFailureKind::Schedule if says(&BOUND_DISKS) => (
                 "Unschedulable",
                 "bring back the node that has the member's disk. If that node is permanently lost, delete the PVC with \
                  the member's name. The operator then replaces the member",
             ),
-            TroubleKind::Schedule if text.to_lowercase().contains("volume") => (
+            PodFailureKind::Schedule if text.to_lowercase().contains("volume") => (
                 "Unschedulable",
                 "run `kubectl describe pvc`. If the storage class is wrong, correct storage.className",
             ),
-            TroubleKind::Schedule if says(&["anti-affinity"]) => {
+            PodFailureKind::Schedule if says(&["anti-affinity"]) => {
                 ("Unschedulable", "add, uncordon or bring back a node, or relax pod.affinity")
             }
-            TroubleKind::Schedule => ("Unschedulable", "free resources on the nodes, or change spec.pod"),
-            TroubleKind::Config => ("ConfigMissing", "create the missing Secret or ConfigMap"),
-            TroubleKind::Memory => ("OutOfMemory", "raise pod.resources.limits.memory"),
-            TroubleKind::DiskFull if matches!(member.volume, Volume::Here { grow: Grow::UnderWay, .. }) => (
-                "DiskFull",
-                "wait until the member's volume has been expanded: check with `kubectl describe pvc`",
-            ),
-            TroubleKind::DiskFull => {
+            PodFailureKind::Schedule => ("Unschedulable", "free resources on the nodes, or change spec.pod"),
+            PodFailureKind::Config => ("ConfigMissing", "create the missing Secret or ConfigMap"),
+            PodFailureKind::Memory => ("OutOfMemory", "raise pod.resources.limits.memory"),
+            PodFailureKind::DiskFull
+                if matches!(member.volume, Volume::Here { grow: Grow::UnderWay, .. }) =>
+            {
+                (
+                    "DiskFull",
+                    "wait until the member's volume has been expanded: check with `kubectl describe pvc`",
+                )
+            }
+            PodFailureKind::DiskFull => {
                 ("DiskFull", "raise storage.size; the member then restarts within five minutes")
             }
-            TroubleKind::Data if safety::can_replace(world, member) => {
+            PodFailureKind::Data if safety::can_replace(world, member) => {
                 ("DataDamaged", "no action is needed: the operator replaces this member")
             }
-            TroubleKind::Data => ("DataDamaged", KEEP_DAMAGED),
-            TroubleKind::Refused => ("DataDiffer", choose_data.as_str()),
-            TroubleKind::ArchiveEmpty if world.epoch() == 0 || world.order.is_none() => return None,
-            TroubleKind::RestoreRejected | TroubleKind::ArchiveEmpty => (
+            PodFailureKind::Data => ("DataDamaged", KEEP_DAMAGED),
+            PodFailureKind::Refused => ("DataDiffer", choose_data.as_str()),
+            PodFailureKind::ArchiveEmpty if world.epoch() == 0 || world.order.is_none() => return None,
+            PodFailureKind::RestoreRejected | PodFailureKind::ArchiveEmpty => (
                 "RestoreFailed",
                 "correct the URL or the recovery target of the restore. If the error says that the latest changes are \
                  lost, set `line` and `toRevision` to the values in the error, and set no other recovery target. To \
                  start an empty cluster when the archive is empty, set spec.restore.ifArchiveHasData",
             ),
-            TroubleKind::RestoreInterrupted => (
+            PodFailureKind::RestoreInterrupted => (
                 "RestoreRetrying",
                 "check the archive's URL, its Secret and the network. The restore is retried",
             ),
-            TroubleKind::Newer => {
+            PodFailureKind::Newer => {
                 ("Crashing", "no action is needed: the operator switches to a newer version")
             }
-            TroubleKind::Crash if text.contains("permission denied") => (
+            PodFailureKind::Crash if text.contains("permission denied") => (
                 "Crashing",
                 "let group 65532 write to the volume, or set `pod.securityContext: {}` so that the image or the \
                     platform chooses the user",
             ),
-            TroubleKind::Crash if text.contains("empty password") => {
+            PodFailureKind::Crash if text.contains("empty password") => {
                 ("Crashing", "set a non-empty 'password' key in the root Secret")
             }
-            TroubleKind::Crash => (
+            PodFailureKind::Crash => (
                 "Crashing",
                 "read the member's log with `kubectl logs`. If a flag is wrong, correct spec.flags",
             ),

@@ -1,7 +1,7 @@
 //! Restarts a cluster from the data of one member.
 
 use super::step::{Change, Step, Why, doing};
-use super::world::{PodState, RestoreRequest, Run, Source, TroubleKind, World};
+use super::world::{PodFailureKind, PodState, RestoreRequest, Run, Source, World};
 use super::{Decision, fencing};
 use crate::api::{Program, names};
 
@@ -64,19 +64,22 @@ pub fn raise_revision(world: &World) -> Option<Decision> {
             delete
         }
         PodState::Ended { trouble: None, .. } => finish(Ok(())),
-        PodState::Ended { trouble: Some(trouble), .. } if trouble.kind != TroubleKind::Schedule => {
-            finish(Err(trouble.text.clone()))
+        PodState::Ended { trouble: Some(failure), .. } if failure.kind != PodFailureKind::Schedule => {
+            finish(Err(failure.text.clone()))
         }
         PodState::Ended { rested: true, .. } => delete,
         // An injected sidecar keeps the pod from ending.
-        PodState::Down(Some(trouble))
-            if matches!(trouble.kind, TroubleKind::Crash | TroubleKind::Memory | TroubleKind::DiskFull) =>
+        PodState::Down(Some(failure))
+            if matches!(
+                failure.kind,
+                PodFailureKind::Crash | PodFailureKind::Memory | PodFailureKind::DiskFull
+            ) =>
         {
-            finish(Err(trouble.text.clone()))
+            finish(Err(failure.text.clone()))
         }
         // The member itself does not need the image with retcd's tools.
-        PodState::Down(Some(trouble)) if trouble.kind == TroubleKind::Image && is_upstream => {
-            finish(Err(trouble.text.clone()))
+        PodState::Down(Some(failure)) if failure.kind == PodFailureKind::Image && is_upstream => {
+            finish(Err(failure.text.clone()))
         }
         _ => return Some(Decision::Hold(doing)),
     };

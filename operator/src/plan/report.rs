@@ -112,7 +112,7 @@ fn available(world: &World, paused: bool, problems: &[Problem]) -> Finding {
     if !world.is_born() && !world.current().any(Member::is_lost) {
         return finding(false, "Starting", "The first member has not served yet".to_owned());
     }
-    if let Some(seed) = world.seed().filter(|seed| seed.trouble().is_none() && !seed.is_on_lost_node()) {
+    if let Some(seed) = world.seed().filter(|seed| seed.pod_failure().is_none() && !seed.is_on_lost_node()) {
         let (reason, data) =
             if seed.alone { ("Recovering", "its own") } else { ("Restoring", "the restored") };
         let next = problems::recovery_advice(world).unwrap_or_else(|| "wait".to_owned());

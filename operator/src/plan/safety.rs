@@ -7,7 +7,7 @@ use types::quorum;
 
 use super::last_copy;
 use super::step::Step;
-use super::world::{Member, Peer, Pod, Roster, TroubleKind, Volume, World};
+use super::world::{Member, Peer, Pod, PodFailureKind, Roster, Volume, World};
 
 /// Checks that a member can be stopped or restarted while it stays in the member list.
 pub(super) fn stop_obstacle(world: &World, peer: &Peer, action: Action) -> Option<String> {
@@ -68,7 +68,10 @@ pub(super) fn removal_obstacle(world: &World, peer: &Peer) -> Option<String> {
         return None;
     }
     // A member that exits at once cannot report this.
-    if with_volume.and_then(Member::trouble).is_some_and(|trouble| trouble.kind == TroubleKind::Refused) {
+    if with_volume
+        .and_then(Member::pod_failure)
+        .is_some_and(|failure| failure.kind == PodFailureKind::Refused)
+    {
         return Some(format!("the data of {} differs from that of its peers", peer.name));
     }
     if !world.roster.as_ref().is_some_and(|roster| roster.can_do_without(peer.id)) {

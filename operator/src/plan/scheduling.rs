@@ -4,7 +4,7 @@
 //! member that crashes or finds no quorum is replaced outside the rolling restart, and would stay down too.
 
 use super::report::Problem;
-use super::world::{Member, PodState, TroubleKind, World};
+use super::world::{Member, PodFailureKind, PodState, World};
 use super::{Constraints, pods, problems, safety};
 
 /// If a member must keep its outdated pod, returns the member whose new pod has to start first.
@@ -28,11 +28,11 @@ fn is_pending(world: &World, constraints: &Constraints, member: &Member) -> bool
         return false;
     }
 
-    match member.trouble() {
-        Some(trouble) if trouble.kind != TroubleKind::Schedule => false,
+    match member.pod_failure() {
+        Some(failure) if failure.kind != PodFailureKind::Schedule => false,
         // The scheduler reports a lost node and a missing toleration in the same words.
-        Some(trouble) => {
-            !problems::lacks_only_its_node(trouble) || constraints.lost_tolerations.contains(&member.name)
+        Some(failure) => {
+            !problems::lacks_only_its_node(failure) || constraints.lost_tolerations.contains(&member.name)
         }
         // The scheduler's verdict on a young pod is not reported yet.
         None => pod.state == PodState::Down(None) && pod.node.is_none(),
@@ -44,7 +44,7 @@ pub(super) fn problem(world: &World, constraints: &Constraints) -> Option<Proble
     let mut held =
         world.current().filter(|member| world.is_without_quorum() && pods::awaits_restart(world, member));
     let (member, pending) = held.find_map(|member| Some((member, awaited(world, constraints, member)?)))?;
-    pending.trouble()?;
+    pending.pod_failure()?;
 
     let message = format!(
         "{} keeps its earlier spec.pod, because the new pod of {} has not started. Next: correct that. Only if the new \

@@ -11,7 +11,7 @@ use std::cmp::Ordering;
 
 use super::Decision;
 use super::step::{Note, Step, Why, doing};
-use super::world::{Member, PodState, TroubleKind, Wanted, World};
+use super::world::{Member, PodFailureKind, PodState, Wanted, World};
 use crate::api::{Program, Release, Start};
 
 /// The newest patch release of each minor version, used for intermediate steps.
@@ -126,13 +126,14 @@ pub(super) fn correct(world: &World) -> Option<Decision> {
         member.pod.as_ref().is_some_and(|pod| Some(&pod.template) == world.wanted.template.as_ref())
     };
     let tried: Vec<_> = members.iter().filter(is_tried).collect();
-    let all_say = |kinds: &[TroubleKind]| {
-        let says = |member: &&&Member| member.trouble().is_some_and(|trouble| kinds.contains(&trouble.kind));
+    let all_say = |kinds: &[PodFailureKind]| {
+        let says =
+            |member: &&&Member| member.pod_failure().is_some_and(|failure| kinds.contains(&failure.kind));
         !tried.is_empty() && tried.iter().all(says)
     };
     // A member that has refused a lower version, or a pod that is about to be re-created, may still run this release.
     let may_start = members.iter().any(|member| {
-        member.trouble().is_some_and(|trouble| trouble.kind == TroubleKind::Newer)
+        member.pod_failure().is_some_and(|failure| failure.kind == PodFailureKind::Newer)
             || member
                 .pod
                 .as_ref()
@@ -140,10 +141,10 @@ pub(super) fn correct(world: &World) -> Option<Decision> {
     });
     let release = match from.cmp(&to) {
         Ordering::Equal if now != wanted && (!stays || wanted.program == Program::Retcd) => wanted.clone(),
-        _ if from < NEWEST[2].0 && all_say(&[TroubleKind::Newer]) => hop(from + 1)?,
+        _ if from < NEWEST[2].0 && all_say(&[PodFailureKind::Newer]) => hop(from + 1)?,
         // A downgrade is wanted, and the current release does not start: its image cannot be pulled, or it crashes. Try
         // the next lower minor version.
-        Ordering::Greater if !may_start && all_say(&[TroubleKind::Image, TroubleKind::Crash]) => {
+        Ordering::Greater if !may_start && all_say(&[PodFailureKind::Image, PodFailureKind::Crash]) => {
             hop(from - 1)?
         }
         _ => return None,

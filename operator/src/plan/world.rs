@@ -221,14 +221,14 @@ impl Run {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PodState {
     /// No container is running, possibly not yet.
-    Down(Option<Trouble>),
+    Down(Option<PodFailure>),
     Running {
         ready: bool,
     },
     /// The pod has exited and will not be restarted.
     Ended {
         /// The cause, if the pod failed.
-        trouble: Option<Trouble>,
+        trouble: Option<PodFailure>,
         /// Whether the pod is old enough to be replaced. The delay keeps a pod that fails at once from being re-created
         /// in a tight loop.
         rested: bool,
@@ -241,14 +241,14 @@ pub enum PodState {
 
 /// The reason why a pod is not running.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Trouble {
-    pub kind: TroubleKind,
+pub struct PodFailure {
+    pub kind: PodFailureKind,
     /// The message from the kubelet, the scheduler or the member.
     pub text: String,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum TroubleKind {
+pub enum PodFailureKind {
     Image,
     Schedule,
     /// A Secret that the pod refers to, or a key in that Secret, is missing.
@@ -271,7 +271,7 @@ pub enum TroubleKind {
     ArchiveEmpty,
 }
 
-impl TroubleKind {
+impl PodFailureKind {
     /// Whether the restore command ran and failed.
     pub fn is_failed_restore(self) -> bool {
         matches!(self, Self::RestoreRejected | Self::RestoreInterrupted | Self::ArchiveEmpty)
@@ -519,22 +519,22 @@ impl Member {
 
     /// Returns whether the member's data is permanently lost, with its volume or through corruption.
     pub fn is_lost(&self) -> bool {
-        let is_bad = self.trouble().is_some_and(|trouble| trouble.kind == TroubleKind::Data);
+        let is_bad = self.pod_failure().is_some_and(|failure| failure.kind == PodFailureKind::Data);
         self.begun && (is_bad || !matches!(self.volume, Volume::Here { .. }))
     }
 
     /// Returns the reason why the member is not running.
-    pub fn trouble(&self) -> Option<&Trouble> {
+    pub fn pod_failure(&self) -> Option<&PodFailure> {
         match &self.pod.as_ref()?.state {
-            PodState::Down(trouble) | PodState::Ended { trouble, .. } => trouble.as_ref(),
+            PodState::Down(failure) | PodState::Ended { trouble: failure, .. } => failure.as_ref(),
             _ => None,
         }
     }
 
     /// Returns whether the member's pod lacks a node or its image, so that deleting it stops nothing.
     pub(super) fn has_useless_pod(&self) -> bool {
-        self.trouble()
-            .is_some_and(|trouble| matches!(trouble.kind, TroubleKind::Schedule | TroubleKind::Image))
+        self.pod_failure()
+            .is_some_and(|failure| matches!(failure.kind, PodFailureKind::Schedule | PodFailureKind::Image))
     }
 
     /// Returns whether a cluster can be recovered from this member.

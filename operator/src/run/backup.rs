@@ -237,15 +237,15 @@ async fn prove(operator: &Operator, cluster: &EtcdCluster, backup: &EtcdBackup) 
             object: None,
             message: "The whole archive can be restored".to_owned(),
         },
-        PodState::Ended { trouble: Some(trouble), .. } => {
+        PodState::Ended { trouble: Some(failure), .. } => {
             let text = format!(
                 "The verification of the archive failed: {}. Next: run `kubectl logs {name}`; the pod is deleted after one hour",
-                trouble.text
+                failure.text
             );
             State::Failed(text)
         }
-        PodState::Down(Some(trouble)) => {
-            State::Waits("Running", format!("The pod {name} is not running yet: {}", trouble.text))
+        PodState::Down(Some(failure)) => {
+            State::Waits("Running", format!("The pod {name} is not running yet: {}", failure.text))
         }
         _ => State::Waits("Running", format!("The pod {name} is verifying the archive")),
     })

@@ -119,7 +119,7 @@ mod tests {
 
     use super::super::tests::{condition, reconcile_once, secret, server};
     use super::*;
-    use crate::plan::{Trouble, TroubleKind};
+    use crate::plan::{PodFailure, PodFailureKind};
 
     fn keys(uid: &str, contents: &[(&str, &str)]) -> ArchiveSecret {
         let contents = contents.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned()));
@@ -150,7 +150,7 @@ mod tests {
             credentials.are_outdated_in(&serde_json::from_value(cluster).expect("a cluster"), &pod, &seen)
         };
         let running = PodState::Running { ready: true };
-        let down = PodState::Down(Some(Trouble { kind: TroubleKind::Crash, text: String::new() }));
+        let down = PodState::Down(Some(PodFailure { kind: PodFailureKind::Crash, text: String::new() }));
         for changed in [
             keys("1", &[("AWS_SECRET_ACCESS_KEY", "new")]),
             keys("1", &[("AWS_SECRET_ACCESS_KEY", "old"), ("ca.crt", "ca")]),

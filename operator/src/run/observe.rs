@@ -31,7 +31,7 @@ use crate::plan::origins::Origins;
 use crate::plan::settings::KnownSettings;
 use crate::plan::versions::minor;
 use crate::plan::{
-    Answer, Constraints, Grow, Member, Noted, Peer, PodState, Roster, TroubleKind, Volume, Wanted, World,
+    Answer, Constraints, Grow, Member, Noted, Peer, PodFailureKind, PodState, Roster, Volume, Wanted, World,
     report::Problem,
 };
 
@@ -152,7 +152,7 @@ pub async fn observe(
         .map(|record| member(operator, cluster, objects, &credentials, record))
         .collect();
     let needs_password_argument = |member: &Member| {
-        member.filling && member.trouble().is_some_and(|trouble| trouble.text.contains("empty password"))
+        member.filling && member.pod_failure().is_some_and(|failure| failure.text.contains("empty password"))
     };
     if members.iter().any(needs_password_argument) {
         operator.remember(&cluster.uid().unwrap_or_default(), |memory| memory.has_old_tools = true);
@@ -501,11 +501,11 @@ fn pod(cluster: &EtcdCluster, credentials: &Credentials, pod: &Pod) -> plan::Pod
         seen.template += " with outdated credentials";
     }
     let may_start_empty = cluster.spec.restore.as_ref().is_some_and(|restore| restore.if_archive_has_data);
-    if let PodState::Down(Some(trouble)) | PodState::Ended { trouble: Some(trouble), .. } = &mut seen.state
-        && trouble.kind == TroubleKind::ArchiveEmpty
+    if let PodState::Down(Some(failure)) | PodState::Ended { trouble: Some(failure), .. } = &mut seen.state
+        && failure.kind == PodFailureKind::ArchiveEmpty
         && !may_start_empty
     {
-        trouble.kind = TroubleKind::RestoreRejected;
+        failure.kind = PodFailureKind::RestoreRejected;
     }
     seen
 }

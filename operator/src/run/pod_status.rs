@@ -11,7 +11,7 @@ use serde_json::Value;
 
 use crate::api::names;
 use crate::objects::pod::run_of;
-use crate::plan::{PodState, Run, Trouble, TroubleKind};
+use crate::plan::{PodFailure, PodFailureKind, PodState, Run};
 
 /// A pod that is still terminating this long after its grace period is stuck.
 const TERMINATION_TIMEOUT_SECONDS: i64 = 60;
@@ -91,11 +91,11 @@ pub fn state(pod: &Pod, now: Timestamp) -> PodState {
     let container = ours().find(|container| !is_done(container)).or_else(|| ours().next_back());
     let last = container.and_then(|container| {
         let end = last_end(container)?;
-        let trouble = trouble_of(&end, run);
-        let is_failed_restore = container.name == "restore" && trouble.kind == TroubleKind::Crash;
-        Some(if is_failed_restore { Trouble { kind: restore_failure(&end), ..trouble } } else { trouble })
+        let failure = exit_failure(&end, run);
+        let is_failed_restore = container.name == "restore" && failure.kind == PodFailureKind::Crash;
+        Some(if is_failed_restore { PodFailure { kind: restore_failure(&end), ..failure } } else { failure })
     });
-    let ended = |trouble| PodState::Ended { trouble, rested: !is_young };
+    let ended = |failure| PodState::Ended { trouble: failure, rested: !is_young };
     // Treat a restore or verification pod as finished once the operator's own containers have completed. The pod's
     // phase is not enough, because an injected sidecar may keep the pod running.
     let is_finished = ours().next_back().is_some_and(|last| last.name != "etcd") && ours().all(is_done);
@@ -109,7 +109,7 @@ pub fn state(pod: &Pod, now: Timestamp) -> PodState {
         _ if run == Run::Raise
             && container.and_then(last_end).is_some_and(|end| KILLED.contains(&end.exit_code)) =>
         {
-            return ended(last.map(|trouble| Trouble { kind: TroubleKind::Schedule, ..trouble }));
+            return ended(last.map(|failure| PodFailure { kind: PodFailureKind::Schedule, ..failure }));
         }
         Some("Failed") => return ended(Some(last.unwrap_or_else(|| refused(status)))),
         _ => {}
@@ -119,7 +119,7 @@ pub fn state(pod: &Pod, now: Timestamp) -> PodState {
         let unplaced = condition("PodScheduled").filter(|condition| condition.status == "False" && !is_young);
         let text = unplaced.map(|condition| condition.message.clone().unwrap_or_default());
         let text = text.or_else(|| is_slow.then(|| SLOW.to_owned()));
-        return PodState::Down(text.map(|text| Trouble { kind: TroubleKind::Schedule, text }));
+        return PodState::Down(text.map(|text| PodFailure { kind: PodFailureKind::Schedule, text }));
     };
     let ready = condition("Ready").is_some_and(|condition| condition.status == "True");
     let running = container.state.as_ref().and_then(|state| state.running.as_ref());
@@ -130,14 +130,14 @@ pub fn state(pod: &Pod, now: Timestamp) -> PodState {
         // Report the container's previous failure even if it has just been restarted and is not ready yet, because a
         // crash-looping container usually fails again for the same reason. While the container runs, do not report a
         // previous exit that has no known cause, such as a kill.
-        Some(trouble)
-            if running.is_none() || (!ready && !is_sound && !trouble.text.starts_with(NO_REASON)) =>
+        Some(failure)
+            if running.is_none() || (!ready && !is_sound && !failure.text.starts_with(NO_REASON)) =>
         {
-            PodState::Down(Some(trouble))
+            PodState::Down(Some(failure))
         }
         _ if running.is_some() => PodState::Running { ready },
         _ => {
-            let slow = || Trouble { kind: TroubleKind::Schedule, text: SLOW.to_owned() };
+            let slow = || PodFailure { kind: PodFailureKind::Schedule, text: SLOW.to_owned() };
             PodState::Down(waiting(container).or_else(|| is_slow.then(slow)))
         }
     }
@@ -183,22 +183,24 @@ fn is_done(container: &ContainerStatus) -> bool {
 }
 
 /// Returns the kubelet's reason for rejecting or evicting a pod.
-fn refused(status: &PodStatus) -> Trouble {
+fn refused(status: &PodStatus) -> PodFailure {
     let text = status.message.clone().or_else(|| status.reason.clone());
     let text = text.unwrap_or_else(|| "the kubelet terminated the pod".to_owned());
-    Trouble { kind: TroubleKind::Schedule, text: shortened(&text) }
+    PodFailure { kind: PodFailureKind::Schedule, text: shortened(&text) }
 }
 
-fn waiting(container: &ContainerStatus) -> Option<Trouble> {
+fn waiting(container: &ContainerStatus) -> Option<PodFailure> {
     let waiting = container.state.as_ref()?.waiting.as_ref()?;
     let reason = waiting.reason.as_deref()?;
     let kind = match reason {
-        "ErrImagePull" | "ImagePullBackOff" | "InvalidImageName" | "ErrImageNeverPull" => TroubleKind::Image,
-        "CreateContainerConfigError" | "CreateContainerError" | "RunContainerError" => TroubleKind::Config,
+        "ErrImagePull" | "ImagePullBackOff" | "InvalidImageName" | "ErrImageNeverPull" => {
+            PodFailureKind::Image
+        }
+        "CreateContainerConfigError" | "CreateContainerError" | "RunContainerError" => PodFailureKind::Config,
         _ => return None,
     };
     let text = waiting.message.clone().unwrap_or_else(|| reason.to_owned());
-    Some(Trouble { kind, text: shortened(&text) })
+    Some(PodFailure { kind, text: shortened(&text) })
 }
 
 /// Returns the container's last termination, if it was a failure.
@@ -208,33 +210,34 @@ fn last_end(container: &ContainerStatus) -> Option<ContainerStateTerminated> {
     (end.exit_code != 0).then_some(end)
 }
 
-fn trouble_of(end: &ContainerStateTerminated, run: Run) -> Trouble {
+/// Classifies the failure of a container that has exited.
+fn exit_failure(end: &ContainerStateTerminated, run: Run) -> PodFailure {
     if end.reason.as_deref() == Some("OOMKilled") {
         let text = "OOMKilled: it exceeded its memory limit".to_owned();
-        return Trouble { kind: TroubleKind::Memory, text };
+        return PodFailure { kind: PodFailureKind::Memory, text };
     }
     let said = end.message.as_deref().unwrap_or_default();
     let word = if run.is_job() { plain(said) } else { exit_cause(said) };
     // Exit codes 137 and 143 mean SIGKILL and SIGTERM. The last output of a killed process does not explain its exit,
     // so report only the code.
     let Some(word) = word.filter(|_| !matches!(end.exit_code, 137 | 143)) else {
-        return Trouble { kind: TroubleKind::Crash, text: format!("{NO_REASON} {}", end.exit_code) };
+        return PodFailure { kind: PodFailureKind::Crash, text: format!("{NO_REASON} {}", end.exit_code) };
     };
     let kind = match reason_code(said).as_deref() {
-        Some("disk-full") => TroubleKind::DiskFull,
-        _ if word.to_lowercase().contains("no space left on device") => TroubleKind::DiskFull,
-        _ if run == Run::Restore && word.contains(FULL) => TroubleKind::Data,
-        _ if run.is_job() => TroubleKind::Crash,
-        Some("damaged" | "emptied") => TroubleKind::Data,
-        Some(code) if REFUSALS.contains(&code) => TroubleKind::Refused,
+        Some("disk-full") => PodFailureKind::DiskFull,
+        _ if word.to_lowercase().contains("no space left on device") => PodFailureKind::DiskFull,
+        _ if run == Run::Restore && word.contains(FULL) => PodFailureKind::Data,
+        _ if run.is_job() => PodFailureKind::Crash,
+        Some("damaged" | "emptied") => PodFailureKind::Data,
+        Some(code) if REFUSALS.contains(&code) => PodFailureKind::Refused,
         // The codes for these two errors also cover other causes.
-        _ if word.contains(NEWER) => TroubleKind::Newer,
-        Some("join-failed") | None if run == Run::Member && word.contains(EMPTY) => TroubleKind::Data,
-        None if word.contains(REPAIRS) || word.contains(CATCHES_UP) => TroubleKind::Crash,
-        None if DATA.iter().any(|text| word.contains(text)) => TroubleKind::Data,
-        _ => TroubleKind::Crash,
+        _ if word.contains(NEWER) => PodFailureKind::Newer,
+        Some("join-failed") | None if run == Run::Member && word.contains(EMPTY) => PodFailureKind::Data,
+        None if word.contains(REPAIRS) || word.contains(CATCHES_UP) => PodFailureKind::Crash,
+        None if DATA.iter().any(|text| word.contains(text)) => PodFailureKind::Data,
+        _ => PodFailureKind::Crash,
     };
-    Trouble { kind, text: shortened(&word) }
+    PodFailure { kind, text: shortened(&word) }
 }
 
 /// Returns the reason code in the record with which a member has exited.
@@ -254,14 +257,14 @@ fn exit_record(said: &str) -> Option<Value> {
 /// Classifies a failed restore by the JSON line that `etcdutl backup restore` prints last. Only the end of that line is
 /// matched, because the kubelet may have truncated its start. Older releases and killed processes do not print the
 /// line.
-fn restore_failure(end: &ContainerStateTerminated) -> TroubleKind {
+fn restore_failure(end: &ContainerStateTerminated) -> PodFailureKind {
     let said = end.message.as_deref().unwrap_or_default();
     let is =
         |class: &str| said.lines().any(|line| line.trim_end().ends_with(&format!(r#""class":"{class}"}}"#)));
     match () {
-        () if is("permanent") => TroubleKind::RestoreRejected,
-        () if is("empty") => TroubleKind::ArchiveEmpty,
-        () => TroubleKind::RestoreInterrupted,
+        () if is("permanent") => PodFailureKind::RestoreRejected,
+        () if is("empty") => PodFailureKind::ArchiveEmpty,
+        () => PodFailureKind::RestoreInterrupted,
     }
 }
 
@@ -314,8 +317,8 @@ mod tests {
         }]})
     }
 
-    fn down(kind: TroubleKind, text: &str) -> PodState {
-        PodState::Down(Some(Trouble { kind, text: text.to_owned() }))
+    fn down(kind: PodFailureKind, text: &str) -> PodState {
+        PodState::Down(Some(PodFailure { kind, text: text.to_owned() }))
     }
 
     #[test]
@@ -323,25 +326,28 @@ mod tests {
         let line =
             r#"{"level":"fatal","msg":"discovery failed","error":"member 1 has already been bootstrapped"}"#;
         let text = "discovery failed: member 1 has already been bootstrapped";
-        check(ended("Error", line), &down(TroubleKind::Data, text));
-        check(ended("Error", "unknown flag: --x\n"), &down(TroubleKind::Crash, "unknown flag: --x"));
-        check(ended("OOMKilled", ""), &down(TroubleKind::Memory, "OOMKilled: it exceeded its memory limit"));
+        check(ended("Error", line), &down(PodFailureKind::Data, text));
+        check(ended("Error", "unknown flag: --x\n"), &down(PodFailureKind::Crash, "unknown flag: --x"));
+        check(
+            ended("OOMKilled", ""),
+            &down(PodFailureKind::Memory, "OOMKilled: it exceeded its memory limit"),
+        );
         let full = "write: no space left on device";
-        check(ended("Error", full), &down(TroubleKind::DiskFull, full));
+        check(ended("Error", full), &down(PodFailureKind::DiskFull, full));
         let panic = "panic: invalid downgrade; server version is lower than determined cluster version";
         check(
             ended("Error", &format!("{panic}\n\ngoroutine 1 [running]:\nmain.go:1\n")),
-            &down(TroubleKind::Newer, panic),
+            &down(PodFailureKind::Newer, panic),
         );
     }
 
     #[test]
     fn only_a_killed_copy_counts_as_interrupted() {
         for (phase, code, reason, expected) in [
-            ("Failed", 137, "OOMKilled", TroubleKind::Schedule),
-            ("Running", 255, "Unknown", TroubleKind::Schedule),
-            ("Failed", 1, "OOMKilled", TroubleKind::Memory),
-            ("Failed", 1, "Error", TroubleKind::Crash),
+            ("Failed", 137, "OOMKilled", PodFailureKind::Schedule),
+            ("Running", 255, "Unknown", PodFailureKind::Schedule),
+            ("Failed", 1, "OOMKilled", PodFailureKind::Memory),
+            ("Failed", 1, "Error", PodFailureKind::Crash),
         ] {
             let container =
                 json!({"name": "raise", "state": {"terminated": {"exitCode": code, "reason": reason}}});
@@ -349,8 +355,8 @@ mod tests {
             let pod = json!({"metadata": {"annotations": {names::RUN: "raise"}}, "status": status});
 
             let found = state(&serde_json::from_value(pod).expect("a pod"), Timestamp::now());
-            let PodState::Ended { trouble: Some(trouble), .. } = found else { panic!("{found:?}") };
-            assert_eq!(trouble.kind, expected);
+            let PodState::Ended { trouble: Some(failure), .. } = found else { panic!("{found:?}") };
+            assert_eq!(failure.kind, expected);
         }
     }
 
@@ -358,20 +364,20 @@ mod tests {
     fn a_member_that_may_repair_itself_has_not_lost_its_data() {
         let said = "member stopped: checksum mismatch. First start it again: it then tries to repair itself";
         let record = r#"{"level":"error","msg":"member stopped","error":"checksum mismatch. First start it again: it then tries to repair itself","exit-status":1}"#;
-        check(ended("Error", record), &down(TroubleKind::Crash, said));
+        check(ended("Error", record), &down(PodFailureKind::Crash, said));
     }
 
     #[test]
     fn a_reason_code_decides_instead_of_the_text() {
         for (code, error, kind) in [
-            ("damaged", "wal: unexpected EOF", TroubleKind::Data),
-            ("damaged", "file size too small", TroubleKind::Data),
-            ("emptied", "it has run before", TroubleKind::Data),
-            ("disk-full", "disk quota exceeded", TroubleKind::DiskFull),
-            ("damage-found", "checksum mismatch", TroubleKind::Crash),
-            ("of-a-later-release", "invalid database", TroubleKind::Crash),
-            ("cluster-running", "member 1 has already been bootstrapped", TroubleKind::Refused),
-            ("corruption-check", "checksum mismatch", TroubleKind::Refused),
+            ("damaged", "wal: unexpected EOF", PodFailureKind::Data),
+            ("damaged", "file size too small", PodFailureKind::Data),
+            ("emptied", "it has run before", PodFailureKind::Data),
+            ("disk-full", "disk quota exceeded", PodFailureKind::DiskFull),
+            ("damage-found", "checksum mismatch", PodFailureKind::Crash),
+            ("of-a-later-release", "invalid database", PodFailureKind::Crash),
+            ("cluster-running", "member 1 has already been bootstrapped", PodFailureKind::Refused),
+            ("corruption-check", "checksum mismatch", PodFailureKind::Refused),
         ] {
             let record = json!({"level": "fatal", "error": error, "reason-code": code});
             check(ended("Error", &record.to_string()), &down(kind, error));
@@ -384,7 +390,7 @@ mod tests {
             "was the log of this member corrupted, truncated or lost? it catches up from the next leader";
         let record =
             format!(r#"{{"level":"error","msg":"member stopped","error":"{error}","exit-status":1}}"#);
-        check(ended("Error", &record), &down(TroubleKind::Crash, &format!("member stopped: {error}")));
+        check(ended("Error", &record), &down(PodFailureKind::Crash, &format!("member stopped: {error}")));
     }
 
     /// The condition must show the error, and not the usage text that follows it.
@@ -392,29 +398,29 @@ mod tests {
     fn the_cause_is_reported_without_usage_text_or_stack_trace() {
         let check = |said: &str, kind, text| check(ended("Error", said), &down(kind, text));
         let usage = "flag provided but not defined: -x\nUsage:\n\n  etcd [flags]\n    Run a member.\n";
-        check(usage, TroubleKind::Crash, "flag provided but not defined: -x");
+        check(usage, PodFailureKind::Crash, "flag provided but not defined: -x");
         let ours = "thread 'main' panicked at src/a.rs:1:2:\nchecksum mismatch\nnote: run with\n";
-        check(ours, TroubleKind::Data, "checksum mismatch");
+        check(ours, PodFailureKind::Data, "checksum mismatch");
         let flags = r#"{"level":"warn","msg":"failed to verify flags","error":"too short"}"#;
-        check(flags, TroubleKind::Crash, "failed to verify flags: too short");
+        check(flags, PodFailureKind::Crash, "failed to verify flags: too short");
         let refusal = r#"{"level":"error","msg":"refused to start","error":"weak key","exit-status":1}"#;
-        check(refusal, TroubleKind::Crash, "refused to start: weak key");
+        check(refusal, PodFailureKind::Crash, "refused to start: weak key");
         let places = "\ngoroutine 1 [running]:\nzap.Panic(0x2)\n\t/zap/logger.go:285 +0x4b\n";
         let panic = r#"{"level":"panic","msg":"failed to open database","error":"invalid database"}"#;
         let said = format!("{panic}\npanic: failed to open database\n{places}");
-        check(&said, TroubleKind::Data, "failed to open database: invalid database");
-        check(places, TroubleKind::Crash, "the container exited with code 1");
+        check(&said, PodFailureKind::Data, "failed to open database: invalid database");
+        check(places, PodFailureKind::Crash, "the container exited with code 1");
         let cut = format!("{}\"}}\n{flags}", "x".repeat(2000));
-        check(&cut, TroubleKind::Crash, "failed to verify flags: too short");
+        check(&cut, PodFailureKind::Crash, "failed to verify flags: too short");
     }
 
     #[test]
     fn earlier_log_records_and_exits_do_not_mark_data_as_lost() {
         let said = "{\"level\":\"warn\",\"msg\":\"checksum mismatch\"}\n{\"level\":\"fatal\",\"msg\":\"address in use\"}";
-        check(ended("Error", said), &down(TroubleKind::Crash, "address in use"));
+        check(ended("Error", said), &down(PodFailureKind::Crash, "address in use"));
         let mut killed = ended("Error", "checksum mismatch");
         killed["containerStatuses"][0]["lastState"]["terminated"]["exitCode"] = json!(137);
-        check(killed, &down(TroubleKind::Crash, "the container exited with code 137"));
+        check(killed, &down(PodFailureKind::Crash, "the container exited with code 137"));
         let mut running = ended("Error", "checksum mismatch");
         running["containerStatuses"][0]["state"] = json!({"running": {"startedAt": "2026-01-01T00:00:00Z"}});
         check(running, &PodState::Running { ready: false });
@@ -439,11 +445,11 @@ mod tests {
 
     #[test]
     fn a_pod_that_ended_says_why() {
-        let end = |trouble| PodState::Ended { trouble, rested: true };
+        let end = |failure| PodState::Ended { trouble: failure, rested: true };
         check(json!({"phase": "Succeeded"}), &end(None));
         check(json!({"phase": "Pending"}), &PodState::Down(None));
         let text = "The node was low on resource: memory.".to_owned();
         let evicted = json!({"phase": "Failed", "reason": "Evicted", "message": text});
-        check(evicted, &end(Some(Trouble { kind: TroubleKind::Schedule, text })));
+        check(evicted, &end(Some(PodFailure { kind: PodFailureKind::Schedule, text })));
     }
 }

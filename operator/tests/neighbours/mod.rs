@@ -1,7 +1,7 @@
 //! Tests single cases of rejected pods, re-created clusters and moved volumes.
 
 use operator::plan::copies::single_member;
-use operator::plan::{PodState, Source, TroubleKind, restore_text};
+use operator::plan::{PodFailureKind, PodState, Source, restore_text};
 
 use super::settle;
 use super::world::Sim;
@@ -78,7 +78,7 @@ fn new_settings_reach_a_crashing_member_while_the_node_of_another_is_lost() {
     cluster
         .sim
         .unplace("demo-1", "1 node(s) had untolerated taint, 2 node(s) had volume node affinity conflict");
-    cluster.sim.fail("demo-2", TroubleKind::Memory);
+    cluster.sim.fail("demo-2", PodFailureKind::Memory);
 
     cluster.turns(10);
     assert!(cluster.sim.has_quorum());
@@ -201,7 +201,7 @@ fn copied_volumes_run_only_after_a_promotion_or_a_restore() {
 fn a_promotion_that_cannot_give_a_copy_a_new_identity_fails() {
     let mut cluster = settled(3);
     cluster.sim.move_volumes();
-    cluster.sim.raise_failure = Some(TroubleKind::DiskFull);
+    cluster.sim.raise_failure = Some(PodFailureKind::DiskFull);
     cluster.sim.order_member("demo-2");
 
     assert_eq!(cluster.turns(60).stalled(), Some("OtherNamespace"));

@@ -5,7 +5,7 @@ use std::time::Duration;
 use doctor::Seen;
 use doctor::state::{Health, MemberReport, Quarantine};
 use operator::plan::safety::drain_obstacle;
-use operator::plan::{Grow, Next, Source, Step, TroubleKind, Volume, World, next, report};
+use operator::plan::{Grow, Next, PodFailureKind, Source, Step, Volume, World, next, report};
 
 use super::world::Sim;
 use super::{settle, wait};
@@ -155,7 +155,7 @@ fn a_quarantined_member_is_replaced_only_for_lasting_damage_beside_a_sound_quoru
 fn scaling_down_deletes_no_data_that_differs_or_is_fenced() {
     let causes: [fn(&mut Sim); 3] = [
         |sim| give(sim, "demo-2", quarantined(Quarantine::Outvoted)),
-        |sim| sim.fail("demo-2", TroubleKind::Refused),
+        |sim| sim.fail("demo-2", PodFailureKind::Refused),
         |sim| sim.fenced = vec!["demo-2".to_owned()],
     ];
     for cause in causes {
@@ -172,13 +172,13 @@ fn scaling_down_deletes_no_data_that_differs_or_is_fenced() {
 #[test]
 fn no_deletion_is_advised_without_a_sound_quorum() {
     let causes: [fn(&mut Sim); 3] = [
-        |sim| sim.fail("demo-3", TroubleKind::DiskFull),
+        |sim| sim.fail("demo-3", PodFailureKind::DiskFull),
         |sim| give(sim, "demo-3", stalled()),
         |sim| sim.delete_claim("demo-3"),
     ];
     let occasions: [fn(&mut Sim); 3] = [
         |sim| sim.unplace("demo-2", "2 node(s) had volume node affinity conflict"),
-        |sim| sim.fail("demo-2", TroubleKind::Data),
+        |sim| sim.fail("demo-2", PodFailureKind::Data),
         |sim| sim.remove_by_hand("demo-2"),
     ];
 
@@ -199,7 +199,7 @@ fn no_deletion_is_advised_without_a_sound_quorum() {
 fn a_damaged_member_keeps_its_pvc_only_until_a_quorum_has_lasting_ones() {
     for (size, is_kept) in [(3, true), (5, false)] {
         let mut sim = settled(size);
-        sim.fail("demo-2", TroubleKind::Data);
+        sim.fail("demo-2", PodFailureKind::Data);
         sim.delete_claim("demo-3");
         let damaged = sim.world().member("demo-2").unwrap().volume.clone();
 
@@ -233,7 +233,7 @@ fn a_refused_promotion_does_not_call_a_kept_pvc_empty() {
 #[test]
 fn a_removed_member_keeps_its_pvc_while_a_voter_stops_on_a_terminating_one() {
     let mut sim = settled(3);
-    sim.fail("demo-2", TroubleKind::Data);
+    sim.fail("demo-2", PodFailureKind::Data);
     sim.delete_claim("demo-3");
     sim.away = vec!["demo-4".to_owned()];
     wait(&mut sim);
@@ -249,7 +249,7 @@ fn a_removed_member_keeps_its_pvc_while_a_voter_stops_on_a_terminating_one() {
 #[test]
 fn a_lost_member_is_removed_although_the_eviction_for_a_fence_is_refused() {
     let losses: [fn(&mut Sim); 2] =
-        [|sim| sim.fail("demo-2", TroubleKind::Data), |sim| sim.lose_volume("demo-2")];
+        [|sim| sim.fail("demo-2", PodFailureKind::Data), |sim| sim.lose_volume("demo-2")];
     for lose in losses {
         let mut sim = settled(5);
         let id = sim.id_of("demo-2");
@@ -278,7 +278,7 @@ fn a_promotion_continues_if_the_copy_fails_in_a_pod_that_does_not_end() {
     sim.order_member("demo-1");
     wait(&mut sim);
     sim.away.clear();
-    sim.fail("demo-1", TroubleKind::Crash);
+    sim.fail("demo-1", PodFailureKind::Crash);
 
     settle(&mut sim);
     assert!(sim.ended[1].as_ref().is_ok_and(|message| message.contains("could not be raised")));
@@ -377,7 +377,7 @@ fn fenced_members_stop_as_far_as_the_quorum_allows_and_return_with_their_data() 
 
 #[test]
 fn a_promotion_completes_and_warns_if_the_revision_cannot_be_raised() {
-    for failure in [None, Some(TroubleKind::DiskFull), Some(TroubleKind::Memory)] {
+    for failure in [None, Some(PodFailureKind::DiskFull), Some(PodFailureKind::Memory)] {
         let mut sim = settled(3);
         sim.order(Source::Archive);
         settle(&mut sim);

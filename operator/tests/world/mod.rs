@@ -20,8 +20,8 @@ use operator::plan::origins::gives_own_urls;
 use operator::plan::settings::Rejection;
 use operator::plan::versions::{Images, minor};
 use operator::plan::{
-    Adoption, Answer, Change, Epoch, Grow, Member, Next, Note, Noted, Peer, Pod, PodState, RestoreRequest,
-    RolloutSlots, Roster, Run, Source, Step, Trouble, TroubleKind, Volume, Wanted, World, next,
+    Adoption, Answer, Change, Epoch, Grow, Member, Next, Note, Noted, Peer, Pod, PodFailure, PodFailureKind,
+    PodState, RestoreRequest, RolloutSlots, Roster, Run, Source, Step, Volume, Wanted, World, next,
     raise_template, report,
 };
 
@@ -137,7 +137,7 @@ pub struct Sim {
     /// Only volumes of the class `fast` get a disk.
     pub class: String,
     /// Pods of this minor version fail for this reason.
-    pub bad_release: Option<(u32, TroubleKind)>,
+    pub bad_release: Option<(u32, PodFailureKind)>,
     /// Whether a new cluster is bootstrapped from the archive.
     pub restore: bool,
     /// The recovery target in `spec.restore`.
@@ -190,7 +190,7 @@ pub struct Sim {
     pub dns_turns: u64,
     /// For how long members that do not serve have been in that state.
     pub absence: Duration,
-    pub raise_failure: Option<TroubleKind>,
+    pub raise_failure: Option<PodFailureKind>,
     pub admission: admission::Admission,
     namespace: u32,
     /// The IDs of the members that a user has given another peer URL.
@@ -218,8 +218,8 @@ pub struct Sim {
 }
 
 fn crashed(text: &str) -> PodState {
-    let trouble = Trouble { kind: TroubleKind::Crash, text: text.to_owned() };
-    PodState::Ended { trouble: Some(trouble), rested: true }
+    let failure = PodFailure { kind: PodFailureKind::Crash, text: text.to_owned() };
+    PodState::Ended { trouble: Some(failure), rested: true }
 }
 
 /// Returns the fingerprint of a pod template, which begins with the number of its settings.
@@ -427,15 +427,15 @@ impl Sim {
 
     /// Makes a pod exit immediately. `rested` says whether it may be replaced yet.
     pub fn end_pod(&mut self, name: &str, rested: bool) {
-        let trouble = Trouble { kind: TroubleKind::Schedule, text: "the node is full".to_owned() };
-        let state = PodState::Ended { trouble: Some(trouble), rested };
+        let failure = PodFailure { kind: PodFailureKind::Schedule, text: "the node is full".to_owned() };
+        let state = PodState::Ended { trouble: Some(failure), rested };
         self.pods.get_mut(name).expect("it exists").state = state;
     }
 
     /// Makes a pod unschedulable, with the given scheduler message.
     pub fn unplace(&mut self, name: &str, text: &str) {
-        let trouble = Trouble { kind: TroubleKind::Schedule, text: text.to_owned() };
-        self.pods.get_mut(name).expect("it exists").state = PodState::Down(Some(trouble));
+        let failure = PodFailure { kind: PodFailureKind::Schedule, text: text.to_owned() };
+        self.pods.get_mut(name).expect("it exists").state = PodState::Down(Some(failure));
     }
 
     /// Returns a running member.
@@ -491,9 +491,9 @@ impl Sim {
     }
 
     /// Makes a member fail at each start.
-    pub fn fail(&mut self, name: &str, kind: TroubleKind) {
-        let trouble = Trouble { kind, text: "it does not start".to_owned() };
-        self.pods.get_mut(name).expect("it exists").state = PodState::Down(Some(trouble));
+    pub fn fail(&mut self, name: &str, kind: PodFailureKind) {
+        let failure = PodFailure { kind, text: "it does not start".to_owned() };
+        self.pods.get_mut(name).expect("it exists").state = PodState::Down(Some(failure));
     }
 
     /// Deletes a PVC while its pod is running.
@@ -512,8 +512,8 @@ impl Sim {
 
     /// Makes the container exit and restart shortly afterwards.
     pub fn restart(&mut self, name: &str) {
-        let trouble = Trouble { kind: TroubleKind::Crash, text: "it was killed".to_owned() };
-        self.pods.get_mut(name).expect("it exists").state = PodState::Down(Some(trouble));
+        let failure = PodFailure { kind: PodFailureKind::Crash, text: "it was killed".to_owned() };
+        self.pods.get_mut(name).expect("it exists").state = PodState::Down(Some(failure));
         self.turn();
         if let Some(pod) = self.pods.get_mut(name) {
             pod.state = PodState::Down(None);
@@ -622,25 +622,25 @@ impl Sim {
             return self.unplace(name, nodes::NO_ROOM);
         }
         if self.bad_template.is_some_and(|bad| pod.template.starts_with(&format!("{bad} "))) {
-            let trouble = Trouble { kind: TroubleKind::Image, text: "no such image".to_owned() };
-            self.pods.get_mut(name).expect("it exists").state = PodState::Down(Some(trouble));
+            let failure = PodFailure { kind: PodFailureKind::Image, text: "no such image".to_owned() };
+            self.pods.get_mut(name).expect("it exists").state = PodState::Down(Some(failure));
             return;
         }
         if self.away.iter().any(|away| away == name) {
-            let trouble = Trouble { kind: TroubleKind::Schedule, text: "its node is away".to_owned() };
-            self.pods.get_mut(name).expect("it exists").state = PodState::Down(Some(trouble));
+            let failure = PodFailure { kind: PodFailureKind::Schedule, text: "its node is away".to_owned() };
+            self.pods.get_mut(name).expect("it exists").state = PodState::Down(Some(failure));
             return;
         }
         if let Some((release, kind)) = self.bad_release
             && minor(&pod.release.version) == Some(release)
         {
-            let trouble = Trouble { kind, text: "it does not run".to_owned() };
-            self.pods.get_mut(name).expect("it exists").state = PodState::Down(Some(trouble));
+            let failure = PodFailure { kind, text: "it does not run".to_owned() };
+            self.pods.get_mut(name).expect("it exists").state = PodState::Down(Some(failure));
             return;
         }
         if self.volumes.get(name).is_some_and(|disk| disk.class != "fast") {
-            let trouble = Trouble { kind: TroubleKind::Schedule, text: "no such volume".to_owned() };
-            self.pods.get_mut(name).expect("it exists").state = PodState::Down(Some(trouble));
+            let failure = PodFailure { kind: PodFailureKind::Schedule, text: "no such volume".to_owned() };
+            self.pods.get_mut(name).expect("it exists").state = PodState::Down(Some(failure));
             return;
         }
         // A very late step may start a member from before a restore. It finds no quorum until it is stopped again.
@@ -660,12 +660,12 @@ impl Sim {
             served: false,
             namespace,
         };
-        let gone = || Trouble { kind: TroubleKind::Data, text: "its data are gone".to_owned() };
+        let gone = || PodFailure { kind: PodFailureKind::Data, text: "its data are gone".to_owned() };
         let is_filling = self.records.get(name).is_some_and(|record| record.filling);
         let (state, data) = match (pod.run, data) {
             (Run::Raise, data) => {
-                let trouble = self.raise_failure.map(|kind| Trouble { kind, text: "no copy".to_owned() });
-                (PodState::Ended { trouble, rested: true }, data)
+                let failure = self.raise_failure.map(|kind| PodFailure { kind, text: "no copy".to_owned() });
+                (PodState::Ended { trouble: failure, rested: true }, data)
             }
             (Run::Restore, _) if !self.archive_works => return,
             // A late step for an earlier member with the same name writes to a separate directory.
@@ -693,9 +693,9 @@ impl Sim {
                 );
                 if server < agreed {
                     self.refused += 1;
-                    let trouble =
-                        Trouble { kind: TroubleKind::Newer, text: "the cluster is newer".to_owned() };
-                    self.pods.get_mut(name).expect("it exists").state = PodState::Down(Some(trouble));
+                    let failure =
+                        PodFailure { kind: PodFailureKind::Newer, text: "the cluster is newer".to_owned() };
+                    self.pods.get_mut(name).expect("it exists").state = PodState::Down(Some(failure));
                     return;
                 }
                 (PodState::Running { ready: true }, Some(data))

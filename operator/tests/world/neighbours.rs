@@ -1,6 +1,6 @@
 //! What quotas, policies, GitOps and backup tools do to a cluster.
 
-use operator::plan::{PodState, Run, TroubleKind};
+use operator::plan::{PodFailureKind, PodState, Run};
 
 use super::admission::Policy;
 use super::nodes::Shortage;
@@ -82,7 +82,7 @@ impl Sim {
         let pod = &self.pods[name];
         if pod.run == Run::Member && !pod.is_dead && matches!(pod.state, PodState::Running { .. }) {
             self.backoffs.push((pod.uid, self.turns + BACKOFF_TURNS));
-            self.fail(name, TroubleKind::Crash);
+            self.fail(name, PodFailureKind::Crash);
         }
     }
 

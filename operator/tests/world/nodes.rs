@@ -20,7 +20,7 @@ pub struct Shortage {
 
 impl Process {
     pub(super) fn waits_for_room(&self) -> bool {
-        matches!(&self.state, PodState::Down(Some(trouble)) if trouble.text == NO_ROOM)
+        matches!(&self.state, PodState::Down(Some(failure)) if failure.text == NO_ROOM)
     }
 }
 
