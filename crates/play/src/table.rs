@@ -8,7 +8,7 @@ use cli::{CommandSpec, FlagSpec, Invocation, Kind};
 use crate::playground::Options;
 use crate::ports::MAX_MEMBERS;
 
-/// The factor by which `--slow` stretches heartbeats and elections.
+/// The factor by which `--slow` multiplies the heartbeat interval and the election timeout.
 const SLOWNESS: u32 = 10;
 
 /// The command tree: `etcd` with only the subcommand `play`.

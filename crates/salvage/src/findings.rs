@@ -199,9 +199,11 @@ fn subtract(gaps: &[Gap], covered: &[Gap]) -> Vec<Gap> {
 /// Reports the gaps that the log could not fill, and the keys that they or a guess put in doubt.
 pub fn inference(evidence: &Evidence, inference: &Inference, report: &mut Report) {
     let database = &evidence.database;
-    let stretches = inference.stretches.iter().filter(|_| evidence.log.has_segments());
-    let gaps =
-        subtract(&database.history.gaps, &merge(stretches.filter_map(|stretch| stretch.covered()).collect()));
+    let intervals = inference.intervals.iter().filter(|_| evidence.log.has_segments());
+    let gaps = subtract(
+        &database.history.gaps,
+        &merge(intervals.filter_map(|interval| interval.covered()).collect()),
+    );
     let rebuilt = subtract(&database.history.gaps, &gaps);
     if !rebuilt.is_empty() || inference.rebuilt_entries > 0 {
         let text = "records that the database lacks were rebuilt from the WAL";
@@ -238,7 +240,7 @@ pub fn inference(evidence: &Evidence, inference: &Inference, report: &mut Report
         let Some(State { revision, put, origin }) = key.result else { continue };
         let (is_guess, may_be_compacted) = match origin {
             Origin::Record(number) => (false, database.history.records[number].may_be_compacted),
-            Origin::Entry(from) => (from.is_guess && !inference.stretches[from.stretch].is_verified(), true),
+            Origin::Entry(from) => (from.is_guess && !inference.intervals[from.interval].is_verified(), true),
         };
         let may_be_outdated = may_be_compacted && (revision <= inference.unlogged_until || key.is_disputed());
         if is_guess {
@@ -252,10 +254,11 @@ pub fn inference(evidence: &Evidence, inference: &Inference, report: &mut Report
             format!("{} may have been changed or deleted by a lost write", count(stale.len(), "key", "keys"));
         report.add(Finding { keys: stale, ..Finding::doubt(Code::KeysMayBeStale, text) });
     }
-    let unverified = inference.stretches.iter().filter(|stretch| stretch.is_used && !stretch.is_verified());
+    let unverified =
+        inference.intervals.iter().filter(|interval| interval.is_used && !interval.is_verified());
     let unverified = merge(
         unverified
-            .map(|stretch| Gap { first: stretch.after + 1, last: stretch.until.max(stretch.after + 1) })
+            .map(|interval| Gap { first: interval.after + 1, last: interval.until.max(interval.after + 1) })
             .collect(),
     );
     if !unverified.is_empty() || !guessed.is_empty() {

@@ -211,7 +211,7 @@ impl Client {
         let Some(held) = &mut self.lease else {
             self.granted += 1;
             let id = (self.number as i64 + 1) * 1000 + self.granted;
-            return Op::Grant { id, ttl: ctx.random.between(2, 6) * ctx.profile.stretch };
+            return Op::Grant { id, ttl: ctx.random.between(2, 6) * ctx.profile.time_scale };
         };
         let id = held.id;
         match ctx.random.below(20) {
@@ -268,10 +268,10 @@ impl Client {
         if self.revoked.is_some() {
             return ctx.after(1, Event::Client(self.number));
         }
-        let stretch = ctx.profile.stretch;
+        let time_scale = ctx.profile.time_scale;
         let most = match (self.leases, self.lease) {
             (true, Some(held)) => held.ttl * SECOND / 3,
-            _ if stretch > 1 && ctx.random.percent(percent) => 4 * SECOND * stretch,
+            _ if time_scale > 1 && ctx.random.percent(percent) => 4 * SECOND * time_scale,
             _ => ctx.profile.think,
         };
         // Limit a long pause so that it ends soon after fault injection stops. The final checks require every client to

@@ -311,7 +311,7 @@ impl Context {
             profile.focus_on_read_races();
         }
         if options.reconfigure {
-            profile.reconfigure_every = random.between(200, 600) * MS * profile.stretch;
+            profile.reconfigure_every = random.between(200, 600) * MS * profile.time_scale;
         }
         crate::damage::enable(&mut profile, seed, options.damage);
         if !options.reconfigure {

@@ -85,7 +85,7 @@ pub(crate) fn enable(profile: &mut Profile, seed: u64, is_forced: bool) {
     }
     let is_fixed = profile.reconfigure_every + profile.backup_every + profile.release_every == 0;
     // In a quiet run, a member would retry its start for hours.
-    profile.damage = is_fixed && profile.stretch == 1 && (is_forced || mix(seed, 3).is_multiple_of(2));
+    profile.damage = is_fixed && profile.time_scale == 1 && (is_forced || mix(seed, 3).is_multiple_of(2));
     profile.decay = mix(seed, 5).is_multiple_of(4);
 }
 

@@ -72,7 +72,7 @@ pub(crate) fn deliver(ctx: &mut Context, node: &mut Node, peer: MemberId) {
 
 /// Schedules the next false reports.
 pub(crate) fn schedule(ctx: &mut Context) {
-    let every = ctx.failover.false_report_every * ctx.profile.stretch;
+    let every = ctx.failover.false_report_every * ctx.profile.time_scale;
     if every > 0 && ctx.in_fault_phase() && !ctx.profile.episodes {
         let delay = ctx.failover.random.between(every / 4, every * 2);
         ctx.after(delay, Event::FalseReports);

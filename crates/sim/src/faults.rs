@@ -122,7 +122,7 @@ pub(crate) fn inject(ctx: &mut Context, nodes: &mut [Node]) {
         Kind::DiskError => disk_fault(ctx, &mut nodes[victim], Fault::OneError, 200),
         Kind::DiskFull => disk_fault(ctx, &mut nodes[victim], Fault::DiskFull, 200),
         Kind::SlowDisk => {
-            let until = ctx.now + ctx.random.between(500 * MS, 6 * SECOND) * ctx.profile.stretch;
+            let until = ctx.now + ctx.random.between(500 * MS, 6 * SECOND) * ctx.profile.time_scale;
             let by = ctx.random.pick(&[20 * MS, 200 * MS, 2 * SECOND]);
             nodes[victim].slow_disk = (until, by);
         }
@@ -142,7 +142,7 @@ pub(crate) fn inject(ctx: &mut Context, nodes: &mut [Node]) {
         }
         Kind::PauseInRead => nodes[leader].pauses_in_read = true,
         Kind::ClockJump => {
-            let by = ctx.random.between(200 * MS, 8 * SECOND) * ctx.profile.stretch;
+            let by = ctx.random.between(200 * MS, 8 * SECOND) * ctx.profile.time_scale;
             nodes[victim].clock_ahead += by;
             let jump = (ctx.now, by);
             ctx.oracle.jumps.push(jump);
@@ -181,7 +181,7 @@ pub(crate) fn clear_all(ctx: &mut Context, nodes: &mut [Node]) {
 }
 
 fn repair_later(ctx: &mut Context, repair: Repair, longest: u64) {
-    let delay = ctx.random.between(300 * MS, 6 * SECOND) * ctx.profile.stretch;
+    let delay = ctx.random.between(300 * MS, 6 * SECOND) * ctx.profile.time_scale;
     ctx.after(delay.min(longest), Event::Repair(repair));
 }
 
@@ -197,7 +197,7 @@ fn crash(ctx: &mut Context, node: &mut Node) {
     let most = ctx.random.pick(&[200 * MS, 2 * SECOND, 6 * SECOND]);
     // Every node must be back in time for the checks that follow the fault phase.
     let latest = ctx.profile.faults_until.saturating_sub(ctx.now).max(6 * SECOND);
-    let delay = ctx.random.between(10 * MS, most) * ctx.profile.stretch;
+    let delay = ctx.random.between(10 * MS, most) * ctx.profile.time_scale;
     ctx.after(delay.min(latest), Event::Start(node.slot));
 }
 

@@ -30,7 +30,7 @@ pub(crate) fn schedule(ctx: &mut Context) {
     let every = match ctx.profile.reconfigure_every {
         0 => return,
         every if ctx.in_fault_phase() => every,
-        _ => SECOND * ctx.profile.stretch,
+        _ => SECOND * ctx.profile.time_scale,
     };
     let delay = ctx.random.between(every / 2, every * 3 / 2);
     ctx.after(delay, Event::Operator);

@@ -25,8 +25,8 @@ const QUIET_PERCENT: u64 = 20;
 /// The maximum clock drift, in parts per million.
 pub(crate) const MAX_DRIFT: u64 = 10_000;
 
-/// The possible values of [`Profile::stretch`] in a quiet run.
-const STRETCHES: [u64; 3] = [30, 150, 600];
+/// The possible values of [`Profile::time_scale`] in a quiet run.
+const TIME_SCALES: [u64; 3] = [30, 150, 600];
 
 /// The number of nodes that get their own quota, retention and space recovery settings. Further nodes reuse these
 /// settings.
@@ -36,13 +36,13 @@ const DISTINCT_SETTINGS: usize = 8;
 ///
 /// Most runs are busy: clients send requests continuously, and a fault occurs about once a second. The others are
 /// quiet, like most real clusters. In a quiet run, the intervals of clients, the operator, faults, leases and
-/// compactions are multiplied by `stretch`, while the members' own timers stay the same.
+/// compactions are multiplied by `time_scale`, while the members' own timers stay the same.
 #[derive(Clone, Debug)]
 pub(crate) struct Profile {
     pub(crate) nodes: usize,
     /// The factor by which the intervals between requests, operator actions and faults are multiplied. It is 1 in a
     /// busy run.
-    pub(crate) stretch: u64,
+    pub(crate) time_scale: u64,
     pub(crate) faults_until: u64,
     pub(crate) clients_until: u64,
     /// The time by which the cluster must have converged.
@@ -127,7 +127,7 @@ impl Profile {
     /// Makes a stale read likely, if one is possible. That takes a leader that is paused during a ReadIndex round, a write
     /// under its successor, and then a read at the old leader, which few runs have by chance. Quiet runs are unchanged.
     pub(crate) fn focus_on_read_races(&mut self) {
-        if self.stretch > 1 {
+        if self.time_scale > 1 {
             return;
         }
         // With three members, the leader answers a follower without a round, because the two are a quorum.
@@ -141,8 +141,8 @@ impl Profile {
     pub(crate) fn draw(random: &mut SeededRandom) -> Self {
         let nodes = random.pick(&[3, 3, 3, 3, 5, 5, 1]);
         let is_quiet = random.percent(QUIET_PERCENT);
-        let stretch = if is_quiet { random.pick(&STRETCHES) } else { 1 };
-        let second = stretch * SECOND;
+        let time_scale = if is_quiet { random.pick(&TIME_SCALES) } else { 1 };
+        let second = time_scale * SECOND;
         let faults_until = if is_quiet { random.between(10, 30) } else { random.between(8, 20) } * second;
         // Quiet runs always use pre-vote, because without it a partitioned member keeps starting elections and never
         // becomes idle. Runs without pre-vote get more time to settle: a member with a short log can start and lose
@@ -157,10 +157,10 @@ impl Profile {
             // bugs that appear only in a stable cluster.
             *weight = if random.percent(33) { 0 } else { random.between(1, 10) };
         }
-        let usual = draw_space(random, stretch);
+        let usual = draw_space(random, time_scale);
         let odd_percent = random.pick(&[0, 15, 40]);
         let space = std::array::from_fn(|_| {
-            let odd = draw_space(random, stretch);
+            let odd = draw_space(random, time_scale);
             // A member differs from the others in at most one setting. Space recovery compacts only if the settings of
             // all members allow it, so with more differences it would never compact.
             match (random.percent(odd_percent), random.below(3)) {
@@ -172,7 +172,7 @@ impl Profile {
         });
         Self {
             nodes,
-            stretch,
+            time_scale,
             faults_until,
             clients_until,
             // Allow time for all leases to expire, even after a leader change and with slow clocks.
@@ -210,7 +210,7 @@ impl Profile {
             backup_every: if random.percent(20) { random.between(1, 4) * second } else { 0 },
             release_every: if random.percent(20) { random.between(1, 4) * second } else { 0 },
             release: random.pick(&releases::ALL),
-            fault_every: if calm { 0 } else { random.between(200, 3000) * MS * stretch },
+            fault_every: if calm { 0 } else { random.between(200, 3000) * MS * time_scale },
             fault_weights,
             drift: random.pick(&[0, 0, 200, MAX_DRIFT]),
             loss: random.pick(&[0, 0, 1000, 20_000]),
@@ -242,9 +242,9 @@ impl Profile {
     }
 }
 
-fn draw_space(random: &mut SeededRandom, stretch: u64) -> Settings {
+fn draw_space(random: &mut SeededRandom, time_scale: u64) -> Settings {
     let retention = match random.below(4) {
-        0 => Some(Retention::Period(Duration::from_secs(random.between(2, 20) * stretch))),
+        0 => Some(Retention::Period(Duration::from_secs(random.between(2, 20) * time_scale))),
         1 => Some(Retention::Revisions(random.between(1, 100) as i64)),
         _ => None,
     };

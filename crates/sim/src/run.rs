@@ -80,7 +80,7 @@ pub fn run(seed: u64, options: Options) -> Outcome {
         finding: ctx.failure.clone(),
         virtual_micros: ctx.now,
         rest_micros: ctx.skipped_micros,
-        is_quiet: ctx.profile.stretch > 1,
+        is_quiet: ctx.profile.time_scale > 1,
         stats: ctx.stats,
     }
 }

@@ -61,7 +61,7 @@ pub(crate) fn leader_priority(ctx: &Context, slot: usize) -> u32 {
 
 /// Schedules the next stall.
 pub(crate) fn schedule(ctx: &mut Context) {
-    let every = ctx.stalls.stall_every * ctx.profile.stretch;
+    let every = ctx.stalls.stall_every * ctx.profile.time_scale;
     if every > 0 && ctx.in_fault_phase() && !ctx.profile.episodes {
         let delay = ctx.stalls.random.between(every / 4, every * 2);
         ctx.after(delay, Event::Stall);

@@ -199,9 +199,11 @@ impl Model<'_> {
         };
         let (has_exact_revision, has_exact_version, floor) = match state.origin {
             Origin::Record(_) => (true, true, state.revision - 1),
-            Origin::Entry(from) => {
-                (from.has_exact_revision || self.is_settled(from.stretch), from.has_exact_version, from.floor)
-            }
+            Origin::Entry(from) => (
+                from.has_exact_revision || self.is_settled(from.interval),
+                from.has_exact_version,
+                from.floor,
+            ),
         };
         match target {
             Target::Lease => decide(put.lease.cmp(&wanted)),

@@ -6,7 +6,7 @@
 //! resets its revision at each [`Anchor`].
 //!
 //! - If a condition depends on something unknown, the model guesses that it held, because clients mostly send requests
-//!   that succeed. The entries between two anchors form a [`Stretch`]. Its guesses are verified if they create exactly as
+//!   that succeed. The entries between two anchors form an [`Interval`]. Its guesses are verified if they create exactly as
 //!   many revisions as lie between the anchors. All other guesses are reported.
 //! - Where the database is complete, it overrides the model. So each key has two states: `current`, against which
 //!   conditions are evaluated, and `result`, which an entry changes only if its record would have been in a gap.
@@ -14,7 +14,7 @@
 //! The model is a heuristic, so its result is never reported as complete.
 
 mod conditions;
-mod stretch;
+mod interval;
 mod writes;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
@@ -29,7 +29,7 @@ use crate::align::Anchor;
 use crate::records::{OPEN_END, Put, Record};
 use crate::requests;
 use crate::{Error, Evidence};
-use stretch::Stretch;
+use interval::Interval;
 
 /// The state of a key.
 #[derive(Clone, Copy, Debug)]
@@ -51,7 +51,7 @@ pub enum Origin {
 /// How reliable a state is that comes from an entry.
 #[derive(Clone, Copy, Debug)]
 pub struct Inferred {
-    pub stretch: usize,
+    pub interval: usize,
     /// Whether the change depends on a guess.
     pub is_guess: bool,
     has_exact_revision: bool,
@@ -77,7 +77,7 @@ impl Key {
 /// What the model found.
 pub struct Inference {
     pub keys: BTreeMap<Bytes, Key>,
-    pub stretches: Vec<Stretch>,
+    pub intervals: Vec<Interval>,
     /// The revision after the last entry.
     pub revision: i64,
     /// The log lacks entries up to this revision.
@@ -103,8 +103,8 @@ pub fn infer(evidence: &Evidence, auth: &AuthStore) -> Result<Inference, Error> 
     if !is_from_start && !anchors.is_empty() {
         // The estimate assumes that every request created a revision. Correct it by a trial run to the first anchor.
         let mut trial = Model::new(evidence, auth, start);
-        trial.follow(|model| model.stretches.len() > 1)?;
-        start = (start - trial.stretches[0].surplus.unwrap_or(0)).max(1);
+        trial.follow(|model| model.intervals.len() > 1)?;
+        start = (start - trial.intervals[0].surplus.unwrap_or(0)).max(1);
     }
     let mut model = Model::new(evidence, auth, start);
     model.follow(|_| false)?;
@@ -128,7 +128,7 @@ struct Model<'a> {
     index: u64,
     next_record: usize,
     next_anchor: usize,
-    stretches: Vec<Stretch>,
+    intervals: Vec<Interval>,
     /// Changes up to this revision may have been missed, so older states may be outdated.
     uncertain_until: i64,
     /// Whether a key without a state is known not to exist.
@@ -166,11 +166,11 @@ impl<'a> Model<'a> {
             index: log.indexes().next().map_or(0, |first| first - 1),
             next_record: 0,
             next_anchor: 0,
-            stretches: vec![Stretch {
+            intervals: vec![Interval {
                 after: start,
                 until: OPEN_END,
                 is_anchored: is_from_start,
-                ..Stretch::default()
+                ..Interval::default()
             }],
             uncertain_until: uncertain_until.unwrap_or(0),
             knows_all_keys: is_from_start
@@ -183,8 +183,8 @@ impl<'a> Model<'a> {
         model
     }
 
-    fn stretch(&mut self) -> &mut Stretch {
-        self.stretches.last_mut().expect("a model starts with a stretch")
+    fn interval(&mut self) -> &mut Interval {
+        self.intervals.last_mut().expect("a model starts with an interval")
     }
 
     fn anchor(&self) -> Option<Anchor> {
@@ -193,7 +193,7 @@ impl<'a> Model<'a> {
 
     /// Returns whether `revision` is the true revision of the store.
     fn is_exact(&self) -> bool {
-        self.stretches.last().is_some_and(|last| last.is_anchored && !last.has_hole && !last.has_guess())
+        self.intervals.last().is_some_and(|last| last.is_anchored && !last.has_hole && !last.has_guess())
     }
 
     fn follow(&mut self, is_done: impl Fn(&Self) -> bool) -> Result<(), Error> {
@@ -205,7 +205,7 @@ impl<'a> Model<'a> {
             }
             let anchor = self.anchor().filter(|anchor| anchor.index == index && anchor.put.is_some());
             if let Some(anchor) = anchor {
-                self.close_stretch(anchor, anchor.revision - 1);
+                self.close_interval(anchor, anchor.revision - 1);
             }
             self.index = index;
             if let Some(request) = requests::request(&log.entry(index)?) {
@@ -224,14 +224,14 @@ impl<'a> Model<'a> {
     fn advance_to(&mut self, index: u64) {
         while let Some(anchor) = self.anchor().filter(|anchor| anchor.index <= index) {
             self.skip_to(anchor.index);
-            self.close_stretch(anchor, anchor.revision);
+            self.close_interval(anchor, anchor.revision);
         }
         self.skip_to(index);
     }
 
     fn skip_to(&mut self, index: u64) {
         if index > self.index {
-            self.stretch().has_hole = true;
+            self.interval().has_hole = true;
             (self.index, self.knows_all_keys) = (index, false);
             (self.uncertain_until, self.unlogged_until) = (self.revision, self.revision);
             if index > self.evidence.database.applied() {
@@ -242,12 +242,12 @@ impl<'a> Model<'a> {
         }
     }
 
-    /// Ends the current stretch at an anchor, before which the store was at `revision`.
-    fn close_stretch(&mut self, anchor: Anchor, revision: i64) {
+    /// Ends the current interval at an anchor, before which the store was at `revision`.
+    fn close_interval(&mut self, anchor: Anchor, revision: i64) {
         let (surplus, is_exact) = (self.revision - revision, self.is_exact());
-        let stretch = self.stretch();
-        (stretch.until, stretch.surplus) = (anchor.revision, Some(surplus));
-        if stretch.has_hole || surplus < 0 {
+        let interval = self.interval();
+        (interval.until, interval.surplus) = (anchor.revision, Some(surplus));
+        if interval.has_hole || surplus < 0 {
             (self.uncertain_until, self.unlogged_until, self.knows_all_keys) = (revision, revision, false);
         }
         self.absorb(revision);
@@ -257,7 +257,7 @@ impl<'a> Model<'a> {
         }
         self.next_anchor += 1;
         let after = self.revision.max(anchor.revision);
-        self.stretches.push(Stretch { after, until: OPEN_END, is_anchored: true, ..Stretch::default() });
+        self.intervals.push(Interval { after, until: OPEN_END, is_anchored: true, ..Interval::default() });
         if anchor.put.is_none() && anchor.index < self.index {
             // The log starts after the database ends.
             let first = std::mem::replace(&mut self.index, anchor.index);
@@ -276,8 +276,8 @@ impl<'a> Model<'a> {
             self.next_record += 1;
             if !key.is_empty() {
                 let is_unexplained = self.current(key).is_none_or(|known| known.revision < at.main);
-                let stretch = self.stretch();
-                stretch.has_unexplained_record |= is_unexplained && stretch.guessed_writes > 0;
+                let interval = self.interval();
+                interval.has_unexplained_record |= is_unexplained && interval.guessed_writes > 0;
 
                 match put {
                     Some(put) => self.note_put(key, put.lease),
@@ -298,10 +298,10 @@ impl<'a> Model<'a> {
     fn finish(mut self) -> Inference {
         self.absorb(OPEN_END);
         let newest = self.evidence.database.last_revision();
-        let Self { keys, stretches, revision, unlogged_until, unapplied_until, rebuilt_entries, .. } = self;
+        let Self { keys, intervals, revision, unlogged_until, unapplied_until, rebuilt_entries, .. } = self;
         Inference {
             keys,
-            stretches,
+            intervals,
             revision: revision.max(newest),
             unlogged_until,
             unapplied_until,
@@ -319,13 +319,13 @@ impl<'a> Model<'a> {
         state.revision > self.uncertain_until
             && match state.origin {
                 Origin::Record(number) => !self.evidence.database.history.records[number].may_be_compacted,
-                Origin::Entry(inferred) => !inferred.is_guess || self.is_settled(inferred.stretch),
+                Origin::Entry(inferred) => !inferred.is_guess || self.is_settled(inferred.interval),
             }
     }
 
-    /// Returns whether a stretch has ended, and the revisions that the model assigned in it are the true ones.
-    fn is_settled(&self, stretch: usize) -> bool {
-        self.stretches[stretch].surplus == Some(0) && self.stretches[stretch].is_verified()
+    /// Returns whether an interval has ended, and the revisions that the model assigned in it are the true ones.
+    fn is_settled(&self, interval: usize) -> bool {
+        self.intervals[interval].surplus == Some(0) && self.intervals[interval].is_verified()
     }
 
     /// Returns the keys in the range that exist or may exist.

@@ -30,9 +30,9 @@ impl Model<'_> {
         let may_write_here = anchor.is_some() || self.has_revision_left();
         let is_guess = path.is_guess || verdict.is_guess;
         let after =
-            self.stretches.last().map_or(0, |stretch| if stretch.is_anchored { stretch.after } else { 0 });
+            self.intervals.last().map_or(0, |interval| if interval.is_anchored { interval.after } else { 0 });
         let inferred = Inferred {
-            stretch: self.stretches.len() - 1,
+            interval: self.intervals.len() - 1,
             is_guess,
             has_exact_revision: self.is_exact(),
             has_exact_version: true,
@@ -62,20 +62,20 @@ impl Model<'_> {
         let database = &self.evidence.database;
         let is_rebuilt = anchor.is_none() && writes.holds && is_in_gap && self.index <= database.applied();
         self.rebuilt_entries += usize::from(is_rebuilt);
-        let stretch = self.stretch();
-        stretch.has_guessed_branch |= path.has_guessed_branch && may_write_here;
-        stretch.is_used |= is_in_gap && may_write_here && (anchor.is_none() || is_guess);
+        let interval = self.interval();
+        interval.has_guessed_branch |= path.has_guessed_branch && may_write_here;
+        interval.is_used |= is_in_gap && may_write_here && (anchor.is_none() || is_guess);
         if (is_guess || writes.is_guess) && anchor.is_none() && may_write_here {
-            stretch.guessed_writes += i64::from(writes.holds);
-            stretch.has_guessed_refusal |= !writes.holds;
+            interval.guessed_writes += i64::from(writes.holds);
+            interval.has_guessed_refusal |= !writes.holds;
         }
     }
 
     /// Returns `false` if the next anchor leaves no revision for the current entry.
     fn has_revision_left(&self) -> bool {
-        let (Some(stretch), Some(next)) = (self.stretches.last(), self.anchor()) else { return true };
-        let used = if self.is_exact() { self.revision } else { stretch.after };
-        !stretch.is_anchored || next.put.is_none() || used + 1 < next.revision
+        let (Some(interval), Some(next)) = (self.intervals.last(), self.anchor()) else { return true };
+        let used = if self.is_exact() { self.revision } else { interval.after };
+        !interval.is_anchored || next.put.is_none() || used + 1 < next.revision
     }
 
     /// Follows the requests that decide whether later writes are accepted.
@@ -105,7 +105,7 @@ impl Model<'_> {
             (Some(anchor), _) => (anchor.revision, anchor.revision),
             (None, true) => (self.revision + 1, self.revision + 1),
             (None, false) => {
-                let after = self.stretches.last().map_or(0, |stretch| stretch.after);
+                let after = self.intervals.last().map_or(0, |interval| interval.after);
                 (after + 1, self.anchor().map_or(OPEN_END, |anchor| anchor.revision))
             }
         };

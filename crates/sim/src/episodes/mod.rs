@@ -41,7 +41,7 @@ pub(crate) fn enable(profile: &mut Profile, seed: u64) {
     // These runs provide about half of all restores.
     let restores_often = profile.backup_every == SECOND;
     if !matches!(seed % 16, 0 | 2 | 4 | 7 | 10 | 11)
-        || profile.stretch > 1
+        || profile.time_scale > 1
         || profile.damage
         || restores_often
     {

@@ -244,7 +244,7 @@ impl Node {
             max_learners: 2,
             backend_batch_limit: 10_000,
             compaction_batch_limit: profile.compaction_batch,
-            checkpoint_interval: profile.checkpoints.then_some(Duration::from_secs(profile.stretch)),
+            checkpoint_interval: profile.checkpoints.then_some(Duration::from_secs(profile.time_scale)),
             persist_checkpoints: false,
             force_new_cluster: false,
             no_sync: ctx.bug == Some(Bug::NoSync),

@@ -4,7 +4,7 @@ use crate::records::Gap;
 
 /// The entries between two anchors.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Stretch {
+pub struct Interval {
     /// The revision before the first entry. It is an estimate unless `is_anchored`.
     pub after: i64,
     /// The revision of the closing anchor, or `OPEN_END`.
@@ -22,11 +22,11 @@ pub struct Stretch {
     pub(super) has_unexplained_record: bool,
     /// How many more revisions the model created than the closing anchor allows.
     pub(super) surplus: Option<i64>,
-    /// Whether the result depends on this stretch.
+    /// Whether the result depends on this interval.
     pub is_used: bool,
 }
 
-impl Stretch {
+impl Interval {
     pub(super) fn has_guess(&self) -> bool {
         self.guessed_writes > 0 || self.has_guessed_refusal || self.has_guessed_branch
     }
@@ -43,7 +43,7 @@ impl Stretch {
             && (!self.has_guess() || is_counted && !is_ambiguous)
     }
 
-    /// Returns the revisions for which the stretch is known to hold the entries.
+    /// Returns the revisions for which the interval is known to hold the entries.
     pub fn covered(&self) -> Option<Gap> {
         let is_located = self.is_anchored || self.surplus.is_some();
         let first = self.after + 1 + if self.is_anchored { 0 } else { self.guessed_writes };
