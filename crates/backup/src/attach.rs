@@ -349,7 +349,7 @@ impl Attempt<'_> {
         };
         // Another member of this cluster may have just created the same new timeline.
         let is_same = |record: &LineRecord| {
-            record.cause == cause && record.line.parent.is_some_and(|theirs| theirs.line == line)
+            record.cause == cause && record.line.parent.is_some_and(|recorded| recorded.line == line)
         };
         if let Some(empty) = empty.filter(|empty| is_same(&self.lines[empty])) {
             return Ok(Decision::Continue(self.at_start(empty)));
@@ -370,18 +370,21 @@ impl Attempt<'_> {
     /// Begins a new timeline for a member that cannot continue an existing one, or returns why it must not. `cause` is
     /// recorded as the reason, unless the member was restored from this archive.
     async fn begin(&self, cause: Cause) -> Result<Decision, AttachError> {
-        let (url, ours) = (self.store.url().to_owned(), self.own.cluster);
-        let of_cluster = self.lines.iter().rfind(|(_, record)| record.line.cluster == ours);
+        let url = self.store.url().to_owned();
+        let own_cluster = self.own.cluster;
+        let of_cluster = self.lines.iter().rfind(|(_, record)| record.line.cluster == own_cluster);
         let (parent, cause) = match (self.restored_from, of_cluster) {
             (Some(parent), _) => (parent, Cause::Unknown),
             (None, Some((line, _))) => (Parent { line: *line, index: 0, revision: 0 }, cause),
-            (None, None) if self.manifest.cluster == ours => {
+            (None, None) if self.manifest.cluster == own_cluster => {
                 return Ok(Decision::Begin(None, Cause::Unknown));
             }
             (None, None) if self.is_salvaged => {
                 (Parent { line: self.newest(), index: 0, revision: 0 }, Cause::Diverged)
             }
-            (None, None) => return Err(AttachError::Stranger { url, theirs: self.manifest.cluster, ours }),
+            (None, None) => {
+                return Err(AttachError::Stranger { url, theirs: self.manifest.cluster, ours: own_cluster });
+            }
         };
         // Refuse if a cluster still uploads to the parent timeline or to a newer one. Salvaged data may come from any.
         let oldest_parent = if self.is_salvaged { 0 } else { parent.line };

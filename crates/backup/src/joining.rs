@@ -41,7 +41,7 @@ impl Beginning {
         let Ok(LineRecord { line: record, cause: Cause::Unknown }) = records::read(&record) else {
             return Ok(None);
         };
-        let Line { cluster: theirs, parent: Some(parent), .. } = record else { return Ok(None) };
+        let Line { cluster: recorded_cluster, parent: Some(parent), .. } = record else { return Ok(None) };
         // Find the revision at which the restored cluster started. A restored Raft log begins with one entry per
         // member, so an object whose last index equals the number of members has that revision in its name. The object
         // may be the first full backup or the first log object, which is uploaded earlier.
@@ -49,7 +49,7 @@ impl Beginning {
         let log = catalog.logs(line).first().filter(|log| log.name.last == members);
         let first = copy.map(|full| full.name.revision).or_else(|| log.and_then(|log| log.name.revision));
         let raised_by = first.map(|revision| revision.abs_diff(parent.revision));
-        let is_known = theirs == cluster && parent.index > 0;
+        let is_known = recorded_cluster == cluster && parent.index > 0;
         Ok(is_known.then_some(Self { line, parent, raised_by }))
     }
 

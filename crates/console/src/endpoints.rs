@@ -167,7 +167,7 @@ impl Learned {
     /// Prefers a member's own URL, because a given endpoint may be a load balancer. So may a URL that several members advertise.
     fn locate_members(&mut self, observed: &Observed, options: &Options) {
         let answering = observed.endpoints.iter().filter(|endpoint| endpoint.member_id != 0);
-        let is_ours = |endpoint: &Endpoint| Some(endpoint.cluster_id) == self.cluster_id;
+        let is_same_cluster = |endpoint: &Endpoint| Some(endpoint.cluster_id) == self.cluster_id;
         let is_given = |endpoint: &Endpoint| options.endpoints.contains(&endpoint.url);
         let keeps_tls = |endpoint: &Endpoint| options.safe_urls(std::slice::from_ref(&endpoint.url)).is_ok();
         let is_shared = |endpoint: &Endpoint| {
@@ -176,7 +176,8 @@ impl Learned {
 
         let mut members = BTreeMap::new();
         for member in observed.roster() {
-            let is_member = |endpoint: &Endpoint| is_ours(endpoint) && endpoint.member_id == member.id;
+            let is_member =
+                |endpoint: &Endpoint| is_same_cluster(endpoint) && endpoint.member_id == member.id;
             let usable = answering
                 .clone()
                 .filter(|endpoint| is_member(endpoint) && (is_given(endpoint) || keeps_tls(endpoint)));
@@ -189,7 +190,7 @@ impl Learned {
         }
 
         for endpoint in answering.filter(|endpoint| is_given(endpoint)) {
-            match is_ours(endpoint) && members.contains_key(&endpoint.member_id) {
+            match is_same_cluster(endpoint) && members.contains_key(&endpoint.member_id) {
                 true => self.identified.insert(endpoint.url.clone()),
                 false => self.identified.remove(&endpoint.url),
             };

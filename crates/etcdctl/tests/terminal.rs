@@ -14,20 +14,20 @@ use rustix::termios::{LocalModes, tcgetattr};
 /// Otherwise the shell would have echo disabled after Ctrl-C at the password prompt.
 #[test]
 fn an_interrupted_question_leaves_the_terminal_as_it_was() {
-    let ours = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY).unwrap();
-    grantpt(&ours).unwrap();
-    unlockpt(&ours).unwrap();
-    let name = ptsname(&ours, Vec::new()).unwrap().into_string().unwrap();
+    let controller = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY).unwrap();
+    grantpt(&controller).unwrap();
+    unlockpt(&controller).unwrap();
+    let name = ptsname(&controller, Vec::new()).unwrap().into_string().unwrap();
     let without_control = OFlags::NOCTTY.bits().cast_signed();
-    let theirs = File::options().read(true).write(true).custom_flags(without_control).open(name).unwrap();
-    let shows_typing = || tcgetattr(&theirs).unwrap().local_modes.contains(LocalModes::ECHO);
+    let terminal = File::options().read(true).write(true).custom_flags(without_control).open(name).unwrap();
+    let shows_typing = || tcgetattr(&terminal).unwrap().local_modes.contains(LocalModes::ECHO);
     for signal in [Signal::INT, Signal::TERM, Signal::HUP] {
         assert!(shows_typing());
         // A shell ignores SIGINT in background jobs, and etcdctl would inherit that.
         let mut child = Command::new("/usr/bin/env")
             .args(["--default-signal", env!("CARGO_BIN_EXE_etcdctl"), "--user=root", "get", "k"])
             .env_clear()
-            .stdin(theirs.try_clone().unwrap())
+            .stdin(terminal.try_clone().unwrap())
             .stdout(Stdio::piped())
             .stderr(Stdio::null())
             .spawn()

@@ -46,7 +46,8 @@ impl Cleaner {
 pub fn run(dir: &Path) -> ! {
     let _ = std::io::stdin().read_to_end(&mut Vec::new());
     // Remove only directories that a playground created.
-    let is_ours = dir.file_name().is_some_and(|name| name.to_string_lossy().starts_with(crate::DIR_PREFIX));
-    let removed = is_ours && std::fs::remove_dir_all(dir).is_ok();
+    let is_playground_dir =
+        dir.file_name().is_some_and(|name| name.to_string_lossy().starts_with(crate::DIR_PREFIX));
+    let removed = is_playground_dir && std::fs::remove_dir_all(dir).is_ok();
     exit(i32::from(!removed))
 }

@@ -174,8 +174,8 @@ impl NetHandle {
         jitter + RETRANSMISSION_TIMEOUT * (2_u32.pow(lost) - 1)
     }
 
-    fn caller(&self, ours: SocketAddr, theirs: SocketAddr) -> Caller {
-        let Some(inode) = inode_of(theirs, ours) else { return Caller::Gone };
+    fn caller(&self, local: SocketAddr, remote: SocketAddr) -> Caller {
+        let Some(inode) = inode_of(remote, local) else { return Caller::Gone };
         let processes: Vec<(usize, u32)> =
             self.lock().processes.iter().map(|(number, process)| (*number, *process)).collect();
         let found = processes.into_iter().find(|(_, process)| holds(*process, inode));
@@ -296,18 +296,18 @@ async fn accept(net: NetHandle, listener: Listener) {
         };
         // `accept` fails when this process is out of file descriptors. To the members, that looks like a brief network
         // outage.
-        let Ok((stream, theirs)) = accepted else {
+        let Ok((stream, remote)) = accepted else {
             tokio::time::sleep(ACCEPT_PAUSE).await;
             continue;
         };
-        tokio::spawn(connect(net.clone(), stream, theirs, number, target));
+        tokio::spawn(connect(net.clone(), stream, remote, number, target));
     }
 }
 
 /// Proxies one connection until it is closed.
-async fn connect(net: NetHandle, mut stream: TcpStream, theirs: SocketAddr, to: usize, target: SocketAddr) {
-    let Ok(ours) = stream.local_addr() else { return };
-    let Some(from) = find_caller(&net, ours, theirs).await else { return };
+async fn connect(net: NetHandle, mut stream: TcpStream, remote: SocketAddr, to: usize, target: SocketAddr) {
+    let Ok(local) = stream.local_addr() else { return };
+    let Some(from) = find_caller(&net, local, remote).await else { return };
     let (there, back) = (net.wire(from, to), net.wire(to, from));
     // Wait until the link is open in both directions, because a real TCP handshake could not complete before that.
     let (mut there_set, mut back_set) = (there.set.subscribe(), back.set.subscribe());
@@ -363,10 +363,10 @@ async fn connect(net: NetHandle, mut stream: TcpStream, theirs: SocketAddr, to: 
 }
 
 /// Identifies the calling member. It retries, because a member that has just started may not be registered yet.
-async fn find_caller(net: &NetHandle, ours: SocketAddr, theirs: SocketAddr) -> Option<usize> {
+async fn find_caller(net: &NetHandle, local: SocketAddr, remote: SocketAddr) -> Option<usize> {
     let (mut unknown, mut gone) = (0, 0);
     while unknown < UNKNOWN_TRIES && gone < GONE_TRIES {
-        match net.caller(ours, theirs) {
+        match net.caller(local, remote) {
             Caller::Member(number) => return Some(number),
             Caller::Unknown => unknown += 1,
             Caller::Gone => gone += 1,

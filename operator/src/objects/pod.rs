@@ -303,9 +303,9 @@ pub(super) fn resources(cluster: &EtcdCluster) -> Option<ResourceRequirements> {
 pub(crate) fn pod_metadata(cluster: &EtcdCluster, name: &str, role: &str) -> ObjectMeta {
     let pod = cluster.spec.pod.clone().unwrap_or_default();
     let mut metadata = metadata(cluster, name);
-    let ours = metadata.labels.take().unwrap_or_default().into_iter();
+    let operator_labels = metadata.labels.take().unwrap_or_default().into_iter();
     let role = (names::ROLE.to_owned(), role.to_owned());
-    metadata.labels = Some(pod.labels.into_iter().chain(ours).chain([role]).collect());
+    metadata.labels = Some(pod.labels.into_iter().chain(operator_labels).chain([role]).collect());
     metadata.annotations = Some(pod.annotations);
     metadata
 }
@@ -481,9 +481,9 @@ mod tests {
     #[test]
     fn upstream_members_get_no_retcd_flags() {
         let cluster = cluster(serde_json::json!({"backup": {"url": "s3://b/p"}}));
-        let is_ours = |arg: &String| arg.starts_with("--compat") || arg.starts_with("--backup");
-        assert_eq!(args(&cluster, Program::Retcd).iter().filter(|arg| is_ours(arg)).count(), 2);
-        assert_eq!(args(&cluster, Program::Etcd).iter().filter(|arg| is_ours(arg)).count(), 0);
+        let is_retcd_only = |arg: &String| arg.starts_with("--compat") || arg.starts_with("--backup");
+        assert_eq!(args(&cluster, Program::Retcd).iter().filter(|arg| is_retcd_only(arg)).count(), 2);
+        assert_eq!(args(&cluster, Program::Etcd).iter().filter(|arg| is_retcd_only(arg)).count(), 0);
     }
 
     #[test]

@@ -305,8 +305,8 @@ pub fn resize(world: &World) -> Option<Decision> {
     let is_foreign = |peer: &&Peer| peer.foreign && world.wanted.adopt;
     let is_leaving =
         |peer: &Peer| world.current().any(|member| member.leaving && world.peer(member) == Some(peer));
-    let ours: Vec<_> = roster.peers.iter().filter(|peer| !peer.foreign && !is_leaving(peer)).collect();
-    let good = ours.iter().filter(|peer| !is_lost(world, peer)).count();
+    let staying: Vec<_> = roster.peers.iter().filter(|peer| !peer.foreign && !is_leaving(peer)).collect();
+    let good = staying.iter().filter(|peer| !is_lost(world, peer)).count();
     if let Some(say) = leave_behind(world, roster) {
         return Some(say);
     }
@@ -332,20 +332,20 @@ pub fn resize(world: &World) -> Option<Decision> {
                 .unwrap_or_else(Decision::Hold),
         );
     }
-    if ours.len() > size {
+    if staying.len() > size {
         // Prefer removing a member that has lost its volume, then one that is not serving, and then one on the fullest
         // node. The order matters: a replacement is not ready until the first probe after its promotion.
         let node = |peer: &Peer| world.member_of(peer).and_then(Member::node);
-        let on_same_node = |peer: &Peer| ours.iter().filter(|other| node(other) == node(peer)).count();
+        let on_same_node = |peer: &Peer| staying.iter().filter(|other| node(other) == node(peer)).count();
         let loss =
             |peer: &&&Peer| (is_lost(world, peer), !peer.serves, on_same_node(peer), ordinal(&peer.name));
-        let last = ours.iter().max_by_key(loss)?;
+        let last = staying.iter().max_by_key(loss)?;
         let dismiss = |peer: &Peer| dismiss(world, roster, peer, Why::Shrinking, "is removed to scale down");
 
         // The quorum may need that member until a voter that stays down is gone. One that is only unready still votes.
         let is_down = |member: &Member| member.is_overdue() && !member.knows_leader();
         let stays_down = |peer: &&&Peer| !peer.serves && world.member_of(peer).is_some_and(is_down);
-        let instead = || ours.iter().filter(stays_down).find_map(|peer| dismiss(peer).ok());
+        let instead = || staying.iter().filter(stays_down).find_map(|peer| dismiss(peer).ok());
         return Some(dismiss(last).unwrap_or_else(|wait| instead().unwrap_or(Decision::Hold(wait))));
     }
     None

@@ -60,7 +60,11 @@ async fn last_password(operator: &Operator, cluster: &EtcdCluster) -> Result<Opt
 
 /// Returns whether data from `epoch` may contain users that the operator created. If it does not, any users in the data
 /// were created by hand and must be kept.
-pub async fn may_have_ours(operator: &Operator, cluster: &EtcdCluster, epoch: i32) -> Result<bool, Failed> {
+pub async fn may_have_managed_users(
+    operator: &Operator,
+    cluster: &EtcdCluster,
+    epoch: i32,
+) -> Result<bool, Failed> {
     // A user has enabled authentication again since.
     if cluster.status.as_ref().is_some_and(|status| status.manual_auth_epoch.is_some()) {
         return Ok(false);

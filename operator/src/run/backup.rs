@@ -68,7 +68,7 @@ pub async fn reconcile(operator: &Operator, backup: &EtcdBackup) -> Result<Actio
     }
     let key = ObjectRef::new(&backup.spec.cluster).within(&backup.namespace().unwrap_or_default());
     let cluster = operator.caches.clusters.get(&key);
-    if cluster.as_ref().is_some_and(|cluster| !ownership::is_ours(operator, cluster)) {
+    if cluster.as_ref().is_some_and(|cluster| !ownership::manages(operator, cluster)) {
         return Ok(Action::requeue(LATER));
     }
     let state = match cluster {

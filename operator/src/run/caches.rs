@@ -110,7 +110,7 @@ pub fn follow(operator: &Arc<Operator>) -> (SelectAll<Queue<EtcdCluster>>, Queue
     let writers = writers.expect("the caches are followed once");
     let (client, namespace) = (&operator.client, operator.settings.namespace.as_deref());
     let all = watcher::Config::default;
-    let ours = || all().labels(names::CLUSTER);
+    let with_cluster_label = || all().labels(names::CLUSTER);
     let clusters = caches.clusters.clone();
     let users = move |secret: &PartialObjectMeta<Secret>| users_of(&clusters, secret);
     // The last-applied annotation of `kubectl apply` contains the Secret's data, so annotations are dropped.
@@ -135,10 +135,10 @@ pub fn follow(operator: &Arc<Operator>) -> (SelectAll<Queue<EtcdCluster>>, Queue
             writers.members,
             owner,
         ),
-        watch(watcher(api(client, namespace), ours()), writers.pods, owner),
-        watch(watcher(api(client, namespace), ours()), writers.volumes, owner),
-        watch(watcher(api(client, namespace), ours()), writers.services, owner),
-        watch(watcher(api(client, namespace), ours()), writers.budgets, owner),
+        watch(watcher(api(client, namespace), with_cluster_label()), writers.pods, owner),
+        watch(watcher(api(client, namespace), with_cluster_label()), writers.volumes, owner),
+        watch(watcher(api(client, namespace), with_cluster_label()), writers.services, owner),
+        watch(watcher(api(client, namespace), with_cluster_label()), writers.budgets, owner),
         watch(secrets, writers.secrets, users),
     ]);
     let backups = watch(

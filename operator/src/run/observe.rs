@@ -227,8 +227,8 @@ pub async fn observe(
         |volumes: Vec<&Arc<PersistentVolumeClaim>>| volumes.iter().map(|volume| volume.name_any()).collect();
     let (strays, taken) = (names(strays), names(taken));
     let is_stray_pod = |name: &String| {
-        let is_ours = names::number(&cluster.name_any(), name).is_some();
-        is_ours && !members.iter().any(|member| member.name == *name)
+        let is_member_name = names::number(&cluster.name_any(), name).is_some();
+        is_member_name && !members.iter().any(|member| member.name == *name)
     };
     let leaving = |pod: &Pod| pod.metadata.deletion_timestamp.is_some();
     let pods = objects

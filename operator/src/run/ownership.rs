@@ -22,14 +22,15 @@ fn noted(cluster: &EtcdCluster) -> Option<&str> {
     cluster.status.as_ref()?.operator.as_deref()
 }
 
-pub fn is_ours(operator: &Operator, cluster: &EtcdCluster) -> bool {
+/// Returns whether the cluster's status names this installation as its operator.
+pub fn manages(operator: &Operator, cluster: &EtcdCluster) -> bool {
     noted(cluster) == Some(&operator.settings.lease())
 }
 
 /// If another running operator installation manages the cluster, returns the name of its Lease. Otherwise claims the
 /// cluster for this installation and returns `None`.
 pub async fn other(operator: &Operator, cluster: &EtcdCluster) -> Result<Option<String>, Failed> {
-    if is_ours(operator, cluster) {
+    if manages(operator, cluster) {
         return Ok(None);
     }
     if let Some(other) = noted(cluster)

@@ -87,8 +87,9 @@ pub fn state(pod: &Pod, now: Timestamp) -> PodState {
     let is_slow = pod.metadata.creation_timestamp.as_ref().is_some_and(|time| since(&time.0) > SLOW_SECONDS);
     // Webhooks may inject other containers before and after the operator's.
     let all = || status.init_container_statuses.iter().chain(&status.container_statuses).flatten();
-    let ours = || all().filter(|container| CONTAINERS.contains(&container.name.as_str()));
-    let container = ours().find(|container| !is_done(container)).or_else(|| ours().next_back());
+    let own_containers = || all().filter(|container| CONTAINERS.contains(&container.name.as_str()));
+    let container =
+        own_containers().find(|container| !is_done(container)).or_else(|| own_containers().next_back());
     let last = container.and_then(|container| {
         let end = last_end(container)?;
         let failure = exit_failure(&end, run);
@@ -98,7 +99,8 @@ pub fn state(pod: &Pod, now: Timestamp) -> PodState {
     let ended = |failure| PodState::Ended { trouble: failure, rested: !is_young };
     // Treat a restore or verification pod as finished once the operator's own containers have completed. The pod's
     // phase is not enough, because an injected sidecar may keep the pod running.
-    let is_finished = ours().next_back().is_some_and(|last| last.name != "etcd") && ours().all(is_done);
+    let is_finished =
+        own_containers().next_back().is_some_and(|last| last.name != "etcd") && own_containers().all(is_done);
     match status.phase.as_deref() {
         _ if is_finished => return ended(None),
         Some("Succeeded") => return ended(None),
@@ -282,10 +284,10 @@ fn exit_cause(said: &str) -> Option<String> {
     }
     let plain = || said.lines().filter(|line| !line.trim().is_empty() && !line.starts_with('{'));
     // A Rust panic prints its location first, and its message on the next line.
-    let ours = plain().skip_while(|line| !line.contains(" panicked at ")).nth(1);
+    let rust_panic = plain().skip_while(|line| !line.contains(" panicked at ")).nth(1);
     let has_places = plain().any(|line| line.starts_with('\t'));
     let first = plain().find(|line| line.starts_with("panic: ") || !has_places);
-    ours.or(first).map(|line| line.trim().to_owned())
+    rust_panic.or(first).map(|line| line.trim().to_owned())
 }
 
 /// Returns a tool's plain output as one line, without its JSON log records.
@@ -399,8 +401,8 @@ mod tests {
         let check = |said: &str, kind, text| check(ended("Error", said), &down(kind, text));
         let usage = "flag provided but not defined: -x\nUsage:\n\n  etcd [flags]\n    Run a member.\n";
         check(usage, PodFailureKind::Crash, "flag provided but not defined: -x");
-        let ours = "thread 'main' panicked at src/a.rs:1:2:\nchecksum mismatch\nnote: run with\n";
-        check(ours, PodFailureKind::Data, "checksum mismatch");
+        let rust_panic = "thread 'main' panicked at src/a.rs:1:2:\nchecksum mismatch\nnote: run with\n";
+        check(rust_panic, PodFailureKind::Data, "checksum mismatch");
         let flags = r#"{"level":"warn","msg":"failed to verify flags","error":"too short"}"#;
         check(flags, PodFailureKind::Crash, "failed to verify flags: too short");
         let refusal = r#"{"level":"error","msg":"refused to start","error":"weak key","exit-status":1}"#;

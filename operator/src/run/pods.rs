@@ -116,7 +116,7 @@ impl StepContext<'_> {
             run,
             voter,
             had_users: run == Run::Alone
-                && accounts::may_have_ours(self.operator, self.cluster, epoch).await?,
+                && accounts::may_have_managed_users(self.operator, self.cluster, epoch).await?,
         };
         let mut pod = common(cluster, &settings.release, self.material).pod(&own);
 
@@ -177,7 +177,7 @@ impl StepContext<'_> {
         // The cluster's own archive may be from any epoch. Another archive holds no users of this cluster.
         let had_users = point.url.is_none()
             && self.seen.world.epoch() > 0
-            && accounts::may_have_ours(self.operator, self.cluster, 0).await?;
+            && accounts::may_have_managed_users(self.operator, self.cluster, 0).await?;
         let mut pod = job::restore(self.cluster, record, &point, archive, tools, had_users);
         if let Some(secret) = secret {
             secret.apply(&mut pod, archive.url);

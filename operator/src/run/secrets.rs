@@ -27,7 +27,7 @@ pub struct Known {
     uid: String,
     version: String,
     /// Whether the operator created it for this cluster.
-    is_ours: bool,
+    is_owned: bool,
     contents: Contents,
 }
 
@@ -110,7 +110,7 @@ pub fn version(operator: &Operator, cluster: &EtcdCluster, name: &str) -> Option
 
 /// Returns whether the operator created the Secret for this cluster, or for an earlier one whose PVCs this cluster
 /// reuses.
-fn is_ours(secret: &Secret, cluster: &EtcdCluster) -> bool {
+fn is_owned(secret: &Secret, cluster: &EtcdCluster) -> bool {
     is_orphan(secret, cluster) || is_of(secret, cluster)
 }
 
@@ -126,7 +126,7 @@ async fn load(operator: &Operator, cluster: &EtcdCluster, name: &str) -> Result<
     let known = Known {
         uid: secret.uid().unwrap_or_default(),
         version: secret.resource_version().unwrap_or_default(),
-        is_ours: is_ours(&secret, cluster),
+        is_owned: is_owned(&secret, cluster),
         contents: Arc::new(secret.data.unwrap_or_default().into_iter().map(text).collect()),
     };
     operator.remember(&uid, |memory| memory.secrets.insert(name.to_owned(), known.clone()));
@@ -158,7 +158,7 @@ pub async fn read_own(
     cluster: &EtcdCluster,
     name: &str,
 ) -> Result<Option<Contents>, Failed> {
-    Ok(load(operator, cluster, name).await?.filter(|known| known.is_ours).map(|known| known.contents))
+    Ok(load(operator, cluster, name).await?.filter(|known| known.is_owned).map(|known| known.contents))
 }
 
 /// Returns one value of a user's Secret.
@@ -206,7 +206,7 @@ pub async fn write(
     }
     let written = match secrets.get_opt(name).await? {
         None => secrets.create(&PostParams::default(), &secret).await?,
-        Some(old) if is_ours(&old, cluster) => {
+        Some(old) if is_owned(&old, cluster) => {
             // Keep the metadata of other tools, such as those that copy Secrets to other namespaces.
             let own = std::mem::replace(&mut secret.metadata, old.metadata);
             secret.labels_mut().extend(own.labels.unwrap_or_default());
@@ -224,7 +224,7 @@ pub async fn write(
     // Put the written Secret into the cache now, because the watch may report it only later.
     let version = written.resource_version().unwrap_or_default();
     let known =
-        Known { uid: written.uid().unwrap_or_default(), version, is_ours: true, contents: Arc::new(data) };
+        Known { uid: written.uid().unwrap_or_default(), version, is_owned: true, contents: Arc::new(data) };
     let uid = cluster.uid().unwrap_or_default();
     operator.remember(&uid, |memory| memory.secrets.insert(name.to_owned(), known));
     Ok(())

@@ -465,7 +465,7 @@ async fn of_two_installations_one_acts_as_long_as_it_is_there() {
     assert_eq!(ownership::other(&one, &demo(&one)).await.expect("an answer"), None);
     let other = installation("other").await;
     let seen = demo(&other);
-    assert!(!ownership::is_ours(&other, &seen));
+    assert!(!ownership::manages(&other, &seen));
     assert_eq!(
         ownership::other(&other, &seen).await.expect("an answer").as_deref(),
         Some("one/retcd-operator")

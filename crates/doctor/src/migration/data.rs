@@ -72,8 +72,8 @@ pub(super) async fn hash(access: &Access, observed: &mut Observed, goal: &Goal) 
     let mut targets = member_endpoints(observed);
     targets.retain(|(_, url)| voters.iter().any(|server| server.endpoint.url == *url));
 
-    let patience = if takes_long { LARGE_HASH_TIMEOUT } else { access.patience };
-    let access = Arc::new(Access { patience, ..access.clone() });
+    let request_timeout = if takes_long { LARGE_HASH_TIMEOUT } else { access.patience };
+    let access = Arc::new(Access { patience: request_timeout, ..access.clone() });
 
     // A missing write shows at any size, without a hash.
     for (index, settled) in settled_revisions(&access, targets.clone()).await {

@@ -45,7 +45,7 @@ pub async fn console(session: &mut Session) -> Result<(), Failure> {
     if let Some(files) = &listen.encryption {
         warn_about_certificate(&files.cert_file);
     }
-    let patience = settings.command_timeout;
+    let request_timeout = settings.command_timeout;
     let flags = session.flags();
     let page = Console::new(Settings {
         access: Access {
@@ -53,7 +53,7 @@ pub async fn console(session: &mut Session) -> Result<(), Failure> {
             tls: tls_files(flags),
             patience: doctor::gather::REQUEST_TIMEOUT,
         },
-        patience,
+        patience: request_timeout,
         read_only: flags.bool("read-only"),
         asks_who: !listener.is_local(),
         command: command(flags),

@@ -30,8 +30,8 @@ impl Node {
         // Like the real transport, drop messages from removed members and messages addressed to another member or
         // cluster.
         let sender = MemberId(message.from());
-        let is_ours = packet.cluster == running.cluster && message.to() == running.id.0;
-        if running.shared.cluster().is_removed(sender) || !is_ours || !running.is_admitted {
+        let is_recipient = packet.cluster == running.cluster && message.to() == running.id.0;
+        if running.shared.cluster().is_removed(sender) || !is_recipient || !running.is_admitted {
             return Ok(());
         }
         if let Some(db) = packet.db {

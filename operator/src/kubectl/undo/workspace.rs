@@ -33,7 +33,7 @@ pub struct Workspace<'a> {
 pub async fn wait_for_turn(session: &Session, cluster: &str) -> anyhow::Result<()> {
     let name = names::undo(cluster);
     let Some(pod) = pods(session).get_opt(&name).await? else { return Ok(()) };
-    require_ours(&pod)?;
+    require_created_by_undo(&pod)?;
 
     anyhow::ensure!(
         has_ended(&pod) || pod.metadata.deletion_timestamp.is_some(),
@@ -72,7 +72,7 @@ impl<'a> Workspace<'a> {
         let volumes = volumes(self.session);
 
         while let Some(earlier) = volumes.get_opt(&wanted.name_any()).await? {
-            require_ours(&earlier)?;
+            require_created_by_undo(&earlier)?;
             if earlier.metadata.deletion_timestamp.is_none() {
                 // A PVC that was never bound holds nothing.
                 let is_unused = earlier.spec.as_ref().is_some_and(|spec| spec.volume_name.is_none());
@@ -167,7 +167,7 @@ async fn delete_pod(session: &Session, pod: &Pod) -> anyhow::Result<()> {
         .unwrap_or_else(|_| anyhow::bail!("the pod {name} is still terminating: check its node"))
 }
 
-fn require_ours<K: Resource<DynamicType = ()>>(object: &K) -> anyhow::Result<()> {
+fn require_created_by_undo<K: Resource<DynamicType = ()>>(object: &K) -> anyhow::Result<()> {
     anyhow::ensure!(
         object.labels().contains_key(names::UNDO),
         "this command needs the name of the {} {}, which it did not create",
