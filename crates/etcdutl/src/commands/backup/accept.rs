@@ -13,26 +13,28 @@ use crate::json::Object;
 /// Runs `backup accept`.
 pub fn run(invocation: &Invocation) -> Result<(), Failure> {
     output::run(invocation, || {
-        let line = named_timeline(&invocation.flags)?;
-        block_on(async { accept_line(&Archive::read(open(&invocation.arg_text(0))?).await?, line).await })
+        let timeline = named_timeline(&invocation.flags)?;
+        block_on(async {
+            accept_timeline(&Archive::read(open(&invocation.arg_text(0))?).await?, timeline).await
+        })
     })
 }
 
-async fn accept_line(archive: &Archive, line: Option<u64>) -> Result<Report, Refusal> {
+async fn accept_timeline(archive: &Archive, timeline: Option<u64>) -> Result<Report, Refusal> {
     archive.require_data()?;
     // Require `--line` instead of defaulting to the newest timeline. Since the user listed the archive, the cluster may
     // have restarted with empty data and begun another timeline, which the user has not seen.
-    let line = line
+    let timeline = timeline
         .ok_or_else(|| archive.refuse(Reason::InvalidArgument, "name the timeline to accept with --line"))?;
-    archive.require_timeline(line)?;
-    let is_needed = archive.timelines.check(line).is_some();
+    archive.require_timeline(timeline)?;
+    let is_needed = archive.timelines.check(timeline).is_some();
     let text = match is_needed {
         true => {
-            accept(&archive.store, line, now()).await?;
-            format!("Accepted timeline {line}.\n")
+            accept(&archive.store, timeline, now()).await?;
+            format!("Accepted timeline {timeline}.\n")
         }
-        false => format!("Timeline {line} needs no acceptance; nothing was changed.\n"),
+        false => format!("Timeline {timeline} needs no acceptance; nothing was changed.\n"),
     };
     let errors = Archive::read(archive.store.clone()).await?.errors();
-    Ok(Report { text, json: Object::new().raw("line", line).raw("changed", is_needed), errors })
+    Ok(Report { text, json: Object::new().raw("line", timeline).raw("changed", is_needed), errors })
 }

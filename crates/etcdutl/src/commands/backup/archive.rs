@@ -53,12 +53,12 @@ impl Archive {
     /// Returns an error with `text`, followed by a list of the timelines so that the user can choose one.
     pub fn refuse(&self, reason: Reason, text: impl ToString) -> Refusal {
         let mut text = text.to_string() + "\nThe archive has these timelines (choose one with --line):";
-        for line in self.catalog.restorable_lines() {
-            let runs = self.catalog.runs(line);
+        for timeline in self.catalog.restorable_lines() {
+            let runs = self.catalog.runs(timeline);
             if let Some((first, last)) = runs.first().zip(runs.last()) {
-                let state = if self.timelines.check(line).is_some() { " (not accepted)" } else { "" };
+                let state = if self.timelines.check(timeline).is_some() { " (not accepted)" } else { "" };
                 text += &format!(
-                    "\n  timeline {line}: from {} to {}{state}",
+                    "\n  timeline {timeline}: from {} to {}{state}",
                     shown(&first.from),
                     shown(&last.to)
                 );
@@ -68,11 +68,11 @@ impl Archive {
     }
 
     /// Refuses a timeline that does not exist.
-    pub fn require_timeline(&self, line: u64) -> Result<(), Refusal> {
+    pub fn require_timeline(&self, timeline: u64) -> Result<(), Refusal> {
         let catalog = &self.catalog;
-        match catalog.lines.contains(&line) || !catalog.fulls(line).is_empty() {
+        match catalog.lines.contains(&timeline) || !catalog.fulls(timeline).is_empty() {
             true => Ok(()),
-            false => Err(self.refuse(Reason::NoSuchTimeline, format!("there is no timeline {line}"))),
+            false => Err(self.refuse(Reason::NoSuchTimeline, format!("there is no timeline {timeline}"))),
         }
     }
 }

@@ -20,7 +20,7 @@ use crate::json::{Object, array};
 struct Listing {
     archive: Archive,
     manifest: Option<Manifest>,
-    lines: BTreeMap<u64, Line>,
+    origin_records: BTreeMap<u64, Line>,
     gaps: Vec<Gap>,
 }
 
@@ -40,65 +40,69 @@ async fn list(archive: Archive) -> Result<Report, Refusal> {
     // Report a damaged record as an error but still print the list, because such a record does not prevent a restore.
     let mut errors = archive.errors();
     let mut damaged = |name: Name, error| errors.push(format!("{name}: {error}"));
-    let (mut manifest, mut lines) = (None, BTreeMap::new());
+    let mut manifest = None;
     if catalog.has_manifest {
         manifest = records::read(&store.get(&Name::Manifest).await?)
             .map_err(|error| damaged(Name::Manifest, error))
             .ok();
     }
-    for line in &catalog.lines {
-        match records::read(&store.get(&Name::Line(*line)).await?) {
-            Ok(record) => drop(lines.insert(*line, record)),
-            Err(error) => damaged(Name::Line(*line), error),
+
+    let mut origin_records = BTreeMap::new();
+    for timeline in &catalog.lines {
+        match records::read(&store.get(&Name::Line(*timeline)).await?) {
+            Ok(record) => drop(origin_records.insert(*timeline, record)),
+            Err(error) => damaged(Name::Line(*timeline), error),
         }
     }
 
     let mut gaps = catalog.unexpected_gaps();
-    for line in catalog.restorable_lines() {
-        gaps.extend(missing_tail(store, catalog, line).await?);
+    for timeline in catalog.restorable_lines() {
+        gaps.extend(missing_tail(store, catalog, timeline).await?);
     }
 
-    let listing = Listing { archive, manifest, lines, gaps };
+    let listing = Listing { archive, manifest, origin_records, gaps };
     Ok(Report { text: listing.simple(), json: listing.json(), errors })
 }
 
 impl Listing {
-    fn bytes(&self, line: u64) -> u64 {
+    fn bytes(&self, timeline: u64) -> u64 {
         let catalog = &self.archive.catalog;
-        let fulls = catalog.fulls(line).iter().map(|full| full.bytes);
-        fulls.chain(catalog.logs(line).iter().map(|log| log.bytes)).sum()
+        let fulls = catalog.fulls(timeline).iter().map(|full| full.bytes);
+        fulls.chain(catalog.logs(timeline).iter().map(|log| log.bytes)).sum()
     }
 
-    fn origin(&self, line: u64) -> String {
+    fn origin(&self, timeline: u64) -> String {
         let timelines = &self.archive.timelines;
-        let origin = match timelines.parent(line) {
+        let origin = match timelines.parent(timeline) {
             Some(parent) => format!("timeline {}, revision {}", parent.line, parent.revision),
-            None if line == 1 => "first start".to_owned(),
+            None if timeline == 1 => "first start".to_owned(),
             None => "empty start or snapshot".to_owned(),
         };
-        origin + if timelines.check(line).is_some() { " (NOT ACCEPTED)" } else { "" }
+        origin + if timelines.check(timeline).is_some() { " (NOT ACCEPTED)" } else { "" }
     }
 
     fn simple(&self) -> String {
         let catalog = &self.archive.catalog;
         let revision =
             |point: Point| point.revision.map_or_else(|| "?".to_owned(), |revision| revision.to_string());
-        let row = |line: u64, run: Run| {
+        let row = |timeline: u64, run: Run| {
             vec![
-                line.to_string(),
-                self.lines.get(&line).map_or_else(String::new, |record| record.cluster.to_string()),
+                timeline.to_string(),
+                self.origin_records
+                    .get(&timeline)
+                    .map_or_else(String::new, |record| record.cluster.to_string()),
                 revision(run.from),
                 run.from.time.to_string(),
                 revision(run.to),
                 run.to.time.to_string(),
                 run.fulls.to_string(),
-                size(self.bytes(line)),
-                self.origin(line),
+                size(self.bytes(timeline)),
+                self.origin(timeline),
             ]
         };
         let rows = catalog
             .restorable_lines()
-            .flat_map(|line| catalog.runs(line).into_iter().map(move |run| row(line, run)));
+            .flat_map(|timeline| catalog.runs(timeline).into_iter().map(move |run| row(timeline, run)));
         let heading = [
             "TIMELINE",
             "CLUSTER",
@@ -120,23 +124,26 @@ impl Listing {
             let object = Object::new().raw("from", point_json(run.from)).raw("to", point_json(run.to));
             object.raw("fullCopies", run.fulls).end()
         };
-        let line = |line: u64| {
-            let mut object = Object::new().raw("line", line);
-            if let Some(record) = self.lines.get(&line) {
+        let timeline_json = |timeline: u64| {
+            let mut object = Object::new().raw("line", timeline);
+            if let Some(record) = self.origin_records.get(&timeline) {
                 object = object.text("cluster", record.cluster.to_string());
                 if let Some(parent) = record.parent {
                     let parent = Object::new().raw("line", parent.line).number("index", parent.index);
                     object = object.raw("parent", parent.end());
                 }
             }
-            let object =
-                object.raw("bytes", self.bytes(line)).raw("runs", array(catalog.runs(line).iter().map(run)));
-            object.flag("unaccepted", timelines.check(line).is_some()).end()
+            let object = object
+                .raw("bytes", self.bytes(timeline))
+                .raw("runs", array(catalog.runs(timeline).iter().map(run)));
+            object.flag("unaccepted", timelines.check(timeline).is_some()).end()
         };
         let mut object = Object::new();
         if let Some(manifest) = &self.manifest {
             object = object.text("archive", &manifest.archive).text("created", manifest.created.to_string());
         }
-        object.raw("lines", array(catalog.restorable_lines().map(line))).raw("gaps", texts(&self.gaps))
+        object
+            .raw("lines", array(catalog.restorable_lines().map(timeline_json)))
+            .raw("gaps", texts(&self.gaps))
     }
 }

@@ -77,8 +77,8 @@ fn open_with_key(url: &str, flags: &Flags) -> Result<Store, Refusal> {
 fn named_timeline(flags: &Flags) -> Result<Option<u64>, Failure> {
     match (flags.uint("line"), flags.uint("timeline")) {
         (0, 0) => Ok(None),
-        (line, 0) | (0, line) => Ok(Some(line)),
-        (line, timeline) if line == timeline => Ok(Some(line)),
+        (timeline, 0) | (0, timeline) => Ok(Some(timeline)),
+        (timeline, alias) if timeline == alias => Ok(Some(timeline)),
         _ => Err(Failure::arguments("--line and --timeline are the same flag: give only one")),
     }
 }

@@ -150,7 +150,7 @@ fn may_grow(plan: &Plan, is_complete: bool) -> bool {
 fn check_source(
     store: &Store,
     catalog: &Catalog,
-    line: u64,
+    timeline: u64,
     may_grow: bool,
     raised_by: Option<u64>,
 ) -> Result<(), Refusal> {
@@ -159,7 +159,7 @@ fn check_source(
             // `--kubernetes` computes the revision bump from the highest revision of any timeline, so an upload to any
             // timeline can change the result.
             (Some(_), _) => is_any_shipped(store, catalog, ..).await.map_err(Refusal::from),
-            (None, true) => is_any_shipped(store, catalog, line..=line).await.map_err(Refusal::from),
+            (None, true) => is_any_shipped(store, catalog, timeline..=timeline).await.map_err(Refusal::from),
             (None, false) => Ok(false),
         }
     })?;
@@ -187,12 +187,12 @@ fn check_others(
     store: &Store,
     catalog: &Catalog,
     (cluster, count): (ClusterId, u64),
-    line: u64,
+    timeline: u64,
     raised_by: u64,
     is_kubernetes: bool,
 ) -> Result<(), Refusal> {
     let is_other = |began: &Beginning| {
-        began.parent.line != line || began.raised_by.map_or(is_kubernetes, |others| others != raised_by)
+        began.parent.line != timeline || began.raised_by.map_or(is_kubernetes, |others| others != raised_by)
     };
     let others = block_on(async {
         let began = Beginning::find(store, catalog, cluster, count).await?;
@@ -202,15 +202,15 @@ fn check_others(
         }
     })?;
     others.map_or(Ok(()), |began| {
-        Err(Reason::StillRunning.with(running_cluster_advice(&began, line, is_kubernetes)))
+        Err(Reason::StillRunning.with(running_cluster_advice(&began, timeline, is_kubernetes)))
     })
 }
 
 /// Explains how to restore a member so that it matches the running ones.
-fn running_cluster_advice(began: &Beginning, line: u64, is_kubernetes: bool) -> String {
+fn running_cluster_advice(began: &Beginning, timeline: u64, is_kubernetes: bool) -> String {
     let Beginning { parent, raised_by, .. } = began;
     let mut flags = Vec::new();
-    if parent.line != line {
+    if parent.line != timeline {
         flags.push(format!("--line={} --to-revision={}", parent.line, parent.revision));
     }
     if let Some(raised_by @ 1..) = raised_by {
@@ -248,12 +248,12 @@ impl Material for &Source<'_> {
         let point =
             result.as_ref().map(|outcome| outcome.restored).map_err(|refusal| refusal.failure.clone());
         self.result.set(Some(result));
-        let Restored { line, index, revision, time, .. } = point?;
-        self.restored.set(Some(Parent { line, index, revision }));
+        let Restored { line: timeline, index, revision, time, .. } = point?;
+        self.restored.set(Some(Parent { line: timeline, index, revision }));
         log::info(
             "restored the database",
             &[
-                ("line", line.into()),
+                ("line", timeline.into()),
                 ("revision", revision.into()),
                 ("index", index.into()),
                 ("time", time.to_string().into()),
@@ -296,9 +296,9 @@ mod tests {
     #[test]
     fn a_late_member_is_told_the_settings_of_the_others() {
         let parent = Parent { line: 2, index: 12, revision: 9 };
-        let check = |raised_by, line, is_kubernetes, expected: &str| {
+        let check = |raised_by, timeline, is_kubernetes, expected: &str| {
             let advice =
-                running_cluster_advice(&Beginning { line: 3, parent, raised_by }, line, is_kubernetes);
+                running_cluster_advice(&Beginning { line: 3, parent, raised_by }, timeline, is_kubernetes);
             assert!(advice.contains(expected), "{advice}");
         };
         check(Some(0), 3, false, "as the running members: --line=2 --to-revision=9. If it has run");

@@ -35,8 +35,9 @@ pub fn run(invocation: &Invocation) -> Result<(), Failure> {
 fn simple(catalog: &Catalog, marks: &[(MarkName, Mark)]) -> String {
     let fulls = catalog.all_fulls().iter().map(|full| {
         let name = full.name;
-        let (line, revision) = (name.line.to_string(), name.revision.to_string());
-        vec![line, revision, name.time.to_string(), size(full.bytes), name.to_string()]
+        let timeline = name.line.to_string();
+        let revision = name.revision.to_string();
+        vec![timeline, revision, name.time.to_string(), size(full.bytes), name.to_string()]
     });
     let mut text =
         table(&["TIMELINE", "REVISION", "TIME (UTC)", "SIZE", "FULL BACKUP"], &fulls.collect::<Vec<_>>());
@@ -50,8 +51,8 @@ fn simple(catalog: &Catalog, marks: &[(MarkName, Mark)]) -> String {
 }
 
 fn json(catalog: &Catalog, marks: &[(MarkName, Mark)]) -> Object {
-    let point = |line: u64, index: u64, revision: i64, time: backup::Moment| {
-        let object = Object::new().raw("line", line).number("index", index);
+    let point = |timeline: u64, index: u64, revision: i64, time: backup::Moment| {
+        let object = Object::new().raw("line", timeline).number("index", index);
         object.number("revision", revision).text("time", time.to_string())
     };
     let fulls = catalog.all_fulls().iter().map(|full| {

@@ -34,7 +34,7 @@ const REFUSE_GAPS: &str = "ETCDUTL_REFUSE_GAPS";
 /// The restore target as given by the flags.
 pub struct Wanted {
     point: WantedPoint,
-    line: Option<u64>,
+    timeline: Option<u64>,
     refuses_gaps: bool,
     /// `--kubernetes` needs the highest revision of all timelines.
     needs_all_ends: bool,
@@ -120,7 +120,8 @@ impl Choice {
         {
             return Ok(());
         }
-        let (line, time) = (self.plan.line, end.time);
+        let timeline = self.plan.line;
+        let time = end.time;
         let (reason, state) = match end.has_lost_changes {
             true => (Reason::Gap, "are"),
             false => (Reason::TooNew, "may be"),
@@ -130,8 +131,8 @@ impl Choice {
             None => "no --to-time".to_owned(),
         };
         Err(reason.with(format!(
-            "timeline {line} ends at {time}, so changes between then and --to-time {wanted} {state} missing. To restore the last \
-             archived state anyway, pass --line={line} and {flag}"
+            "timeline {timeline} ends at {time}, so changes between then and --to-time {wanted} {state} missing. To restore the last \
+             archived state anyway, pass --line={timeline} and {flag}"
         )))
     }
 }
@@ -154,7 +155,7 @@ impl Wanted {
         };
         Ok(Self {
             point: WantedPoint::from_flags(flags)?,
-            line: named_timeline(flags)?,
+            timeline: named_timeline(flags)?,
             refuses_gaps,
             needs_all_ends: flags.bool("kubernetes"),
         })
@@ -172,8 +173,8 @@ impl Wanted {
                 choice.check_end(end)?;
                 break choice;
             }
-            let line = choice.plan.line;
-            is_shipped = claim::is_any_shipped(&store, &choice.archive.catalog, line..=line).await?;
+            let timeline = choice.plan.line;
+            is_shipped = claim::is_any_shipped(&store, &choice.archive.catalog, timeline..=timeline).await?;
         };
         choice.check_lost_end()?;
         if let Some(unaccepted) = choice.archive.timelines.check(choice.plan.line) {
@@ -187,18 +188,18 @@ impl Wanted {
 
     /// Lists a large archive only around the target, unless that leaves any doubt.
     async fn choose_now(&self, store: Store) -> Result<Choice, Refusal> {
-        let (target, line) = match &self.point {
-            WantedPoint::Target(target) => (*target, self.line),
+        let (target, timeline) = match &self.point {
+            WantedPoint::Target(target) => (*target, self.timeline),
             WantedPoint::Mark(name) => {
                 let record = store.find_object(&Name::Mark(name.clone())).await?.unwrap_or_default();
                 records::read(&record)
                     .map_or((Target::Newest, None), |mark: Mark| (Target::Index(mark.index), Some(mark.line)))
             }
         };
-        let catalog = store.survey_for(target, line).await?;
+        let catalog = store.survey_for(target, timeline).await?;
         let is_whole = !catalog.is_abridged();
         let has_ends =
-            !self.needs_all_ends || catalog.restorable_lines().all(|line| catalog.lists_end_of(line));
+            !self.needs_all_ends || catalog.restorable_lines().all(|timeline| catalog.lists_end_of(timeline));
 
         let chosen = self.choose_in(Archive::with_catalog(store.clone(), catalog).await?).await;
         let is_certain = |choice: &Choice| {
@@ -214,9 +215,9 @@ impl Wanted {
 
     async fn choose_in(&self, archive: Archive) -> Result<Choice, Refusal> {
         archive.require_data()?;
-        self.line.map_or(Ok(()), |line| archive.require_timeline(line))?;
-        let (target, line) = match &self.point {
-            WantedPoint::Target(target) => (*target, self.line),
+        self.timeline.map_or(Ok(()), |timeline| archive.require_timeline(timeline))?;
+        let (target, timeline) = match &self.point {
+            WantedPoint::Target(target) => (*target, self.timeline),
             WantedPoint::Mark(name) => {
                 let mark = self.find_mark(&archive, name).await?;
                 (Target::Index(mark.index), Some(mark.line))
@@ -229,13 +230,13 @@ impl Wanted {
         }
 
         check_past(&archive, target)?;
-        let plan = plan(&archive, target, line)?;
+        let plan = plan(&archive, target, timeline)?;
         let is_complete = plan.is_complete(&archive.store, &archive.catalog).await?;
         let gaps = find_gaps(&archive, &plan).await?;
         let has_lost_end = gaps.iter().any(|gap| match gap.extent {
             Extent::Between { .. } => false,
             Extent::Unreachable { .. } | Extent::Tail { .. } => true,
-            Extent::NoFullBackup { .. } => self.line.is_none() && gap.line > plan.line,
+            Extent::NoFullBackup { .. } => self.timeline.is_none() && gap.line > plan.line,
         });
         let mut gaps: Vec<String> = gaps.iter().map(ToString::to_string).collect();
         if !is_complete {
@@ -267,9 +268,9 @@ impl Wanted {
         let mark = records::read(&store.get(&Name::Mark(name.clone())).await?);
         let mark: Mark = mark.map_err(|error| Reason::Damaged.with(format!("mark {name}: {error}")))?;
         let context = format!("mark {name} is on timeline {}", mark.line);
-        match (self.line, archive.timelines.check(mark.line)) {
-            (Some(line), _) if line != mark.line => {
-                Err(Reason::NoSuchMark.with(format!("{context}, not on timeline {line}")))
+        match (self.timeline, archive.timelines.check(mark.line)) {
+            (Some(timeline), _) if timeline != mark.line => {
+                Err(Reason::NoSuchMark.with(format!("{context}, not on timeline {timeline}")))
             }
             (None, Some(unaccepted)) => {
                 Err(archive.refuse(Reason::UnacceptedTimeline, format!("{context}, and {unaccepted}")))
@@ -338,9 +339,9 @@ fn check_past(archive: &Archive, target: Target) -> Result<(), Refusal> {
     )))
 }
 
-fn plan(archive: &Archive, target: Target, line: Option<u64>) -> Result<Plan, Refusal> {
-    let planned = match line {
-        Some(_) => archive.catalog.plan(target, line).map_err(ChoiceError::Plan),
+fn plan(archive: &Archive, target: Target, timeline: Option<u64>) -> Result<Plan, Refusal> {
+    let planned = match timeline {
+        Some(_) => archive.catalog.plan(target, timeline).map_err(ChoiceError::Plan),
         None => archive.timelines.plan(&archive.catalog, target),
     };
     planned.map_err(|error| match error {
@@ -386,7 +387,7 @@ mod tests {
                 }
                 Wanted {
                     point: WantedPoint::Target(target),
-                    line: Some(1),
+                    timeline: Some(1),
                     refuses_gaps,
                     needs_all_ends: false,
                 }
