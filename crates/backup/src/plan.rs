@@ -92,7 +92,7 @@ pub enum PlanError {
     /// Two clusters uploaded to different timelines at the same time.
     #[error(
         "the archive has two overlapping timelines: timeline {older} ends at {older_end}, and timeline {newer} began \
-         at {newer_start}. Choose one with --line (alias --timeline)"
+         at {newer_start}. Choose one with --timeline"
     )]
     Ambiguous {
         /// The timeline that began first.

@@ -256,8 +256,8 @@ impl fmt::Display for Unaccepted {
             true => write!(f, "it")?,
             false => write!(f, "it descends from timeline {root}, which")?,
         }
-        let restore = format!("`etcdutl backup restore URL --line {previous}`");
-        let accept = format!("`etcdutl backup accept URL --line {line}`");
+        let restore = format!("`etcdutl backup restore URL --timeline {previous}`");
+        let accept = format!("`etcdutl backup accept URL --timeline {line}`");
         match (began, cause) {
             (Some(began), Cause::Diverged) => {
                 return write!(
@@ -359,8 +359,8 @@ mod tests {
         assert_eq!(
             check(&store, 2).await.unwrap().unwrap().to_string(),
             "timeline 2 is not accepted: it began at 1970-01-21T00:00:00Z on empty data directories or from a snapshot file, and \
-             does not continue timeline 1. To recover the earlier data, run `etcdutl backup restore URL --line 1`. To keep the new \
-             data instead, run `etcdutl backup accept URL --line 2`"
+             does not continue timeline 1. To recover the earlier data, run `etcdutl backup restore URL --timeline 1`. To keep the new \
+             data instead, run `etcdutl backup accept URL --timeline 2`"
         );
         for target in [Target::Newest, day(22), Target::Revision(3), Target::Revision(51)] {
             assert_eq!(chosen(&store, target).await, "2 hides 1", "{target:?}");

@@ -364,15 +364,15 @@ pub static ROOT: Command = Command::group(
         ),
         Command {
             children: &[
-                command("accept", " <URL> --line {timeline}", Run::BackupAccept, "Accepts a new timeline: restores then use it by default, and older timelines can be pruned")
+                command("accept", " <URL> --timeline {number}", Run::BackupAccept, "Accepts a new timeline: restores then use it by default, and older timelines can be pruned")
                     .exactly(1)
                     .flags(&[FlagSpec::new("line", Kind::Uint, "number of the timeline to accept, as shown by `etcdutl backup list`; also available as --timeline (required)"), TIMELINE])
                     .long(
                         "When a cluster starts with empty data directories or from a snapshot file, it begins a new timeline in its archive.\n\
                          That timeline is unrelated to the data that was archived before. Until you accept it, members and tools report an\n\
-                         error, a restore needs --line (or --timeline), and the older timelines are not pruned.\n\n\
+                         error, a restore needs --timeline, and the older timelines are not pruned.\n\n\
                          Accept the timeline only if you want to keep the new data: restores then use it by default, and retention deletes\n\
-                         the older timelines. To recover the earlier data instead, run `etcdutl backup restore` with --line.\n\
+                         the older timelines. To recover the earlier data instead, run `etcdutl backup restore` with --timeline.\n\
                          Formats: simple, json.\n",
                     ),
                 command("copy", " <FROM URL> <TO URL>", Run::BackupCopy, "Copies an archive to another location")

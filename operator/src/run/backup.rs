@@ -314,7 +314,7 @@ fn judge(answers: Vec<Answer>, now: Timestamp) -> Finding {
             false if errors.contains(UNACCEPTED_TIMELINE) => {
                 "to keep the current data, use `kubectl exec` to run the `etcdutl backup accept` command above in a \
                  member's pod, with spec.backup.url as URL. To discard the current data and return to the archived \
-                 data, run `kubectl etcd restore --line N` with --to-time, --to-revision or --to-mark. Copy N from \
+                 data, run `kubectl etcd restore --timeline N` with --to-time, --to-revision or --to-mark. Copy N from \
                  the `etcdutl backup restore` command above, but do not run that command"
             }
             false => "correct spec.backup or its Secret",
@@ -396,7 +396,8 @@ mod tests {
 
     #[test]
     fn an_unaccepted_timeline_is_not_blamed_on_the_secret() {
-        let errors = vec!["timeline 3 is not accepted: run `etcdutl backup accept URL --line 3`".to_owned()];
+        let errors =
+            vec!["timeline 3 is not accepted: run `etcdutl backup accept URL --timeline 3`".to_owned()];
         let status = retcdpb::BackupStatusResponse { errors, ..Default::default() };
         let message = judge(vec![Ok(status)], Timestamp::now()).message;
         assert!(message.contains("kubectl exec") && !message.contains("Secret"), "{message}");

@@ -22,10 +22,11 @@ pub fn run(invocation: &Invocation) -> Result<(), Failure> {
 
 async fn accept_timeline(archive: &Archive, timeline: Option<u64>) -> Result<Report, Refusal> {
     archive.require_data()?;
-    // Require `--line` instead of defaulting to the newest timeline. Since the user listed the archive, the cluster may
+    // Require `--timeline` instead of defaulting to the newest timeline. Since the user listed the archive, the cluster may
     // have restarted with empty data and begun another timeline, which the user has not seen.
-    let timeline = timeline
-        .ok_or_else(|| archive.refuse(Reason::InvalidArgument, "name the timeline to accept with --line"))?;
+    let timeline = timeline.ok_or_else(|| {
+        archive.refuse(Reason::InvalidArgument, "name the timeline to accept with --timeline")
+    })?;
     archive.require_timeline(timeline)?;
     let is_needed = archive.timelines.check(timeline).is_some();
     let text = match is_needed {

@@ -52,7 +52,7 @@ impl Archive {
 
     /// Returns an error with `text`, followed by a list of the timelines so that the user can choose one.
     pub fn refuse(&self, reason: Reason, text: impl ToString) -> Refusal {
-        let mut text = text.to_string() + "\nThe archive has these timelines (choose one with --line):";
+        let mut text = text.to_string() + "\nThe archive has these timelines (choose one with --timeline):";
         for timeline in self.catalog.restorable_lines() {
             let runs = self.catalog.runs(timeline);
             if let Some((first, last)) = runs.first().zip(runs.last()) {

@@ -95,7 +95,7 @@ pub(super) fn refusal(rejection: Rejection, restored: &Restored) -> Refusal {
         }
         Rejection::LostEnd => Reason::Gap.with(format!(
             "the changes after {reached} are lost, because objects are damaged or missing. To restore the data up \
-             to that point anyway, pass --line={timeline} and --to-revision={revision}"
+             to that point anyway, pass --timeline={timeline} and --to-revision={revision}"
         )),
         Rejection::UncertainTimes(period) => Reason::Gap.with(period),
     }

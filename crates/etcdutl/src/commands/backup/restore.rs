@@ -211,7 +211,7 @@ fn running_cluster_advice(began: &Beginning, timeline: u64, is_kubernetes: bool)
     let Beginning { parent, raised_by, .. } = began;
     let mut flags = Vec::new();
     if parent.line != timeline {
-        flags.push(format!("--line={} --to-revision={}", parent.line, parent.revision));
+        flags.push(format!("--timeline={} --to-revision={}", parent.line, parent.revision));
     }
     if let Some(raised_by @ 1..) = raised_by {
         flags.push(format!("--bump-revision={raised_by} --mark-compacted"));
@@ -301,7 +301,7 @@ mod tests {
                 running_cluster_advice(&Beginning { line: 3, parent, raised_by }, timeline, is_kubernetes);
             assert!(advice.contains(expected), "{advice}");
         };
-        check(Some(0), 3, false, "as the running members: --line=2 --to-revision=9. If it has run");
+        check(Some(0), 3, false, "as the running members: --timeline=2 --to-revision=9. If it has run");
         check(
             Some(500),
             2,

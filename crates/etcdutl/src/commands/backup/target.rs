@@ -107,7 +107,7 @@ impl Choice {
         };
         Err(Reason::Gap.with(format!(
             "the changes after {} are lost, because objects are damaged or missing. To restore the data up to that \
-             point anyway, pass --line={} and {flag}",
+             point anyway, pass --timeline={} and {flag}",
             shown(&end),
             self.plan.line
         )))
@@ -132,7 +132,7 @@ impl Choice {
         };
         Err(reason.with(format!(
             "timeline {timeline} ends at {time}, so changes between then and --to-time {wanted} {state} missing. To restore the last \
-             archived state anyway, pass --line={timeline} and {flag}"
+             archived state anyway, pass --timeline={timeline} and {flag}"
         )))
     }
 }

@@ -69,7 +69,9 @@ fn an_emptied_cluster_does_not_hide_its_backup() -> anyhow::Result<()> {
 
     let refused = utl(&place, "restore", &["--data-dir", &member.data_dir().display().to_string()])?;
     ensure!(refused.code == 1 && !member.data_dir().exists(), "{refused:?}");
-    for part in ["restore URL --line 1", "accept URL --line 3", "timeline 1: from", "timeline 3: from"] {
+    for part in
+        ["restore URL --timeline 1", "accept URL --timeline 3", "timeline 1: from", "timeline 3: from"]
+    {
         ensure!(refused.stderr.contains(part), "{part}: {refused:?}");
     }
     for point in [["--to-time", &after], ["--to-revision", "2"], ["--to-mark", "empty"]] {
@@ -217,8 +219,8 @@ fn a_time_after_the_end_of_the_archive_is_refused() -> anyhow::Result<()> {
     let (late, just_after) = (after(30), after(0));
     let refused = dry_run(&place, &["--to-time", &late])?;
     ensure!(refused["reason"] == "too-new" && refused["class"] == "permanent", "{refused}");
-    ensure!(refused["error"].to_string().contains("--line=1 and --to-revision=2"), "{refused}");
-    for flags in [&["--line=1", "--to-revision=2"][..], &[], &["--refuse-gaps"]] {
+    ensure!(refused["error"].to_string().contains("--timeline=1 and --to-revision=2"), "{refused}");
+    for flags in [&["--timeline=1", "--to-revision=2"][..], &[], &["--refuse-gaps"]] {
         ensure!(dry_run(&place, flags)?["keys"] == 1, "{flags:?}");
     }
     let args = ["backup", "restore", &place.url, "--dry-run", "--to-time", &just_after];
