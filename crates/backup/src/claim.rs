@@ -323,9 +323,9 @@ impl Claim {
     /// Tries to take the claim by creating the record of the next epoch. Returns whether this member created the record
     /// before any other member did.
     async fn take_next(&mut self, store: &Store) -> Result<bool, StoreError> {
-        let is_taken = store.create(&self.name(self.epoch + 1), self.content()).await? == Created::Ours;
-        self.epoch += u64::from(is_taken);
-        Ok(is_taken)
+        let has_won = store.create(&self.name(self.epoch + 1), self.content()).await? == Created::Ours;
+        self.epoch += u64::from(has_won);
+        Ok(has_won)
     }
 
     /// Advances to the next epoch if its record exists, and returns whether it does.

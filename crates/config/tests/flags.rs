@@ -141,7 +141,7 @@ fn every_server_row_is_a_flag_a_variable_and_a_key() {
 }
 
 #[test]
-fn every_flag_is_in_the_table_or_ours() {
+fn every_flag_is_in_the_table_or_retcd_only() {
     let known: BTreeSet<&str> = rows("server").iter().map(|row| row.name).collect();
     for setting in SETTINGS.iter().filter(|setting| setting.is_flag()) {
         assert_eq!(setting.is_retcd_only(), !known.contains(setting.name), "{}", setting.name);
