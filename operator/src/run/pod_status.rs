@@ -296,8 +296,10 @@ fn plain(said: &str) -> Option<String> {
     Some(lines.join(" ")).filter(|text| !text.trim().is_empty())
 }
 
+/// Truncates a message for a condition. The limit leaves room for both commands that a restore advises if a timeline is
+/// not accepted.
 fn shortened(text: &str) -> String {
-    text.chars().take(300).collect()
+    text.chars().take(450).collect()
 }
 
 #[cfg(test)]
