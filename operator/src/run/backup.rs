@@ -68,7 +68,7 @@ pub async fn reconcile(operator: &Operator, backup: &EtcdBackup) -> Result<Actio
     }
     let key = ObjectRef::new(&backup.spec.cluster).within(&backup.namespace().unwrap_or_default());
     let cluster = operator.caches.clusters.get(&key);
-    if cluster.as_ref().is_some_and(|cluster| !ownership::is_ours(operator, cluster)) {
+    if cluster.as_ref().is_some_and(|cluster| !ownership::manages(operator, cluster)) {
         return Ok(Action::requeue(LATER));
     }
     let state = match cluster {
@@ -237,15 +237,15 @@ async fn prove(operator: &Operator, cluster: &EtcdCluster, backup: &EtcdBackup) 
             object: None,
             message: "The whole archive can be restored".to_owned(),
         },
-        PodState::Ended { trouble: Some(trouble), .. } => {
+        PodState::Ended { trouble: Some(failure), .. } => {
             let text = format!(
                 "The verification of the archive failed: {}. Next: run `kubectl logs {name}`; the pod is deleted after one hour",
-                trouble.text
+                failure.text
             );
             State::Failed(text)
         }
-        PodState::Down(Some(trouble)) => {
-            State::Waits("Running", format!("The pod {name} is not running yet: {}", trouble.text))
+        PodState::Down(Some(failure)) => {
+            State::Waits("Running", format!("The pod {name} is not running yet: {}", failure.text))
         }
         _ => State::Waits("Running", format!("The pod {name} is verifying the archive")),
     })
@@ -314,7 +314,7 @@ fn judge(answers: Vec<Answer>, now: Timestamp) -> Finding {
             false if errors.contains(UNACCEPTED_TIMELINE) => {
                 "to keep the current data, use `kubectl exec` to run the `etcdutl backup accept` command above in a \
                  member's pod, with spec.backup.url as URL. To discard the current data and return to the archived \
-                 data, run `kubectl etcd restore --line N` with --to-time, --to-revision or --to-mark. Copy N from \
+                 data, run `kubectl etcd restore --timeline N` with --to-time, --to-revision or --to-mark. Copy N from \
                  the `etcdutl backup restore` command above, but do not run that command"
             }
             false => "correct spec.backup or its Secret",
@@ -396,7 +396,8 @@ mod tests {
 
     #[test]
     fn an_unaccepted_timeline_is_not_blamed_on_the_secret() {
-        let errors = vec!["timeline 3 is not accepted: run `etcdutl backup accept URL --line 3`".to_owned()];
+        let errors =
+            vec!["timeline 3 is not accepted: run `etcdutl backup accept URL --timeline 3`".to_owned()];
         let status = retcdpb::BackupStatusResponse { errors, ..Default::default() };
         let message = judge(vec![Ok(status)], Timestamp::now()).message;
         assert!(message.contains("kubectl exec") && !message.contains("Secret"), "{message}");
