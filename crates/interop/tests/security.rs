@@ -2,7 +2,7 @@
 //! for peers and clients, the errors for rejected connections, and certificate rotation under load.
 
 mod certificates;
-mod issued;
+mod etcdutl_cert;
 
 use std::fs;
 use std::path::{Path, PathBuf};

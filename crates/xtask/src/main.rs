@@ -131,7 +131,7 @@ fn chaos(flags: &[String]) -> Result<()> {
 fn upgrade(previous: &Path) -> Result<()> {
     ensure!(previous.is_file(), "{} is not a file", previous.display());
 
-    let mut tests = command("tools/test --etcd=3.7 migration::in_place");
+    let mut tests = command("tools/test --etcd=3.7 migration::rolling::in_place");
     run(tests.env("RETCD_MIGRATE_FROM", previous))
 }
 

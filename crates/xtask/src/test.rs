@@ -251,7 +251,7 @@ mod tests {
     #[test]
     fn a_module_can_be_selected_like_a_test_binary() {
         for (given, expected) in [
-            ("-p interop --test crash", "-p interop --test integration crash::"),
+            ("-p interop --test faults", "-p interop --test integration faults::"),
             ("-p interop --test backup lost_clusters", "-p interop --test integration lost_clusters"),
             ("-p interop --test security", "-p interop --test security"),
             ("-p consensus --test chaos", "-p consensus --test chaos"),

@@ -77,7 +77,7 @@ fn await_keys(member: &Member, count: i64) -> anyhow::Result<()> {
 fn await_notice(member: &Member, code: &str, field: &str) -> anyhow::Result<String> {
     let mut found = serde_json::Value::Null;
     let waited = eventually(code, || {
-        let mut records = crate::operations::records(member).into_iter();
+        let mut records = crate::support::records(member).into_iter();
         found = records.rfind(|record| record["reason-code"] == code).unwrap_or_default()[field].take();
         Ok(!found.is_null())
     });
@@ -94,7 +94,7 @@ fn is_refused_unchanged(member: &mut Member, code: &str) -> anyhow::Result<()> {
         std::fs::write(member.log_file(), "")?;
         member.spawn()?;
         refuses_with(member, &[])?;
-        let last = crate::operations::records(member).pop().unwrap_or_default();
+        let last = crate::support::records(member).pop().unwrap_or_default();
         ensure!(last["reason-code"] == code, "{last}");
         ensure!(listing(member).ok() == before, "the data directory was modified");
     }

@@ -1,37 +1,35 @@
 //! The integration tests of `interop`. They share one binary, which is faster to build than one for each file.
+//!
+//! Each module holds the tests of one feature, except `support`, which has shared helpers.
 
-mod agreement;
 mod auth;
 mod backup;
+mod bootstrap;
 mod client_faults;
 mod clients;
-mod clusters;
 mod console;
-mod crash;
-mod dashboards;
-mod data_directories;
+mod corruption;
 mod differential;
+mod disaster_recovery;
 mod doctor;
-mod drill;
 mod etcdctl;
-mod etcdctl_tools;
 mod etcdutl;
 mod failover;
 mod faults;
 mod gateway;
 mod guides;
-mod hosts;
+mod health_checks;
 mod identity;
-mod membership_changes;
+mod membership;
+mod memory;
 mod migration;
-mod observe;
-mod operations;
-mod output_formats;
-mod output_of_3_5;
+mod observability;
+mod operating_system;
 mod play;
+mod prefix_quotas;
 mod proxies;
-mod restore;
-mod rollout;
-mod scripts;
-mod usage_errors;
-mod verdicts;
+mod replication;
+mod space;
+mod support;
+mod undo;
+mod user_scripts;

@@ -5,4 +5,6 @@ mod cluster;
 mod fuzz;
 mod join;
 mod leaks;
+mod offline;
+mod old_tokens;
 mod recovery;

@@ -3,23 +3,17 @@
 
 mod drill;
 mod faults;
-mod history;
-mod import;
+pub mod history;
+pub mod import;
+pub mod offline_changes;
 mod outage;
-mod place;
+pub mod place;
 mod restore;
 mod revert;
 mod safety;
 mod servers;
 mod settings;
 mod status;
-mod undo;
-mod undo_applications;
-mod undo_evidence;
-mod undo_incidents;
-mod undo_kubernetes;
-mod undo_sources;
-mod undo_wal;
 
 use std::time::{Duration, Instant};
 
@@ -34,7 +28,7 @@ use interop::programs::{ours, subject, subject_as, yardstick};
 use interop::proxy::Net;
 use place::Place;
 
-fn ctl(member: &Member) -> Ctl {
+pub fn ctl(member: &Member) -> Ctl {
     Ctl { program: ours("etcdctl"), endpoint: member.client_url() }
 }
 
@@ -43,13 +37,13 @@ fn run(member: &Member, args: &[&str]) -> anyhow::Result<String> {
 }
 
 /// Runs etcdctl with the words of `line`. Checks its exit code, and returns all that it printed.
-fn expect(member: &Member, code: i32, line: &str) -> anyhow::Result<String> {
+pub fn expect(member: &Member, code: i32, line: &str) -> anyhow::Result<String> {
     let ran = ctl(member).run(&Vec::from_iter(line.split(' ')))?;
     ensure!(ran.code == code, "{line}: {ran:?}");
     Ok(ran.stdout + &ran.stderr)
 }
 
-fn with_client<T>(
+pub fn with_client<T>(
     member: &Member,
     work: impl AsyncFnOnce(client::Client) -> anyhow::Result<T>,
 ) -> anyhow::Result<T> {
@@ -59,11 +53,11 @@ fn with_client<T>(
 }
 
 #[track_caller]
-fn assert_has(text: &str, part: &str) {
+pub fn assert_has(text: &str, part: &str) {
     assert!(text.contains(part), "{part:?} is missing from:\n{text}");
 }
 
-fn facts(member: &Member) -> anyhow::Result<Facts> {
+pub fn facts(member: &Member) -> anyhow::Result<Facts> {
     block_on(Facts::collect(&member.authority()))
 }
 

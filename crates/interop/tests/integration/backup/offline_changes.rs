@@ -1,0 +1,95 @@
+//! Tests the backup of a member whose database is changed while it is stopped.
+
+use std::path::PathBuf;
+
+use anyhow::{Context, ensure};
+use interop::cluster::{ask, eventually};
+use interop::member::{Member, remove_checksums};
+use interop::programs::{ours, subject};
+use interop::scripts::put;
+use interop::utl::{Ran, Utl};
+use proto::etcdserverpb as pb;
+
+use crate::corruption::page_checksums::database;
+
+pub fn enable_auth(member: &Member) -> anyhow::Result<()> {
+    let user = pb::AuthUserAddRequest { name: "root".into(), password: "old".into(), ..Default::default() };
+    let grant = pb::AuthUserGrantRoleRequest { user: "root".into(), role: "root".into() };
+    ask::<pb::AuthUserAddResponse>(member, "/etcdserverpb.Auth/UserAdd", &user)?;
+    ask::<pb::AuthUserGrantRoleResponse>(member, "/etcdserverpb.Auth/UserGrantRole", &grant)?;
+    ask::<pb::AuthEnableResponse>(member, "/etcdserverpb.Auth/AuthEnable", &pb::AuthEnableRequest {})
+        .map(drop)
+}
+
+/// Runs retcd's `etcdutl` in the directory that holds the member's `data`.
+pub fn etcdutl(member: &Member, args: &[&str]) -> anyhow::Result<Ran> {
+    Utl { program: ours("etcdutl") }.run(member.dir(), args)
+}
+
+#[test]
+fn an_offline_change_gets_a_full_backup_and_no_replay_crosses_it() -> anyhow::Result<()> {
+    let archive = tempfile::tempdir()?;
+    let url = format!("file://{}", archive.path().display());
+    let full_backups = || {
+        let files = std::fs::read_dir(archive.path().join("full")).into_iter().flatten().flatten();
+        let mut paths: Vec<PathBuf> = files.map(|entry| entry.path()).collect();
+        paths.retain(|path| path.extension().is_some_and(|kind| kind == "zst"));
+        paths.sort();
+        paths
+    };
+    let restore = |member: &Member, point: &[&str]| {
+        etcdutl(member, &[&["backup", "restore", &url, "--dry-run"], point].concat())
+    };
+
+    let mut member =
+        Member::start(&subject(), &["--backup-url", &url, "--bcrypt-cost=4", "--backup-interval=100ms"])?;
+    ask::<pb::PutResponse>(&member, "/etcdserverpb.KV/Put", &put("first", ""))?;
+    eventually("the first full backup", || Ok(full_backups().len() == 1))?;
+    enable_auth(&member)?;
+    member.stop()?;
+
+    let changes: [fn(&Member) -> anyhow::Result<()>; 3] = [
+        |member| etcdutl(member, &["auth", "disable", "--data-dir=data"]).map(drop),
+        |member| {
+            etcdutl(
+                member,
+                &["auth", "reset-root", "--data-dir=data", "--new-password=new", "--bcrypt-cost=4"],
+            )
+            .map(drop)
+        },
+        // This is what any commit by upstream's tools does.
+        |member| {
+            let mut bytes = std::fs::read(database(member))?;
+            remove_checksums(&mut bytes);
+            Ok(std::fs::write(database(member), bytes)?)
+        },
+    ];
+    for (number, change) in changes.into_iter().enumerate() {
+        let before = full_backups().len();
+        change(&member)?;
+        member.run()?;
+        ask::<pb::PutResponse>(&member, "/etcdserverpb.KV/Put", &put(&number.to_string(), ""))?;
+        eventually("another full backup", || Ok(full_backups().len() > before))?;
+        eventually("the write can be restored", || {
+            Ok(restore(&member, &[&format!("--to-revision={}", number + 3)])?.code == 0)
+        })?;
+        member.stop()?;
+    }
+    let verified = etcdutl(&member, &["backup", "verify", &url])?;
+    ensure!(verified.code == 0, "{verified:?}");
+
+    // Release 0.3.0 took none of those full backups.
+    full_backups().get(1..).context("full backups")?.iter().try_for_each(std::fs::remove_file)?;
+    for ran in [
+        restore(&member, &[])?,
+        restore(&member, &["--to-revision=3"])?,
+        etcdutl(&member, &["backup", "verify", &url])?,
+    ] {
+        ensure!(
+            ran.code == 1 && ran.stderr.contains("The last verified point is --to-revision=2"),
+            "{ran:?}"
+        );
+    }
+    ensure!(restore(&member, &["--to-revision=2"])?.code == 0);
+    Ok(())
+}

@@ -1,0 +1,4 @@
+//! Tests quotas on key prefixes.
+
+mod commands;
+mod enforcement;

@@ -1,0 +1,4 @@
+//! Tests that clusters replicate writes, and that members catch up.
+
+mod catch_up;
+mod clusters;

@@ -1,0 +1,9 @@
+//! Tests `etcdctl undo`, `etcdctl history` and `etcdctl backup undo`.
+
+mod applications;
+mod archive;
+mod incidents;
+mod kept_snapshots;
+mod kubernetes;
+mod sources;
+mod wal;
