@@ -17,7 +17,7 @@ use tempfile::TempDir;
 use crate::block_on;
 use crate::ctl::Ctl;
 use crate::member::Member;
-use crate::programs::{Program, etcd_version, real};
+use crate::programs::{Program, etcd_version, upstream_binary};
 use crate::proxy::Net;
 #[doc(hidden)]
 pub use crate::released_names::cluster::*;
@@ -177,7 +177,7 @@ pub fn entry(number: usize, member: &Member) -> String {
 
 /// Returns upstream's etcdctl of [`etcd_version`] with this member as its endpoint.
 pub fn ctl(member: &Member) -> Ctl {
-    Ctl { program: real(etcd_version(), "etcdctl"), endpoint: member.client_url() }
+    Ctl { program: upstream_binary(etcd_version(), "etcdctl"), endpoint: member.client_url() }
 }
 
 /// Polls `done` until it returns true. `what` describes the condition in the timeout error.

@@ -87,23 +87,23 @@ impl Facts {
 
     /// Fails with a description of the first difference.
     pub fn check_equal(&self, other: &Self) -> anyhow::Result<()> {
-        let (mine, theirs) = (self, other);
-        ensure!(mine.revision == theirs.revision, "revision {} became {}", mine.revision, theirs.revision);
-        for (left, right) in mine.kvs.iter().zip(&theirs.kvs) {
+        let (before, after) = (self, other);
+        ensure!(before.revision == after.revision, "revision {} became {}", before.revision, after.revision);
+        for (left, right) in before.kvs.iter().zip(&after.kvs) {
             ensure!(left == right, "a key changed:\n{left:?}\n{right:?}");
         }
-        ensure!(mine.kvs.len() == theirs.kvs.len(), "{} keys became {}", mine.kvs.len(), theirs.kvs.len());
-        let points = (mine.compact_revision, theirs.compact_revision);
+        ensure!(before.kvs.len() == after.kvs.len(), "{} keys became {}", before.kvs.len(), after.kvs.len());
+        let points = (before.compact_revision, after.compact_revision);
         ensure!(points.0 == points.1, "compacted revision {} became {}", points.0, points.1);
-        ensure!(mine.hash == theirs.hash, "HashKV {} became {}", mine.hash, theirs.hash);
-        ensure!(mine.leases == theirs.leases, "leases changed:\n{:?}\n{:?}", mine.leases, theirs.leases);
+        ensure!(before.hash == after.hash, "HashKV {} became {}", before.hash, after.hash);
+        ensure!(before.leases == after.leases, "leases changed:\n{:?}\n{:?}", before.leases, after.leases);
         ensure!(
-            mine.members == theirs.members,
+            before.members == after.members,
             "members changed: {:?} to {:?}",
-            mine.members,
-            theirs.members
+            before.members,
+            after.members
         );
-        ensure!(mine == theirs, "alarms or cluster id changed");
+        ensure!(before == after, "alarms or cluster id changed");
         Ok(())
     }
 }

@@ -12,6 +12,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::LazyLock;
 
+pub use crate::released_names::programs::*;
+
 /// A server binary and the arguments that it always gets.
 #[derive(Clone, Debug)]
 pub struct Program {
@@ -56,11 +58,11 @@ pub fn cache() -> PathBuf {
     std::env::var_os("RETCD_CACHE").map_or_else(|| root().join(".cache"), PathBuf::from)
 }
 
-/// Returns the path of an upstream binary, for example `real("3.5", "etcdctl")`.
+/// Returns the path of an upstream binary, for example `upstream_binary("3.5", "etcdctl")`.
 ///
 /// # Panics
 /// If the binary has not been downloaded. The message says how to get it.
-pub fn real(version: &str, program: &str) -> PathBuf {
+pub fn upstream_binary(version: &str, program: &str) -> PathBuf {
     let path = cache().join("etcd").join(version).join(program);
     assert!(path.exists(), "{} is missing: run tools/fetch-etcd", path.display());
     path
@@ -70,7 +72,7 @@ pub fn real(version: &str, program: &str) -> PathBuf {
 ///
 /// # Panics
 /// If the binary has not been built.
-pub fn ours(program: &str) -> PathBuf {
+pub fn retcd_binary(program: &str) -> PathBuf {
     static DIR: LazyLock<PathBuf> =
         LazyLock::new(|| std::env::var_os("RETCD_BIN_DIR").map_or_else(build_binaries, PathBuf::from));
 
@@ -132,11 +134,11 @@ pub fn catch_up_flag(version: &str) -> &'static str {
 
 /// Returns the upstream server of an etcd release.
 pub fn upstream(version: &str) -> Program {
-    Program::plain(real(version, "etcd"))
+    Program::plain(upstream_binary(version, "etcd"))
 }
 
 /// Returns the upstream server of [`etcd_version`], which responses are compared with.
-pub fn yardstick() -> Program {
+pub fn oracle() -> Program {
     upstream(etcd_version())
 }
 
@@ -154,5 +156,5 @@ pub fn subject() -> Program {
 
 /// Returns retcd's server in compatibility mode for this version.
 pub fn subject_as(version: &str) -> Program {
-    Program { path: ours("etcd"), args: vec!["--compat-version".into(), version.into()] }
+    Program { path: retcd_binary("etcd"), args: vec!["--compat-version".into(), version.into()] }
 }

@@ -11,3 +11,7 @@ pub(crate) mod linearizability {
 pub(crate) mod member {
     pub use crate::member::{START_TIMEOUT as START_PATIENCE, STOP_TIMEOUT as STOP_PATIENCE};
 }
+
+pub(crate) mod programs {
+    pub use crate::programs::{oracle as yardstick, retcd_binary as ours, upstream_binary as real};
+}

@@ -13,7 +13,7 @@ use bench::wire::{Channel, Method};
 use interop::block_on;
 use interop::ctl::Ctl;
 use interop::member::Member;
-use interop::programs::{Program, ours, subject};
+use interop::programs::{Program, retcd_binary, subject};
 use proto::etcdserverpb::{PutRequest, PutResponse};
 use rustix::process::{Resource, getrlimit};
 use tls::ca::{Ca, Leaf};
@@ -78,7 +78,7 @@ fn half_open_connections_make_room() -> anyhow::Result<()> {
     let member = encrypted_member(dir.path(), member_limit)?;
     let authority = member.authority();
     let ca = dir.path().join("ca.crt");
-    let tool = Ctl { program: ours("etcdctl"), endpoint: format!("https://{authority}") };
+    let tool = Ctl { program: retcd_binary("etcdctl"), endpoint: format!("https://{authority}") };
     block_on(async {
         let method = Method::new(&authority, "/etcdserverpb.KV/Put")?;
         let mut steady = Channel::connect(&authority).await?;

@@ -17,7 +17,7 @@ use interop::block_on;
 use interop::cluster::eventually;
 use interop::ctl::{Ctl, Ran};
 use interop::member::Member;
-use interop::programs::{Program, ours, real, subject, yardstick};
+use interop::programs::{Program, oracle, retcd_binary, subject, upstream_binary};
 use proto::etcdserverpb::{PutRequest, PutResponse};
 use tempfile::TempDir;
 use tls::ca::{Ca, Leaf};
@@ -172,7 +172,7 @@ fn ctl(program: &Path, member: &Member, shown: &[String], args: &[&str]) -> anyh
 }
 
 fn tools() -> Vec<PathBuf> {
-    vec![ours("etcdctl"), real("3.5", "etcdctl")]
+    vec![retcd_binary("etcdctl"), upstream_binary("3.5", "etcdctl")]
 }
 
 /// Waits for a server log record that contains all of `words`.
@@ -200,7 +200,7 @@ fn three_members_and_their_clients_verify_each_other() -> anyhow::Result<()> {
     ];
     let variables: Vec<(&str, &str)> =
         variables.iter().map(|(name, value)| (*name, value.as_str())).collect();
-    let by_variables = Ctl { program: ours("etcdctl"), endpoint: url(&member.authority()) };
+    let by_variables = Ctl { program: retcd_binary("etcdctl"), endpoint: url(&member.authority()) };
     by_variables.run_with(&["endpoint", "health"], &variables, b"")?.success()?;
     // The HTTP endpoints on the same port use TLS too.
     let health = format!("{}/health", url(&member.authority()));
@@ -219,10 +219,10 @@ fn three_members_and_their_clients_verify_each_other() -> anyhow::Result<()> {
 }
 
 #[test]
-fn ours_and_real_ones_verify_each_other() -> anyhow::Result<()> {
+fn retcd_and_etcd_verify_each_other() -> anyhow::Result<()> {
     let guide = Guide::get();
-    let (subject, real) = (subject(), yardstick());
-    for programs in [[&subject, &real, &subject], [&real, &subject, &real]] {
+    let (subject, etcd) = (subject(), oracle());
+    for programs in [[&subject, &etcd, &subject], [&etcd, &subject, &etcd]] {
         let cluster = Cluster::start(&programs, &guide.mutual())?;
         cluster.works_for(&tools(), &guide.shows("client"))?;
     }
@@ -230,10 +230,10 @@ fn ours_and_real_ones_verify_each_other() -> anyhow::Result<()> {
 }
 
 #[test]
-fn generated_certificates_do_between_ours_and_real_ones() -> anyhow::Result<()> {
-    let (subject, real) = (subject(), yardstick());
+fn generated_certificates_do_between_retcd_and_etcd() -> anyhow::Result<()> {
+    let (subject, etcd) = (subject(), oracle());
     let args = ["--auto-tls".to_owned(), "--peer-auto-tls".to_owned()];
-    let cluster = Cluster::start(&[&subject, &real, &subject], &args)?;
+    let cluster = Cluster::start(&[&subject, &etcd, &subject], &args)?;
     cluster.works_for(
         &tools(),
         &["--insecure-skip-tls-verify".to_owned(), "--insecure-transport=false".to_owned()],
@@ -263,7 +263,7 @@ fn who_is_refused_hears_why_and_so_does_the_operator() -> anyhow::Result<()> {
     let dir = guide.dir.path();
     let now = SystemTime::now();
     let known = Ca::new("known")?;
-    let (mine, key) = known.issue(&Leaf::new("server", &["127.0.0.1"]))?.write(dir, "known-server")?;
+    let (certificate, key) = known.issue(&Leaf::new("server", &["127.0.0.1"]))?.write(dir, "known-server")?;
     let ca = known.write(dir, "known-ca")?;
     let expired = Leaf { not_after: now - Duration::from_secs(3600), ..Leaf::new("late", &["127.0.0.1"]) };
     known.issue(&expired)?.write(dir, "expired")?;
@@ -276,16 +276,16 @@ fn who_is_refused_hears_why_and_so_does_the_operator() -> anyhow::Result<()> {
         format!("{}{}", fs::read_to_string(&ca)?, fs::read_to_string(guide.path("ca.crt"))?),
     )?;
     let args = [
-        format!("--cert-file={mine}"),
+        format!("--cert-file={certificate}"),
         format!("--key-file={key}"),
         format!("--trusted-ca-file={both_cas}"),
         "--client-cert-auth".to_owned(),
         "--peer-auto-tls".to_owned(),
     ];
-    for (program, is_ours) in [(subject(), true), (yardstick(), false)] {
+    for (program, is_retcd) in [(subject(), true), (oracle(), false)] {
         let cluster = Cluster::start(&[&program], &args)?;
         let member = &cluster.members[0];
-        for (name, ours_says, theirs) in REFUSED {
+        for (name, retcd_says, etcd) in REFUSED {
             for tool in tools() {
                 let mut shown = vec![format!("--cacert={ca}"), "--command-timeout=2s".to_owned()];
                 if name != "nobody" {
@@ -295,16 +295,16 @@ fn who_is_refused_hears_why_and_so_does_the_operator() -> anyhow::Result<()> {
                 let ran = ctl(&tool, member, &shown, &["put", "a", "b"])?;
                 ensure!(ran.code == 1, "{name}: {ran:?}");
                 // Upstream etcd closes a rejected connection immediately, so the reset may arrive before the TLS alert.
-                let cut_off = !is_ours && CUT_OFF.iter().any(|text| ran.stderr.contains(text));
+                let cut_off = !is_retcd && CUT_OFF.iter().any(|text| ran.stderr.contains(text));
                 ensure!(
-                    ran.stderr.contains(theirs) || cut_off,
-                    "ours: {is_ours}, {} {name}: {}",
+                    ran.stderr.contains(etcd) || cut_off,
+                    "retcd: {is_retcd}, {} {name}: {}",
                     tool.display(),
                     ran.stderr
                 );
                 ensure!(ran.messages().contains("context deadline exceeded"), "{}", ran.stderr);
             }
-            logged(member, &["rejected connection on client endpoint", "remote-addr", ours_says])?;
+            logged(member, &["rejected connection on client endpoint", "remote-addr", retcd_says])?;
         }
         // The client does not trust the server's certificate.
         for tool in tools() {
@@ -332,10 +332,10 @@ fn etcdctl_refuses_what_does_not_hold_together() -> anyhow::Result<()> {
         &["--cert=/nowhere/c", "--key=/nowhere/k", "get", "a"],
     ] {
         let run = |program: PathBuf| Ctl { program, endpoint: "https://127.0.0.1:1".to_owned() }.run(args);
-        let (mine, theirs) = (run(ours("etcdctl"))?, run(real("3.5", "etcdctl"))?);
+        let (retcd, etcd) = (run(retcd_binary("etcdctl"))?, run(upstream_binary("3.5", "etcdctl"))?);
         ensure!(
-            (mine.code, mine.messages()) == (theirs.code, theirs.messages()),
-            "{args:?}\n{mine:?}\n{theirs:?}"
+            (retcd.code, retcd.messages()) == (etcd.code, etcd.messages()),
+            "{args:?}\n{retcd:?}\n{etcd:?}"
         );
     }
     Ok(())
@@ -359,7 +359,7 @@ fn a_peer_without_the_right_name_is_kept_out() -> anyhow::Result<()> {
         "--peer-client-cert-auth".to_owned(),
         "--peer-cert-allowed-cn=friend".to_owned(),
     ]);
-    let mut cluster = Cluster::start(&[&subject, &yardstick(), &subject], &args)?;
+    let mut cluster = Cluster::start(&[&subject, &oracle(), &subject], &args)?;
     cluster.works_for(&tools()[..1], &guide.shows("client"))?;
     for (certificate, reason) in [
         ("foe", "client certificate authentication failed"),
@@ -449,12 +449,12 @@ fn certificates_are_replaced_under_load() -> anyhow::Result<()> {
 #[test]
 fn certificates_and_passwords_say_who_may_do_what() -> anyhow::Result<()> {
     let guide = Guide::get();
-    let (subject, real) = (subject(), yardstick());
+    let (subject, etcd) = (subject(), oracle());
     let mut args = guide.mutual();
     let (public, private) = (guide.path("jwt.pub"), guide.path("jwt.key"));
     args.push(format!("--auth-token=jwt,pub-key={public},priv-key={private},sign-method=RS256,ttl=10m"));
     args.push("--bcrypt-cost=4".to_owned());
-    for programs in [[&subject, &subject, &subject], [&real, &subject, &subject]] {
+    for programs in [[&subject, &subject, &subject], [&etcd, &subject, &subject]] {
         let cluster = Cluster::start(&programs, &args)?;
         let shown = guide.shows("client");
         let as_user = |user: &str| [guide.shows("client"), vec![format!("--user={user}")]].concat();

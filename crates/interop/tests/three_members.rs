@@ -4,7 +4,7 @@ use interop::block_on;
 use interop::cluster::Cluster;
 use interop::ctl::Ctl;
 use interop::member::Member;
-use interop::programs::{ours, subject};
+use interop::programs::{retcd_binary, subject};
 use interop::utl::Utl;
 use interop::writers::{Ledger, kill_under_load, read_all};
 
@@ -29,12 +29,12 @@ fn acknowledged_writes_survive_a_killed_leader_and_a_restore() -> anyhow::Result
 
     let dir = tempfile::tempdir()?;
     let snapshot = dir.path().join("snapshot.db").display().to_string();
-    let etcdctl = Ctl { program: ours("etcdctl"), endpoint: cluster.members[leader].client_url() };
+    let etcdctl = Ctl { program: retcd_binary("etcdctl"), endpoint: cluster.members[leader].client_url() };
     etcdctl.run(&["snapshot", "save", &snapshot])?.success()?;
     drop(cluster);
 
     let restore = |number: usize, member: &Member, initial: &str| {
-        Utl { program: ours("etcdutl") }.restore(
+        Utl { program: retcd_binary("etcdutl") }.restore(
             snapshot.as_ref(),
             member,
             &format!("n{number}"),

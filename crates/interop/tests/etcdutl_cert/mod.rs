@@ -10,7 +10,7 @@ use anyhow::ensure;
 use interop::cluster::eventually;
 use interop::ctl::{Ctl, Ran};
 use interop::member::{Member, three_free_ports};
-use interop::programs::{Program, ours, real, subject, upstream};
+use interop::programs::{Program, retcd_binary, subject, upstream, upstream_binary};
 use tempfile::TempDir;
 
 /// The members m0, m1 and so on. Their folders are in `certs`.
@@ -44,7 +44,7 @@ impl Cluster {
         for number in 0..programs.len() {
             eventually("the member serves", || {
                 cluster.members[number].check_alive()?;
-                Ok(cluster.run(&ours("etcdctl"), number, "endpoint health")?.code == 0)
+                Ok(cluster.run(&retcd_binary("etcdctl"), number, "endpoint health")?.code == 0)
             })?;
         }
         Ok(cluster)
@@ -57,7 +57,7 @@ impl Cluster {
     fn shell(&self, script: &str) -> anyhow::Result<String> {
         let output = Command::new("sh")
             .args(["-ec", script])
-            .env("ETCDUTL", ours("etcdutl"))
+            .env("ETCDUTL", retcd_binary("etcdutl"))
             .current_dir(self.dir.path())
             .output()?;
         ensure!(output.status.success(), "{script}: {output:?}");
@@ -99,7 +99,7 @@ fn strict_clients_accept_a_mixed_cluster_and_a_renewal_fails_no_request() -> any
         let load = scope.spawn(|| {
             // Each request makes a handshake. Unlike a write, it cannot fail because of an election.
             let get = |round: usize| {
-                cluster.run(&real("3.7", "etcdctl"), round % 3, "get a --consistency=s")?.success()
+                cluster.run(&upstream_binary("3.7", "etcdctl"), round % 3, "get a --consistency=s")?.success()
             };
             (0..12).try_for_each(|round| get(round).map(drop))
         });

@@ -4,7 +4,7 @@ use std::time::{Duration, SystemTime};
 
 use anyhow::Context;
 use interop::cluster::eventually;
-use interop::programs::{ours, subject, upstream};
+use interop::programs::{retcd_binary, subject, upstream};
 
 use super::Cluster;
 
@@ -44,7 +44,7 @@ impl Cluster {
     fn expect(&self, line: &str, succeeds: bool, parts: &[&str]) -> anyhow::Result<()> {
         let mut last = None;
         let waited = eventually(&format!("{line} prints {parts:?}"), || {
-            let ran = last.insert(self.run(&ours("etcdctl"), 0, line)?);
+            let ran = last.insert(self.run(&retcd_binary("etcdctl"), 0, line)?);
             let text = ran.stdout.split_whitespace().collect::<Vec<_>>().join(" ");
             Ok((ran.code == 0) == succeeds && parts.iter().all(|part| text.contains(part)))
         });

@@ -7,7 +7,7 @@ use anyhow::{Context, ensure};
 use interop::clients::Client;
 use interop::ctl::{Ctl, Ran};
 use interop::member::Member;
-use interop::programs::{real, subject};
+use interop::programs::{subject, upstream_binary};
 
 fn run(client: &Client) -> anyhow::Result<()> {
     client.run(&mut Member::start(&subject(), &[])?)
@@ -95,7 +95,7 @@ impl Drop for Running {
 
 fn etcdctl(version: &str) -> anyhow::Result<()> {
     let mut member = Member::start(&subject(), &[])?;
-    let ctl = Ctl { program: real(version, "etcdctl"), endpoint: member.client_url() };
+    let ctl = Ctl { program: upstream_binary(version, "etcdctl"), endpoint: member.client_url() };
     let ok = |args: &[&str]| ctl.run(args).and_then(Ran::success);
     ensure!(ok(&["put", "k", "v"])? == "OK\n");
     // For these commands, etcdctl 3.4 sends the whole URL as the HTTP/2 `:authority`.

@@ -9,7 +9,7 @@ use console::{Console, Settings};
 use interop::cluster::WAIT_TIMEOUT;
 use interop::ctl::Ctl;
 use interop::member::{Member, free_port};
-use interop::programs::{ours, subject_as, upstream};
+use interop::programs::{retcd_binary, subject_as, upstream};
 use serde_json::{Value, json};
 use tls::ca::{Ca, Leaf};
 use tokio::time::timeout;
@@ -103,7 +103,7 @@ fn keys_are_read_and_written_as_people_see_them() -> anyhow::Result<()> {
 fn nobody_stays_logged_in_without_authentication() -> anyhow::Result<()> {
     for program in [subject_as("3.6"), upstream("3.5")] {
         let member = Member::start(&program, &[])?;
-        let ctl = Ctl { program: ours("etcdctl"), endpoint: member.client_url() };
+        let ctl = Ctl { program: retcd_binary("etcdctl"), endpoint: member.client_url() };
         let run = |words: &str| ctl.run(&words.split(' ').collect::<Vec<_>>())?.success();
         for words in ["user add root:secret", "user grant-role root root", "user add bob:pw", "auth enable"] {
             run(words)?;
@@ -141,7 +141,7 @@ fn it_says_at_its_start_what_is_wrong() -> anyhow::Result<()> {
     leaf.not_after = SystemTime::now() - Duration::from_secs(43_200);
     let (cert, key) = Ca::new("console-ca")?.issue(&leaf)?.write(dir.path(), "old")?;
     let start = |args: &[&str]| {
-        let mut command = Command::new(ours("etcdctl"));
+        let mut command = Command::new(retcd_binary("etcdctl"));
         command.args(args).stdout(Stdio::null()).stderr(Stdio::piped()).spawn()
     };
     let unreachable_endpoint = format!("--endpoints=http://127.0.0.1:{}", free_port()?);
@@ -342,7 +342,7 @@ fn only_root_searches_the_archive_and_secrets_stay_hidden() -> anyhow::Result<()
     let dir = tempfile::tempdir()?;
     let url = format!("file://{}/archive", dir.path().display());
     let mut member = Member::start(&subject_as("3.7"), &["--backup-url", &url, "--bcrypt-cost=4"])?;
-    let ctl = Ctl { program: ours("etcdctl"), endpoint: member.client_url() };
+    let ctl = Ctl { program: retcd_binary("etcdctl"), endpoint: member.client_url() };
     let key = "/registry/secrets/a/b";
     let secret = r#"{"apiVersion":"v1","kind":"Secret","metadata":{"name":"hunter2","deletionTimestamp":"2026-01-01T00:00:00Z"}}"#;
     for words in ["backup now", &format!("put {key} {secret}"), &format!("del {key}")] {

@@ -8,7 +8,7 @@
 use anyhow::Context;
 use interop::known::Known;
 use interop::member::Member;
-use interop::programs::{etcd_version, real, subject, subject_as, upstream, yardstick};
+use interop::programs::{etcd_version, oracle, subject, subject_as, upstream, upstream_binary};
 use interop::recorded;
 use interop::script::{Entry, Script, compare};
 use interop::{block_on, scripts};
@@ -25,7 +25,7 @@ macro_rules! differential {
     ($($name:ident: $module:ident, $script:ident;)*) => {$(
         #[test]
         fn $name() -> anyhow::Result<()> {
-            let expected = run!(yardstick(), $module, $script).context("the real server")?;
+            let expected = run!(oracle(), $module, $script).context("the real server")?;
             let found = run!(subject(), $module, $script).context("the server under test")?;
             compare(&expected, &found, &known())
         }
@@ -33,7 +33,7 @@ macro_rules! differential {
         /// Runs all scripts against upstream etcd only, and returns their entries.
         fn all_entries() -> anyhow::Result<Vec<Entry>> {
             let mut entries = Vec::new();
-            $(entries.extend(run!(yardstick(), $module, $script)?);)*
+            $(entries.extend(run!(oracle(), $module, $script)?);)*
             Ok(entries)
         }
     };
@@ -44,7 +44,7 @@ macro_rules! run {
         // At the default bcrypt cost, logins would take most of the time.
         let member = Member::start(&$program, &["--bcrypt-cost", "4"])?;
         block_on(async {
-            let mut script = Script::connect(&member, real(etcd_version(), "etcdctl")).await?;
+            let mut script = Script::connect(&member, upstream_binary(etcd_version(), "etcdctl")).await?;
             scripts::$module::$script(&mut script).await?;
             anyhow::Ok(script.into_entries())
         })

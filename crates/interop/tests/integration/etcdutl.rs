@@ -13,7 +13,7 @@ use interop::cluster::eventually;
 use interop::known::Known;
 use interop::member::Member;
 use interop::normalise::Normaliser;
-use interop::programs::{etcd_version, ours, real, subject, upstream};
+use interop::programs::{etcd_version, retcd_binary, subject, upstream, upstream_binary};
 use interop::script::{Entry, compare};
 use interop::utl::Utl;
 
@@ -127,7 +127,7 @@ impl Files {
         normaliser.replace("API version: 3.7", "API");
         let session = Session {
             tool: Utl { program: tool },
-            judge: Utl { program: real(etcd_version(), "etcdutl") },
+            judge: Utl { program: upstream_binary(etcd_version(), "etcdutl") },
             dir: dir.path().to_owned(),
             normaliser,
             entries: Vec::new(),
@@ -272,8 +272,8 @@ fn every_command_in_every_format_prints_the_same_and_leaves_the_same() -> anyhow
         script(&mut session)?;
         anyhow::Ok(session.entries)
     };
-    let expected = transcript(real(etcd_version(), "etcdutl"))?;
-    let found = transcript(ours("etcdutl"))?;
+    let expected = transcript(upstream_binary(etcd_version(), "etcdutl"))?;
+    let found = transcript(retcd_binary("etcdutl"))?;
     let names: Vec<_> = expected.iter().map(|entry| entry.name.as_str()).collect();
     println!("{} entries", names.len());
     let all = Known::load()?.of(&["etcdutl", "etcdutl-3.5"]);
@@ -293,7 +293,7 @@ fn hash_and_revision_are_those_of_3_5() -> anyhow::Result<()> {
             ran.stdout.lines().filter(|line| !line.contains("Keys")).map(str::to_owned).collect();
         anyhow::Ok(lines[..3].to_vec())
     };
-    assert_eq!(first_two(real("3.5", "etcdutl"))?, first_two(ours("etcdutl"))?);
+    assert_eq!(first_two(upstream_binary("3.5", "etcdutl"))?, first_two(retcd_binary("etcdutl"))?);
     Ok(())
 }
 
@@ -306,11 +306,12 @@ fn commands_of_3_5_are_answered() -> anyhow::Result<()> {
         session.tool.run(dir.path(), command)
     };
     let check = ["check", "v2store", "--data-dir", "stopped"];
-    let (theirs, our) = (run(real("3.5", "etcdutl"), &check)?, run(ours("etcdutl"), &check)?);
+    let (etcd, retcd) =
+        (run(upstream_binary("3.5", "etcdutl"), &check)?, run(retcd_binary("etcdutl"), &check)?);
     // Difference K63: retcd keeps the wording of 3.5.30.
-    let expected = theirs.stdout.replace("both v2store and WAL records", "v2store");
-    assert_eq!((theirs.code, expected), (our.code, our.stdout));
-    let backup = run(ours("etcdutl"), &["backup", "--data-dir", "stopped", "--backup-dir", "b"])?;
+    let expected = etcd.stdout.replace("both v2store and WAL records", "v2store");
+    assert_eq!((etcd.code, expected), (retcd.code, retcd.stdout));
+    let backup = run(retcd_binary("etcdutl"), &["backup", "--data-dir", "stopped", "--backup-dir", "b"])?;
     assert_eq!((backup.code, &backup.stdout[..]), (0, ""), "{backup:?}");
     Ok(())
 }
@@ -320,7 +321,7 @@ fn commands_of_3_5_are_answered() -> anyhow::Result<()> {
 fn the_files_of_a_running_member_are_refused() -> anyhow::Result<()> {
     for program in [subject(), upstream("3.5")] {
         let member = Member::start(&program, &[])?;
-        let (tool, dir) = (Utl { program: ours("etcdutl") }, member.data_dir());
+        let (tool, dir) = (Utl { program: retcd_binary("etcdutl") }, member.data_dir());
         let (dir, db) = (dir.display().to_string(), dir.join("member/snap/db").display().to_string());
         for command in [
             &["snapshot", "status", &db][..],
@@ -363,7 +364,7 @@ fn a_forgotten_password_is_replaced_and_authentication_switched_off() -> anyhow:
     let mut member = Member::prepare(&upstream("3.5"), &[], dir.path())?;
     member.run()?;
     switch_auth_on(&member)?;
-    let (tool, data) = (Utl { program: ours("etcdutl") }, member.data_dir().display().to_string());
+    let (tool, data) = (Utl { program: retcd_binary("etcdutl") }, member.data_dir().display().to_string());
     let reset =
         ["auth", "reset-root", "--data-dir", &data, "--new-password", "remembered", "--bcrypt-cost", "4"];
     let ran = tool.run(dir.path(), &[&reset[..], &["--timeout", "100ms"]].concat())?;
@@ -390,7 +391,7 @@ fn a_forgotten_password_of_a_cluster_is_replaced_through_one_member() -> anyhow:
     let etcd = upstream("3.5");
     let mut cluster = interop::cluster::Cluster::start(&[&etcd, &etcd, &etcd], &[])?;
     switch_auth_on(&cluster.members[0])?;
-    let (tool, dir) = (Utl { program: ours("etcdutl") }, cluster.members[1].dir().to_owned());
+    let (tool, dir) = (Utl { program: retcd_binary("etcdutl") }, cluster.members[1].dir().to_owned());
     let data = cluster.members[1].data_dir().display().to_string();
     cluster.members[1].stop()?;
     let reset = ["auth", "reset-root", "--data-dir", &data, "--bcrypt-cost", "4"];

@@ -26,7 +26,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use interop::member::{free_port, three_free_ports};
-use interop::programs::ours;
+use interop::programs::retcd_binary;
 use rustix::process::{Pid, Signal, kill_process_group};
 
 use self::steps::{Scenario, Step};
@@ -225,7 +225,7 @@ impl Stage {
                     "case \" $* \" in *\" --{flag}\"[=\\ ]*) ;; *) export {variable}=\"${{{variable}:-{value}}}\" ;; esac"
                 )?;
             }
-            writeln!(text, "exec {} \"$@\"", ours(program).display())?;
+            writeln!(text, "exec {} \"$@\"", retcd_binary(program).display())?;
             for place in ["bin", "target/release"] {
                 executable(&root.join(place).join(program), &text)?;
             }

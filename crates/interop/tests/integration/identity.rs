@@ -12,7 +12,7 @@ use anyhow::{Context, ensure};
 use interop::cluster::{Cluster, WAIT_TIMEOUT, ask, ctl, entry, eventually, status};
 use interop::http::request;
 use interop::member::Member;
-use interop::programs::{Program, ours, subject, subject_as, upstream, yardstick};
+use interop::programs::{Program, oracle, retcd_binary, subject, subject_as, upstream};
 use interop::utl::Utl;
 use proto::etcdserverpb::{RangeRequest, RangeResponse};
 
@@ -58,7 +58,7 @@ fn save(member: &Member) -> anyhow::Result<PathBuf> {
 fn restore(cluster: &Cluster, number: usize, file: &std::path::Path) -> anyhow::Result<()> {
     let member = &cluster.members[number];
     let _ = std::fs::remove_dir_all(member.data_dir());
-    let tool = Utl { program: ours("etcdutl") };
+    let tool = Utl { program: retcd_binary("etcdutl") };
     tool.restore(file, member, &format!("n{number}"), cluster.initial(), &[])
 }
 
@@ -150,13 +150,13 @@ fn a_restored_member_stays_out(others: &Program) -> anyhow::Result<()> {
 }
 
 #[test]
-fn a_restored_member_stays_out_of_ours() -> anyhow::Result<()> {
+fn a_restored_member_stays_out_of_retcd() -> anyhow::Result<()> {
     a_restored_member_stays_out(&subject())
 }
 
 #[test]
-fn a_restored_member_stays_out_of_real_ones() -> anyhow::Result<()> {
-    a_restored_member_stays_out(&yardstick())
+fn a_restored_member_stays_out_of_etcd() -> anyhow::Result<()> {
+    a_restored_member_stays_out(&oracle())
 }
 
 /// The cluster's original single member is restored alone, and would elect itself immediately.
@@ -172,7 +172,7 @@ fn a_restored_founder_stays_out() -> anyhow::Result<()> {
     let file = save(&cluster.members[0])?;
     cluster.members[0].stop()?;
     std::fs::remove_dir_all(cluster.members[0].data_dir())?;
-    Utl { program: ours("etcdutl") }.restore(&file, &cluster.members[0], "n0", &founded, &[])?;
+    Utl { program: retcd_binary("etcdutl") }.restore(&file, &cluster.members[0], "n0", &founded, &[])?;
     let initial = cluster.initial().to_owned();
     cluster.members[0].add_args(&["--initial-cluster", &initial]);
     cluster.members[0].spawn()?;
@@ -182,8 +182,8 @@ fn a_restored_founder_stays_out() -> anyhow::Result<()> {
 /// All members are restored and start one after another. The last one joins a cluster that has already made progress.
 #[test]
 fn a_cluster_restored_as_a_whole_starts_in_pieces() -> anyhow::Result<()> {
-    let ours = subject();
-    let mut cluster = Cluster::start(&[&ours, &yardstick(), &ours], &[])?;
+    let retcd = subject();
+    let mut cluster = Cluster::start(&[&retcd, &oracle(), &retcd], &[])?;
     put(&cluster.members[0], 5)?;
     let file = save(&cluster.members[0])?;
     cluster.members.iter_mut().try_for_each(|member| member.stop().map(drop))?;
@@ -206,8 +206,8 @@ fn a_cluster_restored_as_a_whole_starts_in_pieces() -> anyhow::Result<()> {
 /// restored data.
 #[test]
 fn a_member_left_out_of_a_restore_does_not_take_over() -> anyhow::Result<()> {
-    let ours = subject();
-    let mut cluster = Cluster::start(&[&ours, &ours, &ours], &[])?;
+    let retcd = subject();
+    let mut cluster = Cluster::start(&[&retcd, &retcd, &retcd], &[])?;
     put(&cluster.members[0], 2)?;
     let file = save(&cluster.members[0])?;
     put(&cluster.members[0], 5)?;
@@ -242,7 +242,7 @@ fn a_member_left_out_of_a_restore_does_not_take_over() -> anyhow::Result<()> {
 /// Regression test: the member neither served nor exited, and flooded two server logs.
 #[test]
 fn an_emptied_member_is_told_to_be_replaced() -> anyhow::Result<()> {
-    let mut cluster = Cluster::start(&[&subject(), &yardstick(), &subject()], &[])?;
+    let mut cluster = Cluster::start(&[&subject(), &oracle(), &subject()], &[])?;
     cluster.members[2].stop()?;
     std::fs::remove_dir_all(cluster.members[2].data_dir())?;
     for state in ["existing", "new"] {
@@ -260,7 +260,7 @@ fn an_emptied_member_is_told_to_be_replaced() -> anyhow::Result<()> {
 /// removed, and exit.
 #[test]
 fn who_has_not_lost_its_cluster_does_not_start_over() -> anyhow::Result<()> {
-    let mut cluster = Cluster::start(&[&subject(), &yardstick(), &subject()], &[])?;
+    let mut cluster = Cluster::start(&[&subject(), &oracle(), &subject()], &[])?;
     cluster.members[2].stop()?;
     cluster.members[2].add_args(&["--force-new-cluster"]);
     let alone = format!("--initial-cluster={}", entry(2, &cluster.members[2]));
@@ -291,10 +291,10 @@ fn copy(from: &std::path::Path, to: &std::path::Path) -> anyhow::Result<()> {
 
 #[test]
 fn directories_of_others_are_not_used() -> anyhow::Result<()> {
-    let ours = subject();
+    let retcd = subject();
     // A new cluster's membership is only in the WAL, not yet in the database. A copy must still be identified
     // correctly.
-    let mut cluster = Cluster::start(&[&ours, &ours, &ours], &["--backend-batch-interval", "1h"])?;
+    let mut cluster = Cluster::start(&[&retcd, &retcd, &retcd], &["--backend-batch-interval", "1h"])?;
     cluster.members[2].stop()?;
     let (own, kept) = (cluster.members[2].data_dir(), cluster.members[2].dir().join("kept"));
     std::fs::rename(&own, &kept)?;
@@ -322,7 +322,7 @@ fn directories_of_others_are_not_used() -> anyhow::Result<()> {
 #[test]
 fn other_data_are_noticed_within_a_minute() -> anyhow::Result<()> {
     const MARKER: &[u8] = b"this text is exchanged on one disk";
-    let mut cluster = Cluster::start(&[&yardstick(), &subject(), &subject()], &[])?;
+    let mut cluster = Cluster::start(&[&oracle(), &subject(), &subject()], &[])?;
     // The report must not depend on a quarantine.
     cluster.members[2].add_args(&["--self-repair=off"]);
     ctl(&cluster.members[0]).run(&["put", "marked", std::str::from_utf8(MARKER)?])?.success()?;
@@ -362,7 +362,7 @@ fn other_data_are_noticed_within_a_minute() -> anyhow::Result<()> {
 /// A single command replaces a six-step procedure, with retcd and with upstream etcd. A second start changes nothing.
 #[test]
 fn one_command_joins_a_running_cluster() -> anyhow::Result<()> {
-    for first in [subject(), yardstick()] {
+    for first in [subject(), oracle()] {
         let mut cluster = Cluster::start(&[&first], &[])?;
         put(&cluster.members[0], 10)?;
         // Use the client URL first, then a peer URL.
@@ -412,7 +412,13 @@ fn members_are_restored_one_after_the_other_with_a_new_token() -> anyhow::Result
         member.stop()?;
         member.empty()?;
         let token = ["--initial-cluster-token", "restored"];
-        Utl { program: ours("etcdutl") }.restore(&file, member, &format!("n{number}"), &initial, &token)?;
+        Utl { program: retcd_binary("etcdutl") }.restore(
+            &file,
+            member,
+            &format!("n{number}"),
+            &initial,
+            &token,
+        )?;
         member.spawn()?;
         if number == 0 {
             eventually("it says why it waits", || {
@@ -519,7 +525,13 @@ fn retcd_does_not_join_etcd_3_4_but_may_replace_its_only_member() -> anyhow::Res
     let mut restored = unstarted(&cluster, 20, [&subject_as("3.5"), &subject_as("3.5"), &subject_as("3.5")])?;
     let initial = initial_cluster(&restored);
     for (number, member) in restored[..2].iter_mut().enumerate() {
-        Utl { program: ours("etcdutl") }.restore(&file, member, &format!("n{number}"), &initial, &[])?;
+        Utl { program: retcd_binary("etcdutl") }.restore(
+            &file,
+            member,
+            &format!("n{number}"),
+            &initial,
+            &[],
+        )?;
         member.spawn()?;
     }
     restored[..2].iter_mut().try_for_each(Member::wait_serving)?;

@@ -10,7 +10,7 @@ use std::process::{Child, Command, Stdio};
 use anyhow::{Context, ensure};
 use interop::cluster::{ctl, eventually};
 use interop::member::Member;
-use interop::programs::{ours, real, subject};
+use interop::programs::{retcd_binary, subject, upstream_binary};
 use rustix::process::{Pid, Signal, kill_process};
 
 /// The number of playgrounds that are started and stopped in sequence.
@@ -18,7 +18,7 @@ const STARTS: usize = 20;
 
 /// Returns the command for a playground with its own temporary directory, so that leftover files can be detected.
 fn play(place: &Path, args: &[&str]) -> Command {
-    let mut command = Command::new(ours("etcd"));
+    let mut command = Command::new(retcd_binary("etcd"));
     command.arg("play").args(args).env("TMPDIR", place).stdin(Stdio::piped()).stdout(Stdio::piped());
     command
 }
@@ -86,7 +86,7 @@ fn every_lesson_is_tried() -> anyhow::Result<()> {
 /// Migrates from upstream etcd to retcd one member at a time. The upstream members must get no retcd-only flags.
 #[test]
 fn members_of_etcd_play_as_well() -> anyhow::Result<()> {
-    let program = real("3.5", "etcd");
+    let program = upstream_binary("3.5", "etcd");
     ["upgrade", "full"]
         .into_iter()
         .try_for_each(|name| lesson_with(name, &["--program", &program.to_string_lossy()]))

@@ -16,7 +16,7 @@ use interop::ctl::{Ctl, Until};
 use interop::front::Front;
 use interop::http;
 use interop::member::Member;
-use interop::programs::{Program, etcd_version, ours, real, subject, upstream, yardstick};
+use interop::programs::{Program, etcd_version, oracle, retcd_binary, subject, upstream, upstream_binary};
 use interop::script::{Entry, Script, bytes};
 use interop::{block_on, scripts};
 use proto::etcdserverpb as pb;
@@ -25,18 +25,18 @@ use tls::ca::{Ca, Leaf};
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 
-fn our_program() -> Program {
-    Program::plain(ours("etcd"))
+fn retcd_program() -> Program {
+    Program::plain(retcd_binary("etcd"))
 }
 
 /// Starts retcd's gRPC proxy in front of these members.
 fn proxy(members: &[&Member], args: &[&str]) -> anyhow::Result<Front> {
     let endpoints: Vec<String> = members.iter().map(|member| member.authority()).collect();
-    Front::start(&our_program(), "grpc-proxy", &endpoints, args)
+    Front::start(&retcd_program(), "grpc-proxy", &endpoints, args)
 }
 
 fn through(front: &Front) -> Ctl {
-    front.ctl(real(etcd_version(), "etcdctl"))
+    front.ctl(upstream_binary(etcd_version(), "etcdctl"))
 }
 
 fn direct(member: &Member) -> Ctl {
@@ -144,19 +144,19 @@ fn a_thousand_watches(program: &Program) -> anyhow::Result<()> {
 }
 
 #[test]
-fn a_thousand_watches_are_one_before_the_real_etcd() -> anyhow::Result<()> {
-    a_thousand_watches(&yardstick())
+fn a_thousand_watches_are_one_before_etcd() -> anyhow::Result<()> {
+    a_thousand_watches(&oracle())
 }
 
 #[test]
-fn a_thousand_watches_are_one_before_ours() -> anyhow::Result<()> {
-    a_thousand_watches(&our_program())
+fn a_thousand_watches_are_one_before_retcd() -> anyhow::Result<()> {
+    a_thousand_watches(&retcd_program())
 }
 
 /// The proxy replaced the IDs that a client had chosen, so one watch got the events of another.
 #[test]
 fn watch_ids_are_assigned_as_by_a_member() -> anyhow::Result<()> {
-    let member = Member::start(&yardstick(), &[])?;
+    let member = Member::start(&oracle(), &[])?;
     let front = proxy(&[&member], &[])?;
     let answers = async |authority: String| {
         let create = |watch_id| {
@@ -199,8 +199,8 @@ fn an_endpoint_dies_under_traffic() -> anyhow::Result<()> {
     let mut cluster = Cluster::start(&[&program; 3], &[])?;
     cluster.settle()?;
     let endpoints: Vec<String> = cluster.members.iter().map(Member::client_url).collect();
-    let gateway = Front::start(&our_program(), "gateway", &endpoints, &["--retry-delay=100ms"])?;
-    let proxy = Front::start(&our_program(), "grpc-proxy", &endpoints, &[])?;
+    let gateway = Front::start(&retcd_program(), "gateway", &endpoints, &["--retry-delay=100ms"])?;
+    let proxy = Front::start(&retcd_program(), "grpc-proxy", &endpoints, &[])?;
     let fronts = [through(&gateway), through(&proxy)];
     let put = |number: usize| -> anyhow::Result<()> {
         let value = number.to_string();
@@ -231,7 +231,7 @@ fn an_endpoint_dies_under_traffic() -> anyhow::Result<()> {
     let leader = cluster.leader()?;
     // This proxy discovers the other members automatically.
     let sync = ["--endpoints-auto-sync-interval=100ms", "--debug"];
-    let alone = Front::start(&our_program(), "grpc-proxy", &endpoints[leader..=leader], &sync)?;
+    let alone = Front::start(&retcd_program(), "grpc-proxy", &endpoints[leader..=leader], &sync)?;
     eventually("the members are followed", || Ok(alone.log().contains("following the member list")))?;
     cluster.members[leader].kill()?;
     (6..18).try_for_each(put)?;
@@ -247,7 +247,7 @@ fn an_endpoint_dies_under_traffic() -> anyhow::Result<()> {
 
 #[test]
 fn a_namespace_keeps_everything_inside() -> anyhow::Result<()> {
-    let member = Member::start(&yardstick(), &[])?;
+    let member = Member::start(&oracle(), &[])?;
     let (inside, outside) = (proxy(&[&member], &["--namespace=team/"])?, direct(&member));
     let inner = through(&inside);
     outside.run(&["put", "team", "before"])?.success()?;
@@ -279,7 +279,7 @@ fn a_namespace_keeps_everything_inside() -> anyhow::Result<()> {
 
 #[test]
 fn proxies_register_and_are_the_members() -> anyhow::Result<()> {
-    let member = Member::start(&yardstick(), &[])?;
+    let member = Member::start(&oracle(), &[])?;
     let args = ["--resolver-prefix=proxies", "--resolver-ttl=8"];
     let start = |address: &str| {
         proxy(&[&member], &[&args[..], &[&format!("--advertise-client-url={address}")]].concat())
@@ -297,9 +297,9 @@ fn proxies_register_and_are_the_members() -> anyhow::Result<()> {
     ensure!(one.log().contains("registered session with lease"));
     // The upstream proxy and retcd's proxy discover each other.
     let real_args = [&args[..], &["--advertise-client-url=10.0.0.3:3"]].concat();
-    let theirs = Front::start(&yardstick(), "grpc-proxy", &[member.authority()], &real_args)?;
+    let etcd = Front::start(&oracle(), "grpc-proxy", &[member.authority()], &real_args)?;
     eventually("each sees the other", || {
-        let list = through(&theirs).run(&["member", "list"])?.stdout;
+        let list = through(&etcd).run(&["member", "list"])?.stdout;
         Ok(members()?.contains("10.0.0.3:3") && list.contains("10.0.0.1:1"))
     })?;
     other.kill()?;
@@ -324,7 +324,7 @@ fn both_sides_are_encrypted() -> anyhow::Result<()> {
     let down_pair = certify(&outer, "down", "proxy")?;
     // The caller connects from an address that its certificate does not name, as it would through NAT.
     let caller_pair = outer.issue(&Leaf::new("caller", &["127.0.0.99"]))?.write(dir.path(), "caller")?;
-    let mut member = Member::prepare(&our_program(), &[], &dir.path().join("m"))?;
+    let mut member = Member::prepare(&retcd_program(), &[], &dir.path().join("m"))?;
     let url = format!("https://{}", member.authority());
     member.add_args(&[
         &format!("--listen-client-urls={url}"),
@@ -348,7 +348,7 @@ fn both_sides_are_encrypted() -> anyhow::Result<()> {
     };
     let start = |args: Vec<String>| {
         let args: Vec<&str> = args.iter().map(String::as_str).collect();
-        Front::start(&our_program(), "grpc-proxy", std::slice::from_ref(&url), &args)
+        Front::start(&retcd_program(), "grpc-proxy", std::slice::from_ref(&url), &args)
     };
     // The proxy may listen briefly before it checks the certificate.
     let refused = match start(up(&named_pair)) {
@@ -357,8 +357,10 @@ fn both_sides_are_encrypted() -> anyhow::Result<()> {
     };
     ensure!(refused.contains("cert has non empty Common Name (somebody)"), "{refused}");
     let front = start(up(&up_pair))?;
-    let ctl =
-        Ctl { program: real(etcd_version(), "etcdctl"), endpoint: format!("https://{}", front.authority()) };
+    let ctl = Ctl {
+        program: upstream_binary(etcd_version(), "etcdctl"),
+        endpoint: format!("https://{}", front.authority()),
+    };
     let run = |pair: Option<&(String, String)>, args: &[&str]| {
         let mut all = vec![format!("--cacert={outer_ca}"), "--command-timeout=20s".to_owned()];
         if let Some((cert, key)) = pair {
@@ -386,10 +388,12 @@ fn auto_tls(url: &str, ca: &str, up: &(String, String), dir: &Path) -> anyhow::R
         format!("--data-dir={}", dir.join("proxy").display()),
     ];
     let args: Vec<&str> = args.iter().map(String::as_str).collect();
-    let front = Front::start(&our_program(), "grpc-proxy", &[url.to_owned()], &args)?;
+    let front = Front::start(&retcd_program(), "grpc-proxy", &[url.to_owned()], &args)?;
     let made = dir.join("proxy/fixtures/proxy/cert.pem");
-    let ctl =
-        Ctl { program: real(etcd_version(), "etcdctl"), endpoint: format!("https://{}", front.authority()) };
+    let ctl = Ctl {
+        program: upstream_binary(etcd_version(), "etcdctl"),
+        endpoint: format!("https://{}", front.authority()),
+    };
     let cacert = format!("--cacert={}", made.display());
     ensure!(ctl.run(&[&cacert, "get", "k"])?.success()? == "k\nv\n");
     Ok(())
@@ -398,7 +402,7 @@ fn auto_tls(url: &str, ca: &str, up: &(String, String), dir: &Path) -> anyhow::R
 /// The proxy forwards the token with each call, and never serves one user's cached data to another.
 #[test]
 fn users_are_told_apart() -> anyhow::Result<()> {
-    let member = Member::start(&yardstick(), &[])?;
+    let member = Member::start(&oracle(), &[])?;
     let front = proxy(&[&member], &[])?;
     let ctl = through(&front);
     ctl.run(&["put", "open", "1"])?.success()?;
@@ -441,7 +445,7 @@ fn users_are_told_apart() -> anyhow::Result<()> {
 /// Tests which responses the proxy caches, and its HTTP endpoints.
 #[test]
 fn the_cache_and_the_pages() -> anyhow::Result<()> {
-    let mut member = Member::start(&yardstick(), &[])?;
+    let mut member = Member::start(&oracle(), &[])?;
     // Nothing listens at the address that the proxy advertises.
     let advertise = "--advertise-client-url=127.0.0.1:1";
     let front = proxy(&[&member], &["--metrics-addr=http://127.0.0.1:0", advertise])?;
@@ -496,11 +500,11 @@ fn the_cache_and_the_pages() -> anyhow::Result<()> {
 /// Runs the same script through the upstream proxy, directly against the member, and through retcd's proxy. Each
 /// response of retcd's proxy must match one of the other two.
 #[test]
-fn a_script_goes_through_as_through_the_real_proxy() -> anyhow::Result<()> {
+fn a_script_goes_through_as_through_the_upstream_proxy() -> anyhow::Result<()> {
     const TRANSPARENT: &str = "--advertise-client-url=";
     macro_rules! answers {
         ($front:expr, $module:ident, $script:ident) => {{
-            let member = Member::start(&yardstick(), &[])?;
+            let member = Member::start(&oracle(), &[])?;
             let program: Option<Program> = $front;
             let front = match &program {
                 Some(program) => {
@@ -511,40 +515,41 @@ fn a_script_goes_through_as_through_the_real_proxy() -> anyhow::Result<()> {
             let authority = front.as_ref().map_or(member.authority(), Front::authority);
             block_on(async {
                 let mut script =
-                    Script::connect_through(&member, authority, real(etcd_version(), "etcdctl")).await?;
+                    Script::connect_through(&member, authority, upstream_binary(etcd_version(), "etcdctl"))
+                        .await?;
                 scripts::$module::$script(&mut script).await?;
                 anyhow::Ok(script.into_entries())
             })
         }};
     }
     let mut faults = Vec::new();
-    let mut compare = |theirs: &[Entry], member: &[Entry], ours: &[Entry]| {
-        for entry in ours {
+    let mut compare = |etcd: &[Entry], member: &[Entry], retcd: &[Entry]| {
+        for entry in retcd {
             let same = |other: &&Entry| other.name == entry.name && other.answer == entry.answer;
-            if !theirs.iter().chain(member).any(|other| same(&other)) {
+            if !etcd.iter().chain(member).any(|other| same(&other)) {
                 let of = |entries: &[Entry]| {
                     entries.iter().find(|other| other.name == entry.name).map(|other| other.answer.clone())
                 };
                 let (name, answer) = (&entry.name, &entry.answer);
                 faults.push(format!(
                     "## {name}\nreal proxy: {:?}\nmember: {:?}\nours: {answer:?}",
-                    of(theirs),
+                    of(etcd),
                     of(member)
                 ));
             }
         }
-        ensure!(ours.len() == member.len(), "{} answers and not {}", ours.len(), member.len());
+        ensure!(retcd.len() == member.len(), "{} answers and not {}", retcd.len(), member.len());
         Ok(())
     };
     macro_rules! scripts {
         ($($module:ident $script:ident),*) => {$(
-            let theirs = std::thread::spawn(|| answers!(Some(yardstick()), $module, $script));
+            let etcd = std::thread::spawn(|| answers!(Some(oracle()), $module, $script));
             let member = std::thread::spawn(|| answers!(None, $module, $script));
-            let ours = answers!(Some(our_program()), $module, $script)?;
+            let retcd = answers!(Some(retcd_program()), $module, $script)?;
             let joined = |thread: std::thread::JoinHandle<anyhow::Result<Vec<Entry>>>| {
                 thread.join().map_err(|_| anyhow::anyhow!("a script panicked"))?
             };
-            compare(&joined(theirs)?, &joined(member)?, &ours)?;
+            compare(&joined(etcd)?, &joined(member)?, &retcd)?;
         )*};
     }
     scripts!(kv puts, kv deletes, kv ranges, kv compaction, txn operations, watch events, lease basics,

@@ -8,7 +8,7 @@ use std::process::{Command, Output, Stdio};
 use anyhow::{Context, ensure};
 use interop::cluster::eventually;
 use interop::member::{Member, free_port};
-use interop::programs::{ours, root, subject};
+use interop::programs::{retcd_binary, root, subject};
 use rustix::process::{Pid, Signal, kill_process_group};
 
 /// Runs a Procfile, and sends one SIGINT for each entry of `when`, after that entry's texts have been printed. Returns
@@ -87,7 +87,7 @@ fn a_process_that_fails_is_reported_and_the_others_go_on() -> anyhow::Result<()>
 }
 
 fn back_up(to: &Path, endpoint: &str) -> anyhow::Result<Output> {
-    let programs = ours("etcdctl");
+    let programs = retcd_binary("etcdctl");
     let programs = programs.parent().context("a directory")?;
     let mut script = Command::new(root().join("contrib/backup/etcd-backup"));
     script.arg(to).env("PATH", format!("{}:{}", programs.display(), std::env::var("PATH")?));

@@ -6,7 +6,7 @@ use anyhow::{Context, ensure};
 use interop::block_on;
 use interop::ctl::Ctl;
 use interop::member::Member;
-use interop::programs::{Program, ours, real, subject, yardstick};
+use interop::programs::{Program, oracle, retcd_binary, subject, upstream_binary};
 use proto::authpb::permission::Type;
 use proto::etcdserverpb as pb;
 
@@ -35,7 +35,7 @@ pub fn cluster(programs: [&Program; 3], args: &[&str]) -> anyhow::Result<(tempfi
 /// Changes users and roles and logs in through each member, and checks that the other members see each change
 /// immediately.
 fn members_agree(programs: [&Program; 3], args: &[&str]) -> anyhow::Result<()> {
-    let is_etcds = programs.map(|program| program.path == yardstick().path);
+    let is_etcds = programs.map(|program| program.path == oracle().path);
     let (_dir, members) = cluster(programs, args)?;
     block_on(async {
         let mut servers = Vec::new();
@@ -104,23 +104,23 @@ fn members_agree(programs: [&Program; 3], args: &[&str]) -> anyhow::Result<()> {
 }
 
 #[test]
-fn three_of_ours_agree() -> anyhow::Result<()> {
+fn three_retcd_members_agree() -> anyhow::Result<()> {
     members_agree([&subject(), &subject(), &subject()], &[])
 }
 
 #[test]
-fn ours_and_etcds_agree() -> anyhow::Result<()> {
-    members_agree([&yardstick(), &subject(), &subject()], &[])?;
-    members_agree([&subject(), &yardstick(), &yardstick()], &[])
+fn retcd_and_etcd_agree() -> anyhow::Result<()> {
+    members_agree([&oracle(), &subject(), &subject()], &[])?;
+    members_agree([&subject(), &oracle(), &oracle()], &[])
 }
 
 #[test]
-fn ours_and_etcds_agree_with_signed_tokens() -> anyhow::Result<()> {
+fn retcd_and_etcd_agree_with_signed_tokens() -> anyhow::Result<()> {
     let dir = tempfile::tempdir()?;
     let key = dir.path().join("key");
     std::fs::write(&key, "shared")?;
     let flag = format!("jwt,sign-method=HS384,priv-key={}", key.display());
-    members_agree([&yardstick(), &subject(), &subject()], &["--auth-token", &flag])
+    members_agree([&oracle(), &subject(), &subject()], &["--auth-token", &flag])
 }
 
 /// A data directory with authentication enabled moves between retcd and upstream etcd. Each accepts the password hashes
@@ -128,14 +128,14 @@ fn ours_and_etcds_agree_with_signed_tokens() -> anyhow::Result<()> {
 #[test]
 fn a_directory_with_auth_moves_both_ways() -> anyhow::Result<()> {
     let own = tempfile::tempdir()?;
-    let mut member = Member::prepare(&yardstick(), &["--bcrypt-cost", "4"], own.path())?;
+    let mut member = Member::prepare(&oracle(), &["--bcrypt-cost", "4"], own.path())?;
     member.run()?;
     member = block_on(async {
         let server = Server::connect(member).await?;
         server.enable().await?;
         anyhow::Ok(server.member)
     })?;
-    for (round, program) in [subject(), yardstick(), subject()].iter().enumerate() {
+    for (round, program) in [subject(), oracle(), subject()].iter().enumerate() {
         member.stop()?;
         member.use_program(program);
         member.run()?;
@@ -159,8 +159,8 @@ fn a_directory_with_auth_moves_both_ways() -> anyhow::Result<()> {
 /// Runs the user, role and login commands of both etcdctl implementations against both servers.
 #[test]
 fn both_tools_manage_users_on_both_servers() -> anyhow::Result<()> {
-    let (mut outputs, tools) = (Vec::new(), [ours("etcdctl"), real("3.5", "etcdctl")]);
-    for program in [subject(), yardstick()] {
+    let (mut outputs, tools) = (Vec::new(), [retcd_binary("etcdctl"), upstream_binary("3.5", "etcdctl")]);
+    for program in [subject(), oracle()] {
         for tool in &tools {
             let member = Member::start(&program, &["--bcrypt-cost", "4"])?;
             let ctl = Ctl { program: tool.clone(), endpoint: member.client_url() };

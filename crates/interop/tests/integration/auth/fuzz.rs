@@ -6,7 +6,7 @@
 use anyhow::ensure;
 use env_random::Dice;
 use interop::block_on;
-use interop::programs::{etcd_version, subject, yardstick};
+use interop::programs::{etcd_version, oracle, subject};
 use pb::request_op::Request;
 use proto::{authpb, etcdserverpb as pb};
 
@@ -437,7 +437,7 @@ async fn run(server: &Server, token: Option<&str>, case: &Case) -> Verdict {
 }
 
 /// Returns whether this is a known difference, listed in `compat/differences.tsv`.
-fn is_known(case: &Case, ours: &Verdict, theirs: &Verdict) -> bool {
+fn is_known(case: &Case, retcd: &Verdict, etcd: &Verdict) -> bool {
     let denied = |verdict: &Verdict| match verdict {
         Ok(text) => text.ends_with("permission denied"),
         Err((_, text)) => text == "etcdserver: permission denied",
@@ -449,15 +449,15 @@ fn is_known(case: &Case, ours: &Verdict, theirs: &Verdict) -> bool {
         | Case::Watch(pb::WatchCreateRequest { key, range_end, .. })
             if is_inverted(key, range_end) =>
         {
-            !denied(ours) && denied(theirs)
+            !denied(retcd) && denied(etcd)
         }
         // K33: etcd 3.5 checks only the first key of an open-ended watch, which is a published vulnerability.
-        Case::Watch(create) if create.range_end == "\0" => denied(ours) && !denied(theirs),
+        Case::Watch(create) if create.range_end == "\0" => denied(retcd) && !denied(etcd),
         // D55: etcd 3.5.30, which retcd emulates, requires the root role. Later 3.5 releases accept any valid token.
         Case::Status if etcd_version() == "3.5" => {
             let is_unknown_user =
-                ours.as_ref().is_err_and(|(_, text)| text == "etcdserver: user name not found");
-            theirs.is_ok() && (denied(ours) || is_unknown_user)
+                retcd.as_ref().is_err_and(|(_, text)| text == "etcdserver: user name not found");
+            etcd.is_ok() && (denied(retcd) || is_unknown_user)
         }
         _ => false,
     }
@@ -485,7 +485,7 @@ fn compare(args: &[&str], seed_offset: u64) -> anyhow::Result<()> {
     let cases = number("RETCD_AUTH_CASES").map_or(DEFAULT_CASES, |cases| cases as usize) / 2;
     let seed = number("RETCD_AUTH_SEED").unwrap_or(1) + seed_offset;
     block_on(async {
-        let servers = [Server::start(&subject(), args).await?, Server::start(&yardstick(), args).await?];
+        let servers = [Server::start(&subject(), args).await?, Server::start(&oracle(), args).await?];
         let mut dice = Dice(seed);
         for server in &servers {
             server.enable().await?;
@@ -517,7 +517,7 @@ fn compare(args: &[&str], seed_offset: u64) -> anyhow::Result<()> {
                 }
             };
             let (own, other) = (token(0), token(1));
-            let (ours, theirs) = futures_util::future::join(
+            let (retcd, etcd) = futures_util::future::join(
                 run(&servers[0], own.as_deref(), &case),
                 run(&servers[1], other.as_deref(), &case),
             )
@@ -525,10 +525,10 @@ fn compare(args: &[&str], seed_offset: u64) -> anyhow::Result<()> {
             if let Some(Tokens(tokens)) = tokens {
                 LAST.set(tokens);
             }
-            if ours != theirs {
+            if retcd != etcd {
                 ensure!(
-                    is_known(&case, &ours, &theirs),
-                    "seed {seed}, case {number}, user {:?}: {case:#?}\nours:   {ours:?}\netcd's: {theirs:?}",
+                    is_known(&case, &retcd, &etcd),
+                    "seed {seed}, case {number}, user {:?}: {case:#?}\nretcd: {retcd:?}\netcd:  {etcd:?}",
                     USERS.get(who)
                 );
                 known += 1;

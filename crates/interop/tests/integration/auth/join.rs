@@ -3,11 +3,11 @@
 use anyhow::{Context, ensure};
 use interop::cluster::{Cluster, WAIT_TIMEOUT, ctl, eventually};
 use interop::member::Member;
-use interop::programs::{subject, yardstick};
+use interop::programs::{oracle, subject};
 
 #[test]
 fn the_advice_of_a_refused_join_adds_the_member() -> anyhow::Result<()> {
-    for program in [subject(), yardstick()] {
+    for program in [subject(), oracle()] {
         let cluster = Cluster::start(&[&program], &["--bcrypt-cost=4"])?;
         let first = &cluster.members[0];
         let as_root = |args: &[&str]| ctl(first).run(&[&["--user=root:secret"], args].concat())?.success();

@@ -10,7 +10,7 @@ use interop::cluster::eventually;
 use interop::ctl::{Ctl, Ran};
 use interop::http;
 use interop::member::Member;
-use interop::programs::{Program, ours, real, subject, subject_as, yardstick};
+use interop::programs::{Program, oracle, retcd_binary, subject, subject_as, upstream_binary};
 use proto::etcdserverpb as pb;
 
 use crate::auth::calls::{PASSWORD, Server};
@@ -22,7 +22,7 @@ const WARNING: &str = "auth token provider is empty: recovery mode; local caller
 const ACTS: &str = "recovery mode: a local caller without credentials acts as this user";
 
 fn ctl(member: &Member) -> Ctl {
-    Ctl { program: ours("etcdctl"), endpoint: member.client_url() }
+    Ctl { program: retcd_binary("etcdctl"), endpoint: member.client_url() }
 }
 
 /// Starts a member with authentication enabled and a root password that the test treats as forgotten.
@@ -202,7 +202,7 @@ fn only_a_caller_that_reads_the_data_directory_recovers() -> anyhow::Result<()> 
     // Make the file unavailable, as it is for another account or a remote client.
     std::fs::remove_file(&file)?;
     for endpoint in [member.client_url(), forwarder(member.authority())?] {
-        for program in [ours("etcdctl"), real("3.5", "etcdctl")] {
+        for program in [retcd_binary("etcdctl"), upstream_binary("3.5", "etcdctl")] {
             let tool = Ctl { program, endpoint: endpoint.clone() };
             for args in [&["auth", "disable"][..], &["user", "add", "u:pw"], &["user", "list"]] {
                 let ran = tool.run(args)?;
@@ -214,7 +214,7 @@ fn only_a_caller_that_reads_the_data_directory_recovers() -> anyhow::Result<()> 
     ensure!(logged(&member, ACTS)? == 0, "a caller was let in");
 
     // Any client can log in with the password, which opens the Auth service only.
-    let upstream = Ctl { program: real("3.5", "etcdctl"), endpoint: member.client_url() };
+    let upstream = Ctl { program: upstream_binary("3.5", "etcdctl"), endpoint: member.client_url() };
     ensure!(upstream.run(&["user", "list", &login])?.success()? == "root\n");
     ensure!(ctl(&member).run(&["get", "k", &login])?.code != 0, "the recovery password reads data");
     ensure!(logged(&member, password.trim_end())? == 0, "the password is in the log");
@@ -276,7 +276,8 @@ fn one_of_three(others: &Program) -> anyhow::Result<()> {
     // The other members still require authentication.
     refused(&ctl(&second).run(&["user", "list"])?, NOBODY)?;
     restart(&mut first, &["--auth-token=simple"])?;
-    for (member, program) in [(&first, ours("etcdctl")), (&second, real("3.5", "etcdctl"))] {
+    for (member, program) in [(&first, retcd_binary("etcdctl")), (&second, upstream_binary("3.5", "etcdctl"))]
+    {
         let tool = Ctl { program, endpoint: member.client_url() };
         ensure!(tool.run(&["user", "list", "--user=root:remembered"])?.success()? == "root\nu\n");
         refused(&tool.run(&["user", "list", "--user=root:pw"])?, WRONG)?;
@@ -290,8 +291,8 @@ fn one_of_three_opens_the_way_for_all() -> anyhow::Result<()> {
 }
 
 #[test]
-fn etcds_members_accept_what_ours_lets_through() -> anyhow::Result<()> {
-    one_of_three(&yardstick())
+fn etcds_members_accept_what_retcd_lets_through() -> anyhow::Result<()> {
+    one_of_three(&oracle())
 }
 
 #[test]
@@ -312,7 +313,7 @@ fn a_caller_with_a_client_certificate_needs_only_the_password_file() -> anyhow::
     member.add_args(&["--listen-client-urls", &url, "--advertise-client-urls", &url]);
     member.spawn()?;
 
-    let tool = Ctl { program: ours("etcdctl"), endpoint: url };
+    let tool = Ctl { program: retcd_binary("etcdctl"), endpoint: url };
     let run_as = |name, args: &[&str]| {
         let (cert, key) = issue(name)?;
         tool.run_with(

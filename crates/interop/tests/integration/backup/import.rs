@@ -4,7 +4,7 @@ use std::path::Path;
 
 use anyhow::ensure;
 use interop::member::Member;
-use interop::programs::{etcd_version, real, yardstick};
+use interop::programs::{etcd_version, oracle, upstream_binary};
 use interop::utl::Utl;
 
 use crate::backup::place::Place;
@@ -36,7 +36,7 @@ pub fn restore_upstream(member: &mut Member, file: &str) -> anyhow::Result<()> {
         "snapshot restore {file} --name=m1 --initial-cluster=m1={peer} --initial-advertise-peer-urls={peer} --data-dir={}",
         member.data_dir().display()
     );
-    let ran = Utl { program: real(etcd_version(), "etcdutl") }.run_with(
+    let ran = Utl { program: upstream_binary(etcd_version(), "etcdutl") }.run_with(
         Path::new("/"),
         &Vec::from_iter(line.split(' ')),
         &[],
@@ -48,7 +48,7 @@ pub fn restore_upstream(member: &mut Member, file: &str) -> anyhow::Result<()> {
 #[test]
 fn deleted_keys_return_after_a_compaction() -> anyhow::Result<()> {
     let place = Place::directory()?;
-    let mut member = Member::start(&yardstick(), &[])?;
+    let mut member = Member::start(&oracle(), &[])?;
     expect(&member, 0, "put a/1 old")?;
     let nightly = save(&member, "nightly.db")?;
     expect(&member, 0, "put a/2 new")?;
@@ -84,7 +84,7 @@ fn deleted_keys_return_after_a_compaction() -> anyhow::Result<()> {
 
 #[test]
 fn a_wal_of_another_history_leaves_a_gap() -> anyhow::Result<()> {
-    let mut member = Member::start(&yardstick(), &[])?;
+    let mut member = Member::start(&oracle(), &[])?;
     expect(&member, 0, "put a/1 old")?;
     let seed = save(&member, "seed.db")?;
 
@@ -128,7 +128,7 @@ fn a_wal_of_another_history_leaves_a_gap() -> anyhow::Result<()> {
 #[test]
 fn entries_after_the_database_of_a_dead_member_are_unverified() -> anyhow::Result<()> {
     let place = Place::directory()?;
-    let mut member = Member::start(&yardstick(), &[])?;
+    let mut member = Member::start(&oracle(), &[])?;
     expect(&member, 0, "put a/1 1")?;
     let nightly = save(&member, "nightly.db")?;
     expect(&member, 0, "put a/2 2")?;
@@ -161,7 +161,7 @@ fn erase(file: &Path, marker: &str, length: usize) -> anyhow::Result<()> {
 
 #[test]
 fn damage_in_the_files_of_a_dead_member_is_reported() -> anyhow::Result<()> {
-    let mut member = Member::start(&yardstick(), &[])?;
+    let mut member = Member::start(&oracle(), &[])?;
     expect(&member, 0, "put a/1 1")?;
     let nightly = save(&member, "nightly.db")?;
     expect(&member, 0, "put a/2 in-the-database")?;
@@ -190,7 +190,7 @@ fn damage_in_the_files_of_a_dead_member_is_reported() -> anyhow::Result<()> {
 
 #[test]
 fn damage_in_a_compacted_value_of_the_older_snapshot_is_refused() -> anyhow::Result<()> {
-    let member = Member::start(&yardstick(), &[])?;
+    let member = Member::start(&oracle(), &[])?;
     expect(&member, 0, "put a balance=1000")?;
     let nightly = save(&member, "nightly.db")?;
     for line in ["del a", "put b 1", "compaction 4 --physical"] {

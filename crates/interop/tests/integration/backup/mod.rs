@@ -24,12 +24,12 @@ use interop::ctl::Ctl;
 use interop::facts::Facts;
 use interop::http;
 use interop::member::Member;
-use interop::programs::{ours, subject, subject_as, yardstick};
+use interop::programs::{oracle, retcd_binary, subject, subject_as};
 use interop::proxy::Net;
 use place::Place;
 
 pub fn ctl(member: &Member) -> Ctl {
-    Ctl { program: ours("etcdctl"), endpoint: member.client_url() }
+    Ctl { program: retcd_binary("etcdctl"), endpoint: member.client_url() }
 }
 
 fn run(member: &Member, args: &[&str]) -> anyhow::Result<String> {
@@ -117,7 +117,7 @@ fn a_lost_member_comes_back_as_of_any_moment() -> anyhow::Result<()> {
         }
         place.restore(&member, "m1", &cluster, &point)?;
         if point[0] == "--to-time" {
-            let mut official = Member::prepare(&yardstick(), &[], &dir.path().join("official"))?;
+            let mut official = Member::prepare(&oracle(), &[], &dir.path().join("official"))?;
             std::fs::rename(member.data_dir(), official.data_dir())?;
             official.run()?;
             before.check_equal(&facts(&official)?)?;
@@ -224,7 +224,7 @@ fn a_store_that_was_gone_gets_everything() -> anyhow::Result<()> {
     for number in 0..40 {
         run(&member, &["put", &format!("key/{number}"), &"x".repeat(2000)])?;
     }
-    eventually("the trouble is told", || {
+    eventually("the error is reported", || {
         Ok(std::fs::read_to_string(member.log_file())?.contains("backups are not stored"))
     })?;
     std::fs::remove_file(&there)?;
@@ -239,7 +239,7 @@ fn a_store_that_was_gone_gets_everything() -> anyhow::Result<()> {
 #[test]
 fn a_learner_backs_up_official_members() -> anyhow::Result<()> {
     let place = Place::directory()?;
-    let official = yardstick();
+    let official = oracle();
     let mut cluster = Cluster::start(&[&official; 3], &[])?;
     fill(&cluster.members[0], "one")?;
     cluster.join(&subject(), &["--learner"], &["--backup-url", &place.url])?;

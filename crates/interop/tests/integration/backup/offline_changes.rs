@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use anyhow::{Context, ensure};
 use interop::cluster::{ask, eventually};
 use interop::member::{Member, remove_checksums};
-use interop::programs::{ours, subject};
+use interop::programs::{retcd_binary, subject};
 use interop::scripts::put;
 use interop::utl::{Ran, Utl};
 use proto::etcdserverpb as pb;
@@ -23,7 +23,7 @@ pub fn enable_auth(member: &Member) -> anyhow::Result<()> {
 
 /// Runs retcd's `etcdutl` in the directory that holds the member's `data`.
 pub fn etcdutl(member: &Member, args: &[&str]) -> anyhow::Result<Ran> {
-    Utl { program: ours("etcdutl") }.run(member.dir(), args)
+    Utl { program: retcd_binary("etcdutl") }.run(member.dir(), args)
 }
 
 #[test]

@@ -6,7 +6,7 @@ use std::path::Path;
 use anyhow::{Context, ensure};
 use interop::cluster::eventually;
 use interop::member::Member;
-use interop::programs::ours;
+use interop::programs::retcd_binary;
 use interop::utl::{Ran, Utl};
 use tempfile::TempDir;
 
@@ -66,7 +66,7 @@ impl Place {
     /// Runs `etcdutl backup`.
     pub fn run(&self, args: &[&str]) -> anyhow::Result<Ran> {
         let words = [&["backup"], args].concat();
-        Utl { program: ours("etcdutl") }.run_with(Path::new("/"), &words, self.variables())
+        Utl { program: retcd_binary("etcdutl") }.run_with(Path::new("/"), &words, self.variables())
     }
 
     /// Runs a command on this archive with the words of `line`. Checks its exit code, and returns all that it printed.

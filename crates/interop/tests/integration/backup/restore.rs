@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use anyhow::{Context, ensure};
 use interop::cluster::eventually;
 use interop::member::Member;
-use interop::programs::{ours, subject_as};
+use interop::programs::{retcd_binary, subject_as};
 use interop::utl::{Ran, Utl};
 use serde_json::{Value, json};
 
@@ -222,8 +222,11 @@ fn a_time_after_the_end_of_the_archive_is_refused() -> anyhow::Result<()> {
         ensure!(dry_run(&place, flags)?["keys"] == 1, "{flags:?}");
     }
     let args = ["backup", "restore", &place.url, "--dry-run", "--to-time", &just_after];
-    let strict =
-        Utl { program: ours("etcdutl") }.run_with(place.dir(), &args, &[("ETCDUTL_REFUSE_GAPS", "1")])?;
+    let strict = Utl { program: retcd_binary("etcdutl") }.run_with(
+        place.dir(),
+        &args,
+        &[("ETCDUTL_REFUSE_GAPS", "1")],
+    )?;
     ensure!(strict.code == 1 && strict.stderr.contains("may be missing"), "{strict:?}");
     Ok(())
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use interop::cluster::{ctl, entry, eventually};
 use interop::member::Member;
-use interop::programs::{Program, real, subject, subject_as, upstream};
+use interop::programs::{Program, subject, subject_as, upstream, upstream_binary};
 use tempfile::TempDir;
 
 use crate::support::said;
@@ -102,22 +102,22 @@ fn meet(registry: &Program, members: &[&Program], late: &Program) -> anyhow::Res
 }
 
 #[test]
-fn three_of_ours_meet_in_ours() -> anyhow::Result<()> {
-    let ours = subject_as("3.7");
-    meet(&ours, &[&ours, &ours, &ours], &ours)
+fn three_retcd_members_meet_in_retcd() -> anyhow::Result<()> {
+    let retcd = subject_as("3.7");
+    meet(&retcd, &[&retcd, &retcd, &retcd], &retcd)
 }
 
 #[test]
-fn three_of_ours_meet_in_a_real_one() -> anyhow::Result<()> {
-    let ours = subject();
-    meet(&upstream("3.5"), &[&ours, &ours, &ours], &ours)
+fn three_retcd_members_meet_in_etcd() -> anyhow::Result<()> {
+    let retcd = subject();
+    meet(&upstream("3.5"), &[&retcd, &retcd, &retcd], &retcd)
 }
 
 #[test]
-fn ours_and_real_ones_meet_in_both() -> anyhow::Result<()> {
-    let (ours, theirs) = (subject_as("3.7"), upstream("3.7"));
-    meet(&ours, &[&ours, &theirs, &ours], &theirs)?;
-    meet(&theirs, &[&theirs, &ours, &theirs], &ours)
+fn retcd_and_etcd_meet_in_both() -> anyhow::Result<()> {
+    let (retcd, etcd) = (subject_as("3.7"), upstream("3.7"));
+    meet(&retcd, &[&retcd, &etcd, &retcd], &etcd)?;
+    meet(&etcd, &[&etcd, &retcd, &etcd], &retcd)
 }
 
 /// The discovery service requires authentication and TLS, and is set in a configuration file.
@@ -135,7 +135,7 @@ fn a_registry_behind_tls_and_passwords() -> anyhow::Result<()> {
     holder.add_args(&["--listen-client-urls", &both, "--advertise-client-urls", &secure]);
     holder.add_args(&["--cert-file", &cert, "--key-file", &key]);
     holder.spawn()?;
-    let tool = interop::ctl::Ctl { program: real("3.5", "etcdctl"), endpoint: plain };
+    let tool = interop::ctl::Ctl { program: upstream_binary("3.5", "etcdctl"), endpoint: plain };
     eventually("the registry serves", || Ok(tool.run(&["endpoint", "health"])?.code == 0))?;
     tool.run(&["put", "/_etcd/registry/t/_config/size", "1"])?.success()?;
     for command in ["user add root:r", "user grant-role root root", "auth enable"] {

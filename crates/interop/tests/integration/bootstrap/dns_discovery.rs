@@ -6,7 +6,7 @@ use anyhow::{Context, ensure};
 use interop::cluster::ctl;
 use interop::member::Member;
 use interop::names::{Zone, with_own_names};
-use interop::programs::{Program, subject, yardstick};
+use interop::programs::{Program, oracle, subject};
 
 use crate::support::said;
 
@@ -19,7 +19,7 @@ fn members_find_each_other_by_the_dns() -> anyhow::Result<()> {
 
 fn inside() -> anyhow::Result<()> {
     let dir = tempfile::tempdir()?;
-    let programs = [subject(), yardstick(), subject()];
+    let programs = [subject(), oracle(), subject()];
     let mut members = Vec::new();
     for (number, program) in programs.iter().enumerate() {
         members.push(member(program, &dir.path().join(format!("n{number}")), number)?);

@@ -14,7 +14,7 @@ use env::{Random as _, SeededRandom};
 use interop::cluster::{Cluster, WAIT_TIMEOUT, eventually};
 use interop::member::Member;
 use interop::number;
-use interop::programs::{Program, subject, yardstick};
+use interop::programs::{Program, oracle, subject};
 use interop::proxy::Net;
 use tokio::runtime::Runtime;
 use tokio::task::JoinSet;
@@ -36,7 +36,7 @@ fn locks_leases_and_watches_survive_faults_of_retcd() -> Result<()> {
 
 #[test]
 fn locks_leases_and_watches_survive_faults_of_etcd() -> Result<()> {
-    run(&yardstick())
+    run(&oracle())
 }
 
 fn run(program: &Program) -> Result<()> {

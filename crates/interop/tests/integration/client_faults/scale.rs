@@ -5,7 +5,7 @@ use client::WatchOptions;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use interop::cluster::Cluster;
 use interop::member::Member;
-use interop::programs::{Program, subject, yardstick};
+use interop::programs::{Program, oracle, subject};
 use interop::{block_on, number};
 
 use super::balancer::Balancer;
@@ -21,7 +21,7 @@ fn retcd_behind_haproxy() -> Result<()> {
 
 #[test]
 fn etcd_behind_haproxy() -> Result<()> {
-    run(&yardstick(), Balancer::haproxy)
+    run(&oracle(), Balancer::haproxy)
 }
 
 #[test]

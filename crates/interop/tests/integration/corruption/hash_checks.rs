@@ -5,7 +5,7 @@ use std::path::Path;
 use anyhow::{Context, ensure};
 use interop::cluster::{Cluster, ctl, eventually, status};
 use interop::member::Member;
-use interop::programs::{etcd_version, subject, subject_as, yardstick};
+use interop::programs::{etcd_version, oracle, subject, subject_as};
 
 use crate::support::{ends_with, log_of, wait_for_log};
 
@@ -34,8 +34,8 @@ fn corrupt(data_dir: &Path) -> anyhow::Result<()> {
 
 /// Starts a cluster in which the data of member `broken` differs from that of the others.
 fn broken_cluster(args: &[&str], broken: usize) -> anyhow::Result<Cluster> {
-    let ours = subject_as("3.7");
-    let mut cluster = Cluster::start(&[&ours, &ours, &ours], args)?;
+    let retcd = subject_as("3.7");
+    let mut cluster = Cluster::start(&[&retcd, &retcd, &retcd], args)?;
     ctl(&cluster.members[0]).run(&["put", "marked", MARKER])?.success()?;
     cluster.settle()?;
     cluster.members[broken].stop()?;
@@ -112,9 +112,9 @@ fn the_minority_of_a_compaction_is_named() -> anyhow::Result<()> {
 /// leader.
 #[test]
 fn healthy_members_of_both_kinds_raise_no_alarm() -> anyhow::Result<()> {
-    let mut real = yardstick();
+    let mut etcd = oracle();
     match etcd_version() {
-        "3.5" => real.args.extend(
+        "3.5" => etcd.args.extend(
             [
                 "--experimental-corrupt-check-time=1s",
                 "--experimental-compact-hash-check-enabled",
@@ -122,11 +122,11 @@ fn healthy_members_of_both_kinds_raise_no_alarm() -> anyhow::Result<()> {
             ]
             .map(str::to_owned),
         ),
-        _ => real.args.extend(CHECKS.map(str::to_owned)),
+        _ => etcd.args.extend(CHECKS.map(str::to_owned)),
     }
-    let mut ours = subject();
-    ours.args.extend(CHECKS.map(str::to_owned));
-    let cluster = Cluster::start(&[&real, &ours, &real], &[])?;
+    let mut retcd = subject();
+    retcd.args.extend(CHECKS.map(str::to_owned));
+    let cluster = Cluster::start(&[&etcd, &retcd, &etcd], &[])?;
     for leader in [0, 1] {
         cluster.move_leader(leader)?;
         let leader = &cluster.members[leader];

@@ -7,14 +7,14 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use interop::ctl::Ctl;
 use interop::member::Member;
-use interop::programs::{ours, subject};
+use interop::programs::{retcd_binary, subject};
 
 use crate::support::said;
 
 /// Returns a stopped member that has data.
 fn used() -> anyhow::Result<Member> {
     let mut member = Member::start(&subject(), &[])?;
-    let ctl = Ctl { program: ours("etcdctl"), endpoint: member.authority() };
+    let ctl = Ctl { program: retcd_binary("etcdctl"), endpoint: member.authority() };
     for number in 0..5 {
         ctl.run(&["put", &format!("k{number}"), "v"])?.success()?;
     }
@@ -68,8 +68,11 @@ fn restore_database(member: &Member) -> anyhow::Result<()> {
     let db = member.data_dir().join("member/snap/db");
     let restored = member.dir().join("restored");
     let arguments = ["snapshot", "restore", "--skip-hash-check", "--data-dir"];
-    let tool =
-        std::process::Command::new(ours("etcdutl")).args(arguments).arg(&restored).arg(&db).output()?;
+    let tool = std::process::Command::new(retcd_binary("etcdutl"))
+        .args(arguments)
+        .arg(&restored)
+        .arg(&db)
+        .output()?;
     ensure!(tool.status.success(), "{tool:?}");
     Ok(())
 }

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use anyhow::ensure;
 use interop::cluster::{WAIT_TIMEOUT, ask, ctl, eventually, hash};
 use interop::member::Member;
-use interop::programs::{Program, subject, yardstick};
+use interop::programs::{Program, oracle, subject};
 use interop::scripts::put;
 use proto::etcdserverpb::PutResponse;
 
@@ -62,15 +62,15 @@ fn writing_in_turn_with_etcd_raises_no_alarm() -> anyhow::Result<()> {
     let mut member = Member::start(&with_scrub(), &["--snapshot-count=50"])?;
     for round in 0..2 {
         write(&member, &format!("ours {round}/"))?;
-        let ours = hash(&member)?;
+        let retcd = hash(&member)?;
         member.stop()?;
-        member.use_program(&yardstick());
+        member.use_program(&oracle());
         member.run()?;
-        ensure!(hash(&member)? == ours, "etcd reads the same data");
+        ensure!(hash(&member)? == retcd, "etcd reads the same data");
         write(&member, &format!("theirs {round}/"))?;
         ctl(&member).run(&["del", "--prefix", &format!("ours {round}/1")])?.success()?;
         ctl(&member).run(&["compaction", "--physical", &hash(&member)?.0.to_string()])?.success()?;
-        let theirs = hash(&member)?;
+        let etcd = hash(&member)?;
         member.kill()?;
         member.use_program(&with_scrub());
         member.run()?;
@@ -78,7 +78,7 @@ fn writing_in_turn_with_etcd_raises_no_alarm() -> anyhow::Result<()> {
             Ok(value_of(&member, "retcd_backend_checksums_complete ")? == 1.0)
         })?;
         wait_for_scrub(&member)?;
-        ensure!(hash(&member)? == theirs, "retcd reads the same data");
+        ensure!(hash(&member)? == etcd, "retcd reads the same data");
         for metric in
             ["retcd_backend_damaged_pages ", "retcd_wal_damaged_segments ", "retcd_self_repairs_total "]
         {

@@ -11,7 +11,7 @@ use interop::cluster::{Cluster, WAIT_TIMEOUT, ask, ctl, eventually, hash, status
 use interop::ctl::Ctl;
 use interop::http::request;
 use interop::member::{Member, remove_checksums};
-use interop::programs::{ours, subject, yardstick};
+use interop::programs::{oracle, retcd_binary, subject};
 use interop::scripts::put;
 use interop::utl::Utl;
 use proto::etcdserverpb::{PutResponse, RangeRequest, RangeResponse};
@@ -233,7 +233,7 @@ fn two_damaged_databases_are_replaced_without_a_leader() -> anyhow::Result<()> {
 /// etcd member, and etcd starts on the replaced WAL.
 #[test]
 fn a_member_with_a_cut_wal_waits_for_a_quorum_of_the_others() -> anyhow::Result<()> {
-    let mut cluster = Cluster::start(&[&yardstick(), &subject(), &subject()], &[])?;
+    let mut cluster = Cluster::start(&[&oracle(), &subject(), &subject()], &[])?;
     cluster.move_leader(0)?;
     let [leader, cut, behind] = &mut cluster.members[..] else { unreachable!() };
     behind.stop()?;
@@ -252,7 +252,7 @@ fn a_member_with_a_cut_wal_waits_for_a_quorum_of_the_others() -> anyhow::Result<
     written.await_repair(cut, 1)?;
     eventually("the member that was behind has all writes", || written.is_served_by(behind))?;
     cut.stop()?;
-    cut.use_program(&yardstick());
+    cut.use_program(&oracle());
     cut.run()?;
     ensure!(written.is_served_by(cut)?);
     cluster.settle()
@@ -321,7 +321,7 @@ fn a_quarantined_member_without_a_source_keeps_voting_and_raises_no_new_alarm() 
     use proto::etcdserverpb::{DefragmentRequest, DefragmentResponse};
     let mut small = subject();
     small.args.push("--quota-backend-bytes=1000000".to_owned());
-    let mut cluster = Cluster::start(&[&small, &yardstick(), &yardstick()], &[])?;
+    let mut cluster = Cluster::start(&[&small, &oracle(), &oracle()], &[])?;
     let mark = Written::default().write(&cluster.members[1], 0)?;
     cluster.settle()?;
     let [victim, other, _] = &mut cluster.members[..] else { unreachable!() };
@@ -427,7 +427,7 @@ fn a_single_member_repairs_its_wal_while_running_and_its_database_from_the_archi
     let archive = tempfile::tempdir()?;
     let url = format!("file://{}", archive.path().display());
     let mut member = Member::start(&with_scrub(), &["--backup-url", &url])?;
-    let etcdctl = Ctl { program: ours("etcdctl"), endpoint: member.client_url() };
+    let etcdctl = Ctl { program: retcd_binary("etcdctl"), endpoint: member.client_url() };
     let mut written = Written::default();
     let mark = written.write(&member, 0)?;
     etcdctl.run(&["backup", "now"])?.success()?;
@@ -439,7 +439,7 @@ fn a_single_member_repairs_its_wal_while_running_and_its_database_from_the_archi
     let mark = written.write(&member, 1)?;
     etcdctl.run(&["backup", "mark", "written"])?.success()?;
     let restore = ["backup", "restore", &url, "--to-mark=written", "--dry-run"];
-    let etcdutl = Utl { program: ours("etcdutl") };
+    let etcdutl = Utl { program: retcd_binary("etcdutl") };
     eventually("the writes are uploaded", || Ok(etcdutl.run(member.dir(), &restore)?.code == 0))?;
     commit(&member)?;
     let before = hash(&member)?;

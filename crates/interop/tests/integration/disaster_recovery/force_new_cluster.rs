@@ -3,7 +3,7 @@
 use anyhow::ensure;
 use interop::cluster::{Cluster, ctl, entry, eventually, write_key};
 use interop::member::Member;
-use interop::programs::{Program, subject, yardstick};
+use interop::programs::{Program, oracle, subject};
 
 use crate::support::wait_for_log;
 
@@ -42,13 +42,13 @@ fn from_to(before: &Program, after: &Program) -> anyhow::Result<()> {
 }
 
 #[test]
-fn what_the_real_ones_left_and_back() -> anyhow::Result<()> {
-    from_to(&yardstick(), &subject())
+fn retcd_on_what_etcd_left_and_back() -> anyhow::Result<()> {
+    from_to(&oracle(), &subject())
 }
 
 #[test]
-fn the_real_one_on_what_ours_left_and_back() -> anyhow::Result<()> {
-    from_to(&subject(), &yardstick())
+fn etcd_on_what_retcd_left_and_back() -> anyhow::Result<()> {
+    from_to(&subject(), &oracle())
 }
 
 #[test]

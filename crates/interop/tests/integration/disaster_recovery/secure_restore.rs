@@ -13,7 +13,7 @@ use anyhow::{Context, ensure};
 use interop::cluster::eventually;
 use interop::ctl::{Ctl, Until};
 use interop::member::Member;
-use interop::programs::{Program, etcd_version, ours, real, subject, yardstick};
+use interop::programs::{Program, etcd_version, oracle, retcd_binary, subject, upstream_binary};
 use interop::utl::Utl;
 use serde_json::Value;
 use tempfile::TempDir;
@@ -103,7 +103,7 @@ impl<'c> Site<'c> {
 
     fn ctl(&self, number: usize) -> Ctl {
         let endpoint = format!("https://{}", self.members[number].authority());
-        Ctl { program: real("3.5", "etcdctl"), endpoint }
+        Ctl { program: upstream_binary("3.5", "etcdctl"), endpoint }
     }
 
     /// Returns the arguments of a command, with the TLS flags and the user, if any.
@@ -205,7 +205,7 @@ fn lose(program: &Program, certificates: &Certificates) -> anyhow::Result<Backup
         saved
     })?;
 
-    let status = Utl { program: ours("etcdutl") }
+    let status = Utl { program: retcd_binary("etcdutl") }
         .run(dir.path(), &["snapshot", "status", "-w", "json", "backup.db"])?;
     let revision =
         serde_json::from_str::<Value>(&status.stdout)?["revision"].as_i64().context("a revision")?;
@@ -306,21 +306,21 @@ fn drill(from: &Program, tool: &Path, to: &Program, bumped: bool) -> anyhow::Res
 }
 
 #[test]
-fn ours_comes_back() -> anyhow::Result<()> {
-    drill(&subject(), &ours("etcdutl"), &subject(), false)
+fn retcd_comes_back() -> anyhow::Result<()> {
+    drill(&subject(), &retcd_binary("etcdutl"), &subject(), false)
 }
 
 #[test]
-fn ours_comes_back_above_every_old_revision() -> anyhow::Result<()> {
-    drill(&subject(), &ours("etcdutl"), &subject(), true)
+fn retcd_comes_back_above_every_old_revision() -> anyhow::Result<()> {
+    drill(&subject(), &retcd_binary("etcdutl"), &subject(), true)
 }
 
 #[test]
-fn the_real_one_comes_back_as_ours() -> anyhow::Result<()> {
-    drill(&yardstick(), &real(etcd_version(), "etcdutl"), &subject(), false)
+fn etcd_comes_back_as_retcd() -> anyhow::Result<()> {
+    drill(&oracle(), &upstream_binary(etcd_version(), "etcdutl"), &subject(), false)
 }
 
 #[test]
-fn ours_comes_back_as_the_real_one_above_every_old_revision() -> anyhow::Result<()> {
-    drill(&subject(), &ours("etcdutl"), &yardstick(), true)
+fn retcd_comes_back_as_etcd_above_every_old_revision() -> anyhow::Result<()> {
+    drill(&subject(), &retcd_binary("etcdutl"), &oracle(), true)
 }

@@ -11,7 +11,7 @@ use anyhow::{Context, ensure};
 use interop::cluster::{Cluster, ctl, entry, eventually, hash, write_key};
 use interop::ctl::Ctl;
 use interop::member::Member;
-use interop::programs::{Program, etcd_version, ours, real, subject, subject_as, yardstick};
+use interop::programs::{Program, etcd_version, oracle, retcd_binary, subject, subject_as, upstream_binary};
 use interop::utl::Utl;
 
 /// An acknowledged put.
@@ -71,7 +71,7 @@ fn backup(from: &Program) -> anyhow::Result<Backup> {
     stop.store(true, Ordering::Relaxed);
     writer.join().map_err(|_| anyhow::anyhow!("the writer panicked"))??;
 
-    let status = Utl { program: ours("etcdutl") }
+    let status = Utl { program: retcd_binary("etcdutl") }
         .run(dir.path(), &["snapshot", "status", "-w", "json", "backup.db"])?;
     let status: serde_json::Value = serde_json::from_str(&status.stdout)?;
     let revision = status["revision"].as_i64().context("a revision")?;
@@ -130,35 +130,35 @@ fn check_puts(backup: &Backup, member: &Member) -> anyhow::Result<()> {
 }
 
 #[test]
-fn ours_restored_by_ours() -> anyhow::Result<()> {
-    drill(&subject(), ours("etcdutl"), &subject())
+fn retcd_restored_by_retcd() -> anyhow::Result<()> {
+    drill(&subject(), retcd_binary("etcdutl"), &subject())
 }
 
 #[test]
-fn ours_restored_by_ours_for_the_real_one() -> anyhow::Result<()> {
-    drill(&subject(), ours("etcdutl"), &yardstick())
+fn retcd_restored_by_retcd_for_etcd() -> anyhow::Result<()> {
+    drill(&subject(), retcd_binary("etcdutl"), &oracle())
 }
 
 #[test]
-fn the_real_one_restored_by_ours_for_ours() -> anyhow::Result<()> {
-    drill(&yardstick(), ours("etcdutl"), &subject())
+fn etcd_restored_by_retcd_for_retcd() -> anyhow::Result<()> {
+    drill(&oracle(), retcd_binary("etcdutl"), &subject())
 }
 
 #[test]
-fn the_real_one_restored_by_the_real_tool_for_ours() -> anyhow::Result<()> {
-    drill(&yardstick(), real(etcd_version(), "etcdutl"), &subject())
+fn etcd_restored_by_the_upstream_tool_for_retcd() -> anyhow::Result<()> {
+    drill(&oracle(), upstream_binary(etcd_version(), "etcdutl"), &subject())
 }
 
 #[test]
-fn ours_as_3_7_restored_by_ours() -> anyhow::Result<()> {
-    drill(&subject_as("3.7"), ours("etcdutl"), &subject_as("3.7"))
+fn retcd_as_3_7_restored_by_retcd() -> anyhow::Result<()> {
+    drill(&subject_as("3.7"), retcd_binary("etcdutl"), &subject_as("3.7"))
 }
 
 /// With a bumped revision, clients of the lost cluster never see a revision number reused. Every revision that they
 /// remember counts as compacted.
 fn raised(to: &Program) -> anyhow::Result<()> {
     let backup = backup(&subject())?;
-    let tool = Utl { program: ours("etcdutl") };
+    let tool = Utl { program: retcd_binary("etcdutl") };
     let cluster = restore(&backup, &tool, to, &["--bump-revision", "1000000", "--mark-compacted"])?;
     let tool = ctl(&cluster.members[2]);
     let raised = backup.revision + 1_000_000;
@@ -179,13 +179,13 @@ fn raised(to: &Program) -> anyhow::Result<()> {
 }
 
 #[test]
-fn a_raised_revision_on_ours() -> anyhow::Result<()> {
+fn a_raised_revision_on_retcd() -> anyhow::Result<()> {
     raised(&subject())
 }
 
 #[test]
-fn a_raised_revision_on_the_real_one() -> anyhow::Result<()> {
-    raised(&yardstick())
+fn a_raised_revision_on_etcd() -> anyhow::Result<()> {
+    raised(&oracle())
 }
 
 /// One of two members is restored separately, as a different cluster. No leader can be elected, and the server log
@@ -203,7 +203,7 @@ fn one_against_one_is_told() -> anyhow::Result<()> {
     member.kill()?;
     member.empty()?;
     let token = ["--initial-cluster-token", "another"];
-    Utl { program: ours("etcdutl") }.restore(&file, member, "n1", &initial, &token)?;
+    Utl { program: retcd_binary("etcdutl") }.restore(&file, member, "n1", &initial, &token)?;
     member.spawn()?;
     eventually("the log says why there is no leader", || {
         Ok(std::fs::read_to_string(member.log_file())?

@@ -35,8 +35,10 @@ fn an_archive_directory_that_becomes_unusable() -> anyhow::Result<()> {
     let seen = examine(&member.client_url(), &["--only", "backup"])?;
     ensure!(seen.roots().is_empty(), "it has just started: {seen:?}");
     eventually("a full backup is stored", || {
-        let tool =
-            interop::ctl::Ctl { program: interop::programs::ours("etcdctl"), endpoint: member.client_url() };
+        let tool = interop::ctl::Ctl {
+            program: interop::programs::retcd_binary("etcdctl"),
+            endpoint: member.client_url(),
+        };
         Ok(tool.run(&["backup", "now"])?.code == 0)
     })?;
     expect_well(&member.client_url(), &[])?;

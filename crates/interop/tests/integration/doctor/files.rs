@@ -7,7 +7,7 @@ use anyhow::{Context, ensure};
 use interop::cluster::{Cluster, WAIT_TIMEOUT, ask, ctl, eventually, status};
 use interop::ctl::Ctl;
 use interop::member::Member;
-use interop::programs::{ours, real};
+use interop::programs::{retcd_binary, upstream_binary};
 use interop::utl::Utl;
 use proto::etcdserverpb::{AlarmRequest, AlarmResponse};
 
@@ -28,7 +28,7 @@ fn members_with_different_data() -> anyhow::Result<()> {
         ctl(&source).run(&["del", "day"])?.success()?;
         snapshots.push(file);
     }
-    let tool = Utl { program: real("3.5", "etcdutl") };
+    let tool = Utl { program: upstream_binary("3.5", "etcdutl") };
     let restore = |number: usize, member: &Member, initial: &str| {
         let snapshot = &snapshots[usize::from(number == 2)];
         tool.restore(snapshot, member, &format!("n{number}"), initial, &[])
@@ -45,7 +45,7 @@ fn members_with_different_data() -> anyhow::Result<()> {
     let replace = next.lines().rev().find_map(|line| line.strip_prefix("etcdctl ")).context("no command")?;
     let replace = replace.split(" # ").next().unwrap_or_default();
     cluster.members[2].stop()?;
-    let tool = Ctl { program: ours("etcdctl"), endpoint: cluster.members[0].client_url() };
+    let tool = Ctl { program: retcd_binary("etcdctl"), endpoint: cluster.members[0].client_url() };
     tool.run(&replace.split(' ').collect::<Vec<_>>())?.success()?;
     let lost = &mut cluster.members[2];
     lost.empty()?;
@@ -70,7 +70,7 @@ fn the_alarm_is_set() -> anyhow::Result<()> {
 /// Returns the exit code and output of `etcdutl doctor` for these directories.
 fn look(paths: &[&Path]) -> anyhow::Result<(i32, String)> {
     let paths: Vec<_> = paths.iter().map(|path| path.to_string_lossy().into_owned()).collect();
-    let tool = Utl { program: ours("etcdutl") };
+    let tool = Utl { program: retcd_binary("etcdutl") };
     let ran = tool.run(Path::new("."), &["doctor", "--data-dir", &paths.join(",")])?;
     Ok((ran.code, ran.stdout + &ran.stderr))
 }

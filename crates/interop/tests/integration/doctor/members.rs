@@ -71,9 +71,9 @@ fn members_that_were_added_and_left() -> anyhow::Result<()> {
 
 #[test]
 fn leaders_links_versions_and_settings() -> anyhow::Result<()> {
-    let (ours, real) = (subject_as("3.6"), upstream("3.5"));
+    let (retcd, etcd) = (subject_as("3.6"), upstream("3.5"));
     let net = Net::start(1)?;
-    let cluster = Cluster::start_behind(&net, &[&ours, &ours, &real], &[])?;
+    let cluster = Cluster::start_behind(&net, &[&retcd, &retcd, &etcd], &[])?;
     let first = cluster.members[0].client_url();
     expect(&first, &[], "mixed-versions")?;
     let blocked = examine(&first, &["--upgrade-to", "3.7"])?;
@@ -97,7 +97,7 @@ fn leaders_links_versions_and_settings() -> anyhow::Result<()> {
     expect(&first, &skip, "leader-changes")?;
 
     let real_quota = ["--quota-backend-bytes", "100000000"];
-    let odd = Cluster::start_with(&[&real, &real, &real], &[], |number, member| {
+    let odd = Cluster::start_with(&[&etcd, &etcd, &etcd], &[], |number, member| {
         if number == 1 {
             member.add_args(&real_quota);
         }
@@ -113,7 +113,8 @@ fn leaders_links_versions_and_settings() -> anyhow::Result<()> {
 fn a_downgrade_that_was_left() -> anyhow::Result<()> {
     let cluster = Cluster::start(&[&subject_as("3.7")], &[])?;
     let first = cluster.members[0].client_url();
-    let tool = interop::ctl::Ctl { program: interop::programs::ours("etcdctl"), endpoint: first.clone() };
+    let tool =
+        interop::ctl::Ctl { program: interop::programs::retcd_binary("etcdctl"), endpoint: first.clone() };
     eventually("the downgrade begins", || Ok(tool.run(&["downgrade", "enable", "3.6.0"])?.code == 0))?;
     expect(&first, &[], "downgrade-open")?;
     tool.run(&["downgrade", "cancel"])?.success()?;

@@ -17,7 +17,7 @@ mod space;
 use anyhow::Context;
 use interop::cluster::{Cluster, eventually};
 use interop::ctl::{Ctl, Ran};
-use interop::programs::{Program, ours, subject_as, upstream};
+use interop::programs::{Program, retcd_binary, subject_as, upstream};
 use serde_json::Value;
 
 /// The checks that are skipped because a busy test machine can trigger them.
@@ -57,7 +57,7 @@ impl Diagnosis {
 }
 
 fn run(endpoints: &str, args: &[&str]) -> anyhow::Result<Ran> {
-    let ctl = Ctl { program: ours("etcdctl"), endpoint: endpoints.to_owned() };
+    let ctl = Ctl { program: retcd_binary("etcdctl"), endpoint: endpoints.to_owned() };
     ctl.run(&[&["doctor"], args].concat())
 }
 

@@ -5,7 +5,7 @@ use std::process::{Command, Output};
 use anyhow::{Context as _, ensure};
 use interop::cluster::{WAIT_TIMEOUT, ask, ctl, eventually, status};
 use interop::member::Member;
-use interop::programs::{ours, subject_as, upstream};
+use interop::programs::{retcd_binary, subject_as, upstream};
 use proto::etcdserverpb as pb;
 
 use crate::doctor::{Diagnosis, examine, expect};
@@ -25,7 +25,7 @@ fn report(member: &Member, number: usize) -> anyhow::Result<pb::PutResponse> {
 
 /// Runs printed commands in a shell, up to the first one that fails. No command outlives the shell.
 fn paste(member: &Member, lines: &str) -> anyhow::Result<Output> {
-    let programs = ours("etcdctl").parent().context("a directory")?.display().to_string();
+    let programs = retcd_binary("etcdctl").parent().context("a directory")?.display().to_string();
     let script = format!("trap 'kill $(jobs -p) 2> /dev/null || true' EXIT\n{lines}");
     Ok(Command::new("timeout")
         .args([&WAIT_TIMEOUT.as_secs().to_string(), "bash", "-ec", &script])

@@ -28,7 +28,7 @@ fn waiting(mut program: Program) -> Program {
 #[test]
 fn a_quota_is_reached_and_given_room_again() -> anyhow::Result<()> {
     for program in programs() {
-        let is_ours = program.path != upstream("3.5").path;
+        let is_retcd = program.path != upstream("3.5").path;
         let mut member = Member::start(&waiting(program), &[])?;
         let url = member.client_url();
         for _ in 0..20 {
@@ -38,10 +38,10 @@ fn a_quota_is_reached_and_given_room_again() -> anyhow::Result<()> {
         member.stop()?;
         member.run()?;
         let status = status(&member)?;
-        let counted = if is_ours { status.db_size_in_use } else { status.db_size };
+        let counted = if is_retcd { status.db_size_in_use } else { status.db_size };
         member.stop()?;
         member.add_args(&["--quota-backend-bytes", &(counted * 100 / 88).to_string()]);
-        if is_ours {
+        if is_retcd {
             // Automatic space recovery would free the space immediately.
             member.add_args(&["--space-recovery", "off"]);
         }

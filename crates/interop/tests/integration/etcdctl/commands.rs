@@ -3,7 +3,7 @@
 
 use interop::known::Known;
 use interop::member::Member;
-use interop::programs::{etcd_version, ours, real, upstream};
+use interop::programs::{etcd_version, retcd_binary, upstream, upstream_binary};
 use interop::script::{Script, compare};
 use interop::{block_on, scripts};
 
@@ -27,7 +27,7 @@ macro_rules! tools {
                     anyhow::Ok(script.into_entries())
                 })
             };
-            compare(&run(real(etcd_version(), "etcdctl"))?, &run(ours("etcdctl"))?, &known()?)
+            compare(&run(upstream_binary(etcd_version(), "etcdctl"))?, &run(retcd_binary("etcdctl"))?, &known()?)
         }
     )*};
 }

@@ -12,7 +12,7 @@ use anyhow::{Context, ensure};
 use interop::cluster::{Cluster, eventually, status};
 use interop::ctl::{Ctl, Until};
 use interop::known::Known;
-use interop::programs::{etcd_version, ours, real, upstream};
+use interop::programs::{etcd_version, retcd_binary, upstream, upstream_binary};
 use interop::script::{Entry, compare};
 
 const FORMATS: [&str; 5] = ["simple", "json", "fields", "table", "protobuf"];
@@ -123,8 +123,10 @@ impl Sweep {
         let program = upstream(etcd_version());
         let args = ["--bcrypt-cost", "4"];
         let cluster = Cluster::start(&[&program, &program, &program], &args)?;
-        let tool =
-            Ctl { program: real(etcd_version(), "etcdctl"), endpoint: cluster.members[0].client_url() };
+        let tool = Ctl {
+            program: upstream_binary(etcd_version(), "etcdctl"),
+            endpoint: cluster.members[0].client_url(),
+        };
         let run = |args: &[&str]| tool.run(args)?.success();
         for number in 1..=5 {
             run(&["put", &format!("k/{number}"), &format!("value {}", 9 - number)])?;
@@ -257,18 +259,19 @@ fn every_read_only_command_in_every_format_prints_the_same_bytes() -> anyhow::Re
     let (mut expected, mut found) = (Vec::new(), Vec::new());
     for commands in [STATUS, READ_ONLY] {
         // Run both tools in parallel, because the state that they show does not change.
-        let (theirs, our) = std::thread::scope(|scope| {
-            let theirs = scope.spawn(|| sweep.transcript(&real(etcd_version(), "etcdctl"), commands));
-            let our = sweep.transcript(&ours("etcdctl"), commands);
-            (theirs.join().expect("no panic"), our)
+        let (etcd, retcd) = std::thread::scope(|scope| {
+            let etcd =
+                scope.spawn(|| sweep.transcript(&upstream_binary(etcd_version(), "etcdctl"), commands));
+            let retcd = sweep.transcript(&retcd_binary("etcdctl"), commands);
+            (etcd.join().expect("no panic"), retcd)
         });
-        expected.extend(theirs?);
-        found.extend(our?);
+        expected.extend(etcd?);
+        found.extend(retcd?);
     }
 
     // Raft drops a membership change while another one is pending, even if both would be refused.
-    expected.extend(sweep.transcript(&real(etcd_version(), "etcdctl"), REFUSED)?);
-    found.extend(sweep.transcript(&ours("etcdctl"), REFUSED)?);
+    expected.extend(sweep.transcript(&upstream_binary(etcd_version(), "etcdctl"), REFUSED)?);
+    found.extend(sweep.transcript(&retcd_binary("etcdctl"), REFUSED)?);
 
     println!("{} entries", expected.len());
     let all = Known::load()?.of(&["sweep", "sweep-3.5"]);
@@ -288,7 +291,7 @@ fn every_read_only_command_in_every_format_prints_the_same_bytes() -> anyhow::Re
 #[test]
 fn leaders_and_elections_and_pipes() -> anyhow::Result<()> {
     let sweep = Sweep::prepare()?;
-    let tools = [real(etcd_version(), "etcdctl"), ours("etcdctl")];
+    let tools = [upstream_binary(etcd_version(), "etcdctl"), retcd_binary("etcdctl")];
     let all = sweep.all();
     // Each tool transfers leadership from member 1 to member 2 and back.
     let mut said = BTreeSet::new();
@@ -342,7 +345,7 @@ fn leaders_and_elections_and_pipes() -> anyhow::Result<()> {
 
 /// Shell completion offers the same names for the same prefixes.
 #[test]
-fn completion_offers_what_the_real_tool_offers() -> anyhow::Result<()> {
+fn completion_offers_what_the_upstream_tool_offers() -> anyhow::Result<()> {
     let lines: &[&[&str]] = &[
         &[""],
         &["me"],
@@ -379,7 +382,8 @@ fn completion_offers_what_the_real_tool_offers() -> anyhow::Result<()> {
             let names = text.lines().filter(|line| !line.starts_with(':'));
             Ok(names.filter(|name| !newer.contains(name)).map(str::to_owned).collect())
         };
-        let (expected, found) = (offered(real("3.7", "etcdctl"))?, offered(ours("etcdctl"))?);
+        let (expected, found) =
+            (offered(upstream_binary("3.7", "etcdctl"))?, offered(retcd_binary("etcdctl"))?);
         ensure!(expected == found, "{line:?}: {expected:?} {found:?}");
     }
     Ok(())

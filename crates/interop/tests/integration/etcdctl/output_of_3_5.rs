@@ -7,7 +7,7 @@ use std::process::Command;
 use anyhow::{Context as _, ensure};
 use interop::ctl::{Ctl, Ran};
 use interop::member::Member;
-use interop::programs::{ours, real, root, upstream};
+use interop::programs::{retcd_binary, root, upstream, upstream_binary};
 use interop::utl::Utl;
 
 const VARIABLE: &str = "RETCD_OUTPUT_VERSION";
@@ -20,12 +20,12 @@ fn run(program: &Path, member: &Member, output: &str, line: &str) -> anyhow::Res
 }
 
 fn run_upstream(member: &Member, line: &str) -> anyhow::Result<Ran> {
-    run(&real("3.5", "etcdctl"), member, "", line)
+    run(&upstream_binary("3.5", "etcdctl"), member, "", line)
 }
 
 fn assert_same(member: &Member, line: &str) -> anyhow::Result<()> {
     let expected = run_upstream(member, line)?;
-    let found = run(&ours("etcdctl"), member, "3.5", line)?;
+    let found = run(&retcd_binary("etcdctl"), member, "3.5", line)?;
 
     assert_eq!((found.code, found.stdout), (expected.code, expected.stdout), "{line}");
     Ok(())
@@ -36,7 +36,7 @@ fn variant(tool: &str, version: &str, dir: &Path) -> anyhow::Result<PathBuf> {
     let copy = dir.join(tool);
 
     // If this process wrote the file, another test's child could inherit the descriptor and make the file busy.
-    ensure!(Command::new("cp").arg(ours(tool)).arg(&copy).status()?.success());
+    ensure!(Command::new("cp").arg(retcd_binary(tool)).arg(&copy).status()?.success());
     let stamped = Command::new(root().join("tools/stamp")).arg(&copy).args(["--compat", version]).status()?;
     ensure!(stamped.success());
     Ok(copy)
@@ -50,7 +50,7 @@ fn alarms_learners_and_long_cells_match_upstream() -> anyhow::Result<()> {
         run_upstream(&member, "role add root")?.success()?;
 
         let line = "member add m2 --learner --peer-urls=http://127.0.0.1:1,http://127.0.0.1:2";
-        let added = run(&ours("etcdctl"), &member, "3.5", line)?.success()?;
+        let added = run(&retcd_binary("etcdctl"), &member, "3.5", line)?.success()?;
         ensure!(added.contains(" added to cluster "), "{added}");
 
         let refused = run_upstream(&member, "put k v")?;
@@ -86,13 +86,13 @@ fn snapshot_status_of_the_3_5_variant_matches_upstream() -> anyhow::Result<()> {
     run_upstream(&member, &format!("snapshot save {}", dir.join("s.db").display()))?.success()?;
 
     for tool in ["etcdctl", "etcdutl"] {
-        let theirs = Utl { program: real("3.5", tool) };
-        let our = Utl { program: variant(tool, "3.5", dir)? };
+        let etcd = Utl { program: upstream_binary("3.5", tool) };
+        let retcd = Utl { program: variant(tool, "3.5", dir)? };
 
         for format in FORMATS {
             let args = ["snapshot", "status", "s.db", "-w", format];
-            let found = our.run(dir, &args)?;
-            assert_eq!((found.code, found.stdout), (0, theirs.run(dir, &args)?.stdout), "{tool} {format}");
+            let found = retcd.run(dir, &args)?;
+            assert_eq!((found.code, found.stdout), (0, etcd.run(dir, &args)?.stdout), "{tool} {format}");
         }
     }
     Ok(())
@@ -121,7 +121,7 @@ fn an_invalid_output_version_fails_before_the_request() -> anyhow::Result<()> {
     let member = Member::start(&upstream("3.5"), &[])?;
 
     for output in ["3.6", "3.5.30", "old"] {
-        let ran = run(&ours("etcdctl"), &member, output, "put k v")?;
+        let ran = run(&retcd_binary("etcdctl"), &member, output, "put k v")?;
         assert_eq!(ran.code, 128);
         ensure!(ran.stderr.contains("RETCD_OUTPUT_VERSION: set it to 3.5 or 3.7"), "{ran:?}");
     }

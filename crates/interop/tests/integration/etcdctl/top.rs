@@ -12,7 +12,7 @@ use futures_util::future::try_join_all;
 use interop::cluster::{Cluster, eventually};
 use interop::ctl::Ctl;
 use interop::member::Member;
-use interop::programs::{ours, subject, yardstick};
+use interop::programs::{oracle, retcd_binary, subject};
 use interop::{block_on, http};
 use proto::etcdserverpb as pb;
 use proto::etcdserverpb::request_op::Request;
@@ -23,7 +23,7 @@ use rustix::termios::tcgetattr;
 use serde_json::Value;
 
 fn etcdctl(member: &Member) -> Ctl {
-    Ctl { program: ours("etcdctl"), endpoint: member.client_url() }
+    Ctl { program: retcd_binary("etcdctl"), endpoint: member.client_url() }
 }
 
 /// Returns a report without warnings. On a loaded machine, a member may be too busy to count its watches.
@@ -227,8 +227,7 @@ fn every_request_and_every_key_is_counted() -> anyhow::Result<()> {
 
 #[test]
 fn traffic_is_summed_and_members_that_cannot_report_are_named() -> anyhow::Result<()> {
-    let mut cluster =
-        Cluster::start(&[&subject(), &subject(), &yardstick()], &["--election-timeout", "3000"])?;
+    let mut cluster = Cluster::start(&[&subject(), &subject(), &oracle()], &["--election-timeout", "3000"])?;
     block_on(async {
         let mut watches = Vec::new();
         for member in &cluster.members {
@@ -315,7 +314,7 @@ fn the_live_table_reacts_to_keys_and_restores_the_terminal() -> anyhow::Result<(
         let flags = OFlags::RDWR | OFlags::NOCTTY | OFlags::CLOEXEC;
         let device = File::from(open(ptsname(&terminal, Vec::new())?, flags, Mode::empty())?);
         let modes = tcgetattr(&device)?.local_modes;
-        let mut child = Command::new(ours("etcdctl"))
+        let mut child = Command::new(retcd_binary("etcdctl"))
             .env_clear()
             .args(["--endpoints", &member.client_url(), "--command-timeout=60s", "top"])
             .stdin(device.try_clone()?)

@@ -5,10 +5,10 @@ use anyhow::ensure;
 use interop::cluster::{ctl, eventually, write_key};
 use interop::ctl::{Ctl, Until};
 use interop::member::Member;
-use interop::programs::{Program, ours, real, subject, subject_as, yardstick};
+use interop::programs::{Program, oracle, retcd_binary, subject, subject_as, upstream_binary};
 
-fn our_ctl(member: &Member) -> Ctl {
-    Ctl { program: ours("etcdctl"), endpoint: member.client_url() }
+fn retcd_ctl(member: &Member) -> Ctl {
+    Ctl { program: retcd_binary("etcdctl"), endpoint: member.client_url() }
 }
 
 /// Starts a member with one put and one delete under the prefix from the guide.
@@ -33,9 +33,9 @@ fn watch_filters_show_what_the_guides_say() -> anyhow::Result<()> {
         (&["--filter-put=f", "--filter-delete=1"], true, false),
         (&["--filter-put=false", "--filter-delete=false"], true, true),
     ];
-    for program in [subject(), yardstick()] {
+    for program in [subject(), oracle()] {
         let member = app_config(&program)?;
-        let tool = our_ctl(&member);
+        let tool = retcd_ctl(&member);
         for (flags, puts, deletions) in rows {
             for format in ["simple", "json"] {
                 let shown = watch(&tool, flags, format, puts, deletions)?;
@@ -157,9 +157,9 @@ fn mirrors_copy_and_follow() -> anyhow::Result<()> {
     let cut = [("000", "before"), ("001", "after"), ("002", ""), ("new", "1"), ("other", "")];
     let prefix = ["--prefix", "copy/"];
     for (from, to, tool) in [
-        (subject(), yardstick(), ours("etcdctl")),
-        (yardstick(), subject(), ours("etcdctl")),
-        (subject(), subject(), real("3.5", "etcdctl")),
+        (subject(), oracle(), retcd_binary("etcdctl")),
+        (oracle(), subject(), retcd_binary("etcdctl")),
+        (subject(), subject(), upstream_binary("3.5", "etcdctl")),
     ] {
         let moved_flags = [&prefix[..], &["--dest-prefix", "moved/"]].concat();
         let cut_flags = [&prefix[..], &["--no-dest-prefix"]].concat();
@@ -186,9 +186,10 @@ fn check_datascale_says_how_much_memory_keys_take() -> anyhow::Result<()> {
         out
     };
     let mut seen = Vec::new();
-    for program in [subject(), yardstick()] {
+    for program in [subject(), oracle()] {
         // retcd's etcdctl ignores the case of the scheme.
-        for (tool, scheme) in [(ours("etcdctl"), "HTTP"), (real("3.5", "etcdctl"), "http")] {
+        for (tool, scheme) in [(retcd_binary("etcdctl"), "HTTP"), (upstream_binary("3.5", "etcdctl"), "http")]
+        {
             let member = Member::start(&program, &[])?;
             let tool = Ctl { program: tool, endpoint: format!("{scheme}://{}", member.authority()) };
             let ran = tool.run(&["check", "datascale", "--load", "s", "--auto-compact", "--auto-defrag"])?;
@@ -209,7 +210,7 @@ fn check_datascale_says_how_much_memory_keys_take() -> anyhow::Result<()> {
 #[test]
 fn get_stream_shows_the_same() -> anyhow::Result<()> {
     let member = Member::start(&subject_as("3.7"), &[])?;
-    let tool = our_ctl(&member);
+    let tool = retcd_ctl(&member);
     for number in 0..200 {
         write_key(&member, format!("k/{number:03}"), "x".repeat(20 * number))?;
     }
@@ -234,14 +235,14 @@ fn a_mirror_survives_a_compaction_and_rewritten_keys() -> anyhow::Result<()> {
     let source = Member::start(&subject_as("3.7"), &["--max-txn-ops=2000"])?;
     let destination = Member::start(&subject_as("3.7"), &["--unsafe-no-fsync"])?;
     let txn = |requests: &str| {
-        our_ctl(&source).run_with(&["txn"], &[], format!("\n{requests}\n\n").as_bytes())?.success()
+        retcd_ctl(&source).run_with(&["txn"], &[], format!("\n{requests}\n\n").as_bytes())?.success()
     };
-    let all = |member: &Member| our_ctl(member).run(&["get", "", "--prefix"])?.success();
+    let all = |member: &Member| retcd_ctl(member).run(&["get", "", "--prefix"])?.success();
     txn(&(0..1010).map(|number| format!("put {number:04} old\n")).collect::<String>())?;
 
     // The mirror reads its first page, and then waits for the destination.
     destination.pause()?;
-    let mut mirror = std::process::Command::new(ours("etcdctl"))
+    let mut mirror = std::process::Command::new(retcd_binary("etcdctl"))
         .args([
             "make-mirror",
             "--dial-timeout=60s",
@@ -258,7 +259,7 @@ fn a_mirror_survives_a_compaction_and_rewritten_keys() -> anyhow::Result<()> {
         eventually("the watch has caught up", || {
             Ok(source.metric("etcd_debugging_mvcc_slow_watcher_total")? == 0.0)
         })?;
-        our_ctl(&source).run(&["compaction", "5"])?.success()?;
+        retcd_ctl(&source).run(&["compaction", "5"])?.success()?;
         txn("put last 1")?;
 
         destination.resume()?;

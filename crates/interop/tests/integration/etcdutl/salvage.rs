@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use anyhow::Context as _;
 use interop::cluster::ctl;
 use interop::member::Member;
-use interop::programs::{Program, ours, real, subject_as};
+use interop::programs::{Program, retcd_binary, subject_as, upstream_binary};
 use interop::utl::{Ran, Utl};
 use serde_json::Value;
 
@@ -18,7 +18,7 @@ const KEYS_PER_TRANSACTION: usize = 100;
 const KEYS: usize = TRANSACTIONS * KEYS_PER_TRANSACTION;
 
 fn upstream() -> Program {
-    Program::plain(real("3.5", "etcd"))
+    Program::plain(upstream_binary("3.5", "etcd"))
 }
 
 fn filled(program: &Program) -> anyhow::Result<Member> {
@@ -39,7 +39,7 @@ fn salvage(source: &Path, dir: &Path) -> anyhow::Result<(Ran, Member)> {
     let (source, target) = (source.display().to_string(), member.data_dir().display().to_string());
     let peer = format!("--initial-advertise-peer-urls=http://{}", member.peer_authority());
     let args = ["salvage", &source, "--data-dir", &target, "--name=m1", &peer, "-w", "json"];
-    Ok((Utl { program: ours("etcdutl") }.run(dir, &args)?, member))
+    Ok((Utl { program: retcd_binary("etcdutl") }.run(dir, &args)?, member))
 }
 
 fn keys(member: &Member) -> anyhow::Result<BTreeSet<String>> {

@@ -11,7 +11,7 @@ use anyhow::{Context, ensure};
 use bench::wire::{Channel, Method};
 use interop::cluster::{Cluster, ask, eventually, status};
 use interop::member::Member;
-use interop::programs::{Program, subject, yardstick};
+use interop::programs::{Program, oracle, subject};
 use interop::proxy::Net;
 use interop::scripts::{get, put};
 use interop::{block_on, http};
@@ -239,7 +239,7 @@ fn a_member_with_the_feature_off_keeps_protecting_the_leader() -> anyhow::Result
 
 #[test]
 fn a_quorum_of_retcd_members_replaces_an_etcd_leader_beside_an_etcd_follower() -> anyhow::Result<()> {
-    let (retcd, etcd) = (subject(), yardstick());
+    let (retcd, etcd) = (subject(), oracle());
     let mut cluster = start(&[&retcd, &etcd, &retcd, &retcd, &etcd], None)?;
     replace_leader(&mut cluster)?;
     ensure!([0, 2, 3].contains(&cluster.leader()?));
@@ -248,7 +248,7 @@ fn a_quorum_of_retcd_members_replaces_an_etcd_leader_beside_an_etcd_follower() -
 
 #[test]
 fn an_etcd_follower_votes_after_its_election_timeout() -> anyhow::Result<()> {
-    let mut cluster = start_with_first_short(&[&yardstick(), &subject(), &subject()], None)?;
+    let mut cluster = start_with_first_short(&[&oracle(), &subject(), &subject()], None)?;
     replace_leader(&mut cluster)?;
     cluster.settle()
 }

@@ -10,7 +10,7 @@ use interop::cluster::{Cluster, ask, eventually, status};
 use interop::ctl::Ctl;
 use interop::http;
 use interop::member::Member;
-use interop::programs::{Program, ours, subject, yardstick};
+use interop::programs::{Program, oracle, retcd_binary, subject};
 use interop::scripts::{get, put};
 use proto::etcdserverpb as pb;
 
@@ -121,12 +121,12 @@ fn a_power_cut_during_a_stall_loses_nothing_and_etcd_starts_on_the_directory() -
     cluster.members.iter_mut().try_for_each(Member::kill)?;
     fs::write(segment(&cluster.members[STALLED]), synced)?;
     let file = cluster.members[STALLED].data_dir();
-    let check = std::process::Command::new(interop::programs::ours("etcdutl"))
+    let check = std::process::Command::new(interop::programs::retcd_binary("etcdutl"))
         .args(["check", "--data-dir"])
         .arg(file)
         .output()?;
     ensure!(check.status.success(), "{}", String::from_utf8_lossy(&check.stdout));
-    cluster.members[STALLED].use_program(&yardstick());
+    cluster.members[STALLED].use_program(&oracle());
     cluster.members.iter_mut().try_for_each(Member::spawn)?;
     cluster.members.iter_mut().try_for_each(Member::wait_serving)?;
     keys.iter().try_for_each(|key| read(&cluster.members[STALLED], key))?;
@@ -291,7 +291,7 @@ fn a_member_is_replaced_through_a_follower_while_the_leader_lags() -> anyhow::Re
         ask::<pb::MemberListResponse>(member, "/etcdserverpb.Cluster/MemberList", &request)
             .map(|list| list.members.len())
     };
-    let tool = Ctl { program: ours("etcdctl"), endpoint: follower.client_url() };
+    let tool = Ctl { program: retcd_binary("etcdctl"), endpoint: follower.client_url() };
     std::thread::scope(|scope| {
         let replacing = scope.spawn(|| tool.run(&["member", "replace", "n2", "--command-timeout=30s"]));
         let removed = eventually("the follower applies the removal", || Ok(members(follower)? == 2));
@@ -334,7 +334,7 @@ fn a_shutdown_during_a_stall_ends_when_the_disk_responds() -> anyhow::Result<()>
 
 #[test]
 fn a_stalled_member_serves_beside_etcd_members() -> anyhow::Result<()> {
-    let (retcd, etcd) = (subject(), yardstick());
+    let (retcd, etcd) = (subject(), oracle());
     let cluster = start(&[&retcd, &etcd, &etcd], &[])?;
     let stalled = &cluster.members[STALLED];
     for leader in [1, STALLED] {
@@ -356,7 +356,7 @@ fn leadership_moves_to_a_member_with_a_higher_priority() -> anyhow::Result<()> {
         program.args.push(format!("--leader-priority={priority}"));
         program
     };
-    let cluster = start(&[&with_priority(0), &with_priority(0), &yardstick()], &[])?;
+    let cluster = start(&[&with_priority(0), &with_priority(0), &oracle()], &[])?;
     eventually("leadership is transferred", || Ok(cluster.request_transfer(0).is_ok()))?;
     eventually("the etcd member leads", || Ok(cluster.leader()? == 2))?;
     write(&cluster.members[0], "led by etcd", "value")?;

@@ -13,7 +13,7 @@ use interop::block_on;
 use interop::cluster::eventually;
 use interop::http;
 use interop::member::{Member, free_port};
-use interop::programs::{Program, subject, subject_as, yardstick};
+use interop::programs::{Program, oracle, subject, subject_as};
 use proto::reflection as pb;
 use proto::reflection::server_reflection_request::MessageRequest;
 use proto::reflection::server_reflection_response::MessageResponse;
@@ -32,7 +32,7 @@ fn curl(words: &[&str]) -> anyhow::Result<String> {
 /// Follows the examples in etcd's gateway documentation.
 #[test]
 fn curl_as_the_documentation_shows_it() -> anyhow::Result<()> {
-    for program in [subject(), yardstick()] {
+    for program in [subject(), oracle()] {
         let member = Member::start(&program, &["--bcrypt-cost", "4"])?;
         let url = |path: &str| format!("{}/v3/{path}", member.client_url());
         let ask = |path: &str, body: &str| -> anyhow::Result<Value> {
@@ -232,7 +232,7 @@ fn watches_go_both_ways_and_end_with_their_client() -> anyhow::Result<()> {
 
 #[test]
 fn a_watch_over_websocket() -> anyhow::Result<()> {
-    for program in [subject(), yardstick()] {
+    for program in [subject(), oracle()] {
         let member = Member::start(&program, &["--bcrypt-cost", "4"])?;
         let authority = member.authority();
         let mut socket = Socket::open(&authority, "/v3/watch", "")?;
@@ -249,7 +249,7 @@ fn a_watch_over_websocket() -> anyhow::Result<()> {
         socket.send(0x88, &[3, 0xe8])?;
         ensure!(socket.is_closed());
         // Upstream etcd keeps the watcher after its client has gone.
-        if program.path != yardstick().path {
+        if program.path != oracle().path {
             eventually("the watcher goes with its client", || Ok(watchers(&member)? == "0"))?;
         }
 
@@ -321,7 +321,7 @@ fn the_gateway_can_be_turned_off_and_served_elsewhere() -> anyhow::Result<()> {
 #[test]
 fn who_may_ask_is_checked_for_the_gateway_too() -> anyhow::Result<()> {
     let args = ["--host-whitelist=here", "--cors=http://page:1"];
-    for program in [subject(), yardstick()] {
+    for program in [subject(), oracle()] {
         let member = Member::start(&program, &args)?;
         let ask = |headers: &[(&str, &str)]| {
             http::request(&member.authority(), "POST", "/v3/kv/range", headers, r#"{"key":"YQ=="}"#)
@@ -346,7 +346,7 @@ fn certificates_and_versions_of_http() -> anyhow::Result<()> {
     for (name, common_name) in [("server", "server"), ("root", "root"), ("nameless", "")] {
         issuer.issue(&Leaf::new(common_name, &["127.0.0.1"]))?.write(dir.path(), name)?;
     }
-    for program in [subject(), yardstick()] {
+    for program in [subject(), oracle()] {
         let (_member, secure) = secure_member(&program, dir.path(), &path)?;
         let url = format!("{secure}/v3/");
         let ask = |who: &str, version: &str, path_: &str, body: &str| {

@@ -8,7 +8,7 @@ use doctor::state::State;
 use env::slow::SYNC_DELAY_FILE;
 use interop::cluster::{Cluster, ask, eventually, status};
 use interop::member::{Member, free_port, remove_checksums};
-use interop::programs::{Program, subject, yardstick};
+use interop::programs::{Program, oracle, subject};
 use interop::proxy::{Link, Net};
 use proto::etcdserverpb as pb;
 
@@ -110,7 +110,7 @@ impl Case {
 
     pub fn program(&self, number: usize) -> Program {
         if !self.runs_retcd[number] {
-            return yardstick();
+            return oracle();
         }
         let mut args = vec![subject().args.join("=")];
         args.extend(

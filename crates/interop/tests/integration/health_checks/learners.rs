@@ -4,7 +4,7 @@ use super::*;
 
 #[test]
 fn a_learner_is_examined_through_a_voter() -> anyhow::Result<()> {
-    for program in [subject(), yardstick()] {
+    for program in [subject(), oracle()] {
         let mut cluster = Cluster::start(&[&subject()], &["--bcrypt-cost=4"])?;
         cluster.join(&program, &["--learner"], &["--bcrypt-cost=4"])?;
         eventually("the learner starts", || Ok(interop::cluster::status(&cluster.members[1]).is_ok()))?;

@@ -14,7 +14,7 @@ use doctor::gather::Access;
 use interop::cluster::{Cluster, eventually};
 use interop::ctl::{Ctl, Ran};
 use interop::member::Member;
-use interop::programs::{ours, subject, yardstick};
+use interop::programs::{oracle, retcd_binary, subject};
 use serde_json::Value;
 use web::{Caller, Page};
 
@@ -23,7 +23,8 @@ use faults::{Case, Fault};
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
 fn etcdctl(endpoints: &str, line: &str) -> anyhow::Result<Ran> {
-    Ctl { program: ours("etcdctl"), endpoint: endpoints.to_owned() }.run(&line.split(' ').collect::<Vec<_>>())
+    Ctl { program: retcd_binary("etcdctl"), endpoint: endpoints.to_owned() }
+        .run(&line.split(' ').collect::<Vec<_>>())
 }
 
 fn json(endpoints: &str, line: &str) -> anyhow::Result<Value> {
@@ -77,7 +78,7 @@ fn overview(endpoints: &str) -> anyhow::Result<Value> {
 
 #[test]
 fn healthy_clusters_get_no_warning_and_are_safe_to_stop() -> anyhow::Result<()> {
-    let (retcd, etcd) = (subject(), yardstick());
+    let (retcd, etcd) = (subject(), oracle());
     for programs in [[&retcd; 3], [&etcd; 3], [&etcd, &retcd, &etcd]] {
         let cluster = Cluster::start(&programs, &[])?;
         let url = &cluster.members[0].client_url();

@@ -22,7 +22,7 @@ fn await_safe(member: &Member, arguments: &str) -> anyhow::Result<()> {
 
 #[test]
 fn a_restored_first_member_reports_an_old_member_for_as_long_as_it_runs() -> anyhow::Result<()> {
-    for program in [subject(), yardstick()] {
+    for program in [subject(), oracle()] {
         let mut cluster = Cluster::start(&[&subject()], &[])?;
         cluster.join(&program, &[], &[])?;
         let [first, old] = &mut cluster.members[..] else { unreachable!() };
@@ -33,7 +33,7 @@ fn a_restored_first_member_reports_an_old_member_for_as_long_as_it_runs() -> any
         old.stop()?;
         first.kill()?;
         first.empty()?;
-        Utl { program: ours("etcdutl") }.restore(&file, first, "n0", &entry(0, first), &[])?;
+        Utl { program: retcd_binary("etcdutl") }.restore(&file, first, "n0", &entry(0, first), &[])?;
         first.run()?;
 
         // An election would get the restored member quarantined instead.

@@ -12,7 +12,7 @@ use doctor::state::State;
 use env::{Random, SeededRandom};
 use interop::cluster::{Cluster, eventually};
 use interop::member::Member;
-use interop::programs::{Program, subject, yardstick};
+use interop::programs::{Program, oracle, subject};
 use serde_json::Value;
 
 use super::faults::{Case, Fault};
@@ -250,7 +250,7 @@ impl Answers {
             args.retain(|flag| {
                 !changes.contains(&format!("remove {}", flag.split('=').next().unwrap_or_default()))
             });
-            (number, Some(Program { args, ..yardstick() }))
+            (number, Some(Program { args, ..oracle() }))
         });
         next(&self.migration).map(|number| (number, Some(subject()))).into_iter().chain(rollback).collect()
     }

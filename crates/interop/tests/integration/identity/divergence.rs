@@ -7,7 +7,7 @@ use super::*;
 
 /// Starts the cluster with etcd, and restarts it with retcd as the first member and `others` as the rest.
 fn diverge(cluster: &mut Cluster, others: &Program) -> anyhow::Result<()> {
-    cluster.members.iter_mut().for_each(|member| member.use_program(&yardstick()));
+    cluster.members.iter_mut().for_each(|member| member.use_program(&oracle()));
     start_all(&mut cluster.members)?;
 
     for (member, program) in cluster.members.iter_mut().zip([&subject(), others, others]) {
@@ -55,7 +55,7 @@ fn outvoted_keys_survive_deletes_a_compaction_and_a_snapshot_also_without_room_f
 -> anyhow::Result<()> {
     let (mut cluster, _, file) = lost_cluster()?;
     restore(&cluster, 0, &file)?;
-    diverge(&mut cluster, &yardstick())?;
+    diverge(&mut cluster, &oracle())?;
 
     // A directory in place of the temporary file makes the copy fail.
     let member_dir = cluster.members[0].data_dir().join("member");

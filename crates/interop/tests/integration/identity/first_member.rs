@@ -21,7 +21,7 @@ fn grown_cluster(others: &Program) -> anyhow::Result<Cluster> {
 
 #[test]
 fn an_emptied_or_restored_first_member_starts_only_once_the_others_are_stopped() -> anyhow::Result<()> {
-    let mut cluster = grown_cluster(&yardstick())?;
+    let mut cluster = grown_cluster(&oracle())?;
     let [first, others @ ..] = &mut cluster.members[..] else { unreachable!() };
     let file = save(first)?;
     first.kill()?;
@@ -31,7 +31,7 @@ fn an_emptied_or_restored_first_member_starts_only_once_the_others_are_stopped()
     first.add_args(&["--initial-cluster-token=another"]);
     is_refused_unchanged(first, "address-in-use")?;
 
-    Utl { program: ours("etcdutl") }.restore(&file, first, "n0", &entry(0, first), &[])?;
+    Utl { program: retcd_binary("etcdutl") }.restore(&file, first, "n0", &entry(0, first), &[])?;
     is_refused_unchanged(first, "address-in-use")?;
 
     others.iter_mut().try_for_each(Member::kill)?;

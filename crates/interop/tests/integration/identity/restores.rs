@@ -1,6 +1,6 @@
 //! Restores that give the members different data or identities, and a correct one by an old tool.
 
-use interop::programs::real;
+use interop::programs::upstream_binary;
 
 use super::*;
 
@@ -59,7 +59,7 @@ fn initial_members_must_begin_from_the_same_data() -> anyhow::Result<()> {
 fn a_member_that_was_restored_alone_does_not_become_a_second_cluster() -> anyhow::Result<()> {
     let (mut cluster, _, file) = lost_cluster()?;
     let [first, second, third] = &mut cluster.members[..] else { unreachable!() };
-    let tool = Utl { program: ours("etcdutl") };
+    let tool = Utl { program: retcd_binary("etcdutl") };
 
     let without_identity = ["snapshot", "restore", &file.display().to_string(), "--data-dir=data"];
     ensure!(tool.run(third.dir(), &without_identity)?.code == 0);
@@ -76,7 +76,7 @@ fn a_member_that_was_restored_alone_does_not_become_a_second_cluster() -> anyhow
 #[test]
 fn a_cluster_starts_after_a_restore_by_the_tool_of_etcd_3_4() -> anyhow::Result<()> {
     let (mut cluster, _, file) = lost_cluster()?;
-    let tool = Utl { program: real("3.4", "etcdctl") };
+    let tool = Utl { program: upstream_binary("3.4", "etcdctl") };
 
     for (token, started) in [("etcd-cluster", 3), ("etcd-cluster", 2), ("another", 2)] {
         for (number, member) in cluster.members[..started].iter().enumerate() {
@@ -103,7 +103,7 @@ fn a_cluster_starts_after_a_restore_by_the_tool_of_etcd_3_4() -> anyhow::Result<
 fn the_advised_command_restores_a_cluster_of_one() -> anyhow::Result<()> {
     let (mut cluster, _, file) = lost_cluster()?;
     let member = &mut cluster.members[2];
-    let tool = Utl { program: ours("etcdutl") };
+    let tool = Utl { program: retcd_binary("etcdutl") };
     let file = file.display().to_string();
     ensure!(tool.run(member.dir(), &["snapshot", "restore", &file, "--data-dir=data"])?.code == 0);
     is_refused_unchanged(member, "restored-alone")?;

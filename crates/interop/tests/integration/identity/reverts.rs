@@ -31,7 +31,7 @@ fn with_reverted_follower(others: &Program) -> anyhow::Result<Cluster> {
 
 #[test]
 fn a_reverted_member_catches_up_from_the_next_etcd_leader() -> anyhow::Result<()> {
-    let mut cluster = with_reverted_follower(&yardstick())?;
+    let mut cluster = with_reverted_follower(&oracle())?;
     cluster.move_leader(1)?;
 
     let follower = &mut cluster.members[2];

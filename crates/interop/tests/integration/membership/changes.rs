@@ -7,7 +7,7 @@ use bench::wire::{Channel, Method};
 use interop::block_on;
 use interop::cluster::{Cluster, WAIT_TIMEOUT, ask, ctl, eventually};
 use interop::member::free_port;
-use interop::programs::{subject, yardstick};
+use interop::programs::{oracle, subject};
 use interop::scripts::put;
 use proto::etcdserverpb::PutResponse;
 
@@ -18,7 +18,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(7);
 
 #[test]
 fn a_member_moves_to_another_address() -> anyhow::Result<()> {
-    let mut cluster = Cluster::start(&[&subject(), &yardstick(), &subject()], &[])?;
+    let mut cluster = Cluster::start(&[&subject(), &oracle(), &subject()], &[])?;
     let id = id_of(&cluster.members[2])?;
     cluster.members[2].stop()?;
     let url = format!("http://127.0.0.1:{}", free_port()?);

@@ -11,7 +11,9 @@ use interop::cluster::{WAIT_TIMEOUT, write_key};
 use interop::ctl::Ctl;
 use interop::facts::Facts;
 use interop::member::Member;
-use interop::programs::{Program, etcd_version, ours, real, subject, subject_as, upstream, yardstick};
+use interop::programs::{
+    Program, etcd_version, oracle, retcd_binary, subject, subject_as, upstream, upstream_binary,
+};
 use interop::utl::Utl;
 use interop::writers::{Ledger, read_all};
 use interop::{block_on, http};
@@ -44,7 +46,7 @@ fn populate(member: &Member) -> anyhow::Result<()> {
 }
 
 fn ctl(member: &Member) -> Ctl {
-    Ctl { program: real(etcd_version(), "etcdctl"), endpoint: member.client_url() }
+    Ctl { program: upstream_binary(etcd_version(), "etcdctl"), endpoint: member.client_url() }
 }
 
 fn facts(member: &Member) -> anyhow::Result<Facts> {
@@ -72,7 +74,7 @@ fn one_way(from: &Program, to: &Program, clean: bool) -> anyhow::Result<()> {
 
 /// Checks the files with the upstream tools.
 fn check_with_tools(member: &Member) -> anyhow::Result<()> {
-    let etcdutl = real(etcd_version(), "etcdutl");
+    let etcdutl = upstream_binary(etcd_version(), "etcdutl");
     let db = member.data_dir().join("member/snap/db");
     let ran = Command::new(etcdutl).args(["snapshot", "status"]).arg(&db).output()?;
     ensure!(ran.status.success(), "etcdutl snapshot status: {}", String::from_utf8_lossy(&ran.stderr));
@@ -80,29 +82,29 @@ fn check_with_tools(member: &Member) -> anyhow::Result<()> {
 }
 
 #[test]
-fn real_to_ours_stopped() -> anyhow::Result<()> {
-    one_way(&yardstick(), &subject(), true)
+fn etcd_to_retcd_stopped() -> anyhow::Result<()> {
+    one_way(&oracle(), &subject(), true)
 }
 
 #[test]
-fn real_to_ours_killed() -> anyhow::Result<()> {
-    one_way(&yardstick(), &subject(), false)
+fn etcd_to_retcd_killed() -> anyhow::Result<()> {
+    one_way(&oracle(), &subject(), false)
 }
 
 #[test]
-fn ours_to_real_stopped() -> anyhow::Result<()> {
-    one_way(&subject(), &yardstick(), true)
+fn retcd_to_etcd_stopped() -> anyhow::Result<()> {
+    one_way(&subject(), &oracle(), true)
 }
 
 #[test]
-fn ours_to_real_killed() -> anyhow::Result<()> {
-    one_way(&subject(), &yardstick(), false)
+fn retcd_to_etcd_killed() -> anyhow::Result<()> {
+    one_way(&subject(), &oracle(), false)
 }
 
 /// Swaps the binary ten times under writes, alternating SIGTERM and SIGKILL. No acknowledged write is lost.
 #[test]
 fn back_and_forth_under_writes() -> anyhow::Result<()> {
-    let programs = [yardstick(), subject()];
+    let programs = [oracle(), subject()];
     let dir = tempfile::Builder::new().prefix("retcd-swaps-").tempdir()?;
     let mut member = Member::prepare(&programs[0], &["--snapshot-count", "200"], dir.path())?;
     member.run()?;
@@ -176,18 +178,18 @@ fn restored(from: &Program, tool: PathBuf, to: &Program) -> anyhow::Result<()> {
 }
 
 #[test]
-fn snapshot_of_ours_restored_for_the_real_one() -> anyhow::Result<()> {
-    restored(&subject(), ours("etcdutl"), &yardstick())
+fn snapshot_of_retcd_restored_for_etcd() -> anyhow::Result<()> {
+    restored(&subject(), retcd_binary("etcdutl"), &oracle())
 }
 
 #[test]
-fn snapshot_of_the_real_one_restored_for_ours() -> anyhow::Result<()> {
-    restored(&yardstick(), ours("etcdutl"), &subject())
+fn snapshot_of_etcd_restored_for_retcd() -> anyhow::Result<()> {
+    restored(&oracle(), retcd_binary("etcdutl"), &subject())
 }
 
 #[test]
-fn snapshot_of_ours_restored_by_the_real_tool_for_ours() -> anyhow::Result<()> {
-    restored(&subject(), real(etcd_version(), "etcdutl"), &subject())
+fn snapshot_of_retcd_restored_by_the_upstream_tool_for_retcd() -> anyhow::Result<()> {
+    restored(&subject(), upstream_binary(etcd_version(), "etcdutl"), &subject())
 }
 
 /// Regression test: v2 API keys, from old Patroni, flannel or confd, exist only in the WAL until the first Raft
@@ -195,9 +197,9 @@ fn snapshot_of_ours_restored_by_the_real_tool_for_ours() -> anyhow::Result<()> {
 #[test]
 fn keys_of_the_v2_api_are_found_in_the_log() -> anyhow::Result<()> {
     let dir = tempfile::Builder::new().prefix("retcd-swap-").tempdir()?;
-    let mut theirs = upstream("3.5");
-    theirs.args.push("--enable-v2".to_owned());
-    let mut member = Member::prepare(&theirs, &[], dir.path())?;
+    let mut etcd = upstream("3.5");
+    etcd.args.push("--enable-v2".to_owned());
+    let mut member = Member::prepare(&etcd, &[], dir.path())?;
     let ask = |member: &Member, verb: &str, key: &str, form: &str| -> anyhow::Result<()> {
         let headers = [("Content-Type", "application/x-www-form-urlencoded")];
         let answer = http::request(&member.authority(), verb, &format!("/v2/keys/{key}"), &headers, form)?;
@@ -206,7 +208,7 @@ fn keys_of_the_v2_api_are_found_in_the_log() -> anyhow::Result<()> {
     };
     let check = |member: &Member| {
         let data = member.data_dir().display().to_string();
-        Utl { program: ours("etcdutl") }.run(member.dir(), &["check", "v2store", "--data-dir", &data])
+        Utl { program: retcd_binary("etcdutl") }.run(member.dir(), &["check", "v2store", "--data-dir", &data])
     };
     let key = "service/batman/leader";
     member.run()?;
@@ -228,7 +230,7 @@ fn keys_of_the_v2_api_are_found_in_the_log() -> anyhow::Result<()> {
     member.stop()?;
 
     // Following the advice in the error is enough, even though no Raft snapshot is taken.
-    member.use_program(&theirs);
+    member.use_program(&etcd);
     member.run()?;
     ask(&member, "DELETE", "service?recursive=true", "")?;
     member.stop()?;

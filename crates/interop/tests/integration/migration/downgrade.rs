@@ -51,8 +51,8 @@ fn restart_as(member: &mut Member, version: &str) -> anyhow::Result<()> {
 
 #[test]
 fn a_cluster_goes_down_a_version_and_up_again() -> anyhow::Result<()> {
-    let ours = subject_as("3.7");
-    let mut cluster = Cluster::start(&[&ours, &ours, &ours], &["--downgrade-check-time=1s"])?;
+    let retcd = subject_as("3.7");
+    let mut cluster = Cluster::start(&[&retcd, &retcd, &retcd], &["--downgrade-check-time=1s"])?;
     all_at(&cluster, "3.7.0", "3.7.0")?;
     let refused = enable(&cluster.members[0], "3.5")?;
     ensure!(refused == Err("etcdserver: invalid downgrade target version".to_owned()), "{refused:?}");
@@ -76,7 +76,7 @@ fn a_cluster_goes_down_a_version_and_up_again() -> anyhow::Result<()> {
     cluster.members[0].use_program(&subject_as("3.6"));
     cluster.members[0].spawn()?;
     ends_with(&mut cluster.members[0], "invalid downgrade; server version is lower")?;
-    cluster.members[0].use_program(&ours);
+    cluster.members[0].use_program(&retcd);
     cluster.members[0].run()?;
     ensure!(enable(&cluster.members[0], "3.6")? == Ok("3.7".to_owned()));
     all_at(&cluster, "3.6.0", "3.6.0")?;
@@ -108,10 +108,10 @@ fn a_cluster_goes_down_a_version_and_up_again() -> anyhow::Result<()> {
 }
 
 #[test]
-fn a_job_of_the_real_one_is_carried_out_by_both() -> anyhow::Result<()> {
-    let theirs = upstream("3.7");
-    let ours = subject_as("3.7");
-    let cluster = Cluster::start(&[&theirs, &ours, &theirs], &[])?;
+fn a_job_of_etcd_is_carried_out_by_both() -> anyhow::Result<()> {
+    let etcd = upstream("3.7");
+    let retcd = subject_as("3.7");
+    let cluster = Cluster::start(&[&etcd, &retcd, &etcd], &[])?;
     all_at(&cluster, "3.7.0", "3.7.0")?;
     for leader in [0, 1] {
         cluster.move_leader(leader)?;
@@ -120,8 +120,8 @@ fn a_job_of_the_real_one_is_carried_out_by_both() -> anyhow::Result<()> {
         ensure!(downgrade(&cluster.members[leader], 2, "")? == Ok("3.6".to_owned()));
         all_at(&cluster, "3.7.0", "3.7.0")?;
     }
-    let ours = downgrade(&cluster.members[1], 2, "")?;
-    let theirs = downgrade(&cluster.members[0], 2, "")?;
-    ensure!(ours == theirs, "a cancellation without a job: {ours:?}, {theirs:?}");
+    let retcd = downgrade(&cluster.members[1], 2, "")?;
+    let etcd = downgrade(&cluster.members[0], 2, "")?;
+    ensure!(retcd == etcd, "a cancellation without a job: {retcd:?}, {etcd:?}");
     Ok(())
 }

@@ -14,13 +14,13 @@ use anyhow::{Context, ensure};
 use interop::cluster::{eventually, status};
 use interop::ctl::{Ctl, Ran};
 use interop::member::Member;
-use interop::programs::{etcd_version, ours};
+use interop::programs::{etcd_version, retcd_binary};
 
 /// Runs retcd's etcdctl, with timeouts for an overloaded machine.
 fn etcdctl(member: &Member, line: &str) -> anyhow::Result<Ran> {
     let args: Vec<_> =
         ["--command-timeout=60s", "--dial-timeout=60s"].into_iter().chain(line.split_whitespace()).collect();
-    Ctl { program: ours("etcdctl"), endpoint: member.client_url() }.run(&args)
+    Ctl { program: retcd_binary("etcdctl"), endpoint: member.client_url() }.run(&args)
 }
 
 fn revision(member: &Member) -> anyhow::Result<i64> {

@@ -7,7 +7,7 @@ use std::time::SystemTime;
 
 use anyhow::{Context, ensure};
 use interop::member::Member;
-use interop::programs::{etcd_version, ours, subject, yardstick};
+use interop::programs::{etcd_version, oracle, retcd_binary, subject};
 use interop::utl::Utl;
 use server::config::table::SETTINGS;
 use server::config::{Config, rollback};
@@ -19,8 +19,8 @@ fn expect(member: &Member, flags: &str, code: i32, text: &str) -> anyhow::Result
     let pid = member.pid().context("the member runs")?;
     let line =
         format!("preflight --pid {pid} --scratch-dir scratch --compat-version {} {flags}", etcd_version());
-    let ran =
-        Utl { program: ours("etcd") }.run(member.dir(), &line.split_whitespace().collect::<Vec<_>>())?;
+    let ran = Utl { program: retcd_binary("etcd") }
+        .run(member.dir(), &line.split_whitespace().collect::<Vec<_>>())?;
 
     ensure!(
         ran.code == code && ran.stdout.contains(text) && !ran.stdout.contains("hunter2"),
@@ -48,7 +48,7 @@ fn modification_times(path: &Path) -> anyhow::Result<BTreeMap<PathBuf, SystemTim
 
 #[test]
 fn faults_are_named_and_no_file_changes() -> anyhow::Result<()> {
-    let mut member = Member::start(&yardstick(), &[])?;
+    let mut member = Member::start(&oracle(), &[])?;
     await_stored_cluster_version(&member)?;
     member.stop()?;
     member.set_variables(&[("ETCD_ROOT_PW", "hunter2")]);
@@ -108,7 +108,7 @@ fn faults_are_named_and_no_file_changes() -> anyhow::Result<()> {
 
 #[test]
 fn cautious_turns_off_every_action_that_has_a_switch() -> anyhow::Result<()> {
-    let member = Member::start(&yardstick(), &[])?;
+    let member = Member::start(&oracle(), &[])?;
     await_stored_cluster_version(&member)?;
 
     expect(&member, "--auth-token=", 0, "Does none of the above with --cautious=true")?;
@@ -120,14 +120,14 @@ fn cautious_turns_off_every_action_that_has_a_switch() -> anyhow::Result<()> {
 #[test]
 fn the_rollback_changes_exactly_the_flags_that_etcd_refuses() -> anyhow::Result<()> {
     let compat_version = etcd_version().parse().ok().context("a version")?;
-    let help = Command::new(yardstick().path).arg("--help").output()?;
+    let help = Command::new(oracle().path).arg("--help").output()?;
     let help = String::from_utf8([help.stdout, help.stderr].concat())?;
     let is_accepted = |name: &str| -> anyhow::Result<bool> {
         if help.contains(&format!("  --{name} '")) {
             return Ok(true);
         }
         // The help omits some flags.
-        let output = Command::new(yardstick().path).args(["--version", &format!("--{name}")]).output()?;
+        let output = Command::new(oracle().path).args(["--version", &format!("--{name}")]).output()?;
         Ok(!String::from_utf8(output.stderr)?.contains("flag provided but not defined"))
     };
 
@@ -180,7 +180,7 @@ fn the_rollback_names_exactly_the_file_values_that_etcd_refuses() -> anyhow::Res
 
         // The invalid timeout ends etcd once it has decoded the file.
         std::fs::write(&file, format!("{line}\nelection-timeout: 1"))?;
-        let output = Command::new(yardstick().path).args(["--config-file", &file]).output()?;
+        let output = Command::new(oracle().path).args(["--config-file", &file]).output()?;
         let is_refused = String::from_utf8(output.stderr)?.contains("cannot unmarshal");
         ensure!(changes.is_empty() != is_refused, "{line}: {changes:?}");
     }

@@ -40,13 +40,13 @@ fn with_snapshots(mut program: Program, catch_up_flag: &str) -> Program {
 }
 
 /// Returns upstream etcd, or the earlier retcd release that `cargo xtask upgrade` names.
-fn theirs(version: &str) -> Program {
+fn etcd(version: &str) -> Program {
     let program = std::env::var_os("RETCD_MIGRATE_FROM")
         .map_or_else(|| upstream(version), |path| Program::plain(path.into()));
     with_snapshots(program, catch_up_flag(version))
 }
 
-fn ours(version: &str) -> Program {
+fn retcd(version: &str) -> Program {
     with_snapshots(subject_as(version), "--snapshot-catchup-entries")
 }
 
@@ -114,7 +114,7 @@ impl Move {
         let started = Instant::now();
         member.run().with_context(|| format!("{what}: n{number} starts"))?;
         let took = started.elapsed();
-        ensure!(took < START || to.path != ours("3.5").path, "{what}: n{number} served after {took:?}");
+        ensure!(took < START || to.path != retcd("3.5").path, "{what}: n{number} served after {took:?}");
         self.arrive(format!("{what}, n{number}{}", if led { " (leader)" } else { "" }), begin)
     }
 
@@ -287,9 +287,9 @@ fn hash_at(authority: &str, revision: i64) -> anyhow::Result<Option<(u32, i64)>>
 }
 
 /// Migrates all members in place to retcd, and then back.
-fn in_place(theirs: &Program, ours: &Program) -> anyhow::Result<()> {
-    let mut moving = Move::start(theirs)?;
-    for (program, what) in [(ours, "to ours"), (theirs, "back to theirs")] {
+fn in_place(etcd: &Program, retcd: &Program) -> anyhow::Result<()> {
+    let mut moving = Move::start(etcd)?;
+    for (program, what) in [(retcd, "to retcd"), (etcd, "back to etcd")] {
         for number in 0..3 {
             moving.hop(number, program, what)?;
         }
@@ -299,35 +299,35 @@ fn in_place(theirs: &Program, ours: &Program) -> anyhow::Result<()> {
 
 /// Migrates to retcd by replacing members with learners, as the migration guide describes. Then migrates back without
 /// transferring leadership first.
-fn by_membership(theirs: &Program, ours: &Program) -> anyhow::Result<()> {
-    let mut moving = Move::start(theirs)?;
+fn by_membership(etcd: &Program, retcd: &Program) -> anyhow::Result<()> {
+    let mut moving = Move::start(etcd)?;
     for number in 0..3 {
         if moving.cluster.leader()? == number {
             moving.cluster.move_leader(if number == 0 { 2 } else { number + 2 })?;
         }
-        moving.exchange(number, ours, "to ours")?;
+        moving.exchange(number, retcd, "to retcd")?;
     }
     for number in 3..6 {
-        moving.exchange(number, theirs, "back to theirs")?;
+        moving.exchange(number, etcd, "back to etcd")?;
     }
     moving.finish().map(drop)
 }
 
 /// Kills retcd and upstream members, as leaders and as followers. Some return quickly, and some need a snapshot from
 /// the other implementation.
-fn killed(theirs: &Program, ours: &Program) -> anyhow::Result<()> {
-    let mut moving = Move::start(theirs)?;
-    moving.hop(2, ours, "to ours")?;
-    for (leader, program) in [(0, theirs), (2, ours)] {
+fn killed(etcd: &Program, retcd: &Program) -> anyhow::Result<()> {
+    let mut moving = Move::start(etcd)?;
+    moving.hop(2, retcd, "to retcd")?;
+    for (leader, program) in [(0, etcd), (2, retcd)] {
         moving.cluster.move_leader(leader)?;
         moving.away_and_back(2 - leader, "follower of the other kind, away for long")?;
         moving.cluster.move_leader(leader)?;
         moving.replace(leader, program, "leader killed", Member::kill)?;
-        moving.replace(1, theirs, "killed", Member::kill)?;
+        moving.replace(1, etcd, "killed", Member::kill)?;
     }
     // Check this only at the end, because an upstream leader retains its Raft log for 30 seconds after it sends a
     // snapshot.
-    for (kind, numbers) in [("theirs", &[0, 1][..]), ("ours", &[2])] {
+    for (kind, numbers) in [("etcd", &[0, 1][..]), ("retcd", &[2])] {
         ensure!(moving.snapshots_applied(numbers)? > 0, "the log was always enough for {kind}");
     }
     moving.finish().map(drop)
@@ -335,17 +335,17 @@ fn killed(theirs: &Program, ours: &Program) -> anyhow::Result<()> {
 
 #[test]
 fn in_place_there_and_back() -> anyhow::Result<()> {
-    in_place(&theirs(etcd_version()), &ours(etcd_version()))
+    in_place(&etcd(etcd_version()), &retcd(etcd_version()))
 }
 
 #[test]
 fn by_membership_there_and_back() -> anyhow::Result<()> {
-    by_membership(&theirs(etcd_version()), &ours(etcd_version()))
+    by_membership(&etcd(etcd_version()), &retcd(etcd_version()))
 }
 
 #[test]
 fn members_of_both_kinds_are_killed() -> anyhow::Result<()> {
-    killed(&theirs(etcd_version()), &ours(etcd_version()))
+    killed(&etcd(etcd_version()), &retcd(etcd_version()))
 }
 
 /// Migrates all members to each binary in turn, and checks the cluster version that each stage must reach.
@@ -365,24 +365,24 @@ fn through(stages: &[(Program, &str)]) -> anyhow::Result<()> {
 #[test]
 fn raised_from_release_to_release() -> anyhow::Result<()> {
     through(&[
-        (theirs("3.5"), "3.5.0"),
-        (ours("3.5"), "3.5.0"),
-        (ours("3.6"), "3.6.0"),
-        (ours("3.7"), "3.7.0"),
+        (etcd("3.5"), "3.5.0"),
+        (retcd("3.5"), "3.5.0"),
+        (retcd("3.6"), "3.6.0"),
+        (retcd("3.7"), "3.7.0"),
     ])
 }
 
 /// retcd emulates each release once, in the middle of an upstream upgrade sequence.
 #[cfg(feature = "newest")]
 #[test]
-fn upgraded_with_ours_between() -> anyhow::Result<()> {
+fn upgraded_with_retcd_between() -> anyhow::Result<()> {
     through(&[
-        (theirs("3.5"), "3.5.0"),
-        (ours("3.5"), "3.5.0"),
-        (theirs("3.6"), "3.6.0"),
-        (ours("3.6"), "3.6.0"),
-        (theirs("3.7"), "3.7.0"),
-        (ours("3.7"), "3.7.0"),
-        (theirs("3.7"), "3.7.0"),
+        (etcd("3.5"), "3.5.0"),
+        (retcd("3.5"), "3.5.0"),
+        (etcd("3.6"), "3.6.0"),
+        (retcd("3.6"), "3.6.0"),
+        (etcd("3.7"), "3.7.0"),
+        (retcd("3.7"), "3.7.0"),
+        (etcd("3.7"), "3.7.0"),
     ])
 }

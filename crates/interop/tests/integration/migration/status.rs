@@ -3,7 +3,7 @@
 use anyhow::{Context, ensure};
 use interop::cluster::{Cluster, eventually, status};
 use interop::member::Member;
-use interop::programs::{ours, subject, yardstick};
+use interop::programs::{oracle, retcd_binary, subject};
 use interop::utl::Utl;
 use serde_json::Value;
 use tls::ca::{Ca, Leaf};
@@ -38,7 +38,7 @@ fn compact(cluster: &Cluster) -> anyhow::Result<()> {
 
 #[test]
 fn a_mixed_cluster_is_guided_and_compared() -> anyhow::Result<()> {
-    let mut cluster = Cluster::start(&[&yardstick(), &yardstick(), &subject()], &[])?;
+    let mut cluster = Cluster::start(&[&oracle(), &oracle(), &subject()], &[])?;
     cluster.members.iter().try_for_each(await_cluster_version)?;
     eventually("a key is written", || Ok(etcdctl(&cluster.members[0], "put key marked-value")?.code == 0))?;
 
@@ -77,7 +77,7 @@ fn a_mixed_cluster_is_guided_and_compared() -> anyhow::Result<()> {
 
 #[test]
 fn a_missing_write_is_found_without_a_hash() -> anyhow::Result<()> {
-    let source = Member::start(&yardstick(), &[])?;
+    let source = Member::start(&oracle(), &[])?;
     await_cluster_version(&source)?;
     let snapshots = ["older.db", "newer.db"].map(|name| source.dir().join(name));
     for file in &snapshots {
@@ -86,7 +86,7 @@ fn a_missing_write_is_found_without_a_hash() -> anyhow::Result<()> {
     }
 
     let restore = |number: usize, member: &Member, initial: &str| {
-        Utl { program: ours("etcdutl") }.restore(
+        Utl { program: retcd_binary("etcdutl") }.restore(
             &snapshots[number.min(1)],
             member,
             &format!("n{number}"),
@@ -94,7 +94,7 @@ fn a_missing_write_is_found_without_a_hash() -> anyhow::Result<()> {
             &[],
         )
     };
-    let cluster = Cluster::start_from(&[&yardstick(); 3], &[], |_, _| Ok(()), restore)?;
+    let cluster = Cluster::start_from(&[&oracle(); 3], &[], |_, _| Ok(()), restore)?;
 
     let (code, report) = check(&cluster.members[1], "--wait --allow-uncompared")?;
     ensure!(code == 1 && report["data"]["result"] == "different", "{report}");
@@ -104,7 +104,7 @@ fn a_missing_write_is_found_without_a_hash() -> anyhow::Result<()> {
 
 #[test]
 fn entries_name_the_client_certificate_while_authentication_is_off() -> anyhow::Result<()> {
-    for program in [yardstick(), subject()] {
+    for program in [oracle(), subject()] {
         let dir = tempfile::tempdir()?;
         let issuer = Ca::new("ca")?;
         let ca = issuer.write(dir.path(), "ca")?;

@@ -2,14 +2,14 @@
 
 use anyhow::ensure;
 use interop::member::Member;
-use interop::programs::{ours, subject, yardstick};
+use interop::programs::{oracle, retcd_binary, subject};
 use interop::utl::Utl;
 
 use super::{alter, await_cluster_version, etcdctl, revision};
 
 #[test]
 fn a_running_member_is_followed() -> anyhow::Result<()> {
-    let member = Member::start(&yardstick(), &[])?;
+    let member = Member::start(&oracle(), &[])?;
     let other = Member::start(&subject(), &[])?;
     let (scratch, wal) = (member.dir().join("scratch"), member.data_dir().join("member/wal"));
     let command = format!(
@@ -33,7 +33,7 @@ fn a_running_member_is_followed() -> anyhow::Result<()> {
     }
 
     let args: Vec<_> = format!("{command} --for 2s").split_whitespace().map(str::to_owned).collect();
-    let on_terminal = interop::ctl::Ctl { program: ours("etcdctl"), endpoint: member.client_url() };
+    let on_terminal = interop::ctl::Ctl { program: retcd_binary("etcdctl"), endpoint: member.client_url() };
     let (_, screen) = interop::terminal::run_typed(&on_terminal, &args, &[])?;
     ensure!(screen.contains("s left, replayed 0 revisions"), "{screen:?}");
 
@@ -54,7 +54,7 @@ fn a_running_member_is_followed() -> anyhow::Result<()> {
 
 #[test]
 fn copied_files_are_compared_record_by_record() -> anyhow::Result<()> {
-    let mut member = Member::start(&yardstick(), &["--bcrypt-cost=4"])?;
+    let mut member = Member::start(&oracle(), &["--bcrypt-cost=4"])?;
     let dir = member.dir().to_owned();
     let run = |line: &str| etcdctl(&member, line)?.success();
     await_cluster_version(&member)?;
@@ -78,7 +78,7 @@ fn copied_files_are_compared_record_by_record() -> anyhow::Result<()> {
 
     let check = |files: &str, code, text: &str| {
         let line = format!("trial --source-wal-dir data/member/wal --scratch-dir . --keep-free 0 {files}");
-        let ran = Utl { program: ours("etcdutl") }.run(&dir, &line.split(' ').collect::<Vec<_>>())?;
+        let ran = Utl { program: retcd_binary("etcdutl") }.run(&dir, &line.split(' ').collect::<Vec<_>>())?;
         ensure!(
             ran.code == code && format!("{}{}", ran.stdout, ran.stderr).contains(text),
             "{text}: {ran:?}"

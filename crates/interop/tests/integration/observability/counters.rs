@@ -8,7 +8,7 @@ use interop::cluster::{Cluster, ask, ctl, eventually};
 use interop::ctl::Until;
 use interop::http;
 use interop::member::Member;
-use interop::programs::{Program, catch_up_flag, etcd_version, subject, yardstick};
+use interop::programs::{Program, catch_up_flag, etcd_version, oracle, subject};
 use interop::scripts::put;
 use proto::etcdserverpb::{HashRequest, HashResponse, PutResponse};
 
@@ -133,12 +133,12 @@ fn work(program: &Program) -> anyhow::Result<BTreeMap<String, f64>> {
 
 #[test]
 fn what_moves_there_moves_here() -> anyhow::Result<()> {
-    let (ours, theirs) = (work(&subject())?, work(&yardstick())?);
+    let (retcd, etcd) = (work(&subject())?, work(&oracle())?);
     let excused = |name: &str| EXCUSED.iter().any(|(prefix, _)| name.starts_with(prefix));
-    let still: Vec<_> = theirs
+    let still: Vec<_> = etcd
         .iter()
         .filter(|(name, value)| {
-            **value > 0.0 && !excused(name) && ours.get(*name).is_none_or(|value| *value <= 0.0)
+            **value > 0.0 && !excused(name) && retcd.get(*name).is_none_or(|value| *value <= 0.0)
         })
         .collect();
     ensure!(still.is_empty(), "moved there and not here: {still:?}");
@@ -150,7 +150,7 @@ fn what_moves_there_moves_here() -> anyhow::Result<()> {
         "etcd_server_request_duration_seconds",
         "etcd_server_feature_enabled",
     ] {
-        ensure!(ours.get(name).is_some_and(|value| *value > 0.0), "{name} does not move");
+        ensure!(retcd.get(name).is_some_and(|value| *value > 0.0), "{name} does not move");
     }
     Ok(())
 }

@@ -134,7 +134,7 @@ fn missing(wanted: &Wanted, cluster: &Cluster) -> anyhow::Result<Vec<String>> {
 }
 
 #[test]
-fn every_series_of_the_mixin_and_of_ours_is_there() -> anyhow::Result<()> {
+fn every_series_of_the_mixin_and_of_retcd_is_there() -> anyhow::Result<()> {
     let program = subject();
     let archive = tempfile::tempdir()?;
     let url = archive.path().display().to_string();

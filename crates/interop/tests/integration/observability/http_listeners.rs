@@ -7,7 +7,7 @@ use anyhow::{Context, ensure};
 use interop::cluster::eventually;
 use interop::http;
 use interop::member::{Member, free_port};
-use interop::programs::{Program, subject, yardstick};
+use interop::programs::{Program, oracle, subject};
 use tls::ca::{Ca, Leaf};
 
 /// Requests a path over TLS, and returns the response.
@@ -59,9 +59,9 @@ fn metrics_and_http_are_served_over_tls() -> anyhow::Result<()> {
     // Upstream may be a later patch release than the one that retcd reports.
     let responses =
         |program: Program| anyhow::Ok(check(&program)?.join("\n").replace(&program.release()?, "<version>"));
-    let ours = responses(subject())?;
-    let theirs = responses(yardstick())?;
-    ensure!(ours == theirs, "ours {ours:?}\ntheirs {theirs:?}");
+    let retcd = responses(subject())?;
+    let etcd = responses(oracle())?;
+    ensure!(retcd == etcd, "retcd {retcd:?}\netcd {etcd:?}");
     Ok(())
 }
 
@@ -69,7 +69,7 @@ fn metrics_and_http_are_served_over_tls() -> anyhow::Result<()> {
 /// killed.
 #[test]
 fn monitoring_reaches_a_member_that_waits_for_others() -> anyhow::Result<()> {
-    for program in [subject(), yardstick()] {
+    for program in [subject(), oracle()] {
         let dir = tempfile::tempdir()?;
         let mut member = Member::prepare(&program, &[], dir.path())?;
         let (metrics, missing) =

@@ -13,12 +13,12 @@ mod requests;
 mod spans;
 
 use interop::member::Member;
-use interop::programs::{Program, ours, upstream};
+use interop::programs::{Program, retcd_binary, upstream};
 use serde_json::Value;
 
 /// Returns retcd without a compatibility mode.
 fn plain() -> Program {
-    Program::plain(ours("etcd"))
+    Program::plain(retcd_binary("etcd"))
 }
 
 /// Returns the servers that must behave identically.

@@ -89,8 +89,8 @@ fn what_is_slow_is_told_without_values_and_passwords() -> anyhow::Result<()> {
             texts.sort();
             texts
         };
-        let (ours, theirs) = (comparable(&shapes[0]), comparable(other));
-        ensure!(ours == theirs, "ours {ours:#?}\ntheirs {theirs:#?}");
+        let (retcd, etcd) = (comparable(&shapes[0]), comparable(other));
+        ensure!(retcd == etcd, "retcd {retcd:#?}\netcd {etcd:#?}");
     }
     Ok(())
 }
@@ -180,7 +180,7 @@ fn extensive_metrics_time_every_method() -> anyhow::Result<()> {
 /// A request whose deadline expires gets a timely error. Its proposal counts as failed, and no longer as pending.
 #[test]
 fn a_write_whose_time_is_over_has_failed() -> anyhow::Result<()> {
-    for (program, is_ours) in [(plain(), true), (upstream("3.5"), false)] {
+    for (program, is_retcd) in [(plain(), true), (upstream("3.5"), false)] {
         let cluster = Cluster::start(&[&program; 2], &[])?;
         cluster.settle()?;
         let [member, other] = &cluster.members[..] else { unreachable!("there are two") };
@@ -195,7 +195,7 @@ fn a_write_whose_time_is_over_has_failed() -> anyhow::Result<()> {
             // In upstream etcd, three events race to report the timeout: the gateway's deadline, the reset of its
             // stream, and the server's response.
             let is_late = answer["code"] == 4 && answer["message"] == "context deadline exceeded";
-            ensure!(is_late || (!is_ours && answer["code"].is_number()), "{answer}");
+            ensure!(is_late || (!is_retcd && answer["code"].is_number()), "{answer}");
             Ok(member.metric(failed)? >= before + 3.0 && member.metric(pending)? == 0.0)
         })?;
         other.resume()?;

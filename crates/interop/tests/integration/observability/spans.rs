@@ -192,7 +192,7 @@ fn calls_of_traced_callers_are_spans() -> anyhow::Result<()> {
     ];
     ensure!(names == expected, "{:#?}", all[0]);
     for other in &all[1..] {
-        ensure!(all[0] == *other, "ours {:#?}\ntheirs {other:#?}", all[0]);
+        ensure!(all[0] == *other, "retcd {:#?}\netcd {other:#?}", all[0]);
     }
     Ok(())
 }

@@ -11,7 +11,7 @@ use anyhow::{Context, ensure};
 use interop::cluster::{ctl, eventually, write_key};
 use interop::http;
 use interop::member::{Member, free_port};
-use interop::programs::{ours, real, subject};
+use interop::programs::{retcd_binary, subject, upstream_binary};
 use interop::utl::Utl;
 
 use crate::support::said;
@@ -59,7 +59,7 @@ fn locks_hold_against_other_programs() -> anyhow::Result<()> {
 
 /// The upstream tools, including their bbolt consistency checks, accept retcd's database file.
 #[test]
-fn real_tools_read_our_database() -> anyhow::Result<()> {
+fn upstream_tools_read_a_retcd_database() -> anyhow::Result<()> {
     // Frequent commits free pages and reuse them.
     let mut member = Member::start(&subject(), &["--backend-batch-limit=5"])?;
     for number in 0..200 {
@@ -76,16 +76,17 @@ fn real_tools_read_our_database() -> anyhow::Result<()> {
         ("3.7", vec!["hashkv", "copy.db", "-w", "json"]),
     ];
     for (version, words) in questions {
-        let (ours, theirs) = (run(ours("etcdutl"), &words)?, run(real(version, "etcdutl"), &words)?);
-        ensure!(theirs.code == 0, "{words:?}: {theirs:?}");
+        let (retcd, etcd) =
+            (run(retcd_binary("etcdutl"), &words)?, run(upstream_binary(version, "etcdutl"), &words)?);
+        ensure!(etcd.code == 0, "{words:?}: {etcd:?}");
         let value = |text: &str| -> anyhow::Result<serde_json::Value> { Ok(serde_json::from_str(text)?) };
-        let (ours, theirs) = (value(&ours.stdout)?, value(&theirs.stdout)?);
-        for (name, value) in theirs.as_object().context("an object")? {
+        let (retcd, etcd) = (value(&retcd.stdout)?, value(&etcd.stdout)?);
+        for (name, value) in etcd.as_object().context("an object")? {
             if version == "3.5" && name == "totalKey" {
                 // etcd 3.5 counts records here, and 3.6 and later count keys.
                 continue;
             }
-            ensure!(ours[name] == *value, "{words:?}: {ours} and {theirs}");
+            ensure!(retcd[name] == *value, "{words:?}: {retcd} and {etcd}");
         }
     }
     Ok(())
@@ -131,7 +132,7 @@ fn the_service_manager_hears_that_it_is_ready() -> anyhow::Result<()> {
     manager.set_read_timeout(Some(Duration::from_secs(60)))?;
     let (client, peer) =
         (format!("http://127.0.0.1:{}", free_port()?), format!("http://127.0.0.1:{}", free_port()?));
-    let mut command = Command::new(ours("etcd"));
+    let mut command = Command::new(retcd_binary("etcd"));
     command.arg("--data-dir").arg(dir.path().join("data"));
     command.args(["--listen-client-urls", &client, "--advertise-client-urls", &client]);
     command.args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer]);

@@ -11,7 +11,7 @@ use anyhow::ensure;
 use interop::cluster::{Cluster, eventually};
 use interop::ctl::Ctl;
 use interop::member::Member;
-use interop::programs::{Program, ours, subject};
+use interop::programs::{Program, retcd_binary, subject};
 
 const CLUSTER_FLAGS: [&str; 4] =
     ["--enable-pprof", "--snapshot-count=5", "--snapshot-catchup-entries=2", "--bcrypt-cost=4"];
@@ -27,7 +27,7 @@ fn wrapped(dir: &Path, wrapper: &str) -> anyhow::Result<Program> {
 
 /// Runs `etcdctl` once the member serves.
 fn run(member: &Member, command: &str) -> anyhow::Result<String> {
-    let tool = Ctl { program: ours("etcdctl"), endpoint: member.client_url() };
+    let tool = Ctl { program: retcd_binary("etcdctl"), endpoint: member.client_url() };
     tool.run(&command.split(' ').chain(["--command-timeout=60s"]).collect::<Vec<_>>())?.success()
 }
 

@@ -6,7 +6,7 @@ use anyhow::{Context as _, ensure};
 use interop::cluster::{Cluster, ask, eventually, status};
 use interop::ctl::{Ctl, Ran};
 use interop::member::Member;
-use interop::programs::{ours, subject, subject_as, upstream, yardstick};
+use interop::programs::{oracle, retcd_binary, subject, subject_as, upstream};
 use interop::utl::Utl;
 use prefix_quota::{MAX_RULES, Rule};
 use proto::etcdserverpb as pb;
@@ -14,7 +14,7 @@ use proto::etcdserverpb::request_op::Request;
 use serde_json::{Value, json};
 
 fn try_run(member: &Member, args: &[&str]) -> anyhow::Result<Ran> {
-    let ctl = Ctl { program: ours("etcdctl"), endpoint: member.client_url() };
+    let ctl = Ctl { program: retcd_binary("etcdctl"), endpoint: member.client_url() };
     ctl.run(&[&["--command-timeout=30s"], args].concat())
 }
 
@@ -89,7 +89,7 @@ fn the_printed_commands_delete_unreadable_rules() -> anyhow::Result<()> {
     let prefixes = ["-it's $(false)", r"\x1b[2J", r"a\x00b", &long];
     let puts: String =
         prefixes.iter().map(|prefix| format!("put \"__retcd/quota/{prefix}\" nonsense\n")).collect();
-    let ctl = Ctl { program: ours("etcdctl"), endpoint: member.client_url() };
+    let ctl = Ctl { program: retcd_binary("etcdctl"), endpoint: member.client_url() };
     ctl.run_with(&["txn", "--command-timeout=30s"], &[], format!("\n{puts}\n\n").as_bytes())?.success()?;
     run(&member, &["quota", "set", "a", "--max-keys=1"])?;
     let table = try_run(&member, &["quota", "list", "-w=table"])?;
@@ -109,7 +109,7 @@ fn the_printed_commands_delete_unreadable_rules() -> anyhow::Result<()> {
 
 #[test]
 fn members_that_run_etcd_or_are_down_are_named() -> anyhow::Result<()> {
-    let mut cluster = Cluster::start(&[&subject(), &yardstick(), &yardstick()], &[])?;
+    let mut cluster = Cluster::start(&[&subject(), &oracle(), &oracle()], &[])?;
     // The result is the same through both kinds of member, because the command finds the other ones.
     for member in &cluster.members[..2] {
         let set = try_run(member, &["quota", "set", "/a/", "--max-keys=5"])?;
@@ -131,7 +131,7 @@ fn members_that_run_etcd_or_are_down_are_named() -> anyhow::Result<()> {
 
 #[test]
 fn a_retcd_learner_among_etcd_members_enforces_nothing() -> anyhow::Result<()> {
-    let mut cluster = Cluster::start(&[&yardstick()], &[])?;
+    let mut cluster = Cluster::start(&[&oracle()], &[])?;
     let learner = cluster.join(&subject(), &["--learner"], &[])?;
     eventually("the learner answers", || Ok(status(&cluster.members[learner]).is_ok()))?;
     let set = try_run(&cluster.members[0], &["quota", "set", "/a/", "--max-keys=5"])?;
@@ -169,7 +169,7 @@ fn rules_travel_with_a_backup() -> anyhow::Result<()> {
     run(&source, &["quota", "set", "/b/", "--max-keys=2"])?;
     run(&source, &["backup", "mark", "both"])?;
     run(&source, &["quota", "delete", "/a/"])?;
-    let etcdutl = Utl { program: ours("etcdutl") };
+    let etcdutl = Utl { program: retcd_binary("etcdutl") };
     eventually("the entries up to the mark are uploaded", || {
         Ok(etcdutl.run(source.dir(), &["backup", "restore", &url, "--to-mark=both", "--dry-run"])?.code == 0)
     })?;
@@ -201,7 +201,7 @@ fn rules_travel_with_a_snapshot_and_survive_etcd() -> anyhow::Result<()> {
 
     let mut member = Member::prepare(&upstream("3.5"), &[], &source.dir().join("restored"))?;
     let cluster = format!("m1=http://{}", member.peer_authority());
-    Utl { program: ours("etcdutl") }.restore(&file, &member, "m1", &cluster, &[])?;
+    Utl { program: retcd_binary("etcdutl") }.restore(&file, &member, "m1", &cluster, &[])?;
     member.run()?;
     let listed = says(try_run(&member, &["quota", "list"])?, 0, &["does not enforce quota rules"])?;
     assert_eq!(listed.stdout, "\"/a/\": at most 1 key, mode enforce\n  current use: unknown\n");
@@ -227,7 +227,7 @@ fn a_mirror_neither_copies_nor_deletes_rules() -> anyhow::Result<()> {
     run(&source, &["quota", "set", "/a/", "--max-keys=1"])?;
     run(&source, &["put", "copied", "v"])?;
     run(&destination, &["quota", "set", "/a/", "--max-keys=9"])?;
-    let mut mirror = Command::new(ours("etcdctl"))
+    let mut mirror = Command::new(retcd_binary("etcdctl"))
         .args(["make-mirror", "--endpoints", &source.client_url(), &destination.authority()])
         .stdout(Stdio::null())
         .spawn()?;

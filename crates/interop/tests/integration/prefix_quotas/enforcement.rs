@@ -6,7 +6,7 @@ use client::{Client, Code};
 use futures_util::future::join_all;
 use interop::cluster::{Cluster, ask, ctl, eventually, hash, write_key};
 use interop::member::Member;
-use interop::programs::{subject, yardstick};
+use interop::programs::{oracle, subject};
 use interop::{block_on, http};
 use prefix_quota::{Mode, REFUSAL, Rule};
 use proto::etcdserverpb as pb;
@@ -145,7 +145,7 @@ fn a_zero_rule_on_all_keys_refuses_every_path_and_can_be_removed() -> anyhow::Re
 
 #[test]
 fn etcd_members_keep_the_same_data_and_etcd_starts_on_the_directory() -> anyhow::Result<()> {
-    let mut cluster = Cluster::start(&[&subject(), &yardstick(), &subject()], STABLE)?;
+    let mut cluster = Cluster::start(&[&subject(), &oracle(), &subject()], STABLE)?;
     let members = &cluster.members;
     set(&members[1], &Rule { each_child: true, ..keys_rule("/t/", 50) })?;
     list(&members[0])?;
@@ -166,7 +166,7 @@ fn etcd_members_keep_the_same_data_and_etcd_starts_on_the_directory() -> anyhow:
 
     let member = &mut cluster.members[0];
     member.stop()?;
-    member.use_program(&yardstick());
+    member.use_program(&oracle());
     member.run()?;
     eventually("etcd has the same data", || Ok(hash(member).is_ok_and(|after| after == before)))?;
     member.stop()?;

@@ -112,7 +112,7 @@ impl Caller {
 ///
 /// The upstream proxy is not checked. If two concurrent reads both request ownership of a key, it can keep serving a
 /// stale value after it has released the key.
-fn at_once(fronts: &[Front; 2], ours: [bool; 2]) -> anyhow::Result<()> {
+fn at_once(fronts: &[Front; 2], retcd: [bool; 2]) -> anyhow::Result<()> {
     const KEYS: usize = 3;
     const WRITES: u64 = 30;
     let counters = || [const { AtomicU64::new(0) }; KEYS];
@@ -137,7 +137,7 @@ fn at_once(fronts: &[Front; 2], ours: [bool; 2]) -> anyhow::Result<()> {
                 let seen = callers[reader % 2].read(&format!("c{number}")).await?;
                 let after = begun[number].load(Ordering::SeqCst);
                 let is_right = (before..=after).contains(&seen);
-                ensure!(is_right || !ours[reader % 2], "{seen} is not in {before}..={after}");
+                ensure!(is_right || !retcd[reader % 2], "{seen} is not in {before}..={after}");
             }
             anyhow::Ok(())
         }));
@@ -146,23 +146,23 @@ fn at_once(fronts: &[Front; 2], ours: [bool; 2]) -> anyhow::Result<()> {
 }
 
 #[test]
-fn two_of_ours_share_a_prefix() -> anyhow::Result<()> {
-    let member = Member::start(&yardstick(), &[])?;
-    let ours = our_program();
-    let fronts = two(&member, [&ours, &ours])?;
+fn two_retcd_proxies_share_a_prefix() -> anyhow::Result<()> {
+    let member = Member::start(&oracle(), &[])?;
+    let retcd = retcd_program();
+    let fronts = two(&member, [&retcd, &retcd])?;
     in_turns(&member, &fronts)?;
     at_once(&fronts, [true, true])
 }
 
 #[test]
-fn ours_and_the_real_one_share_a_prefix() -> anyhow::Result<()> {
-    let member = Member::start(&our_program(), &[])?;
-    let (ours, theirs) = (our_program(), yardstick());
-    let fronts = two(&member, [&ours, &theirs])?;
+fn retcd_and_etcd_share_a_prefix() -> anyhow::Result<()> {
+    let member = Member::start(&retcd_program(), &[])?;
+    let (retcd, etcd) = (retcd_program(), oracle());
+    let fronts = two(&member, [&retcd, &etcd])?;
     in_turns(&member, &fronts)?;
     at_once(&fronts, [true, false])?;
     // This time the other proxy acquires the key first.
-    let fronts = two(&member, [&theirs, &ours])?;
+    let fronts = two(&member, [&etcd, &retcd])?;
     direct(&member).run(&["del", "--prefix", ""])?.success()?;
     in_turns(&member, &fronts)
 }
@@ -170,8 +170,8 @@ fn ours_and_the_real_one_share_a_prefix() -> anyhow::Result<()> {
 /// A put of a key that no proxy owns creates one revision. The upstream proxy creates two.
 #[test]
 fn nothing_is_written_twice() -> anyhow::Result<()> {
-    let member = Member::start(&yardstick(), &[])?;
-    for (program, version) in [(our_program(), 1), (yardstick(), 2)] {
+    let member = Member::start(&oracle(), &[])?;
+    for (program, version) in [(retcd_program(), 1), (oracle(), 2)] {
         let front = Front::start(&program, "grpc-proxy", &[member.authority()], ARGS)?;
         put(&front, "k", "v")?;
         let text = direct(&member).run(&["get", "k", "-w", "json"])?.success()?;
@@ -185,9 +185,9 @@ fn nothing_is_written_twice() -> anyhow::Result<()> {
 /// The keys that a killed proxy owned are released when its lease expires.
 #[test]
 fn a_killed_proxy_holds_nobody_up_for_ever() -> anyhow::Result<()> {
-    let member = Member::start(&yardstick(), &[])?;
-    for program in [our_program(), yardstick()] {
-        let mut fronts = two(&member, [&program, &our_program()])?;
+    let member = Member::start(&oracle(), &[])?;
+    for program in [retcd_program(), oracle()] {
+        let mut fronts = two(&member, [&program, &retcd_program()])?;
         let key = format!("k{}", fronts[0].pid());
         put(&fronts[0], &key, "1")?;
         ensure!(value(&fronts[0], &key)? == "1");
@@ -211,8 +211,8 @@ fn a_killed_proxy_holds_nobody_up_for_ever() -> anyhow::Result<()> {
 /// The proxy serves the keys that it owns without contacting the cluster, even when the cluster is down.
 #[test]
 fn claimed_keys_are_read_while_the_cluster_is_away() -> anyhow::Result<()> {
-    let mut member = Member::start(&yardstick(), &[])?;
-    let front = Front::start(&our_program(), "grpc-proxy", &[member.authority()], ARGS)?;
+    let mut member = Member::start(&oracle(), &[])?;
+    let front = Front::start(&retcd_program(), "grpc-proxy", &[member.authority()], ARGS)?;
     put(&front, "k", "v")?;
     ensure!(value(&front, "k")? == "v");
     member.kill()?;
@@ -230,8 +230,8 @@ fn claimed_keys_are_read_while_the_cluster_is_away() -> anyhow::Result<()> {
 /// After authentication is enabled through the proxy, it does not serve previously cached keys to unauthorized clients.
 #[test]
 fn nothing_claimed_outlives_that_authentication_is_turned_on() -> anyhow::Result<()> {
-    let member = Member::start(&yardstick(), &[])?;
-    let front = Front::start(&our_program(), "grpc-proxy", &[member.authority()], ARGS)?;
+    let member = Member::start(&oracle(), &[])?;
+    let front = Front::start(&retcd_program(), "grpc-proxy", &[member.authority()], ARGS)?;
     put(&front, "k", "v")?;
     read_until_claimed(&member, &front, "v")?;
     for command in

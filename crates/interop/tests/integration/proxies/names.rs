@@ -22,14 +22,17 @@ fn inside() -> anyhow::Result<()> {
     // The upstream proxy requires a client certificate if it is given a CA.
     let up = issuer.issue(&Leaf::new("", &[]))?.write(dir.path(), "up")?;
     let up = [format!("--cacert={ca}"), format!("--cert={}", up.0), format!("--key={}", up.1)];
-    let plain = Member::start(&our_program(), &[])?;
-    let mut good = Member::prepare(&our_program(), &[], &dir.path().join("good"))?;
+    let plain = Member::start(&retcd_program(), &[])?;
+    let mut good = Member::prepare(&retcd_program(), &[], &dir.path().join("good"))?;
     let url = format!("https://{}", good.authority());
     let (listen, advertise) = ("--listen-client-urls", "--advertise-client-urls");
     good.add_args(&[listen, &url, advertise, &url, "--cert-file", &cert, "--key-file", &key]);
     good.spawn()?;
     let tls_ctl = |endpoint: String, args: &[&str]| {
-        let ctl = Ctl { program: real(etcd_version(), "etcdctl"), endpoint: format!("https://{endpoint}") };
+        let ctl = Ctl {
+            program: upstream_binary(etcd_version(), "etcdctl"),
+            endpoint: format!("https://{endpoint}"),
+        };
         ctl.run(&[&[&*format!("--cacert={ca}")], args].concat())
     };
     eventually("it serves", || Ok(tls_ctl(good.authority(), &["put", "where", "good"])?.code == 0))?;
@@ -49,7 +52,7 @@ fn inside() -> anyhow::Result<()> {
     ];
     Zone { domain: DOMAIN, services }.serve()?;
 
-    for program in [our_program(), yardstick()] {
+    for program in [retcd_program(), oracle()] {
         for kind in ["gateway", "grpc-proxy"] {
             let start = |endpoint: &str, args: &[&str]| {
                 let args = [&["--discovery-srv", DOMAIN], args].concat();

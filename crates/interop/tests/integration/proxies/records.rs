@@ -73,7 +73,7 @@ fn drop_headers(value: &mut Value) {
 fn records_of(program: &Program) -> anyhow::Result<(Vec<String>, String)> {
     use pb::compare::{CompareResult, CompareTarget, TargetUnion};
     use pb::request_op::Request;
-    let member = Member::start(&yardstick(), &[])?;
+    let member = Member::start(&oracle(), &[])?;
     let front = Front::start(program, "grpc-proxy", &[member.authority()], ARGS)?;
     let authority = front.authority();
     block_on(async {
@@ -130,7 +130,7 @@ fn records_of(program: &Program) -> anyhow::Result<(Vec<String>, String)> {
 
 #[test]
 fn every_message_is_on_record() -> anyhow::Result<()> {
-    let (found, log) = records_of(&our_program())?;
+    let (found, log) = records_of(&retcd_program())?;
     ensure!(found == RECORDS.trim().lines().collect::<Vec<_>>(), "{}\n{log}", found.join("\n"));
     Ok(())
 }
@@ -145,8 +145,8 @@ fn the_newest_etcd_has_the_same_records() -> anyhow::Result<()> {
 /// Passwords and tokens must not appear in the log.
 #[test]
 fn secrets_are_not_on_record() -> anyhow::Result<()> {
-    let member = Member::start(&yardstick(), &[])?;
-    let front = Front::start(&our_program(), "grpc-proxy", &[member.authority()], ARGS)?;
+    let member = Member::start(&oracle(), &[])?;
+    let front = Front::start(&retcd_program(), "grpc-proxy", &[member.authority()], ARGS)?;
     let ctl = through(&front);
     for args in [
         &["user", "add", "root:hunter2"][..],

@@ -17,8 +17,8 @@ fn connected(process: u32) -> anyhow::Result<Vec<(u16, u16, bool)>> {
         let port = |word: &str| u16::from_str_radix(word.rsplit_once(':')?.1, 16).ok();
         let (local, remote) = (port(words.get(1)?)?, port(words.get(2)?)?);
         let inode = words.get(9)?.parse().ok()?;
-        let is_ours = *words.get(3)? == ESTABLISHED && holds(process, inode);
-        is_ours.then_some((local, remote, words.get(5)?.starts_with(KEEPALIVE)))
+        let is_held = *words.get(3)? == ESTABLISHED && holds(process, inode);
+        is_held.then_some((local, remote, words.get(5)?.starts_with(KEEPALIVE)))
     });
     Ok(rows.collect())
 }
@@ -26,12 +26,12 @@ fn connected(process: u32) -> anyhow::Result<Vec<(u16, u16, bool)>> {
 /// Regression test: a member or client that disappeared without closing its connection was never detected.
 #[test]
 fn silence_is_probed_on_both_sides() -> anyhow::Result<()> {
-    let member = Member::start(&our_program(), &[])?;
+    let member = Member::start(&retcd_program(), &[])?;
     let port_of =
         |authority: String| anyhow::Ok(authority.rsplit_once(':').context("a port")?.1.parse::<u16>()?);
     let upstream = port_of(member.authority())?;
     for kind in ["gateway", "grpc-proxy"] {
-        let front = Front::start(&our_program(), kind, &[member.authority()], &[])?;
+        let front = Front::start(&retcd_program(), kind, &[member.authority()], &[])?;
         let own = port_of(front.authority())?;
         let _caller = TcpStream::connect(front.authority())?;
         // While data is in flight, the socket shows the retransmission timer instead.
@@ -49,7 +49,7 @@ fn silence_is_probed_on_both_sides() -> anyhow::Result<()> {
 
 #[test]
 fn profiles_are_served_where_they_were_asked_for() -> anyhow::Result<()> {
-    let member = Member::start(&our_program(), &[])?;
+    let member = Member::start(&retcd_program(), &[])?;
     let metrics = format!("127.0.0.1:{}", free_port()?);
     let front = proxy(&[&member], &["--enable-pprof", &format!("--metrics-addr=http://{metrics}")])?;
     let page = |authority: &str, path: &str| http::request(authority, "GET", path, &[], "");

@@ -5,7 +5,7 @@ use anyhow::ensure;
 use bench::heavy;
 use interop::cluster::{Cluster, ask, ctl, entry, eventually, hash, status, write_key};
 use interop::member::Member;
-use interop::programs::{Program, catch_up_flag, subject, subject_as, upstream, yardstick};
+use interop::programs::{Program, catch_up_flag, oracle, subject, subject_as, upstream};
 use interop::proxy::{Link, Net};
 use proto::etcdserverpb::PutResponse;
 
@@ -64,7 +64,7 @@ fn a_retcd_learner_catches_up_from_the_wal() -> anyhow::Result<()> {
 
 #[test]
 fn an_etcd_learner_catches_up_from_the_wal() -> anyhow::Result<()> {
-    catches_up_with_one_snapshot(&yardstick())
+    catches_up_with_one_snapshot(&oracle())
 }
 
 /// Returns two etcd members and a retcd member, all stopped. The third needs a snapshot, and `last_entry` has written the

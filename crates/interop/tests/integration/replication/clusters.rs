@@ -9,7 +9,7 @@ use bench::wire::{Channel, Method};
 use interop::block_on;
 use interop::cluster::{Cluster, WAIT_TIMEOUT, ctl, eventually, status};
 use interop::member::Member;
-use interop::programs::{catch_up_flag, etcd_version, subject, yardstick};
+use interop::programs::{catch_up_flag, etcd_version, oracle, subject};
 use interop::writers::{kill_under_load, read_all};
 use proto::etcdserverpb::{MemberRemoveRequest, MemberRemoveResponse};
 
@@ -120,9 +120,9 @@ fn away_and_back(cluster: &mut Cluster, away: usize) -> anyhow::Result<()> {
 }
 
 #[test]
-fn ours_and_real_form_a_cluster() -> anyhow::Result<()> {
+fn retcd_and_etcd_form_a_cluster() -> anyhow::Result<()> {
     let args = ["--snapshot-count", "50", catch_up_flag(etcd_version()), "10"];
-    let mut cluster = Cluster::start(&[&yardstick(), &yardstick(), &subject()], &args)?;
+    let mut cluster = Cluster::start(&[&oracle(), &oracle(), &subject()], &args)?;
     cluster.put_and_get_anywhere("mixed")?;
     cluster.settle()?;
     // An upstream leader sends a snapshot to retcd, and then a retcd leader sends one to upstream etcd.

@@ -4,7 +4,7 @@
 use anyhow::{Context, ensure};
 use interop::cluster::{Cluster, ctl, eventually};
 use interop::member::Member;
-use interop::programs::{Program, subject, yardstick};
+use interop::programs::{Program, oracle, subject};
 
 use crate::support::{records, said};
 
@@ -58,7 +58,7 @@ fn compact(program: &Program) -> anyhow::Result<Vec<Vec<(String, String)>>> {
 
 #[test]
 fn the_leader_compacts_what_is_old() -> anyhow::Result<()> {
-    let (ours, theirs) = (compact(&subject())?, compact(&yardstick())?);
-    ensure!(ours == theirs, "ours {ours:?}\ntheirs {theirs:?}");
+    let (retcd, etcd) = (compact(&subject())?, compact(&oracle())?);
+    ensure!(retcd == etcd, "retcd {retcd:?}\netcd {etcd:?}");
     Ok(())
 }

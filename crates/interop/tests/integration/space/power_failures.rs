@@ -18,7 +18,7 @@ use env::sim::{Fault, SimDisk, Survival};
 use env::{Disk, OpenMode, Random, SeededRandom};
 use interop::facts::Facts;
 use interop::member::Member;
-use interop::programs::{real, yardstick};
+use interop::programs::{oracle, upstream_binary};
 use interop::utl::Utl;
 use interop::{block_on, number};
 use mvcc::{RangeQuery, Store};
@@ -127,11 +127,11 @@ fn start_etcd(image: &[u8], hash: u32, revision: i64) -> anyhow::Result<()> {
     let dir = tempfile::Builder::new().prefix("retcd-images-").tempdir()?;
     let file = dir.path().join("image.db");
     std::fs::write(&file, image)?;
-    let tool = Utl { program: real("3.5", "etcdutl") };
+    let tool = Utl { program: upstream_binary("3.5", "etcdutl") };
     // `snapshot status` runs bbolt's consistency check.
     let ran = tool.run(dir.path(), &["snapshot", "status", "image.db"])?;
     ensure!(ran.code == 0, "{ran:?}");
-    let mut member = Member::prepare(&yardstick(), &[], dir.path())?;
+    let mut member = Member::prepare(&oracle(), &[], dir.path())?;
     let cluster = format!("m1=http://{}", member.peer_authority());
     tool.restore(&file, &member, "m1", &cluster, &["--skip-hash-check"])?;
     member.run()?;

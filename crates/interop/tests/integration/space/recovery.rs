@@ -6,7 +6,7 @@ use anyhow::{Context, ensure};
 use interop::cluster::{Cluster, ask, ctl, eventually, status};
 use interop::http;
 use interop::member::Member;
-use interop::programs::{Program, etcd_version, real, subject, subject_as, upstream, yardstick};
+use interop::programs::{Program, etcd_version, oracle, subject, subject_as, upstream, upstream_binary};
 use interop::scripts::put;
 use interop::utl::Utl;
 use interop::{block_on, facts::Facts};
@@ -140,7 +140,7 @@ fn drill(program: &Program) -> anyhow::Result<(Vec<String>, Cluster)> {
 
 #[test]
 fn a_full_cluster_is_made_to_work_again() -> anyhow::Result<()> {
-    let (ours, cluster) = drill(&with_recovery("off"))?;
+    let (retcd, cluster) = drill(&with_recovery("off"))?;
     for member in &cluster.members {
         for message in
             ["alarm raised", "alarm disarmed", "starting defragment", "defragmenting", "finished defragment"]
@@ -156,11 +156,11 @@ fn a_full_cluster_is_made_to_work_again() -> anyhow::Result<()> {
             .collect();
         ensure!(statuses == ["SERVING", "NOT_SERVING", "SERVING"], "{statuses:?}");
     }
-    let (theirs, _) = drill(&yardstick())?;
-    for (ours, theirs) in ours.iter().zip(&theirs) {
-        ensure!(ours == theirs, "ours\n{ours}\ntheirs\n{theirs}");
+    let (etcd, _) = drill(&oracle())?;
+    for (retcd, etcd) in retcd.iter().zip(&etcd) {
+        ensure!(retcd == etcd, "retcd\n{retcd}\netcd\n{etcd}");
     }
-    ensure!(ours.len() == theirs.len(), "not as much was seen");
+    ensure!(retcd.len() == etcd.len(), "not as much was seen");
     Ok(())
 }
 
@@ -235,8 +235,8 @@ fn the_alarm_of_a_member_that_is_down_ends_as_well() -> anyhow::Result<()> {
 /// the manual advises, because the test quota is only a few commits in size.
 #[test]
 fn a_mixed_cluster_recovers_by_itself_if_it_is_told_to() -> anyhow::Result<()> {
-    let (ours, theirs) = (with_recovery("on"), yardstick());
-    let cluster = Cluster::start_with(&[&ours, &ours, &theirs], &[], |number, member| {
+    let (retcd, etcd) = (with_recovery("on"), oracle());
+    let cluster = Cluster::start_with(&[&retcd, &retcd, &etcd], &[], |number, member| {
         let quota = if number == 2 { 4 * QUOTA } else { QUOTA };
         member.add_args(&["--quota-backend-bytes", &quota.to_string()]);
         Ok(())
@@ -255,8 +255,8 @@ fn a_mixed_cluster_recovers_by_itself_if_it_is_told_to() -> anyhow::Result<()> {
 /// upstream member is the leader.
 #[test]
 fn the_alarm_of_etcd_ends_once_it_is_defragmented() -> anyhow::Result<()> {
-    let (ours, theirs) = (with_recovery("on"), yardstick());
-    let cluster = Cluster::start(&[&ours, &ours, &theirs], &["--quota-backend-bytes", &QUOTA.to_string()])?;
+    let (retcd, etcd) = (with_recovery("on"), oracle());
+    let cluster = Cluster::start(&[&retcd, &retcd, &etcd], &["--quota-backend-bytes", &QUOTA.to_string()])?;
     cluster.move_leader(2)?;
     fill(&cluster.members)?;
     let etcd = &cluster.members[2];
@@ -349,8 +349,8 @@ fn an_alarm_that_only_the_log_knows_ends_as_well() -> anyhow::Result<()> {
 #[test]
 fn a_mixed_cluster_waits_for_its_operator() -> anyhow::Result<()> {
     let quota = QUOTA.to_string();
-    let (ours, theirs) = (subject(), yardstick());
-    let cluster = Cluster::start(&[&ours, &ours, &theirs], &["--quota-backend-bytes", &quota])?;
+    let (retcd, etcd) = (subject(), oracle());
+    let cluster = Cluster::start(&[&retcd, &retcd, &etcd], &["--quota-backend-bytes", &quota])?;
     fill(&cluster.members)?;
     ctl(&cluster.members[1]).run(&["del", "--prefix", "fill/"])?.success()?;
     for _ in 0..30 {
@@ -401,10 +401,10 @@ fn the_file_follows_the_data_and_etcd_goes_on_with_it() -> anyhow::Result<()> {
     member.kill()?;
     std::fs::copy(db, member.dir().join("copy.db"))?;
     // `snapshot status` runs bbolt's consistency check.
-    let ran =
-        Utl { program: real("3.5", "etcdutl") }.run(member.dir(), &["snapshot", "status", "copy.db"])?;
+    let ran = Utl { program: upstream_binary("3.5", "etcdutl") }
+        .run(member.dir(), &["snapshot", "status", "copy.db"])?;
     ensure!(ran.code == 0, "{ran:?}");
-    member.use_program(&yardstick());
+    member.use_program(&oracle());
     member.run()?;
     before.check_equal(&block_on(Facts::collect(&member.authority()))?)?;
     write(&member, "by etcd".to_owned(), &value)

@@ -3,7 +3,7 @@
 use anyhow::{Context, ensure};
 use interop::cluster::{Cluster, ctl, eventually};
 use interop::member::Member;
-use interop::programs::{subject, yardstick};
+use interop::programs::{oracle, subject};
 
 use crate::corruption::page_checksums::database;
 use crate::space::recovery::{QUOTA, fill, is_refused, takes_writes, value_of, with_recovery};
@@ -100,7 +100,7 @@ fn the_retention_of_another_member_is_kept() -> anyhow::Result<()> {
 /// too small.
 #[test]
 fn data_that_exceed_the_quota_at_the_start_keep_their_history() -> anyhow::Result<()> {
-    let mut member = Member::start(&yardstick(), &["--quota-backend-bytes", &QUOTA.to_string()])?;
+    let mut member = Member::start(&oracle(), &["--quota-backend-bytes", &QUOTA.to_string()])?;
     write_history(&member)?;
     fill(std::slice::from_ref(&member))?;
     member.stop()?;

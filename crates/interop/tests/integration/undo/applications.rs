@@ -3,7 +3,7 @@
 use anyhow::ensure;
 use interop::cluster::write_key;
 use interop::member::Member;
-use interop::programs::yardstick;
+use interop::programs::oracle;
 use serde_json::json;
 
 use crate::backup::{assert_has, expect, facts, with_client};
@@ -104,7 +104,7 @@ fn a_helm_release_that_stays_marked_is_named_with_its_repair() -> anyhow::Result
 
 #[test]
 fn a_released_lock_returns_only_if_it_is_named() -> anyhow::Result<()> {
-    let member = Member::start(&yardstick(), &[])?;
+    let member = Member::start(&oracle(), &[])?;
     with_client(&member, async |client| {
         Ok(client.call(client::proto::etcdserverpb::LeaseGrantRequest { id: 0xabc, ttl: 1000 }).await?)
     })?;

@@ -3,7 +3,7 @@
 use anyhow::ensure;
 use interop::cluster::write_key;
 use interop::member::Member;
-use interop::programs::yardstick;
+use interop::programs::oracle;
 use serde_json::json;
 
 use crate::backup::{assert_has, expect};
@@ -99,7 +99,7 @@ fn what_churn_deletes_is_churn() -> anyhow::Result<()> {
 
 #[test]
 fn printed_commands_reverse_overwrites_and_replace_a_key_that_was_created_again() -> anyhow::Result<()> {
-    let member = Member::start(&yardstick(), &[])?;
+    let member = Member::start(&oracle(), &[])?;
     run_all(&member, "put a/1 old; put a/2 old; put a/3 old; put a/4 old; put a/5 old")?;
     run_all(
         &member,
@@ -146,7 +146,7 @@ fn a_status_update_is_no_overwrite_and_does_not_hide_one() -> anyhow::Result<()>
 
 #[test]
 fn many_kept_keys_are_counted() -> anyhow::Result<()> {
-    let member = Member::start(&yardstick(), &[])?;
+    let member = Member::start(&oracle(), &[])?;
     let write_all = |value: &'static str| {
         (10..31).try_for_each(|number| write_key(&member, format!("a/{number}"), value))
     };
@@ -162,7 +162,7 @@ fn many_kept_keys_are_counted() -> anyhow::Result<()> {
 
 #[test]
 fn keys_are_selected_as_for_del() -> anyhow::Result<()> {
-    let member = Member::start(&yardstick(), &[])?;
+    let member = Member::start(&oracle(), &[])?;
     run_all(&member, "put a 1; put ab 2; del a --prefix")?;
     for (code, line, part) in [
         (0, "undo a --prefix --dry-run --revisions=4 --yes", "re-create 2 keys. Nothing was written"),

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use anyhow::ensure;
 use interop::member::Member;
-use interop::programs::yardstick;
+use interop::programs::oracle;
 
 use crate::backup::import::{restore_upstream, save};
 use crate::backup::{assert_has, expect};
@@ -16,7 +16,7 @@ const SEARCH: &str = "undo --prefix=a/ --dry-run";
 
 #[test]
 fn searches_share_one_snapshot_and_use_it_after_a_compaction() -> anyhow::Result<()> {
-    let member = Member::start(&yardstick(), &[])?;
+    let member = Member::start(&oracle(), &[])?;
     run_all(&member, "put a/1 1; put a/2 2; del a/1")?;
     let first = commands(&search(&member, 0, SEARCH)?);
 
@@ -40,7 +40,7 @@ fn searches_share_one_snapshot_and_use_it_after_a_compaction() -> anyhow::Result
 
 #[test]
 fn a_snapshot_that_is_not_trusted_is_only_named() -> anyhow::Result<()> {
-    let member = Member::start(&yardstick(), &[])?;
+    let member = Member::start(&oracle(), &[])?;
     run_all(&member, "put b 1; put a/1 1; del a/1")?;
     search(&member, 0, SEARCH)?;
     let file = scratch_files(&member)?.remove(0);
@@ -76,7 +76,7 @@ fn a_snapshot_that_is_not_trusted_is_only_named() -> anyhow::Result<()> {
 
 #[test]
 fn an_unrelated_snapshot_does_not_make_a_search_incomplete() -> anyhow::Result<()> {
-    let member = Member::start(&yardstick(), &[])?;
+    let member = Member::start(&oracle(), &[])?;
     run_all(&member, "put b 1")?;
     search(&member, 0, SEARCH)?;
     run_all(&member, "put c 1; put c 2; compaction 4 --physical; put a/1 1; del a/1")?;
@@ -90,7 +90,7 @@ fn an_unrelated_snapshot_does_not_make_a_search_incomplete() -> anyhow::Result<(
 
 #[test]
 fn a_gap_after_an_earlier_snapshot_is_a_problem_only_if_its_period_was_requested() -> anyhow::Result<()> {
-    let member = Member::start(&yardstick(), &[])?;
+    let member = Member::start(&oracle(), &[])?;
     run_all(&member, "put b 1; put a/0 0; del a/0")?;
     search(&member, 0, SEARCH)?;
     let earlier = format!("--snapshot={}", scratch_files(&member)?[0].display());
@@ -117,7 +117,7 @@ fn a_gap_after_an_earlier_snapshot_is_a_problem_only_if_its_period_was_requested
 
 #[test]
 fn a_gap_after_the_newest_incident_makes_the_search_incomplete() -> anyhow::Result<()> {
-    let member = Member::start(&yardstick(), &[])?;
+    let member = Member::start(&oracle(), &[])?;
     run_all(&member, "put b 1; put a/0 old; del a/0")?;
     search(&member, 0, SEARCH)?;
     run_all(&member, "put a/0 new; del a/0; put c 1; put c 2; compaction 8 --physical")?;
@@ -128,7 +128,7 @@ fn a_gap_after_the_newest_incident_makes_the_search_incomplete() -> anyhow::Resu
 
 #[test]
 fn a_snapshot_that_another_search_is_reading_is_not_replaced() -> anyhow::Result<()> {
-    let member = Member::start(&yardstick(), &[])?;
+    let member = Member::start(&oracle(), &[])?;
     run_all(&member, "put a/1 1; del a/1")?;
     search(&member, 0, SEARCH)?;
 
@@ -144,7 +144,7 @@ fn a_snapshot_that_another_search_is_reading_is_not_replaced() -> anyhow::Result
 
 #[test]
 fn explicit_revisions_work_in_a_shared_scratch_directory() -> anyhow::Result<()> {
-    let member = Member::start(&yardstick(), &[])?;
+    let member = Member::start(&oracle(), &[])?;
     run_all(&member, "put a/1 1; del a/1")?;
     let found = commands(&search(&member, 0, SEARCH)?);
     run_all(&member, "put b 1; compaction 4 --physical; put b 2")?;
@@ -159,7 +159,7 @@ fn explicit_revisions_work_in_a_shared_scratch_directory() -> anyhow::Result<()>
 
 #[test]
 fn a_snapshot_from_before_a_restore_is_neither_used_nor_replaced() -> anyhow::Result<()> {
-    let mut member = Member::start(&yardstick(), &[])?;
+    let mut member = Member::start(&oracle(), &[])?;
     run_all(&member, "put b 1; put b 2; put b 3; put b 4")?;
     let seed = save(&member, "seed.db")?;
     run_all(&member, "put a/1 abandoned; del a/1")?;
@@ -181,7 +181,7 @@ fn a_snapshot_with_overwritten_values_is_kept() -> anyhow::Result<()> {
     for (accident, revision) in
         [("put a/2 wrong; del a/1", 6), ("del a/1; put a/2 wrong", 5), ("put b wrong; del a/1", 6)]
     {
-        let member = Member::start(&yardstick(), &[])?;
+        let member = Member::start(&oracle(), &[])?;
         let empty = save(&member, "empty.db")?;
         run_all(&member, &format!("put a/1 1; put a/2 2; put b 1; {accident}"))?;
 

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use anyhow::{Context as _, ensure};
 use interop::cluster::write_key;
 use interop::member::Member;
-use interop::programs::yardstick;
+use interop::programs::oracle;
 use serde_json::{Value, json};
 
 use crate::backup::import::save;
@@ -24,7 +24,7 @@ pub struct Objects {
 impl Objects {
     pub fn start(root: &'static str) -> anyhow::Result<Self> {
         let mut objects =
-            Self { member: Member::start(&yardstick(), &[])?, root, written: BTreeMap::new(), created: 0 };
+            Self { member: Member::start(&oracle(), &[])?, root, written: BTreeMap::new(), created: 0 };
         objects.create(&["namespaces/kube-system", "namespaces/shop"], None)?;
         Ok(objects)
     }

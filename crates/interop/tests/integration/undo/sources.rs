@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use anyhow::{Context as _, ensure};
 use interop::cluster::Cluster;
 use interop::member::Member;
-use interop::programs::yardstick;
+use interop::programs::oracle;
 
 use crate::backup::history::archived_member;
 use crate::backup::import::{restore_upstream, save};
@@ -43,7 +43,7 @@ pub fn grant(member: &Member) -> anyhow::Result<String> {
 
 #[test]
 fn an_incident_is_undone_from_the_saved_snapshot_after_a_compaction() -> anyhow::Result<()> {
-    let member = Member::start(&yardstick(), &[])?;
+    let member = Member::start(&oracle(), &[])?;
     let lease = grant(&member)?;
     run_all(
         &member,
@@ -72,7 +72,7 @@ fn an_incident_is_undone_from_the_saved_snapshot_after_a_compaction() -> anyhow:
 #[test]
 fn a_search_with_a_mistyped_prefix_keeps_its_snapshot_for_the_second_try() -> anyhow::Result<()> {
     for command in ["undo --dry-run", "history"] {
-        let member = Member::start(&yardstick(), &[])?;
+        let member = Member::start(&oracle(), &[])?;
         run_all(&member, "put a/1 1; del a/1; put b 1")?;
 
         let printed = search(&member, 0, &format!("{command} --prefix=typo"))?;
@@ -92,7 +92,7 @@ fn a_search_with_a_mistyped_prefix_keeps_its_snapshot_for_the_second_try() -> an
 #[test]
 fn a_widened_range_restores_last_values_and_overwrites_nothing() -> anyhow::Result<()> {
     for uses_snapshot in [false, true] {
-        let member = Member::start(&yardstick(), &[])?;
+        let member = Member::start(&oracle(), &[])?;
         run_all(
             &member,
             "put a/1 old; put a/2 old; put a/3 old; del a/1; put a/2 new; put a/3 new; put a/4 new; del a/2",
@@ -112,7 +112,7 @@ fn a_widened_range_restores_last_values_and_overwrites_nothing() -> anyhow::Resu
 
 #[test]
 fn an_accident_that_reaches_beyond_the_search_is_not_called_complete() -> anyhow::Result<()> {
-    let member = Member::start(&yardstick(), &[])?;
+    let member = Member::start(&oracle(), &[])?;
     let empty = save(&member, "empty.db")?;
     run_all(&member, "put a/1 1; put a/2 2; put a/3 3; del a/1; compaction 5; del a/2")?;
     let after_gap = commands(&search(&member, 2, &format!("undo --prefix=a/ --dry-run --snapshot={empty}"))?);
@@ -133,7 +133,7 @@ fn an_accident_that_reaches_beyond_the_search_is_not_called_complete() -> anyhow
 #[test]
 fn the_new_snapshot_is_deleted_only_if_nothing_else_was_lost() -> anyhow::Result<()> {
     for (prefix, kept) in [("a/ --deletes-only", 0), ("a/1 --deletes-only", 1), ("a/", 1), ("typo", 1)] {
-        let member = Member::start(&yardstick(), &[])?;
+        let member = Member::start(&oracle(), &[])?;
         let older = save(&member, "older.db")?;
         run_all(&member, "put a/1 1; put a/2 2; del a/ --prefix")?;
 
@@ -145,7 +145,7 @@ fn the_new_snapshot_is_deleted_only_if_nothing_else_was_lost() -> anyhow::Result
 
 #[test]
 fn all_keys_are_selected_only_on_purpose() -> anyhow::Result<()> {
-    let member = Member::start(&yardstick(), &[])?;
+    let member = Member::start(&oracle(), &[])?;
     run_all(&member, "put a/1 1; put /b 1; put c 1; del ! --from-key; put c 2; del c")?;
     for (code, selection) in [(128, "--prefix="), (1, "--all-keys="), (128, "--all-keys --prefix=a")] {
         search(&member, code, &format!("undo {selection} --dry-run"))?;
@@ -158,7 +158,7 @@ fn all_keys_are_selected_only_on_purpose() -> anyhow::Result<()> {
 
 #[test]
 fn snapshots_and_a_wal_are_joined() -> anyhow::Result<()> {
-    let member = Member::start(&yardstick(), &[])?;
+    let member = Member::start(&oracle(), &[])?;
     run_all(&member, "put a/0 old; put a/1 old")?;
     let nightly = format!("--snapshot={}", save(&member, "nightly.db")?);
     run_all(&member, "del a/0; put a/1 new; put a/2 new; compaction 6; del a/ --prefix; put a/3 later")?;
@@ -188,7 +188,7 @@ fn snapshots_and_a_wal_are_joined() -> anyhow::Result<()> {
 
 #[test]
 fn a_snapshot_of_another_history_is_not_used() -> anyhow::Result<()> {
-    let mut member = Member::start(&yardstick(), &[])?;
+    let mut member = Member::start(&oracle(), &[])?;
     run_all(&member, "put b 1")?;
     let seed = save(&member, "seed.db")?;
     restore_upstream(&mut member, &seed)?;
@@ -206,7 +206,7 @@ fn a_snapshot_of_another_history_is_not_used() -> anyhow::Result<()> {
     );
 
     // Nothing contradicts a snapshot of another cluster if every record of its revisions is compacted.
-    let other = Member::start(&yardstick(), &[])?;
+    let other = Member::start(&oracle(), &[])?;
     run_all(&other, "put c 1; put c 2; put c 3; put c 4; compaction 5 --physical")?;
     assert_has(
         &search(&other, 1, &format!("{undo} --deletes-only --revisions=4 --yes"))?,
@@ -280,7 +280,7 @@ fn the_newest_timeline_is_the_default() -> anyhow::Result<()> {
 
 #[test]
 fn a_user_without_root_undoes_from_the_live_history() -> anyhow::Result<()> {
-    let member = Member::start(&yardstick(), &["--bcrypt-cost=4"])?;
+    let member = Member::start(&oracle(), &["--bcrypt-cost=4"])?;
     let [own, foreign] = [grant(&member)?, grant(&member)?];
     run_all(
         &member,
@@ -308,7 +308,7 @@ fn a_user_without_root_undoes_from_the_live_history() -> anyhow::Result<()> {
 
 #[test]
 fn a_copied_database_and_the_wal_of_a_later_member_are_accepted() -> anyhow::Result<()> {
-    let mut cluster = Cluster::start(&[&yardstick()], &[])?;
+    let mut cluster = Cluster::start(&[&oracle()], &[])?;
     let first = &mut cluster.members[0];
     run_all(first, "put a/1 1")?;
     first.stop()?;
@@ -316,7 +316,7 @@ fn a_copied_database_and_the_wal_of_a_later_member_are_accepted() -> anyhow::Res
     std::fs::copy(first.data_dir().join("member/snap/db"), &copy)?;
     first.run()?;
 
-    let joined = cluster.join(&yardstick(), &[], &[])?;
+    let joined = cluster.join(&oracle(), &[], &[])?;
     cluster.members[joined].wait_serving()?;
     let member = &cluster.members[joined];
     run_all(member, "del a/1; put b 1; compaction 4")?;

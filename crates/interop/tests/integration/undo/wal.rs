@@ -2,7 +2,7 @@
 
 use anyhow::{Context as _, ensure};
 use interop::member::Member;
-use interop::programs::yardstick;
+use interop::programs::oracle;
 
 use crate::backup::import::{restore_upstream, save};
 use crate::backup::{assert_has, ctl, expect, facts};
@@ -10,7 +10,7 @@ use crate::undo::sources::{commands, grant, run_all, scratch_files, search, valu
 
 /// Returns a member whose WAL begins after the put of `a/old`, and the flag that names the WAL.
 fn member_with_short_wal() -> anyhow::Result<(Member, String)> {
-    let mut member = Member::start(&yardstick(), &[])?;
+    let mut member = Member::start(&oracle(), &[])?;
     run_all(&member, "put a/old 1; put b 1")?;
     let seed = save(&member, "seed.db")?;
     restore_upstream(&mut member, &seed)?;

@@ -13,7 +13,7 @@ use anyhow::ensure;
 use env::{Random, SeededRandom};
 use interop::cluster::{Cluster, POLL_INTERVAL, WAIT_TIMEOUT, ask, eventually};
 use interop::member::Member;
-use interop::programs::{ours, subject};
+use interop::programs::{retcd_binary, subject};
 use interop::scripts::put;
 use interop::utl::Utl;
 use proto::etcdserverpb as pb;
@@ -162,7 +162,7 @@ impl Case {
                     member.empty()?;
                     let file = member.dir().with_extension("early").join("data/member/snap/db");
                     let name = format!("n{number}");
-                    Utl { program: ours("etcdutl") }.restore(
+                    Utl { program: retcd_binary("etcdutl") }.restore(
                         &file,
                         member,
                         &name,

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use interop::member::Member;
-use interop::programs::{Program, subject, yardstick};
+use interop::programs::{Program, oracle, subject};
 use serde_json::Value;
 use tls::ca::{Ca, Leaf};
 
@@ -63,7 +63,7 @@ pub struct Node {
 }
 
 fn program(is_upstream: bool) -> Program {
-    if is_upstream { yardstick() } else { subject() }
+    if is_upstream { oracle() } else { subject() }
 }
 
 impl Node {

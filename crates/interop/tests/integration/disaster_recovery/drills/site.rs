@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
-use interop::programs::{etcd_version, ours, real};
+use interop::programs::{etcd_version, retcd_binary, upstream_binary};
 use interop::utl::Utl;
 use proto::etcdserverpb as pb;
 
@@ -192,9 +192,9 @@ impl Site {
     pub fn run_tool(&self, number: usize, release: Option<&str>, args: &[&str]) -> anyhow::Result<()> {
         let node = &self.nodes[number];
         let program = match release.or(node.is_upstream.then(etcd_version)) {
-            Some("3.4") => real("3.4", "etcdctl"),
-            Some(release) => real(release, "etcdutl"),
-            None => ours("etcdutl"),
+            Some("3.4") => upstream_binary("3.4", "etcdctl"),
+            Some(release) => upstream_binary(release, "etcdutl"),
+            None => retcd_binary("etcdutl"),
         };
 
         let ran = Utl { program }.run(node.member.dir(), &[args, &["--data-dir=data"]].concat())?;

@@ -2,7 +2,7 @@
 
 use anyhow::ensure;
 use interop::member::Member;
-use interop::programs::{ours, subject_as, yardstick};
+use interop::programs::{oracle, retcd_binary, subject_as};
 use interop::terminal::run_typed;
 use interop::utl::Utl;
 
@@ -16,7 +16,7 @@ fn an_archive_may_be_a_relative_path_and_a_time_may_be_relative() -> anyhow::Res
     tool(member.client_url()).run(&["backup", "now"])?.success()?;
     drop(member);
 
-    let etcdutl = |args: &[&str]| Utl { program: ours("etcdutl") }.run(dir.path(), args);
+    let etcdutl = |args: &[&str]| Utl { program: retcd_binary("etcdutl") }.run(dir.path(), args);
     for args in [&["backup", "copy", "./archive", "./copies/first"][..], &["backup", "list", "copies/first"]]
     {
         let ran = etcdutl(args)?;
@@ -39,7 +39,7 @@ fn an_archive_may_be_a_relative_path_and_a_time_may_be_relative() -> anyhow::Res
 #[test]
 fn the_status_says_once_why_there_is_no_backup() -> anyhow::Result<()> {
     for (program, reason) in
-        [(subject_as("3.7"), "continuous backup is off"), (yardstick(), "has no backup service")]
+        [(subject_as("3.7"), "continuous backup is off"), (oracle(), "has no backup service")]
     {
         let member = Member::start(&program, &[])?;
         let ran = tool(member.client_url()).run(&["backup", "status"])?;
@@ -65,7 +65,7 @@ fn a_command_says_that_it_waits_for_a_running_member() -> anyhow::Result<()> {
     let member = Member::start(&subject_as("3.7"), &[])?;
     for line in ["check --data-dir data", "snapshot status data/member/snap/db", "defrag --data-dir data"] {
         let args: Vec<_> = line.split(' ').chain(["--timeout=1200ms"]).collect();
-        let ran = Utl { program: ours("etcdutl") }.run(member.dir(), &args)?;
+        let ran = Utl { program: retcd_binary("etcdutl") }.run(member.dir(), &args)?;
         ensure!(ran.code != 0 && ran.stderr.contains("Waiting for up to 1.2s"), "{line}: {ran:?}");
     }
     Ok(())

@@ -14,10 +14,10 @@ use anyhow::{Context as _, ensure};
 use interop::cluster::Cluster;
 use interop::ctl::{Ctl, Ran};
 use interop::member::{Member, free_port};
-use interop::programs::{ours, subject_as};
+use interop::programs::{retcd_binary, subject_as};
 
 fn tool(endpoint: String) -> Ctl {
-    Ctl { program: ours("etcdctl"), endpoint }
+    Ctl { program: retcd_binary("etcdctl"), endpoint }
 }
 
 #[test]
@@ -104,7 +104,7 @@ fn a_wrong_address_ends_in_one_sentence() -> anyhow::Result<()> {
     // A member that waits for its quorum leaves connections in the backlog, as this listener does.
     let silent = std::net::TcpListener::bind("127.0.0.1:0")?;
     for scheme in ["http", "https"] {
-        let ran = Command::new(ours("etcdctl"))
+        let ran = Command::new(retcd_binary("etcdctl"))
             .args(["get", "k", "--dial-timeout=1s", "--command-timeout=3s"])
             .arg(format!("--endpoints={scheme}://{}", silent.local_addr()?))
             .output()?;
@@ -166,7 +166,7 @@ fn hear(lines: &Receiver<String>, words: &str) -> anyhow::Result<()> {
 fn a_watch_says_when_its_member_is_gone_and_when_it_is_back() -> anyhow::Result<()> {
     let mut member = Member::start(&subject_as("3.7"), &[])?;
     tool(member.client_url()).run(&["put", "k", "v"])?.success()?;
-    let mut watch = Command::new(ours("etcdctl"))
+    let mut watch = Command::new(retcd_binary("etcdctl"))
         .args(["--endpoints", &member.client_url(), "--command-timeout=200ms", "watch", "k", "--rev=1"])
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())

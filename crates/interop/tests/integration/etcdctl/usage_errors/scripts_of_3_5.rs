@@ -11,7 +11,7 @@ use anyhow::{Context as _, ensure};
 use interop::cluster::{Cluster, eventually};
 use interop::ctl::Ctl;
 use interop::member::{Member, free_port};
-use interop::programs::{ours, real, subject_as, upstream};
+use interop::programs::{retcd_binary, subject_as, upstream, upstream_binary};
 use interop::utl::Utl;
 use rustix::process::{Pid, Signal, kill_process};
 
@@ -53,28 +53,31 @@ fn commands_on_files_work_as_in_3_5() -> anyhow::Result<()> {
         "snapshot restore s.db --bump-revision 5",
         "defrag --data-dir data",
     ] {
-        let (theirs, our) =
-            (offline(&real("3.5", "etcdctl"), &dir, line)?, offline(&ours("etcdctl"), &dir, line)?);
+        let (etcd, retcd) = (
+            offline(&upstream_binary("3.5", "etcdctl"), &dir, line)?,
+            offline(&retcd_binary("etcdctl"), &dir, line)?,
+        );
         assert_eq!(
-            (our.code, &with_ascii_borders(&our.stdout), our.messages()),
-            (theirs.code, &theirs.stdout, theirs.messages()),
+            (retcd.code, &with_ascii_borders(&retcd.stdout), retcd.messages()),
+            (etcd.code, &etcd.stdout, etcd.messages()),
             "{line}"
         );
-        ensure!(our.stderr.starts_with("Deprecated: Use `etcdutl "), "{line}: {our:?}");
+        ensure!(retcd.stderr.starts_with("Deprecated: Use `etcdutl "), "{line}: {retcd:?}");
     }
 
     let mut gzip =
         flate2::write::GzEncoder::new(File::create(dir.join("s.gz"))?, flate2::Compression::fast());
     gzip.write_all(&std::fs::read(dir.join("s.db"))?)?;
     gzip.finish()?;
-    let status =
-        |file| offline(&ours("etcdctl"), &dir, &format!("snapshot status {file}")).map(|ran| ran.stdout);
+    let status = |file| {
+        offline(&retcd_binary("etcdctl"), &dir, &format!("snapshot status {file}")).map(|ran| ran.stdout)
+    };
     assert_eq!(status("s.gz")?, status("s.db")?);
 
     // The server log is on a full disk too.
     member.empty()?;
     let peer = format!("http://{}", member.peer_authority());
-    let restored = Command::new(ours("etcdctl"))
+    let restored = Command::new(retcd_binary("etcdctl"))
         .args(["snapshot", "restore", "s.gz", "--name=m1", "--data-dir=data", "--cert=/nowhere"])
         .args([format!("--initial-cluster=m1={peer}"), format!("--initial-advertise-peer-urls={peer}")])
         .current_dir(&dir)
@@ -107,7 +110,7 @@ fn the_v2_backup_of_a_busy_member_has_every_acknowledged_write() -> anyhow::Resu
                 eventually("writes", || Ok(written.load(Ordering::SeqCst) >= 12)).and_then(|()| {
                     let acknowledged = written.load(Ordering::SeqCst);
                     let args = ["backup", "--data-dir", "data", "--backup-dir", "copy/data"];
-                    let ran = Utl { program: ours(program) }.run_with(
+                    let ran = Utl { program: retcd_binary(program) }.run_with(
                         member.dir(),
                         &args,
                         &[("ETCDCTL_API", "2")],
@@ -149,7 +152,7 @@ fn a_peer_url_or_a_bare_port_leads_to_that_member() -> anyhow::Result<()> {
     let peer = format!("http://{}", cluster.members[0].peer_authority());
     let ran = tool(peer.clone()).run(&["member", "list"])?;
     ensure!(ran.stdout.lines().count() == 2 && ran.stderr.contains("is a peer URL"), "{ran:?}");
-    let ran = Ctl { program: real("3.5", "etcdctl"), endpoint: peer }.run(&[
+    let ran = Ctl { program: upstream_binary("3.5", "etcdctl"), endpoint: peer }.run(&[
         "get",
         "k",
         "--command-timeout=500ms",
@@ -191,7 +194,7 @@ fn an_encrypted_peer_url_never_leads_to_plain_text() -> anyhow::Result<()> {
 fn signals_and_closed_pipes_are_handled_as_in_go() -> anyhow::Result<()> {
     let member = Member::start(&subject_as("3.7"), &[])?;
     run(&member, &["put", "k", "v"])?;
-    for program in [real("3.5", "etcdctl"), ours("etcdctl")] {
+    for program in [upstream_binary("3.5", "etcdctl"), retcd_binary("etcdctl")] {
         let mut watch = Command::new(&program)
             .args(["--endpoints", &member.client_url(), "watch", "k", "--rev=1"])
             .stdout(Stdio::piped())
