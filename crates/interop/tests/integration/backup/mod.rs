@@ -3,23 +3,17 @@
 
 mod drill;
 mod faults;
-mod history;
-mod import;
+pub mod history;
+pub mod import;
+pub mod offline_changes;
 mod outage;
-mod place;
+pub mod place;
 mod restore;
 mod revert;
 mod safety;
 mod servers;
 mod settings;
 mod status;
-mod undo;
-mod undo_applications;
-mod undo_evidence;
-mod undo_incidents;
-mod undo_kubernetes;
-mod undo_sources;
-mod undo_wal;
 
 use std::time::{Duration, Instant};
 
@@ -30,12 +24,12 @@ use interop::ctl::Ctl;
 use interop::facts::Facts;
 use interop::http;
 use interop::member::Member;
-use interop::programs::{ours, subject, subject_as, yardstick};
+use interop::programs::{oracle, retcd_binary, subject, subject_as};
 use interop::proxy::Net;
 use place::Place;
 
-fn ctl(member: &Member) -> Ctl {
-    Ctl { program: ours("etcdctl"), endpoint: member.client_url() }
+pub fn ctl(member: &Member) -> Ctl {
+    Ctl { program: retcd_binary("etcdctl"), endpoint: member.client_url() }
 }
 
 fn run(member: &Member, args: &[&str]) -> anyhow::Result<String> {
@@ -43,13 +37,13 @@ fn run(member: &Member, args: &[&str]) -> anyhow::Result<String> {
 }
 
 /// Runs etcdctl with the words of `line`. Checks its exit code, and returns all that it printed.
-fn expect(member: &Member, code: i32, line: &str) -> anyhow::Result<String> {
+pub fn expect(member: &Member, code: i32, line: &str) -> anyhow::Result<String> {
     let ran = ctl(member).run(&Vec::from_iter(line.split(' ')))?;
     ensure!(ran.code == code, "{line}: {ran:?}");
     Ok(ran.stdout + &ran.stderr)
 }
 
-fn with_client<T>(
+pub fn with_client<T>(
     member: &Member,
     work: impl AsyncFnOnce(client::Client) -> anyhow::Result<T>,
 ) -> anyhow::Result<T> {
@@ -59,11 +53,11 @@ fn with_client<T>(
 }
 
 #[track_caller]
-fn assert_has(text: &str, part: &str) {
+pub fn assert_has(text: &str, part: &str) {
     assert!(text.contains(part), "{part:?} is missing from:\n{text}");
 }
 
-fn facts(member: &Member) -> anyhow::Result<Facts> {
+pub fn facts(member: &Member) -> anyhow::Result<Facts> {
     block_on(Facts::collect(&member.authority()))
 }
 
@@ -123,7 +117,7 @@ fn a_lost_member_comes_back_as_of_any_moment() -> anyhow::Result<()> {
         }
         place.restore(&member, "m1", &cluster, &point)?;
         if point[0] == "--to-time" {
-            let mut official = Member::prepare(&yardstick(), &[], &dir.path().join("official"))?;
+            let mut official = Member::prepare(&oracle(), &[], &dir.path().join("official"))?;
             std::fs::rename(member.data_dir(), official.data_dir())?;
             official.run()?;
             before.check_equal(&facts(&official)?)?;
@@ -230,7 +224,7 @@ fn a_store_that_was_gone_gets_everything() -> anyhow::Result<()> {
     for number in 0..40 {
         run(&member, &["put", &format!("key/{number}"), &"x".repeat(2000)])?;
     }
-    eventually("the trouble is told", || {
+    eventually("the error is reported", || {
         Ok(std::fs::read_to_string(member.log_file())?.contains("backups are not stored"))
     })?;
     std::fs::remove_file(&there)?;
@@ -245,7 +239,7 @@ fn a_store_that_was_gone_gets_everything() -> anyhow::Result<()> {
 #[test]
 fn a_learner_backs_up_official_members() -> anyhow::Result<()> {
     let place = Place::directory()?;
-    let official = yardstick();
+    let official = oracle();
     let mut cluster = Cluster::start(&[&official; 3], &[])?;
     fill(&cluster.members[0], "one")?;
     cluster.join(&subject(), &["--learner"], &["--backup-url", &place.url])?;
