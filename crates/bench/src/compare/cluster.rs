@@ -6,6 +6,7 @@ use anyhow::{Context, ensure};
 use proto::etcdserverpb::{MoveLeaderRequest, MoveLeaderResponse, StatusRequest, StatusResponse};
 use tokio::task::LocalSet;
 
+use super::serial_threads::Sample;
 use super::small::{checked, figures_of, plan_of};
 use super::{Bench, Figures, STOP_TIMEOUT, Scenario, failover, slow_disk};
 use crate::load;
@@ -61,7 +62,14 @@ pub(super) fn round(bench: &Bench<'_>, which: usize, scenario: Scenario) -> anyh
         Scenario::ClusterGet => vec![format!("{}://{}", scheme(), find_member(&servers, false)?.authority)],
         _ => servers.iter().map(|server| format!("{}://{}", scheme(), server.authority)).collect(),
     };
+    let leader = find_member(&servers, true)?;
+    let before = Sample::take(leader)?;
     let report = load::run(&plan)?;
+    let leader_figures = match scenario {
+        Scenario::ClusterPut => Sample::take(leader)?.per_put_since(&before)?,
+        _ => Vec::new(),
+    };
+
     // An etcd member refuses its own clients' puts while it cannot apply entries as fast as retcd commits them.
     let is_expected = report.first_error.as_ref().is_none_or(|error| error.contains("too many requests"));
     let figures = if bench.plan.mix.is_some() && scenario == Scenario::ClusterPut && is_expected {
@@ -75,7 +83,7 @@ pub(super) fn round(bench: &Bench<'_>, which: usize, scenario: Scenario) -> anyh
         server.stop(STOP_TIMEOUT)?;
     }
     std::fs::remove_dir_all(&dir)?;
-    Ok(figures)
+    Ok([figures, leader_figures].concat())
 }
 
 pub(super) fn plans(bench: &Bench<'_>, which: usize, dir: &std::path::Path) -> Vec<ServerPlan> {

@@ -18,6 +18,7 @@ mod memory;
 mod production;
 mod resume;
 mod scale;
+mod serial_threads;
 mod slow_disk;
 mod small;
 mod start;

@@ -2,7 +2,7 @@
 
 use std::fmt::Write;
 
-use super::{Placement, Results};
+use super::{Placement, Results, median, serial_threads};
 
 /// A performance goal for a row.
 #[derive(Clone, Copy, Debug)]
@@ -357,6 +357,11 @@ pub fn render(runs: &[Results]) -> String {
                 let goals = if placement == Placement::One { row.one } else { row.both };
                 table.row(&what, placement, values, row.unit, goals);
             }
+            for (thread, metric) in serial_threads::THREADS {
+                let Some(values) = results.values[&placement].get(metric) else { continue };
+                let what = format!("three members: CPU per put of the leader's {thread} thread, µs");
+                table.row_without_ratio(&what, placement, values.each_ref().map(|rounds| median(rounds)));
+            }
             let Some(idle) = results.medians(placement, "large.idle_p999_us") else { continue };
             for (what, metric, goals) in RELATIVE_TO_IDLE {
                 let Some([a, b]) = results.medians(placement, metric) else { continue };
@@ -368,8 +373,7 @@ pub fn render(runs: &[Results]) -> String {
         }
         for (placement, rows) in &results.scale {
             for row in rows {
-                let [a, b] = row.values.map(|value| value.map(number).unwrap_or_default());
-                let _ = writeln!(table.rows, "| {} | {} | {a} | {b} | |", row.what, placement.name());
+                table.row_without_ratio(&row.what, *placement, row.values);
             }
         }
         let _ = writeln!(
@@ -404,6 +408,11 @@ struct Table {
 }
 
 impl Table {
+    fn row_without_ratio(&mut self, what: &str, placement: Placement, values: [Option<f64>; 2]) {
+        let [a, b] = values.map(|value| value.map(number).unwrap_or_default());
+        let _ = writeln!(self.rows, "| {what} | {} | {a} | {b} | |", placement.name());
+    }
+
     fn row(&mut self, what: &str, placement: Placement, [a, b]: [f64; 2], unit: &str, goals: [Goal; 2]) {
         let (place, ratio) =
             (placement.name(), if a == 0.0 { String::new() } else { format!("{:.2}", b / a) });
