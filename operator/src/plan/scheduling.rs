@@ -1,7 +1,8 @@
-//! Keeps the operator from stopping further members for settings that fit on no node.
+//! Keeps the operator from stopping further members while no node takes a new pod.
 //!
-//! No dry run shows that, so the first member that gets such settings stays down. A rolling restart then waits. But a
-//! member that crashes or finds no quorum is replaced outside the rolling restart, and would stay down too.
+//! The cause may be the new settings, or nodes that are cordoned, tainted or full. No dry run shows that, so the first
+//! member that is restarted stays down. A rolling restart then waits. But a member that crashes or finds no quorum is
+//! replaced outside the rolling restart, and would stay down too.
 
 use super::report::Problem;
 use super::world::{Member, PodFailureKind, PodState, World};
@@ -13,16 +14,22 @@ pub(super) fn awaited<'a>(
     constraints: &Constraints,
     member: &Member,
 ) -> Option<&'a Member> {
-    let is_at_risk = constraints.new_placements.contains(&member.name)
+    let is_at_risk = constraints.fallbacks.contains(&member.name)
         && member.pod.as_ref().is_some_and(|pod| pods::is_outdated(world, pod))
         && !member.has_useless_pod()
         && !safety::is_allowed(world, &member.name);
 
-    world.current().filter(|_| is_at_risk).find(|other| is_pending(world, constraints, other))
+    // A member that exceeds its memory limit is unlikely to recover in its pod, so it does not wait for a lost node.
+    let lacks_memory = member.pod_failure().is_some_and(|failure| failure.kind == PodFailureKind::Memory);
+    let holds = |other: &&Member| {
+        is_pending(world, other) && !(lacks_memory && seems_to_lack_its_node(constraints, other))
+    };
+
+    world.current().filter(|_| is_at_risk).find(holds)
 }
 
-/// Returns whether the member is getting the current settings, and they may be why no node starts it.
-fn is_pending(world: &World, constraints: &Constraints, member: &Member) -> bool {
+/// Returns whether the member is getting the current settings, and no node has started it yet.
+fn is_pending(world: &World, member: &Member) -> bool {
     let Some(pod) = member.created_pod() else { return false };
     if member.is_lost() || world.was_removed(member) {
         return false;
@@ -33,14 +40,16 @@ fn is_pending(world: &World, constraints: &Constraints, member: &Member) -> bool
     }
 
     match member.pod_failure() {
-        Some(failure) if failure.kind != PodFailureKind::Schedule => false,
-        // The scheduler reports a lost node and a missing toleration in the same words.
-        Some(failure) => {
-            !problems::lacks_only_its_node(failure) || constraints.lost_tolerations.contains(&member.name)
-        }
+        Some(failure) => failure.kind == PodFailureKind::Schedule,
         // The scheduler's verdict on a young pod is not reported yet.
         None => pod.state == PodState::Down(None) && pod.node.is_none(),
     }
+}
+
+/// The scheduler reports a lost node and a missing toleration in the same words.
+fn seems_to_lack_its_node(constraints: &Constraints, member: &Member) -> bool {
+    member.pod_failure().is_some_and(problems::lacks_only_its_node)
+        && !constraints.lost_tolerations.contains(&member.name)
 }
 
 /// Explains why new settings, which may be meant to end an outage, do not reach a member.
@@ -51,8 +60,8 @@ pub(super) fn problem(world: &World, constraints: &Constraints) -> Option<Proble
     pending.pod_failure()?;
 
     let message = format!(
-        "{} keeps its earlier spec.pod, because the new pod of {} has not started. Next: correct that. Only if the new \
-         settings are not its cause, delete the pod {}",
+        "{} keeps its earlier settings, because the new pod of {} has not started. Next: correct that. Only if a node \
+         can take a new pod of this member, delete the pod {}",
         member.name, pending.name, member.name
     );
     Some(Problem { reason: "Unschedulable", message })

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::Constraints;
 use super::world::{Member, World};
-use crate::api::{PodSettings, Settings};
+use crate::api::Settings;
 
 /// The settings that the cluster's objects hold.
 #[derive(Clone, Debug)]
@@ -52,15 +52,6 @@ impl KnownSettings {
     pub(super) fn fallback(&self, member: &Member) -> Option<Settings> {
         let settings = Settings { release: member.release.clone()?, ..self.last_working(member)?.clone() };
         (settings != self.current).then_some(settings)
-    }
-
-    /// Returns whether the scheduler could tell the current settings from the member's last working ones.
-    pub(super) fn may_change_placement(&self, member: &Member) -> bool {
-        let placement = |settings: &Settings| PodSettings {
-            annotations: BTreeMap::new(),
-            ..settings.pod.clone().unwrap_or_default()
-        };
-        self.last_working(member).is_some_and(|earlier| placement(earlier) != placement(&self.current))
     }
 
     /// Returns whether the member last worked with a toleration that the current settings lack.

@@ -58,7 +58,7 @@ fn settings_that_fit_on_no_node_cost_one_member_even_after_a_crash() {
         let before = pods(&cluster.sim);
 
         crashed.iter().for_each(|name| cluster.sim.crash(name));
-        assert!(cluster.turns(1).says("keeps its earlier spec.pod"));
+        assert!(cluster.turns(1).says("keeps its earlier settings"));
         cluster.turns(20);
         assert_eq!(pods(&cluster.sim), before);
         assert_eq!(cluster.sim.running(), size - 1);
@@ -83,8 +83,8 @@ fn without_a_quorum_new_pod_settings_wait_for_a_terminating_pod_unless_its_node_
         pod.state = PodState::Leaving { stuck };
         pod.is_cut_off = is_cut_off;
 
-        let new_placements = world.members.iter().map(|member| member.name.clone()).collect();
-        decide(&world, &Constraints { new_placements, ..Constraints::default() })
+        let fallbacks = world.members.iter().map(|member| member.name.clone()).collect();
+        decide(&world, &Constraints { fallbacks, ..Constraints::default() })
     };
 
     assert!(matches!(next(false, false), Next::Wait(_)));
@@ -124,9 +124,30 @@ fn a_removed_toleration_costs_one_member_even_after_a_crash() {
     let before = pods(&cluster.sim);
 
     cluster.sim.crash("demo-2");
-    assert!(cluster.turns(1).says("keeps its earlier spec.pod"));
+    assert!(cluster.turns(1).says("keeps its earlier settings"));
     cluster.turns(20);
     assert_eq!(pods(&cluster.sim), before);
+}
+
+#[test]
+fn nodes_that_take_no_new_pod_cost_one_member_even_after_a_crash() {
+    for verdict in [
+        "3 node(s) were unschedulable",
+        "1 node(s) had untolerated taint, 2 node(s) had volume node affinity conflict",
+    ] {
+        let mut cluster = settled(3);
+        cluster.sim.template = 1;
+        cluster.sim.lose_pod("demo-1");
+        cluster.turns(1);
+        cluster.sim.unplace("demo-1", verdict);
+        let before = pods(&cluster.sim);
+
+        cluster.sim.crash("demo-2");
+        assert!(cluster.turns(1).says("keeps its earlier settings"));
+        cluster.turns(20);
+        assert_eq!(pods(&cluster.sim), before);
+        assert!(cluster.sim.has_quorum());
+    }
 }
 
 #[test]
