@@ -29,10 +29,10 @@ const BLOB_BYTES: usize = 32 * 1024;
 /// The time after which a snapshot transfer is aborted if the client reads nothing. The limit is needed because the
 /// database pages of an open snapshot cannot be reused, so the database grows.
 const SEND_TIMEOUT: Duration = Duration::from_secs(10 * 60);
-const BUFFER_BYTES: usize = 8 * BLOB_BYTES;
+const BUFFER_BYTES: usize = 2 * BLOB_BYTES;
 const BUFFERS: usize = 8;
 /// After filling this many buffers, a snapshot lets other long reads have its blocking thread.
-const FILLS_PER_TURN: usize = 32;
+const FILLS_PER_TURN: usize = 128;
 
 /// Handles `Maintenance.Snapshot`. The responses have no header.
 pub async fn snapshot<M: Member>(
