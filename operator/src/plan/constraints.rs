@@ -19,8 +19,6 @@ pub struct Constraints {
     pub recorded_rejections: BTreeMap<String, String>,
     /// The members that have earlier settings to fall back on.
     pub fallbacks: BTreeSet<String>,
-    /// The members that last worked with a toleration which the current settings lack.
-    pub lost_tolerations: BTreeSet<String>,
     /// The members whose data belongs to another namespace, and that namespace.
     pub origins: BTreeMap<String, String>,
 }
@@ -54,12 +52,10 @@ impl Constraints {
     /// Returns the constraints that follow from the cluster's objects, before any step or dry run has failed.
     pub fn new(world: &World, settings: &KnownSettings, origins: &Origins) -> Self {
         let with_fallback = world.current().filter(|member| settings.fallback(member).is_some());
-        let with_lost_toleration = world.current().filter(|member| settings.loses_toleration(member));
 
         Self {
             recorded_rejections: settings.current_rejections(world),
             fallbacks: with_fallback.map(|member| member.name.clone()).collect(),
-            lost_tolerations: with_lost_toleration.map(|member| member.name.clone()).collect(),
             origins: origins.foreign(world),
             ..Self::default()
         }
@@ -114,7 +110,7 @@ impl Constraints {
         if pods.is_empty() {
             problems.extend(admission::problem(world, self));
         }
-        problems.extend(scheduling::problem(world, self));
+        problems.extend(scheduling::problem(world));
         problems
     }
 }

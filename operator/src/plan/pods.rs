@@ -95,7 +95,7 @@ pub fn ensure_pods(world: &World, constraints: &Constraints) -> Option<Decision>
 fn keeps_pod(world: &World, constraints: &Constraints, member: &Member) -> bool {
     awaits_restart(world, member)
         && (admission::holds_restart(world, constraints, member)
-            || scheduling::awaited(world, constraints, member).is_some())
+            || scheduling::awaited(world, member).is_some())
 }
 
 /// Returns whether the member has a pod that could keep running, and that the operator wants to replace.

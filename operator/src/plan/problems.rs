@@ -23,8 +23,6 @@ const FULL_NODES: [&str; 6] = [
     "anti-affinity",
     "topology spread",
 ];
-/// The substring which means that a node does not match the pod's node selector or node affinity.
-const OTHER_LABELS: &str = "Pod's node affinity";
 
 const KEEP_DAMAGED: &str = "keep its PVC, because no sound quorum confirms that its data is not needed. If the other \
     members cannot recover, restore a backup, or fence this member and salvage its files";
@@ -51,12 +49,6 @@ pub(super) fn all(world: &World) -> Vec<Problem> {
 
     found.sort_by_key(|problem| problem.reason == "NotServing");
     found
-}
-
-/// Returns whether the scheduler finds room for a pod, but not on a node that has the pod's volume.
-pub(super) fn lacks_only_its_node(failure: &PodFailure) -> bool {
-    let says = |words: &[&str]| words.iter().any(|words| failure.text.contains(words));
-    says(&BOUND_DISKS) && !says(&FULL_NODES) && !says(&[OTHER_LABELS])
 }
 
 /// Reports a fault among serving voters, such as a broken link.

@@ -3,29 +3,20 @@
 //! The cause may be the new settings, or nodes that are cordoned, tainted or full. No dry run shows that, so the first
 //! member that is restarted stays down. A rolling restart then waits. But a member that crashes or finds no quorum is
 //! replaced outside the rolling restart, and would stay down too.
+//!
+//! The scheduler reports a lost node and a taint on all nodes in the same words, so its reason makes no difference here.
 
 use super::report::Problem;
 use super::world::{Member, PodFailureKind, PodState, World};
-use super::{Constraints, pods, problems, safety};
+use super::{pods, safety};
 
 /// If a member must keep its outdated pod, returns the member whose new pod has to start first.
-pub(super) fn awaited<'a>(
-    world: &'a World,
-    constraints: &Constraints,
-    member: &Member,
-) -> Option<&'a Member> {
-    let is_at_risk = constraints.fallbacks.contains(&member.name)
-        && member.pod.as_ref().is_some_and(|pod| pods::is_outdated(world, pod))
+pub(super) fn awaited<'a>(world: &'a World, member: &Member) -> Option<&'a Member> {
+    let is_at_risk = member.pod.as_ref().is_some_and(|pod| pods::is_outdated(world, pod))
         && !member.has_useless_pod()
         && !safety::is_allowed(world, &member.name);
 
-    // A member that exceeds its memory limit is unlikely to recover in its pod, so it does not wait for a lost node.
-    let lacks_memory = member.pod_failure().is_some_and(|failure| failure.kind == PodFailureKind::Memory);
-    let holds = |other: &&Member| {
-        is_pending(world, other) && !(lacks_memory && seems_to_lack_its_node(constraints, other))
-    };
-
-    world.current().filter(|_| is_at_risk).find(holds)
+    world.current().filter(|_| is_at_risk).find(|other| is_pending(world, other))
 }
 
 /// Returns whether the member is getting the current settings, and no node has started it yet.
@@ -46,17 +37,17 @@ fn is_pending(world: &World, member: &Member) -> bool {
     }
 }
 
-/// The scheduler reports a lost node and a missing toleration in the same words.
-fn seems_to_lack_its_node(constraints: &Constraints, member: &Member) -> bool {
-    member.pod_failure().is_some_and(problems::lacks_only_its_node)
-        && !constraints.lost_tolerations.contains(&member.name)
-}
-
 /// Explains why new settings, which may be meant to end an outage, do not reach a member.
-pub(super) fn problem(world: &World, constraints: &Constraints) -> Option<Problem> {
-    let mut held =
-        world.current().filter(|member| world.is_without_quorum() && pods::awaits_restart(world, member));
-    let (member, pending) = held.find_map(|member| Some((member, awaited(world, constraints, member)?)))?;
+pub(super) fn problem(world: &World) -> Option<Problem> {
+    let may_restart = |member: &&Member| {
+        world.is_without_quorum()
+            && pods::awaits_restart(world, member)
+            && safety::start_obstacle(world, member).is_none()
+    };
+    let held =
+        world.current().filter(may_restart).filter_map(|member| Some((member, awaited(world, member)?)));
+    // Deleting a pod that fails risks less than deleting one that runs.
+    let (member, pending) = held.min_by_key(|(member, _)| member.pod_failure().is_none())?;
     pending.pod_failure()?;
 
     let message = format!(

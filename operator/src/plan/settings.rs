@@ -54,13 +54,6 @@ impl KnownSettings {
         (settings != self.current).then_some(settings)
     }
 
-    /// Returns whether the member last worked with a toleration that the current settings lack.
-    pub(super) fn loses_toleration(&self, member: &Member) -> bool {
-        let current = self.current.pod.as_ref().map_or(&[][..], |pod| &pod.tolerations);
-        let earlier = self.last_working(member).and_then(|settings| settings.pod.as_ref());
-        earlier.is_some_and(|pod| pod.tolerations.iter().any(|toleration| !current.contains(toleration)))
-    }
-
     fn last_working(&self, member: &Member) -> Option<&Settings> {
         self.own.get(&member.name).or(self.served.as_ref())
     }

@@ -83,8 +83,7 @@ fn without_a_quorum_new_pod_settings_wait_for_a_terminating_pod_unless_its_node_
         pod.state = PodState::Leaving { stuck };
         pod.is_cut_off = is_cut_off;
 
-        let fallbacks = world.members.iter().map(|member| member.name.clone()).collect();
-        decide(&world, &Constraints { fallbacks, ..Constraints::default() })
+        decide(&world, &Constraints::default())
     };
 
     assert!(matches!(next(false, false), Next::Wait(_)));
@@ -93,7 +92,7 @@ fn without_a_quorum_new_pod_settings_wait_for_a_terminating_pod_unless_its_node_
 }
 
 #[test]
-fn new_settings_reach_a_crashing_member_while_the_node_of_another_is_lost() {
+fn the_advice_brings_new_settings_to_a_crashing_member_while_the_node_of_another_is_lost() {
     let mut cluster = settled(3);
     cluster.sim.template = 1;
     cluster.sim.lose_pod("demo-1");
@@ -101,32 +100,12 @@ fn new_settings_reach_a_crashing_member_while_the_node_of_another_is_lost() {
     cluster
         .sim
         .unplace("demo-1", "1 node(s) had untolerated taint, 2 node(s) had volume node affinity conflict");
-    cluster.sim.fail("demo-2", PodFailureKind::Memory);
+    cluster.sim.fail("demo-3", PodFailureKind::Memory);
+    assert!(cluster.turns(10).says("delete the pod demo-3"));
 
+    cluster.sim.lose_pod("demo-3");
     cluster.turns(10);
     assert!(cluster.sim.has_quorum());
-}
-
-#[test]
-fn a_removed_toleration_costs_one_member_even_after_a_crash() {
-    let mut cluster = settled(3);
-    cluster.sim.template = 1;
-    cluster.sim.tolerating_template = Some(1);
-    cluster.turns(40);
-    assert!(cluster.sim.is_as_wanted());
-
-    cluster.sim.template = 2;
-    cluster.sim.lose_pod("demo-1");
-    cluster.turns(1);
-    cluster
-        .sim
-        .unplace("demo-1", "1 node(s) had untolerated taint, 2 node(s) had volume node affinity conflict");
-    let before = pods(&cluster.sim);
-
-    cluster.sim.crash("demo-2");
-    assert!(cluster.turns(1).says("keeps its earlier settings"));
-    cluster.turns(20);
-    assert_eq!(pods(&cluster.sim), before);
 }
 
 #[test]

@@ -5,7 +5,7 @@ use std::time::Duration;
 use doctor::Seen;
 use doctor::state::{Health, MemberReport, Quarantine};
 use operator::plan::safety::drain_obstacle;
-use operator::plan::{Grow, Next, PodFailureKind, Source, Step, Volume, World, next, report};
+use operator::plan::{Constraints, Grow, Next, PodFailureKind, Source, Step, Volume, World, next, report};
 
 use super::world::Sim;
 use super::{settle, wait};
@@ -503,6 +503,27 @@ fn an_unready_leader_stays_while_the_followers_cannot_elect_another() {
 
         sim.cut_link = None;
         settle(&mut sim);
+    }
+}
+
+#[test]
+fn an_unschedulable_pod_brings_no_advice_to_delete_a_pod_that_might_not_start_again() {
+    for (obstacle, advises_deletion) in [("", true), ("its files have been deleted or moved", false)] {
+        let mut sim = settled(3);
+        give(&mut sim, "demo-2", Health { restart_obstacle: obstacle.to_owned(), ..Health::default() });
+        // Unlike real members, simulated ones report only while they have a quorum.
+        let state = sim.world().state;
+
+        sim.template = 1;
+        for name in ["demo-1", "demo-3"] {
+            sim.lose_pod(name);
+            sim.turn();
+            sim.unplace(name, "3 node(s) were unschedulable");
+        }
+
+        let problems = Constraints::default().problems(&World { state, ..sim.world() });
+        let is_advised = problems.iter().any(|problem| problem.message.contains("delete the pod demo-2"));
+        assert_eq!(is_advised, advises_deletion, "{problems:?}");
     }
 }
 

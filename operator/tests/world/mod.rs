@@ -146,8 +146,6 @@ pub struct Sim {
     pub nodes: Vec<String>,
     dead_nodes: Vec<String>,
     pub shortage: Option<nodes::Shortage>,
-    /// The settings in which the pods have a toleration.
-    pub tolerating_template: Option<u32>,
     /// The IDs of two members that cannot reach each other.
     pub cut_link: Option<[u64; 2]>,
     /// Whether a packet filter hides the members from the operator.
@@ -246,7 +244,6 @@ impl Sim {
             nodes: Vec::new(),
             dead_nodes: Vec::new(),
             shortage: None,
-            tolerating_template: None,
             cut_link: None,
             is_filtered: false,
             archive_works: true,
@@ -354,14 +351,8 @@ impl Sim {
     }
 
     fn settings(&self) -> Settings {
-        let pod = PodSettings {
-            priority_class_name: Some(self.template.to_string()),
-            tolerations: vec![
-                Default::default();
-                usize::from(self.tolerating_template == Some(self.template))
-            ],
-            ..PodSettings::default()
-        };
+        let pod =
+            PodSettings { priority_class_name: Some(self.template.to_string()), ..PodSettings::default() };
         let release = self.noted.release.as_ref().unwrap_or(&self.wanted).clone();
         Settings { release, pod: Some(pod), flags: BTreeMap::new(), backup: None }
     }
