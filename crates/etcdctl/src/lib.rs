@@ -17,6 +17,7 @@
 extern crate cli;
 
 mod advice;
+mod background_writer;
 mod commands;
 mod failure;
 mod log;

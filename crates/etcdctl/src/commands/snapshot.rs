@@ -18,6 +18,7 @@ use gotext::GoDuration;
 use types::os_reason;
 
 use super::endpoint::ask_each;
+use crate::background_writer::BackgroundWriter;
 use crate::failure::{Failure, INTERRUPTED};
 use crate::log::{Field, Level, log};
 use crate::print::{OutputVersion, say};
@@ -134,7 +135,7 @@ async fn fetch(settings: &Settings, path: &Path) -> Result<String, Failure> {
     if is_pipe(path) {
         let mut file = OpenOptions::new().write(true).open(path).map_err(failed)?;
         let mut snapshot = client.snapshot().await.map_err(not_opened)?;
-        copy(&mut snapshot, |bytes| file.write_all(bytes), settings).await?;
+        copy(&mut snapshot, move |bytes| file.write_all(bytes), settings).await?;
         return Ok(snapshot.storage_version().to_owned());
     }
     let mut part_name = path.as_os_str().to_owned();
@@ -181,19 +182,20 @@ async fn fetch(settings: &Settings, path: &Path) -> Result<String, Failure> {
 /// Passes the stream to `write` and checks that its length includes a checksum. Returns the size.
 async fn copy(
     snapshot: &mut Snapshot,
-    mut write: impl FnMut(&[u8]) -> std::io::Result<()>,
+    write: impl FnMut(&[u8]) -> std::io::Result<()> + Send + 'static,
     settings: &Settings,
 ) -> Result<u64, Failure> {
     let cannot = |error: String| failed(format!("could not write snapshot: {error}"));
     let mut size = 0u64;
     let mut progress = Progress::start("saving", snapshot.size_bytes());
     let work = async {
+        let mut writer = BackgroundWriter::new(write);
         while let Some(piece) = snapshot.next().await.map_err(|error| cannot(error.to_string()))? {
-            write(&piece).map_err(|error| cannot(os_reason(&error)))?;
             size += piece.len() as u64;
             progress.advance(piece.len() as u64);
+            writer.push(piece).await.map_err(|error| cannot(os_reason(&error)))?;
         }
-        Ok::<_, Failure>(())
+        writer.finish().await.map_err(|error| cannot(os_reason(&error)))
     };
     match settings.explicit_timeout {
         false => work.await?,
