@@ -4,7 +4,7 @@ use super::step::{Change, Note, Step, Why, doing};
 use super::world::{
     Member, PodFailure, PodFailureKind, PodState, RestoreRequest, Run, Source, Volume, World,
 };
-use super::{Decision, adoption, last_copy, old_members, versions};
+use super::{Constraints, Decision, adoption, last_copy, old_members, versions};
 use crate::api::Start;
 
 /// The placeholder restore ID of a member that bootstraps a cluster from `spec.restore`. Other restores are identified
@@ -82,7 +82,7 @@ pub fn record_observations(world: &World) -> Option<Decision> {
 }
 
 /// Finishes an EtcdRestore that has completed or can never complete.
-pub fn answer(world: &World) -> Option<Decision> {
+pub fn answer(world: &World, constraints: &Constraints) -> Option<Decision> {
     let order = world.order.as_ref()?;
     let (id, source) = (&order.id, &order.source);
     let cluster = &world.cluster;
@@ -110,12 +110,13 @@ pub fn answer(world: &World) -> Option<Decision> {
         return end(Err(reason));
     }
 
+    let cannot_start = |member: &Member| member.is_lost() || constraints.origins.contains_key(&member.name);
     match source {
         _ if world.wanted.adopt => end(Err(format!(
             "{cluster} is adopting a StatefulSet. Next: retry after the adoption. If the StatefulSet's members are \
              permanently lost, scale the StatefulSet to 0 and remove spec.adopt"
         ))),
-        Source::Archive if !world.is_born() && !world.current().any(Member::is_lost) => {
+        Source::Archive if !world.is_born() && !world.current().any(cannot_start) => {
             end(Err(format!("{cluster} has not served yet, and an EtcdRestore applies only to a cluster that has. Next: create \
                 the EtcdCluster with spec.restore")))
         }

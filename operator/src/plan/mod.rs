@@ -85,7 +85,7 @@ pub fn decide(world: &World, constraints: &Constraints) -> Next {
         &bootstrap::find_records,
         &bootstrap::record_observations,
         &|world| copies::stop(world, constraints),
-        &bootstrap::answer,
+        &|world| bootstrap::answer(world, constraints),
         &old_members::stop,
         &volumes::correct_claims,
         &members::leave,

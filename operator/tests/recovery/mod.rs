@@ -32,7 +32,7 @@ fn sequences_with_rejections_moved_volumes_and_foreign_edits_do_so_too() {
 
 #[test]
 fn sequences_with_full_nodes_and_copied_volumes_do_so_too() {
-    run_seeds(Faults::Crowding, &[]);
+    run_seeds(Faults::Crowding, &[128, 202]);
 }
 
 fn run_seeds(faults: Faults, rare: &[u64]) {
