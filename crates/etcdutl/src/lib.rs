@@ -20,6 +20,8 @@ mod commands;
 mod compressed;
 mod failure;
 mod files;
+#[doc(hidden)]
+pub mod flushing_writer;
 mod json;
 mod log;
 pub mod offline;

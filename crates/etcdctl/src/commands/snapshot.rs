@@ -11,9 +11,9 @@ use std::time::Instant;
 
 use client::Snapshot;
 use client::proto::etcdserverpb as pb;
-use env::pacing::PacedWriter;
 use env::real::RealDisk;
 use env::{Disk as _, OpenMode};
+use etcdutl::flushing_writer::FlushingWriter;
 use gotext::GoDuration;
 use types::os_reason;
 
@@ -152,7 +152,7 @@ async fn fetch(settings: &Settings, path: &Path) -> Result<String, Failure> {
     log(Level::Info, Some("client"), "opened snapshot stream; downloading", &[]);
     log(Level::Info, None, "fetching snapshot", &[("endpoint", Field::Text(endpoint))]);
     // The file is often on a member's own disk.
-    let mut writer = PacedWriter::new(file.clone());
+    let mut writer = FlushingWriter::new(file.clone());
     let size = copy(&mut snapshot, move |bytes| writer.append(bytes), settings).await?;
     log(Level::Info, Some("client"), "completed snapshot read; closing", &[]);
     file.sync_all().map_err(|error| failed(format!("could not fsync snapshot: {}", os_reason(&error))))?;

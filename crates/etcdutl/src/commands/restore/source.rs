@@ -5,13 +5,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use backup::snapshot_file::{CHECKSUM_BYTES, CopyError, Layout, SnapshotFile, Verdict};
-use env::pacing::PacedWriter;
 use env::{Disk, File, OpenMode};
 
 use super::Material;
 use crate::compressed::Compressed;
 use crate::failure::Failure;
 use crate::files::refused;
+use crate::flushing_writer::FlushingWriter;
 use crate::progress::Progress;
 
 /// The file given to `snapshot restore`.
@@ -71,8 +71,7 @@ impl Material for Source {
 
         match &self.content {
             Content::Plain(snapshot) => {
-                // The disk then writes while the checksum is computed, and the final fsync has little to do.
-                let mut writer = PacedWriter::new(target.clone());
+                let mut writer = FlushingWriter::new(target.clone());
                 self.copy(snapshot, db, |chunk| writer.append(chunk))?;
             }
             Content::Compressed(archive) => {
