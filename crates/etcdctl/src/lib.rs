@@ -21,6 +21,7 @@ mod background_writer;
 mod commands;
 mod failure;
 mod log;
+mod partial_file;
 mod print;
 mod recovery;
 mod session;

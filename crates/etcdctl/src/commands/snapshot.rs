@@ -11,8 +11,6 @@ use std::time::Instant;
 
 use client::Snapshot;
 use client::proto::etcdserverpb as pb;
-use env::real::RealDisk;
-use env::{Disk as _, OpenMode};
 use etcdutl::flushing_writer::FlushingWriter;
 use gotext::GoDuration;
 use types::os_reason;
@@ -21,6 +19,7 @@ use super::endpoint::ask_each;
 use crate::background_writer::BackgroundWriter;
 use crate::failure::{Failure, INTERRUPTED};
 use crate::log::{Field, Level, log};
+use crate::partial_file::PartialFile;
 use crate::print::{OutputVersion, say};
 use crate::session::{Session, Settings};
 use backup::snapshot_file::Layout;
@@ -109,15 +108,6 @@ fn is_pipe(path: &Path) -> bool {
     kind.is_ok_and(|kind| kind.is_fifo() || kind.is_char_device() || kind.is_socket())
 }
 
-/// A temporary file that is removed on drop, unless it has been renamed.
-struct Part(PathBuf);
-
-impl Drop for Part {
-    fn drop(&mut self) {
-        let _ = fs::remove_file(&self.0);
-    }
-}
-
 async fn fetch(settings: &Settings, path: &Path) -> Result<String, Failure> {
     let endpoints = &settings.options.endpoints;
     let [endpoint] = &endpoints[..] else {
@@ -140,9 +130,9 @@ async fn fetch(settings: &Settings, path: &Path) -> Result<String, Failure> {
     }
     let mut part_name = path.as_os_str().to_owned();
     part_name.push(".part");
-    let part = Part(PathBuf::from(part_name));
-    let shown_part = part.0.display().to_string();
-    let file = RealDisk.open(&part.0, OpenMode::Truncate(0o600)).map_err(|error| {
+    let part_path = PathBuf::from(part_name);
+    let shown_part = part_path.display().to_string();
+    let part = PartialFile::create(&part_path).map_err(|error| {
         failed(format!("could not open {shown_part} (open {shown_part}: {})", os_reason(&error)))
     })?;
     log(Level::Info, None, "created temporary db file", &[("path", Field::Text(&shown_part))]);
@@ -152,11 +142,11 @@ async fn fetch(settings: &Settings, path: &Path) -> Result<String, Failure> {
     log(Level::Info, Some("client"), "opened snapshot stream; downloading", &[]);
     log(Level::Info, None, "fetching snapshot", &[("endpoint", Field::Text(endpoint))]);
     // The file is often on a member's own disk.
+    let file = part.file();
     let mut writer = FlushingWriter::new(file.clone());
     let size = copy(&mut snapshot, move |bytes| writer.append(bytes), settings).await?;
     log(Level::Info, Some("client"), "completed snapshot read; closing", &[]);
     file.sync_all().map_err(|error| failed(format!("could not fsync snapshot: {}", os_reason(&error))))?;
-    drop(file);
     let version = snapshot.storage_version().to_owned();
     let fields = [
         ("endpoint", Field::Text(endpoint)),
@@ -166,7 +156,7 @@ async fn fetch(settings: &Settings, path: &Path) -> Result<String, Failure> {
     ];
     log(Level::Info, None, "fetched snapshot", &fields);
     let shown = path.display().to_string();
-    fs::rename(&part.0, path).map_err(|error| {
+    fs::rename(&part_path, path).map_err(|error| {
         failed(format!(
             "could not rename {shown_part} to {shown} (rename {shown_part} {shown}: {})",
             os_reason(&error)
