@@ -53,7 +53,8 @@ pub fn ensure_pods(world: &World, constraints: &Constraints) -> Option<Decision>
         world.current().filter(|member| member.begun && !world.is_fenced(member)).collect();
     members.retain(|member| !constraints.origins.contains_key(&member.name));
     // Voters first, because the quorum depends on them. Missing pods next, because their rejection holds the restarts.
-    members.sort_by_key(|member| (!member.voted, member.pod.is_some()));
+    // Then pods that cannot start, because they try new settings without stopping a member.
+    members.sort_by_key(|member| (!member.voted, member.pod.is_some(), !member.has_useless_pod()));
 
     for member in members {
         let name = &member.name;

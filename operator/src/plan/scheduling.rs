@@ -37,10 +37,12 @@ fn is_pending(world: &World, member: &Member) -> bool {
     }
 }
 
-/// Explains why new settings, which may be meant to end an outage, do not reach a member.
+/// Explains why new settings, which may be meant to end an outage or a member's failure, do not reach a member.
 pub(super) fn problem(world: &World) -> Option<Problem> {
     let may_restart = |member: &&Member| {
-        world.is_without_quorum()
+        let may_be_repaired = member.pod_failure().is_some() && !pods::starts_as_before(world, member);
+
+        (world.is_without_quorum() || may_be_repaired)
             && pods::awaits_restart(world, member)
             && safety::start_obstacle(world, member).is_none()
     };

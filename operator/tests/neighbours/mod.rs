@@ -70,6 +70,45 @@ fn settings_that_fit_on_no_node_cost_one_member_even_after_a_crash() {
 }
 
 #[test]
+fn a_correction_that_does_not_fit_either_costs_no_second_member() {
+    let mut cluster = settled(3);
+    cluster.sim.template = 1;
+    cluster.sim.lose_pod("demo-2");
+    cluster.sim.shortage = Some(Shortage { settings: 1, room: 0 });
+    cluster.turns(20);
+    cluster.sim.fail("demo-3", PodFailureKind::Memory);
+    cluster.turns(20);
+    let running = cluster.sim.pod_of("demo-1");
+
+    cluster.sim.template = 2;
+    cluster.sim.shortage = Some(Shortage { settings: 2, room: 0 });
+    cluster.turns(20);
+
+    assert_eq!(cluster.sim.pod_of("demo-1"), running);
+}
+
+#[test]
+fn the_advice_brings_reverted_settings_to_a_crashing_member_while_the_quorum_holds() {
+    let mut cluster = settled(5);
+    cluster.sim.template = 1;
+    cluster.sim.lose_pod("demo-2");
+    cluster.turns(1);
+    cluster.sim.fail("demo-2", PodFailureKind::Memory);
+    cluster.sim.lose_pod("demo-5");
+    cluster.turns(1);
+    cluster
+        .sim
+        .unplace("demo-5", "1 node(s) had untolerated taint, 4 node(s) had volume node affinity conflict");
+
+    cluster.sim.template = 0;
+    assert!(cluster.turns(10).says("delete the pod demo-2"));
+
+    cluster.sim.lose_pod("demo-2");
+    cluster.turns(10);
+    assert_eq!(cluster.sim.running(), 4);
+}
+
+#[test]
 fn without_a_quorum_new_pod_settings_wait_for_a_terminating_pod_unless_its_node_is_lost() {
     let mut cluster = settled(3);
     cluster.sim.template = 1;
