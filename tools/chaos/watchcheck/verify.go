@@ -133,6 +133,11 @@ func (v *verifier) events(r response) *fault {
 		return faultf("event", "got revision %d without %+v", last, wanted[len(r.events)])
 	}
 
+	// Some clients resume after the revision in the header.
+	if missing := v.wanted(last+1, r.header); len(missing) > 0 && !exempt("a header ahead of the events") {
+		return faultf("header", "got revision %d before %+v", r.header, missing[0])
+	}
+
 	v.next = last + 1
 	return nil
 }

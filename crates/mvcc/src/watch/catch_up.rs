@@ -322,7 +322,8 @@ impl HubWorker {
                         continue;
                     }
                 };
-                if !self.queue_events(at, self.revision, batch, next > self.revision) {
+                // Clients resume after the revision in the header, so it must not cover events that are still to come.
+                if !self.queue_events(at, next - 1, batch, next > self.revision) {
                     self.stall(at, min_revision);
                     continue;
                 }
@@ -377,6 +378,44 @@ mod tests {
         assert_eq!(responses(Some(0)), [1; 50]);
         assert_eq!(responses(Some(20_000)), [20, 20, 10]);
         assert_eq!(responses(Some(40_000)), [40, 10]);
+    }
+
+    /// Writes the watched key, `others` values of `other_bytes` to another key, and the watched key again. Returns the
+    /// header revision of each response to a watcher that reads all of that from history.
+    fn headers(others: usize, other_bytes: usize, limit: Option<usize>) -> Vec<i64> {
+        let disk = Arc::new(env::sim::SimDisk::new());
+        let backend = backend::Backend::open(disk, "db".as_ref(), backend::Options::default()).unwrap();
+        let store = Arc::new(Store::open(backend).unwrap().0);
+        let watched = [("watched", 1)];
+        for (key, bytes) in [&watched[..], &vec![("other", other_bytes); others], &watched].concat() {
+            let mut txn = store.write();
+            txn.put(key.into(), vec![7; bytes].into(), types::LeaseId(0)).unwrap();
+            txn.commit(backend::WriteSet::default());
+        }
+
+        let (hub, mut worker) = Hub::new(store, Options::default());
+        if let Some(bytes) = limit {
+            worker.limit_catch_up(bytes);
+        }
+        let stream = hub.stream(|| {});
+        let range = KeyRange::Single("watched".into());
+        stream.create(WatchRequest { start_revision: 2, ..WatchRequest::new(range) }).unwrap();
+        while worker.step(Duration::ZERO).busy {}
+
+        let header = |outgoing| match outgoing {
+            Outgoing::Events { revision, .. } => Some(revision),
+            _ => None,
+        };
+        stream.take().into_iter().filter_map(header).collect()
+    }
+
+    /// The first response had the newest revision, so a client that resumed from it lost the second event.
+    #[test]
+    fn a_header_does_not_cover_events_that_are_still_to_come() {
+        assert_eq!(headers(10, 1, None), [13]);
+        assert_eq!(headers(1100, 1, None), [1001, 1103]);
+        assert_eq!(headers(40, 200_000, None), [33, 43]);
+        assert_eq!(headers(3, 1000, Some(1500)), [4, 6]);
     }
 
     #[test]

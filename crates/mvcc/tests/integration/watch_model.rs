@@ -1,5 +1,5 @@
 //! Compares watch with the plain history. Each watcher must receive exactly the events that it asked for, once, in
-//! order and in whole revisions. A progress response must never precede an event that it covers.
+//! order and in whole revisions. No response may precede an event that its header covers.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -93,7 +93,10 @@ impl World {
             progress_interval: Duration::from_secs(1),
             ..Options::default()
         };
-        let (hub, worker) = Hub::new(past.clone(), options);
+        let (hub, mut worker) = Hub::new(past.clone(), options);
+        // With this limit, catching up takes several responses.
+        worker.limit_catch_up(100);
+
         let clients =
             (0..3).map(|_| Client { stream: hub.stream(|| {}), watchers: BTreeMap::new() }).collect();
         let now = Duration::ZERO;
@@ -256,6 +259,11 @@ impl World {
                         }
                     }
                     watcher.next = last + 1;
+                    let missing = expected(&all, watcher, revision);
+                    assert!(
+                        missing.is_empty(),
+                        "the header has {revision}, but {missing:?} were not delivered"
+                    );
                 }
             }
         }
