@@ -3,6 +3,7 @@
 //! - The number of hashing threads is at most half the number of cores. That protects other requests. The threads run
 //!   at normal priority, because a lower one would also yield to other programs, and logins would time out on a busy host.
 //! - Users are served round-robin, so guessing one user's password delays only that user.
+//! - Logins with the same user and password share one job. All clients of a stopped member arrive at once.
 //! - The queue is bounded, both per user and in total. Logins beyond those limits are rejected.
 //!
 //! The threads start with the first job and stop with the member.
@@ -27,7 +28,43 @@ type Job = Box<dyn FnOnce() + Send>;
 pub struct Passwords {
     cost: u32,
     verified: Arc<Verified>,
+    checks: Arc<Checks>,
     queue: Arc<Queue>,
+}
+
+/// The logins that wait for each queued or running check.
+type Checks = Mutex<HashMap<Attempt, Vec<oneshot::Sender<bool>>>>;
+
+#[derive(Clone, PartialEq, Eq, Hash)]
+struct Attempt {
+    /// The user's hash, which has a salt of its own.
+    stored: bytes::Bytes,
+    password: Arc<str>,
+}
+
+impl Attempt {
+    /// Verifies the password for all logins that wait for it.
+    fn check(&self, checks: &Checks, verified: &Verified, revision: u64) {
+        {
+            let mut checks = checks.lock();
+            if checks.get(self).is_none_or(|logins| logins.iter().all(oneshot::Sender::is_closed)) {
+                checks.remove(self);
+                return;
+            }
+        }
+
+        let Self { stored, password } = self;
+        let is_right = verified.knows(revision, stored, password) || password::verify(stored, password);
+        if is_right {
+            verified.remember(revision, stored, password);
+        }
+
+        let logins = checks.lock().remove(self);
+        for login in logins.into_iter().flatten() {
+            // The caller may stop waiting at any time.
+            let _ = login.send(is_right);
+        }
+    }
 }
 
 #[derive(Default)]
@@ -51,7 +88,7 @@ impl Passwords {
     pub fn new(cost: u32) -> Self {
         let mut key = [0; 32];
         draw(&mut key);
-        Self { cost, verified: Arc::new(Verified::new(key)), queue: Arc::default() }
+        Self { cost, verified: Arc::new(Verified::new(key)), checks: Arc::default(), queue: Arc::default() }
     }
 
     /// Returns the bcrypt hash of a password.
@@ -79,20 +116,29 @@ impl Passwords {
         if self.verified.knows(revision, &stored, password) {
             return Ok(true);
         }
-        let (verified, password) = (self.verified.clone(), password.to_owned());
-        self.run(user, move || {
-            // Check the cache of verified passwords again. While this job was queued, an earlier job may have
-            // verified the same password.
-            if verified.knows(revision, &stored, &password) {
-                return true;
-            }
-            let right = password::verify(&stored, &password);
-            if right {
-                verified.remember(revision, &stored, &password);
-            }
-            right
-        })
-        .await
+
+        let verdict = self.join_check(user, revision, Attempt { stored, password: password.into() })?;
+        verdict.await.map_err(|_| Error::Stopped)
+    }
+
+    /// Returns the verdict of the check of `attempt`, which it queues if there is none yet.
+    fn join_check(
+        &self,
+        user: &str,
+        revision: u64,
+        attempt: Attempt,
+    ) -> Result<oneshot::Receiver<bool>, Error> {
+        let mut checks = self.checks.lock();
+        if !checks.contains_key(&attempt) {
+            let attempt = attempt.clone();
+            let checks = self.checks.clone();
+            let verified = self.verified.clone();
+            self.push(user, Box::new(move || attempt.check(&checks, &verified, revision)))?;
+        }
+
+        let (sender, receiver) = oneshot::channel();
+        checks.entry(attempt).or_default().push(sender);
+        Ok(receiver)
     }
 
     /// Like [`Passwords::check`], but always computes the hash, as etcd does.
@@ -241,10 +287,8 @@ mod tests {
         assert!(state.count == 0 && state.waiting.is_empty());
     }
 
-    #[tokio::test]
-    async fn one_user_cannot_fill_the_queue() {
-        let passwords = Passwords::new(4);
-        // Block all hashing threads.
+    /// Blocks all hashing threads until the result is dropped.
+    fn block_threads(passwords: &Passwords) -> std::sync::mpsc::Sender<()> {
         let (release, held) = std::sync::mpsc::channel::<()>();
         let held = Arc::new(Mutex::new(held));
         for number in 0..thread_limit() {
@@ -253,6 +297,35 @@ mod tests {
             // Use a different user for each blocking job, so that all of them run before the guesser's jobs.
             passwords.push(&format!("holder {number}"), Box::new(move || _ = hold())).unwrap();
         }
+        release
+    }
+
+    /// After a restart, all clients of one user logged in at once, and those beyond the queue's limit lost their watches.
+    #[tokio::test]
+    async fn only_distinct_passwords_count_towards_the_limit() {
+        let passwords = Passwords::new(4);
+        let stored: bytes::Bytes = passwords.hash("u", "right".to_owned()).await.unwrap().into();
+        let release = block_threads(&passwords);
+        let log_in = |password: &str| {
+            passwords.join_check("u", 1, Attempt { stored: stored.clone(), password: password.into() })
+        };
+
+        // The login that queued the check gives up, and the others still get its verdict.
+        drop(log_in("right"));
+        let logins: Vec<_> =
+            ["right", "outdated"].repeat(500).into_iter().map(|password| log_in(password).unwrap()).collect();
+        let guesses = (0..100).filter(|number| log_in(&format!("guess {number}")).is_ok()).count();
+        assert_eq!(guesses, MAX_WAITING_PER_USER - 2);
+
+        drop(release);
+        let verdicts = futures_util::future::try_join_all(logins).await.unwrap();
+        assert_eq!(verdicts, [true, false].repeat(500));
+    }
+
+    #[tokio::test]
+    async fn one_user_cannot_fill_the_queue() {
+        let passwords = Passwords::new(4);
+        let release = block_threads(&passwords);
         // The blocking jobs belong to other users, so it does not matter whether they are still queued.
         for _ in 0..MAX_WAITING_PER_USER {
             passwords.push("guesser", Box::new(|| {})).unwrap();
