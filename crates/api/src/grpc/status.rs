@@ -112,19 +112,16 @@ impl Status {
 
     /// Adds the status to headers or trailers.
     pub(crate) fn add_to(&self, head: Head) -> Head {
-        let head = head.with(self.code.field());
-        match self.message.is_empty() {
-            true => head,
-            // Send the message as a literal. Error messages vary between calls, so adding them to the HPACK table would
-            // only evict useful entries.
-            false => head.with(Field::literal("grpc-message", escape(&self.message))),
-        }
+        // Send the message as a literal. Error messages vary between calls, so adding them to the HPACK table would only
+        // evict useful entries.
+        head.with(self.code.field()).with(Field::literal("grpc-message", escape(&self.message)))
     }
 }
 
 /// Returns the trailers of a successful call.
 pub(crate) fn ok_trailers() -> Head {
-    Head::trailers().with(Code::Ok.field())
+    // The protocol allows leaving out the empty message, but etcd sends it, and the Erlang client eetcd requires it.
+    Head::trailers().with(Code::Ok.field()).with(Field::new("grpc-message", ""))
 }
 
 impl fmt::Display for Status {
