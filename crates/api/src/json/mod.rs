@@ -8,8 +8,8 @@
 //! - A body that is too large for any acceptable message is rejected without reading it to the end.
 //! - Large bodies take turns with other calls ([`turn`]), and a large response is converted while it is sent
 //!   ([`download`]).
-//! - Streamed responses are chunked, with one line per message. They end when the client disconnects, the call ends, or
-//!   the server starts to shut down.
+//! - Streamed responses are chunked, with one line per message. They end when the client disconnects or the call
+//!   ends. See [`stream`] for a shutdown.
 //!
 //! The gateway of etcd 3.5 formats errors differently (see [`gateway::answer`]), and rejects unknown paths and methods
 //! with a plain-text response.
@@ -265,7 +265,7 @@ async fn convert<T: Send + 'static>(
 ) -> Result<T, Status> {
     if len > TURN_BYTES {
         // The task fails if the server is shutting down.
-        return tokio::task::spawn_blocking(work).await.map_err(|_| Status::canceled());
+        return tokio::task::spawn_blocking(work).await.map_err(|_| crate::Error::Stopped.status());
     }
     if len > turn::FREE_BYTES {
         turn::wait().await;

@@ -3,6 +3,8 @@
 //! The response headers are delayed until the first message, so that an early error still gets the right HTTP status.
 //! After that, one local task copies lines from the call to the body. For methods with a request stream, a second task
 //! copies values from the request body to the call. Both tasks end with the response body.
+//!
+//! When the member stops, a call that has an end is finished. Every other call gets a last line with `Unavailable`.
 
 use std::convert::Infallible;
 use std::rc::Rc;
@@ -25,11 +27,13 @@ use super::{
     GRPC_CONTENT_TYPE, PendingCall, Target, first_message, http_status, max_json_bytes, next_response,
     refusal, send_only, typed,
 };
+use crate::error::Error;
 use crate::grpc::{
     Caller, Code, Hold, HttpBody, InnerCall, InnerRequests, Pace, RequestBody, Status, guarded,
 };
 use crate::member::Member;
 use crate::services::EtcdService;
+use crate::services::methods::path;
 
 /// The number of lines buffered for the connection. It is small, so that a slow client applies backpressure to the
 /// handler.
@@ -40,6 +44,9 @@ const LINE_BYTES_PER_SECOND: u64 = 512 << 10;
 
 /// The maximum number of body bytes that are drained after an invalid value.
 const DISCARDED_BYTES: usize = 256 << 10;
+
+/// How long a stopping member waits for the end of a request body, after which it no longer expects one.
+const BODY_END_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Aborts a task on drop.
 pub(super) struct AbortOnDrop(AbortHandle);
@@ -76,7 +83,7 @@ pub(super) async fn bidirectional<M: Member>(
     let (gone, client) = client();
     let pump = call.requests().map(|requests| {
         let incoming = Incoming { target, body, first, values, buffer: caller.stream_buffer() };
-        let carry = incoming.carry(requests, max_json_bytes(caller.max_receive_bytes()), gone);
+        let carry = incoming.carry(requests, caller.clone(), gone);
         AbortOnDrop(tokio::task::spawn_local(carry).abort_handle())
     });
     answer(call, target, pump, client, caller).await
@@ -94,8 +101,8 @@ pub(super) async fn responses(
     answer(call, target, None, client, caller).await
 }
 
-/// Lets the task that reads the request body report that the client has disconnected, or has sent more than the
-/// member has memory for. Dropping this value reports nothing.
+/// Lets the task that reads the request body report that the client has disconnected, has sent more than the member
+/// has memory for, or keeps the body open while the member stops. Dropping this value reports nothing.
 struct Gone(oneshot::Sender<Status>);
 
 /// Receives the report that the client has disconnected.
@@ -141,8 +148,17 @@ impl Incoming {
     /// Forwards the JSON values in the body as requests, until a value is invalid or the body ends. As in etcd, either
     /// event closes the request stream without an error. The rest of the body is then read and discarded, because on
     /// HTTP/1 that is the only way to notice a disconnect.
-    async fn carry(mut self, requests: InnerRequests, max_bytes: usize, gone: Gone) {
-        let outcome = self.carry_values(requests, max_bytes).await;
+    async fn carry(mut self, requests: InnerRequests, caller: Caller, gone: Gone) {
+        let is_too_late = async {
+            caller.stopping().await;
+            tokio::time::sleep(BODY_END_TIMEOUT).await;
+        };
+        let outcome = tokio::select! {
+            biased;
+            () = is_too_late => Err(Error::Stopped.status()),
+            outcome = self.carry_values(requests, max_json_bytes(caller.max_receive_bytes())) => outcome,
+        };
+
         self.values = Values::default();
         drop(self.buffer);
         if let Err(status) = outcome {
@@ -207,7 +223,7 @@ async fn answer(
         biased;
         status = client.gone() => Some(Err(status)),
         first = next_line(&mut call, target, &caller) => first,
-        () = caller.stopping() => Some(Err(Status::canceled())),
+        status = interruption(target, &caller) => Some(Err(status)),
     };
     let (status, starts_ok) = match &first {
         Some(Err(status)) => (http_status(status, target.generation), false),
@@ -230,6 +246,15 @@ async fn answer(
         response.headers_mut().insert(GRPC_CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
     }
     response
+}
+
+/// Completes when the member stops, if the call would never end by itself.
+async fn interruption(target: Target, caller: &Caller) -> Status {
+    match target.route.method.as_str() {
+        path::WATCH | path::OBSERVE => caller.stopping().await,
+        _ => std::future::pending().await,
+    }
+    Error::Stopped.status()
 }
 
 /// One response as JSON.
@@ -298,8 +323,8 @@ async fn carry_lines(
             biased;
             () = lines.closed() => return,
             status = client.gone() => (status.code != Code::Canceled).then_some(Err(status)),
+            status = interruption(target, &caller) => Some(Err(status)),
             next = line => next,
-            () = caller.stopping() => return,
         };
     }
 }

@@ -2,6 +2,7 @@
 
 mod budget;
 use api::member::Config;
+use proto::etcdserverpb as pb;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use types::CompatVersion;
@@ -120,7 +121,83 @@ async fn streams_end_with_their_client_and_with_the_server() {
     within(stopping).await;
     let mut rest = String::new();
     within(socket.read_to_string(&mut rest)).await.unwrap();
-    assert_eq!(rest, "\r\n0\r\n\r\n", "the stream must end cleanly");
+    assert!(rest.ends_with(&format!("{STOPPED}\n\r\n0\r\n\r\n")), "{rest}");
+}
+
+const STOPPED: &str = r#"{"error":{"code":14,"message":"etcdserver: server stopped"}}"#;
+
+/// Starts a shutdown, and waits until it has reached the connections.
+async fn begin_to_stop(fixture: &Fixture) -> tokio::task::JoinHandle<()> {
+    let mut idle = connect(fixture).await;
+    idle.write_all(b"POST /v3/maintenance/status HTTP/1.1\r\nhost: h\r\ncontent-length: 2\r\n\r\n{}")
+        .await
+        .unwrap();
+    read_until(&mut idle, "\r\n\r\n").await;
+
+    let serving = fixture.serving.clone();
+    let stopping = tokio::spawn(async move { serving.shutdown(std::time::Duration::from_secs(60)).await });
+    within(idle.read_to_end(&mut Vec::new())).await.unwrap();
+    stopping
+}
+
+/// A renewal was answered with `context canceled`, after which Patroni shut down its primary.
+#[tokio::test]
+async fn a_stopping_member_finishes_a_renewal() {
+    let fixture = start();
+    post(&fixture, "/v3/lease/grant", "", r#"{"ID":7,"TTL":60}"#).await;
+    let barrier = fixture.member.renewals.get_or_init(|| tokio::sync::Barrier::new(2));
+    let stop_meanwhile = async {
+        let has_begun = async || fixture.member.clients.lock().contains_key("Stream unknown");
+        WAIT.until("the renewal has begun", has_begun).await;
+        let stopping = begin_to_stop(&fixture).await;
+        within(barrier.wait()).await;
+        within(stopping).await.unwrap();
+    };
+
+    let (renewal, ()) =
+        tokio::join!(post(&fixture, "/v3/lease/keepalive", "", r#"{"ID":7}"#), stop_meanwhile);
+
+    assert_eq!(renewal.status, 200, "{}", renewal.body);
+    assert!(renewal.body.contains(r#""TTL":"60""#) && !renewal.body.contains("error"), "{}", renewal.body);
+}
+
+#[tokio::test]
+async fn a_stopping_member_interrupts_renewals_that_have_no_end() {
+    let fixture = start();
+    let mut socket = connect(&fixture).await;
+    let head = "POST /v3/lease/keepalive HTTP/1.1\r\nhost: h\r\ntransfer-encoding: chunked\r\n\r\n";
+    socket.write_all(format!("{head}8\r\n{{\"ID\":7}}\r\n").as_bytes()).await.unwrap();
+    read_until(&mut socket, "}\n").await;
+
+    let stopping = begin_to_stop(&fixture).await;
+
+    assert!(read_until(&mut socket, "}\n").await.contains(STOPPED));
+    drop(socket);
+    within(stopping).await.unwrap();
+}
+
+/// The download used to end early, with status 200 and no error.
+#[tokio::test]
+async fn a_stopping_member_finishes_a_snapshot() {
+    let fixture = start();
+    for number in 0..8 {
+        let put =
+            pb::PutRequest { key: vec![number].into(), value: vec![7; 1 << 20].into(), ..Default::default() };
+        fixture.member.apply(pb::InternalRaftRequest { put: Some(put), ..Default::default() }).unwrap();
+    }
+    let mut socket = connect(&fixture).await;
+    socket
+        .write_all(b"POST /v3/maintenance/snapshot HTTP/1.1\r\nhost: h\r\ncontent-length: 2\r\n\r\n{}")
+        .await
+        .unwrap();
+    read_until(&mut socket, "\r\n\r\n").await;
+
+    let stopping = begin_to_stop(&fixture).await;
+    let mut body = String::new();
+    within(socket.read_to_string(&mut body)).await.unwrap();
+
+    assert!(body.len() > 8 << 20 && body.ends_with("\r\n0\r\n\r\n") && !body.contains(r#""error""#));
+    within(stopping).await.unwrap();
 }
 
 /// Regression test: after an invalid message, the server used to miss the client's disconnect.
