@@ -25,7 +25,7 @@ use types::{ClusterId, CompatVersion, LeaseId, MemberId, Version};
 
 use crate::error::Error;
 use crate::grpc::{Bounds, Budget, Stages, Status};
-use crate::services::Passwords;
+use crate::services::{Isolation, Passwords};
 use crate::top::Accounting;
 
 /// The interface through which the services use the local cluster member. The services share the member through an
@@ -168,6 +168,12 @@ pub trait Member: Send + Sync + 'static {
     /// Returns whether the member is quarantined: its data are damaged, so it serves none of them.
     fn is_quarantined(&self) -> bool {
         false
+    }
+
+    /// Returns the state that says whether the member sends its clients to the other members.
+    #[doc(hidden)]
+    fn isolation(&self) -> Option<&Arc<Isolation>> {
+        None
     }
 
     /// Returns the age of the oldest WAL write that is not durable yet, or zero if there is none.

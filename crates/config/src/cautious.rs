@@ -5,12 +5,13 @@ use super::load::Notice;
 use super::table::{Setting, flag};
 
 /// Each setting with its cautious value. `etcd preflight` describes what they turn off.
-const VALUES: [(&str, &str); 8] = [
+const VALUES: [(&str, &str); 9] = [
     ("space-recovery", "off"),
     ("self-repair", "off"),
     ("backend-checksums", "off"),
     ("scrub-interval", "0s"),
     ("fast-failover", "false"),
+    ("redirect-clients", "false"),
     ("max-unsynced-bytes", "0"),
     ("memory-limit", "off"),
     ("auth-recovery", "off"),

@@ -268,6 +268,8 @@ pub struct Config {
     pub pre_vote: bool,
     /// Whether an election starts at once when the leader's process is gone. It requires `pre_vote`.
     pub fast_failover: bool,
+    /// Whether a member that has no leader and cannot reach a quorum sends its clients to the other members.
+    pub redirect_clients: bool,
     /// The size in bytes of the committed entries that the member may apply before its own fsync. 0 disables that.
     pub max_unsynced_bytes: u64,
     /// The preference for this member as the leader. A leader transfers leadership to a voter with a higher value.
@@ -433,6 +435,7 @@ impl Default for Config {
             strict_reconfig_check: true,
             pre_vote: true,
             fast_failover: true,
+            redirect_clients: true,
             max_unsynced_bytes: 64 << 20,
             leader_priority: 1,
             auto_compaction_mode: "periodic".to_owned(),

@@ -165,7 +165,7 @@ const fn row(
 }
 
 /// The flags outside [`Section::Backup`] that etcd does not have.
-const RETCD_ONLY: [&str; 13] = [
+const RETCD_ONLY: [&str; 14] = [
     "auth-recovery",
     "backend-checksums",
     "cautious",
@@ -176,6 +176,7 @@ const RETCD_ONLY: [&str; 13] = [
     "max-unsynced-bytes",
     "memory-limit",
     "override-refusal",
+    "redirect-clients",
     "scrub-interval",
     "self-repair",
     "space-recovery",
@@ -367,8 +368,8 @@ pub static SETTINGS: &[Setting] = &[
     row(Section::Member, "cautious", File::Same, Slot::Bool(at!(cautious)), None,
         "Turn off retcd's main automatic actions, and the protection that they give, for a first rollout. This changes \
          the defaults to --space-recovery=off, --self-repair=off, --backend-checksums=off, --scrub-interval=0s, \
-         --fast-failover=false, --max-unsynced-bytes=0, --memory-limit=off and --auth-recovery=off. A setting that is \
-         given explicitly keeps its value."),
+         --fast-failover=false, --redirect-clients=false, --max-unsynced-bytes=0, --memory-limit=off and \
+         --auth-recovery=off. A setting that is given explicitly keeps its value."),
     row(Section::Member, "memory-limit", File::Same, Slot::Text(at!(memory_limit)), None,
         "Memory from which the member sizes its buffers, and beyond which large requests wait: a size such as 512MiB, \
          a share of the cgroup's limit such as 50%, auto or off. With auto, it is the lower of the cgroup's limit and \
@@ -433,6 +434,9 @@ pub static SETTINGS: &[Setting] = &[
         "Start an election without waiting for --election-timeout when the leader's connections close and new ones are \
          refused. The leader is replaced only if a quorum of members observes this. It has no effect with \
          --pre-vote=false."),
+    row(Section::Clustering, "redirect-clients", File::Same, Slot::Bool(at!(redirect_clients)), None,
+        "Send clients to the other members while this member has no leader and cannot reach a quorum. It asks clients \
+         to reconnect, and makes the Go and Rust clients repeat their calls and resume their watches."),
     row(Section::Clustering, "max-unsynced-bytes", File::Same, Slot::Uint64(at!(max_unsynced_bytes)), None,
         "Size in bytes of the committed Raft entries that this member may apply and answer before its own WAL has made \
          them durable. At this limit, a member with a stalled disk refuses requests. 0 makes every entry wait for the \

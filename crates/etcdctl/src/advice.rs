@@ -106,7 +106,7 @@ static ERRORS: Table = &[
     ),
     (
         &["there is no connection available"],
-        "The request was not applied. Possible causes: the member is stopping, its disk is stalled, or it is quarantined. List all members in --endpoints, and run: etcdctl doctor",
+        "The request was not applied. Possible causes: the member is stopping, its disk is stalled, or it is partitioned or quarantined. List all members in --endpoints, and run: etcdctl doctor",
     ),
     (&["no leader endpoint given"], "None of the endpoints is the leader: list all members in --endpoints."),
     (

@@ -69,6 +69,11 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Connection<IO> {
         self.driver.core_mut().go_away();
     }
 
+    /// See [`Core::has_gone_away`].
+    pub fn has_gone_away(&self) -> bool {
+        self.driver.core().borrow().has_gone_away()
+    }
+
     /// See [`Core::has_unsent_ends`].
     pub fn has_unsent_ends(&mut self) -> bool {
         self.driver.core_mut().has_unsent_ends()

@@ -25,11 +25,14 @@ struct Evidence {
     was_up: bool,
     /// The URLs that refused the latest attempt, since the last stream was opened.
     refused: Vec<PeerUrl>,
+    /// Whether the peer has been found down since the last stream was opened. Later timeouts do not change that,
+    /// because the address of a stopped process often disappears too.
+    was_down: bool,
 }
 
 impl Evidence {
     fn stream_opened(&mut self) {
-        *self = Self { open_streams: self.open_streams + 1, was_up: true, refused: Vec::new() };
+        *self = Self { open_streams: self.open_streams + 1, was_up: true, ..Self::default() };
     }
 
     fn dial_failed(&mut self, url: &PeerUrl, is_refused: bool) {
@@ -40,6 +43,7 @@ impl Evidence {
     /// Returns whether a peer with these URLs must be reported down now.
     fn take_report(&mut self, urls: &[PeerUrl]) -> bool {
         let is_down = self.open_streams == 0 && urls.iter().all(|url| self.refused.contains(url));
+        self.was_down |= is_down;
         is_down && std::mem::take(&mut self.was_up)
     }
 }
@@ -76,6 +80,11 @@ impl DownDetector {
     pub(crate) fn dial_failed(&self, url: &PeerUrl, is_refused: bool) {
         let is_refused_by_peer = is_refused && self.shared.config.dialer.is_direct(url);
         self.observe(|evidence| evidence.dial_failed(url, is_refused_by_peer));
+    }
+
+    /// Returns whether the peer's process was gone, and the peer has not been reached since.
+    pub(crate) fn was_down(&self) -> bool {
+        self.evidence.lock().was_down
     }
 
     fn observe(&self, record: impl FnOnce(&mut Evidence)) {

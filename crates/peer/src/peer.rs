@@ -33,7 +33,7 @@ use crate::pipeline::{self, Pipeline};
 use crate::prober::{self, Prober};
 use crate::reader::StreamReader;
 use crate::snapshot::send::SnapshotSender;
-use crate::status::PeerStatus;
+use crate::status::{Contact, PeerStatus};
 use crate::stream_writer::StreamWriter;
 use crate::url::{PeerUrl, UrlPicker};
 
@@ -248,6 +248,19 @@ impl Peer {
 
     pub(crate) fn active_since(&self) -> Option<Instant> {
         self.base.status.active_since()
+    }
+
+    pub(crate) fn contact(&self) -> Contact {
+        // A peer sends three link heartbeats per read timeout, so this allows one to be missed.
+        let silence = self.base.shared.config.read_timeout * 2 / 3;
+
+        if self.down.was_down() {
+            Contact::Down
+        } else if self.base.status.last_heard().is_some_and(|heard| heard.elapsed() < silence) {
+            Contact::Heard
+        } else {
+            Contact::Silent
+        }
     }
 
     /// Sets whether all messages to and from the peer are discarded.

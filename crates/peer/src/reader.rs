@@ -259,6 +259,7 @@ impl StreamReader {
                 Ok(Some(Ok(frame))) => frame,
             };
             let Ok(bytes) = frame.into_data() else { continue };
+            self.status.heard_at(last_read);
             self.metrics.received_bytes.add(bytes.len() as u64);
             decoder.feed(&bytes);
             let delivered = self.deliver_all(decoder);

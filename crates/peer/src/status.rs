@@ -20,12 +20,26 @@ pub(crate) struct Failure {
     pub(crate) action: &'static str,
 }
 
+/// What this member has recently observed of a peer.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Contact {
+    /// Data is arriving from the peer.
+    Heard,
+    /// Nothing arrives. The peer may be running behind a network partition.
+    Silent,
+    /// The peer's process was gone, and the peer has not been reached since.
+    Down,
+}
+
 #[derive(Debug)]
 pub(crate) struct PeerStatus {
     id: MemberId,
     log: Log,
     metrics: Arc<PeerMetrics>,
     active_since: Mutex<Option<Instant>>,
+    /// When data last arrived on a stream from this peer.
+    last_heard: Mutex<Option<Instant>>,
     /// The number of incoming streams from this peer that are currently being read.
     incoming_streams: AtomicUsize,
 }
@@ -41,7 +55,14 @@ impl Drop for IncomingStream<'_> {
 
 impl PeerStatus {
     pub(crate) fn new(id: MemberId, log: Log, metrics: Arc<PeerMetrics>) -> Self {
-        Self { id, log, metrics, active_since: Mutex::new(None), incoming_streams: AtomicUsize::new(0) }
+        Self {
+            id,
+            log,
+            metrics,
+            active_since: Mutex::new(None),
+            last_heard: Mutex::new(None),
+            incoming_streams: AtomicUsize::new(0),
+        }
     }
 
     pub(crate) fn activate(&self) {
@@ -88,6 +109,14 @@ impl PeerStatus {
 
     pub(crate) fn active_since(&self) -> Option<Instant> {
         *self.active_since.lock()
+    }
+
+    pub(crate) fn heard_at(&self, time: Instant) {
+        *self.last_heard.lock() = Some(time);
+    }
+
+    pub(crate) fn last_heard(&self) -> Option<Instant> {
+        *self.last_heard.lock()
     }
 
     pub(crate) fn is_active(&self) -> bool {

@@ -28,6 +28,7 @@ use crate::net::Listener;
 use crate::outgoing::Outgoing;
 use crate::peer::{Peer, Remote};
 use crate::server;
+use crate::status::Contact;
 use crate::url::{BadUrl, PeerUrl};
 
 /// The maximum number of remotes (members that are not in the local member list). It protects against a sender that
@@ -235,6 +236,13 @@ impl Transport {
     pub fn active_since(&self, id: MemberId) -> Option<std::time::Instant> {
         let since = self.inner.peer(id)?.active_since()?;
         Some(since.into_std())
+    }
+
+    /// Returns what was recently observed of a peer. This notices a silent network partition sooner than
+    /// [`Transport::active_since`].
+    #[doc(hidden)]
+    pub fn contact(&self, id: MemberId) -> Contact {
+        self.inner.peer(id).map_or(Contact::Silent, |peer| peer.contact())
     }
 
     /// Returns whether the connection to a peer is down, recently established, or stable. Before a membership change,

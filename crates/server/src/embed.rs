@@ -15,7 +15,7 @@ use env::Disk;
 use env::real::{RealClock, RealDisk};
 use env::slow::{SYNC_DELAY_FILE, SlowDisk};
 
-use crate::background::{certificate_expiry, deleted_files};
+use crate::background::{certificate_expiry, deleted_files, isolation};
 use crate::config::startup::{self, DirKind};
 use crate::config::url::Url;
 use crate::config::{Config, Failure};
@@ -268,6 +268,10 @@ fn begin_to_serve(
     if !config.join.is_empty() {
         let node = running.node.clone();
         running.workers.spawn_on(0, move || auto_join::promote_when_ready(node));
+    }
+    if config.redirect_clients {
+        let node = running.node.clone();
+        running.workers.spawn_on(0, move || isolation::watch(node));
     }
     let paths = vec![Path::new(&config.data_dir).join("member/snap/db"), config.wal_path()];
     let (node, measured) = (running.node.clone(), paths.clone());

@@ -31,6 +31,7 @@ use super::answering::{Answering, BoxedEnding, Ending, Running};
 use super::bounds::{Hold, Kind};
 use super::budget::Permit;
 use super::half_closed::ClientEof;
+use super::handle::ConnectionHandle;
 use super::inner::InnerCall;
 use super::message::{Accept, Answer, MessageReader, decode};
 use super::metadata::{CallContext, parse_timeout};
@@ -120,6 +121,15 @@ impl Call {
     /// Asks the client to use a new connection for its next calls. Calls that have begun continue.
     pub(crate) fn release_connection(&self) {
         self.shared.is_released.set(true);
+    }
+
+    pub(crate) fn connection(&self) -> ConnectionHandle {
+        ConnectionHandle(self.shared.clone())
+    }
+
+    /// Returns whether [`ConnectionHandle::release_when`] has been called for this call's connection.
+    pub(crate) fn has_release_condition(&self) -> bool {
+        self.shared.release_task.get().is_some()
     }
 
     /// Rejects a call to an unknown method. `known_service` says whether a service of the given name exists. The
@@ -292,6 +302,10 @@ impl Call {
         let kind = if self.path().ends_with("/LeaseKeepAlive") { Kind::RenewalStream } else { Kind::Stream };
         let hold = match Hold::new(self.shared.bounds.as_ref(), kind, 0) {
             Ok(hold) => hold,
+            // Go's client ends its watches for good after `ResourceExhausted`, although another member may have room.
+            Err(status) if self.context.repeats_refused_calls() => {
+                return self.refuse(&Status { code: Code::Unavailable, ..status });
+            }
             Err(status) => return self.refuse(&status),
         };
 

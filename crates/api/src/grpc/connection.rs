@@ -8,15 +8,15 @@
 //! limit, a stream's window is only 64 KiB until its request is admitted (see [`super::budget`]).
 //!
 //! A graceful shutdown has these steps:
-//! 1. Send GOAWAY.
-//! 2. Wait for running unary calls and plain HTTP responses. Streamed HTTP responses end automatically. gRPC streams
-//!    are not awaited, because a watch would never end.
+//! 1. Send GOAWAY, and serve the calls that the client has sent before it confirms that.
+//! 2. Wait for unary calls, finite streams and plain HTTP responses. A stream without an end, such as a watch, ends
+//!    itself or is cut off, and its client sees `Unavailable`.
 //! 3. Close the connection once the last response has been written. On HTTP/2, only our side is closed at first, so
 //!    that the client can read what is still in the kernel's buffers (see [`linger`]).
 //!
 //! **Source**: etcd's `server/embed/serve.go`; cmux.
 
-use std::cell::Cell;
+use std::cell::{Cell, OnceCell};
 use std::future::poll_fn;
 use std::io;
 use std::pin::{Pin, pin};
@@ -61,6 +61,8 @@ const MAX_HEADERS: usize = 1_000;
 /// The time limit for a client to send its first bytes, or a complete HTTP/1 header. It equals etcd's header read
 /// timeout.
 pub(crate) const FIRST_BYTES_TIMEOUT: Duration = Duration::from_secs(300);
+/// During a shutdown, the time limit for the client to confirm the GOAWAY, and for streams to end themselves.
+const GOAWAY_TIMEOUT: Duration = Duration::from_secs(1);
 /// During a shutdown, the server closes its sending side and waits for the client to read the remaining responses. It
 /// stops waiting if the client sends nothing for this long. (A gRPC-Go server waits one second in total.)
 const LINGER_IDLE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -95,8 +97,11 @@ pub(crate) async fn serve_connection<IO, S>(
         heads: Heads::new(),
         observation: options.observation.clone(),
         in_flight: Cell::new(0),
+        ending_streams: Cell::new(0),
         stopping: Stopping::default(),
-        client_eof: std::cell::OnceCell::new(),
+        release_task: OnceCell::new(),
+        waker: OnceCell::new(),
+        client_eof: OnceCell::new(),
         is_released: Cell::new(false),
     });
     match protocol {
@@ -213,7 +218,9 @@ async fn serve_http2<IO, S>(
     let mut ping_reply = PingReplyTimer::default();
     let mut sent = Phase::Serving;
     let mut has_released = false;
+    let mut goaway_timer = None;
     poll_fn(|cx| {
+        shared.waker.get_or_init(|| cx.waker().clone());
         let mut accepted = false;
         loop {
             match connection.poll_accept(cx) {
@@ -248,8 +255,16 @@ async fn serve_http2<IO, S>(
                     cx.waker().wake_by_ref();
                     Phase::Draining
                 }
-                Phase::Draining if shared.in_flight.get() == 0 && !connection.has_unsent_ends() => {
-                    Phase::Closing
+                Phase::Draining => {
+                    let timer = goaway_timer.get_or_insert_with(|| Box::pin(sleep(GOAWAY_TIMEOUT)));
+                    let has_left = connection.has_gone_away() && shared.ending_streams.get() == 0;
+                    let is_idle = shared.in_flight.get() == 0 && !connection.has_unsent_ends();
+
+                    if is_idle && (has_left || timer.as_mut().poll(cx).is_ready()) {
+                        Phase::Closing
+                    } else {
+                        Phase::Draining
+                    }
                 }
                 phase => phase,
             };

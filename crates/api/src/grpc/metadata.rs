@@ -59,6 +59,18 @@ impl CallContext {
         self.metadata("hasleader") == Some(b"true")
     }
 
+    /// Returns whether the client is etcd's Go client of 3.4 or later, or retcd's. Both repeat a call that was not
+    /// processed on their next endpoint, and resume a watch after its last event or progress notification.
+    pub(crate) fn repeats_refused_calls(&self) -> bool {
+        let text = |key| self.metadata(key).and_then(|value| std::str::from_utf8(value).ok()).unwrap_or("");
+        let is_known = |product: &str| product.starts_with("grpc-go/") || product.starts_with("retcd/");
+
+        // Other Go programs that use gRPC do not send this version.
+        let version = text("client-api-version").strip_prefix("3.");
+        let minor = version.and_then(|version| version.split('.').next()?.parse::<u32>().ok());
+        minor.is_some_and(|minor| minor >= 4) && text("user-agent").split(' ').any(is_known)
+    }
+
     /// Returns the auth token from `token`, or else from `authorization`, without a `Bearer ` prefix.
     ///
     /// A value that is not UTF-8 is returned as an empty string, which is never a valid token.
@@ -112,6 +124,24 @@ mod tests {
         assert!(is_local("[::ffff:127.0.0.2]:1", "127.0.0.1:2379"));
         assert!(!is_local("192.0.2.1:1", "127.0.0.1:2379") && !is_local("127.0.0.1:1", "192.0.2.1:2379"));
         assert!(!is_local("127.0.0.1:1", "gone"));
+    }
+
+    #[test]
+    fn only_the_clients_of_etcd_and_retcd_are_known_to_repeat_calls() {
+        for (agent, version, expected) in [
+            ("grpc-go/1.83.2", "3.7", true),
+            ("my-controller/2 grpc-go/1.26.0", "3.4.13", true),
+            ("retcd/0.7.0", "3.7", true),
+            ("grpc-go/1.7.5", "3.3", false),
+            ("grpc-go/1.83.2", "", false),
+            ("grpc-node-js/1.12.0", "3.5", false),
+        ] {
+            let fields = [("user-agent", agent), ("client-api-version", version)];
+            let add = |head: Head, (name, value)| head.with(http2::Field::new(name, value));
+            let headers = Rc::new(fields.into_iter().fold(Head::trailers(), add));
+            let context = CallContext { headers, ..CallContext::local() };
+            assert_eq!(context.repeats_refused_calls(), expected, "{agent} {version}");
+        }
     }
 
     #[test]

@@ -23,7 +23,7 @@
 //! | building blocks | `status`, `metadata`, `queue`, `task`, `bulk`, `signal`, `lifecycle`, `leftover`, `body` |
 //! | memory | `budget`, `pace`, `bounds` |
 //! | bytes and messages | `stream`, `message`, `inner`, `admission` |
-//! | state and settings | `metrics`, `observe`, `options`, `shared` |
+//! | state and settings | `metrics`, `observe`, `options`, `shared`, `handle` |
 //! | one call | `responses`, `answering`, `call`, `caller`, `service` |
 //! | one connection | `keepalive`, `half_closed`, `web`, `connection`, `secure` |
 //! | listeners and workers | `server` |
@@ -38,6 +38,7 @@ mod call;
 mod caller;
 mod connection;
 mod half_closed;
+mod handle;
 mod inner;
 mod keepalive;
 mod leftover;
@@ -71,6 +72,7 @@ pub(crate) use bulk::BULK_TURN_BYTES;
 pub use call::{Call, Requests};
 pub use caller::Caller;
 pub(crate) use half_closed::ClientEof;
+pub(crate) use handle::ConnectionHandle;
 pub(crate) use inner::InnerPieces;
 #[cfg(test)]
 pub(crate) use inner::loopback;

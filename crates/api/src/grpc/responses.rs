@@ -12,6 +12,7 @@ use tokio::time::timeout;
 
 use super::budget::{SMALL_RESPONSE_BYTES, Transfer};
 use super::bulk::{self, BULK_TURN_BYTES};
+use super::handle::ConnectionHandle;
 use super::message::{PREFIX_LEN, Pieces, Reply, Rest};
 use super::metrics::MethodId;
 use super::pace::Pace;
@@ -70,6 +71,10 @@ impl Responses {
             pace: None,
             watch_queue: None,
         }
+    }
+
+    pub(crate) fn connection(&self) -> ConnectionHandle {
+        ConnectionHandle(self.shared.clone())
     }
 
     /// Declares whether the call holds a permit. If so, it fails if the client reads too slowly while other calls wait.

@@ -4,6 +4,9 @@ use std::cell::{Cell, OnceCell};
 use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::task::Waker;
+
+use tokio::task::AbortHandle;
 
 use super::bounds::Bounds;
 use super::budget::Budget;
@@ -27,17 +30,40 @@ pub(crate) struct Shared {
     pub(crate) unread: Arc<()>,
     pub(crate) heads: Heads,
     pub(crate) observation: Option<Observation>,
-    /// The number of unfinished unary calls and plain HTTP responses. A graceful shutdown waits for these.
+    /// The number of unfinished unary calls, finite streams and plain HTTP responses. A graceful shutdown waits for these.
     pub(crate) in_flight: Cell<usize>,
-    /// Signals that the connection has started to shut down. Streamed HTTP responses end when they see this signal.
+    /// The number of streams that end themselves in a graceful shutdown, which waits briefly for them.
+    pub(crate) ending_streams: Cell<usize>,
+    /// Signals that the connection has started to shut down.
     pub(crate) stopping: Stopping,
     /// Whether the client is asked to reconnect, with GOAWAY or `Connection: close`.
     pub(crate) is_released: Cell<bool>,
+    /// The task that sets `is_released` when a condition is met.
+    pub(crate) release_task: OnceCell<AbortHandle>,
+    /// Wakes the connection's task. Set only for HTTP/2.
+    pub(crate) waker: OnceCell<Waker>,
     /// Set only for HTTP/1.
     pub(crate) client_eof: OnceCell<ClientEof>,
 }
 
-/// Counts a plain HTTP response as in flight until it is dropped.
+impl Shared {
+    /// Makes the connection look at this state again.
+    pub(super) fn wake(&self) {
+        if let Some(waker) = self.waker.get() {
+            waker.wake_by_ref();
+        }
+    }
+}
+
+impl Drop for Shared {
+    fn drop(&mut self) {
+        if let Some(task) = self.release_task.get() {
+            task.abort();
+        }
+    }
+}
+
+/// Counts a plain HTTP response or a finite stream as in flight until it is dropped.
 #[derive(Debug)]
 pub(crate) struct InFlight(Rc<Shared>);
 
@@ -51,6 +77,7 @@ impl InFlight {
 impl Drop for InFlight {
     fn drop(&mut self) {
         self.0.in_flight.set(self.0.in_flight.get() - 1);
+        self.0.wake();
     }
 }
 

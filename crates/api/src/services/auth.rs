@@ -5,6 +5,8 @@
 //!
 //! **Source**: etcd `server/etcdserver/api/v3rpc/auth.go`, `server/etcdserver/v3_server.go`.
 
+use std::time::Duration;
+
 use ::auth::{AuthError, Identity, password, tokens};
 use apply::Reply;
 use proto::etcdserverpb as pb;
@@ -12,14 +14,17 @@ use proto::etcdserverpb as pb;
 use super::access;
 use super::kv::unexpected;
 use super::passwords::draw;
+use super::quarantine::NOT_PROCESSED;
 use crate::error::Error;
-use crate::grpc::CallContext;
+use crate::grpc::{CallContext, Code, Status};
 use crate::member::{Headers, Member};
 
 /// The number of simple tokens from which logins are slowed down, unless the memory limit allows fewer.
 const MAX_TOKENS: usize = 1_000_000;
 /// The approximate memory that a simple token takes.
 const TOKEN_BYTES: usize = 256;
+/// The pause before a client is told to repeat a login. Its 100 attempts then last for at least 25 seconds.
+const REPEAT_DELAY: Duration = Duration::from_millis(250);
 
 macro_rules! logged {
     ($($(#[$doc:meta])* $name:ident: $request:ident as $field:ident => $reply:ident $response:ident;)*) => {$(
@@ -176,10 +181,31 @@ pub async fn authenticate<M: Member>(
         }
         crate::top::note_login(request.name.as_bytes());
         let who = Identity { username: request.name, revision };
-        let unix = std::time::Duration::from_secs(member.unix_seconds());
+        let unix = Duration::from_secs(member.unix_seconds());
         response.token = auth.tokens.sign(response.token, &who, unix)?;
         member.complete(&mut response.header);
         return Ok(response);
+    }
+}
+
+/// Like [`authenticate`], but makes a client repeat a login that failed for a temporary reason, if it can.
+///
+/// Go's client logs in before it resumes a watch, and ends the watch for good after any of etcd's errors. A repeated
+/// login only issues a second token.
+pub(super) async fn authenticate_repeatably<M: Member>(
+    member: &M,
+    context: &CallContext,
+    request: pb::AuthenticateRequest,
+) -> Result<pb::AuthenticateResponse, Error> {
+    let is_temporary =
+        |error: &Error| *error == Error::TooManyRequests || error.status().code == Code::Unavailable;
+
+    match authenticate(member, context, request).await {
+        Err(error) if is_temporary(&error) && context.repeats_refused_calls() => {
+            tokio::time::sleep(REPEAT_DELAY).await;
+            Err(Status::new(Code::Unavailable, NOT_PROCESSED).into())
+        }
+        outcome => outcome,
     }
 }
 

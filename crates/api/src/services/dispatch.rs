@@ -12,6 +12,7 @@ use prost::Message;
 use proto::etcdserverpb as pb;
 use proto::retcdpb;
 
+use super::isolation::{self, Redirect};
 use super::kv::Begun;
 use super::methods::{METHODS, id, path};
 use super::{
@@ -40,7 +41,7 @@ impl<M> Clone for EtcdService<M> {
     }
 }
 
-/// Decides whether a learner may serve a request.
+/// Decides whether a learner may serve a request. Such a request needs no leader.
 type OnLearner<Req> = fn(&Req) -> bool;
 
 /// The default [`OnLearner`] rule: a learner rejects every request of the method.
@@ -100,12 +101,14 @@ impl<M: Member> EtcdService<M> {
         Res: Answer + 'static,
         H: AsyncFnOnce(&M, &CallContext, Req) -> Result<Res, Error> + 'static,
     {
-        call.unary(id, self.admitted(on_learner, handler));
+        let handler = self.admitted(&call, on_learner, handler);
+        call.unary(id, handler);
     }
 
     /// Wraps a unary handler in the checks that apply to every call.
     fn admitted<Req, Res, H>(
         self: &Rc<Self>,
+        call: &Call,
         on_learner: OnLearner<Req>,
         handler: H,
     ) -> impl AsyncFnOnce(Req, CallContext) -> Result<Res, Status> + use<M, Req, Res, H>
@@ -113,8 +116,15 @@ impl<M: Member> EtcdService<M> {
         H: AsyncFnOnce(&M, &CallContext, Req) -> Result<Res, Error>,
     {
         let this = self.clone();
+        let redirect = Redirect::of(&*self.member, call);
         async move |request: Req, context: CallContext| {
             let member = &*this.member;
+            if let Some(redirect) = redirect
+                && !on_learner(&request)
+            {
+                Box::pin(redirect.check(member, &context)).await?;
+            }
+
             let outcome = match admit(member, &context, ClientCall::Unary, || on_learner(&request)) {
                 Ok(()) => handler(member, &context, request).await,
                 Err(error) => Err(error),
@@ -124,11 +134,12 @@ impl<M: Member> EtcdService<M> {
     }
 
     /// Runs a write request. `begin` validates it and builds the Raft request, and `respond` builds the response once
-    /// the request has been applied. No task waits in between.
+    /// the request has been applied. No task waits in between. `is_serializable` says that a request needs no leader.
     fn write<Req, Res, B>(
         self: &Rc<Self>,
         call: Call,
         id: MethodId,
+        is_serializable: fn(&Req) -> bool,
         begin: B,
         respond: fn(&M, apply::Reply) -> Result<Res, Error>,
     ) where
@@ -137,8 +148,15 @@ impl<M: Member> EtcdService<M> {
         B: AsyncFnOnce(&M, &CallContext, Req) -> Result<Begun<Res>, Error> + 'static,
     {
         let this = self.clone();
+        let redirect = Redirect::of(&*self.member, &call);
         call.unary_unboxed(id, async move |request: Req, context: CallContext| {
             let member = &*this.member;
+            if let Some(redirect) = redirect
+                && !is_serializable(&request)
+            {
+                Box::pin(redirect.check(member, &context)).await?;
+            }
+
             let begun = match admit(member, &context, ClientCall::Unary, || false) {
                 Ok(()) => begin(member, &context, request).await,
                 Err(error) => Err(error),
@@ -174,7 +192,12 @@ impl<M: Member> EtcdService<M> {
         H: AsyncFnOnce(&Arc<M>, &CallContext, Req) -> Result<Res, Error> + 'static,
     {
         let this = self.clone();
+        let redirect = Redirect::of(&*self.member, &call);
         call.unary_cancelable(id, async move |request: Req, context: CallContext| {
+            if let Some(redirect) = redirect {
+                Box::pin(redirect.check(&*this.member, &context)).await?;
+            }
+
             let outcome = match admit(&*this.member, &context, ClientCall::Unary, || false) {
                 Ok(()) => handler(&this.member, &context, request).await,
                 Err(error) => Err(error),
@@ -202,7 +225,11 @@ impl<M: Member> EtcdService<M> {
         H: AsyncFnOnce(&M, &CallContext, Req, &mut Responses) -> Result<(), Error> + 'static,
     {
         let this = self.clone();
+        let is_finite = matches!(call.path(), path::RANGE_STREAM | path::SNAPSHOT | path::BACKUP_READ);
+        let in_flight = is_finite.then(|| call.connection().finish_before_stop());
+
         call.server_stream(id, async move |request: Req, context, responses: &mut Responses| {
+            let _in_flight = in_flight;
             let member = &*this.member;
             let work = async {
                 admit(member, &context, ClientCall::Stream, || on_learner)?;
@@ -219,6 +246,11 @@ impl<M: Member> EtcdService<M> {
         H: AsyncFnOnce(&M, &CallContext, Requests<Req>, &mut Responses) -> Result<(), Error> + 'static,
     {
         let (this, serves_data) = (self.clone(), quarantine::refuses(call.path()));
+        let is_renewal = call.path() == path::LEASE_KEEP_ALIVE;
+        if serves_data {
+            isolation::release_when_isolated(&*self.member, &call.connection());
+        }
+
         call.bidi(id, async move |requests: Requests<Req>, context, responses: &mut Responses| {
             let member = &*this.member;
             let work = async {
@@ -227,6 +259,10 @@ impl<M: Member> EtcdService<M> {
                     biased;
                     outcome = handler(member, &context, requests, responses) => outcome,
                     () = member.quarantined(), if serves_data => Err(quarantine::status().into()),
+                    // A watch stream moves itself, because it must first prepare its watchers.
+                    () = isolation::stream_should_move(member, &context), if is_renewal => {
+                        Err(isolation::stream_status(member).into())
+                    }
                 }
             };
             let outcome = with_leader(member, &context, work).await;
@@ -301,14 +337,18 @@ impl<M: Member> Service for EtcdService<M> {
         }
 
         match call.path() {
-            path::PUT => self.write(call, id::PUT, kv::begin_put, kv::put_response),
+            path::PUT => self.write(call, id::PUT, |_| false, kv::begin_put, kv::put_response),
             path::RANGE => {
                 let on_learner = |request: &pb::RangeRequest| request.serializable;
-                call.unary_unboxed(id::RANGE, self.admitted(on_learner, kv::begin_range));
+                let handler = self.admitted(&call, on_learner, kv::begin_range);
+                call.unary_unboxed(id::RANGE, handler);
             }
-            path::TXN => self.write(call, id::TXN, kv::begin_reserved_txn, |member, reply| {
-                Ok(Reserved(kv::txn_response(member, reply)?, None))
-            }),
+            path::TXN => {
+                let is_serializable = |txn: &_| apply::is_read_only(txn) && apply::is_serializable(txn);
+                self.write(call, id::TXN, is_serializable, kv::begin_reserved_txn, |member, reply| {
+                    Ok(Reserved(kv::txn_response(member, reply)?, None))
+                });
+            }
             path::DELETE_RANGE => self.unary(call, id::DELETE_RANGE, kv::delete_range),
             path::RANGE_STREAM => self.server_stream(call, id::RANGE_STREAM, false, kv::range_stream),
             path::COMPACT => self.unary(call, id::COMPACT, kv::compact),
@@ -340,7 +380,7 @@ impl<M: Member> Service for EtcdService<M> {
             ),
             path::DOWNGRADE => self.unary(call, id::DOWNGRADE, maintenance::downgrade),
             path::AUTH_STATUS => self.unary(call, id::AUTH_STATUS, auth::status),
-            path::AUTHENTICATE => self.unary(call, id::AUTHENTICATE, auth::authenticate),
+            path::AUTHENTICATE => self.unary(call, id::AUTHENTICATE, auth::authenticate_repeatably),
             path::HEALTH_CHECK => {
                 self.unary(call, id::HEALTH_CHECK, health::check::<M>);
             }

@@ -11,6 +11,7 @@ pub mod cluster;
 pub mod concurrency;
 mod dispatch;
 pub mod health;
+mod isolation;
 pub mod kv;
 pub mod lease;
 pub mod maintenance;
@@ -28,4 +29,6 @@ mod validate;
 pub mod watch;
 
 pub use dispatch::EtcdService;
+#[doc(hidden)]
+pub use isolation::Isolation;
 pub use passwords::Passwords;

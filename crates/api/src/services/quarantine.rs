@@ -12,7 +12,7 @@ pub const REASON: &str =
 
 /// etcd's Go client repeats a write on another endpoint only after an error that shows that it was not processed, and
 /// recognizes that by the exact text (`isSafeRetryMutableRPC` in `client/v3/retry.go`). So does retcd's client.
-const NOT_PROCESSED: &str = "there is no connection available";
+pub(super) const NOT_PROCESSED: &str = "there is no connection available";
 
 /// The refused unary methods that change data.
 const WRITES: [&str; 11] = [

@@ -5,12 +5,14 @@
 //! - While the client does not read, the service takes no responses from the hub. The hub's bounded queue for this
 //!   stream then fills up, and the hub suspends the stream's watchers.
 //! - The stream continues if the client closes its sending side. It ends when the client cancels the call.
+//! - An isolated or stopping member ends the stream of a client that is known to resume it. A quiet watcher first gets a
+//!   progress notification, because the revision of its last event may be compacted.
 //!
 //! **Source**: etcd `server/etcdserver/api/v3rpc/watch.go`.
 
 use std::collections::{HashMap, VecDeque};
 use std::future::poll_fn;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -24,9 +26,9 @@ use prost::Message;
 use proto::{etcdserverpb as pb, mvccpb};
 use types::KeyRange;
 
-use super::access;
+use super::{access, isolation};
 use crate::error::Error;
-use crate::grpc::{CallContext, Hold, Kind, PREFIX_LEN, Requests, Responses, Signal, write_prefix};
+use crate::grpc::{CallContext, Code, Hold, Kind, PREFIX_LEN, Requests, Responses, Signal, write_prefix};
 use crate::member::{Headers, Member, WatchSent};
 use crate::top::{self, WatchOwner};
 
@@ -47,6 +49,8 @@ const HEAD_BYTES: usize = 64;
 const RESPONSES_AHEAD: usize = 4;
 /// The maximum number of requests that are handled before their responses are sent.
 const REQUESTS_PER_ROUND: usize = 256;
+/// The pause before a stopping member looks again whether a watcher has caught up.
+const CATCH_UP_POLL_INTERVAL: std::time::Duration = std::time::Duration::from_millis(10);
 /// The watch ID in the response to a rejected create request.
 const NO_WATCH: WatchId = -1;
 
@@ -73,8 +77,31 @@ pub async fn watch<M: Member>(
         out,
         owner: None,
     };
+
+    let connection = responses.connection();
+    let is_resumed = context.repeats_refused_calls();
+    let _ending = is_resumed.then(|| connection.end_before_stop());
+    let mut stopping = pin!(connection.stopping());
+    let mut should_move = pin!(isolation::stream_should_move(member, context));
+
     loop {
-        session.next_work(responses).await?;
+        tokio::select! {
+            biased;
+            () = &mut stopping, if is_resumed => {
+                while !session.prepare_resume(member.store().compacted_revision(), responses).await? {
+                    tokio::time::sleep(CATCH_UP_POLL_INTERVAL).await;
+                }
+                return Err(Error::Stopped);
+            }
+            () = &mut should_move => {
+                // The other members may have compacted any revision meanwhile.
+                if session.prepare_resume(i64::MAX, responses).await? {
+                    return Err(isolation::stream_status(member).into());
+                }
+                should_move.set(isolation::stream_should_move(member, context));
+            }
+            work = session.next_work(responses) => work?,
+        }
         session.send_ready(responses).await?;
     }
 }
@@ -100,7 +127,19 @@ struct Checking<'a> {
 }
 
 impl<'a, M: Member> Session<'a, M> {
-    /// Handles incoming requests until there may be something to send.
+    /// Sends what the client needs to resume its watchers from a history that begins at `kept_from`. Returns false if
+    /// that is not possible yet.
+    async fn prepare_resume(&mut self, kept_from: i64, responses: &mut Responses) -> Result<bool, Error> {
+        let (sender, receiver) = tokio::sync::oneshot::channel();
+        // Sending fails only if the stream has ended.
+        self.stream.prepare_resume(kept_from, move |is_prepared| _ = sender.send(is_prepared));
+        let is_prepared = receiver.await.map_err(|_| Error::Stopped)?;
+
+        self.send_ready(responses).await?;
+        Ok(is_prepared)
+    }
+
+    /// Handles incoming requests until there may be something to send. Cancel-safe.
     async fn next_work(&mut self, responses: &mut Responses) -> Result<(), Error> {
         let mut handled = 0;
         poll_fn(|cx| {
@@ -118,7 +157,7 @@ impl<'a, M: Member> Session<'a, M> {
                             break;
                         }
                     }
-                    Poll::Ready(Some(Err(status))) if status.code == crate::grpc::Code::Canceled => {
+                    Poll::Ready(Some(Err(status))) if status.code == Code::Canceled => {
                         return Poll::Ready(Err(Error::WatchCanceled));
                     }
                     Poll::Ready(Some(Err(status))) => {
@@ -173,7 +212,7 @@ impl<'a, M: Member> Session<'a, M> {
         }
         let (member, context) = (self.member, self.context);
         let (key, range_end) = (request.key.clone(), request.range_end.clone());
-        let verdict = Box::pin(async move { access::may_read(member, context, &key, &range_end).await });
+        let verdict = Box::pin(async move { may_watch(member, context, &key, &range_end).await });
         self.checking = Some(Checking { request, verdict });
     }
 
@@ -269,7 +308,7 @@ impl<'a, M: Member> Session<'a, M> {
             };
 
             result.map_err(|status| match status.code {
-                crate::grpc::Code::Unavailable => Error::Status(status),
+                Code::Unavailable => Error::Status(status),
                 _ => Error::WatchCanceled,
             })?;
             self.member.count_sent(&sent, start.elapsed());
@@ -283,6 +322,26 @@ impl<'a, M: Member> Session<'a, M> {
         drop(waiting);
         self.out.taken = taken;
         Ok(())
+    }
+}
+
+/// Checks the permission for a watch. Checking a new token can need a leader. As in etcd, the watch waits for one, because
+/// its client would take a refusal as final.
+async fn may_watch<M: Member>(
+    member: &M,
+    context: &CallContext,
+    key: &Bytes,
+    range_end: &Bytes,
+) -> Result<(), Error> {
+    const RETRY_INTERVAL: std::time::Duration = std::time::Duration::from_millis(100);
+
+    loop {
+        match access::may_read(member, context, key, range_end).await {
+            Err(error) if error.status().code == Code::Unavailable => {
+                tokio::time::sleep(RETRY_INTERVAL).await
+            }
+            verdict => return verdict,
+        }
     }
 }
 

@@ -5,6 +5,7 @@ mod grpc_layer;
 mod json;
 mod keep_alive;
 mod kv;
+mod moving;
 mod secure;
 mod services;
 mod support;

@@ -315,6 +315,11 @@ impl Core {
         self.streams.slots().any(|stream| !stream.send_ended && !matches!(stream.end, End::Open))
     }
 
+    /// Returns whether the final GOAWAY was sent, so that no further stream is accepted.
+    pub fn has_gone_away(&self) -> bool {
+        self.shutdown == Shutdown::Final
+    }
+
     /// Returns the number of bytes waiting to be written.
     pub fn output_len(&self) -> usize {
         self.output.len()

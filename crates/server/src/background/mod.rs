@@ -15,6 +15,7 @@ pub(crate) mod corruption;
 pub(crate) mod deleted_files;
 mod divergence;
 mod health;
+pub(crate) mod isolation;
 mod lease_expiry;
 mod memory;
 mod prefix_quotas;

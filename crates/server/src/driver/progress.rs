@@ -60,6 +60,7 @@ pub struct Progress {
 struct RaftFacts {
     has_publisher: AtomicBool,
     leadership: ArcSwap<Leadership>,
+    has_leader: watch::Sender<bool>,
     leader_changes: AtomicU64,
     successors: Mutex<Vec<MemberId>>,
     is_blocked_by_wal: AtomicBool,
@@ -115,6 +116,14 @@ impl Progress {
         if leadership.leader != previous.leader && leadership.leader.0 != 0 {
             self.raft.leader_changes.fetch_add(1, Relaxed);
         }
+
+        let has_leader = leadership.leader.0 != 0;
+        self.raft.has_leader.send_if_modified(|known| std::mem::replace(known, has_leader) != has_leader);
+    }
+
+    /// Returns a receiver of whether a leader is known.
+    pub(crate) fn has_leader(&self) -> watch::Receiver<bool> {
+        self.raft.has_leader.subscribe()
     }
 
     /// Records that the leader that was just lost is down, and limits the grace period to `grace`.

@@ -46,6 +46,8 @@ pub struct Metrics {
     /// When the backend thread began its current round of work.
     pub(crate) commit_pending_since: parking_lot::Mutex<Option<std::time::Instant>>,
     pub(crate) kept_damaged_bytes: kinds::Gauge,
+    pub(crate) redirecting_clients: kinds::Gauge,
+    pub(crate) redirected_calls: kinds::Counter,
     pub(crate) catch_up: catch_up::CatchUpMetrics,
     pub(crate) tls_expiry: tls_expiry::TlsExpiry,
 }
@@ -61,6 +63,8 @@ impl Default for Metrics {
             wal_pending_write_millis: kinds::Gauge::default(),
             commit_pending_since: Default::default(),
             kept_damaged_bytes: kinds::Gauge::default(),
+            redirecting_clients: kinds::Gauge::default(),
+            redirected_calls: kinds::Counter::default(),
             catch_up: Default::default(),
             tls_expiry: Default::default(),
         }
@@ -225,6 +229,12 @@ impl Metrics {
             out.value(age.name, age.kind, age.help, &[], self.wal_pending_write_millis.get() as f64 / 1000.0);
             let kept = Families::KEPT_DAMAGED_BYTES;
             out.value(kept.name, kept.kind, kept.help, &[], self.kept_damaged_bytes.get() as f64);
+            for (family, value) in [
+                (Families::REDIRECTING_CLIENTS, self.redirecting_clients.get() as f64),
+                (Families::REDIRECTED_CALLS, self.redirected_calls.get() as f64),
+            ] {
+                out.value(family.name, family.kind, family.help, &[], value);
+            }
             self.catch_up.print(out);
             self.print_operations(out);
             if let Some(peers) = peers {

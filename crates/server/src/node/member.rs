@@ -9,7 +9,7 @@ use api::grpc::Status;
 use api::member::{
     Backups, ClientCall, Config, LeaseTimes, Member, RaftStatus, ReadTimes, SlowRead, Waiter, WatchSent, Work,
 };
-use api::services::Passwords;
+use api::services::{Isolation, Passwords};
 use apply::{ApplyError, Reply, Shared};
 use backend::Backend;
 use futures_util::future::BoxFuture;
@@ -227,6 +227,10 @@ impl Member for Node {
 
     fn is_quarantined(&self) -> bool {
         self.progress().health.is_quarantined()
+    }
+
+    fn isolation(&self) -> Option<&Arc<Isolation>> {
+        Some(&self.parts().isolation)
     }
 
     fn pending_write_age(&self) -> Duration {

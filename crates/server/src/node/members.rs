@@ -273,7 +273,12 @@ impl Node {
         };
         if let Err(error) = transferred {
             log::warn!("leadership transfer failed", "local-member-id" => self.id(), "error" => error.to_string());
+            return;
         }
+
+        // A follower may have forwarded a write just before it learned of the new leader. This member passes it on. A
+        // round trip takes less than a tenth of the election timeout.
+        tokio::time::sleep(self.parts().api.election_timeout / 10).await;
     }
 
     /// Returns the other voters, with the best next leader first. A new leader needs two ticks to learn about them.

@@ -26,7 +26,7 @@ use std::time::{Duration, Instant};
 use ::member::durable_commit::DurableChange;
 use api::grpc::{Bounds, Budget, Stages, note_stages, wants_stages};
 use api::member::Backups;
-use api::services::Passwords;
+use api::services::{Isolation, Passwords};
 use apply::{ApplyError, Quota, Reply, RequestKind, Shared};
 use backend::Backend;
 use bytes::Bytes;
@@ -82,6 +82,8 @@ pub(crate) struct Inner {
     /// The budget for large requests and responses, if the member has a memory limit.
     pub budget: Option<Arc<Budget>>,
     pub bounds: Arc<Bounds>,
+    /// Written by `background::isolation`.
+    pub isolation: Arc<Isolation>,
     /// What waits for the Raft thread and the apply thread.
     pub inbox: Arc<Inbox>,
     /// The name and client URLs that the member publishes.
@@ -305,6 +307,7 @@ impl Node {
             accounting: Arc::default(),
             budget: options.memory.map(|shares| Arc::new(shares.budget())),
             bounds: Arc::new(Bounds::new(crate::memory::Shares::bounded_bytes(options.memory))),
+            isolation: Arc::default(),
             inbox: peers.inbox.clone(),
             attributes: Attributes { name: setup.name.clone(), client_urls },
             store: parts.store.clone(),

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::grpc::{CallContext, Ended, Observation, Observer, Span, TRACE_THRESHOLD};
+use api::services::Isolation;
 
 use crate::log::{self, Level};
 use crate::otlp::Tracer;
@@ -51,7 +52,7 @@ impl Observer for CallObserver {
         if let (Some(span), Some(tracer)) = (call.span.take(), &self.tracer) {
             spans::finish(tracer, *span, &call);
         }
-        if !call.unary {
+        if !call.unary || Isolation::is_refusal(call.message) {
             return;
         }
         if call.took > TRACE_THRESHOLD {

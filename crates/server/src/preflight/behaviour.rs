@@ -33,6 +33,11 @@ pub(super) fn describe(config: &Config, options: &Options, report: &mut Report) 
             "--fast-failover=false",
         ),
         (
+            config.redirect_clients,
+            "Sends its clients to the other members while it is cut off",
+            "--redirect-clients=false",
+        ),
+        (
             options.max_unsynced_bytes > 0,
             "Responds before its own fsync once a quorum has the write on disk",
             "--max-unsynced-bytes=0",

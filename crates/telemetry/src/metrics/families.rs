@@ -53,6 +53,8 @@ macro_rules! families {
                 Self::CATCH_UP[0],
                 Self::CATCH_UP[1],
                 Self::CATCH_UP[2],
+                Self::REDIRECTING_CLIENTS,
+                Self::REDIRECTED_CALLS,
                 Self::LAST_COMPARED,
                 Self::LAST_COMPARED_REVISION,
                 Self::ROLLBACK_SETTING,
@@ -263,6 +265,24 @@ impl Families {
         kind: Kind::Gauge,
         labels: &[],
         help: "Size in bytes of the damaged database and WAL files that repairs have kept. They may hold deleted values, and expire after seven days.",
+    };
+
+    /// Whether the member is isolated, which only a member exports.
+    #[doc(hidden)]
+    pub const REDIRECTING_CLIENTS: Description = Description {
+        name: "retcd_redirecting_clients",
+        kind: Kind::Gauge,
+        labels: &[],
+        help: "1 while this member has no leader, cannot reach a quorum, and sends its clients to the other members (see --redirect-clients). Otherwise 0.",
+    };
+
+    /// The calls that an isolated member has refused, which only a member exports.
+    #[doc(hidden)]
+    pub const REDIRECTED_CALLS: Description = Description {
+        name: "retcd_redirected_calls_total",
+        kind: Kind::Counter,
+        labels: &[],
+        help: "Number of calls and streams that this member has told their clients to repeat on another member (see --redirect-clients).",
     };
 
     /// The progress of followers that are catching up, which only a member exports.

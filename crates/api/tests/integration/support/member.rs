@@ -13,7 +13,7 @@ use api::error::PREFIX;
 use api::grpc::{self, Bounds, Budget, Listener, Options, Serving, Workers};
 use api::http::HttpSide;
 use api::member::{ClientCall, Config, LeaseTimes, Member, RaftStatus};
-use api::services::{EtcdService, Passwords};
+use api::services::{EtcdService, Isolation, Passwords};
 use apply::{Alarms, Applier, FollowUp, Quota, Reply, Shared};
 use backend::Backend;
 use env::sim::SimDisk;
@@ -59,6 +59,7 @@ pub struct FakeMember {
     /// Applies to the connections that are opened after it is set.
     pub bounds: OnceLock<Arc<Bounds>>,
     pub budget: OnceLock<Arc<Budget>>,
+    pub isolation: Arc<Isolation>,
     /// The status that the health service reports.
     pub serving: tokio::sync::watch::Sender<bool>,
 }
@@ -129,6 +130,7 @@ impl FakeMember {
             bounds: OnceLock::new(),
             budget: OnceLock::new(),
             renewals: OnceLock::new(),
+            isolation: Arc::default(),
             serving: tokio::sync::watch::Sender::new(true),
         })
     }
@@ -186,6 +188,10 @@ impl Member for FakeMember {
 
     fn bounds(&self) -> Option<&Arc<Bounds>> {
         self.bounds.get()
+    }
+
+    fn isolation(&self) -> Option<&Arc<Isolation>> {
+        Some(&self.isolation)
     }
 
     async fn propose(&self, request: pb::InternalRaftRequest) -> Result<Reply, Error> {

@@ -8,6 +8,7 @@
 //! The goal is 300 ms. Measure that on an idle machine, because disk latency and noise
 //! dominate on a busy one. To measure upstream etcd, set `RETCD_SUBJECT=.cache/etcd/3.5/etcd`.
 
+mod cut_off;
 mod durable_changes;
 mod early;
 mod etcd_pace;

@@ -45,6 +45,8 @@ fn refresh(node: &Node, metrics: &Metrics) {
     metrics.db_open_reads.set_count(parts.backend.open_readers() as u64);
     metrics.db_damaged_pages.set_count(health.damaged_pages);
     metrics.quarantined.set(i64::from(health.quarantine() != Quarantine::None));
+    metrics.redirecting_clients.set(i64::from(parts.isolation.is_isolated()));
+    metrics.redirected_calls.set(parts.isolation.refused());
     metrics.db_checksums_complete.set(i64::from(parts.backend.has_all_checksums()));
     metrics.wal_pending_write_millis.set_count((health.wal_pending_seconds * 1e3) as u64);
     metrics.current_revision.set(parts.store.current_revision());

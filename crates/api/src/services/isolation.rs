@@ -1,0 +1,281 @@
+//! Sends the clients of an isolated member to the other members.
+//!
+//! The server decides when a member is *isolated*: it has no leader and cannot reach a quorum, which may be serving
+//! without it. This module then does three things:
+//!
+//! - It releases each connection that has needed a leader, so that a load balancer can choose another member.
+//! - It refuses the calls that need a leader, before they are proposed, if the client is known to repeat them.
+//! - It ends the watch and renewal streams of those clients.
+//!
+//! The member cannot know whether a quorum exists, or whether a client has another endpoint. Every delay below is
+//! chosen so that a client with nowhere else to go waits as long as it would on etcd, and causes little work.
+//!
+//! **Source**: the retry rules of etcd's `client/v3/{retry,retry_interceptor,watch,lease}.go`.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64};
+use std::time::Duration;
+
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep_until, timeout};
+
+use super::methods::path;
+use super::quarantine::NOT_PROCESSED;
+use crate::grpc::{Call, CallContext, Code, ConnectionHandle, Status};
+use crate::member::Member;
+
+/// The error of a refused read, and of an ended stream.
+const REASON: &str = "etcdserver: this member has no leader and cannot reach a quorum; use another member";
+
+/// Go's client makes 100 attempts. With these delays before each refusal, a call lasts for nearly all of its deadline,
+/// or for 400 seconds.
+const MIN_CALL_DELAY: Duration = Duration::from_millis(50);
+const MAX_CALL_DELAY: Duration = Duration::from_secs(4);
+const DEADLINE_DIVISOR: u32 = 16;
+
+/// Clients open a stream again without a limit, and log in for each. That must be quick at first, when they move, and
+/// slow later, when only those come back that have no other member.
+const MIN_STREAM_DELAY: Duration = Duration::from_millis(100);
+const MAX_STREAM_DELAY: Duration = Duration::from_secs(2);
+const AGE_DIVISOR: u32 = 8;
+
+/// Each waiting call lengthens the delay of later ones by this much, which limits refusals to 2,000 per second.
+const DELAY_PER_WAITING_CALL: Duration = Duration::from_micros(500);
+
+/// How many times a client's connection can be released in one isolation, if a load balancer keeps choosing this member.
+const RELEASES_PER_CLIENT: u32 = 5;
+
+/// Whether a member is isolated.
+#[doc(hidden)]
+#[derive(Debug, Default)]
+pub struct Isolation {
+    since: watch::Sender<Option<Instant>>,
+    /// Follows `since`. Every call reads it, because it needs no lock.
+    is_isolated: AtomicBool,
+    waiting: AtomicU32,
+    refused: AtomicU64,
+}
+
+impl Isolation {
+    /// Begins or ends an isolation.
+    pub fn set(&self, is_isolated: bool) {
+        if self.is_isolated.swap(is_isolated, Relaxed) != is_isolated {
+            self.since.send_replace(is_isolated.then(Instant::now));
+        }
+    }
+
+    pub fn is_isolated(&self) -> bool {
+        self.is_isolated.load(Relaxed)
+    }
+
+    /// Returns how many calls and streams were sent to other members.
+    pub fn refused(&self) -> u64 {
+        self.refused.load(Relaxed)
+    }
+
+    /// Returns whether an error message tells the client to repeat its call. The duration of such a call is deliberate.
+    pub fn is_refusal(message: &str) -> bool {
+        matches!(message, REASON | NOT_PROCESSED)
+    }
+
+    /// Waits until the member is isolated, and returns since when.
+    async fn begun(&self) -> Instant {
+        let mut since = self.since.subscribe();
+        let since = *since.wait_for(Option::is_some).await.expect("`self` holds the sender");
+        since.expect("the isolation has begun")
+    }
+
+    async fn ended(&self) {
+        self.since.subscribe().wait_for(Option::is_none).await.expect("`self` holds the sender");
+    }
+
+    /// Waits for `delay`, or longer under load, unless the isolation ends first.
+    async fn pause(&self, delay: Duration) {
+        let waiting = Waiting::begin(&self.waiting);
+        let delay = delay.max(DELAY_PER_WAITING_CALL * waiting.earlier);
+        let _ = timeout(delay, self.ended()).await;
+    }
+
+    fn stream_delay(&self) -> Duration {
+        let age = self.since.borrow().map_or(Duration::ZERO, |since| since.elapsed());
+        (age / AGE_DIVISOR).clamp(MIN_STREAM_DELAY, MAX_STREAM_DELAY)
+    }
+
+    fn refuse(&self, message: &'static str) -> Status {
+        self.refused.fetch_add(1, Relaxed);
+        Status::new(Code::Unavailable, message)
+    }
+
+    /// Completes when a connection that is open now should be released.
+    ///
+    /// Connections are released only in the first `period` of an isolation. If the whole cluster has lost its quorum, a
+    /// load balancer soon has no healthy member left, and a client could not replace its connection.
+    async fn release_is_due(&self, period: Duration) {
+        let earliest = Instant::now() + period / RELEASES_PER_CLIENT;
+        loop {
+            let since = self.begun().await;
+            if earliest < since + period {
+                sleep_until(earliest).await;
+                if self.is_isolated() {
+                    return;
+                }
+            }
+            self.ended().await;
+        }
+    }
+}
+
+/// Counts a call that waits for its refusal, until it is dropped.
+struct Waiting<'a> {
+    count: &'a AtomicU32,
+    earlier: u32,
+}
+
+impl<'a> Waiting<'a> {
+    fn begin(count: &'a AtomicU32) -> Self {
+        Self { count, earlier: count.fetch_add(1, Relaxed) }
+    }
+}
+
+impl Drop for Waiting<'_> {
+    fn drop(&mut self) {
+        self.count.fetch_sub(1, Relaxed);
+    }
+}
+
+/// A kind of unary call that needs a leader.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Kind {
+    /// Clients repeat it after any `Unavailable`.
+    Read,
+    Login,
+    /// Clients repeat it only after [`NOT_PROCESSED`].
+    Other,
+}
+
+impl Kind {
+    fn of(method: &str) -> Option<Self> {
+        const SERVICES: [&str; 5] = [
+            "/etcdserverpb.KV/",
+            "/etcdserverpb.Lease/",
+            "/etcdserverpb.Auth/",
+            "/v3lockpb.Lock/",
+            "/v3electionpb.Election/",
+        ];
+
+        match method {
+            path::LEASE_LEASES => None,
+            path::RANGE | path::LEASE_TIME_TO_LIVE => Some(Self::Read),
+            path::AUTHENTICATE => Some(Self::Login),
+            _ if SERVICES.iter().any(|service| method.starts_with(service)) => Some(Self::Other),
+            _ => None,
+        }
+    }
+}
+
+/// What must happen before a unary call may wait for a leader.
+pub(super) struct Redirect {
+    connection: ConnectionHandle,
+    kind: Kind,
+}
+
+impl Redirect {
+    /// Returns `None` if nothing must happen, as for nearly all calls.
+    pub(super) fn of<M: Member>(member: &M, call: &Call) -> Option<Self> {
+        if !member.isolation()?.is_isolated() && call.has_release_condition() {
+            return None;
+        }
+        Some(Self { kind: Kind::of(call.path())?, connection: call.connection() })
+    }
+
+    /// Fails if the client should repeat the call. The handler must not have started.
+    pub(super) async fn check<M: Member>(self, member: &M, context: &CallContext) -> Result<(), Status> {
+        release_when_isolated(member, &self.connection);
+        let Some(isolation) = isolation_for(member, context) else { return Ok(()) };
+        if !isolation.is_isolated() {
+            return Ok(());
+        }
+
+        // The call is refused even if the isolation ends meanwhile, because its client may have canceled it.
+        let delay = call_delay(context.deadline.map(|deadline| deadline - Instant::now()));
+        let (delay, message) = match self.kind {
+            Kind::Read => (delay, REASON),
+            Kind::Login => (delay.min(isolation.stream_delay()), NOT_PROCESSED),
+            Kind::Other => (delay, NOT_PROCESSED),
+        };
+        isolation.pause(delay).await;
+        Err(isolation.refuse(message))
+    }
+}
+
+fn call_delay(time_left: Option<Duration>) -> Duration {
+    match time_left {
+        Some(time_left) => (MIN_CALL_DELAY + time_left / DEADLINE_DIVISOR).min(MAX_CALL_DELAY),
+        None => MAX_CALL_DELAY,
+    }
+}
+
+/// Returns the member's isolation, if it may end this call. A client that requires a leader gets etcd's error instead,
+/// and so does the client of a learner.
+fn isolation_for<'a, M: Member>(member: &'a M, context: &CallContext) -> Option<&'a Isolation> {
+    if !context.repeats_refused_calls() || context.requires_leader() || member.raft().is_learner {
+        return None;
+    }
+    member.isolation().map(Arc::as_ref)
+}
+
+/// Records that a connection needs a leader, so that it is released if the member becomes isolated.
+pub(super) fn release_when_isolated<M: Member>(member: &M, connection: &ConnectionHandle) {
+    let Some(isolation) = member.isolation().cloned() else { return };
+    let period = member.config().election_timeout;
+    connection.release_when(async move { isolation.release_is_due(period).await });
+}
+
+/// Completes when a watch or renewal stream should move to another member. End it with [`stream_status`].
+pub(super) async fn stream_should_move<M: Member>(member: &M, context: &CallContext) {
+    let Some(isolation) = isolation_for(member, context) else { return std::future::pending().await };
+    loop {
+        isolation.begun().await;
+        isolation.pause(isolation.stream_delay()).await;
+        if isolation.is_isolated() {
+            return;
+        }
+    }
+}
+
+/// Returns the error with which a stream moves, and counts it.
+pub(super) fn stream_status<M: Member>(member: &M) -> Status {
+    member.isolation().expect("only an isolated member moves a stream").refuse(REASON)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns how long Go's client keeps trying a member that refuses every attempt.
+    fn lifetime(deadline: Option<Duration>) -> Duration {
+        let attempt = |elapsed: Duration, _| {
+            elapsed + call_delay(deadline.map(|deadline| deadline.saturating_sub(elapsed)))
+        };
+        (0..100).fold(Duration::ZERO, attempt)
+    }
+
+    #[test]
+    fn a_client_with_one_endpoint_does_not_run_out_of_attempts() {
+        for seconds in [1, 5, 30, 60, 180] {
+            let deadline = Duration::from_secs(seconds);
+            assert!(lifetime(Some(deadline)) >= deadline, "{deadline:?}");
+        }
+        assert!(lifetime(Some(Duration::from_secs(300))) > Duration::from_secs(295));
+        assert_eq!(lifetime(None), Duration::from_secs(400));
+    }
+
+    #[test]
+    fn calls_that_inspect_or_repair_a_cluster_are_never_refused() {
+        for method in [path::STATUS, path::ALARM, path::MEMBER_LIST, path::MEMBER_REMOVE, path::HEALTH_CHECK]
+        {
+            assert_eq!(Kind::of(method), None, "{method}");
+        }
+    }
+}

@@ -1,0 +1,206 @@
+//! Tests how an isolated or stopping member lets its clients move to another one.
+
+use std::time::Duration;
+
+use api::Member;
+use api::services::methods::path;
+use bytes::Bytes;
+use prost::Message;
+use proto::etcdserverpb as pb;
+
+use crate::support::member::{Fixture, start};
+use crate::support::{Answer, Client, Incoming, WAIT, frame, request, within};
+
+const REASON: &str = "etcdserver: this member has no leader and cannot reach a quorum; use another member";
+const NOT_PROCESSED: &str = "there is no connection available";
+
+/// Returns the headers with which etcd's Go client calls a method.
+fn from_go(method: &str) -> http::request::Builder {
+    request(method).header("user-agent", "grpc-go/1.83.2").header("client-api-version", "3.7")
+}
+
+/// Makes a call on a new connection. An isolated member asks for each to be replaced.
+async fn call(fixture: &Fixture, head: http::request::Builder, message: &impl Message) -> Answer {
+    fixture.client().await.call(head.header("grpc-timeout", "20S"), vec![frame(message)]).await
+}
+
+fn status(answer: &Answer) -> (u32, String) {
+    (answer.code(), answer.text())
+}
+
+fn put(key: &'static str) -> pb::PutRequest {
+    pb::PutRequest { key: key.into(), ..Default::default() }
+}
+
+fn range(serializable: bool) -> pb::RangeRequest {
+    pb::RangeRequest { key: "key".into(), serializable, ..Default::default() }
+}
+
+fn read_only_txn(serializable: bool) -> pb::TxnRequest {
+    let request = Some(pb::request_op::Request::RequestRange(range(serializable)));
+    pb::TxnRequest { success: vec![pb::RequestOp { request }], ..Default::default() }
+}
+
+fn write(fixture: &Fixture, key: &'static str) {
+    fixture.member.apply(pb::InternalRaftRequest { put: Some(put(key)), ..Default::default() }).unwrap();
+}
+
+/// An open stream.
+struct Stream {
+    incoming: Incoming,
+    _outgoing: h2::SendStream<Bytes>,
+}
+
+async fn open(fixture: &Fixture, head: http::request::Builder, message: &impl Message) -> Stream {
+    let mut sender = fixture.client().await.send.ready().await.unwrap();
+    let (response, mut outgoing) = sender.send_request(head.body(()).unwrap(), false).unwrap();
+    outgoing.send_data(frame(message), false).unwrap();
+    Stream { incoming: Incoming::new(within(response).await.unwrap().into_body()), _outgoing: outgoing }
+}
+
+async fn watch(
+    fixture: &Fixture,
+    head: http::request::Builder,
+    key: &'static str,
+    start_revision: i64,
+) -> Stream {
+    let create = pb::WatchCreateRequest { key: key.into(), start_revision, ..Default::default() };
+    let request =
+        pb::WatchRequest { request_union: Some(pb::watch_request::RequestUnion::CreateRequest(create)) };
+    let mut stream = open(fixture, head, &request).await;
+    assert!(stream.incoming.next::<pb::WatchResponse>().await.unwrap().created);
+    stream
+}
+
+/// Returns the header revision and the number of events of each remaining response, and the final status.
+async fn rest(mut stream: Stream) -> (Vec<(i64, usize)>, (u32, String)) {
+    let mut responses = Vec::new();
+    while let Some(response) = stream.incoming.next::<pb::WatchResponse>().await {
+        responses.push((response.header.unwrap().revision, response.events.len()));
+    }
+    (responses, stream.incoming.status().await)
+}
+
+#[tokio::test]
+async fn an_isolated_member_refuses_calls_that_need_a_leader_before_it_proposes_them() {
+    let fixture = start();
+    fixture.member.isolation.set(true);
+    let lock = proto::v3lockpb::LockRequest { name: "lock".into(), lease: 0 };
+    let (put, linearizable, txn) = (put("key"), range(false), read_only_txn(false));
+    let login = pb::AuthenticateRequest::default();
+
+    let answers = tokio::join!(
+        call(&fixture, from_go(path::PUT), &put),
+        call(&fixture, from_go(path::TXN), &txn),
+        call(&fixture, from_go(path::LOCK), &lock),
+        call(&fixture, from_go(path::AUTHENTICATE), &login),
+        call(&fixture, from_go(path::RANGE), &linearizable),
+    );
+
+    for answer in [answers.0, answers.1, answers.2, answers.3] {
+        assert_eq!(status(&answer), (14, NOT_PROCESSED.to_owned()));
+    }
+    assert_eq!(status(&answers.4), (14, REASON.to_owned()));
+    assert_eq!(fixture.member.raft().applied_index, 0);
+    assert_eq!(fixture.member.isolation.refused(), 5);
+}
+
+#[tokio::test]
+async fn an_isolated_member_refuses_no_other_call() {
+    let fixture = start();
+    fixture.member.isolation.set(true);
+
+    assert_eq!(call(&fixture, from_go(path::RANGE), &range(true)).await.code(), 0);
+    assert_eq!(call(&fixture, from_go(path::TXN), &read_only_txn(true)).await.code(), 0);
+    assert_eq!(call(&fixture, from_go(path::STATUS), &pb::StatusRequest {}).await.code(), 0);
+    assert_eq!(call(&fixture, from_go(path::LEASE_LEASES), &pb::LeaseLeasesRequest {}).await.code(), 0);
+    // The fake member applies whatever reaches it.
+    assert_eq!(call(&fixture, request(path::PUT), &put("key")).await.code(), 0);
+
+    fixture.member.raft.lock().leader = None;
+    let answer = call(&fixture, from_go(path::PUT).header("hasleader", "true"), &put("key")).await;
+    assert_eq!(status(&answer), (14, "etcdserver: no leader".to_owned()));
+    assert_eq!(fixture.member.isolation.refused(), 0);
+}
+
+#[tokio::test]
+async fn only_connections_that_needed_a_leader_are_released() {
+    let fixture = start();
+    let (writer, reader) = (fixture.client().await, fixture.client().await);
+    let read = async |client: &Client| client.try_call(request(path::RANGE), vec![frame(&range(true))]).await;
+    assert_eq!(writer.unary(path::PUT, &put("key")).await.code(), 0);
+    read(&reader).await.unwrap();
+
+    fixture.member.isolation.set(true);
+    WAIT.until("one connection is closed", async || fixture.serving.connections() == 1).await;
+
+    assert!(read(&writer).await.is_err());
+    assert_eq!(read(&reader).await.unwrap().code(), 0);
+}
+
+#[tokio::test]
+async fn an_isolated_member_ends_the_streams_that_their_clients_resume() {
+    let fixture = start();
+    write(&fixture, "quiet");
+    let quiet = watch(&fixture, from_go(path::WATCH), "quiet", 0).await;
+    let mut unknown = watch(&fixture, request(path::WATCH), "busy", 0).await;
+    let mut renewals =
+        open(&fixture, from_go(path::LEASE_KEEP_ALIVE), &pb::LeaseKeepAliveRequest { id: 1 }).await;
+    write(&fixture, "busy");
+    assert_eq!(unknown.incoming.next::<pb::WatchResponse>().await.unwrap().events.len(), 1);
+
+    fixture.member.isolation.set(true);
+    let moved = (14, REASON.to_owned());
+    assert_eq!(rest(quiet).await, (vec![(3, 0)], moved.clone()));
+    assert!(renewals.incoming.next::<pb::LeaseKeepAliveResponse>().await.is_some());
+    assert!(renewals.incoming.next::<pb::LeaseKeepAliveResponse>().await.is_none());
+    assert_eq!(renewals.incoming.status().await, moved);
+
+    // A client with one endpoint comes back. It gets the history, and no notification that it does not need.
+    let resumed = watch(&fixture, from_go(path::WATCH), "quiet", 4).await;
+    assert_eq!(rest(resumed).await, (vec![], moved.clone()));
+    let from_history = watch(&fixture, from_go(path::WATCH), "quiet", 1).await;
+    assert_eq!(rest(from_history).await, (vec![(3, 1), (3, 0)], moved));
+
+    write(&fixture, "busy");
+    assert_eq!(unknown.incoming.next::<pb::WatchResponse>().await.unwrap().events.len(), 1);
+}
+
+#[tokio::test]
+async fn a_stopping_member_notifies_only_the_watchers_whose_last_revision_is_compacted() {
+    let fixture = start();
+    let quiet = watch(&fixture, from_go(path::WATCH), "quiet", 0).await;
+    let mut busy = watch(&fixture, from_go(path::WATCH), "busy", 0).await;
+    for key in ["other", "other", "other", "busy"] {
+        write(&fixture, key);
+    }
+    assert_eq!(busy.incoming.next::<pb::WatchResponse>().await.unwrap().events.len(), 1);
+    let compaction = pb::CompactionRequest { revision: 4, physical: false };
+    assert_eq!(call(&fixture, request(path::COMPACT), &compaction).await.code(), 0);
+
+    let ((), quiet, busy) =
+        tokio::join!(fixture.serving.shutdown(Duration::from_secs(60)), rest(quiet), rest(busy));
+
+    let stopped = (14, "etcdserver: server stopped".to_owned());
+    assert_eq!(quiet, (vec![(5, 0)], stopped.clone()));
+    assert_eq!(busy, (vec![], stopped));
+}
+
+/// Go's client logs in before it resumes a watch, and gives the watch up after any of etcd's errors.
+#[tokio::test]
+async fn a_login_that_fails_for_a_temporary_reason_is_repeated() {
+    let fixture = start();
+    let login = pb::AuthenticateRequest::default();
+
+    for failure in [api::Error::Timeout, api::Error::TimeoutLeaderFailure, api::Error::TooManyRequests] {
+        *fixture.member.failure.lock() = Some(failure.clone());
+        assert_eq!(call(&fixture, from_go(path::AUTHENTICATE), &login).await.text(), NOT_PROCESSED);
+        assert_eq!(call(&fixture, request(path::AUTHENTICATE), &login).await.text(), failure.to_string());
+        // A write may have been proposed.
+        assert_eq!(call(&fixture, from_go(path::PUT), &put("key")).await.text(), failure.to_string());
+    }
+
+    *fixture.member.failure.lock() = None;
+    let answer = call(&fixture, from_go(path::AUTHENTICATE), &login).await;
+    assert_eq!(answer.text(), "etcdserver: authentication is not enabled");
+}

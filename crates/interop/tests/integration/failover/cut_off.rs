@@ -1,0 +1,103 @@
+//! A member that is cut off sends its clients to the others (`--redirect-clients`).
+//!
+//! The tests of `api` cover which calls it refuses, and `tools/check-applications` what real applications notice.
+
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+use client::Client;
+use interop::block_on;
+use interop::cluster::{Cluster, WAIT_TIMEOUT, eventually, write_key};
+use interop::member::Member;
+use interop::programs::subject;
+use interop::proxy::Net;
+use proto::etcdserverpb as pb;
+
+const REDIRECTING: &str = "retcd_redirecting_clients";
+const REDIRECTED: &str = "retcd_redirected_calls_total";
+
+fn wait_for(member: &Member, metric: &str, value: f64) -> anyhow::Result<()> {
+    eventually(&format!("{metric} is {value}"), || Ok(member.metric(metric)? == value))
+}
+
+#[test]
+fn writes_and_watches_move_and_no_write_is_applied_twice() -> anyhow::Result<()> {
+    const WRITES: i64 = 12;
+
+    let net = Net::start(1)?;
+    let cluster = Cluster::start_behind(&net, &[&subject(); 3], &[])?;
+    let leader = cluster.leader()?;
+    let others = [(leader + 1) % 3, (leader + 2) % 3];
+    net.split(&[leader], &others);
+    wait_for(&cluster.members[leader], REDIRECTING, 1.0)?;
+    for other in others {
+        eventually("the quorum serves", || Ok(write_key(&cluster.members[other], "probe", "").is_ok()))?;
+    }
+
+    block_on(async {
+        let endpoints = cluster.members.iter().map(Member::client_url);
+        let client = Client::builder(endpoints).call_timeout(Duration::from_secs(10)).connect().await?;
+        let mut watches = Vec::new();
+        for _ in 0..3 {
+            // Each watcher has a stream of its own, on the next member.
+            let watcher = client.watcher(false);
+            let request =
+                pb::WatchCreateRequest { key: "key".into(), start_revision: 1, ..Default::default() };
+            watches.push(watcher.watch(request));
+        }
+
+        for _ in 0..WRITES {
+            client.kv().put("key", "value").await?;
+        }
+        ensure!(client.kv().get("key").await?.kvs[0].version == WRITES);
+
+        for mut watch in watches {
+            let mut events = 0;
+            while events < WRITES as usize {
+                let response = tokio::time::timeout(WAIT_TIMEOUT, watch.next()).await?;
+                events += response.context("the watch has ended")??.events.len();
+            }
+        }
+        anyhow::Ok(())
+    })?;
+    ensure!(cluster.members[leader].metric(REDIRECTED)? > 0.0);
+
+    net.heal();
+    wait_for(&cluster.members[leader], REDIRECTING, 0.0)?;
+    let log = std::fs::read_to_string(cluster.members[leader].log_file())?;
+    ensure!(log.contains("sending its clients to the other members"));
+    Ok(())
+}
+
+/// Fails unless a write through a member without a leader waits for its deadline, and is never refused.
+fn ensure_no_redirection(member: &Member) -> anyhow::Result<()> {
+    wait_for(member, "etcd_server_has_leader", 0.0)?;
+    block_on(async {
+        // A redirection would begin within four seconds, and refuse one of the later writes.
+        let client =
+            Client::builder([member.client_url()]).call_timeout(Duration::from_secs(1)).connect().await?;
+        for _ in 0..6 {
+            ensure!(client.kv().put("key", "value").await.is_err());
+        }
+        anyhow::Ok(())
+    })?;
+
+    ensure!(member.metric(REDIRECTED)? == 0.0 && member.metric(REDIRECTING)? == 0.0);
+    Ok(())
+}
+
+#[test]
+fn a_member_keeps_its_clients_if_the_others_have_stopped() -> anyhow::Result<()> {
+    let mut cluster = Cluster::start(&[&subject(); 3], &[])?;
+    cluster.members[1].kill()?;
+    cluster.members[2].stop()?;
+    ensure_no_redirection(&cluster.members[0])
+}
+
+#[test]
+fn a_cautious_member_keeps_its_clients() -> anyhow::Result<()> {
+    let net = Net::start(1)?;
+    let cluster = Cluster::start_behind(&net, &[&subject(); 3], &["--cautious"])?;
+    net.split(&[0], &[1, 2]);
+    ensure_no_redirection(&cluster.members[0])
+}
