@@ -71,7 +71,8 @@ pub fn exchange(authority: &str, bytes: &[u8]) -> anyhow::Result<Vec<u8>> {
     }
 }
 
-fn parse(bytes: &[u8]) -> Option<Answer> {
+/// Parses a whole response. Returns `None` if its headers or its chunked body are incomplete.
+pub fn parse(bytes: &[u8]) -> Option<Answer> {
     let end = bytes.windows(4).position(|window| window == b"\r\n\r\n")?;
     let head = std::str::from_utf8(&bytes[..end]).ok()?;
     let mut lines = head.split("\r\n");

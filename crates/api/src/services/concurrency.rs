@@ -453,6 +453,8 @@ pub(super) fn as_client_error(error: Error) -> Error {
         Error::Status(status) if matches!(status.code, Code::Canceled | Code::ResourceExhausted) => {
             Error::Status(status)
         }
+        // etcd's internal client returns Go's own error for this. Clients repeat the call, which waited for a leader.
+        Error::Status(status) if status.code == Code::DeadlineExceeded => Error::Status(status),
         error => Error::Other(error.to_string()),
     }
 }

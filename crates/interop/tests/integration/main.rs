@@ -5,6 +5,7 @@
 mod auth;
 mod backup;
 mod bootstrap;
+mod call_endings;
 mod client_faults;
 mod clients;
 mod console;
