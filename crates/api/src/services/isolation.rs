@@ -8,7 +8,7 @@
 //! - It ends the watch and renewal streams of those clients.
 //!
 //! The member cannot know whether a quorum exists, or whether a client has another endpoint. Every delay below is
-//! chosen so that a client with nowhere else to go waits as long as it would on etcd, and causes little work.
+//! chosen so that a client with nowhere else to go keeps waiting for a quorum, and causes little work.
 //!
 //! **Source**: the retry rules of etcd's `client/v3/{retry,retry_interceptor,watch,lease}.go`.
 
@@ -28,17 +28,18 @@ use crate::member::Member;
 /// The error of a refused read, and of an ended stream.
 const REASON: &str = "etcdserver: this member has no leader and cannot reach a quorum; use another member";
 
-/// Go's client makes 100 attempts. With these delays before each refusal, a call lasts for nearly all of its deadline,
-/// or for 400 seconds.
-const MIN_CALL_DELAY: Duration = Duration::from_millis(50);
-const MAX_CALL_DELAY: Duration = Duration::from_secs(4);
-const DEADLINE_DIVISOR: u32 = 16;
-
-/// Clients open a stream again without a limit, and log in for each. That must be quick at first, when they move, and
-/// slow later, when only those come back that have no other member.
-const MIN_STREAM_DELAY: Duration = Duration::from_millis(100);
-const MAX_STREAM_DELAY: Duration = Duration::from_secs(2);
+/// The delay before a refusal is short at first, when clients move, and grows with the age of the isolation.
+const MIN_DELAY: Duration = Duration::from_millis(100);
 const AGE_DIVISOR: u32 = 8;
+/// Go's client makes 100 attempts at a call. With this limit, they last for more than five minutes.
+const MAX_CALL_DELAY: Duration = Duration::from_secs(5);
+/// Clients open a stream again without a limit, and log in for each.
+const MAX_STREAM_DELAY: Duration = Duration::from_secs(2);
+
+/// A call with a deadline waits at most for this margin and a part of its remaining time. It can then try other members
+/// several times, and its attempts still last for nearly all of that time.
+const DEADLINE_MARGIN: Duration = Duration::from_millis(50);
+const DEADLINE_DIVISOR: u32 = 16;
 
 /// Each waiting call lengthens the delay of later ones by this much, which limits refusals to 2,000 per second.
 const DELAY_PER_WAITING_CALL: Duration = Duration::from_micros(500);
@@ -97,9 +98,8 @@ impl Isolation {
         let _ = timeout(delay, self.ended()).await;
     }
 
-    fn stream_delay(&self) -> Duration {
-        let age = self.since.borrow().map_or(Duration::ZERO, |since| since.elapsed());
-        (age / AGE_DIVISOR).clamp(MIN_STREAM_DELAY, MAX_STREAM_DELAY)
+    fn age(&self) -> Duration {
+        self.since.borrow().map_or(Duration::ZERO, |since| since.elapsed())
     }
 
     fn refuse(&self, message: &'static str) -> Status {
@@ -198,21 +198,23 @@ impl Redirect {
         }
 
         // The call is refused even if the isolation ends meanwhile, because its client may have canceled it.
-        let delay = call_delay(context.deadline.map(|deadline| deadline - Instant::now()));
-        let (delay, message) = match self.kind {
-            Kind::Read => (delay, REASON),
-            Kind::Login => (delay.min(isolation.stream_delay()), NOT_PROCESSED),
-            Kind::Other => (delay, NOT_PROCESSED),
+        let (max_delay, message) = match self.kind {
+            Kind::Read => (MAX_CALL_DELAY, REASON),
+            Kind::Login => (MAX_STREAM_DELAY, NOT_PROCESSED),
+            Kind::Other => (MAX_CALL_DELAY, NOT_PROCESSED),
         };
-        isolation.pause(delay).await;
+        let time_left = context.deadline.map(|deadline| deadline - Instant::now());
+        isolation.pause(delay(isolation.age(), time_left, max_delay)).await;
         Err(isolation.refuse(message))
     }
 }
 
-fn call_delay(time_left: Option<Duration>) -> Duration {
+/// Returns how long a call or a stream waits before it is sent away.
+fn delay(age: Duration, time_left: Option<Duration>, max_delay: Duration) -> Duration {
+    let by_age = (age / AGE_DIVISOR).clamp(MIN_DELAY, max_delay);
     match time_left {
-        Some(time_left) => (MIN_CALL_DELAY + time_left / DEADLINE_DIVISOR).min(MAX_CALL_DELAY),
-        None => MAX_CALL_DELAY,
+        Some(time_left) => by_age.min(DEADLINE_MARGIN + time_left / DEADLINE_DIVISOR),
+        None => by_age,
     }
 }
 
@@ -237,7 +239,7 @@ pub(super) async fn stream_should_move<M: Member>(member: &M, context: &CallCont
     let Some(isolation) = isolation_for(member, context) else { return std::future::pending().await };
     loop {
         isolation.begun().await;
-        isolation.pause(isolation.stream_delay()).await;
+        isolation.pause(delay(isolation.age(), None, MAX_STREAM_DELAY)).await;
         if isolation.is_isolated() {
             return;
         }
@@ -253,22 +255,25 @@ pub(super) fn stream_status<M: Member>(member: &M) -> Status {
 mod tests {
     use super::*;
 
-    /// Returns how long Go's client keeps trying a member that refuses every attempt.
+    /// Returns how long Go's client keeps trying a member that refuses every attempt, from the start of its isolation.
     fn lifetime(deadline: Option<Duration>) -> Duration {
-        let attempt = |elapsed: Duration, _| {
-            elapsed + call_delay(deadline.map(|deadline| deadline.saturating_sub(elapsed)))
+        const CLIENT_BACKOFF: Duration = Duration::from_millis(25);
+
+        let attempt = |age: Duration, _| {
+            let time_left = deadline.map(|deadline| deadline.saturating_sub(age));
+            age + delay(age, time_left, MAX_CALL_DELAY) + CLIENT_BACKOFF
         };
         (0..100).fold(Duration::ZERO, attempt)
     }
 
     #[test]
     fn a_client_with_one_endpoint_does_not_run_out_of_attempts() {
-        for seconds in [1, 5, 30, 60, 180] {
+        for seconds in 1..=300 {
             let deadline = Duration::from_secs(seconds);
-            assert!(lifetime(Some(deadline)) >= deadline, "{deadline:?}");
+            let percent = if seconds <= 60 { 100 } else { 93 };
+            assert!(lifetime(Some(deadline)) >= deadline * percent / 100, "{deadline:?}");
         }
-        assert!(lifetime(Some(Duration::from_secs(300))) > Duration::from_secs(295));
-        assert_eq!(lifetime(None), Duration::from_secs(400));
+        assert!(lifetime(None) > Duration::from_secs(340));
     }
 
     #[test]
