@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use client::concurrency::Session;
-use client::{Client, Error, Op, Txn};
+use client::{Client, Error, ErrorKind, Op, Txn};
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -30,8 +30,14 @@ async fn serve_one_term(client: &Client, name: &str) -> Result<(), Error> {
 
     loop {
         let write = Txn::new().when(leadership.fence()).and_then(Op::put("/scheduler/last-run-by", name));
-        if !client.kv().txn(write).await?.succeeded {
-            return Ok(());
+        match client.kv().txn(write).await {
+            Ok(response) if response.succeeded => {}
+            Ok(_) => return Ok(()),
+            // One member has failed, which does not end the term. The fence makes a late write harmless.
+            Err(error) if matches!(error.kind(), ErrorKind::Timeout | ErrorKind::Unavailable) => {
+                eprintln!("{name} could not write: {error}");
+            }
+            Err(error) => return Err(error),
         }
 
         tokio::select! {

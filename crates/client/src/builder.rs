@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use proto::etcdserverpb as pb;
 
+use crate::client::ClusterCheck;
 use crate::{
     Client, Code, Credentials, Encryption, Endpoint, Error, Namespace, Options, Rpc as _, endpoint_sync,
 };
@@ -123,11 +124,14 @@ impl ClientBuilder {
     pub async fn connect(mut self) -> Result<Client, Error> {
         self.load_pem()?;
         let timeout = self.options.effective_dial_timeout().saturating_mul(3);
+        let has_one_endpoint = self.options.endpoints.len() == 1 && self.sync_interval.is_zero();
+        let cluster_check = if has_one_endpoint { ClusterCheck::Off } else { ClusterCheck::On };
         let client = Client {
             call_timeout: self.call_timeout,
             namespace: self.namespace,
             explains_timeouts: true,
-            ..Client::start(self.options)?
+            seeks_leader: true,
+            ..Client::start(self.options, cluster_check)?
         };
 
         let first = client.for_background(true);

@@ -24,8 +24,10 @@ use tonic_prost::ProstCodec;
 
 use crate::client::{Client, FailedAttempt, parse_token};
 use crate::connection::Connection;
+use crate::connection::health::Health;
 use crate::encoded::{BytesCodec, EncodedRequest, decode};
 use crate::error::Error;
+use crate::leader_search::LeaderSearch;
 
 /// The request message of a unary RPC. Pass it to [`Client::call`].
 pub trait Rpc: Message + Default + Clone + 'static {
@@ -111,6 +113,15 @@ const MAX_ATTEMPTS: usize = 100;
 const RETRY_DELAY: Duration = Duration::from_millis(25);
 const API_VERSION: &str = "3.7";
 
+/// One attempt of a call.
+#[derive(Clone, Copy)]
+pub(crate) struct Attempt {
+    /// The number of earlier attempts that have failed.
+    number: usize,
+    deadline: Option<Instant>,
+    requires_leader: bool,
+}
+
 impl Client {
     /// Sends a unary request and returns the response, retrying where that is safe.
     ///
@@ -122,7 +133,7 @@ impl Client {
     pub async fn call<R: Rpc>(&self, mut request: R) -> Result<R::Response, Error> {
         self.namespace.prefix_request(&mut request);
         if let Err(error) = self.check_size(&request) {
-            self.report(R::PATH, 0, None, &error, None);
+            self.report(R::PATH, self.first_attempt(), None, &error, None);
             return Err(error);
         }
 
@@ -142,24 +153,46 @@ impl Client {
     }
 
     async fn attempts(&self, request: EncodedRequest) -> Result<Bytes, Error> {
-        let mut attempt = 0;
+        let mut attempt = Attempt { deadline: self.call_deadline(), ..self.first_attempt() };
+        let seeks_leader = self.seeks_leader && request.needs_leader && !self.requires_leader;
+        let mut search = LeaderSearch::default();
+
         loop {
+            let is_search = seeks_leader && search.continues();
+            attempt.requires_leader = self.requires_leader || is_search;
+
             let connection = self.connection().await;
             let token = self.shared.token();
             let error = match self.attempt(connection, &request, attempt).await {
                 Ok(response) => return Ok(response),
                 Err(error) => error,
             };
-            attempt += 1;
+            if is_search && error.is_server("no leader") {
+                search.after_refusal(self.shared.pool.endpoint_count()).await;
+                continue;
+            }
+
+            attempt.number += 1;
             let again = error.is_not_sent()
                 || self.should_try_voter(&error)
                 || (request.is_repeatable && error.code() == Some(Code::Unavailable))
                 || self.renew_token(request.path, token, &error).await?;
-            if !again || attempt == MAX_ATTEMPTS {
+            if !again || attempt.number == MAX_ATTEMPTS {
                 return Err(error);
             }
-            self.pause_before_retry(attempt).await;
+
+            tracing::debug!(method = request.path, attempt = attempt.number, %error, "repeating a call");
+            self.pause_before_retry(attempt.number).await;
         }
+    }
+
+    pub(crate) fn first_attempt(&self) -> Attempt {
+        Attempt { number: 0, deadline: self.deadline, requires_leader: self.requires_leader }
+    }
+
+    /// Returns the deadline of a call that begins now.
+    fn call_deadline(&self) -> Option<Instant> {
+        self.deadline.or_else(|| Instant::now().checked_add(self.call_timeout?))
     }
 
     /// Returns whether a learner refused a request that another endpoint may serve. The learner has executed nothing.
@@ -179,13 +212,18 @@ impl Client {
         &self,
         connection: Connection,
         request: &EncodedRequest,
-        attempt: usize,
+        attempt: Attempt,
     ) -> Result<Bytes, Error> {
         let peer = connection.peer().clone();
+        let health = connection.health.clone();
         let mut message = Request::new(request.message.clone());
-        self.add_metadata(&mut message)?;
+        self.add_metadata(&mut message, attempt)?;
+
         let result = self.unary(connection, message, request.path).await;
-        result.inspect_err(|error| self.report(request.path, attempt, Some(&peer), error, None))
+        result.inspect_err(|error| {
+            note_error(&health, error);
+            self.report(request.path, attempt, Some(&peer), error, None);
+        })
     }
 
     async fn unary(
@@ -229,16 +267,15 @@ impl Client {
         Q: Message + 'static,
         A: Message + Default + 'static,
     {
-        let mut grpc = self.grpc_for_stream().await?;
+        let mut grpc = self.grpc_for_stream(self.connection().await).await?;
         let mut message = Request::new(request);
-        self.add_metadata(&mut message)?;
+        self.add_metadata(&mut message, self.first_attempt())?;
         let codec = ProstCodec::<Q, A>::default();
         Ok(grpc.server_streaming(message, PathAndQuery::from_static(path), codec).await?.into_inner())
     }
 
-    /// Picks the next connection for a stream and fetches a fresh auth token over it.
-    async fn grpc_for_stream(&self) -> Result<Grpc<Connection>, Error> {
-        let connection = self.connection().await;
+    /// Fetches a fresh auth token over the connection of a new stream.
+    async fn grpc_for_stream(&self, connection: Connection) -> Result<Grpc<Connection>, Error> {
         self.refresh_for_stream(&connection).await?;
         let mut grpc = self.grpc(connection);
         grpc.ready().await?;
@@ -265,11 +302,13 @@ impl Client {
         S: Stream<Item = Q> + Send + 'static,
     {
         let client = Self { requires_leader: require_leader, ..self.clone() };
-        client.open_stream_with_limit(requests, path, self.shared.options.max_receive_bytes).await
+        let connection = client.connection().await;
+        client.open_stream_on(connection, requests, path, self.shared.options.max_receive_bytes).await
     }
 
-    pub(crate) async fn open_stream_with_limit<Q, A, S>(
+    pub(crate) async fn open_stream_on<Q, A, S>(
         &self,
+        connection: Connection,
         requests: S,
         path: &'static str,
         max_receive_bytes: usize,
@@ -279,11 +318,15 @@ impl Client {
         A: Message + Default + 'static,
         S: Stream<Item = Q> + Send + 'static,
     {
-        let mut grpc = self.grpc_for_stream().await?.max_decoding_message_size(max_receive_bytes);
+        let health = connection.health.clone();
+        let mut grpc = self.grpc_for_stream(connection).await?.max_decoding_message_size(max_receive_bytes);
         let mut message = Request::new(requests);
-        self.add_metadata(&mut message)?;
+        self.add_metadata(&mut message, self.first_attempt())?;
         let codec = ProstCodec::<Q, A>::default();
-        Ok(grpc.streaming(message, PathAndQuery::from_static(path), codec).await?.into_inner())
+
+        let opened =
+            grpc.streaming(message, PathAndQuery::from_static(path), codec).await.map_err(Error::from);
+        Ok(opened.inspect_err(|error| note_error(&health, error))?.into_inner())
     }
 
     /// Runs `work` until it finishes or the client's deadline or call timeout passes.
@@ -292,8 +335,7 @@ impl Client {
         path: &'static str,
         work: impl Future<Output = Result<T, Error>>,
     ) -> Result<T, Error> {
-        let deadline = self.deadline.or_else(|| Instant::now().checked_add(self.call_timeout?));
-        let Some(deadline) = deadline else { return work.await };
+        let Some(deadline) = self.call_deadline() else { return work.await };
         match tokio::time::timeout_at(deadline, work).await {
             // The server enforces the same deadline, and its DeadlineExceeded status may arrive before the local timer
             // fires. Return the same error in both cases.
@@ -310,7 +352,7 @@ impl Client {
                     None => "context deadline exceeded".to_owned(),
                 };
                 let error = Error::Rpc { code: Code::DeadlineExceeded, message };
-                self.report(path, 0, None, &error, unreachable.as_ref());
+                self.report(path, self.first_attempt(), None, &error, unreachable.as_ref());
                 Err(if self.explains_timeouts && unreachable.is_some() {
                     error
                 } else {
@@ -337,13 +379,13 @@ impl Client {
         }
     }
 
-    fn add_metadata<T>(&self, request: &mut Request<T>) -> Result<(), Error> {
-        if let Some(deadline) = self.deadline {
+    fn add_metadata<T>(&self, request: &mut Request<T>, attempt: Attempt) -> Result<(), Error> {
+        if let Some(deadline) = attempt.deadline {
             request.set_timeout(deadline.saturating_duration_since(Instant::now()));
         }
         let metadata = request.metadata_mut();
         metadata.insert("client-api-version", MetadataValue::from_static(API_VERSION));
-        if self.requires_leader {
+        if attempt.requires_leader {
             metadata.insert("hasleader", MetadataValue::from_static("true"));
         }
         let token = self.token.as_deref().map(parse_token).transpose()?;
@@ -356,21 +398,28 @@ impl Client {
     fn report(
         &self,
         method: &'static str,
-        attempt: usize,
+        attempt: Attempt,
         peer: Option<&str>,
         error: &Error,
         unreachable: Option<&(String, String)>,
     ) {
         // The client's own search for a responsive member with a leader is not a failure of the caller's request.
-        let is_search = error.is_server("no leader") || error.code() == Some(Code::DeadlineExceeded);
-        if !self.reports_failures || (self.requires_leader && is_search) {
+        let is_search = (attempt.requires_leader && error.is_server("no leader"))
+            || (self.requires_leader && error.code() == Some(Code::DeadlineExceeded));
+        if !self.reports_failures || is_search {
             return;
         }
 
         if let Some(hook) = &self.shared.options.on_failure {
             let unreachable = unreachable.map(|(endpoint, reason)| (&endpoint[..], &reason[..]));
-            hook(&FailedAttempt { method, attempt, peer, error, unreachable });
+            hook(&FailedAttempt { method, attempt: attempt.number, peer, error, unreachable });
         }
+    }
+}
+
+fn note_error(health: &Health, error: &Error) {
+    if error.is_server("no leader") {
+        health.note_failure(Instant::now());
     }
 }
 

@@ -126,6 +126,13 @@ impl Options {
     }
 }
 
+/// Whether a client uses only the endpoints of one cluster.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ClusterCheck {
+    On,
+    Off,
+}
+
 pub(crate) struct Shared {
     pub options: Options,
     pub pool: Pool,
@@ -179,6 +186,8 @@ pub struct Client {
     pub(crate) reports_failures: bool,
     /// Whether a member without a leader must refuse the calls.
     pub(crate) requires_leader: bool,
+    /// Whether calls look for a member that has a leader. Callers of [`Client::connect`] expect etcd's attempts and errors.
+    pub(crate) seeks_leader: bool,
     /// The handle's own round-robin position, with which each retry reaches another endpoint.
     pub(crate) rotation: Option<Arc<AtomicUsize>>,
 }
@@ -194,14 +203,14 @@ impl Client {
     /// fails.
     pub async fn connect(options: Options) -> Result<Self, Error> {
         let timeout = options.dial_timeout;
-        let client = Self::start(options)?;
+        let client = Self::start(options, ClusterCheck::Off)?;
 
         let first = if timeout.is_zero() { client.without_timeout() } else { client.with_timeout(timeout) };
         first.login(None).await?;
         Ok(client)
     }
 
-    pub(crate) fn start(mut options: Options) -> Result<Self, Error> {
+    pub(crate) fn start(mut options: Options, cluster_check: ClusterCheck) -> Result<Self, Error> {
         if options.endpoints.is_empty() {
             return Err(Error::NoEndpoints);
         }
@@ -225,6 +234,7 @@ impl Client {
             default_tls: Arc::default(),
             on_peer_url: options.on_peer_url.clone(),
             proxies: ProxyRules::from_variables(|name| std::env::var(name).ok()),
+            asks_cluster_id: cluster_check == ClusterCheck::On,
         };
         Ok(Self::new(options, Pool::start(endpoints, dial)))
     }
@@ -251,6 +261,7 @@ impl Client {
             explains_timeouts: false,
             reports_failures: true,
             requires_leader: false,
+            seeks_leader: false,
             rotation: None,
         }
     }
@@ -326,10 +337,12 @@ impl Client {
             Credentials::Password { name, password } => {
                 let request = pb::AuthenticateRequest { name: name.clone(), password: password.clone() };
                 let answer = match connection {
-                    Some(connection) => self
-                        .attempt(connection.clone(), &EncodedRequest::new(&request), 0)
-                        .await
-                        .and_then(decode),
+                    Some(connection) => {
+                        let request = EncodedRequest::new(&request);
+                        self.attempt(connection.clone(), &request, self.first_attempt())
+                            .await
+                            .and_then(decode)
+                    }
                     None => self.call(request).await,
                 };
                 match answer {
@@ -383,6 +396,7 @@ impl Client {
     async fn replace_token(&self, refused: Option<MetadataValue<Ascii>>) -> Result<(), Error> {
         let _lock = tokio::time::timeout(SHARED_LOGIN_TIMEOUT, self.shared.login_lock.lock()).await;
         if self.shared.token() == refused {
+            tracing::debug!("the auth token is no longer valid; logging in again");
             self.shared.needs_login.store(true, Ordering::Relaxed);
             self.login(None).await?;
         }

@@ -8,6 +8,11 @@
 //! Each endpoint has its own task. All tasks run on the runtime on which the [`Pool`] was created, even for endpoints
 //! that are added later from another runtime. Dropping the pool stops them. If no connection is up, a call waits for
 //! one, like a gRPC "wait for ready" call. The caller is responsible for deadlines.
+//!
+//! Calls avoid a connection whose member cannot serve ([`health`]), and never use one to another cluster ([`identity`]).
+
+pub(crate) mod health;
+mod identity;
 
 use std::error::Error as _;
 use std::future::Future;
@@ -32,6 +37,8 @@ use tokio::time::Instant;
 use tonic::{Status, body};
 use types::ProxyRules;
 
+use self::health::Health;
+use self::identity::OwnCluster;
 use crate::client::PeerUrlHook;
 use crate::endpoint::{Address, Endpoint};
 use crate::error::NOT_SENT;
@@ -70,6 +77,8 @@ pub(crate) struct Dial {
     pub default_tls: Arc<OnceLock<Result<tls::Connector, String>>>,
     pub on_peer_url: Option<PeerUrlHook>,
     pub proxies: ProxyRules,
+    /// Whether each new connection is asked for its cluster ID.
+    pub asks_cluster_id: bool,
 }
 
 impl Dial {
@@ -95,9 +104,12 @@ type Body = body::Body;
 #[derive(Clone)]
 pub(crate) struct Connection {
     send: http2::SendRequest<Body>,
+    is_encrypted: bool,
     authority: Arc<str>,
     peer: Arc<str>,
     has_responded: Arc<AtomicBool>,
+    pub health: Arc<Health>,
+    cluster_id: u64,
 }
 
 impl Connection {
@@ -120,7 +132,9 @@ impl tower::Service<Request<Body>> for Connection {
 
     fn call(&mut self, mut request: Request<Body>) -> Self::Future {
         let path = request.uri().path_and_query().cloned();
-        let uri = Uri::builder().scheme("http").authority(&*self.authority);
+        let uri = Uri::builder()
+            .scheme(if self.is_encrypted { "https" } else { "http" })
+            .authority(&*self.authority);
         match uri.path_and_query(path.map_or_else(String::new, |path| path.to_string())).build() {
             Ok(uri) => *request.uri_mut() = uri,
             Err(error) => {
@@ -148,15 +162,13 @@ impl tower::Service<Request<Body>> for Connection {
     }
 }
 
-/// Converts a transport error into a status. A request that the server rejected without processing it is treated as not
-/// sent, so that it can be retried.
+/// Converts a transport error into a status. A request counts as not sent only if a GOAWAY excludes it.
+///
+/// REFUSED_STREAM is no such proof. HAProxy sends it after it has forwarded the request, if the member then fails.
 fn call_error(error: hyper::Error) -> Status {
     let cause = error.source().and_then(|cause| cause.downcast_ref::<h2::Error>());
-    let is_unprocessed = cause.is_some_and(|cause| {
-        // `h2` reports a server's GOAWAY as a stream's error only if the server had not accepted that stream.
-        // REFUSED_STREAM also means that the request was not processed.
-        cause.is_remote() && (cause.is_go_away() || cause.reason() == Some(h2::Reason::REFUSED_STREAM))
-    });
+    // `h2` reports a server's GOAWAY as a stream's error only if the server had not accepted that stream.
+    let is_unprocessed = cause.is_some_and(|cause| cause.is_remote() && cause.is_go_away());
     if is_unprocessed { Status::unavailable(NOT_SENT) } else { body_error(error) }
 }
 
@@ -211,6 +223,7 @@ pub(crate) struct Pool {
     changed: watch::Receiver<()>,
     changing: Arc<watch::Sender<()>>,
     dial: Dial,
+    own_cluster: Arc<OwnCluster>,
     runtime: Handle,
 }
 
@@ -219,7 +232,9 @@ impl Pool {
     pub fn start(endpoints: Vec<Endpoint>, dial: Dial) -> Self {
         let (changing, changed) = watch::channel(());
         let (slots, next_index, runtime) = (RwLock::default(), AtomicUsize::new(0), Handle::current());
-        let pool = Self { slots, next_index, changed, changing: Arc::new(changing), dial, runtime };
+        let own_cluster = Arc::default();
+        let pool =
+            Self { slots, next_index, changed, changing: Arc::new(changing), dial, own_cluster, runtime };
         pool.replace(endpoints);
         pool
     }
@@ -245,8 +260,13 @@ impl Pool {
 
     fn open(&self, endpoint: Endpoint) -> Arc<Slot> {
         let slot = Arc::new(Slot { endpoint, state: Mutex::default(), task: OnceLock::new() });
-        let task =
-            self.runtime.spawn(maintain_connection(slot.clone(), self.dial.clone(), self.changing.clone()));
+        let task = SlotTask {
+            slot: slot.clone(),
+            dial: self.dial.clone(),
+            own_cluster: self.own_cluster.clone(),
+            changing: self.changing.clone(),
+        };
+        let task = self.runtime.spawn(task.run());
         // `set` cannot fail, because the slot is new and has no task yet.
         let _ = slot.task.set(task.abort_handle());
         slot
@@ -277,10 +297,13 @@ impl Pool {
             if let Some(connection) = self.pick(rotation) {
                 return connection;
             }
-            if changed.changed().await.is_err() {
-                // The channel closes only when the connection tasks are gone. While the pool exists, that means that
-                // the runtime is shutting down, so just wait to be dropped.
-                std::future::pending::<()>().await;
+
+            let open: Vec<u64> =
+                self.slots().iter().filter_map(|slot| Some(slot.live()?.cluster_id)).collect();
+            let change = async { changed.changed().await.expect("the pool holds the sender") };
+            match self.own_cluster.reconsider(&open, self.endpoint_count()) {
+                Some(time) => _ = Box::pin(tokio::time::timeout_at(time, change)).await,
+                None => change.await,
             }
         }
     }
@@ -289,7 +312,16 @@ impl Pool {
         let start = rotation.fetch_add(1, Ordering::Relaxed);
         let slots = self.slots();
         let count = slots.len();
-        (0..count).find_map(|step| slots[start.wrapping_add(step) % count].live())
+        let open = (0..count).filter_map(|step| slots[start.wrapping_add(step) % count].live());
+
+        let mut last_resort = None;
+        for connection in open.filter(|connection| self.own_cluster.admits(connection.cluster_id)) {
+            if !connection.health.should_be_avoided() {
+                return Some(connection);
+            }
+            last_resort.get_or_insert(connection);
+        }
+        last_resort
     }
 
     /// Returns how many endpoints form a majority. A call pauses its retries after this many consecutive failures.
@@ -319,29 +351,89 @@ impl Drop for Pool {
     }
 }
 
-async fn maintain_connection(slot: Arc<Slot>, dial: Dial, changing: Arc<watch::Sender<()>>) {
-    let mut backoff = MIN_BACKOFF;
-    loop {
-        let failure = match connect(&slot.endpoint, &dial).await {
-            Ok((connection, driver)) => {
-                let has_responded = connection.has_responded.clone();
-                *slot.state() = State { connection: Some(connection), last_failure: None };
-                changing.send_replace(());
-                let start = Instant::now();
-                driver.await;
-                slot.state().connection = None;
-                // Load balancers retire a working connection after a number of requests.
-                if has_responded.load(Ordering::Relaxed) || start.elapsed() >= MAX_BACKOFF {
-                    backoff = MIN_BACKOFF;
-                    continue;
+/// The task that keeps one endpoint connected.
+struct SlotTask {
+    slot: Arc<Slot>,
+    dial: Dial,
+    own_cluster: Arc<OwnCluster>,
+    changing: Arc<watch::Sender<()>>,
+}
+
+impl SlotTask {
+    async fn run(self) {
+        let mut backoff = MIN_BACKOFF;
+        loop {
+            let failure = match connect(&self.slot.endpoint, &self.dial).await {
+                Ok((connection, driver)) => {
+                    let start = Instant::now();
+                    let has_responded = self.keep_connected(connection, driver).await;
+                    tracing::info!(endpoint = self.slot.endpoint.authority, "the connection has closed");
+
+                    // Load balancers retire a working connection after a number of requests.
+                    if has_responded || start.elapsed() >= MAX_BACKOFF {
+                        backoff = MIN_BACKOFF;
+                        continue;
+                    }
+                    "error reading from server: EOF".to_owned()
                 }
-                "error reading from server: EOF".to_owned()
+                Err(text) => text,
+            };
+
+            if self.slot.state().last_failure.replace(failure.clone()).as_ref() != Some(&failure) {
+                tracing::warn!(endpoint = self.slot.endpoint.authority, error = failure, "cannot connect");
             }
-            Err(text) => text,
-        };
-        slot.state().last_failure = Some(failure);
-        tokio::time::sleep(backoff).await;
-        backoff = (backoff * 2).min(MAX_BACKOFF);
+            tokio::time::sleep(backoff).await;
+            backoff = (backoff * 2).min(MAX_BACKOFF);
+        }
+    }
+
+    /// Offers a connection and its replacements to calls, until the latest one closes. Returns whether that one had a
+    /// response.
+    async fn keep_connected(&self, mut connection: Connection, mut driver: Driver) -> bool {
+        loop {
+            self.publish(&connection);
+            let replacement = tokio::select! {
+                () = &mut driver => None,
+                replacement = self.replacement_for(&connection) => Some(replacement),
+            };
+            let Some(replacement) = replacement else {
+                self.slot.state().connection = None;
+                // A connection to another cluster may be all that is left.
+                self.changing.send_replace(());
+                return connection.has_responded.load(Ordering::Relaxed);
+            };
+
+            // The old connection serves its open calls, and closes after the last.
+            tokio::spawn(driver);
+            (connection, driver) = replacement;
+        }
+    }
+
+    fn publish(&self, connection: &Connection) {
+        let endpoint = &self.slot.endpoint.authority;
+        let cluster_id = connection.cluster_id;
+        self.own_cluster.note_connection(cluster_id);
+        if self.own_cluster.admits(cluster_id) {
+            tracing::info!(endpoint, address = &*connection.peer, "connected");
+        } else {
+            tracing::warn!(endpoint, cluster_id, "the endpoint belongs to another cluster");
+        }
+
+        *self.slot.state() = State { connection: Some(connection.clone()), last_failure: None };
+        self.changing.send_replace(());
+    }
+
+    /// Waits until `old` should be replaced, and a new connection is open. While none opens, `old` stays in use, because a
+    /// load balancer has no healthy member in a cluster without a quorum.
+    async fn replacement_for(&self, old: &Connection) -> (Connection, Driver) {
+        loop {
+            old.health.replacement_wanted().await;
+            tracing::info!(endpoint = self.slot.endpoint.authority, "the member cannot serve; dialing again");
+            if let Ok(replacement) = connect(&self.slot.endpoint, &self.dial).await {
+                return replacement;
+            }
+            tokio::time::sleep(MAX_BACKOFF).await;
+        }
     }
 }
 
@@ -350,7 +442,19 @@ type Driver = Pin<Box<dyn Future<Output = ()> + Send>>;
 /// Connects to an endpoint within the dial timeout. After a timeout, the error says whether the socket was open.
 async fn connect(endpoint: &Endpoint, dial: &Dial) -> Result<(Connection, Driver), String> {
     let is_open = AtomicBool::new(false);
-    match tokio::time::timeout(dial.timeout, connect_to_member(endpoint, dial, &is_open)).await {
+    let connected = async {
+        let (mut connection, mut driver) = connect_to_member(endpoint, dial, &is_open).await?;
+        if dial.asks_cluster_id {
+            connection.cluster_id = tokio::select! {
+                biased;
+                () = &mut driver => return Err("error reading from server: EOF".to_owned()),
+                id = identity::ask_cluster_id(connection.clone()) => id.map_err(|error| error.to_string())?,
+            };
+        }
+        Ok((connection, driver))
+    };
+
+    match tokio::time::timeout(dial.timeout, connected).await {
         Ok(result) => result,
         Err(_) if is_open.load(Ordering::Relaxed) => {
             Err("transport: the port accepts connections but does not respond: i/o timeout".to_owned())
@@ -534,9 +638,12 @@ where
     let (send, driver) = builder.handshake(TokioIo::new(stream)).await.map_err(|error| error.to_string())?;
     let connection = Connection {
         send,
+        is_encrypted: endpoint.is_encrypted(dial.tls.is_some()),
         authority: endpoint.authority.as_str().into(),
         peer: peer.into(),
         has_responded: Arc::default(),
+        health: Arc::default(),
+        cluster_id: identity::UNKNOWN,
     };
     // The caller uses `driver` only to detect that the connection has closed. Connection errors reach the affected
     // calls directly.
@@ -568,6 +675,7 @@ mod tests {
     use super::*;
     use crate::{Client, Options};
 
+    use proto::etcdserverpb as pb;
     use std::sync::mpsc;
 
     const TEST_TIMEOUT: Duration = Duration::from_secs(20);
@@ -658,6 +766,7 @@ mod tests {
             tls: None,
             default_tls: Arc::default(),
             on_peer_url: None,
+            asks_cluster_id: false,
             proxies: ProxyRules::from_variables(|name| find(name).map(|(_, value)| value.clone())),
         }
     }
@@ -688,26 +797,32 @@ mod tests {
         assert!(failure.contains("accepts connections but does not respond"), "{failure}");
     }
 
-    /// A request on a refused stream is retried even if it is a write, because the server has not processed it.
+    /// HAProxy refuses a stream whose member has failed, and one put was applied four times.
     #[tokio::test]
-    async fn a_refused_stream_is_retried() {
+    async fn only_a_read_is_repeated_after_a_refused_stream() {
         let (ours, theirs) = tokio::io::duplex(1 << 16);
         let calls = AtomicUsize::new(0);
         let service = hyper::service::service_fn(move |_| {
-            let is_first = calls.fetch_add(1, Ordering::Relaxed) == 0;
+            let is_refused = calls.fetch_add(1, Ordering::Relaxed) < 4;
             let response = Response::builder()
                 .header("content-type", "application/grpc")
                 .header("grpc-status", "5")
                 .body(http_body_util::Empty::<bytes::Bytes>::new())
                 .unwrap();
-            async move { if is_first { Err(h2::Error::from(h2::Reason::REFUSED_STREAM)) } else { Ok(response) } }
+            async move { if is_refused { Err(h2::Error::from(h2::Reason::REFUSED_STREAM)) } else { Ok(response) } }
         });
         let server = hyper::server::conn::http2::Builder::new(TokioExecutor::new());
         tokio::spawn(server.serve_connection(TokioIo::new(theirs), service));
         let options = Options { max_send_bytes: 1 << 20, ..Options::new(["m"]) };
         let client = Client::new(options, Pool::over(vec![ours]).await);
-        let response = client.put("k", "v").await.unwrap_err();
-        assert_eq!(response.code(), Some(tonic::Code::NotFound));
+
+        let put = client.call(pb::PutRequest::default()).await.unwrap_err();
+        let delete = client.call(pb::DeleteRangeRequest::default()).await.unwrap_err();
+        let txn = client.call(pb::TxnRequest::default()).await.unwrap_err();
+        for error in [put, delete, txn] {
+            assert!(error.code() == Some(tonic::Code::Unavailable) && !error.is_not_sent(), "{error}");
+        }
+        assert_eq!(client.get("k").await.unwrap_err().code(), Some(tonic::Code::NotFound));
     }
 
     /// Replies with `response` to the first bytes received on each connection.

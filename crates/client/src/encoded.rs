@@ -7,17 +7,24 @@ use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 
 use crate::call::Rpc;
 use crate::error::Error;
+use crate::leader_search::needs_leader;
 
 /// The request of any [`Rpc`].
 pub(crate) struct EncodedRequest {
     pub(crate) path: &'static str,
     pub(crate) is_repeatable: bool,
+    pub(crate) needs_leader: bool,
     pub(crate) message: Bytes,
 }
 
 impl EncodedRequest {
     pub(crate) fn new<R: Rpc>(request: &R) -> Self {
-        Self { path: R::PATH, is_repeatable: R::REPEATABLE, message: request.encode_to_vec().into() }
+        Self {
+            path: R::PATH,
+            is_repeatable: R::REPEATABLE,
+            needs_leader: needs_leader(request),
+            message: request.encode_to_vec().into(),
+        }
     }
 }
 

@@ -149,9 +149,17 @@ async fn keep_alive(
     responses: &mpsc::Sender<pb::LeaseKeepAliveResponse>,
     mut timing: LeaseTiming,
 ) {
-    while let Some(Renewed { requested_at, response }) = renew(stream, id, timing).await
-        && response.ttl > 0
-    {
+    loop {
+        let Some(Renewed { requested_at, response }) = renew(stream, id, timing).await else {
+            return tracing::warn!(
+                lease = id,
+                "the lease is lost, because no renewal succeeded within its TTL"
+            );
+        };
+        if response.ttl <= 0 {
+            return tracing::warn!(lease = id, "the lease is lost, because it has expired or was revoked");
+        }
+
         timing = LeaseTiming::since(requested_at, response.ttl);
         let next = requested_at + Duration::from_secs(response.ttl.unsigned_abs()) / 3;
 
@@ -170,6 +178,7 @@ async fn renew(stream: &LeaseStream, id: i64, mut timing: LeaseTiming) -> Option
         match timeout_at(timing.expires_at, &mut renewal).await {
             Ok(Ok(renewed)) => return Some(renewed),
             Ok(Err(_refused)) => {
+                tracing::warn!(lease = id, "the user may not renew this lease");
                 sleep_until(timing.expires_at.min(Instant::now() + timing.renewal_timeout)).await;
                 if Instant::now() >= timing.expires_at {
                     return None;

@@ -75,6 +75,7 @@ pub mod http1;
 mod http_status;
 mod keys;
 mod kv;
+mod leader_search;
 mod lease;
 mod list_watch;
 mod maintenance;

@@ -61,7 +61,7 @@ impl ListWatch {
 
     /// Waits for changes, applies them to the entries, and returns them. `prev_kv` is the entry that an event replaced.
     ///
-    /// If events were compacted before they arrived, it lists the keys again and returns one event for each key that
+    /// If events were compacted before they arrived, or the cluster was restored, it lists the keys again and returns one event for each key that
     /// differs. Dropping the future loses no change.
     ///
     /// # Errors

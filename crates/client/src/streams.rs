@@ -1,14 +1,16 @@
 //! What the background tasks of leases and watches have in common: how they open a stream, and who shares one.
 
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 
 use prost::Message;
 use tokio::sync::mpsc::{self, UnboundedSender};
+use tokio::time::{Instant, timeout};
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::Streaming;
 
 use crate::client::Client;
+use crate::connection::health::REPLACE_AFTER;
 use crate::error::Error;
 use crate::weak_map::WeakMap;
 
@@ -63,6 +65,18 @@ where
 {
     let (requests, queue) = mpsc::unbounded_channel();
     let queue = UnboundedReceiverStream::new(queue);
-    let opening = async move { client.open_stream_with_limit(queue, path, usize::MAX).await };
+    let opening = async move {
+        let connection = client.connection().await;
+        let health = connection.health.clone();
+        let started = Instant::now();
+        let mut opening = pin!(client.open_stream_on(connection, queue, path, usize::MAX));
+
+        // The first request is always queued, so silence means that the member hangs or waits for a leader.
+        if let Ok(opened) = timeout(REPLACE_AFTER, &mut opening).await {
+            return opened;
+        }
+        health.note_failure(started);
+        opening.await
+    };
     (requests, Responses::Opening(Box::pin(opening)))
 }

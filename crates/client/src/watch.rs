@@ -29,6 +29,8 @@ use self::subs::Sub;
 use crate::client::Client;
 use crate::error::{Code, Error};
 
+pub(crate) use requests::heartbeat;
+
 pub(crate) const PATH: &str = "/etcdserverpb.Watch/Watch";
 
 type WatchResult = Result<pb::WatchResponse, Error>;
@@ -71,6 +73,8 @@ pub(crate) struct Policy {
     pub fails_over: bool,
     /// The revision at which the watch would resume advances even without events.
     pub requests_progress: bool,
+    /// The watch is canceled as if by a compaction when it would resume in another history, as after a restore.
+    pub checks_history: bool,
 }
 
 impl Policy {
@@ -149,8 +153,10 @@ impl Client {
 
     /// Starts a watch for a caller that recovers from a compaction, but must not wait on a partitioned member.
     pub(crate) fn watch_with_failover(&self, request: pb::WatchCreateRequest) -> Watch {
-        self.shared_watcher(true)
-            .start(request, Policy { pauses: true, fails_over: true, ..Policy::default() })
+        self.shared_watcher(true).start(
+            request,
+            Policy { pauses: true, fails_over: true, checks_history: true, ..Policy::default() },
+        )
     }
 
     pub(crate) fn shared_watcher(&self, require_leader: bool) -> Watcher {

@@ -53,7 +53,13 @@ impl WatchStream {
         options: WatchOptions,
         fails_over: bool,
     ) -> Result<Self, WatchError> {
-        let policy = Policy { reports_creation: true, pauses: true, fails_over, requests_progress: true };
+        let policy = Policy {
+            reports_creation: true,
+            pauses: true,
+            fails_over,
+            requests_progress: true,
+            checks_history: false,
+        };
         let mut watch =
             client.shared_watcher(options.requires_leader).start(options.into_request(key), policy);
 

@@ -74,6 +74,10 @@ impl Contender {
             let response = self.client().read_with_retries(own_and_previous.clone()).await?;
             let header = response.header.unwrap_or_default();
             if response.kvs.first().is_none_or(|own| own.create_revision != create_revision) {
+                tracing::warn!(
+                    lease = self.session.lease,
+                    "a key in the queue of a lock or an election was deleted"
+                );
                 return Err(Error::SessionExpired);
             }
             let Some(previous) = response.kvs.get(1) else { return Ok(header) };

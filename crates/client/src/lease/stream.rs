@@ -146,6 +146,7 @@ impl Task {
             let count_before = self.response_count.load(Ordering::Relaxed);
             let mut stream = self.open();
             let Err(error) = self.run_stream(&mut stream).await else { return };
+            tracing::debug!(%error, "the stream of lease renewals has failed; opening another");
 
             // A member refuses one lease by ending the stream. That lease must not block the others.
             let was_refused = is_refusal(&error) && self.unanswered.pop_front().is_some();

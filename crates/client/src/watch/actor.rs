@@ -104,7 +104,10 @@ impl Actor {
             }
 
             let token_before = self.client.shared.token();
-            let error = match self.run_stream(opener).await {
+            let end = self.run_stream(opener).await;
+            self.subs.by_key.values_mut().for_each(|sub| sub.was_interrupted = true);
+
+            let error = match end {
                 End::Dropped => return,
                 // A load balancer that alternates between two members would send each login to the working one, and each
                 // stream to the other.
@@ -116,6 +119,7 @@ impl Actor {
                 End::Failed(error) => error,
             };
 
+            tracing::debug!(%error, "the watch stream has failed");
             if !self.client.should_try_voter(&error) {
                 self.subs.fail(&error, |sub| !sub.policy.survives(&error));
             }
@@ -259,12 +263,32 @@ impl Actor {
             return request_sender.cancel(response.watch_id);
         };
 
+        let header = response.header.unwrap_or_default();
+        if sub.policy.checks_history && sub.meets_other_history(&header) {
+            tracing::info!(
+                revision = header.revision,
+                "a watch would resume in another history; reading again"
+            );
+            let compact_revision = sub.next_revision.max(1);
+            return self.dispatch(
+                pb::WatchResponse { created: false, compact_revision, ..response },
+                request_sender,
+            );
+        }
+        if sub.was_interrupted {
+            tracing::info!(revision = sub.next_revision, member_id = header.member_id, "resumed a watch");
+        }
+
         // With a password, even a healthy stream is reopened, which must not end its quiet watches.
         let needs_progress = sub.policy.requests_progress || self.client.can_log_in();
         if needs_progress && !self.forwards_progress && request_sender.progress.is_none() {
-            let member_id = response.header.unwrap_or_default().member_id;
             let requests = request_sender.requests.clone();
-            request_sender.progress = Some(ProgressRequests::start(&self.client, member_id, requests));
+            request_sender.progress = Some(ProgressRequests::start(&self.client, header.member_id, requests));
+        }
+        if let Some(progress) = &request_sender.progress
+            && sub.next_revision > header.revision
+        {
+            progress.note_future_watch();
         }
         sub.created(response);
     }

@@ -2,6 +2,7 @@
 //! its last event, it would fail after any compaction, although it has missed nothing.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use proto::etcdserverpb as pb;
@@ -24,19 +25,32 @@ const MAX_STATUS_ATTEMPTS: usize = 30;
 
 /// The handle of the task that sends the requests. Dropping it stops the task.
 pub(super) struct ProgressRequests {
-    answered: Arc<Notify>,
+    state: Arc<State>,
     task: AbortHandle,
+}
+
+#[derive(Default)]
+struct State {
+    answered: Notify,
+    /// Whether a watch starts after the current revision. A member ignores requests until the next write, so its silence is
+    /// no reason to ask less often.
+    has_future_watch: AtomicBool,
 }
 
 impl ProgressRequests {
     pub fn start(client: &Client, member_id: u64, requests: UnboundedSender<pb::WatchRequest>) -> Self {
-        let answered = Arc::new(Notify::new());
-        let work = run(client.for_background(false), member_id, requests, answered.clone());
-        Self { answered, task: client.runtime().spawn(work).abort_handle() }
+        let state = Arc::<State>::default();
+        let work = run(client.for_background(false), member_id, requests, state.clone());
+        Self { state, task: client.runtime().spawn(work).abort_handle() }
     }
 
     pub fn note_response(&self) {
-        self.answered.notify_one();
+        self.state.has_future_watch.store(false, Ordering::Relaxed);
+        self.state.answered.notify_one();
+    }
+
+    pub fn note_future_watch(&self) {
+        self.state.has_future_watch.store(true, Ordering::Relaxed);
     }
 }
 
@@ -46,12 +60,7 @@ impl Drop for ProgressRequests {
     }
 }
 
-async fn run(
-    client: Client,
-    member_id: u64,
-    requests: UnboundedSender<pb::WatchRequest>,
-    answered: Arc<Notify>,
-) {
+async fn run(client: Client, member_id: u64, requests: UnboundedSender<pb::WatchRequest>, state: Arc<State>) {
     if !version_of(&client, member_id).await.is_some_and(|version| has_reliable_progress(&version)) {
         return;
     }
@@ -60,9 +69,11 @@ async fn run(
     let request = pb::WatchRequest { request_union };
     let mut timeouts = RESPONSE_TIMEOUTS;
     while requests.send(request.clone()).is_ok() {
-        if timeout(timeouts.step(), answered.notified()).await.is_ok() {
+        if timeout(timeouts.step(), state.answered.notified()).await.is_ok() {
             timeouts.reset();
             sleep(INTERVAL).await;
+        } else if state.has_future_watch.load(Ordering::Relaxed) {
+            timeouts.reset();
         }
     }
 }

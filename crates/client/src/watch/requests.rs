@@ -96,7 +96,7 @@ impl RequestSender {
 
 /// Returns a request for an empty range, which every server and proxy refuses. A progress request may get no response
 /// at all. With a negative revision, etcd 3.7 does not check the stream's token, which may have expired.
-fn heartbeat() -> pb::WatchCreateRequest {
+pub(crate) fn heartbeat() -> pb::WatchCreateRequest {
     let key = Bytes::from_static(b"heartbeat");
     pb::WatchCreateRequest { key: key.clone(), range_end: key, start_revision: -1, ..Default::default() }
 }

@@ -22,8 +22,10 @@ pub(super) struct Sub {
     pub token_refusals: usize,
     pub is_paused: bool,
     pub id: Option<i64>,
-    /// The member's revision when it assigned `id`.
-    created_at_revision: i64,
+    /// Whether a stream has failed since the watch was last created.
+    pub was_interrupted: bool,
+    /// The header of the response that assigned `id`.
+    created: pb::ResponseHeader,
     fragments: Vec<Event>,
     pub responses: queue::Sender,
 }
@@ -38,15 +40,26 @@ impl Sub {
             token_refusals: 0,
             is_paused: false,
             id: None,
-            created_at_revision: 0,
+            was_interrupted: false,
+            created: pb::ResponseHeader::default(),
             fragments: Vec::new(),
             responses,
         }
     }
 
+    /// Returns whether the member that sent `header` may lack what this watch has seen. A restore can keep the cluster ID,
+    /// but it lowers the revision or the term. So does a member that only lags, which then costs a needless read.
+    pub fn meets_other_history(&self, header: &pb::ResponseHeader) -> bool {
+        let is_other_cluster = self.created.cluster_id != 0 && header.cluster_id != self.created.cluster_id;
+        let is_earlier =
+            header.revision + 1 < self.next_revision || header.raft_term < self.created.raft_term;
+        self.was_interrupted && (is_other_cluster || is_earlier)
+    }
+
     pub fn created(&mut self, response: pb::WatchResponse) {
         self.token_refusals = 0;
-        self.created_at_revision = response.header.unwrap_or_default().revision;
+        self.was_interrupted = false;
+        self.created = response.header.unwrap_or_default();
         if self.next_revision == 0 {
             self.next_revision = response.header.map_or(0, |header| header.revision + 1);
         }
@@ -59,7 +72,7 @@ impl Sub {
     /// Handles a progress notification for the whole stream. etcd may have queued it before it created this watch, which
     /// only a later revision rules out.
     pub fn stream_progressed(&mut self, revision: i64) {
-        if revision > self.created_at_revision {
+        if revision > self.created.revision {
             self.next_revision = self.next_revision.max(revision + 1);
         }
     }
@@ -75,7 +88,11 @@ impl Sub {
             Some(kv) => kv.mod_revision + 1,
             None => self.next_revision.max(response.header.unwrap_or_default().revision + 1),
         };
-        self.responses.send(Ok(response));
+
+        // A retcd member that stops or is cut off sends progress that no caller has requested.
+        if self.request.progress_notify || !response.events.is_empty() {
+            self.responses.send(Ok(response));
+        }
     }
 }
 

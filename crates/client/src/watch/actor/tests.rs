@@ -220,3 +220,45 @@ fn a_paused_watch_resumes_after_its_last_queued_event() {
     assert_eq!(responses.try_recv(), Err("paused"));
     assert_eq!(actor.subs.by_key[&0].next_revision, 7);
 }
+
+#[test]
+fn progress_that_the_caller_did_not_request_only_advances_the_watch() {
+    let (quiet, mut responses) = sub(0);
+    let (mut actor, mut request_sender, _sent) = opened(vec![quiet]);
+    actor.dispatch(created(0, 5), &mut request_sender);
+
+    actor.dispatch(response(0, 20, &[]), &mut request_sender);
+
+    assert_eq!(responses.try_recv(), Err("empty"));
+    assert_eq!(actor.subs.by_key[&0].next_revision, 21);
+}
+
+/// After a restore, `list_and_watch` kept a value that was rolled back, and missed new keys.
+#[test]
+fn a_watch_that_would_resume_in_another_history_is_canceled_like_a_compacted_one() {
+    let header = |cluster_id, raft_term, revision| pb::ResponseHeader {
+        cluster_id,
+        raft_term,
+        revision,
+        member_id: 1,
+    };
+
+    for (resumed_at, is_canceled) in [
+        (header(7, 3, 20), false),
+        (header(7, 4, 90), false),
+        (header(7, 3, 19), true),
+        (header(7, 2, 90), true),
+        (header(8, 3, 90), true),
+    ] {
+        let (mut watch, mut responses) = sub(0);
+        watch.policy.checks_history = true;
+        watch.created(pb::WatchResponse { header: Some(header(7, 3, 20)), ..created(0, 0) });
+        watch.was_interrupted = true;
+        let (mut actor, mut request_sender, _sent) = opened(vec![watch]);
+
+        actor.dispatch(pb::WatchResponse { header: Some(resumed_at), ..created(0, 0) }, &mut request_sender);
+
+        let error = responses.try_recv().ok().and_then(|response| cancel_error(&response.unwrap()));
+        assert_eq!(error.is_some_and(|error| error.is_compacted()), is_canceled, "{resumed_at:?}");
+    }
+}

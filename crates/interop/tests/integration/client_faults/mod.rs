@@ -4,6 +4,7 @@
 
 mod application;
 mod balancer;
+mod endpoints;
 mod scale;
 
 use std::time::Duration;

@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use client::Client;
+use client::{Client, Options};
 use interop::block_on;
 use interop::cluster::{Cluster, WAIT_TIMEOUT, eventually, write_key};
 use interop::member::Member;
@@ -36,7 +36,8 @@ fn writes_and_watches_move_and_no_write_is_applied_twice() -> anyhow::Result<()>
 
     block_on(async {
         let endpoints = cluster.members.iter().map(Member::client_url);
-        let client = Client::builder(endpoints).call_timeout(Duration::from_secs(10)).connect().await?;
+        // Unlike the builder's client, this one does not look for a leader itself.
+        let client = Client::connect(Options::new(endpoints)).await?;
         let mut watches = Vec::new();
         for _ in 0..3 {
             // Each watcher has a stream of its own, on the next member.
@@ -47,7 +48,7 @@ fn writes_and_watches_move_and_no_write_is_applied_twice() -> anyhow::Result<()>
         }
 
         for _ in 0..WRITES {
-            client.kv().put("key", "value").await?;
+            client.with_timeout(Duration::from_secs(20)).put("key", "value").await?;
         }
         ensure!(client.kv().get("key").await?.kvs[0].version == WRITES);
 
@@ -74,10 +75,9 @@ fn ensure_no_redirection(member: &Member) -> anyhow::Result<()> {
     wait_for(member, "etcd_server_has_leader", 0.0)?;
     block_on(async {
         // A redirection would begin within four seconds, and refuse one of the later writes.
-        let client =
-            Client::builder([member.client_url()]).call_timeout(Duration::from_secs(1)).connect().await?;
+        let client = Client::connect(Options::new([member.client_url()])).await?;
         for _ in 0..6 {
-            ensure!(client.kv().put("key", "value").await.is_err());
+            ensure!(client.with_timeout(Duration::from_secs(1)).put("key", "value").await.is_err());
         }
         anyhow::Ok(())
     })?;

@@ -1,0 +1,145 @@
+//! Keeps a client with several endpoints in one cluster.
+//!
+//! The address of a removed member can later belong to another cluster. So the client asks each new connection for its
+//! cluster ID, and uses only those with its own. A restore changes the ID of all members at once. The client follows that
+//! when no connection has the old ID.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use http::uri::PathAndQuery;
+use proto::etcdserverpb as pb;
+use proto::etcdserverpb::watch_request::RequestUnion;
+use tokio::time::Instant;
+use tokio_stream::StreamExt as _;
+use tonic::client::Grpc;
+use tonic_prost::ProstCodec;
+
+use super::Connection;
+use crate::error::Error;
+use crate::watch;
+
+/// How long its own cluster must be unreachable before the client follows a minority of its endpoints into another.
+const MINORITY_DELAY: Duration = Duration::from_secs(30);
+
+/// The cluster ID of a connection that was not asked, or whose server does not tell. Any client may use it.
+pub(super) const UNKNOWN: u64 = 0;
+
+/// Asks for the cluster ID with a watch that every server refuses. That needs no login and no leader.
+pub(super) async fn ask_cluster_id(connection: Connection) -> Result<u64, Error> {
+    let request = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(watch::heartbeat())) };
+    let refusal = async {
+        let mut grpc = Grpc::new(connection);
+        grpc.ready().await?;
+        // A gRPC proxy ends a stream whose requests have ended.
+        let requests = tonic::Request::new(tokio_stream::once(request).chain(tokio_stream::pending()));
+        let codec = ProstCodec::<pb::WatchRequest, pb::WatchResponse>::default();
+        let mut responses = grpc.streaming(requests, PathAndQuery::from_static(watch::PATH), codec).await?;
+        responses.get_mut().message().await
+    };
+
+    match refusal.await.map_err(Error::from) {
+        Ok(response) => {
+            Ok(response.and_then(|response| response.header).map_or(UNKNOWN, |header| header.cluster_id))
+        }
+        Err(error) if !error.is_temporary() || error.is_server("rpc not supported for learner") => {
+            Ok(UNKNOWN)
+        }
+        Err(error) => Err(error),
+    }
+}
+
+/// The cluster that a client uses.
+#[derive(Default)]
+pub(super) struct OwnCluster {
+    id: AtomicU64,
+    /// Since when calls have found connections only to other clusters.
+    missing_since: Mutex<Option<Instant>>,
+}
+
+impl OwnCluster {
+    pub fn admits(&self, cluster_id: u64) -> bool {
+        cluster_id == UNKNOWN || cluster_id == self.id.load(Ordering::Relaxed)
+    }
+
+    /// Records a new connection. The first one that tells its cluster decides.
+    pub fn note_connection(&self, cluster_id: u64) {
+        let _ = self.id.compare_exchange(UNKNOWN, cluster_id, Ordering::Relaxed, Ordering::Relaxed);
+        if self.admits(cluster_id) {
+            *self.missing_since() = None;
+        }
+    }
+
+    /// Decides whether to change the cluster, given the cluster IDs of the open connections among `endpoints`. Returns when
+    /// to look for a connection again, or `None` if only a new connection can help.
+    pub fn reconsider(&self, open: &[u64], endpoints: usize) -> Option<Instant> {
+        let now = Instant::now();
+        if open.iter().any(|id| self.admits(*id)) {
+            return Some(now);
+        }
+
+        let count = |id: u64| open.iter().filter(|other| **other == id).count();
+        let other = open.iter().copied().max_by_key(|id| count(*id))?;
+        let mut missing_since = self.missing_since();
+        let due = *missing_since.get_or_insert(now) + MINORITY_DELAY;
+        if now < due && !types::quorum::is_reached(count(other), endpoints) {
+            return Some(due);
+        }
+
+        let previous = self.id.swap(other, Ordering::Relaxed);
+        *missing_since = None;
+        tracing::warn!(
+            previous,
+            cluster_id = other,
+            "no endpoint has the previous cluster ID; using the new cluster"
+        );
+        Some(now)
+    }
+
+    fn missing_since(&self) -> MutexGuard<'_, Option<Instant>> {
+        self.missing_since.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn cluster_one() -> OwnCluster {
+        let own = OwnCluster::default();
+        [UNKNOWN, 1, 2].into_iter().for_each(|id| own.note_connection(id));
+        own
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_client_stays_in_its_cluster_while_one_endpoint_leads_there() {
+        let own = cluster_one();
+        own.reconsider(&[2, 2, 1], 3);
+        assert!(own.admits(1) && own.admits(UNKNOWN) && !own.admits(2));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_client_follows_a_restored_quorum_at_once() {
+        let own = cluster_one();
+        own.reconsider(&[2, 2], 3);
+        assert!(own.admits(2) && !own.admits(1));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_client_follows_a_minority_only_after_a_long_absence_of_its_cluster() {
+        let own = cluster_one();
+        assert_eq!(own.reconsider(&[], 2), None);
+
+        // A restart of its own member does not count towards a later absence.
+        let due = own.reconsider(&[2], 2).unwrap();
+        own.note_connection(1);
+        tokio::time::sleep_until(due).await;
+        let due = own.reconsider(&[2], 2).unwrap();
+        assert!(!own.admits(2));
+
+        tokio::time::sleep_until(due).await;
+        own.reconsider(&[2], 2);
+        assert!(own.admits(2));
+    }
+}
