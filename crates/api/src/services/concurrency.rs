@@ -103,7 +103,12 @@ pub(super) async fn campaign_until<M: Member>(
     if let Some(existing) = own_record(&response)
         && existing.value != request.value
     {
-        put_if_created_at(&**member, context, &leader, request.value).await?;
+        // The client must not repeat the call after this error, because the guard deletes the key in the background.
+        let proclaimed = put_if_created_at(&**member, context, &leader, request.value).await;
+        proclaimed.map_err(|error| match error.status().code {
+            Code::DeadlineExceeded => Error::Other(error.to_string()),
+            _ => error,
+        })?;
     }
     wait_for_deletions(&**member, context, &prefix, rev - 1, eof).await?;
     let own = read_own_key(&**member, context, &key, rev).await?;

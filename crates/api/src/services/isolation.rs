@@ -5,7 +5,7 @@
 //!
 //! - It releases each connection that has needed a leader, so that a load balancer can choose another member.
 //! - It refuses the calls that need a leader, before they are proposed, if the client is known to repeat them.
-//! - It ends the watch and renewal streams of those clients.
+//! - It ends the renewal streams of those clients, and the watch streams that they can open again.
 //!
 //! The member cannot know whether a quorum exists, or whether a client has another endpoint. Every delay below is
 //! chosen so that a client with nowhere else to go keeps waiting for a quorum, and causes little work.
@@ -20,6 +20,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout};
 
+use super::access;
 use super::methods::path;
 use super::quarantine::NOT_PROCESSED;
 use crate::grpc::{Call, CallContext, Code, ConnectionHandle, Status};
@@ -197,6 +198,9 @@ impl Redirect {
             return Ok(());
         }
 
+        // As in etcd, even a call that fails keeps its token alive. The client could not get another.
+        access::touch_token(member, context);
+
         // The call is refused even if the isolation ends meanwhile, because its client may have canceled it.
         let (max_delay, message) = match self.kind {
             Kind::Read => (MAX_CALL_DELAY, REASON),
@@ -232,6 +236,21 @@ pub(super) fn release_when_isolated<M: Member>(member: &M, connection: &Connecti
     let Some(isolation) = member.isolation().cloned() else { return };
     let period = member.config().election_timeout;
     connection.release_when(async move { isolation.release_is_due(period).await });
+}
+
+/// Like [`stream_should_move`], but never completes for a watch that its client might be unable to resume.
+///
+/// A client with an auth token needs a login or a token that is still valid. If this is its only member, it would have no
+/// watcher until the isolation ends, and then find its revision compacted. A token that this member has yet to learn of shows
+/// that the client reaches a quorum.
+pub(super) async fn watch_should_move<M: Member>(member: &M, context: &CallContext) {
+    loop {
+        stream_should_move(member, context).await;
+        if context.token().is_none_or(|token| access::is_token_ahead(member, token)) {
+            return;
+        }
+        member.isolation().expect("the member is isolated").ended().await;
+    }
 }
 
 /// Completes when a watch or renewal stream should move to another member. End it with [`stream_status`].

@@ -83,6 +83,8 @@ pub async fn keep_alive<M: Member>(
 ) -> Result<(), Error> {
     loop {
         let mut batch = vec![requests.next().await];
+        let _in_flight = responses.connection().finish_before_stop();
+
         let is_leader = member.raft().leader == Some(member.config().member_id);
         let wanted = if is_leader { 0 } else { RENEWALS_ON_FOLLOWER - 1 };
         let mut extra: Vec<_> = (0..wanted).map_while(|_| EXTRA_CONNECTIONS.try_acquire().ok()).collect();

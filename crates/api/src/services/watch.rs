@@ -82,7 +82,7 @@ pub async fn watch<M: Member>(
     let is_resumed = context.repeats_refused_calls();
     let _ending = is_resumed.then(|| connection.end_before_stop());
     let mut stopping = pin!(connection.stopping());
-    let mut should_move = pin!(isolation::stream_should_move(member, context));
+    let mut should_move = pin!(isolation::watch_should_move(member, context));
 
     loop {
         tokio::select! {
@@ -98,7 +98,7 @@ pub async fn watch<M: Member>(
                 if session.prepare_resume(i64::MAX, responses).await? {
                     return Err(isolation::stream_status(member).into());
                 }
-                should_move.set(isolation::stream_should_move(member, context));
+                should_move.set(isolation::watch_should_move(member, context));
             }
             work = session.next_work(responses) => work?,
         }

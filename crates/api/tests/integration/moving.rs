@@ -204,3 +204,72 @@ async fn a_login_that_fails_for_a_temporary_reason_is_repeated() {
     let answer = call(&fixture, from_go(path::AUTHENTICATE), &login).await;
     assert_eq!(answer.text(), "etcdserver: authentication is not enabled");
 }
+
+/// Enables authentication, and returns a token of root.
+async fn log_in(fixture: &Fixture) -> String {
+    let add = pb::AuthUserAddRequest { name: "root".into(), password: "secret".into(), ..Default::default() };
+    let grant = pb::AuthUserGrantRoleRequest { user: "root".into(), role: "root".into() };
+    assert_eq!(call(fixture, request(path::USER_ADD), &add).await.code(), 0);
+    assert_eq!(call(fixture, request(path::USER_GRANT_ROLE), &grant).await.code(), 0);
+    assert_eq!(call(fixture, request(path::AUTH_ENABLE), &pb::AuthEnableRequest {}).await.code(), 0);
+
+    let login = pb::AuthenticateRequest { name: "root".into(), password: "secret".into() };
+    call(fixture, request(path::AUTHENTICATE), &login).await.only::<pb::AuthenticateResponse>().token
+}
+
+/// A client with one endpoint could not log in to resume its watch, and found its revision compacted after the cut.
+#[tokio::test]
+async fn a_watch_with_a_token_moves_only_if_its_client_has_reached_a_quorum() {
+    let fixture = start();
+    let token = log_in(&fixture).await;
+    let mut staying = watch(&fixture, from_go(path::WATCH).header("token", &token), "key", 0).await;
+
+    *fixture.member.failure.lock() = Some(api::Error::Timeout);
+    fixture.member.isolation.set(true);
+    let create = Some(pb::watch_request::RequestUnion::CreateRequest(pb::WatchCreateRequest::default()));
+    let from_quorum = from_go(path::WATCH).header("token", "IssuedElsewhere.1000");
+    let answer = call(&fixture, from_quorum, &pb::WatchRequest { request_union: create }).await;
+    assert_eq!(status(&answer), (14, REASON.to_owned()));
+
+    *fixture.member.failure.lock() = None;
+    assert_eq!(call(&fixture, request(path::PUT).header("token", &token), &put("key")).await.code(), 0);
+    assert_eq!(staying.incoming.next::<pb::WatchResponse>().await.unwrap().events.len(), 1);
+}
+
+#[tokio::test]
+async fn a_refused_call_keeps_its_token_alive() {
+    let fixture = start();
+    let token = log_in(&fixture).await;
+    fixture.member.isolation.set(true);
+
+    for _ in 0..2 {
+        *fixture.member.now.lock() += Duration::from_secs(200);
+        let answer = call(&fixture, from_go(path::PUT).header("token", &token), &put("key")).await;
+        assert_eq!(answer.text(), NOT_PROCESSED);
+    }
+
+    assert_eq!(call(&fixture, from_go(path::RANGE).header("token", &token), &range(true)).await.code(), 0);
+}
+
+#[tokio::test]
+async fn a_stopping_member_finishes_a_renewal() {
+    let fixture = start();
+    let barrier = fixture.member.renewals.get_or_init(|| tokio::sync::Barrier::new(2));
+    let idle = fixture.client().await;
+    assert_eq!(idle.unary(path::STATUS, &pb::StatusRequest {}).await.code(), 0);
+
+    let release_after_goaway = async {
+        let has_begun = async || fixture.member.clients.lock().contains_key("Stream unknown");
+        WAIT.until("the renewal has begun", has_begun).await;
+        let release = async {
+            WAIT.until("the idle connection is closed", async || fixture.serving.connections() <= 1).await;
+            within(barrier.wait()).await;
+        };
+        tokio::join!(fixture.serving.shutdown(Duration::from_secs(60)), release);
+    };
+    let renewal = pb::LeaseKeepAliveRequest { id: 7 };
+    let (answer, ()) =
+        tokio::join!(call(&fixture, request(path::LEASE_KEEP_ALIVE), &renewal), release_after_goaway);
+
+    assert_eq!(answer.only::<pb::LeaseKeepAliveResponse>().id, 7);
+}
