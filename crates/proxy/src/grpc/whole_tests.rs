@@ -108,3 +108,21 @@ async fn a_new_watch_does_not_start_at_the_revision_of_a_lagging_member() {
         watches.push(watch);
     }
 }
+
+#[tokio::test]
+async fn a_watch_with_a_start_revision_is_probed_only_after_a_lagging_check() {
+    const CHECKED: i64 = 50;
+    const SERVING: i64 = 60;
+
+    for (start_revision, confirmed) in [(7, CHECKED), (CHECKED + 1, CHECKED), (CHECKED + 2, SERVING)] {
+        let cluster = Fake::start();
+        let (_proxy, client) = start(settings(&cluster)).await;
+        cluster.revisions([CHECKED, SERVING]);
+
+        let request = pb::WatchCreateRequest { key: "k".into(), start_revision, ..Default::default() };
+        let mut watch = client.watcher(false).watch_and_notify(request);
+
+        let created = timeout(TEST_TIMEOUT, watch.next()).await.unwrap().unwrap().unwrap();
+        assert_eq!(created.header.unwrap().revision, confirmed, "from revision {start_revision}");
+    }
+}

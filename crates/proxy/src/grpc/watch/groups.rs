@@ -69,7 +69,8 @@ pub(crate) struct Watch {
     pub(crate) range: Range,
     /// The first revision to deliver, or 0 to deliver only new events.
     pub(crate) start_revision: i64,
-    /// A header with the current revision, which is at least that of the member that serves the watch.
+    /// A header with the current revision. That is at least the revision of the member that serves the watch, or the
+    /// one before a nonzero `start_revision`.
     pub(crate) header: pb::ResponseHeader,
     pub(crate) progress: bool,
     pub(crate) view: View,

@@ -20,7 +20,7 @@ use tokio::sync::oneshot;
 use tokio::task::AbortHandle;
 
 use super::body::Body;
-use super::cluster_stream::{ClusterStream, StreamKey};
+use super::cluster_stream::{ClusterStream, Probes, StreamKey};
 use super::groups::{BroadcastId, Effect, Groups, Range, StreamId, Watch};
 use super::outlet::Outlet;
 
@@ -67,6 +67,7 @@ struct Open {
 /// A stream to the cluster, shared by all watches with the same [`StreamKey`].
 struct Shared {
     watcher: Watcher,
+    probes: Arc<Probes>,
     handles: usize,
 }
 
@@ -165,11 +166,16 @@ impl Hub {
                 Some(token) => self.client.with_token(token),
                 None => self.client.clone(),
             };
-            Shared { watcher: client.watcher(*needs_leader), handles: 0 }
+            Shared { watcher: client.watcher(*needs_leader), probes: Arc::default(), handles: 0 }
         });
 
         shared.handles += 1;
-        ClusterStream { watcher: shared.watcher.clone(), key, hub: self.inputs.clone() }
+        ClusterStream {
+            watcher: shared.watcher.clone(),
+            probes: shared.probes.clone(),
+            key,
+            hub: self.inputs.clone(),
+        }
     }
 
     fn release(&mut self, key: &StreamKey) {

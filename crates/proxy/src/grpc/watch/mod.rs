@@ -6,8 +6,9 @@
 //! ```
 //!
 //! Before it adds a watch, the proxy reads the range with the client's auth token. This checks the client's permission.
-//! It then asks the member that serves its watches for the current revision. The proxy can then confirm the watch
-//! immediately and attach it to a cluster watch that another client started.
+//! Unless that read reaches the watch's start revision, it then asks the member that serves its watches for the current
+//! revision. The proxy can then confirm the watch immediately and attach it to a cluster watch that another client
+//! started.
 //!
 //! As in etcd's proxy, responses are never fragmented, and progress requests are not supported. Unlike etcd's proxy,
 //! this one keeps the watch ID that a client chooses, and closes the stream of a client
@@ -140,6 +141,12 @@ impl Stream<'_> {
 
     /// Adds a watch. `checked` is the header of its permission check, which a partitioned member may have answered.
     async fn add(&self, checked: pb::ResponseHeader, request: pb::WatchCreateRequest) -> Result<(), Status> {
+        // This watch needs no newer revision, so it need not wait for the stream to create the watches of other ranges.
+        if (1..=checked.revision + 1).contains(&request.start_revision) {
+            self.send_to_hub(Input::Add(self.watch(checked, request)));
+            return Ok(());
+        }
+
         let (reply, lent) = oneshot::channel();
         self.send_to_hub(Input::Borrow((self.token.clone(), self.context.requires_leader()), reply));
         let cluster_stream = lent.await.map_err(|_| Status::canceled())?;
