@@ -25,6 +25,7 @@ mod partial_file;
 mod print;
 mod recovery;
 mod session;
+mod snapshot_target;
 mod table;
 mod v2;
 

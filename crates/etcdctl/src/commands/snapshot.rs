@@ -1,16 +1,15 @@
 //! The `snapshot save` command.
 //!
 //! The file appears under its final name only when it is complete and durable: it is written to `<name>.part`, fsynced
-//! and renamed. A pipe or device is written to directly.
+//! and renamed. A pipe, a device or a redirected standard output is written to directly.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::Write as _;
-use std::os::unix::fs::FileTypeExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
-use client::Snapshot;
 use client::proto::etcdserverpb as pb;
+use client::{Client, Snapshot};
 use etcdutl::flushing_writer::FlushingWriter;
 use gotext::GoDuration;
 use types::os_reason;
@@ -22,6 +21,7 @@ use crate::log::{Field, Level, log};
 use crate::partial_file::PartialFile;
 use crate::print::{OutputVersion, say};
 use crate::session::{Session, Settings};
+use crate::snapshot_target::Target;
 use backup::snapshot_file::Layout;
 use cli::progress::Progress;
 use cli::text::lossy;
@@ -33,17 +33,16 @@ pub async fn save(session: &mut Session) -> Result<(), Failure> {
     let name = name.clone();
     let settings = of_one_member(session.settings()?).await?.logging_as("client");
     let path = PathBuf::from(<std::ffi::OsStr as std::os::unix::ffi::OsStrExt>::from_bytes(&name));
-    let version = fetch(&settings, &path).await?;
+    let target = Target::of(&path).map_err(failed)?;
+    let version = fetch(&settings, &path, &target).await?;
     let mut lines = format!("Snapshot saved at {}", lossy(&name));
     if !version.is_empty() && settings.printer.version == OutputVersion::V3_7 {
         lines.push_str(&format!("\nServer version {version}"));
     }
-    // If the snapshot went to a pipe, that pipe may be stdout. Print to stderr, so that these lines are not appended to
-    // the snapshot.
-    if is_pipe(&path) {
-        eprintln!("{lines}")
-    } else {
-        say(lines)
+    match target {
+        Target::NewFile => say(lines),
+        // A pipe may be stdout too. These lines must not be appended to the snapshot.
+        Target::Pipe | Target::RedirectedOutput(_) => eprintln!("{lines}"),
     }
     Ok(())
 }
@@ -103,12 +102,7 @@ fn not_opened(error: client::Error) -> Failure {
     }
 }
 
-fn is_pipe(path: &Path) -> bool {
-    let kind = fs::metadata(path).map(|metadata| metadata.file_type());
-    kind.is_ok_and(|kind| kind.is_fifo() || kind.is_char_device() || kind.is_socket())
-}
-
-async fn fetch(settings: &Settings, path: &Path) -> Result<String, Failure> {
+async fn fetch(settings: &Settings, path: &Path, target: &Target) -> Result<String, Failure> {
     let endpoints = &settings.options.endpoints;
     let [endpoint] = &endpoints[..] else {
         let all = endpoints.join(" ");
@@ -122,12 +116,39 @@ async fn fetch(settings: &Settings, path: &Path) -> Result<String, Failure> {
         settings.reach(&client).await.map_err(failed)?;
     }
     let client = settings.limited_if_asked(&client);
-    if is_pipe(path) {
-        let mut file = OpenOptions::new().write(true).open(path).map_err(failed)?;
-        let mut snapshot = client.snapshot().await.map_err(not_opened)?;
-        copy(&mut snapshot, move |bytes| file.write_all(bytes), settings).await?;
-        return Ok(snapshot.storage_version().to_owned());
+
+    match target {
+        Target::NewFile => write_and_rename(&client, endpoint, path, settings).await,
+        Target::Pipe => {
+            let pipe = OpenOptions::new().write(true).open(path).map_err(failed)?;
+            write_directly(&client, pipe, settings).await
+        }
+        Target::RedirectedOutput(file) => {
+            let version = write_directly(&client, file.try_clone().map_err(failed)?, settings).await?;
+            file.sync_all().map_err(not_synced)?;
+            Ok(version)
+        }
     }
+}
+
+fn not_synced(error: std::io::Error) -> Failure {
+    failed(format!("could not fsync snapshot: {}", os_reason(&error)))
+}
+
+/// Returns the snapshot's storage version.
+async fn write_directly(client: &Client, mut file: File, settings: &Settings) -> Result<String, Failure> {
+    let mut snapshot = client.snapshot().await.map_err(not_opened)?;
+    copy(&mut snapshot, move |bytes| file.write_all(bytes), settings).await?;
+    Ok(snapshot.storage_version().to_owned())
+}
+
+/// Returns the snapshot's storage version.
+async fn write_and_rename(
+    client: &Client,
+    endpoint: &str,
+    path: &Path,
+    settings: &Settings,
+) -> Result<String, Failure> {
     let mut part_name = path.as_os_str().to_owned();
     part_name.push(".part");
     let part_path = PathBuf::from(part_name);
@@ -143,10 +164,10 @@ async fn fetch(settings: &Settings, path: &Path) -> Result<String, Failure> {
     log(Level::Info, None, "fetching snapshot", &[("endpoint", Field::Text(endpoint))]);
     // The file is often on a member's own disk.
     let file = part.file();
-    let mut writer = FlushingWriter::new(file.clone());
+    let mut writer = FlushingWriter::at(&part_path, file.clone());
     let size = copy(&mut snapshot, move |bytes| writer.append(bytes), settings).await?;
     log(Level::Info, Some("client"), "completed snapshot read; closing", &[]);
-    file.sync_all().map_err(|error| failed(format!("could not fsync snapshot: {}", os_reason(&error))))?;
+    file.sync_all().map_err(not_synced)?;
     let version = snapshot.storage_version().to_owned();
     let fields = [
         ("endpoint", Field::Text(endpoint)),

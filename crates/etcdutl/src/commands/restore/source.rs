@@ -71,7 +71,7 @@ impl Material for Source {
 
         match &self.content {
             Content::Plain(snapshot) => {
-                let mut writer = FlushingWriter::new(target.clone());
+                let mut writer = FlushingWriter::at(db, target.clone());
                 self.copy(snapshot, db, |chunk| writer.append(chunk))?;
             }
             Content::Compressed(archive) => {
