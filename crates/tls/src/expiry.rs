@@ -5,7 +5,7 @@ use crate::files::FileError;
 use crate::inspect::Chain;
 use crate::notices::now;
 use crate::reload::Reloading;
-use crate::revocation::with_list;
+use crate::revocation::for_each_list;
 use crate::trust::CaSet;
 use crate::{CipherSuites, Settings, crypto, negotiation, pair};
 
@@ -111,17 +111,23 @@ impl Source {
                 Ok(chain.zip(kinds).map(|(link, kind)| Validity::of(&link, kind, certificate)).collect())
             }
             Self::Cas { file, own_certificate } => of_cas(file, own_certificate),
-            Self::Crl(file) => with_list(file, |list| {
-                Vec::from_iter(list.next_update().map(|due| Validity {
-                    file: file.clone(),
-                    kind: Kind::Crl,
-                    subject: list.issuer().to_string(),
-                    not_after: due.timestamp(),
-                    not_before: list.last_update().timestamp(),
-                }))
-            }),
+            Self::Crl(file) => of_lists(file),
         }
     }
+}
+
+fn of_lists(file: &str) -> Result<Vec<Validity>, FileError> {
+    let mut periods = Vec::new();
+    for_each_list(file, |list| {
+        periods.extend(list.next_update().map(|due| Validity {
+            file: file.to_owned(),
+            kind: Kind::Crl,
+            subject: list.issuer().to_string(),
+            not_after: due.timestamp(),
+            not_before: list.last_update().timestamp(),
+        }));
+    })?;
+    Ok(periods)
 }
 
 /// Returns the CAs in `file`, apart from two kinds of leftover: a CA that is also there with the same key and a later

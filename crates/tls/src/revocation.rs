@@ -34,24 +34,131 @@ impl RevocationList {
     }
 }
 
-/// Returns the revoked serial numbers.
+/// Returns the serial numbers that any list in the file revokes.
 pub(crate) fn load_list(path: &str) -> Result<HashSet<Vec<u8>>, FileError> {
-    with_list(path, |list| {
-        list.iter_revoked_certificates().map(|revoked| revoked.serial().to_bytes_be()).collect()
-    })
+    let mut serials = HashSet::new();
+    for_each_list(path, |list| {
+        serials.extend(list.iter_revoked_certificates().map(|revoked| revoked.serial().to_bytes_be()));
+    })?;
+    Ok(serials)
 }
 
-/// Parses a list in DER or PEM. etcd accepts only DER. Version 1 is accepted too, as in etcd 3.5.
-pub(crate) fn with_list<T>(
+/// Visits all lists in a DER or PEM file. etcd accepts only one, in DER. Version 1 is accepted too, as in etcd 3.5.
+///
+/// Fails if a list cannot be read, because the certificates that it revokes would be accepted.
+pub(crate) fn for_each_list(
     path: &str,
-    extract: impl FnOnce(&CertificateRevocationList<'_>) -> T,
-) -> Result<T, FileError> {
+    mut visit: impl FnMut(&CertificateRevocationList<'_>),
+) -> Result<(), FileError> {
     let bytes = read(path)?;
     let text = Text::read(&bytes);
-    let block = text.blocks.iter().find(|block| block.label.ends_with("CRL"));
+    let malformed = |why: &str| content(format!("x509: malformed crl: {path} {why}"));
 
-    match CertificateRevocationList::from_der(block.map_or(&bytes, |block| &block.der)) {
-        Ok((_, list)) => Ok(extract(&list)),
-        Err(_) => content(format!("x509: malformed crl: {path} is not a certificate revocation list")),
+    // A file that is cut off may end inside the label.
+    let is_list = |label: &str| label.ends_with("CRL") || "X509 CRL".starts_with(label);
+    if let Some(broken) = text.broken.iter().find(|broken| is_list(&broken.label)) {
+        return malformed(&format!("is damaged: {broken}"));
+    }
+
+    let mut parts: Vec<&[u8]> =
+        text.blocks.iter().filter(|block| is_list(&block.label)).map(|block| &block.der[..]).collect();
+    if parts.is_empty() {
+        parts.push(&bytes);
+    } else if contains_der_list(&bytes) {
+        return malformed("has lists in both PEM and DER; convert all of them to PEM");
+    }
+
+    let mut count = 0;
+    for mut rest in parts {
+        loop {
+            let Ok((after, list)) = CertificateRevocationList::from_der(rest) else {
+                return match count {
+                    0 => malformed("is not a certificate revocation list"),
+                    _ => malformed(&format!("is damaged after list number {count}")),
+                };
+            };
+            visit(&list);
+            count += 1;
+
+            rest = after.trim_ascii_start();
+            if rest.is_empty() {
+                break;
+            }
+        }
+    }
+    Ok(())
+}
+
+fn contains_der_list(bytes: &[u8]) -> bool {
+    // A long sequence begins with these two bytes, which never occur together in UTF-8.
+    let mut sequences =
+        (0..bytes.len()).map(|at| &bytes[at..]).filter(|rest| matches!(rest, [0x30, 0x81..=0x84, ..]));
+    sequences.any(|rest| CertificateRevocationList::from_der(rest).is_ok())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ca::Ca;
+    use crate::expiry::Tracker;
+    use crate::settings::Settings;
+
+    /// A list in PEM that revokes the serial number `ABCDEF`.
+    const PEM: &[u8] = include_bytes!("../tests/integration/version-1.crl");
+    const SECOND_PEM: &[u8] = include_bytes!("../tests/integration/second-ca.crl");
+
+    fn der(serial: u64) -> Vec<u8> {
+        Ca::new("ca").unwrap().revoke(&[serial]).unwrap()
+    }
+
+    fn file_of(parts: &[&[u8]]) -> tempfile::NamedTempFile {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, parts.concat()).unwrap();
+        file
+    }
+
+    fn revoked(parts: &[&[u8]]) -> Result<Vec<String>, String> {
+        let serials =
+            load_list(file_of(parts).path().to_str().unwrap()).map_err(|error| error.to_string())?;
+        let mut serials: Vec<_> = serials.iter().map(|serial| text::hex(serial)).collect();
+        serials.sort();
+        Ok(serials)
+    }
+
+    /// Regression test: only the first list of a PEM file took effect.
+    #[test]
+    fn every_list_in_a_file_takes_effect() {
+        let certificate = include_bytes!("../tests/data/v1-ca.crt");
+
+        assert_eq!(revoked(&[PEM, SECOND_PEM]).unwrap(), ["1234", "abcdef"]);
+        assert_eq!(revoked(&[SECOND_PEM, certificate, b"\xef\xbb\xbf", PEM]).unwrap(), ["1234", "abcdef"]);
+        assert_eq!(revoked(&[&der(0x15), &der(0x16), b"\r\n"]).unwrap(), ["15", "16"]);
+    }
+
+    #[test]
+    fn a_file_with_an_unreadable_list_is_refused() {
+        let not_a_list = b"-----BEGIN X509 CRL-----\nAAAA\n-----END X509 CRL-----\n";
+        let der = der(5);
+
+        for (first, second, why) in [
+            (PEM, &SECOND_PEM[..100], "has no END line"),
+            (PEM, b"-----BEGIN X509 C", "has no END line"),
+            (PEM, not_a_list, "is damaged after list number 1"),
+            (PEM, &der, "both PEM and DER"),
+            (&der, &der[..100], "is damaged after list number 1"),
+            (&der, PEM, "x509: malformed crl"),
+            (b"", b"", "is not a certificate revocation list"),
+        ] {
+            let error = revoked(&[first, second]).unwrap_err();
+            assert!(error.contains(why), "{error}");
+        }
+    }
+
+    #[test]
+    fn the_expiry_of_every_list_is_tracked() {
+        let file = file_of(&[PEM, SECOND_PEM]);
+        let settings = Settings { crl_file: file.path().display().to_string(), ..Settings::default() };
+
+        assert_eq!(Tracker::new([&settings]).current().len(), 2);
     }
 }
