@@ -3,6 +3,9 @@
 //! The order is set here, and not by rustls's feature `prefer-post-quantum`, which would also change the other
 //! connections of a program that links this crate.
 //!
+//! A post-quantum ClientHello spans two packets, and some firewalls drop it. As in Go, `GODEBUG=tlsmlkem=0` turns those
+//! groups off, for clients and servers.
+//!
 //! **Source**: Go's `crypto/tls/{defaults,handshake_server_tls13}.go`.
 
 use std::sync::Arc;
@@ -34,9 +37,17 @@ static CHACHA: [SupportedCipherSuite; 3] = [
 
 /// Returns a rustls provider that is restricted to `suites`.
 pub(crate) fn provider(suites: &CipherSuites) -> Arc<CryptoProvider> {
+    provider_with(suites, &std::env::var("GODEBUG").unwrap_or_default())
+}
+
+fn provider_with(suites: &CipherSuites, go_debug: &str) -> Arc<CryptoProvider> {
+    // The last setting of a name takes effect.
+    let setting = go_debug.rsplit(',').find_map(|setting| setting.trim().strip_prefix("tlsmlkem="));
+    let post_quantum = if setting == Some("0") { &[] } else { &POST_QUANTUM[..] };
+
     Arc::new(CryptoProvider {
         cipher_suites: AES.into_iter().chain(CHACHA).filter(|suite| suites.allows(*suite)).collect(),
-        kx_groups: POST_QUANTUM.into_iter().chain(CLASSICAL.iter().map(|group| group.0)).collect(),
+        kx_groups: post_quantum.iter().copied().chain(CLASSICAL.iter().map(|group| group.0)).collect(),
         ..default_provider()
     })
 }
@@ -47,7 +58,8 @@ pub(crate) fn for_client(provider: &CryptoProvider, hello: &ClientHello<'_>) -> 
 
     // rustls takes the client's first usable group. Go takes a post-quantum one from anywhere in the list.
     let groups = hello.named_groups().unwrap_or_default();
-    if POST_QUANTUM.iter().any(|group| groups.contains(&group.name())) {
+    let is_enabled = |name| provider.kx_groups.iter().any(|group| group.name() == name);
+    if POST_QUANTUM.iter().any(|group| groups.contains(&group.name()) && is_enabled(group.name())) {
         let classical = CLASSICAL.iter().map(|group| group as &dyn SupportedKxGroup);
         provider.kx_groups = POST_QUANTUM.into_iter().chain(classical).collect();
     }
@@ -77,5 +89,58 @@ impl SupportedKxGroup for Tls12Only {
 
     fn usable_for_version(&self, version: ProtocolVersion) -> bool {
         version == ProtocolVersion::TLSv1_2
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rustls::server::Acceptor;
+    use rustls::{ClientConfig, ClientConnection, RootCertStore};
+
+    use super::*;
+
+    const PACKET_BYTES: usize = 1400;
+
+    fn client_hello(go_debug: &str) -> Vec<u8> {
+        let config = ClientConfig::builder_with_provider(provider_with(&CipherSuites::default(), go_debug))
+            .with_safe_default_protocol_versions()
+            .unwrap()
+            .with_root_certificates(RootCertStore::empty())
+            .with_no_client_auth();
+        let mut client = ClientConnection::new(Arc::new(config), "localhost".try_into().unwrap()).unwrap();
+
+        let mut hello = Vec::new();
+        client.write_tls(&mut hello).unwrap();
+        hello
+    }
+
+    #[test]
+    fn the_switch_of_go_makes_the_client_hello_fit_in_one_packet() {
+        for (go_debug, fits) in [
+            ("", false),
+            ("tlsmlkem=0", true),
+            ("madvdontneed=1,tlsmlkem=0,http2debug=1", true),
+            ("tlsmlkem=0\r", true),
+            ("tlsmlkem=1,tlsmlkem=0", true),
+            ("tlsmlkem=0,tlsmlkem=1", false),
+            ("xtlsmlkem=0", false),
+        ] {
+            assert_eq!(client_hello(go_debug).len() < PACKET_BYTES, fits, "{go_debug:?}");
+        }
+    }
+
+    #[test]
+    fn a_server_with_the_switch_keeps_its_groups_for_a_post_quantum_client() {
+        let mut acceptor = Acceptor::default();
+        acceptor.read_tls(&mut &client_hello("")[..]).unwrap();
+        let Ok(Some(accepted)) = acceptor.accept() else { panic!("the ClientHello is incomplete") };
+
+        for (go_debug, expected) in [("", NamedGroup::X25519MLKEM768), ("tlsmlkem=0", NamedGroup::X25519)] {
+            let provider =
+                for_client(&provider_with(&CipherSuites::default(), go_debug), &accepted.client_hello());
+            let first =
+                provider.kx_groups.iter().find(|group| group.usable_for_version(ProtocolVersion::TLSv1_3));
+            assert_eq!(first.unwrap().name(), expected);
+        }
     }
 }
