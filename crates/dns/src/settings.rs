@@ -2,12 +2,13 @@
 //!
 //! **Source**: `resolv.conf(5)`, and Go's `net/dnsconfig_unix.go` for cases that the manual page does not specify.
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs as _};
 use std::time::Duration;
 
 /// Name servers beyond this number are ignored.
 const MAX_SERVERS: usize = 3;
 const MAX_NDOTS: u64 = 15;
+const PORT: u16 = 53;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Settings {
@@ -24,7 +25,7 @@ pub(crate) struct Settings {
 
 impl Default for Settings {
     fn default() -> Self {
-        let servers = vec![(Ipv4Addr::LOCALHOST, 53).into()];
+        let servers = vec![(Ipv4Addr::LOCALHOST, PORT).into()];
         Self { servers, search: Vec::new(), ndots: 1, query_timeout: Duration::from_secs(5), attempts: 2 }
     }
 }
@@ -37,10 +38,7 @@ impl Settings {
         for line in text.lines().filter(|line| !line.starts_with(['#', ';'])) {
             let mut words = line.split_whitespace();
             match words.next() {
-                Some("nameserver") => {
-                    let address = words.next().and_then(|word| word.parse::<IpAddr>().ok());
-                    servers.extend(address.map(|address| SocketAddr::from((address, 53))));
-                }
+                Some("nameserver") => servers.extend(words.next().and_then(name_server)),
                 Some("domain") => settings.search = words.take(1).map(without_trailing_dot).collect(),
                 Some("search") => {
                     settings.search =
@@ -85,6 +83,19 @@ impl Settings {
     }
 }
 
+/// Parses an IP address. An IPv6 address may have a zone, which is the name or number of an interface.
+fn name_server(text: &str) -> Option<SocketAddr> {
+    let Some((address, _zone)) = text.split_once('%') else {
+        return Some((text.parse::<IpAddr>().ok()?, PORT).into());
+    };
+    let address: Ipv6Addr = address.parse().ok()?;
+
+    // For an address, the system's resolver only looks up the interface. If there is none, the server stays in the list,
+    // so that an error names it.
+    let with_zone = (text, PORT).to_socket_addrs().ok().and_then(|mut found| found.next());
+    Some(with_zone.unwrap_or_else(|| (address, PORT).into()))
+}
+
 fn without_trailing_dot(domain: &str) -> String {
     domain.strip_suffix('.').unwrap_or(domain).to_owned()
 }
@@ -124,5 +135,21 @@ mod tests {
         check("search a\noptions ndots:2", "x.y", &["x.y.a", "x.y"]);
         check("search a\noptions ndots:0", "x", &["x", "x.a"]);
         check("", "x", &["x"]);
+    }
+
+    /// Regression test: such a server was dropped, and the query went to localhost.
+    #[test]
+    fn a_link_local_server_keeps_its_zone() {
+        let loopback = if cfg!(target_os = "linux") { "fe80::1%lo" } else { "fe80::1%lo0" };
+
+        for (server, expected) in [
+            (loopback, "[fe80::1%1]:53"),
+            ("fe80::2%7\r", "[fe80::2%7]:53"),
+            ("fe80::3%missing", "[fe80::3]:53"),
+            ("name%lo", "127.0.0.1:53"),
+        ] {
+            let settings = Settings::parse(&format!("nameserver {server}\n"), "host");
+            assert_eq!(settings.servers, [expected.parse().unwrap()], "{server}");
+        }
     }
 }
