@@ -12,8 +12,9 @@ use percent_encoding::percent_decode_str;
 use super::Tracing;
 use crate::log;
 
-/// The default port of an OTLP collector.
-const PORT: u16 = 4317;
+/// The default port of an OTLP collector without TLS.
+const PLAIN_PORT: u16 = 4317;
+const HTTPS_PORT: u16 = 443;
 
 /// The export settings that come only from environment variables and have no flag.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -67,9 +68,11 @@ impl Environment {
             let (scheme, rest) = endpoint.split_once("://").unwrap_or(("http", &endpoint));
             let host = rest.split('/').next().unwrap_or_default();
             let has_port = host.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok());
-            config.address = if has_port { host.to_owned() } else { format!("{host}:{PORT}") };
+            let is_https = scheme.eq_ignore_ascii_case("https");
+            let port = if is_https { HTTPS_PORT } else { PLAIN_PORT };
+            config.address = if has_port { host.to_owned() } else { format!("{host}:{port}") };
             let file = |name| of_traces(name).unwrap_or_default();
-            found.tls = scheme.eq_ignore_ascii_case("https").then(|| tls::Settings {
+            found.tls = is_https.then(|| tls::Settings {
                 trusted_ca_file: file("CERTIFICATE"),
                 cert_file: file("CLIENT_CERTIFICATE"),
                 key_file: file("CLIENT_KEY"),
@@ -174,9 +177,22 @@ mod tests {
             ],
             &[],
         );
-        assert_eq!(config.address, "traces:4317");
+        assert_eq!(config.address, "traces:443");
         assert_eq!(found.tls.map(|tls| tls.trusted_ca_file).as_deref(), Some("/ca.pem"));
         assert_eq!((config.sampling_rate_per_million, found.ignores_parents), (1_000_000, true));
         assert_eq!(read(&[("OTEL_TRACES_SAMPLER", "sometimes")], &[]).0, Tracing::default());
+    }
+
+    #[test]
+    fn the_default_port_depends_on_the_scheme() {
+        for (endpoint, address) in [
+            ("https://collector/v1/traces", "collector:443"),
+            ("https://[::1]", "[::1]:443"),
+            ("https://collector:4317", "collector:4317"),
+            ("http://collector", "collector:4317"),
+            ("collector", "collector:4317"),
+        ] {
+            assert_eq!(read(&[("OTEL_EXPORTER_OTLP_ENDPOINT", endpoint)], &[]).0.address, address);
+        }
     }
 }
