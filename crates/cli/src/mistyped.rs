@@ -8,6 +8,9 @@ use gotext::quote;
 
 use crate::spec::{CommandSpec, FlagSpec};
 
+/// The names that commands use for deleting something.
+const DELETING: [&str; 4] = ["del", "delete", "remove", "rm"];
+
 /// Returns the full name of the last command in `path`, such as `etcdctl member add`.
 pub fn full_name<R>(path: &[&'static CommandSpec<R>]) -> String {
     path.iter().map(|command| command.name).collect::<Vec<_>>().join(" ")
@@ -22,8 +25,13 @@ pub(crate) fn command<R>(path: &[&'static CommandSpec<R>], word: &str) -> String
     }
     let names = here.children.iter().map(|child| child.name);
     let mut similar: Vec<_> = names.filter(|name| is_like(word, name)).map(str::to_owned).collect();
+    if similar.is_empty() && DELETING.contains(&word) {
+        let names = here.children.iter().map(|child| child.name);
+        similar.extend(names.filter(|name| DELETING.contains(name)).map(str::to_owned));
+    }
     if similar.is_empty() {
-        find_below(path[0], "", word, &mut similar);
+        // A command outside this group would act on another kind of object.
+        find_below(here, "", word, &mut similar);
     }
     if similar.is_empty() {
         // Added commands come last, so that upstream's suggestions stay as they are.
@@ -74,7 +82,7 @@ fn is_like(word: &str, name: &str) -> bool {
     name.starts_with(&word) || word.starts_with(name) || distance(&word, name) <= 2
 }
 
-/// Collects the commands with exactly this name at any depth of the table.
+/// Collects the commands with exactly this name at any depth under `group`.
 fn find_below<R>(group: &'static CommandSpec<R>, above: &str, word: &str, found: &mut Vec<String>) {
     for child in group.children {
         let name = format!("{above}{}", child.name);

@@ -805,6 +805,23 @@ mod tests {
         }
     }
 
+    /// Regression test: `user remove` suggested `member remove`.
+    #[test]
+    fn suggestions_stay_with_the_same_kind_of_object() {
+        for (typed, meant) in [
+            ("user remove root", Some("delete")),
+            ("role rm reader", Some("delete")),
+            ("member delete m1", Some("remove")),
+            ("remove key", Some("del")),
+            ("alarm remove", None),
+            ("lease defrag", None),
+        ] {
+            let Outcome::Unknown(text, _) = line(typed) else { panic!("{typed} is a command") };
+            let suggested = text.split_once("Did you mean this?").map(|(_, names)| names.trim());
+            assert_eq!(suggested, meant, "{typed}");
+        }
+    }
+
     #[test]
     fn moved_commands_name_their_replacement() {
         check_failure(
