@@ -2,13 +2,18 @@
 
 use std::io::{self, BufRead};
 
+/// Far more than any password, of which bcrypt uses 72 bytes.
+const MAX_LINE_BYTES: u64 = 64 << 10;
+
 /// Returns the next line, without a byte order mark and the line ending.
 ///
 /// # Errors
-/// The input cannot be read, or is not UTF-8 text.
-pub fn read_line(mut input: impl BufRead) -> io::Result<String> {
+/// The input cannot be read, is far too long, or is not UTF-8 text.
+pub fn read_line(input: impl BufRead) -> io::Result<String> {
     let mut line = Vec::new();
-    input.read_until(b'\n', &mut line)?;
+    if input.take(MAX_LINE_BYTES + 1).read_until(b'\n', &mut line)? as u64 > MAX_LINE_BYTES {
+        return Err(crate::stdin::too_large(MAX_LINE_BYTES));
+    }
 
     // UTF-16 without a byte order mark can be valid UTF-8, with a zero beside each letter.
     let Some(text) = str::from_utf8(&line).ok().filter(|text| !text.contains('\0')) else {
@@ -40,5 +45,13 @@ mod tests {
     fn a_failed_read_is_not_an_empty_password() {
         let directory = io::BufReader::new(std::fs::File::open(".").unwrap());
         assert_eq!(read_line(directory).unwrap_err().kind(), io::ErrorKind::IsADirectory);
+    }
+
+    #[test]
+    fn an_endless_line_is_refused() {
+        for byte in [0, b'a'] {
+            let error = read_line(io::BufReader::new(io::repeat(byte))).unwrap_err();
+            assert_eq!(error.kind(), io::ErrorKind::FileTooLarge);
+        }
     }
 }

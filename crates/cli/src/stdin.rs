@@ -1,4 +1,4 @@
-//! Reads stdin with a timeout.
+//! Reads stdin with a timeout, or up to a limit.
 
 use std::io::{self, Read};
 use std::time::Duration;
@@ -35,5 +35,52 @@ fn is_readable_within(timeout: Duration) -> io::Result<bool> {
     match unsafe { libc::poll(&raw mut stdin, 1, timeout_millis) } {
         -1 => Err(io::Error::last_os_error()),
         ready => Ok(ready > 0),
+    }
+}
+
+/// A reader that fails if its input exceeds a limit, as a file that was redirected by mistake may.
+pub struct Bounded<R> {
+    input: io::Take<R>,
+    limit_bytes: u64,
+}
+
+impl<R: Read> Bounded<R> {
+    pub fn new(input: R, limit_bytes: u64) -> Self {
+        Self { input: input.take(limit_bytes.saturating_add(1)), limit_bytes }
+    }
+
+    pub fn get_mut(&mut self) -> &mut R {
+        self.input.get_mut()
+    }
+}
+
+impl<R: Read> Read for Bounded<R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let count = self.input.read(buffer)?;
+        if self.input.limit() == 0 {
+            return Err(too_large(self.limit_bytes));
+        }
+        Ok(count)
+    }
+}
+
+/// Returns the error for input that exceeds a limit.
+pub fn too_large(limit_bytes: u64) -> io::Error {
+    let reason = format!("the input has more than {limit_bytes} bytes: check that it is the right file");
+    io::Error::new(io::ErrorKind::FileTooLarge, reason)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn input_is_read_up_to_the_limit_and_never_cut_short() {
+        let read = |len| io::read_to_string(Bounded::new(io::repeat(b'a').take(len), 100));
+
+        assert_eq!(read(100).unwrap().len(), 100);
+        for len in [101, u64::MAX] {
+            assert_eq!(read(len).unwrap_err().kind(), io::ErrorKind::FileTooLarge);
+        }
     }
 }

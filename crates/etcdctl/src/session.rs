@@ -115,6 +115,20 @@ impl Session {
         &self.invocation.flags
     }
 
+    /// Returns how much standard input may be read for one request. That is several times `--max-request-bytes`, because
+    /// an escape takes four bytes, and because a request that is only somewhat too large must get etcd's error.
+    ///
+    /// This works before [`Session::settings`], which may prompt for a password.
+    pub fn input_limit_bytes(&self) -> u64 {
+        const FLAG: &str = "max-request-bytes";
+        const DEFAULT_REQUEST_BYTES: i64 = 2 << 20;
+
+        let inherited = std::env::var(variable(FLAG)).unwrap_or_default();
+        let inherited = gotext::int(unquoted(&inherited), 0).unwrap_or(0);
+        let request_bytes = self.flags().int(FLAG).max(inherited).max(DEFAULT_REQUEST_BYTES);
+        request_bytes.unsigned_abs().saturating_mul(5)
+    }
+
     /// Builds the settings from the environment and the global flags.
     pub fn settings(&mut self) -> Result<Settings, Failure> {
         self.read_environment();

@@ -14,6 +14,7 @@ use crate::failure::{BAD_FEATURE, ERROR, Failure};
 use crate::print::{Answer, Format, say};
 use crate::session::Session;
 use cli::Flags;
+use cli::stdin::Bounded;
 use cli::text::lossy;
 
 /// How long `del` waits before it deletes a range that `--range` has not confirmed, so that the user can interrupt the
@@ -50,7 +51,8 @@ pub async fn get(session: &mut Session) -> Result<(), Failure> {
 
 pub async fn put(session: &mut Session) -> Result<(), Failure> {
     refuse_more_values(&session.invocation.args)?;
-    let request = put_request(session.flags(), &session.invocation.args, read_stdin)?;
+    let request =
+        put_request(session.flags(), &session.invocation.args, || read_stdin(session.input_limit_bytes()))?;
     let (settings, client) = session.open().await?;
     let response = settings.limited(&client).call(request).await?;
     session.print(&settings, Answer::Put(&response))
@@ -108,13 +110,16 @@ fn refuse_more_values(args: &[Bytes]) -> Result<(), Failure> {
     )))
 }
 
-fn read_stdin() -> Bytes {
+fn read_stdin(limit_bytes: u64) -> Result<Bytes, Failure> {
     if std::io::stdin().is_terminal() {
         advice::say("type the value, then press Enter and Ctrl-D");
     }
+
     let mut value = Vec::new();
-    // A failed read is treated like empty input: the value is missing.
-    std::io::stdin().read_to_end(&mut value).map(|_| value.into()).unwrap_or_default()
+    Bounded::new(std::io::stdin(), limit_bytes).read_to_end(&mut value).map_err(|error| {
+        Failure::arguments(format!("cannot read the value from stdin: {}", types::os_reason(&error)))
+    })?;
+    Ok(value.into())
 }
 
 /// Whether `--consistency` asks for a serializable read instead of a linearizable one.
@@ -217,7 +222,7 @@ fn sorting(flags: &Flags) -> Result<(SortTarget, SortOrder), Failure> {
 pub fn put_request(
     flags: &Flags,
     args: &[Bytes],
-    read_value: impl FnOnce() -> Bytes,
+    read_value: impl FnOnce() -> Result<Bytes, Failure>,
 ) -> Result<pb::PutRequest, Failure> {
     let missing = || Failure::arguments("put command needs 1 argument and input from stdin or 2 arguments");
     let key = args.first().ok_or_else(missing)?.clone();
@@ -228,7 +233,7 @@ pub fn put_request(
         }
         Some(value) => value.clone(),
         None if ignore_value => Bytes::new(),
-        None => Some(read_value()).filter(|value| !value.is_empty()).ok_or_else(missing)?,
+        None => Some(read_value()?).filter(|value| !value.is_empty()).ok_or_else(missing)?,
     };
     let lease = gotext::int(&flags.text("lease"), 16)
         .map_err(|text| Failure::arguments(format!("bad lease ID ({text}), expecting ID in Hex")))?;
@@ -348,7 +353,7 @@ mod tests {
     fn puts() {
         let request = |line: &str, stdin: &'static str| {
             let (flags, args) = parsed(line);
-            put_request(&flags, &args, || Bytes::from_static(stdin.as_bytes()))
+            put_request(&flags, &args, || Ok(Bytes::from_static(stdin.as_bytes())))
         };
         assert_eq!(request("put k v --lease 1f", "").unwrap().lease, 0x1f);
         assert_eq!(request("put k", "from stdin\n").unwrap().value, "from stdin\n");

@@ -1,6 +1,7 @@
 //! `txn`: reads three blocks of lines from stdin and runs them as one transaction.
 //!
 //! A line with extra words is rejected. Upstream ignores them, and so stores only the first word of an unquoted value.
+//! A comment may follow a complete condition or request.
 //!
 //! The last block does not need a terminating empty line. If a pipe ends in an earlier block or in the middle of a
 //! line, the input may be truncated, so nothing is executed. A regular file is assumed to be complete.
@@ -26,10 +27,13 @@ use crate::session::Session;
 use crate::table::TXN_ROOT;
 use cli::help;
 use cli::parse::{Outcome, parse};
+use cli::stdin::{Bounded, Unbuffered};
 use cli::text::{lossy, misquoted, word_places, words};
 
 /// How long to wait for the end of a pipe after the last block. Its writer may keep it open until it has the result.
 const PIPE_END_TIMEOUT: Duration = Duration::from_millis(250);
+/// A longer error message quotes too much of the input, and loses its middle.
+const MAX_MESSAGE_BYTES: usize = 2000;
 
 pub async fn txn(session: &mut Session) -> Result<(), Failure> {
     if !session.invocation.args.is_empty() {
@@ -47,10 +51,10 @@ pub async fn txn(session: &mut Session) -> Result<(), Failure> {
         () if std::fs::metadata("/dev/stdin").is_ok_and(|stdin| stdin.is_file()) => End::OfFile,
         () => End::OfPipe,
     };
-    let mut input = BufReader::new(cli::stdin::Unbuffered::default());
+    let mut input = BufReader::new(Bounded::new(Unbuffered::default(), session.input_limit_bytes()));
     let request = read(&mut input, end, prompt).await?;
     if !std::io::stdin().is_terminal() {
-        input.get_mut().end_after_silence(PIPE_END_TIMEOUT);
+        input.get_mut().get_mut().end_after_silence(PIPE_END_TIMEOUT);
         refuse_rest(input)?;
     }
 
@@ -109,7 +113,15 @@ fn is_empty_or_comment(text: &[u8]) -> bool {
 }
 
 fn invalid(text: impl ToString) -> Failure {
-    Failure::new(INVALID_INPUT, text)
+    let text = text.to_string();
+    if text.len() <= MAX_MESSAGE_BYTES {
+        return Failure::new(INVALID_INPUT, text);
+    }
+
+    let head = &text.as_bytes()[..MAX_MESSAGE_BYTES / 2];
+    let tail = &text.as_bytes()[text.len() - MAX_MESSAGE_BYTES / 2..];
+    let omitted = text.len() - MAX_MESSAGE_BYTES;
+    Failure::new(INVALID_INPUT, format!("{}[{omitted} bytes omitted]{}", lossy(head), lossy(tail)))
 }
 
 /// Reads the lines of a transaction.
@@ -235,7 +247,7 @@ fn scan(text: &[u8]) -> Result<(Vec<u8>, String, Vec<u8>, &[u8]), (Vec<u8>, Stri
 }
 
 async fn parse_request(whole: &Line) -> Result<pb::RequestOp, Failure> {
-    let line = &whole.text[..];
+    let line = without_comment(&whole.text);
     let shown = lossy(line);
     let words = words(line).ok_or_else(|| invalid("invalid syntax"))?;
     if words.len() < 2 {
@@ -263,7 +275,7 @@ async fn parse_request(whole: &Line) -> Result<pb::RequestOp, Failure> {
     }
     let request = match invocation.command().run {
         // The value cannot be read from stdin, which contains the rest of the transaction.
-        Some(Run::Put) => Op::RequestPut(kv::put_request(flags, args, Bytes::new)?),
+        Some(Run::Put) => Op::RequestPut(kv::put_request(flags, args, || Ok(Bytes::new()))?),
         Some(Run::Get) => Op::RequestRange(kv::range_request(flags, args)?),
         _ => {
             let request = kv::delete_request(flags, args)?;
@@ -274,6 +286,37 @@ async fn parse_request(whole: &Line) -> Result<pb::RequestOp, Failure> {
         }
     };
     Ok(pb::RequestOp { request: Some(request) })
+}
+
+/// Removes a comment after a complete request. `#` and `//` are also valid in keys and values, so they begin a comment
+/// only as a word of their own or after a quoted word, and only where they cannot be an argument.
+fn without_comment(line: &[u8]) -> &[u8] {
+    let places = word_places(line);
+    for (index, place) in places.iter().enumerate().skip(1) {
+        let word = &line[place.clone()];
+        let follows_quoted = matches!(line[places[index - 1].start], b'"' | b'\'');
+        let is_marker = matches!(word, b"#" | b"//") || (follows_quoted && is_empty_or_comment(word));
+        // A marker that touches a closing quote is more likely part of a misquoted value.
+        if !is_marker || places[index - 1].end == place.start {
+            continue;
+        }
+
+        let request = line[..place.start].trim_ascii_end();
+        let words: Vec<Bytes> = words(request).into_iter().flatten().map(Bytes::from).collect();
+        let Outcome::Run(invocation) = parse(&TXN_ROOT, &words) else { break };
+
+        let is_complete = match (invocation.command().run, invocation.args.len()) {
+            (_, 0) => false,
+            (Some(Run::Put), 1) => invocation.flags.bool("ignore-value"),
+            // The word is the end of a range, unless more text than flags follows.
+            (_, 1) => places.get(index + 1).is_some_and(|next| line[next.start] != b'-'),
+            _ => true,
+        };
+        if is_complete {
+            return request;
+        }
+    }
+    line
 }
 
 /// Returns the hint for a `put` line with extra words: everything after the key should be quoted as one value. The hint
@@ -427,6 +470,55 @@ mod tests {
         }
         for nothing in ["", "\n\n", "ver(\"a\") = \"0\"", "ver(\"a\") = \"0\"\n\n"] {
             assert!(read(nothing).is_err(), "{nothing:?}");
+        }
+    }
+
+    /// Regression test: the line was refused, with the advice to store the comment.
+    #[test]
+    fn a_comment_may_follow_a_request() {
+        let request = |text: &str| block_on(parse_request(&line(text))).unwrap();
+
+        for (plain, comment) in [
+            ("put limit \"10\"", "# the default"),
+            ("put limit 10", "// it's the \"default"),
+            ("put limit '10'", "#default"),
+            ("put limit 10 --prev-kv", "# not --lease=1"),
+            ("put limit --ignore-value", "#"),
+            ("put # #", "# both are arguments"),
+            ("get limit", "# the new one"),
+            ("get a b", "#"),
+            ("del a --prefix", "# all of them"),
+        ] {
+            assert_eq!(request(&format!("{plain} {comment}")), request(plain), "{plain}");
+        }
+    }
+
+    #[test]
+    fn an_argument_is_not_taken_for_a_comment() {
+        for text in [
+            "put colour #fff",
+            "put \"url\" //host",
+            "put a '# b'",
+            "put a issue #5",
+            "put a 'b'#c",
+            "get ! #",
+            "del / // --prev-kv",
+        ] {
+            assert_eq!(without_comment(text.as_bytes()), text.as_bytes(), "{text}");
+        }
+    }
+
+    #[test]
+    fn an_error_quotes_only_part_of_a_long_line() {
+        let long = "\0".repeat(100_000);
+
+        for failure in [
+            refuse_rest(long.as_bytes()).unwrap_err(),
+            parse_compare(&line(&long)).unwrap_err(),
+            block_on(parse_request(&line(&format!("put a b {long}")))).unwrap_err(),
+        ] {
+            let text = failure.text.unwrap();
+            assert!(text.len() < MAX_MESSAGE_BYTES + 100 && text.contains("bytes omitted"), "{}", text.len());
         }
     }
 }

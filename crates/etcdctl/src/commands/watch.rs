@@ -5,7 +5,7 @@ use client::proto::etcdserverpb as pb;
 use client::proto::etcdserverpb::watch_create_request::FilterType;
 use client::{Watch, cancel_error, is_progress, with_prefix};
 use gotext::quote;
-use tokio::io::{AsyncBufReadExt as _, BufReader};
+use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, BufReader};
 
 use super::program;
 use crate::failure::{ERROR, Failure, INTERRUPTED, INVALID_INPUT};
@@ -203,9 +203,13 @@ async fn interactive(session: &mut Session, environment: &Environment) -> Result
     settings.report_connectivity(&client);
     let watcher = client.watcher(true);
     let mut input = BufReader::new(tokio::io::stdin());
+    let limit_bytes = session.input_limit_bytes();
     loop {
         let mut line = Vec::new();
-        let read = input.read_until(b'\n', &mut line).await;
+        let read = (&mut input).take(limit_bytes.saturating_add(1)).read_until(b'\n', &mut line).await;
+        if line.len() as u64 > limit_bytes {
+            return Err(Failure::new(INVALID_INPUT, cli::stdin::too_large(limit_bytes)));
+        }
         if read.is_err() || line.pop() != Some(b'\n') {
             return Err(Failure::new(INVALID_INPUT, "error reading watch request line: EOF"));
         }
