@@ -53,14 +53,20 @@ impl Store {
             }
             // Detect support for conditional writes by writing twice. If the storage honours the condition, the second
             // write fails with a conflict.
+            let mut is_written = false;
             for _ in 0..2 {
                 let put = || self.put_if_absent(name, &content);
-                let Some(outcome) = self.repeat_if_throttled(name, &content, put).await? else {
-                    break 'attempts;
+                let outcome = match self.repeat_if_throttled(name, &content, put).await {
+                    Ok(Some(outcome)) => outcome,
+                    Ok(None) => break 'attempts,
+                    // A storage may refuse a rapid second write with any error. The object exists, so only the detection
+                    // has failed.
+                    Err(_) if is_written => break,
+                    Err(error) => return Err(error),
                 };
                 match outcome {
                     ConditionalPut::Written if has_conditional_writes => return Ok(Created::Ours),
-                    ConditionalPut::Written => {}
+                    ConditionalPut::Written => is_written = true,
                     // An archive in a directory is assumed to support exclusive creation. This attempt showed that its
                     // file system does not, so start again with the fallback for storage without conditional writes.
                     ConditionalPut::Unsupported if has_conditional_writes && self.directory.is_some() => {
@@ -75,7 +81,10 @@ impl Store {
                 }
             }
             if !self.has_conditional_writes.load(Relaxed) {
-                self.repeat_if_throttled(name, &content, || self.overwrite(name, content.clone())).await?;
+                if !is_written {
+                    self.repeat_if_throttled(name, &content, || self.overwrite(name, content.clone()))
+                        .await?;
+                }
                 tokio::time::sleep(SETTLE_TIME).await;
             }
             if let Some(found) = self.find(name).await? {

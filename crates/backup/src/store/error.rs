@@ -1,5 +1,6 @@
 //! The error type for failed requests to the object storage, and its one-line messages.
 
+use super::retry::TRANSIENT_CODES;
 use super::xml;
 
 /// How many characters of the server's error message are kept.
@@ -21,9 +22,12 @@ impl StoreError {
         matches!(*self.source, object_store::Error::NotFound { .. })
     }
 
-    /// Whether the server answered 429 Too Many Requests.
+    /// Whether the server may have refused the request because it came too soon after another.
     pub(super) fn is_throttled(&self) -> bool {
-        types::error_chain(&*self.source).contains("status code: 429")
+        let text = types::error_chain(&*self.source);
+        let has_status = |status| text.contains(&format!("status code: {status}"));
+        let has_code = |code| text.contains(&format!("responded with {code}"));
+        [409, 429, 503].into_iter().any(has_status) || TRANSIENT_CODES.into_iter().any(has_code)
     }
 
     /// Whether the server rejected the credentials or denied access. Retrying does not help then.

@@ -90,7 +90,7 @@ async fn transient_errors_are_retried_and_others_are_explained() {
     s3.inject([Fault::Lost]);
     assert_eq!(store.create(&Name::Line(1), "ours".into()).await.unwrap(), Created::Ours);
     let said = async |status, code| {
-        s3.inject(std::iter::repeat_n(Fault::Status(status, code), if status < 500 { 1 } else { 4 }));
+        s3.inject(std::iter::repeat_n(Fault::Status(status, code), if status < 500 { 1 } else { 8 }));
         store.put(&Name::Manifest, "x".into()).await.unwrap_err()
     };
     let refused = said(403, "AccessDenied").await;

@@ -350,8 +350,55 @@ async fn throttled_writes_are_repeated_after_a_pause() {
 
     tokio::join!(
         check(Conditions::Kept, 2),
-        check(Conditions::Ignored, 3),
+        check(Conditions::Ignored, 2),
         check(Conditions::Refused, 2),
         lose_race
+    );
+}
+
+/// Regression test: the probe for conditional writes got 503, so a restarted member never took the upload claim.
+#[tokio::test]
+async fn creation_survives_any_refusal_of_a_second_write() {
+    let check = async |conditions, refusals: Vec<Fault>| {
+        let s3 = S3::start().await;
+        s3.set_conditions(conditions);
+        let store = open(&s3.archive("a"));
+
+        // The check for the object and the first write succeed.
+        s3.inject(repeat_n(Fault::None, 2).chain(refusals.clone()));
+        let created = store.create(&Name::Line(1), "ours".into()).await;
+        assert_eq!(created.unwrap(), Created::Ours, "{conditions:?}, {refusals:?}");
+
+        let again = store.create(&Name::Line(1), "later".into()).await;
+        assert_eq!(again.unwrap(), Created::Theirs("ours".into()));
+    };
+
+    let cases = [Conditions::Kept, Conditions::Ignored].into_iter().flat_map(|conditions| {
+        [
+            vec![Fault::Status(503, "SlowDown"); 4],
+            vec![Fault::Status(500, "InternalError"); 4],
+            vec![Fault::Status(403, "RateLimitExceeded")],
+            vec![Fault::Status(400, "TooFrequent")],
+        ]
+        .map(|refusals| check(conditions, refusals))
+    });
+    futures_util::future::join_all(cases).await;
+}
+
+#[tokio::test]
+async fn an_overwrite_is_repeated_however_it_is_throttled() {
+    let check = async |refusals: Vec<Fault>| {
+        let s3 = S3::start().await;
+        let store = open(&s3.archive("a"));
+        s3.inject(refusals);
+
+        store.put(&Name::Line(1), "renewed".into()).await.unwrap();
+        assert_eq!(store.get(&Name::Line(1)).await.unwrap(), "renewed");
+    };
+
+    tokio::join!(
+        check(vec![Fault::Status(503, "SlowDown"); 4]),
+        check(vec![Fault::Status(400, "Throttling"); 4]),
+        check(vec![Fault::Status(409, "OperationAborted")]),
     );
 }
