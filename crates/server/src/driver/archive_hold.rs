@@ -15,8 +15,8 @@ pub(super) struct Segment {
     extra_bytes: u64,
 }
 
-pub(super) fn segments(disk: &dyn Disk, dir: &Path, max_wals: usize) -> Vec<Segment> {
-    let names = wal::segments(disk, dir).unwrap_or_default();
+pub(super) fn segments(disk: &dyn Disk, dir: &Path, max_wals: usize) -> Result<Vec<Segment>, wal::Error> {
+    let names = wal::segments(disk, dir)?;
     let extra = if max_wals == 0 { 0 } else { names.len().saturating_sub(max_wals) };
 
     let segments = names.iter().enumerate().map(|(position, name)| {
@@ -25,7 +25,7 @@ pub(super) fn segments(disk: &dyn Disk, dir: &Path, max_wals: usize) -> Vec<Segm
         };
         Segment { first_index: name.first_index, extra_bytes: if position < extra { len() } else { 0 } }
     });
-    segments.collect()
+    Ok(segments.collect())
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -65,7 +65,7 @@ pub(crate) fn before_start(disk: &Arc<dyn Disk>, options: &Options) {
     let exceeds_budget = options.archive().is_some() && {
         let budget = WalBudget::new(setup).bytes(db.metadata().map_or(0, |file| file.len()));
         let segments = archive_hold::segments(&**disk, &setup.wal_dir(), options.max_wals);
-        ArchiveHold::default().decide(0, &segments, budget) == Hold::Exceeded
+        segments.is_ok_and(|segments| ArchiveHold::default().decide(0, &segments, budget) == Hold::Exceeded)
     };
 
     if exceeds_budget || is_space_low(&setup.wal_dir()) {
@@ -132,9 +132,9 @@ fn run(
     let budget = WalBudget::new(&options.bootstrap);
     let mut archive_hold = ArchiveHold::default();
     let mut decide = || {
-        let Some(archived) = &archived else { return Hold::Nothing };
-        let segments = archive_hold::segments(disk, &wal_dir, options.max_wals);
-        archive_hold.decide(archived(), &segments, budget.bytes(backend.size_bytes()))
+        let Some(archived) = &archived else { return Ok(Hold::Nothing) };
+        let segments = archive_hold::segments(disk, &wal_dir, options.max_wals)?;
+        Ok(archive_hold.decide(archived(), &segments, budget.bytes(backend.size_bytes())))
     };
 
     purge(disk, progress, options, decide(), &is_urgent);
@@ -145,7 +145,7 @@ fn run(
 
         let is_due = purged_at.elapsed() >= INTERVAL;
         let hold = decide();
-        if is_due || hold == Hold::Exceeded || is_space_low(&wal_dir) {
+        if is_due || matches!(hold, Ok(Hold::Exceeded)) || is_space_low(&wal_dir) {
             purge(disk, progress, options, hold, &is_urgent);
         }
 
@@ -158,18 +158,40 @@ fn run(
     }
 }
 
-fn purge(disk: &dyn Disk, progress: &Progress, options: &Options, hold: Hold, is_urgent: &dyn Fn() -> bool) {
+fn purge(
+    disk: &dyn Disk,
+    progress: &Progress,
+    options: &Options,
+    hold: Result<Hold, wal::Error>,
+    is_urgent: &dyn Fn() -> bool,
+) {
     let setup = &options.bootstrap;
-    let for_followers = progress.wal_needed_from();
-    let needed = match hold {
-        Hold::From(index) => Some(index.min(for_followers.unwrap_or(index))),
-        Hold::Nothing | Hold::Exceeded => for_followers,
-    };
+    let is_exceeded = matches!(hold, Ok(Hold::Exceeded));
+    let is_urgent = &|| is_exceeded || is_urgent();
 
-    let is_urgent = &|| hold == Hold::Exceeded || is_urgent();
-    remove_old(disk, &setup.wal_dir(), ".wal", options.max_wals, needed, is_urgent);
+    purge_wal(disk, &setup.wal_dir(), options.max_wals, progress.wal_needed_from(), hold, is_urgent);
     remove_old(disk, &setup.snap_dir(), ".snap", options.max_snapshots, None, is_urgent);
     remove_old(disk, &setup.snap_dir(), ".snap.db", options.max_snapshots, None, is_urgent);
+}
+
+fn purge_wal(
+    disk: &dyn Disk,
+    dir: &Path,
+    keep: usize,
+    for_followers: Option<u64>,
+    hold: Result<Hold, wal::Error>,
+    is_urgent: &dyn Fn() -> bool,
+) {
+    let needed = match hold {
+        Ok(Hold::From(index)) => Some(index.min(for_followers.unwrap_or(index))),
+        Ok(Hold::Nothing | Hold::Exceeded) => for_followers,
+        // The archive may need any segment, so all of them stay until the next round.
+        Err(error) => {
+            log::warn!("failed to purge old files", "error" => error.to_string());
+            return;
+        }
+    };
+    remove_old(disk, dir, ".wal", keep, needed, is_urgent);
 }
 
 fn log_purges(options: &Options) {
@@ -282,5 +304,26 @@ mod tests {
         assert_eq!(left_after_purge(8, 8, 0), 9, "0 keeps all");
         assert_eq!(left_after_purge(3, 8, 1), 9, "the database is older than the snapshot");
         assert_eq!(left_after_purge(8, 5, 1), 9, "the snapshot is not committed");
+    }
+
+    /// Regression test: a failed listing counted as an empty WAL, which released the segments that the archive lacked.
+    #[test]
+    fn no_segment_is_removed_in_a_round_whose_hold_is_unknown() {
+        let disk = SimDisk::new();
+        let dir = Path::new("wal");
+        disk.create_dir_all(dir, 0o700).unwrap();
+        for number in 0..5 {
+            let name = format!("{number:016x}-{:016x}.wal", 100 * number);
+            disk.open(&dir.join(name), OpenMode::CreateNew(0o600)).unwrap();
+        }
+        let left_after_round = |listed: &SimDisk| {
+            let segments = archive_hold::segments(listed, dir, 1);
+            let hold = segments.map(|segments| ArchiveHold::default().decide(250, &segments, u64::MAX));
+            purge_wal(&disk, dir, 1, None, hold, &|| true);
+            wal::segments(&disk, dir).unwrap().len()
+        };
+
+        assert_eq!(left_after_round(&SimDisk::new()), 5, "the listing fails on a disk without the directory");
+        assert_eq!(left_after_round(&disk), 4);
     }
 }
