@@ -42,21 +42,29 @@ fn is_committed_at_once_by_etcd(request: &InternalRaftRequest) -> bool {
         Kind::Alarm => {
             request.alarm.as_ref().is_some_and(|alarm| alarm.action == AlarmAction::Deactivate as i32)
         }
-        Kind::Compaction
-        | Kind::LeaseRevoke
-        | Kind::AuthEnable
-        | Kind::AuthDisable
-        | Kind::AuthUserAdd
-        | Kind::AuthUserDelete
-        | Kind::AuthUserChangePassword
-        | Kind::AuthUserGrantRole
-        | Kind::AuthUserRevokeRole
-        | Kind::AuthRoleAdd
-        | Kind::AuthRoleGrantPermission
-        | Kind::AuthRoleRevokePermission
-        | Kind::AuthRoleDelete => true,
-        _ => false,
+        kind => is_urgent_for_database(kind),
     }
+}
+
+/// Returns whether etcd may commit its database right after a request of this kind.
+pub fn is_urgent_for_database(kind: Kind) -> bool {
+    matches!(
+        kind,
+        Kind::Alarm
+            | Kind::Compaction
+            | Kind::LeaseRevoke
+            | Kind::AuthEnable
+            | Kind::AuthDisable
+            | Kind::AuthUserAdd
+            | Kind::AuthUserDelete
+            | Kind::AuthUserChangePassword
+            | Kind::AuthUserGrantRole
+            | Kind::AuthUserRevokeRole
+            | Kind::AuthRoleAdd
+            | Kind::AuthRoleGrantPermission
+            | Kind::AuthRoleRevokePermission
+            | Kind::AuthRoleDelete
+    )
 }
 
 /// The responses that wait, each with its commit index.

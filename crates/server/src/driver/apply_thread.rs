@@ -12,6 +12,7 @@ use std::time::Duration;
 use api::grpc::together;
 use apply::{Applied, ApplyError, FatalApplyError, FollowUp, Reply, RequestKind};
 use member::applying::{ApplyHooks, Applying, DueSnapshot};
+use member::durable_commit::is_urgent_for_database;
 use member::{Leadership, RaftStatus};
 use mvcc::RevisionEvents;
 use parking_lot::Mutex;
@@ -109,6 +110,8 @@ pub struct ServerHooks {
     pub lost_leader_grace: Duration,
     /// The new leader whose first entry is in the current batch, if any.
     begun_term: Option<Leadership>,
+    /// Whether the current batch has a change that a copy of the database should not miss, such as a deleted user.
+    has_urgent_change: bool,
     /// Entries that take longer than this to apply are logged.
     pub slow_apply: Duration,
     /// The alarms as last seen, used to detect changes.
@@ -248,6 +251,7 @@ impl ApplyHooks for ServerHooks {
                 self.timing.is_long = true;
             }
         }
+        self.has_urgent_change |= applied.kind.is_some_and(is_urgent_for_database);
         if applied.kind == Some(RequestKind::Alarm) {
             self.log_alarms();
             self.timing.is_long = true;
@@ -343,6 +347,9 @@ impl ApplyHooks for ServerHooks {
         if let Some(tap) = &self.tap {
             tap.hand_over(entries);
         }
+        if std::mem::take(&mut self.has_urgent_change) {
+            self.backend.commit_soon();
+        }
         self.backend.pending();
         self.backend.limit_overshoot(self.shared.quota());
         let took = self.common.clock.now().saturating_sub(begun);
@@ -401,6 +408,7 @@ impl ServerHooks {
             duties,
             lost_leader_grace: options.bootstrap.election_timeout(),
             begun_term: None,
+            has_urgent_change: false,
             slow_apply: options.slow_apply,
             transport: transport.clone(),
             peers: BTreeMap::new(),

@@ -75,6 +75,7 @@ struct SignalState {
 #[derive(Debug, Default)]
 struct Wanted {
     commit_now: bool,
+    commit_soon: bool,
     stop: bool,
 }
 
@@ -184,6 +185,13 @@ impl BackendSignal {
         self.state.changed.notify_all();
     }
 
+    /// Asks for a commit as soon as the batch interval has passed, even under light load. Unlike
+    /// [`BackendSignal::commit_now`], frequent calls cannot keep the disk busy.
+    pub(crate) fn commit_soon(&self) {
+        self.state.wanted.lock().commit_soon = true;
+        self.state.changed.notify_all();
+    }
+
     /// Stops the backend thread after a final commit.
     pub fn stop(&self) {
         self.state.wanted.lock().stop = true;
@@ -255,13 +263,14 @@ impl BackendSignal {
         let mut wanted = self.state.wanted.lock();
         while !wanted.commit_now && !wanted.stop {
             let is_light_load = self.state.entry_bytes.load(Relaxed) < LIGHT_LOAD_BYTES;
-            let due = if is_light_load { under_light_load } else { earliest };
+            let due = if is_light_load && !wanted.commit_soon { under_light_load } else { earliest };
             if self.state.changed.wait_until(&mut wanted, due).timed_out() {
                 break;
             }
         }
 
         wanted.commit_now = false;
+        wanted.commit_soon = false;
         wanted.stop
     }
 }
@@ -490,6 +499,21 @@ mod tests {
         }
         let mut next = || work.recv().map(|next| without_superseded(next.job, &mut work).revision()).unwrap();
         assert_eq!([next(), next()], [2, 5], "nothing was unfinished when the first began");
+    }
+
+    #[test]
+    fn an_urgent_change_waits_only_for_the_batch_interval() {
+        let backend =
+            Backend::open(Arc::new(SimDisk::new()), Path::new("db"), backend::Options::default()).unwrap();
+        let signal = BackendSignal::new(backend, 10_000);
+        let earliest = Instant::now() + Duration::from_millis(20);
+        let under_light_load = earliest + Duration::from_secs(60);
+
+        signal.commit_soon();
+        signal.wait_for_commit(earliest, under_light_load);
+
+        assert!((earliest..under_light_load).contains(&Instant::now()));
+        assert!(!signal.state.wanted.lock().commit_soon);
     }
 
     #[test]
