@@ -11,11 +11,16 @@
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use bolt::ReadTx;
 use env::OpenMode;
 
-use crate::{Backend, Error};
+use crate::{Backend, Error, OpenFile, Shared, create_buckets};
+
+/// On a nearly full disk, a defragmentation looks this often for a moment without a read of the old file.
+const READER_CHECKS: usize = 200;
+const READER_CHECK_INTERVAL: Duration = Duration::from_millis(5);
 
 /// The database size before and after a defragmentation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,16 +45,12 @@ impl Backend {
     pub fn defragment_within(&self, free_bytes: &dyn Fn() -> u64) -> Result<Defragmented, Error> {
         let mut file = self.shared.db.lock();
         self.commit_locked(&mut file)?;
-        // Reads that start from now on share this view, so those that are already running can be told from them.
-        self.publish_file(&file.db);
 
         let before_bytes = file.db.stats().size_bytes;
         let temporary = self.temporary_path()?;
         self.shared.is_defragmenting.store(true, Ordering::Relaxed);
         let copied = self.copy_to_new_file(&file.db.read(), &temporary);
-        let renamed = copied
-            .and_then(|()| self.check_space_beside_readers(&file.db, free_bytes()))
-            .and_then(|()| self.adopt(&mut file, &temporary, None, false));
+        let renamed = copied.and_then(|()| self.switch_to_copy(&mut file, &temporary, free_bytes));
 
         // The copy may have filled the disk. Free the space before the next commit, whose failure would stop the member.
         if renamed.is_err() && self.shared.disk.exists(&temporary).unwrap_or(false) {
@@ -63,14 +64,44 @@ impl Backend {
         Ok(Defragmented { before_bytes, after_bytes: file.db.stats().size_bytes })
     }
 
-    /// A read that has outlasted the copy, such as a snapshot download, keeps the old file on the disk. etcd blocks all
+    fn switch_to_copy(
+        &self,
+        file: &mut OpenFile,
+        path: &Path,
+        free_bytes: &dyn Fn() -> u64,
+    ) -> Result<(), Error> {
+        let Shared { disk, options, protection, .. } = &*self.shared;
+        // The limit for locked memory may be too low for both files. The copy is then opened after the rename.
+        let mut ready = None;
+        if !options.lock_memory {
+            let copy = protection.open(disk.clone(), path, options.bolt())?;
+            create_buckets(&copy)?;
+            ready = Some(copy);
+        }
+
+        self.check_space_beside_readers(&file.db, free_bytes())?;
+        if let Some(copy) = &ready {
+            // A read that began during the rename and its fsync would keep the old file too.
+            self.publish_file(copy);
+        }
+        self.adopt(file, path, ready, false).inspect_err(|_| self.publish_file(&file.db))
+    }
+
+    /// A read that outlasts the copy, such as a snapshot download, keeps the old file on the disk. etcd blocks all
     /// writes until that read ends. Here they continue, and a full disk would stop the member. So at least as much space
     /// must be free as the old file takes, which is half or more of the space that was free before the copy.
     fn check_space_beside_readers(&self, old: &bolt::Db, free_bytes: u64) -> Result<(), Error> {
-        let bolt::Stats { open_readers, size_bytes, .. } = old.stats();
-        // The current view is one reader.
-        if open_readers <= 1 || free_bytes >= size_bytes {
+        if free_bytes >= old.stats().size_bytes {
             return Ok(());
+        }
+
+        for _ in 0..READER_CHECKS {
+            // A view counts as one reader, however many reads share it. So no read may share the current one yet.
+            self.publish_file(old);
+            if old.stats().open_readers <= 1 {
+                return Ok(());
+            }
+            std::thread::sleep(READER_CHECK_INTERVAL);
         }
 
         let reason = "a snapshot download or another long read still uses it, and the disk has too little free space for \
@@ -115,11 +146,12 @@ impl Backend {
 #[cfg(test)]
 mod tests {
     use std::any::Any;
+    use std::cell::{Cell, OnceCell};
     use std::path::Path;
     use std::sync::Arc;
 
     use env::Disk as _;
-    use env::sim::SimDisk;
+    use env::sim::{Fault, SimDisk};
 
     use crate::{Backend, BucketId, Change, Options, WriteSet};
 
@@ -174,6 +206,46 @@ mod tests {
 
             let _reader = begin_read(&backend);
             backend.defragment_within(&|| backend.size_bytes()).unwrap();
+        }
+    }
+
+    /// Regression test: a read that began during the copy shared the current view, and was not counted.
+    #[test]
+    fn a_read_that_begins_during_the_copy_counts_too() {
+        let backend = Backend::open(Arc::new(SimDisk::new()), Path::new("db"), Options::default()).unwrap();
+        let reader = OnceCell::new();
+        let begin_read = || {
+            reader.get_or_init(|| backend.view());
+            0
+        };
+
+        let error = backend.defragment_within(&begin_read).unwrap_err().to_string();
+
+        assert!(error.contains("too little free space"), "{error}");
+    }
+
+    #[test]
+    fn a_read_that_has_ended_does_not_count() {
+        let backend = Backend::open(Arc::new(SimDisk::new()), Path::new("db"), Options::default()).unwrap();
+        let reader = Cell::new(Some(backend.view()));
+        let end_read = || {
+            reader.take();
+            0
+        };
+
+        backend.defragment_within(&end_read).unwrap();
+    }
+
+    #[test]
+    fn a_copy_that_does_not_fit_gives_the_reason_of_the_system() {
+        for operation in 1..=6 {
+            let disk = SimDisk::new();
+            let backend = Backend::open(Arc::new(disk.clone()), Path::new("db"), Options::default()).unwrap();
+            disk.fail_after(disk.operations() + operation, Fault::DiskFull);
+
+            let error = backend.defragment().unwrap_err().to_string();
+
+            assert!(error.contains(&std::io::ErrorKind::StorageFull.to_string()), "{error}");
         }
     }
 

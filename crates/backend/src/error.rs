@@ -10,10 +10,10 @@ use types::ParseRevisionError;
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The file is corrupt, or an I/O operation on it failed.
-    #[error("backend: {0}")]
+    #[error("backend: {}", types::error_chain(.0))]
     Bolt(#[from] bolt::Error),
     /// The file could not be opened.
-    #[error("backend: {0}")]
+    #[error("backend: {}", types::error_chain(.0))]
     Open(#[from] bolt::OpenError),
     /// The `key` bucket contains a key that is not a revision.
     #[error("backend: bucket \"key\": {0}")]
