@@ -1,0 +1,102 @@
+"""The ways in which clients reach the cluster."""
+
+import socket
+import sys
+from enum import StrEnum
+from pathlib import Path
+
+from .cluster import CERTIFICATE, CLIENT_PORT, Cluster
+from .processes import SCRATCH, Server, wait_for
+
+HAPROXY_PORT = 2379
+PROXY_PORT = 23790
+FIRST_RELAY_PORT = 23791
+
+# Like a Kubernetes Service, it sends new connections only to healthy members, and leaves open connections alone.
+HAPROXY_CONFIGURATION = """\
+global
+  maxconn 400
+  nbthread 1
+listen etcd
+  bind 127.0.0.1:{port}
+  mode tcp
+  timeout connect 5s
+  timeout client 1h
+  timeout server 1h
+  option redispatch 1
+  option httpchk GET /health
+  default-server check inter 1s fall 2 rise 1 {tls}
+"""
+
+
+class Route(StrEnum):
+    DIRECT = "three endpoints"
+    # The clients are spread evenly over the members.
+    SINGLE = "one endpoint"
+    HAPROXY = "HAProxy"
+    # The product's own proxy. It is beside the clients, and a `relay` away from the members. Its port has no TLS.
+    PROXY = "grpc-proxy"
+
+
+class Routes:
+    def __init__(self, cluster: Cluster, logs: Path) -> None:
+        self.cluster = cluster
+        self.logs = logs
+        self.scheme = "https" if cluster.is_secure else "http"
+        self.servers: dict[Route, Server] = {}
+
+    def start(self, needed: set[Route]) -> None:
+        if Route.HAPROXY in needed:
+            self.servers[Route.HAPROXY] = self.start_haproxy()
+        if Route.PROXY in needed:
+            self.servers[Route.PROXY] = self.start_proxy()
+
+    def endpoints(self, route: Route, client: int) -> list[str]:
+        urls = [member.url for member in self.cluster.members]
+        match route:
+            case Route.DIRECT:
+                return urls
+            case Route.SINGLE:
+                return [urls[client % len(urls)]]
+            case Route.HAPROXY:
+                return [f"{self.scheme}://127.0.0.1:{HAPROXY_PORT}"]
+            case Route.PROXY:
+                return [f"http://127.0.0.1:{PROXY_PORT}"]
+
+    def start_haproxy(self) -> Server:
+        tls = f"check-ssl ca-file {CERTIFICATE}" if self.cluster.is_secure else ""
+        servers = [f"  server {member.name} {member.address}:{CLIENT_PORT}\n" for member in self.cluster.members]
+        configuration = SCRATCH / "haproxy.cfg"
+        configuration.write_text(HAPROXY_CONFIGURATION.format(port=HAPROXY_PORT, tls=tls) + "".join(servers))
+
+        return listening(Server(["haproxy", "-db", "-f", configuration], self.logs / "haproxy.log"), HAPROXY_PORT)
+
+    def start_proxy(self) -> Server:
+        relayed = dict(enumerate(self.cluster.members, FIRST_RELAY_PORT))
+        links = [f"{port}:{member.address}:{CLIENT_PORT}" for port, member in relayed.items()]
+        relay = Server([sys.executable, "-B", "-m", "applications.relay", *links], self.logs / "relay.log")
+        listening(relay, FIRST_RELAY_PORT)
+
+        flags = [
+            "--endpoints=" + ",".join(f"{self.scheme}://127.0.0.1:{port}" for port in relayed),
+            f"--listen-addr=127.0.0.1:{PROXY_PORT}",
+            f"--advertise-client-url=127.0.0.1:{PROXY_PORT}",
+            f"--data-dir={SCRATCH / 'proxy'}",
+        ]
+        if self.cluster.is_secure:
+            flags.append(f"--cacert={CERTIFICATE}")
+        proxy = Server([self.cluster.binary, "grpc-proxy", "start", *flags], self.logs / "grpc-proxy.log")
+        return listening(proxy, PROXY_PORT)
+
+
+def listening(server: Server, port: int) -> Server:
+    """Starts the server, and returns it once it accepts connections."""
+
+    def accepts() -> bool:
+        server.check()
+        with socket.create_connection(("127.0.0.1", port)):
+            return True
+
+    server.start()
+    wait_for(f"port {port}", accepts)
+    return server

@@ -1,0 +1,118 @@
+"""The covering set, and the differences that are known and accepted."""
+
+from dataclasses import dataclass, replace
+
+from . import events
+from .applications import Application, Program
+from .events import Event
+from .observations import LOSSES, Measure
+from .routes import Route
+
+
+@dataclass(frozen=True)
+class Scenario:
+    name: str
+    applications: list[Application]
+    # They happen in this order to one cluster. The applications recover between them.
+    events: list[Event]
+    is_secure: bool = False
+    has_compactions: bool = False
+    # The members' environment variables. etcd ignores those that only retcd has.
+    variables: tuple[str, ...] = ()
+    judged: tuple[Measure, ...] = tuple(Measure)
+    # To save time, the other products run only if the applications have noticed something on this build.
+    compares_on_demand: bool = False
+
+
+# On etcd, a session with this TTL survives the cut of its member, and one with the default TTL does not.
+LONG_TTL = 60
+
+GO_SERVICES = [
+    Application(Program.GO_SERVICE, Route.DIRECT, clients=12),
+    Application(Program.GO_SERVICE, Route.HAPROXY, clients=12),
+    Application(Program.GO_SERVICE, Route.SINGLE, clients=3, session_ttl=LONG_TTL),
+]
+GO_LOCKERS = Application(Program.GO_LOCKER, Route.DIRECT, clients=4, period=0.2, session_ttl=LONG_TTL)
+GO_READERS = Application(Program.GO_READER, Route.SINGLE, clients=3)
+JSON_WATCHERS = Application(Program.JSON_WATCHER, Route.DIRECT, clients=3, period=0)
+JSON_POLLERS = replace(JSON_WATCHERS, period=4)
+PYTHON_SERVICES = Application(Program.PYTHON, Route.HAPROXY, clients=3)
+NODE_SERVICES = Application(Program.NODE, Route.DIRECT, clients=3)
+PATRONI = Application(Program.PATRONI, Route.DIRECT, clients=1)
+
+PLAIN_APPLICATIONS = [
+    *GO_SERVICES,
+    Application(Program.GO_SERVICE, Route.PROXY, clients=3),
+    GO_LOCKERS,
+    GO_READERS,
+    JSON_WATCHERS,
+    NODE_SERVICES,
+    PYTHON_SERVICES,
+    PATRONI,
+]
+# The Python library has no TLS, and the Node.js library does not renew the token of a watch.
+SECURE_APPLICATIONS = [
+    *GO_SERVICES,
+    replace(GO_LOCKERS, route=Route.HAPROXY),
+    GO_READERS,
+    replace(JSON_WATCHERS, route=Route.HAPROXY),
+    replace(PATRONI, route=Route.HAPROXY),
+]
+TENANT_NEIGHBOURS = [GO_SERVICES[0], GO_LOCKERS, JSON_POLLERS, NODE_SERVICES, PYTHON_SERVICES, PATRONI]
+
+COVERING_SET = [
+    Scenario("restarts", PLAIN_APPLICATIONS, [events.ROLLING_RESTART, events.FULL_RESTART]),
+    Scenario("cuts", PLAIN_APPLICATIONS, [events.FOLLOWER_CUT, events.LEADER_CUT, events.DOUBLE_CRASH]),
+    Scenario(
+        "secure",
+        SECURE_APPLICATIONS,
+        [events.FOLLOWER_CUT, events.partition(seconds=20), events.ROLLING_RESTART],
+        is_secure=True,
+        has_compactions=True,
+        # The cost of logins is left to the next scenario.
+        variables=("ETCD_BCRYPT_COST=4",),
+    ),
+    Scenario(
+        "crowd",
+        [Application(Program.GO_SERVICE, Route.DIRECT, clients=200, period=4, session_ttl=LONG_TTL)],
+        [events.partition(seconds=60), events.ROLLING_RESTART],
+        is_secure=True,
+    ),
+    Scenario("proxy", [Application(Program.GO_WATCHER, Route.PROXY, clients=400)], [events.PROXY_RESTART]),
+    Scenario(
+        "space",
+        TENANT_NEIGHBOURS,
+        [events.BULK_IMPORT, events.FULL_QUOTA],
+        variables=(f"ETCD_QUOTA_BACKEND_BYTES={events.QUOTA_MIB << 20}",),
+    ),
+    Scenario(
+        "memory",
+        TENANT_NEIGHBOURS,
+        [events.LARGE_WRITES],
+        variables=("ETCD_MEMORY_LIMIT=128MiB", "GOMEMLIMIT=128MiB"),
+    ),
+    Scenario(
+        "outage",
+        [GO_READERS],
+        [events.partition(seconds=300)],
+        judged=(Measure.FAILED_CALLS, Measure.UNSERVED_CLIENTS, *LOSSES),
+        compares_on_demand=True,
+    ),
+]
+
+# For CI. It judges nothing that depends on the machine's speed, and its sessions outlast any slow step.
+SHORT = Scenario(
+    "short",
+    [replace(application, session_ttl=120) for application in PLAIN_APPLICATIONS],
+    [events.ROLLING_RESTART, events.FULL_RESTART],
+    judged=(Measure.UNSERVED_CLIENTS, *LOSSES),
+    compares_on_demand=True,
+)
+
+SCENARIOS = {scenario.name: scenario for scenario in [*COVERING_SET, SHORT]}
+
+# The cases in which retcd may be worse than etcd, by event and measure. COMPAT.md must list each.
+LISTED_DIFFERENCES = {
+    # Space recovery compacts history, and watchers that lag behind must list again.
+    (events.FULL_QUOTA.name, Measure.ENDED_WATCHES),
+}
