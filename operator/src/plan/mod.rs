@@ -20,6 +20,7 @@
 pub mod admission;
 mod adoption;
 mod bootstrap;
+pub(crate) mod certificates;
 mod constraints;
 #[doc(hidden)]
 pub mod copies;

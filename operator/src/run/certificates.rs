@@ -22,6 +22,7 @@ use crate::api::{EtcdCluster, Issuer, Tls, names};
 use crate::objects::ca::{Ca, CaBundle, Members, Trust};
 use crate::objects::certificate::{Holder, Pair, Span, is_issued_by, is_valid_name, issue};
 use crate::objects::{fingerprint, metadata};
+use crate::plan::certificates::{StoredCertificate, is_ca_postdated, keeps_certificate};
 use crate::plan::report::Problem;
 
 /// The time allowed for the kubelets to update a changed Secret in all pods that mount it, including client pods.
@@ -61,7 +62,7 @@ impl Source {
         }
     }
 
-    fn given(&self, holder: &Holder) -> Option<&Pair> {
+    fn provided_pair(&self, holder: &Holder) -> Option<&Pair> {
         match (self, holder) {
             (Self::Given { members, .. }, Holder::Members { .. }) => Some(members),
             (Self::Given { clients, .. }, _) => clients.as_ref(),
@@ -70,34 +71,37 @@ impl Source {
     }
 
     /// Returns a fingerprint that identifies the desired certificate for `holder`, or `None` if the source has none.
-    fn mark(&self, holder: &Holder) -> Option<String> {
+    fn certificate_fingerprint(&self, holder: &Holder) -> Option<String> {
         match self {
             Self::Own(ca) => {
                 let parts = [ca.signer.certificate.as_bytes(), &holder.identity().into_bytes()];
                 Some(fingerprint(&parts))
             }
             Self::Given { .. } => self
-                .given(holder)
+                .provided_pair(holder)
                 .map(|pair| fingerprint(&[pair.certificate.as_bytes(), pair.key.as_bytes()])),
         }
     }
 
-    /// Returns whether a certificate from this source can be kept without renewal. This is always true for a user's
-    /// Secret and for cert-manager, because the operator does not renew their certificates.
-    fn is_fresh(&self, certificate: &str, now: SystemTime) -> bool {
-        let is_old = || Span::of(certificate).is_none_or(|span| span.needs_renewal(now));
-        matches!(self, Self::Given { .. }) || !is_old()
+    /// Returns whether the operator must renew a certificate. It never renews those of a user or of cert-manager.
+    fn needs_renewal(&self, certificate: &str, now: SystemTime) -> bool {
+        matches!(self, Self::Own(_)) && Span::of(certificate).is_none_or(|span| span.needs_renewal(now))
     }
 
-    fn make(&self, holder: &Holder, now: SystemTime, lifetime: Duration) -> Result<Option<Pair>, Missing> {
+    fn issue_or_copy(
+        &self,
+        holder: &Holder,
+        now: SystemTime,
+        lifetime: Duration,
+    ) -> Result<Option<Pair>, Missing> {
         match self {
-            Self::Own(ca) => issue(&ca.signer, holder, now, lifetime).map(Some).map_err(unmade),
-            Self::Given { .. } => Ok(self.given(holder).cloned()),
+            Self::Own(ca) => issue(&ca.signer, holder, now, lifetime).map(Some).map_err(generation_failed),
+            Self::Given { .. } => Ok(self.provided_pair(holder).cloned()),
         }
     }
 }
 
-fn unmade(error: rcgen::Error) -> Missing {
+fn generation_failed(error: rcgen::Error) -> Missing {
     Missing::Failed(Failed::Other(format!("cannot generate a certificate: {error}")))
 }
 
@@ -108,16 +112,16 @@ pub async fn prepare(operator: &Operator, cluster: &EtcdCluster) -> Result<Optio
         make_root_password(operator, cluster).await?;
     }
     let Some(tls) = &cluster.spec.tls else { return Ok(None) };
-    let brought = match source(operator, cluster, tls).await {
-        Ok((source, problem)) => {
-            bring(operator, cluster, &source, Members::default()).await.map(|_| (Some(source), problem))
-        }
+    let synced = match read_source(operator, cluster, tls).await {
+        Ok((source, problem)) => sync_secrets(operator, cluster, &source, Members::default())
+            .await
+            .map(|_| (Some(source), problem)),
         Err(missing) => Err(missing),
     };
     let secret = names::member_secret(&cluster.name_any());
     let contents = read_own(operator, cluster, &secret).await?;
-    let (source, problem) = match brought {
-        Ok(brought) => brought,
+    let (source, problem) = match synced {
+        Ok(synced) => synced,
         Err(Missing::Problem(problem)) if contents.is_some() => (None, Some(problem)),
         Err(missing) => return Err(missing),
     };
@@ -127,7 +131,7 @@ pub async fn prepare(operator: &Operator, cluster: &EtcdCluster) -> Result<Optio
         (Trust::read(&contents), Pair { certificate: part("tls.crt"), key: part("tls.key") });
     let own = match &source {
         Some(Source::Own(ca)) if trust.covers(&CaBundle::read(&ca.signer.certificate)) => {
-            Some(own(operator, cluster, ca)?)
+            Some(operator_certificate(operator, cluster, ca)?)
         }
         _ => None,
     };
@@ -164,7 +168,7 @@ fn invalid_name(tls: &Tls) -> Option<Problem> {
 }
 
 /// Returns the operator's client certificate. Each operator process issues its own and never stores it in a Secret.
-fn own(operator: &Operator, cluster: &EtcdCluster, ca: &Ca) -> Result<Pair, Missing> {
+fn operator_certificate(operator: &Operator, cluster: &EtcdCluster, ca: &Ca) -> Result<Pair, Missing> {
     let (uid, now) = (cluster.uid().unwrap_or_default(), SystemTime::now());
     let mark = fingerprint(&[ca.signer.certificate.as_bytes()]);
     let is_good = |(made_from, pair): &(String, Pair)| {
@@ -174,26 +178,26 @@ fn own(operator: &Operator, cluster: &EtcdCluster, ca: &Ca) -> Result<Pair, Miss
         return Ok(pair);
     }
     let lifetime = operator.settings.certificate_lifetime;
-    let pair = issue(&ca.signer, &Holder::Operator, now, lifetime).map_err(unmade)?;
+    let pair = issue(&ca.signer, &Holder::Operator, now, lifetime).map_err(generation_failed)?;
     operator.remember(&uid, |memory| memory.own = Some((mark, pair.clone())));
     Ok(pair)
 }
 
 /// Returns the certificate source, and any problem with the client certificate.
-async fn source(
+async fn read_source(
     operator: &Operator,
     cluster: &EtcdCluster,
     tls: &Tls,
 ) -> Result<(Source, Option<Problem>), Missing> {
     if let Some(secret) = &tls.secret {
-        let (members, cas) = given(operator, cluster, secret).await?;
-        check(cluster, secret, &members, &cas)?;
+        let (members, cas) = read_provided_secret(operator, cluster, secret).await?;
+        check_member_certificate(cluster, secret, &members, &cas)?;
         return Ok((Source::Given { members, clients: None, cas }, None));
     }
     let Some(issuer) = &tls.issuer else {
-        return Ok((Source::Own(ca(operator, cluster).await?), None));
+        return Ok((Source::Own(read_or_generate_ca(operator, cluster).await?), None));
     };
-    request(operator, cluster, issuer).await?;
+    apply_certificates(operator, cluster, issuer).await?;
     let name = cluster.name_any();
     let [for_members, for_clients] =
         [names::member_secret(&name), names::client_secret(&name)].map(|name| issued(&name));
@@ -206,10 +210,11 @@ async fn source(
         ),
         missing => missing,
     };
-    let (members, cas) =
-        given(operator, cluster, &for_members).await.map_err(|missing| waits(missing, &for_members))?;
-    check(cluster, &for_members, &members, &cas)?;
-    let (clients, problem) = match given(operator, cluster, &for_clients).await {
+    let (members, cas) = read_provided_secret(operator, cluster, &for_members)
+        .await
+        .map_err(|missing| waits(missing, &for_members))?;
+    check_member_certificate(cluster, &for_members, &members, &cas)?;
+    let (clients, problem) = match read_provided_secret(operator, cluster, &for_clients).await {
         Ok((clients, _)) => (Some(clients), None),
         Err(missing) => match waits(missing, &for_clients) {
             Missing::Problem(problem) => (None, Some(problem)),
@@ -220,7 +225,7 @@ async fn source(
 }
 
 /// Reads a certificate, key and CA bundle from a Secret of the user or of cert-manager.
-async fn given(
+async fn read_provided_secret(
     operator: &Operator,
     cluster: &EtcdCluster,
     secret: &str,
@@ -243,7 +248,12 @@ async fn given(
 }
 
 /// Checks that members would accept this certificate from each other. An invalid one must never reach them.
-fn check(cluster: &EtcdCluster, secret: &str, pair: &Pair, cas: &CaBundle) -> Result<(), Missing> {
+fn check_member_certificate(
+    cluster: &EtcdCluster,
+    secret: &str,
+    pair: &Pair,
+    cas: &CaBundle,
+) -> Result<(), Missing> {
     let (name, namespace) = (cluster.name_any(), cluster.namespace().unwrap_or_default());
     let host = names::host(&name, &namespace, "member");
     if is_issued_by(&pair.certificate, &cas.text(), &host, SystemTime::now()) {
@@ -257,7 +267,11 @@ fn check(cluster: &EtcdCluster, secret: &str, pair: &Pair, cas: &CaBundle) -> Re
 }
 
 /// Applies the cert-manager Certificates for members and clients.
-async fn request(operator: &Operator, cluster: &EtcdCluster, issuer: &Issuer) -> Result<(), Missing> {
+async fn apply_certificates(
+    operator: &Operator,
+    cluster: &EtcdCluster,
+    issuer: &Issuer,
+) -> Result<(), Missing> {
     let (name, namespace) = (cluster.name_any(), cluster.namespace().unwrap_or_default());
     let kind = ApiResource::from_gvk(&GroupVersionKind::gvk("cert-manager.io", "v1", "Certificate"));
     let Holder::Members { hosts } = members_holder(operator, cluster) else {
@@ -326,7 +340,7 @@ async fn request(operator: &Operator, cluster: &EtcdCluster, issuer: &Issuer) ->
 }
 
 /// Returns the CA rotation requests in the cluster's annotations, one per line.
-fn asked(cluster: &EtcdCluster) -> String {
+fn rotation_requests(cluster: &EtcdCluster) -> String {
     let value = |name: &str| cluster.annotations().get(name).filter(|value| !value.is_empty());
     // The value of `retcd.io/renew-authority` is recorded without the annotation's name, because existing CA Secrets
     // store it that way.
@@ -339,14 +353,15 @@ async fn generate_ca(operator: &Operator, cluster: &EtcdCluster) -> Result<Ca, M
     // The timestamp distinguishes the CA from earlier ones.
     let name = format!("{} {}", super::log::name(cluster), Timestamp::now());
     let lifetime = operator.settings.authority_lifetime;
-    let ca = Ca::new(&name, &asked(cluster), SystemTime::now(), lifetime).map_err(unmade)?;
+    let ca = Ca::new(&name, &rotation_requests(cluster), SystemTime::now(), lifetime)
+        .map_err(generation_failed)?;
     let secret = names::ca_secret(&cluster.name_any());
     write(operator, cluster, (&secret, "Opaque", Then::Stays), ca.data()).await?;
     Ok(ca)
 }
 
 /// Returns the cluster's generated CA. If its Secret was deleted, a new CA is generated and rotated in as usual.
-async fn ca(operator: &Operator, cluster: &EtcdCluster) -> Result<Ca, Missing> {
+async fn read_or_generate_ca(operator: &Operator, cluster: &EtcdCluster) -> Result<Ca, Missing> {
     let secret = names::ca_secret(&cluster.name_any());
     let Some(contents) = read_own(operator, cluster, &secret).await? else {
         return generate_ca(operator, cluster).await;
@@ -357,12 +372,11 @@ async fn ca(operator: &Operator, cluster: &EtcdCluster) -> Result<Ca, Missing> {
         );
         return Err(problem("SecretInvalid", text));
     };
-    // Replace a CA whose validity period has not begun. Such a CA was generated while a clock ran ahead, and may stay
-    // invalid for years. But if the local time is earlier than the cluster's creation, the local clock is the wrong
-    // one, so keep the CA.
-    let now = SystemTime::now();
-    let is_late = cluster.creation_timestamp().is_none_or(|made| SystemTime::from(made.0) < now);
-    if is_late && Span::of(&ca.signer.certificate).is_some_and(|span| now < span.from) {
+
+    let created = cluster.creation_timestamp().map(|time| SystemTime::from(time.0));
+    if Span::of(&ca.signer.certificate)
+        .is_some_and(|span| is_ca_postdated(span.from, created, SystemTime::now()))
+    {
         return generate_ca(operator, cluster).await;
     }
     Ok(ca)
@@ -370,7 +384,7 @@ async fn ca(operator: &Operator, cluster: &EtcdCluster) -> Result<Ca, Missing> {
 
 /// Updates the member and client Secrets from the certificate source, advancing a CA rotation by at most one phase.
 /// Returns whether a Secret was written.
-async fn bring(
+async fn sync_secrets(
     operator: &Operator,
     cluster: &EtcdCluster,
     source: &Source,
@@ -384,31 +398,38 @@ async fn bring(
         Some(old) => Trust::read(old).toward(&wanted, members),
         None => Trust::new(wanted.clone()),
     };
-    // A new certificate normally waits until all members trust its CA. Check whether the members accept the current
-    // certificate. If they do not, waiting gains nothing, and it is replaced immediately.
     let host = names::host(&name, &namespace, "member");
-    let is_taken = old
-        .as_ref()
-        .and_then(|old| old.get("tls.crt"))
-        .is_some_and(|shown| trust.covers(&wanted) || is_issued_by(shown, &trust.given.text(), &host, now));
+    let presented = old.as_ref().and_then(|old| old.get("tls.crt"));
+    let is_source_trusted = trust.covers(&wanted);
+    // The signature is verified only during a rotation.
+    let members_accept_theirs = presented.is_some_and(|certificate| {
+        is_source_trusted || is_issued_by(certificate, &trust.given.text(), &host, now)
+    });
+
     let holders =
         [(member, members_holder(operator, cluster)), (names::client_secret(&name), Holder::Clients)];
     let mut changed = false;
     for (secret, holder) in holders {
-        let Some(mark) = source.mark(&holder) else { continue };
+        let Some(mark) = source.certificate_fingerprint(&holder) else { continue };
         let old = read_own(operator, cluster, &secret).await?;
         let old = old.as_deref();
-        let kept = old.and_then(|old| {
-            let certificate = old.get("tls.crt")?;
-            let is_it = old.get("made-from") == Some(&mark) && source.is_fresh(certificate, now);
-            let is_intact =
-                Pair { certificate: certificate.clone(), key: old.get("tls.key")?.clone() }.key_matches();
-            (is_intact && (is_it || (!trust.covers(&wanted) && is_taken))).then_some(old)
+        let kept = old.filter(|old| {
+            let Some((certificate, key)) = old.get("tls.crt").zip(old.get("tls.key")) else { return false };
+
+            keeps_certificate(StoredCertificate {
+                key_matches: Pair { certificate: certificate.clone(), key: key.clone() }.key_matches(),
+                is_from_source: old.get("made-from") == Some(&mark),
+                needs_renewal: source.needs_renewal(certificate, now),
+                is_source_trusted,
+                members_accept_theirs,
+            })
         });
         let mut data: BTreeMap<String, String> = match kept {
             Some(old) => old.clone(),
             None => {
-                let Some(pair) = source.make(&holder, now, operator.settings.certificate_lifetime)? else {
+                let Some(pair) =
+                    source.issue_or_copy(&holder, now, operator.settings.certificate_lifetime)?
+                else {
                     continue;
                 };
                 let parts = [("tls.crt", pair.certificate), ("tls.key", pair.key), ("made-from", mark)];
@@ -437,14 +458,14 @@ pub async fn advance(
     link: Option<&Link>,
 ) -> Result<bool, Missing> {
     let Some(tls) = &cluster.spec.tls else { return Ok(false) };
-    let (source, _) = match source(operator, cluster, tls).await {
+    let (source, _) = match read_source(operator, cluster, tls).await {
         Ok(source) => source,
         // `prepare` has already reported the problem.
         Err(Missing::Problem(_)) => return Ok(false),
         Err(failed) => return Err(failed),
     };
     if let Source::Own(ca) = &source
-        && ca.is_due(&asked(cluster), SystemTime::now())
+        && ca.is_due(&rotation_requests(cluster), SystemTime::now())
     {
         generate_ca(operator, cluster).await?;
         return Ok(true);
@@ -456,10 +477,10 @@ pub async fn advance(
         return Ok(false);
     }
     let holder = members_holder(operator, cluster);
-    let is_it = contents.get("made-from") == source.mark(&holder).as_ref();
-    let shown = contents.get("tls.crt").map(String::as_str).unwrap_or_default();
-    let show = is_it && show(members, link, shown).await;
-    bring(operator, cluster, &source, Members { trust: true, show }).await
+    let is_from_source = contents.get("made-from") == source.certificate_fingerprint(&holder).as_ref();
+    let certificate = contents.get("tls.crt").map(String::as_str).unwrap_or_default();
+    let show = is_from_source && all_members_present(members, link, certificate).await;
+    sync_secrets(operator, cluster, &source, Members { trust: true, show }).await
 }
 
 /// Returns whether a Secret is old enough to have reached all pods.
@@ -472,7 +493,7 @@ async fn has_spread(operator: &Operator, cluster: &EtcdCluster, secret: &str) ->
 }
 
 /// Returns whether all members present this certificate.
-async fn show(members: &[String], link: Option<&Link>, certificate: &str) -> bool {
+async fn all_members_present(members: &[String], link: Option<&Link>, certificate: &str) -> bool {
     use rustls::pki_types::{CertificateDer, pem::PemObject as _};
     let Ok(wanted) = CertificateDer::from_pem_slice(certificate.as_bytes()) else { return false };
     let Some(link) = link else { return false };
@@ -493,7 +514,7 @@ mod tests {
         let requests = |annotations: &[(&str, &str)]| {
             let annotations: BTreeMap<_, _> = annotations.iter().copied().collect();
             let cluster = json!({"metadata": {"annotations": annotations}, "spec": {}});
-            asked(&serde_json::from_value(cluster).expect("a cluster"))
+            rotation_requests(&serde_json::from_value(cluster).expect("a cluster"))
         };
         let rotates = |before: &[(&str, &str)], after: &[(&str, &str)]| {
             let now = SystemTime::now();
@@ -522,9 +543,9 @@ mod tests {
         let source = Source::Own(ca);
 
         assert_eq!(
-            source.mark(&Holder::members("demo", "shop", "cluster.local")).unwrap(),
+            source.certificate_fingerprint(&Holder::members("demo", "shop", "cluster.local")).unwrap(),
             "41c0fdfa45abb701"
         );
-        assert_eq!(source.mark(&Holder::Clients).unwrap(), "f22d584965df0c4c");
+        assert_eq!(source.certificate_fingerprint(&Holder::Clients).unwrap(), "f22d584965df0c4c");
     }
 }
