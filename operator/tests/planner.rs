@@ -7,6 +7,7 @@
 
 mod neighbours;
 mod recovery;
+mod rollout;
 mod safety;
 mod world;
 
@@ -194,29 +195,6 @@ fn a_lost_pod_gets_the_previous_settings_while_new_ones_fail() {
         (sim.bad_release, sim.template) = (None, 1);
         settle(&mut sim);
     }
-}
-
-#[test]
-fn one_of_two_members_with_failing_settings_is_rolled_back() {
-    let mut sim = Sim::new(5);
-    settle(&mut sim);
-    let pods = |sim: &Sim| (1..=5).map(|number| sim.pod_of(&format!("demo-{number}"))).collect::<Vec<_>>();
-    let before = pods(&sim);
-    sim.template += 1;
-    (sim.slow_template, sim.bad_template) = (Some(sim.template), None);
-    wait(&mut sim);
-    // The new settings are not yet known to fail.
-    let name = sim.ready().expect("four serve");
-    sim.lose_pod(&name);
-    wait(&mut sim);
-    let tried = (0..5).filter(|place| pods(&sim)[*place] != before[*place]).collect::<Vec<_>>();
-    assert_eq!((tried.len(), sim.has_quorum()), (2, true));
-    sim.bad_template = sim.slow_template;
-    for place in tried {
-        sim.restart(&format!("demo-{}", place + 1));
-    }
-    wait(&mut sim);
-    assert_eq!(sim.running(), 4);
 }
 
 #[test]

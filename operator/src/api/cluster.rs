@@ -589,10 +589,12 @@ pub struct EtcdClusterStatus {
     /// The program, version and image that members run or are being updated to.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub release: Option<Release>,
-    /// The last settings with which a member served, as JSON. If members fail to start with newer settings, the
-    /// operator re-creates lost pods with these settings.
+    /// The last settings with which a member served, as JSON. New members start with these settings.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_settings: Option<String>,
+    /// The member that was last chosen to get the settings in the spec.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_move: Option<Move>,
     /// The operator installation that manages this cluster, identified by the namespace and name of its Lease.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub operator: Option<String>,
@@ -646,6 +648,16 @@ pub struct Release {
     pub version: String,
     /// The member image.
     pub image: String,
+}
+
+/// The change of one member to the settings in the spec.
+#[derive(Serialize, Deserialize, schemars::JsonSchema, Clone, Debug, PartialEq, Eq)]
+#[schemars(extend("x-kubernetes-preserve-unknown-fields" = true))]
+pub struct Move {
+    /// The name of the member.
+    pub member: String,
+    /// Whether its pod is still to be replaced. Other members' new pods get the settings with which they last served.
+    pub pending: bool,
 }
 
 /// The member settings that can change during the life of a cluster.

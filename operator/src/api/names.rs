@@ -17,6 +17,8 @@ pub const MEMBER: &str = "retcd.io/member";
 pub(crate) const NAMESPACE: &str = "retcd.io/namespace";
 /// EtcdMember annotation: the settings with which this member last served.
 pub(crate) const LAST_SETTINGS: &str = "retcd.io/last-settings";
+/// Pod annotation: the settings that the pod was created from.
+pub(crate) const SETTINGS: &str = "retcd.io/settings";
 /// Pod annotation: the pod template that the API server rejected for this member, and its reason.
 pub(crate) const REJECTED: &str = "retcd.io/rejected";
 /// Pod annotation: the fingerprint of the pod template.

@@ -1,24 +1,22 @@
 //! Keeps the operator from stopping a member that the API server would not let it start again.
 //!
 //! - A restart, a restore and a promotion wait until the new pod has passed a dry run.
-//! - If a pod is rejected all the same, its member returns with its last working settings. That pod records the
-//!   rejection, and no member is stopped for the rejected settings while the record lasts.
+//! - If a pod is rejected all the same, its member returns with its own settings. That pod records the rejection, so
+//!   that the member still counts as moved.
 
 use super::report::Problem;
 use super::step::{Change, Next, Step, Why, doing};
 use super::world::{Member, Source, World};
-use super::{Constraints, Decision, pods, safety};
+use super::{Constraints, Decision, pods, rollout, safety};
 use crate::objects::resource_quota::Excess;
 
 pub(crate) const QUOTA_EXCEEDED: &str = "QuotaExceeded";
 pub(super) const REJECTED: &str = "Rejected";
 
-/// A pod to check with a dry run.
+/// A pod with the spec, to check with a dry run.
 #[derive(Debug)]
 pub struct Replacement {
     pub name: String,
-    /// As in [`Step::CreatePod`].
-    pub as_before: bool,
     /// The pods that are gone by the time it is created.
     pub stopped: Vec<String>,
 }
@@ -45,29 +43,25 @@ pub(super) fn is_rejection(reason: &str) -> bool {
 /// Returns the pods to check before `next` is decided again. `degraded` is the last reason of that condition: a reported
 /// rejection is checked even while nothing is about to stop, so that it stays in the status for as long as it is true.
 pub fn replacements(world: &World, next: &Next, degraded: &str) -> Vec<Replacement> {
-    let may_stop = matches!(
-        next,
-        Next::Do(
-            Step::DeletePod { .. }
-                | Step::EvictPod { .. }
-                | Step::MoveLeader { .. }
-                | Step::ChangeMember { change: Change::Filled | Change::Alone(..), .. },
-            _
-        )
-    );
+    let may_stop = match next {
+        Next::Do(Step::ChangeMember { change: Change::Filled | Change::Alone(..), .. }, _) => true,
+        Next::Do(step, _) => step.leads_to_stop(),
+        Next::Wait(_) | Next::Settled => false,
+    };
     if world.wanted.size == 0 || !(may_stop || is_rejection(degraded)) {
         return Vec::new();
     }
 
-    let restarts =
-        world.current().filter(|member| pods::awaits_restart(world, member)).map(|member| Replacement {
-            name: member.name.clone(),
-            as_before: pods::starts_as_before(world, member),
-            stopped: vec![member.name.clone()],
-        });
+    let awaits_restart = |member: &&Member| {
+        let is_replaceable = member.created_pod().is_some() && !member.is_stopping() && !member.alone;
+        is_replaceable && pods::needs_pod(world, member) && rollout::needs_restart(world, member)
+    };
+    let restarts = world
+        .current()
+        .filter(awaits_restart)
+        .map(|member| Replacement { name: member.name.clone(), stopped: vec![member.name.clone()] });
     let switch = successor(world).map(|member| Replacement {
         name: member.name.clone(),
-        as_before: false,
         stopped: world.members.iter().map(|member| member.name.clone()).collect(),
     });
     restarts.chain(switch).collect()
@@ -121,15 +115,13 @@ impl Constraints {
 
 /// Returns whether a member must keep its pod, because it might not get another.
 pub(super) fn holds_restart(world: &World, constraints: &Constraints, member: &Member) -> bool {
-    // A rejected pod also waits to take the part of a quota that a stop would free.
-    let was_any_rejected =
-        !constraints.recorded_rejections.is_empty() || !constraints.failures.pods.is_empty();
-
-    // A pod that cannot start is no loss, and it may be what fills the quota.
-    let is_useless = !constraints.recorded_rejections.contains_key(&member.name) && member.has_useless_pod();
+    // A member that has returned to its own settings has been moved, and has not served with the spec.
+    let awaits_moved = !constraints.recorded_rejections.is_empty();
+    // A rejected pod waits to take the part of a quota that a stop would free. A pod that cannot start is no loss.
+    let could_lose_share = !constraints.failures.pods.is_empty() && !member.has_useless_pod();
 
     let is_at_risk =
-        constraints.failed_dry_runs.contains_key(&member.name) || (was_any_rejected && !is_useless);
+        constraints.failed_dry_runs.contains_key(&member.name) || awaits_moved || could_lose_share;
     is_at_risk && !safety::is_allowed(world, &member.name)
 }
 

@@ -2,7 +2,7 @@
 
 use super::step::{Why, doing};
 use super::world::{DEFAULT_QUOTA_BYTES, Peer, Roster, World};
-use super::{Constraints, Decision, pods, safety};
+use super::{Constraints, Decision, rollout, safety};
 use crate::api::Program;
 
 /// What the StatefulSet has, and the new members would lack.
@@ -23,7 +23,7 @@ pub(super) fn check(world: &World, constraints: &Constraints) -> Option<Decision
     let reason = refusal(world)?;
 
     // Members that have joined already may need the corrected flags.
-    let restart = pods::roll(world, constraints).filter(|decision| matches!(decision, Decision::Do(..)));
+    let restart = rollout::roll(world, constraints).filter(|decision| matches!(decision, Decision::Do(..)));
     restart.or(Some(Decision::Hold(doing(Why::Adopting, reason))))
 }
 

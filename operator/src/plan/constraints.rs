@@ -1,13 +1,14 @@
 //! What keeps the planner from starting or stopping a member, apart from the members' health.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use super::origins::Origins;
 use super::report::Problem;
-use super::settings::KnownSettings;
+use super::settings::{self, Rejection};
 use super::step::{Note, Step};
 use super::world::{Member, Pod, PodFailure, PodFailureKind, PodState, Run, Volume, World};
-use super::{admission, copies, scheduling};
+use super::{admission, copies};
 
 /// The planner's second input. Each collection is indexed by the member's name.
 #[derive(Clone, Debug, Default)]
@@ -17,8 +18,6 @@ pub struct Constraints {
     pub failed_dry_runs: BTreeMap<String, Problem>,
     /// The members that run with earlier settings, and why the current ones were rejected.
     pub recorded_rejections: BTreeMap<String, String>,
-    /// The members that have earlier settings to fall back on.
-    pub fallbacks: BTreeSet<String>,
     /// The members whose data belongs to another namespace, and that namespace.
     pub origins: BTreeMap<String, String>,
 }
@@ -28,7 +27,8 @@ pub struct Constraints {
 pub struct Failures {
     pub(super) release: Option<Problem>,
     pub(super) pods: BTreeMap<String, Problem>,
-    fallback_pods: BTreeSet<String>,
+    /// The name and `as_before` of each failed [`Step::CreatePod`].
+    pod_attempts: BTreeSet<(String, bool)>,
     volumes: BTreeMap<String, Problem>,
 }
 
@@ -38,37 +38,47 @@ impl Failures {
     pub fn set_aside(&mut self, step: &Step, problem: &Problem) -> bool {
         match step {
             Step::Note(Note::Release(_)) => self.release.replace(problem.clone()).is_none(),
-            Step::CreatePod { name, .. } if self.pods.contains_key(name) => {
-                self.fallback_pods.insert(name.clone())
+            Step::CreatePod { name, as_before, .. } => {
+                self.pods.entry(name.clone()).or_insert_with(|| problem.clone());
+                self.pod_attempts.insert((name.clone(), *as_before))
             }
-            Step::CreatePod { name, .. } => self.pods.insert(name.clone(), problem.clone()).is_none(),
             Step::CreateVolume { name } => self.volumes.insert(name.clone(), problem.clone()).is_none(),
             _ => false,
         }
+    }
+
+    fn has_attempted(&self, member: &Member, as_before: bool) -> bool {
+        self.pod_attempts.contains(&(member.name.clone(), as_before))
     }
 }
 
 impl Constraints {
     /// Returns the constraints that follow from the cluster's objects, before any step or dry run has failed.
-    pub fn new(world: &World, settings: &KnownSettings, origins: &Origins) -> Self {
-        let with_fallback = world.current().filter(|member| settings.fallback(member).is_some());
+    pub fn new(world: &World, origins: &Origins) -> Self {
+        let recorded_rejections = world.current().filter_map(|member| {
+            let rejection = member.pod.as_ref()?.rejection.as_ref()?;
+            let is_current = Some(&rejection.template) == world.wanted.template.as_ref();
+            is_current.then(|| (member.name.clone(), rejection.message.clone()))
+        });
 
         Self {
-            recorded_rejections: settings.current_rejections(world),
-            fallbacks: with_fallback.map(|member| member.name.clone()).collect(),
+            recorded_rejections: recorded_rejections.collect(),
             origins: origins.foreign(world),
             ..Self::default()
         }
     }
 
-    /// If the member's next pod is to have the member's last working settings, returns the rejection that causes this.
-    pub(super) fn fallback_cause(&self, member: &Member) -> Option<&Problem> {
+    /// If a moved member returns to its own settings, because the spec was rejected, returns the rejection to record.
+    pub fn fallback_cause(&self, world: &World, member: &Member) -> Option<Rejection> {
         let problem = self.failures.pods.get(&member.name)?;
         let is_possible = member.run() == Run::Member
-            && self.fallbacks.contains(&member.name)
-            && !self.failures.fallback_pods.contains(&member.name);
+            && !self.failures.has_attempted(member, true)
+            && settings::for_pod(world, member, true) != world.wanted.settings;
+        if !is_possible || !admission::is_rejection(problem.reason) {
+            return None;
+        }
 
-        (is_possible && admission::is_rejection(problem.reason)).then_some(problem)
+        Some(Rejection { template: world.wanted.template.clone()?, message: problem.message.clone() })
     }
 
     /// Modifies `world` so that the planner does not choose the failed steps again. A blocked version change is no
@@ -81,17 +91,11 @@ impl Constraints {
             return;
         }
 
-        for member in &mut world.members {
-            if let Some(problem) = self.failures.pods.get(&member.name)
-                && member.pod.is_none()
-                && self.fallback_cause(member).is_none()
-            {
-                let template = match member.run() {
-                    Run::Restore => world.wanted.filler.clone(),
-                    _ => world.wanted.template.clone().unwrap_or_default(),
-                };
-                member.pod = Some(placeholder(member.run(), template, problem));
-            }
+        for index in 0..world.members.len() {
+            let placeholder = self.placeholder(world, &world.members[index]);
+            let member = &mut world.members[index];
+
+            member.pod = member.pod.take().or(placeholder);
             if self.failures.volumes.contains_key(&member.name)
                 && member.volume == Volume::None
                 && !member.leaving
@@ -110,14 +114,36 @@ impl Constraints {
         if pods.is_empty() {
             problems.extend(admission::problem(world, self));
         }
-        problems.extend(scheduling::problem(world));
         problems
     }
-}
 
-fn placeholder(run: Run, template: String, problem: &Problem) -> Pod {
-    let failure = PodFailure { kind: PodFailureKind::Schedule, text: problem.message.clone() };
-    let state = PodState::Down(Some(failure));
+    /// Returns what stands for a pod that could not be created, unless other settings are still to be tried.
+    fn placeholder(&self, world: &World, member: &Member) -> Option<Pod> {
+        let problem = self.failures.pods.get(&member.name)?;
+        let as_before = settings::keeps_own(world, member);
+        if !self.failures.has_attempted(member, as_before) || self.fallback_cause(world, member).is_some() {
+            return None;
+        }
 
-    Pod { uid: String::new(), run, template, voter: false, state, is_cut_off: false, node: None }
+        let settings = settings::for_pod(world, member, as_before);
+        let template = match member.run() {
+            Run::Restore => world.wanted.filler.clone(),
+            _ if settings == world.wanted.settings => world.wanted.template.clone().unwrap_or_default(),
+            _ => String::new(),
+        };
+        let failure = PodFailure { kind: PodFailureKind::Schedule, text: problem.message.clone() };
+
+        Some(Pod {
+            uid: String::new(),
+            run: member.run(),
+            template,
+            voter: false,
+            state: PodState::Down(Some(failure)),
+            is_cut_off: false,
+            node: None,
+            age: Duration::ZERO,
+            settings: Some(settings),
+            rejection: None,
+        })
+    }
 }

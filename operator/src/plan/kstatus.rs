@@ -5,7 +5,9 @@
 
 use super::admission::{QUOTA_EXCEEDED, REJECTED};
 use super::copies::OTHER_NAMESPACE;
-use super::report::Finding;
+use super::report::{Finding, Problem};
+use super::rollout;
+use super::world::World;
 
 /// The reasons of a false `Available` condition from which the cluster cannot recover without the user.
 pub(super) const LOST: [&str; 2] = ["QuorumLost", "DataLost"];
@@ -22,6 +24,19 @@ const BLOCKING: [&str; 10] = [
     "RestoreFailed",
     "UpgradeBlocked",
 ];
+
+/// Returns the [`condition`], which is also `Stalled` once a moved member has not served for too long.
+#[doc(hidden)]
+pub fn of_cluster(world: &World, conditions: &[Finding]) -> Option<Finding> {
+    let found = condition(conditions)?;
+
+    Some(match rollout::stall(world) {
+        Some(Problem { reason, message }) if found.kind != "Stalled" => {
+            Finding { kind: "Stalled", holds: true, reason, message }
+        }
+        _ => found,
+    })
+}
 
 /// Derives `Stalled` or `Reconciling` from the other conditions. Returns `None` if no change is in progress.
 pub fn condition(conditions: &[Finding]) -> Option<Finding> {

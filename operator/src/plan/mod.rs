@@ -10,8 +10,8 @@
 //!   marked as begun before it has a pod.
 //! - No step removes a member that the quorum depends on: see [`Roster::can_do_without`] and [`Roster::can_spare`].
 //!   Voluntary stops, deletions of data and the advice to delete data also pass the verdicts in [`safety`].
-//! - No member is stopped for a pod that the API server would reject: see `admission`. At most one is stopped
-//!   for a pod that fits on no node: see `scheduling`.
+//! - No member is stopped for a pod that the API server would reject: see `admission`.
+//! - Each member keeps the settings with which it has served, and a change of the spec stops at most one: see `rollout`.
 //! - No rule can stop a pod whose terminating PVC holds data that is still needed: [`next`] checks each step.
 //! - A PVC that may hold data is deleted only after the operator has removed its member from a working cluster. PVCs
 //!   left by a restore, a manual removal or the deletion of the cluster stay until the user deletes them.
@@ -35,9 +35,9 @@ mod pods;
 mod problems;
 mod promotion;
 pub mod report;
+mod rollout;
 mod rollout_slots;
 pub mod safety;
-mod scheduling;
 #[doc(hidden)]
 pub mod settings;
 mod step;
@@ -80,6 +80,15 @@ pub fn next(world: &World) -> Next {
 /// Returns the next step. [`Constraints::apply`] must have prepared `world`.
 #[doc(hidden)]
 pub fn decide(world: &World, constraints: &Constraints) -> Next {
+    // Only the result of all rules shows that a member's stop is no longer planned.
+    match (apply_rules(world, constraints), rollout::end_move(world)) {
+        (Next::Wait(doing), Some(step)) => Next::Do(step, doing),
+        (Next::Settled, Some(step)) => Next::Do(step, step::doing(Why::Waiting, "updating the status")),
+        (next, _) => next,
+    }
+}
+
+fn apply_rules(world: &World, constraints: &Constraints) -> Next {
     // The rules are in order of priority. The first `Do` or `Hold` wins.
     let rules: &[PlanRule<'_>] = &[
         &bootstrap::refuse_other_data,
@@ -97,7 +106,11 @@ pub fn decide(world: &World, constraints: &Constraints) -> Next {
         &bootstrap::birth,
         &versions::correct,
         &promotion::raise_revision,
-        &|world| pods::ensure_pods(world, constraints),
+        &pods::open_promoted,
+        &|world| pods::create_missing(world, constraints),
+        &settings::record,
+        &|world| rollout::repair(world, constraints),
+        &|world| pods::replace_finished(world, constraints),
         &|world| copies::hold(world, constraints),
         &pods::replace_first_pod,
         &volumes::grow,
@@ -106,10 +119,10 @@ pub fn decide(world: &World, constraints: &Constraints) -> Next {
         &members::enter,
         &members::need_quorum,
         &members::replace_lost,
-        &members::promote,
+        &|world| Some(rollout::beside_learner(world, constraints, members::promote(world)?)),
         &members::resize,
         &versions::change,
-        &|world| pods::roll(world, constraints),
+        &|world| rollout::roll(world, constraints),
         &old_members::delete_records,
         &volumes::await_expansion,
     ];

@@ -7,7 +7,7 @@ use doctor::state::{Quarantine, State};
 
 use super::report::Problem;
 use super::world::{Grow, Member, PodFailure, PodFailureKind, Volume, World};
-use super::{FAULT_LIMIT, adoption, bootstrap, fencing, safety};
+use super::{FAULT_LIMIT, adoption, bootstrap, fencing, rollout, safety};
 use crate::api::{Start, names};
 
 /// Substrings of the Kubernetes scheduler's message which mean that a node cannot run the pod because the pod's volume
@@ -46,9 +46,18 @@ pub(super) fn all(world: &World) -> Vec<Problem> {
     found.extend(unreachable(world));
     found.extend(no_voter(world));
     found.extend(foreign_absence(world));
+    found.extend(rollout::held_repair(world));
 
     found.sort_by_key(|problem| problem.reason == "NotServing");
     found
+}
+
+/// Returns what is known about why a member does not serve.
+pub(super) fn cause(world: &World, member: &Member) -> Problem {
+    let known = pod_or_volume_problem(world, member)
+        .or_else(|| reported(world, member))
+        .or_else(|| lost_node(member));
+    known.unwrap_or_else(|| not_serving(world, &member.name))
 }
 
 /// Reports a fault among serving voters, such as a broken link.

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use super::step::{Next, Why};
 use super::world::World;
-use super::{Constraints, decide, pods};
+use super::{Constraints, decide, rollout};
 
 /// The maximum number of concurrent rolling restarts.
 const MAX_CONCURRENT_ROLLOUTS: usize = 5;
@@ -51,7 +51,7 @@ impl RolloutSlots {
     ) -> Next {
         let mut next = decide(world, constraints);
         let is_rolling_restart = next.is_rolling_restart();
-        let has_slot = self.has(uid, pods::left(world), is_rolling_restart, now);
+        let has_slot = self.has(uid, rollout::left(world), is_rolling_restart, now);
         if is_rolling_restart && !has_slot {
             world.wanted.may_roll = false;
             return decide(world, constraints);

@@ -1,24 +1,11 @@
-//! Chooses the settings of a member's next pod, and the settings to remember for it.
+//! Settings belong to a member: its next pod gets those with which it last served, unless it is being moved to the spec.
 
-use std::collections::BTreeMap;
+use std::sync::Arc;
 
-use super::Constraints;
+use super::Decision;
+use super::step::{Change, Step, Why, doing};
 use super::world::{Member, World};
-use crate::api::Settings;
-
-/// The settings that the cluster's objects hold.
-#[derive(Clone, Debug)]
-pub struct KnownSettings {
-    /// The spec, with the release that members run now.
-    pub current: Settings,
-    /// `status.lastSettings`.
-    pub served: Option<Settings>,
-    /// The last working settings of each member. `served` cannot take their place, because it changes as soon as one
-    /// member has new settings, and a quota may have room for only one.
-    pub own: BTreeMap<String, Settings>,
-    /// The rejections that the members' pods record.
-    pub rejections: BTreeMap<String, Rejection>,
-}
+use crate::api::{Settings, Start};
 
 /// Why a pod has earlier settings.
 #[derive(Clone, Debug)]
@@ -28,57 +15,56 @@ pub struct Rejection {
     pub message: String,
 }
 
-impl KnownSettings {
-    /// Returns the settings for a member that has not been rejected. `as_before` is that of the step.
-    pub fn requested(&self, as_before: bool) -> &Settings {
-        self.served.as_ref().filter(|_| as_before).unwrap_or(&self.current)
+/// Returns the settings with which a member last served. An added member has those with which another one has served.
+/// A restored or promoted member has none.
+fn own<'a>(world: &'a World, member: &'a Member) -> Option<&'a Arc<Settings>> {
+    match &member.served_settings {
+        _ if member.alone => None,
+        None if member.start == Start::Restore && !member.voted => None,
+        None => world.noted.settings.as_ref(),
+        Some(settings) => Some(settings),
     }
+}
 
-    /// If the member's next pod is to have its last working settings, returns them and the rejection to record.
-    pub fn after_rejection(
-        &self,
-        world: &World,
-        constraints: &Constraints,
-        member: &Member,
-    ) -> Option<(Settings, Rejection)> {
-        let message = constraints.fallback_cause(member)?.message.clone();
-        let template = world.wanted.template.clone().unwrap_or_default();
+/// Returns whether the member's next pod gets the spec, because it has been moved.
+pub(super) fn is_move_pending(world: &World, member: &Member) -> bool {
+    world.noted.last_move.as_ref().is_some_and(|last| last.pending && last.member == member.name)
+}
 
-        Some((self.fallback(member)?, Rejection { template, message }))
+/// Returns whether the member's next pod gets the member's own settings.
+pub(super) fn keeps_own(world: &World, member: &Member) -> bool {
+    own(world, member).is_some() && !is_move_pending(world, member)
+}
+
+/// Returns whether the member's pod has settings with which the member has not served.
+pub(super) fn are_unproven(world: &World, member: &Member) -> bool {
+    let in_pod = member.pod.as_ref().and_then(|pod| pod.settings.as_ref());
+    in_pod.is_some() && in_pod != own(world, member)
+}
+
+/// Returns the settings of a member's next pod. `as_before` is that of the step.
+pub fn for_pod(world: &World, member: &Member, as_before: bool) -> Arc<Settings> {
+    match (own(world, member), &member.release) {
+        // An earlier release than the last one on the volume might not open the data.
+        (Some(own), Some(release)) if as_before && own.release != *release => {
+            Arc::new(Settings { release: release.clone(), ..Settings::clone(own) })
+        }
+        (Some(own), _) if as_before => own.clone(),
+        _ => world.wanted.settings.clone(),
     }
+}
 
-    /// Returns the member's last working settings, unless they are the current ones. The release is the one that last
-    /// ran on its volume, because an earlier one might no longer open the data.
-    pub(super) fn fallback(&self, member: &Member) -> Option<Settings> {
-        let settings = Settings { release: member.release.clone()?, ..self.last_working(member)?.clone() };
-        (settings != self.current).then_some(settings)
-    }
+/// Makes the settings with which a member serves its own.
+pub(super) fn record(world: &World) -> Option<Decision> {
+    let mut serving = world.current().filter(|member| world.peer(member).is_some_and(|peer| peer.serves));
 
-    fn last_working(&self, member: &Member) -> Option<&Settings> {
-        self.own.get(&member.name).or(self.served.as_ref())
-    }
+    serving.find_map(|member| {
+        let settings = member.pod.as_ref()?.settings.clone()?;
+        if member.served_settings.as_ref() == Some(&settings) {
+            return None;
+        }
 
-    /// Returns the recorded rejections that concern the current settings.
-    pub(super) fn current_rejections(&self, world: &World) -> BTreeMap<String, String> {
-        self.rejections
-            .iter()
-            .filter(|(_, rejection)| Some(&rejection.template) == world.wanted.template.as_ref())
-            .map(|(name, rejection)| (name.clone(), rejection.message.clone()))
-            .collect()
-    }
-
-    /// Returns the settings to record as the last working ones, and the members to record them for. Until a re-created
-    /// cluster has `served`, settings that the API server has accepted are better than none.
-    pub fn to_record<'a>(&self, world: &'a World) -> (&Settings, Vec<&'a Member>) {
-        let (settings, template) = match &self.served {
-            Some(served) => (served, &world.noted.template),
-            None => (&self.current, &world.wanted.template),
-        };
-
-        let is_due = |member: &&Member| {
-            let has_them = member.created_pod().is_some_and(|pod| Some(&pod.template) == template.as_ref());
-            has_them && self.own.get(&member.name).is_none_or(|own| own != settings && world.serves(member))
-        };
-        (settings, world.members.iter().filter(is_due).collect())
-    }
+        let step = Step::ChangeMember { name: member.name.clone(), change: Change::Served(settings) };
+        Some(Decision::Do(step, doing(Why::Waiting, format!("recording the settings of {}", member.name))))
+    })
 }

@@ -1,6 +1,8 @@
 //! The steps that the planner can choose.
 
-use crate::api::{Release, Start};
+use std::sync::Arc;
+
+use crate::api::{Move, Release, Settings, Start};
 
 use super::world::{Epoch, Run};
 
@@ -17,11 +19,7 @@ pub enum Next {
 impl Next {
     /// Returns whether this step is part of a rolling restart.
     pub fn is_rolling_restart(&self) -> bool {
-        let Self::Do(Step::DeletePod { .. } | Step::EvictPod { .. } | Step::MoveLeader { .. }, doing) = self
-        else {
-            return false;
-        };
-        doing.why == Why::Rolling
+        matches!(self, Self::Do(step, doing) if step.leads_to_stop() && doing.why == Why::Rolling)
     }
 }
 
@@ -110,7 +108,7 @@ pub enum Step {
         name: String,
         run: Run,
         voter: bool,
-        /// Use the last settings with which a member served, instead of the current ones.
+        /// Use the member's own settings instead of the spec.
         as_before: bool,
     },
     /// Deletes a pod with its normal grace period.
@@ -158,6 +156,19 @@ pub enum Step {
     },
 }
 
+impl Step {
+    /// Returns whether this step stops a pod, or prepares for that.
+    pub(super) fn leads_to_stop(&self) -> bool {
+        matches!(
+            self,
+            Self::Note(Note::Move(Move { pending: true, .. }))
+                | Self::MoveLeader { .. }
+                | Self::EvictPod { .. }
+                | Self::DeletePod { .. }
+        )
+    }
+}
+
 /// A fact to persist in the cluster's status.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Note {
@@ -170,6 +181,8 @@ pub enum Note {
     Adopted,
     /// A member is serving with the current settings, so they are recorded as the last settings that worked.
     Served,
+    /// Begins or ends the move of a member to the spec.
+    Move(Move),
 }
 
 /// A change to an EtcdMember.
@@ -200,4 +213,6 @@ pub enum Change {
     Joinable,
     /// Records whether the member is the leader at the end of its epoch.
     LastLeader(bool),
+    /// The member is serving with these settings, so they become its own.
+    Served(Arc<Settings>),
 }

@@ -1,74 +1,122 @@
-//! Measures for how long the evidence of a cluster's health has been missing, from one observation to the next.
+//! Measures for how long members have been down and faults have lasted, from one observation to the next.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use super::safety;
 use super::world::{Member, World};
+use super::{rollout, safety};
 
 /// A voter is reported when it has not served for this long.
 pub(super) const ABSENCE_LIMIT: Duration = Duration::from_secs(40);
 /// A fault among serving voters is reported after this long. Cached DNS records cause shorter ones after a restart.
 pub(crate) const FAULT_LIMIT: Duration = Duration::from_secs(45);
 
+/// The previous observation. Each timer holds its value at that time, or `None` if it was not running.
 #[derive(Debug, Default)]
 pub struct Timers {
-    /// The last observation of each member, or `None` if it was not expected to serve.
-    members: BTreeMap<String, Option<Reading>>,
-    /// The members that served at their last observation.
-    serving: BTreeSet<String>,
-    fault: Option<Reading>,
+    time: Option<Instant>,
+    template: Option<String>,
+    members: BTreeMap<String, MemberTimers>,
+    fault: Option<Duration>,
 }
 
-/// The value that a timer had at some time.
 #[derive(Clone, Copy, Debug)]
-struct Reading {
-    time: Instant,
-    value: Duration,
-}
-
-impl Reading {
-    fn at(self, now: Instant) -> Duration {
-        self.value + now.duration_since(self.time)
-    }
+struct MemberTimers {
+    served: bool,
+    absence: Option<Duration>,
+    down_for: Option<Duration>,
+    delay: Option<Duration>,
 }
 
 impl Timers {
-    /// Sets `fault_age` and each member's `absence`. On entry they hold what the status implies, from which a restarted
-    /// operator continues.
+    /// Sets `fault_age`, and each member's `absence`, `down_for` and `delay`. On entry, the first two hold what the
+    /// status implies, from which a restarted operator continues.
     pub fn update(&mut self, world: &mut World, now: Instant) {
+        let elapsed = self.time.map_or(Duration::ZERO, |time| now.duration_since(time));
         let earlier = std::mem::take(&mut self.members);
-        let served = std::mem::take(&mut self.serving);
+
+        // Whether a member is up depends on the absence of the others.
+        for index in 0..world.members.len() {
+            let member = &world.members[index];
+            world.members[index].absence = absence(world, member, earlier.get(&member.name), elapsed);
+        }
 
         for index in 0..world.members.len() {
             let member = &world.members[index];
-            if !should_serve(world, member) {
-                self.members.insert(member.name.clone(), None);
-                world.members[index].absence = None;
-                continue;
-            }
+            let last = earlier.get(&member.name);
+            let is_expected = world.wanted.size > 0 && member.epoch == world.epoch() && !member.filling;
 
-            // A ready pod is no evidence, because it stays ready for a while after its node has failed.
-            let serves = world.peer(member).is_some_and(|peer| peer.serves);
-            self.serving.extend(serves.then(|| member.name.clone()));
+            let is_down = is_expected && !rollout::is_up(world, member);
+            let delay = match last {
+                _ if !is_expected || !rollout::delays_change(world, member) => None,
+                None => Some(recorded_delay(world, member)),
+                Some(_) if self.template != world.wanted.template => Some(Duration::ZERO),
+                Some(last) => advance(true, last.delay, elapsed),
+            };
+            let timers = MemberTimers {
+                served: is_seen_serving(world, member),
+                absence: member.absence,
+                down_for: advance(is_down, last.and_then(|last| last.down_for), elapsed),
+                delay,
+            };
 
-            // Only such a silent failure counts from the last observation. An eviction or a quarantine counts from now.
-            let is_silent = member.is_ready() && member.answer.is_none();
-            let continues = is_silent || !served.contains(&member.name);
-            let measured = earlier
-                .get(&member.name)
-                .map(|last| last.filter(|_| continues).map_or(Duration::ZERO, |reading| reading.at(now)));
-            let absence = (!serves).then(|| measured.or(member.absence).unwrap_or_default());
-
-            let reading = Reading { time: now, value: absence.unwrap_or_default() };
-            self.members.insert(member.name.clone(), Some(reading));
-            world.members[index].absence = absence;
+            self.members.insert(member.name.clone(), timers);
+            world.members[index].down_for = timers.down_for.unwrap_or_default();
+            world.members[index].delay = timers.delay.unwrap_or_default();
         }
 
-        let first = Reading { time: now, value: world.fault_age.unwrap_or_default() };
-        self.fault = safety::fault(world).map(|_| self.fault.unwrap_or(first));
-        world.fault_age = self.fault.map(|reading| reading.at(now));
+        self.fault = match self.fault {
+            _ if safety::fault(world).is_none() => None,
+            None => Some(world.fault_age.unwrap_or_default()),
+            Some(age) => Some(age + elapsed),
+        };
+        world.fault_age = self.fault;
+
+        self.time = Some(now);
+        self.template.clone_from(&world.wanted.template);
     }
+}
+
+/// Returns the next value of a timer that starts at zero.
+fn advance(runs: bool, last: Option<Duration>, elapsed: Duration) -> Option<Duration> {
+    match last {
+        _ if !runs => None,
+        None => Some(Duration::ZERO),
+        Some(value) => Some(value + elapsed),
+    }
+}
+
+fn absence(
+    world: &World,
+    member: &Member,
+    last: Option<&MemberTimers>,
+    elapsed: Duration,
+) -> Option<Duration> {
+    if !should_serve(world, member) || is_seen_serving(world, member) {
+        return None;
+    }
+
+    match last {
+        None => Some(member.absence.unwrap_or_default()),
+        // Only a silent failure counts from the last observation. An eviction or a quarantine counts from now.
+        Some(last) if last.served && member.is_ready() && member.answer.is_none() => Some(elapsed),
+        Some(last) => advance(true, last.absence, elapsed),
+    }
+}
+
+/// Returns for how long a member has delayed the change, according to its pod and its status.
+fn recorded_delay(world: &World, member: &Member) -> Duration {
+    match &member.pod {
+        Some(pod) if Some(&pod.template) == world.wanted.template.as_ref() => {
+            pod.age.min(member.absence.unwrap_or(Duration::MAX))
+        }
+        _ => Duration::ZERO,
+    }
+}
+
+/// A ready pod is no evidence, because it stays ready for a while after its node has failed.
+fn is_seen_serving(world: &World, member: &Member) -> bool {
+    should_serve(world, member) && world.peer(member).is_some_and(|peer| peer.serves)
 }
 
 fn should_serve(world: &World, member: &Member) -> bool {

@@ -1,13 +1,15 @@
 //! The planner's input, as plain data.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use doctor::state;
 
 use super::adoption::Adoption;
+use super::settings::Rejection;
 use super::timers::ABSENCE_LIMIT;
 use super::versions::Images;
-use crate::api::{Release, Start, names};
+use crate::api::{Move, Release, Settings, Start, names};
 
 /// etcd's default for `--quota-backend-bytes`.
 pub const DEFAULT_QUOTA_BYTES: u64 = 2 << 30;
@@ -80,6 +82,8 @@ pub struct Wanted {
     /// Whether `spec.image` is set, in which case the images of other versions are unknown.
     pub own_image: bool,
     pub images: Images,
+    /// The spec, with the release that members are being updated to.
+    pub settings: Arc<Settings>,
     /// The fingerprint of the desired pod template. `None` while the certificates are missing.
     pub template: Option<String>,
     /// The fingerprint of the settings that a restore pod should have. A restore pod with another fingerprint is
@@ -112,6 +116,9 @@ pub struct Noted {
     pub is_starting: bool,
     /// The fingerprint of the last pod template with which a member is known to have served.
     pub template: Option<String>,
+    /// The settings of that template.
+    pub settings: Option<Arc<Settings>>,
+    pub last_move: Option<Move>,
 }
 
 #[derive(Clone, Debug)]
@@ -146,6 +153,12 @@ pub struct Member {
     pub answer: Option<Answer>,
     /// The time since the operator last saw this voter serve. `None` while it serves.
     pub absence: Option<Duration>,
+    /// For how long the member has neither served nor, without a quorum, answered its peers.
+    pub down_for: Duration,
+    /// For how long the change to the current spec has waited for this member.
+    pub delay: Duration,
+    /// The settings with which the member last served.
+    pub served_settings: Option<Arc<Settings>>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -193,6 +206,10 @@ pub struct Pod {
     pub is_cut_off: bool,
     /// The node that the pod is scheduled on.
     pub node: Option<String>,
+    pub age: Duration,
+    /// `None` for a job, and if an earlier operator created the pod from settings that are not stored.
+    pub settings: Option<Arc<Settings>>,
+    pub rejection: Option<Rejection>,
 }
 
 /// The purpose of a pod.
@@ -287,6 +304,8 @@ pub struct Answer {
     pub revision: i64,
     pub raft_index: u64,
     pub version: String,
+    /// Whether the member is connected to a peer. It is asked only while there is no member list.
+    pub has_peer: bool,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -489,6 +508,16 @@ impl Member {
         self.pod
             .as_ref()
             .is_some_and(|pod| !pod.run.is_job() && pod.state == PodState::Running { ready: true })
+    }
+
+    /// Returns whether the member's process runs. The status of its pod can lag behind a restart.
+    pub(super) fn runs(&self) -> bool {
+        self.answer.is_some()
+            || self.pod.as_ref().is_some_and(|pod| matches!(pod.state, PodState::Running { .. }))
+    }
+
+    pub(super) fn is_stopping(&self) -> bool {
+        self.pod.as_ref().is_some_and(|pod| matches!(pod.state, PodState::Leaving { .. }))
     }
 
     /// Returns whether the member answers and knows a leader. It then takes part in Raft, even if it is not ready.

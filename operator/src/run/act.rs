@@ -20,7 +20,7 @@ use super::context::Operator;
 use super::observe::{Objects, Seen, common, expansion, has_owner_named, holds_data_of, is_of};
 use super::secrets::{Material, Missing};
 use super::upgrade_check::examine;
-use super::{pod_status, refusals, restore};
+use super::{pod_status, refusals, restore, settings};
 use crate::api::{EtcdCluster, EtcdMember, EtcdMemberSpec, Release, Settings, Start, names};
 use crate::objects::job;
 use crate::objects::pod::DATA_DIR;
@@ -295,6 +295,7 @@ impl StepContext<'_> {
                 json!({"epoch": epoch, "clusterId": null, "conditions": null, "release": release})
             }
             Note::Adopted => json!({"adopted": true}),
+            Note::Move(last) => json!({"lastMove": last}),
             Note::Served => {
                 let Some(release) = &self.seen.world.noted.release else { return Ok(()) };
                 // Record the settings only if they still produce the pod template that the planner saw. The spec may
@@ -376,10 +377,13 @@ impl StepContext<'_> {
             Change::Leave => spec.leaving = true,
             Change::Joinable => spec.alone = false,
             Change::LastLeader(leads) => {
-                let annotations = json!({names::LAST_LEADER: leads.then(|| spec.epoch.to_string())});
-                let metadata =
-                    json!({"resourceVersion": record.resource_version(), "annotations": annotations});
-                return self.patch::<EtcdMember>(name, json!({"metadata": metadata})).await;
+                let epoch = leads.then(|| spec.epoch.to_string());
+                return self.annotate_member(record, json!({names::LAST_LEADER: epoch})).await;
+            }
+            Change::Served(served) => {
+                return self
+                    .annotate_member(record, json!({names::LAST_SETTINGS: settings::encode(served)}))
+                    .await;
             }
         }
 
@@ -399,6 +403,11 @@ impl StepContext<'_> {
         let patch =
             json!({"metadata": {"resourceVersion": version}, "spec": difference(&record.spec, &spec)});
         self.patch::<EtcdMember>(name, patch).await
+    }
+
+    async fn annotate_member(&self, record: &EtcdMember, annotations: Value) -> Result<(), Failed> {
+        let metadata = json!({"resourceVersion": record.resource_version(), "annotations": annotations});
+        self.patch::<EtcdMember>(&record.name_any(), json!({"metadata": metadata})).await
     }
 
     /// Records in the PVC's annotation that the data has been restored onto it, so that a later restore pod does not

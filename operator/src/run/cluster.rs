@@ -277,9 +277,6 @@ impl<'a> Reconcile<'a> {
         if let Err(failed) = volumes::update_metadata(operator, cluster, &self.objects).await {
             self.problems.push(refused("Updating the labels and annotations of the PVCs", &failed));
         }
-        if let Err(failed) = admission::record_settings(operator, cluster, &self.seen).await {
-            self.problems.push(refused("Recording the settings of the members", &failed));
-        }
         if let Err(failed) = secrets::retain(operator, cluster, &names::ca_secret(&cluster.name_any())).await
         {
             self.problems.push(refused("Removing the owner of the CA's Secret", &failed));
@@ -336,7 +333,7 @@ impl<'a> Reconcile<'a> {
         self.is_behind = backed_up.iter().chain(&enforced).any(|finding| !finding.holds);
         findings.extend(backed_up);
         findings.extend(enforced);
-        findings.extend(kstatus::condition(&findings));
+        findings.extend(kstatus::of_cluster(&self.seen.world, &findings));
         findings.extend(placement::shared_node(cluster.spec.size, &self.objects.pods));
         operator.counters.cluster(&cluster.namespace().unwrap_or_default(), &cluster.name_any(), &findings);
         if let Some(written) =

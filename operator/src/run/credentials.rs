@@ -145,6 +145,9 @@ mod tests {
                 state,
                 is_cut_off: false,
                 node: None,
+                age: std::time::Duration::ZERO,
+                settings: None,
+                rejection: None,
             };
             let credentials = Credentials { backup: Some(now.clone()), restore: None };
             credentials.are_outdated_in(&serde_json::from_value(cluster).expect("a cluster"), &pod, &seen)

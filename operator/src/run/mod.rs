@@ -35,6 +35,7 @@ mod reports;
 mod restore;
 mod secrets;
 mod services;
+mod settings;
 mod status;
 #[cfg(test)]
 mod tests;

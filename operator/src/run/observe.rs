@@ -21,14 +21,13 @@ use super::context::Operator;
 use super::credentials::Credentials;
 use super::members::{ConnectionSettings, Link, Responses, Target};
 use super::secrets::Material;
-use super::{accounts, admission, origins, pod_status, reports, restore, status, unreadable};
+use super::{accounts, origins, pod_status, reports, restore, settings, status, unreadable};
 use crate::api::{EtcdCluster, EtcdMember, EtcdRestore, Program, Release, Settings, names};
 use crate::objects::job;
 use crate::objects::pod::{Common, run_of};
 use crate::objects::volume::{VolumeRecord, bytes, has_other_target, is_copy};
 use crate::plan;
 use crate::plan::origins::Origins;
-use crate::plan::settings::KnownSettings;
 use crate::plan::versions::minor;
 use crate::plan::{
     Answer, Constraints, Grow, Member, Noted, Peer, PodFailureKind, PodState, Roster, Volume, Wanted, World,
@@ -125,7 +124,6 @@ pub fn is_of<K: Resource>(object: &K, cluster: &EtcdCluster) -> bool {
 pub struct Seen {
     pub world: World,
     pub constraints: Constraints,
-    pub settings: Box<KnownSettings>,
     pub origins: Origins,
     pub link: Option<Arc<Link>>,
     pub cluster_id: Option<u64>,
@@ -254,15 +252,38 @@ pub async fn observe(
         order: restore::order(cluster, objects),
     };
     world.identify_peers();
+    identify_settings(cluster, objects, material, &mut world);
     operator.remember(&cluster.uid().unwrap_or_default(), |memory| {
         memory.timers.update(&mut world, Instant::now())
     });
 
     let list = responses.list.map(|list| list.members).unwrap_or_default();
     let origins = origins::observe(operator, cluster, objects, &list);
-    let settings = Box::new(admission::known_settings(cluster, objects, &world));
-    let constraints = Constraints::new(&world, &settings, &origins);
-    Ok(Seen { world, constraints, settings, origins, link, cluster_id, credentials, problems })
+    let constraints = Constraints::new(&world, &origins);
+    Ok(Seen { world, constraints, origins, link, cluster_id, credentials, problems })
+}
+
+/// Finds the settings of the pods that operators up to 0.7.0 have created, which hold only a fingerprint.
+fn identify_settings(
+    cluster: &EtcdCluster,
+    objects: &Objects,
+    material: Option<&Material>,
+    world: &mut World,
+) {
+    for member in &mut world.members {
+        let Some(pod) = member.pod.as_mut().filter(|pod| pod.settings.is_none()) else { continue };
+        let object = objects.pods.iter().find(|pod| pod.name_any() == member.name);
+        let template = object.and_then(|pod| pod.annotations().get(names::TEMPLATE));
+
+        let mut stored =
+            member.served_settings.iter().chain([&world.wanted.settings]).chain(&world.noted.settings);
+        pod.settings =
+            stored.find(|settings| Some(&template_of(cluster, settings, material)) == template).cloned();
+    }
+}
+
+fn template_of(cluster: &EtcdCluster, settings: &Settings, material: Option<&Material>) -> String {
+    common(&settings.applied(cluster), &settings.release, material).template()
 }
 
 /// Returns for how long a member may not have served, according to the status that an earlier operator has written.
@@ -278,10 +299,16 @@ fn recorded_absence(record: &EtcdMember) -> Option<Duration> {
 fn noted(cluster: &EtcdCluster, material: Option<&Material>) -> Noted {
     let status = cluster.status.clone().unwrap_or_default();
     let available = status.conditions.iter().find(|condition| condition.type_ == "Available");
-    let settings = Settings::noted(cluster).filter(|_| is_complete(cluster, material));
+    let settings = Settings::noted(cluster).map(Arc::new);
     Noted {
-        template: settings
-            .map(|before| common(&before.applied(cluster), &before.release, material).template()),
+        template: match &settings {
+            Some(settings) if is_complete(cluster, material) => {
+                Some(template_of(cluster, settings, material))
+            }
+            _ => None,
+        },
+        settings,
+        last_move: status.last_move,
         epoch: status.epoch,
         release: status.release,
         born: status.cluster_id.is_some() || status.epoch > 1,
@@ -350,6 +377,7 @@ fn wanted(
     Wanted {
         size: usize::try_from(spec.size).unwrap_or(0),
         template: is_complete(cluster, material).then(|| common(cluster, now, material).template()),
+        settings: Arc::new(Settings::of(spec, now.clone())),
         own_image: spec.image.is_some(),
         filler: restore::point(cluster, objects, noted.epoch).map_or_else(String::new, |point| {
             job::template(cluster, &point, job::Tools::of(cluster, &images, has_old_tools))
@@ -424,6 +452,9 @@ fn member(
         pod: pod.map(|pod| self::pod(cluster, credentials, pod)),
         answer: None,
         absence: recorded_absence(record),
+        down_for: Duration::ZERO,
+        delay: Duration::ZERO,
+        served_settings: settings::of_member(record),
         name,
     }
 }
@@ -488,6 +519,7 @@ fn is_waiting_for_wrong_volume(
 
 fn pod(cluster: &EtcdCluster, credentials: &Credentials, pod: &Pod) -> plan::Pod {
     let annotation = |name: &str| pod.annotations().get(name).cloned().unwrap_or_default();
+    let age = pod.creation_timestamp().map(|created| Timestamp::now().duration_since(created.0));
     let mut seen = plan::Pod {
         uid: pod.uid().unwrap_or_default(),
         run: run_of(&annotation(names::RUN)),
@@ -496,6 +528,9 @@ fn pod(cluster: &EtcdCluster, credentials: &Credentials, pod: &Pod) -> plan::Pod
         state: pod_status::state(pod, Timestamp::now()),
         is_cut_off: pod_status::is_cut_off(pod),
         node: pod.spec.as_ref().and_then(|spec| spec.node_name.clone()),
+        age: age.and_then(|age| age.try_into().ok()).unwrap_or_default(),
+        settings: settings::of_pod(pod),
+        rejection: settings::rejection(pod),
     };
     if credentials.are_outdated_in(cluster, pod, &seen) {
         seen.template += " with outdated credentials";
@@ -564,6 +599,7 @@ fn answer(status: &pb::StatusResponse) -> Answer {
         revision: header.map_or(0, |header| header.revision),
         raft_index: status.raft_index,
         version: status.version.clone(),
+        has_peer: false,
     }
 }
 

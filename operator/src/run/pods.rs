@@ -9,14 +9,15 @@ use kube::ResourceExt as _;
 use super::act::{Outcome, StepContext};
 use super::observe::{common, is_of};
 use super::secrets::Missing;
-use super::{Failed, accounts, admission, credentials, restore};
-use crate::api::{EtcdMember, Program, Release, Settings, Start};
+use super::{Failed, accounts, credentials, restore, settings};
+use crate::api::{EtcdMember, Program, Release, Settings, Start, names};
 use crate::objects::credentials::ArchiveSecret;
 use crate::objects::job::{self, Archive};
 use crate::objects::pod::{DATA_DIR, Own};
 use crate::objects::promotion;
 use crate::objects::resource_quota::Excess;
 use crate::objects::volume::VolumeRecord;
+use crate::plan::settings::for_pod;
 use crate::plan::{Member, Run, raise_template};
 
 /// For how long a ResourceQuota may still count a pod that is gone.
@@ -47,18 +48,12 @@ impl StepContext<'_> {
             return self.create(&promotion::pod(self.cluster, record, image, template), is_of).await;
         }
 
-        if let Some((settings, rejection)) =
-            self.seen.settings.after_rejection(world, &self.seen.constraints, member)
-        {
-            let mut pod = self.member_pod(record, &settings, run, voter).await?;
-            admission::record_rejection(&mut pod, rejection);
-            return self.create(&pod, is_of).await;
-        }
-
-        let settings = self.seen.settings.requested(as_before);
-        let pod = self.member_pod(record, settings, run, voter).await?;
-        if member.voted && !member.is_overdue() {
-            self.await_quota(&pod).await;
+        let settings = for_pod(world, member, as_before);
+        let mut pod = self.member_pod(record, &settings, run, voter).await?;
+        match self.seen.constraints.fallback_cause(world, member) {
+            Some(rejection) => settings::record_rejection(&mut pod, rejection),
+            None if member.voted && !member.is_overdue() => self.await_quota(&pod).await,
+            None => {}
         }
         self.start(member, &pod, settings.release.clone()).await
     }
@@ -93,10 +88,10 @@ impl StepContext<'_> {
         created
     }
 
-    /// Returns the pod that a member would get after a restart.
-    pub(super) async fn replacement_pod(&self, name: &str, as_before: bool) -> Result<Pod, Failed> {
+    /// Returns the pod that a member would get from the spec.
+    pub(super) async fn replacement_pod(&self, name: &str) -> Result<Pod, Failed> {
         let record = self.record(name).expect("each observed member has an EtcdMember");
-        self.member_pod(record, self.seen.settings.requested(as_before), Run::Member, true).await
+        self.member_pod(record, &self.seen.world.wanted.settings, Run::Member, true).await
     }
 
     async fn member_pod(
@@ -119,6 +114,7 @@ impl StepContext<'_> {
                 && accounts::may_have_managed_users(self.operator, self.cluster, epoch).await?,
         };
         let mut pod = common(cluster, &settings.release, self.material).pod(&own);
+        pod.annotations_mut().insert(names::SETTINGS.to_owned(), settings::encode(settings));
 
         // Read the Secret again, because a pod that is created with the previous settings may use a different Secret
         // than the current spec.

@@ -1,7 +1,7 @@
 //! Tests single cases of rejected pods, re-created clusters and moved volumes.
 
 use operator::plan::copies::single_member;
-use operator::plan::{Constraints, Next, PodFailureKind, PodState, Source, Step, decide, restore_text};
+use operator::plan::{PodFailureKind, PodState, Source, restore_text};
 
 use super::settle;
 use super::world::Sim;
@@ -58,7 +58,6 @@ fn settings_that_fit_on_no_node_cost_one_member_even_after_a_crash() {
         let before = pods(&cluster.sim);
 
         crashed.iter().for_each(|name| cluster.sim.crash(name));
-        assert!(cluster.turns(1).says("keeps its earlier settings"));
         cluster.turns(20);
         assert_eq!(pods(&cluster.sim), before);
         assert_eq!(cluster.sim.running(), size - 1);
@@ -73,76 +72,30 @@ fn settings_that_fit_on_no_node_cost_one_member_even_after_a_crash() {
 fn a_correction_that_does_not_fit_either_costs_no_second_member() {
     let mut cluster = settled(3);
     cluster.sim.template = 1;
-    cluster.sim.lose_pod("demo-2");
     cluster.sim.shortage = Some(Shortage { settings: 1, room: 0 });
     cluster.turns(20);
     cluster.sim.fail("demo-3", PodFailureKind::Memory);
     cluster.turns(20);
-    let running = cluster.sim.pod_of("demo-1");
+    let others = ["demo-1", "demo-3"].map(|name| cluster.sim.pod_of(name));
 
     cluster.sim.template = 2;
     cluster.sim.shortage = Some(Shortage { settings: 2, room: 0 });
     cluster.turns(20);
 
-    assert_eq!(cluster.sim.pod_of("demo-1"), running);
+    assert_eq!(["demo-1", "demo-3"].map(|name| cluster.sim.pod_of(name)), others);
 }
 
 #[test]
-fn the_advice_brings_reverted_settings_to_a_crashing_member_while_the_quorum_holds() {
-    let mut cluster = settled(5);
-    cluster.sim.template = 1;
-    cluster.sim.lose_pod("demo-2");
-    cluster.turns(1);
-    cluster.sim.fail("demo-2", PodFailureKind::Memory);
-    cluster.sim.lose_pod("demo-5");
-    cluster.turns(1);
-    cluster
-        .sim
-        .unplace("demo-5", "1 node(s) had untolerated taint, 4 node(s) had volume node affinity conflict");
-
-    cluster.sim.template = 0;
-    assert!(cluster.turns(10).says("delete the pod demo-2"));
-
-    cluster.sim.lose_pod("demo-2");
-    cluster.turns(10);
-    assert_eq!(cluster.sim.running(), 4);
-}
-
-#[test]
-fn without_a_quorum_new_pod_settings_wait_for_a_terminating_pod_unless_its_node_is_lost() {
+fn new_settings_reach_a_crashing_member_while_the_node_of_another_is_lost() {
     let mut cluster = settled(3);
-    cluster.sim.template = 1;
-    cluster.sim.crash("demo-1");
-    cluster.sim.crash("demo-2");
-
-    let next = |stuck, is_cut_off| {
-        let mut world = cluster.sim.world();
-        assert!(world.is_without_quorum());
-        let pod = world.members[0].pod.as_mut().unwrap();
-        pod.state = PodState::Leaving { stuck };
-        pod.is_cut_off = is_cut_off;
-
-        decide(&world, &Constraints::default())
-    };
-
-    assert!(matches!(next(false, false), Next::Wait(_)));
-    assert!(matches!(next(true, false), Next::Do(Step::DeletePod { .. }, _)));
-    assert!(matches!(next(false, true), Next::Do(Step::DeletePod { .. }, _)));
-}
-
-#[test]
-fn the_advice_brings_new_settings_to_a_crashing_member_while_the_node_of_another_is_lost() {
-    let mut cluster = settled(3);
-    cluster.sim.template = 1;
-    cluster.sim.lose_pod("demo-1");
-    cluster.turns(1);
     cluster
         .sim
         .unplace("demo-1", "1 node(s) had untolerated taint, 2 node(s) had volume node affinity conflict");
+    cluster.sim.away = vec!["demo-1".to_owned()];
     cluster.sim.fail("demo-3", PodFailureKind::Memory);
-    assert!(cluster.turns(10).says("delete the pod demo-3"));
+    cluster.turns(10);
 
-    cluster.sim.lose_pod("demo-3");
+    cluster.sim.template = 1;
     cluster.turns(10);
     assert!(cluster.sim.has_quorum());
 }
@@ -155,13 +108,12 @@ fn nodes_that_take_no_new_pod_cost_one_member_even_after_a_crash() {
     ] {
         let mut cluster = settled(3);
         cluster.sim.template = 1;
-        cluster.sim.lose_pod("demo-1");
-        cluster.turns(1);
-        cluster.sim.unplace("demo-1", verdict);
+        cluster.turns(3);
+        cluster.sim.unplace("demo-2", verdict);
         let before = pods(&cluster.sim);
 
-        cluster.sim.crash("demo-2");
-        assert!(cluster.turns(1).says("keeps its earlier settings"));
+        cluster.sim.crash_for("demo-1", 15);
+        assert!(cluster.turns(10).says("keeps its earlier settings"));
         cluster.turns(20);
         assert_eq!(pods(&cluster.sim), before);
         assert!(cluster.sim.has_quorum());

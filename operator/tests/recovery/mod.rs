@@ -1,7 +1,7 @@
 //! Tests recoveries: seeded sequences of user actions and faults, and single cases of each kind.
 
 use std::collections::BTreeSet;
-use std::panic::catch_unwind;
+use std::panic::{RefUnwindSafe, catch_unwind};
 use std::time::{Duration, Instant};
 
 use operator::plan::safety::drain_obstacle;
@@ -9,6 +9,7 @@ use operator::plan::{Next, PodState, Source, Step, Timers, World, next, report};
 
 use super::settle;
 use super::world::Sim;
+use super::world::edits::Edits;
 use super::world::sequence::{Faults, Sequence};
 
 /// Higher seeds that reach rare combinations, such as the loss of a node during a download.
@@ -35,14 +36,22 @@ fn sequences_with_full_nodes_and_copied_volumes_do_so_too() {
     run_seeds(Faults::Crowding, &[128, 202]);
 }
 
+#[test]
+fn edits_and_crashes_end_no_quorum_that_a_stateful_set_keeps() {
+    for_each_seed(&[], Edits::run);
+}
+
 fn run_seeds(faults: Faults, rare: &[u64]) {
+    for_each_seed(rare, |seed| Sequence::run(seed, faults));
+}
+
+fn for_each_seed(rare: &[u64], run: impl Fn(u64) + RefUnwindSafe) {
     let count = std::env::var("SEEDS").map_or(100, |count| count.parse().expect("SEEDS is a number"));
     let seeds: Vec<u64> = match std::env::var("SEED") {
         Ok(list) => list.split(',').map(|seed| seed.parse().expect("SEED is a list of numbers")).collect(),
         Err(_) => (1..=count).chain(rare.iter().copied()).collect(),
     };
-    let failed: Vec<_> =
-        seeds.into_iter().filter(|seed| catch_unwind(|| Sequence::run(*seed, faults)).is_err()).collect();
+    let failed: Vec<_> = seeds.into_iter().filter(|seed| catch_unwind(|| run(*seed)).is_err()).collect();
 
     assert!(failed.is_empty(), "failed seeds: {failed:?}");
 }

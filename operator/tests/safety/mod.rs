@@ -5,7 +5,7 @@ use std::time::Duration;
 use doctor::Seen;
 use doctor::state::{Health, MemberReport, Quarantine};
 use operator::plan::safety::drain_obstacle;
-use operator::plan::{Constraints, Grow, Next, PodFailureKind, Source, Step, Volume, World, next, report};
+use operator::plan::{Grow, Next, PodFailureKind, Source, Step, Volume, World, next, report};
 
 use super::world::Sim;
 use super::{settle, wait};
@@ -68,6 +68,7 @@ fn a_restart_is_an_eviction_unless_the_cluster_has_no_budget() {
     for size in 1..=5 {
         let mut sim = settled(size);
         sim.template += 1;
+        sim.turn();
 
         let Next::Do(step, _) = sim.plan() else { panic!("nothing is restarted") };
         assert_eq!(matches!(step, Step::EvictPod { .. }), size > 2, "{step:?}");
@@ -507,23 +508,15 @@ fn an_unready_leader_stays_while_the_followers_cannot_elect_another() {
 }
 
 #[test]
-fn an_unschedulable_pod_brings_no_advice_to_delete_a_pod_that_might_not_start_again() {
-    for (obstacle, advises_deletion) in [("", true), ("its files have been deleted or moved", false)] {
+fn a_running_member_that_might_not_start_again_is_not_moved_for_being_unready() {
+    for (obstacle, moves) in [("", true), ("its files have been deleted or moved", false)] {
         let mut sim = settled(3);
         give(&mut sim, "demo-2", Health { restart_obstacle: obstacle.to_owned(), ..Health::default() });
-        // Unlike real members, simulated ones report only while they have a quorum.
-        let state = sim.world().state;
-
+        sim.fail_probe("demo-2", 100);
         sim.template = 1;
-        for name in ["demo-1", "demo-3"] {
-            sim.lose_pod(name);
-            sim.turn();
-            sim.unplace(name, "3 node(s) were unschedulable");
-        }
 
-        let problems = Constraints::default().problems(&World { state, ..sim.world() });
-        let is_advised = problems.iter().any(|problem| problem.message.contains("delete the pod demo-2"));
-        assert_eq!(is_advised, advises_deletion, "{problems:?}");
+        wait(&mut sim);
+        assert_eq!(sim.settings_of("demo-2") == Some(1), moves);
     }
 }
 

@@ -1,7 +1,8 @@
 //! The simulated ResourceQuota and admission policies.
 
-use operator::plan::admission::{Replacement, rejection};
+use operator::plan::admission::rejection;
 use operator::plan::report::Problem;
+use operator::plan::settings::for_pod;
 use operator::plan::{Constraints, Run, Step, World};
 
 use super::{Sim, template_of};
@@ -66,8 +67,8 @@ impl Sim {
         Err(rejection("a pod", &error))
     }
 
-    pub(super) fn dry_run(&self, pod: &Replacement) -> Result<(), Problem> {
-        self.admit(&template_of(self.known_settings().requested(pod.as_before)), true)
+    pub(super) fn dry_run(&self) -> Result<(), Problem> {
+        self.admit(&self.wanted_template(), true)
     }
 
     /// Passes a step through admission. A pod with its member's last working settings is created here.
@@ -81,14 +82,13 @@ impl Sim {
             return Err(rejection("a PVC", "denied by a policy"));
         }
         let Step::CreatePod { name, as_before, voter, .. } = step else { return Ok(()) };
-        let known = self.known_settings();
         let member = world.member(name).expect("it exists");
-        let Some((settings, rejection)) = known.after_rejection(world, constraints, member) else {
-            return self.admit(&template_of(known.requested(*as_before)), false);
-        };
-
+        let settings = for_pod(world, member, *as_before);
         self.admit(&template_of(&settings), false)?;
-        self.create_pod(name, Run::Member, *voter, &settings, Some(rejection));
+
+        if let Some(rejection) = constraints.fallback_cause(world, member) {
+            self.create_pod(name, Run::Member, *voter, &settings, Some(rejection));
+        }
         Ok(())
     }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use operator::plan::{Change, Doing, Note, PodState, Run, Step, World};
 
 use super::sequence::{Status, TURN};
-use super::{Disk, Sim, truth};
+use super::{Disk, Process, Sim, truth};
 
 /// How long the status may stay `Healthy` during a fault.
 const REPORT_LIMIT: Duration = Duration::from_secs(60);
@@ -22,6 +22,8 @@ pub(super) struct Invariants {
     replaced: Option<usize>,
     /// The voters that the operator has stopped for a restart, while nothing else happens.
     restarted: Vec<String>,
+    /// The member that a corrected or reverted spec may reach, whatever the state of the others.
+    last_restarted: Option<String>,
 }
 
 pub(super) fn require(holds: bool, violation: &'static str) -> Checked {
@@ -62,7 +64,9 @@ impl Invariants {
             Step::DeletePod { name, .. } | Step::EvictPod { name, .. }
                 if doing.text.contains("restart") && !is_unused && sim.would_run(name) =>
             {
-                check_room(sim, name)?;
+                if self.last_restarted.as_ref() != Some(name) {
+                    check_second_member(sim, name)?;
+                }
                 self.restarted.push(name.clone());
             }
             Step::Promote { id, .. } => check_promotion(sim, *id)?,
@@ -81,6 +85,7 @@ impl Invariants {
             Step::DeletePod { name, .. } | Step::EvictPod { name, .. } => Some(name),
             _ => None,
         };
+        self.last_restarted = stopped.cloned().or(self.last_restarted.take());
         if stopped.is_some_and(|name| sim.allowed_stops.contains(name)) {
             return Ok(());
         }
@@ -173,17 +178,24 @@ fn check_undoable(sim: &Sim) -> Checked {
     require(!is_at_risk || lasts, "a recovery destroys the last copy within reach")
 }
 
-/// Only a restart shows that the nodes lack room for new settings. That may cost one member, but no second.
-fn check_room(sim: &Sim, stopped: &String) -> Checked {
+/// Only a restart shows that new settings are bad. That may cost one voter, but no second that would run.
+fn check_second_member(sim: &Sim, stopped: &String) -> Checked {
     let template = sim.wanted_template();
-    let is_known = sim.pods.values().any(|pod| pod.template == template && pod.waits_for_room());
+    let has_failed = |(name, pod): (&String, &Process)| {
+        let is_bad = pod.waits_for_room() || (sim.stage(name).is_some() && sim.live(name).is_none());
+        let is_voter =
+            sim.records.get(name).is_some_and(|record| record.voted && record.epoch == sim.noted.epoch);
+        is_voter && pod.template == template && is_bad
+    };
+    // While no member runs, settings that only cut a member off from its peers seem to work.
+    let has_witness = sim.pods.keys().any(|name| sim.live(name).is_some());
 
     require(
-        !is_known
-            || !sim.lacks_room(&template)
+        !sim.pods.iter().any(has_failed)
+            || !has_witness
             || sim.pods[stopped].template == template
             || sim.allowed_stops.contains(stopped),
-        "a second member is stopped for a pod that fits on no node",
+        "a second member is stopped for settings that do not work",
     )
 }
 

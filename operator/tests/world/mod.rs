@@ -3,27 +3,33 @@
 
 pub mod admission;
 mod advice;
+pub mod edits;
+pub mod flaws;
 mod invariants;
 mod neighbours;
 pub mod nodes;
 mod reconciler;
 mod reports;
 pub mod sequence;
+mod stateful_set;
 mod truth;
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use doctor::state::Health;
 use operator::api::{PodSettings, Program, Release, Settings, Start};
 use operator::plan::origins::gives_own_urls;
-use operator::plan::settings::Rejection;
+use operator::plan::settings::{Rejection, for_pod};
 use operator::plan::versions::{Images, minor};
 use operator::plan::{
     Adoption, Answer, Change, Epoch, Grow, Member, Next, Note, Noted, Peer, Pod, PodFailure, PodFailureKind,
     PodState, RestoreRequest, RolloutSlots, Roster, Run, Source, Step, Volume, Wanted, World, next,
     raise_template, report,
 };
+
+use flaws::{Flaw, Stage};
 
 /// A xorshift generator, so that a seed reproduces a run.
 pub struct Random(pub u64);
@@ -56,7 +62,7 @@ pub struct Record {
     /// The epoch at whose end it was the leader.
     last_led: Option<Epoch>,
     /// The settings with which it last served.
-    last_settings: Option<Settings>,
+    last_settings: Option<Arc<Settings>>,
 }
 
 #[derive(Clone, Debug)]
@@ -93,6 +99,7 @@ struct Process {
     uid: u64,
     run: Run,
     template: String,
+    settings: Option<Arc<Settings>>,
     release: Release,
     voter: bool,
     /// Whether it may bootstrap a cluster on an empty volume.
@@ -133,6 +140,8 @@ pub struct Sim {
     pub seed: u64,
     pub size: usize,
     pub template: u32,
+    newest_template: u32,
+    pub flaws: Vec<Flaw>,
     pub bad_template: Option<u32>,
     /// Only volumes of the class `fast` get a disk.
     pub class: String,
@@ -199,8 +208,6 @@ pub struct Sim {
     is_adopting: bool,
     wanted: Release,
     noted: Noted,
-    /// The last settings with which a member served.
-    served: Option<Settings>,
     noted_version: u64,
     pub records: BTreeMap<String, Record>,
     pub volumes: BTreeMap<String, Disk>,
@@ -226,6 +233,16 @@ fn template_of(settings: &Settings) -> String {
     format!("{} {:?}", number.expect("all settings have one"), settings.release)
 }
 
+/// Describes a step for the log of a failed test.
+fn describe(step: &Step) -> String {
+    match step {
+        Step::ChangeMember { name, change: Change::Served(settings) } => {
+            format!("{name} has served with {}", template_of(settings))
+        }
+        _ => format!("{step:?}"),
+    }
+}
+
 fn images() -> Images {
     Images { retcd: "retcd".to_owned(), etcd: "etcd:{version}".to_owned() }
 }
@@ -236,6 +253,8 @@ impl Sim {
             seed: 0,
             size,
             template: 0,
+            newest_template: 0,
+            flaws: Vec::new(),
             bad_template: None,
             class: "fast".to_owned(),
             bad_release: None,
@@ -277,7 +296,6 @@ impl Sim {
             is_adopting: false,
             wanted: images().release(Program::Retcd, "3.7", None),
             noted: Noted::default(),
-            served: None,
             noted_version: 0,
             records: BTreeMap::new(),
             volumes: BTreeMap::new(),
@@ -337,7 +355,7 @@ impl Sim {
     /// Deletes the EtcdCluster with `--cascade=orphan` and creates it again. Its members keep running.
     pub fn lose_status(&mut self) {
         self.orders.clear();
-        (self.noted, self.served) = (Noted::default(), None);
+        self.noted = Noted::default();
         self.noted_version = self.next_id();
     }
 
@@ -366,13 +384,19 @@ impl Sim {
         let pod = self.pods.get(name)?;
         let runs = matches!(pod.state, PodState::Running { .. } | PodState::Leaving { .. });
         let is_slow = self.slow_template.is_some_and(|slow| pod.template.starts_with(&format!("{slow} ")));
-        let runs = runs && !pod.run.is_job() && !is_slow && !pod.is_dead;
+        let is_cut_off = pod.is_dead || matches!(self.stage(name), Some(Stage::Hangs | Stage::IsIsolated));
+        let runs = runs && !pod.run.is_job() && !is_slow && !is_cut_off;
         self.volumes.get(name)?.data.filter(|_| runs)
     }
 
     fn is_up(&self, cluster: usize, id: u64) -> bool {
         let row = &self.clusters[cluster].peers[&id];
         row.foreign || self.live(&row.name).is_some_and(|data| (data.cluster, data.id) == (cluster, id))
+    }
+
+    fn has_peer(&self, data: Data) -> bool {
+        let mut others = self.clusters[data.cluster].peers.keys().filter(|id| **id != data.id);
+        others.any(|id| self.is_up(data.cluster, *id) && !self.is_cut(data.id, *id))
     }
 
     fn leads_to_majority(&self, cluster: usize) -> bool {
@@ -602,6 +626,11 @@ impl Sim {
     }
 
     fn start(&mut self, name: &str) {
+        if let Some(state) = self.flawed_state(name) {
+            self.pods.get_mut(name).expect("it exists").state = state;
+            return;
+        }
+
         let pod = self.pods[name].clone();
         if pod.state != PodState::Down(None) {
             return;
@@ -770,7 +799,7 @@ impl Sim {
     pub fn plan(&mut self) -> Next {
         let next = next(&self.world());
         if let Next::Do(step, doing) = &next {
-            self.story.push(format!("{step:?}: {}", doing.text));
+            self.story.push(format!("{}: {}", describe(step), doing.text));
             self.story.drain(..self.story.len().saturating_sub(15));
         }
         next
@@ -811,6 +840,9 @@ impl Sim {
                 run: pod.run,
                 template: pod.template.clone(),
                 voter: pod.voter,
+                age: Duration::ZERO,
+                settings: pod.settings.clone(),
+                rejection: pod.rejected.clone(),
                 is_cut_off: pod.is_dead,
                 node: disk.and_then(|disk| disk.node.clone()),
                 state: match pod.state {
@@ -823,14 +855,18 @@ impl Sim {
                     ref other => other.clone(),
                 },
             });
-            let answer = self.live(name).filter(|_| self.is_asked(name)).map(|data| {
-                let leader = self.leads_to_majority(data.cluster).then(|| self.clusters[data.cluster].leader);
+            let is_isolated = self.stage(name) == Some(Stage::IsIsolated);
+            let data = if is_isolated { disk.and_then(|disk| disk.data) } else { self.live(name) };
+            let answer = data.filter(|_| self.is_asked(name)).map(|data| {
+                let has_leader = !is_isolated && self.leads_to_majority(data.cluster);
+                let leader = has_leader.then(|| self.clusters[data.cluster].leader);
                 let revision = i64::try_from(data.index).expect("it is small");
                 Answer {
                     id: data.id,
                     leader: leader.unwrap_or(0),
                     revision,
                     raft_index: data.index,
+                    has_peer: !is_isolated && self.has_peer(data),
                     ..Answer::default()
                 }
             });
@@ -850,6 +886,10 @@ impl Sim {
                 absence: (record.voted
                     && !self.live(name).is_some_and(|data| self.serves(data.cluster, data.id)))
                 .then_some(self.absence),
+                // Only a `Sequence` measures time. Without one, each fault counts as a lasting one.
+                down_for: if self.live(name).is_some() { Duration::ZERO } else { Duration::MAX },
+                delay: Duration::ZERO,
+                served_settings: record.last_settings.clone(),
                 leaving: record.leaving,
                 is_last_leader: record.last_led == Some(record.epoch),
                 release: disk.and_then(|disk| disk.release.clone()),
@@ -867,6 +907,7 @@ impl Sim {
             wanted: Wanted {
                 size: self.size,
                 release: self.wanted.clone(),
+                settings: Arc::new(self.settings()),
                 own_image: false,
                 images: images(),
                 template: Some(self.wanted_template()),
@@ -994,8 +1035,9 @@ impl Sim {
             Step::Note(Note::Adopted) => self.is_adopting = false,
             Step::Note(Note::Served) => {
                 self.noted.template = Some(self.wanted_template());
-                self.served = Some(self.settings());
+                self.noted.settings = Some(Arc::new(self.settings()));
             }
+            Step::Note(Note::Move(last)) => self.noted.last_move = Some(last.clone()),
             Step::Note(Note::Release(release)) => self.noted.release = Some(release.clone()),
             Step::CreateMember { name, epoch, start, restore } => {
                 self.records.entry(name.clone()).or_insert(Record {
@@ -1044,6 +1086,7 @@ impl Sim {
                             (false, outcome.clone().err(), None);
                     }
                     Change::Leave => record.leaving = true,
+                    Change::Served(settings) => record.last_settings = Some(settings.clone()),
                     Change::Joinable => record.alone = false,
                     Change::LastLeader(leads) => record.last_led = leads.then_some(record.epoch),
                 }
@@ -1089,7 +1132,9 @@ impl Sim {
             Step::GrowVolume { .. } => {}
             Step::DeleteVolume { name, uid } => self.delete_volume(name, uid),
             Step::CreatePod { name, run, voter, as_before } => {
-                let settings = self.known_settings().requested(*as_before).clone();
+                let world = self.world();
+                let Some(member) = world.member(name) else { return };
+                let settings = for_pod(&world, member, *as_before);
                 self.create_pod(name, *run, *voter, &settings, None);
             }
             Step::DeletePod { name, uid } | Step::EvictPod { name, uid } => {
@@ -1113,7 +1158,7 @@ impl Sim {
         name: &str,
         run: Run,
         voter: bool,
-        settings: &Settings,
+        settings: &Arc<Settings>,
         rejected: Option<Rejection>,
     ) {
         let uid = self.next_id();
@@ -1138,6 +1183,7 @@ impl Sim {
             uid,
             run,
             template,
+            settings: (!run.is_job()).then(|| settings.clone()),
             release,
             voter,
             begins: is_first && is_new && !self.world().is_born(),

@@ -79,9 +79,13 @@ impl Sim {
 
     /// Kills a member that the kubelet is going to restart.
     pub fn crash(&mut self, name: &str) {
-        let pod = &self.pods[name];
+        self.crash_for(name, BACKOFF_TURNS);
+    }
+
+    pub fn crash_for(&mut self, name: &str, turns: u64) {
+        let Some(pod) = self.pods.get(name) else { return };
         if pod.run == Run::Member && !pod.is_dead && matches!(pod.state, PodState::Running { .. }) {
-            self.backoffs.push((pod.uid, self.turns + BACKOFF_TURNS));
+            self.backoffs.push((pod.uid, self.turns + turns));
             self.fail(name, PodFailureKind::Crash);
         }
     }

@@ -3,7 +3,6 @@
 
 use operator::plan::admission::replacements;
 use operator::plan::origins::{Origins, Update, VolumeOrigin};
-use operator::plan::settings::KnownSettings;
 use operator::plan::{Constraints, Failures, Next, World, decide};
 
 use super::Sim;
@@ -17,7 +16,7 @@ impl Sim {
         degraded: &str,
     ) -> (Next, Constraints) {
         let origins = self.origins();
-        let mut constraints = Constraints::new(world, &self.known_settings(), &origins);
+        let mut constraints = Constraints::new(world, &origins);
         constraints.failures = failures.clone();
         constraints.apply(world);
 
@@ -26,37 +25,11 @@ impl Sim {
         }
 
         for pod in replacements(world, &decide(world, &constraints), degraded) {
-            if constraints.add_dry_run(&pod.name, self.dry_run(&pod), |_| self.quota_held(&pod.stopped)) {
+            if constraints.add_dry_run(&pod.name, self.dry_run(), |_| self.quota_held(&pod.stopped)) {
                 self.pods.get_mut(&pod.name).expect("it has the record").rejected = None;
             }
         }
         (decide(world, &constraints), constraints)
-    }
-
-    pub(super) fn known_settings(&self) -> KnownSettings {
-        let own = self
-            .records
-            .iter()
-            .filter_map(|(name, record)| Some((name.clone(), record.last_settings.clone()?)));
-        let rejections =
-            self.pods.iter().filter_map(|(name, pod)| Some((name.clone(), pod.rejected.clone()?)));
-
-        KnownSettings {
-            current: self.settings(),
-            served: self.served.clone(),
-            own: own.collect(),
-            rejections: rejections.collect(),
-        }
-    }
-
-    pub(super) fn record_settings(&mut self) {
-        let world = self.world();
-        let known = self.known_settings();
-        let (settings, members) = known.to_record(&world);
-
-        for member in members {
-            self.records.get_mut(&member.name).expect("it exists").last_settings = Some(settings.clone());
-        }
     }
 
     fn origins(&self) -> Origins {

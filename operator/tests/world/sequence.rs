@@ -8,7 +8,7 @@ use operator::plan::report::{self, Finding};
 use operator::plan::{Failures, Next, Source, Timers, World, kstatus, restore_text};
 
 use super::invariants::Invariants;
-use super::{Random, Sim};
+use super::{Random, Sim, describe};
 
 pub(super) const TURN: Duration = Duration::from_secs(5);
 const ACTIONS: usize = 8;
@@ -33,6 +33,8 @@ pub enum Faults {
 #[derive(Debug)]
 pub struct Status {
     conditions: Vec<Finding>,
+    /// `Reconciling` or `Stalled`.
+    change: Option<Finding>,
     /// The message of the open EtcdRestore.
     pub restore: Option<String>,
 }
@@ -44,13 +46,11 @@ impl Status {
 
     /// Returns the reason of `Stalled`, if that condition is present.
     pub fn stalled(&self) -> Option<&'static str> {
-        kstatus::condition(&self.conditions)
-            .filter(|finding| finding.kind == "Stalled")
-            .map(|finding| finding.reason)
+        self.change.as_ref().filter(|finding| finding.kind == "Stalled").map(|finding| finding.reason)
     }
 
     pub fn says(&self, words: &str) -> bool {
-        let messages = self.conditions.iter().map(|finding| &finding.message);
+        let messages = self.conditions.iter().chain(&self.change).map(|finding| &finding.message);
         messages.chain(&self.restore).any(|message| message.contains(words))
     }
 }
@@ -123,6 +123,12 @@ impl Sequence {
         sequence.recover();
     }
 
+    /// Notes what the user has done.
+    pub(super) fn record(&mut self, action: String) {
+        self.log.push(action);
+        self.invariants.user_acted();
+    }
+
     pub fn restart_operator(&mut self) {
         self.timers = Timers::default();
         self.invariants.operator_restarted();
@@ -147,7 +153,9 @@ impl Sequence {
             let mut world = self.observe();
             let (next, constraints) = self.sim.decide(&mut world, &failures, self.degraded);
             let conditions = report::conditions(&world, &next, false, &constraints.problems(&world));
-            let status = Status { conditions, restore: world.order.is_some().then(|| restore_text(&world)) };
+            let change = kstatus::of_cluster(&world, &conditions);
+            let status =
+                Status { conditions, change, restore: world.order.is_some().then(|| restore_text(&world)) };
 
             if let Next::Do(step, _) = &next
                 && let Err(problem) = self.sim.submit(step, &world, &constraints)
@@ -158,13 +166,12 @@ impl Sequence {
 
             let mut result = self.invariants.check_status(&self.sim, &status);
             if let Next::Do(step, doing) = &next {
-                self.log.push(format!("  {step:?}"));
+                self.log.push(format!("  {}: {}", self.sim.turns, describe(step)));
                 result = result.and(self.invariants.take(&mut self.sim, step, doing));
             }
             if let Err(violation) = self.invariants.check_restart(&world).and(result) {
                 self.fail(violation, &status);
             }
-            self.sim.record_settings();
             self.degraded = status.condition("Degraded").reason;
             return status;
         }
@@ -174,6 +181,9 @@ impl Sequence {
         let mut world = self.sim.world();
         for member in &mut world.members {
             member.absence = self.absent_since.get(&member.name).map(|since| self.now - *since);
+            if let Some((pod, process)) = member.pod.as_mut().zip(self.sim.pods.get(&member.name)) {
+                pod.age = TURN * u32::try_from(self.sim.turns - process.created).expect("it is small");
+            }
         }
         self.timers.update(&mut world, self.now);
         let absent =
@@ -273,7 +283,7 @@ impl Sequence {
         }
     }
 
-    fn fail(&self, violation: &str, status: &Status) -> ! {
+    pub(super) fn fail(&self, violation: &str, status: &Status) -> ! {
         panic!("seed {}: {violation}\n{}\n{status:?}", self.sim.seed, self.log.join("\n"))
     }
 }

@@ -2029,10 +2029,23 @@ spec:
                   spec.epoch has this value run.
                 format: int32
                 type: integer
+              lastMove:
+                description: The member that was last chosen to get the settings in the spec.
+                nullable: true
+                properties:
+                  member:
+                    description: The name of the member.
+                    type: string
+                  pending:
+                    description: Whether its pod is still to be replaced. Other members' new pods get the settings with which they last served.
+                    type: boolean
+                required:
+                - member
+                - pending
+                type: object
+                x-kubernetes-preserve-unknown-fields: true
               lastSettings:
-                description: |-
-                  The last settings with which a member served, as JSON. If members fail to start with newer settings, the
-                  operator re-creates lost pods with these settings.
+                description: The last settings with which a member served, as JSON. New members start with these settings.
                 nullable: true
                 type: string
               leader:

@@ -5,6 +5,9 @@ use super::*;
 /// The stored formats of release 0.7.0.
 const LAST_SETTINGS: &str = r#"{"version":1,"settings":{"release":{"program":"retcd","version":"3.7","image":"retcd:0"},"flags":{"log-level":"old"}}}"#;
 const REJECTED: &str = r#"{"version":1,"template":"TEMPLATE","message":"denied"}"#;
+/// The stored format of release 0.8.0.
+const POD_SETTINGS: &str =
+    r#"{"version":1,"settings":{"release":{"program":"retcd","version":"3.7","image":"retcd:1"}}}"#;
 
 fn pod(server: &Server) -> Value {
     server.all("pods")["demo-1"].clone()
@@ -90,4 +93,40 @@ async fn a_stored_rejection_holds_only_for_its_settings() {
     server.change("etcdclusters", "demo", &json!({"spec": {"flags": {"log-level": "new"}}}));
     assert!(reconcile_once(&server).await);
     assert_ne!(pod(&server), before);
+}
+
+/// Operators up to 0.7.0 put no settings on pods.
+#[tokio::test(start_paused = true)]
+async fn the_pod_of_an_earlier_operator_stays_and_counts_as_moved() {
+    let server = changed(json!({})).await;
+    assert_eq!(pod(&server)["metadata"]["annotations"]["retcd.io/settings"], POD_SETTINGS);
+
+    let metadata =
+        json!({"annotations": {"retcd.io/settings": null}, "creationTimestamp": "2026-01-01T00:00:00Z"});
+    server.change("pods", "demo-1", &json!({"metadata": metadata}));
+    server.change("etcdmembers", "demo-1", &json!({"status": {"notServingSince": "2026-01-01T00:00:00Z"}}));
+    let before = pod(&server);
+    assert!(reconcile_once(&server).await);
+
+    assert_eq!(pod(&server), before);
+    let (reason, message) = condition(&server, "Stalled");
+    assert!(reason == "Crashing" && message.contains("exited with code 137"), "{reason}: {message}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_missing_pod_gets_the_spec_only_during_a_recorded_move() {
+    for (last_move, level) in [
+        (json!(null), "old"),
+        (json!({"member": "demo-1", "pending": false}), "old"),
+        (json!({"member": "demo-1", "pending": true}), "new"),
+    ] {
+        let server = changed(json!({"flags": {"log-level": "new"}})).await;
+        server.change("etcdclusters", "demo", &json!({"status": {"lastMove": last_move}}));
+        server.remove("pods", "demo-1");
+        // Only the first pod is of interest: the operator may move the member afterwards.
+        server.admit(|_, is_dry_run| is_dry_run.then(|| "denied".to_owned()));
+        assert!(reconcile_once(&server).await);
+
+        assert!(pod(&server)["spec"].to_string().contains(&format!("--log-level={level}")));
+    }
 }

@@ -1,0 +1,297 @@
+//! Moves members to the spec. The rule does not depend on why a pod fails:
+//!
+//! - A move is recorded in the cluster's status, and then the member's pod is replaced.
+//! - No second member moves until the first is up. The first can move again, to a corrected or reverted spec.
+//! - A member that fails moves first. The others wait for a rolling restart, which needs all voters.
+//! - Only the annotation `allow-stop` overrides this.
+
+use std::time::Duration;
+
+use doctor::state::Action;
+use types::quorum;
+
+use super::report::Problem;
+use super::settings::{are_unproven, is_move_pending};
+use super::step::{Doing, Note, Step, Why, doing};
+use super::world::{Member, Peer, Pod, Roster, Run, World};
+use super::{Constraints, Decision, admission, pods, problems, safety, versions};
+use crate::api::{Move, names};
+
+/// A member that is down for this long keeps failing. The kubelet restarts a container sooner after its first crashes.
+const FAILURE_LIMIT: Duration = Duration::from_secs(40);
+/// A change is stalled when a moved member has been down for this long.
+const STALL_LIMIT: Duration = Duration::from_secs(180);
+
+/// Returns whether a member serves or, without a quorum, runs and answers its peers.
+pub(super) fn is_up(world: &World, member: &Member) -> bool {
+    if !world.is_without_quorum() {
+        return world.serves(member) && member.answer.is_some();
+    }
+    let Some((answer, pod)) = member.answer.as_ref().zip(member.pod.as_ref()) else { return false };
+    let others = other_voters(world, member).count();
+    let running = other_voters(world, member).filter(|other| other.answer.is_some()).count();
+
+    if quorum::is_reached(running + 1, others + 1) {
+        // Enough members run, so they lack more than a quorum.
+        false
+    } else if running > 0 {
+        answer.has_peer
+    } else {
+        // There is no peer to answer. But a pod that has had peers, and has not served with them, has failed.
+        !are_unproven(world, member)
+            || other_voters(world, member).all(|other| other.absence >= Some(pod.age))
+    }
+}
+
+fn other_voters<'a>(world: &'a World, member: &'a Member) -> impl Iterator<Item = &'a Member> {
+    world.current().filter(|other| other.voted && other.name != member.name && !world.was_removed(other))
+}
+
+/// Returns whether a member has been moved in a change that is not complete.
+fn is_moved(world: &World, member: &Member) -> bool {
+    match &member.pod {
+        _ if are_unproven(world, member) => true,
+        Some(_) if !is_outdated(world, member) => world.current().any(|other| is_outdated(world, other)),
+        _ => is_move_pending(world, member),
+    }
+}
+
+fn is_outdated(world: &World, member: &Member) -> bool {
+    let is_other = |pod: &Pod| world.wanted.template.as_ref().is_some_and(|wanted| *wanted != pod.template);
+    member.pod.as_ref().is_some_and(|pod| is_other(pod) && !pod.run.is_job())
+}
+
+/// Returns whether a member's pod is outdated only in what is always current, such as the trusted CAs.
+fn has_spec(world: &World, member: &Member) -> bool {
+    member.pod.as_ref().is_some_and(|pod| pod.settings.as_ref() == Some(&world.wanted.settings))
+}
+
+fn is_last_moved(world: &World, member: &Member) -> bool {
+    world.noted.last_move.as_ref().is_some_and(|last| last.member == member.name)
+}
+
+/// Returns the moved voter that must be up before `member` moves.
+fn awaited<'a>(world: &'a World, member: &'a Member) -> Option<&'a Member> {
+    if are_unproven(world, member) || is_last_moved(world, member) || safety::is_allowed(world, &member.name)
+    {
+        return None;
+    }
+
+    // A restarted member may be unable to answer peers that still trust an earlier CA.
+    let suffices =
+        |other: &Member| is_up(world, other) || (has_spec(world, member) && other.answer.is_some());
+    other_voters(world, member).find(|other| is_moved(world, other) && !suffices(other))
+}
+
+/// Returns the next step in replacing a member's pod with one that has the spec. `stop` ends the current pod.
+pub(super) fn move_member(world: &World, member: &Member, stop: Step, doing: Doing) -> Option<Decision> {
+    if is_move_pending(world, member) {
+        return Some(Decision::Do(stop, doing));
+    }
+    // The status holds one move, and that one needs it until its pod is created.
+    if world
+        .current()
+        .any(|other| is_move_pending(world, other) && other.is_stopping() && !other.is_on_lost_node())
+    {
+        return None;
+    }
+
+    let note = Note::Move(Move { member: member.name.clone(), pending: true });
+    Some(Decision::Do(Step::Note(note), doing))
+}
+
+/// Ends a pending move whose pod has been created, or whose stop is no longer planned.
+pub(super) fn end_move(world: &World) -> Option<Step> {
+    let last = world.noted.last_move.as_ref().filter(|last| last.pending)?;
+    let awaits_pod = |member: &Member| {
+        pods::needs_pod(world, member) && (member.created_pod().is_none() || member.is_stopping())
+    };
+    if world.current().any(|member| member.name == last.member && awaits_pod(member)) {
+        return None;
+    }
+
+    Some(Step::Note(Note::Move(Move { pending: false, ..last.clone() })))
+}
+
+/// Moves a member that fails, because the spec may repair it.
+pub(super) fn repair(world: &World, constraints: &Constraints) -> Option<Decision> {
+    let due = world.current().filter(|member| {
+        needs_repair(world, member)
+            && awaited(world, member).is_none()
+            && !constraints.origins.contains_key(&member.name)
+            && !admission::holds_restart(world, constraints, member)
+    });
+    // A member without a node comes last, because it is the least likely to start, and would then hold the others.
+    let member = due.min_by_key(|member| {
+        let lacks_node = member.has_useless_pod() || member.is_on_lost_node();
+        (!is_move_pending(world, member), !are_unproven(world, member), !member.voted, lacks_node)
+    })?;
+
+    let stop = pods::delete(member, member.pod.as_ref()?);
+    move_member(world, member, stop, doing(Why::Starting, format!("restarting {}", member.name)))
+}
+
+/// Returns whether an outdated member fails, so that stopping it costs nothing.
+fn needs_repair(world: &World, member: &Member) -> bool {
+    if !is_outdated(world, member) || !pods::needs_pod(world, member) {
+        return false;
+    }
+    if member.is_stopping() {
+        return member.is_on_lost_node() && !is_move_pending(world, member);
+    }
+    if member.runs() {
+        return runs_in_vain(world, member) && safety::start_obstacle(world, member).is_none();
+    }
+    if are_unproven(world, member) || safety::is_allowed(world, &member.name) {
+        return true;
+    }
+
+    // If another voter is down too, the quorum may depend on the kubelet's next attempt.
+    let is_dispensable =
+        world.roster.is_some() || other_voters(world, member).all(|other| other.answer.is_some());
+    member.pod_failure().is_some() && (member.down_for >= FAILURE_LIMIT || (member.voted && is_dispensable))
+}
+
+/// Returns whether a running member does not serve, and its vote is not needed.
+fn runs_in_vain(world: &World, member: &Member) -> bool {
+    let keeps_failing = member.down_for >= FAILURE_LIMIT;
+    let has_bad_settings = keeps_failing && are_unproven(world, member);
+
+    match world.roster.as_ref().zip(world.peer(member)) {
+        Some((_, peer)) if peer.serves => false,
+        // A learner may only be downloading its data.
+        Some((_, peer)) if peer.learner => has_bad_settings,
+        Some((roster, peer)) => {
+            roster.can_spare(peer.id) && safety::stop_obstacle(world, peer, Action::Stop).is_none()
+        }
+        // A member with its own settings may only lack a quorum, so it gets no others.
+        None if world.is_without_quorum() => {
+            has_bad_settings
+                || (keeps_failing && has_spec(world, member))
+                || safety::is_allowed(world, &member.name)
+        }
+        // The operator cannot reach the members. Only a single member is known to be part of no other's quorum.
+        None => {
+            has_bad_settings && world.wanted.size == 1 && world.current().count() == 1 && !world.wanted.adopt
+        }
+    }
+}
+
+/// Returns whether a rolling restart must replace a member's pod. Besides outdated pods, those are the pods of a first
+/// start or a promotion, which the kubelet would never restart, if the cluster keeps its quorum meanwhile.
+pub(super) fn needs_restart(world: &World, member: &Member) -> bool {
+    let voters = world.roster.as_ref().map_or(0, |roster| roster.voters().count());
+    let starts_once = member.pod.as_ref().is_some_and(|pod| pod.run != Run::Member);
+
+    // Deleting the pod of a lost member would let Kubernetes remove a terminating PVC from which it still serves.
+    (is_outdated(world, member) || (starts_once && voters > 2)) && !member.is_lost()
+}
+
+/// Returns the members of a rolling restart in their order, with the leader last.
+fn remaining<'a>(world: &'a World, roster: &Roster) -> Vec<(&'a Member, &'a Pod, &'a Peer)> {
+    let members = world.current().filter(|member| needs_restart(world, member));
+    let mut members: Vec<_> =
+        members.filter_map(|member| Some((member, member.pod.as_ref()?, world.peer(member)?))).collect();
+
+    members.sort_by_key(|(member, _, peer)| (peer.id == roster.leader, !is_last_moved(world, member)));
+    members
+}
+
+/// Returns the number of members that are outdated or not serving, or `None` without a quorum.
+pub(super) fn left(world: &World) -> Option<usize> {
+    let roster = world.roster.as_ref()?;
+    Some(remaining(world, roster).len() + roster.peers.iter().filter(|peer| !peer.serves).count())
+}
+
+fn is_failing_learner(world: &World, peer: &Peer) -> bool {
+    peer.learner && world.member_of(peer).is_some_and(|member| member.down_for >= FAILURE_LIMIT)
+}
+
+/// Continues a change of the voters while `decision` waits for a new member that keeps failing.
+pub(super) fn beside_learner(world: &World, constraints: &Constraints, decision: Decision) -> Decision {
+    let mut peers = world.roster.iter().flat_map(|roster| &roster.peers);
+    if !matches!(decision, Decision::Hold(_)) || !peers.any(|peer| is_failing_learner(world, peer)) {
+        return decision;
+    }
+
+    let change = match versions::change(world) {
+        None | Some(Decision::Background(_)) => roll(world, constraints),
+        change => change,
+    };
+    change.filter(|change| matches!(change, Decision::Do(..))).unwrap_or(decision)
+}
+
+/// Performs a rolling restart: replaces one pod at a time, only while all members are serving, and only if the others
+/// can commit writes without it.
+pub(super) fn roll(world: &World, constraints: &Constraints) -> Option<Decision> {
+    let roster = world.roster.as_ref()?;
+    let mut remaining = remaining(world, roster);
+    remaining.retain(|(_, _, peer)| !is_failing_learner(world, peer));
+
+    let is_away = |peer: &&Peer| !peer.serves || world.member(&peer.name).is_some_and(Member::is_stopping);
+    if let Some(away) = roster.peers.iter().filter(|peer| !is_failing_learner(world, peer)).find(is_away) {
+        let doing = doing(Why::Waiting, format!("waiting for {}", away.name));
+        return Some(if remaining.is_empty() { Decision::Background(doing) } else { Decision::Hold(doing) });
+    }
+    let (first, _, first_peer) = remaining.first()?;
+    if !world.wanted.may_roll {
+        let text = "waiting for the rolling restarts of other clusters";
+        return Some(Decision::Background(doing(Why::Waiting, text)));
+    }
+
+    let text = format!("rolling restart: {} of {} members remaining", remaining.len(), roster.peers.len());
+    let obstacle = |member: &Member, peer: &Peer| {
+        if admission::holds_restart(world, constraints, member) {
+            return Some("the API server has not accepted a pod with the new settings".to_owned());
+        }
+        safety::stop_obstacle(world, peer, Action::Restart)
+    };
+    let is_due = |peer: &Peer| {
+        peer.id != roster.leader || remaining.len() == 1 || safety::is_allowed(world, &peer.name)
+    };
+
+    match remaining.iter().find(|(member, _, peer)| is_due(peer) && obstacle(member, peer).is_none()) {
+        Some((member, pod, peer)) => {
+            move_member(world, member, safety::stop_step(world, roster, peer, pod), doing(Why::Rolling, text))
+        }
+        None => {
+            let text =
+                format!("{text}. The restart of {} is held: {}", first.name, obstacle(first, first_peer)?);
+            Some(Decision::Hold(doing(Why::Waiting, text)))
+        }
+    }
+}
+
+/// Returns whether a change waits for this member, which is moved and not up, or new and not running.
+pub(super) fn delays_change(world: &World, member: &Member) -> bool {
+    let has_never_run = !member.voted && !member.joined && !member.runs();
+
+    pods::needs_pod(world, member) && !is_up(world, member) && (is_moved(world, member) || has_never_run)
+}
+
+/// Reports a change that waiting will not complete.
+pub(super) fn stall(world: &World) -> Option<Problem> {
+    let member = world.current().find(|member| member.delay >= STALL_LIMIT)?;
+    let Problem { reason, message } = problems::cause(world, member);
+
+    let message = format!(
+        "{} has not served for {} seconds since a change. Next: correct or revert the change. {message}",
+        member.name,
+        STALL_LIMIT.as_secs()
+    );
+    Some(Problem { reason, message })
+}
+
+/// Explains why the spec, which may be meant to repair a member, does not reach it.
+pub(super) fn held_repair(world: &World) -> Option<Problem> {
+    let failing = world.current().filter(|member| member.created_pod().and(member.pod_failure()).is_some());
+    let mut due = failing.filter(|member| needs_repair(world, member));
+    let (name, moved) = due.find_map(|member| Some((&member.name, &awaited(world, member)?.name)))?;
+
+    let message = format!(
+        "{name} keeps its earlier settings until {moved} serves with the new ones. Next: correct or revert the change. \
+         Only if the change is not why {moved} is down, run `kubectl annotate pod {name} {}=true`",
+        names::ALLOW_STOP
+    );
+    Some(Problem { reason: "NotServing", message })
+}

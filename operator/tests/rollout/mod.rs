@@ -1,0 +1,301 @@
+//! Tests single cases of the rule by which members move to the spec.
+
+use operator::api::Program;
+use operator::plan::{PodFailureKind, Source};
+
+use super::settle;
+use super::world::Sim;
+use super::world::admission::Policy;
+use super::world::flaws::{Flaw, Stage};
+use super::world::sequence::Sequence;
+
+const STAGES: [Stage; 7] = [
+    Stage::Waits,
+    Stage::IsIsolated,
+    Stage::Hangs,
+    Stage::Ends,
+    Stage::ServesFor(2),
+    Stage::Fails(PodFailureKind::Schedule),
+    Stage::Fails(PodFailureKind::DiskFull),
+];
+
+/// Returns a cluster whose leader is demo-1, and whose members have the settings 0.
+fn settled(size: usize) -> Sequence {
+    let mut sim = Sim::new(size);
+    settle(&mut sim);
+
+    let mut cluster = Sequence::new(sim);
+    cluster.turns(1);
+    cluster
+}
+
+/// Returns a cluster in which a bad change has stopped demo-2.
+fn stuck(size: usize, stage: Stage) -> Sequence {
+    let mut cluster = settled(size);
+    cluster.sim.edit_badly(stage);
+    cluster.turns(12);
+    cluster
+}
+
+/// Returns the number of each member's settings, or `-` if it has no pod.
+fn settings(cluster: &mut Sequence) -> String {
+    // An ended pod is missing for a moment while it is replaced.
+    if cluster.sim.settings_of("demo-2").is_none() {
+        cluster.turns(1);
+    }
+
+    let numbers = cluster.sim.records.keys().map(|name| cluster.sim.settings_of(name));
+    numbers.map(|number| number.map_or("-".to_owned(), |number| number.to_string())).collect()
+}
+
+fn outgrow_settings(sim: &mut Sim, member: Option<&str>) {
+    sim.flaws.push(Flaw { settings: 0, stage: Stage::ServesFor(0), member: member.map(str::to_owned) });
+}
+
+/// A memory limit of `512m` and one crash used to stop all three members.
+#[test]
+fn a_bad_change_reaches_no_second_member_whatever_happens_to_the_others() {
+    let accidents: [fn(&mut Sim); 4] = [
+        |sim| sim.crash("demo-1"),
+        |sim| ["demo-1", "demo-3"].into_iter().for_each(|name| sim.crash_for(name, 20)),
+        |sim| ["demo-1", "demo-3"].into_iter().for_each(|name| sim.lose_pod(name)),
+        |sim| sim.end_pod("demo-3", true),
+    ];
+
+    for (stage, accident) in STAGES.into_iter().flat_map(|stage| accidents.map(|accident| (stage, accident)))
+    {
+        let mut cluster = stuck(3, stage);
+        accident(&mut cluster.sim);
+        cluster.turns(40);
+
+        assert_eq!(settings(&mut cluster), "010", "{stage:?}");
+        assert!(cluster.sim.has_quorum(), "{stage:?}");
+    }
+}
+
+#[test]
+fn a_corrected_or_reverted_spec_goes_to_the_moved_member() {
+    for stage in STAGES {
+        let mut cluster = stuck(3, stage);
+        cluster.sim.edit_badly(stage);
+        cluster.turns(15);
+        assert_eq!(settings(&mut cluster), "020", "{stage:?}");
+
+        let others = ["demo-1", "demo-3"].map(|name| cluster.sim.pod_of(name));
+        cluster.sim.template = 0;
+        cluster.turns(15);
+        assert!(cluster.sim.is_as_wanted(), "{stage:?}");
+        assert_eq!(["demo-1", "demo-3"].map(|name| cluster.sim.pod_of(name)), others);
+    }
+}
+
+#[test]
+fn a_revert_ends_an_outage_although_another_member_stays_down() {
+    for stage in STAGES {
+        let mut cluster = stuck(3, stage);
+        cluster.sim.unplace("demo-3", "its node is lost");
+        cluster.sim.template = 0;
+
+        cluster.turns(15);
+        assert!(cluster.sim.has_quorum(), "{stage:?}");
+    }
+}
+
+#[test]
+fn deleting_the_pod_of_a_moved_member_brings_its_own_settings_back() {
+    let mut cluster = stuck(3, Stage::Waits);
+    cluster.sim.unplace("demo-3", "its node is lost");
+    cluster.sim.lose_pod("demo-2");
+
+    cluster.turns(30);
+    assert_eq!(cluster.sim.settings_of("demo-2"), Some(0));
+    assert!(cluster.sim.has_quorum());
+}
+
+#[test]
+fn a_member_that_is_already_down_moves_first() {
+    let outages: [fn(&mut Sim); 2] =
+        [|sim| sim.hang_node("demo-3"), |sim| sim.unplace("demo-3", "its node is cordoned")];
+
+    for outage in outages {
+        let mut cluster = settled(3);
+        outage(&mut cluster.sim);
+        cluster.sim.edit_badly(Stage::Waits);
+        cluster.turns(5);
+
+        cluster.sim.crash_for("demo-2", 20);
+        cluster.turns(30);
+        assert_eq!(settings(&mut cluster), "001");
+        assert!(cluster.sim.has_quorum());
+    }
+}
+
+#[test]
+fn a_member_that_only_lacks_a_quorum_keeps_its_pod() {
+    let mut cluster = settled(3);
+    cluster.sim.hang_node("demo-2");
+    cluster.sim.hang_node("demo-3");
+    cluster.sim.edit();
+
+    cluster.turns(60);
+    assert_eq!(settings(&mut cluster), "000");
+}
+
+#[test]
+fn new_settings_repair_a_cluster_whose_members_all_fail() {
+    for size in 1..=5 {
+        let mut cluster = settled(size);
+        outgrow_settings(&mut cluster.sim, None);
+        cluster.turns(10);
+
+        cluster.sim.edit_badly(Stage::Waits);
+        cluster.turns(30);
+        assert_eq!(settings(&mut cluster).matches('1').count(), 1);
+
+        cluster.sim.edit();
+        cluster.turns(40);
+        assert!(cluster.sim.is_as_wanted(), "{size}");
+    }
+}
+
+#[test]
+fn a_member_that_does_not_answer_a_running_peer_holds_the_failing_ones() {
+    let mut cluster = settled(5);
+    for name in ["demo-2", "demo-3", "demo-4", "demo-5"] {
+        cluster.sim.fail(name, PodFailureKind::Memory);
+    }
+    cluster.turns(10);
+
+    cluster.sim.edit_badly(Stage::IsIsolated);
+    cluster.turns(30);
+    assert_eq!(settings(&mut cluster), "01000");
+}
+
+#[test]
+fn a_new_member_without_a_volume_holds_back_neither_settings_nor_a_release() {
+    let changes: [fn(&mut Sim); 2] = [Sim::edit, |sim| sim.release(Program::Etcd, "3.7.1")];
+
+    for (change, fails) in changes.into_iter().flat_map(|change| [(change, true), (change, false)]) {
+        let mut cluster = settled(3);
+        cluster.sim.class = "none".to_owned();
+        cluster.sim.size = 5;
+        cluster.turns(20);
+
+        let voters = ["demo-1", "demo-2", "demo-3"];
+        let before = voters.map(|name| cluster.sim.pod_of(name));
+        if fails {
+            cluster.sim.fail("demo-3", PodFailureKind::Memory);
+        }
+        change(&mut cluster.sim);
+
+        cluster.turns(40);
+        assert!(voters.iter().all(|name| !before.contains(&cluster.sim.pod_of(name))));
+        assert_eq!(cluster.sim.running(), 3);
+    }
+}
+
+#[test]
+fn allow_stop_brings_the_spec_past_a_moved_member_whose_node_is_lost() {
+    for size in [3, 5] {
+        let mut cluster = settled(size);
+        cluster.sim.away = vec!["demo-3".to_owned()];
+        cluster.sim.lose_pod("demo-3");
+        cluster.sim.edit();
+        cluster.turns(10);
+
+        outgrow_settings(&mut cluster.sim, Some("demo-2"));
+        assert!(cluster.turns(20).says("annotate pod demo-2 retcd.io/allow-stop=true"));
+        assert_eq!(cluster.sim.settings_of("demo-2"), Some(0));
+
+        cluster.sim.allowed_stops.push("demo-2".to_owned());
+        cluster.turns(10);
+        assert_eq!(cluster.sim.running(), size - 1);
+    }
+}
+
+#[test]
+fn the_spec_reaches_a_member_whose_own_settings_are_rejected() {
+    for lost in [&["demo-2"][..], &["demo-1", "demo-2", "demo-3"]] {
+        let mut cluster = settled(3);
+        cluster.sim.admission.policy = Some(Policy::Settings(0));
+        lost.iter().for_each(|name| cluster.sim.lose_pod(name));
+        assert_eq!(cluster.turns(5).stalled(), Some("Rejected"));
+
+        cluster.sim.edit();
+        cluster.turns(40);
+        assert!(cluster.sim.is_as_wanted());
+    }
+}
+
+#[test]
+fn a_replacement_gets_settings_that_have_served_and_a_restore_gets_the_spec() {
+    let mut cluster = stuck(3, Stage::Waits);
+    cluster.sim.lose_volume("demo-2");
+    while cluster.sim.running() < 3 {
+        assert_eq!(cluster.turns(1).stalled(), None);
+    }
+    assert_eq!(settings(&mut cluster), "000");
+
+    cluster.sim.order(Source::Archive);
+    cluster.turns(30);
+    assert_eq!(settings(&mut cluster), "---1");
+}
+
+#[test]
+fn a_lost_pod_keeps_the_release_that_its_volume_has_seen() {
+    let mut cluster = settled(3);
+    cluster.sim.release(Program::Etcd, "3.7.1");
+    while cluster.sim.world().members[1]
+        .release
+        .as_ref()
+        .is_some_and(|release| release.program == Program::Retcd)
+    {
+        cluster.turns(1);
+    }
+
+    let mut world = cluster.sim.world();
+    world.noted.last_move = None;
+    let next_pod = |index| operator::plan::settings::for_pod(&world, &world.members[index], true);
+    assert_eq!([1, 2].map(|index: usize| next_pod(index).release.program), [Program::Etcd, Program::Retcd]);
+}
+
+#[test]
+fn a_change_is_stalled_after_three_minutes_whatever_the_cause() {
+    for (stage, size) in STAGES.into_iter().flat_map(|stage| [(stage, 1), (stage, 3)]) {
+        // The change of a single member is complete once that member has served.
+        if (stage, size) == (Stage::ServesFor(2), 1) {
+            continue;
+        }
+        let mut cluster = settled(size);
+        cluster.sim.edit_badly(stage);
+        for _ in 0..36 {
+            assert_eq!(cluster.turns(1).stalled(), None, "{stage:?}");
+        }
+
+        let status = cluster.turns(10);
+        assert!(status.stalled().is_some() && status.says("correct or revert the change"), "{status:?}");
+        if matches!(stage, Stage::Fails(_)) {
+            cluster.restart_operator();
+            let status = cluster.turns(1);
+            assert!(status.stalled().is_some() && status.says("the pod's own message"), "{status:?}");
+        }
+
+        cluster.sim.edit();
+        for _ in 0..30 {
+            assert_eq!(cluster.turns(1).stalled(), None, "{stage:?}");
+        }
+        assert!(cluster.sim.is_as_wanted());
+    }
+}
+
+#[test]
+fn an_outage_is_stalled_only_if_a_change_waits_for_it() {
+    let mut cluster = settled(3);
+    cluster.sim.unplace("demo-3", "its node is cordoned");
+    assert_eq!(cluster.turns(60).stalled(), None);
+
+    let mut cluster = settled(3);
+    cluster.sim.class = "none".to_owned();
+    cluster.sim.size = 5;
+    assert_eq!(cluster.turns(60).stalled(), Some("Unschedulable"));
+}

@@ -1,0 +1,98 @@
+//! Settings that are bad for no reason that the planner could know.
+
+use operator::plan::{PodFailure, PodFailureKind, PodState};
+
+use super::admission::has_settings;
+use super::{Random, Sim};
+
+/// A pod that has not started for this many turns is reported as failing.
+const SLOW_TURNS: u64 = 36;
+
+#[derive(Clone, Debug)]
+pub struct Flaw {
+    pub settings: u32,
+    pub stage: Stage,
+    /// The only member that is affected. `None` stands for all.
+    pub member: Option<String>,
+}
+
+/// How far a pod with bad settings gets.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Stage {
+    /// It waits, and Kubernetes reports no cause.
+    Waits,
+    Fails(PodFailureKind),
+    /// It ends, and the kubelet does not restart it.
+    Ends,
+    /// It runs, and answers no request.
+    Hangs,
+    /// It runs and answers the operator, but not its peers.
+    IsIsolated,
+    /// It serves until it is this many turns old, and fails from then on.
+    ServesFor(u64),
+}
+
+impl Stage {
+    pub(super) fn draw(random: &mut Random) -> Self {
+        use PodFailureKind::{Config, Crash, DiskFull, Image, Memory, Schedule};
+
+        match random.below(8) {
+            0 => Self::Waits,
+            1 => Self::Ends,
+            2 => Self::Hangs,
+            3 => Self::IsIsolated,
+            4 => Self::ServesFor([2, 30][random.below(2)]),
+            _ => Self::Fails([Config, Crash, DiskFull, Image, Memory, Schedule][random.below(6)]),
+        }
+    }
+}
+
+impl Flaw {
+    pub(super) fn affects(&self, name: &str) -> bool {
+        self.member.as_ref().is_none_or(|member| member == name)
+    }
+}
+
+impl Sim {
+    /// Returns how far the member's pod gets, if its settings are bad.
+    pub(super) fn stage(&self, name: &str) -> Option<Stage> {
+        let pod = self.pods.get(name).filter(|pod| !pod.run.is_job())?;
+        let mut flaws = self.flaws.iter().filter(|flaw| flaw.affects(name));
+
+        flaws.find(|flaw| has_settings(&pod.template, flaw.settings)).map(|flaw| flaw.stage)
+    }
+
+    /// Returns the state of a pod that its settings keep from running.
+    pub(super) fn flawed_state(&self, name: &str) -> Option<PodState> {
+        let age = self.turns - self.pods[name].created;
+        let failure = |kind| Some(PodFailure { kind, text: "the pod's own message".to_owned() });
+
+        match self.stage(name)? {
+            Stage::Waits if age <= SLOW_TURNS => Some(PodState::Down(None)),
+            Stage::Waits => Some(PodState::Down(failure(PodFailureKind::Schedule))),
+            Stage::Fails(kind) => Some(PodState::Down(failure(kind))),
+            Stage::Ends => {
+                Some(PodState::Ended { trouble: failure(PodFailureKind::Schedule), rested: age > 3 })
+            }
+            Stage::ServesFor(turns) if age > turns => Some(PodState::Down(failure(PodFailureKind::Memory))),
+            Stage::ServesFor(_) | Stage::Hangs | Stage::IsIsolated => None,
+        }
+    }
+
+    /// Returns the number of the settings that a member's pod has.
+    pub fn settings_of(&self, name: &str) -> Option<u32> {
+        self.pods.get(name)?.template.split(' ').next()?.parse().ok()
+    }
+
+    /// Changes the spec to settings that have never been used.
+    pub fn edit(&mut self) {
+        self.newest_template = self.newest_template.max(self.template) + 1;
+        self.template = self.newest_template;
+    }
+
+    /// Changes the spec to settings that are bad for all members.
+    pub fn edit_badly(&mut self, stage: Stage) {
+        self.edit();
+        self.flaws.push(Flaw { settings: self.template, stage, member: None });
+    }
+}
