@@ -121,7 +121,9 @@ fn available(world: &World, paused: bool, problems: &[Problem]) -> Finding {
     // A learner that has no data yet, or is being removed, cannot help to form a quorum.
     let is_idle_learner =
         |member: &Member| member.start == Start::Join && !member.voted && (!member.joined || member.leaving);
-    let counted = || world.current().filter(|member| member.begun && !is_idle_learner(member));
+    let counted = || {
+        world.current().filter(|member| member.begun && !is_idle_learner(member) && !member.may_be_removed())
+    };
     let good: Vec<_> = counted().filter(|member| member.may_vote()).collect();
     if good.is_empty() {
         let has_volume =

@@ -458,7 +458,7 @@ impl World {
 
     /// Returns whether so many voters have lost their data that the rest can never form a quorum.
     pub fn has_lost_quorum(&self) -> bool {
-        let voters = self.current().filter(|member| member.voted);
+        let voters = self.current().filter(|member| member.voted && !member.may_be_removed());
         let (lost, left): (Vec<_>, Vec<_>) = voters.partition(|member| !member.may_vote());
         if lost.is_empty() && left.is_empty() {
             // No member is recorded as a voter yet. This is the case after a restore, until the restored member has
@@ -535,6 +535,11 @@ impl Member {
         let runs = |pod: &Pod| matches!(pod.state, PodState::Running { .. }) && !pod.is_cut_off;
         !self.is_lost()
             || (matches!(self.volume, Volume::Leaving { .. }) && self.pod.as_ref().is_some_and(runs))
+    }
+
+    /// Returns whether the member's removal may be complete, so that the loss of its data says nothing about the quorum.
+    pub(super) fn may_be_removed(&self) -> bool {
+        self.leaving && !self.may_vote()
     }
 
     /// Returns whether the member's pod is on a node that does not respond.

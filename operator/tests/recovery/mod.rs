@@ -128,6 +128,20 @@ fn scaling_down_first_removes_a_dead_member_if_the_quorum_needs_a_terminating_pv
     assert!(roster.peers.iter().all(|peer| peer.name != "demo-2"), "{roster:?}");
 }
 
+/// The operator deletes the PVC of a removed member before its EtcdMember.
+#[test]
+fn a_restart_at_the_end_of_a_scale_down_is_no_loss_of_quorum() {
+    let mut sim = placed("ab").sim;
+    sim.size = 1;
+    while sim.volumes.len() > 1 {
+        sim.turn();
+    }
+
+    sim.lose_pod("demo-1");
+    assert_eq!(sim.records.len(), 2);
+    assert!(sim.condition("Available").1.ends_with("Next: wait"));
+}
+
 #[test]
 fn a_restore_names_the_last_leader() {
     for (nodes, leader) in [("abc", "demo-1"), ("abc", "demo-2"), ("abcde", "demo-4")] {
