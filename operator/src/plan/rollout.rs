@@ -96,21 +96,22 @@ pub(super) fn move_member(world: &World, member: &Member, stop: Step, doing: Doi
         return None;
     }
 
-    let note = Note::Move(Move { member: member.name.clone(), pending: true });
+    let note = Note::Move(Some(Move { member: member.name.clone(), pending: true }));
     Some(Decision::Do(Step::Note(note), doing))
 }
 
 /// Ends a pending move whose pod has been created, or whose stop is no longer planned.
 pub(super) fn end_move(world: &World) -> Option<Step> {
     let last = world.noted.last_move.as_ref().filter(|last| last.pending)?;
-    let awaits_pod = |member: &Member| {
-        pods::needs_pod(world, member) && (member.created_pod().is_none() || member.is_stopping())
-    };
-    if world.current().any(|member| member.name == last.member && awaits_pod(member)) {
-        return None;
-    }
+    let member = world.current().find(|member| member.name == last.member && pods::needs_pod(world, member));
 
-    Some(Step::Note(Note::Move(Move { pending: false, ..last.clone() })))
+    let ended = match member {
+        Some(member) if member.created_pod().is_none() || member.is_stopping() => return None,
+        Some(member) if !is_outdated(world, member) => Some(Move { pending: false, ..last.clone() }),
+        // The member has not moved, so it must not get the precedence of the last moved one.
+        _ => None,
+    };
+    Some(Step::Note(Note::Move(ended)))
 }
 
 /// Moves a member that fails, because the spec may repair it.

@@ -161,7 +161,7 @@ impl Step {
     pub(super) fn leads_to_stop(&self) -> bool {
         matches!(
             self,
-            Self::Note(Note::Move(Move { pending: true, .. }))
+            Self::Note(Note::Move(Some(Move { pending: true, .. })))
                 | Self::MoveLeader { .. }
                 | Self::EvictPod { .. }
                 | Self::DeletePod { .. }
@@ -181,8 +181,8 @@ pub enum Note {
     Adopted,
     /// A member is serving with the current settings, so they are recorded as the last settings that worked.
     Served,
-    /// Begins or ends the move of a member to the spec.
-    Move(Move),
+    /// Begins or ends the move of a member to the spec. `None` withdraws it.
+    Move(Option<Move>),
 }
 
 /// A change to an EtcdMember.

@@ -38,7 +38,7 @@ fn sequences_with_full_nodes_and_copied_volumes_do_so_too() {
 
 #[test]
 fn edits_and_crashes_end_no_quorum_that_a_stateful_set_keeps() {
-    for_each_seed(&[], Edits::run);
+    for_each_seed(&[361], Edits::run);
 }
 
 fn run_seeds(faults: Faults, rare: &[u64]) {

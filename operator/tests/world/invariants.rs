@@ -189,10 +189,13 @@ fn check_second_member(sim: &Sim, stopped: &String) -> Checked {
     };
     // While no member runs, settings that only cut a member off from its peers seem to work.
     let has_witness = sim.pods.keys().any(|name| sim.live(name).is_some());
+    // Of two moved members that do not reach each other, either may be at fault, so both get a corrected spec.
+    let is_moved = sim.pods[stopped].settings != sim.records[stopped].last_settings;
 
     require(
         !sim.pods.iter().any(has_failed)
             || !has_witness
+            || is_moved
             || sim.pods[stopped].template == template
             || sim.allowed_stops.contains(stopped),
         "a second member is stopped for settings that do not work",

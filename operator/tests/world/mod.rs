@@ -1037,7 +1037,7 @@ impl Sim {
                 self.noted.template = Some(self.wanted_template());
                 self.noted.settings = Some(Arc::new(self.settings()));
             }
-            Step::Note(Note::Move(last)) => self.noted.last_move = Some(last.clone()),
+            Step::Note(Note::Move(last)) => self.noted.last_move.clone_from(last),
             Step::Note(Note::Release(release)) => self.noted.release = Some(release.clone()),
             Step::CreateMember { name, epoch, start, restore } => {
                 self.records.entry(name.clone()).or_insert(Record {
