@@ -6,6 +6,8 @@
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 
+use etcdutl::program::as_invoked;
+
 /// The prefix of every hint line.
 const PREFIX: &str = "hint: ";
 
@@ -200,7 +202,12 @@ pub fn about_endpoint(meaning: &str, endpoint: &str, reason: &str) {
 /// Prints a hint to stderr.
 pub fn say(line: &str) {
     cli::progress::clear();
-    eprintln!("{PREFIX}{line}");
+    eprintln!("{PREFIX}{}", as_invoked(line));
+}
+
+/// Prints a warning to stderr.
+pub fn warn(text: &str) {
+    eprintln!("Warning: {}", as_invoked(text));
 }
 
 /// Returns one hint per distinct connection failure, listing the affected endpoints. If no connection failed, returns

@@ -35,6 +35,7 @@ use cli::help::GlobalFlags;
 use cli::mistyped::full_name;
 use cli::{CommandSpec, Outcome, complete, help, parse};
 use commands::{Invocation, Run, offline};
+use etcdutl::program::{self, as_invoked};
 use failure::{ERROR, Failure};
 use print::{say, write_stdout};
 
@@ -50,6 +51,7 @@ pub fn main() {
     cli::signals::end_first_process();
     cli::signals::ignore_as_go_does();
     cli::name_service::use_built_in_services();
+    program::remember(ROOT.name);
     let words: Vec<Bytes> = std::env::args_os().skip(1).map(|word| word.into_vec().into()).collect();
     if let Some(answer) = complete::answer(&table::ROOT, &words) {
         return write_stdout(answer.as_bytes());
@@ -64,7 +66,7 @@ pub fn main() {
         },
         Outcome::Help(path) => write_stdout(help::help(&path, GLOBAL_FLAGS).as_bytes()),
         Outcome::Unknown(text, path) => {
-            eprintln!("Error: {text}\nRun '{} --help' for usage.", full_name(&path));
+            eprintln!("Error: {}\nRun '{} --help' for usage.", as_invoked(&text), full_name(&path));
             std::process::exit(ERROR);
         }
         Outcome::Usage(text, path) => wrong_usage(&text, &path),
@@ -82,7 +84,7 @@ fn version_lines() -> String {
 fn end(failure: Failure) -> ! {
     cli::progress::clear();
     if let Some(text) = &failure.text {
-        eprintln!("Error: {text}");
+        eprintln!("Error: {}", as_invoked(text));
     }
     advice::give(&failure.text.unwrap_or_default());
     std::process::exit(failure.code)

@@ -28,6 +28,8 @@ pub mod offline;
 #[doc(hidden)]
 pub mod output;
 mod print;
+#[doc(hidden)]
+pub mod program;
 mod table;
 #[cfg(test)]
 mod test_files;
@@ -52,6 +54,7 @@ pub fn main() {
     cli::signals::end_first_process();
     cli::signals::ignore_as_go_does();
     cli::name_service::use_built_in_services();
+    program::remember(ROOT.name);
     let words: Vec<Bytes> = std::env::args_os().skip(1).map(|word| word.into_vec().into()).collect();
     if let Some(answer) = complete::answer(&table::ROOT, &words) {
         return write_stdout(&answer);
@@ -66,6 +69,7 @@ pub fn main() {
         },
         Outcome::Help(path) => write_stdout(&help::help(&path, GlobalFlags::Listed)),
         Outcome::Unknown(text, path) => {
+            let text = program::as_invoked(&text);
             eprintln!("Error: {text}\nRun '{} --help' for usage.\nError: {text}", full_name(&path));
             std::process::exit(ERROR);
         }
@@ -84,7 +88,7 @@ fn version_lines() -> String {
 fn end(failure: Failure) -> ! {
     progress::clear();
     if let Some(text) = failure.text {
-        eprintln!("Error: {text}");
+        eprintln!("Error: {}", program::as_invoked(&text));
     }
     std::process::exit(failure.code)
 }

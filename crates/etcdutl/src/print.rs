@@ -119,6 +119,11 @@ pub fn write_stdout(text: &str) {
     }
 }
 
+/// Writes a text that suggests commands, which then begin as this one was invoked.
+pub fn write_advice(text: &str) {
+    write_stdout(&crate::program::as_invoked(text));
+}
+
 /// Exits after a failed write to stdout. A closed pipe, as with `head`, is not reported as an error.
 pub fn exit_on_output_error(error: &io::Error) -> ! {
     if error.kind() == io::ErrorKind::BrokenPipe {

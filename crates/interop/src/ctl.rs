@@ -1,8 +1,9 @@
 //! Runs an `etcdctl` binary, retcd's or upstream's, and captures its output.
 
 use std::io::Write;
+use std::os::unix::process::CommandExt as _;
 use std::path::PathBuf;
-use std::process::Stdio;
+use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
@@ -83,9 +84,17 @@ fn is_already_done(action: &str, messages: &str) -> bool {
 }
 
 impl Ctl {
+    /// The commands that etcdctl suggests begin as it was invoked, so it is invoked by its name alone.
+    fn command(&self) -> Command {
+        let mut command = clean_command(&self.program);
+        command.arg0(self.program.file_name().unwrap_or_default());
+        command
+    }
+
     /// Runs a long-running command, and keeps its standard input open.
     pub fn run_until(&self, args: &[&str], input: &str, until: Until) -> anyhow::Result<Ran> {
-        let mut child = clean_command(&self.program)
+        let mut child = self
+            .command()
             .arg("--endpoints")
             .arg(&self.endpoint)
             .args(login_timeout_args(args))
@@ -165,7 +174,7 @@ impl Ctl {
 
     /// Runs a command with environment variables and standard input.
     pub fn run_with(&self, args: &[&str], variables: &[(&str, &str)], input: &[u8]) -> anyhow::Result<Ran> {
-        let mut command = clean_command(&self.program);
+        let mut command = self.command();
         command
             // etcdctl 3.3 and older use the v2 API unless this is set.
             .env("ETCDCTL_API", "3")

@@ -1,5 +1,6 @@
 //! Runs an `etcdutl` binary, retcd's or upstream's, and restores snapshots with it.
 
+use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -44,6 +45,8 @@ impl Utl {
     /// Runs a command in a directory, with environment variables.
     pub fn run_with(&self, dir: &Path, args: &[&str], variables: &[(&str, &str)]) -> anyhow::Result<Ran> {
         let output = Command::new(&self.program)
+            // Suggested commands begin with this word.
+            .arg0(self.program.file_name().context("a program has a name")?)
             .args(args)
             .envs(variables.iter().copied())
             .current_dir(dir)

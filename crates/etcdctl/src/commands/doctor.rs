@@ -114,7 +114,10 @@ pub async fn doctor(session: &mut Session) -> Result<(), Failure> {
     let report = Report::with_cas(&observed, &plan.choice, &cas);
     let shown = match settings.printer.format {
         Format::Json => text::json(&report),
-        _ => text::report(&report) + &missing_flags_note(&report, connection_flags),
+        _ => {
+            etcdutl::program::as_invoked(&text::report(&report))
+                + &missing_flags_note(&report, connection_flags)
+        }
     };
     write_stdout(shown.as_bytes());
     if let Some(bundle) = bundle {

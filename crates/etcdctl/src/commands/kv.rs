@@ -79,9 +79,9 @@ pub async fn del(session: &mut Session) -> Result<(), Failure> {
     let rules = super::quota::rules_within(&settings.limited(&client), &request).await?;
     let response = settings.limited(&client).call(request).await?;
     if rules > 0 {
-        eprintln!(
-            "Warning: the range included all quota rules ({rules}). Set them again with `etcdctl quota set`"
-        );
+        crate::advice::warn(&format!(
+            "the range included all quota rules ({rules}). Set them again with `etcdctl quota set`"
+        ));
     }
     session.print(&settings, Answer::Del(&response))
 }

@@ -71,7 +71,10 @@ pub fn run_reset_root(invocation: &Invocation) -> Result<(), Failure> {
              etcdctl --endpoints THIS_MEMBER --user root user passwd root"
         }
     };
-    write_stdout(&format!("The root password was changed in {}.\n{next}\n", member.db().display()));
+    crate::print::write_advice(&format!(
+        "The root password was changed in {}.\n{next}\n",
+        member.db().display()
+    ));
     Ok(())
 }
 

@@ -48,7 +48,7 @@ pub fn run(invocation: &Invocation) -> Result<(), Failure> {
     let files = MemberFiles::new(&flags.text("data-dir"), &flags.text("wal-dir"));
     let report = check(files::disk(), &files, super::timeout(flags))?;
     write_stdout(&match format {
-        Format::Simple => report.to_text(),
+        Format::Simple => crate::program::as_invoked(&report.to_text()),
         Format::Json => report.to_json(),
         _ => {
             return Err(Failure::new(

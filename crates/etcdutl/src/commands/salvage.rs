@@ -23,6 +23,7 @@ use crate::failure::{BAD_FEATURE, Failure, INCOMPLETE};
 use crate::files::{self, MemberFiles, refused};
 use crate::json::BytesFields as _;
 use crate::print::{self, Format, write_stdout};
+use crate::program::as_invoked;
 
 /// The name of the saved report in the new `member` directory.
 const REPORT_FILE: &str = "salvage-report.json";
@@ -58,7 +59,7 @@ pub fn run(invocation: &Invocation) -> Result<(), Failure> {
     crate::log::silence();
     restore.run_with(files::disk(), || Ok(&job))?;
     let report = job.report.borrow();
-    write_stdout(&if format == Format::Json { job.json(&report) } else { job.text(&report) });
+    write_stdout(&if format == Format::Json { job.json(&report) } else { as_invoked(&job.text(&report)) });
     match report.severity() {
         Severity::Note => Ok(()),
         Severity::Doubt | Severity::Loss => Err(Failure { code: INCOMPLETE, text: None }),

@@ -325,7 +325,7 @@ fn delete_command(key: &[u8]) -> String {
 }
 
 fn warn(text: String) {
-    eprintln!("Warning: {text}");
+    advice::warn(&text);
 }
 
 #[cfg(test)]

@@ -12,6 +12,6 @@ pub fn is_caller() -> bool {
 pub fn command(name: &str) -> String {
     match std::env::var(ARGUMENTS) {
         Ok(arguments) => format!("kubectl etcd {name} {arguments}"),
-        Err(_) => format!("etcdctl {name}"),
+        Err(_) => etcdutl::program::as_invoked(&format!("etcdctl {name}")),
     }
 }

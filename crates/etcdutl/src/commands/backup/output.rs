@@ -150,7 +150,7 @@ pub fn run(
     match command() {
         Ok(Report { text, json, errors }) => {
             let json = if errors.is_empty() { json } else { json.raw("errors", texts(&errors)) };
-            write_stdout(&if is_json { json.end() + "\n" } else { text });
+            write_stdout(&if is_json { json.end() + "\n" } else { crate::program::as_invoked(&text) });
             if errors.is_empty() { Ok(()) } else { Err(Failure::error(errors.join("\nError: "))) }
         }
         Err(Refusal { reason, failure }) if is_json => {

@@ -26,7 +26,7 @@ use self::members::{CONFIG_FILE, Cluster, Member, Start};
 use super::Invocation;
 use crate::failure::{BAD_FEATURE, Failure};
 use crate::files::refused;
-use crate::print::write_stdout;
+use crate::print::write_advice;
 
 pub use table::COMMAND;
 
@@ -40,7 +40,7 @@ pub fn run(
         return Err(Failure::new(BAD_FEATURE, "this command supports only the output format simple"));
     }
 
-    command(invocation).map(|text| write_stdout(&text))
+    command(invocation).map(|text| write_advice(&text))
 }
 
 pub fn create(invocation: &Invocation) -> Result<String, Failure> {
