@@ -102,7 +102,8 @@ class Evidence:
 
     def fail_writes(self) -> None:
         """Leaves values in the WAL that the keys never had."""
-        guarded, *contended = self.random.sample(sorted(self.journal.current()), 6)
+        keys = sorted(key for key in self.journal.current() if not key.endswith("record"))
+        guarded, *contended = self.random.sample(keys, 6)
         self.member.put_if(guarded, GUARDED_BY_LOCK, "lock", result="GREATER", version=0)
 
         for key in contended:

@@ -8,7 +8,7 @@ from .shell import Output
 from .user import User
 
 INTERRUPTED = 5
-RESUME = re.compile(r"^To resume, run:\n((?:  etcdctl .*\n)+)", re.MULTILINE)
+RESUME = re.compile(r"^To resume, run:\n((?:  \S*etcdctl'? .*\n)+)", re.MULTILINE)
 CONFIRMED = re.compile(r"has confirmed only (\d+) of")
 UNUSED_SNAPSHOT = re.compile(r"is not used: it shares no data.* pass (--snapshot=\S+)")
 # The user presses Ctrl-C at one of these. An undo in one transaction gives no sign before it writes.
@@ -18,8 +18,8 @@ WRITING = re.compile(r"Writing in several transactions")
 
 class InterruptedUser(User):
     def recover(self) -> None:
-        undo = f"etcdctl undo {self.selection}"
-        narrowed = self.narrowed(f"etcdctl history {self.selection}")
+        undo = f"{self.etcdctl} undo {self.selection}"
+        narrowed = self.narrowed(f"{self.etcdctl} history {self.selection}")
         is_large = self.case.cluster.key_root or len(self.evidence.journal.state(self.accident.first - 1)) > 100
 
         self.shell.interrupt_at = WRITING if is_large else QUESTION

@@ -4,7 +4,7 @@ from collections.abc import Iterator
 from random import Random
 
 from .applications import Applications
-from .case import WITH_WHOLE_ACCIDENT, Accident, Case
+from .case import WITH_WHOLE_ACCIDENT, Accident, Case, Left
 from .control_plane import ControlPlane
 from .journal import Journal
 from .namespace import CRD, Namespace, pod_spec
@@ -26,7 +26,8 @@ class Kubernetes:
         self.staging = Namespace(plane, f"{self.shop.name}-staging")
         self.selection = ["--kube-namespace", self.shop.name]
         self.needs_narrowing = False
-        self.has_gitops = self.random.random() < 0.35
+        self.marked: dict[str, str] = {}
+        self.has_gitops = self.random.random() < (0.7 if case.left == Left.PURGED_WAL else 0.35)
         self.settings = [f"setting-{number}" for number in range(self.random.choice([3, 3, 25, 110]))]
         self.definitions: list[str] = []
         self.applications = Applications(self.shop)
@@ -46,7 +47,6 @@ class Kubernetes:
             self.applications.upgrade()
         shop.create_deployment("worker")
         shop.create("Service", "web", spec={"selector": {"app": "web"}, "ports": [{"port": 80}]})
-        shop.create("Secret", "web", stringData={"password": "first"})
         shop.create("Lease", "leader")
         for name in [*self.settings, "obsolete"]:
             shop.create("ConfigMap", name, data={"name": name})
@@ -164,6 +164,8 @@ class Kubernetes:
             self.shop.create_namespace()
         if not self.shop.has("ConfigMap", "web"):
             self.shop.create("ConfigMap", "web", data={"mode": "git"})
+        if not self.shop.has("Secret", "web"):
+            self.shop.create("Secret", "web", stringData={"password": self.random.randbytes(8).hex()})
         if not self.shop.has("Deployment", "web"):
             self.shop.create_deployment("web")
         self.settle()

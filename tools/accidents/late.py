@@ -10,45 +10,38 @@ from .evidence import GUARDED_BY_LOCK
 from .journal import Span, Write
 from .kubernetes import Kubernetes
 from .model import CHURN, Model, is_deletion
-from .user import RANGE, User, span_of
+from .user import DESCRIPTION, User
 
-NEXT_COMMAND = re.compile(r"\A.*history is compacted.*\n.*[Rr]un: (etcdctl .*)")
-WAL_COMMAND = re.compile(r"^ +(etcdctl undo .*--accept-wal-values)$", re.MULTILINE)
-GROUP = re.compile(rf"^Group (?P<number>\d+): WAL index(?:es)? {RANGE}:.*(?:\n .*)*", re.MULTILINE)
-KEY = re.compile(r"^\? (.*)   unverified: deleted at WAL index (\d+)$", re.MULTILINE)
+NEXT_COMMAND = re.compile(r"\A.*history is compacted.*\n.*[Rr]un: (\S*etcdctl'? .*)")
+WAL_COMMAND = re.compile(r"^ +(\S*etcdctl'? undo .*--accept-wal-values)(?: --dry-run)?$", re.MULTILINE)
+NUMBER = re.compile(r"^Incident (\d+): WAL ")
 HELM_REPAIR = re.compile(r"`helm (rollback [^`]*)`")
 
 
 class LateUser(User):
     def recover(self) -> None:
         verb = "history --deletes-only" if self.case.route == Route.HISTORY else "undo --dry-run"
-        advice = NEXT_COMMAND.search(self.shell.run(f"etcdctl {verb} {self.selection}").text)
+        advice = NEXT_COMMAND.search(self.shell.run(f"{self.etcdctl} {verb} {self.selection}").text)
         assert advice, "the first lines do not have the next command"
         search = advice[1].replace("DATA_DIR", str(self.evidence.member.data))
 
-        found = self.shell.run(search).text
+        found = self.shell.run(f"{search} --keys").text
         writes = self.evidence.journal.writes
         lost = {write.key for write in writes if write.revision in self.accident and is_deletion(write)}
-        indexes = [int(index) for key, index in KEY.findall(found) if key in lost and not CHURN.search(key)]
-
-        def recognised(text: str) -> list[re.Match[str]]:
-            return [group for group in GROUP.finditer(text) if any(index in span_of(group) for index in indexes)]
+        lost = {key for key in lost if not CHURN.search(key)}
+        incidents = [match[0] for match in DESCRIPTION.finditer(found)]
+        recognised = [text for text in incidents if lost.intersection(map(str.strip, text.splitlines()))]
 
         def answer(text: str) -> str:
             if text.endswith("[y/N] "):
                 self.prepare_to_confirm()
                 return "y"
-            if "Which groups" not in text.splitlines()[-1]:
-                return ""
-            if "type: more" in text.splitlines()[-4]:
-                return "more"
-            return ",".join(group["number"] for group in recognised(text))
+            return ",".join(number for incident in recognised for number in NUMBER.findall(incident))
 
         if self.case.route == Route.TERMINAL:
             self.undos.append(self.shell.converse(search.replace(" --dry-run", ""), answer))
         else:
-            chosen = "\n".join(group[0] for group in recognised(found)) if GROUP.search(found) else found
-            for command in WAL_COMMAND.findall(chosen):
+            for command in WAL_COMMAND.findall("\n".join(recognised)):
                 self.preview_and_confirm(command)
 
     def follow_up(self) -> None:
@@ -59,7 +52,7 @@ class LateUser(User):
 
 
 class LateModel(Model):
-    """The user chooses the groups that have a lost key. No other key may return."""
+    """The user chooses the incidents that have a lost key. No other key may return."""
 
     def counts(self) -> Counter[str]:
         lost = self.harmed.keys() - self.before_undo.keys()
@@ -77,18 +70,21 @@ class LateModel(Model):
 
     def judge_loss(self, key: str) -> str | None:
         original = self.before_accident.get(key)
-        if key in self.after_undo or not original or self.was_replaced(key, original):
+        if not original or self.was_replaced(key, original):
+            return None
+        if live := self.before_undo.get(key):
+            return None if live == original else self.judge_naming(key)
+        if key in self.after_undo:
             return None
 
         is_orphan = original.owner and all(value.uid != original.owner for value in self.after_undo.values())
         if self.has_value_in_wal(key) and not is_orphan:
             return "in the WAL, but not restored"
-        if self.user.shell.outputs[-1].status != 2:
+        if all(undo.status != 2 for undo in self.user.undos):
             return "not restored, but the exit code is not 2"
 
         was_range = sum(write.revision == self.harmed[key] for write in self.journal.writes) > 1
-        is_admitted = f"! {key} " in self.text or (was_range and "list may be incomplete" in self.text)
-        return None if is_admitted else "neither restored nor named"
+        return None if was_range and "list may be incomplete" in self.text else self.judge_naming(key)
 
     def judge_write(self, write: Write) -> str | None:
         if write.key in self.before_undo or not write.value:
@@ -107,6 +103,9 @@ class LateModel(Model):
         yield from super().judge_output()
         if self.written and "restored values are unverified" not in self.text:
             yield "missing warning: the values are unverified"
+
+    def has_earlier_value(self, key: str) -> bool:
+        return not self.user.evidence.has_older_keys
 
     def has_value_in_wal(self, key: str) -> bool:
         """The deletion of a Pod cannot be cancelled, so a terminating value cannot bring it back."""

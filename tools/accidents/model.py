@@ -49,6 +49,20 @@ class Model:
         yield from self.judge_revisions()
         yield from self.judge_output()
 
+    def faults_in_advice(self) -> Iterator[str]:
+        """The printed commands work, and show the plain values that a mark or a new key has replaced."""
+        outputs = self.user.look_at_old_values()
+        yield from (f"command failed: {output.command}" for output in outputs if self.has_failed(output))
+
+        shown = "".join(output.text for output in outputs)
+        for key, value in self.user.workload.marked.items():
+            is_restored = any(write.key == key for write in self.written)
+            if is_restored and self.has_earlier_value(key) and f"\n-{value}\n" not in shown:
+                yield f"no printed command shows the value before the mark: {key}"
+
+    def has_earlier_value(self, key: str) -> bool:
+        return not self.gap.overlaps(self.accident)
+
     def faults_after_resuming(self) -> Iterator[str]:
         now = self.journal.current()
         for write in self.written:
@@ -83,8 +97,13 @@ class Model:
         return None if self.admits_gap(self.harmed[key]) else "lost in a gap that was not reported"
 
     def judge_naming(self, key: str) -> str | None:
-        line = re.compile(rf"^[=!] {re.escape(key)}\s", re.MULTILINE)
-        statuses = [undo.status for undo in self.user.undos if line.search(undo.text)]
+        # Many similar rows are counted by their folder.
+        row = re.compile(r"^[=!] (?:\d+ in (?P<folder>.*?): .*|(?P<key>.*?))   \w+: ", re.MULTILINE)
+
+        def names(undo: Output) -> bool:
+            return any(each["key"] == key or key.startswith(each["folder"] or "\0") for each in row.finditer(undo.text))
+
+        statuses = [undo.status for undo in self.user.undos if names(undo)]
         if not statuses:
             return "neither restored nor named"
         return None if any(statuses) else "not restored, but the exit code is 0"

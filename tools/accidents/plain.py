@@ -18,6 +18,8 @@ class Plain:
         self.selection = ["--all-keys"] if case.accident == Accident.WIPE else ["--prefix", self.prefix]
         self.needs_narrowing = self.random.random() < 0.2 and case.left in WITH_WHOLE_ACCIDENT
         self.victims: list[str] = []
+        has_record = case.accident == Accident.LOOP and case.seed % 2 == 0
+        self.marked = {f"{self.prefix}record": "state=created"} if has_record else {}
 
     def install(self) -> None:
         size = self.random.choice([4, 10, 60])
@@ -26,6 +28,8 @@ class Plain:
         self.write(f"{self.neighbour}kept", "without-slash")
         self.member.put({f"{self.prefix}a/empty": ""})
         self.member.put({f"{self.prefix}b/leased": "alive"}, self.member.grant_lease())
+        if self.marked:
+            self.member.put(self.marked)
 
     def work_before(self) -> None:
         self.member.delete(self.random.choice(self.keys()))
@@ -42,7 +46,9 @@ class Plain:
                 self.member.delete(key)
                 self.selection = self.random.choice([self.selection, ["--exact-key", key]])
             case Accident.LOOP:
-                self.delete_in_loop(self.random.sample(keys, min(len(keys) - 2, 30)))
+                for record in self.marked:
+                    self.member.put({record: "state=dropping"})
+                self.delete_in_loop([*self.random.sample(keys, min(len(keys) - 2, 30)), *self.marked])
             case Accident.PREFIX:
                 self.member.delete_prefix(self.prefix + self.random.choice(["", "b/"]))
             case Accident.SCRIPT:
@@ -115,7 +121,7 @@ class Plain:
             self.write(self.victims.pop())
 
     def keys(self) -> list[str]:
-        return sorted(key for key in self.journal.current() if key.startswith(self.prefix))
+        return sorted(key for key in self.journal.current() if key.startswith(self.prefix) and key not in self.marked)
 
     def new_key(self) -> str:
         return f"{self.prefix}{self.random.choice('abc')}/{self.random.randbytes(4).hex()}"

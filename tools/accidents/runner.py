@@ -101,6 +101,7 @@ def play(case: Case, workload: Workload, journal: Journal, shell: Shell) -> tupl
 
     model = model_type(user)
     faults = list(model.faults())
+    faults += model.faults_in_advice()
     workload.resume()
     faults += model.faults_after_resuming()
     user.follow_up()

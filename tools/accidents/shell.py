@@ -5,6 +5,7 @@ import os
 import pty
 import re
 import select
+import shlex
 import signal
 import subprocess
 from collections.abc import Callable
@@ -13,7 +14,7 @@ from pathlib import Path
 
 from .processes import TIMEOUT
 
-PROMPT = re.compile(r"(Which (incident|groups)[^\n]*\? |\[y/N\] )\Z")
+PROMPT = re.compile(r"(Which incident[^\n]*\? |\[y/N\] )\Z")
 ESCAPE_SEQUENCE = re.compile(r"\x1b\[[0-9;?]*[A-Za-z]")
 
 
@@ -35,8 +36,10 @@ class Shell:
         self.interrupt_at: re.Pattern[str] | None = None
         self.scratch = directory / "scratch"
         self.scratch.mkdir()
+        # As on a node with unmodified etcd, the tools are not in PATH. A printed command works only with their path.
+        self.tools = shlex.quote(str(binaries))
         self.environment = {
-            "PATH": f"{binaries}:{os.defpath}",
+            "PATH": os.defpath,
             "TMPDIR": str(self.scratch),
             "ETCDCTL_ENDPOINTS": endpoint,
             "ETCDCTL_DIAL_TIMEOUT": f"{TIMEOUT}s",

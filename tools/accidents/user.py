@@ -10,9 +10,11 @@ from .shell import Output, Shell
 from .workload import Workload
 
 RANGE = r"(?P<first>\d+)(?:-(?P<last>\d+))?"
-COMMAND = re.compile(rf"^ +(?P<command>etcdctl .*undo .*--revisions {RANGE}.*)$", re.MULTILINE)
+COMMAND = re.compile(rf"^ +(?P<command>\S*etcdctl'? .*undo .*--revisions {RANGE}.*)$", re.MULTILINE)
 INCIDENT = re.compile(rf"^Incident (?P<number>\d+): revisions? {RANGE}.*", re.MULTILINE)
 DESCRIPTION = re.compile(r"^Incident \d+: .*(\n .*)*", re.MULTILINE)
+OLD_VALUES = re.compile(r"^To see the .*:\n +(.*)$", re.MULTILINE)
+PREVIEW = re.compile(r"^  (\S*etcdctl'? .*undo .*--dry-run)$", re.MULTILINE)
 ROW = re.compile(rf"^\S.*?  +{RANGE}  +\S", re.MULTILINE)
 
 
@@ -27,6 +29,7 @@ class User:
         self.evidence = evidence
         self.shell = shell
         self.accident = accident
+        self.etcdctl = f"{shell.tools}/etcdctl"
         self.selection = shlex.join(workload.selection)
         # The commands that the user allowed to write, and the revision before the first of them did.
         self.undos: list[Output] = []
@@ -35,11 +38,11 @@ class User:
     def recover(self) -> None:
         if self.case.route == Route.ETCDUTL:
             archive = shlex.quote(self.evidence.archive or self.import_archive())
-            history = f"etcdutl backup history {archive} {self.selection}"
-            undo = f"etcdctl backup undo --archive {archive} {self.selection}"
+            history = f"{self.shell.tools}/etcdutl backup history {archive} {self.selection}"
+            undo = f"{self.etcdctl} backup undo --archive {archive} {self.selection}"
         else:
-            history = f"etcdctl history {self.selection} {self.sources()}"
-            undo = f"etcdctl undo {self.selection} {self.sources()}"
+            history = f"{self.etcdctl} history {self.selection} {self.sources()}"
+            undo = f"{self.etcdctl} undo {self.selection} {self.sources()}"
 
         if self.case.accident == Accident.WRONG_APPLY:
             if revisions := self.listed_range(history):
@@ -50,6 +53,19 @@ class User:
             self.follow(f"{undo} --dry-run", self.narrowed(history))
         else:
             self.follow(f"{history} --deletes-only", self.narrowed(history))
+
+    def look_at_old_values(self) -> list[Output]:
+        """Runs, as printed, the commands for the values that the undo has left alone. None of them may write."""
+        text = "\n".join(undo.text for undo in self.undos)
+        revision = self.evidence.journal.sync()
+        outputs = [self.shell.run(command) for command in [*OLD_VALUES.findall(text), *PREVIEW.findall(text)]]
+        if not self.case.cluster.key_root:
+            assert self.evidence.journal.sync() == revision, "a suggested command wrote to the cluster"
+        return outputs
+
+    def search_all(self, search: str) -> str:
+        text = self.shell.run(search).text
+        return self.shell.run(f"{search} --keys").text if "To list them, pass --keys" in text else text
 
     def follow_up(self) -> None:
         """Follows the advice for the time after the controllers have started."""
@@ -65,12 +81,12 @@ class User:
 
     def import_archive(self) -> str:
         archive = (self.shell.directory / "rescue").as_uri()
-        self.shell.run("etcdctl snapshot save now.db")
+        self.shell.run(f"{self.etcdctl} snapshot save now.db")
         if self.case.left == Left.WAL:
             self.evidence.copy_wal()
 
         words = [archive, *map(str, self.evidence.snapshots), "now.db", f"--source-wal-dir={self.evidence.wal}"]
-        self.shell.run(f"etcdutl backup import {shlex.join(words)}")
+        self.shell.run(f"{self.shell.tools}/etcdutl backup import {shlex.join(words)}")
         return archive
 
     def recognise(self, pattern: re.Pattern[str], text: str) -> list[re.Match[str]]:
@@ -82,14 +98,14 @@ class User:
         return [match for match in pattern.finditer(text) if any(map(span_of(match).overlaps, wanted))]
 
     def listed_range(self, history: str) -> Span | None:
-        rows = [span_of(row) for row in self.recognise(ROW, self.shell.run(history).text)]
+        rows = [span_of(row) for row in self.recognise(ROW, self.search_all(history))]
         return Span(min(row.first for row in rows), max(row.last for row in rows)) if rows else None
 
     def narrowed(self, history: str) -> Span | None:
         return self.listed_range(history) if self.workload.needs_narrowing else None
 
     def follow(self, search: str, narrowed: Span | None) -> None:
-        commands = [match["command"] for match in self.recognise(COMMAND, self.shell.run(search).text)]
+        commands = [match["command"] for match in self.recognise(COMMAND, self.search_all(search))]
         if narrowed and commands:
             commands = [re.sub(rf"--revisions {RANGE}", f"--revisions {narrowed}", commands[0])]
         for command in commands:

@@ -9,6 +9,8 @@ class Workload(Protocol):
     selection: list[str]
     # Whether an intended deletion directly precedes the accident. Only the user can tell those apart.
     needs_narrowing: bool
+    # The records that the accident has marked before deleting them, each with its earlier value.
+    marked: dict[str, str]
 
     def install(self) -> None: ...
 

@@ -4,7 +4,7 @@
 //! deletes whatever the object contains or owns. A deletion therefore has a beginning, an end and an *origin*, which is the
 //! deletion that a client asked for. A range of revisions selects the deletions whose origins began in it.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::io;
 
 use backup::Moment;
@@ -14,8 +14,10 @@ use proto::mvccpb::KeyValue;
 
 use crate::area::Area;
 use crate::churn::{self, TRANSIENT};
-use crate::helm::{Mark, Releases};
-use crate::segment::{Edit, Entry, Version};
+use crate::helm::{self, Mark, Releases};
+use crate::marks::Edits;
+use crate::overwrites::is_routine;
+use crate::segment::{Edit, Entry, Object, Version};
 use crate::spool::Value;
 use crate::{Action, Cause, Incident, Journal, Query, Revisions, Scope, When};
 
@@ -33,11 +35,21 @@ pub struct Deletion {
     pub object: Option<Lifecycle>,
     /// Whether the key may have been written after the known value.
     pub is_in_gap: bool,
+    /// For a deletion that only a WAL shows, the last revision of the unknown period in which it happened.
+    pub(crate) unknown_until: Option<i64>,
+    /// For a deletion that is still under way, the WAL entry with which it began.
+    pub(crate) requested_at: Option<i64>,
+    /// False if the key was last written before the WAL begins. The value is empty then.
+    pub has_value: bool,
+    /// Whether a WAL has earlier deletions of the key, which are not listed.
+    pub is_repeated: bool,
+    /// The edits that may have marked the key for its deletion.
+    pub(crate) edits: Edits,
     pub is_churn: bool,
     pub is_lock: bool,
     /// Whether the user has chosen only other incidents.
     is_excluded: bool,
-    area: Area,
+    pub(crate) area: Area,
     /// The revision of the [`Mark`], if this is the first object or a record that `helm uninstall` has deleted.
     pub uninstall_began: Option<i64>,
     value: Value,
@@ -46,13 +58,13 @@ pub struct Deletion {
     /// For an encrypted object, the updates that may have begun the deletion, each with the value before it.
     pub(crate) updates: Vec<(i64, Value)>,
     /// The revision from which the same object exists again.
-    undone: Option<i64>,
+    pub(crate) undone: Option<i64>,
     pub(crate) identity: Option<u32>,
     pub(crate) has_expired: bool,
     /// Whether its revision has deleted other keys too. An API server never does that.
     pub(crate) is_bulk: bool,
     /// An index into [`Deletions::all`].
-    origin: usize,
+    pub(crate) origin: usize,
     pub(crate) when: When,
     pub(crate) approximate_time: Option<Moment>,
     pub(crate) user: Option<String>,
@@ -67,13 +79,19 @@ impl Deletion {
     /// A deletion that was found in the cluster's own history.
     pub fn new(scope: &Scope, before: KeyValue, began: i64, ended: Option<i64>) -> Self {
         let object = scope.object(&before);
+        let edits = Edits::of(&before, object.as_ref().map_or(0, |object| object.generation));
         Self {
             key: before.key.to_vec().into(),
             began,
             ended,
             area: object.as_ref().map_or(Area::Keys, |_| Area::of_stored_object(scope, &before)),
+            edits: if may_be_marked(scope, &before, object.as_ref()) { edits } else { Edits::default() },
             object,
             is_in_gap: false,
+            unknown_until: None,
+            requested_at: None,
+            has_value: true,
+            is_repeated: false,
             is_churn: false,
             is_lock: churn::is_lock(&before),
             is_excluded: false,
@@ -95,12 +113,35 @@ impl Deletion {
         }
     }
 
-    fn of(scope: &Scope, before: &Version, began: i64) -> io::Result<Self> {
-        Ok(Self {
-            value: before.kept()?.clone(),
-            identity: Some(before.identity),
-            ..Self::new(scope, before.read()?, began, None)
-        })
+    pub(crate) fn of(scope: &Scope, before: &Version, began: i64) -> io::Result<Self> {
+        let kv = before.read()?;
+        let mut deletion = Self::new(scope, kv.clone(), began, None);
+        if may_be_marked(scope, &kv, deletion.object.as_ref()) {
+            deletion.edits = before.edits;
+        }
+        Ok(Self { value: before.kept()?.clone(), identity: Some(before.identity), ..deletion })
+    }
+
+    /// Returns whether only a WAL shows the deletion. `began` is no revision then, and the request may have failed.
+    pub fn is_unverified(&self) -> bool {
+        self.unknown_until.is_some()
+    }
+
+    /// Orders the deletions of all sources in time.
+    pub fn sequence(&self) -> (i64, i64) {
+        self.sequence_at(self.began)
+    }
+
+    fn sequence_at(&self, revision: i64) -> (i64, i64) {
+        match self.unknown_until.zip(Revisions::only(revision).wal_indexes()) {
+            Some((unknown_until, index)) => (unknown_until, index.first),
+            None => (revision, 0),
+        }
+    }
+
+    /// Returns whether a source shows when the deletion began.
+    pub(crate) fn is_dated(&self) -> bool {
+        self.is_unverified() || !(self.is_in_gap || self.lacks_beginning())
     }
 
     /// Returns whether encryption hides which update, if any, has begun the deletion of this value.
@@ -150,10 +191,22 @@ impl Deletion {
         self.object.as_ref().is_some_and(|object| object.is_terminating)
     }
 
-    fn is_in_effect_at(&self, revision: i64) -> bool {
-        (self.began <= revision || (self.lacks_beginning() && !self.is_in_gap))
-            && self.undone.is_none_or(|undone| revision < undone)
+    fn is_in_effect_at(&self, other: &Self) -> bool {
+        (self.sequence() <= other.sequence() || !(self.is_dated() || self.is_in_gap))
+            && self.requested_at.is_none_or(|request| request <= other.began)
+            && self.undone.is_none_or(|undone| other.sequence() < (undone, 0))
     }
+
+    fn is_over_before(&self, other: &Self) -> bool {
+        self.ended.or(self.undone).is_some_and(|end| self.sequence_at(end) < other.sequence())
+    }
+}
+
+/// The undo itself removes the marks of Kubernetes and of Helm.
+fn may_be_marked(scope: &Scope, kv: &KeyValue, object: Option<&Lifecycle>) -> bool {
+    !is_routine(scope, &kv.key, object.map(Object::of), kv.lease)
+        && helm::Record::of(&kv.key).is_none()
+        && !(object.is_some() && Deletion::is_beginning_hidden(scope, kv))
 }
 
 pub struct Deletions {
@@ -194,7 +247,7 @@ impl Deletions {
     /// Adds deletions, and determines all origins again.
     pub fn extend(&mut self, more: Vec<Deletion>) {
         self.all.extend(more);
-        self.all.sort_by_key(|deletion| deletion.began);
+        self.all.sort_by_key(Deletion::sequence);
 
         // A key that is not selected matters only if it was deleted with its Namespace or CRD.
         let mut containers = self.containers().into_iter();
@@ -203,7 +256,9 @@ impl Deletions {
 
         for together in self.all.chunk_by_mut(|one, next| one.began == next.began).filter(|all| all.len() > 1)
         {
-            together.iter_mut().for_each(|deletion| deletion.is_bulk = !deletion.is_in_gap);
+            together
+                .iter_mut()
+                .for_each(|deletion| deletion.is_bulk = !deletion.is_in_gap || deletion.is_unverified());
         }
 
         let causes: Vec<_> = self
@@ -232,10 +287,14 @@ impl Deletions {
 
     /// Leaves all other incidents out of an undo, even if they are in its revisions.
     pub fn choose_only(&mut self, incidents: &[Incident]) {
-        for deletion in &mut self.all {
-            deletion.is_excluded = !incidents.iter().any(|incident| {
-                incident.revisions.contains(deletion.began) && incident.area == *deletion.area()
-            });
+        let origins = BTreeSet::from_iter(incidents.iter().flat_map(|incident| &incident.origins));
+        let areas = HashSet::<_>::from_iter(incidents.iter().map(|incident| &incident.area));
+        let listed = self.all.iter().filter(|deletion| !deletion.is_churn);
+        let listed_origins = BTreeSet::from_iter(listed.map(|deletion| deletion.origin));
+
+        for (index, deletion) in self.all.iter_mut().enumerate() {
+            let is_other = listed_origins.contains(&index) || !areas.contains(deletion.area());
+            deletion.is_excluded = is_other && !origins.contains(&index);
         }
     }
 
@@ -245,10 +304,9 @@ impl Deletions {
             self.index_by(|deletion| Some(&deletion.key[..]).filter(|key| self.scope.is_container(key)));
         let find = |deletion: &Deletion| {
             let keys = self.scope.roots.locate(&deletion.key)?.container_keys();
-            keys.filter_map(|key| by_key.get(key.as_bytes())).flatten().copied().find(|index| {
-                let container = &self.all[*index];
-                container.is_in_effect_at(deletion.began)
-                    && container.ended.is_none_or(|ended| deletion.began <= ended)
+            keys.filter_map(|key| by_key.get(key.as_bytes())).find_map(|indexes| {
+                let over = indexes.partition_point(|index| self.all[*index].is_over_before(deletion));
+                indexes.get(over).copied().filter(|index| self.all[*index].is_in_effect_at(deletion))
             })
         };
         self.all.iter().map(find).collect()
@@ -264,7 +322,7 @@ impl Deletions {
                         .get(&*owner.uid)?
                         .iter()
                         .copied()
-                        .rfind(|index| self.all[*index].is_in_effect_at(deletion.began))
+                        .rfind(|index| self.all[*index].is_in_effect_at(deletion))
                 });
             deleted.collect::<Option<Vec<_>>>()?.into_iter().max()
         };
@@ -366,6 +424,7 @@ impl Finder<'_> {
             let last_separator = self.last_separators.get(&deletion.area).copied().unwrap_or_default();
             let deletion = Deletion {
                 is_in_gap,
+                edits: if is_in_gap { Edits::default() } else { deletion.edits },
                 updates: self.updates.remove(&edit.key).unwrap_or_default(),
                 has_expired: entry.cause == Cause::Lease
                     || (is_in_gap && self.journal.is_lease_gone(before.lease)),

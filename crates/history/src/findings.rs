@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, HashSet};
 
-use crate::segment::Reader;
+use crate::segment::{Entry, Reader};
 use crate::{
     Cause, Deletions, Error, Incident, Journal, Keys, Query, Revisions, Row, Selection, States, When,
 };
@@ -51,8 +51,11 @@ pub struct Findings {
     pub is_current: bool,
     /// Whether the archive has earlier parts, which the query did not need.
     pub has_earlier: bool,
-    /// Whether [`crate::WalFindings`] cover the time before the journal.
     pub has_searched_wal: bool,
+    /// Why the unverified incidents may lack keys. [`Coverage::problems`] has these too.
+    pub wal_problems: Vec<String>,
+    /// The requests that only a WAL shows, if the search lists changes.
+    pub(crate) wal_entries: Vec<Entry>,
     pub journal: Journal,
     pub deletions: Deletions,
     /// The incidents that have not been undone, the newest first.
@@ -75,8 +78,6 @@ impl Findings {
         let Reader { scope, query, problems, .. } = reader;
         journal.estimate_times();
         let deletions = Deletions::of(&journal, &scope, query)?;
-        let (incidents, healed): (Vec<_>, Vec<_>) =
-            deletions.incidents(&journal).into_iter().partition(|incident| !incident.is_undone);
 
         let (known, wanted) = (journal.revisions(), query.revisions.unwrap_or(Revisions::ALL));
         let coverage = Coverage {
@@ -92,20 +93,18 @@ impl Findings {
             searched_until: When::at(journal.end.time),
             is_current,
             has_searched_wal: false,
+            wal_problems: Vec::new(),
+            wal_entries: Vec::new(),
             has_earlier: known.first < wanted.first || (known.first > 2 && unread_from < i64::MAX),
-            present_again: healed.iter().map(|incident| incident.keys.len()).sum(),
-            churn: deletions
-                .all
-                .iter()
-                .filter(|deletion| deletion.is_churn && deletion.matches_query)
-                .count(),
+            present_again: 0,
+            churn: 0,
             journal,
             deletions,
-            incidents,
+            incidents: Vec::new(),
             warnings: Vec::new(),
         };
 
-        findings.coverage.rows = findings.rows(query).count() as u64;
+        findings.find_incidents(query);
         findings.coverage.suggestions.extend(findings.suggest_last_change(query));
         findings.report_uncertain(query);
         findings.coverage.problems.extend(findings.uncovered(query));
@@ -114,9 +113,21 @@ impl Findings {
         Ok(findings)
     }
 
+    /// Groups the deletions, and counts the results.
+    pub(crate) fn find_incidents(&mut self, query: &Query) {
+        self.incidents = self.deletions.incidents(&self.journal);
+        let undone = self.incidents.extract_if(.., |incident| incident.is_undone);
+        self.present_again = undone.map(|incident| incident.keys.len()).sum();
+
+        let matching = self.deletions.all.iter().filter(|deletion| deletion.matches_query);
+        self.churn = matching.filter(|deletion| deletion.is_churn).count();
+        self.coverage.rows = self.rows(query).count() as u64;
+    }
+
     /// Returns the changes that match the query of the search.
     pub fn rows(&self, query: &Query) -> impl DoubleEndedIterator<Item = Row<'_>> {
-        self.journal.entries.iter().filter(move |entry| entry.matches(query)).filter_map(move |entry| {
+        let exact = self.journal.entries.iter().filter(move |entry| entry.matches(query));
+        self.wal_entries.iter().chain(exact).filter_map(move |entry| {
             let selected = entry.edits.iter().filter(|edit| self.deletions.scope.selects(&edit.key));
             let edits: Vec<_> =
                 selected.filter(|edit| !query.deletes_only || edit.action.is_deletion()).collect();
@@ -163,10 +174,13 @@ impl Findings {
         let has_beginning = wanted.first > 1 || query.since.is_some();
         let start = journal.required_start.filter(|start| !has_beginning && *start <= wanted.last);
 
-        let gaps = journal.gaps().filter(|gap| gap.matches(query)).map(|gap| {
-            let text = "are missing from the sources, so at most their combined effect is shown";
-            (gap.revisions, text.to_owned())
-        });
+        let gaps =
+            journal.entries.iter().filter(|entry| entry.cause == Cause::Gap && entry.matches(query)).map(
+                |gap| {
+                    let text = "are missing from the sources, so at most their combined effect is shown";
+                    (gap.revisions, text.to_owned())
+                },
+            );
         let doubts = journal.doubts.iter().filter(|(revisions, _)| revisions.overlaps(wanted));
         let doubts =
             doubts.map(|(revisions, reason)| (*revisions, format!("may be missing or wrong: {reason}")));

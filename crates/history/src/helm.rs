@@ -114,7 +114,13 @@ impl Releases {
         let Some(object) = object else { return Ok(None) };
         let area = Area::of_object(scope, &edit.key);
         if let Some(record) = Record::of(&edit.key) {
-            return self.of(area, &record).read_record(record.number, revision, edit, is_restored);
+            let release = self.of(area.clone(), &record);
+            let mark = release.read_record(record.number, revision, edit, is_restored);
+            // Each later edit in the namespace would visit it.
+            if release.numbers.is_empty() {
+                self.0.entry(area).or_default().remove(record.release);
+            }
+            return mark;
         }
         if object.has_owner || scope.is_any_of(&edit.key, &TRANSIENT) {
             return Ok(None);

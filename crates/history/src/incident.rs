@@ -37,7 +37,11 @@ pub fn under_way_warning<'k>(
 pub struct Incident {
     /// No other incident of its area has an origin in these revisions.
     pub revisions: Revisions,
+    /// The entries of the deletions that only a WAL shows. If there are any, `revisions` must not be shown.
+    pub wal_entries: Option<Revisions>,
     pub(crate) area: Area,
+    /// Indexes into [`Deletions::all`].
+    pub(crate) origins: Vec<usize>,
     /// Selects its keys, and no other incident in its revisions.
     pub selection: Selection,
     pub when: When,
@@ -63,7 +67,7 @@ pub struct Incident {
 impl Incident {
     /// Returns a text such as `revisions 9-11: 2 keys deleted`.
     pub fn summary(&self) -> String {
-        let mut text = self.revisions.in_words();
+        let mut text = self.wal_entries.unwrap_or(self.revisions).in_words();
         if self.when.is_known() {
             text += &format!(", {} UTC", self.when);
         } else if self.approximate_time.is_some() {
@@ -83,9 +87,12 @@ impl Incident {
 
     /// Returns what a user must know before choosing it.
     pub fn warnings(&self) -> impl Iterator<Item = &'static str> {
+        let is_from_wal = self.wal_entries.is_some();
         let warnings = [
+            (is_from_wal, "Unverified: only the WAL shows it."),
+            (self.is_in_gap && is_from_wal, "Some values are from an older snapshot, and may be outdated."),
             (
-                self.is_in_gap,
+                self.is_in_gap && !is_from_wal,
                 "These revisions are a gap. The values may be outdated, and keys that were rightly deleted return too.",
             ),
             (self.may_begin_by.is_some(), "It may have begun earlier, in revisions that the sources lack."),
@@ -122,16 +129,27 @@ impl Deletions {
     /// Returns the incidents that match the query, the newest first.
     pub(crate) fn incidents(&self, journal: &Journal) -> Vec<Incident> {
         let edits = LastEdits::new(journal, &self.scope);
-        let runs = self.runs().into_iter().rev().filter(|run| run.matches_query);
-        runs.map(|run| self.incident(&run, journal, &edits)).collect()
+        let runs = Vec::from_iter(self.runs().into_iter().rev().filter(|run| run.matches_query));
+        let mut incidents = Vec::from_iter(runs.iter().map(|run| self.incident(run, journal, &edits)));
+
+        if incidents.iter().any(|incident| incident.wal_entries.is_some()) {
+            let open = incidents.iter().filter(|incident| !incident.is_undone);
+            let all = self.count(&open.flat_map(|incident| incident.keys.clone()).collect());
+            for (incident, run) in
+                incidents.iter_mut().zip(&runs).filter(|(one, _)| one.wal_entries.is_some())
+            {
+                incident.selection = self.narrowed_among(run, &all);
+            }
+        }
+        incidents
     }
 
     /// Returns false for Pods, Jobs and what they own.
-    pub(crate) fn is_lasting(&self, deletion: &Deletion) -> bool {
+    fn is_lasting(&self, deletion: &Deletion) -> bool {
         deletion.is_bulk || !self.scope.is_any_of(&self.origin(deletion).key, &["pods", "jobs"])
     }
 
-    pub(crate) fn runs(&self) -> Vec<Run<'_>> {
+    fn runs(&self) -> Vec<Run<'_>> {
         let mut listed: Vec<_> = self.all.iter().filter(|deletion| !deletion.is_churn).collect();
         let mut by_origin = HashMap::<_, Vec<&Deletion>>::new();
         for deletion in &listed {
@@ -142,18 +160,20 @@ impl Deletions {
         // The runs must be created in the order of their origins, even of those that are not listed.
         listed.sort_by_key(|deletion| {
             let origin = self.origin(deletion);
-            if origin.is_churn { origin.began } else { origin.began.max(deletion.began) }
+            if origin.is_churn { origin.sequence() } else { origin.sequence().max(deletion.sequence()) }
         });
 
         let mut runs: Vec<Run<'_>> = Vec::new();
         let mut run_of_origin = HashMap::new();
-        let mut last_of_area = HashMap::<&Area, usize>::new();
+        let mut last_of_area = HashMap::new();
         for deletion in listed {
             let origin = self.origin(deletion);
             let number = *run_of_origin.entry((origin.began, origin.area())).or_insert_with_key(|id| {
-                let last = last_of_area.get(origin.area()).copied();
+                // Raft indexes and revisions cannot be compared.
+                let area = (origin.area(), origin.is_unverified());
+                let last = last_of_area.get(&area).copied();
                 let number = self.continue_or_begin(&mut runs, last, &by_origin[id]);
-                last_of_area.insert(origin.area(), number);
+                last_of_area.insert(area, number);
                 number
             });
             runs[number].members.push(deletion);
@@ -196,16 +216,20 @@ impl Deletions {
         let is_alike = cluster == next_cluster
             && first.is_bulk == next.is_bulk
             && first.user.as_ref().zip(next.user.as_ref()).is_none_or(|(one, other)| one == other);
-        let is_known = |deletion: &Deletion| !deletion.is_in_gap && !deletion.lacks_beginning();
         let is_uninterrupted = next.last_separator < first.began && is_close(last.began, last.when, next);
         // With --wait, Helm deletes its records long after the objects.
         let ends_uninstall = next.uninstall_began.is_some()
             && run.members.iter().any(|member| member.uninstall_began == next.uninstall_began);
-        is_alike && is_known(first) && is_known(next) && (is_uninterrupted || ends_uninstall)
+        is_alike && first.is_dated() && next.is_dated() && (is_uninterrupted || ends_uninstall)
     }
 
     fn revisions_of(&self, run: &Run<'_>, journal: &Journal) -> Revisions {
         let Run { first, members, bounds, .. } = run;
+        if first.is_unverified() {
+            let origins = members.iter().map(|member| self.origin(member).began);
+            return Revisions { first: first.began, last: origins.fold(first.began, i64::max) };
+        }
+
         // The last update of an encrypted Namespace or CRD is probably the request to delete it.
         let requests = members
             .iter()
@@ -218,7 +242,7 @@ impl Deletions {
             first: requests.fold(first.began, i64::min).max(bounds.first),
             last: ends.fold(first.began, i64::max).min(bounds.last),
         };
-        for gap in journal.gaps().map(|gap| gap.revisions) {
+        for gap in journal.gaps() {
             if gap.overlaps(revisions) {
                 revisions = revisions.spanning(gap);
             }
@@ -228,7 +252,7 @@ impl Deletions {
 
     fn may_begin_by(&self, Run { first, keys, .. }: &Run<'_>, journal: &Journal) -> Option<i64> {
         let is_found = |selector: &Selector| matches!(selector, Selector::Key(key) if keys.contains(key) && !self.scope.is_container(key));
-        if first.is_in_gap {
+        if first.is_in_gap || first.is_unverified() {
             None
         } else if first.lacks_beginning() {
             (!first.is_open() || self.scope.is_container(&first.key)).then_some(journal.start.revision)
@@ -253,10 +277,13 @@ impl Deletions {
 
         let uninstalls = BTreeSet::from_iter(members.iter().filter_map(|member| member.uninstall_began));
         let kept_records = uninstalls.into_iter().filter_map(|mark| kept_helm_record(journal, mark));
+        let unverified = members.iter().filter(|member| member.is_unverified());
         Incident {
             revisions,
+            wal_entries: unverified.map(|member| Revisions::only(member.began)).reduce(Revisions::spanning),
             area: first.area().clone(),
-            selection: self.narrowed(members, keys, revisions, usize::MAX).expect("there is no limit"),
+            origins: members.iter().map(|member| member.origin).collect(),
+            selection: self.narrowed_within(run, revisions),
             when: first.when,
             approximate_time: approximate_time(first).filter(|_| !first.when.is_known()),
             overwrites: kept_records.chain(edits.around(first.area(), revisions, run.bounds.first)).collect(),

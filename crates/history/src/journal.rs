@@ -1,6 +1,7 @@
 //! One history, joined from segments. It grows backwards, and the segment that came first decides a disagreement.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
 
 use backend::BucketId;
 use backup::Moment;
@@ -14,12 +15,22 @@ use crate::segment::{Edit, Entry, Reader, Segment, Source, State};
 use crate::trust::{self, Agreement, Reach, Trust};
 use crate::{Cause, Error, Revisions, Snapshot, When};
 
+/// Revisions that the journal lacks: a gap, or those before its start.
+#[derive(Clone)]
+pub(crate) struct Unknown {
+    pub revisions: Revisions,
+    /// Their Raft entries are among these.
+    pub indexes: RangeInclusive<u64>,
+}
+
 #[derive(Default)]
 pub struct Journal {
     pub(crate) start: State,
     pub(crate) end: State,
     /// In ascending order. Each gap has an entry, even if it has no edits.
     pub(crate) entries: Vec<Entry>,
+    /// The newest first.
+    gaps: Vec<Unknown>,
     /// The revisions that may be wrong, and why.
     pub(crate) doubts: Vec<(Revisions, String)>,
     /// Times at which these revisions were the current ones.
@@ -56,7 +67,10 @@ impl Journal {
         let overlap = segment.entries.partition_point(|entry| entry.revisions.first < first_known);
         segment.entries.drain(overlap..).for_each(|entry| self.add_request(entry));
         if segment.end.revision < self.start.revision {
-            segment.entries.push(self.bridge(&segment, reader)?);
+            let gap = self.bridge(&segment, reader)?;
+            let first_index = segment.database.backend.consistent_position().index + 1;
+            self.gaps.push(Unknown { revisions: gap.revisions, indexes: first_index..=self.oldest_index() });
+            segment.entries.push(gap);
         }
         self.entries.splice(..0, segment.entries);
 
@@ -178,12 +192,30 @@ impl Journal {
         id != 0 && !self.leases.contains(&lease::record_key(LeaseId(id)))
     }
 
-    pub(crate) fn gaps(&self) -> impl Iterator<Item = &Entry> {
-        self.entries.iter().filter(|entry| entry.cause == Cause::Gap)
+    fn oldest_index(&self) -> u64 {
+        self.oldest.as_ref().map_or(0, |oldest| oldest.backend.consistent_position().index)
+    }
+
+    /// Returns all that the journal lacks, the newest first.
+    pub(crate) fn unknown(&self) -> Vec<Unknown> {
+        let revisions = Revisions { first: 1, last: self.start.revision };
+        let before_start =
+            (revisions.last > 1).then(|| Unknown { revisions, indexes: 0..=self.oldest_index() });
+        self.gaps.iter().cloned().chain(before_start).collect()
+    }
+
+    /// Returns the gaps in ascending order.
+    pub(crate) fn gaps(&self) -> impl Iterator<Item = Revisions> {
+        self.gaps.iter().rev().map(|gap| gap.revisions)
+    }
+
+    /// Returns the revision from which it has every change.
+    pub fn exact_from(&self) -> i64 {
+        self.gaps().last().map_or(self.start.revision, |gap| gap.last) + 1
     }
 
     pub fn has_gap_in(&self, revisions: Revisions) -> bool {
-        self.gaps().any(|gap| gap.revisions.overlaps(revisions))
+        self.gaps().any(|gap| gap.overlaps(revisions))
     }
 
     pub(crate) fn doubt_about(&self, revisions: Revisions) -> Option<&str> {
@@ -200,7 +232,7 @@ impl Journal {
         let is_cut = |gap: &Revisions| {
             gap.overlaps(revisions) && (gap.first < revisions.first || gap.last > revisions.last)
         };
-        if let Some(gap) = self.gaps().map(|gap| gap.revisions).find(is_cut) {
+        if let Some(gap) = self.gaps().find(is_cut) {
             return Err(Error::Refused(format!(
                 "revisions {gap} are a gap, of which only the combined effect is known: select all of them or none"
             )));
@@ -230,6 +262,10 @@ impl Journal {
     /// Returns the keys that exist at the last revision.
     pub fn last_keys(&self) -> impl Iterator<Item = &Bytes> {
         self.end.keys.keys()
+    }
+
+    pub fn has_key(&self, key: &[u8]) -> bool {
+        self.end.keys.contains_key(key)
     }
 
     /// Reads a key at the last revision.

@@ -9,12 +9,13 @@
 //! A *segment* is a run of revisions from one source: the uncompacted history of a database, or a replay. A WAL and an
 //! archive hold requests, and only applying them shows which branch of a transaction ran, and which keys a lease removed.
 //! The *journal* joins the segments, from the newest backwards. Nothing after it depends on the kind of source.
-//! A WAL that cannot be replayed is no segment: [`WalFindings`] keeps its unverified values apart from the journal.
+//! A WAL that cannot be replayed is no segment: [`Findings::search_wal`] adds its unverified rows and deletions directly.
 //!
 //! Invariants:
 //! - Each revision is reported at most once, in ascending order.
 //! - Whatever could not be read or verified is named in [`Coverage::problems`].
 //! - No undo is suggested from a replay that is not verified.
+//! - A Raft index never takes the place of a revision unnoticed: see [`Revisions::at_wal_index`].
 //! - Each deletion is ordinary churn, or belongs to exactly one incident.
 
 #![forbid(unsafe_code)]
@@ -32,6 +33,7 @@ pub mod helm;
 mod incident;
 mod journal;
 mod lineage;
+mod marks;
 mod narrowing;
 mod overwrites;
 mod query;
@@ -57,6 +59,7 @@ pub use findings::{Coverage, Findings, Suggestion};
 pub use incident::{Incident, UNDER_WAY, under_way_warning};
 pub use journal::Journal;
 pub use lineage::Lineage;
+pub use marks::find_marks;
 pub use overwrites::Overwrites;
 pub use query::{Purpose, Query};
 pub use row::{Action, Cause, Change, Row, When, count_keys};
@@ -65,7 +68,6 @@ pub use search::{Download, MemberArchive, Sink, Sources, search};
 pub use selection::{Revisions, Selection, Selector};
 pub use snapshot::Snapshot;
 pub use value::{Shown, decode_object, escaped};
-pub use wal_search::{WalFindings, WalGroup};
 
 /// Why a source cannot be searched or read.
 #[derive(Debug, thiserror::Error)]

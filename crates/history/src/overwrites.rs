@@ -9,7 +9,7 @@ use bytes::Bytes;
 use crate::area::Area;
 use crate::churn::TRANSIENT;
 use crate::incident::MAX_PAUSE_REVISIONS;
-use crate::segment::Version;
+use crate::segment::{Object, Version};
 use crate::{Journal, Revisions, Scope, Selection, Selector, helm};
 
 /// Resources whose updates usually come from Kubernetes itself, and which have no generation that would tell.
@@ -54,16 +54,15 @@ struct LastEdit<'a> {
 
 impl<'a> LastEdits<'a> {
     pub fn new(journal: &'a Journal, scope: &Scope) -> Self {
-        let gaps = Vec::from_iter(journal.gaps().map(|gap| gap.revisions));
         let is_known = |revision: &i64| {
-            journal.revisions().contains(*revision) && !gaps.iter().any(|gap| gap.contains(*revision))
+            journal.revisions().contains(*revision) && !journal.has_gap_in(Revisions::only(*revision))
         };
 
         let mut areas = HashMap::<_, Vec<_>>::new();
         for (key, version) in &journal.end.keys {
-            if let Some(revision) = version.edited.filter(is_known)
+            if let Some(revision) = version.edits.last().filter(is_known)
                 && scope.selects(key)
-                && !is_routine(scope, key, version)
+                && !is_routine(scope, key, version.object, version.lease)
             {
                 let edit = LastEdit { key, revision, version };
                 areas.entry(Area::of_version(scope, key, version)).or_default().push(edit);
@@ -111,8 +110,9 @@ pub(crate) fn kept_helm_record(journal: &Journal, revision: i64) -> Option<Overw
     })
 }
 
-fn is_routine(scope: &Scope, key: &[u8], version: &Version) -> bool {
-    let Some(object) = version.object else { return version.lease != 0 || key == b"compact_rev_key" };
+/// Returns whether the updates of such a key are ordinary work.
+pub(crate) fn is_routine(scope: &Scope, key: &[u8], object: Option<Object>, lease: i64) -> bool {
+    let Some(object) = object else { return lease != 0 || key == b"compact_rev_key" };
     let is_updated_by_kubernetes = scope.roots.locate(key).is_some_and(|location| {
         location.definition_key().is_none() && UPDATED_BY_KUBERNETES.contains(&location.resource)
     });

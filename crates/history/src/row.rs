@@ -45,6 +45,8 @@ pub enum Cause {
     Lease,
     /// The changes were found by comparing the databases on both sides of a gap.
     Gap,
+    /// A request in a WAL that cannot be replayed. It may have failed.
+    Unverified,
 }
 
 /// The period in which a change was applied.
@@ -92,6 +94,7 @@ impl<'a> Row<'a> {
             Cause::DeletedPrefix(prefix) if prefix.is_empty() => format!("{changes} (range of all keys)"),
             Cause::DeletedPrefix(prefix) => format!("{changes} (range {})", escaped(prefix)),
             Cause::Lease => format!("{changes} (lease expired or revoked)"),
+            Cause::Unverified => format!("{changes} (unverified)"),
             Cause::Gap => format!(
                 "{changes} between revisions {} and {} (gap)",
                 self.revisions.first, self.revisions.last

@@ -9,7 +9,8 @@ use proto::mvccpb::KeyValue;
 use crate::area::Area;
 use crate::{Selection, Selector, escaped};
 
-/// A description names at most this many keys.
+/// A description has at most this many folders, and names at most this many keys of each.
+const MAX_FOLDERS: usize = 15;
 const MAX_NAMED_KEYS: usize = 3;
 
 #[derive(Clone, Debug)]
@@ -101,13 +102,14 @@ impl Scope {
             kinds.entry(folder).or_default().push(name);
         }
 
-        let lines = kinds.into_iter().map(|(folder, names)| {
+        let rest: usize = kinds.values().skip(MAX_FOLDERS).map(Vec::len).sum();
+        let lines = kinds.into_iter().take(MAX_FOLDERS).map(|(folder, names)| {
             let folder = if folder.is_empty() { "no folder".to_owned() } else { escaped(folder) };
             let first = Vec::from_iter(names.iter().take(MAX_NAMED_KEYS).map(escaped)).join(", ");
             let more = if names.len() > MAX_NAMED_KEYS { ", ..." } else { "" };
             format!("{} in {folder}: {first}{more}", names.len())
         });
-        lines.collect()
+        lines.chain((rest > 0).then(|| format!("{rest} in other folders, which --keys lists"))).collect()
     }
 }
 

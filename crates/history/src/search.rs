@@ -92,7 +92,7 @@ impl Sources<'_> {
         let compares_sources =
             self.snapshots.len() + others.into_iter().filter(|is_named| *is_named).count() > 1;
         let space = Space::above_eviction(dir, RESERVE_BYTES)?;
-        let spool = Spool::new(&space)?;
+        let spool = Spool::new(&space, "values")?;
         let reader = Reader {
             scope,
             query,
@@ -181,7 +181,7 @@ impl<'a> Search<'a, '_> {
             let mut older = None::<&Snapshot>;
             for &newer in &snapshots {
                 // The WAL of a young or idle cluster still begins with its first write. If not, a search without
-                // revisions continues with `WalFindings`.
+                // revisions continues with `Findings::search_wal`.
                 let needs_replay = self.reader.query.revisions.is_some() || sources.current.is_none();
                 let is_expected = match older {
                     Some(older) => needs_replay || !older.is_optional,
@@ -244,7 +244,7 @@ impl<'a> Search<'a, '_> {
     /// Returns whether the query needs revisions before the journal's first.
     fn wants_earlier(&self) -> Result<bool, Error> {
         let Self { journal, reader: Reader { query, scope, purpose, .. }, .. } = self;
-        if journal.is_empty() || journal.start.revision <= 1 {
+        if journal.is_empty() || journal.start.revision <= 1 || self.queue.is_empty() {
             return Ok(journal.is_empty());
         }
         if let Purpose::Reverse(wanted) = purpose {

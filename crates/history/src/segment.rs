@@ -6,6 +6,7 @@ use std::io;
 use backend::{BucketId, View};
 use backup::Moment;
 use bytes::Bytes;
+use kubeobject::Lifecycle;
 use mvcc::{EventKind, RevisionEvents};
 use prost::Message as _;
 use proto::mvccpb::KeyValue;
@@ -14,6 +15,7 @@ use types::{LeaseId, RecordKey, Revision, varint};
 
 use crate::clock::Renewal;
 use crate::fingerprint::Fingerprint;
+use crate::marks::Edits;
 use crate::spool::{Spool, Value};
 use crate::{Action, Cause, Error, Purpose, Query, Revisions, Scope, Snapshot, When, helm};
 
@@ -21,13 +23,12 @@ use crate::{Action, Cause, Error, Purpose, Query, Revisions, Scope, Snapshot, Wh
 const PROGRESS_BYTES: u64 = 16 << 20;
 
 /// One stored value of a key.
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub(crate) struct Version {
     pub record: Revision,
     pub create_revision: i64,
     pub lease: i64,
-    /// The revision of the last update that changed more than an object's status.
-    pub edited: Option<i64>,
+    pub edits: Edits,
     /// A checksum of the UID, or without one, of the value.
     pub identity: u32,
     pub object: Option<Object>,
@@ -118,18 +119,32 @@ pub(crate) struct Reader<'a> {
 }
 
 impl Version {
-    pub fn is_terminating(&self) -> bool {
-        self.object.is_some_and(|object| object.is_terminating)
+    pub fn new(scope: &Scope, kv: &KeyValue, record: Revision, previous: Option<&Self>) -> Self {
+        let object = scope.object(kv);
+        let uid = object.as_ref().and_then(|object| object.uid.as_ref());
+        let identity = crc32c::crc32c(uid.map_or(&kv.value[..], |uid| uid.as_bytes()));
+        let object = object.as_ref().map(Object::of);
+
+        let edits = match previous {
+            None => Edits::of(kv, object.map_or(0, |object| object.generation)),
+            Some(old) if is_edit([old.object, object], old.identity != identity) => {
+                old.edits.and(record.main)
+            }
+            Some(old) => old.edits,
+        };
+        Self {
+            record,
+            create_revision: kv.create_revision,
+            lease: kv.lease,
+            edits,
+            identity,
+            object,
+            value: None,
+        }
     }
 
-    fn last_edit(&self, previous: Option<&Self>) -> Option<i64> {
-        let generation = |version: &Self| version.object.map_or(0, |object| object.generation);
-        let is_edit = match previous {
-            None => generation(self) == 0 && self.create_revision < self.record.main,
-            Some(previous) if self.object.is_none() => previous.identity != self.identity,
-            Some(previous) => generation(self) == 0 || generation(self) != generation(previous),
-        };
-        if is_edit { Some(self.record.main) } else { previous?.edited }
+    pub fn is_terminating(&self) -> bool {
+        self.object.is_some_and(|object| object.is_terminating)
     }
 
     pub fn kept(&self) -> io::Result<&Value> {
@@ -141,6 +156,22 @@ impl Version {
     pub fn read(&self) -> io::Result<KeyValue> {
         self.kept()?.read()
     }
+}
+
+impl Object {
+    pub fn of(object: &Lifecycle) -> Self {
+        Self {
+            generation: object.generation,
+            has_owner: !object.owners.is_empty(),
+            is_terminating: object.is_terminating,
+            is_encrypted: object.is_encrypted,
+        }
+    }
+}
+
+/// Returns whether an update has changed a plain value, or more than the status of an object.
+pub(crate) fn is_edit([old, new]: [Option<Object>; 2], differs: bool) -> bool {
+    new.map_or(differs, |new| new.generation == 0 || new.generation != old.map_or(0, |old| old.generation))
 }
 
 impl Edit {
@@ -316,25 +347,7 @@ impl Reader<'_> {
         }
 
         let kv = KeyValue::decode(record)?;
-        let object = self.scope.object(&kv);
-        let uid = object.as_ref().and_then(|object| object.uid.as_ref());
-        let identity = crc32c::crc32c(uid.map_or(&kv.value[..], |uid| uid.as_bytes()));
-        let object = object.map(|object| Object {
-            generation: object.generation,
-            has_owner: !object.owners.is_empty(),
-            is_terminating: object.is_terminating,
-            is_encrypted: object.is_encrypted,
-        });
-        let mut after = Version {
-            record: id.revision,
-            create_revision: kv.create_revision,
-            lease: kv.lease,
-            edited: None,
-            identity,
-            object,
-            value: None,
-        };
-        after.edited = after.last_edit(recording.keys.get(key));
+        let after = Version::new(&self.scope, &kv, id.revision, recording.keys.get(key));
         let before = recording.keys.insert(kv.key.clone(), after.clone());
         Ok(Some(Edit::new(kv.key, before, Some(after))))
     }

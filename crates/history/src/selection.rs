@@ -6,7 +6,7 @@ use std::str::FromStr;
 use bytes::Bytes;
 use kubeobject::{ROOTS, Roots};
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Selector {
     Key(Bytes),
     /// An empty prefix selects all keys.
@@ -95,6 +95,8 @@ impl Selection {
     }
 }
 
+const WAL_INDEX_ZERO: i64 = i64::MIN / 2;
+
 /// An inclusive range of revisions, written as `A`, `A-B`, or `A-` if it has no end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Revisions {
@@ -109,6 +111,16 @@ impl Revisions {
         Self { first: revision, last: revision }
     }
 
+    /// Returns the number that stands for the unknown revision of a WAL entry. It is negative, so no flag selects it.
+    pub(crate) fn at_wal_index(index: u64) -> i64 {
+        WAL_INDEX_ZERO.saturating_add_unsigned(index)
+    }
+
+    /// Returns the Raft indexes if this is a range of WAL entries.
+    pub fn wal_indexes(self) -> Option<Self> {
+        (self.last < 0).then(|| Self { first: self.first - WAL_INDEX_ZERO, last: self.last - WAL_INDEX_ZERO })
+    }
+
     pub fn contains(self, revision: i64) -> bool {
         (self.first..=self.last).contains(&revision)
     }
@@ -118,9 +130,14 @@ impl Revisions {
         Self { first: self.first.min(other.first), last: self.last.max(other.last) }
     }
 
-    /// Returns `revision 4` or `revisions 4-9`.
+    /// Returns `revision 4`, `revisions 4-9` or `WAL index 7`.
     pub fn in_words(self) -> String {
-        format!("{} {self}", if self.first == self.last { "revision" } else { "revisions" })
+        match (self.wal_indexes(), self.first == self.last) {
+            (None, true) => format!("revision {self}"),
+            (None, false) => format!("revisions {self}"),
+            (Some(index), true) => format!("WAL index {index}"),
+            (Some(indexes), false) => format!("WAL indexes {indexes}"),
+        }
     }
 
     pub fn overlaps(self, other: Self) -> bool {

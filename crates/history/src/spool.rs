@@ -26,8 +26,8 @@ pub(crate) enum Value {
 }
 
 impl<'a> Spool<'a> {
-    pub fn new(space: &'a Space) -> Result<Self, Error> {
-        let path = space.dir().join("values");
+    pub fn new(space: &'a Space, name: &str) -> Result<Self, Error> {
+        let path = space.dir().join(name);
         let writer = space.create(&path)?;
         Ok(Self { writer, file: RealDisk.open(&path, OpenMode::Read)?, len: 0 })
     }

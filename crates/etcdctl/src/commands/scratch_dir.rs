@@ -25,6 +25,10 @@ impl ScratchDir {
         &self.0.dir
     }
 
+    pub fn remover(&self) -> impl FnOnce() + Send + use<> {
+        self.0.remover()
+    }
+
     /// Runs `work` in the directory. A process can do this only once, because a later signal ends it at once.
     pub async fn run<T>(self, work: impl AsyncFnOnce(&Path) -> Result<T, Failure>) -> Result<T, Failure> {
         let interrupted = || Failure::new(INTERRUPTED, "interrupted");

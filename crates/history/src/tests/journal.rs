@@ -63,7 +63,7 @@ fn check(steps: &[Step], has_wal: bool) {
     for revision in 2..=member.revision() {
         let mut all = snapshots.iter().chain([&current]);
         let has_source = has_wal || all.any(|one| one.compacted < revision && revision <= one.revision);
-        let is_in_gap = journal.gaps().any(|gap| gap.revisions.contains(revision));
+        let is_in_gap = journal.gaps().any(|gap| gap.contains(revision));
         assert_eq!(journal.revisions().contains(revision) && !is_in_gap, has_source, "revision {revision}");
         assert!(!is_in_gap || !findings.coverage.problems.is_empty());
     }

@@ -14,7 +14,7 @@ use proto::etcdserverpb::{self as pb, InternalRaftRequest};
 use trial::wal_replay::open_temporary;
 use types::{CompatVersion, Entry, EntryKind, HardState};
 
-use crate::{Findings, Purpose, Query, Scope, Selection, Selector, Snapshot, Sources, WalFindings};
+use crate::{Findings, Purpose, Query, Scope, Selection, Selector, Snapshot, Sources};
 
 const TERM: u64 = 2;
 
@@ -123,15 +123,19 @@ impl Member {
     }
 
     /// Compacts the history, and searches the WAL.
-    pub fn search_wal(&mut self) -> WalFindings {
+    pub fn search_wal(&mut self) -> Findings {
         self.search_wal_beside(Vec::new())
     }
 
-    pub fn search_wal_beside(&mut self, snapshots: Vec<&Snapshot>) -> WalFindings {
+    pub fn search_wal_beside(&mut self, snapshots: Vec<&Snapshot>) -> Findings {
         self.compact();
         let current = self.snapshot();
-        let known = self.search(&Sources { current: Some(&current), snapshots, ..Sources::default() });
-        block_on(WalFindings::search(&self.wal_dir(), &current, &known, &mut |_, _| {})).unwrap()
+        let mut findings = self.search(&Sources { current: Some(&current), snapshots, ..Sources::default() });
+        let scratch = tempfile::tempdir().unwrap();
+        let wanted = (&query(), Purpose::Diff);
+        block_on(findings.search_wal(&self.wal_dir(), &current, wanted, scratch.path(), &mut |_, _| {}))
+            .unwrap();
+        findings
     }
 
     fn commit(&mut self, request: &InternalRaftRequest) {

@@ -9,18 +9,19 @@ use scratch::{OpenWal, Space};
 use serde_json::json;
 
 use super::member::Member;
-use crate::{Revisions, WalFindings, escaped};
+use crate::{Deletion, Findings, Incident, Revisions, escaped};
 
 const KEYS: &[&str] = &["/a", "/b", "/c"];
 
-fn values(found: &WalFindings) -> BTreeMap<Bytes, Option<Bytes>> {
-    let offered = found.deletions.all.iter().filter(|deletion| found.unverified.contains(&deletion.key));
-    let offered =
-        offered.map(|deletion| deletion.value(Revisions::ALL).unwrap()).map(|kv| (kv.key, Some(kv.value)));
-    offered.chain(found.without_value.iter().map(|key| (key.clone(), None))).collect()
+fn values(found: &Findings) -> BTreeMap<Bytes, Option<Bytes>> {
+    let unverified = found.deletions.all.iter().filter(|deletion| deletion.is_unverified());
+    let missing = unverified.filter(|deletion| !found.journal.end.keys.contains_key(&deletion.key));
+    let value =
+        |deletion: &Deletion| deletion.has_value.then(|| deletion.value(Revisions::ALL).unwrap().value);
+    missing.map(|deletion| (deletion.key.clone(), value(deletion))).collect()
 }
 
-fn outline(found: &WalFindings) -> String {
+fn outline(found: &Findings) -> String {
     let pairs = values(found)
         .into_iter()
         .map(|(key, value)| format!("{}={}", escaped(key), escaped(value.unwrap_or("?".into()))));
@@ -61,7 +62,7 @@ proptest! {
 
         let found = member.search_wal();
         prop_assert_eq!(values(&found), lost);
-        prop_assert!(found.problems.is_empty());
+        prop_assert!(found.wal_problems.is_empty());
     }
 }
 
@@ -92,7 +93,7 @@ fn a_wal_that_ends_early_offers_the_same_value() {
 
     let found = member.search_wal();
     assert_eq!(outline(&found), "/c=right");
-    assert!(found.problems[0].contains("the WAL ends at"));
+    assert!(found.wal_problems[0].contains("the WAL ends at"));
 }
 
 #[test]
@@ -146,23 +147,21 @@ fn group_objects(words: &str) -> String {
     }
 
     let found = member.search_wal();
-    let groups = found.groups.iter().map(|group| {
-        let selection = found.selection_of(group).unwrap();
-        assert!(found.unverified.iter().all(|key| selection.contains(key) == group.keys.contains(key)));
-        Vec::from_iter(group.keys.iter().map(|key| escaped(key).rsplit('/').next().unwrap().to_owned()))
-            .join(" ")
+    let incidents = found.incidents.iter().map(|Incident { selection, keys, .. }| {
+        assert!(values(&found).keys().all(|key| selection.contains(key) == keys.contains(key)));
+        Vec::from_iter(keys.iter().map(|key| escaped(key).rsplit('/').next().unwrap().to_owned())).join(" ")
     });
-    Vec::from_iter(groups).join(" | ")
+    Vec::from_iter(incidents).join(" | ")
 }
 
 #[test]
-fn deletions_are_grouped_as_incidents_are() {
+fn deletions_form_incidents_as_in_any_other_source() {
     for (words, expected) in [
-        ("roles/n/a roles/n/b roles/m/c -roles/n/a -roles/m/c -roles/n/b", "a b | c"),
+        ("roles/n/a roles/n/b roles/m/c -roles/n/a -roles/m/c -roles/n/b", "c | a b"),
         ("roles/n/a roles/n/b roles/n/c -roles/n/a roles/n/new -roles/n/b -roles/n/c", "b c | a"),
         ("roles/n/a roles/n/b -roles/n/a roles/m/elsewhere roles/n/owned<x -roles/n/b", "a b"),
         ("roles/n/a roles/n/b<a -roles/n/a roles/n/new -roles/n/b", "a b"),
-        ("secrets/n/a pods/ci/b pods/ci/c -secrets/n/a -pods/ci/b -pods/ci/c", "a | b c"),
+        ("secrets/n/a pods/ci/b pods/ci/c -secrets/n/a -pods/ci/b -pods/ci/c", "b c | a"),
     ] {
         assert_eq!(group_objects(words), expected, "{words}");
     }
@@ -178,7 +177,7 @@ fn an_overwritten_entry_is_ignored() {
 
     let found = member.search_wal();
     assert_eq!(outline(&found), "/a=committed");
-    assert!(found.problems[0].contains("range deletion"));
+    assert!(found.wal_problems[0].contains("range deletion"));
 }
 
 #[test]
@@ -198,7 +197,7 @@ fn the_search_continues_after_a_damaged_segment() {
 
         let found = member.search_wal();
         assert_eq!(outline(&found), "/a=last");
-        assert!(found.problems[0].contains("keys may be missing"), "{:?}", found.problems);
+        assert!(found.wal_problems[0].contains("keys may be missing"), "{:?}", found.wal_problems);
     }
 }
 

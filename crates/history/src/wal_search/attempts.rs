@@ -12,6 +12,7 @@ use types::KeyRange;
 use super::writes::{Branch, Write, WriteId, visit_writes};
 use crate::area::Area;
 use crate::churn::TRANSIENT;
+use crate::segment::Object;
 use crate::{Scope, Selector, helm};
 
 pub struct Attempt {
@@ -29,6 +30,8 @@ pub enum Effect {
         lease: Option<i64>,
     },
     Delete,
+    /// The revocation or expiry of the key's lease.
+    Expire,
 }
 
 #[derive(Clone, Copy)]
@@ -36,6 +39,7 @@ pub struct PutValue {
     pub checksum: i64,
     /// Whether it has the mark with which Kubernetes or Helm begins a deletion.
     pub is_terminating: bool,
+    pub object: Option<Object>,
 }
 
 #[derive(Clone, Copy)]
@@ -62,13 +66,14 @@ pub struct Attempts<'a> {
 }
 
 impl<'a> Attempts<'a> {
-    pub fn new(scope: &'a Scope) -> Self {
+    /// `older` are keys that a snapshot shows to have existed, so that a range deletion may have removed them.
+    pub fn new(scope: &'a Scope, older: BTreeSet<Bytes>) -> Self {
         Self {
             by_key: BTreeMap::new(),
             first_index: u64::MAX,
             separators: HashMap::new(),
             scope,
-            written: BTreeSet::new(),
+            written: older,
             attached: HashMap::new(),
             granted: HashSet::new(),
             revoked: HashSet::new(),
@@ -120,6 +125,7 @@ impl<'a> Attempts<'a> {
             checksum: checksum(&kv.value),
             is_terminating: object.as_ref().is_some_and(|object| object.is_terminating)
                 || helm::is_uninstalling(&kv),
+            object: object.as_ref().map(Object::of),
         };
         let effect = Effect::Put {
             value: (!put.ignore_value).then_some(value),
@@ -163,7 +169,7 @@ impl<'a> Attempts<'a> {
         let range = KeyRange::from_wire(delete.key.clone(), delete.range_end.clone());
         let keys = self.written.range(range.start().clone()..).take_while(|key| range.contains(key));
         let keys = Vec::from_iter(keys.cloned());
-        self.has_range_deletion |= !keys.is_empty() || self.overlaps_selection(&range);
+        self.has_range_deletion |= self.may_hide_keys(&range);
 
         for key in keys {
             self.written.remove(&key);
@@ -172,15 +178,18 @@ impl<'a> Attempts<'a> {
     }
 
     fn revoke(&mut self, id: WriteId, lease: i64) {
-        // All keys of a lease are known if the WAL has its grant.
+        // All keys of a lease are known if the WAL has its grant. Otherwise, they matter only if they are no churn.
         let keys = self.attached.remove(&lease).unwrap_or_default();
-        self.has_revocation |= !keys.is_empty() || !self.granted.contains(&lease);
+        let is_namespace = |selector: &Selector| matches!(selector, Selector::Namespace(_));
+        self.has_revocation |= self.scope.includes_expired
+            && !self.granted.contains(&lease)
+            && !self.scope.selection.0.iter().all(is_namespace);
         self.revoked.insert(lease);
 
         let is_attached =
             Condition { target: CompareTarget::Lease, result: CompareResult::Equal, operand: lease };
         for key in keys {
-            self.push(key, Attempt { id, effect: Effect::Delete, conditions: [is_attached].into() });
+            self.push(key, Attempt { id, effect: Effect::Expire, conditions: [is_attached].into() });
         }
     }
 
@@ -188,10 +197,11 @@ impl<'a> Attempts<'a> {
         self.by_key.entry(key).or_default().push(attempt);
     }
 
-    fn overlaps_selection(&self, range: &KeyRange) -> bool {
+    /// Returns whether the range may have selected keys that the WAL does not name.
+    fn may_hide_keys(&self, range: &KeyRange) -> bool {
         let overlaps = |prefix: &[u8]| range.contains(prefix) || range.start().starts_with(prefix);
         self.scope.selection.0.iter().any(|selector| match selector {
-            Selector::Key(key) => range.contains(key),
+            Selector::Key(key) => range.contains(key) && !self.by_key.contains_key(key),
             Selector::Prefix(prefix) => overlaps(prefix),
             Selector::Namespace(_) => self.scope.roots.iter().any(|root| overlaps(root.as_bytes())),
         })
@@ -200,7 +210,11 @@ impl<'a> Attempts<'a> {
 
 impl Attempt {
     pub fn is_deletion(&self) -> bool {
-        matches!(self.effect, Effect::Delete)
+        matches!(self.effect, Effect::Delete | Effect::Expire)
+    }
+
+    pub fn is_terminating(&self) -> bool {
+        matches!(self.effect, Effect::Put { value: Some(value), .. } if value.is_terminating)
     }
 
     /// Returns the modification revision that the client expected the key to have.

@@ -15,11 +15,15 @@ const MAX_CANDIDATES: usize = 16;
 /// A request without a comparison fails more rarely, so its failure counts this many times.
 const UNCONDITIONAL_WEIGHT: u64 = 2;
 
-/// A deletion whose value is in the WAL.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// A deletion that probably took effect.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Loss {
-    pub value: WriteId,
+    /// `None` if the key was last written before the WAL begins.
+    pub value: Option<WriteId>,
     pub lease: i64,
+    pub has_expired: bool,
+    /// The number of the key's earlier deletions.
+    pub earlier: usize,
     /// Raft indexes. They differ for an object that was terminating.
     pub began: u64,
     pub ended: u64,
@@ -32,8 +36,9 @@ pub struct Presence {
     pub now: bool,
 }
 
-/// Returns the key's last deletion, unless the WAL lacks the value that it removed.
+/// Returns the key's last deletion.
 pub fn last_loss(attempts: &[Attempt], bounds: &RevisionBounds, presence: Presence) -> Option<Loss> {
+    let last_attempt = attempts.iter().rfind(|attempt| attempt.is_deletion())?.id.index;
     let lowest = i64::from(presence.before_wal);
     let key = KeyState::unknown(Interval { min: lowest, max: bounds.last_revision });
     let mut candidates = vec![Candidate { key, loss: None, last_index: 0, failures: 0 }];
@@ -54,7 +59,9 @@ pub fn last_loss(attempts: &[Attempt], bounds: &RevisionBounds, presence: Presen
         }
     }
 
-    candidates.iter().find(|candidate| presence.now || candidate.key == KeyState::ABSENT)?.loss
+    let best = candidates.iter().find(|candidate| presence.now || candidate.key == KeyState::ABSENT);
+    let unexplained = Loss { began: last_attempt, ended: last_attempt, ..Loss::default() };
+    best.and_then(|best| best.loss).or((!presence.now).then_some(unexplained))
 }
 
 #[derive(Clone, Copy)]
@@ -79,8 +86,18 @@ impl Candidate {
             Effect::Put { value, lease } => {
                 Self { key: before.put(attempt.id, value, lease, revision)?, ..next }
             }
-            Effect::Delete if before == KeyState::ABSENT => Self { key: before, ..next },
-            Effect::Delete => Self { key: KeyState::ABSENT, loss: before.loss(attempt.id.index), ..next },
+            _ if before == KeyState::ABSENT => Self { key: before, ..next },
+            Effect::Delete | Effect::Expire => {
+                let loss = Loss {
+                    value: before.value,
+                    lease: if before.lease.min == before.lease.max { before.lease.min } else { 0 },
+                    has_expired: matches!(attempt.effect, Effect::Expire),
+                    earlier: self.loss.map_or(0, |loss| loss.earlier + 1),
+                    began: before.terminating_since.unwrap_or(attempt.id.index),
+                    ended: attempt.id.index,
+                };
+                Self { key: KeyState::ABSENT, loss: Some(loss), ..next }
+            }
         })
     }
 
@@ -162,15 +179,6 @@ impl KeyState {
             self.terminating_since = None;
         }
         Some(self)
-    }
-
-    fn loss(self, index: u64) -> Option<Loss> {
-        Some(Loss {
-            value: self.value?,
-            lease: if self.lease.min == self.lease.max { self.lease.min } else { 0 },
-            began: self.terminating_since.unwrap_or(index),
-            ended: index,
-        })
     }
 }
 

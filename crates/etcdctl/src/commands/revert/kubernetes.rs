@@ -39,13 +39,17 @@ pub fn prepare(plan: &mut Plan, scope: &Scope, now: &Keys) -> Result<(), Failure
     let is_being_emptied = replaced.any(|kv| scope.is_container(&kv.key) && scope.is_terminating(kv));
     let must_stop =
         is_being_emptied || plan.schedule.needs_stopped_controllers || !fit_into_transaction(&plan.changes);
-    plan.controllers = if must_stop { Controllers::MustStop } else { Controllers::ShouldStop };
+    if must_stop {
+        plan.controllers = Controllers::MustStop;
+    } else if !matches!(&plan.changes[..], [only] if scope.is_any_of(&only.key, &["secrets", "configmaps"])) {
+        plan.controllers = Controllers::ShouldStop;
+    }
 
-    plan.warnings.push(STORED_WARNING.to_owned());
+    plan.warnings.add("admission", STORED_WARNING);
     let warnings = plan.changes.iter().flat_map(|change| warnings_about(scope, change, now));
-    plan.warnings.extend(BTreeSet::from_iter(warnings).into_iter().map(str::to_owned));
+    warnings.for_each(|warning| plan.warnings.add("outside etcd", warning));
     if let count @ 1.. = objects.iter().filter(|object| object.is_encrypted).count() {
-        plan.warnings.push(format!(
+        plan.warnings.add("encrypted", format!(
             "Encrypted, and so unchecked for a deletionTimestamp and owners: {}. The API server needs their old encryption key.",
             count_keys(count)
         ));
@@ -106,19 +110,23 @@ pub async fn check_namespaces(
         })
         .collect();
 
+    let restored = BTreeSet::from_iter(plan.changes.iter().flat_map(|change| &change.then).map(|kv| &kv.key));
     for key in namespaces {
         let current = client.call(client::get(key.clone())).await?.kvs.pop();
-        let is_restored = plan.changes.iter().any(|change| change.key == key && change.then.is_some());
+        let is_restored = restored.contains(&key);
         let problem = match (&current, before.get(&key)) {
             (None, _) if is_restored => continue,
             (None, _) => "does not exist, and would not be restored",
             (Some(current), Some(old)) if !is_same_object(scope, old, current) => "exists with another UID",
             (Some(current), _) if scope.is_terminating(current) && !is_restored => "is still terminating",
             (Some(current), None) if current.create_revision >= first_revision => {
-                plan.warnings.push(format!(
-                    "The namespace {} was created or restored after these objects existed.",
-                    escaped(&key)
-                ));
+                plan.warnings.add(
+                    "newer namespace",
+                    format!(
+                        "The namespace {} was created or restored after these objects existed.",
+                        escaped(&key)
+                    ),
+                );
                 continue;
             }
             (Some(_), _) => continue,

@@ -69,10 +69,10 @@ pub async fn revert(session: &mut Session) -> Result<(), Failure> {
     let mut plan = Plan::new(&then.keys, &now, &now, &rules);
     plan.schedule = Schedule::new(&mut plan.changes, &scope, &now);
     if plan.schedule.needs_stopped_controllers {
-        plan.warnings.push(format!("{}.", kubernetes::STOP_CONTROLLERS));
+        plan.warnings.add("controllers", format!("{}.", kubernetes::STOP_CONTROLLERS));
     }
     let total = plan.changes.len();
-    plan.show(is_json, consent, true);
+    plan.show(&scope, is_json, consent, true);
     // The user may lack the permission to read beyond the prefix.
     if let Ok(Some(problem)) = kubernetes::find_orphans(&without_timeout, &plan, &scope).await {
         eprintln!("Warning: {problem}.");

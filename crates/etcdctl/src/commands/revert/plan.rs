@@ -1,6 +1,6 @@
 //! Decides what to do with each key, from its state before a range of revisions, after it, and now.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use bytes::Bytes;
@@ -54,6 +54,7 @@ pub enum Skip {
     OwnerGone,
     OwnerReplaced,
     QuotaRule,
+    NoValue,
 }
 
 /// Whether Kubernetes controllers can interfere with a plan.
@@ -67,17 +68,40 @@ pub enum Controllers {
 
 /// The deleted keys that are neither restored nor skipped.
 pub struct Account {
-    pub scope: Scope,
     pub present: usize,
     /// Those of the present keys that have another value or UID.
     pub different: Vec<Bytes>,
-    /// Those of the different keys that a forced reversal of these revisions can bring back.
-    pub reversible: Vec<(Bytes, Revisions)>,
+    /// The keys that may be wanted with an earlier value than the undo leaves them.
+    pub alternatives: Vec<Alternative>,
     /// The keys of the incidents that were not chosen.
     pub outside: Vec<Bytes>,
     /// Whether one of those incidents is in the chosen revisions.
     pub shares_revisions: bool,
     pub churn: usize,
+}
+
+pub struct Alternative {
+    pub key: Bytes,
+    /// True if the key was edited shortly before its deletion, and false if it was created again.
+    pub is_marked: bool,
+    /// The revisions before which it had that value. `None` if only a WAL has them.
+    pub revisions: Option<Revisions>,
+    /// Whether a forced reversal of those revisions harms no other object.
+    pub is_reversible: bool,
+}
+
+/// Warnings by their kind, so that many of one kind can be counted.
+#[derive(Default, PartialEq)]
+pub struct Notes(pub BTreeMap<&'static str, BTreeSet<String>>);
+
+impl Notes {
+    pub fn add(&mut self, kind: &'static str, text: impl Into<String>) {
+        self.0.entry(kind).or_default().insert(text.into());
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
 }
 
 #[derive(Default)]
@@ -90,11 +114,13 @@ pub struct Plan {
     /// Set if the plan only brings back deleted keys.
     pub account: Option<Account>,
     pub controllers: Controllers,
-    pub warnings: Vec<String>,
+    /// The keys to be written whose deletions only a WAL shows.
+    pub unverified: BTreeSet<Bytes>,
+    pub warnings: Notes,
     /// Why the undo may be incomplete even if no key is skipped.
-    pub doubts: BTreeSet<String>,
+    pub doubts: Notes,
     /// Where the accident may have deleted more, outside of what the user has chosen.
-    pub unchecked: BTreeSet<String>,
+    pub unchecked: Notes,
 }
 
 impl Plan {
@@ -240,9 +266,8 @@ impl Skip {
                 ("owner-gone", "skipped: its owner is deleted or terminating, and is not restored")
             }
             Self::OwnerReplaced => ("owner-replaced", "skipped: its owner now has another UID"),
-            Self::QuotaRule => {
-                ("quota-rule", "skipped: it is a quota rule, which only `etcdctl quota set` writes")
-            }
+            Self::NoValue => ("no-value", "skipped: no source has its value, which is older than the WAL"),
+            Self::QuotaRule => ("quota-rule", "skipped: it is a quota rule, which only `quota set` writes"),
         };
         (name, text.to_owned())
     }

@@ -14,6 +14,7 @@ use super::{block_on, named_timeline, open_with_key, selection};
 use crate::commands::Invocation;
 use crate::failure::Failure;
 use crate::files;
+use crate::program::as_invoked;
 use crate::table::{IDENTITY, SCRATCH_DIR};
 
 pub static FLAGS: &[FlagSpec] = &[
@@ -83,11 +84,16 @@ pub fn run(invocation: &Invocation) -> Result<(), Failure> {
 
     let mut undo = match timeline {
         Some(timeline) => {
-            format!("etcdctl backup undo --archive {} --timeline {timeline}", shell_word(&source))
+            format!(
+                "{} --archive {} --timeline {timeline}",
+                as_invoked("etcdctl backup undo"),
+                shell_word(&source)
+            )
         }
-        None => format!("etcdctl undo --snapshot {}", shell_word(&source)),
+        None => format!("{} --snapshot {}", as_invoked("etcdctl undo"), shell_word(&source)),
     };
     undo += &selection::repeat(flags, &[IDENTITY.name, SCRATCH_DIR.name, SKIP_HASH_CHECK.name]);
-    Report { findings: &findings, timeline, saved_snapshot: None, undo, suggests_previews: true }
+    let lists_keys = flags.bool(history_output::KEYS.name);
+    Report { findings: &findings, timeline, saved_snapshot: None, undo, suggests_previews: true, lists_keys }
         .print(is_json)
 }

@@ -7,7 +7,7 @@ use base64::prelude::{BASE64_STANDARD, Engine as _};
 use cli::progress::Progress;
 use cli::{FlagSpec, Flags, Kind};
 use gotext::json_writer::Object;
-use history::{Cause, Change, Findings, Purpose, Query, Row, Shown, escaped};
+use history::{Action, Cause, Change, Findings, Purpose, Query, Revisions, Row, Shown, escaped};
 use similar::TextDiff;
 
 use crate::failure::Failure;
@@ -18,8 +18,8 @@ pub const DIFF: FlagSpec = FlagSpec::new("diff", Kind::Bool, "show how each valu
 pub const SHOW_SECRETS: FlagSpec =
     FlagSpec::new("show-secrets", Kind::Bool, "with --diff, also show Kubernetes Secrets");
 
-/// More rows of deletions than this are left to the counts of their incidents.
-const MAX_DELETION_ROWS: u64 = 40;
+/// Of more rows than this, only the newest are shown. Deletions are then left to the counts of their incidents.
+const MAX_ROWS: usize = 30;
 /// After this time, a diff is completed without looking for the shortest one.
 const DIFF_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -56,15 +56,15 @@ impl Printer {
 
     /// Exits if the rows cannot be written.
     pub fn print(mut self, findings: &Findings, query: &Query) -> Result<(), Failure> {
-        let count = findings.coverage.rows;
-        if query.deletes_only
-            && count > MAX_DELETION_ROWS
-            && !(self.is_json || self.lists_keys || self.shows_diff)
-        {
-            self.line(&format!("{count} revisions have deletions. To list them, pass --keys."));
-        } else {
-            findings.rows(query).try_for_each(|row| self.row(&row)).map_err(Failure::error)?;
+        let count = findings.coverage.rows as usize;
+        let mut hidden = 0;
+        if count > MAX_ROWS && !(self.is_json || self.lists_keys || self.shows_diff) {
+            hidden = if query.deletes_only { count } else { count - MAX_ROWS };
+            let what =
+                if query.deletes_only { "revisions have deletions" } else { "earlier changes are not shown" };
+            self.line(&format!("{hidden} {what}. To list them, pass --keys."));
         }
+        findings.rows(query).skip(hidden).try_for_each(|row| self.row(&row)).map_err(Failure::error)?;
 
         if count > 0 && !self.is_json {
             self.line("");
@@ -84,7 +84,9 @@ impl Printer {
             self.line(&format!("{:19}  {:9}  {:12}  CHANGE", "TIME (UTC)", "REVISION", "USER"));
         }
         let user = escaped(row.user.as_deref().unwrap_or("unknown"));
-        self.line(&format!("{:19}  {:9}  {user:12}  {}", row.when, row.revisions.to_string(), row.summary()));
+        let revisions =
+            row.revisions.wal_indexes().map_or(row.revisions.to_string(), |index| format!("WAL {index}"));
+        self.line(&format!("{:19}  {revisions:9}  {user:12}  {}", row.when, row.summary()));
 
         for change in &row.changes {
             if self.shows_diff {
@@ -105,8 +107,11 @@ impl Printer {
     fn diff(&mut self, row: &Row<'_>, change: &Change) -> io::Result<()> {
         let sides = [row.before(change)?, row.after(change)?];
         for (mark, side) in ["---", "+++"].into_iter().zip(&sides) {
-            let state =
-                side.as_ref().map_or("absent".to_owned(), |kv| format!("revision {}", kv.mod_revision));
+            let state = match side {
+                Some(kv) => Revisions::only(kv.mod_revision).in_words(),
+                None if mark == "---" && change.action != Action::Create => "not in the WAL".to_owned(),
+                None => "absent".to_owned(),
+            };
             self.line(&format!("{mark} {} ({state})", escaped(&change.key)));
         }
 
@@ -125,12 +130,15 @@ impl Printer {
     }
 
     fn json(&self, row: &Row<'_>, change: &Change) -> io::Result<String> {
-        let mut object = Object::new().text("type", "change").raw("revision", row.revisions.last);
+        let mut object = match row.revisions.wal_indexes() {
+            Some(index) => Object::new().text("type", "unverified-change").raw("index", index),
+            None => Object::new().text("type", "change").raw("revision", row.revisions.last),
+        };
         object = object.text("action", change.action.name()).text("key", BASE64_STANDARD.encode(&change.key));
         object = match row.cause {
             Cause::Gap => object.text("cause", "gap").raw("firstRevision", row.revisions.first),
             Cause::Lease => object.text("cause", "lease"),
-            Cause::Request | Cause::DeletedPrefix(_) => object.text("cause", "request"),
+            Cause::Request | Cause::DeletedPrefix(_) | Cause::Unverified => object.text("cause", "request"),
         };
 
         if row.when.earliest == row.when.latest {
@@ -148,7 +156,7 @@ impl Printer {
             for (name, side) in [("before", row.before(change)?), ("after", row.after(change)?)] {
                 let Some(kv) = side else { continue };
                 let value = Object::new()
-                    .raw("modRevision", kv.mod_revision)
+                    .number("modRevision", kv.mod_revision.max(0))
                     .number("lease", kv.lease)
                     .raw("bytes", kv.value.len());
                 let value = match Shown::of(&kv, self.shows_secrets) {
@@ -165,8 +173,7 @@ impl Printer {
 }
 
 /// Escapes the characters that could control a terminal.
-#[doc(hidden)]
-pub fn printable(text: &str) -> String {
+fn printable(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     for character in text.chars() {
         match gotext::is_printable(character) || matches!(character, '\n' | '\t') {

@@ -4,8 +4,10 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use base64::prelude::{BASE64_STANDARD, Engine as _};
+use gotext::json_string;
 use gotext::json_writer::{Object, array};
-use history::{Findings, Incident, Overwrites, Revisions, Selection, Suggestion, When, count_keys};
+use history::{Findings, Incident, Overwrites, Revisions, Selection, Suggestion, When, count_keys, escaped};
 
 use super::output::texts;
 use super::selection::shell_words;
@@ -14,7 +16,13 @@ use crate::print::write_stdout;
 
 /// A longer list of incidents begins with an overview, and is sorted by size.
 const MAX_SHORT_LIST: usize = 10;
-const MAX_OVERVIEW_ROWS: usize = 20;
+const MAX_OVERVIEW_ROWS: usize = 10;
+/// This many incidents of a longer list are shown at a time.
+const PAGE: usize = 5;
+/// No command is printed that needs more flags to select an unverified incident.
+const MAX_SELECTORS: usize = 200;
+/// The JSON record of the WAL has this many of its incidents.
+const MAX_WAL_RECORD_INCIDENTS: usize = 20;
 const MAX_NUMBERS_PER_ROW: usize = 5;
 
 pub struct Report<'a> {
@@ -25,6 +33,8 @@ pub struct Report<'a> {
     pub undo: String,
     /// Whether the commands end with `--dry-run`.
     pub suggests_previews: bool,
+    /// Whether all incidents and keys are listed, instead of counts.
+    pub lists_keys: bool,
 }
 
 impl Report<'_> {
@@ -72,7 +82,11 @@ impl Report<'_> {
                 "To search earlier revisions, pass --since, or `--revisions 1-` to the history command."
                     .to_owned(),
             );
-        } else if first > 2 && !self.findings.has_searched_wal {
+        } else if self.findings.has_searched_wal {
+            lines.push(
+                "The WAL adds only recent writes. Older values need --snapshot or --archive.".to_owned(),
+            );
+        } else if first > 2 {
             lines.push(
                 "Earlier revisions are compacted. To search them, give etcdctl --source-wal-dir, an older --snapshot, or --archive."
                     .to_owned(),
@@ -95,6 +109,13 @@ impl Report<'_> {
             });
         }
         numbers
+    }
+
+    /// Returns how many incidents are shown at a time.
+    #[doc(hidden)]
+    pub fn page_len(&self) -> usize {
+        let count = self.findings.incidents.len();
+        if self.lists_keys || count <= MAX_SHORT_LIST { count } else { PAGE }
     }
 
     /// For a long list, counts the deleted keys by namespace or prefix.
@@ -137,6 +158,9 @@ impl Report<'_> {
         let incident = &self.findings.incidents[number - 1];
         let mut lines = vec![format!("\nIncident {number}: {}", incident.summary())];
         lines.extend(self.findings.deletions.scope.describe(&incident.keys));
+        lines.extend(
+            incident.keys.iter().filter(|_| self.lists_keys).map(|key| format!("  {}", escaped(key))),
+        );
         let overwritten = incident.overwrites.iter().flat_map(|overwrites| &overwrites.keys);
         for kind in self.findings.deletions.scope.describe(overwritten) {
             lines.push(format!("Overwritten just before or during it: {kind}"));
@@ -165,14 +189,22 @@ impl Report<'_> {
         warnings.iter().map(|warning| format!("Warning: {warning}")).chain(counts).chain(withheld).collect()
     }
 
-    fn command(&self, mode: &str, selection: &Selection, revisions: Revisions) -> String {
-        let selection = shell_words(selection);
+    fn command(&self, mode: &str, selection: &Selection, revisions: Option<Revisions>) -> String {
         let preview = if self.suggests_previews { " --dry-run" } else { "" };
-        format!("{}{mode} {selection} --revisions {revisions}{preview}", self.undo)
+        format!("{}{mode} {}{preview}", self.undo, choice_flags(selection, revisions))
     }
 
     fn command_for(&self, incident: &Incident) -> Option<String> {
-        incident.is_verified.then(|| self.command(" --deletes-only", &incident.selection, incident.revisions))
+        let Incident { selection, revisions, .. } = incident;
+        match incident.wal_entries {
+            _ if !incident.is_verified => None,
+            None => Some(self.command(" --deletes-only", selection, Some(*revisions))),
+            Some(_) => (selection.0.len() <= MAX_SELECTORS).then(|| self.command("", selection, None)),
+        }
+    }
+
+    fn command_for_all_unverified(&self) -> String {
+        self.command("", &self.findings.deletions.scope.selection, None)
     }
 
     fn reversals_for(&self, incident: &Incident) -> Vec<String> {
@@ -182,7 +214,7 @@ impl Report<'_> {
 
     fn other_commands(&self) -> impl Iterator<Item = String> {
         self.findings.coverage.suggestions.iter().filter_map(|suggestion| match suggestion {
-            Suggestion::Undo { selection, revisions } => Some(self.command("", selection, *revisions)),
+            Suggestion::Undo { selection, revisions } => Some(self.command("", selection, Some(*revisions))),
             Suggestion::Withheld(_) => None,
         })
     }
@@ -201,10 +233,17 @@ impl Report<'_> {
                 .map(|command| format!("To preview an undo of the last change:\n  {command}")),
         );
         lines.extend(self.overview());
-        for number in self.order() {
+        for number in self.order().into_iter().take(self.page_len()) {
             let incident = &incidents[number - 1];
             lines.push(self.incident(number));
             lines.extend(self.command_for(incident).map(|command| format!("  {heading}\n    {command}")));
+            if incident.is_verified && self.command_for(incident).is_none() {
+                lines.push(format!(
+                    "  Only a terminal lets you choose it. To undo ALL unverified incidents:\n    {}",
+                    self.command_for_all_unverified()
+                ));
+            }
+
             let reversals = self.reversals_for(incident);
             if let [command] = &reversals[..] {
                 lines.push(format!(
@@ -213,6 +252,9 @@ impl Report<'_> {
             } else if !reversals.is_empty() {
                 lines.push("  That command also says how to reverse the overwrites.".to_owned());
             }
+        }
+        if let count @ 1.. = incidents.len() - self.page_len() {
+            lines.push(format!("\nFurther incidents: {count}. To list them, pass --keys."));
         }
         if incidents.len() > 1 {
             lines.push(
@@ -223,10 +265,53 @@ impl Report<'_> {
         lines.join("\n")
     }
 
+    /// Begins the JSON record of the missing keys that only the WAL shows, if it adds anything.
+    #[doc(hidden)]
+    pub fn wal_record(&self) -> Option<Object> {
+        let Findings { deletions, journal, wal_problems, .. } = self.findings;
+        let missing = deletions.all.iter().filter(|one| one.is_unverified() && !journal.has_key(&one.key));
+        let keys = |has_value: bool| {
+            let listed = missing.clone().filter(|one| !one.is_churn && one.has_value == has_value);
+            texts(&Vec::from_iter(listed.map(|one| BASE64_STANDARD.encode(&one.key))))
+        };
+
+        let record =
+            Object::new().text("type", "wal").raw("unverified", keys(true)).raw("withoutValue", keys(false));
+        (self.unverified().next().is_some() || !wal_problems.is_empty()).then_some(record)
+    }
+
+    fn unverified(&self) -> impl Iterator<Item = (&Incident, Revisions)> {
+        self.findings
+            .incidents
+            .iter()
+            .filter_map(|incident| Some((incident, incident.wal_entries?.wal_indexes()?)))
+    }
+
     fn json(&self) -> String {
+        let Some(record) = self.wal_record() else { return self.coverage_json() };
+        let mut largest = Vec::from_iter(self.unverified());
+        largest.sort_by_key(|(incident, _)| Reverse((incident.missing_lasting, incident.missing)));
+
+        let undo = Vec::from_iter(largest.first().map(|_| self.command_for_all_unverified()));
+        let groups = largest.iter().take(MAX_WAL_RECORD_INCIDENTS).map(|(incident, indexes)| {
+            let undo = self.command_for(incident).map_or("null".to_owned(), json_string);
+            Object::new()
+                .text("indexes", indexes.to_string())
+                .raw("missing", incident.missing)
+                .raw("undo", undo)
+                .end()
+        });
+        let record =
+            record.raw("churn", self.findings.churn).raw("undo", texts(&undo)).raw("groups", array(groups));
+        format!("{}\n{}", record.end(), self.coverage_json())
+    }
+
+    #[doc(hidden)]
+    pub fn coverage_json(&self) -> String {
         let Findings { coverage, incidents, searched_until, .. } = self.findings;
-        let commands =
-            incidents.iter().filter_map(|incident| self.command_for(incident)).chain(self.other_commands());
+        // A script that runs these commands must not accept unverified values.
+        let exact = incidents.iter().filter(|incident| incident.wal_entries.is_none());
+        let commands = exact.filter_map(|incident| self.command_for(incident)).chain(self.other_commands());
         let mut notes = self.notes();
         notes.extend(self.findings.has_deletion_under_way().then(|| history::UNDER_WAY.to_owned()));
 
@@ -251,8 +336,13 @@ impl Report<'_> {
     }
 
     fn incident_json(&self, incident: &Incident) -> String {
-        let mut object = Object::new()
-            .text("revisions", incident.revisions.to_string())
+        let (object, command_field) = match incident.wal_entries.and_then(Revisions::wal_indexes) {
+            Some(indexes) => {
+                (Object::new().text("revisions", "").text("indexes", indexes.to_string()), "unverifiedUndo")
+            }
+            None => (Object::new().text("revisions", incident.revisions.to_string()), "undo"),
+        };
+        let mut object = object
             .raw("deleted", incident.keys.len())
             .raw("missing", incident.missing)
             .raw("underWay", incident.under_way)
@@ -264,11 +354,16 @@ impl Report<'_> {
             let count: usize = incident.overwrites.iter().map(|overwrites| overwrites.keys.len()).sum();
             object = object.raw("overwritten", count).raw("reverse", texts(&self.reversals_for(incident)));
         }
-        match self.command_for(incident) {
-            Some(command) => object.text("undo", command).end(),
-            None => object.end(),
-        }
+        object.text_if_any(command_field, &self.command_for(incident).unwrap_or_default()).end()
     }
+}
+
+/// Returns the flags that choose some revisions, or without those, the unverified incidents.
+#[doc(hidden)]
+pub fn choice_flags(selection: &Selection, revisions: Option<Revisions>) -> String {
+    let period =
+        revisions.map_or("--accept-wal-values".to_owned(), |revisions| format!("--revisions {revisions}"));
+    format!("{} {period}", shell_words(selection))
 }
 
 /// Returns the commands that preview a reversal. Each begins with `undo`.

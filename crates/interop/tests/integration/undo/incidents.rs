@@ -157,6 +157,10 @@ fn many_kept_keys_are_counted() -> anyhow::Result<()> {
     let undo = "undo a/ --prefix --deletes-only --revisions=23 --dry-run";
     assert_has(&expect(&member, 2, undo)?, "= 21 in a/: 10, 11, 12, ...   kept");
     assert_has(&expect(&member, 2, &format!("{undo} --keys"))?, "= a/30   kept");
+    assert_has(
+        &expect(&member, 2, &undo.replace(" --deletes-only", ""))?,
+        "! 21 in a/: 10, 11, 12, ...   kept",
+    );
     Ok(())
 }
 

@@ -23,8 +23,11 @@ pub struct Objects {
 
 impl Objects {
     pub fn start(root: &'static str) -> anyhow::Result<Self> {
-        let mut objects =
-            Self { member: Member::start(&oracle(), &[])?, root, written: BTreeMap::new(), created: 0 };
+        Self::on(Member::start(&oracle(), &[])?, root)
+    }
+
+    pub fn on(member: Member, root: &'static str) -> anyhow::Result<Self> {
+        let mut objects = Self { member, root, written: BTreeMap::new(), created: 0 };
         objects.create(&["namespaces/kube-system", "namespaces/shop"], None)?;
         Ok(objects)
     }

@@ -5,5 +5,7 @@ mod archive;
 mod incidents;
 mod kept_snapshots;
 mod kubernetes;
+mod marks;
+mod output;
 mod sources;
 mod wal;

@@ -26,7 +26,14 @@ pub fn search(member: &Member, code: i32, line: &str) -> anyhow::Result<String> 
 /// Returns the undo commands that a search has printed, with `--yes`.
 pub fn commands(printed: &str) -> Vec<String> {
     let lines = printed.lines().filter_map(|line| line.trim().strip_prefix("etcdctl "));
+    let lines = lines.filter(|line| !line.starts_with("history "));
     lines.map(|line| format!("{} --yes", line.trim_end_matches(" --dry-run"))).collect()
+}
+
+/// Runs the first `history` command that an undo has printed, and returns its output.
+pub fn run_history(member: &Member, code: i32, printed: &str) -> anyhow::Result<String> {
+    let line = printed.lines().find_map(|line| line.trim().strip_prefix("etcdctl history "));
+    expect(member, code, &format!("history {}", line.context(printed.to_owned())?))
 }
 
 pub fn values(member: &Member) -> anyhow::Result<String> {
@@ -78,7 +85,7 @@ fn a_search_with_a_mistyped_prefix_keeps_its_snapshot_for_the_second_try() -> an
         let printed = search(&member, 0, &format!("{command} --prefix=typo"))?;
         let snapshot = scratch_files(&member)?.pop().context("the snapshot is kept")?;
         assert_has(&printed, "No matching changes");
-        assert_has(&printed, &format!("To use it again: --snapshot {}", snapshot.display()));
+        assert_has(&printed, &format!("any more: rm {}", snapshot.display()));
 
         run_all(&member, "compaction 4 --physical")?;
         let found =

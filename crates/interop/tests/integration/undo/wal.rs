@@ -3,13 +3,15 @@
 use anyhow::{Context as _, ensure};
 use interop::member::Member;
 use interop::programs::oracle;
+use serde_json::json;
 
 use crate::backup::import::{restore_upstream, save};
 use crate::backup::{assert_has, ctl, expect, facts};
-use crate::undo::sources::{commands, grant, run_all, scratch_files, search, values};
+use crate::undo::kubernetes::Objects;
+use crate::undo::sources::{commands, grant, run_all, run_history, scratch_files, search, values};
 
 /// Returns a member whose WAL begins after the put of `a/old`, and the flag that names the WAL.
-fn member_with_short_wal() -> anyhow::Result<(Member, String)> {
+pub fn member_with_short_wal() -> anyhow::Result<(Member, String)> {
     let mut member = Member::start(&oracle(), &[])?;
     run_all(&member, "put a/old 1; put b 1")?;
     let seed = save(&member, "seed.db")?;
@@ -19,7 +21,7 @@ fn member_with_short_wal() -> anyhow::Result<(Member, String)> {
     Ok((member, wal))
 }
 
-fn compact(member: &Member) -> anyhow::Result<()> {
+pub fn compact(member: &Member) -> anyhow::Result<()> {
     run_all(member, &format!("put c 1; compaction {} --physical", facts(member)?.revision + 1))
 }
 
@@ -33,17 +35,18 @@ fn unverified_values_need_their_own_consent_and_replace_nothing() -> anyhow::Res
     let hint = first.lines().find_map(|line| line.split_once("run: etcdctl ")).context("the next command")?.1;
     let next = hint.replace("DATA_DIR", &member.data_dir().to_string_lossy());
     let found = expect(&member, 2, &next)?;
-    assert_has(&found, "! a/old   the WAL has no value\n? a/1   unverified");
-    ensure!(!found.contains("? a/2"), "{found}");
+    assert_has(&found, ": 4 keys deleted, 1 present again\n    4 in a/: 1, 2, 3, ...\n    Unverified");
 
-    assert_has(&search(&member, 2, &format!("history --exact-key=a/3 --diff {wal}"))?, "\n  | 3\n");
+    assert_has(&search(&member, 2, &format!("history --exact-key=a/3 --diff {wal}"))?, "\n-3\n");
     assert_has(&expect(&member, 2, &format!("{next} -w json"))?, r#""unverified":["YS8x","YS8z"]"#);
     assert_eq!(scratch_files(&member)?.len(), 2);
 
     for flags in ["--yes", "--yes --deletes-only --revisions=7-10", "--yes --force --revisions=7"] {
         search(&member, 1, &format!("undo --prefix=a/ {wal} --allow-unverified {flags}"))?;
     }
-    expect(&member, 2, &format!("{} --dry-run", commands(&found)[0]))?;
+    let preview = expect(&member, 2, &format!("{} --dry-run", commands(&found)[0]))?;
+    assert_has(&preview, "+ a/1   unverified\n+ a/3   unverified\n= a/2   kept");
+    assert_has(&preview, "! a/old   skipped: no source has its value");
     assert_eq!(values(&member)?, "a/2 later");
 
     run_all(&member, "put a/3 later")?;
@@ -54,7 +57,7 @@ fn unverified_values_need_their_own_consent_and_replace_nothing() -> anyhow::Res
 }
 
 #[test]
-fn a_group_is_restored_without_the_keys_that_were_deleted_on_purpose() -> anyhow::Result<()> {
+fn an_unverified_incident_is_restored_without_the_keys_that_were_deleted_on_purpose() -> anyhow::Result<()> {
     let (member, wal) = member_with_short_wal()?;
     run_all(&member, "put a/retired 1; del a/retired; put a/1 1; put a/2 2; del a/1; del a/2")?;
     run_all(&member, "put a/temporary 1; del a/temporary")?;
@@ -63,10 +66,9 @@ fn a_group_is_restored_without_the_keys_that_were_deleted_on_purpose() -> anyhow
     let found = search(&member, 2, &format!("undo --prefix=a/ {wal} --dry-run"))?;
     assert_has(&found, "2 keys deleted\n    2 in a/: 1, 2\n");
     let commands = commands(&found);
-    assert_eq!(commands.len(), 4, "{found}");
-    assert_has(&expect(&member, 2, &format!("{} --dry-run", commands[3]))?, "in 3 separate groups");
+    assert_eq!(commands.len(), 3, "{found}");
 
-    assert_has(&expect(&member, 0, &commands[0])?, "deleted ON PURPOSE return too");
+    assert_has(&expect(&member, 0, &commands[1])?, "restored values are unverified");
     assert_eq!(values(&member)?, "a/1 1 a/2 2 a/old 1");
     Ok(())
 }
@@ -84,24 +86,181 @@ fn a_saved_copy_that_cannot_be_extended_is_named() -> anyhow::Result<()> {
     other_search.lock()?;
 
     let found = search(&member, 2, &line)?;
-    assert_has(&found, "? a/1");
+    assert_has(&found, "1 in a/: 1");
     assert_has(&found, &format!("pass --source-wal-dir={}", copy.display()));
     Ok(())
 }
 
 #[test]
-fn a_deletion_that_names_no_keys_makes_the_list_incomplete() -> anyhow::Result<()> {
-    let (member, wal) = member_with_short_wal()?;
+fn only_a_deletion_that_can_hide_selected_keys_makes_the_result_incomplete() -> anyhow::Result<()> {
+    let mut member = Member::start(&oracle(), &[])?;
+    let old_lease = grant(&member)?;
+    run_all(&member, "put b 1")?;
+    let seed = save(&member, "seed.db")?;
+    restore_upstream(&mut member, &seed)?;
+    let wal = format!("--source-wal-dir={}/member/wal", member.data_dir().display());
+
     let lease = grant(&member)?;
-    run_all(&member, "put a/single 1; del a/single; put a/range 1; del a/r --prefix")?;
-    run_all(&member, &format!("put a/leased 1 --lease={lease}; lease revoke {lease}"))?;
+    run_all(&member, "put a/single 1; del a/single; put a/range 1; put a/rest 1; del a/r --prefix")?;
+    run_all(
+        &member,
+        &format!("put a/leased 1 --lease={lease}; lease revoke {lease}; lease revoke {old_lease}"),
+    )?;
     compact(&member)?;
 
-    for (prefix, code) in [("a/s", 0), ("a/r", 2), ("a/l", 2)] {
-        let undo = format!("undo --prefix={prefix} {wal} --accept-wal-values --without-leases --yes");
-        assert_eq!(search(&member, code, &undo)?.contains("may be incomplete"), code == 2, "{prefix}");
+    for (selection, code) in [
+        ("--prefix=a/s", 0),
+        ("--exact-key=a/rest", 0),
+        ("--prefix=a/ra", 2),
+        ("--prefix=a/l --without-leases", 2),
+    ] {
+        let undone = search(&member, code, &format!("undo {selection} {wal} --accept-wal-values --yes"))?;
+        assert_eq!(undone.contains("may be incomplete"), code == 2, "{selection}");
     }
-    assert_eq!(values(&member)?, "a/leased 1 a/old 1 a/range 1 a/single 1");
+    assert_eq!(values(&member)?, "a/leased 1 a/range 1 a/rest 1 a/single 1");
+    Ok(())
+}
+
+#[test]
+fn a_wal_gives_the_same_incidents_and_rows_as_the_live_history() -> anyhow::Result<()> {
+    for accident in [
+        "put a/1 1; put a/2 2; put a/n 1 --lease=ID; lease revoke ID; del a/1; del a/2",
+        "put a/1 1; put a/2 2; put a/n 1 --lease=ID; put a/m 1 --lease=ID; del a/1; lease revoke ID; del a/2; put a/2 new",
+        "put a/1 1; put a/2 2; put a/3 3; del a/3; put a/4 4; del a/1; del a/2; put a/1 1",
+    ] {
+        let (member, wal) = member_with_short_wal()?;
+        run_all(&member, &accident.replace("ID", &grant(&member)?))?;
+        let outline = |code, search: &str| -> anyhow::Result<Vec<String>> {
+            let found = expect(&member, code, search)?;
+            let preview =
+                ctl(&member).run(&Vec::from_iter(commands(&found)[0].split(' ').chain(["--dry-run"])))?;
+
+            let counts = found.lines().filter(|line| line.starts_with("Incident") || line.contains("churn"));
+            let counts = counts.filter_map(|line| line.rsplit(": ").next());
+            let rows = preview.stdout.lines().filter(|line| line.starts_with(['+', '=', '!']));
+            let rows = rows.map(|row| row.trim_end_matches("   unverified"));
+            Ok(counts.chain(rows).map(str::to_owned).chain([preview.code.to_string()]).collect())
+        };
+
+        let undo = format!("undo --prefix=a/ --dry-run --scratch-dir={}", member.dir().display());
+        let exact = outline(0, &format!("{undo}/exact"))?;
+        compact(&member)?;
+        assert_eq!(outline(2, &format!("{undo}/late {wal}"))?, exact, "{accident}");
+    }
+    Ok(())
+}
+
+#[test]
+fn objects_that_were_created_again_are_named_with_their_old_values() -> anyhow::Result<()> {
+    for (key, field, old) in [
+        ("secrets/shop/db", "data", json!({ "password": "old-value" })),
+        ("persistentvolumeclaims/shop/db", "spec", json!({ "volumeName": "old-value" })),
+        ("configmaps/shop/db", "data", json!({ "mode": "old-value" })),
+    ] {
+        let (member, wal) = member_with_short_wal()?;
+        let mut objects = Objects::on(member, "/registry/")?;
+        objects.create(&[key, "roles/shop/by-hand"], None)?;
+        objects.written.get_mut(key).context("the object")?[field] = old;
+        objects.set(key, "labels", json!({}))?;
+        objects.request_deletion("namespaces/shop")?;
+        objects.delete(&[key, "roles/shop/by-hand", "namespaces/shop"])?;
+        objects.create(&["namespaces/shop", key], None)?;
+        let copy = objects.stored(key)?;
+        compact(&objects.member)?;
+
+        let found = search(&objects.member, 2, &format!("undo --kube-namespace=shop {wal} --dry-run"))?;
+        let undone = objects.undo(2, &format!("{} --force", commands(&found)[0]))?;
+        assert_has(&undone, "Restored 1 key. Present again: 2.");
+        assert_has(&undone, &format!("= /registry/{key}   kept"));
+        assert_eq!(undone.contains("were on /registry/persistentvolumes/old-value"), field == "spec");
+        ensure!(commands(&undone).is_empty(), "{undone}");
+
+        assert_has(&run_history(&objects.member, 2, &undone)?, "old-value");
+        assert_eq!(objects.stored(key)?, copy);
+    }
+    Ok(())
+}
+
+#[test]
+fn a_stuck_namespace_returns_with_what_it_has_lost_in_the_wal() -> anyhow::Result<()> {
+    let (member, wal) = member_with_short_wal()?;
+    let mut objects = Objects::on(member, "/registry/")?;
+    objects.create(&["roles/shop/retired", "secrets/shop/a"], None)?;
+    objects.delete(&["roles/shop/retired"])?;
+    objects.request_deletion("namespaces/shop")?;
+    objects.delete(&["secrets/shop/a"])?;
+    compact(&objects.member)?;
+
+    let found = search(&objects.member, 2, &format!("undo --kube-namespace=shop {wal} --dry-run"))?;
+    assert_has(&found, "2 keys deleted, 1 still terminating");
+    let stuck =
+        commands(&found).into_iter().find(|command| !command.contains("retired")).context("a command")?;
+    assert_has(&objects.undo(2, &stuck)?, "Restored 2 keys.");
+    assert_eq!(objects.stored("roles/shop/retired")?, "");
+    Ok(())
+}
+
+#[test]
+fn a_key_that_is_older_than_the_wal_is_named_if_it_was_created_again() -> anyhow::Result<()> {
+    let (member, wal) = member_with_short_wal()?;
+    run_all(&member, "del a/old; put a/old new")?;
+    compact(&member)?;
+
+    assert_has(
+        &search(&member, 2, &format!("undo a/old {wal} --accept-wal-values --yes"))?,
+        "= a/old   kept",
+    );
+    Ok(())
+}
+
+#[test]
+fn history_lists_the_overwritten_values_in_a_wal() -> anyhow::Result<()> {
+    let (member, wal) = member_with_short_wal()?;
+    run_all(
+        &member,
+        "put a/1 good; put a/1 bad; put a/old good; put a/old bad; put a/2 good; del a/2; put a/2 bad",
+    )?;
+    compact(&member)?;
+    run_all(&member, "put a/1 exact")?;
+
+    for key in ["a/1", "a/old", "a/2"] {
+        let listed = search(&member, 2, &format!("history {key} --diff {wal}"))?;
+        assert_has(&listed, &format!("{key} (unverified)"));
+        assert_has(&listed, "\n-good\n");
+        assert_eq!(listed.matches("\n+exact\n").count(), usize::from(key == "a/1"), "{listed}");
+    }
+
+    let records = search(&member, 2, &format!("history a/2 --diff {wal} -w json"))?;
+    assert_eq!(records.matches(r#"{"type":"unverified-change","index":"#).count(), 3, "{records}");
+    Ok(())
+}
+
+#[test]
+fn a_snapshot_and_a_wal_that_does_not_reach_it_give_one_plan() -> anyhow::Result<()> {
+    for accident in ["del a/1; del a/2; del a/3", "del a/ --prefix", "del a/3; del a/1 a/3"] {
+        let mut member = Member::start(&oracle(), &[])?;
+        run_all(&member, "put b 1; put a/retired 1; put a/1 nightly; put a/2 nightly")?;
+        let nightly = save(&member, "nightly.db")?;
+        run_all(&member, if accident.contains("prefix") { "put c 1" } else { "del a/retired" })?;
+        let seed = save(&member, "seed.db")?;
+        restore_upstream(&mut member, &seed)?;
+        // A restore resets the Raft index, whereas a purge does not.
+        run_all(&member, &["put c 1"; 10].join("; "))?;
+        run_all(&member, &format!("put a/2 newer; put a/3 newer; {accident}"))?;
+        compact(&member)?;
+
+        let wal = member.data_dir().join("member/wal");
+        let undo = format!("undo --prefix=a/ --snapshot={nightly} --source-wal-dir={}", wal.display());
+        let found = search(&member, 2, &format!("{undo} --dry-run"))?;
+        for command in commands(&found).iter().filter(|command| command.contains("--revisions")) {
+            assert_has(&expect(&member, 2, &format!("{command} --dry-run"))?, "would re-create 1 key.");
+        }
+
+        let undone = search(&member, 2, &format!("{undo} --accept-wal-values --yes"))?;
+        ensure!(undone.matches("Restored").count() == 1 && !undone.contains("no source has"), "{undone}");
+        let retired = if accident.contains("prefix") { " a/retired 1" } else { "" };
+        assert_eq!(values(&member)?, format!("a/1 nightly a/2 newer a/3 newer{retired}"));
+    }
     Ok(())
 }
 

@@ -1,16 +1,13 @@
-//! Asks which incident to undo, or which group of the deletions in a WAL.
+//! Asks which incident to undo.
 
 use std::collections::BTreeSet;
 
 use etcdutl::offline::history_report::Report;
-use history::{Revisions, WalFindings};
+use history::Revisions;
 
-use super::wal_report;
 use crate::commands::revert::write::ask;
 use crate::failure::Failure;
 
-/// The number of incidents that are shown at a time.
-const PAGE: usize = 10;
 const REFUSALS: [&str; 5] = ["", "n", "no", "none", "q"];
 
 #[derive(Debug, PartialEq)]
@@ -30,46 +27,30 @@ pub async fn choose(report: &Report<'_>) -> Result<Option<Answer>, Failure> {
     }
 
     loop {
-        unseen.by_ref().take(PAGE).for_each(|number| eprintln!("{}", report.incident(number)));
+        unseen.by_ref().take(report.page_len()).for_each(|number| eprintln!("{}", report.incident(number)));
         if incidents.len() == 1 {
-            eprintln!("\nTo undo only a part, answer no, and pass --deletes-only with other --revisions.\n");
+            let how = incidents[0]
+                .wal_entries
+                .map_or("pass --deletes-only with other --revisions", |_| "select fewer keys");
+            eprintln!("\nTo undo only a part, answer no, and {how}.\n");
             return Ok(Some(Answer::Incidents([1].into())));
         }
         if unseen.len() > 0 {
             eprintln!("\nFurther incidents: {}. To see them, type: more", unseen.len());
         }
 
-        let example = incidents[0].revisions;
-        let answer = ask(&format!("\nWhich incident do you want to undo (such as 1 or 1-2 or 1,3, or r{example} for revisions; Enter for none)?")).await?;
+        let exact = incidents.iter().find(|incident| incident.wal_entries.is_none());
+        let example =
+            exact.map(|incident| format!(", or r{} for revisions", incident.revisions)).unwrap_or_default();
+        let answer = ask(&format!(
+            "\nWhich incident do you want to undo (such as 1 or 1-2 or 1,3{example}; Enter for none)?"
+        ))
+        .await?;
         match parse(&answer, incidents.len()) {
             Some(chosen) => return Ok(Some(chosen)),
             None if REFUSALS.contains(&&*answer) => return Ok(None),
             None if answer == "more" => {}
             None => eprintln!("Expected numbers or ranges between 1 and {}.", incidents.len()),
-        }
-    }
-}
-
-/// Returns the numbers of the chosen groups, which may be none.
-pub async fn choose_groups(found: &WalFindings) -> Result<BTreeSet<usize>, Failure> {
-    let count = found.groups.len();
-    let mut unseen = 1..count + 1;
-    loop {
-        unseen.by_ref().take(PAGE).for_each(|number| eprintln!("{}", wal_report::group(found, number)));
-        if !unseen.is_empty() {
-            eprintln!("\nFurther groups: {}. To see them, type: more", unseen.len());
-        }
-
-        eprintln!(
-            "\nSome groups may have been deleted on purpose. One accident can appear as several groups."
-        );
-        let answer =
-            ask("Which groups do you want to restore (such as 1 or 1-2 or 1,3; Enter for none)?").await?;
-        match parse(&answer, count) {
-            Some(Answer::Incidents(numbers)) => return Ok(numbers),
-            _ if REFUSALS.contains(&&*answer) => return Ok(BTreeSet::new()),
-            _ if answer == "more" => {}
-            _ => eprintln!("Expected numbers or ranges between 1 and {count}."),
         }
     }
 }

@@ -53,7 +53,7 @@ const KUBEADM_WAL_DIR: &str = "/var/lib/etcd/member/wal";
 
 pub struct CommandLine {
     /// `history` or `undo`.
-    name: &'static str,
+    pub name: &'static str,
     flags: Flags,
 }
 
@@ -112,7 +112,7 @@ impl CommandLine {
 }
 
 /// Returns the directory unless it is known to be absent, or to belong to another cluster.
-fn kubeadm_wal_dir(cluster_id: u64) -> Option<PathBuf> {
+pub fn kubeadm_wal_dir(cluster_id: u64) -> Option<PathBuf> {
     let dir = Path::new(KUBEADM_WAL_DIR);
     let is_foreign = trial::wal_owner(dir).is_ok_and(|owner| owner.cluster.0 != cluster_id);
     (dir.try_exists().unwrap_or(true) && !is_foreign).then(|| dir.to_owned())

@@ -205,12 +205,6 @@ impl Evidence {
             eprintln!("  {:>8}  {}{note}", gotext::size(bytes_of(path)), path.display());
         }
 
-        if let Some(path) = &self.newest {
-            eprintln!(
-                "  To use it again: --snapshot {} (automatic with the same --scratch-dir)",
-                quoted(path)
-            );
-        }
         let removable = Vec::from_iter(files.iter().filter(|path| used.contains(path)));
         if !removable.is_empty() {
             let command = if removable.iter().any(|path| path.is_dir()) { "rm -r" } else { "rm" };

@@ -7,9 +7,8 @@ use etcdutl::offline::selection;
 use history::Scope;
 
 use super::cluster::Cluster;
-use super::interruption::{is_interrupted, print_resumption, unless_interrupted};
+use super::interruption;
 use super::sources::Sources;
-use super::wal_report::{self, Detail};
 use crate::commands::backup::is_json;
 use crate::failure::Failure;
 use crate::session::Session;
@@ -31,15 +30,10 @@ pub async fn history(session: &mut Session) -> Result<(), Failure> {
     let cluster = Cluster::new(settings, client, &query.selection);
 
     let printer = Printer::new(session.flags(), is_json);
-    let search = sources.search(&cluster, &query, Scope::new(query.selection.clone()), printer.purpose());
-    let result = unless_interrupted(search).await;
-    if is_interrupted(&result) {
-        print_resumption(&sources.same_command(&query.selection));
-    }
-
-    let mut findings = result?;
+    interruption::watch()?;
+    let findings =
+        sources.search(&cluster, &query, Scope::new(query.selection.clone()), printer.purpose()).await?;
     findings.require_period(&query)?;
     printer.print(&findings, &query)?;
-    wal_report::print(&sources, &mut findings, Detail::from_flags(session.flags()), is_json)?;
     Ok(Report { suggests_previews: true, ..sources.report(&findings) }.print(is_json)?)
 }

@@ -1,7 +1,7 @@
 //! `undo`, which is also `backup undo`, and [`history`](self::history).
 //!
-//! An undo is a [`Restoration`] of deleted keys, or a [`Reversal`] of all changes in explicit revisions, or a
-//! [`wal_restoration`]. All get their old values once, and plan against the live state before the preview and again after the confirmation.
+//! An undo is a [`Restoration`] of deleted keys, or a [`Reversal`] of all changes in explicit revisions. Both get
+//! their old values once, and plan against the live state before the preview and again after the confirmation.
 
 pub mod arguments;
 mod baseline;
@@ -21,18 +21,19 @@ mod saved_snapshot;
 mod shared_file;
 pub mod sources;
 mod summary;
-mod wal_report;
-mod wal_restoration;
 
+use std::collections::BTreeSet;
 use std::io::IsTerminal as _;
 
-use ::history::{Findings, Keys, Purpose, Query, Revisions, Scope, Selection, Selector, WalFindings};
+use ::history::{Findings, Keys, Purpose, Query, Revisions, Scope, Selection, Selector};
 use choice::Answer;
 use cli::progress::Watched;
 use cli::{FlagSpec, Flags, Kind};
 use cluster::Cluster;
+use etcdutl::offline::history_report::choice_flags;
 use etcdutl::offline::{history_output, selection};
-use interruption::{is_interrupted, print_resumption, unless_interrupted};
+use gotext::json_writer::Object;
+use interruption::{interruption, unless_interrupted};
 use restoration::Restoration;
 use reversal::Reversal;
 use sources::Sources;
@@ -41,7 +42,7 @@ use super::plan::{Controllers, Plan};
 use super::write::{Consent, Guard, Written};
 use super::{failed, kubernetes, live};
 use crate::commands::backup::is_json;
-use crate::failure::{Failure, INCOMPLETE};
+use crate::failure::{Failure, INCOMPLETE, INTERRUPTED};
 use crate::print::say;
 use crate::session::Session;
 
@@ -58,7 +59,11 @@ pub static FLAGS: &[FlagSpec] = &[
     ),
     history_output::KEYS,
     super::ALLOW_UNVERIFIED,
-    wal_restoration::FLAG,
+    FlagSpec::new(
+        "accept-wal-values",
+        Kind::Bool,
+        "re-create the deleted keys that only --source-wal-dir has, with their unverified last values",
+    ),
     FlagSpec::new(
         "force",
         Kind::Bool,
@@ -82,21 +87,20 @@ struct Undo {
     sources: Sources,
     query: Query,
     scope: Scope,
-    /// The keys and revisions of each incident that the user has chosen at the prompt, the oldest first.
-    chosen: Vec<(Selection, Revisions)>,
+    /// The keys and revisions of each incident that the user has chosen, the oldest first. An unverified one has none.
+    chosen: Vec<(Selection, Option<Revisions>)>,
+    /// The start of the JSON result if an unverified incident is chosen.
+    wal_record: Option<Object>,
     consent: Consent,
     is_json: bool,
     is_forced: bool,
-    lists_keys: bool,
     are_controllers_stopped: bool,
     accepts_wal_values: bool,
-    has_begun_writing: bool,
 }
 
 enum Task {
     Restore(Restoration),
     Reverse(Reversal),
-    FromWal(WalFindings),
 }
 
 pub async fn undo(session: &mut Session) -> Result<(), Failure> {
@@ -116,27 +120,21 @@ pub async fn undo(session: &mut Session) -> Result<(), Failure> {
         },
         query,
         chosen: Vec::new(),
+        wal_record: None,
         consent,
         is_forced: flags.bool("force"),
-        lists_keys: flags.bool("keys"),
         are_controllers_stopped: flags.bool("controllers-stopped"),
-        accepts_wal_values: flags.bool(wal_restoration::FLAG.name),
-        has_begun_writing: false,
+        accepts_wal_values: flags.bool("accept-wal-values"),
     };
 
-    let result = unless_interrupted(undo.run()).await;
-    if is_interrupted(&result) {
-        if !undo.has_begun_writing {
-            eprintln!("Nothing was written.");
-        }
-        print_resumption(&undo.resume_commands().join("\n  "));
-    }
-    result
+    undo.sources.resume_with(&undo.resume_commands());
+    interruption::watch()?;
+    undo.run().await
 }
 
 fn query(flags: &Flags) -> Result<Query, Failure> {
     let query = selection::query(flags, selection::selectors(flags))?;
-    let accepts_wal_values = flags.bool(wal_restoration::FLAG.name);
+    let accepts_wal_values = flags.bool("accept-wal-values");
     let has_period = query.revisions.is_some() || query.since.or(query.until).is_some();
     let problem = match query.revisions {
         _ if accepts_wal_values && !flags.is_given("source-wal-dir") => {
@@ -174,109 +172,117 @@ impl Undo {
             return self.undo_revisions(revisions).await;
         }
 
-        let findings = self.search(Purpose::Restore).await?;
-        let offers_wal_values = self.accepts_wal_values || self.consent == Consent::Ask;
-        match self.sources.wal_findings.take_if(|_| offers_wal_values) {
-            Some(found) => self.undo_from_wal(found, findings).await,
-            None => self.offer_incidents(findings).await,
-        }
-    }
-
-    /// The WAL's values come first, because an incident in a gap would restore older ones.
-    async fn undo_from_wal(&mut self, mut found: WalFindings, findings: Findings) -> Result<(), Failure> {
-        found.problems.extend(findings.coverage.problems.iter().cloned());
-        eprintln!("{}", wal_report::heading(&found));
-        wal_report::keys_without_value(&found).for_each(|line| eprintln!("{line}"));
-
-        let offers_choice = !self.accepts_wal_values && found.groups.len() > 1;
-        if offers_choice {
-            found.choose_only(&choice::choose_groups(&found).await?);
+        let mut findings = self.search(Purpose::Restore).await?;
+        if findings.incidents.is_empty()
+            && self.consent == Consent::Ask
+            && self.sources.offer_wal(&self.cluster).await?
+        {
+            findings = self.search(Purpose::Restore).await?;
         }
 
-        let result = if offers_choice && found.groups.is_empty() {
-            eprintln!("Nothing was written.");
-            Err(Failure::silent(INCOMPLETE))
-        } else {
-            self.carry_out(Task::FromWal(found), Revisions::ALL).await
-        };
-        let has_failed = result.as_ref().is_err_and(|failure| failure.text.is_some());
-        if has_failed || findings.incidents.is_empty() {
-            return result;
-        }
-
-        eprintln!("\nThe other sources have further deletions.");
-        self.offer_incidents(findings).await.and(result)
-    }
-
-    /// Lists the incidents. On a terminal, it undoes those that the user chooses.
-    async fn offer_incidents(&mut self, mut findings: Findings) -> Result<(), Failure> {
-        wal_report::print(&self.sources, &mut findings, wal_report::Detail::Keys, self.is_json)?;
         let report = self.sources.report(&findings);
-        if findings.incidents.is_empty() {
-            let result = report.print(self.is_json);
-            eprintln!(
-                "This searches for deletions. For values that were overwritten, run `{} --diff` now.",
-                self.sources.search_command("history", &self.query.selection)
-            );
-            return Ok(result?);
-        }
-
-        match self.consent {
-            Consent::Ask => {}
+        let unverified =
+            (1..).zip(&findings.incidents).filter(|(_, incident)| incident.wal_entries.is_some());
+        let unverified = BTreeSet::from_iter(unverified.map(|(number, _)| number));
+        let answer = match self.consent {
+            _ if findings.incidents.is_empty() => return self.report_no_incident(&findings),
+            _ if self.accepts_wal_values && !unverified.is_empty() => Answer::Incidents(unverified),
+            Consent::Ask => match choice::choose(&report).await? {
+                Some(answer) => answer,
+                None => {
+                    eprintln!("Nothing was written.");
+                    return Ok(());
+                }
+            },
             Consent::DryRun => return Ok(report.print(self.is_json)?),
             Consent::Given => {
-                eprintln!("--accept-wal-values does not undo incidents. Run their commands to do that.");
+                eprintln!("{}", self.other_incidents_note());
                 report.print(self.is_json)?;
                 return Err(Failure::silent(INCOMPLETE));
             }
-        }
-        let Some(answer) = choice::choose(&report).await? else {
-            eprintln!("Nothing {}was written.", if self.has_begun_writing { "more " } else { "" });
-            return Ok(());
         };
+        self.undo_answer(answer, findings).await
+    }
+
+    fn report_no_incident(&self, findings: &Findings) -> Result<(), Failure> {
+        let result = self.sources.report(findings).print(self.is_json);
+        let (history, keys) =
+            (self.sources.search_command("history"), selection::shell_words(&self.query.selection));
+        eprintln!(
+            "This searches for deletions. For values that were overwritten, run `{history} {keys} --diff` now."
+        );
+
+        if self.accepts_wal_values && findings.present_again == 0 {
+            return Err(Failure::silent(INCOMPLETE));
+        }
+        Ok(result?)
+    }
+
+    fn other_incidents_note(&self) -> String {
+        let (undo, keys) =
+            (self.sources.search_command("undo"), selection::shell_words(&self.query.selection));
+        format!(
+            "--accept-wal-values undoes only unverified incidents. `{undo} {keys} --dry-run` lists the others."
+        )
+    }
+
+    async fn undo_answer(&mut self, answer: Answer, mut findings: Findings) -> Result<(), Failure> {
+        let report = self.sources.report(&findings);
+        let has_exact = findings.incidents.iter().any(|incident| incident.wal_entries.is_none());
+        let leaves_incidents = self.accepts_wal_values && has_exact;
+        let others = (leaves_incidents && self.is_json).then(|| report.coverage_json());
+        let wal_record = report.wal_record();
 
         let revisions = self.accept(answer, &mut findings);
-        let restoration = Restoration::from_findings(self, findings, revisions).await?;
-        self.carry_out(Task::Restore(restoration), revisions).await
+        self.wal_record = wal_record.filter(|_| self.chosen.iter().any(|(_, revisions)| revisions.is_none()));
+        self.sources.resume_with(&self.resume_commands());
+
+        let mut restoration = Restoration::from_findings(self, findings, revisions).await?;
+        if leaves_incidents && self.wal_record.is_some() {
+            restoration.doubts.push(self.other_incidents_note());
+        }
+        let result = self.carry_out(Task::Restore(restoration), revisions).await;
+        others.into_iter().for_each(say);
+        result
     }
 
     /// Reduces the findings to what the user has chosen, and returns the revisions that include it.
     fn accept(&mut self, answer: Answer, findings: &mut Findings) -> Revisions {
-        match answer {
-            Answer::Revisions(revisions) => self.chosen.push((self.query.selection.clone(), revisions)),
-            Answer::Incidents(numbers) => {
-                let all = (1..).zip(std::mem::take(&mut findings.incidents));
-                findings.incidents.extend(
-                    all.filter_map(|(number, incident)| numbers.contains(&number).then_some(incident)),
-                );
-                findings.deletions.choose_only(&findings.incidents);
-
-                let incidents = findings.incidents.iter().rev();
-                self.chosen
-                    .extend(incidents.map(|incident| (incident.selection.clone(), incident.revisions)));
+        let numbers = match answer {
+            Answer::Incidents(numbers) => numbers,
+            Answer::Revisions(revisions) => {
+                self.chosen.push((self.query.selection.clone(), Some(revisions)));
+                return revisions;
             }
+        };
+
+        let all = (1..).zip(std::mem::take(&mut findings.incidents));
+        findings
+            .incidents
+            .extend(all.filter_map(|(number, incident)| numbers.contains(&number).then_some(incident)));
+        findings.deletions.choose_only(&findings.incidents);
+
+        for incident in findings.incidents.iter().rev() {
+            let revisions = incident.wal_entries.is_none().then_some(incident.revisions);
+            self.chosen.push((incident.selection.clone(), revisions));
         }
-        let ranges = self.chosen.iter().map(|(_, revisions)| *revisions);
+        let ranges = findings.incidents.iter().map(|incident| incident.revisions);
         ranges.reduce(Revisions::spanning).expect("an answer chooses something")
     }
 
     /// Returns the commands that write whatever this undo has not written yet.
     fn resume_commands(&self) -> Vec<String> {
-        if self.chosen.is_empty() && self.query.revisions.is_none() {
-            return vec![self.sources.same_command(&self.query.selection)];
+        if self.accepts_wal_values || (self.chosen.is_empty() && self.query.revisions.is_none()) {
+            return vec![self.sources.same_command(&self.query)];
         }
 
         let mut undo = self.sources.undo_command();
         undo.extend(self.query.deletes_only.then_some(" --deletes-only"));
         undo += &self.sources.command_line.given(&["force", "controllers-stopped", "dry-run", "yes"]);
 
-        let named = self.query.revisions.map(|revisions| (self.query.selection.clone(), revisions));
+        let named = self.query.revisions.map(|revisions| (self.query.selection.clone(), Some(revisions)));
         let parts = self.chosen.iter().chain(&named);
-        parts
-            .map(|(keys, revisions)| {
-                format!("{undo} {} --revisions {revisions}", selection::shell_words(keys))
-            })
-            .collect()
+        parts.map(|(keys, revisions)| format!("{undo} {}", choice_flags(keys, *revisions))).collect()
     }
 
     async fn undo_revisions(&mut self, revisions: Revisions) -> Result<(), Failure> {
@@ -291,6 +297,7 @@ impl Undo {
             true => Task::Restore(Restoration::read(self, revisions).await?),
             false => Task::Reverse(Reversal::read(self, revisions).await?),
         };
+        self.sources.resume_with(&self.resume_commands());
         self.carry_out(task, revisions).await
     }
 
@@ -331,7 +338,7 @@ impl Undo {
     async fn carry_out(&mut self, mut task: Task, revisions: Revisions) -> Result<(), Failure> {
         let mut plan = self.plan(&mut task).await?;
         let is_confirmed = loop {
-            let is_confirmed = self.confirm(&task, &plan).await?;
+            let is_confirmed = self.confirm(&plan).await?;
             if !is_confirmed || self.consent != Consent::Ask {
                 break is_confirmed;
             }
@@ -348,34 +355,33 @@ impl Undo {
         let mut result = Ok(());
         if is_confirmed && !plan.changes.is_empty() {
             if !plan.schedule.is_atomic() {
-                eprintln!(
-                    "Writing in several transactions. If this is interrupted, run: {}",
-                    self.resume_commands().join("; ")
-                );
+                let commands = self.resume_commands().join("; ");
+                eprintln!("Writing in several transactions. If this is interrupted, run: {commands}");
             }
 
-            self.has_begun_writing = true;
             let client = self.cluster.client();
             result =
                 unless_interrupted(written.write(&self.cluster.settings, &client, &plan, Guard::Unchanged))
                     .await;
         }
-        say(match &task {
-            Task::FromWal(found) => {
-                wal_restoration::summary(self, found, &plan, is_confirmed.then_some(&written))
-            }
-            _ if self.is_json => summary::json(revisions, &plan, self.consent == Consent::DryRun, &written),
-            _ => summary::text(&plan, is_confirmed.then_some(&written)),
-        });
+        if self.is_json {
+            let start = self
+                .wal_record
+                .take()
+                .unwrap_or_else(|| Object::new().text("revisions", revisions.to_string()));
+            say(summary::json(start, &plan, self.consent == Consent::DryRun, &written));
+        } else {
+            say(summary::text(&plan, &self.scope, is_confirmed.then_some(&written)));
+        }
+        if result.as_ref().is_err_and(|failure| failure.code == INTERRUPTED) {
+            eprintln!("To resume, run:\n  {}", self.resume_commands().join("\n  "));
+        }
         result?;
 
+        interruption().text.clear();
+        interruption().is_left_to_command = false;
         if let (Task::Restore(restoration), Some(account)) = (&task, &plan.account) {
-            next_steps::print(
-                &self.sources.undo_command(),
-                account,
-                &restoration.overwrites,
-                self.lists_keys,
-            );
+            self.print_next_steps(account, &restoration.overwrites);
         }
         let were_stopped = self.are_controllers_stopped || self.consent == Consent::Ask;
         if written.keys > 0 && were_stopped && plan.controllers != Controllers::Unaffected {
@@ -383,11 +389,12 @@ impl Undo {
                 "Start the controllers again when you have checked the warnings, and everything is back."
             );
         }
-        if !plan.is_complete() || (matches!(task, Task::FromWal(_)) && !is_confirmed) {
+        if !plan.is_complete() {
             return Err(Failure::silent(INCOMPLETE));
         }
         // The accident may have been larger than the chosen revisions.
         if written.keys > 0
+            && plan.unverified.is_empty()
             && plan.unchecked.is_empty()
             && plan.account.is_some_and(|account| account.outside.is_empty())
         {
@@ -401,20 +408,19 @@ impl Undo {
         match task {
             Task::Restore(restoration) => restoration.plan(self).await,
             Task::Reverse(reversal) => reversal.plan(self).await,
-            Task::FromWal(found) => wal_restoration::plan(self, found).await,
         }
     }
 
     /// Shows the plan, and returns whether to write it.
-    async fn confirm(&self, task: &Task, plan: &Plan) -> Result<bool, Failure> {
-        plan.show(self.is_json, self.consent, self.lists_keys);
+    async fn confirm(&self, plan: &Plan) -> Result<bool, Failure> {
+        plan.show(&self.scope, self.is_json, self.consent, self.sources.lists_keys);
         if plan.changes.is_empty() {
             return Ok(self.consent != Consent::DryRun);
         }
 
-        if matches!(task, Task::FromWal(_)) && !self.accepts_wal_values {
+        if !plan.unverified.is_empty() && !self.accepts_wal_values {
             assert!(self.consent == Consent::Ask, "--yes does not accept unverified values");
-            if !self.consent.obtain(wal_restoration::QUESTION).await? {
+            if !self.consent.obtain("Do you accept the unverified values?").await? {
                 return Ok(false);
             }
         }

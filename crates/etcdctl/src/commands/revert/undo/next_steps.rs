@@ -1,38 +1,73 @@
-//! Prints the commands for the old values that an undo of deletions leaves alone. Each command is only a preview.
+//! Prints the commands for the old values that an undo of deletions leaves alone. None of them writes anything.
 
 use cli::text::shell_word;
 use etcdutl::offline::history_report::reversal_commands;
-use history::Overwrites;
+use etcdutl::offline::selection::shell_words;
+use history::{Overwrites, Revisions, Selection, Selector};
 
-use crate::commands::revert::plan::Account;
+use super::Undo;
+use crate::commands::revert::plan::{Account, Alternative};
 
-const MAX_COMMANDS: usize = 5;
+const MAX_COMMANDS: usize = 3;
+/// For more keys, a command shows the history of the user's whole selection.
+const MAX_SHOWN_KEYS: usize = 10;
 
-/// `undo` is the start of a command that reads the same sources.
-pub fn print(undo: &str, account: &Account, overwrites: &[Overwrites], lists_keys: bool) {
-    let print_commands = |heading: &str, commands: Vec<String>| {
+impl Undo {
+    pub(super) fn print_next_steps(&self, account: &Account, overwrites: &[Overwrites]) {
+        let undo = self.sources.undo_command();
+        for (is_marked, what) in
+            [(false, "the old values of the kept keys (=)"), (true, "the values before those changes")]
+        {
+            let mut keys =
+                Vec::from_iter(account.alternatives.iter().filter(|one| one.is_marked == is_marked));
+            keys.sort_by_key(|one| !self.scope.is_any_of(&one.key, &["secrets"]));
+            if keys.is_empty() {
+                continue;
+            }
+            eprintln!("To see {what}:\n  {}", self.history_of(&keys));
+
+            let replacements = keys.iter().filter(|one| one.is_reversible).filter_map(|one| {
+                let (key, revisions) = (shell_word(&one.key), one.revisions?);
+                Some(format!("{undo} --exact-key {key} --revisions {revisions} --force --dry-run"))
+            });
+            self.print_commands(
+                "Writing one of them back DISCARDS the current value. To preview that:",
+                replacements.collect(),
+            );
+        }
+
+        let reversals = overwrites.iter().flat_map(|overwrites| reversal_commands(&undo, overwrites));
+        self.print_commands(
+            "If the overwrites were a mistake too, preview their reversal:",
+            reversals.collect(),
+        );
+    }
+
+    fn history_of(&self, keys: &[&Alternative]) -> String {
+        let named = Selection(keys.iter().map(|one| Selector::Key(one.key.clone())).collect());
+        let selection = if keys.len() <= MAX_SHOWN_KEYS { &named } else { &self.query.selection };
+        let mut command =
+            format!("{} {} --diff", self.sources.search_command("history"), shell_words(selection));
+
+        let ranges: Option<Vec<_>> = keys.iter().map(|one| one.revisions).collect();
+        let revisions = ranges.and_then(|ranges| ranges.into_iter().reduce(Revisions::spanning));
+        command.extend(revisions.map(|revisions| format!(" --revisions {revisions}")));
+        if keys.iter().any(|one| self.scope.is_any_of(&one.key, &["secrets"])) {
+            command += " --show-secrets";
+        }
+        command
+    }
+
+    fn print_commands(&self, heading: &str, commands: Vec<String>) {
         if commands.is_empty() {
             return;
         }
 
         eprintln!("{heading}");
-        let shown = if lists_keys { commands.len() } else { MAX_COMMANDS };
+        let shown = if self.sources.lists_keys { commands.len() } else { MAX_COMMANDS };
         commands.iter().take(shown).for_each(|command| eprintln!("  {command}"));
         if commands.len() > shown {
-            eprintln!("  To see all {} commands, pass --keys.", commands.len());
+            eprintln!("  To see all {} commands, repeat this undo with --keys.", commands.len());
         }
-    };
-
-    let mut reversible = Vec::from_iter(&account.reversible);
-    reversible.sort_by_key(|(key, _)| !account.scope.is_any_of(key, &["secrets"]));
-    let replacements = reversible.into_iter().map(|(key, revisions)| {
-        format!("{undo} --exact-key {} --revisions {revisions} --force --dry-run", shell_word(key))
-    });
-    print_commands(
-        "Giving a kept key (=) its old value DISCARDS the current one. To preview that:",
-        replacements.collect(),
-    );
-
-    let reversals = overwrites.iter().flat_map(|overwrites| reversal_commands(undo, overwrites));
-    print_commands("If the overwrites were a mistake too, preview their reversal:", reversals.collect());
+    }
 }

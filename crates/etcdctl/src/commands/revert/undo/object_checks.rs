@@ -10,7 +10,6 @@ use serde_json::{Value, json};
 
 use super::outcome::{Choice, Chosen};
 use crate::commands::revert::plan::Plan;
-use crate::commands::revert::plugin;
 
 /// An object that a plan writes.
 pub struct Written<'a> {
@@ -27,21 +26,21 @@ impl Written<'_> {
         let Self { chosen, object, value, is_created } = self;
         let (scope, key) = (choice.scope, escaped(&value.key));
         let Some(before) = &chosen.deletion.object else { return };
-        let mut doubt = |text: String| _ = plan.doubts.insert(text);
+        let doubts = &mut plan.doubts;
 
         if before.is_terminating {
-            doubt("No source shows when some deletions began, so some of their finalizers may have run already.".to_owned());
+            doubts.add("beginning", "No source shows when some deletions began, so some of their finalizers may have run already.");
         }
         if chosen.has_late_edit && *is_created && !object.is_any_of(&["pods"]) {
-            doubt(format!(
+            doubts.add("late edit", format!(
                 "{key} returns without the changes from while it was terminating. `{} --exact-key {} --diff` shows them.",
-                plugin::command("history"),
+                choice.history_command,
                 shell_word(&value.key)
             ));
         }
 
         if *is_created && chosen.deletion.ended.is_none() && !object.is_any_of(&["namespaces", "pods"]) {
-            doubt(format!(
+            doubts.add("end", format!(
                 "The search has not seen the end of the deletion of {key}, so it may return without its last changes."
             ));
         }
@@ -52,7 +51,7 @@ impl Written<'_> {
             && has_no_finalizer(value)
             && (before.is_terminating || !has_no_finalizer(&chosen.value))
         {
-            doubt(format!(
+            doubts.add("namespace finalizer", format!(
                 "{key} has lost its spec.finalizers, so its next deletion would leave its objects behind. Add `kubernetes` \
                  again through its finalize subresource."
             ));
@@ -63,7 +62,7 @@ impl Written<'_> {
             && decode_object(value)
                 .is_some_and(|volume| volume["spec"]["persistentVolumeReclaimPolicy"] == "Delete")
         {
-            doubt(format!(
+            doubts.add("erased disk", format!(
                 "{key} has the reclaim policy Delete, so its storage driver has probably erased the disk. Check that the disk \
                  exists before you start the controllers."
             ));
@@ -73,15 +72,18 @@ impl Written<'_> {
         for lost in
             before.finalizers.iter().filter(|name| !before.is_terminating && !finalizers.contains(name))
         {
-            doubt(format!(
-                "The finalizer {} of {key} has already run. Check what it has removed.",
-                escaped(lost)
-            ));
+            doubts.add(
+                "finalizer",
+                format!(
+                    "The finalizer {} of {key} has already run. Check what it has removed.",
+                    escaped(lost)
+                ),
+            );
         }
 
         let needed = object.definition_key().into_iter().chain(volume_key(object, value));
         for needed in needed.filter(|needed| choice.is_gone(needed.as_bytes(), afterwards)) {
-            doubt(format!(
+            doubts.add("needed", format!(
                 "Restored objects need {}, which is missing or terminating. Before you start the controllers, undo its deletion \
                  with --exact-key.",
                 escaped(needed)
@@ -94,17 +96,19 @@ impl Written<'_> {
         };
         if let Some(owner) = before.owners.first().filter(|_| !before.owners.iter().any(is_stored)) {
             let [kind, name] = [&owner.kind, &owner.name].map(escaped);
-            doubt(format!(
-                "The owner {kind} {name} was not found. Without it, Kubernetes deletes its objects again."
-            ));
+            doubts.add(
+                "owner",
+                format!(
+                    "The owner {kind} {name} was not found. Without it, Kubernetes deletes its objects again."
+                ),
+            );
         }
 
         let containers = object.container_keys().filter_map(|key| afterwards.get(key.as_bytes()));
         if containers.chain([*value]).any(|kv| Deletion::is_beginning_hidden(scope, kv)) {
-            doubt(
+            doubts.add("encryption", 
                 "Encryption hides when a deletion began, so some objects return as they were before these revisions. Check \
-                 with kubectl that none is terminating or outdated, before you start the controllers."
-                    .to_owned(),
+                 with kubectl that none is terminating or outdated, before you start the controllers.",
             );
         }
 
@@ -113,7 +117,7 @@ impl Written<'_> {
             && !scope.selects(object.root.as_bytes())
             && !scope.selection.0.iter().any(selects_namespace)
         {
-            plan.unchecked.insert("These objects may have owned others that are not selected. To find those, search with --all-keys.".to_owned());
+            plan.unchecked.add("dependents", "These objects may have owned others that are not selected. To find those, search with --all-keys.");
         }
     }
 }
@@ -131,15 +135,30 @@ pub fn check_helm_records(choice: &Choice<'_>, plan: &mut Plan) {
     for ([namespace, release], (number, kv)) in newest {
         let repair = format!("`helm rollback --namespace {namespace} {release} {number}`");
         if helm::is_uninstalling(kv) {
-            plan.doubts.insert(format!(
-                "The Helm release {release} returns as uninstalling. After the undo, run {repair}."
-            ));
+            plan.doubts.add(
+                "helm",
+                format!("The Helm release {release} returns as uninstalling. After the undo, run {repair}."),
+            );
         } else if choice.scope.object(kv).is_some_and(|object| object.is_encrypted) {
-            plan.unchecked.insert(format!(
+            // A WAL gives the last value, which an uninstall has marked.
+            let notes =
+                if plan.unverified.contains(&kv.key) { &mut plan.doubts } else { &mut plan.unchecked };
+            notes.add("helm", format!(
                 "Encryption hides the status of a Helm release. If `helm status --namespace {namespace} {release}` shows \
                  uninstalling or pending after the undo, run {repair}."
             ));
         }
+    }
+}
+
+/// Names the volume of a claim that was created again. The new claim usually has an empty one.
+pub fn check_replaced_claim(object: &Location<'_>, old: &KeyValue, new: &KeyValue, plan: &mut Plan) {
+    if let Some(volume) =
+        volume_key(object, old).filter(|volume| Some(volume) != volume_key(object, new).as_ref())
+    {
+        let [claim, volume] = [&old.key[..], volume.as_bytes()].map(escaped);
+        plan.doubts
+            .add("volume", format!("{claim} is a new claim. The data of the old one were on {volume}."));
     }
 }
 

@@ -3,17 +3,22 @@
 //! Invariants:
 //! - Each deleted key is counted once: as restored, skipped, present again, outside the revisions, or churn.
 //! - No key is deleted. A key that exists is written only to remove the marks of its deletion.
+//! - An unverified deletion only leads to the creation of a key.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use client::proto::mvccpb::KeyValue;
-use history::{Deletion, Deletions, Keys, Revisions, Scope, escaped};
+use history::{Deletion, Deletions, Keys, Revisions, Scope, escaped, find_marks};
 use kubeobject::{Location, Owner, without_deletion_marks};
 use prefix_quota::is_rule_key;
 
 use super::object_checks;
-use crate::commands::revert::plan::{Account, Change, Plan, Skip};
+use crate::commands::revert::plan::{Account, Alternative, Change, Plan, Skip};
+
+const UNVERIFIED: &str = "A WAL records requests without their results, so an unverified value may come from a write \
+    that failed or was denied.";
+const OUTDATED: &str = "Some values are from an older snapshot, and may be outdated.";
 
 /// The deleted keys, divided by a range of revisions.
 pub struct Choice<'a> {
@@ -27,8 +32,8 @@ pub struct Choice<'a> {
     churn: usize,
     /// The key of each deleted object.
     pub keys_by_uid: BTreeMap<&'a str, &'a Bytes>,
-    /// Whether a deletion that is under way is left alone.
-    pub keeps_terminating: bool,
+    /// The start of a `history` command that reads the same sources.
+    pub history_command: String,
 }
 
 pub struct Chosen<'a> {
@@ -63,7 +68,7 @@ impl<'a> Choice<'a> {
             undone: 0,
             churn: 0,
             keys_by_uid,
-            keeps_terminating: false,
+            history_command: String::new(),
         };
         let is_chosen = |deletion: &&Deletion| !deletion.is_churn && deletions.is_chosen(deletion, revisions);
         for of_key in by_key.into_values() {
@@ -81,13 +86,15 @@ impl<'a> Choice<'a> {
             let is_same = |other: &Deletion| is_comparable && other.uid() == first.uid();
             let deletion =
                 of_key.iter().copied().rfind(|other| is_same(other) && is_chosen(other)).unwrap_or(first);
-            let others = Vec::from_iter(of_key.into_iter().filter(|other| other.began != deletion.began));
-            let mut later = others.iter().filter(|other| other.began > deletion.began && !is_chosen(other));
+            let others =
+                Vec::from_iter(of_key.into_iter().filter(|other| other.sequence() != deletion.sequence()));
+            let mut later =
+                others.iter().filter(|other| other.sequence() > deletion.sequence() && !is_chosen(other));
 
             // Removing the copy of a whole namespace is no decision against its original objects.
             let is_deliberate =
                 |other: &Deletion| !other.is_churn && !scope.is_container(&deletions.origin(other).key);
-            let is_settled = |other: &Deletion| other.began < deletion.began && other.is_undone();
+            let is_settled = |other: &Deletion| other.sequence() < deletion.sequence() && other.is_undone();
             let value = deletion.value(revisions)?;
             choice.keys.push(Chosen {
                 deletion,
@@ -100,9 +107,9 @@ impl<'a> Choice<'a> {
             });
         }
 
-        choice.shares_revisions =
-            choice.outside.iter().any(|other| revisions.contains(deletions.origin(other).began));
-        choice.keys.sort_by_key(|chosen| chosen.deletion.began);
+        choice.shares_revisions = revisions.first < 0
+            || choice.outside.iter().any(|other| revisions.contains(deletions.origin(other).began));
+        choice.keys.sort_by_key(|chosen| chosen.deletion.sequence());
         Ok(choice)
     }
 
@@ -153,39 +160,48 @@ impl<'a> Choice<'a> {
 
         let mut plan = Plan::default();
         let mut account = Account {
-            scope: self.scope.clone(),
             present: self.undone,
             different: Vec::new(),
-            reversible: Vec::new(),
+            alternatives: Vec::new(),
             outside: self.outside.iter().map(|deletion| deletion.key.clone()).collect(),
             shares_revisions: self.shares_revisions,
             churn: self.churn,
         };
-        for (chosen, outcome) in self.keys.iter().zip(outcomes) {
+        let marks = find_marks(&Vec::from_iter(self.keys.iter().map(|chosen| chosen.deletion)));
+        for ((chosen, outcome), mark) in self.keys.iter().zip(outcomes).zip(marks) {
             let key = chosen.value.key.clone();
-            for other in &chosen.others {
-                let notes =
-                    if other.began > chosen.deletion.began { &mut plan.doubts } else { &mut plan.unchecked };
-                notes.insert(format!(
-                    "{} was deleted more than once. Only its value from before revision {} is considered.",
-                    escaped(&key),
-                    chosen.deletion.began
-                ));
+            self.note_other_deletions(chosen, &mut plan);
+            if matches!(outcome, Outcome::Write(_) | Outcome::Present { differs: false }) {
+                account
+                    .alternatives
+                    .extend(mark.map(|mark| self.alternative(chosen, Some(mark), &afterwards)));
             }
 
             match outcome {
                 Outcome::Skipped(skip) => plan.skipped.push((key, skip)),
-                Outcome::Present { differs } => {
-                    account.present += 1;
-                    if differs {
-                        account
-                            .reversible
-                            .extend(self.reversal(chosen, &afterwards).map(|range| (key.clone(), range)));
-                        account.different.push(key);
+                Outcome::Present { differs: false } => account.present += 1,
+                Outcome::Present { differs: true } => {
+                    if let Some(object) = self.locate(chosen) {
+                        object_checks::check_replaced_claim(&object, &chosen.value, &now[&key], &mut plan);
                     }
+                    account.present += 1;
+                    account.alternatives.extend(
+                        chosen.deletion.has_value.then(|| self.alternative(chosen, None, &afterwards)),
+                    );
+                    account.different.push(key);
                 }
                 Outcome::Write(value) => {
-                    plan.doubts.extend(chosen.deletion.is_in_gap.then(|| super::GAP_WARNING.to_owned()));
+                    if chosen.deletion.is_unverified() {
+                        assert!(!now.contains_key(&key), "an unverified value replaces no key");
+                        plan.warnings.add("unverified", UNVERIFIED);
+                        plan.unverified.insert(key.clone());
+                    }
+                    if chosen.deletion.is_in_gap {
+                        plan.doubts.add(
+                            "gap",
+                            if chosen.deletion.is_unverified() { OUTDATED } else { super::GAP_WARNING },
+                        );
+                    }
                     if let Some(object) = self.locate(chosen) {
                         let written = object_checks::Written {
                             chosen,
@@ -211,24 +227,47 @@ impl<'a> Choice<'a> {
             .open_outside()
             .filter_map(|deletion| now.get(&deletion.key))
             .filter(|kv| self.scope.is_terminating(kv));
-        plan.warnings.extend(terminating.map(|kv| {
-            format!(
-                "The deletion of {} is not part of this undo, and continues when its controller runs.",
-                escaped(&kv.key)
-            )
-        }));
+        for key in terminating.map(|kv| escaped(&kv.key)) {
+            let text = format!(
+                "The deletion of {key} is not part of this undo, and continues when its controller runs."
+            );
+            plan.warnings.add("terminating", text);
+        }
         object_checks::check_helm_records(self, &mut plan);
         Plan { account: Some(account), ..plan }
     }
 
-    /// Returns the revisions whose reversal replaces a key that was created again, unless that would harm other objects.
-    fn reversal(&self, chosen: &Chosen<'a>, afterwards: &Keys) -> Option<Revisions> {
+    fn note_other_deletions(&self, Chosen { deletion, others, .. }: &Chosen<'_>, plan: &mut Plan) {
+        let has_later = others.iter().any(|other| other.sequence() > deletion.sequence());
+        if deletion.is_repeated || !others.is_empty() {
+            let notes = if has_later { &mut plan.doubts } else { &mut plan.unchecked };
+            let (key, began) = (escaped(&deletion.key), Revisions::only(deletion.began).in_words());
+            notes.add(
+                "repeated",
+                format!(
+                    "{key} was deleted more than once. Only its value from before {began} is considered."
+                ),
+            );
+        }
+    }
+
+    /// Describes the value from before `mark`, or else the deleted value of a key that was created again.
+    fn alternative(&self, chosen: &Chosen<'a>, mark: Option<i64>, afterwards: &Keys) -> Alternative {
         let Deletion { key, began, ended, uninstall_began, .. } = chosen.deletion;
+        let first = mark.or(*uninstall_began).unwrap_or(*began);
+        let revisions =
+            (!chosen.deletion.is_unverified()).then(|| Revisions { first, last: ended.unwrap_or(*began) });
+
         // Most other objects can own something, which Kubernetes deletes when their UID changes.
         let is_only_data =
             chosen.deletion.object.is_none() || self.scope.is_any_of(key, &["secrets", "configmaps"]);
-        let is_safe = is_only_data && self.why_orphaned(chosen, afterwards).is_none();
-        is_safe.then_some(Revisions { first: uninstall_began.unwrap_or(*began), last: (*ended)? })
+        let is_safe = (mark.is_some() || is_only_data) && self.why_orphaned(chosen, afterwards).is_none();
+        Alternative {
+            key: key.clone(),
+            is_marked: mark.is_some(),
+            revisions,
+            is_reversible: is_safe && ended.is_some(),
+        }
     }
 
     fn decide(
@@ -246,14 +285,17 @@ impl<'a> Choice<'a> {
             let is_back = is_same_object
                 && current.uid.is_some()
                 && (now.create_revision == value.create_revision || !object_checks::is_edited(value, now));
-            return Outcome::Present { differs: now.value != value.value && !is_back };
+            return Outcome::Present {
+                differs: !deletion.has_value || (now.value != value.value && !is_back),
+            };
         }
 
         let written = match now {
             _ if is_rule_key(&value.key) => Err(Skip::QuotaRule),
+            _ if !deletion.has_value => Err(Skip::NoValue),
             _ if *is_deleted_again && !is_forced => Err(Skip::Deleted),
             Some(_) if !is_same_object => Err(Skip::NameInUse),
-            Some(now) if self.keeps_terminating => Err(Skip::Written { revision: now.mod_revision }),
+            Some(now) if deletion.is_unverified() => Err(Skip::Written { revision: now.mod_revision }),
             Some(now) => self.cancel(chosen, now),
             None if self.scope.is_terminating(value) => self.cancel(chosen, value).or(Err(Skip::Terminating)),
             None if value.lease == 0 || leases.contains(&value.lease) => Ok(value.clone()),

@@ -16,14 +16,17 @@ const MAX_FOLLOWED_KEYS: usize = 10_000;
 const MAX_FOLLOWED_BYTES: usize = 32 << 20;
 
 pub struct Restoration {
+    /// They include WAL entries if an unverified incident is chosen.
     revisions: Revisions,
     deletions: Deletions,
     /// The keys that may yet be deleted, because the accident can still be going on.
     endangered: Baseline,
     /// The revision after which only the effects of the chosen deletions are looked for.
     unchecked_after: Option<i64>,
+    /// The sources may lack the changes before this revision.
+    exact_from: i64,
     /// Why deletions in the range may be unknown.
-    doubts: Vec<String>,
+    pub doubts: Vec<String>,
     pub overwrites: Vec<Overwrites>,
 }
 
@@ -84,6 +87,7 @@ impl Restoration {
             deletions: Deletions::new(scope.clone(), all),
             endangered,
             unchecked_after: None,
+            exact_from: if cluster.is_compacted().await? { revisions.first } else { 1 },
             doubts,
             overwrites: Vec::new(),
         })
@@ -94,40 +98,24 @@ impl Restoration {
         findings: Findings,
         revisions: Revisions,
     ) -> Result<Self, Failure> {
-        let Findings { journal, deletions, .. } = &findings;
-        let known = journal.revisions();
-        let choice = Choice::new(deletions, revisions)?;
-        if known.last < revisions.last {
-            return Err(findings.lacks(revisions.last).into());
-        }
-        if revisions.first < known.first && choice.keys.is_empty() {
-            return Err(findings.lacks(revisions.first).into());
-        }
-
-        let last = choice.keys.iter().map(|chosen| chosen.deletion.began).fold(revisions.last, i64::max);
-        let allows_unverified = undo.sources.replay.allows_unverified;
-        journal.require_usable(revisions, allows_unverified)?;
-        journal.require_verified(Revisions { last, ..revisions }, allows_unverified)?;
-
-        let old = choice
-            .keys
-            .iter()
-            .filter(|chosen| !Deletion::is_beginning_hidden(&deletions.scope, &chosen.value));
-        let old = Vec::from_iter(old.map(|chosen| {
-            let began = chosen.deletion.uninstall_began.unwrap_or(chosen.deletion.began);
-            (&chosen.value, chosen.value.mod_revision.max(began - 1))
-        }));
-        undo.cluster.require_same_history(&findings, &old).await?;
-
-        let mut doubts = Vec::new();
+        let known = findings.journal.revisions();
+        let choice = Choice::new(&findings.deletions, revisions)?;
         let incidents = findings.incidents.iter().filter(|incident| incident.revisions.overlaps(revisions));
         let overwrites = incidents.clone().flat_map(|incident| incident.overwrites.clone()).collect();
-        let cuts = incidents.filter_map(|incident| Some(incident.may_begin_by? + 1));
-        for first in cuts.chain((revisions.first < known.first).then_some(known.first)) {
-            doubts.push(format!("The accident may have begun before revision {first}. Keys that were gone by then may stay missing."));
-        }
-        if journal.has_gap_in(Revisions { last: known.last, ..revisions }) {
-            doubts.push("Keys that were both created and deleted in the gap stay missing, or return with an older value.".to_owned());
+
+        let exact = match revisions.first {
+            1.. => Some(revisions),
+            _ => incidents
+                .map(|incident| incident.revisions)
+                .filter(|one| one.first > 0)
+                .reduce(Revisions::spanning),
+        };
+        let mut doubts = match exact {
+            Some(exact) => check_revisions(undo, &findings, &choice, exact).await?,
+            None => Vec::new(),
+        };
+        if choice.keys.iter().any(|chosen| chosen.deletion.is_unverified()) {
+            doubts.extend(findings.wal_problems.iter().cloned());
         }
 
         let (keys, unchecked_after) = match remaining_keys(&findings)? {
@@ -135,15 +123,31 @@ impl Restoration {
             None => (dependents(&findings, &choice)?, Some(known.last)),
         };
         let endangered = Baseline { revision: known.last, keys };
-        Ok(Self { revisions, deletions: findings.deletions, endangered, unchecked_after, doubts, overwrites })
+        let exact_from = findings.journal.exact_from();
+        Ok(Self {
+            revisions,
+            deletions: findings.deletions,
+            endangered,
+            unchecked_after,
+            exact_from,
+            doubts,
+            overwrites,
+        })
     }
 
     pub async fn plan(&mut self, undo: &Undo) -> Result<Plan, Failure> {
         let later = self.endangered.advance(&undo.cluster, &self.deletions.scope).await?;
         self.deletions.extend(later);
 
-        let choice = Choice::new(&self.deletions, self.revisions)?;
-        let (mut plan, now) = compare_with_cluster(undo, &choice).await?;
+        let mut choice = Choice::new(&self.deletions, self.revisions)?;
+        choice.history_command = undo.sources.search_command("history");
+
+        let client = undo.cluster.client();
+        let mut now = live::get_all(&client, &choice.required_keys(), 0).await?;
+        now.extend(live::unless_denied(live::get_all(&client, &choice.related_keys(), 0).await)?);
+        let leases = live::leases(&client, choice.keys.iter().map(|chosen| &chosen.value)).await?;
+
+        let mut plan = choice.plan(&now, &leases, undo.is_forced);
         if choice.keys.is_empty() {
             let mut effects = self
                 .deletions
@@ -154,7 +158,7 @@ impl Restoration {
                 .next()
                 .map(|effect| self.deletions.origin(effect))
                 .filter(|origin| !origin.lacks_beginning());
-            plan.doubts.insert(match origin.map(|origin| origin.began) {
+            plan.doubts.add("nothing", match origin.map(|origin| origin.began) {
                 Some(origin) => {
                     format!("These deletions were caused by revision {origin}. Include it in --revisions.")
                 }
@@ -165,12 +169,17 @@ impl Restoration {
             });
         }
         kubernetes::prepare(&mut plan, &self.deletions.scope, &now)?;
-        plan.doubts.extend(self.doubts.iter().cloned());
-        plan.unchecked.extend(
-            self.unchecked_after.map(|revision| {
-                format!("To find further deletions after revision {revision}, search again.")
-            }),
-        );
+        self.doubts.iter().for_each(|doubt| plan.doubts.add("sources", doubt));
+        if let Some(revision) = self.unchecked_after {
+            plan.unchecked
+                .add("later", format!("To find further deletions after revision {revision}, search again."));
+        }
+        for marked in
+            plan.account.iter_mut().flat_map(|account| &mut account.alternatives).filter(|one| one.is_marked)
+        {
+            marked.is_reversible &=
+                marked.revisions.is_some_and(|revisions| revisions.first >= self.exact_from);
+        }
         self.name_what_stays(&mut plan);
         Ok(plan)
     }
@@ -179,28 +188,72 @@ impl Restoration {
     fn name_what_stays(&self, plan: &mut Plan) {
         let Deletions { scope, all } = &self.deletions;
         for kind in scope.describe(self.overwrites.iter().flat_map(|overwrites| &overwrites.keys)) {
-            plan.unchecked.insert(format!(
-                "Overwritten just before or during these deletions, and not reversed: {kind}"
-            ));
+            plan.unchecked.add(
+                "overwritten",
+                format!("Overwritten just before or during these deletions, and not reversed: {kind}"),
+            );
+        }
+
+        let marked =
+            plan.account.iter().flat_map(|account| &account.alternatives).filter(|one| one.is_marked);
+        for kind in scope.describe(marked.map(|one| &one.key)) {
+            let text =
+                "Changed shortly before the deletion, so the restored value may be part of the accident";
+            plan.unchecked.add("marked", format!("{text}: {kind}"));
         }
 
         let locks = all.iter().filter(|deletion| {
             deletion.is_lock && deletion.is_churn && self.deletions.is_chosen(deletion, self.revisions)
         });
         for kind in scope.describe(BTreeSet::from_iter(locks.map(|lock| &lock.key))) {
-            plan.warnings.push(format!("Taken for released locks, which only --exact-key restores: {kind}"));
+            plan.warnings
+                .add("locks", format!("Taken for released locks, which only --exact-key restores: {kind}"));
         }
     }
 }
 
-/// Returns the plan for a choice, and the current values on which it rests.
-pub async fn compare_with_cluster(undo: &Undo, choice: &Choice<'_>) -> Result<(Plan, Keys), Failure> {
-    let client = undo.cluster.client();
-    let mut now = live::get_all(&client, &choice.required_keys(), 0).await?;
-    now.extend(live::unless_denied(live::get_all(&client, &choice.related_keys(), 0).await)?);
-    let leases = live::leases(&client, choice.keys.iter().map(|chosen| &chosen.value)).await?;
+/// Fails unless the sources' values from `revisions` may be written. Returns why deletions in them may be unknown.
+async fn check_revisions(
+    undo: &Undo,
+    findings: &Findings,
+    choice: &Choice<'_>,
+    revisions: Revisions,
+) -> Result<Vec<String>, Failure> {
+    let journal = &findings.journal;
+    let known = journal.revisions();
+    if known.last < revisions.last {
+        return Err(findings.lacks(revisions.last).into());
+    }
+    if revisions.first < known.first && choice.keys.is_empty() {
+        return Err(findings.lacks(revisions.first).into());
+    }
 
-    Ok((choice.plan(&now, &leases, undo.is_forced), now))
+    let exact = choice.keys.iter().filter(|chosen| !chosen.deletion.is_unverified());
+    let last = exact.clone().map(|chosen| chosen.deletion.began).fold(revisions.last, i64::max);
+    let allows_unverified = undo.sources.replay.allows_unverified;
+    journal.require_usable(revisions, allows_unverified)?;
+    journal.require_verified(Revisions { last, ..revisions }, allows_unverified)?;
+
+    let old =
+        exact.filter(|chosen| !Deletion::is_beginning_hidden(choice.scope, &chosen.value)).map(|chosen| {
+            let began = chosen.deletion.uninstall_began.unwrap_or(chosen.deletion.began);
+            (&chosen.value, chosen.value.mod_revision.max(began - 1))
+        });
+    undo.cluster.require_same_history(findings, &Vec::from_iter(old)).await?;
+
+    let mut doubts = Vec::new();
+    let incidents = findings.incidents.iter().filter(|incident| incident.revisions.overlaps(revisions));
+    let cuts = incidents.filter_map(|incident| Some(incident.may_begin_by? + 1));
+    for first in cuts.chain((revisions.first < known.first).then_some(known.first)) {
+        doubts.push(format!("The accident may have begun before revision {first}. Keys that were gone by then may stay missing."));
+    }
+    if journal.has_gap_in(Revisions { last: known.last, ..revisions }) {
+        doubts.push(
+            "Keys that were both created and deleted in the gap stay missing, or return with an older value."
+                .to_owned(),
+        );
+    }
+    Ok(doubts)
 }
 
 /// Returns the lasting keys at the end of the search, unless there are too many.

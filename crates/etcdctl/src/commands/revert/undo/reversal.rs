@@ -52,12 +52,17 @@ impl Reversal {
         kubernetes::check_namespaces(&client, &mut plan, scope, before, revisions.first).await?;
 
         if !plan.changes.is_empty() {
-            plan.warnings.push(format!(
-                "This reverses the changes of all clients to the selected keys in {}.",
-                revisions.in_words()
-            ));
+            plan.warnings.add(
+                "reversal",
+                format!(
+                    "This reverses the changes of all clients to the selected keys in {}.",
+                    revisions.in_words()
+                ),
+            );
         }
-        plan.unchecked.extend(spans_gap.then(|| super::GAP_WARNING.to_owned()));
+        if *spans_gap {
+            plan.unchecked.add("gap", super::GAP_WARNING);
+        }
         Ok(plan)
     }
 }

@@ -11,15 +11,17 @@ use etcdutl::offline::history_output::progress_bar;
 use etcdutl::offline::history_report::Report;
 use etcdutl::offline::selection;
 use etcdutl::offline::source_file::{SKIP_HASH_CHECK, SourceFile};
-use history::{Archive, Findings, Purpose, Query, Revisions, Scope, Selection, Snapshot, WalFindings};
+use history::{Archive, Findings, Purpose, Query, Revisions, Scope, Snapshot};
 use scratch::OpenWal;
 
 use super::cluster::Cluster;
-use super::command_line::CommandLine;
+use super::command_line::{CommandLine, kubeadm_wal_dir};
 use super::evidence::{self, Evidence};
+use super::interruption::interruption;
 use super::member_archive::MemberArchive;
 use super::saved_snapshot;
 use crate::commands::revert::local_replay::LocalReplay;
+use crate::commands::revert::write::Consent;
 use crate::commands::revert::{IDENTITY, failed, plugin};
 use crate::commands::scratch_dir::ScratchDir;
 use crate::failure::Failure;
@@ -60,8 +62,9 @@ pub struct Sources {
     pub replay: LocalReplay,
     pub command_line: CommandLine,
     evidence: Evidence,
-    /// What the last search has found in the part of the WAL that cannot be replayed.
-    pub wal_findings: Option<WalFindings>,
+    pub lists_keys: bool,
+    /// Whether the last search has advised naming a WAL.
+    lacks_wal: bool,
 }
 
 impl Sources {
@@ -77,7 +80,8 @@ impl Sources {
             replay: LocalReplay::from_flags(flags)?,
             command_line: CommandLine::new(command, flags),
             evidence: Evidence::default(),
-            wal_findings: None,
+            lists_keys: flags.bool("keys"),
+            lacks_wal: false,
         };
         if sources.timeline.is_some() && sources.archive.is_none() {
             return Err(Failure::arguments("--timeline requires --archive"));
@@ -100,6 +104,7 @@ impl Sources {
         scope: Scope,
         purpose: Purpose,
     ) -> Result<Findings, Failure> {
+        self.resume_with(&[self.same_command(query)]);
         let header = cluster.header().await?;
         cluster.look_for_deletion_under_way(&scope).await;
 
@@ -110,11 +115,16 @@ impl Sources {
             parent => ScratchDir::new(parent),
         };
         let scratch = scratch.map_err(without_snapshot)?;
+        interruption().remove_scratch = Some(Box::new(scratch.remover()));
         let named = self.snapshots.iter().map(PathBuf::from).chain(self.wal_dir.clone());
         self.evidence = Evidence::new(scratch.path(), named)?;
 
         let may_need_wal = self.wal_dir.is_none() && self.archive.is_none() && query.revisions.is_none();
-        if may_need_wal && !plugin::is_caller() && cluster.is_compacted().await? {
+        self.lacks_wal = may_need_wal
+            && !plugin::is_caller()
+            && cluster.is_compacted().await?
+            && MemberArchive::find(cluster, &self.replay, scratch.path(), header.revision).await.is_none();
+        if self.lacks_wal {
             eprintln!("{}", self.command_line.suggest_wal(&query.selection, header.cluster_id));
         }
 
@@ -122,6 +132,23 @@ impl Sources {
             self.search_in(scratch.path(), Search { cluster, header, query, scope, purpose }).await?;
         cluster.warn_if_under_way(findings.under_way_warning());
         Ok(findings)
+    }
+
+    /// Offers the WAL of a kubeadm node on the terminal. Returns whether to search again.
+    pub async fn offer_wal(&mut self, cluster: &Cluster) -> Result<bool, Failure> {
+        let dir = kubeadm_wal_dir(cluster.header().await?.cluster_id);
+        let Some(dir) = dir.filter(|dir| self.lacks_wal && dir.read_dir().is_ok()) else { return Ok(false) };
+
+        let question =
+            format!("No deletion was found. Search the WAL in {} too, and keep a copy of it?", dir.display());
+        self.wal_dir = Consent::Ask.obtain(&question).await?.then_some(dir);
+        Ok(self.wal_dir.is_some())
+    }
+
+    /// Sets the commands that are printed after a signal.
+    pub fn resume_with(&self, commands: &[String]) {
+        let outcome = if self.command_line.name == "undo" { "Nothing was written.\n" } else { "" };
+        interruption().text = format!("{outcome}To resume, run:\n  {}", commands.join("\n  "));
     }
 
     async fn search_in(&mut self, dir: &Path, search: Search<'_>) -> Result<Findings, Failure> {
@@ -160,6 +187,7 @@ impl Sources {
             && cluster.is_compacted().await?
         {
             self.preserve(wal, &header, dir);
+            self.resume_with(&[self.same_command(query)]);
         }
 
         let archive = self.open_archive(header.cluster_id).await?;
@@ -220,7 +248,13 @@ impl Sources {
         let wanted = query.revisions.unwrap_or(Revisions::ALL);
         if findings.journal.revisions().first > wanted.first.max(2) || findings.journal.has_gap_in(wanted) {
             if let (Some(wal), Some(current), None) = (self.wal(), &current, query.revisions) {
-                self.wal_findings = self.search_wal(wal, current, &mut findings).await?;
+                if self.has_replayed_incident(current, &findings) {
+                    eprintln!(
+                        "To search the WAL for deletions before the oldest snapshot too, leave out --snapshot."
+                    );
+                } else {
+                    findings.search_wal(wal, current, (query, purpose), dir, &mut progress_bar()).await?;
+                }
             }
             self.report_unused_files(&mut findings, purpose);
         }
@@ -237,29 +271,10 @@ impl Sources {
         }
     }
 
-    async fn search_wal(
-        &self,
-        wal: &Path,
-        current: &Snapshot,
-        findings: &mut Findings,
-    ) -> Result<Option<WalFindings>, Failure> {
-        let is_replayed = findings.coverage.problems.is_empty()
+    fn has_replayed_incident(&self, current: &Snapshot, findings: &Findings) -> bool {
+        findings.coverage.problems.is_empty()
             && self.snapshots.iter().any(|path| !evidence::has_saved_name(Path::new(path)))
-            && findings.incidents.iter().any(|incident| incident.revisions.first <= current.compacted);
-        if is_replayed {
-            eprintln!(
-                "To search the WAL for deletions before the oldest snapshot too, leave out --snapshot."
-            );
-            return Ok(None);
-        }
-
-        findings.has_searched_wal = true;
-        let found = WalFindings::search(wal, current, findings, &mut progress_bar()).await?;
-        if found.is_empty() && findings.is_empty() && self.snapshots.is_empty() {
-            findings.coverage.problems.push(
-"the WAL names no missing key, but its beginning is purged: an older deletion needs --snapshot or --archive".to_owned());
-        }
-        Ok((!found.is_empty()).then_some(found))
+            && findings.incidents.iter().any(|incident| incident.revisions.first <= current.compacted)
     }
 
     async fn save(&mut self, cluster: &Cluster, dir: &Path) -> Result<Snapshot, Failure> {
@@ -325,6 +340,7 @@ impl Sources {
             saved_snapshot: self.evidence.newest.as_deref(),
             undo: self.undo_command(),
             suggests_previews: false,
+            lists_keys: self.lists_keys,
         }
     }
 
@@ -340,13 +356,13 @@ impl Sources {
         command
     }
 
-    /// Returns a new search by the command `name`, which finds the saved snapshots itself.
-    pub fn search_command(&self, name: &str, selection: &Selection) -> String {
-        format!("{} {}", self.command_line.start(name, self.wal()), selection::shell_words(selection))
+    /// Returns the start of a new search by the command `name`, which finds the saved snapshots itself.
+    pub fn search_command(&self, name: &str) -> String {
+        self.command_line.start(name, self.wal())
     }
 
-    pub fn same_command(&self, selection: &Selection) -> String {
-        self.command_line.repeated(selection, self.wal())
+    pub fn same_command(&self, query: &Query) -> String {
+        self.command_line.repeated(&query.selection, self.wal())
     }
 
     /// Call this after a complete undo of the deletions from `first_revision` on.
@@ -359,6 +375,7 @@ impl Sources {
 
 impl Drop for Sources {
     fn drop(&mut self) {
+        interruption().is_left_to_command = true;
         // The plugin lists the snapshots itself, and says how to delete their volume.
         if !plugin::is_caller() {
             self.evidence.print_remaining();

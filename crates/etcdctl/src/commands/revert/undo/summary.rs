@@ -2,7 +2,7 @@
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use gotext::json_writer::Object;
-use history::{Revisions, count_keys};
+use history::{Scope, count_keys};
 use serde_json::json;
 
 use crate::commands::revert::plan::{Account, Plan};
@@ -28,7 +28,7 @@ pub fn intention(plan: &Plan) -> String {
 }
 
 /// `written` is `None` unless the undo was confirmed.
-pub fn text(plan: &Plan, written: Option<&Written>) -> String {
+pub fn text(plan: &Plan, scope: &Scope, written: Option<&Written>) -> String {
     let mut text = match written {
         _ if plan.changes.is_empty() && plan.is_complete() && plan.account.is_none() => {
             "Nothing to undo: these revisions did not change the selected keys, or the keys have their earlier values again.".to_owned()
@@ -50,7 +50,7 @@ pub fn text(plan: &Plan, written: Option<&Written>) -> String {
     };
 
     let revisions = written.and_then(|written| written.revisions);
-    if let Some(Account { scope, present, outside, shares_revisions, churn, .. }) = &plan.account {
+    if let Some(Account { present, outside, shares_revisions, churn, .. }) = &plan.account {
         let chosen = if *shares_revisions { "the chosen incidents" } else { "these revisions" };
         let outside_label = format!("Outside {chosen}");
         let counts = [
@@ -65,11 +65,16 @@ pub fn text(plan: &Plan, written: Option<&Written>) -> String {
     } else if let Some(revisions) = revisions {
         text += &format!(" To reverse this, preview an undo of --revisions {revisions}.");
     }
+
+    if revisions.is_some() && !plan.unverified.is_empty() {
+        text += "\nThe restored values are unverified: check them.";
+    }
     text
 }
 
-pub fn json(revisions: Revisions, plan: &Plan, is_dry_run: bool, written: &Written) -> String {
-    let mut object = Object::new().text("revisions", revisions.to_string()).raw("dryRun", is_dry_run);
+/// `start` has the fields that say what was chosen.
+pub fn json(start: Object, plan: &Plan, is_dry_run: bool, written: &Written) -> String {
+    let mut object = start.raw("dryRun", is_dry_run);
     object = plan.add_json_fields(object).raw("restored", written.keys);
     if let Some(revisions) = written.revisions {
         object = object.text("writtenRevisions", revisions.to_string());
@@ -85,7 +90,7 @@ pub fn json(revisions: Revisions, plan: &Plan, is_dry_run: bool, written: &Writt
             .raw("different", different)
             .raw("outside", outside.len())
             .raw("churn", churn)
-            .raw("problems", json!(plan.doubts));
+            .raw("problems", json!(Vec::from_iter(plan.doubts.0.values().flatten())));
     }
     object.end()
 }

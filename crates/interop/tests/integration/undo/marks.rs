@@ -1,0 +1,78 @@
+//! An application marks a record, and then deletes it. The undo cannot know which value is the right one.
+
+use anyhow::ensure;
+use interop::member::Member;
+
+use crate::backup::{assert_has, expect, with_client};
+use crate::undo::sources::{commands, run_history, scratch_files, search, values};
+use crate::undo::wal::{compact, member_with_short_wal};
+
+const WARNING: &str = "Changed shortly before the deletion";
+
+/// Each step is `KEY=VALUE`, `-KEY`, or `pause` for 150 revisions.
+fn play(member: &Member, steps: &str) -> anyhow::Result<()> {
+    with_client(member, async |client| {
+        for step in steps.replace("pause", &["clock=1"; 150].join(" ")).split(' ') {
+            match step.split_once('=') {
+                Some((key, value)) => _ = client.put(key.to_owned(), value.to_owned()).await?,
+                None => _ = client.call(client::delete(step[1..].to_owned())).await?,
+            }
+        }
+        Ok(())
+    })
+}
+
+#[test]
+fn a_marked_record_is_named_with_the_command_for_its_earlier_value() -> anyhow::Result<()> {
+    for steps in [
+        "a/1=created a/2=part pause a/1=dropping -a/2 -a/1",
+        "a/1=created a/2=part pause a/1=dropping a/1=dropped -a/1 -a/2",
+        "a/1=0 a/1=1 a/1=2 a/1=3 a/1=created a/2=part pause a/1=dropping -a/2 -a/1",
+    ] {
+        let (member, wal) = member_with_short_wal()?;
+        play(&member, steps)?;
+        let exact = commands(&search(&member, 0, "undo --prefix=a/ --dry-run")?);
+        compact(&member)?;
+
+        let late = format!(
+            "undo --prefix=a/ {wal} --accept-wal-values --dry-run --scratch-dir={}/late",
+            member.dir().display()
+        );
+        let preview = expect(&member, 0, &late)?;
+        assert_has(&preview, "may be part of the accident: 1 in a/: 1\n");
+        assert_has(&run_history(&member, 2, &preview)?, "\n-created\n");
+
+        let undone = expect(&member, 0, &exact[0])?;
+        assert_has(&undone, "may be part of the accident: 1 in a/: 1\n");
+        ensure!(values(&member)?.contains("a/1 drop") && scratch_files(&member)?.len() == 1, "{undone}");
+        assert_has(&run_history(&member, 0, &undone)?, "\n-created\n");
+
+        expect(&member, 0, &commands(&undone)[0])?;
+        assert_eq!(values(&member)?, "a/1 created a/2 part a/old 1");
+    }
+    Ok(())
+}
+
+#[test]
+fn other_edits_are_not_taken_for_marks() -> anyhow::Result<()> {
+    for steps in [
+        "a/1=0 a/1=1 a/1=2 a/1=3 a/1=4 a/1=5 -a/1",
+        "a/1=0 a/1=1 pause a/1=2 pause a/1=3 -a/1",
+        "a/1=0 a/1=1 pause -a/1",
+    ] {
+        let (member, wal) = member_with_short_wal()?;
+        play(&member, steps)?;
+        let exact = commands(&search(&member, 0, "undo --prefix=a/ --dry-run")?);
+        compact(&member)?;
+
+        let late = format!(
+            "undo --prefix=a/ {wal} --accept-wal-values --dry-run --scratch-dir={}/late",
+            member.dir().display()
+        );
+        for command in [&late, &exact[0]] {
+            let printed = expect(&member, 0, command)?;
+            ensure!(printed.contains("+ a/1") && !printed.contains(WARNING), "{printed}");
+        }
+    }
+    Ok(())
+}
