@@ -18,7 +18,8 @@ use crate::commands::revert::plan::{Account, Alternative, Change, Plan, Skip};
 
 const UNVERIFIED: &str = "A WAL records requests without their results, so an unverified value may come from a write \
     that failed or was denied.";
-const OUTDATED: &str = "Some values are from an older snapshot, and may be outdated.";
+const OUTDATED: &str = "Some values are from an older snapshot, and may be outdated. After a range deletion, its keys \
+    return even if they were rightly deleted earlier.";
 
 /// The deleted keys, divided by a range of revisions.
 pub struct Choice<'a> {
