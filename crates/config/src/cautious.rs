@@ -119,7 +119,7 @@ mod tests {
             start("--config-file=f", &[("ETCD_CAUTIOUS", "true")], "name: m1"),
         ] {
             assert_eq!(active(&loaded).len(), VALUES.len());
-            assert!(loaded.late.iter().any(|notice| notice.msg.contains("set cautious: true in the file")));
+            assert!(loaded.late.iter().any(|notice| notice.msg.contains("set cautious in the file")));
         }
     }
 

@@ -22,6 +22,8 @@ mod environment;
 mod file;
 mod flags;
 pub mod gates;
+#[doc(hidden)]
+pub mod ignored;
 mod load;
 mod removed;
 #[doc(hidden)]
@@ -362,6 +364,9 @@ pub struct Config {
     /// The values that were accepted in a form that etcd refuses.
     #[doc(hidden)]
     pub lenient_values: Vec<rollback::LenientValue>,
+    /// The flags and environment variables that the configuration file has overridden with other values.
+    #[doc(hidden)]
+    pub ignored: Vec<ignored::Ignored>,
     /// Whether the member has one worker and small WAL segments, so that many fit into the process of a test.
     #[doc(hidden)]
     pub small_footprint: bool,
@@ -475,6 +480,7 @@ impl Default for Config {
             given: BTreeSet::new(),
             given_as_flags: BTreeSet::new(),
             lenient_values: Vec::new(),
+            ignored: Vec::new(),
             small_footprint: false,
             show_version: false,
         }

@@ -7,13 +7,15 @@ use std::fs;
 use std::io;
 use std::path::Path;
 
-use gotext::{GoDuration, parse_bool};
+use gotext::GoDuration;
 use types::CompatVersion;
 
 use super::environment::{self, Variables};
 use super::validate::{LogError, RuleError, log_settings, rotation_warnings, validate};
-use super::{Config, built_in_snapshot_count, cautious, file, flags, removed};
+use super::{Config, built_in_snapshot_count, cautious, file, flags, ignored, removed};
 use telemetry::log::{self, Level, Value};
+
+pub(super) const HOST_NAME_FILE: &str = "/proc/sys/kernel/hostname";
 
 /// A log record produced while reading the configuration.
 #[derive(Clone, Debug, PartialEq)]
@@ -132,7 +134,7 @@ pub fn forces_next_start(config: &Config) -> bool {
 }
 
 /// Loads the configuration from the arguments after the program name and from the environment. If they name a
-/// configuration file, `read_file` is called to read it.
+/// configuration file, `read_file` is called to read it, and for the host name if `ETCD_NAME` is set.
 pub fn load(
     words: &[String],
     variables: &Variables,
@@ -150,8 +152,8 @@ pub fn load(
         loaded.failure = Some(Failure::Invalid(with_advice(message, why)));
         return Outcome::Start(Box::new(loaded));
     }
-    let requested = requested_version(&loaded.config, &read, variables);
     if loaded.config.show_version {
+        let requested = requested_version(&loaded.config, &read, variables);
         return Outcome::Version(requested.unwrap_or_else(stamp::default_compat));
     }
     let from_variable = environment::get(variables, "ETCD_CONFIG_FILE").map_or("", environment::strip_quotes);
@@ -159,17 +161,24 @@ pub fn load(
         "" => from_variable.to_owned(),
         path => path.to_owned(),
     };
-    let wants_caution = loaded.config.cautious
-        || environment::get(variables, "ETCD_CAUTIOUS").map(environment::strip_quotes).and_then(parse_bool)
-            == Some(true);
     let result = match path.as_str() {
         "" => loaded.read_words_and_variables(read, variables),
-        path => loaded.read_path(path, read_file).map(|()| {
-            // The flags have no effect, but etcd refuses those that it does not know.
-            loaded.config.given_as_flags = read.given;
-            loaded.warn_if_ignored(requested);
-            loaded.warn_if_not_cautious(wants_caution);
-        }),
+        path => {
+            let from_flags = loaded.config.clone();
+            loaded.read_path(path, read_file).map(|()| {
+                let mut ignored = ignored::flags(&read, &from_flags, &loaded.config);
+                ignored.extend(ignored::variables(
+                    variables,
+                    &host_name(variables, read_file),
+                    &loaded.config,
+                ));
+                loaded.late.extend(ignored.iter().map(|ignored| ignored.notice(path)));
+                loaded.config.ignored = ignored;
+
+                // The flags have no effect, but etcd refuses those that it does not know.
+                loaded.config.given_as_flags = read.given;
+            })
+        }
     };
     if !(loaded.from_file && result.is_err()) {
         loaded.late.extend(loaded.deprecations());
@@ -181,6 +190,13 @@ pub fn load(
     }
     loaded.failure = result.err();
     Outcome::Start(Box::new(loaded))
+}
+
+/// Returns the name of this machine if `ETCD_NAME` is set, and otherwise an empty string.
+fn host_name(variables: &Variables, read_file: &dyn Fn(&Path) -> io::Result<Vec<u8>>) -> String {
+    let bytes =
+        environment::get(variables, "ETCD_NAME").and_then(|_| read_file(Path::new(HOST_NAME_FILE)).ok());
+    String::from_utf8_lossy(&bytes.unwrap_or_default()).trim().to_owned()
 }
 
 /// Appends the advice to etcd's error message, separated by a semicolon.
@@ -263,28 +279,6 @@ impl Loaded {
             .field("path", path.to_owned()),
         );
         Ok(())
-    }
-
-    /// Warns if the configuration file does not set the release that a flag or an environment variable has requested.
-    fn warn_if_ignored(&mut self, requested: Option<CompatVersion>) {
-        let Some(requested) = requested else { return };
-        let used = self.config.compat_version;
-        if requested != used || !self.config.is_given("compat-version") {
-            let notice = Notice::warn(
-                "--compat-version and ETCD_COMPAT_VERSION are ignored with a configuration file; set compat-version in \
-                 the file",
-            );
-            self.late.push(notice.field("ignored", requested.to_string()).field("used", used.to_string()));
-        }
-    }
-
-    /// Warns if the configuration file lacks the `--cautious` that a flag or an environment variable has requested.
-    fn warn_if_not_cautious(&mut self, is_requested: bool) {
-        if is_requested && !self.config.cautious {
-            self.late.push(Notice::warn(
-                "--cautious and ETCD_CAUTIOUS are ignored with a configuration file; set cautious: true in the file",
-            ));
-        }
     }
 
     /// Applies the defaults and validation that are common to all sources of configuration.

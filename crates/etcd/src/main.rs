@@ -241,6 +241,7 @@ fn report(words: &[String], loaded: Loaded) -> Config {
             log::info!("Running: ", "args" => config::secrets::shown_words(words));
             let Some(failure) = failure else { return config };
             let text = failure.to_string();
+            name_file_keys(&config, &text);
             log::warn!("failed to verify flags", "error" => &text, "reason-code" => INVALID_SETTINGS);
             if matches!(failure, Failure::Rule(config::RuleError::AdvertiseMissing(_))) {
                 log::warn!("advertise client URLs are not set", "error" => &text, "reason-code" => INVALID_SETTINGS);
@@ -298,6 +299,7 @@ fn exit_after_failed_start(config: &Config, error: &RunError, code: &str) -> ! {
     let coded = ("reason-code", code.into());
     let reason = server::error_chain(error);
     damage::advise(config, error);
+    name_file_keys(config, &reason);
     match error.record() {
         record if !ending::etcd_refuses_too(error) => log::exit_with_fields(record, &reason, &[coded]),
         embed::TOKEN_USED => {
@@ -327,6 +329,15 @@ fn exit_after_failed_start(config: &Config, error: &RunError, code: &str) -> ! {
             ),
             _ => log::fatal(record, &[("error", reason.into()), coded]),
         },
+    }
+}
+
+/// If the member has a configuration file, logs the keys for the flags that an error mentions.
+fn name_file_keys(config: &Config, error: &str) {
+    if !config.config_file.is_empty()
+        && let Some(keys) = config::ignored::keys_for(error)
+    {
+        log::warn!("the next error names flags", "advice" => keys, "file" => &config.config_file);
     }
 }
 

@@ -32,8 +32,9 @@ const ACCEPTED_BY_RETCD: [&str; 18] = [
     "initial-cluster-state: foo\n",
 ];
 
-/// Warnings that retcd logs about a valid file and etcd does not.
-const RETCD_WARNINGS: [&str; 1] = ["unknown key in the configuration file is ignored"];
+/// Warnings that retcd logs with a configuration file and etcd does not.
+const RETCD_WARNINGS: [&str; 2] =
+    ["unknown key in the configuration file is ignored", "the next error names flags"];
 
 struct Start {
     args: Vec<String>,

@@ -1,4 +1,4 @@
-//! The metrics of a migration: the results of comparisons, and what a rollback must change.
+//! The metrics of a migration: the results of comparisons, what a rollback must change, and the ignored settings.
 
 use std::collections::BTreeMap;
 
@@ -8,6 +8,7 @@ use telemetry::metrics::{Exposition, Families};
 use types::MemberId;
 
 use super::Metrics;
+use crate::config::ignored::Ignored;
 use crate::config::rollback;
 
 /// A way to compare the data of members.
@@ -24,11 +25,16 @@ pub(super) struct State {
     suspects: BTreeMap<Check, Vec<MemberId>>,
     comparisons: BTreeMap<MemberId, Comparison>,
     rollback_changes: Vec<rollback::Change>,
+    ignored_settings: Vec<Ignored>,
 }
 
 impl Metrics {
     pub(crate) fn set_rollback_changes(&self, changes: Vec<rollback::Change>) {
         self.migration.lock().rollback_changes = changes;
+    }
+
+    pub(crate) fn set_ignored_settings(&self, ignored: &[Ignored]) {
+        self.migration.lock().ignored_settings = ignored.to_vec();
     }
 
     /// Returns the latest comparison with each peer.
@@ -91,6 +97,11 @@ impl State {
                 &[("change", &change.text), ("setting", change.setting)],
                 1.0,
             );
+        }
+
+        let family = Families::IGNORED_SETTING;
+        for ignored in &self.ignored_settings {
+            out.value(family.name, family.kind, family.help, &[("setting", &ignored.source)], 1.0);
         }
     }
 }

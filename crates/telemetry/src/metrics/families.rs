@@ -56,6 +56,7 @@ macro_rules! families {
                 Self::LAST_COMPARED,
                 Self::LAST_COMPARED_REVISION,
                 Self::ROLLBACK_SETTING,
+                Self::IGNORED_SETTING,
                 Self::TLS_NOT_AFTER,
                 Self::TLS_NOT_BEFORE,
             ];
@@ -254,6 +255,15 @@ impl Families {
         kind: Kind::Gauge,
         labels: &["change", "setting"],
         help: "Always 1. There is one series for each setting of this member that must be removed or renamed before a rollback to etcd. The change label says what to do.",
+    };
+
+    /// A gauge that only a member exports.
+    #[doc(hidden)]
+    pub const IGNORED_SETTING: Description = Description {
+        name: "retcd_ignored_setting_info",
+        kind: Kind::Gauge,
+        labels: &["setting"],
+        help: "Always 1. There is one series for each flag or environment variable that the configuration file has overridden with another value.",
     };
 
     /// A gauge that only a member exports.

@@ -79,6 +79,7 @@ fn refresh(node: &Node, metrics: &Metrics) {
     if let Some(config) = parts.config.get() {
         let release = report::rollback_release(node).unwrap_or(config.compat_version);
         metrics.set_rollback_changes(rollback::changes_for(config, release));
+        metrics.set_ignored_settings(&config.ignored);
     }
     refresh_cluster(node, metrics);
     prefix_quotas::refresh(node, metrics);
