@@ -69,6 +69,7 @@ pub enum Reason {
     DirectoryInUse,
     NotLost,
     Emptied,
+    Removed,
     AddressInUse(ClusterId),
     RestoredAlone,
     UnknownMembers,
@@ -93,6 +94,7 @@ pub enum Reason {
 /// | | Any member calls, or one in `--initial-cluster` runs | Refuse: `AddressInUse` |
 /// | Continued, sole voter | A member of its cluster calls, and lists another voter that has run and that it has not removed | Refuse: `UnknownMembers` |
 /// | New | A peer has seen it run | Refuse: `Emptied` |
+/// | | A peer of its cluster has seen others run, and does not list it | Refuse: `Removed` |
 /// | | A peer has another origin | Refuse: `OtherData` |
 /// | | A quorum has another cluster ID | Refuse: `OtherCluster` |
 /// | | A peer of another cluster lists its address | Refuse: `AddressInUse` |
@@ -121,6 +123,7 @@ pub fn decide(directory: &Directory, survey: &Survey) -> Verdict {
         }
         State::New => vec![
             facts.objection(Reason::Emptied, |peer| peer.has_seen_run(directory.id)).map(Verdict::Refuse),
+            facts.removed(),
             facts.other_data().map(Verdict::Refuse),
             facts.other_cluster().map(Verdict::Refuse),
             facts.listed_by_other_cluster(),
@@ -193,6 +196,18 @@ impl Facts<'_> {
             Some(caller) => refuse(Reason::Emptied, caller.peer_urls.clone()),
             None => self.expected_by_others(),
         }
+    }
+
+    /// A peer that replays its WAL may not list all initial members yet, but it does once it has seen any of them run.
+    fn removed(&self) -> Option<Verdict> {
+        let own = self.directory.own()?;
+        let has_removed = |peer: &Answer| {
+            let members = &peer.cluster.members;
+            self.is_in_cluster(peer)
+                && members.iter().any(has_run)
+                && members.iter().all(|member| member.id != own.id)
+        };
+        self.objection(Reason::Removed, has_removed).map(Verdict::Refuse)
     }
 
     fn restored_alone(&self) -> Option<Verdict> {

@@ -33,6 +33,7 @@ impl Reason {
             Self::DirectoryInUse => "directory-in-use",
             Self::NotLost => "not-lost",
             Self::Emptied => "emptied",
+            Self::Removed => "removed",
             Self::AddressInUse(_) => "address-in-use",
             Self::RestoredAlone => "restored-alone",
             Self::UnknownMembers => "unknown-members",
@@ -49,6 +50,10 @@ impl Notice {
     pub fn new(directory: &Directory, objection: &Objection) -> Self {
         let flag = directory.token(objection).map(|token| directory.overrides.flag_with(&token));
         let mut message = explain(directory, objection);
+        if flag.is_some() || message.contains(" --") {
+            message +=
+                ". A member with --config-file ignores flags, so set the keys of the same names in that file";
+        }
         if let Some(flag) = &flag {
             message += &format!(
                 ". Overriding this check can lose or split the data. Only if you have verified that it is mistaken, start with {flag}"
@@ -102,6 +107,11 @@ pub(super) fn explain(directory: &Directory, Objection { reason, witnesses }: &O
         Reason::Emptied => format!(
             "member {id} has already been bootstrapped according to {witnesses}, but its data was not found. Check --data-dir, \
              --wal-dir and their mounts. If the data is lost, replace this member: {replace}"
+        ),
+        Reason::Removed => format!(
+            "the settings describe the first start of member {id}, but the cluster has removed that member ({witnesses}). To \
+             start its replacement, run etcdctl member add, unless that or etcdctl member replace has been done. Then move \
+             {path} away if it holds files, and start with the printed --initial-cluster and --initial-cluster-state=existing"
         ),
         Reason::AddressInUse(other) if is_restored => format!(
             "this member was restored from a backup as a cluster of one, but members of cluster {other} are running \

@@ -143,6 +143,20 @@ fn members_with_other_voters() {
 }
 
 #[test]
+fn an_empty_member_that_the_cluster_has_removed_is_refused() {
+    let without_it = |peer, replacement: Option<Member>| {
+        let mut survey = survey(3, &[peer]);
+        survey.answers[0].cluster.members.splice(..1, replacement);
+        verdict(&directory(New, 3), &survey)
+    };
+
+    assert_eq!(without_it(Old, Some(Member::new(MemberId(9), urls(1)))), "refuse removed");
+    assert_eq!(without_it(Old, Some(Member::new(MemberId(9), urls(9)))), "refuse removed");
+    assert_eq!(without_it(Old, None), "refuse removed");
+    assert_eq!(without_it(Etcd(0), None), "join", "the peer may still be replaying its WAL");
+}
+
+#[test]
 fn sole_voters() {
     let called = |cluster, count| {
         let caller = |number| Caller { id: MemberId(number), cluster, peer_urls: urls(number).concat() };
