@@ -1,5 +1,7 @@
 //! Checks certificates, and the clocks on which their validity depends.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use cli::text::shell_word;
 use gotext::quote;
 
@@ -7,6 +9,7 @@ use super::{list, peers, tls_files};
 use crate::cause::{Cause, Depth};
 use crate::finding::{Finding, Level};
 use crate::observed::{Certificate, Endpoint, Observed};
+use crate::text::sentence;
 
 const DAY: i64 = 86_400;
 /// A certificate that expires within this time gets a warning.
@@ -21,6 +24,9 @@ const URGENT_DIVISOR: i64 = 10;
 /// The clock difference, in seconds, from which a finding is reported. etcd itself warns from one second, but the
 /// doctor reads the member's time from the HTTP Date header, which has only whole seconds.
 const CLOCK_SECONDS: f64 = 2.0;
+
+const RENEW: &str =
+    "etcdutl cert renew DIR # or use the tool that issued the certificate; then install the new file";
 
 /// The codes of the problems that a bad server or peer certificate can cause.
 const BREAKS_MEMBER: &[&str] = &["member-down", "no-answer", "member-unreached", "never-started"];
@@ -43,8 +49,8 @@ pub static CAUSES: &[Cause] = &[
         about: "New TLS connections fail. Established connections keep working, so the cluster may look healthy until \
                 the next restart. The certificates of all members were often issued together and expire on the same \
                 day.",
-        remedy: "Replace the server, peer or client certificate that the finding names, and check the other members \
-                 too. retcd and etcd members load the new files automatically for the next connection.",
+        remedy: "Renew the certificate that the finding names, for example with `etcdutl cert renew`, and check the \
+                 other members too. retcd and etcd members load the new files automatically for the next connection.",
         brings: &[
             "member-down",
             "no-leader",
@@ -141,6 +147,25 @@ pub fn judge(observed: &Observed) -> Vec<Finding> {
     found.extend(peers::certificates(observed));
     found.extend(own(observed));
     found.extend(tls_files::judge(observed));
+    combine_renewals(found)
+}
+
+/// Reports the certificates that expire on the same day as one finding, because one renewal corrects them all.
+fn combine_renewals(mut found: Vec<Finding>) -> Vec<Finding> {
+    let mut by_time_left: BTreeMap<_, Vec<Finding>> = BTreeMap::new();
+    for finding in found.extract_if(.., |finding| finding.next == RENEW) {
+        by_time_left.entry((finding.measured.clone(), finding.level)).or_default().push(finding);
+    }
+
+    for mut group in by_time_left.into_values() {
+        if group.len() > 1 {
+            let each: Vec<_> = group.iter().map(sentence).collect();
+            let members: BTreeSet<_> = group.iter().flat_map(|finding| finding.members.clone()).collect();
+            group[0].text = format!("{} certificates need renewal ({})", group.len(), each.join("; "));
+            group[0].members = members.into_iter().collect();
+        }
+        found.push(group.swap_remove(0));
+    }
     found
 }
 
@@ -199,11 +224,14 @@ pub(super) fn validity(certificate: &Certificate, what: &str, now: i64) -> Optio
     let date = |seconds: i64| {
         jiff::Timestamp::from_second(seconds).map_or_else(|_| seconds.to_string(), |time| time.to_string())
     };
-    let report = |code: &str, level: Level, state: &str| {
-        let text = format!("{what}, {}, {state}", quote(&certificate.title));
-        Finding::new(code, level, text, "etcdctl doctor --explain certificate-expired")
+    let text = |state: &str| format!("{what}, {}, {state}", quote(&certificate.title));
+    let invalid = |state: String| {
+        Some(Finding::error(
+            "certificate-expired",
+            text(&state),
+            "etcdctl doctor --explain certificate-expired",
+        ))
     };
-    let invalid = |state: String| Some(report("certificate-expired", Level::Error, &state));
     let left = certificate.not_after - now;
     let lifetime = certificate.not_after - certificate.not_before;
     let soon = SOON.min(lifetime / SOON_DIVISOR);
@@ -226,7 +254,10 @@ pub(super) fn validity(certificate: &Certificate, what: &str, now: i64) -> Optio
             format!("{} days", seconds / DAY)
         }
     };
-    Some(report("certificate-expires", level, state).measured(format!("{} left", period(left)), period(soon)))
+    Some(
+        Finding::new("certificate-expires", level, text(state), RENEW)
+            .measured(format!("{} left", period(left)), period(soon)),
+    )
 }
 
 /// Checks the certificate given with `--cert`.
@@ -236,6 +267,10 @@ fn own(observed: &Observed) -> Option<Finding> {
         "the client certificate given with --cert",
         observed.now,
     )?;
+    if finding.next == RENEW {
+        return Some(finding);
+    }
+
     let next =
         "etcdctl --cert NEW.crt --key NEW.key doctor # after issuing a new client certificate".to_owned();
     Some(Finding { next, ..finding })
@@ -266,4 +301,30 @@ fn clocks(observed: &Observed) -> Vec<Finding> {
         Finding::warning("clocks-differ", text, next).of(name).measured(words(seconds), limit.clone())
     };
     off.into_iter().map(report).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn certificates_that_expire_together_are_one_finding() {
+        let expiring = |member: &str, days: i64| {
+            let certificate =
+                Certificate { not_before: -300 * DAY, not_after: days * DAY, ..Certificate::default() };
+            validity(&certificate, "its certificate", 0).unwrap().of(member)
+        };
+
+        let found = combine_renewals(vec![
+            expiring("m1", 20),
+            expiring("m3", 3),
+            expiring("m2", 20),
+            expiring("m1", 20),
+        ]);
+
+        let members: Vec<_> = found.iter().map(|finding| finding.members.join(",")).collect();
+        assert_eq!(members, ["m1,m2", "m3"]);
+        assert!(found[0].text.starts_with("3 certificates need renewal (m1: its certificate"));
+        assert!(found.iter().all(|finding| finding.next.starts_with("etcdutl cert renew")));
+    }
 }

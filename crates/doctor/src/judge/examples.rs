@@ -630,6 +630,7 @@ const EXAMPLES: &[(&str, Change)] = &[
             o.counts(number, "", &format!("etcd_server_quota_backend_bytes {}\n", number + 1));
         }
     }),
+    ("setting-ignored", |o| o.counts(1, "", "retcd_ignored_setting_info{setting=\"ETCD_DATA_DIR\"} 1\n")),
     ("backup-failing", |o| {
         o.backups(|status| {
             (status.shipper, status.last_full, status.stored_until) = (0, 0, 0);

@@ -68,11 +68,10 @@ fn certificate(observed: &Observed, port: &PeerPort) -> Option<Finding> {
     let next =
         format!("{inspect} # then replace --peer-cert-file; restarting with the same file does not help");
     let dates = shown.and_then(|shown| validity(&shown.certificate, "its peer certificate", observed.now));
-    let dates = dates.map(|finding| Finding { next: next.clone(), ..finding });
     // Report an expired certificate even if the member is connected. Its connections keep working, but it cannot
     // reconnect after the next restart.
     if dates.as_ref().is_some_and(|finding| finding.cause.code == "certificate-expired") {
-        return dates;
+        return dates.map(|finding| Finding { next, ..finding });
     }
     let fault = match port.invalid.as_deref() {
         Some(reason) if reason.contains("has expired or is not yet valid") => {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::list;
+use super::{list, machine};
 use crate::cause::{Cause, Depth};
 use crate::finding::Finding;
 use crate::observed::Observed;
@@ -58,8 +58,17 @@ pub static CAUSES: &[Cause] = &[
         depth: Depth::Metrics,
         about: "If quotas differ, the smallest one determines when the NOSPACE alarm is raised. If feature gates \
                 differ, the cluster's behaviour depends on which member is the leader.",
-        remedy: "Give all members the same quota and feature gates, ideally from one shared configuration. Note \
-                 that etcd ignores flags and environment variables when it is given a configuration file.",
+        remedy: "Give all members the same quota and feature gates, ideally from one shared configuration.",
+        brings: &[],
+    },
+    Cause {
+        code: "setting-ignored",
+        title: "a configuration file overrides a flag or an environment variable",
+        depth: Depth::Metrics,
+        about: "A member with `--config-file` ignores all other settings. If the data directory is among them, the \
+                member may serve other data than you intended. Only retcd members report this.",
+        remedy: "Remove the flag or variable. If you want its value, set the key that the server log names in the \
+                 file. Then restart the member.",
         brings: &[],
     },
 ];
@@ -71,6 +80,7 @@ pub fn judge(observed: &Observed) -> Vec<Finding> {
     found.extend(mixed(observed));
     found.extend(downgrade(observed));
     found.extend(settings(observed));
+    found.extend(ignored_settings(observed));
     found.extend(old_patch_releases(observed));
     found
 }
@@ -173,6 +183,21 @@ pub(crate) fn downgrade(observed: &Observed) -> Option<Finding> {
         text,
         "etcdctl downgrade cancel # or complete the downgrade by replacing the binary on each member",
     ))
+}
+
+fn ignored_settings(observed: &Observed) -> impl Iterator<Item = Finding> {
+    observed.samples().filter_map(|(name, server, samples)| {
+        let ignored = samples.last.by("retcd_ignored_setting_info", "setting");
+        let ignored: Vec<_> = ignored.into_keys().map(str::to_owned).collect();
+        if ignored.is_empty() {
+            return None;
+        }
+
+        let text = format!("ignores {}, and uses other values from its configuration file", list(&ignored));
+        let next =
+            format!("etcdctl doctor --explain setting-ignored\n{}", machine::log(observed, server.endpoint));
+        Some(Finding::warning("setting-ignored", text, next).of(name))
+    })
 }
 
 fn settings(observed: &Observed) -> Option<Finding> {
