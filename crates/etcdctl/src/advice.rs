@@ -143,7 +143,7 @@ static ERRORS: Table = &[
     ),
     (
         &["etcdserver: permission denied"],
-        "To see the user's permissions, run: etcdctl user get NAME --detail",
+        "With --cert and without --user, the user is the certificate's common name (CN), and may not exist. To see the user's permissions, run: etcdctl user get NAME --detail",
     ),
     (
         &["etcdserver: unhealthy cluster"],

@@ -261,6 +261,7 @@ const LOAD: FlagSpec = FlagSpec::new(
 
 /// Commands of the v2 client and of etcdutl that users may try here, each with its replacement.
 const MOVED: &[(&str, &str)] = &[
+    ("cert", "etcdutl cert"),
     ("cluster-health", "etcdctl endpoint health --cluster"),
     ("exec-watch", "etcdctl watch KEY -- COMMAND"),
     ("gateway", "etcd gateway"),

@@ -28,6 +28,7 @@ pub mod offline;
 #[doc(hidden)]
 pub mod output;
 mod print;
+mod server_config;
 mod table;
 #[cfg(test)]
 mod test_files;
@@ -45,6 +46,7 @@ use env::Disk;
 use failure::{ERROR, Failure};
 use print::write_stdout;
 
+pub use server_config::with_file_keys;
 pub use table::ROOT;
 
 /// Parses the command line, runs the command, and exits with its exit code.

@@ -17,7 +17,7 @@ const REGENERATE: &str = "cargo xtask generate";
 /// A command that shares at least this many flags with an earlier one links to it, instead of describing them again.
 const MIN_SHARED_FLAGS: usize = 4;
 /// The commands whose long help a guide repeats, each with that guide's path under `docs/`.
-const GUIDES: [(&str, &str); 14] = [
+const GUIDES: [(&str, &str); 15] = [
     ("etcdctl backup revert", "backup/undo.md#revert-a-prefix"),
     ("etcdctl backup undo", "backup/undo.md"),
     ("etcdctl console", "operate/console.md"),
@@ -31,6 +31,7 @@ const GUIDES: [(&str, &str); 14] = [
     ("etcdutl backup restore", "backup/restore.md"),
     ("etcdutl cert create", "operate/tls.md"),
     ("etcdutl cert renew", "operate/tls.md#renew-a-certificate"),
+    ("etcdutl cert revoke", "operate/tls.md#revoke-a-client"),
     ("etcdutl salvage", "recover/damaged-data.md#salvage-a-member"),
 ];
 

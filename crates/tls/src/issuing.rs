@@ -2,13 +2,18 @@
 //!
 //! Keys use the curve P-256. No certificate outlives its CA. Only CAs from [`ca`] can sign, because a CA's subject and
 //! key identifier are rebuilt from its name and key.
+//!
+//! A serial number is 17 bytes, of which 16 are random. A renewal keeps those, and counts itself in two further bytes.
+//! So a certificate names all its predecessors, which share its key and must be revoked with it.
 
+use std::collections::BTreeSet;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use keyfile::Text;
 use rcgen::{
-    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer,
-    KeyPair, KeyUsagePurpose, SanType, SerialNumber,
+    BasicConstraints, CertificateParams, CertificateRevocationListParams, DistinguishedName, DnType,
+    ExtendedKeyUsagePurpose, IsCa, Issuer, KeyIdMethod, KeyPair, KeyUsagePurpose, RevokedCertParams, SanType,
+    SerialNumber,
 };
 use rustls::pki_types::ServerName;
 
@@ -16,6 +21,7 @@ use crate::ca::Issued;
 use crate::certificate::Certificate;
 use crate::files::FileError;
 use crate::pair::{self, read_chain};
+use crate::revocation::load_list;
 use crate::verify::{Purpose, VerifyError, verify};
 use crate::{CertificateInfo, CipherSuites, crypto, negotiation};
 
@@ -23,6 +29,10 @@ pub use crate::pair::Pem;
 
 /// Certificates are backdated by this much to tolerate clock skew.
 const BACKDATED: Duration = Duration::from_secs(3600);
+const FIRST_SERIAL_BYTES: usize = 17;
+
+/// Serial numbers, big-endian and without leading zeros.
+pub type Serials = BTreeSet<Vec<u8>>;
 
 /// Whom a certificate identifies. Every certificate is valid for a client, and one with hosts also for a server.
 #[derive(Clone, Debug, Default)]
@@ -45,9 +55,7 @@ pub enum Error {
     Signing(#[from] rcgen::Error),
     #[error("the CA in {ca} cannot issue a valid certificate: {reason}. Check the clock, or replace the CA")]
     Invalid { ca: String, reason: VerifyError },
-    #[error(
-        "{certificate} was not issued by the CA in {ca}. Renew it with the tool and the CA that issued it"
-    )]
+    #[error("{certificate} was not issued by the CA in {ca}. Use the tool and the CA that issued it")]
     OtherCa { certificate: String, ca: String },
     #[error(
         "{0} has names, usages or a key format that a renewal cannot keep. Renew it with the tool that issued it"
@@ -88,7 +96,10 @@ pub fn issue(
     let signer = Signer { name: String::new(), certificate, key: KeyPair::from_pem(&ca.key)? };
 
     let key = KeyPair::generate()?;
-    Ok(Issued { cert: signer.sign(subject, &key, now, lifetime)?.pem(), key: key.serialize_pem() })
+    Ok(Issued {
+        cert: signer.sign(subject, &key, &first_serial()?, now, lifetime)?.pem(),
+        key: key.serialize_pem(),
+    })
 }
 
 /// A CA that verifies what it issues.
@@ -120,7 +131,7 @@ impl Signer {
     /// Issues a certificate with a new key.
     pub fn issue(&self, subject: &Subject, now: SystemTime, lifetime: Duration) -> Result<Issued, Error> {
         let key = KeyPair::generate()?;
-        let signed = self.sign(subject, &key, now, lifetime)?;
+        let signed = self.sign(subject, &key, &first_serial()?, now, lifetime)?;
         self.verify(&signed, now)?;
 
         Ok(Issued { cert: signed.pem(), key: key.serialize_pem() })
@@ -134,48 +145,105 @@ impl Signer {
         now: SystemTime,
         lifetime: Duration,
     ) -> Result<String, Error> {
-        let old = first_certificate(certificate).map_err(Error::File)?;
+        self.renew_with_hosts(certificate, key, &[], now, lifetime)
+    }
+
+    /// Like [`Self::renew`], but the certificate of a server also gets these DNS names and IP addresses.
+    pub fn renew_with_hosts(
+        &self,
+        certificate: Pem<'_>,
+        key: Pem<'_>,
+        hosts: &[String],
+        now: SystemTime,
+        lifetime: Duration,
+    ) -> Result<String, Error> {
+        let old = self.own_certificate(certificate)?;
         if Text::read(certificate.bytes).blocks.iter().any(|block| block.is_private_key()) {
             return Err(Error::HoldsKey(certificate.name.to_owned()));
         }
-        if crypto::is_signed_by(&old, &self.certificate) != Some(true) {
-            return Err(Error::OtherCa { certificate: certificate.name.to_owned(), ca: self.name.clone() });
-        }
 
-        let subject = Subject {
+        let mut subject = Subject {
             common_name: Some(old.common_name.clone()).filter(|name| !name.is_empty()),
             organization: old.common_name.is_empty().then(|| old.title.clone()),
             hosts: CertificateInfo::from(old.clone()).names,
         };
-        let signed = self.sign(&subject, &matching_key(certificate, key)?, now, lifetime)?;
-        let new = self.verify(&signed, now)?;
+        let key = matching_key(certificate, key)?;
+        let serial = next_serial(&old.serial).ok_or_else(|| Error::Foreign(certificate.name.to_owned()))?;
+        let unchanged = self.verify(&self.sign(&subject, &key, &serial, now, lifetime)?, now)?;
 
         let identity = |of: Certificate| {
             (of.subject, of.key_info, of.usages, of.dns_names, of.ip_addresses, of.emails, of.uris)
         };
-        if identity(new) != identity(old) {
+        if identity(unchanged) != identity(old) {
             return Err(Error::Foreign(certificate.name.to_owned()));
         }
+
+        let is_server = !subject.hosts.is_empty();
+        for host in hosts {
+            if is_server && !subject.hosts.contains(host) {
+                subject.hosts.push(host.clone());
+            }
+        }
+        let signed = self.sign(&subject, &key, &serial, now, lifetime)?;
+        self.verify(&signed, now)?;
         Ok(signed.pem())
+    }
+
+    /// Returns the serial numbers of a certificate from this CA, and of all those from which it was renewed.
+    pub fn serials(&self, certificate: Pem<'_>) -> Result<Serials, Error> {
+        let serial = self.own_certificate(certificate)?.serial;
+        let (first, renewals) = split_serial(&serial);
+
+        let renewed = (1..=renewals).map(|count| [first, &count.to_be_bytes()].concat());
+        Ok(renewed.chain([first.to_vec(), serial.clone()]).collect())
+    }
+
+    /// Returns a revocation list in DER, the only encoding that etcd reads. No update is due before the CA expires.
+    pub fn revocation_list(&self, serials: &Serials, now: SystemTime) -> Result<Vec<u8>, Error> {
+        let revoked = |serial: &Vec<u8>| RevokedCertParams {
+            serial_number: SerialNumber::from_slice(serial),
+            revocation_time: now.into(),
+            reason_code: None,
+            invalidity_date: None,
+        };
+        let list = CertificateRevocationListParams {
+            this_update: (now - BACKDATED).into(),
+            next_update: self.expiry().max(now).into(),
+            // The lists of a CA only grow.
+            crl_number: SerialNumber::from(serials.len() as u64 + 1),
+            issuing_distribution_point: None,
+            revoked_certs: serials.iter().map(revoked).collect(),
+            key_identifier_method: KeyIdMethod::Sha256,
+        };
+        Ok(list.signed_by(&self.issuer())?.der().to_vec())
+    }
+
+    fn own_certificate(&self, file: Pem<'_>) -> Result<Certificate, Error> {
+        let certificate = first_certificate(file).map_err(Error::File)?;
+        if crypto::is_signed_by(&certificate, &self.certificate) != Some(true) {
+            return Err(Error::OtherCa { certificate: file.name.to_owned(), ca: self.name.clone() });
+        }
+        Ok(certificate)
+    }
+
+    fn issuer(&self) -> Issuer<'_, &KeyPair> {
+        Issuer::new(ca_params(&self.certificate.title), &self.key)
     }
 
     fn sign(
         &self,
         subject: &Subject,
         key: &KeyPair,
+        serial: &[u8],
         now: SystemTime,
         lifetime: Duration,
     ) -> Result<rcgen::Certificate, rcgen::Error> {
         let mut params = leaf_params(subject)?;
         params.not_before = (now - BACKDATED).into();
         params.not_after = self.expiry().min(now + lifetime).into();
+        params.serial_number = Some(SerialNumber::from_slice(serial));
 
-        // rcgen would derive the serial number from the key, which a renewal keeps.
-        let mut serial = [1; 17];
-        aws_lc_rs::rand::fill(&mut serial[1..]).map_err(|_| rcgen::Error::RingUnspecified)?;
-        params.serial_number = Some(SerialNumber::from_slice(&serial));
-
-        params.signed_by(key, &Issuer::new(ca_params(&self.certificate.title), &self.key))
+        params.signed_by(key, &self.issuer())
     }
 
     fn verify(&self, signed: &rcgen::Certificate, now: SystemTime) -> Result<Certificate, Error> {
@@ -185,6 +253,32 @@ impl Signer {
         let leaf = Certificate::parse(signed.der()).map_err(invalid)?;
         verify(&leaf, &[], std::slice::from_ref(&self.certificate), Purpose::Client, now).map_err(invalid)?;
         Ok(leaf)
+    }
+}
+
+/// Reads the serial numbers in a revocation list.
+pub fn revoked_serials(path: &str) -> Result<Serials, Error> {
+    Ok(load_list(path).map_err(Error::File)?.into_iter().collect())
+}
+
+fn first_serial() -> Result<[u8; FIRST_SERIAL_BYTES], rcgen::Error> {
+    let mut serial = [1; FIRST_SERIAL_BYTES];
+    aws_lc_rs::rand::fill(&mut serial[1..]).map_err(|_| rcgen::Error::RingUnspecified)?;
+    Ok(serial)
+}
+
+/// Returns `None` if the renewals can no longer be counted, or the serial number is not from this module.
+fn next_serial(serial: &[u8]) -> Option<Vec<u8>> {
+    let (first, renewals) = split_serial(serial);
+    let count = renewals.checked_add(1)?;
+    (first.len() == FIRST_SERIAL_BYTES).then(|| [first, &count.to_be_bytes()].concat())
+}
+
+/// Returns the serial number before any renewal, and the number of renewals.
+fn split_serial(serial: &[u8]) -> (&[u8], u16) {
+    match serial.split_last_chunk() {
+        Some((first, count)) if first.len() == FIRST_SERIAL_BYTES => (first, u16::from_be_bytes(*count)),
+        _ => (serial, 0),
     }
 }
 

@@ -6,6 +6,7 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use cli::{FlagSpec, Flags, Kind};
 use doctor::gather::{Access, Plan, REQUEST_TIMEOUT, gather};
 use doctor::{Choice, Level, Report, Section, text};
+use etcdutl::with_file_keys;
 
 use crate::failure::{BAD_CONNECTION, BAD_FEATURE, ERROR, Failure};
 use crate::print::{Format, write_stdout};
@@ -89,7 +90,7 @@ pub async fn doctor(session: &mut Session) -> Result<(), Failure> {
             return Err(Failure::arguments(doctor::UnknownCause(explained)));
         }
         let texts: Vec<_> = causes.into_iter().map(text::explain).collect();
-        write_stdout(texts.join("\n").as_bytes());
+        write_stdout(with_file_keys(texts.join("\n")).as_bytes());
         return Ok(());
     }
     let plan = plan(session.flags())?;
@@ -114,7 +115,7 @@ pub async fn doctor(session: &mut Session) -> Result<(), Failure> {
     let report = Report::with_cas(&observed, &plan.choice, &cas);
     let shown = match settings.printer.format {
         Format::Json => text::json(&report),
-        _ => text::report(&report) + &missing_flags_note(&report, connection_flags),
+        _ => with_file_keys(text::report(&report)) + &missing_flags_note(&report, connection_flags),
     };
     write_stdout(shown.as_bytes());
     if let Some(bundle) = bundle {

@@ -2,6 +2,7 @@
 //!
 //! Wherever etcd requires a member ID, the member's name is also accepted.
 
+use std::io::IsTerminal as _;
 use std::time::Duration;
 
 use client::Client;
@@ -36,6 +37,10 @@ pub async fn add(session: &mut Session) -> Result<(), Failure> {
     let response = settings.limited(&client).call(request).await?;
     session.print(&settings, Answer::MemberAdd(&response))?;
     print_start_variables(&settings, name, &urls_text, &response);
+    // Scripts evaluate etcd's output, some together with standard error.
+    if settings.printer.format == Format::Simple && std::io::stderr().is_terminal() {
+        advice::say(&start_keys(name, &urls_text, &response));
+    }
     Ok(())
 }
 
@@ -71,6 +76,20 @@ fn unclear_names(name: &str, response: &pb::MemberAddResponse) -> Option<String>
 
 /// Returns the environment variables for starting the new member.
 fn start_variables(name: &str, urls: &str, response: &pb::MemberAddResponse) -> String {
+    let variable = |key: &str| format!("ETCD_{}", key.replace('-', "_").to_uppercase());
+    start_settings(name, urls, response).map(|(key, value)| format!("{}={value}", variable(key))).join("\n")
+}
+
+/// Returns the same settings as lines of a configuration file, under a sentence that introduces them.
+pub fn start_keys(name: &str, urls: &str, response: &pb::MemberAddResponse) -> String {
+    let lines = start_settings(name, urls, response).map(|(key, value)| format!("{key}: {value}")).join("\n");
+    format!(
+        "A member with --config-file ignores variables. Set these keys in its configuration file instead:\n\n{lines}"
+    )
+}
+
+/// Returns the keys of the new member's settings, with their quoted values.
+fn start_settings(name: &str, urls: &str, response: &pb::MemberAddResponse) -> [(&'static str, String); 4] {
     let new = response.member.as_ref().map(|member| member.id);
     let name_of =
         |member: &pb::Member| if Some(member.id) == new { name.to_owned() } else { member.name.clone() };
@@ -79,12 +98,13 @@ fn start_variables(name: &str, urls: &str, response: &pb::MemberAddResponse) -> 
         .iter()
         .flat_map(|member| member.peer_ur_ls.iter().map(|url| format!("{}={url}", name_of(member))))
         .collect();
-    format!(
-        "ETCD_NAME={}\nETCD_INITIAL_CLUSTER={}\nETCD_INITIAL_ADVERTISE_PEER_URLS={}\nETCD_INITIAL_CLUSTER_STATE=\"existing\"",
-        quote(name),
-        quote(cluster.join(",")),
-        quote(urls)
-    )
+
+    [
+        ("name", quote(name)),
+        ("initial-cluster", quote(cluster.join(","))),
+        ("initial-advertise-peer-urls", quote(urls)),
+        ("initial-cluster-state", quote("existing")),
+    ]
 }
 
 pub async fn remove(session: &mut Session) -> Result<(), Failure> {

@@ -13,7 +13,7 @@ use client::proto::etcdserverpb as pb;
 use client::{Client, Code};
 use tokio::task::JoinSet;
 
-use super::member::{check_urls, member_argument, named, print_start_variables};
+use super::member::{check_urls, member_argument, named, print_start_variables, start_keys};
 use crate::failure::{ERROR, Failure};
 use crate::print::{Answer, Format, say};
 use crate::session::{Session, Settings};
@@ -75,6 +75,7 @@ pub async fn replace(session: &mut Session) -> Result<(), Failure> {
             "\nStart the new member with these variables and an empty data directory. For all other settings, use the values that {} had.",
             printable(&old.name)
         ));
+        say(start_keys(&old.name, &urls, &added));
     }
     Ok(())
 }
@@ -178,7 +179,7 @@ impl Situation<'_> {
             true if has_quorum(before) => {
                 "pass --learner, and promote the new member when it has caught up".to_owned()
             }
-            true => "restart that member, or, if it is permanently lost, restart one of the other members with --force-new-cluster".to_owned(),
+            true => "restart that member, or, if it is permanently lost, restart one of the other members with --force-new-cluster (in a configuration file, force-new-cluster: true)".to_owned(),
             false => format!(
                 "start {} first, or pass --force if the other members can reach it",
                 silent.join(", ")
@@ -242,7 +243,7 @@ mod tests {
             "without c, only 1 of 3 members would be available, which is not a quorum: start b first, or pass --force if the other members can reach it"
         );
         for is_learner in [true, false] {
-            assert!(refusal(&["a", "b"], &[1], is_learner).ends_with("with --force-new-cluster"));
+            assert!(refusal(&["a", "b"], &[1], is_learner).contains("with --force-new-cluster"));
         }
     }
 

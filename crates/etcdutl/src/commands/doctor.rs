@@ -34,7 +34,7 @@ pub fn run(invocation: &Invocation) -> Result<(), Failure> {
     let observed = Observed { files: directories.iter().map(inspect).collect(), ..Observed::default() };
     let report = Report::new(&observed, &Choice::default());
     write_stdout(&match format {
-        Format::Simple => text::report(&report),
+        Format::Simple => crate::with_file_keys(text::report(&report)),
         Format::Json => text::json(&report),
         _ => {
             return Err(Failure::new(BAD_FEATURE, "doctor supports only the output formats simple and json"));

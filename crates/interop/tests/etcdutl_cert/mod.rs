@@ -32,10 +32,6 @@ impl Cluster {
         for (number, program) in programs.iter().enumerate() {
             let file = cluster.path(&format!("m{number}/etcd.conf.yml"));
             let dir = cluster.dir.path().join(format!("m{number}"));
-            // The members inherit this process's working directory.
-            let text = std::fs::read_to_string(&file)?;
-            std::fs::write(&file, text.replace("data-dir: \"", &format!("data-dir: \"{}/", dir.display())))?;
-
             let mut member = Member::prepare(program, &[&format!("--config-file={}", file.display())], &dir)?;
             member.spawn()?;
             cluster.members.push(member);
@@ -89,6 +85,33 @@ for url in $(echo "$ETCDCTL_ENDPOINTS" | tr , ' '); do
     if curl -fs --noproxy '*' --cacert "$ETCDCTL_CACERT" "$url/version"; then exit 1; fi
 done
 "#;
+
+#[test]
+fn a_revocation_needs_no_restart_and_covers_the_certificate_before_a_renewal() -> anyhow::Result<()> {
+    let cluster = Cluster::start(&[&subject(), &upstream("3.7")])?;
+    let expect = |statuses: &str| {
+        let script = r#"
+            . certs/admin/etcdctl.env
+            for url in $(echo "$ETCDCTL_ENDPOINTS" | tr , ' '); do
+                for dir in certs/admin certs/app before-renewal; do
+                    curl -s --noproxy '*' -o /dev/null -w '%{http_code} ' --cacert "$ETCDCTL_CACERT" \
+                        --cert $dir/client.crt --key $dir/client.key "$url/version" || true
+                done
+            done"#;
+        let found = cluster.shell(script)?;
+        ensure!(found == statuses.repeat(2), "{found}");
+        Ok(())
+    };
+
+    cluster.shell(
+        "$ETCDUTL cert add-client certs app; cp -R certs/app before-renewal; $ETCDUTL cert renew certs",
+    )?;
+    expect("200 200 200 ")?;
+
+    cluster.shell("$ETCDUTL cert revoke certs app; $ETCDUTL cert renew certs")?;
+    cluster.shell("openssl crl -inform DER -in certs/m1/ca.crl -CAfile certs/m1/ca.crt -noout")?;
+    expect("200 000 000 ")
+}
 
 #[test]
 fn strict_clients_accept_a_mixed_cluster_and_a_renewal_fails_no_request() -> anyhow::Result<()> {

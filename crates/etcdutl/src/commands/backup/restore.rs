@@ -26,7 +26,7 @@ use super::snapshot_file::SnapshotFile;
 use super::target::{Choice, Wanted};
 use super::{block_on, open_with_key, shown};
 use crate::commands::Invocation;
-use crate::commands::restore::{Material, Restore, next_step, requested_bump};
+use crate::commands::restore::{Material, Restore, config_file, next_step, requested_bump};
 use crate::failure::Failure;
 use crate::files;
 use crate::log;
@@ -93,6 +93,7 @@ fn revision_bump(catalog: &Catalog, flags: &Flags) -> Result<u64, Failure> {
 
 fn make_member(choice: &Choice, flags: &Flags) -> Result<Report, Refusal> {
     let (store, catalog, plan) = (&choice.archive.store, &choice.archive.catalog, &choice.plan);
+    let flags = &config_file::resolve(flags, &*files::disk(), config_file::Origin::Archive)?;
     let raised_by = revision_bump(catalog, flags)?;
     let member = Restore::from_flags(store.url().to_owned(), flags)?.bumped_by(raised_by);
     let initial = InitialCluster::parse(&flags.text("initial-cluster")).map_err(Failure::from)?;
@@ -110,7 +111,7 @@ fn make_member(choice: &Choice, flags: &Flags) -> Result<Report, Refusal> {
     let outcome = source.result.take().transpose()?;
     made?;
     if std::io::IsTerminal::is_terminal(&std::io::stderr()) {
-        eprintln!("{}", next_step(member.data_dir()));
+        eprintln!("{}", next_step(member.data_dir(), flags));
     }
     Ok(outcome.expect("a successful restore has built the database").report(false))
 }

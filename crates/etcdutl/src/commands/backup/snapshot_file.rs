@@ -18,7 +18,8 @@ use crate::failure::Failure;
 use crate::files::{self, refused};
 
 /// The flags that describe a member, which a snapshot does not have.
-const MEMBER_FLAGS: [&str; 6] = [
+const MEMBER_FLAGS: [&str; 7] = [
+    "config-file",
     "data-dir",
     "wal-dir",
     "name",

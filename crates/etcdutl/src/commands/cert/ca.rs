@@ -5,7 +5,8 @@ use std::time::{Duration, SystemTime};
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use cli::Flags;
-use tls::issuing::{self, Pem, Signer, Subject};
+use tls::CertificateInfo;
+use tls::issuing::{self, Pem, Serials, Signer, Subject};
 
 use super::folders::{CA, Folder};
 use super::word;
@@ -51,6 +52,15 @@ impl Ca {
             )));
         }
 
+        let key = dir.join(CA).join(format!("{stem}.key"));
+        if matches!(key.try_exists(), Ok(false)) {
+            return Err(Failure::error(format!(
+                "the CA's key {} is missing: restore it from your backup. If it is lost, rotate the CA, beginning with \
+                 `etcdutl cert create` in a new directory",
+                word(&key)
+            )));
+        }
+
         Ok(Self { stem, signer: with_pair(&dir.join(CA).join(format!("{stem}.crt")), Signer::new)? })
     }
 
@@ -68,9 +78,21 @@ impl Ca {
         Ok(())
     }
 
-    /// Returns the successor of the certificate at `path`.
-    pub fn renew(&self, path: &Path, period: Period) -> Result<String, Failure> {
-        with_pair(path, |certificate, key| self.signer.renew(certificate, key, period.start, period.length))
+    /// Returns the successor of the certificate at `path`. A member's certificate also gets `hosts`.
+    pub fn renew(&self, path: &Path, hosts: &[String], period: Period) -> Result<String, Failure> {
+        with_pair(path, |certificate, key| {
+            self.signer.renew_with_hosts(certificate, key, hosts, period.start, period.length)
+        })
+    }
+
+    /// Returns the serial numbers of the certificate at `path` and of its predecessors.
+    pub fn serials(&self, path: &Path) -> Result<Serials, Failure> {
+        let bytes = std::fs::read(path).map_err(refused("open", path))?;
+        self.signer.serials(Pem { name: &word(path), bytes: &bytes }).map_err(Failure::error)
+    }
+
+    pub fn revocation_list(&self, serials: &Serials) -> Result<Vec<u8>, Failure> {
+        self.signer.revocation_list(serials, SystemTime::now()).map_err(Failure::error)
     }
 }
 
@@ -108,6 +130,19 @@ impl Period {
             }
             _ => Err(Failure::arguments(format!("--{name} must be from 1 to {MAX_DAYS}"))),
         }
+    }
+
+    /// Returns a warning if the certificate at `path` lasts more than a day longer than this period.
+    pub fn warn_if_shorter(self, path: &Path) -> Option<String> {
+        let old =
+            jiff::Timestamp::from_second(CertificateInfo::of_file(path.to_str()?).ok()?.not_after).ok()?;
+        (SystemTime::from(old) > self.start + self.length + Duration::from_hours(24)).then(|| {
+            format!(
+                "Warning: {} was valid until {}. To keep that, renew it with more --days.\n",
+                word(path),
+                old.strftime("%Y-%m-%d")
+            )
+        })
     }
 
     /// Says until when the certificates from these CAs are valid.

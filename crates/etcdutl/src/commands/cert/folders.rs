@@ -4,7 +4,9 @@
 use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, Write as _};
-use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _, fchown};
+use std::os::unix::fs::{
+    DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _, fchown,
+};
 use std::path::{Path, PathBuf};
 
 use gotext::quote;
@@ -20,6 +22,7 @@ pub const ADMIN: &str = "admin";
 
 /// The limit of a common name in X.509.
 const MAX_NAME_CHARACTERS: usize = 64;
+const PUBLIC_MODE: u32 = 0o644;
 
 /// A folder that has not been written yet.
 pub struct Folder {
@@ -29,7 +32,7 @@ pub struct Folder {
 
 struct NewFile {
     name: String,
-    text: String,
+    content: Vec<u8>,
     mode: u32,
 }
 
@@ -38,22 +41,22 @@ impl Folder {
         Self { name: name.to_owned(), files: Vec::new() }
     }
 
-    pub fn add(&mut self, name: &str, text: String) {
-        self.files.push(NewFile { name: name.to_owned(), text, mode: 0o644 });
+    pub fn add(&mut self, name: &str, content: impl Into<Vec<u8>>) {
+        self.files.push(NewFile { name: name.to_owned(), content: content.into(), mode: PUBLIC_MODE });
     }
 
     pub fn add_pair(&mut self, stem: &str, pair: Issued) {
         self.add(&format!("{stem}.crt"), pair.cert);
-        self.files.push(NewFile { name: format!("{stem}.key"), text: pair.key, mode: 0o600 });
+        self.files.push(NewFile { name: format!("{stem}.key"), content: pair.key.into(), mode: 0o600 });
     }
 
     fn write(&self, parent: &Path) -> io::Result<()> {
         let dir = parent.join(&self.name);
         DirBuilder::new().mode(0o700).create(&dir)?;
 
-        for NewFile { name, text, mode } in &self.files {
+        for NewFile { name, content, mode } in &self.files {
             let mut file = File::options().write(true).create_new(true).mode(*mode).open(dir.join(name))?;
-            file.write_all(text.as_bytes())?;
+            file.write_all(content)?;
             file.sync_all()?;
         }
         sync(&dir)
@@ -82,7 +85,8 @@ pub fn create(dir: &Path, folders: &[Folder]) -> Result<(), Failure> {
     let mut targets = folders.iter().map(|folder| dir.join(&folder.name));
     if let Some(taken) = targets.find(|target| target.symlink_metadata().is_ok()) {
         return Err(Failure::error(format!(
-            "{} already exists, and keys are never overwritten. Choose another name, or use `etcdutl cert renew`",
+            "{} already exists, and keys are never overwritten. Choose another name, or move that folder away. \
+             `etcdutl cert renew` extends its certificates, and `etcdutl cert add-member` changes a member's address",
             word(&taken)
         )));
     }
@@ -147,12 +151,18 @@ fn certificates_in(folder: &Path) -> Vec<PathBuf> {
     paths.filter(|path| may_exist(path) || may_exist(&path.with_extension("key"))).collect()
 }
 
-/// Replaces each file atomically. It keeps its owner and mode, and a symbolic link keeps pointing to it.
-pub fn replace(files: &[(PathBuf, String)]) -> Result<(), Failure> {
+/// Creates or replaces each file atomically. An existing one keeps its owner and mode, and a symbolic link keeps pointing
+/// to it.
+pub fn replace(files: &[(PathBuf, Vec<u8>)]) -> Result<(), Failure> {
     let mut staged = Vec::new();
-    for (path, text) in files {
-        let target = path.canonicalize().map_err(refused("resolve", path))?;
-        staged.push((stage_beside(&target, text).map_err(refused("write", path))?.into_temp_path(), target));
+    for (path, content) in files {
+        let target = if path.is_symlink() {
+            path.canonicalize().map_err(refused("resolve", path))?
+        } else {
+            path.clone()
+        };
+        staged
+            .push((stage_beside(&target, content).map_err(refused("write", path))?.into_temp_path(), target));
     }
 
     for (count, (file, target)) in staged.into_iter().enumerate() {
@@ -160,7 +170,7 @@ pub fn replace(files: &[(PathBuf, String)]) -> Result<(), Failure> {
             file.persist(&target).map_err(io::Error::from).and_then(|()| sync(&target.with_file_name(".")));
         replaced.map_err(|error| {
             Failure::error(format!(
-                "replace {}: {}. {count} of {} certificates were renewed. Old and new ones work together, so correct \
+                "replace {}: {}. {count} of {} files were written. Old and new ones work together, so correct \
                  the cause and run the command again",
                 word(&target),
                 reason(&error),
@@ -171,13 +181,17 @@ pub fn replace(files: &[(PathBuf, String)]) -> Result<(), Failure> {
     Ok(())
 }
 
-fn stage_beside(target: &Path, text: &str) -> io::Result<NamedTempFile> {
-    let old = target.metadata()?;
+fn stage_beside(target: &Path, content: &[u8]) -> io::Result<NamedTempFile> {
     let mut file = NamedTempFile::new_in(target.with_file_name("."))?;
-    file.as_file_mut().write_all(text.as_bytes())?;
+    file.as_file_mut().write_all(content)?;
 
-    fchown(&file, Some(old.uid()), Some(old.gid()))?;
-    file.as_file().set_permissions(old.permissions())?;
+    if target.try_exists()? {
+        let old = target.metadata()?;
+        fchown(&file, Some(old.uid()), Some(old.gid()))?;
+        file.as_file().set_permissions(old.permissions())?;
+    } else {
+        file.as_file().set_permissions(fs::Permissions::from_mode(PUBLIC_MODE))?;
+    }
     file.as_file().sync_all()?;
     Ok(file)
 }

@@ -5,18 +5,23 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use cli::Flags;
+use config::Config;
 use gotext::quote;
 use membership::InitialCluster;
 use tls::issuing::is_valid_name;
 
-use super::{folders, word};
+use super::revocation::LIST_FILE;
+use super::{absolute, folders, word};
 use crate::failure::Failure;
+use crate::server_config;
 
 pub const CONFIG_FILE: &str = "etcd.conf.yml";
 
 const EXAMPLE: &str = "Write each member like m1=https://10.0.0.1:2380";
 const LOOPBACK: &str = "127.0.0.1";
 const ALL_INTERFACES: &str = "0.0.0.0";
+/// Where the packages keep data directories.
+const INSTALLED_DATA_PARENT: &str = "/var/lib/etcd";
 
 pub struct Cluster {
     pub members: Vec<Member>,
@@ -25,6 +30,8 @@ pub struct Cluster {
     /// The absolute path of the directory that holds the members' folders.
     dir: PathBuf,
     install_dir: Option<PathBuf>,
+    /// The absolute path from which a relative data directory starts.
+    data_parent: PathBuf,
     data_dir: Option<String>,
 }
 
@@ -78,21 +85,18 @@ impl Cluster {
         }
         check_ports(&members)?;
 
-        let further_hosts: Vec<_> = flags.list("hosts").iter().map(|host| host.trim().to_owned()).collect();
-        if let Some(host) = further_hosts.iter().find(|host| !is_valid_name(host)) {
-            return Err(Failure::arguments(format!(
-                "invalid --hosts: {} is not a host name or IP address",
-                quote(host)
-            )));
-        }
-
         let given = |name| Some(flags.text(name)).filter(|value| !value.is_empty());
+        let install_dir = given("install-dir").map(|dir| absolute(Path::new(&dir))).transpose()?;
         Ok(Self {
             members,
             initial,
-            further_hosts,
+            further_hosts: further_hosts(flags)?,
             dir: dir.to_owned(),
-            install_dir: given("install-dir").map(PathBuf::from),
+            data_parent: match install_dir {
+                Some(_) => INSTALLED_DATA_PARENT.into(),
+                None => absolute(Path::new("."))?,
+            },
+            install_dir,
             data_dir: given("data-dir"),
         })
     }
@@ -122,18 +126,15 @@ impl Cluster {
             Start::New { token } => ("initial-cluster-token", token.to_owned()),
             Start::Existing => ("initial-cluster-state", "existing".to_owned()),
         };
-        let settings = [
-            ("name", member.name.clone()),
-            ("data-dir", self.data_dir.clone().unwrap_or_else(|| format!("{}.etcd", member.name))),
-            ("listen-client-urls", member.listen_urls(Port::Client)),
-            ("advertise-client-urls", member.client_urls()),
-            ("listen-peer-urls", member.listen_urls(Port::Peer)),
-            ("initial-advertise-peer-urls", member.peer_urls()),
-            ("listen-metrics-urls", member.listen_urls(Port::Metrics)),
-            ("initial-cluster", self.initial.to_string()),
-            start,
-        ];
-        let mut text: String = settings.map(|(key, value)| format!("{key}: {}\n", quote(value))).concat();
+        let data_dir = self.data_dir.clone().unwrap_or_else(|| format!("{}.etcd", member.name));
+        let data_dir = self.data_parent.join(data_dir).display().to_string();
+
+        let own = [("name", member.name.clone()), ("data-dir", data_dir)];
+        let settings = own
+            .into_iter()
+            .chain(member.urls())
+            .chain([("initial-cluster", self.initial.to_string()), start]);
+        let mut text: String = settings.map(|(key, value)| format!("{key}: {}\n", quote(value))).collect();
 
         let folder = self.install_dir.clone().unwrap_or_else(|| self.dir.join(&member.name));
         let path = |name: String| quote(&*folder.join(name).to_string_lossy());
@@ -145,7 +146,45 @@ impl Cluster {
                 path(format!("{ca}.crt")),
             );
         }
-        text
+        text + &revocation_setting(&folder)
+    }
+
+    /// Returns the settings with which `member`, whose file has the settings `old`, joins the cluster. Of its URLs, only
+    /// those are changed that were derived from its old peer URLs. The others are the user's.
+    pub fn changes(&self, member: &Member, old: &Config) -> Vec<(&'static str, String)> {
+        let addresses = old.advertise_peer_urls.iter().filter_map(|url| Address::parse(url.as_str()).ok());
+        let before = Member { name: member.name.clone(), addresses: addresses.collect() };
+
+        let mut changes = vec![
+            ("initial-cluster", self.initial.to_string()),
+            ("initial-cluster-state", "existing".to_owned()),
+        ];
+        for ((key, derived), (_, new)) in before.urls().into_iter().zip(member.urls()) {
+            let current = server_config::text(old, key);
+            let (replaced, kept): (Vec<_>, Vec<_>) =
+                current.split(',').partition(|url| derived.split(',').any(|own| own == *url));
+            if !replaced.is_empty() && !current.is_empty() && derived != new {
+                changes.push((key, join(kept.into_iter().chain(new.split(',')).map(str::to_owned))));
+            }
+        }
+        changes
+    }
+}
+
+/// Returns the lines of a configuration file that name the revocation list in `folder`.
+pub fn revocation_setting(folder: &Path) -> String {
+    format!("ClientTLSInfo:\n  CRLFile: {}\n", quote(&*folder.join(LIST_FILE).to_string_lossy()))
+}
+
+/// Returns the value of `--hosts`.
+pub fn further_hosts(flags: &Flags) -> Result<Vec<String>, Failure> {
+    let hosts: Vec<_> = flags.list("hosts").iter().map(|host| host.trim().to_owned()).collect();
+    match hosts.iter().find(|host| !is_valid_name(host)) {
+        Some(host) => Err(Failure::arguments(format!(
+            "invalid --hosts: {} is not a host name or IP address",
+            quote(host)
+        ))),
+        None => Ok(hosts),
     }
 }
 
@@ -175,6 +214,17 @@ fn check_ports(members: &[Member]) -> Result<(), Failure> {
 }
 
 impl Member {
+    /// Returns the keys that follow from the member's addresses, with their values.
+    pub fn urls(&self) -> [(&'static str, String); 5] {
+        [
+            ("listen-client-urls", self.listen_urls(Port::Client)),
+            ("advertise-client-urls", self.client_urls()),
+            ("listen-peer-urls", self.listen_urls(Port::Peer)),
+            ("initial-advertise-peer-urls", self.peer_urls()),
+            ("listen-metrics-urls", self.listen_urls(Port::Metrics)),
+        ]
+    }
+
     pub fn client_urls(&self) -> String {
         join(self.addresses.iter().map(|address| address.url(&address.host, Port::Client)))
     }

@@ -1,8 +1,8 @@
-//! `cert`: issues and renews the certificates of a cluster. The files are the only state:
+//! `cert`: issues, renews and revokes the certificates of a cluster. The files are the only state:
 //!
 //! ```text
-//! ca/       ca.crt  ca.key  peer-ca.crt  peer-ca.key
-//! MEMBER/   ca.crt  member.crt  member.key  peer-ca.crt  peer.crt  peer.key  etcd.conf.yml
+//! ca/       ca.crt  ca.key  ca.crl  peer-ca.crt  peer-ca.key
+//! MEMBER/   ca.crt  ca.crl  member.crt  member.key  peer-ca.crt  peer.crt  peer.key  etcd.conf.yml
 //! CLIENT/   ca.crt  client.crt  client.key  (in admin/ also etcdctl.env)
 //! ```
 //!
@@ -11,6 +11,8 @@
 mod ca;
 mod folders;
 mod members;
+mod revocation;
+mod rewrite;
 mod table;
 #[cfg(test)]
 mod tests;
@@ -18,16 +20,19 @@ mod tests;
 use std::path::{Path, PathBuf};
 
 use gotext::{quote, shell_word};
-use tls::issuing::Subject;
+use tls::issuing::{Serials, Subject};
 
 use self::ca::{CLIENT_CA, Ca, PEER_CA, Period};
 use self::folders::{ADMIN, CA, Folder};
 use self::members::{CONFIG_FILE, Cluster, Member, Start};
+use self::revocation::LIST_FILE;
 use super::Invocation;
 use crate::failure::{BAD_FEATURE, Failure};
 use crate::files::refused;
 use crate::print::write_stdout;
+use crate::server_config;
 
+pub use revocation::revoke;
 pub use table::COMMAND;
 
 const ENVIRONMENT_FILE: &str = "etcdctl.env";
@@ -58,6 +63,9 @@ pub fn create(invocation: &Invocation) -> Result<String, Failure> {
     let clients = Ca::generate(CLIENT_CA, &token, ca_period, &mut cas)?;
     let peers = Ca::generate(PEER_CA, &token, ca_period, &mut cas)?;
 
+    let list = clients.revocation_list(&Serials::new())?;
+    cas.add(LIST_FILE, list.clone());
+
     let mut admin = Folder::new(ADMIN);
     let root = Subject { common_name: Some("root".to_owned()), ..Subject::default() };
     clients.issue("client", &root, period, &mut admin)?;
@@ -71,6 +79,7 @@ pub fn create(invocation: &Invocation) -> Result<String, Failure> {
             member,
             Start::New { token: &token },
             [&clients, &peers],
+            &list,
             period,
         )?);
         starts += &cluster.start_advice(member, &dir);
@@ -90,8 +99,9 @@ pub fn add_member(invocation: &Invocation) -> Result<String, Failure> {
     let name = invocation.arg_text(1);
     let cluster = Cluster::new(&invocation.flags, &absolute(&dir)?)?;
     let period = Period::new(&invocation.flags, "days")?;
+    let exists = dir.join(&name).join(CONFIG_FILE).exists();
     let member = cluster.members.iter().find(|member| member.name == name);
-    let Some(member) = member.filter(|_| cluster.members.len() > 1) else {
+    let Some(member) = member.filter(|_| exists || cluster.members.len() > 1) else {
         return Err(Failure::arguments(format!(
             "--initial-cluster must list the current members and {}",
             quote(&name)
@@ -100,7 +110,15 @@ pub fn add_member(invocation: &Invocation) -> Result<String, Failure> {
 
     let clients = Ca::open(&dir, CLIENT_CA)?;
     let peers = Ca::open(&dir, PEER_CA)?;
-    folders::create(&dir, &[member_folder(&cluster, member, Start::Existing, [&clients, &peers], period)?])?;
+    if exists {
+        return rewrite_member(&dir, &cluster, member, [&clients, &peers], period);
+    }
+
+    let list = clients.revocation_list(&revocation::revoked(&dir)?)?;
+    folders::create(
+        &dir,
+        &[member_folder(&cluster, member, Start::Existing, [&clients, &peers], &list, period)?],
+    )?;
 
     Ok(format!(
         "{}Add the member as a learner, and start it:\n  etcdctl member add {} --learner --peer-urls {}\n{}\
@@ -109,6 +127,54 @@ pub fn add_member(invocation: &Invocation) -> Result<String, Failure> {
         shell_word(&name),
         shell_word(member.peer_urls()),
         cluster.start_advice(member, &dir),
+    ))
+}
+
+/// Adapts an existing folder to a member's replacement or its new address. It stays usable for a member that is running.
+fn rewrite_member(
+    dir: &Path,
+    cluster: &Cluster,
+    member: &Member,
+    [clients, peers]: [&Ca; 2],
+    period: Period,
+) -> Result<String, Failure> {
+    let folder = dir.join(&member.name);
+    let file = folder.join(CONFIG_FILE);
+    let path = file.display().to_string();
+    let old = std::fs::read_to_string(&file).map_err(refused("read", &file))?;
+    let changes = cluster.changes(member, &server_config::parse(&path, old.as_bytes())?);
+    let new = rewrite::with_settings(&path, &old, &changes)?;
+
+    let config = server_config::parse(&path, new.as_bytes())?;
+    let mut text = format!(
+        "Rewrote {}. It keeps data-dir {}, its other paths and your settings.\n",
+        word(&folder),
+        quote(&config.data_dir)
+    );
+    for (key, derived) in member.urls() {
+        let urls = server_config::text(&config, key);
+        if urls != derived {
+            text += &format!("Check that {key} suits the member's address: {}\n", quote(urls));
+        }
+    }
+
+    let mut files = Vec::new();
+    for (ca, name) in [(clients, "member.crt"), (peers, "peer.crt")] {
+        let path = folder.join(name);
+        text.extend(period.warn_if_shorter(&path));
+        files.push((path.clone(), ca.renew(&path, &cluster.hosts(member), period)?.into()));
+    }
+    files.push((file, new.into()));
+    folders::replace(&files)?;
+
+    let (name, urls) = (shell_word(&member.name), shell_word(member.peer_urls()));
+    Ok(format!(
+        "{text}{}Tell the cluster with one of these commands, unless you have done so:\n  \
+         etcdctl member replace {name} --peer-urls {urls}  # if it has failed, and its data directory is now empty\n  \
+         etcdctl member add {name} --learner --peer-urls {urls}  # if it was removed, and its data directory is now empty\n  \
+         etcdctl member update {name} --peer-urls {urls}  # if it moves with its data\n\
+         Then install the folder, and start the member.\n",
+        period.describe(&[clients, peers]),
     ))
 }
 
@@ -138,13 +204,30 @@ pub fn renew(invocation: &Invocation) -> Result<String, Failure> {
     let clients = Ca::open(&dir, CLIENT_CA)?;
     let peers = Ca::open(&dir, PEER_CA)?;
 
+    let hosts = members::further_hosts(&invocation.flags)?;
+    let revoked = revocation::revoked(&dir)?;
+
+    let certificates = folders::certificates(&dir, &names)?;
+    if !hosts.is_empty() && certificates.iter().all(|path| path.ends_with("client.crt")) {
+        return Err(Failure::arguments("--hosts applies only to the certificates of members"));
+    }
+
     let mut renewed = Vec::new();
     let mut text = String::new();
-    for path in folders::certificates(&dir, &names)? {
+    for path in certificates {
         let ca = if path.ends_with("peer.crt") { &peers } else { &clients };
-        let certificate = ca.renew(&path, period)?;
+        if !ca.serials(&path)?.is_disjoint(&revoked) {
+            if !names.is_empty() {
+                return Err(Failure::error(format!("{} is revoked. {}", word(&path), revocation::REISSUE)));
+            }
+            text += &format!("Skipped {}, which is revoked\n", word(&path));
+            continue;
+        }
+
+        let certificate = ca.renew(&path, &hosts, period)?;
         text += &format!("Renewed {}\n", word(&path));
-        renewed.push((path, certificate));
+        text.extend(period.warn_if_shorter(&path));
+        renewed.push((path, certificate.into()));
     }
     folders::replace(&renewed)?;
 
@@ -159,6 +242,7 @@ fn member_folder(
     member: &Member,
     start: Start<'_>,
     [clients, peers]: [&Ca; 2],
+    revocation_list: &[u8],
     period: Period,
 ) -> Result<Folder, Failure> {
     let name = Some(member.name.clone());
@@ -170,6 +254,7 @@ fn member_folder(
     clients.issue("member", &server, period, &mut folder)?;
     peers.issue("peer", &Subject { common_name: name, organization: None, hosts }, period, &mut folder)?;
 
+    folder.add(LIST_FILE, revocation_list);
     folder.add(CONFIG_FILE, cluster.configuration(member, start));
     Ok(folder)
 }

@@ -25,7 +25,7 @@ const INSTALL_DIR: FlagSpec = FlagSpec::path(
 );
 const DATA_DIR: FlagSpec = FlagSpec::path(
     "data-dir",
-    "data directory on each member's machine (default: its name followed by .etcd)",
+    "data directory on each member's machine (default: NAME.etcd in the current directory, or in /var/lib/etcd with --install-dir)",
 );
 const NO_COMMON_NAME: FlagSpec = FlagSpec::new(
     "no-common-name",
@@ -35,7 +35,7 @@ const NO_COMMON_NAME: FlagSpec = FlagSpec::new(
 
 pub const COMMAND: CommandSpec<Run> = CommandSpec::group(
     "cert",
-    "Issues and renews the TLS certificates of a cluster",
+    "Issues, renews and revokes the TLS certificates of a cluster",
     &[
         CommandSpec::command("create", " <directory>", Run::CertCreate, "Creates the CAs, certificates and configuration files of a cluster")
             .flags(&[INITIAL_CLUSTER, HOSTS, INSTALL_DIR, DATA_DIR, DAYS, CA_DAYS])
@@ -46,24 +46,33 @@ pub const COMMAND: CommandSpec<Run> = CommandSpec::group(
                  clients and one for peers. Nothing is overwritten. A member serves clients one port below its peer\n\
                  port, and metrics one port above it: 2379 and 2381 for m1=https://10.0.0.1:2380.\n",
             ),
-        CommandSpec::command("add-member", " <directory> <name>", Run::CertAddMember, "Creates the folder of a member that joins the cluster")
+        CommandSpec::command("add-member", " <directory> <name>", Run::CertAddMember, "Writes the folder of a new, replaced or moved member")
             .flags(&[INITIAL_CLUSTER, HOSTS, INSTALL_DIR, DATA_DIR, DAYS])
             .offers(Arguments::Files)
             .exactly(2)
             .long(
-                "Creates the folder of a member that joins the cluster. List the current members and the new one in\n\
-                 --initial-cluster. Run `etcdctl member add` before you start the member.\n",
+                "Writes the folder of a new, replaced or moved member. List all members in --initial-cluster, this one at\n\
+                 its new address. An existing folder keeps its keys, its data-dir and your other settings, and its\n\
+                 certificates get the new address beside the old ones.\n",
             ),
         CommandSpec::command("add-client", " <directory> <name>", Run::CertAddClient, "Creates a folder with a client certificate for the user with this name")
             .flags(&[NO_COMMON_NAME, DAYS])
             .offers(Arguments::Files)
             .exactly(2),
         CommandSpec::command("renew", " <directory> [name...]", Run::CertRenew, "Renews the certificates of members and clients")
-            .flags(&[DAYS])
+            .flags(&[HOSTS, DAYS])
             .offers(Arguments::Files)
             .long(
                 "Renews the certificates in the named folders, or in all. Each keeps its CA, names and key, and may\n\
-                 have expired. No file is replaced until every new certificate is verified against its CA and key.\n",
+                 have expired. No file is replaced until every new certificate is verified against its CA and key.\n\
+                 Revoked certificates are not renewed.\n",
+            ),
+        CommandSpec::command("revoke", " <directory> <name>", Run::CertRevoke, "Revokes the certificate of a client")
+            .offers(Arguments::Files)
+            .exactly(2)
+            .long(
+                "Revokes the certificate in a client's folder, and those from which it was renewed. The revocation list\n\
+                 ca.crl is written to the folder of each member, and applies to new connections once it is installed.\n",
             ),
     ],
 )

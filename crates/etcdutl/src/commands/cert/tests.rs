@@ -20,6 +20,7 @@ fn cert(command: &str, dir: &Path, arguments: &[&str]) -> Result<String, String>
         "create" => create(&invocation),
         "add-member" => add_member(&invocation),
         "add-client" => add_client(&invocation),
+        "revoke" => revoke(&invocation),
         _ => renew(&invocation),
     };
     result.map_err(|failure| failure.text.unwrap())
@@ -36,7 +37,8 @@ fn contents(dir: &Path) -> BTreeMap<String, String> {
     let list = |dir: &Path| fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()).collect::<Vec<_>>();
     let paths = list(dir).into_iter().flat_map(|folder| [list(&folder), vec![folder]].concat());
     let read = |path: PathBuf| {
-        (path.strip_prefix(dir).unwrap().display().to_string(), fs::read_to_string(&path).unwrap_or_default())
+        let text = String::from_utf8_lossy(&fs::read(&path).unwrap_or_default()).into_owned();
+        (path.strip_prefix(dir).unwrap().display().to_string(), text)
     };
     paths.map(read).collect()
 }
@@ -104,17 +106,26 @@ fn bad_input_changes_nothing() {
 
     let dir = created(&[]);
     check_refused("create", dir.path(), &[CLUSTER], "never overwritten");
-    check_refused("add-member", dir.path(), &["m2", CLUSTER], "never overwritten");
     check_refused("add-member", dir.path(), &["m3", CLUSTER], "must list");
     check_refused("add-client", dir.path(), &["m1"], "never overwritten");
     check_refused("renew", dir.path(), &["m1", "m3"], "holds no certificate");
+    check_refused("renew", dir.path(), &[ADMIN, "--hosts=a"], "only to the certificates of members");
+    check_refused("revoke", dir.path(), &["m1"], "rotate the CA");
+    check_refused("revoke", dir.path(), &["app"], "holds no client certificate");
+
+    fs::write(dir.path().join("m1/ca.crl"), "damaged").unwrap();
+    check_refused("revoke", dir.path(), &[ADMIN], "m1/ca.crl");
+    fs::remove_file(dir.path().join("ca/ca.key")).unwrap();
+    check_refused("add-client", dir.path(), &["app"], "restore it from your backup");
 }
 
 #[test]
 fn a_renewal_changes_only_certificates_and_keeps_their_names() {
     let dir = created(&["--days=1", "--ca-days=100", "--hosts=lb.example"]);
     cert("add-client", dir.path(), &["zoë", "--no-common-name"]).unwrap();
-    for (name, text) in contents(dir.path()).iter().filter(|(_, text)| !text.is_empty()) {
+    for (name, text) in
+        contents(dir.path()).iter().filter(|(name, text)| !text.is_empty() && !name.ends_with(LIST_FILE))
+    {
         fs::write(dir.path().join(name), format!("\u{feff}{}", text.replace('\n', "\r\n"))).unwrap();
     }
     let info = |name| CertificateInfo::of_file(dir.path().join(name).to_str().unwrap()).unwrap();
@@ -167,4 +178,131 @@ fn an_expired_certificate_is_renewed_unless_its_ca_has_expired() {
 
     cert("renew", with_ca_for(20 * day).path(), &[ADMIN]).unwrap();
     check_refused("renew", with_ca_for(5 * day).path(), &[ADMIN], "replace the CA");
+}
+
+fn settings(dir: &Path, member: &str) -> config::Config {
+    server_config::parse("f", &fs::read(dir.join(member).join(CONFIG_FILE)).unwrap()).unwrap()
+}
+
+fn names(path: &Path) -> Vec<String> {
+    CertificateInfo::of_file(path.to_str().unwrap()).unwrap().names
+}
+
+fn listed(dir: &Path, folder: &str) -> Serials {
+    tls::issuing::revoked_serials(dir.join(folder).join(LIST_FILE).to_str().unwrap()).unwrap()
+}
+
+#[test]
+fn no_path_depends_on_the_working_directory() {
+    let here = std::env::current_dir().unwrap();
+    for (flags, data_dir) in [
+        (&[][..], here.join("m1.etcd")),
+        (&["--data-dir=data"], here.join("data")),
+        (&["--install-dir=/etc/etcd"], "/var/lib/etcd/m1.etcd".into()),
+        (&["--install-dir=etc", "--data-dir=data"], "/var/lib/etcd/data".into()),
+    ] {
+        let config = settings(created(flags).path(), "m1");
+
+        assert_eq!(Path::new(&config.data_dir), data_dir);
+        assert!(config.client_tls.crl_file.starts_with('/') && config.peer_tls.key_file.starts_with('/'));
+    }
+}
+
+#[test]
+fn a_rewritten_folder_keeps_its_keys_its_data_directory_and_the_edits() {
+    for (cluster, host, listens_at) in [
+        (CLUSTER, "fd00::1", "https://127.0.0.1:1,https://[fd00::1]:2379"),
+        (
+            "--initial-cluster=m1=https://10.0.0.9:2390",
+            "10.0.0.9",
+            "https://10.0.0.9:2389,https://127.0.0.1:1",
+        ),
+        (
+            "--initial-cluster=m1=https://new.example:2380",
+            "new.example",
+            "https://0.0.0.0:2379,https://127.0.0.1:1",
+        ),
+    ] {
+        let dir = created(&["--data-dir=/data", "--hosts=lb.example"]);
+        let file = dir.path().join("m1").join(CONFIG_FILE);
+        let edited =
+            fs::read_to_string(&file).unwrap().replacen("urls: \"", "urls: \"https://127.0.0.1:1,", 1);
+        fs::write(&file, edited + "# mine\nmax-txn-ops: 500").unwrap();
+        let key = fs::read(dir.path().join("m1/peer.key")).unwrap();
+
+        let text = cert("add-member", dir.path(), &["m1", cluster, "--data-dir=/other"]).unwrap();
+
+        let config = settings(dir.path(), "m1");
+        assert_eq!([&config.data_dir, &config.initial_cluster_state], ["/data", "existing"]);
+        assert_eq!(server_config::text(&config, "listen-client-urls"), listens_at);
+        assert!(server_config::text(&config, "initial-advertise-peer-urls").contains(host));
+        assert!(fs::read_to_string(&file).unwrap().contains("# mine\nmax-txn-ops: 500\n"));
+        assert!(
+            text.contains("keeps data-dir \"/data\"") && text.contains("Check that listen-client-urls"),
+            "{text}"
+        );
+        assert_eq!(fs::read(dir.path().join("m1/peer.key")).unwrap(), key);
+        for certificate in ["m1/member.crt", "m1/peer.crt"] {
+            let names = names(&dir.path().join(certificate));
+            assert!([host, "lb.example"].iter().all(|name| names.contains(&name.to_string())), "{names:?}");
+        }
+    }
+}
+
+#[test]
+fn a_renewal_adds_hosts_to_members_only_and_warns_if_it_shortens() {
+    let dir = created(&["--days=3000"]);
+
+    let text = cert("renew", dir.path(), &["--hosts=10.0.0.9,lb.example,localhost"]).unwrap();
+
+    let expected = ["etcd-2.example", "localhost", "lb.example", "127.0.0.1", "::1", "10.0.0.9"];
+    assert_eq!(names(&dir.path().join("m2/member.crt")), expected);
+    assert_eq!(names(&dir.path().join("admin/client.crt")), [""; 0]);
+    assert!(text.contains("renew it with more --days"), "{text}");
+    assert!(!cert("renew", dir.path(), &[]).unwrap().contains("Warning"));
+}
+
+#[test]
+fn a_revocation_covers_earlier_certificates_and_survives_later_commands() {
+    let dir = created(&[]);
+    let dir = dir.path();
+    cert("add-client", dir, &["app"]).unwrap();
+    let mut issued = Serials::new();
+    for _ in 0..3 {
+        cert("renew", dir, &["app"]).unwrap();
+        issued.extend(Ca::open(dir, CLIENT_CA).unwrap().serials(&dir.join("app/client.crt")).unwrap());
+    }
+
+    assert!(!cert("revoke", dir, &["app"]).unwrap().contains("Warning"));
+    assert_eq!(issued.len(), 4);
+    assert_eq!([listed(dir, "m1"), listed(dir, "m2")], [issued.clone(), issued.clone()]);
+
+    fs::remove_file(dir.join("ca/ca.crl")).unwrap();
+    check_refused("renew", dir, &["m1", "app"], "is revoked");
+    fs::rename(dir.join("app"), dir.join("stolen")).unwrap();
+    let stolen = contents(dir)["stolen/client.crt"].clone();
+    assert!(cert("renew", dir, &[]).unwrap().contains("Skipped"));
+    assert_eq!(contents(dir)["stolen/client.crt"], stolen);
+
+    cert("add-member", dir, &["m3", &format!("{CLUSTER},m3=https://c:2380")]).unwrap();
+    assert_eq!(listed(dir, "m3"), issued);
+    cert("revoke", dir, &[ADMIN]).unwrap();
+    assert!(listed(dir, "m3").is_superset(&issued) && listed(dir, "m3") != issued);
+}
+
+#[test]
+fn a_revocation_says_what_a_folder_without_a_list_needs() {
+    let dir = created(&["--install-dir=/etc/etcd"]);
+    let setting = members::revocation_setting(Path::new("/etc/etcd"));
+    let file = dir.path().join("m2").join(CONFIG_FILE);
+    fs::write(&file, fs::read_to_string(&file).unwrap().replace(&setting, "")).unwrap();
+    for folder in [CA, "m1", "m2"] {
+        fs::remove_file(dir.path().join(folder).join(LIST_FILE)).unwrap();
+    }
+
+    let text = cert("revoke", dir.path(), &[ADMIN]).unwrap();
+
+    assert_eq!(text.matches("Warning").count(), 1, "{text}");
+    assert!(text.contains("m2/etcd.conf.yml") && text.contains(&setting), "{text}");
+    assert_eq!(listed(dir.path(), "m2").len(), 1);
 }

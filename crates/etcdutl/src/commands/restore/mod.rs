@@ -6,6 +6,7 @@
 //!
 //! **Source**: etcd `etcdutl/snapshot/v3_snapshot.go` (`Restore`).
 
+pub mod config_file;
 mod database;
 mod source;
 mod staging;
@@ -41,7 +42,7 @@ const RESOLVE_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 pub fn run<R>(invocation: &Invocation<R>) -> Result<(), Failure> {
     let data_dir = on_disk(invocation, files::disk())?;
     if std::io::stderr().is_terminal() {
-        eprintln!("{}", next_step(&data_dir));
+        eprintln!("{}", next_step(&data_dir, &invocation.flags));
     }
     Ok(())
 }
@@ -51,18 +52,25 @@ pub fn on_disk<R>(invocation: &Invocation<R>, disk: Arc<dyn Disk>) -> Result<Pat
     let [file] = &invocation.args[..] else {
         return Err(Failure::arguments("snapshot restore requires exactly one argument"));
     };
-    let restore = Restore::from_flags(cli::text::lossy(file), &invocation.flags)?;
+    let flags = config_file::resolve(&invocation.flags, &*disk, config_file::Origin::Snapshot)?;
+    let restore = Restore::from_flags(cli::text::lossy(file), &flags)?;
     restore.run(disk)?;
     Ok(restore.files.data_dir)
 }
 
 /// Returns a hint to restart etcd on the restored directory. Users often expect a member that is already running to
 /// serve the restored keys, which it does not.
-pub fn next_step(data_dir: &Path) -> String {
+pub fn next_step(data_dir: &Path, flags: &Flags) -> String {
+    let dir = data_dir.display();
+    if flags.is_given("config-file") {
+        return format!(
+            "hint: give {dir} to the member's user, and start the members when all of them are restored"
+        );
+    }
+
     format!(
-        "hint: no member uses the restored directory {0} yet. Stop etcd and start it with --data-dir {0}, or set \
-         that directory in its systemd unit or pod manifest",
-        data_dir.display()
+        "hint: no member uses the restored directory {dir} yet. Stop etcd and start it with --data-dir {dir}, or set \
+         that directory in its systemd unit or pod manifest. A member with --config-file needs it as data-dir in that file"
     )
 }
 

@@ -59,7 +59,7 @@ pub(super) fn check_vacant(disk: &dyn Disk, files: &MemberFiles) -> Result<(), F
 }
 
 /// Whether a directory is missing, empty, a new volume, or contains only the leftovers of an interrupted restore.
-fn is_vacant(disk: &dyn Disk, dir: &Path) -> bool {
+pub(super) fn is_vacant(disk: &dyn Disk, dir: &Path) -> bool {
     let is_ignored = |entry: &env::DirEntry| {
         entry.is_dir && [RESTORING, STAGED_WAL, "lost+found"].contains(&&entry.name[..])
     };

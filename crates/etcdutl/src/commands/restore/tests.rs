@@ -9,7 +9,7 @@ use crate::test_files::{gzip, snapshot, without_one_meta_page, zip};
 const ONE: &str = "m1=http://127.0.0.1:22380";
 const THREE: &str = "m1=http://127.0.0.1:1,m2=http://127.0.0.1:2,m3=http://127.0.0.1:3";
 
-fn flags(words: &[&str]) -> Flags {
+pub(super) fn flags(words: &[&str]) -> Flags {
     let words: Vec<Bytes> = ["snapshot", "restore"]
         .iter()
         .chain(words)

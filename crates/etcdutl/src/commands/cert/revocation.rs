@@ -1,0 +1,99 @@
+//! Revokes client certificates. The folder of the CAs and that of each member have the same revocation list.
+
+use std::path::{Path, PathBuf};
+
+use tls::issuing::{self, Serials};
+
+use super::ca::{CLIENT_CA, Ca};
+use super::folders::{self, CA};
+use super::members::{CONFIG_FILE, revocation_setting};
+use super::{directory, word};
+use crate::commands::Invocation;
+use crate::failure::Failure;
+use crate::files::refused;
+use crate::server_config;
+
+pub const LIST_FILE: &str = "ca.crl";
+pub const REISSUE: &str = "To give its user a new certificate, move the folder away, and run `etcdutl cert add-client` with the user's name.";
+
+pub fn revoke(invocation: &Invocation) -> Result<String, Failure> {
+    let dir = directory(invocation)?;
+    let clients = Ca::open(&dir, CLIENT_CA)?;
+    let folder = dir.join(invocation.arg_text(1));
+    let certificate = folder.join("client.crt");
+    if !certificate.exists() {
+        return Err(Failure::error(format!(
+            "{} holds no client certificate. Name the folder of a client. If a member's key is stolen, rotate the CA",
+            word(&folder)
+        )));
+    }
+
+    let mut serials = revoked(&dir)?;
+    serials.extend(clients.serials(&certificate)?);
+    let list = clients.revocation_list(&serials)?;
+
+    let members = member_folders(&dir)?;
+    let mut text =
+        format!("Revoked {}. {REISSUE}\nInstall these lists on their members:\n", word(&certificate));
+    text.extend(members.iter().map(|member| format!("  {}\n", word(&member.join(LIST_FILE)))));
+    text += "A member then refuses new connections with that certificate. Open connections continue.\n";
+    text.extend(members.iter().filter_map(|member| warn_if_unused(member)));
+
+    let files: Vec<_> = list_files(&dir)?.into_iter().map(|path| (path, list.clone())).collect();
+    folders::replace(&files)?;
+    Ok(text)
+}
+
+/// Returns what any copy of the list revokes, so that the loss of one copy brings no certificate back.
+pub fn revoked(dir: &Path) -> Result<Serials, Failure> {
+    let mut serials = Serials::new();
+    for path in list_files(dir)? {
+        if path.try_exists().map_err(refused("open", &path))? {
+            let listed = issuing::revoked_serials(&path.to_string_lossy()).map_err(|error| {
+                Failure::error(format!("{error}. Replace it with the {LIST_FILE} of another folder"))
+            })?;
+            serials.extend(listed);
+        }
+    }
+    Ok(serials)
+}
+
+fn list_files(dir: &Path) -> Result<Vec<PathBuf>, Failure> {
+    let folders = [dir.join(CA)].into_iter().chain(member_folders(dir)?);
+    Ok(folders.map(|folder| folder.join(LIST_FILE)).collect())
+}
+
+fn member_folders(dir: &Path) -> Result<Vec<PathBuf>, Failure> {
+    let mut folders = Vec::new();
+    for entry in std::fs::read_dir(dir).map_err(refused("open", dir))? {
+        let folder = entry.map_err(refused("read", dir))?.path();
+        if folder.join("member.crt").exists() {
+            folders.push(folder);
+        }
+    }
+
+    folders.sort();
+    Ok(folders)
+}
+
+/// Returns a warning unless the member's configuration file names the list beside its certificate.
+fn warn_if_unused(member: &Path) -> Option<String> {
+    let file = member.join(CONFIG_FILE);
+    let bytes = std::fs::read(&file).ok();
+    let Some(config) = bytes.and_then(|bytes| server_config::parse(CONFIG_FILE, &bytes).ok()) else {
+        return Some(format!(
+            "Warning: {} does not load, so check that the member uses the list.\n",
+            word(&file)
+        ));
+    };
+
+    let installed = Path::new(&config.client_tls.cert_file).with_file_name("");
+    (Path::new(&config.client_tls.crl_file) != installed.join(LIST_FILE)).then(|| {
+        format!(
+            "Warning: {} does not name this list, so that member still accepts the certificate. Install the list first, \
+             then set these lines, and restart the member:\n{}",
+            word(&file),
+            revocation_setting(&installed)
+        )
+    })
+}
