@@ -28,16 +28,13 @@ def restore_command(cluster: Cluster, node: Node, point: int) -> str:
         "--identity backup-key.txt ": "",
         "2026-12-20T09:42:07Z": time.strftime("%FT%TZ", time.gmtime(point)),
     }
-    for each in cluster.nodes:
-        values[f"m{each.number}=https://10.0.0.{each.number}:"] = f"{each.name}=https://{each.address}:"
-    values |= {"--name m1": f"--name {node.name}", "https://10.0.0.1:": f"https://{node.address}:"}
+    members = ",".join(f"{each.name}=https://{each.address}:2380" for each in cluster.nodes)
+    values["--config-file /etc/etcd/etcd.conf.yml"] = (
+        f"{cluster.page.inline(SECTION, '--data-dir /var/lib/etcd/restored')} --initial-cluster {members} "
+        f"--name {node.name} --initial-advertise-peer-urls https://{node.address}:2380"
+    )
 
     return replace(Page(PROCEDURE_PAGE).block(PROCEDURE, "backup restore"), values)
-
-
-def check_command() -> str:
-    example = Page(PROCEDURE_PAGE).inline(PROCEDURE, "sudo etcdutl check --data-dir DIR")
-    return replace(example, {"sudo ": "", "DIR": "/var/lib/etcd/restored"})
 
 
 def follow_steps(cluster: Cluster, point: int) -> float:
@@ -61,7 +58,7 @@ def follow_steps(cluster: Cluster, point: int) -> float:
     require(len(last_lines) == 1, f"the nodes have restored different data: {last_lines}")
 
     for node in cluster.nodes:
-        cluster.run(node, check_command())
+        cluster.run(node, cluster.page.inline(SECTION, "etcdutl check --data-dir /var/lib/etcd/restored"))
 
     on_all_nodes("member.before-restore")
     on_all_nodes("mv /etc/kubernetes/stopped/etcd.yaml")
