@@ -1,0 +1,57 @@
+"""Takes one cluster through the manual's procedures, and checks its data and access rules after each."""
+
+import argparse
+import random
+import signal
+import sys
+import time
+from pathlib import Path
+
+from kubeadm.checks import CheckError
+
+from .cluster import Cluster
+from .machines import open_site
+from .steps import PROCEDURES
+
+
+def follow(cluster: Cluster, names: list[str], seed: int) -> None:
+    draw = random.Random(seed)
+    draw.shuffle(names)
+    started = time.monotonic()
+
+    cluster.create()
+    cluster.check()
+    for name in names:
+        member = draw.choice(cluster.members)
+        print(f"seed {seed}, {time.monotonic() - started:.0f} s: {name}, with {member.name}", flush=True)
+        PROCEDURES[name](cluster, member)
+        cluster.check()
+    print(f"seed {seed} passed in {time.monotonic() - started:.0f} s")
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(prog="tools/check-manual", description=__doc__)
+    parser.add_argument("package", type=Path, help="the Debian package")
+    parser.add_argument("--seed", type=int, default=0, help="selects the order and the members (default: 0)")
+    parser.add_argument("--only", default=",".join(PROCEDURES), help=f"some of: {', '.join(PROCEDURES)}")
+    parser.add_argument("--system", type=Path, required=True, help=argparse.SUPPRESS)
+    options = parser.parse_args()
+
+    names = sorted(set(options.only.split(",")))
+    if unknown := [name for name in names if name not in PROCEDURES]:
+        parser.error(f"no such procedure: {', '.join(unknown)}")
+
+    # The containers are stopped only if the stack unwinds.
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    with open_site(options.system) as site:
+        cluster = Cluster(site, options.package.resolve())
+        try:
+            follow(cluster, names, options.seed)
+        except CheckError as error:
+            for member in cluster.members:
+                log = member.run("""journalctl -u etcd -o cat | sed '/"level":"info"/d' | tail -n 8 | cut -c -600""")
+                print(f"The end of the log of {member.name}:\n{log}")
+            sys.exit(f"seed {options.seed} FAILED: {error}")
+
+
+main()
