@@ -30,6 +30,7 @@ pub mod output;
 mod print;
 #[doc(hidden)]
 pub mod program;
+mod server_config;
 mod table;
 #[cfg(test)]
 mod test_files;
@@ -47,6 +48,7 @@ use env::Disk;
 use failure::{ERROR, Failure};
 use print::write_stdout;
 
+pub use server_config::with_file_keys;
 pub use table::ROOT;
 
 /// Parses the command line, runs the command, and exits with its exit code.
