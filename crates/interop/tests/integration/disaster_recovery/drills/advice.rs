@@ -94,7 +94,9 @@ impl Recovery<'_> {
             }
             "lost-entries" => self.catch_up(number, seen),
             "emptied" | "restored-alone" | "cluster-running" | "other-cluster" | "address-in-use"
-            | "unknown-members" | "left-out" | "outvoted" | ETCD_ERROR => self.replace(number, seen),
+            | "unknown-members" | "left-out" | "outvoted" | "removed" | ETCD_ERROR => {
+                self.replace(number, seen)
+            }
             _ => {
                 self.outcome.add(Fault::UnknownRefusal, format!("n{number}: {}", refusal.record.trim()));
                 self.replace(number, seen)
