@@ -73,7 +73,7 @@ class LateModel(Model):
         if not original or self.was_replaced(key, original):
             return None
         if live := self.before_undo.get(key):
-            return None if live == original else self.judge_naming(key)
+            return None if live == original or self.is_hidden_by_range(key) else self.judge_naming(key)
         if key in self.after_undo:
             return None
 
@@ -103,6 +103,12 @@ class LateModel(Model):
         yield from super().judge_output()
         if self.written and "restored values are unverified" not in self.text:
             yield "missing warning: the values are unverified"
+
+    def is_hidden_by_range(self, key: str) -> bool:
+        """A WAL cannot show that a range deletion has removed a key that is older than the WAL."""
+        before_deletion = Span(self.user.evidence.purged_until + 1, self.harmed[key] - 1)
+        was_range = sum(write.revision == self.harmed[key] for write in self.journal.writes) > 1
+        return was_range and not self.journal.history(key, before_deletion) and "list may be incomplete" in self.text
 
     def has_earlier_value(self, key: str) -> bool:
         return not self.user.evidence.has_older_keys
