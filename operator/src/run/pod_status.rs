@@ -34,7 +34,7 @@ const SLOW: &str = "the node has not started the pod yet: run `kubectl describe 
 const CONTAINERS: [&str; 5] = ["restore", "raise", "password", "verify", "etcd"];
 
 /// The reason codes of a member whose data does not fit that of its peers.
-const REFUSALS: [&str; 10] = [
+const REFUSALS: [&str; 11] = [
     "address-in-use",
     "cluster-running",
     "corruption-check",
@@ -43,6 +43,7 @@ const REFUSALS: [&str; 10] = [
     "other-cluster",
     "other-data",
     "outvoted",
+    "removed",
     "restored-alone",
     "unknown-members",
 ];
@@ -381,6 +382,7 @@ mod tests {
             ("damage-found", "checksum mismatch", PodFailureKind::Crash),
             ("of-a-later-release", "invalid database", PodFailureKind::Crash),
             ("cluster-running", "member 1 has already been bootstrapped", PodFailureKind::Refused),
+            ("removed", "the cluster has removed that member", PodFailureKind::Refused),
             ("corruption-check", "checksum mismatch", PodFailureKind::Refused),
         ] {
             let record = json!({"level": "fatal", "error": error, "reason-code": code});
