@@ -218,14 +218,15 @@ impl Stage {
             _ => Vec::new(),
         };
         for program in ["etcd", "etcdctl", "etcdutl"] {
-            let mut text = "#!/bin/sh\n".to_owned();
+            let mut text = "#!/bin/bash\n".to_owned();
             for (flag, variable, value) in defaults(program) {
                 writeln!(
                     text,
                     "case \" $* \" in *\" --{flag}\"[=\\ ]*) ;; *) export {variable}=\"${{{variable}:-{value}}}\" ;; esac"
                 )?;
             }
-            writeln!(text, "exec {} \"$@\"", retcd_binary(program).display())?;
+            // Printed advice begins with the name under which a program runs.
+            writeln!(text, "exec -a {program} {} \"$@\"", retcd_binary(program).display())?;
             for place in ["bin", "target/release"] {
                 executable(&root.join(place).join(program), &text)?;
             }

@@ -126,8 +126,11 @@ async fn healthy_and_cut(cluster: &Cluster, net: &Net, number: usize) -> anyhow:
 }
 
 /// Records the calls without a quorum, and then the calls that are open when the last member stops.
-async fn lost_quorum_and_stop(cluster: &mut Cluster, number: usize) -> anyhow::Result<Vec<Entry>> {
-    let leader = cluster.leader()?;
+async fn lost_quorum_and_stop(
+    cluster: &mut Cluster,
+    number: usize,
+    leader: usize,
+) -> anyhow::Result<Vec<Entry>> {
     let waiting_lock = json!({ "name": "aGVsZA==", "lease": WAITER_LEASE });
     let mut open = calls_without_end();
     open.push(Call::new("waiting lock", "lock/lock", &waiting_lock));
@@ -161,7 +164,8 @@ fn record(program: &Program) -> anyhow::Result<Vec<Entry>> {
     })?;
     eventually("the watchers are gone", || Ok(member.metric("etcd_debugging_mvcc_watcher_total")? == 0.0))?;
 
-    entries.extend(block_on(lost_quorum_and_stop(&mut cluster, follower))?);
+    let leader = cluster.leader()?;
+    entries.extend(block_on(lost_quorum_and_stop(&mut cluster, follower, leader))?);
     Ok(entries)
 }
 
