@@ -1,4 +1,12 @@
-"""Decides whether this build is worse than another product."""
+"""Decides whether this build is worse than another product.
+
+A figure is worse if it exceeds 1.5 times the other product's. Times may be 3 seconds longer still, and about one more
+call per client may fail. A watch that ends with an error that the other product never gives is worse too. The scenario
+is then repeated, and the command fails if this build's best of three trials is worse than the other product's worst.
+
+The members' CPU time is reported, but not judged. When one member is cut off, calls and events count from the fifth
+second. `outage` and `short` run on the other products only if an application has noticed something.
+"""
 
 from collections.abc import Iterator
 from dataclasses import dataclass

@@ -1,6 +1,13 @@
 package main
 
 // Compares routine work on retcd and on etcd. Both clusters run at the same time, so a busy machine affects both.
+//
+// A seed with one of these differences is repeated:
+//
+//   - A task causes more elections than on etcd.
+//   - A task or a request fails, or a renewed lease is lost, but not on etcd. Requests get 5 seconds.
+//   - The median latency through a member exceeds 1.5 times etcd's by 50 ms.
+//   - The slowest request through a member takes 2 seconds longer than etcd's.
 
 import (
 	"context"

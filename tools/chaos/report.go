@@ -44,7 +44,18 @@ func violation(kind, format string, args ...any) {
 	}
 }
 
-// exempt reports a violation that etcd's own behaviour explains. The manual lists each reason.
+// exempt reports a violation that etcd's own behaviour explains:
+//
+//   - An early expiry, if an etcd member stopped leading between 7 seconds before the renewal and the expiry. A replaced etcd
+//     leader can still renew and revoke leases.
+//   - The expiry of a renewed lease, if an etcd leader was paused or had a disk fault other than the 30 ms fsyncs of a batch
+//     episode. Renewals wait for its disk, while the lease timers keep running.
+//   - The same, if the stream goes to an etcd member whose database file is slow or stalled. It forwards no renewal while it
+//     commits its database.
+//   - A failed write that takes effect late, if it went through an etcd member, or an etcd member stopped leading meanwhile.
+//     etcd keeps proposals until it has a leader.
+//   - The same, if the member was partitioned from an etcd leader. That leader keeps its peer streams open, so TCP delivers the
+//     proposal when the partition ends.
 func exempt(kind, reason string) {
 	if name := fmt.Sprintf("exempt %s: %s", kind, reason); count(name) == 1 {
 		say("%s", name)

@@ -1,5 +1,24 @@
 // Checks random watchers against a model of the store's history, under load and faults. `cargo xtask watch-check` runs it
 // in network and process namespaces of its own. See docs/develop/testing.md.
+//
+// The model holds every event and previous value, and is itself checked against the acknowledged writes. The watchers have
+// overlapping ranges, old and future start revisions, filters, prev_kv and fragments. Some read slowly, reuse watch IDs, or
+// share a stream with 700 others. At the end, every watcher must catch up without a further request.
+//
+// The two members with faults have a memory limit of 64 MiB, so that bursts of large transactions overflow the inbox in which
+// events wait for delivery. A run without fragments or overflows fails as INCOMPLETE. No metric counts overflows. The summary
+// counts how often an up-to-date watcher with a nearly empty queue had to read history, and subtracts the installed snapshots,
+// which are the only other cause.
+//
+// etcd sends events and the confirmations of creations and cancellations from separate queues, so it passes only with
+// -upstream. That flag keeps a watcher from receiving the events of an earlier one with the same ID. It also counts these
+// cases as exempt, which retcd is never allowed:
+//
+//   - A progress notification before the older events of a new watcher.
+//   - A header revision ahead of events that are still to come.
+//   - Events without prev_kv, in the first response or after a request to cancel.
+//   - Events from before the revision in the confirmation.
+//   - A repeated cancellation after a compaction, when 512 or more watchers lag.
 package main
 
 import (

@@ -50,7 +50,7 @@ func violation(kind, format string, args ...any) {
 	}
 }
 
-// exempt returns whether to accept a known fault of upstream etcd, and counts it if so. The manual lists these faults.
+// exempt returns whether to accept a known fault of upstream etcd, and counts it if so. main.go lists these faults.
 func exempt(fault string) bool {
 	if *upstream {
 		count("exempt: " + fault)
