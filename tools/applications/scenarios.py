@@ -115,6 +115,4 @@ SCENARIOS = {scenario.name: scenario for scenario in [*COVERING_SET, SHORT]}
 LISTED_DIFFERENCES = {
     # Space recovery compacts history, and watchers that lag behind must list again.
     (events.FULL_QUOTA.name, Measure.ENDED_WATCHES),
-    # The clients behind HAProxy cannot replace their released connections, and back off.
-    (events.partition(seconds=20).name, Measure.RECOVERY),
 }

@@ -271,7 +271,8 @@ fn begin_to_serve(
     }
     if config.redirect_clients {
         let node = running.node.clone();
-        running.workers.spawn_on(0, move || isolation::watch(node));
+        let tls = security.for_health_checks();
+        running.workers.spawn_on(0, move || isolation::watch(node, tls));
     }
     let paths = vec![Path::new(&config.data_dir).join("member/snap/db"), config.wal_path()];
     let (node, measured) = (running.node.clone(), paths.clone());

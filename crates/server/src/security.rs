@@ -157,6 +157,20 @@ impl Security {
         }
     }
 
+    /// Returns the settings with which this member checks the health of the others at their client URLs.
+    ///
+    /// It does not verify them, because `--trusted-ca-file` names the CA of clients, which need not be that of servers.
+    /// A check sends no secret, and a forged answer only makes clients reconnect.
+    pub(crate) fn for_health_checks(&self) -> Settings {
+        Settings {
+            insecure_skip_verify: true,
+            trusted_ca_file: String::new(),
+            allowed_cns: Vec::new(),
+            allowed_hostnames: Vec::new(),
+            ..self.client.clone().unwrap_or_default()
+        }
+    }
+
     /// Logs warnings about the TLS files. Each is logged once, even if peers and clients use the same files.
     fn announce_notices(&self) {
         let peer = self.peer_acceptor.as_ref().map(|_| &self.peer);

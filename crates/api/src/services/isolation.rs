@@ -1,14 +1,17 @@
 //! Sends the clients of an isolated member to the other members.
 //!
 //! The server decides when a member is *isolated*: it has no leader and cannot reach a quorum, which may be serving
-//! without it. This module then does three things:
+//! without it. This module then refuses the calls that need a leader, before they are proposed, if the client is known
+//! to repeat them.
+//!
+//! An isolation is *confirmed* while another member reports that it is healthy. Only then does this module take
+//! anything from a client, because a client might get no working replacement in a cluster without a quorum:
 //!
 //! - It releases each connection that has needed a leader, so that a load balancer can choose another member.
-//! - It refuses the calls that need a leader, before they are proposed, if the client is known to repeat them.
-//! - It ends the renewal streams of those clients, and the watch streams that they can open again.
+//! - It ends the renewal streams of the known clients, and the watch streams that they can open again.
 //!
-//! The member cannot know whether a quorum exists, or whether a client has another endpoint. Every delay below is
-//! chosen so that a client with nowhere else to go keeps waiting for a quorum, and causes little work.
+//! The member never knows whether a client has another endpoint. Every delay below is chosen so that a client with
+//! nowhere else to go keeps waiting for a quorum, and causes little work.
 //!
 //! **Source**: the retry rules of etcd's `client/v3/{retry,retry_interceptor,watch,lease}.go`.
 
@@ -42,6 +45,13 @@ const MAX_STREAM_DELAY: Duration = Duration::from_secs(2);
 const DEADLINE_MARGIN: Duration = Duration::from_millis(50);
 const DEADLINE_DIVISOR: u32 = 16;
 
+/// A call with more time than this would run out of attempts before its deadline. Unless the isolation is confirmed, it
+/// waits for a leader as in etcd, and Go's client repeats it after the request timeout.
+const MAX_UNCONFIRMED_TIME_LEFT: Duration = Duration::from_secs(60);
+
+/// A client that keeps resuming its watches on this member for this long has no other.
+const WATCH_MOVE_PERIOD: Duration = Duration::from_secs(5);
+
 /// Each waiting call lengthens the delay of later ones by this much, which limits refusals to 2,000 per second.
 const DELAY_PER_WAITING_CALL: Duration = Duration::from_micros(500);
 
@@ -52,8 +62,10 @@ const RELEASES_PER_CLIENT: u32 = 5;
 #[doc(hidden)]
 #[derive(Debug, Default)]
 pub struct Isolation {
-    since: watch::Sender<Option<Instant>>,
-    /// Follows `since`. Every call reads it, because it needs no lock.
+    isolated: Phase,
+    /// Lies within `isolated`.
+    confirmed: Phase,
+    /// Follows `isolated`. Every call reads it, because it needs no lock.
     is_isolated: AtomicBool,
     waiting: AtomicU32,
     refused: AtomicU64,
@@ -62,9 +74,20 @@ pub struct Isolation {
 impl Isolation {
     /// Begins or ends an isolation.
     pub fn set(&self, is_isolated: bool) {
-        if self.is_isolated.swap(is_isolated, Relaxed) != is_isolated {
-            self.since.send_replace(is_isolated.then(Instant::now));
+        self.is_isolated.store(is_isolated, Relaxed);
+        self.isolated.set(is_isolated);
+        if !is_isolated {
+            self.confirmed.set(false);
         }
+    }
+
+    /// Records whether another member is healthy. This has no effect outside an isolation.
+    pub fn confirm(&self, is_another_healthy: bool) {
+        self.confirmed.set(is_another_healthy && self.is_isolated());
+    }
+
+    pub fn is_confirmed(&self) -> bool {
+        self.confirmed.age().is_some()
     }
 
     pub fn is_isolated(&self) -> bool {
@@ -81,26 +104,11 @@ impl Isolation {
         matches!(message, REASON | NOT_PROCESSED)
     }
 
-    /// Waits until the member is isolated, and returns since when.
-    async fn begun(&self) -> Instant {
-        let mut since = self.since.subscribe();
-        let since = *since.wait_for(Option::is_some).await.expect("`self` holds the sender");
-        since.expect("the isolation has begun")
-    }
-
-    async fn ended(&self) {
-        self.since.subscribe().wait_for(Option::is_none).await.expect("`self` holds the sender");
-    }
-
     /// Waits for `delay`, or longer under load, unless the isolation ends first.
     async fn pause(&self, delay: Duration) {
         let waiting = Waiting::begin(&self.waiting);
         let delay = delay.max(DELAY_PER_WAITING_CALL * waiting.earlier);
-        let _ = timeout(delay, self.ended()).await;
-    }
-
-    fn age(&self) -> Duration {
-        self.since.borrow().map_or(Duration::ZERO, |since| since.elapsed())
+        let _ = timeout(delay, self.isolated.ended()).await;
     }
 
     fn refuse(&self, message: &'static str) -> Status {
@@ -110,20 +118,47 @@ impl Isolation {
 
     /// Completes when a connection that is open now should be released.
     ///
-    /// Connections are released only in the first `period` of an isolation. If the whole cluster has lost its quorum, a
-    /// load balancer soon has no healthy member left, and a client could not replace its connection.
+    /// Connections are released only in the first `period` of a confirmation, because a client with one endpoint always
+    /// comes back.
     async fn release_is_due(&self, period: Duration) {
         let earliest = Instant::now() + period / RELEASES_PER_CLIENT;
         loop {
-            let since = self.begun().await;
+            let since = self.confirmed.begun().await;
             if earliest < since + period {
                 sleep_until(earliest).await;
-                if self.is_isolated() {
+                if self.is_confirmed() {
                     return;
                 }
             }
-            self.ended().await;
+            self.confirmed.ended().await;
         }
+    }
+}
+
+/// The time since which a condition has held, if it holds.
+#[derive(Debug, Default)]
+struct Phase(watch::Sender<Option<Instant>>);
+
+impl Phase {
+    fn set(&self, holds: bool) {
+        if self.age().is_some() != holds {
+            self.0.send_replace(holds.then(Instant::now));
+        }
+    }
+
+    fn age(&self) -> Option<Duration> {
+        self.0.borrow().map(|since| since.elapsed())
+    }
+
+    /// Waits until the condition holds, and returns since when.
+    async fn begun(&self) -> Instant {
+        let mut since = self.0.subscribe();
+        let since = *since.wait_for(Option::is_some).await.expect("`self` holds the sender");
+        since.expect("the phase has begun")
+    }
+
+    async fn ended(&self) {
+        self.0.subscribe().wait_for(Option::is_none).await.expect("`self` holds the sender");
     }
 }
 
@@ -194,7 +229,10 @@ impl Redirect {
     pub(super) async fn check<M: Member>(self, member: &M, context: &CallContext) -> Result<(), Status> {
         release_when_isolated(member, &self.connection);
         let Some(isolation) = isolation_for(member, context) else { return Ok(()) };
-        if !isolation.is_isolated() {
+        let Some(age) = isolation.isolated.age() else { return Ok(()) };
+
+        let time_left = context.deadline.map(|deadline| deadline - Instant::now());
+        if !isolation.is_confirmed() && time_left.is_none_or(|time| time > MAX_UNCONFIRMED_TIME_LEFT) {
             return Ok(());
         }
 
@@ -207,8 +245,7 @@ impl Redirect {
             Kind::Login => (MAX_STREAM_DELAY, NOT_PROCESSED),
             Kind::Other => (MAX_CALL_DELAY, NOT_PROCESSED),
         };
-        let time_left = context.deadline.map(|deadline| deadline - Instant::now());
-        isolation.pause(delay(isolation.age(), time_left, max_delay)).await;
+        isolation.pause(delay(age, time_left, max_delay)).await;
         Err(isolation.refuse(message))
     }
 }
@@ -231,7 +268,7 @@ fn isolation_for<'a, M: Member>(member: &'a M, context: &CallContext) -> Option<
     member.isolation().map(Arc::as_ref)
 }
 
-/// Records that a connection needs a leader, so that it is released if the member becomes isolated.
+/// Records that a connection needs a leader, so that it is released if an isolation is confirmed.
 pub(super) fn release_when_isolated<M: Member>(member: &M, connection: &ConnectionHandle) {
     let Some(isolation) = member.isolation().cloned() else { return };
     let period = member.config().election_timeout;
@@ -249,17 +286,26 @@ pub(super) async fn watch_should_move<M: Member>(member: &M, context: &CallConte
         if context.token().is_none_or(|token| access::is_token_ahead(member, token)) {
             return;
         }
-        member.isolation().expect("the member is isolated").ended().await;
+        member.isolation().expect("the member is isolated").isolated.ended().await;
     }
+}
+
+/// Returns whether the watchers that a client has resumed on this member should stay here.
+///
+/// While a client with one endpoint opens its stream again, it has no watcher. If the member caught up in that moment,
+/// and applied a compaction, the watch would end. A watch with a token moves only if its client has another member.
+pub(super) fn keeps_resumed_watchers<M: Member>(member: &M, context: &CallContext) -> bool {
+    let age = member.isolation().and_then(|isolation| isolation.confirmed.age());
+    context.token().is_none() && age.is_none_or(|age| age > WATCH_MOVE_PERIOD)
 }
 
 /// Completes when a watch or renewal stream should move to another member. End it with [`stream_status`].
 pub(super) async fn stream_should_move<M: Member>(member: &M, context: &CallContext) {
     let Some(isolation) = isolation_for(member, context) else { return std::future::pending().await };
     loop {
-        isolation.begun().await;
-        isolation.pause(delay(isolation.age(), None, MAX_STREAM_DELAY)).await;
-        if isolation.is_isolated() {
+        let since = isolation.confirmed.begun().await;
+        isolation.pause(delay(since.elapsed(), None, MAX_STREAM_DELAY)).await;
+        if isolation.is_confirmed() {
             return;
         }
     }
@@ -289,7 +335,7 @@ mod tests {
     fn a_client_with_one_endpoint_does_not_run_out_of_attempts() {
         for seconds in 1..=300 {
             let deadline = Duration::from_secs(seconds);
-            let percent = if seconds <= 60 { 100 } else { 93 };
+            let percent = if deadline <= MAX_UNCONFIRMED_TIME_LEFT { 100 } else { 93 };
             assert!(lifetime(Some(deadline)) >= deadline * percent / 100, "{deadline:?}");
         }
         assert!(lifetime(None) > Duration::from_secs(340));

@@ -76,6 +76,7 @@ pub async fn watch<M: Member>(
         checking: None,
         out,
         owner: None,
+        has_new_watcher: false,
     };
 
     let connection = responses.connection();
@@ -94,8 +95,9 @@ pub async fn watch<M: Member>(
                 return Err(Error::Stopped);
             }
             () = &mut should_move => {
+                let may_move = session.has_new_watcher || !isolation::keeps_resumed_watchers(member, context);
                 // The other members may have compacted any revision meanwhile.
-                if session.prepare_resume(i64::MAX, responses).await? {
+                if may_move && session.prepare_resume(i64::MAX, responses).await? {
                     return Err(isolation::stream_status(member).into());
                 }
                 should_move.set(isolation::watch_should_move(member, context));
@@ -118,6 +120,8 @@ struct Session<'a, M> {
     out: Outbox,
     /// The client and the user, once a watch has been created.
     owner: Option<WatchOwner>,
+    /// Whether a watcher was created that does not continue where this member would have left it.
+    has_new_watcher: bool,
 }
 
 /// A create request and its pending permission check.
@@ -235,6 +239,10 @@ impl<'a, M: Member> Session<'a, M> {
             let owner = WatchOwner::of_current_call(peer.address, peer.common_name.as_deref());
             self.stream.set_label(self.owner.insert(owner).0.clone());
         }
+
+        // Older Go clients resume at the revision of a progress notification, and newer ones after it.
+        let revision = self.member.store().current_revision();
+        self.has_new_watcher |= !(revision..=revision + 1).contains(&request.start_revision);
 
         let hold =
             match Hold::new(self.member.bounds(), Kind::Watcher, request.key.len() + request.range_end.len())

@@ -45,6 +45,12 @@ fn write(fixture: &Fixture, key: &'static str) {
     fixture.member.apply(pb::InternalRaftRequest { put: Some(put(key)), ..Default::default() }).unwrap();
 }
 
+/// Isolates the member while another one is healthy.
+fn isolate(fixture: &Fixture) {
+    fixture.member.isolation.set(true);
+    fixture.member.isolation.confirm(true);
+}
+
 /// An open stream.
 struct Stream {
     incoming: Incoming,
@@ -84,7 +90,7 @@ async fn rest(mut stream: Stream) -> (Vec<(i64, usize)>, (u32, String)) {
 #[tokio::test]
 async fn an_isolated_member_refuses_calls_that_need_a_leader_before_it_proposes_them() {
     let fixture = start();
-    fixture.member.isolation.set(true);
+    isolate(&fixture);
     let lock = proto::v3lockpb::LockRequest { name: "lock".into(), lease: 0 };
     let (put, linearizable, txn) = (put("key"), range(false), read_only_txn(false));
     let login = pb::AuthenticateRequest::default();
@@ -108,7 +114,7 @@ async fn an_isolated_member_refuses_calls_that_need_a_leader_before_it_proposes_
 #[tokio::test]
 async fn an_isolated_member_refuses_no_other_call() {
     let fixture = start();
-    fixture.member.isolation.set(true);
+    isolate(&fixture);
 
     assert_eq!(call(&fixture, from_go(path::RANGE), &range(true)).await.code(), 0);
     assert_eq!(call(&fixture, from_go(path::TXN), &read_only_txn(true)).await.code(), 0);
@@ -131,7 +137,7 @@ async fn only_connections_that_needed_a_leader_are_released() {
     assert_eq!(writer.unary(path::PUT, &put("key")).await.code(), 0);
     read(&reader).await.unwrap();
 
-    fixture.member.isolation.set(true);
+    isolate(&fixture);
     WAIT.until("one connection is closed", async || fixture.serving.connections() == 1).await;
 
     assert!(read(&writer).await.is_err());
@@ -149,7 +155,7 @@ async fn an_isolated_member_ends_the_streams_that_their_clients_resume() {
     write(&fixture, "busy");
     assert_eq!(unknown.incoming.next::<pb::WatchResponse>().await.unwrap().events.len(), 1);
 
-    fixture.member.isolation.set(true);
+    isolate(&fixture);
     let moved = (14, REASON.to_owned());
     assert_eq!(rest(quiet).await, (vec![(3, 0)], moved.clone()));
     assert!(renewals.incoming.next::<pb::LeaseKeepAliveResponse>().await.is_some());
@@ -164,6 +170,59 @@ async fn an_isolated_member_ends_the_streams_that_their_clients_resume() {
 
     write(&fixture, "busy");
     assert_eq!(unknown.incoming.next::<pb::WatchResponse>().await.unwrap().events.len(), 1);
+}
+
+/// Without a quorum, clients found no member behind their load balancer, or opened their streams on dead connections.
+#[tokio::test]
+async fn connections_and_streams_stay_unless_another_member_is_healthy() {
+    let fixture = start();
+    let writer = fixture.client().await;
+    assert_eq!(writer.unary(path::PUT, &put("other")).await.code(), 0);
+    let mut watching = watch(&fixture, from_go(path::WATCH), "key", 0).await;
+    let renewal = pb::LeaseKeepAliveRequest { id: 1 };
+    let _renewing = open(&fixture, from_go(path::LEASE_KEEP_ALIVE), &renewal).await;
+
+    // These refusals take longer than the move of a stream or a connection would.
+    fixture.member.isolation.set(true);
+    for _ in 0..5 {
+        assert_eq!(call(&fixture, from_go(path::PUT), &put("key")).await.text(), NOT_PROCESSED);
+    }
+
+    assert_eq!(fixture.member.isolation.refused(), 5);
+    assert_eq!(writer.unary(path::PUT, &put("key")).await.code(), 0);
+    assert_eq!(watching.incoming.next::<pb::WatchResponse>().await.unwrap().events.len(), 1);
+}
+
+#[tokio::test]
+async fn a_call_that_could_run_out_of_attempts_is_refused_only_if_another_member_is_healthy() {
+    let fixture = start();
+    fixture.member.isolation.set(true);
+
+    for (is_another_healthy, code) in [(false, 0), (true, 14)] {
+        fixture.member.isolation.confirm(is_another_healthy);
+        for head in [from_go(path::RANGE), from_go(path::RANGE).header("grpc-timeout", "2M")] {
+            let answer = fixture.client().await.call(head, vec![frame(&range(false))]).await;
+            assert_eq!(answer.code(), code);
+        }
+    }
+}
+
+/// A client with one endpoint kept losing its watcher, and could find its revision compacted when the cut ended.
+#[tokio::test]
+async fn a_watch_that_keeps_coming_back_stays_while_new_ones_move() {
+    let fixture = start();
+    isolate(&fixture);
+
+    let stays = async || {
+        let next = fixture.member.store().current_revision() + 1;
+        let mut resumed = watch(&fixture, from_go(path::WATCH), "key", next).await;
+        let new = watch(&fixture, from_go(path::WATCH), "key", 0).await;
+        assert_eq!(rest(new).await.1, (14, REASON.to_owned()));
+
+        write(&fixture, "key");
+        resumed.incoming.next::<pb::WatchResponse>().await.is_some()
+    };
+    WAIT.until("a resumed watch stays", stays).await;
 }
 
 #[tokio::test]
@@ -225,7 +284,7 @@ async fn a_watch_with_a_token_moves_only_if_its_client_has_reached_a_quorum() {
     let mut staying = watch(&fixture, from_go(path::WATCH).header("token", &token), "key", 0).await;
 
     *fixture.member.failure.lock() = Some(api::Error::Timeout);
-    fixture.member.isolation.set(true);
+    isolate(&fixture);
     let create = Some(pb::watch_request::RequestUnion::CreateRequest(pb::WatchCreateRequest::default()));
     let from_quorum = from_go(path::WATCH).header("token", "IssuedElsewhere.1000");
     let answer = call(&fixture, from_quorum, &pb::WatchRequest { request_union: create }).await;
@@ -240,7 +299,7 @@ async fn a_watch_with_a_token_moves_only_if_its_client_has_reached_a_quorum() {
 async fn a_refused_call_keeps_its_token_alive() {
     let fixture = start();
     let token = log_in(&fixture).await;
-    fixture.member.isolation.set(true);
+    isolate(&fixture);
 
     for _ in 0..2 {
         *fixture.member.now.lock() += Duration::from_secs(200);

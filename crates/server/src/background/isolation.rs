@@ -1,10 +1,19 @@
 //! Decides when this member is isolated, and sends its clients to the others (`--redirect-clients`).
 //!
 //! [`api::services::Isolation`] does the sending. This task sleeps while the member has a leader.
+//!
+//! On its peer connections, a member cannot tell its own cut from the silent loss of all other members. So it asks for
+//! `/health` at their client URLs, which is how clients and load balancers see them.
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use client::{Address, Encryption, Endpoint};
+use futures_util::StreamExt;
+use futures_util::future::join;
+use futures_util::stream::FuturesUnordered;
 use peer::Contact;
+use tokio::time::{sleep, timeout};
 
 use crate::log;
 use crate::node::Node;
@@ -13,28 +22,42 @@ use crate::node::Node;
 const ELECTION_TIMEOUTS: u32 = 2;
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-pub(crate) async fn watch(node: Node) {
-    let isolation = &node.parts().isolation;
-    let threshold = ELECTION_TIMEOUTS * node.parts().api.election_timeout;
+/// The pause between two rounds of health checks is a quarter of the time without a leader, up to this limit.
+const MAX_HEALTH_INTERVAL: Duration = Duration::from_secs(5);
+const MAX_HEALTH_BYTES: usize = 4096;
+
+/// `tls` has the settings for the health checks.
+pub(crate) async fn watch(node: Node, tls: tls::Settings) {
     let mut has_leader = node.progress().has_leader();
 
     while has_leader.wait_for(|has_leader| !has_leader).await.is_ok() {
-        let lost = Instant::now();
+        let without_leader = async {
+            let lost = Instant::now();
+            sleep(ELECTION_TIMEOUTS * node.parts().api.election_timeout).await;
+            join(follow_contacts(&node), follow_health(&node, &tls, lost)).await
+        };
 
         // Any change ends this round, because it means that there was a leader.
-        while tokio::time::timeout(POLL_INTERVAL, has_leader.changed()).await.is_err() {
-            let is_isolated = lost.elapsed() >= threshold && others_may_have_quorum(&node);
-            announce(&node, is_isolated);
-            isolation.set(is_isolated);
+        tokio::select! {
+            biased;
+            _ = has_leader.changed() => {}
+            _ = without_leader => {}
         }
-
-        announce(&node, false);
-        isolation.set(false);
+        set_isolated(&node, false);
     }
 }
 
-fn announce(node: &Node, is_isolated: bool) {
-    match (node.parts().isolation.is_isolated(), is_isolated) {
+/// Keeps deciding whether the member is isolated.
+async fn follow_contacts(node: &Node) {
+    loop {
+        set_isolated(node, others_may_have_quorum(node));
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+fn set_isolated(node: &Node, is_isolated: bool) {
+    let isolation = &node.parts().isolation;
+    match (isolation.is_isolated(), is_isolated) {
         (false, true) => log::warn!(
             "this member has no leader and cannot reach a quorum; sending its clients to the other members",
             "local-member-id" => node.id()
@@ -44,6 +67,58 @@ fn announce(node: &Node, is_isolated: bool) {
         }
         _ => {}
     }
+    isolation.set(is_isolated);
+}
+
+/// Keeps deciding whether the isolation is confirmed. The leader has been missing since `lost`.
+async fn follow_health(node: &Node, tls: &tls::Settings, lost: Instant) {
+    let isolation = &node.parts().isolation;
+    // The listeners use the same files, and report their problems.
+    let connector = tls::Connector::new(tls, &["http/1.1"], Arc::new(|_| {})).ok();
+
+    loop {
+        if !isolation.is_isolated() {
+            sleep(POLL_INTERVAL).await;
+            continue;
+        }
+
+        let was_confirmed = isolation.is_confirmed();
+        isolation.confirm(is_another_healthy(node, connector.as_ref()).await);
+        if isolation.is_confirmed() && !was_confirmed {
+            log::info!(
+                "another member is healthy; moving connections, watches and lease renewals too",
+                "local-member-id" => node.id()
+            );
+        }
+        sleep(MAX_HEALTH_INTERVAL.min(lost.elapsed() / 4)).await;
+    }
+}
+
+async fn is_another_healthy(node: &Node, connector: Option<&tls::Connector>) -> bool {
+    let checks: FuturesUnordered<_> = {
+        let cluster = node.shared().cluster();
+        let others = cluster.voters().filter(|voter| voter.id != node.id());
+        let urls = others.flat_map(|voter| &voter.attributes.client_urls);
+        urls.map(|url| check_health(Endpoint::parse(url), connector)).collect()
+    };
+
+    let any_healthy = checks.any(async |is_healthy| is_healthy == Some(true));
+    timeout(node.parts().api.election_timeout, any_healthy).await.unwrap_or(false)
+}
+
+/// Returns whether a member says that it is healthy, or `None` if it does not answer.
+async fn check_health(endpoint: Endpoint, connector: Option<&tls::Connector>) -> Option<bool> {
+    let Address::Tcp(address) = &endpoint.address else { return None };
+    let socket = client::dial(address).await.ok()?;
+
+    let response = if endpoint.encryption == Encryption::Always {
+        let stream = connector?.connect(socket, &endpoint.server_name).await.ok()?;
+        client::http1::get(stream, &endpoint.authority, "/health", MAX_HEALTH_BYTES).await
+    } else {
+        client::http1::get(socket, &endpoint.authority, "/health", MAX_HEALTH_BYTES).await
+    };
+    let report: serde_json::Value = serde_json::from_slice(response.ok()?.body()).ok()?;
+    Some(report["health"] == "true")
 }
 
 fn others_may_have_quorum(node: &Node) -> bool {

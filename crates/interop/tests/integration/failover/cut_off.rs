@@ -8,13 +8,17 @@ use anyhow::{Context, ensure};
 use client::{Client, Options};
 use interop::block_on;
 use interop::cluster::{Cluster, WAIT_TIMEOUT, eventually, write_key};
-use interop::member::Member;
+use interop::member::{Member, free_port};
 use interop::programs::subject;
 use interop::proxy::Net;
 use proto::etcdserverpb as pb;
 
 const REDIRECTING: &str = "retcd_redirecting_clients";
 const REDIRECTED: &str = "retcd_redirected_calls_total";
+
+fn has_found_a_healthy_member(member: &Member) -> anyhow::Result<bool> {
+    Ok(std::fs::read_to_string(member.log_file())?.contains("another member is healthy"))
+}
 
 fn wait_for(member: &Member, metric: &str, value: f64) -> anyhow::Result<()> {
     eventually(&format!("{metric} is {value}"), || Ok(member.metric(metric)? == value))
@@ -67,6 +71,48 @@ fn writes_and_watches_move_and_no_write_is_applied_twice() -> anyhow::Result<()>
     wait_for(&cluster.members[leader], REDIRECTING, 0.0)?;
     let log = std::fs::read_to_string(cluster.members[leader].log_file())?;
     ensure!(log.contains("sending its clients to the other members"));
+    Ok(())
+}
+
+#[test]
+fn a_healthy_member_is_found_over_tls() -> anyhow::Result<()> {
+    let net = Net::start(1)?;
+    let cluster = Cluster::start_with(&[&subject(); 3], &["--auto-tls"], |number, member| {
+        let secure = format!("https://127.0.0.1:{}", free_port()?);
+        let both = format!("{},{secure}", member.client_url());
+        member.add_args(&["--listen-client-urls", &both, "--advertise-client-urls", &secure]);
+        member.go_behind(&net, number)
+    })?;
+
+    net.split(&[0], &[1, 2]);
+    eventually("a healthy member is found", || has_found_a_healthy_member(&cluster.members[0]))
+}
+
+/// One of the other members is silent, and one answers that it has no leader.
+#[test]
+fn nothing_moves_without_a_quorum() -> anyhow::Result<()> {
+    let net = Net::start(1)?;
+    let cluster = Cluster::start_behind(&net, &[&subject(); 3], &[])?;
+    let member = &cluster.members[0];
+    cluster.members[1].pause()?;
+    net.split(&[0], &[1, 2]);
+    wait_for(member, REDIRECTING, 1.0)?;
+
+    block_on(async {
+        let client = Client::connect(Options::new([member.client_url()])).await?;
+        let request = pb::WatchCreateRequest { key: "key".into(), ..Default::default() };
+        let watcher = client.watcher(false);
+        let mut watch = watcher.watch_and_notify(request);
+        ensure!(watch.next().await.context("the watch has ended")??.created);
+
+        // Without a deadline, the read is not refused. It waits for several rounds of health checks.
+        let read =
+            tokio::time::timeout(Duration::from_secs(3), client.without_timeout().kv().get("key")).await;
+        ensure!(read.is_err());
+        anyhow::Ok(())
+    })?;
+
+    ensure!(member.metric(REDIRECTED)? == 0.0 && !has_found_a_healthy_member(member)?);
     Ok(())
 }
 
