@@ -216,8 +216,11 @@ async fn a_watch_that_keeps_coming_back_stays_while_new_ones_move() {
     let stays = async || {
         let next = fixture.member.store().current_revision() + 1;
         let mut resumed = watch(&fixture, from_go(path::WATCH), "key", next).await;
-        let new = watch(&fixture, from_go(path::WATCH), "key", 0).await;
-        assert_eq!(rest(new).await.1, (14, REASON.to_owned()));
+        // Each of these moves takes as long as that of `resumed` would.
+        for _ in 0..3 {
+            let new = watch(&fixture, from_go(path::WATCH), "key", 0).await;
+            assert_eq!(rest(new).await.1, (14, REASON.to_owned()));
+        }
 
         write(&fixture, "key");
         resumed.incoming.next::<pb::WatchResponse>().await.is_some()
