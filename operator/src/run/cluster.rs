@@ -157,6 +157,7 @@ impl<'a> Reconcile<'a> {
             if let Err(failed) = context.record_origins().await {
                 note(Missing::Problem(refused("Recording the namespace of the members", &failed)))?;
             }
+            context.record_pod_settings().await;
 
             let pods =
                 replacements(&seen.world, &next, status::reason(&cluster, "Degraded").unwrap_or_default());

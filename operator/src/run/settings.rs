@@ -7,6 +7,7 @@ use kube::ResourceExt as _;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
+use super::act::StepContext;
 use crate::api::{EtcdMember, Settings, names};
 use crate::plan::settings::Rejection;
 
@@ -43,6 +44,23 @@ pub fn of_member(record: &EtcdMember) -> Option<Arc<Settings>> {
 
 pub fn of_pod(pod: &Pod) -> Option<Arc<Settings>> {
     decode(pod.annotations().get(names::SETTINGS)?)
+}
+
+impl StepContext<'_> {
+    /// Annotates the pods of operators up to 0.7.0 with their settings. A fingerprint identifies those only until the
+    /// spec or the trusted CAs change.
+    pub async fn record_pod_settings(&self) {
+        for pod in self.objects.pods.iter().filter(|pod| !pod.annotations().contains_key(names::SETTINGS)) {
+            let name = pod.name_any();
+            let observed = self.seen.world.member(&name).and_then(|member| member.pod.as_ref());
+            let Some(settings) = observed.and_then(|pod| pod.settings.as_ref()) else { continue };
+
+            let annotations = json!({names::SETTINGS: encode(settings)});
+            let metadata = json!({"resourceVersion": pod.resource_version(), "annotations": annotations});
+            // If this fails, the next reconcile tries again.
+            let _ = self.patch::<Pod>(&name, json!({"metadata": metadata})).await;
+        }
+    }
 }
 
 pub fn rejection(pod: &Pod) -> Option<Rejection> {

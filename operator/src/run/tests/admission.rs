@@ -108,9 +108,25 @@ async fn the_pod_of_an_earlier_operator_stays_and_counts_as_moved() {
     let before = pod(&server);
     assert!(reconcile_once(&server).await);
 
-    assert_eq!(pod(&server), before);
+    let after = pod(&server);
+    assert_eq!(after["metadata"]["uid"], before["metadata"]["uid"]);
+    assert_eq!(after["metadata"]["annotations"]["retcd.io/settings"], POD_SETTINGS);
     let (reason, message) = condition(&server, "Stalled");
     assert!(reason == "Crashing" && message.contains("exited with code 137"), "{reason}: {message}");
+}
+
+/// The correction used to make the pod's settings unknown, so that the member no longer counted as moved.
+#[tokio::test(start_paused = true)]
+async fn a_corrected_spec_reaches_the_waiting_pod_of_an_earlier_operator() {
+    let server = changed(json!({})).await;
+    let metadata = json!({"annotations": {"retcd.io/settings": null}});
+    let status = json!({"phase": "Pending", "containerStatuses": null});
+    server.change("pods", "demo-1", &json!({"metadata": metadata, "status": status}));
+    assert!(reconcile_once(&server).await);
+
+    server.change("etcdclusters", "demo", &json!({"spec": {"flags": {"log-level": "new"}}}));
+    assert!(reconcile_once(&server).await);
+    assert!(pod(&server)["spec"].to_string().contains("--log-level=new"));
 }
 
 #[tokio::test(start_paused = true)]
