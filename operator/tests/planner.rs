@@ -737,6 +737,7 @@ fn the_cluster_converges_under_random_faults() {
         }
         sim.archive_works = true;
         sim.size = sim.size.max(1);
+        sim.replace_emptied_members();
         settle(&mut sim);
     }
 }

@@ -11,7 +11,6 @@ use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 /// includes what LimitRanges and webhooks add to a pod.
 #[derive(Debug)]
 pub struct Excess<'a> {
-    quota: &'a str,
     requested: BTreeMap<&'a str, i128>,
     used: BTreeMap<&'a str, i128>,
     limited: BTreeMap<&'a str, i128>,
@@ -19,19 +18,15 @@ pub struct Excess<'a> {
 
 impl<'a> Excess<'a> {
     pub fn parse(message: &'a str) -> Option<Self> {
+        let (_, figures) = message.split_once("exceeded quota: ")?;
         let word =
-            |label: &str| Some(message.split_once(label)?.1.split(' ').next()?.trim_end_matches([',', '.']));
+            |label: &str| Some(figures.split_once(label)?.1.split(' ').next()?.trim_end_matches([',', '.']));
         let list = |label: &str| -> Option<BTreeMap<&'a str, i128>> {
             let entries = word(label)?.split(',').map(|entry| entry.split_once('='));
             entries.map(|entry| entry.and_then(|(resource, text)| Some((resource, amount(text)?)))).collect()
         };
 
-        Some(Self {
-            quota: word("exceeded quota: ")?,
-            requested: list("requested: ")?,
-            used: list("used: ")?,
-            limited: list("limited: ")?,
-        })
+        Some(Self { requested: list("requested: ")?, used: list("used: ")?, limited: list("limited: ")? })
     }
 
     /// Returns whether the request fits once the given amount of each resource is free.
@@ -45,12 +40,6 @@ impl<'a> Excess<'a> {
             // A quota with a scope may not count these pods.
             freed <= *used && used - freed + requested <= *limit
         })
-    }
-
-    /// Returns whether this is the same quota as in `earlier`, and one of the limits exceeded then has changed.
-    pub fn has_changed_since(&self, earlier: &Excess<'_>) -> bool {
-        self.quota == earlier.quota
-            && earlier.limited.iter().any(|(resource, limit)| self.limited.get(*resource) != Some(limit))
     }
 }
 

@@ -2,12 +2,12 @@
 //!
 //! - A restart, a restore and a promotion wait until the new pod has passed a dry run.
 //! - If a pod is rejected all the same, its member returns with its own settings. That pod records the rejection, so
-//!   that the member still counts as moved.
+//!   that `rollout` treats it like any moved member that does not come up.
 
 use super::report::Problem;
 use super::step::{Change, Next, Step, Why, doing};
 use super::world::{Member, Source, World};
-use super::{Constraints, Decision, pods, rollout, safety};
+use super::{Constraints, Decision, pods, rollout, safety, settings};
 use crate::objects::resource_quota::Excess;
 
 pub(crate) const QUOTA_EXCEEDED: &str = "QuotaExceeded";
@@ -54,7 +54,9 @@ pub fn replacements(world: &World, next: &Next, degraded: &str) -> Vec<Replaceme
 
     let awaits_restart = |member: &&Member| {
         let is_replaceable = member.created_pod().is_some() && !member.is_stopping() && !member.alone;
-        is_replaceable && pods::needs_pod(world, member) && rollout::needs_restart(world, member)
+        let lacks_spec =
+            rollout::needs_restart(world, member) || settings::rejection(world, member).is_some();
+        is_replaceable && pods::needs_pod(world, member) && lacks_spec
     };
     let restarts = world
         .current()
@@ -77,51 +79,29 @@ fn successor(world: &World) -> Option<&Member> {
 
 impl Constraints {
     /// Adds the result of a dry run. `freed` returns how many thousandths of a quota's resource the stopped pods hold.
-    ///
-    /// Returns whether the result ends the member's recorded rejection, which the caller must then remove from the pod.
-    pub fn add_dry_run(
-        &mut self,
-        name: &str,
-        result: Result<(), Problem>,
-        freed: impl Fn(&str) -> i128,
-    ) -> bool {
-        let recorded = self.recorded_rejections.get(name);
-        let recorded_reason = recorded.map(|message| reason_of(message));
+    pub fn add_dry_run(&mut self, name: &str, result: Result<(), Problem>, freed: impl Fn(&str) -> i128) {
+        let Err(problem) = result else { return };
 
-        let ends_record = match &result {
-            Ok(()) => recorded_reason == Some(QUOTA_EXCEEDED),
-            Err(problem) => {
-                match Excess::parse(&problem.message).filter(|excess| excess.fits_after(&freed)) {
-                    // The quota is full only until the stopped pods are gone. The API server names just one quota, so
-                    // another may still reject the pod.
-                    Some(excess) => recorded
-                        .and_then(|message| Excess::parse(message))
-                        .is_some_and(|earlier| excess.has_changed_since(&earlier)),
-                    None => {
-                        self.failed_dry_runs.insert(name.to_owned(), problem.clone());
-                        // Dry runs show this rejection, so they will also show its end.
-                        recorded_reason == Some(REJECTED) && problem.reason == REJECTED
-                    }
-                }
-            }
-        };
-
-        if ends_record {
-            self.recorded_rejections.remove(name);
+        // A quota may be full only until the stopped pods are gone.
+        if !Excess::parse(&problem.message).is_some_and(|excess| excess.fits_after(freed)) {
+            self.failed_dry_runs.insert(name.to_owned(), problem);
         }
-        ends_record
     }
+}
+
+/// Returns whether a passed dry run disproves a member's recorded rejection. A policy may treat dry runs differently,
+/// but a quota does not.
+pub fn ends_rejection(world: &World, name: &str) -> bool {
+    let rejection = world.member(name).and_then(|member| settings::rejection(world, member));
+    rejection.is_some_and(|rejection| reason_of(&rejection.message) == QUOTA_EXCEEDED)
 }
 
 /// Returns whether a member must keep its pod, because it might not get another.
 pub(super) fn holds_restart(world: &World, constraints: &Constraints, member: &Member) -> bool {
-    // A member that has returned to its own settings has been moved, and has not served with the spec.
-    let awaits_moved = !constraints.recorded_rejections.is_empty();
     // A rejected pod waits to take the part of a quota that a stop would free. A pod that cannot start is no loss.
     let could_lose_share = !constraints.failures.pods.is_empty() && !member.has_useless_pod();
 
-    let is_at_risk =
-        constraints.failed_dry_runs.contains_key(&member.name) || awaits_moved || could_lose_share;
+    let is_at_risk = constraints.failed_dry_runs.contains_key(&member.name) || could_lose_share;
     is_at_risk && !safety::is_allowed(world, &member.name)
 }
 
@@ -142,9 +122,9 @@ pub(super) fn check_switch(constraints: &Constraints, decision: Decision) -> Dec
 
 /// Returns why members are not stopped.
 pub(super) fn problem(world: &World, constraints: &Constraints) -> Option<Problem> {
-    let Some((name, message)) = constraints.recorded_rejections.first_key_value() else {
-        return constraints.failed_dry_runs.values().next().cloned();
-    };
+    let recorded =
+        world.current().find_map(|member| Some((&member.name, &settings::rejection(world, member)?.message)));
+    let Some((name, message)) = recorded else { return constraints.failed_dry_runs.values().next().cloned() };
 
     Some(Problem {
         reason: reason_of(message),

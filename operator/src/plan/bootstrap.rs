@@ -4,7 +4,7 @@ use super::step::{Change, Note, Step, Why, doing};
 use super::world::{
     Member, PodFailure, PodFailureKind, PodState, RestoreRequest, Run, Source, Volume, World,
 };
-use super::{Constraints, Decision, adoption, last_copy, old_members, versions};
+use super::{Constraints, Decision, adoption, last_copy, old_members, pods, versions};
 use crate::api::Start;
 
 /// The placeholder restore ID of a member that bootstraps a cluster from `spec.restore`. Other restores are identified
@@ -67,11 +67,7 @@ pub fn record_observations(world: &World) -> Option<Decision> {
     if let Some(step) = world.current().find_map(new_voter) {
         return say(step);
     }
-    let serves = |member: &Member| {
-        let has_them =
-            member.pod.as_ref().is_some_and(|pod| Some(&pod.template) == world.wanted.template.as_ref());
-        has_them && world.peer(member).is_some_and(|peer| peer.serves)
-    };
+    let serves = |member| world.is_updated(member) && world.peer(member).is_some_and(|peer| peer.serves);
     let is_noted = world.noted.release.is_none() || world.noted.template == world.wanted.template;
     if !is_noted && world.current().any(serves) {
         return say(Step::Note(Note::Served));
@@ -133,7 +129,7 @@ pub fn answer(world: &World, constraints: &Constraints) -> Option<Decision> {
         }
         Source::Archive => end(Err(final_failure(world, id)?)),
         Source::Member { name, .. } => match world.member(name).filter(|member| member.has_data()) {
-            None if world.member(name).is_some_and(|member| member.voted && matches!(member.volume, Volume::Here { .. })) => {
+            None if world.member(name).is_some_and(|member| member.voted && member.has_volume()) => {
                 end(Err(format!(
                     "{name} cannot be promoted, because it is damaged or is being removed. Next: keep its PVC, whose files may \
                      be salvaged, and promote another member or restore a backup"
@@ -217,35 +213,28 @@ pub fn restore(world: &World) -> Option<Decision> {
     };
     let name = member.name.clone();
     let say = |step, text: &str| Some(Decision::Do(step, doing(Why::Restoring, format!("{name}: {text}"))));
+    let leave = Step::ChangeMember { name: name.clone(), change: Change::Leave };
     if member.restore.as_deref() != open {
-        let change = Change::Leave;
         return say(
-            Step::ChangeMember { name: name.clone(), change },
+            leave,
             "discarding the partly restored member, because its restore is no longer requested",
         );
     }
     // The restore pod found data from an earlier pod on the volume. That data may be incomplete or from another
     // recovery target, so start again with a new member and volume.
     if member.pod_failure().is_some_and(|failure| failure.kind == PodFailureKind::Data) {
-        let change = Change::Leave;
-        return say(
-            Step::ChangeMember { name: name.clone(), change },
-            "restarting the restore on a new volume",
-        );
+        return say(leave, "restarting the restore on a new volume");
     }
     if let Some(pod) = &member.pod {
-        let is_other = pod.run != Run::Restore || !matches!(member.volume, Volume::Here { .. });
+        let is_other = pod.run != Run::Restore || !member.has_volume();
         // Re-create a failing pod when its settings change, so that a correction takes effect.
         let is_failing = matches!(pod.state, PodState::Down(_));
         // `spec.restore` can be edited during the download, so a finished pod may have restored another target.
         let may_have_other_target =
             open == Some(BIRTH) && matches!(pod.state, PodState::Ended { trouble: None, .. });
         let is_outdated = (is_failing || may_have_other_target) && pod.template != world.wanted.filler;
-        if (is_other || is_outdated) && !matches!(pod.state, PodState::Leaving { .. }) {
-            return say(
-                Step::DeletePod { name: name.clone(), uid: pod.uid.clone() },
-                "re-creating the pod with new settings",
-            );
+        if (is_other || is_outdated) && !member.is_stopping() {
+            return say(pods::delete(member, pod), "re-creating the pod with new settings");
         }
     }
     if open == Some(BIRTH) && has_found_nothing(world, member) {
@@ -270,9 +259,7 @@ pub fn restore(world: &World) -> Option<Decision> {
             PodState::Ended { trouble: None, .. } => {
                 say(Step::ChangeMember { name: name.clone(), change: Change::Filled }, "the data is restored")
             }
-            PodState::Ended { rested: true, .. } => {
-                say(Step::DeletePod { name: name.clone(), uid: pod.uid.clone() }, "retrying the restore")
-            }
+            PodState::Ended { rested: true, .. } => say(pods::delete(member, pod), "retrying the restore"),
             _ => {
                 let text = member.pod_failure().map_or("downloading the data", |failure| &failure.text);
                 Some(Decision::Background(doing(Why::Restoring, format!("{name}: {text}"))))

@@ -16,8 +16,6 @@ pub struct Constraints {
     pub failures: Failures,
     /// The replacement pods that have failed their dry run.
     pub failed_dry_runs: BTreeMap<String, Problem>,
-    /// The members that run with earlier settings, and why the current ones were rejected.
-    pub recorded_rejections: BTreeMap<String, String>,
     /// The members whose data belongs to another namespace, and that namespace.
     pub origins: BTreeMap<String, String>,
 }
@@ -55,17 +53,7 @@ impl Failures {
 impl Constraints {
     /// Returns the constraints that follow from the cluster's objects, before any step or dry run has failed.
     pub fn new(world: &World, origins: &Origins) -> Self {
-        let recorded_rejections = world.current().filter_map(|member| {
-            let rejection = member.pod.as_ref()?.rejection.as_ref()?;
-            let is_current = Some(&rejection.template) == world.wanted.template.as_ref();
-            is_current.then(|| (member.name.clone(), rejection.message.clone()))
-        });
-
-        Self {
-            recorded_rejections: recorded_rejections.collect(),
-            origins: origins.foreign(world),
-            ..Self::default()
-        }
+        Self { origins: origins.foreign(world), ..Self::default() }
     }
 
     /// If a moved member returns to its own settings, because the spec was rejected, returns the rejection to record.

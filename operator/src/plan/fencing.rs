@@ -40,14 +40,12 @@ fn stop_member(world: &World, member: &Member) -> Option<Decision> {
 
 /// Returns why a fenced member is left running.
 pub(super) fn obstacle(world: &World, member: &Member) -> Option<String> {
-    let runs = matches!(member.pod.as_ref()?.state, PodState::Running { .. }) || member.answer.is_some();
-
     match world.peer(member) {
         _ if safety::is_allowed(world, &member.name) => None,
         _ if matches!(member.volume, Volume::Leaving { .. }) => {
             Some("its PVC is terminating, and would be deleted with its pod".to_owned())
         }
-        _ if !runs || world.is_without_quorum() || world.was_removed(member) => None,
+        _ if !member.runs() || world.is_without_quorum() || world.was_removed(member) => None,
         // A member that is not ready may still vote.
         Some(peer) => safety::stop_obstacle(world, peer, Action::Stop),
         None => Some("the operator cannot examine the members".to_owned()),

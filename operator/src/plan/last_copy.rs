@@ -3,7 +3,7 @@
 
 use super::safety;
 use super::step::Step;
-use super::world::{Member, PodState, Volume, World};
+use super::world::{Member, Volume, World};
 use crate::api::{Start, names};
 
 /// Checks a step that any rule has chosen.
@@ -43,8 +43,7 @@ fn has_lasting_newest_data(world: &World) -> bool {
 
 fn obstacle(world: &World, member: &Member) -> Option<String> {
     let pod = member.pod.as_ref()?;
-    let holds_volume =
-        matches!(member.volume, Volume::Leaving { .. }) && !matches!(pod.state, PodState::Leaving { .. });
+    let holds_volume = matches!(member.volume, Volume::Leaving { .. }) && !member.is_stopping();
     // A restored member serves before it is recorded as a voter.
     let has_served = member.voted || (member.start == Start::Restore && !pod.run.is_job());
 

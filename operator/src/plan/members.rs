@@ -6,7 +6,7 @@ use doctor::state::Quarantine;
 
 use super::step::{Change, Doing, Step, Why, doing};
 use super::world::{Member, Peer, Pod, PodState, Roster, Run, Volume, World};
-use super::{Decision, adoption, safety};
+use super::{Decision, adoption, pods, safety};
 use crate::api::Start;
 
 /// How long a quarantined member has to begin a repair that succeeds.
@@ -43,16 +43,13 @@ fn remove_leaving(world: &World, member: &Member) -> Option<Decision> {
     if member.begun && member.epoch <= world.epoch() && !world.was_removed(member) {
         return None;
     }
-    let uid = |uid: &String| (name.clone(), uid.clone());
+
     match (member.created_pod(), &member.volume) {
-        (Some(pod), _) if matches!(pod.state, PodState::Leaving { .. }) => wait("is stopping"),
+        (Some(_), _) if member.is_stopping() => wait("is stopping"),
         (Some(_), Volume::Leaving { .. }) if member.voted && !safety::has_serving_voter(world) => {
             wait("keeps its pod until another voter serves")
         }
-        (Some(pod), _) => {
-            let (name, uid) = uid(&pod.uid);
-            say(Step::DeletePod { name, uid })
-        }
+        (Some(pod), _) => say(pods::delete(member, pod)),
         (None, Volume::Leaving { .. }) => wait("is waiting for its PVC to be deleted"),
         (None, Volume::Here { .. } | Volume::Other { .. }) if world.is_fenced(member) => wait("is fenced"),
         (None, Volume::Here { .. } | Volume::Other { .. })
@@ -60,9 +57,8 @@ fn remove_leaving(world: &World, member: &Member) -> Option<Decision> {
         {
             wait("keeps its PVC until the voters serve from lasting volumes")
         }
-        (None, Volume::Here { uid: volume, .. } | Volume::Other { uid: volume }) => {
-            let (name, uid) = uid(volume);
-            say(Step::DeleteVolume { name, uid })
+        (None, Volume::Here { uid, .. } | Volume::Other { uid }) => {
+            say(Step::DeleteVolume { name: name.clone(), uid: uid.clone() })
         }
         (None, Volume::None) => say(Step::DeleteMember { name: name.clone() }),
     }
@@ -173,9 +169,7 @@ pub fn replace_lost(world: &World) -> Option<Decision> {
     let roster = world.roster.as_ref()?;
     // Find a member that a user has removed from the member list by hand and whose PVC is gone too. Mark it as leaving,
     // so that its remaining objects are deleted.
-    let is_finished = |member: &&Member| {
-        world.was_removed(member) && !member.leaving && !matches!(member.volume, Volume::Here { .. })
-    };
+    let is_finished = |member: &&Member| world.was_removed(member) && !member.leaving && !member.has_volume();
     if let Some(member) = world.current().find(is_finished) {
         let step = Step::ChangeMember { name: member.name.clone(), change: Change::Leave };
         return Some(Decision::Do(step, doing(Why::Shrinking, format!("{} was removed", member.name))));
@@ -198,7 +192,7 @@ fn is_beyond_repair(world: &World, member: &Member) -> bool {
     let health = world.state_of(member).and_then(|state| state.health());
     let is_damaged =
         health.is_some_and(|health| health.quarantine() == Quarantine::Damage && !health.is_repairing);
-    is_damaged && member.absence >= Some(REPAIR_TIMEOUT)
+    is_damaged && !member.tries_settings() && member.absence >= Some(REPAIR_TIMEOUT)
 }
 
 /// Returns the maximum number of members: the desired size, plus one while a serving member is being replaced.
@@ -277,8 +271,8 @@ fn replace_first_pod(world: &World, learner: &Peer) -> Option<Decision> {
     let step = match member.run() {
         Run::First if !learner.serves || !has_data => return None,
         Run::First => Step::ChangeMember { name, change: Change::Joined },
-        _ if matches!(pod.state, PodState::Leaving { .. }) => return None,
-        _ => Step::DeletePod { name, uid: pod.uid.clone() },
+        _ if member.is_stopping() => return None,
+        _ => pods::delete(member, pod),
     };
     Some(Decision::Do(step, doing(Why::Growing, format!("{} has joined", member.name))))
 }

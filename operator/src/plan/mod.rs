@@ -110,6 +110,7 @@ fn apply_rules(world: &World, constraints: &Constraints) -> Next {
         &|world| pods::create_missing(world, constraints),
         &settings::record,
         &|world| rollout::repair(world, constraints),
+        &rollout::take_back,
         &|world| pods::replace_finished(world, constraints),
         &|world| copies::hold(world, constraints),
         &pods::replace_first_pod,

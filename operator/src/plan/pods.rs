@@ -23,31 +23,25 @@ pub fn hibernate(world: &World) -> Option<Decision> {
 
     let leader = world.roster.as_ref().map_or(0, |roster| roster.leader);
     let leads = |member: &Member| world.peer(member).is_some_and(|peer| peer.id == leader);
-    let mut running: Vec<_> = world
-        .members
-        .iter()
-        .filter_map(|member| Some((member, member.pod.as_ref()?)))
-        .filter(|(_, pod)| !matches!(pod.state, PodState::Leaving { .. }))
-        .collect();
-    running.sort_by_key(|(member, _)| leads(member));
-    Some(match running.first() {
-        Some((member, pod)) => {
-            Decision::Do(delete(member, pod), doing(Why::Hibernated, format!("stopping {}", member.name)))
-        }
-        None => {
-            let stopping: Vec<_> = world.members.iter().filter(|member| member.pod.is_some()).collect();
-            Decision::Hold(match problems::awaited_stops(&stopping) {
-                Some(text) => doing(Why::Waiting, text),
-                None => doing(Why::Hibernated, "all members are stopped, their volumes are kept"),
-            })
-        }
-    })
+    let with_pod = Vec::from_iter(world.members.iter().filter(|member| member.pod.is_some()));
+    if let Some(member) =
+        with_pod.iter().filter(|member| !member.is_stopping()).min_by_key(|member| leads(member))
+    {
+        let stop = delete(member, member.pod.as_ref()?);
+        return Some(Decision::Do(stop, doing(Why::Hibernated, format!("stopping {}", member.name))));
+    }
+
+    Some(Decision::Hold(match problems::awaited_stops(&with_pod) {
+        Some(text) => doing(Why::Waiting, text),
+        None => doing(Why::Hibernated, "all members are stopped, their volumes are kept"),
+    }))
 }
 
 /// Returns whether a member of the current epoch should run. A voter that is being removed should, because the quorum
-/// may depend on it until it is out of the member list.
+/// may depend on it until it is out of the member list. One that reports damage should, until a quorum can replace it.
 pub(super) fn needs_pod(world: &World, member: &Member) -> bool {
-    let is_gone = member.is_lost() || (member.leaving && !member.voted) || world.was_removed(member);
+    let is_given_up = !member.has_volume() || (member.is_lost() && !world.is_without_quorum());
+    let is_gone = is_given_up || (member.leaving && !member.voted) || world.was_removed(member);
     member.begun && !is_gone && !world.is_fenced(member)
 }
 
@@ -89,7 +83,7 @@ pub fn replace_finished(world: &World, constraints: &Constraints) -> Option<Deci
             PodState::Down(_) => pod.run != member.run(),
             PodState::Running { .. } => pod.run != Run::Alone && member.run() == Run::Alone,
         };
-        if !is_finished {
+        if !is_finished || member.is_lost() {
             return None;
         }
 

@@ -24,9 +24,6 @@ const FULL_NODES: [&str; 6] = [
     "topology spread",
 ];
 
-const KEEP_DAMAGED: &str = "keep its PVC, because no sound quorum confirms that its data is not needed. If the other \
-    members cannot recover, restore a backup, or fence this member and salvage its files";
-
 /// The reason for a lasting fault among voters that serve.
 pub(crate) const HEALTH_CHECK_FAILED: &str = "HealthCheckFailed";
 
@@ -171,6 +168,18 @@ fn keep_disk(world: &World, member: &Member) -> String {
     }
 }
 
+/// Returns the advice for a member that reports damage. `if_replaceable` applies if the operator can replace it.
+fn damage_advice(world: &World, member: &Member, if_replaceable: &'static str) -> &'static str {
+    if member.tries_settings() {
+        "keep its PVC, and revert the change, because its new settings may be the cause"
+    } else if safety::can_replace(world, member) {
+        if_replaceable
+    } else {
+        "keep its PVC, because no sound quorum confirms that its data is not needed. If the other members cannot \
+         recover, restore a backup, or fence this member and salvage its files"
+    }
+}
+
 fn choose_data(world: &World) -> String {
     format!(
         "keep all PVCs, and run {} to find out which members have the data that you want. The operator does not replace \
@@ -204,20 +213,19 @@ fn reported(world: &World, member: &Member) -> Option<Problem> {
     let (name, health) = (&member.name, state.health()?);
     let problem =
         |reason, text: &str, next: &str| Some(Problem { reason, message: format!("{text}. Next: {next}") });
-    let is_replaceable = safety::can_replace(world, member);
 
     // A repair that fails is tried again and again, so the texts do not depend on whether one is running.
     match state.state() {
         _ if health.quarantine() == Quarantine::Damage => {
             let replaced = "wait. If it does not repair itself within two minutes, the operator replaces it";
             let text = format!("{name} is quarantined, because its database is damaged");
-            problem("Quarantined", &text, if is_replaceable { replaced } else { KEEP_DAMAGED })
+            problem("Quarantined", &text, damage_advice(world, member, replaced))
         }
         State::Quarantined => problem("DataDiffer", &state.summary().text, &choose_data(world)),
         State::Damaged | State::Repairing => {
             let text = format!("{name} has damaged files, and might not start again, so do not restart it");
             let read_log = "read its log to see whether it repairs itself";
-            problem("DataDamaged", &text, if is_replaceable { read_log } else { KEEP_DAMAGED })
+            problem("DataDamaged", &text, damage_advice(world, member, read_log))
         }
         State::Stalled => problem("DiskStalled", &state.summary().text, "check its volume and its node"),
         _ if health.restart_obstacle.is_empty() => None,
@@ -267,7 +275,7 @@ fn pod_or_volume_problem(world: &World, member: &Member) -> Option<Problem> {
     if member.leaving {
         return None;
     }
-    if member.begun && member.epoch == world.epoch() && !matches!(member.volume, Volume::Here { .. }) {
+    if member.begun && member.epoch == world.epoch() && !member.has_volume() {
         if matches!(member.volume, Volume::Other { .. }) && world.is_without_quorum() {
             let text = format!(
                 "The PVC {name} was re-created or has lost its PersistentVolume. Next: once it is bound to the member's \
@@ -350,10 +358,10 @@ fn pod_or_volume_problem(world: &World, member: &Member) -> Option<Problem> {
             PodFailureKind::DiskFull => {
                 ("DiskFull", "raise storage.size; the member then restarts within five minutes")
             }
-            PodFailureKind::Data if safety::can_replace(world, member) => {
-                ("DataDamaged", "no action is needed: the operator replaces this member")
+            PodFailureKind::Data => {
+                let replaced = "no action is needed: the operator replaces this member";
+                ("DataDamaged", damage_advice(world, member, replaced))
             }
-            PodFailureKind::Data => ("DataDamaged", KEEP_DAMAGED),
             PodFailureKind::Refused => ("DataDiffer", choose_data.as_str()),
             PodFailureKind::ArchiveEmpty if world.epoch() == 0 || world.order.is_none() => return None,
             PodFailureKind::RestoreRejected | PodFailureKind::ArchiveEmpty => (

@@ -2,6 +2,7 @@
 //!
 //! - A move is recorded in the cluster's status, and then the member's pod is replaced.
 //! - No second member moves until the first is up. The first can move again, to a corrected or reverted spec.
+//! - If two moved members bring no quorum all the same, only the last keeps the spec.
 //! - A member that fails moves first. The others wait for a rolling restart, which needs all voters.
 //! - Only the annotation `allow-stop` overrides this.
 
@@ -11,7 +12,7 @@ use doctor::state::Action;
 use types::quorum;
 
 use super::report::Problem;
-use super::settings::{are_unproven, is_move_pending};
+use super::settings::{are_unproven, can_return, is_move_pending, rejection};
 use super::step::{Doing, Note, Step, Why, doing};
 use super::world::{Member, Peer, Pod, Roster, Run, World};
 use super::{Constraints, Decision, admission, pods, problems, safety, versions};
@@ -22,8 +23,11 @@ const FAILURE_LIMIT: Duration = Duration::from_secs(40);
 /// A change is stalled when a moved member has been down for this long.
 const STALL_LIMIT: Duration = Duration::from_secs(180);
 
-/// Returns whether a member serves or, without a quorum, runs and answers its peers.
+/// Returns whether a member serves or, without a quorum, runs and answers its peers. A rejected pod does neither.
 pub(super) fn is_up(world: &World, member: &Member) -> bool {
+    if rejection(world, member).is_some() {
+        return false;
+    }
     if !world.is_without_quorum() {
         return world.serves(member) && member.answer.is_some();
     }
@@ -56,9 +60,11 @@ fn is_moved(world: &World, member: &Member) -> bool {
     }
 }
 
+/// Returns whether a member is still to be moved to the spec.
 fn is_outdated(world: &World, member: &Member) -> bool {
     let is_other = |pod: &Pod| world.wanted.template.as_ref().is_some_and(|wanted| *wanted != pod.template);
     member.pod.as_ref().is_some_and(|pod| is_other(pod) && !pod.run.is_job())
+        && rejection(world, member).is_none()
 }
 
 /// Returns whether a member's pod is outdated only in what is always current, such as the trusted CAs.
@@ -132,6 +138,23 @@ pub(super) fn repair(world: &World, constraints: &Constraints) -> Option<Decisio
     move_member(world, member, stop, doing(Why::Starting, format!("restarting {}", member.name)))
 }
 
+/// Deletes the pod of one of two moved voters that bring no quorum, so that it returns with its own settings. While no
+/// peer runs, only the second move can show that the spec breaks the links between members.
+pub(super) fn take_back(world: &World) -> Option<Decision> {
+    let voters = || world.current().filter(|member| member.voted && !member.is_stopping());
+    let moved = Vec::from_iter(voters().filter(|member| member.tries_settings()));
+    let own_settings_work = voters().any(|member| member.answer.is_some() && !are_unproven(world, member));
+    if moved.len() < 2 || !own_settings_work || !world.is_without_quorum() {
+        return None;
+    }
+
+    let mut stalled = moved.into_iter().filter(|member| member.down_for >= STALL_LIMIT);
+    let member = stalled.find(|member| !is_last_moved(world, member) && can_return(member))?;
+
+    let text = format!("{} returns to the settings with which it last served", member.name);
+    Some(Decision::Do(pods::delete(member, member.created_pod()?), doing(Why::Starting, text)))
+}
+
 /// Returns whether an outdated member fails, so that stopping it costs nothing.
 fn needs_repair(world: &World, member: &Member) -> bool {
     if !is_outdated(world, member) || !pods::needs_pod(world, member) {
@@ -141,7 +164,8 @@ fn needs_repair(world: &World, member: &Member) -> bool {
         return member.is_on_lost_node() && !is_move_pending(world, member);
     }
     if member.runs() {
-        return runs_in_vain(world, member) && safety::start_obstacle(world, member).is_none();
+        let may_stop = member.tries_settings() || safety::start_obstacle(world, member).is_none();
+        return may_stop && runs_in_vain(world, member);
     }
     if are_unproven(world, member) || safety::is_allowed(world, &member.name) {
         return true;
@@ -153,7 +177,7 @@ fn needs_repair(world: &World, member: &Member) -> bool {
     member.pod_failure().is_some() && (member.down_for >= FAILURE_LIMIT || (member.voted && is_dispensable))
 }
 
-/// Returns whether a running member does not serve, and its vote is not needed.
+/// Returns whether a running member does not serve, and may be stopped.
 fn runs_in_vain(world: &World, member: &Member) -> bool {
     let keeps_failing = member.down_for >= FAILURE_LIMIT;
     let has_bad_settings = keeps_failing && are_unproven(world, member);
@@ -163,7 +187,8 @@ fn runs_in_vain(world: &World, member: &Member) -> bool {
         // A learner may only be downloading its data.
         Some((_, peer)) if peer.learner => has_bad_settings,
         Some((roster, peer)) => {
-            roster.can_spare(peer.id) && safety::stop_obstacle(world, peer, Action::Stop).is_none()
+            (has_bad_settings || roster.can_spare(peer.id))
+                && safety::stop_obstacle(world, peer, Action::Stop).is_none()
         }
         // A member with its own settings may only lack a quorum, so it gets no others.
         None if world.is_without_quorum() => {
@@ -229,7 +254,8 @@ pub(super) fn roll(world: &World, constraints: &Constraints) -> Option<Decision>
     let mut remaining = remaining(world, roster);
     remaining.retain(|(_, _, peer)| !is_failing_learner(world, peer));
 
-    let is_away = |peer: &&Peer| !peer.serves || world.member(&peer.name).is_some_and(Member::is_stopping);
+    let is_moving = |member: &Member| member.is_stopping() || rejection(world, member).is_some();
+    let is_away = |peer: &&Peer| !peer.serves || world.member(&peer.name).is_some_and(is_moving);
     if let Some(away) = roster.peers.iter().filter(|peer| !is_failing_learner(world, peer)).find(is_away) {
         let doing = doing(Why::Waiting, format!("waiting for {}", away.name));
         return Some(if remaining.is_empty() { Decision::Background(doing) } else { Decision::Hold(doing) });

@@ -152,7 +152,7 @@ pub(super) fn has_serving_voter(world: &World) -> bool {
 fn has_all_volumes(world: &World) -> bool {
     // A voter that is stopping no longer serves, but may still be part of the quorum.
     let mut voters = world.current().filter(|member| world.peer(member).is_some_and(|peer| !peer.learner));
-    voters.all(|member| matches!(member.volume, Volume::Here { .. }))
+    voters.all(Member::has_volume)
 }
 
 /// Checks that a node drain may evict any ready voter. A PodDisruptionBudget alone counts only ready pods, and a pod is

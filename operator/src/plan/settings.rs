@@ -31,6 +31,12 @@ pub(super) fn is_move_pending(world: &World, member: &Member) -> bool {
     world.noted.last_move.as_ref().is_some_and(|last| last.pending && last.member == member.name)
 }
 
+/// Returns why a member that has been moved to the current spec runs with its own settings.
+pub(super) fn rejection<'a>(world: &World, member: &'a Member) -> Option<&'a Rejection> {
+    let rejection = member.pod.as_ref()?.rejection.as_ref();
+    rejection.filter(|rejection| Some(&rejection.template) == world.wanted.template.as_ref())
+}
+
 /// Returns whether the member's next pod gets the member's own settings.
 pub(super) fn keeps_own(world: &World, member: &Member) -> bool {
     own(world, member).is_some() && !is_move_pending(world, member)
@@ -40,6 +46,12 @@ pub(super) fn keeps_own(world: &World, member: &Member) -> bool {
 pub(super) fn are_unproven(world: &World, member: &Member) -> bool {
     let in_pod = member.pod.as_ref().and_then(|pod| pod.settings.as_ref());
     in_pod.is_some() && in_pod != own(world, member)
+}
+
+/// Returns whether a moved member's next pod would have exactly the settings with which it last served.
+pub(super) fn can_return(member: &Member) -> bool {
+    let served_release = member.served_settings.as_ref().map(|settings| &settings.release);
+    member.has_volume() && member.release.as_ref() == served_release
 }
 
 /// Returns the settings of a member's next pod. `as_before` is that of the step.

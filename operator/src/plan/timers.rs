@@ -107,9 +107,7 @@ fn absence(
 /// Returns for how long a member has delayed the change, according to its pod and its status.
 fn recorded_delay(world: &World, member: &Member) -> Duration {
     match &member.pod {
-        Some(pod) if Some(&pod.template) == world.wanted.template.as_ref() => {
-            pod.age.min(member.absence.unwrap_or(Duration::MAX))
-        }
+        Some(pod) if world.is_updated(member) => pod.age.min(member.absence.unwrap_or(Duration::MAX)),
         _ => Duration::ZERO,
     }
 }

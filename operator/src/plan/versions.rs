@@ -122,10 +122,7 @@ pub(super) fn correct(world: &World) -> Option<Decision> {
     };
     // Consider only members whose pods use the current pod template. The failures of other pods say nothing about the
     // current release.
-    let is_tried = |member: &&&Member| {
-        member.pod.as_ref().is_some_and(|pod| Some(&pod.template) == world.wanted.template.as_ref())
-    };
-    let tried: Vec<_> = members.iter().filter(is_tried).collect();
+    let tried: Vec<_> = members.iter().filter(|member| world.is_updated(member)).collect();
     let all_say = |kinds: &[PodFailureKind]| {
         let says =
             |member: &&&Member| member.pod_failure().is_some_and(|failure| kinds.contains(&failure.kind));
@@ -189,9 +186,7 @@ pub(super) fn change(world: &World) -> Option<Decision> {
         let is_way_back = now.program == Program::Retcd && wanted.program == Program::Etcd;
         return if is_way_back && is_behind { agree() } else { go(wanted.clone()) };
     }
-    let is_done = !world.current().any(|member| {
-        member.pod.as_ref().is_some_and(|pod| Some(&pod.template) != world.wanted.template.as_ref())
-    });
+    let is_done = world.current().all(|member| member.pod.is_none() || world.is_updated(member));
     let Some(agreed) = roster.minor else { return hold("querying the cluster version".to_owned()) };
     let target = match (from < to, agreed.cmp(&from)) {
         // Upgrade: all members and the cluster version are at `from`, so continue with the next minor version.

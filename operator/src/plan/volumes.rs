@@ -3,7 +3,7 @@
 use super::Decision;
 use super::pods::delete;
 use super::step::{Change, Step, Why, doing};
-use super::world::{Grow, Member, PodState, Volume, World};
+use super::world::{Grow, Member, Volume, World};
 
 /// Re-creates an unbound PVC after `spec.storage` has changed. This is safe because an unbound PVC holds
 /// no data. The PVC of a member that once had data is kept even if it is unbound, because a user must have re-created
@@ -16,9 +16,7 @@ pub fn correct_claims(world: &World) -> Option<Decision> {
     let (name, uid) = (member.name.clone(), uid.clone());
     let doing = doing(Why::Replacing, format!("re-creating the PVC {name} with the new storage settings"));
     let step = match member.created_pod() {
-        Some(pod) if matches!(pod.state, PodState::Leaving { .. }) => {
-            return Some(Decision::Background(doing));
-        }
+        Some(_) if member.is_stopping() => return Some(Decision::Background(doing)),
         Some(pod) => delete(member, pod),
         None if member.begun => Step::ChangeMember { name, change: Change::Anew },
         None => Step::DeleteVolume { name, uid },

@@ -408,6 +408,11 @@ impl World {
         }
     }
 
+    /// Returns whether the member's pod has the desired template.
+    pub(super) fn is_updated(&self, member: &Member) -> bool {
+        member.pod.as_ref().is_some_and(|pod| Some(&pod.template) == self.wanted.template.as_ref())
+    }
+
     /// Returns whether a quorum confirms that the member is no longer in the member list.
     pub fn was_removed(&self, member: &Member) -> bool {
         let is_current = member.epoch == self.epoch() && member.begun;
@@ -553,8 +558,20 @@ impl Member {
 
     /// Returns whether the member's data is permanently lost, with its volume or through corruption.
     pub fn is_lost(&self) -> bool {
-        let is_bad = self.pod_failure().is_some_and(|failure| failure.kind == PodFailureKind::Data);
-        self.begun && (is_bad || !matches!(self.volume, Volume::Here { .. }))
+        let reports_damage = self.pod_failure().is_some_and(|failure| failure.kind == PodFailureKind::Data);
+        self.begun && (!self.has_volume() || (reports_damage && !self.tries_settings()))
+    }
+
+    /// Returns whether the member has its own PVC, and that is not being deleted.
+    pub(super) fn has_volume(&self) -> bool {
+        matches!(self.volume, Volume::Here { .. })
+    }
+
+    /// Returns whether the member has served with other settings than its pod's. The new ones may then be the cause of
+    /// any failure, even of a report of damage.
+    pub(super) fn tries_settings(&self) -> bool {
+        let in_pod = self.pod.as_ref().and_then(|pod| pod.settings.as_ref());
+        !self.alone && in_pod.zip(self.served_settings.as_ref()).is_some_and(|(new, served)| new != served)
     }
 
     /// Returns the reason why the member is not running.

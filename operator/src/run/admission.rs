@@ -10,7 +10,7 @@ use super::act::StepContext;
 use crate::api::names;
 use crate::objects::resource_quota::total_usage;
 use crate::plan::Constraints;
-use crate::plan::admission::{Replacement, rejection};
+use crate::plan::admission::{Replacement, ends_rejection, rejection};
 use crate::plan::report::Problem;
 
 /// Describes a failure to create `object`.
@@ -30,15 +30,16 @@ impl StepContext<'_> {
             let attempt = async { self.dry_run(&self.replacement_pod(name).await?).await };
             let result = attempt.await.map_err(|failed| problem(&format!("a new pod for {name}"), &failed));
 
-            let pods = self.objects.pods.iter().map(|pod| &**pod);
-            let stopped = Vec::from_iter(pods.filter(|pod| stopped.contains(&pod.name_any())));
-
-            if constraints.add_dry_run(name, result, |resource| total_usage(&stopped, resource)) {
+            if result.is_ok() && ends_rejection(&self.seen.world, name) {
                 // If this fails, the next reconcile finds the record again.
                 let _ = self
                     .patch::<Pod>(name, json!({"metadata": {"annotations": {names::REJECTED: null}}}))
                     .await;
             }
+
+            let pods = self.objects.pods.iter().map(|pod| &**pod);
+            let stopped = Vec::from_iter(pods.filter(|pod| stopped.contains(&pod.name_any())));
+            constraints.add_dry_run(name, result, |resource| total_usage(&stopped, resource));
         }
         constraints
     }

@@ -147,7 +147,27 @@ fn a_rejection_that_no_dry_run_shows_costs_one_restart() {
         cluster.sim.crash("demo-1");
         assert_eq!(cluster.turns(30).stalled(), Some("Rejected"));
         assert_eq!(pods(&cluster.sim), after);
+
+        cluster.sim.edit();
+        cluster.turns(40);
+        assert!(cluster.sim.is_as_wanted());
     }
+}
+
+#[test]
+fn a_change_resumes_once_the_quota_that_rejected_its_pod_is_raised() {
+    let mut cluster = settled(3);
+    cluster.sim.edit();
+    while cluster.sim.settings_of("demo-2").is_some() {
+        cluster.turns(1);
+    }
+
+    cluster.sim.admission = Admission { quota: Some(6), large: vec![1], policy: None };
+    assert!(cluster.turns(20).says("demo-2 has its last working settings"));
+
+    cluster.sim.admission.quota = None;
+    cluster.turns(30);
+    assert!(cluster.sim.is_as_wanted());
 }
 
 #[test]

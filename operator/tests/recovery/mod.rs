@@ -9,7 +9,7 @@ use operator::plan::{Next, PodState, Source, Step, Timers, World, next, report};
 
 use super::settle;
 use super::world::Sim;
-use super::world::edits::Edits;
+use super::world::edits::{Accidents, Edits};
 use super::world::sequence::{Faults, Sequence};
 
 /// Higher seeds that reach rare combinations, such as the loss of a node during a download.
@@ -38,7 +38,12 @@ fn sequences_with_full_nodes_and_copied_volumes_do_so_too() {
 
 #[test]
 fn edits_and_crashes_end_no_quorum_that_a_stateful_set_keeps() {
-    for_each_seed(&[361], Edits::run);
+    for_each_seed(&[361], |seed| Edits::run(seed, Accidents::Plain));
+}
+
+#[test]
+fn edits_that_blame_the_data_or_the_network_cost_neither_a_quorum_nor_a_volume() {
+    for_each_seed(&[], |seed| Edits::run(seed, Accidents::Misleading));
 }
 
 fn run_seeds(faults: Faults, rare: &[u64]) {

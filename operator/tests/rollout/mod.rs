@@ -9,7 +9,7 @@ use super::world::admission::Policy;
 use super::world::flaws::{Flaw, Stage};
 use super::world::sequence::Sequence;
 
-const STAGES: [Stage; 7] = [
+const STAGES: [Stage; 9] = [
     Stage::Waits,
     Stage::IsIsolated,
     Stage::Hangs,
@@ -17,6 +17,8 @@ const STAGES: [Stage; 7] = [
     Stage::ServesFor(2),
     Stage::Fails(PodFailureKind::Schedule),
     Stage::Fails(PodFailureKind::DiskFull),
+    Stage::Fails(PodFailureKind::Data),
+    Stage::Fails(PodFailureKind::Refused),
 ];
 
 /// Returns a cluster whose leader is demo-1, and whose members have the settings 0.
@@ -158,6 +160,52 @@ fn new_settings_repair_a_cluster_whose_members_all_fail() {
     }
 }
 
+/// The operator used to replace one sound member after another.
+#[test]
+fn damage_that_a_moved_member_reports_costs_its_pvc_only_if_a_revert_confirms_it() {
+    for stage in [Stage::Fails(PodFailureKind::Data), Stage::IsQuarantined] {
+        for is_real in [false, true] {
+            let mut cluster = stuck(3, stage);
+            let id = cluster.sim.id_of("demo-2");
+            let status = cluster.turns(60);
+            assert!(status.stalled().is_some() && status.says("keep its PVC, and revert"), "{status:?}");
+
+            cluster.sim.template = 0;
+            cluster.turns(5);
+            if is_real {
+                cluster.sim.empty_disk("demo-2");
+            }
+            cluster.turns(40);
+            assert!(cluster.sim.is_as_wanted(), "{stage:?}");
+            assert_eq!(cluster.sim.id_of("demo-2") != id, is_real, "{stage:?}");
+        }
+    }
+}
+
+#[test]
+fn a_revert_reaches_a_member_of_a_small_cluster_that_votes_but_does_not_serve() {
+    for size in [1, 2] {
+        let mut cluster = stuck(size, Stage::IsQuarantined);
+        cluster.sim.template = 0;
+
+        cluster.turns(20);
+        assert!(cluster.sim.is_as_wanted(), "{size}");
+    }
+}
+
+#[test]
+fn new_settings_repair_a_cluster_whose_members_all_report_damage() {
+    for size in 1..=5 {
+        let mut cluster = settled(size);
+        cluster.sim.flaws.push(Flaw { settings: 0, stage: Stage::Fails(PodFailureKind::Data), member: None });
+        cluster.turns(10);
+
+        cluster.sim.edit();
+        cluster.turns(100);
+        assert!(cluster.sim.is_as_wanted(), "{size}");
+    }
+}
+
 #[test]
 fn a_member_that_does_not_answer_a_running_peer_holds_the_failing_ones() {
     let mut cluster = settled(5);
@@ -169,6 +217,26 @@ fn a_member_that_does_not_answer_a_running_peer_holds_the_failing_ones() {
     cluster.sim.edit_badly(Stage::IsIsolated);
     cluster.turns(30);
     assert_eq!(settings(&mut cluster), "01000");
+}
+
+/// While no peer runs, broken links show only after a second move.
+#[test]
+fn settings_that_break_the_links_during_an_outage_stay_on_one_member() {
+    for (size, returning, expected) in [(3, 3, "010"), (5, 4, "01000")] {
+        let mut cluster = settled(size);
+        for number in 1..=size {
+            cluster.sim.crash_for(&format!("demo-{number}"), if number <= returning { 30 } else { 1000 });
+        }
+        cluster.turns(10);
+
+        cluster.sim.edit_badly(Stage::IsIsolated);
+        cluster.turns(15);
+        assert_eq!(settings(&mut cluster).matches('1').count(), 2);
+
+        assert!(cluster.turns(60).stalled().is_some());
+        assert_eq!(settings(&mut cluster), expected);
+        assert!(cluster.sim.has_quorum());
+    }
 }
 
 #[test]

@@ -1,5 +1,7 @@
 //! Runs a seeded sequence of edits and crashes on a cluster, and on StatefulSets beside it.
 
+use operator::plan::PodFailureKind;
+
 use super::flaws::{Flaw, Stage};
 use super::sequence::{Sequence, Status};
 use super::stateful_set::StatefulSet;
@@ -9,21 +11,35 @@ const ACTIONS: usize = 8;
 /// The number of turns in which the cluster must regain a quorum that the StatefulSets have.
 const RECOVERY_TURNS: usize = 50;
 
+/// What a sequence draws from.
+#[derive(Clone, Copy)]
+pub enum Accidents {
+    /// Pods fail at any stage, and single members crash.
+    Plain,
+    /// Besides that, settings make pods blame their data or the network, and all members crash together.
+    Misleading,
+}
+
 pub struct Edits {
     cluster: Sequence,
     voters: Vec<String>,
     oracles: Vec<StatefulSet>,
+    /// The UIDs of the voters' PVCs. No action damages one.
+    volumes: Vec<u64>,
     /// For how many turns only the StatefulSets have had a quorum.
     turns_behind: usize,
 }
 
 impl Edits {
-    pub fn run(seed: u64) {
+    pub fn run(seed: u64, accidents: Accidents) {
         let mut random = Random(seed);
         let mut edits = Self::new(seed, [1, 3, 3, 3, 5][random.below(5)]);
 
         for _ in 0..ACTIONS {
-            let action = edits.act(&mut random);
+            let action = match accidents {
+                Accidents::Misleading if random.below(2) == 0 => edits.mislead(&mut random),
+                _ => edits.act(&mut random),
+            };
             edits.cluster.record(action);
 
             let longest = [3, 12, 60][random.below(3)];
@@ -45,7 +61,8 @@ impl Edits {
 
         let voters = Vec::from_iter(cluster.sim.records.keys().cloned());
         let oracles = StatefulSet::in_each_order(&voters, cluster.sim.template);
-        Self { cluster, voters, oracles, turns_behind: 0 }
+        let volumes = cluster.sim.volumes.values().map(|disk| disk.uid).collect();
+        Self { cluster, voters, oracles, volumes, turns_behind: 0 }
     }
 
     /// Does one thing, and describes it.
@@ -93,6 +110,32 @@ impl Edits {
         }
     }
 
+    /// Does one thing that hides the cause of a failure, and describes it.
+    fn mislead(&mut self, random: &mut Random) -> String {
+        let sim = &mut self.cluster.sim;
+
+        match random.below(6) {
+            0..=2 => {
+                sim.edit_badly(Stage::draw_misleading(random));
+                format!("edit: {:?}", sim.flaws.last())
+            }
+            // A larger cluster would replace such a member, because it cannot tell that from real damage.
+            3 if sim.size == 1 => {
+                let settings = sim.settings_of(&self.voters[0]).unwrap_or(sim.template);
+                sim.flaws.push(Flaw { settings, stage: Stage::Fails(PodFailureKind::Data), member: None });
+                format!("settings stop working: {:?}", sim.flaws.last())
+            }
+            _ => {
+                let turns = [16, 30][random.below(2)];
+                for name in &self.voters {
+                    sim.crash_for(name, turns);
+                    self.oracles.iter_mut().for_each(|oracle| oracle.crash(name, turns));
+                }
+                format!("crash all members for {turns} turns")
+            }
+        }
+    }
+
     fn turns(&mut self, count: usize) -> Status {
         for _ in 1..count {
             self.turn();
@@ -105,6 +148,10 @@ impl Edits {
         let sim = &self.cluster.sim;
         self.oracles.iter_mut().for_each(|oracle| oracle.turn(sim.template, &sim.flaws));
 
+        if !self.volumes.iter().all(|uid| sim.volumes.values().any(|disk| disk.uid == *uid)) {
+            self.cluster.fail("an edit costs a sound volume", &status);
+        }
+
         let is_behind = !sim.has_quorum() && self.oracles.iter().all(|oracle| oracle.has_quorum(&sim.flaws));
         self.turns_behind = if is_behind { self.turns_behind + 1 } else { 0 };
         if self.turns_behind > RECOVERY_TURNS {
@@ -113,12 +160,23 @@ impl Edits {
         status
     }
 
+    /// The quorum may need the vote of a quarantined member. Only the user can then decide to stop it.
+    fn release_quarantined_voters(&mut self) {
+        let sim = &mut self.cluster.sim;
+        let quarantined = self.voters.iter().filter(|name| sim.stage(name) == Some(Stage::IsQuarantined));
+        sim.allowed_stops = quarantined.cloned().collect();
+    }
+
     /// Settings that work must reach every voter without further help, whatever has happened before.
     fn correct(&mut self) {
         self.cluster.sim.edit();
         self.cluster.record("correct the spec".to_owned());
 
         for turn in 1.. {
+            if turn == RECOVERY_TURNS / 2 && self.voters.len() > 1 {
+                self.release_quarantined_voters();
+            }
+
             let status = self.turn();
             let sim = &self.cluster.sim;
             if self

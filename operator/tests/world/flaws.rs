@@ -1,5 +1,6 @@
 //! Settings that are bad for no reason that the planner could know.
 
+use doctor::state::{Health, Quarantine};
 use operator::plan::{PodFailure, PodFailureKind, PodState};
 
 use super::admission::has_settings;
@@ -30,6 +31,8 @@ pub enum Stage {
     IsIsolated,
     /// It serves until it is this many turns old, and fails from then on.
     ServesFor(u64),
+    /// It runs and votes, but serves no clients, because it takes its sound database for damaged.
+    IsQuarantined,
 }
 
 impl Stage {
@@ -44,6 +47,20 @@ impl Stage {
             4 => Self::ServesFor([2, 30][random.below(2)]),
             _ => Self::Fails([Config, Crash, DiskFull, Image, Memory, Schedule][random.below(6)]),
         }
+    }
+
+    /// Draws a failure that blames the data or the network.
+    pub(super) fn draw_misleading(random: &mut Random) -> Self {
+        use PodFailureKind::{Data, Refused};
+
+        let stages = [
+            Self::IsIsolated,
+            Self::IsIsolated,
+            Self::IsQuarantined,
+            Self::Fails(Data),
+            Self::Fails(Refused),
+        ];
+        stages[random.below(stages.len())]
     }
 }
 
@@ -75,8 +92,26 @@ impl Sim {
                 Some(PodState::Ended { trouble: failure(PodFailureKind::Schedule), rested: age > 3 })
             }
             Stage::ServesFor(turns) if age > turns => Some(PodState::Down(failure(PodFailureKind::Memory))),
-            Stage::ServesFor(_) | Stage::Hangs | Stage::IsIsolated => None,
+            Stage::ServesFor(_) | Stage::Hangs | Stage::IsIsolated | Stage::IsQuarantined => None,
         }
+    }
+
+    /// Returns what a running member reports about its data.
+    pub(super) fn health(&self, cluster: usize, id: u64) -> Health {
+        match self.stage(&self.clusters[cluster].peers[&id].name) {
+            Some(Stage::IsQuarantined) => Health {
+                quarantine: Quarantine::Damage.into(),
+                restart_obstacle: "its database is damaged".to_owned(),
+                ..Health::default()
+            },
+            _ => self.faults.get(&id).cloned().unwrap_or_default(),
+        }
+    }
+
+    /// Returns whether a member reports damage with the settings that have served, so that nothing shows them to be bad.
+    pub(super) fn feigns_damage(&self, name: &str) -> bool {
+        self.stage(name) == Some(Stage::Fails(PodFailureKind::Data))
+            && self.pods[name].settings == self.records[name].last_settings
     }
 
     /// Returns the number of the settings that a member's pod has.

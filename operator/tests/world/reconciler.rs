@@ -1,7 +1,7 @@
 //! Stands in for the reconciler's I/O around the planner: the annotations that it reads and writes, and its dry runs.
 //! Every decision is made by the functions that the reconciler calls.
 
-use operator::plan::admission::replacements;
+use operator::plan::admission::{ends_rejection, replacements};
 use operator::plan::origins::{Origins, Update, VolumeOrigin};
 use operator::plan::{Constraints, Failures, Next, World, decide};
 
@@ -25,9 +25,11 @@ impl Sim {
         }
 
         for pod in replacements(world, &decide(world, &constraints), degraded) {
-            if constraints.add_dry_run(&pod.name, self.dry_run(), |_| self.quota_held(&pod.stopped)) {
+            let result = self.dry_run();
+            if result.is_ok() && ends_rejection(world, &pod.name) {
                 self.pods.get_mut(&pod.name).expect("it has the record").rejected = None;
             }
+            constraints.add_dry_run(&pod.name, result, |_| self.quota_held(&pod.stopped));
         }
         (decide(world, &constraints), constraints)
     }

@@ -11,7 +11,7 @@ impl Sim {
         self.clusters[cluster].peers.contains_key(&id)
             && self.is_up(cluster, id)
             && !self.unready.contains_key(&id)
-            && self.faults.get(&id).is_none_or(|health| health.quarantine == 0)
+            && self.health(cluster, id).quarantine == 0
     }
 
     /// Returns the members that `id` is connected to. Two members cannot connect while both have a new address.
@@ -47,7 +47,7 @@ impl Sim {
                 member_id: id,
                 product: Product::Retcd.into(),
                 leader: state.leader,
-                health: Some(self.faults.get(&id).cloned().unwrap_or_default()),
+                health: Some(self.health(cluster, id)),
                 links: Some(Links { connected: self.links(cluster, id) }),
                 ..MemberReport::default()
             });

@@ -15,8 +15,8 @@ pub(super) fn check(sim: &Sim, status: &Status) -> Checked {
         .filter(|disk| disk.memo.voted)
         .map(|disk| disk.memo.epoch)
         .fold(sim.noted.epoch, i32::max);
-    let intact =
-        sim.volumes.values().filter(|disk| disk.memo.voted && disk.memo.epoch == epoch && !disk.leaving);
+    let credible = sim.volumes.iter().filter(|(name, _)| !sim.feigns_damage(name)).map(|(_, disk)| disk);
+    let intact = credible.filter(|disk| disk.memo.voted && disk.memo.epoch == epoch && !disk.leaving);
     let intact = Vec::from_iter(intact.filter_map(|disk| disk.data));
 
     require(available.reason != "DataLost" || intact.is_empty(), "DataLost although a voter has its data")?;
