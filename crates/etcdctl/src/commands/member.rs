@@ -10,6 +10,7 @@ use client::proto::etcdserverpb as pb;
 use client::proto::etcdserverpb::alarm_request::AlarmAction;
 use client::proto::etcdserverpb::downgrade_request::DowngradeAction;
 use gotext::quote;
+use tokio::task::JoinSet;
 
 use super::kv::is_serializable;
 use crate::advice;
@@ -129,16 +130,46 @@ pub async fn update(session: &mut Session) -> Result<(), Failure> {
 
 pub async fn promote(session: &mut Session) -> Result<(), Failure> {
     let member = member_argument(session)?;
-    let (settings, client) = session.open().await?;
+    let has_certificate = !session.flags().text("cert").is_empty();
+    let (settings, mut client) = session.open().await?;
+
+    // A follower forwards this request with the caller's token, and a login by certificate has none.
+    if has_certificate
+        && settings.options.endpoints.len() > 1
+        && let Some(leader) = connect_to_leader(&settings).await
+    {
+        client = leader;
+    }
+
     let client = settings.limited(&client);
     let id = member_id(&client, &member).await?;
     let response = client.call(pb::MemberPromoteRequest { id }).await.inspect_err(|error| {
         let is_timeout = matches!(error, client::Error::DeadlineExceeded) || error.to_string().contains("timed out");
-        if is_timeout && !session.flags().text("cert").is_empty() && client.unreachable().is_none() {
-            crate::advice::say("if the certificate is your login, set --endpoints to the leader: a follower cannot forward it");
+        if is_timeout && has_certificate && client.unreachable().is_none() {
+            advice::say("if the certificate is your login, --endpoints must include the leader: a follower cannot forward it");
         }
     })?;
     session.print(&settings, Answer::MemberPromote(id, &response))
+}
+
+/// Returns a client of the endpoint that says it is the leader. All are asked at once, because some may be down.
+async fn connect_to_leader(settings: &Settings) -> Option<Client> {
+    let mut asked = JoinSet::new();
+    for endpoint in &settings.options.endpoints {
+        let settings = settings.only(endpoint);
+        asked.spawn(async move {
+            let client = settings.connect().await.ok()?;
+            let status = settings.limited(&client).call(pb::StatusRequest::default()).await.ok()?;
+            (status.header?.member_id == status.leader).then_some(client)
+        });
+    }
+
+    while let Some(answer) = asked.join_next().await {
+        if let Ok(Some(leader)) = answer {
+            return Some(leader);
+        }
+    }
+    None
 }
 
 pub async fn list(session: &mut Session) -> Result<(), Failure> {
