@@ -42,6 +42,17 @@ const ROOT: &str = "root";
 /// all users of a machine can see a command line.
 const NEW_PASSWORD: &str = "ETCDUTL_NEW_PASSWORD";
 
+/// Which members a new root password reaches.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Reset {
+    /// All present and future members have it.
+    Final,
+    /// The user must set it again through Raft.
+    ToReplicate,
+    /// The other members keep the option `no_password`, which no request changes.
+    OnlyThisMember,
+}
+
 /// Runs `auth reset-root`.
 pub fn run_reset_root(invocation: &Invocation) -> Result<(), Failure> {
     let flags = &invocation.flags;
@@ -63,12 +74,18 @@ pub fn run_reset_root(invocation: &Invocation) -> Result<(), Failure> {
         half.copy_from_slice(&env::real::OsRandom.next_u64().to_ne_bytes());
     }
     let hash = hash(&new_password, cost, salt)?;
-    let is_final = reset_root(files::disk(), &member, &hash, super::timeout(flags))?;
-    let next = match is_final {
-        true => "Start the member and log in with the new password.",
-        false => {
+    let next = match reset_root(files::disk(), &member, &hash, super::timeout(flags))? {
+        Reset::Final => "Start the member and log in with the new password.",
+        Reset::ToReplicate => {
             "Only this member knows the new password. Start it, then connect to this member only and set the password for the cluster:\n  \
              etcdctl --endpoints THIS_MEMBER --user root user passwd root"
+        }
+        Reset::OnlyThisMember => {
+            "root was created with --no-password, so the other members will never accept a password for it, even after `user passwd`. \
+             Start this member, then connect to it only and add another administrator:\n  \
+             etcdctl --endpoints THIS_MEMBER --user root user add NAME\n  \
+             etcdctl --endpoints THIS_MEMBER --user root user grant-role NAME root\n\
+             This member keeps accepting root's new password, so keep it secret."
         }
     };
     crate::print::write_advice(&format!(
@@ -141,14 +158,14 @@ fn record_snapshot(
     log.record_snapshot(disk, member)
 }
 
-/// Sets the password of root. Returns whether all present and future members will have it. Otherwise nothing else is
-/// changed that affects how entries are applied, and the user must set the password through Raft.
+/// Sets the password of root. Unless the result is [`Reset::Final`], nothing else is changed that affects how entries are
+/// applied.
 fn reset_root(
     disk: Arc<dyn Disk>,
     member: &MemberFiles,
     hash: &str,
     timeout: Duration,
-) -> Result<bool, Failure> {
+) -> Result<Reset, Failure> {
     let path: &Path = &member.db();
     let log = RaftLog::read(&disk, member, &files::open_backend(disk.clone(), path, timeout, true)?);
     let db = open(disk.clone(), path, timeout)?;
@@ -164,6 +181,13 @@ fn reset_root(
         );
     }
     let is_final = members <= 1 && is_applied && record_snapshot(log, &db, &*disk, member).is_ok();
+    let reset = if is_final {
+        Reset::Final
+    } else if members > 1 && root.options.is_some_and(|options| options.no_password) {
+        Reset::OnlyThisMember
+    } else {
+        Reset::ToReplicate
+    };
 
     root.password = hash.to_owned().into();
     root.options = Some(UserAddOptions { no_password: false });
@@ -191,7 +215,7 @@ fn reset_root(
         "THE ROOT PASSWORD WAS RESET OFFLINE without the old password; investigate if this is unexpected",
         &[("path", path.into()), ("members", members.into())],
     );
-    Ok(is_final)
+    Ok(reset)
 }
 
 fn get(db: &bolt::Db, bucket: BucketId, key: &[u8]) -> Result<Option<Vec<u8>>, Failure> {
@@ -400,14 +424,11 @@ mod tests {
 
     #[test]
     fn root_gets_a_password_and_all_it_needs() {
-        for (members, raised) in [(1, 1), (3, 0)] {
+        for (members, raised, reset) in [(1, 1, Reset::Final), (3, 0, Reset::OnlyThisMember)] {
             let disk = with_auth(members);
             let before = revision(&disk);
             let hash = password::hash("new", password::MIN_COST, [7; 16]).unwrap();
-            assert_eq!(
-                reset_root(Arc::new(disk.clone()), &member(), &hash, timeout()).unwrap(),
-                members == 1
-            );
+            assert_eq!(reset_root(Arc::new(disk.clone()), &member(), &hash, timeout()).unwrap(), reset);
             let root = User::decode(&stored(&disk, b"authUsers", b"root")[..]).unwrap();
             assert!(password::verify(&root.password, "new"));
             assert_eq!(root.roles, ["reader", "root"]);
@@ -422,6 +443,14 @@ mod tests {
             let alice = User::decode(&stored(&disk, b"authUsers", b"alice")[..]).unwrap();
             assert_eq!(alice.roles, ["reader"], "other users are unchanged");
         }
+    }
+
+    #[test]
+    fn a_root_that_has_a_password_can_replicate_the_new_one() {
+        let disk = Arc::new(with_auth(3));
+        reset_root(disk.clone(), &member(), "old", timeout()).unwrap();
+
+        assert_eq!(reset_root(disk, &member(), "new", timeout()), Ok(Reset::ToReplicate));
     }
 
     #[test]
@@ -494,7 +523,10 @@ mod tests {
 
         for disk in [with_unapplied(ROOT, put()), without_wal, torn] {
             let before = revision(&disk);
-            assert_eq!(reset_root(Arc::new(disk.clone()), &member(), "new", timeout()), Ok(false));
+            assert_eq!(
+                reset_root(Arc::new(disk.clone()), &member(), "new", timeout()),
+                Ok(Reset::ToReplicate)
+            );
             assert_eq!(revision(&disk), before);
             assert_eq!(User::decode(&stored(&disk, b"authUsers", b"root")[..]).unwrap().password, "new");
         }
