@@ -103,6 +103,21 @@ impl Report {
         Self::with_cas(observed, choice, &[])
     }
 
+    /// Appends what `note` says about each suggested command to its line, as a comment.
+    #[doc(hidden)]
+    pub fn with_notes(mut self, note: fn(&str) -> Option<String>) -> Self {
+        let mut pending: Vec<_> = self.findings.iter_mut().collect();
+        while let Some(finding) = pending.pop() {
+            let with_note = |command: &str| match note(command) {
+                Some(note) => format!("{command} # {note}"),
+                None => command.to_owned(),
+            };
+            finding.next = finding.next.split('\n').map(with_note).collect::<Vec<_>>().join("\n");
+            pending.extend(&mut finding.consequences);
+        }
+        self
+    }
+
     /// Like [`Report::new`], and also checks the CAs that the client trusts.
     #[doc(hidden)]
     pub fn with_cas(observed: &Observed, choice: &Choice, cas: &[client::tls::expiry::Validity]) -> Self {
@@ -189,4 +204,23 @@ fn unseen(observed: &Observed, findings: &[Finding]) -> Vec<Unseen> {
     // The largest prefix matters only while the database is filling up.
     add("the largest prefixes".to_owned(), observed.large_prefix.unseen().filter(|_| is_filling(observed)));
     found
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_note_follows_the_commands_of_causes_and_consequences() {
+        let mut cause = Finding::error("no-space", "", "etcd --flag\nls");
+        cause.consequences =
+            vec![Finding::warning("holes", "", "etcd --other"), Finding::warning("growth", "", "ls")];
+        let report =
+            Report { findings: vec![cause], ..Report::new(&Observed::default(), &Choice::default()) };
+
+        let noted = report.with_notes(|next| Some(format!("key {}", next.split_once("--")?.1)));
+
+        let commands: Vec<_> = noted.findings[0].all().into_iter().map(|finding| &finding.next).collect();
+        assert_eq!(commands, ["etcd --flag # key flag\nls", "etcd --other # key other", "ls"]);
+    }
 }

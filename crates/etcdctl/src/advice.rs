@@ -155,6 +155,10 @@ static ERRORS: Table = &[
         &["can only promote a learner member which is in sync"],
         "The learner has not caught up with the leader: check that it runs, wait, and try again.",
     ),
+    (
+        &["this member ships no backups"],
+        "A member with --config-file ignores flags and variables: set backup-url in that file.",
+    ),
     (&["bad TTL"], "The TTL must be a number of seconds."),
     (&["invalid permission type"], "The permission type must be read, write or readwrite."),
     (

@@ -48,7 +48,7 @@ use env::Disk;
 use failure::{ERROR, Failure};
 use print::write_stdout;
 
-pub use server_config::with_file_keys;
+pub use server_config::{keys_for, with_file_keys};
 pub use table::ROOT;
 
 /// Parses the command line, runs the command, and exits with its exit code.

@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+pub use config::ignored::keys_for;
 use config::{Config, Outcome, startup};
 
 use crate::failure::Failure;
@@ -28,7 +29,7 @@ pub fn text(config: &Config, name: &str) -> String {
 
 /// Adds a line with the file keys of the server flags that the doctor's text mentions.
 pub fn with_file_keys(text: String) -> String {
-    match config::ignored::keys_for(&text) {
+    match keys_for(&text) {
         Some(keys) => format!("{text}{keys}\n"),
         None => text,
     }

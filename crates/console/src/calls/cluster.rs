@@ -139,5 +139,5 @@ pub async fn doctor(endpoints: &Endpoints, credentials: &client::Credentials) ->
     let plan = Plan::default();
     let access = endpoints.access(credentials, endpoints.shown());
     let observed = gather(access, &plan).await;
-    Ok(json!(doctor::Report::new(&observed, &plan.choice)))
+    Ok(json!(doctor::Report::new(&observed, &plan.choice).with_notes(config::ignored::keys_for)))
 }

@@ -162,7 +162,7 @@ fn verdict(reports: &[Report]) -> String {
 /// Words a problem for a terminal. The JSON output keeps the server's text.
 fn explain(problem: &str) -> String {
     if problem.contains("this member ships no backups") {
-        return "continuous backup is off: to turn it on, start the member with --backup-url".to_owned();
+        return "continuous backup is off: to turn it on, start the member with --backup-url, or set backup-url in its configuration file".to_owned();
     }
     if problem.contains("unknown service retcdpb.Backup") {
         return "this server has no backup service: the endpoint must be a retcd member, not etcd or a gRPC proxy"

@@ -6,7 +6,7 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use cli::{FlagSpec, Flags, Kind};
 use doctor::gather::{Access, Plan, REQUEST_TIMEOUT, gather};
 use doctor::{Choice, Level, Report, Section, text};
-use etcdutl::with_file_keys;
+use etcdutl::{keys_for, with_file_keys};
 
 use crate::failure::{BAD_CONNECTION, BAD_FEATURE, ERROR, Failure};
 use crate::print::{Format, write_stdout};
@@ -112,11 +112,11 @@ pub async fn doctor(session: &mut Session) -> Result<(), Failure> {
     let cas =
         client::tls::expiry::of_cas(&access.tls.trusted_ca_file, &access.tls.cert_file).unwrap_or_default();
     let observed = gather(access, &plan).await;
-    let report = Report::with_cas(&observed, &plan.choice, &cas);
+    let report = Report::with_cas(&observed, &plan.choice, &cas).with_notes(keys_for);
     let shown = match settings.printer.format {
         Format::Json => text::json(&report),
         _ => {
-            etcdutl::program::as_invoked(&with_file_keys(text::report(&report)))
+            etcdutl::program::as_invoked(&text::report(&report))
                 + &missing_flags_note(&report, connection_flags)
         }
     };

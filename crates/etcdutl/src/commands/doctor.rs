@@ -32,9 +32,9 @@ pub fn run(invocation: &Invocation) -> Result<(), Failure> {
     let lock_timeout = if flags.is_given("timeout") { timeout(flags) } else { DEFAULT_LOCK_TIMEOUT };
     let inspect = |(dir, wal_dir): &(String, String)| inspect(files::disk(), dir, wal_dir, lock_timeout);
     let observed = Observed { files: directories.iter().map(inspect).collect(), ..Observed::default() };
-    let report = Report::new(&observed, &Choice::default());
+    let report = Report::new(&observed, &Choice::default()).with_notes(crate::keys_for);
     write_stdout(&match format {
-        Format::Simple => crate::program::as_invoked(&crate::with_file_keys(text::report(&report))),
+        Format::Simple => crate::program::as_invoked(&text::report(&report)),
         Format::Json => text::json(&report),
         _ => {
             return Err(Failure::new(BAD_FEATURE, "doctor supports only the output formats simple and json"));

@@ -292,7 +292,8 @@ impl Job {
             format!(" --wal-dir {}", shell_word(&self.wal_dir))
         };
         steps.push(format!(
-            "Make sure that no member of the old cluster runs. Then start the new member with its usual flags and \
+            "Make sure that no member of the old cluster runs. Then start the new member with its usual settings and \
+             these, which must be keys if it has a configuration file: \
              --data-dir {dir}{wal_dir} --name {} --initial-advertise-peer-urls {}",
             shell_word(&self.name),
             shell_word(&self.peer_urls)
