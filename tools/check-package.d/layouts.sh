@@ -55,6 +55,8 @@ with_backup_mount() {
   set_backup_mount ''
   systemctl start mnt-backup.mount
   must bash -ec "$(sed -n '/^ *sudo -u/d; s/^ *sudo //p' /usr/share/doc/retcd/docs/backup/storage.md)"
+  sed -n 's|^ *backup-url: file:|ETCD_BACKUP_URL=file:|p' /usr/share/doc/retcd/docs/backup/storage.md >> /etc/default/etcd
+  must systemctl restart etcd
   must etcdctl backup now
   expect_state started
 
