@@ -10,8 +10,11 @@ from pathlib import Path
 from kubeadm.checks import CheckError
 
 from .cluster import Cluster
+from .further_steps import FURTHER_PROCEDURES
 from .machines import open_site
-from .steps import PROCEDURES
+from .steps import PROCEDURES as QUICK_PROCEDURES
+
+PROCEDURES = QUICK_PROCEDURES | FURTHER_PROCEDURES
 
 
 def follow(cluster: Cluster, names: list[str], seed: int) -> None:
@@ -34,6 +37,7 @@ def main() -> None:
     parser.add_argument("package", type=Path, help="the Debian package")
     parser.add_argument("--seed", type=int, default=0, help="selects the order and the members (default: 0)")
     parser.add_argument("--only", default=",".join(PROCEDURES), help=f"some of: {', '.join(PROCEDURES)}")
+    parser.add_argument("--quick", dest="only", action="store_const", const=",".join(QUICK_PROCEDURES), help="as in CI")
     parser.add_argument("--system", type=Path, required=True, help=argparse.SUPPRESS)
     options = parser.parse_args()
 

@@ -35,14 +35,17 @@ class Cluster:
         self.revoked: list[Path] = []
         """Folders with certificates that every member must refuse."""
         self.has_outdated_lists = False
+        self.has_quota = False
+        """Whether a rule refuses new keys under /app/."""
         self.counter = 0
 
     def create(self) -> None:
         run(f"mkdir {self.home}; dpkg-deb --extract {self.package} {self.home}/package")
         self.members = [self.site.boot(number) for number in (1, 2, 3)]
         self.run(block(CREATE, "cert create"))
+        setting = block(("backup/storage.md", "A directory"), "backup-url", {"/mnt/backup/prod": "/srv/backup/0"})
         for member in self.members:
-            self.run(f"echo 'backup-url: file:///srv/backup/0' >> certs/{member.name}/etcd.conf.yml")
+            self.run(f"echo '{setting}' >> certs/{member.name}/etcd.conf.yml")
 
         self.on_all(self.install)
         eventually(lambda: self.run(block(CREATE, "endpoint health")))
@@ -95,6 +98,7 @@ class Cluster:
         self.write()
         self.on_all(self.check_member)
 
+        eventually(lambda: self.run("etcdctl backup status --cluster"))
         report = self.run("etcdctl doctor --for 1s --fail-on never")
         require(not re.search("setting-ignored|tls-unusable|certificate-", report), report)
 
@@ -107,6 +111,9 @@ class Cluster:
         self.run(f"{as_app} put /app/color blue")
         refusal = self.run(f"! {as_app} get --prefix /private/")
         require("permission denied" in refusal, f"{member.name} answers the user app with: {refusal}")
+        if self.has_quota:
+            refusal = self.run(f"! {as_app} put /app/size large")
+            require("prefix quota exceeded" in refusal, f"{member.name} answers a new key with: {refusal}")
 
         curl = f"curl --silent --show-error --cacert certs/admin/ca.crt {url}/version"
         self.run(f"{curl} --cert certs/app/client.crt --key certs/app/client.key")

@@ -68,6 +68,12 @@ def rotate_ca(cluster: Cluster, _: Machine) -> None:
     for member in cluster.members:
         restart(cluster, member)
 
+    cluster.run(block(rotation, "ca.crl"))
+    install_certificates(cluster)
+    for member in cluster.members:
+        verdict = cluster.run(f"openssl crl -noout -CAfile certs/ca/ca.crt -in {member.root}/etc/etcd/ca.crl")
+        require("verify OK" in verdict, f"the list of {member.name} is not from the new CA: {verdict}")
+
 
 def set_variables(member: Machine, lines: list[str]) -> None:
     """Replaces the `ETCD_*` variables of the service, which is the wrong place for a member with a file."""
@@ -172,13 +178,16 @@ def restore_snapshot(cluster: Cluster, member: Machine) -> None:
     cluster.on_all(lambda each: each.run(f"{edit} /etc/etcd/etcd.conf.yml\n{block(RESTORE, 'enable')}"))
 
 
+def archive_url(member: Machine) -> str:
+    return member.run("sed -n 's/^backup-url: //p' /etc/etcd/etcd.conf.yml").strip()
+
+
 def restore_archive(cluster: Cluster, member: Machine) -> None:
     mark = cluster.unique("mark")
     eventually(lambda: cluster.run(f"etcdctl backup mark {mark}"))
 
-    url = member.run("sed -n 's/^backup-url: //p' /etc/etcd/etcd.conf.yml").strip()
     point = {"--identity backup-key.txt --to-time 2026-12-20T09:42:07Z": f"--to-mark {mark}"}
-    restore(cluster, "backup restore", {"s3://example-backups/prod": url} | point)
+    restore(cluster, "backup restore", {"s3://example-backups/prod": archive_url(member)} | point)
     cluster.on_all(lambda each: each.run(block(RESTORE, "enable")))
 
 
@@ -191,16 +200,18 @@ def lose_quorum(cluster: Cluster, survivor: Machine) -> None:
 
     for word in "etcdutl check", "cp -aL", "force-new-cluster: true", "restart":
         survivor.run(block(recovery, word))
-
-    def add_again(member: Machine) -> None:
-        member.run(block(REPLACE, "disable"))
-        add_member(cluster, member, lambda: start_from_folder(cluster, member))
-
     for member in lost:
-        add_again(member)
+        add_again(cluster, member)
 
 
-PROCEDURES: dict[str, Callable[[Cluster, Machine], None]] = {
+def add_again(cluster: Cluster, member: Machine) -> None:
+    member.run(block(REPLACE, "disable"))
+    add_member(cluster, member, lambda: start_from_folder(cluster, member))
+
+
+Procedure = Callable[[Cluster, Machine], None]
+
+PROCEDURES: dict[str, Procedure] = {
     "rolling-restart": rolling_restart,
     "renew": renew,
     "revoke": revoke,
