@@ -123,7 +123,11 @@ def add_member(cluster: Cluster, member: Machine, start: Callable[[], None]) -> 
     cluster.members = sorted([*cluster.members, member], key=lambda each: each.name)
     cluster.has_outdated_lists = True
 
+    is_new = not (cluster.home / "certs" / member.name).exists()
     cluster.run(block(adding, "add-member", name))
+    if is_new:
+        cluster.run(f"grep ^backup-url certs/m1/etcd.conf.yml >> certs/{member.name}/etcd.conf.yml")
+
     cluster.run(block(adding, "--learner", name | {"10.0.0.4": member.address}))
     start()
     cluster.run(block(adding, "promote", name))

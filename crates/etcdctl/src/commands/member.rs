@@ -130,8 +130,8 @@ pub async fn update(session: &mut Session) -> Result<(), Failure> {
 
 pub async fn promote(session: &mut Session) -> Result<(), Failure> {
     let member = member_argument(session)?;
-    let has_certificate = !session.flags().text("cert").is_empty();
     let (settings, mut client) = session.open().await?;
+    let has_certificate = !session.flags().text("cert").is_empty();
 
     // A follower forwards this request with the caller's token, and a login by certificate has none.
     if has_certificate
