@@ -25,7 +25,9 @@ class LateUser(User):
         assert advice, "the first lines do not have the next command"
         search = advice[1].replace("DATA_DIR", str(self.evidence.member.data))
 
+        self.keep_busy()
         found = self.shell.run(f"{search} --keys").text
+        self.keep_busy()
         writes = self.evidence.journal.writes
         lost = {write.key for write in writes if write.revision in self.accident and is_deletion(write)}
         lost = {key for key in lost if not CHURN.search(key)}
@@ -43,6 +45,12 @@ class LateUser(User):
         else:
             for command in WAL_COMMAND.findall("\n".join(recognised)):
                 self.preview_and_confirm(command)
+
+    def keep_busy(self) -> None:
+        """Writes to the cluster, as an API server does all the time."""
+        if not self.case.cluster.key_root:
+            for beat in "123":
+                self.evidence.member.put({"heartbeat": beat})
 
     def follow_up(self) -> None:
         if isinstance(self.workload, Kubernetes):
@@ -95,6 +103,9 @@ class LateModel(Model):
             return "ordinary churn returned"
         if write.key not in self.harmed:
             return "deleted outside the accident, but returned"
+        since_accident = self.journal.history(write.key, Span(self.accident.first, self.start))
+        if sum(not each.value for each in since_accident) > 1 and all(undo.status != 2 for undo in self.user.undos):
+            return "restored from a later deletion, but the exit code is not 2"
         if self.is_last_value(write) or write.value.content == GUARDED_BY_LOCK.encode():
             return None
         return "wrong value"
@@ -103,6 +114,8 @@ class LateModel(Model):
         yield from super().judge_output()
         if self.written and "restored values are unverified" not in self.text:
             yield "missing warning: the values are unverified"
+        if not self.user.case.cluster.key_root and "the WAL ends at" in self.text:
+            yield "false warning: the uncompacted history has what the WAL lacks"
 
     def is_hidden_by_range(self, key: str) -> bool:
         """A WAL cannot show that a range deletion has removed a key that is older than the WAL."""
@@ -120,6 +133,9 @@ class LateModel(Model):
         return any(not (value.is_terminating and "/pods/" in key) for value in values)
 
     def is_last_value(self, write: Write) -> bool:
+        """For a Helm record, the value before the mark of its uninstall counts too."""
+        if "/sh.helm.release." in write.key and write.value == self.before_accident.get(write.key):
+            return True
         history = self.journal.history(write.key, Span(1, self.start))
         values = [each.value for each in history if not is_deletion(each)]
         return values[-1:] == [write.value]

@@ -110,16 +110,6 @@ impl Archive {
         Ok(states)
     }
 
-    /// Reads the revisions that the full backup with this number has not compacted.
-    pub(crate) async fn read_full(
-        &self,
-        number: usize,
-        reader: &mut Reader<'_>,
-    ) -> Result<Option<Segment>, Error> {
-        let full = &self.fulls()[number];
-        Ok(self.restore(full, None, reader).await?.map(|(segment, _)| segment))
-    }
-
     /// Replays from the full backup with this number to the next, or to the end of the timeline.
     pub(crate) async fn replay(
         &self,
@@ -134,8 +124,7 @@ impl Archive {
             (_, Some(next)) => Target::Index(next.index),
             (_, None) => Target::Newest,
         };
-        let Some((mut segment, reached)) = self.restore(&self.fulls()[number], Some(target), reader).await?
-        else {
+        let Some((mut segment, reached)) = self.restore(number, Some(target), reader).await? else {
             return Ok(None);
         };
 
@@ -160,27 +149,22 @@ impl Archive {
         Ok(Some(segment))
     }
 
-    /// Without a target, it reads the history of `full` itself. Returns `None` if the archive is too damaged.
-    async fn restore(
+    /// Starts from the full backup with this number. Without a target, it reads the revisions that the backup has not
+    /// compacted. Returns `None` if the archive is too damaged.
+    pub(crate) async fn restore(
         &self,
-        full: &Stored<FullName>,
+        number: usize,
         target: Option<Target>,
         reader: &mut Reader<'_>,
     ) -> Result<Option<(Segment, Restored)>, Error> {
+        let full = &self.fulls()[number];
         let (catalog, plan) = self.plan(full, target.unwrap_or(Target::Index(full.name.index)));
         let total_bytes = full.bytes + plan.logs.iter().map(|log| log.bytes).sum::<u64>();
         (reader.progress)(0, total_bytes);
 
         let file = reader.space.dir().join("db");
-        let reads_history = target.is_none();
-        let mut follower = Follower {
-            reader,
-            recording: None,
-            reads_history,
-            copied_bytes: 0,
-            applied_bytes: 0,
-            total_bytes,
-        };
+        let mut follower =
+            Follower { reader, recording: None, target, copied_bytes: 0, applied_bytes: 0, total_bytes };
         let replayed = match restore(&self.store, catalog, plan, &file, &mut follower).await {
             Err(Error::Restore(error)) if is_damage(&error) => {
                 reader
@@ -244,7 +228,7 @@ fn is_damage(error: &RestoreError) -> bool {
 struct Follower<'a, 'r> {
     reader: &'a mut Reader<'r>,
     recording: Option<Recording>,
-    reads_history: bool,
+    target: Option<Target>,
     copied_bytes: u64,
     applied_bytes: u64,
     total_bytes: u64,
@@ -263,7 +247,7 @@ impl Observer for Follower<'_, '_> {
 
     fn downloaded(&mut self, file: &Path) -> io::Result<()> {
         let full = Snapshot::open(file, "the full backup").map_err(io::Error::other)?;
-        let start = if self.reads_history { full.compacted } else { full.revision };
+        let start = if self.target.is_none() { full.compacted } else { full.revision };
         self.recording = Some(self.reader.begin(&full, start).map_err(io::Error::other)?);
         Ok(())
     }

@@ -9,9 +9,10 @@ use crate::{Scope, decode_object};
 const NAMESPACE_FIELDS: [&str; 2] =
     ["/spec/claimRef/namespace", "/metadata/annotations/meta.helm.sh~1release-namespace"];
 
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) enum Area {
     /// Whatever is not written through an API server.
+    #[default]
     Keys,
     Cluster {
         root: String,

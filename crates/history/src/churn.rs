@@ -38,7 +38,7 @@ pub(crate) fn is_churn(scope: &Scope, deletion: &Deletion, origin: &Deletion) ->
 
 fn is_short_lived(scope: &Scope, deletion: &Deletion) -> bool {
     let is_transient =
-        (deletion.object.is_some() || !deletion.has_value) && scope.is_any_of(&deletion.key, &TRANSIENT);
+        (deletion.object.is_some() || !deletion.has_value()) && scope.is_any_of(&deletion.key, &TRANSIENT);
     let is_released = deletion.is_lock && (deletion.has_expired || !deletion.is_bulk);
     is_transient || is_released || (deletion.has_expired && !scope.includes_expired)
 }

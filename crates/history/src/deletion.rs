@@ -26,6 +26,7 @@ const WITHOUT_FINALIZERS: [&str; 2] = ["secrets", "configmaps"];
 /// Owner references can form a cycle.
 const MAX_CAUSES: usize = 16;
 
+#[derive(Default)]
 pub struct Deletion {
     pub key: Bytes,
     pub began: i64,
@@ -39,9 +40,7 @@ pub struct Deletion {
     pub(crate) unknown_until: Option<i64>,
     /// For a deletion that is still under way, the WAL entry with which it began.
     pub(crate) requested_at: Option<i64>,
-    /// False if the key was last written before the WAL begins. The value is empty then.
-    pub has_value: bool,
-    /// Whether a WAL has earlier deletions of the key, which are not listed.
+    /// Whether only a WAL has an earlier deletion of the key, with another value or UID. That one is not listed.
     pub is_repeated: bool,
     /// The edits that may have marked the key for its deletion.
     pub(crate) edits: Edits,
@@ -52,7 +51,8 @@ pub struct Deletion {
     pub(crate) area: Area,
     /// The revision of the [`Mark`], if this is the first object or a record that `helm uninstall` has deleted.
     pub uninstall_began: Option<i64>,
-    value: Value,
+    /// `None` if the key was last written before the WAL begins.
+    value: Option<Value>,
     /// The last value that was written while the object was terminating.
     last_value: Option<Value>,
     /// For an encrypted object, the updates that may have begun the deletion, each with the value before it.
@@ -69,7 +69,7 @@ pub struct Deletion {
     pub(crate) approximate_time: Option<Moment>,
     pub(crate) user: Option<String>,
     pub(crate) matches_query: bool,
-    /// The last earlier revision that [separates incidents](Edit::separates_incidents) in its area, or 0.
+    /// The last earlier revision that [separates incidents](Edit::separates_incidents) in its area.
     pub(crate) last_separator: i64,
     /// The start of the journal or the end of a gap, unless such a revision lies in between.
     pub(crate) last_unknown: Option<i64>,
@@ -87,39 +87,37 @@ impl Deletion {
             area: object.as_ref().map_or(Area::Keys, |_| Area::of_stored_object(scope, &before)),
             edits: if may_be_marked(scope, &before, object.as_ref()) { edits } else { Edits::default() },
             object,
-            is_in_gap: false,
-            unknown_until: None,
-            requested_at: None,
-            has_value: true,
-            is_repeated: false,
-            is_churn: false,
             is_lock: churn::is_lock(&before),
-            is_excluded: false,
-            uninstall_began: None,
-            value: Value::InMemory(Box::new(before)),
-            last_value: None,
-            updates: Vec::new(),
-            undone: None,
-            identity: None,
-            has_expired: false,
-            is_bulk: false,
-            origin: 0,
-            when: When::UNKNOWN,
-            approximate_time: None,
-            user: None,
-            matches_query: true,
-            last_unknown: None,
-            last_separator: 0,
+            value: Some(Value::InMemory(Box::new(before))),
+            ..Self::default()
         }
     }
 
-    pub(crate) fn of(scope: &Scope, before: &Version, began: i64) -> io::Result<Self> {
+    fn of(scope: &Scope, before: &Version, began: i64) -> io::Result<Self> {
         let kv = before.read()?;
         let mut deletion = Self::new(scope, kv.clone(), began, None);
         if may_be_marked(scope, &kv, deletion.object.as_ref()) {
             deletion.edits = before.edits;
         }
-        Ok(Self { value: before.kept()?.clone(), identity: Some(before.identity), ..deletion })
+        Ok(Self { value: before.value.clone(), identity: Some(before.identity), ..deletion })
+    }
+
+    /// Places a WAL's deletion in an unknown period. `undated` is the journal's account of it, which may have its value.
+    pub(crate) fn unverified(self, undated: Option<Self>, unknown_until: i64) -> Self {
+        let Self { began, has_expired, approximate_time, last_separator, .. } = self;
+        let exact_end = undated.as_ref().and_then(|undated| undated.ended).filter(|end| *end > unknown_until);
+        let ended = exact_end.or(self.ended);
+
+        let known = match undated {
+            Some(undated) if !self.has_value() => undated,
+            _ => self,
+        };
+        let dated = Self { began, ended, has_expired, approximate_time, last_separator, ..known };
+        Self { unknown_until: Some(unknown_until), matches_query: true, ..dated }
+    }
+
+    pub fn has_value(&self) -> bool {
+        self.value.is_some()
     }
 
     /// Returns whether only a WAL shows the deletion. `began` is no revision then, and the request may have failed.
@@ -150,10 +148,11 @@ impl Deletion {
             && !scope.is_any_of(&kv.key, &WITHOUT_FINALIZERS)
     }
 
-    /// Returns the value that an undo of `revisions` brings back.
+    /// Returns the value that an undo of `revisions` brings back. It is empty if no source has it.
     pub fn value(&self, revisions: Revisions) -> io::Result<KeyValue> {
         let update = self.updates.iter().find(|(revision, _)| *revision >= revisions.first);
-        update.map_or(&self.value, |(_, value)| value).read()
+        let value = update.map(|(_, value)| value).or(self.value.as_ref());
+        value.map_or(Ok(KeyValue { key: self.key.clone(), ..KeyValue::default() }), Value::read)
     }
 
     pub fn last_value(&self) -> io::Result<Option<KeyValue>> {
@@ -171,9 +170,9 @@ impl Deletion {
 
     fn join_uninstall(&mut self, mark: &Mark) -> io::Result<()> {
         self.uninstall_began = Some(mark.revision);
-        if let Some(before) = mark.value_before(&self.key) {
-            self.value = before.kept()?.clone();
-            self.identity = Some(before.identity);
+        if helm::Record::of(&self.key).is_some_and(|record| record.number == mark.number) {
+            self.value = Some(mark.before.kept()?.clone());
+            self.identity = Some(mark.before.identity);
         }
         Ok(())
     }
@@ -222,28 +221,6 @@ impl Deletions {
         deletions
     }
 
-    pub(crate) fn of(journal: &Journal, scope: &Scope, query: &Query) -> io::Result<Self> {
-        let mut finder = Finder {
-            journal,
-            scope,
-            query,
-            all: Vec::new(),
-            latest: HashMap::new(),
-            updates: HashMap::new(),
-            last_unknown: journal.start.revision,
-            last_separators: HashMap::new(),
-            releases: Releases::at(scope, &journal.start),
-        };
-        for version in journal.start.keys.values().filter(|version| version.is_terminating()) {
-            let began = version.record.main;
-            let matches_query = query.revisions.is_none_or(|wanted| wanted.contains(began));
-            finder.push(Deletion { matches_query, ..Deletion::of(scope, version, began)? });
-        }
-
-        journal.entries.iter().try_for_each(|entry| finder.read(entry))?;
-        Ok(Self::new(scope.clone(), finder.all))
-    }
-
     /// Adds deletions, and determines all origins again.
     pub fn extend(&mut self, more: Vec<Deletion>) {
         self.all.extend(more);
@@ -254,19 +231,13 @@ impl Deletions {
         self.all
             .retain(|deletion| containers.next().flatten().is_some() || self.scope.selects(&deletion.key));
 
-        for together in self.all.chunk_by_mut(|one, next| one.began == next.began).filter(|all| all.len() > 1)
-        {
-            together
-                .iter_mut()
-                .for_each(|deletion| deletion.is_bulk = !deletion.is_in_gap || deletion.is_unverified());
+        let revisions = self.all.chunk_by_mut(|one, next| one.began == next.began);
+        for deletion in revisions.filter(|together| together.len() > 1).flatten() {
+            deletion.is_bulk = !deletion.is_in_gap || deletion.is_unverified();
         }
 
-        let causes: Vec<_> = self
-            .owners()
-            .into_iter()
-            .zip(self.containers())
-            .map(|(owner, container)| owner.or(container))
-            .collect();
+        let causes = self.owners().into_iter().zip(self.containers());
+        let causes = Vec::from_iter(causes.map(|(owner, container)| owner.or(container)));
         for index in 0..self.all.len() {
             let mut chain = std::iter::successors(Some(index), |effect| causes[*effect]).take(MAX_CAUSES);
             self.all[index].origin = chain.find(|cause| causes[*cause].is_none()).unwrap_or(index);
@@ -316,14 +287,9 @@ impl Deletions {
     fn owners(&self) -> Vec<Option<usize>> {
         let by_uid = self.index_by(Deletion::uid);
         let find = |deletion: &Deletion| {
-            let deleted =
-                deletion.object.as_ref().filter(|_| !deletion.is_bulk)?.owners.iter().map(|owner| {
-                    by_uid
-                        .get(&*owner.uid)?
-                        .iter()
-                        .copied()
-                        .rfind(|index| self.all[*index].is_in_effect_at(deletion))
-                });
+            let owners = &deletion.object.as_ref().filter(|_| !deletion.is_bulk)?.owners;
+            let is_cause = |index: &usize| self.all[*index].is_in_effect_at(deletion);
+            let deleted = owners.iter().map(|owner| by_uid.get(&*owner.uid)?.iter().copied().rfind(is_cause));
             deleted.collect::<Option<Vec<_>>>()?.into_iter().max()
         };
         self.all.iter().map(find).collect()
@@ -338,6 +304,28 @@ impl Deletions {
         }
         indexes
     }
+}
+
+pub(crate) fn find_deletions(journal: &Journal, scope: &Scope, query: &Query) -> io::Result<Vec<Deletion>> {
+    let mut finder = Finder {
+        journal,
+        scope,
+        query,
+        all: Vec::new(),
+        latest: HashMap::new(),
+        updates: HashMap::new(),
+        last_unknown: journal.start.revision,
+        last_separators: HashMap::new(),
+        releases: Releases::at(scope, &journal.start),
+    };
+    for version in journal.start.keys.values().filter(|version| version.is_terminating()) {
+        let began = version.record.main;
+        let matches_query = query.revisions.is_none_or(|wanted| wanted.contains(began));
+        finder.push(Deletion { matches_query, ..Deletion::of(scope, version, began)? });
+    }
+
+    journal.entries.iter().try_for_each(|entry| finder.read(entry))?;
+    Ok(finder.all)
 }
 
 /// Follows each key through the journal.
@@ -369,15 +357,15 @@ impl Finder<'_> {
         let separated = Vec::from_iter(entry.edits.iter().filter_map(|edit| self.separated_area(edit)));
 
         for edit in &entry.edits {
-            if let Some(before) = edit.before.as_ref().filter(|_| edit.removes()) {
-                self.begin(entry, edit, before)?.ended = Some(entry.revisions.last);
+            if edit.removes() {
+                self.begin(entry, edit, edit.before.as_ref())?.ended = Some(entry.revisions.last);
             }
 
             // The terminating value is closer to the deletion than one from before a gap.
             let before = edit.before.as_ref().filter(|_| entry.cause != Cause::Gap);
             match &edit.after {
                 Some(after) if after.is_terminating() => {
-                    self.begin(entry, edit, before.unwrap_or(after))?.last_value = after.value.clone()
+                    self.begin(entry, edit, before.or(Some(after)))?.last_value = after.value.clone()
                 }
                 Some(after) => self.written(entry.revisions.last, edit, after)?,
                 None => {}
@@ -417,21 +405,27 @@ impl Finder<'_> {
     }
 
     /// Returns the key's open deletion, which it adds if there is none.
-    fn begin(&mut self, entry: &Entry, edit: &Edit, before: &Version) -> io::Result<&mut Deletion> {
+    fn begin(&mut self, entry: &Entry, edit: &Edit, before: Option<&Version>) -> io::Result<&mut Deletion> {
         if !self.latest(edit).is_some_and(|deletion| deletion.is_open()) {
             let is_in_gap = entry.cause == Cause::Gap;
-            let deletion = Deletion::of(self.scope, before, entry.revisions.first)?;
-            let last_separator = self.last_separators.get(&deletion.area).copied().unwrap_or_default();
+            let began = entry.revisions.first;
+            let deletion = match before {
+                Some(before) => Deletion::of(self.scope, before, began)?,
+                None => {
+                    let area = Area::of_object(self.scope, &edit.key);
+                    Deletion { key: edit.key.clone(), began, area, ..Deletion::default() }
+                }
+            };
+            let last_separator = self.last_separators.get(&deletion.area).copied().unwrap_or(i64::MIN);
             let deletion = Deletion {
                 is_in_gap,
                 edits: if is_in_gap { Edits::default() } else { deletion.edits },
                 updates: self.updates.remove(&edit.key).unwrap_or_default(),
                 has_expired: entry.cause == Cause::Lease
-                    || (is_in_gap && self.journal.is_lease_gone(before.lease)),
+                    || (is_in_gap && before.is_some_and(|old| self.journal.is_lease_gone(old.lease))),
                 when: entry.when,
                 approximate_time: entry.approximate_time,
                 user: entry.user.clone(),
-                matches_query: false,
                 last_separator,
                 last_unknown: (last_separator <= self.last_unknown).then_some(self.last_unknown),
                 ..deletion

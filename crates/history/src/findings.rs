@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, HashSet};
 
+use crate::deletion::find_deletions;
 use crate::segment::{Entry, Reader};
 use crate::{
     Cause, Deletions, Error, Incident, Journal, Keys, Query, Revisions, Row, Selection, States, When,
@@ -51,9 +52,8 @@ pub struct Findings {
     pub is_current: bool,
     /// Whether the archive has earlier parts, which the query did not need.
     pub has_earlier: bool,
-    pub has_searched_wal: bool,
-    /// Why the unverified incidents may lack keys. [`Coverage::problems`] has these too.
-    pub wal_problems: Vec<String>,
+    /// `None` unless a WAL was searched. Why the unverified incidents may lack keys, as also in [`Coverage::problems`].
+    pub wal_problems: Option<Vec<String>>,
     /// The requests that only a WAL shows, if the search lists changes.
     pub(crate) wal_entries: Vec<Entry>,
     pub journal: Journal,
@@ -77,7 +77,7 @@ impl Findings {
     ) -> Result<Self, Error> {
         let Reader { scope, query, problems, .. } = reader;
         journal.estimate_times();
-        let deletions = Deletions::of(&journal, &scope, query)?;
+        let deletions = Deletions::new(scope.clone(), find_deletions(&journal, &scope, query)?);
 
         let (known, wanted) = (journal.revisions(), query.revisions.unwrap_or(Revisions::ALL));
         let coverage = Coverage {
@@ -92,8 +92,7 @@ impl Findings {
             coverage,
             searched_until: When::at(journal.end.time),
             is_current,
-            has_searched_wal: false,
-            wal_problems: Vec::new(),
+            wal_problems: None,
             wal_entries: Vec::new(),
             has_earlier: known.first < wanted.first || (known.first > 2 && unread_from < i64::MAX),
             present_again: 0,
@@ -160,11 +159,8 @@ impl Findings {
                     .to_owned(),
             ));
         }
-        Some(Suggestion::new(
-            &query.selection,
-            row.revisions,
-            self.journal.doubt_about(row.revisions).is_none(),
-        ))
+        let is_verified = self.journal.doubt_about(row.revisions).is_none();
+        Some(Suggestion::new(&query.selection, row.revisions, is_verified))
     }
 
     /// Reports the gaps and doubts in the query's period. Without a beginning, that begins with the required sources.
@@ -174,13 +170,9 @@ impl Findings {
         let has_beginning = wanted.first > 1 || query.since.is_some();
         let start = journal.required_start.filter(|start| !has_beginning && *start <= wanted.last);
 
-        let gaps =
-            journal.entries.iter().filter(|entry| entry.cause == Cause::Gap && entry.matches(query)).map(
-                |gap| {
-                    let text = "are missing from the sources, so at most their combined effect is shown";
-                    (gap.revisions, text.to_owned())
-                },
-            );
+        let gaps = journal.entries.iter().filter(|entry| entry.cause == Cause::Gap && entry.matches(query));
+        let text = "are missing from the sources, so at most their combined effect is shown";
+        let gaps = gaps.map(|gap| (gap.revisions, text.to_owned()));
         let doubts = journal.doubts.iter().filter(|(revisions, _)| revisions.overlaps(wanted));
         let doubts =
             doubts.map(|(revisions, reason)| (*revisions, format!("may be missing or wrong: {reason}")));

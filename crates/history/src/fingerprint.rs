@@ -19,14 +19,13 @@ pub(crate) struct Fingerprint {
 }
 
 impl Fingerprint {
-    pub fn of(database: &Snapshot) -> Result<Self, Error> {
-        let mut fingerprint = Self {
-            records: Vec::new(),
-            compacted: database.compacted,
-            purged: database.purged,
-            last_revision: database.revision,
-        };
+    /// Has none of the database's records yet.
+    pub fn empty(&Snapshot { compacted, purged, revision, .. }: &Snapshot) -> Self {
+        Self { records: Vec::new(), compacted, purged, last_revision: revision }
+    }
 
+    pub fn of(database: &Snapshot) -> Result<Self, Error> {
+        let mut fingerprint = Self::empty(database);
         let view = database.backend.view();
         for record in view.records(Revision::new(0, 0), Revision::new(i64::MAX, 0))? {
             let (id, record) = record?;

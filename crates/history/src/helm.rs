@@ -46,16 +46,10 @@ pub fn is_uninstalling(kv: &KeyValue) -> bool {
 #[derive(Clone)]
 pub(crate) struct Mark {
     pub revision: i64,
-    number: u64,
-    before: Version,
+    /// The number of the marked record, and its earlier value.
+    pub number: u64,
+    pub before: Version,
     is_guess: bool,
-}
-
-impl Mark {
-    /// If the key is the marked record of its release, returns the earlier value.
-    pub fn value_before(&self, key: &[u8]) -> Option<&Version> {
-        (Record::of(key)?.number == self.number).then_some(&self.before)
-    }
 }
 
 /// Follows the releases through a journal.
@@ -176,7 +170,7 @@ impl Release {
     }
 
     fn read_object(&mut self, scope: &Scope, revision: i64, edit: &Edit) -> Option<Mark> {
-        let is_close = revision - self.updated <= MAX_PAUSE_REVISIONS;
+        let is_close = (0..=MAX_PAUSE_REVISIONS).contains(&(revision - self.updated));
         if scope.is_any_of(&edit.key, &HOOKS) {
             self.is_in_hook |= is_close && edit.action == Action::Create;
         } else if edit.action == Action::Create || scope.is_container(&edit.key) {

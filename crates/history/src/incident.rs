@@ -59,6 +59,7 @@ pub struct Incident {
     /// Whether each key exists again with its old value or UID.
     pub(crate) is_undone: bool,
     pub is_in_gap: bool,
+    is_repeated: bool,
     pub is_verified: bool,
     /// The start of the journal or the end of a gap, if it is so close that the incident may have earlier deletions.
     pub may_begin_by: Option<i64>,
@@ -95,14 +96,14 @@ impl Incident {
                 self.is_in_gap && !is_from_wal,
                 "These revisions are a gap. The values may be outdated, and keys that were rightly deleted return too.",
             ),
+            (
+                self.is_repeated,
+                "Some keys were deleted before too. Only `history --diff` shows those values.",
+            ),
             (self.may_begin_by.is_some(), "It may have begun earlier, in revisions that the sources lack."),
             (!self.is_verified, Suggestion::UNVERIFIED),
         ];
         warnings.into_iter().filter_map(|(applies, warning)| applies.then_some(warning))
-    }
-
-    pub(crate) fn suggestion(&self) -> Suggestion {
-        Suggestion::new(&self.selection, self.revisions, self.is_verified)
     }
 }
 
@@ -142,11 +143,6 @@ impl Deletions {
             }
         }
         incidents
-    }
-
-    /// Returns false for Pods, Jobs and what they own.
-    fn is_lasting(&self, deletion: &Deletion) -> bool {
-        deletion.is_bulk || !self.scope.is_any_of(&self.origin(deletion).key, &["pods", "jobs"])
     }
 
     fn runs(&self) -> Vec<Run<'_>> {
@@ -271,6 +267,11 @@ impl Deletions {
 
         let now = |key: &Bytes| journal.end.keys.get(key).map(Version::is_terminating);
         let is_missing = |key: &Bytes| now(key) != Some(false);
+        let is_lasting =
+            |one: &Deletion| one.is_bulk || !self.scope.is_any_of(&self.origin(one).key, &["pods", "jobs"]);
+        let is_back = |member: &Deletion| {
+            !is_missing(&member.key) && Some(journal.end.keys[&member.key].identity) == member.identity
+        };
         let terminating =
             keys.iter().filter(|key| now(key) == Some(true) && !self.scope.is_any_of(key, &["pods"]));
         let terminating = Vec::from_iter(terminating.cloned());
@@ -289,20 +290,12 @@ impl Deletions {
             overwrites: kept_records.chain(edits.around(first.area(), revisions, run.bounds.first)).collect(),
             keys: keys.clone(),
             missing: keys.iter().filter(|key| is_missing(key)).count(),
-            missing_lasting: members
-                .iter()
-                .filter(|member| is_missing(&member.key) && self.is_lasting(member))
-                .count(),
+            missing_lasting: members.iter().filter(|one| is_missing(&one.key) && is_lasting(one)).count(),
             under_way: terminating.len(),
             terminating,
-            is_undone: members.iter().all(|member| {
-                journal
-                    .end
-                    .keys
-                    .get(&member.key)
-                    .is_some_and(|now| !now.is_terminating() && Some(now.identity) == member.identity)
-            }),
+            is_undone: members.iter().all(|member| is_back(member)),
             is_in_gap: members.iter().any(|member| member.is_in_gap),
+            is_repeated: members.iter().any(|member| member.is_repeated),
             is_verified: journal.doubt_about(revisions).is_none(),
             may_begin_by: self.may_begin_by(run, journal).filter(|revision| *revision > 1),
         }

@@ -1,7 +1,6 @@
 //! One history, joined from segments. It grows backwards, and the segment that came first decides a disagreement.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::RangeInclusive;
 
 use backend::BucketId;
 use backup::Moment;
@@ -12,15 +11,15 @@ use types::{LeaseId, RecordKey};
 
 use crate::fingerprint::Fingerprint;
 use crate::segment::{Edit, Entry, Reader, Segment, Source, State};
-use crate::trust::{self, Agreement, Reach, Trust};
+use crate::trust::{self, Agreement};
 use crate::{Cause, Error, Revisions, Snapshot, When};
 
 /// Revisions that the journal lacks: a gap, or those before its start.
 #[derive(Clone)]
 pub(crate) struct Unknown {
     pub revisions: Revisions,
-    /// Their Raft entries are among these.
-    pub indexes: RangeInclusive<u64>,
+    /// Their Raft entries are among [these](Revisions::at_wal_index).
+    pub entries: Revisions,
 }
 
 #[derive(Default)]
@@ -47,6 +46,10 @@ pub struct Journal {
 }
 
 impl Journal {
+    pub(crate) fn of(entries: Vec<Entry>) -> Self {
+        Self { entries, ..Self::default() }
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.oldest.is_none()
     }
@@ -68,8 +71,9 @@ impl Journal {
         segment.entries.drain(overlap..).for_each(|entry| self.add_request(entry));
         if segment.end.revision < self.start.revision {
             let gap = self.bridge(&segment, reader)?;
-            let first_index = segment.database.backend.consistent_position().index + 1;
-            self.gaps.push(Unknown { revisions: gap.revisions, indexes: first_index..=self.oldest_index() });
+            self.gaps.push(
+                self.until_start(gap.revisions, segment.database.backend.consistent_position().index + 1),
+            );
             segment.entries.push(gap);
         }
         self.entries.splice(..0, segment.entries);
@@ -111,39 +115,34 @@ impl Journal {
 
     /// Records how far the segment is trusted, and returns whether to use it.
     fn admit(&mut self, segment: &Segment, problems: &mut Vec<String>) -> bool {
-        let last_shared = self.last_shared_revision(segment);
-        let shares_member = segment.database.members.iter().any(|id| self.members.contains(id));
-        let agreement = match last_shared {
-            Err(revision) => Agreement::Contradicted { revision },
-            Ok(revision) if revision >= segment.end.revision => Agreement::Confirmed,
-            Ok(revision) if revision > 0 || shares_member => Agreement::SameCluster,
-            Ok(_) => Agreement::Unknown,
-        };
-        let reach = if segment.end.revision < self.start.revision { Reach::Gap } else { Reach::Journal };
-
-        let name = &segment.database.name;
-        match trust::decide(segment.source, agreement, reach) {
-            Trust::Full => true,
-            Trust::Doubted => {
-                let reason = format!("no newer source confirms what {name} has of them");
-                self.doubt(last_shared.unwrap_or_default().max(segment.start.revision), Some(reason));
-                true
-            }
-            Trust::Rejected { revision } => {
-                problems.push(format!(
-                    "{name} is not used, because it has another history: revision {revision} differs"
-                ));
-                false
-            }
-        }
-    }
-
-    /// Returns 0 if the journal shares no record with the segment. The error is a revision in which they differ.
-    fn last_shared_revision(&self, segment: &Segment) -> Result<i64, i64> {
         // A timeline is one history.
         let mut others =
             self.fingerprints.iter().filter(|(source, _)| [*source, segment.source] != [Source::Archive; 2]);
-        others.try_fold(0, |last, (_, known)| Ok(known.compare(&segment.fingerprint)?.max(last)))
+        let name = &segment.database.name;
+        let last_shared = match others
+            .try_fold(0, |last, (_, known)| Ok::<_, i64>(known.compare(&segment.fingerprint)?.max(last)))
+        {
+            Ok(revision) => revision,
+            Err(revision) => {
+                problems.push(format!(
+                    "{name} is not used, because it has another history: revision {revision} differs"
+                ));
+                return false;
+            }
+        };
+
+        let shares_member = segment.database.members.iter().any(|id| self.members.contains(id));
+        let agreement = match last_shared {
+            revision if revision >= segment.end.revision => Agreement::Confirmed,
+            revision if revision > 0 || shares_member => Agreement::SameCluster,
+            _ => Agreement::Unknown,
+        };
+        let precedes_gap = segment.end.revision < self.start.revision;
+        if !trust::is_trusted(segment.source, agreement, precedes_gap) {
+            let reason = format!("no newer source confirms what {name} has of them");
+            self.doubt(last_shared.max(segment.start.revision), Some(reason));
+        }
+        true
     }
 
     /// Doubts what the next segment adds after `revision`. That includes a gap after it, whose old values it supplies.
@@ -192,15 +191,17 @@ impl Journal {
         id != 0 && !self.leases.contains(&lease::record_key(LeaseId(id)))
     }
 
-    fn oldest_index(&self) -> u64 {
-        self.oldest.as_ref().map_or(0, |oldest| oldest.backend.consistent_position().index)
+    /// Describes revisions that end with the journal's start.
+    fn until_start(&self, revisions: Revisions, first_index: u64) -> Unknown {
+        let last_index = self.oldest.as_ref().map_or(0, |oldest| oldest.backend.consistent_position().index);
+        let [first, last] = [first_index, last_index].map(Revisions::at_wal_index);
+        Unknown { revisions, entries: Revisions { first, last } }
     }
 
     /// Returns all that the journal lacks, the newest first.
     pub(crate) fn unknown(&self) -> Vec<Unknown> {
         let revisions = Revisions { first: 1, last: self.start.revision };
-        let before_start =
-            (revisions.last > 1).then(|| Unknown { revisions, indexes: 0..=self.oldest_index() });
+        let before_start = (revisions.last > 1).then(|| self.until_start(revisions, 0));
         self.gaps.iter().cloned().chain(before_start).collect()
     }
 

@@ -9,7 +9,7 @@
 //! A *segment* is a run of revisions from one source: the uncompacted history of a database, or a replay. A WAL and an
 //! archive hold requests, and only applying them shows which branch of a transaction ran, and which keys a lease removed.
 //! The *journal* joins the segments, from the newest backwards. Nothing after it depends on the kind of source.
-//! A WAL that cannot be replayed is no segment: [`Findings::search_wal`] adds its unverified rows and deletions directly.
+//! A WAL that cannot be replayed exactly is no segment: [`Findings::search_wal`] adds its unverified rows and deletions.
 //!
 //! Invariants:
 //! - Each revision is reported at most once, in ascending order.
@@ -85,6 +85,11 @@ pub enum Error {
     Read(#[from] mvcc::ReadError),
     #[error(transparent)]
     Io(#[from] std::io::Error),
+    #[error("{}", wal_replay::describe(.0))]
+    Wal(#[from] wal::HistoryError),
+    /// Why a replay has ended early, or adds nothing.
+    #[error("{0}")]
+    Replay(String),
     #[error("{0}")]
     Refused(String),
 }

@@ -28,7 +28,7 @@ pub enum Purpose {
 }
 
 impl Purpose {
-    pub(crate) fn is_listing(self) -> bool {
+    pub fn is_listing(self) -> bool {
         matches!(self, Self::List | Self::Diff)
     }
 }
@@ -38,7 +38,11 @@ impl Query {
         Self { selection, revisions, since: None, until: None, user: None, deletes_only: false }
     }
 
-    pub(crate) fn has_times(&self) -> bool {
+    pub fn has_period(&self) -> bool {
+        self.revisions.is_some() || self.has_times()
+    }
+
+    pub fn has_times(&self) -> bool {
         self.since.is_some() || self.until.is_some()
     }
 

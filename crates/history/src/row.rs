@@ -45,12 +45,10 @@ pub enum Cause {
     Lease,
     /// The changes were found by comparing the databases on both sides of a gap.
     Gap,
-    /// A request in a WAL that cannot be replayed. It may have failed.
-    Unverified,
 }
 
 /// The period in which a change was applied.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct When {
     /// 1970 if the time is unknown.
     pub earliest: Moment,
@@ -90,11 +88,11 @@ impl<'a> Row<'a> {
         };
 
         match &self.cause {
+            _ if self.revisions.wal_indexes().is_some() => format!("{changes} (unverified)"),
             Cause::Request => changes,
             Cause::DeletedPrefix(prefix) if prefix.is_empty() => format!("{changes} (range of all keys)"),
             Cause::DeletedPrefix(prefix) => format!("{changes} (range {})", escaped(prefix)),
             Cause::Lease => format!("{changes} (lease expired or revoked)"),
-            Cause::Unverified => format!("{changes} (unverified)"),
             Cause::Gap => format!(
                 "{changes} between revisions {} and {} (gap)",
                 self.revisions.first, self.revisions.last

@@ -13,7 +13,7 @@ use crate::{Selection, Selector, escaped};
 const MAX_FOLDERS: usize = 15;
 const MAX_NAMED_KEYS: usize = 3;
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct Scope {
     pub selection: Selection,
     pub roots: Roots,
@@ -119,5 +119,5 @@ fn top_folder(key: &[u8]) -> &[u8] {
 
 /// Like [`Scope::contents`], for the default key roots.
 pub fn container(key: &[u8]) -> Option<Selection> {
-    Some(Scope::new(Selection(Vec::new())).contents(key)?.selection)
+    Some(Scope::default().contents(key)?.selection)
 }

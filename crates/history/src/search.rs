@@ -11,11 +11,12 @@ use std::rc::Rc;
 use scratch::Space;
 
 use crate::database::RESERVE_BYTES;
+use crate::deletion::find_deletions;
 use crate::segment::{Reader, Segment, Source};
 use crate::spool::Spool;
 use crate::{
-    Archive, Cause, Coverage, Deletions, Error, Findings, Journal, Purpose, Query, Row, Scope, Snapshot,
-    wal_replay,
+    Archive, Cause, Coverage, Deletions, Error, Findings, Incident, Journal, Purpose, Query, Row, Scope,
+    Snapshot, Suggestion, wal_replay,
 };
 
 /// Receives the progress of a search, and then its rows.
@@ -63,7 +64,8 @@ pub async fn search(
         .await?;
 
     findings.rows(query).try_for_each(|row| sink.row(&row))?;
-    findings.coverage.suggestions.extend(findings.incidents.iter().map(|incident| incident.suggestion()));
+    let suggest = |one: &Incident| Suggestion::new(&one.selection, one.revisions, one.is_verified);
+    findings.coverage.suggestions.extend(findings.incidents.iter().map(suggest));
     Ok(findings.coverage)
 }
 
@@ -83,14 +85,9 @@ impl Sources<'_> {
             ));
         }
 
-        let others = [
-            self.current.is_some(),
-            self.wal_dir.is_some(),
-            self.archive.is_some(),
-            self.member_archive.is_some(),
-        ];
-        let compares_sources =
-            self.snapshots.len() + others.into_iter().filter(|is_named| *is_named).count() > 1;
+        let Self { current, snapshots, wal_dir, archive, member_archive } = self;
+        let others = [current.is_some(), wal_dir.is_some(), archive.is_some(), member_archive.is_some()];
+        let compares_sources = snapshots.len() + others.into_iter().filter(|is_named| *is_named).count() > 1;
         let space = Space::above_eviction(dir, RESERVE_BYTES)?;
         let spool = Spool::new(&space, "values")?;
         let reader = Reader {
@@ -251,16 +248,15 @@ impl<'a> Search<'a, '_> {
             return Ok(wanted.first <= journal.start.revision);
         }
 
-        let incidents = Deletions::of(journal, scope, query)?.incidents(journal);
-        let lacks_matches = if query.revisions.is_some() || query.has_times() {
+        let incidents =
+            Deletions::new(scope.clone(), find_deletions(journal, scope, query)?).incidents(journal);
+        let lacks_matches = if query.has_period() {
             self.may_be_in_period(journal.start.revision)
         } else if query.deletes_only {
             incidents.iter().all(|incident| incident.missing == 0)
         } else {
-            !journal
-                .entries
-                .iter()
-                .any(|entry| entry.matches(query) && entry.edits.iter().any(|edit| scope.selects(&edit.key)))
+            let matching = journal.entries.iter().filter(|entry| entry.matches(query));
+            !matching.flat_map(|entry| &entry.edits).any(|edit| scope.selects(&edit.key))
         };
         Ok(lacks_matches
             || incidents.iter().any(|incident| incident.may_begin_by == Some(journal.start.revision)))
@@ -295,7 +291,7 @@ impl<'a> Search<'a, '_> {
             return true;
         }
 
-        if query.revisions.is_some() || query.has_times() {
+        if query.has_period() {
             let shows_times = purpose.is_listing() || query.revisions.is_none();
             return adds_times && shows_times && self.may_be_in_period(part.last_revision());
         }
@@ -311,7 +307,9 @@ impl<'a> Search<'a, '_> {
             Part::Snapshot(snapshot) if has(snapshot.compacted) => Ok(None),
             Part::Snapshot(snapshot) => self.read_snapshot(snapshot).map(Some),
             Part::Full(..) if has(1) => Ok(None),
-            Part::Full(archive, number) => archive.read_full(number, &mut self.reader).await,
+            Part::Full(archive, number) => {
+                Ok(archive.restore(number, None, &mut self.reader).await?.map(|(segment, _)| segment))
+            }
             Part::Replay(archive, number) => self.replay(&archive, number).await,
             Part::Download { from, revision } => {
                 self.download(from, revision).await;
@@ -319,12 +317,15 @@ impl<'a> Search<'a, '_> {
             }
             Part::Wal { older, .. } if has(older.map_or(1, |older| older.revision)) => Ok(None),
             Part::Wal { dir, older, newer, is_expected } => {
-                let replayed = wal_replay::replay(dir, older, newer, &mut self.reader).await?;
-                if let (Err(reason), true) = (&replayed, is_expected) {
-                    let from = older.map_or("the cluster's first write", |older| &older.name);
-                    self.reader.problems.push(format!("the WAL cannot be replayed from {from}: {reason}"));
+                match wal_replay::replay(dir, older, newer, &mut self.reader).await {
+                    Err(reason @ (Error::Wal(_) | Error::Replay(_))) => {
+                        let from = older.map_or("the cluster's first write", |older| &older.name);
+                        let problem = format!("the WAL cannot be replayed from {from}: {reason}");
+                        self.reader.problems.extend(is_expected.then_some(problem));
+                        Ok(None)
+                    }
+                    replayed => replayed.map(Some),
                 }
-                Ok(replayed.ok())
             }
         }
     }

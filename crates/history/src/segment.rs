@@ -13,17 +13,16 @@ use proto::mvccpb::KeyValue;
 use scratch::Space;
 use types::{LeaseId, RecordKey, Revision, varint};
 
-use crate::clock::Renewal;
 use crate::fingerprint::Fingerprint;
 use crate::marks::Edits;
 use crate::spool::{Spool, Value};
-use crate::{Action, Cause, Error, Purpose, Query, Revisions, Scope, Snapshot, When, helm};
+use crate::{Action, Cause, Error, Purpose, Query, Revisions, Scope, Snapshot, When, clock, helm};
 
 /// A scan of a database reports its progress after this many bytes.
 const PROGRESS_BYTES: u64 = 16 << 20;
 
 /// One stored value of a key.
-#[derive(Clone, Default)]
+#[derive(Clone)]
 pub(crate) struct Version {
     pub record: Revision,
     pub create_revision: i64,
@@ -100,9 +99,10 @@ pub(crate) struct Segment {
 pub(crate) struct Recording {
     start: State,
     keys: BTreeMap<Bytes, Version>,
-    entries: Vec<Entry>,
+    pub entries: Vec<Entry>,
     fingerprint: Fingerprint,
-    last_renewal: Option<Renewal>,
+    /// The last write of a Lease object.
+    pub last_renewal: Option<KeyValue>,
 }
 
 /// What all segments of a search share.
@@ -125,11 +125,15 @@ impl Version {
         let identity = crc32c::crc32c(uid.map_or(&kv.value[..], |uid| uid.as_bytes()));
         let object = object.as_ref().map(Object::of);
 
+        // An edit changes a plain value, or more than the status of an object.
+        let generation = |object: Option<Object>| object.map_or(0, |object| object.generation);
+        let is_edit = |old: &Self| match object {
+            Some(new) => new.generation == 0 || new.generation != generation(old.object),
+            None => old.identity != identity,
+        };
         let edits = match previous {
-            None => Edits::of(kv, object.map_or(0, |object| object.generation)),
-            Some(old) if is_edit([old.object, object], old.identity != identity) => {
-                old.edits.and(record.main)
-            }
+            None => Edits::of(kv, generation(object)),
+            Some(old) if is_edit(old) => old.edits.and(record.main),
             Some(old) => old.edits,
         };
         Self {
@@ -169,11 +173,6 @@ impl Object {
     }
 }
 
-/// Returns whether an update has changed a plain value, or more than the status of an object.
-pub(crate) fn is_edit([old, new]: [Option<Object>; 2], differs: bool) -> bool {
-    new.map_or(differs, |new| new.generation == 0 || new.generation != old.map_or(0, |old| old.generation))
-}
-
 impl Edit {
     pub fn new(key: Bytes, before: Option<Version>, after: Option<Version>) -> Self {
         let action = match (&before, &after) {
@@ -190,11 +189,11 @@ impl Edit {
     /// Returns whether the earlier value's key was deleted. In a gap, it may have been created again.
     pub fn removes(&self) -> bool {
         let created = |side: &Option<Version>| side.as_ref().map(|version| version.create_revision);
-        self.before.is_some() && created(&self.before) != created(&self.after)
+        self.after.is_none() || (self.before.is_some() && created(&self.before) != created(&self.after))
     }
 
     /// Returns whether this may have begun or cancelled a deletion, or has ended one.
-    fn concerns_deletion(&self) -> bool {
+    pub fn concerns_deletion(&self) -> bool {
         let mut objects = [&self.before, &self.after].into_iter().filter_map(|side| side.as_ref()?.object);
         self.removes()
             || objects.any(|object| {
@@ -223,6 +222,29 @@ impl Entry {
 }
 
 impl Recording {
+    /// Returns the entry, unless nothing of it is recorded.
+    pub fn add(&mut self, mut entry: Entry, lists_updates: bool) -> Option<&mut Entry> {
+        // Updates are most of a history. Unless they are listed, it only matters whether one separates two deletions.
+        if !lists_updates {
+            let is_update = |edit: &Edit| edit.action == Action::Update && !edit.concerns_deletion();
+            let is_separated = self.entries.last().is_some_and(|last| {
+                last.edits.iter().all(|edit| is_update(edit) && edit.separates_incidents())
+            });
+            entry.edits.retain(|edit| !is_update(edit) || (!is_separated && edit.separates_incidents()));
+        }
+        if entry.edits.is_empty() {
+            return None;
+        }
+
+        if entry.edits.iter().any(|edit| edit.action.is_deletion()) {
+            entry.approximate_time =
+                self.last_renewal.as_ref().and_then(|lease| clock::time_of(entry.revisions.first, lease));
+        }
+        entry.edits.shrink_to_fit();
+        self.entries.push(entry);
+        self.entries.last_mut()
+    }
+
     pub fn finish(self, source: Source, database: Snapshot) -> Segment {
         Segment {
             source,
@@ -243,9 +265,7 @@ impl Reader<'_> {
         assert!(start >= database.compacted, "a compacted state cannot be read");
         let view = database.backend.view();
         let records = |first, last| view.records(Revision::new(first, 0), Revision::new(last, i64::MAX));
-        let fingerprint =
-            Fingerprint { compacted: database.compacted, purged: database.purged, ..Fingerprint::default() };
-        let mut recording = Recording { fingerprint, ..Recording::default() };
+        let mut recording = Recording { fingerprint: Fingerprint::empty(database), ..Recording::default() };
 
         // An object can be older than the last change to any Namespace, so the key roots need their own pass.
         let (total, mut done) = (database.path.metadata()?.len(), 0);
@@ -278,11 +298,8 @@ impl Reader<'_> {
                 && !matches!(later.peek(), Some(Ok((next, _))) if next.revision.main == revision)
             {
                 let cause = infer_cause(&edits, &view)?;
-                self.add(
-                    &mut recording,
-                    Entry::new(Revisions::only(revision), cause, std::mem::take(&mut edits)),
-                    &view,
-                )?;
+                let entry = Entry::new(Revisions::only(revision), cause, std::mem::take(&mut edits));
+                self.add(&mut recording, entry, &view)?;
             }
         }
         Ok(recording)
@@ -333,17 +350,15 @@ impl Reader<'_> {
     fn apply(&self, recording: &mut Recording, id: RecordKey, record: &[u8]) -> io::Result<Option<Edit>> {
         let Some(key) = key_of(record) else { return Ok(None) };
         if !id.tombstone && self.scope.is_any_of(key, &["leases"]) {
-            recording.last_renewal = Some(Renewal::new(id.revision.main, record));
+            recording.last_renewal = Some(KeyValue::decode(record)?);
         }
 
         if !self.scope.follows(key) {
             return Ok(None);
         }
         if id.tombstone {
-            return Ok(recording
-                .keys
-                .remove_entry(key)
-                .map(|(key, before)| Edit::new(key, Some(before), None)));
+            let removed = recording.keys.remove_entry(key);
+            return Ok(removed.map(|(key, before)| Edit::new(key, Some(before), None)));
         }
 
         let kv = KeyValue::decode(record)?;
@@ -352,26 +367,9 @@ impl Reader<'_> {
         Ok(Some(Edit::new(kv.key, before, Some(after))))
     }
 
-    fn add(&mut self, recording: &mut Recording, mut entry: Entry, view: &View) -> Result<(), Error> {
-        // Updates are most of a history. Unless they are listed, it only matters whether one separates two deletions.
-        if self.query.deletes_only || !entry.matches(self.query) {
-            let is_update = |edit: &Edit| edit.action == Action::Update && !edit.concerns_deletion();
-            let is_separated = recording.entries.last().is_some_and(|last| {
-                last.edits.iter().all(|edit| is_update(edit) && edit.separates_incidents())
-            });
-            entry.edits.retain(|edit| !is_update(edit) || (!is_separated && edit.separates_incidents()));
-        }
-
-        if entry.edits.iter().any(|edit| edit.action.is_deletion()) {
-            entry.approximate_time =
-                recording.last_renewal.as_ref().and_then(|renewal| renewal.time_of(entry.revisions.first));
-        }
-        if !entry.edits.is_empty() {
-            self.keep_values(&mut entry, view, view)?;
-            entry.edits.shrink_to_fit();
-            recording.entries.push(entry);
-        }
-        Ok(())
+    fn add(&mut self, recording: &mut Recording, entry: Entry, view: &View) -> Result<(), Error> {
+        let lists_updates = !self.query.deletes_only && entry.matches(self.query);
+        recording.add(entry, lists_updates).map_or(Ok(()), |entry| self.keep_values(entry, view, view))
     }
 
     /// Copies the values that the purpose needs, before a compaction can remove them.

@@ -16,7 +16,7 @@ pub enum Selector {
 }
 
 /// The union of some selectors.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Selection(pub Vec<Selector>);
 
 impl Selector {

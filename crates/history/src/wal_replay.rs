@@ -11,32 +11,7 @@ use wal::{CommittedReader, HistoryError};
 use crate::segment::{Reader, Segment, Source};
 use crate::{Error, Snapshot, When};
 
-/// Why a replay has ended early.
-enum Stop {
-    /// The revisions so far can be used.
-    Wal(String),
-    Failed(Error),
-}
-
-impl From<HistoryError> for Stop {
-    fn from(error: HistoryError) -> Self {
-        Self::Wal(describe(error))
-    }
-}
-
-impl From<backend::Error> for Stop {
-    fn from(error: backend::Error) -> Self {
-        Self::Failed(error.into())
-    }
-}
-
-impl From<scratch::Error> for Stop {
-    fn from(error: scratch::Error) -> Self {
-        Self::Failed(error.into())
-    }
-}
-
-pub(crate) fn describe(error: HistoryError) -> String {
+pub(crate) fn describe(error: &HistoryError) -> String {
     match error {
         // The error's own advice is for a member, and this may be only a bad copy.
         HistoryError::Wal(wal::Error::Damaged { path, offset, .. }) => {
@@ -46,19 +21,17 @@ pub(crate) fn describe(error: HistoryError) -> String {
     }
 }
 
-/// Without `older`, the replay starts from an empty database. The inner error says why the WAL adds no revision.
+/// Without `older`, the replay starts from an empty database. [`Error::Wal`] and [`Error::Replay`] say why
+/// the WAL adds no revision.
 pub(crate) async fn replay(
     wal_dir: &Path,
     older: Option<&Snapshot>,
     newer: &Snapshot,
     reader: &mut Reader<'_>,
-) -> Result<Result<Segment, String>, Error> {
+) -> Result<Segment, Error> {
     let from = older.map(|older| older.backend.consistent_position()).unwrap_or_default();
     let to = newer.backend.consistent_position();
-    let entries = match CommittedReader::open(&RealDisk, wal_dir, from) {
-        Ok(entries) => entries,
-        Err(error) => return Ok(Err(describe(error))),
-    };
+    let entries = CommittedReader::open(&RealDisk, wal_dir, from)?;
 
     let file = reader.space.dir().join("replayed.db");
     match older {
@@ -74,11 +47,8 @@ pub(crate) async fn replay(
 
     let mut done = 0;
     let mut record = |entry: &types::Entry, applied: Applied, machine: &Replayer| {
-        let events = applied.map_err(|error| Stop::Wal(error.to_string()))?;
-        if let Some(events) = events {
-            reader
-                .add_applied(&mut recording, entry, When::UNKNOWN, &events, machine.store())
-                .map_err(Stop::Failed)?;
+        if let Some(events) = applied.map_err(|error| Error::Replay(error.to_string()))? {
+            reader.add_applied(&mut recording, entry, When::UNKNOWN, &events, machine.store())?;
         }
 
         done += entry.data.len() as u64;
@@ -89,9 +59,10 @@ pub(crate) async fn replay(
     let reason = loop {
         match wal.advance(Some(to), &mut record) {
             Ok(true) => tokio::task::yield_now().await,
-            Ok(false) => break "it has no later entries".to_owned(),
-            Err(Stop::Wal(reason)) => break reason,
-            Err(Stop::Failed(error)) => return Err(error),
+            Ok(false) => break Error::Replay("it has no later entries".to_owned()),
+            // The revisions so far can be used.
+            Err(reason @ (Error::Wal(_) | Error::Replay(_))) => break reason,
+            Err(error) => return Err(error),
         }
     };
 
@@ -101,11 +72,12 @@ pub(crate) async fn replay(
 
     let database = Snapshot::take(&file, "the WAL")?;
     if has_reached_snapshot && database.revision != newer.revision {
-        return Ok(Err(format!("its replay ends at revision {}, unlike {}", database.revision, newer.name)));
+        let reason = format!("its replay ends at revision {}, unlike {}", database.revision, newer.name);
+        return Err(Error::Replay(reason));
     }
 
     let segment = recording.finish(Source::Wal { has_reached_snapshot }, database);
-    Ok(if segment.start.revision < segment.end.revision { Ok(segment) } else { Err(reason) })
+    if segment.start.revision < segment.end.revision { Ok(segment) } else { Err(reason) }
 }
 
 /// Only the version affects keys.

@@ -17,7 +17,7 @@ fn values(found: &Findings) -> BTreeMap<Bytes, Option<Bytes>> {
     let unverified = found.deletions.all.iter().filter(|deletion| deletion.is_unverified());
     let missing = unverified.filter(|deletion| !found.journal.end.keys.contains_key(&deletion.key));
     let value =
-        |deletion: &Deletion| deletion.has_value.then(|| deletion.value(Revisions::ALL).unwrap().value);
+        |deletion: &Deletion| deletion.has_value().then(|| deletion.value(Revisions::ALL).unwrap().value);
     missing.map(|deletion| (deletion.key.clone(), value(deletion))).collect()
 }
 
@@ -62,7 +62,7 @@ proptest! {
 
         let found = member.search_wal();
         prop_assert_eq!(values(&found), lost);
-        prop_assert!(found.wal_problems.is_empty());
+        prop_assert!(found.wal_problems.unwrap().is_empty());
     }
 }
 
@@ -93,7 +93,7 @@ fn a_wal_that_ends_early_offers_the_same_value() {
 
     let found = member.search_wal();
     assert_eq!(outline(&found), "/c=right");
-    assert!(found.wal_problems[0].contains("the WAL ends at"));
+    assert!(found.wal_problems.unwrap()[0].contains("the WAL ends at"));
 }
 
 #[test]
@@ -177,7 +177,7 @@ fn an_overwritten_entry_is_ignored() {
 
     let found = member.search_wal();
     assert_eq!(outline(&found), "/a=committed");
-    assert!(found.wal_problems[0].contains("range deletion"));
+    assert!(found.wal_problems.unwrap()[0].contains("range deletion"));
 }
 
 #[test]
@@ -197,7 +197,11 @@ fn the_search_continues_after_a_damaged_segment() {
 
         let found = member.search_wal();
         assert_eq!(outline(&found), "/a=last");
-        assert!(found.wal_problems[0].contains("keys may be missing"), "{:?}", found.wal_problems);
+        assert!(
+            found.wal_problems.as_ref().unwrap()[0].contains("keys may be missing"),
+            "{:?}",
+            found.wal_problems
+        );
     }
 }
 

@@ -3,20 +3,19 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
 use bytes::Bytes;
-use kubeobject::Lifecycle;
 use proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use proto::etcdserverpb::{Compare, DeleteRangeRequest, InternalRaftRequest, PutRequest};
 use proto::mvccpb::KeyValue;
 use types::KeyRange;
 
-use super::writes::{Branch, Write, WriteId, visit_writes};
-use crate::area::Area;
-use crate::churn::TRANSIENT;
-use crate::segment::Object;
-use crate::{Scope, Selector, helm};
+use super::writes::{Branch, Operation, writes};
+use crate::{Scope, Selector};
 
 pub struct Attempt {
-    pub id: WriteId,
+    /// Its [entry](crate::Revisions::at_wal_index).
+    pub at: i64,
+    /// Its position among the writes of that entry.
+    pub position: usize,
     pub effect: Effect,
     /// It has failed unless all of these held. Comparisons of other keys are left out.
     pub conditions: Box<[Condition]>,
@@ -24,22 +23,16 @@ pub struct Attempt {
 
 #[derive(Clone, Copy)]
 pub enum Effect {
-    /// `None` keeps the key's value or lease.
     Put {
-        value: Option<PutValue>,
+        /// `None` keeps the key's value.
+        checksum: Option<i64>,
+        /// `None` keeps the key's lease.
         lease: Option<i64>,
+        /// Whether the value is terminating or encrypted.
+        may_begin_deletion: bool,
     },
+    /// This includes the revocation or expiry of the key's lease.
     Delete,
-    /// The revocation or expiry of the key's lease.
-    Expire,
-}
-
-#[derive(Clone, Copy)]
-pub struct PutValue {
-    pub checksum: i64,
-    /// Whether it has the mark with which Kubernetes or Helm begins a deletion.
-    pub is_terminating: bool,
-    pub object: Option<Object>,
 }
 
 #[derive(Clone, Copy)]
@@ -50,65 +43,46 @@ pub struct Condition {
     pub operand: i64,
 }
 
-pub struct Attempts<'a> {
+#[derive(Default)]
+pub struct Attempts {
     pub by_key: BTreeMap<Bytes, Vec<Attempt>>,
-    pub first_index: u64,
-    /// The indexes of the puts that [separate incidents](crate::segment::Edit::separates_incidents), in ascending order.
-    pub separators: HashMap<Area, Vec<u64>>,
-    scope: &'a Scope,
+    /// The first entry.
+    pub first: i64,
+    /// The entries that may have deleted selected keys without naming them, each with a description.
+    pub unnamed: Vec<(i64, &'static str)>,
+    scope: Scope,
     /// The keys that were put since their last range deletion. Visiting only these keeps the time linear.
     written: BTreeSet<Bytes>,
     attached: HashMap<i64, BTreeSet<Bytes>>,
     granted: HashSet<i64>,
     revoked: HashSet<i64>,
-    has_range_deletion: bool,
-    has_revocation: bool,
 }
 
-impl<'a> Attempts<'a> {
+impl Attempts {
     /// `older` are keys that a snapshot shows to have existed, so that a range deletion may have removed them.
-    pub fn new(scope: &'a Scope, older: BTreeSet<Bytes>) -> Self {
-        Self {
-            by_key: BTreeMap::new(),
-            first_index: u64::MAX,
-            separators: HashMap::new(),
-            scope,
-            written: older,
-            attached: HashMap::new(),
-            granted: HashSet::new(),
-            revoked: HashSet::new(),
-            has_range_deletion: false,
-            has_revocation: false,
-        }
+    pub fn new(scope: &Scope, older: BTreeSet<Bytes>) -> Self {
+        Self { scope: scope.clone(), written: older, ..Self::default() }
     }
 
-    pub fn add(&mut self, index: u64, request: &InternalRaftRequest) {
-        self.first_index = self.first_index.min(index);
+    pub fn add(&mut self, at: i64, request: &InternalRaftRequest) {
+        self.first = self.first.min(at);
         if let Some(grant) = &request.lease_grant {
             self.revoked.remove(&grant.id);
             self.granted.insert(grant.id);
         }
         if let Some(revoke) = request.lease_revoke.as_ref().filter(|revoke| revoke.id != 0) {
-            self.revoke(WriteId { index, position: 0 }, revoke.id);
+            self.revoke(at, revoke.id);
         }
 
-        visit_writes(index, request, &mut |id, write, branches| match write {
-            Write::Put(put) => self.put(id, put, branches),
-            Write::Delete(delete) => self.delete(id, delete, branches),
-        });
+        for (position, write) in writes(request).iter().enumerate() {
+            match write.operation {
+                Operation::Put(put) => self.put(at, position, put, &write.branches),
+                Operation::Delete(delete) => self.delete(at, position, delete, &write.branches),
+            }
+        }
     }
 
-    pub fn problems(&self) -> impl Iterator<Item = String> + use<> {
-        let causes = [
-            self.has_range_deletion.then_some("a range deletion"),
-            self.has_revocation.then_some("the revocation or expiry of a lease"),
-        ];
-        causes.into_iter().flatten().map(|cause| {
-            format!("the list may be incomplete: the WAL has {cause}, which does not name the keys that it deleted")
-        })
-    }
-
-    fn put(&mut self, id: WriteId, put: &PutRequest, branches: &[Branch<'_>]) {
+    fn put(&mut self, at: i64, position: usize, put: &PutRequest, branches: &[Branch<'_>]) {
         if !self.scope.follows(&put.key) || self.revoked.contains(&put.lease) {
             return;
         }
@@ -121,47 +95,19 @@ impl<'a> Attempts<'a> {
 
         let kv = KeyValue { key: key.clone(), value: put.value.clone(), ..KeyValue::default() };
         let object = self.scope.object(&kv);
-        let value = PutValue {
-            checksum: checksum(&kv.value),
-            is_terminating: object.as_ref().is_some_and(|object| object.is_terminating)
-                || helm::is_uninstalling(&kv),
-            object: object.as_ref().map(Object::of),
-        };
         let effect = Effect::Put {
-            value: (!put.ignore_value).then_some(value),
+            checksum: (!put.ignore_value).then(|| checksum(&put.value)),
             lease: (!put.ignore_lease).then_some(put.lease),
+            may_begin_deletion: object.is_some_and(|object| object.is_terminating || object.is_encrypted),
         };
-        let attempt = Attempt { id, effect, conditions: conditions(branches, &put.key) };
-
-        if put.lease == 0
-            && let Some(area) = self.separated_area(&key, object.as_ref(), &attempt)
-        {
-            self.separators.entry(area).or_default().push(id.index);
-        }
-        self.push(key, attempt);
+        self.push(key, Attempt { at, position, effect, conditions: conditions(branches, &put.key) });
     }
 
-    /// Returns the area in which a put shows that a client has gone on with other work.
-    fn separated_area(&self, key: &[u8], object: Option<&Lifecycle>, put: &Attempt) -> Option<Area> {
-        let Some(object) = object else { return self.scope.selects(key).then_some(Area::Keys) };
-
-        // Controllers and GitOps tools create objects again while an accident is still going on.
-        let is_new = put.expected_revision() == Some(0) && !self.by_key.contains_key(key);
-        let is_separator = is_new
-            && object.owners.is_empty()
-            && self.scope.selects(key)
-            && !self.scope.is_any_of(key, &TRANSIENT);
-        is_separator.then(|| Area::of_object(self.scope, key))
-    }
-
-    fn delete(&mut self, id: WriteId, delete: &DeleteRangeRequest, branches: &[Branch<'_>]) {
+    fn delete(&mut self, at: i64, position: usize, delete: &DeleteRangeRequest, branches: &[Branch<'_>]) {
+        let attempt = |conditions| Attempt { at, position, effect: Effect::Delete, conditions };
         if delete.range_end.is_empty() {
             if self.scope.follows(&delete.key) {
-                let conditions = conditions(branches, &delete.key);
-                self.push(
-                    Bytes::copy_from_slice(&delete.key),
-                    Attempt { id, effect: Effect::Delete, conditions },
-                );
+                self.push(Bytes::copy_from_slice(&delete.key), attempt(conditions(branches, &delete.key)));
             }
             return;
         }
@@ -169,27 +115,33 @@ impl<'a> Attempts<'a> {
         let range = KeyRange::from_wire(delete.key.clone(), delete.range_end.clone());
         let keys = self.written.range(range.start().clone()..).take_while(|key| range.contains(key));
         let keys = Vec::from_iter(keys.cloned());
-        self.has_range_deletion |= self.may_hide_keys(&range);
+        if self.may_hide_keys(&range) {
+            self.unnamed.push((at, "a range deletion"));
+        }
 
         for key in keys {
             self.written.remove(&key);
-            self.push(key, Attempt { id, effect: Effect::Delete, conditions: Box::default() });
+            self.push(key, attempt(Box::default()));
         }
     }
 
-    fn revoke(&mut self, id: WriteId, lease: i64) {
+    fn revoke(&mut self, at: i64, lease: i64) {
         // All keys of a lease are known if the WAL has its grant. Otherwise, they matter only if they are no churn.
         let keys = self.attached.remove(&lease).unwrap_or_default();
         let is_namespace = |selector: &Selector| matches!(selector, Selector::Namespace(_));
-        self.has_revocation |= self.scope.includes_expired
-            && !self.granted.contains(&lease)
-            && !self.scope.selection.0.iter().all(is_namespace);
+        let has_plain_keys = !self.scope.selection.0.iter().all(is_namespace);
+        if self.scope.includes_expired && has_plain_keys && !self.granted.contains(&lease) {
+            self.unnamed.push((at, "the revocation or expiry of a lease"));
+        }
         self.revoked.insert(lease);
 
         let is_attached =
             Condition { target: CompareTarget::Lease, result: CompareResult::Equal, operand: lease };
         for key in keys {
-            self.push(key, Attempt { id, effect: Effect::Expire, conditions: [is_attached].into() });
+            self.push(
+                key,
+                Attempt { at, position: 0, effect: Effect::Delete, conditions: [is_attached].into() },
+            );
         }
     }
 
@@ -210,11 +162,11 @@ impl<'a> Attempts<'a> {
 
 impl Attempt {
     pub fn is_deletion(&self) -> bool {
-        matches!(self.effect, Effect::Delete | Effect::Expire)
+        matches!(self.effect, Effect::Delete)
     }
 
-    pub fn is_terminating(&self) -> bool {
-        matches!(self.effect, Effect::Put { value: Some(value), .. } if value.is_terminating)
+    pub fn needs_earlier_value(&self) -> bool {
+        !matches!(self.effect, Effect::Put { checksum: Some(_), may_begin_deletion: false, .. })
     }
 
     /// Returns the modification revision that the client expected the key to have.

@@ -7,32 +7,25 @@ use proto::etcdserverpb::InternalRaftRequest;
 use types::{Entry, EntryKind, LogPosition};
 use wal::{CommittedReader, HistoryError, SEGMENT_BYTES, SegmentName};
 
-use crate::Error;
-use crate::wal_replay::describe;
+use crate::{Error, Revisions};
 
-/// How much of a WAL was read.
-pub struct Extent {
-    pub last_index: u64,
-    /// Describes each part that could not be read.
-    pub problems: Vec<String>,
-}
-
-/// Visits the requests up to `end` with their indexes, in ascending order.
+/// Visits the requests up to `end` in ascending order, each with its [position](Revisions::at_wal_index). Returns the
+/// last index, and a description of each part that could not be read.
 pub async fn read(
     dir: &Path,
     end: LogPosition,
     progress: &mut dyn FnMut(u64, u64),
-    mut visit: impl FnMut(u64, &InternalRaftRequest),
-) -> Result<Extent, Error> {
+    mut visit: impl FnMut(i64, &InternalRaftRequest) -> Result<(), Error>,
+) -> Result<(u64, Vec<String>), Error> {
     let segments =
         wal::segments(&RealDisk, dir).map_err(|error| Error::Refused(types::error_chain(&error)))?;
-    let mut next = segments.first().map(Start::of_segment);
+    let mut next = segments.first().map(|segment| (segment.first_index.saturating_sub(1), None));
     let mut last = LogPosition::default();
     let mut problems = Vec::new();
     let mut done = 0;
 
-    while let Some(start) = next {
-        let result = start.read(dir, end, |entry| {
+    while let Some((after, snapshot)) = next {
+        let mut visit_entry = |entry: Entry| {
             assert!(entry.index > last.index, "an entry is visited once");
             last = LogPosition { index: entry.index, term: entry.term };
             done += entry.data.len() as u64;
@@ -41,16 +34,31 @@ pub async fn read(
             if entry.kind == EntryKind::Normal
                 && let Ok(Some(request)) = membership::decode_entry(entry.data)
             {
-                visit(entry.index, &request);
+                visit(Revisions::at_wal_index(entry.index), &request)?;
             }
-        });
-        let Err(error) = result.await else { break };
+            Ok(())
+        };
+        let result = async {
+            let mut reader = match snapshot {
+                Some(position) => CommittedReader::open(&RealDisk, dir, position)?,
+                None => CommittedReader::open_after(&RealDisk, dir, after)?,
+            };
+            while reader.read_segment::<Error>(&RealDisk, Some(end), &mut visit_entry)? {
+                tokio::task::yield_now().await;
+            }
+            Ok(())
+        };
 
-        // The WAL of a member that has joined later begins with a snapshot from the leader.
-        if last.index > 0 || !matches!(error, HistoryError::Gap(_)) {
-            problems.push(format!("{}, so keys may be missing, and values outdated", describe(error)));
+        match result.await {
+            Ok(()) => break,
+            // The WAL of a member that has joined later begins with a snapshot from the leader.
+            Err(Error::Wal(HistoryError::Gap(_))) if last.index == 0 => {}
+            Err(error @ Error::Wal(_)) => {
+                problems.push(format!("{error}, so keys may be missing, and values outdated"))
+            }
+            Err(error) => return Err(error),
         }
-        next = Start::at_or_after(last.index.max(start.index() + 1), dir, &segments);
+        next = next_start(last.index.max(after + 1), dir, &segments);
     }
 
     if last.term > end.term || (last.index == end.index && last != end) {
@@ -59,55 +67,17 @@ pub async fn read(
                 .to_owned(),
         ));
     }
-    Ok(Extent { last_index: last.index, problems })
+    Ok((last.index, problems))
 }
 
-/// A point after which entries can be read without the earlier ones.
-#[derive(Clone, Copy)]
-enum Start {
-    Segment { after: u64 },
-    RaftSnapshot(LogPosition),
-}
+/// Returns the first index from `index` on after which entries can be read without the earlier ones: the end of a
+/// segment, or a Raft snapshot with its position.
+fn next_start(index: u64, dir: &Path, segments: &[SegmentName]) -> Option<(u64, Option<LogPosition>)> {
+    // This fails for a damaged WAL, which the caller reports.
+    let snapshots = wal::valid_snapshots(&RealDisk, dir).unwrap_or_default();
+    let snapshots = snapshots.iter().map(|record| (record.position.index, Some(record.position)));
 
-impl Start {
-    fn of_segment(segment: &SegmentName) -> Self {
-        Self::Segment { after: segment.first_index.saturating_sub(1) }
-    }
-
-    fn at_or_after(index: u64, dir: &Path, segments: &[SegmentName]) -> Option<Self> {
-        // This fails for a damaged WAL, which the caller reports.
-        let snapshots = wal::valid_snapshots(&RealDisk, dir).unwrap_or_default();
-        let snapshots = snapshots.iter().map(|record| Self::RaftSnapshot(record.position));
-
-        let starts = segments.iter().map(Self::of_segment).chain(snapshots);
-        starts.filter(|start| start.index() >= index).min_by_key(|start| start.index())
-    }
-
-    fn index(self) -> u64 {
-        match self {
-            Self::Segment { after } => after,
-            Self::RaftSnapshot(position) => position.index,
-        }
-    }
-
-    async fn read(
-        self,
-        dir: &Path,
-        end: LogPosition,
-        mut visit: impl FnMut(Entry),
-    ) -> Result<(), HistoryError> {
-        let mut reader = match self {
-            Self::Segment { after } => CommittedReader::open_after(&RealDisk, dir, after)?,
-            Self::RaftSnapshot(position) => CommittedReader::open(&RealDisk, dir, position)?,
-        };
-        let mut visit = |entry| {
-            visit(entry);
-            Ok::<_, HistoryError>(())
-        };
-
-        while reader.read_segment(&RealDisk, Some(end), &mut visit)? {
-            tokio::task::yield_now().await;
-        }
-        Ok(())
-    }
+    let starts =
+        segments.iter().map(|segment| (segment.first_index.saturating_sub(1), None)).chain(snapshots);
+    starts.filter(|(after, _)| *after >= index).min_by_key(|(after, _)| *after)
 }

@@ -6,48 +6,43 @@
 
 use proto::etcdserverpb::compare::{CompareResult, CompareTarget};
 
-use super::attempts::{Attempt, Condition, Effect, PutValue};
+use super::attempts::{Attempt, Condition, Effect};
 use super::bounds::RevisionBounds;
-use super::writes::WriteId;
 
 /// Only the likeliest candidates are followed, which keeps the time linear.
 const MAX_CANDIDATES: usize = 16;
 /// A request without a comparison fails more rarely, so its failure counts this many times.
 const UNCONDITIONAL_WEIGHT: u64 = 2;
 
-/// A deletion that probably took effect.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Loss {
-    /// `None` if the key was last written before the WAL begins.
-    pub value: Option<WriteId>,
-    pub lease: i64,
-    pub has_expired: bool,
-    /// The number of the key's earlier deletions.
-    pub earlier: usize,
-    /// Raft indexes. They differ for an object that was terminating.
-    pub began: u64,
-    pub ended: u64,
-}
-
-/// What is known about a key apart from the attempts on it.
-pub struct Presence {
-    /// False if that is unknown.
-    pub before_wal: bool,
-    pub now: bool,
-}
-
-/// Returns the key's last deletion.
-pub fn last_loss(attempts: &[Attempt], bounds: &RevisionBounds, presence: Presence) -> Option<Loss> {
-    let last_attempt = attempts.iter().rfind(|attempt| attempt.is_deletion())?.id.index;
-    let lowest = i64::from(presence.before_wal);
-    let key = KeyState::unknown(Interval { min: lowest, max: bounds.last_revision });
-    let mut candidates = vec![Candidate { key, loss: None, last_index: 0, failures: 0 }];
+/// Returns the attempts that probably took effect. `is_older` is true if the key is known to predate the WAL.
+pub fn effective<'a>(
+    attempts: &'a [Attempt],
+    bounds: &RevisionBounds,
+    is_older: bool,
+    exists_now: bool,
+) -> Vec<&'a Attempt> {
+    let Some(last_deletion) = attempts.iter().rfind(|attempt| attempt.is_deletion()) else {
+        return Vec::from_iter(attempts);
+    };
+    let key = KeyState::unknown(Interval { min: i64::from(is_older), max: bounds.last_revision });
+    let mut candidates = vec![Candidate { key, last_success: None, failures: 0 }];
+    // Each with the position of the previous success of its candidate.
+    let mut successes = Vec::<(&Attempt, Option<usize>)>::new();
 
     for attempt in attempts {
-        let revision = Interval { min: bounds.lowest_at(attempt.id.index), max: bounds.last_revision };
-        let split =
-            |candidate: Candidate| [candidate.succeed(attempt, revision), Some(candidate.fail(attempt))];
-        let mut successors = Vec::from_iter(candidates.drain(..).flat_map(split).flatten());
+        let revision = Interval { min: bounds.lowest_at(attempt.at), max: bounds.last_revision };
+        let weight = if attempt.conditions.is_empty() { UNCONDITIONAL_WEIGHT } else { 1 };
+        let mut successors = Vec::new();
+        for candidate in candidates.drain(..) {
+            // An entry writes a key only once.
+            if candidate.last_success.is_none_or(|last| successes[last].0.at != attempt.at)
+                && let Some(key) = candidate.key.after(attempt, revision)
+            {
+                successors.push(Candidate { key, last_success: Some(successes.len()), ..candidate });
+                successes.push((attempt, candidate.last_success));
+            }
+            successors.push(Candidate { failures: candidate.failures + weight, ..candidate });
+        }
         successors.sort_by_key(|candidate| candidate.failures);
 
         for successor in successors {
@@ -59,52 +54,22 @@ pub fn last_loss(attempts: &[Attempt], bounds: &RevisionBounds, presence: Presen
         }
     }
 
-    let best = candidates.iter().find(|candidate| presence.now || candidate.key == KeyState::ABSENT);
-    let unexplained = Loss { began: last_attempt, ended: last_attempt, ..Loss::default() };
-    best.and_then(|best| best.loss).or((!presence.now).then_some(unexplained))
+    let Some(best) = candidates.iter().find(|candidate| exists_now || candidate.key == KeyState::ABSENT)
+    else {
+        // Nothing explains the key's absence, so its value is unknown.
+        return vec![last_deletion];
+    };
+    let positions = std::iter::successors(best.last_success, |position| successes[*position].1);
+    let mut effective = Vec::from_iter(positions.map(|position| successes[position].0));
+    effective.reverse();
+    effective
 }
 
 #[derive(Clone, Copy)]
 struct Candidate {
     key: KeyState,
-    loss: Option<Loss>,
-    /// The last entry that took effect. An entry writes a key only once.
-    last_index: u64,
+    last_success: Option<usize>,
     failures: u64,
-}
-
-impl Candidate {
-    /// Returns `None` if the attempt must have failed.
-    fn succeed(self, attempt: &Attempt, revision: Interval) -> Option<Self> {
-        if self.last_index == attempt.id.index {
-            return None;
-        }
-
-        let before = attempt.conditions.iter().try_fold(self.key, KeyState::assume)?;
-        let next = Self { last_index: attempt.id.index, ..self };
-        Some(match attempt.effect {
-            Effect::Put { value, lease } => {
-                Self { key: before.put(attempt.id, value, lease, revision)?, ..next }
-            }
-            _ if before == KeyState::ABSENT => Self { key: before, ..next },
-            Effect::Delete | Effect::Expire => {
-                let loss = Loss {
-                    value: before.value,
-                    lease: if before.lease.min == before.lease.max { before.lease.min } else { 0 },
-                    has_expired: matches!(attempt.effect, Effect::Expire),
-                    earlier: self.loss.map_or(0, |loss| loss.earlier + 1),
-                    began: before.terminating_since.unwrap_or(attempt.id.index),
-                    ended: attempt.id.index,
-                };
-                Self { key: KeyState::ABSENT, loss: Some(loss), ..next }
-            }
-        })
-    }
-
-    fn fail(self, attempt: &Attempt) -> Self {
-        let weight = if attempt.conditions.is_empty() { UNCONDITIONAL_WEIGHT } else { 1 };
-        Self { failures: self.failures + weight, ..self }
-    }
 }
 
 /// The fields of an absent key are 0, as in a comparison.
@@ -115,9 +80,6 @@ struct KeyState {
     mod_revision: Interval,
     checksum: Interval,
     lease: Interval,
-    /// The last value before the object began to terminate, or else the first one after that.
-    value: Option<WriteId>,
-    terminating_since: Option<u64>,
 }
 
 impl KeyState {
@@ -131,8 +93,15 @@ impl KeyState {
             mod_revision: revisions,
             checksum: Interval { min: revisions.min, max: i64::MAX },
             lease: Interval { min: i64::MIN, max: i64::MAX },
-            value: None,
-            terminating_since: None,
+        }
+    }
+
+    /// Returns `None` if the attempt must have failed.
+    fn after(self, attempt: &Attempt, revision: Interval) -> Option<Self> {
+        let before = attempt.conditions.iter().try_fold(self, Self::assume)?;
+        match attempt.effect {
+            Effect::Put { checksum, lease, .. } => before.put(checksum, lease, revision),
+            Effect::Delete => Some(Self::ABSENT),
         }
     }
 
@@ -151,16 +120,10 @@ impl KeyState {
         Some(if is_absent { Self::ABSENT } else { self })
     }
 
-    fn put(
-        mut self,
-        id: WriteId,
-        value: Option<PutValue>,
-        lease: Option<i64>,
-        revision: Interval,
-    ) -> Option<Self> {
+    fn put(mut self, checksum: Option<i64>, lease: Option<i64>, revision: Interval) -> Option<Self> {
         if self == Self::ABSENT {
             // An absent key has no value or lease to keep.
-            value.and(lease)?;
+            checksum.and(lease)?;
             self.create_revision = revision;
         }
 
@@ -168,16 +131,7 @@ impl KeyState {
         self.mod_revision = revision.assume(CompareResult::Greater, self.mod_revision.min)?;
         self.version = Interval { min: self.version.min + 1, max: self.version.max + 1 };
         self.lease = lease.map_or(self.lease, Interval::only);
-
-        let Some(value) = value else { return Some(self) };
-        self.checksum = Interval::only(value.checksum);
-        if value.is_terminating {
-            self.value.get_or_insert(id);
-            self.terminating_since.get_or_insert(id.index);
-        } else {
-            self.value = Some(id);
-            self.terminating_since = None;
-        }
+        self.checksum = checksum.map_or(self.checksum, Interval::only);
         Some(self)
     }
 }

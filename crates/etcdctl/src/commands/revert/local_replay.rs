@@ -20,7 +20,7 @@ use history::Database;
 use types::os_reason;
 
 use super::failed;
-use super::past::Pages;
+use super::past::open_pages;
 use crate::failure::Failure;
 
 /// Reads the private keys from the file that `--identity` names. Returns an empty list if the flag is empty.
@@ -79,16 +79,13 @@ impl LocalReplay {
         dir: &Path,
     ) -> Result<Option<(Store, u64, Target)>, Failure> {
         let _progress = Watched::start("downloading the archive", 0, || 0);
+        let place = dir.display();
         let unwritable = |error| {
-            failed(format!(
-                "cannot write to {}: {}. Choose another --scratch-dir",
-                dir.display(),
-                os_reason(&error)
-            ))
+            failed(format!("cannot write to {place}: {}. Choose another --scratch-dir", os_reason(&error)))
         };
-        let mut pages = Pages::open(client, wanted, Reply::Objects).await?;
+        let mut pages = open_pages(client, wanted, Reply::Objects).await?;
         let mut found = None;
-        while let Some(page) = pages.next().await? {
+        while let Some(page) = pages.message().await.map_err(client::Error::from)? {
             // Validate the object name that the member sent before using it as a file path.
             let Some(name) = Name::parse(&page.object) else { return Ok(None) };
             if self.identities.is_empty() && matches!(name, Name::Full(full) if full.encrypted) {

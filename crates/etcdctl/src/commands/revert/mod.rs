@@ -27,7 +27,7 @@ use local_replay::LocalReplay;
 pub use local_replay::read_identities;
 use plan::{Plan, Rules};
 use schedule::Schedule;
-use write::{Consent, Guard};
+use write::Consent;
 
 use super::backup::is_json;
 use crate::failure::{ERROR, Failure};
@@ -51,7 +51,7 @@ pub async fn revert(session: &mut Session) -> Result<(), Failure> {
     let prefix = flags.bytes("prefix");
     let wanted = point(flags, &prefix)?;
     let mut scope = Scope::new(Selection(vec![Selector::Prefix(prefix)]));
-    let guard = if flags.bool("force") { Guard::None } else { Guard::Unchanged };
+    let is_unguarded = flags.bool("force");
     let consent = Consent::from_flags(flags)?;
     let replay = LocalReplay::from_flags(flags)?;
 
@@ -66,7 +66,7 @@ pub async fn revert(session: &mut Session) -> Result<(), Failure> {
     live::find_roots(&without_timeout, &mut scope).await?;
     then.keys.iter().chain(&now).for_each(|(key, kv)| scope.roots.learn(key, &kv.value));
 
-    let mut plan = Plan::new(&then.keys, &now, &now, &rules);
+    let mut plan = Plan { is_unguarded, ..Plan::new(&then.keys, &now, &now, &rules) };
     plan.schedule = Schedule::new(&mut plan.changes, &scope, &now);
     if plan.schedule.needs_stopped_controllers {
         plan.warnings.add("controllers", format!("{}.", kubernetes::STOP_CONTROLLERS));
@@ -81,7 +81,8 @@ pub async fn revert(session: &mut Session) -> Result<(), Failure> {
     let mut written = write::Written::default();
     let mut result = Ok(());
     if total > 0 && consent.obtain(&format!("Revert these {total} keys?")).await? {
-        result = written.write(&settings, &client, &plan, guard).await;
+        result = written.write(&settings, &client, &plan).await;
+        cli::progress::clear();
     }
 
     let done = written.keys;

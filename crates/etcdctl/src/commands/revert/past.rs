@@ -20,18 +20,13 @@ pub struct Past {
     pub keys: Keys,
 }
 
-/// The responses of `Backup.Read`.
-pub struct Pages(Streaming<BackupReadResponse>);
-
-impl Pages {
-    pub async fn open(client: &Client, wanted: &BackupReadRequest, reply: Reply) -> Result<Self, Failure> {
-        let request = BackupReadRequest { reply: reply.into(), ..wanted.clone() };
-        Ok(Self(client.server_stream(request, "/retcdpb.Backup/Read").await?))
-    }
-
-    pub async fn next(&mut self) -> Result<Option<BackupReadResponse>, Failure> {
-        Ok(self.0.message().await.map_err(client::Error::from)?)
-    }
+pub async fn open_pages(
+    client: &Client,
+    wanted: &BackupReadRequest,
+    reply: Reply,
+) -> Result<Streaming<BackupReadResponse>, client::Error> {
+    let request = BackupReadRequest { reply: reply.into(), ..wanted.clone() };
+    client.server_stream(request, "/retcdpb.Backup/Read").await
 }
 
 pub async fn read(
@@ -73,7 +68,8 @@ async fn revisions(client: &Client, wanted: &BackupReadRequest) -> Result<(i64, 
     if wanted.revision > 0 {
         return Ok((wanted.revision, wanted.revision));
     }
-    let page = Pages::open(client, wanted, Reply::Revisions).await?.next().await?;
+    let page =
+        open_pages(client, wanted, Reply::Revisions).await?.message().await.map_err(client::Error::from)?;
     // A member of an older release does not support `Reply::Revisions` and sends keys instead. Ignore such a response.
     let page = page.filter(|page| page.latest_revision > 0);
     Ok(page.map_or((0, 0), |page| (page.revision, page.latest_revision)))
@@ -109,9 +105,9 @@ async fn from_archive(
 }
 
 async fn from_member(client: &Client, wanted: &BackupReadRequest) -> Result<Past, Failure> {
-    let mut pages = Pages::open(client, wanted, Reply::Keys).await?;
+    let mut pages = open_pages(client, wanted, Reply::Keys).await?;
     let mut past = Past { revision: 0, keys: Keys::new() };
-    while let Some(page) = pages.next().await? {
+    while let Some(page) = pages.message().await.map_err(client::Error::from)? {
         past.revision = page.revision;
         past.keys.extend(page.kvs.into_iter().map(|kv| (kv.key.clone(), kv)));
     }

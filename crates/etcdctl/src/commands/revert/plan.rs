@@ -5,10 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use bytes::Bytes;
 use client::proto::mvccpb::KeyValue;
-use gotext::json_writer::Object;
-use history::{Keys, Revisions, Scope, is_lock};
+use gotext::json_writer::{Object, array};
+use history::{Keys, Overwrites, Revisions, Scope, is_lock};
 use prefix_quota::is_rule_key;
-use serde_json::{Value, json};
 
 use super::schedule::Schedule;
 
@@ -67,6 +66,7 @@ pub enum Controllers {
 }
 
 /// The deleted keys that are neither restored nor skipped.
+#[derive(Clone, Default)]
 pub struct Account {
     pub present: usize,
     /// Those of the present keys that have another value or UID.
@@ -75,11 +75,12 @@ pub struct Account {
     pub alternatives: Vec<Alternative>,
     /// The keys of the incidents that were not chosen.
     pub outside: Vec<Bytes>,
-    /// Whether one of those incidents is in the chosen revisions.
-    pub shares_revisions: bool,
     pub churn: usize,
+    /// Keys that were not deleted, but overwritten just before or during the deletions.
+    pub overwrites: Vec<Overwrites>,
 }
 
+#[derive(Clone)]
 pub struct Alternative {
     pub key: Bytes,
     /// True if the key was edited shortly before its deletion, and false if it was created again.
@@ -108,6 +109,8 @@ impl Notes {
 pub struct Plan {
     pub changes: Vec<Change>,
     pub schedule: Schedule,
+    /// Whether keys are written even if they have changed since they were read.
+    pub is_unguarded: bool,
     pub skipped: Vec<(Bytes, Skip)>,
     /// Whether quota rules differ. They are left alone.
     pub has_quota_rules: bool,
@@ -154,19 +157,14 @@ impl Plan {
 
     /// Adds the fields `changes` and, if there are any, `skipped`. Keys are in base64, as for other commands.
     pub fn add_json_fields(&self, object: Object) -> Object {
-        let change = |change: &Change| {
-            let mut record =
-                json!({ "key": BASE64_STANDARD.encode(&change.key), "action": change.action().1 });
-            if change.is_forced {
-                record["forced"] = true.into();
-            }
-            record
+        let record = |key: &Bytes| Object::new().text("key", BASE64_STANDARD.encode(key));
+        let change = |one: &Change| {
+            record(&one.key).text("action", one.action().1).flag("forced", one.is_forced).end()
         };
-        let skip = |(key, skip): &(Bytes, Skip)| json!({ "key": BASE64_STANDARD.encode(key), "reason": skip.describe().0 });
-
+        let skip = |(key, skip): &(Bytes, Skip)| record(key).text("reason", skip.describe().0).end();
         object
-            .raw("changes", Value::from_iter(self.changes.iter().map(change)))
-            .list("skipped", self.skipped.iter().map(|skipped| skip(skipped).to_string()))
+            .raw("changes", array(self.changes.iter().map(change)))
+            .list("skipped", self.skipped.iter().map(skip))
     }
 }
 
@@ -236,11 +234,9 @@ impl Change {
 
 impl Skip {
     /// Returns the name in JSON, and the text in the preview.
-    pub fn describe(self) -> (&'static str, String) {
-        let (name, text) = match self {
-            Self::Written { revision } => {
-                return ("written-again", format!("kept: written again at revision {revision}"));
-            }
+    pub fn describe(self) -> (&'static str, &'static str) {
+        match self {
+            Self::Written { .. } => ("written-again", "kept: written again"),
             Self::Gap => ("gap", "kept: a gap may hide whether it was written after the accident"),
             Self::Deleted => {
                 ("deleted-later", "skipped: deleted after these revisions, which --force overrules")
@@ -268,8 +264,7 @@ impl Skip {
             Self::OwnerReplaced => ("owner-replaced", "skipped: its owner now has another UID"),
             Self::NoValue => ("no-value", "skipped: no source has its value, which is older than the WAL"),
             Self::QuotaRule => ("quota-rule", "skipped: it is a quota rule, which only `quota set` writes"),
-        };
-        (name, text.to_owned())
+        }
     }
 }
 

@@ -18,9 +18,9 @@ const MAX_SIMILAR_WARNINGS: usize = 3;
 struct Row<'a> {
     sign: char,
     key: &'a Bytes,
-    note: String,
-    /// The part of the note that other rows may share.
-    reason: String,
+    note: &'static str,
+    /// The revision at which the key was written again.
+    revision: Option<i64>,
 }
 
 impl Plan {
@@ -63,21 +63,21 @@ impl Plan {
         let rows = self.rows();
         let mut alike = BTreeMap::<_, Vec<_>>::new();
         for row in &rows {
-            alike.entry((row.sign, &row.reason)).or_default().push(row.key);
+            alike.entry((row.sign, row.note)).or_default().push(row.key);
         }
 
         let mut lines = Vec::new();
-        for Row { sign, key, note, reason } in &rows {
-            let keys = &alike[&(*sign, reason)];
-            let (names, note) = if lists_keys || keys.len() <= MAX_LISTED_KEYS {
-                (vec![escaped(key)], note)
+        for Row { sign, key, note, revision } in &rows {
+            let keys = &alike[&(*sign, *note)];
+            let note = if note.is_empty() { String::new() } else { format!("   {note}") };
+            if lists_keys || keys.len() <= MAX_LISTED_KEYS {
+                let when = revision.map(|revision| format!(" at revision {revision}")).unwrap_or_default();
+                lines.push(format!("{sign} {}{note}{when}", escaped(key)));
             } else if keys[0] == *key {
-                (scope.describe(keys.iter().copied()), reason)
-            } else {
-                continue;
-            };
-            let separator = if note.is_empty() { "" } else { "   " };
-            lines.extend(names.iter().map(|name| format!("{sign} {name}{separator}{note}")));
+                lines.extend(
+                    scope.describe(keys.iter().copied()).iter().map(|kind| format!("{sign} {kind}{note}")),
+                );
+            }
         }
 
         if !lists_keys && alike.values().any(|keys| keys.len() > MAX_LISTED_KEYS) {
@@ -93,13 +93,15 @@ impl Plan {
             _ if self.unverified.contains(&change.key) => "unverified",
             _ => "",
         };
-        let row = |sign, key, note: &str| Row { sign, key, note: note.to_owned(), reason: note.to_owned() };
+        let row = |sign, key, note| Row { sign, key, note, revision: None };
         let written = self.changes.iter().map(|change| row(change.action().0, &change.key, note(change)));
         let different = self.account.iter().flat_map(|account| &account.different);
         let kept = different.map(|key| row('=', key, "kept: present again, with another value"));
         let skipped = self.skipped.iter().map(|(key, skip)| match skip {
-            Skip::Written { .. } => Row { note: skip.describe().1, ..row('!', key, "kept: written again") },
-            _ => row('!', key, &skip.describe().1),
+            Skip::Written { revision } => {
+                Row { revision: Some(*revision), ..row('!', key, skip.describe().1) }
+            }
+            _ => row('!', key, skip.describe().1),
         });
         written.chain(kept).chain(skipped).collect()
     }

@@ -62,13 +62,6 @@ pub async fn ask(question: &str) -> Result<String, Failure> {
     Ok(line.trim().to_lowercase())
 }
 
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Guard {
-    /// A transaction fails if one of its keys has changed since it was read.
-    Unchanged,
-    None,
-}
-
 /// What the cluster has acknowledged. It is valid even after an error.
 #[derive(Default)]
 pub struct Written {
@@ -79,18 +72,11 @@ pub struct Written {
 }
 
 impl Written {
-    pub async fn write(
-        &mut self,
-        settings: &Settings,
-        client: &Client,
-        plan: &Plan,
-        guard: Guard,
-    ) -> Result<(), Failure> {
-        let _progress = ClearProgress;
+    pub async fn write(&mut self, settings: &Settings, client: &Client, plan: &Plan) -> Result<(), Failure> {
         for concurrent in plan.schedule.stages.iter().flat_map(|stage| stage.chunks(MAX_CONCURRENT_TXNS)) {
             let mut answers = FuturesUnordered::from_iter(concurrent.iter().map(|txn| async move {
                 let changes = &plan.changes[txn.changes.clone()];
-                (txn, changes, settings.limited(client).txn(transaction(changes, guard)).await)
+                (txn, changes, settings.limited(client).txn(transaction(plan, changes)).await)
             }));
 
             // After a failure, the other answers are still counted.
@@ -100,11 +86,17 @@ impl Written {
             while let Some((txn, changes, answer)) = answers.next().await {
                 match answer {
                     Ok(answer) if answer.succeeded => {
-                        self.add(changes, answer.header.unwrap_or_default().revision)
+                        let new = Revisions::only(answer.header.unwrap_or_default().revision);
+                        self.revisions = Some(self.revisions.map_or(new, |earlier| earlier.spanning(new)));
+                        self.keys += changes.len();
                     }
                     Ok(_) if txn.is_dispensable => self.add_superseded(changes),
                     Ok(_) => has_conflict = true,
-                    Err(error) => result = Err(explain(error)),
+                    Err(error) if error.is_server("too many operations in txn request") => {
+                        let advice = "select fewer keys at a time, or raise --max-txn-ops";
+                        result = Err(failed(format!("{error}: {advice} to {MAX_TXN_KEYS}")));
+                    }
+                    Err(error) => result = Err(error.into()),
                 }
             }
 
@@ -125,12 +117,6 @@ impl Written {
 
     pub fn is_all_of(&self, plan: &Plan) -> bool {
         self.keys + self.superseded.len() == plan.changes.len()
-    }
-
-    fn add(&mut self, changes: &[Change], revision: i64) {
-        let new = Revisions::only(revision);
-        self.revisions = Some(self.revisions.map_or(new, |earlier| earlier.spanning(new)));
-        self.keys += changes.len();
     }
 
     fn add_superseded(&mut self, changes: &[Change]) {
@@ -155,28 +141,11 @@ impl Written {
     }
 }
 
-/// Erases the progress line, however the writing ends.
-struct ClearProgress;
-
-impl Drop for ClearProgress {
-    fn drop(&mut self) {
-        cli::progress::clear();
-    }
-}
-
-fn explain(error: client::Error) -> Failure {
-    match error.is_server("too many operations in txn request") {
-        true => {
-            failed(format!("{error}: select fewer keys at a time, or raise --max-txn-ops to {MAX_TXN_KEYS}"))
-        }
-        false => error.into(),
-    }
-}
-
-fn transaction(changes: &[Change], guard: Guard) -> Txn {
+/// Unless the plan is unguarded, it fails if one of the keys has changed since it was read.
+fn transaction(plan: &Plan, changes: &[Change]) -> Txn {
     let mut txn = Txn::new();
     for Change { key, then, mod_revision, .. } in changes {
-        if guard == Guard::Unchanged {
+        if !plan.is_unguarded {
             txn = txn.when(Compare::mod_revision(key.clone(), CompareResult::Equal, *mod_revision));
         }
         txn = txn.and_then(match then {

@@ -57,14 +57,11 @@ pub fn run(invocation: &Invocation) -> Result<(), Failure> {
     let printer = Printer::new(flags, is_json);
     let searched = block_on(async {
         let failed = |error| Reason::Other.with(error);
-        let archive = match snapshot {
-            Some(_) => None,
-            None => Some(
-                Archive::open(open_with_key(&source, flags)?, named_timeline(flags)?)
-                    .await
-                    .map_err(failed)?,
-            ),
-        };
+        let mut archive = None;
+        if snapshot.is_none() {
+            let store = open_with_key(&source, flags)?;
+            archive = Some(Archive::open(store, named_timeline(flags)?).await.map_err(failed)?);
+        }
         let sources =
             Sources { snapshots: snapshot.iter().collect(), archive: archive.as_ref(), ..Sources::default() };
         let scope = Scope::new(query.selection.clone());
@@ -82,15 +79,10 @@ pub fn run(invocation: &Invocation) -> Result<(), Failure> {
     }
     printer.print(&findings, &query)?;
 
+    let source = shell_word(&source);
     let mut undo = match timeline {
-        Some(timeline) => {
-            format!(
-                "{} --archive {} --timeline {timeline}",
-                as_invoked("etcdctl backup undo"),
-                shell_word(&source)
-            )
-        }
-        None => format!("{} --snapshot {}", as_invoked("etcdctl undo"), shell_word(&source)),
+        Some(line) => format!("{} --archive {source} --timeline {line}", as_invoked("etcdctl backup undo")),
+        None => format!("{} --snapshot {source}", as_invoked("etcdctl undo")),
     };
     undo += &selection::repeat(flags, &[IDENTITY.name, SCRATCH_DIR.name, SKIP_HASH_CHECK.name]);
     let lists_keys = flags.bool(history_output::KEYS.name);

@@ -34,7 +34,6 @@ pub struct Printer {
     lists_keys: bool,
     shows_diff: bool,
     shows_secrets: bool,
-    has_heading: bool,
     out: BufWriter<Stdout>,
 }
 
@@ -45,7 +44,6 @@ impl Printer {
             lists_keys: flags.bool(KEYS.name),
             shows_diff: flags.bool(DIFF.name),
             shows_secrets: flags.bool(SHOW_SECRETS.name),
-            has_heading: false,
             out: BufWriter::new(io::stdout()),
         }
     }
@@ -64,6 +62,9 @@ impl Printer {
                 if query.deletes_only { "revisions have deletions" } else { "earlier changes are not shown" };
             self.line(&format!("{hidden} {what}. To list them, pass --keys."));
         }
+        if hidden < count && !self.is_json {
+            self.line(&format!("{:19}  {:9}  {:12}  CHANGE", "TIME (UTC)", "REVISION", "USER"));
+        }
         findings.rows(query).skip(hidden).try_for_each(|row| self.row(&row)).map_err(Failure::error)?;
 
         if count > 0 && !self.is_json {
@@ -74,15 +75,9 @@ impl Printer {
 
     fn row(&mut self, row: &Row<'_>) -> io::Result<()> {
         if self.is_json {
-            return row
-                .changes
-                .iter()
-                .try_for_each(|change| self.json(row, change).map(|line| self.line(&line)));
+            return row.changes.iter().try_for_each(|change| self.json(row, change));
         }
 
-        if !std::mem::replace(&mut self.has_heading, true) {
-            self.line(&format!("{:19}  {:9}  {:12}  CHANGE", "TIME (UTC)", "REVISION", "USER"));
-        }
         let user = escaped(row.user.as_deref().unwrap_or("unknown"));
         let revisions =
             row.revisions.wal_indexes().map_or(row.revisions.to_string(), |index| format!("WAL {index}"));
@@ -129,7 +124,7 @@ impl Printer {
         Ok(())
     }
 
-    fn json(&self, row: &Row<'_>, change: &Change) -> io::Result<String> {
+    fn json(&mut self, row: &Row<'_>, change: &Change) -> io::Result<()> {
         let mut object = match row.revisions.wal_indexes() {
             Some(index) => Object::new().text("type", "unverified-change").raw("index", index),
             None => Object::new().text("type", "change").raw("revision", row.revisions.last),
@@ -138,7 +133,7 @@ impl Printer {
         object = match row.cause {
             Cause::Gap => object.text("cause", "gap").raw("firstRevision", row.revisions.first),
             Cause::Lease => object.text("cause", "lease"),
-            Cause::Request | Cause::DeletedPrefix(_) | Cause::Unverified => object.text("cause", "request"),
+            Cause::Request | Cause::DeletedPrefix(_) => object.text("cause", "request"),
         };
 
         if row.when.earliest == row.when.latest {
@@ -148,9 +143,7 @@ impl Printer {
                 .text("earliestTime", row.when.earliest.to_string())
                 .text("latestTime", row.when.latest.to_string());
         }
-        if let Some(user) = &row.user {
-            object = object.text("user", user);
-        }
+        object = object.text_if_any("user", row.user.as_deref().unwrap_or_default());
 
         if self.shows_diff {
             for (name, side) in [("before", row.before(change)?), ("after", row.after(change)?)] {
@@ -168,7 +161,8 @@ impl Printer {
                 object = object.raw(name, value.end());
             }
         }
-        Ok(object.end())
+        self.line(&object.end());
+        Ok(())
     }
 }
 

@@ -7,7 +7,7 @@ use std::path::Path;
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use gotext::json_string;
 use gotext::json_writer::{Object, array};
-use history::{Findings, Incident, Overwrites, Revisions, Selection, Suggestion, When, count_keys, escaped};
+use history::{Findings, Incident, Overwrites, Revisions, Selection, Suggestion, count_keys, escaped};
 
 use super::output::texts;
 use super::selection::shell_words;
@@ -51,7 +51,6 @@ impl Report<'_> {
     pub fn coverage(&self) -> String {
         let Findings { coverage, journal, searched_until, is_current, .. } = self.findings;
         let Revisions { first, last } = coverage.searched;
-        let time = |when: When| if when.is_known() { format!(" ({when} UTC)") } else { String::new() };
 
         let mut lines = Vec::new();
         if self.findings.is_empty() {
@@ -71,10 +70,9 @@ impl Report<'_> {
             false => format!("The sources have no changes after revision {last}{end}."),
         });
         if !is_current && last == journal.revisions().last {
-            lines.push(format!(
-                "The search ends at revision {last}{}. Later changes are not shown.",
-                time(*searched_until)
-            ));
+            let time =
+                if searched_until.is_known() { format!(" ({searched_until} UTC)") } else { String::new() };
+            lines.push(format!("The search ends at revision {last}{time}. Later changes are not shown."));
         }
 
         if self.findings.has_earlier {
@@ -82,7 +80,7 @@ impl Report<'_> {
                 "To search earlier revisions, pass --since, or `--revisions 1-` to the history command."
                     .to_owned(),
             );
-        } else if self.findings.has_searched_wal {
+        } else if self.findings.wal_problems.is_some() {
             lines.push(
                 "The WAL adds only recent writes. Older values need --snapshot or --archive.".to_owned(),
             );
@@ -103,10 +101,7 @@ impl Report<'_> {
         let incidents = &self.findings.incidents;
         let mut numbers = Vec::from_iter(1..=incidents.len());
         if numbers.len() > MAX_SHORT_LIST {
-            numbers.sort_by_key(|number| {
-                let incident = &incidents[number - 1];
-                Reverse((incident.missing_lasting, incident.missing))
-            });
+            numbers.sort_by_key(|number| largest_first(&incidents[number - 1]));
         }
         numbers
     }
@@ -126,26 +121,25 @@ impl Report<'_> {
             return None;
         }
 
-        // For each deleted key, the position of its incident in the list.
-        let order = self.order();
-        let mut places = BTreeMap::<_, Vec<_>>::new();
-        for (position, number) in order.iter().enumerate() {
+        // For each place, the position of its first incident in the list, and the incident of each deleted key.
+        let mut places = BTreeMap::new();
+        for (position, number) in self.order().into_iter().enumerate() {
             for key in &incidents[number - 1].keys {
-                places.entry(deletions.scope.namespace_or_prefix(key)).or_default().push(position);
+                let place = deletions.scope.namespace_or_prefix(key);
+                places.entry(place).or_insert((position, Vec::new())).1.push(number);
             }
         }
         let mut places = Vec::from_iter(places);
-        places.sort_by_key(|(_, positions)| positions[0]);
+        places.sort_by_key(|(_, (position, _))| *position);
 
         let mut lines = vec![format!(
             "\n{} incidents, numbered from the newest. The largest are shown first.",
             incidents.len()
         )];
-        for (place, positions) in places.iter_mut().take(MAX_OVERVIEW_ROWS) {
-            let keys = count_keys(positions.len());
-            positions.dedup();
-            let numbers = Vec::from_iter(positions.iter().map(|position| order[*position].to_string()));
-            lines.push(format!("{place}: {keys} in {}", name_incidents(&numbers)));
+        for (place, (_, numbers)) in places.iter_mut().take(MAX_OVERVIEW_ROWS) {
+            let keys = count_keys(numbers.len());
+            numbers.dedup();
+            lines.push(format!("{place}: {keys} in {}", name_incidents(numbers)));
         }
         if places.len() > MAX_OVERVIEW_ROWS {
             lines.push(format!("and {} more", places.len() - MAX_OVERVIEW_ROWS));
@@ -236,11 +230,12 @@ impl Report<'_> {
         for number in self.order().into_iter().take(self.page_len()) {
             let incident = &incidents[number - 1];
             lines.push(self.incident(number));
-            lines.extend(self.command_for(incident).map(|command| format!("  {heading}\n    {command}")));
-            if incident.is_verified && self.command_for(incident).is_none() {
+            if let Some(command) = self.command_for(incident) {
+                lines.push(format!("  {heading}\n    {command}"));
+            } else if incident.is_verified {
+                let all = self.command_for_all_unverified();
                 lines.push(format!(
-                    "  Only a terminal lets you choose it. To undo ALL unverified incidents:\n    {}",
-                    self.command_for_all_unverified()
+                    "  Only a terminal lets you choose it. To undo ALL unverified incidents:\n    {all}"
                 ));
             }
 
@@ -268,29 +263,25 @@ impl Report<'_> {
     /// Begins the JSON record of the missing keys that only the WAL shows, if it adds anything.
     #[doc(hidden)]
     pub fn wal_record(&self) -> Option<Object> {
-        let Findings { deletions, journal, wal_problems, .. } = self.findings;
+        let Findings { deletions, incidents, journal, wal_problems, .. } = self.findings;
         let missing = deletions.all.iter().filter(|one| one.is_unverified() && !journal.has_key(&one.key));
         let keys = |has_value: bool| {
-            let listed = missing.clone().filter(|one| !one.is_churn && one.has_value == has_value);
+            let listed = missing.clone().filter(|one| !one.is_churn && one.has_value() == has_value);
             texts(&Vec::from_iter(listed.map(|one| BASE64_STANDARD.encode(&one.key))))
         };
 
         let record =
             Object::new().text("type", "wal").raw("unverified", keys(true)).raw("withoutValue", keys(false));
-        (self.unverified().next().is_some() || !wal_problems.is_empty()).then_some(record)
-    }
-
-    fn unverified(&self) -> impl Iterator<Item = (&Incident, Revisions)> {
-        self.findings
-            .incidents
-            .iter()
-            .filter_map(|incident| Some((incident, incident.wal_entries?.wal_indexes()?)))
+        let has_incident = incidents.iter().any(|incident| incident.wal_entries.is_some());
+        (has_incident || wal_problems.iter().flatten().next().is_some()).then_some(record)
     }
 
     fn json(&self) -> String {
         let Some(record) = self.wal_record() else { return self.coverage_json() };
-        let mut largest = Vec::from_iter(self.unverified());
-        largest.sort_by_key(|(incident, _)| Reverse((incident.missing_lasting, incident.missing)));
+        let incidents = self.findings.incidents.iter();
+        let mut largest =
+            Vec::from_iter(incidents.filter_map(|one| Some((one, one.wal_entries?.wal_indexes()?))));
+        largest.sort_by_key(|(incident, _)| largest_first(incident));
 
         let undo = Vec::from_iter(largest.first().map(|_| self.command_for_all_unverified()));
         let groups = largest.iter().take(MAX_WAL_RECORD_INCIDENTS).map(|(incident, indexes)| {
@@ -315,7 +306,7 @@ impl Report<'_> {
         let mut notes = self.notes();
         notes.extend(self.findings.has_deletion_under_way().then(|| history::UNDER_WAY.to_owned()));
 
-        let mut object = Object::new()
+        Object::new()
             .text("type", "coverage")
             .number("timeline", self.timeline.unwrap_or_default())
             .raw("firstRevision", coverage.searched.first)
@@ -325,14 +316,13 @@ impl Report<'_> {
             .raw("problems", texts(&coverage.problems))
             .raw("undo", texts(&Vec::from_iter(commands)))
             .raw("notes", texts(&notes))
-            .raw("incidents", array(incidents.iter().map(|incident| self.incident_json(incident))));
-        if searched_until.is_known() {
-            object = object.text("lastTime", searched_until.latest.to_string());
-        }
-        if let Some(path) = self.saved_snapshot {
-            object = object.text("snapshot", path.to_string_lossy());
-        }
-        object.end()
+            .raw("incidents", array(incidents.iter().map(|incident| self.incident_json(incident))))
+            .option(
+                "lastTime",
+                searched_until.is_known().then(|| json_string(searched_until.latest.to_string())),
+            )
+            .option("snapshot", self.saved_snapshot.map(|path| json_string(path.to_string_lossy())))
+            .end()
     }
 
     fn incident_json(&self, incident: &Incident) -> String {
@@ -346,10 +336,8 @@ impl Report<'_> {
             .raw("deleted", incident.keys.len())
             .raw("missing", incident.missing)
             .raw("underWay", incident.under_way)
-            .raw("warnings", texts(&Vec::from_iter(incident.warnings())));
-        if let Some(time) = incident.approximate_time {
-            object = object.text("approximateTime", time.to_string());
-        }
+            .raw("warnings", texts(&Vec::from_iter(incident.warnings())))
+            .option("approximateTime", incident.approximate_time.map(|time| json_string(time.to_string())));
         if !incident.overwrites.is_empty() {
             let count: usize = incident.overwrites.iter().map(|overwrites| overwrites.keys.len()).sum();
             object = object.raw("overwritten", count).raw("reverse", texts(&self.reversals_for(incident)));
@@ -374,10 +362,15 @@ pub fn reversal_commands(undo: &str, overwrites: &Overwrites) -> Vec<String> {
     overwrites.selections().map(command).collect()
 }
 
-fn name_incidents(numbers: &[String]) -> String {
+fn largest_first(incident: &Incident) -> impl Ord + use<> {
+    Reverse((incident.missing_lasting, incident.missing))
+}
+
+fn name_incidents(numbers: &[usize]) -> String {
+    let first = Vec::from_iter(numbers.iter().take(MAX_NUMBERS_PER_ROW).map(usize::to_string)).join(", ");
     match numbers.len() {
-        1 => format!("incident {}", numbers[0]),
-        count if count <= MAX_NUMBERS_PER_ROW => format!("incidents {}", numbers.join(", ")),
-        count => format!("{count} incidents: {}, ...", numbers[..MAX_NUMBERS_PER_ROW].join(", ")),
+        1 => format!("incident {first}"),
+        ..=MAX_NUMBERS_PER_ROW => format!("incidents {first}"),
+        count => format!("{count} incidents: {first}, ..."),
     }
 }

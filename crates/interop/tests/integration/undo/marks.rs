@@ -1,6 +1,6 @@
 //! An application marks a record, and then deletes it. The undo cannot know which value is the right one.
 
-use anyhow::ensure;
+use anyhow::{Context as _, ensure};
 use interop::member::Member;
 
 use crate::backup::{assert_has, expect, with_client};
@@ -50,6 +50,40 @@ fn a_marked_record_is_named_with_the_command_for_its_earlier_value() -> anyhow::
         expect(&member, 0, &commands(&undone)[0])?;
         assert_eq!(values(&member)?, "a/1 created a/2 part a/old 1");
     }
+    Ok(())
+}
+
+#[test]
+fn a_mark_from_before_the_compaction_is_shown_from_the_wal() -> anyhow::Result<()> {
+    for (before, after) in [
+        ("a/1=created pause a/1=dropping", "-a/1"),
+        ("a/1=created pause a/1=dropping", "a/1=dropped -a/1"),
+        ("a/1=0 a/1=created a/2=part pause a/1=dropping -a/2", "clock=1 -a/1"),
+    ] {
+        let (member, wal) = member_with_short_wal()?;
+        play(&member, before)?;
+        compact(&member)?;
+        play(&member, after)?;
+
+        let found = search(&member, 0, &format!("undo a/1 {wal} --dry-run"))?;
+        let undone = expect(&member, 0, &commands(&found)[0])?;
+        assert_has(&undone, WARNING);
+        assert_has(&run_history(&member, 2, &undone)?, "\n-created\n");
+    }
+    Ok(())
+}
+
+#[test]
+fn the_commands_for_many_marks_can_be_listed_after_the_undo() -> anyhow::Result<()> {
+    let (member, _) = member_with_short_wal()?;
+    play(&member, "a/1=0 a/2=0 a/3=0 a/4=0 pause a/1=x a/2=x a/3=x a/4=x -a/1 -a/2 -a/3 -a/4")?;
+
+    let undone = expect(&member, 0, &commands(&search(&member, 0, "undo --prefix=a/ --dry-run")?)[0])?;
+    let all = undone.lines().find_map(|line| line.strip_prefix("  To see all 4 commands, run: etcdctl "));
+    for command in commands(&expect(&member, 0, all.context(undone.clone())?)?) {
+        expect(&member, 0, &command)?;
+    }
+    assert_eq!(values(&member)?, "a/1 0 a/2 0 a/3 0 a/4 0 a/old 1");
     Ok(())
 }
 

@@ -98,7 +98,9 @@ fn a_step_that_never_awaits_is_interrupted_too() -> anyhow::Result<()> {
 
         let ended = history.wait_with_output()?;
         assert_eq!(ended.status.code(), Some(5));
-        assert_has(&String::from_utf8(ended.stderr)?, "To resume, run:");
+        let said = String::from_utf8(ended.stderr)?;
+        assert_has(&said, "To resume, run:");
+        assert_has(&said, "These files are kept.");
         assert_eq!(scratch_files(&member)?.len(), 1);
     }
     Ok(())

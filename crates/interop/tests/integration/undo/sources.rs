@@ -70,7 +70,7 @@ fn an_incident_is_undone_from_the_saved_snapshot_after_a_compaction() -> anyhow:
     run_all(&member, "put a/4 later; compaction 14")?;
     assert_has(
         &expect(&member, 2, &commands(&found)[0])?,
-        "Restored 2 keys. Present again: 1. Outside these revisions: 1. Ordinary churn: 1.",
+        "Restored 2 keys. Present again: 1. Outside this undo: 1. Ordinary churn: 1.",
     );
     assert_eq!(values(&member)?, "a/1 1 a/2 2 a/3 later a/4 later");
     Ok(())
@@ -133,7 +133,7 @@ fn an_accident_that_reaches_beyond_the_search_is_not_called_complete() -> anyhow
 
     let undone = expect(&member, 2, &found[0])?;
     assert_has(&undone, "may have begun before revision 6");
-    assert_has(&undone, "Deleted outside these revisions: 1 in a/: 3");
+    assert_has(&undone, "Deleted outside this undo: 1 in a/: 3");
     Ok(())
 }
 

@@ -122,6 +122,74 @@ fn only_a_deletion_that_can_hide_selected_keys_makes_the_result_incomplete() -> 
 }
 
 #[test]
+fn what_the_uncompacted_history_has_is_not_missing_from_the_wal() -> anyhow::Result<()> {
+    for (before_search, after_search, code) in [
+        ("put b 3", "put b 4", 0),
+        ("put b 3", "put b 4; lease grant 100; put a/2 later", 0),
+        ("put b 3; del a/none --prefix", "get b", 0),
+        ("put b 3", "put a/1 hidden; del a/1; put b 4; compaction 11", 2),
+    ] {
+        let (member, wal) = member_with_short_wal()?;
+        run_all(&member, "put a/1 1; del a/1")?;
+        compact(&member)?;
+        run_all(&member, &format!("put b 2; {before_search}"))?;
+        let found = search(&member, 2, &format!("undo --prefix=a/ {wal} --dry-run"))?;
+
+        run_all(&member, after_search)?;
+        let undone = expect(&member, code, &commands(&found)[0])?;
+        assert_has(&undone, "Restored 1 key.");
+        assert_eq!(undone.contains("the WAL ends at"), code == 2, "{undone}");
+    }
+    Ok(())
+}
+
+#[test]
+fn a_copy_that_was_deleted_too_does_not_pass_for_the_original() -> anyhow::Result<()> {
+    for (key, is_copy_compacted) in
+        [("secrets/shop/db", true), ("configmaps/shop/db", true), ("secrets/shop/db", false)]
+    {
+        let (member, wal) = member_with_short_wal()?;
+        let mut objects = Objects::on(member, "/registry/")?;
+        objects.create(&[key], None)?;
+        objects.set(key, "labels", json!({ "version": "the-original" }))?;
+        objects.delete(&[key])?;
+        objects.create(&[key], None)?;
+        compact(&objects.member)?;
+        objects.delete(&[key])?;
+
+        let undo = format!("undo --kube-namespace=shop {wal}");
+        if is_copy_compacted {
+            compact(&objects.member)?;
+            let undone = search(&objects.member, 2, &format!("{undo} --accept-wal-values --yes"))?;
+            let history =
+                undone.split('`').find_map(|part| part.strip_prefix("etcdctl ")).context("a command")?;
+            assert_has(&expect(&objects.member, 2, history)?, "the-original");
+        } else {
+            assert_has(&search(&objects.member, 0, &format!("{undo} --dry-run"))?, "deleted before too");
+        }
+    }
+    Ok(())
+}
+
+#[test]
+fn a_put_that_keeps_the_value_or_the_lease_is_restored_as_it_was_stored() -> anyhow::Result<()> {
+    for puts in [
+        "put a/1 last; put a/1 --ignore-value --lease=ID",
+        "put a/1 first --lease=ID; put a/1 last --ignore-lease",
+        "put a/1 first; put a/1 last; put a/1 --ignore-value; put a/1 --ignore-value --lease=ID",
+    ] {
+        let (member, wal) = member_with_short_wal()?;
+        run_all(&member, &format!("{puts}; del a/1").replace("ID", &grant(&member)?))?;
+        compact(&member)?;
+
+        let undone = search(&member, 0, &format!("undo a/1 {wal} --accept-wal-values --yes"))?;
+        assert_has(&undone, "gets its old lease back");
+        assert_eq!(values(&member)?, "a/1 last a/old 1");
+    }
+    Ok(())
+}
+
+#[test]
 fn a_wal_gives_the_same_incidents_and_rows_as_the_live_history() -> anyhow::Result<()> {
     for accident in [
         "put a/1 1; put a/2 2; put a/n 1 --lease=ID; lease revoke ID; del a/1; del a/2",

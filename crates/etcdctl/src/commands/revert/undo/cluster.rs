@@ -7,7 +7,7 @@ use bytes::Bytes;
 use client::Client;
 use client::proto::etcdserverpb as pb;
 use client::proto::mvccpb::KeyValue;
-use history::{Findings, Keys, Scope, Selection, Selector};
+use history::{Findings, Scope, Selection, Selector};
 
 use crate::commands::revert::{failed, live};
 use crate::failure::Failure;
@@ -28,12 +28,8 @@ pub struct Cluster {
 impl Cluster {
     pub fn new(settings: Settings, client: Client, selection: &Selection) -> Self {
         settings.report_connectivity(&client);
-        Self {
-            settings,
-            client,
-            readable: selection.0[0].ranges().swap_remove(0).0,
-            has_warned: Cell::new(false),
-        }
+        let readable = selection.0[0].ranges().swap_remove(0).0;
+        Self { settings, client, readable, has_warned: Cell::new(false) }
     }
 
     /// Returns a client for a step that may take long.
@@ -68,10 +64,9 @@ impl Cluster {
             live::find_roots(&client, &mut scope).await?;
             let most_urgent = Scope { selection: most_urgent(&scope), ..scope.clone() };
             for scope in [most_urgent, scope] {
-                self.warn_if_under_way(under_way_warning(
-                    &scope,
-                    &live::sample(&client, &scope, SAMPLE_KEYS).await?,
-                ));
+                let mut keys = live::sample(&client, &scope, SAMPLE_KEYS).await?;
+                keys.retain(|key, kv| scope.is_terminating(kv) && !scope.is_any_of(key, &["pods"]));
+                self.warn_if_under_way(history::under_way_warning(&scope, keys.keys()));
             }
             Ok::<_, Failure>(())
         };
@@ -131,12 +126,6 @@ impl Cluster {
         }
         Ok(true)
     }
-}
-
-fn under_way_warning(scope: &Scope, keys: &Keys) -> Option<String> {
-    let terminating =
-        keys.values().filter(|kv| scope.is_terminating(kv) && !scope.is_any_of(&kv.key, &["pods"]));
-    history::under_way_warning(scope, terminating.map(|kv| &kv.key))
 }
 
 /// Returns the selected Namespaces and volumes, which need few requests.

@@ -2,12 +2,12 @@
 
 use std::path::{Path, PathBuf};
 
-use cli::Flags;
 use cli::text::shell_word;
 use etcdutl::offline::selection;
-use history::Selection;
+use history::{Query, Selection};
 
 use super::evidence::quoted;
+use super::sources::Sources;
 use crate::commands::revert::plugin;
 
 /// The connection and the sources, apart from the WAL.
@@ -31,40 +31,26 @@ const SHARED: &[&str] = &[
 /// The same for `kubectl etcd undo`, which supplies the connection and the private key itself.
 const SHARED_FOR_PLUGIN: &[&str] = &["snapshot"];
 const UNDO_RULES: &[&str] = &["without-leases", "allow-unverified"];
-/// The flags that only a repetition of the same command keeps.
-const OTHERS: &[&str] = &[
-    "revisions",
-    "since",
-    "until",
-    "by-user",
-    "deletes-only",
-    "keys",
-    "diff",
-    "show-secrets",
-    "accept-wal-values",
-    "force",
-    "controllers-stopped",
-    "write-out",
-    "dry-run",
-    "yes",
-];
+/// A repetition of the same command keeps these too, besides the command's own flags.
+const OTHERS: &[&str] = &["since", "until", "write-out"];
 
 const KUBEADM_WAL_DIR: &str = "/var/lib/etcd/member/wal";
 
-pub struct CommandLine {
-    /// `history` or `undo`.
-    pub name: &'static str,
-    flags: Flags,
-}
+impl Sources {
+    /// Returns the start of an undo command that reads the same sources, even after a compaction or a purge.
+    pub fn undo_command(&self) -> String {
+        let snapshots =
+            self.evidence.used_snapshots().into_iter().map(|path| format!(" --snapshot={}", quoted(path)));
+        self.start("undo", self.wal()) + &String::from_iter(snapshots)
+    }
 
-impl CommandLine {
-    /// Call this before the environment variables are added to the flags.
-    pub fn new(name: &'static str, flags: &Flags) -> Self {
-        Self { name, flags: flags.clone() }
+    /// Returns a new search by the command `name`, which finds the saved snapshots itself.
+    pub fn search_command(&self, name: &str, keys: &Selection) -> String {
+        format!("{} {}", self.start(name, self.wal()), selection::shell_words(keys))
     }
 
     /// Returns the start of the command `name`, with the user's connection and sources.
-    pub fn start(&self, name: &str, wal_dir: Option<&Path>) -> String {
+    fn start(&self, name: &str, wal_dir: Option<&Path>) -> String {
         let shared = if plugin::is_caller() { SHARED_FOR_PLUGIN } else { SHARED };
         let mut command = plugin::command(name) + &self.given(shared);
         command.extend(wal_dir.map(|dir| format!(" --source-wal-dir={}", quoted(dir))));
@@ -80,13 +66,11 @@ impl CommandLine {
     }
 
     /// Returns the user's command with this WAL.
-    pub fn repeated(&self, selection: &Selection, wal_dir: Option<&Path>) -> String {
-        format!(
-            "{} {}{}",
-            self.start(self.name, wal_dir),
-            selection::shell_words(selection),
-            self.given(OTHERS)
-        )
+    pub fn repeated(&self, query: &Query, wal_dir: Option<&Path>) -> String {
+        let own = if self.command == "undo" { super::FLAGS } else { super::history::FLAGS };
+        let own = Vec::from_iter(own.iter().map(|flag| flag.name).filter(|name| !UNDO_RULES.contains(name)));
+        let keys = selection::shell_words(&query.selection);
+        format!("{} {keys}{}{}", self.start(self.command, wal_dir), self.given(OTHERS), self.given(&own))
     }
 
     /// Returns those of the flags that the user gave, each after a space.
@@ -95,7 +79,7 @@ impl CommandLine {
     }
 
     /// Says how to continue if the accident is compacted.
-    pub fn suggest_wal(&self, selection: &Selection, cluster_id: u64) -> String {
+    pub fn suggest_wal(&self, query: &Query, cluster_id: u64) -> String {
         let (place, dir) = match kubeadm_wal_dir(cluster_id) {
             Some(dir) if dir.read_dir().is_ok() => ("Run", dir),
             Some(dir) => ("As root, run", dir),
@@ -106,7 +90,7 @@ impl CommandLine {
         format!(
             "The cluster's older history is compacted. If the accident is not found below, search a member's WAL now, \
              before it is purged.\n  {place}: {}",
-            self.repeated(selection, Some(&dir))
+            self.repeated(query, Some(&dir))
         )
     }
 }

@@ -99,7 +99,8 @@ impl Evidence {
 
         let replaced = outdated.into_iter().find(SharedFile::try_claim);
         let is_replacement = replaced.is_some();
-        self.saved_at = modified_at(part).filter(|_| !is_replacement);
+        self.saved_at =
+            if is_replacement { None } else { part.metadata().and_then(|file| file.modified()).ok() };
         let path = match &replaced {
             Some(claimed) => claimed.path.clone(),
             None => self.new_path(new.revision, SNAPSHOT_EXTENSION),
@@ -122,7 +123,11 @@ impl Evidence {
     ) -> Result<(), Failure> {
         source.open_new_segments().map_err(failed)?;
         let mut continued = None;
-        for copy in self.wal_copies(cluster_id) {
+        for copy in self.files(WAL_EXTENSION) {
+            if !is_private(&copy) || !trial::wal_owner(&copy).is_ok_and(|owner| owner.cluster.0 == cluster_id)
+            {
+                continue;
+            }
             if OpenWal::open(&copy).is_ok_and(|copy| source.continues(&copy)) {
                 continued = Some(copy);
             } else {
@@ -158,14 +163,6 @@ impl Evidence {
         Ok(())
     }
 
-    fn wal_copies(&self, cluster_id: u64) -> Vec<PathBuf> {
-        let mut copies = self.files(WAL_EXTENSION);
-        copies.retain(|dir| {
-            is_private(dir) && trial::wal_owner(dir).is_ok_and(|owner| owner.cluster.0 == cluster_id)
-        });
-        copies
-    }
-
     /// Returns the snapshots that the search reads without being told.
     pub fn used_snapshots(&self) -> BTreeSet<&PathBuf> {
         let all = self.earlier.iter().map(|(path, _)| path).chain(&self.newest);
@@ -191,38 +188,38 @@ impl Evidence {
     }
 
     /// Lists the files that remain. Those that this command has not used may be the evidence of another accident.
-    pub fn print_remaining(&self) {
+    /// The plugin lists them itself, and says how to delete their volume.
+    pub fn remaining(&self) -> String {
         let files = [SNAPSHOT_EXTENSION, WAL_EXTENSION].map(|extension| self.files(extension)).concat();
-        if files.is_empty() {
-            return;
+        if files.is_empty() || plugin::is_caller() {
+            return String::new();
         }
 
-        eprintln!("These files are kept. They hold all data, including Secrets.");
+        let mut text = "These files are kept. They hold all data, including Secrets.\n".to_owned();
         let mut used = self.used_snapshots();
         used.extend(self.named.iter().chain(&self.wal));
         for path in &files {
             let note = if used.contains(path) { "" } else { " (not used)" };
-            eprintln!("  {:>8}  {}{note}", gotext::size(bytes_of(path)), path.display());
+            text += &format!("  {:>8}  {}{note}\n", gotext::size(bytes_of(path)), path.display());
         }
 
         let removable = Vec::from_iter(files.iter().filter(|path| used.contains(path)));
         if !removable.is_empty() {
             let command = if removable.iter().any(|path| path.is_dir()) { "rm -r" } else { "rm" };
             let words = Vec::from_iter(removable.iter().map(|path| quoted(path))).join(" ");
-            eprintln!("  When nothing is missing any more: {command} {words}");
+            text += &format!("  When nothing is missing any more: {command} {words}\n");
         }
+        text
     }
 
     /// Returns this user's files of one kind.
     fn files(&self, extension: &str) -> Vec<PathBuf> {
         let entries = self.dir.read_dir().into_iter().flatten().flatten();
-        let mut paths = Vec::from_iter(entries.map(|entry| entry.path()).filter(|path| {
-            has_saved_name(path)
-                && path.extension() == Some(extension.as_ref())
-                && Ownership::of(path).is_ok_and(|ownership| ownership != Ownership::Foreign)
-        }));
-        paths.sort();
+        let paths = BTreeSet::from_iter(entries.map(|entry| entry.path()));
         paths
+            .into_iter()
+            .filter(|path| path.extension() == Some(extension.as_ref()) && is_saved(path))
+            .collect()
     }
 
     fn new_path(&self, revision: i64, extension: &str) -> PathBuf {
@@ -271,15 +268,9 @@ fn extend_wal(source: &OpenWal, copy: &Path, space: &Space) -> Result<(), Failur
     source.copy_to(copy, space).map_err(failed)
 }
 
-fn modified_at(path: &Path) -> Option<SystemTime> {
-    path.metadata().and_then(|file| file.modified()).ok()
-}
-
-/// Returns whether a search of this user has saved a file that the user has named.
+/// Returns whether a search of this user has saved the file.
 pub fn is_saved(path: &Path) -> bool {
-    path.canonicalize().is_ok_and(|path| {
-        has_saved_name(&path) && Ownership::of(&path).is_ok_and(|ownership| ownership != Ownership::Foreign)
-    })
+    has_saved_name(path) && Ownership::of(path).is_ok_and(|ownership| ownership != Ownership::Foreign)
 }
 
 pub fn has_saved_name(path: &Path) -> bool {
@@ -297,9 +288,7 @@ fn is_private(path: &Path) -> bool {
 
 fn bytes_of(path: &Path) -> u64 {
     match path.read_dir() {
-        Ok(entries) => {
-            entries.flatten().filter_map(|entry| entry.metadata().ok()).map(|file| file.len()).sum()
-        }
+        Ok(entries) => entries.flatten().map(|entry| bytes_of(&entry.path())).sum(),
         Err(_) => path.metadata().map_or(0, |file| file.len()),
     }
 }

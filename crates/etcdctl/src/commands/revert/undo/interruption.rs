@@ -35,26 +35,19 @@ pub fn watch() -> Result<(), Failure> {
     let mut signals = Signals::catch()?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build().map_err(failed)?;
     std::thread::spawn(move || {
-        runtime.block_on(async {
-            loop {
-                signals.any().await;
-                end_unless_left_to_command();
+        loop {
+            runtime.block_on(signals.any());
+            let mut state = interruption();
+            if !state.is_left_to_command {
+                cli::progress::clear();
+                eprint!("\n{}", state.text);
+                state.remove_scratch.take().into_iter().for_each(|remove| remove());
+                crate::end(interrupted());
             }
-        })
+            SIGNAL_FOR_COMMAND.notify_one();
+        }
     });
     Ok(())
-}
-
-fn end_unless_left_to_command() {
-    let mut state = interruption();
-    if state.is_left_to_command {
-        SIGNAL_FOR_COMMAND.notify_one();
-    } else {
-        cli::progress::clear();
-        eprintln!("\n{}", state.text);
-        state.remove_scratch.take().into_iter().for_each(|remove| remove());
-        crate::end(interrupted());
-    }
 }
 
 /// Drops `work` at a signal. Later signals are ignored until [`Interruption::is_left_to_command`] is reset.

@@ -1,6 +1,6 @@
 //! `undo`, which is also `backup undo`, and [`history`](self::history).
 //!
-//! An undo is a [`Restoration`] of deleted keys, or a [`Reversal`] of all changes in explicit revisions. Both get
+//! An undo is a [`Restoration`] of deleted keys, or a [`reversal`] of all changes in explicit revisions. Both get
 //! their old values once, and plan against the live state before the preview and again after the confirmation.
 
 pub mod arguments;
@@ -35,11 +35,10 @@ use etcdutl::offline::{history_output, selection};
 use gotext::json_writer::Object;
 use interruption::{interruption, unless_interrupted};
 use restoration::Restoration;
-use reversal::Reversal;
 use sources::Sources;
 
 use super::plan::{Controllers, Plan};
-use super::write::{Consent, Guard, Written};
+use super::write::{Consent, Written};
 use super::{failed, kubernetes, live};
 use crate::commands::backup::is_json;
 use crate::failure::{Failure, INCOMPLETE, INTERRUPTED};
@@ -82,25 +81,18 @@ pub static FLAGS: &[FlagSpec] = &[
 const GAP_WARNING: &str = "The sources have a gap here. The old values may be outdated, newer keys may stay missing, \
     and keys that were rightly deleted in the gap return too.";
 
-struct Undo {
+pub struct Undo {
     cluster: Cluster,
     sources: Sources,
     query: Query,
     scope: Scope,
     /// The keys and revisions of each incident that the user has chosen, the oldest first. An unverified one has none.
     chosen: Vec<(Selection, Option<Revisions>)>,
-    /// The start of the JSON result if an unverified incident is chosen.
-    wal_record: Option<Object>,
     consent: Consent,
     is_json: bool,
     is_forced: bool,
     are_controllers_stopped: bool,
     accepts_wal_values: bool,
-}
-
-enum Task {
-    Restore(Restoration),
-    Reverse(Reversal),
 }
 
 pub async fn undo(session: &mut Session) -> Result<(), Failure> {
@@ -118,9 +110,8 @@ pub async fn undo(session: &mut Session) -> Result<(), Failure> {
             includes_expired: flags.bool("without-leases"),
             ..Scope::new(query.selection.clone())
         },
+        chosen: Vec::from_iter(query.revisions.map(|named| (query.selection.clone(), Some(named)))),
         query,
-        chosen: Vec::new(),
-        wal_record: None,
         consent,
         is_forced: flags.bool("force"),
         are_controllers_stopped: flags.bool("controllers-stopped"),
@@ -135,12 +126,11 @@ pub async fn undo(session: &mut Session) -> Result<(), Failure> {
 fn query(flags: &Flags) -> Result<Query, Failure> {
     let query = selection::query(flags, selection::selectors(flags))?;
     let accepts_wal_values = flags.bool("accept-wal-values");
-    let has_period = query.revisions.is_some() || query.since.or(query.until).is_some();
     let problem = match query.revisions {
         _ if accepts_wal_values && !flags.is_given("source-wal-dir") => {
             "--accept-wal-values requires --source-wal-dir"
         }
-        _ if accepts_wal_values && has_period => {
+        _ if accepts_wal_values && query.has_period() => {
             "a WAL has neither revisions nor times, so --accept-wal-values takes only a selection of keys"
         }
         None if accepts_wal_values => return Ok(Query { deletes_only: true, ..query }),
@@ -158,7 +148,7 @@ fn query(flags: &Flags) -> Result<Query, Failure> {
         {
             "--revisions expects one range that has an end, and starts at revision 2 or later"
         }
-        Some(_) if query.since.or(query.until).is_some() => {
+        Some(_) if query.has_times() => {
             "--since and --until limit a search, so they cannot be combined with --revisions"
         }
         Some(_) => return Ok(query),
@@ -206,10 +196,9 @@ impl Undo {
 
     fn report_no_incident(&self, findings: &Findings) -> Result<(), Failure> {
         let result = self.sources.report(findings).print(self.is_json);
-        let (history, keys) =
-            (self.sources.search_command("history"), selection::shell_words(&self.query.selection));
+        let history = self.sources.search_command("history", &self.query.selection);
         eprintln!(
-            "This searches for deletions. For values that were overwritten, run `{history} {keys} --diff` now."
+            "This searches for deletions. For values that were overwritten, run `{history} --diff` now."
         );
 
         if self.accepts_wal_values && findings.present_again == 0 {
@@ -219,11 +208,8 @@ impl Undo {
     }
 
     fn other_incidents_note(&self) -> String {
-        let (undo, keys) =
-            (self.sources.search_command("undo"), selection::shell_words(&self.query.selection));
-        format!(
-            "--accept-wal-values undoes only unverified incidents. `{undo} {keys} --dry-run` lists the others."
-        )
+        let undo = self.sources.search_command("undo", &self.query.selection);
+        format!("--accept-wal-values undoes only unverified incidents. `{undo} --dry-run` lists the others.")
     }
 
     async fn undo_answer(&mut self, answer: Answer, mut findings: Findings) -> Result<(), Failure> {
@@ -234,14 +220,14 @@ impl Undo {
         let wal_record = report.wal_record();
 
         let revisions = self.accept(answer, &mut findings);
-        self.wal_record = wal_record.filter(|_| self.chosen.iter().any(|(_, revisions)| revisions.is_none()));
-        self.sources.resume_with(&self.resume_commands());
+        let is_unverified = self.chosen.iter().any(|(_, revisions)| revisions.is_none());
 
         let mut restoration = Restoration::from_findings(self, findings, revisions).await?;
-        if leaves_incidents && self.wal_record.is_some() {
+        if leaves_incidents && is_unverified {
             restoration.doubts.push(self.other_incidents_note());
         }
-        let result = self.carry_out(Task::Restore(restoration), revisions).await;
+        let wal_record = if is_unverified { wal_record } else { None };
+        let result = self.carry_out(async |undo| restoration.plan(undo).await, revisions, wal_record).await;
         others.into_iter().for_each(say);
         result
     }
@@ -272,17 +258,17 @@ impl Undo {
 
     /// Returns the commands that write whatever this undo has not written yet.
     fn resume_commands(&self) -> Vec<String> {
-        if self.accepts_wal_values || (self.chosen.is_empty() && self.query.revisions.is_none()) {
-            return vec![self.sources.same_command(&self.query)];
+        if self.accepts_wal_values || self.chosen.is_empty() {
+            return vec![self.sources.repeated(&self.query, self.sources.wal())];
         }
 
         let mut undo = self.sources.undo_command();
         undo.extend(self.query.deletes_only.then_some(" --deletes-only"));
-        undo += &self.sources.command_line.given(&["force", "controllers-stopped", "dry-run", "yes"]);
-
-        let named = self.query.revisions.map(|revisions| (self.query.selection.clone(), Some(revisions)));
-        let parts = self.chosen.iter().chain(&named);
-        parts.map(|(keys, revisions)| format!("{undo} {}", choice_flags(keys, *revisions))).collect()
+        undo += &self.sources.given(&["force", "controllers-stopped", "dry-run", "yes"]);
+        self.chosen
+            .iter()
+            .map(|(keys, revisions)| format!("{undo} {}", choice_flags(keys, *revisions)))
+            .collect()
     }
 
     async fn undo_revisions(&mut self, revisions: Revisions) -> Result<(), Failure> {
@@ -293,12 +279,13 @@ impl Undo {
             )));
         }
 
-        let task = match self.query.deletes_only {
-            true => Task::Restore(Restoration::read(self, revisions).await?),
-            false => Task::Reverse(Reversal::read(self, revisions).await?),
-        };
-        self.sources.resume_with(&self.resume_commands());
-        self.carry_out(task, revisions).await
+        if self.query.deletes_only {
+            let mut restoration = Restoration::read(self, revisions).await?;
+            self.carry_out(async |undo| restoration.plan(undo).await, revisions, None).await
+        } else {
+            let states = reversal::read(self, revisions).await?;
+            self.carry_out(async |undo| reversal::plan(undo, revisions, &states).await, revisions, None).await
+        }
     }
 
     async fn search(&mut self, purpose: Purpose) -> Result<Findings, Failure> {
@@ -335,8 +322,19 @@ impl Undo {
         }
     }
 
-    async fn carry_out(&mut self, mut task: Task, revisions: Revisions) -> Result<(), Failure> {
-        let mut plan = self.plan(&mut task).await?;
+    /// `wal_record` replaces `revisions` in the JSON result.
+    async fn carry_out(
+        &mut self,
+        mut make_plan: impl AsyncFnMut(&Self) -> Result<Plan, Failure>,
+        revisions: Revisions,
+        wal_record: Option<Object>,
+    ) -> Result<(), Failure> {
+        self.sources.resume_with(&self.resume_commands());
+        let mut compare = async || {
+            let _progress = Watched::start("comparing with the cluster", 0, || 0);
+            make_plan(self).await
+        };
+        let mut plan = compare().await?;
         let is_confirmed = loop {
             let is_confirmed = self.confirm(&plan).await?;
             if !is_confirmed || self.consent != Consent::Ask {
@@ -344,7 +342,7 @@ impl Undo {
             }
 
             // The user may have taken long to answer, and has stopped the controllers only now.
-            let shown = std::mem::replace(&mut plan, self.plan(&mut task).await?);
+            let shown = std::mem::replace(&mut plan, compare().await?);
             if plan.is_same_as(&shown) {
                 break true;
             }
@@ -360,15 +358,12 @@ impl Undo {
             }
 
             let client = self.cluster.client();
-            result =
-                unless_interrupted(written.write(&self.cluster.settings, &client, &plan, Guard::Unchanged))
-                    .await;
+            let writing = written.write(&self.cluster.settings, &client, &plan);
+            result = unless_interrupted(writing).await;
+            cli::progress::clear();
         }
         if self.is_json {
-            let start = self
-                .wal_record
-                .take()
-                .unwrap_or_else(|| Object::new().text("revisions", revisions.to_string()));
+            let start = wal_record.unwrap_or(Object::new().text("revisions", revisions.to_string()));
             say(summary::json(start, &plan, self.consent == Consent::DryRun, &written));
         } else {
             say(summary::text(&plan, &self.scope, is_confirmed.then_some(&written)));
@@ -378,10 +373,10 @@ impl Undo {
         }
         result?;
 
-        interruption().text.clear();
+        interruption().text = self.sources.evidence.remaining();
         interruption().is_left_to_command = false;
-        if let (Task::Restore(restoration), Some(account)) = (&task, &plan.account) {
-            self.print_next_steps(account, &restoration.overwrites);
+        if let Some(account) = &plan.account {
+            self.print_next_steps(account);
         }
         let were_stopped = self.are_controllers_stopped || self.consent == Consent::Ask;
         if written.keys > 0 && were_stopped && plan.controllers != Controllers::Unaffected {
@@ -397,18 +392,11 @@ impl Undo {
             && plan.unverified.is_empty()
             && plan.unchecked.is_empty()
             && plan.account.is_some_and(|account| account.outside.is_empty())
+            && let Err(error) = self.sources.evidence.release_snapshot(&self.scope, revisions.first)
         {
-            self.sources.finish(&self.scope, revisions.first);
+            eprintln!("Warning: {error}");
         }
         Ok(())
-    }
-
-    async fn plan(&self, task: &mut Task) -> Result<Plan, Failure> {
-        let _progress = Watched::start("comparing with the cluster", 0, || 0);
-        match task {
-            Task::Restore(restoration) => restoration.plan(self).await,
-            Task::Reverse(reversal) => reversal.plan(self).await,
-        }
     }
 
     /// Shows the plan, and returns whether to write it.

@@ -1,19 +1,19 @@
 //! Prints the commands for the old values that an undo of deletions leaves alone. None of them writes anything.
 
+use bytes::Bytes;
 use cli::text::shell_word;
 use etcdutl::offline::history_report::reversal_commands;
-use etcdutl::offline::selection::shell_words;
-use history::{Overwrites, Revisions, Selection, Selector};
+use history::{Revisions, Selection, Selector};
 
 use super::Undo;
-use crate::commands::revert::plan::{Account, Alternative};
+use crate::commands::revert::plan::Account;
 
 const MAX_COMMANDS: usize = 3;
 /// For more keys, a command shows the history of the user's whole selection.
 const MAX_SHOWN_KEYS: usize = 10;
 
 impl Undo {
-    pub(super) fn print_next_steps(&self, account: &Account, overwrites: &[Overwrites]) {
+    pub(super) fn print_next_steps(&self, account: &Account) {
         let undo = self.sources.undo_command();
         for (is_marked, what) in
             [(false, "the old values of the kept keys (=)"), (true, "the values before those changes")]
@@ -24,7 +24,10 @@ impl Undo {
             if keys.is_empty() {
                 continue;
             }
-            eprintln!("To see {what}:\n  {}", self.history_of(&keys));
+            let names = Vec::from_iter(keys.iter().map(|one| &one.key));
+            let ranges: Option<Vec<_>> = keys.iter().map(|one| one.revisions).collect();
+            let revisions = ranges.and_then(|ranges| ranges.into_iter().reduce(Revisions::spanning));
+            eprintln!("To see {what}:\n  {}", self.history_of(&names, revisions));
 
             let replacements = keys.iter().filter(|one| one.is_reversible).filter_map(|one| {
                 let (key, revisions) = (shell_word(&one.key), one.revisions?);
@@ -36,23 +39,20 @@ impl Undo {
             );
         }
 
-        let reversals = overwrites.iter().flat_map(|overwrites| reversal_commands(&undo, overwrites));
+        let reversals = account.overwrites.iter().flat_map(|keys| reversal_commands(&undo, keys));
         self.print_commands(
             "If the overwrites were a mistake too, preview their reversal:",
             reversals.collect(),
         );
     }
 
-    fn history_of(&self, keys: &[&Alternative]) -> String {
-        let named = Selection(keys.iter().map(|one| Selector::Key(one.key.clone())).collect());
+    /// Returns the command that shows the values of these keys.
+    pub(super) fn history_of(&self, keys: &[&Bytes], revisions: Option<Revisions>) -> String {
+        let named = Selection(keys.iter().copied().cloned().map(Selector::Key).collect());
         let selection = if keys.len() <= MAX_SHOWN_KEYS { &named } else { &self.query.selection };
-        let mut command =
-            format!("{} {} --diff", self.sources.search_command("history"), shell_words(selection));
-
-        let ranges: Option<Vec<_>> = keys.iter().map(|one| one.revisions).collect();
-        let revisions = ranges.and_then(|ranges| ranges.into_iter().reduce(Revisions::spanning));
+        let mut command = self.sources.search_command("history", selection) + " --diff";
         command.extend(revisions.map(|revisions| format!(" --revisions {revisions}")));
-        if keys.iter().any(|one| self.scope.is_any_of(&one.key, &["secrets"])) {
+        if keys.iter().any(|key| self.scope.is_any_of(key, &["secrets"])) {
             command += " --show-secrets";
         }
         command
@@ -67,7 +67,8 @@ impl Undo {
         let shown = if self.sources.lists_keys { commands.len() } else { MAX_COMMANDS };
         commands.iter().take(shown).for_each(|command| eprintln!("  {command}"));
         if commands.len() > shown {
-            eprintln!("  To see all {} commands, repeat this undo with --keys.", commands.len());
+            let previews = self.resume_commands().join(" --keys --dry-run; ");
+            eprintln!("  To see all {} commands, run: {previews} --keys --dry-run", commands.len());
         }
     }
 }

@@ -13,7 +13,7 @@ use history::{Deletion, Deletions, Keys, Revisions, Scope, escaped, find_marks};
 use kubeobject::{Location, Owner, without_deletion_marks};
 use prefix_quota::is_rule_key;
 
-use super::object_checks;
+use super::{Undo, object_checks};
 use crate::commands::revert::plan::{Account, Alternative, Change, Plan, Skip};
 
 const UNVERIFIED: &str = "A WAL records requests without their results, so an unverified value may come from a write \
@@ -24,17 +24,15 @@ const OUTDATED: &str = "Some values are from an older snapshot, and may be outda
 /// The deleted keys, divided by a range of revisions.
 pub struct Choice<'a> {
     pub scope: &'a Scope,
+    pub undo: &'a Undo,
     /// In the order of their deletion, so that owners come first.
     pub keys: Vec<Chosen<'a>>,
-    outside: Vec<&'a Deletion>,
-    shares_revisions: bool,
-    /// The number of objects outside the range that have come back already.
-    undone: usize,
-    churn: usize,
+    /// The other deleted keys.
+    account: Account,
+    /// Those of them that may still be terminating.
+    open_outside: Vec<Bytes>,
     /// The key of each deleted object.
     pub keys_by_uid: BTreeMap<&'a str, &'a Bytes>,
-    /// The start of a `history` command that reads the same sources.
-    pub history_command: String,
 }
 
 pub struct Chosen<'a> {
@@ -44,8 +42,8 @@ pub struct Chosen<'a> {
     is_deleted_again: bool,
     /// Other deletions of the key, whose values do not return.
     others: Vec<&'a Deletion>,
-    /// Whether the object was edited while it was terminating.
-    pub has_late_edit: bool,
+    /// The object's last value, if it was written while it was terminating.
+    pub last_value: Option<KeyValue>,
 }
 
 enum Outcome {
@@ -55,7 +53,11 @@ enum Outcome {
 }
 
 impl<'a> Choice<'a> {
-    pub fn new(deletions: &'a Deletions, revisions: Revisions) -> Result<Self, history::Error> {
+    pub fn new(
+        undo: &'a Undo,
+        deletions: &'a Deletions,
+        revisions: Revisions,
+    ) -> Result<Self, history::Error> {
         let Deletions { scope, all } = deletions;
         let mut by_key = BTreeMap::<_, Vec<_>>::new();
         all.iter().for_each(|deletion| by_key.entry(&deletion.key).or_default().push(deletion));
@@ -63,21 +65,24 @@ impl<'a> Choice<'a> {
         let keys_by_uid = all.iter().filter_map(|deletion| Some((deletion.uid()?, &deletion.key))).collect();
         let mut choice = Self {
             scope,
+            undo,
             keys: Vec::new(),
-            outside: Vec::new(),
-            shares_revisions: false,
-            undone: 0,
-            churn: 0,
+            account: Account::default(),
+            open_outside: Vec::new(),
             keys_by_uid,
-            history_command: String::new(),
         };
         let is_chosen = |deletion: &&Deletion| !deletion.is_churn && deletions.is_chosen(deletion, revisions);
         for of_key in by_key.into_values() {
             let Some(first) = of_key.iter().copied().find(is_chosen) else {
                 match of_key.into_iter().rfind(|deletion| !deletion.is_churn) {
-                    Some(deletion) if deletion.is_undone() => choice.undone += 1,
-                    Some(deletion) => choice.outside.push(deletion),
-                    None => choice.churn += 1,
+                    Some(deletion) if deletion.is_undone() => choice.account.present += 1,
+                    Some(deletion) => {
+                        choice.account.outside.push(deletion.key.clone());
+                        if deletion.ended.is_none() && !scope.is_any_of(&deletion.key, &["pods"]) {
+                            choice.open_outside.push(deletion.key.clone());
+                        }
+                    }
+                    None => choice.account.churn += 1,
                 }
                 continue;
             };
@@ -96,27 +101,22 @@ impl<'a> Choice<'a> {
             let is_deliberate =
                 |other: &Deletion| !other.is_churn && !scope.is_container(&deletions.origin(other).key);
             let is_settled = |other: &Deletion| other.sequence() < deletion.sequence() && other.is_undone();
-            let value = deletion.value(revisions)?;
             choice.keys.push(Chosen {
                 deletion,
                 is_deleted_again: later.any(|other| is_same(other) || is_deliberate(other)),
                 others: others.into_iter().filter(|other| !other.is_churn && !is_settled(other)).collect(),
-                has_late_edit: deletion
-                    .last_value()?
-                    .is_some_and(|last| object_checks::is_edited(&value, &last)),
-                value,
+                value: deletion.value(revisions)?,
+                last_value: deletion.last_value()?,
             });
         }
 
-        choice.shares_revisions = revisions.first < 0
-            || choice.outside.iter().any(|other| revisions.contains(deletions.origin(other).began));
         choice.keys.sort_by_key(|chosen| chosen.deletion.sequence());
         Ok(choice)
     }
 
     /// Returns the keys whose current values a plan needs.
     pub fn required_keys(&self) -> Vec<Bytes> {
-        let mut keys = Vec::from_iter(self.open_outside().map(|deletion| deletion.key.clone()));
+        let mut keys = self.open_outside.clone();
         for chosen in &self.keys {
             keys.push(chosen.value.key.clone());
             keys.extend(self.locate(chosen).and_then(|object| object.namespace_key()).map(Bytes::from));
@@ -138,44 +138,26 @@ impl<'a> Choice<'a> {
         keys.into_iter().map(Bytes::from).collect()
     }
 
-    fn open_outside(&self) -> impl Iterator<Item = &'a Deletion> {
-        self.outside
-            .iter()
-            .copied()
-            .filter(|deletion| deletion.ended.is_none() && !self.is_pod(&deletion.key))
-    }
-
-    fn is_pod(&self, key: &[u8]) -> bool {
-        self.scope.is_any_of(key, &["pods"])
-    }
-
-    fn locate(&self, chosen: &Chosen<'a>) -> Option<Location<'a>> {
+    pub fn locate(&self, chosen: &Chosen<'a>) -> Option<Location<'a>> {
         chosen.deletion.object.as_ref().and(self.scope.roots.locate(&chosen.deletion.key))
     }
 
-    pub fn plan(&self, now: &Keys, leases: &BTreeSet<i64>, is_forced: bool) -> Plan {
-        let mut outcomes = Vec::from_iter(
-            self.keys.iter().map(|chosen| self.decide(chosen, now.get(&chosen.value.key), leases, is_forced)),
-        );
-        let afterwards = self.skip_orphans(&mut outcomes, now, is_forced);
+    pub fn plan(&self, now: &Keys, leases: &BTreeSet<i64>) -> Plan {
+        let decide = |chosen: &Chosen<'_>| self.decide(chosen, now.get(&chosen.value.key), leases);
+        let mut outcomes = Vec::from_iter(self.keys.iter().map(decide));
+        let afterwards = self.skip_orphans(&mut outcomes, now);
 
         let mut plan = Plan::default();
-        let mut account = Account {
-            present: self.undone,
-            different: Vec::new(),
-            alternatives: Vec::new(),
-            outside: self.outside.iter().map(|deletion| deletion.key.clone()).collect(),
-            shares_revisions: self.shares_revisions,
-            churn: self.churn,
-        };
+        let mut account = self.account.clone();
         let marks = find_marks(&Vec::from_iter(self.keys.iter().map(|chosen| chosen.deletion)));
         for ((chosen, outcome), mark) in self.keys.iter().zip(outcomes).zip(marks) {
             let key = chosen.value.key.clone();
-            self.note_other_deletions(chosen, &mut plan);
-            if matches!(outcome, Outcome::Write(_) | Outcome::Present { differs: false }) {
-                account
-                    .alternatives
-                    .extend(mark.map(|mark| self.alternative(chosen, Some(mark), &afterwards)));
+            note_other_deletions(chosen, self.undo, &mut plan);
+            let is_kept = matches!(outcome, Outcome::Present { differs: true });
+            if is_kept && chosen.deletion.has_value() {
+                account.alternatives.push(self.alternative(chosen, None, &afterwards));
+            } else if mark.is_some() && !is_kept && !matches!(outcome, Outcome::Skipped(_)) {
+                account.alternatives.push(self.alternative(chosen, mark, &afterwards));
             }
 
             match outcome {
@@ -186,9 +168,6 @@ impl<'a> Choice<'a> {
                         object_checks::check_replaced_claim(&object, &chosen.value, &now[&key], &mut plan);
                     }
                     account.present += 1;
-                    account.alternatives.extend(
-                        chosen.deletion.has_value.then(|| self.alternative(chosen, None, &afterwards)),
-                    );
                     account.different.push(key);
                 }
                 Outcome::Write(value) => {
@@ -198,37 +177,21 @@ impl<'a> Choice<'a> {
                         plan.unverified.insert(key.clone());
                     }
                     if chosen.deletion.is_in_gap {
-                        plan.doubts.add(
-                            "gap",
-                            if chosen.deletion.is_unverified() { OUTDATED } else { super::GAP_WARNING },
-                        );
+                        let text =
+                            if chosen.deletion.is_unverified() { OUTDATED } else { super::GAP_WARNING };
+                        plan.doubts.add("gap", text);
                     }
-                    if let Some(object) = self.locate(chosen) {
-                        let written = object_checks::Written {
-                            chosen,
-                            object,
-                            value: &value,
-                            is_created: !now.contains_key(&key),
-                        };
-                        written.check(self, &afterwards, &mut plan);
-                    }
+                    object_checks::check_written(self, chosen, &value, now, &afterwards, &mut plan);
 
                     let mod_revision = now.get(&key).map_or(0, |kv| kv.mod_revision);
-                    plan.changes.push(Change {
-                        key,
-                        then: Some(value),
-                        mod_revision,
-                        is_forced: chosen.is_deleted_again,
-                    });
+                    let is_forced = chosen.is_deleted_again;
+                    plan.changes.push(Change { key, then: Some(value), mod_revision, is_forced });
                 }
             }
         }
 
-        let terminating = self
-            .open_outside()
-            .filter_map(|deletion| now.get(&deletion.key))
-            .filter(|kv| self.scope.is_terminating(kv));
-        for key in terminating.map(|kv| escaped(&kv.key)) {
+        let outside = self.open_outside.iter().filter_map(|key| now.get(key));
+        for key in outside.filter(|kv| self.scope.is_terminating(kv)).map(|kv| escaped(&kv.key)) {
             let text = format!(
                 "The deletion of {key} is not part of this undo, and continues when its controller runs."
             );
@@ -236,20 +199,6 @@ impl<'a> Choice<'a> {
         }
         object_checks::check_helm_records(self, &mut plan);
         Plan { account: Some(account), ..plan }
-    }
-
-    fn note_other_deletions(&self, Chosen { deletion, others, .. }: &Chosen<'_>, plan: &mut Plan) {
-        let has_later = others.iter().any(|other| other.sequence() > deletion.sequence());
-        if deletion.is_repeated || !others.is_empty() {
-            let notes = if has_later { &mut plan.doubts } else { &mut plan.unchecked };
-            let (key, began) = (escaped(&deletion.key), Revisions::only(deletion.began).in_words());
-            notes.add(
-                "repeated",
-                format!(
-                    "{key} was deleted more than once. Only its value from before {began} is considered."
-                ),
-            );
-        }
     }
 
     /// Describes the value from before `mark`, or else the deleted value of a key that was created again.
@@ -263,21 +212,11 @@ impl<'a> Choice<'a> {
         let is_only_data =
             chosen.deletion.object.is_none() || self.scope.is_any_of(key, &["secrets", "configmaps"]);
         let is_safe = (mark.is_some() || is_only_data) && self.why_orphaned(chosen, afterwards).is_none();
-        Alternative {
-            key: key.clone(),
-            is_marked: mark.is_some(),
-            revisions,
-            is_reversible: is_safe && ended.is_some(),
-        }
+        let is_reversible = is_safe && ended.is_some();
+        Alternative { key: key.clone(), is_marked: mark.is_some(), revisions, is_reversible }
     }
 
-    fn decide(
-        &self,
-        chosen: &Chosen<'_>,
-        now: Option<&KeyValue>,
-        leases: &BTreeSet<i64>,
-        is_forced: bool,
-    ) -> Outcome {
+    fn decide(&self, chosen: &Chosen<'_>, now: Option<&KeyValue>, leases: &BTreeSet<i64>) -> Outcome {
         let Chosen { deletion, value, is_deleted_again, .. } = chosen;
         let current = now.and_then(|kv| self.scope.object(kv)).unwrap_or_default();
         let is_same_object = current.uid.as_deref() == deletion.uid();
@@ -287,14 +226,14 @@ impl<'a> Choice<'a> {
                 && current.uid.is_some()
                 && (now.create_revision == value.create_revision || !object_checks::is_edited(value, now));
             return Outcome::Present {
-                differs: !deletion.has_value || (now.value != value.value && !is_back),
+                differs: !deletion.has_value() || (now.value != value.value && !is_back),
             };
         }
 
         let written = match now {
             _ if is_rule_key(&value.key) => Err(Skip::QuotaRule),
-            _ if !deletion.has_value => Err(Skip::NoValue),
-            _ if *is_deleted_again && !is_forced => Err(Skip::Deleted),
+            _ if !deletion.has_value() => Err(Skip::NoValue),
+            _ if *is_deleted_again && !self.undo.is_forced => Err(Skip::Deleted),
             Some(_) if !is_same_object => Err(Skip::NameInUse),
             Some(now) if deletion.is_unverified() => Err(Skip::Written { revision: now.mod_revision }),
             Some(now) => self.cancel(chosen, now),
@@ -307,7 +246,7 @@ impl<'a> Choice<'a> {
     }
 
     fn cancel(&self, chosen: &Chosen<'_>, terminating: &KeyValue) -> Result<KeyValue, Skip> {
-        if self.is_pod(&terminating.key) {
+        if self.scope.is_any_of(&terminating.key, &["pods"]) {
             return Err(Skip::TerminatingPod);
         }
 
@@ -329,7 +268,7 @@ impl<'a> Choice<'a> {
     }
 
     /// Skips the objects that Kubernetes would delete again. Returns the keys as they will be after the undo.
-    fn skip_orphans(&self, outcomes: &mut [Outcome], now: &Keys, is_forced: bool) -> Keys {
+    fn skip_orphans(&self, outcomes: &mut [Outcome], now: &Keys) -> Keys {
         loop {
             let mut afterwards = now.clone();
             for outcome in &*outcomes {
@@ -342,7 +281,7 @@ impl<'a> Choice<'a> {
             for (chosen, outcome) in self.keys.iter().zip(&mut *outcomes) {
                 if matches!(outcome, Outcome::Write(_))
                     && let Some(skip) = self.why_orphaned(chosen, &afterwards)
-                    && (skip == Skip::NamespaceGone || !is_forced)
+                    && (skip == Skip::NamespaceGone || !self.undo.is_forced)
                 {
                     (*outcome, is_settled) = (Outcome::Skipped(skip), false);
                 }
@@ -377,6 +316,22 @@ impl<'a> Choice<'a> {
         // One remaining owner is enough.
         owners(chosen).iter().map(why_lost).collect::<Option<Vec<_>>>()?.pop()
     }
+}
+
+fn note_other_deletions(Chosen { deletion, others, .. }: &Chosen<'_>, undo: &Undo, plan: &mut Plan) {
+    if !deletion.is_repeated && others.is_empty() {
+        return;
+    }
+
+    // The user has seen the earlier incidents and chosen this one, unless only a WAL has them.
+    let has_later = others.iter().any(|other| other.sequence() > deletion.sequence());
+    let notes = if has_later || deletion.is_repeated { &mut plan.doubts } else { &mut plan.unchecked };
+    notes.add("repeated", format!(
+        "{} was deleted more than once. Only its value from before {} is considered. `{}` shows the others.",
+        escaped(&deletion.key),
+        Revisions::only(deletion.began).in_words(),
+        undo.history_of(&[&deletion.key], None)
+    ));
 }
 
 fn owners<'a>(chosen: &Chosen<'a>) -> &'a [Owner] {

@@ -27,7 +27,7 @@ pub struct Restoration {
     exact_from: i64,
     /// Why deletions in the range may be unknown.
     pub doubts: Vec<String>,
-    pub overwrites: Vec<Overwrites>,
+    overwrites: Vec<Overwrites>,
 }
 
 impl Restoration {
@@ -99,23 +99,18 @@ impl Restoration {
         revisions: Revisions,
     ) -> Result<Self, Failure> {
         let known = findings.journal.revisions();
-        let choice = Choice::new(&findings.deletions, revisions)?;
+        let choice = Choice::new(undo, &findings.deletions, revisions)?;
         let incidents = findings.incidents.iter().filter(|incident| incident.revisions.overlaps(revisions));
         let overwrites = incidents.clone().flat_map(|incident| incident.overwrites.clone()).collect();
 
-        let exact = match revisions.first {
-            1.. => Some(revisions),
-            _ => incidents
-                .map(|incident| incident.revisions)
-                .filter(|one| one.first > 0)
-                .reduce(Revisions::spanning),
-        };
+        let ranges = incidents.map(|incident| incident.revisions).filter(|range| range.first > 0);
+        let exact = if revisions.first > 0 { Some(revisions) } else { ranges.reduce(Revisions::spanning) };
         let mut doubts = match exact {
-            Some(exact) => check_revisions(undo, &findings, &choice, exact).await?,
+            Some(exact) => check_revisions(&findings, &choice, exact).await?,
             None => Vec::new(),
         };
         if choice.keys.iter().any(|chosen| chosen.deletion.is_unverified()) {
-            doubts.extend(findings.wal_problems.iter().cloned());
+            doubts.extend(findings.wal_problems.iter().flatten().cloned());
         }
 
         let (keys, unchecked_after) = match remaining_keys(&findings)? {
@@ -124,49 +119,23 @@ impl Restoration {
         };
         let endangered = Baseline { revision: known.last, keys };
         let exact_from = findings.journal.exact_from();
-        Ok(Self {
-            revisions,
-            deletions: findings.deletions,
-            endangered,
-            unchecked_after,
-            exact_from,
-            doubts,
-            overwrites,
-        })
+        let deletions = findings.deletions;
+        Ok(Self { revisions, deletions, endangered, unchecked_after, exact_from, doubts, overwrites })
     }
 
     pub async fn plan(&mut self, undo: &Undo) -> Result<Plan, Failure> {
         let later = self.endangered.advance(&undo.cluster, &self.deletions.scope).await?;
         self.deletions.extend(later);
 
-        let mut choice = Choice::new(&self.deletions, self.revisions)?;
-        choice.history_command = undo.sources.search_command("history");
-
+        let choice = Choice::new(undo, &self.deletions, self.revisions)?;
         let client = undo.cluster.client();
         let mut now = live::get_all(&client, &choice.required_keys(), 0).await?;
         now.extend(live::unless_denied(live::get_all(&client, &choice.related_keys(), 0).await)?);
         let leases = live::leases(&client, choice.keys.iter().map(|chosen| &chosen.value)).await?;
 
-        let mut plan = choice.plan(&now, &leases, undo.is_forced);
+        let mut plan = choice.plan(&now, &leases);
         if choice.keys.is_empty() {
-            let mut effects = self
-                .deletions
-                .all
-                .iter()
-                .filter(|deletion| !deletion.is_churn && self.revisions.contains(deletion.began));
-            let origin = effects
-                .next()
-                .map(|effect| self.deletions.origin(effect))
-                .filter(|origin| !origin.lacks_beginning());
-            plan.doubts.add("nothing", match origin.map(|origin| origin.began) {
-                Some(origin) => {
-                    format!("These deletions were caused by revision {origin}. Include it in --revisions.")
-                }
-                None => {
-                    "Nothing to bring back was found in these revisions. To search, leave out --revisions."
-                        .to_owned()
-                }
-            });
+            plan.doubts.add("nothing", self.why_nothing_is_chosen());
         }
         kubernetes::prepare(&mut plan, &self.deletions.scope, &now)?;
         self.doubts.iter().for_each(|doubt| plan.doubts.add("sources", doubt));
@@ -174,14 +143,23 @@ impl Restoration {
             plan.unchecked
                 .add("later", format!("To find further deletions after revision {revision}, search again."));
         }
-        for marked in
-            plan.account.iter_mut().flat_map(|account| &mut account.alternatives).filter(|one| one.is_marked)
-        {
-            marked.is_reversible &=
-                marked.revisions.is_some_and(|revisions| revisions.first >= self.exact_from);
-        }
         self.name_what_stays(&mut plan);
         Ok(plan)
+    }
+
+    fn why_nothing_is_chosen(&self) -> String {
+        let is_effect = |deletion: &&Deletion| !deletion.is_churn && self.revisions.contains(deletion.began);
+        match self.deletions.all.iter().find(is_effect).map(|effect| self.deletions.origin(effect)) {
+            Some(origin) if !origin.lacks_beginning() => {
+                format!(
+                    "These deletions were caused by revision {}. Include it in --revisions.",
+                    origin.began
+                )
+            }
+            _ => {
+                "Nothing to bring back was found in these revisions. To search, leave out --revisions.".into()
+            }
+        }
     }
 
     /// Names the changes that may belong to the accident, but that the plan does not reverse.
@@ -194,9 +172,14 @@ impl Restoration {
             );
         }
 
-        let marked =
-            plan.account.iter().flat_map(|account| &account.alternatives).filter(|one| one.is_marked);
-        for kind in scope.describe(marked.map(|one| &one.key)) {
+        let account = plan.account.get_or_insert_default();
+        account.overwrites = self.overwrites.clone();
+        let mut marked = Vec::new();
+        for one in account.alternatives.iter_mut().filter(|one| one.is_marked) {
+            one.is_reversible &= one.revisions.is_some_and(|revisions| revisions.first >= self.exact_from);
+            marked.push(&one.key);
+        }
+        for kind in scope.describe(marked) {
             let text =
                 "Changed shortly before the deletion, so the restored value may be part of the accident";
             plan.unchecked.add("marked", format!("{text}: {kind}"));
@@ -214,7 +197,6 @@ impl Restoration {
 
 /// Fails unless the sources' values from `revisions` may be written. Returns why deletions in them may be unknown.
 async fn check_revisions(
-    undo: &Undo,
     findings: &Findings,
     choice: &Choice<'_>,
     revisions: Revisions,
@@ -230,7 +212,7 @@ async fn check_revisions(
 
     let exact = choice.keys.iter().filter(|chosen| !chosen.deletion.is_unverified());
     let last = exact.clone().map(|chosen| chosen.deletion.began).fold(revisions.last, i64::max);
-    let allows_unverified = undo.sources.replay.allows_unverified;
+    let allows_unverified = choice.undo.sources.replay.allows_unverified;
     journal.require_usable(revisions, allows_unverified)?;
     journal.require_verified(Revisions { last, ..revisions }, allows_unverified)?;
 
@@ -239,7 +221,7 @@ async fn check_revisions(
             let began = chosen.deletion.uninstall_began.unwrap_or(chosen.deletion.began);
             (&chosen.value, chosen.value.mod_revision.max(began - 1))
         });
-    undo.cluster.require_same_history(findings, &Vec::from_iter(old)).await?;
+    choice.undo.cluster.require_same_history(findings, &Vec::from_iter(old)).await?;
 
     let mut doubts = Vec::new();
     let incidents = findings.incidents.iter().filter(|incident| incident.revisions.overlaps(revisions));

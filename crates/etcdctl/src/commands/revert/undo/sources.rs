@@ -6,7 +6,6 @@ use std::path::{Path, PathBuf};
 use backup::store::{Missing, Store};
 use cli::text::lossy;
 use cli::{FlagSpec, Flags, Kind};
-use client::proto::etcdserverpb::ResponseHeader;
 use etcdutl::offline::history_output::progress_bar;
 use etcdutl::offline::history_report::Report;
 use etcdutl::offline::selection;
@@ -15,7 +14,7 @@ use history::{Archive, Findings, Purpose, Query, Revisions, Scope, Snapshot};
 use scratch::OpenWal;
 
 use super::cluster::Cluster;
-use super::command_line::{CommandLine, kubeadm_wal_dir};
+use super::command_line::kubeadm_wal_dir;
 use super::evidence::{self, Evidence};
 use super::interruption::interruption;
 use super::member_archive::MemberArchive;
@@ -55,13 +54,15 @@ pub static FLAGS: &[FlagSpec] = &[
 
 pub struct Sources {
     snapshots: Vec<String>,
-    skips_hash_check: bool,
     wal_dir: Option<PathBuf>,
     archive: Option<String>,
     timeline: Option<u64>,
     pub replay: LocalReplay,
-    pub command_line: CommandLine,
-    evidence: Evidence,
+    /// `history` or `undo`.
+    pub command: &'static str,
+    /// Without the environment variables.
+    pub flags: Flags,
+    pub evidence: Evidence,
     pub lists_keys: bool,
     /// Whether the last search has advised naming a WAL.
     lacks_wal: bool,
@@ -73,12 +74,12 @@ impl Sources {
         let given = |name| flags.is_given(name).then(|| flags.text(name));
         let sources = Self {
             snapshots: flags.repeated("snapshot").iter().map(|path| lossy(path)).collect(),
-            skips_hash_check: flags.bool(SKIP_HASH_CHECK.name),
             wal_dir: given("source-wal-dir").map(PathBuf::from),
             archive: given("archive"),
             timeline: selection::timeline(flags),
             replay: LocalReplay::from_flags(flags)?,
-            command_line: CommandLine::new(command, flags),
+            command,
+            flags: flags.clone(),
             evidence: Evidence::default(),
             lists_keys: flags.bool("keys"),
             lacks_wal: false,
@@ -104,59 +105,25 @@ impl Sources {
         scope: Scope,
         purpose: Purpose,
     ) -> Result<Findings, Failure> {
-        self.resume_with(&[self.same_command(query)]);
+        self.resume_with(&[self.repeated(query, self.wal())]);
         let header = cluster.header().await?;
         cluster.look_for_deletion_under_way(&scope).await;
 
-        let scratch = match &self.replay.scratch_parent[..] {
-            "" => {
-                ScratchDir::new(&scratch::default_parent().to_string_lossy()).or_else(|_| ScratchDir::new(""))
-            }
-            parent => ScratchDir::new(parent),
-        };
-        let scratch = scratch.map_err(without_snapshot)?;
-        interruption().remove_scratch = Some(Box::new(scratch.remover()));
-        let named = self.snapshots.iter().map(PathBuf::from).chain(self.wal_dir.clone());
-        self.evidence = Evidence::new(scratch.path(), named)?;
+        let scratch = self.open_scratch()?;
+        let dir = scratch.path();
 
         let may_need_wal = self.wal_dir.is_none() && self.archive.is_none() && query.revisions.is_none();
         self.lacks_wal = may_need_wal
             && !plugin::is_caller()
             && cluster.is_compacted().await?
-            && MemberArchive::find(cluster, &self.replay, scratch.path(), header.revision).await.is_none();
+            && MemberArchive::find(cluster, &self.replay, dir, header.revision).await.is_none();
         if self.lacks_wal {
-            eprintln!("{}", self.command_line.suggest_wal(&query.selection, header.cluster_id));
+            eprintln!("{}", self.suggest_wal(query, header.cluster_id));
         }
-
-        let findings =
-            self.search_in(scratch.path(), Search { cluster, header, query, scope, purpose }).await?;
-        cluster.warn_if_under_way(findings.under_way_warning());
-        Ok(findings)
-    }
-
-    /// Offers the WAL of a kubeadm node on the terminal. Returns whether to search again.
-    pub async fn offer_wal(&mut self, cluster: &Cluster) -> Result<bool, Failure> {
-        let dir = kubeadm_wal_dir(cluster.header().await?.cluster_id);
-        let Some(dir) = dir.filter(|dir| self.lacks_wal && dir.read_dir().is_ok()) else { return Ok(false) };
-
-        let question =
-            format!("No deletion was found. Search the WAL in {} too, and keep a copy of it?", dir.display());
-        self.wal_dir = Consent::Ask.obtain(&question).await?.then_some(dir);
-        Ok(self.wal_dir.is_some())
-    }
-
-    /// Sets the commands that are printed after a signal.
-    pub fn resume_with(&self, commands: &[String]) {
-        let outcome = if self.command_line.name == "undo" { "Nothing was written.\n" } else { "" };
-        interruption().text = format!("{outcome}To resume, run:\n  {}", commands.join("\n  "));
-    }
-
-    async fn search_in(&mut self, dir: &Path, search: Search<'_>) -> Result<Findings, Failure> {
-        let Search { cluster, header, query, scope, purpose } = search;
         let wal = self.open_wal(header.cluster_id)?;
 
         // The next compaction can come at any time, so the snapshot precedes the other long steps if it is certain to be needed.
-        let is_undo = matches!(purpose, Purpose::Restore | Purpose::Reverse(_));
+        let is_undo = !purpose.is_listing();
         let undone = query.revisions.filter(|_| is_undo);
         let mut current = match undone {
             None => Some(self.save(cluster, dir).await),
@@ -164,14 +131,14 @@ impl Sources {
         };
         let files =
             self.snapshots.iter().map(|path| SourceFile::open(path)).collect::<Result<Vec<_>, _>>()?;
-        let snapshots =
-            files.iter().map(|file| file.read(self.skips_hash_check)).collect::<Result<Vec<_>, _>>()?;
+        let read = |file: &SourceFile| file.read(self.flags.bool(SKIP_HASH_CHECK.name));
+        let snapshots = files.iter().map(read).collect::<Result<Vec<_>, _>>()?;
 
         if let Some(undone) = undone {
             // Only a new snapshot shows whether a file has this cluster's history, unless a search has saved that file.
             let newest = snapshots.iter().zip(&self.snapshots).max_by_key(|(snapshot, _)| snapshot.revision);
             let has_revisions = newest.is_some_and(|(snapshot, path)| {
-                evidence::is_saved(Path::new(path))
+                Path::new(path).canonicalize().is_ok_and(|path| evidence::is_saved(&path))
                     && snapshot.revision >= undone.last
                     && snapshot.has_member(header.member_id)
             });
@@ -183,23 +150,27 @@ impl Sources {
         }
 
         // The copy follows the snapshot, so that it reaches at least as far.
-        if let Some(wal) = wal
+        if let Some(mut wal) = wal
             && cluster.is_compacted().await?
+            && let Err(failure) = self.evidence.add_wal(&mut wal, header.cluster_id, header.revision, dir)
         {
-            self.preserve(wal, &header, dir);
-            self.resume_with(&[self.same_command(query)]);
+            // The search then reads the member's own files.
+            eprintln!(
+                "Warning: cannot save the WAL: {}. Copy {} elsewhere now, before the member purges it.",
+                failure.text.unwrap_or_default(),
+                wal.dir().display()
+            );
         }
+        self.resume_with(&[self.repeated(query, self.wal())]);
 
         let archive = self.open_archive(header.cluster_id).await?;
         let last_revision = match (query.revisions, &current) {
             (Some(wanted), _) if purpose != Purpose::Restore => wanted.last.min(header.revision),
             (_, Some(Ok(current))) => current.revision,
-            _ => snapshots
-                .iter()
-                .map(|snapshot| snapshot.revision)
-                .max()
-                .filter(|_| undone.is_some())
-                .unwrap_or(header.revision),
+            (Some(_), _) if is_undo => {
+                snapshots.iter().map(|file| file.revision).max().unwrap_or(header.revision)
+            }
+            _ => header.revision,
         };
         let member_archive = match archive {
             Some(_) => None,
@@ -247,7 +218,7 @@ impl Sources {
 
         let wanted = query.revisions.unwrap_or(Revisions::ALL);
         if findings.journal.revisions().first > wanted.first.max(2) || findings.journal.has_gap_in(wanted) {
-            if let (Some(wal), Some(current), None) = (self.wal(), &current, query.revisions) {
+            if let (Some(wal), Some(current), None) = (self.wal(), &current, undone) {
                 if self.has_replayed_incident(current, &findings) {
                     eprintln!(
                         "To search the WAL for deletions before the oldest snapshot too, leave out --snapshot."
@@ -258,7 +229,40 @@ impl Sources {
             }
             self.report_unused_files(&mut findings, purpose);
         }
+        cluster.warn_if_under_way(findings.under_way_warning());
         Ok(findings)
+    }
+
+    fn open_scratch(&mut self) -> Result<ScratchDir, Failure> {
+        let scratch = match &self.replay.scratch_parent[..] {
+            "" => {
+                ScratchDir::new(&scratch::default_parent().to_string_lossy()).or_else(|_| ScratchDir::new(""))
+            }
+            parent => ScratchDir::new(parent),
+        };
+        let scratch = scratch.map_err(without_snapshot)?;
+        interruption().remove_scratch = Some(Box::new(scratch.remover()));
+        let named = self.snapshots.iter().map(PathBuf::from).chain(self.wal_dir.clone());
+        self.evidence = Evidence::new(scratch.path(), named)?;
+        Ok(scratch)
+    }
+
+    /// Offers the WAL of a kubeadm node on the terminal. Returns whether to search again.
+    pub async fn offer_wal(&mut self, cluster: &Cluster) -> Result<bool, Failure> {
+        let dir = kubeadm_wal_dir(cluster.header().await?.cluster_id);
+        let Some(dir) = dir.filter(|dir| self.lacks_wal && dir.read_dir().is_ok()) else { return Ok(false) };
+
+        let question =
+            format!("No deletion was found. Search the WAL in {} too, and keep a copy of it?", dir.display());
+        self.wal_dir = Consent::Ask.obtain(&question).await?.then_some(dir);
+        Ok(self.wal_dir.is_some())
+    }
+
+    /// Sets the commands that are printed after a signal.
+    pub fn resume_with(&self, commands: &[String]) {
+        let outcome = if self.command == "undo" { "Nothing was written.\n" } else { "" };
+        let files = self.evidence.remaining();
+        interruption().text = format!("{outcome}To resume, run:\n  {}\n{files}", commands.join("\n  "));
     }
 
     /// An unused file makes a search incomplete only if an undo would otherwise claim that there is nothing to do.
@@ -285,34 +289,21 @@ impl Sources {
         })
     }
 
-    /// Without a copy, the search reads the member's own files.
-    fn preserve(&mut self, mut wal: OpenWal, header: &ResponseHeader, dir: &Path) {
-        if let Err(failure) = self.evidence.add_wal(&mut wal, header.cluster_id, header.revision, dir) {
-            eprintln!(
-                "Warning: cannot save the WAL: {}. Copy {} elsewhere now, before the member purges it.",
-                failure.text.unwrap_or_default(),
-                wal.dir().display()
-            );
-        }
-    }
-
     /// Returns the named WAL, or its copy.
-    fn wal(&self) -> Option<&Path> {
+    pub fn wal(&self) -> Option<&Path> {
         self.evidence.wal.as_deref().or(self.wal_dir.as_deref())
     }
 
     /// Returns the named WAL, unless it is already a saved copy.
     fn open_wal(&self, cluster_id: u64) -> Result<Option<OpenWal>, Failure> {
-        match self.wal_dir.as_deref().map(trial::wal_owner).transpose().map_err(failed)? {
-            Some(owner) if owner.cluster.0 != cluster_id => Err(failed(format!(
-                "the WAL belongs to cluster {}, but the endpoints to cluster {cluster_id:x}: check --source-wal-dir and --endpoints",
-                owner.cluster
-            ))),
-            _ => {
-                let unsaved = self.wal_dir.as_deref().filter(|dir| !evidence::has_saved_name(dir));
-                unsaved.map(OpenWal::open).transpose().map_err(failed)
-            }
+        let Some(dir) = &self.wal_dir else { return Ok(None) };
+        let owner = trial::wal_owner(dir).map_err(failed)?.cluster;
+        if owner.0 != cluster_id {
+            return Err(failed(format!(
+                "the WAL belongs to cluster {owner}, but the endpoints to cluster {cluster_id:x}: check --source-wal-dir and --endpoints"
+            )));
         }
+        if evidence::has_saved_name(dir) { Ok(None) } else { OpenWal::open(dir).map(Some).map_err(failed) }
     }
 
     async fn open_archive(&mut self, cluster_id: u64) -> Result<Option<Archive>, Failure> {
@@ -343,60 +334,20 @@ impl Sources {
             lists_keys: self.lists_keys,
         }
     }
-
-    /// Returns the start of an undo command that reads the same sources, even after a compaction or a purge.
-    pub fn undo_command(&self) -> String {
-        let mut command = self.command_line.start("undo", self.wal());
-        command.extend(
-            self.evidence
-                .used_snapshots()
-                .iter()
-                .map(|path| format!(" --snapshot={}", evidence::quoted(path))),
-        );
-        command
-    }
-
-    /// Returns the start of a new search by the command `name`, which finds the saved snapshots itself.
-    pub fn search_command(&self, name: &str) -> String {
-        self.command_line.start(name, self.wal())
-    }
-
-    pub fn same_command(&self, query: &Query) -> String {
-        self.command_line.repeated(&query.selection, self.wal())
-    }
-
-    /// Call this after a complete undo of the deletions from `first_revision` on.
-    pub fn finish(&mut self, scope: &Scope, first_revision: i64) {
-        if let Err(error) = self.evidence.release_snapshot(scope, first_revision) {
-            eprintln!("Warning: {error}");
-        }
-    }
 }
 
 impl Drop for Sources {
     fn drop(&mut self) {
         interruption().is_left_to_command = true;
-        // The plugin lists the snapshots itself, and says how to delete their volume.
-        if !plugin::is_caller() {
-            self.evidence.print_remaining();
-        }
+        eprint!("{}", self.evidence.remaining());
     }
-}
-
-struct Search<'a> {
-    cluster: &'a Cluster,
-    header: ResponseHeader,
-    query: &'a Query,
-    scope: Scope,
-    purpose: Purpose,
 }
 
 /// Returns whether the query has a period, or the search has a result at or before `revision`.
 fn needs_history_until(revision: i64, findings: &Findings, query: &Query, purpose: Purpose) -> bool {
-    let has_period = query.revisions.is_some() || query.since.or(query.until).is_some();
     let has_incident = findings.incidents.iter().any(|incident| incident.revisions.first <= revision);
     let has_row = findings.rows(query).any(|row| row.revisions.first <= revision);
-    has_period || has_incident || (has_row && purpose != Purpose::Restore)
+    query.has_period() || has_incident || (has_row && purpose != Purpose::Restore)
 }
 
 fn without_snapshot(failure: Failure) -> Failure {

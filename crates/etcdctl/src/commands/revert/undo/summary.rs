@@ -50,18 +50,15 @@ pub fn text(plan: &Plan, scope: &Scope, written: Option<&Written>) -> String {
     };
 
     let revisions = written.and_then(|written| written.revisions);
-    if let Some(Account { present, outside, shares_revisions, churn, .. }) = &plan.account {
-        let chosen = if *shares_revisions { "the chosen incidents" } else { "these revisions" };
-        let outside_label = format!("Outside {chosen}");
-        let counts = [
-            ("Present again", *present),
-            (outside_label.as_str(), outside.len()),
-            ("Ordinary churn", *churn),
-        ];
+    if let Some(Account { present, outside, churn, .. }) = &plan.account {
+        let counts =
+            [("Present again", *present), ("Outside this undo", outside.len()), ("Ordinary churn", *churn)];
         for (label, count) in counts.into_iter().filter(|(_, count)| *count > 0) {
             text += &format!(" {label}: {count}.");
         }
-        text.extend(scope.describe(outside).iter().map(|kind| format!("\nDeleted outside {chosen}: {kind}")));
+        text.extend(
+            scope.describe(outside).iter().map(|kind| format!("\nDeleted outside this undo: {kind}")),
+        );
     } else if let Some(revisions) = revisions {
         text += &format!(" To reverse this, preview an undo of --revisions {revisions}.");
     }
