@@ -27,10 +27,16 @@ pub fn record_auth_revision(disk: &dyn Disk, member_dir: &Path, revision: u64) -
     small_file::replace_with_permissions(disk, &member_dir.join(FILE_NAME), text.as_bytes(), 0o644)
 }
 
-/// Returns the auth revision after the last offline change, if one was recorded.
+/// Returns the auth revision after the last offline change, if one was recorded. A record that cannot be read still
+/// shows that there was a change, and gives `u64::MAX`, which no replay reaches.
 pub fn recorded_auth_revision(disk: &dyn Disk, member_dir: &Path) -> Option<u64> {
-    let text = small_file::read_text(disk, &member_dir.join(FILE_NAME), MAX_BYTES)?;
-    text.strip_prefix(FIRST_LINE)?.strip_suffix('\n')?.parse().ok()
+    let path = member_dir.join(FILE_NAME);
+    if matches!(disk.exists(&path), Ok(false)) {
+        return None;
+    }
+
+    let parse = |text: String| text.strip_prefix(FIRST_LINE)?.strip_suffix('\n')?.parse().ok();
+    Some(small_file::read_text(disk, &path, MAX_BYTES).and_then(parse).unwrap_or(u64::MAX))
 }
 
 /// Returns whether `etcdutl auth` may change this key.

@@ -13,7 +13,7 @@ use env::{Disk, small_file};
 use types::{Entry, LogPosition};
 
 use super::bootstrap::{Error, Options};
-use super::repair;
+use super::{log, repair};
 
 const ACCEPTED_NAME: &str = "wal-accepted";
 
@@ -39,7 +39,11 @@ pub(super) fn check(
     }
 
     let accepted = options.member_dir().join(ACCEPTED_NAME);
-    let must_be_empty = has_unused_restore(disk, options);
+    // etcd makes no such check, so a failure must not keep the member from starting.
+    let must_be_empty = has_unused_restore(disk, options).unwrap_or_else(|error| {
+        log::warn!("failed to check whether --wal-dir holds the WAL from before the restore", "error" => error.to_string());
+        false
+    });
     if must_be_empty && entries.is_empty() {
         return small_file::replace(disk, &accepted, &[]).map_err(|source| Error::Io {
             action: "write",
@@ -61,13 +65,17 @@ pub(super) fn check(
 }
 
 /// Returns whether the data directory holds the untouched WAL of a restore, and no start has accepted another one instead.
-pub(super) fn has_unused_restore(disk: &dyn Disk, options: &Options) -> bool {
+pub(super) fn has_unused_restore(disk: &dyn Disk, options: &Options) -> Result<bool, wal::Error> {
     let dir = options.member_dir().join("wal");
-    if options.wal_dir() == dir || disk.exists(&options.member_dir().join(ACCEPTED_NAME)).unwrap_or(true) {
-        return false;
+    if options.wal_dir() == dir || !wal::exists(disk, &dir)? {
+        return Ok(false);
     }
 
-    let Ok(Some(snapshot)) = wal::newest_valid_snapshot(disk, &dir, |_| true) else { return false };
-    snapshot.position.term == 1
-        && wal::read(disk, &dir, snapshot.position).is_ok_and(|log| log.entries.is_empty())
+    let path = options.member_dir().join(ACCEPTED_NAME);
+    if disk.exists(&path).map_err(|source| wal::Error::Io { action: "look up", path, source })? {
+        return Ok(false);
+    }
+
+    let Some(snapshot) = wal::newest_valid_snapshot(disk, &dir, |_| true)? else { return Ok(false) };
+    Ok(snapshot.position.term == 1 && wal::read(disk, &dir, snapshot.position)?.entries.is_empty())
 }

@@ -162,7 +162,13 @@ impl Directory {
         let is_overridden = [Reason::OtherData, Reason::LeftOut]
             .into_iter()
             .any(|reason| self.is_overridden(&Objection { reason, witnesses: String::new() }));
-        let origin = self.origin.filter(|_| !is_overridden);
+        let origin = if is_overridden { None } else { self.origin };
+
+        // This origin comes from the file. If it is unknown because the read has failed, the file must stay.
+        let is_from_file = self.state == State::Continued && self.other_voters().next().is_some();
+        if is_from_file && !is_overridden {
+            return origin;
+        }
 
         if let Err(error) = Origin::store(origin, disk, &options.member_dir()) {
             log::warn!("failed to update member/origin", "error" => error.to_string());

@@ -36,7 +36,16 @@ impl LostEntries {
         directory: &Directory,
         is_enabled: bool,
     ) -> Option<Self> {
-        let lost = Self::load(disk, member_dir)?;
+        let Some(lost) = Self::load(disk, member_dir) else {
+            // Without the term, the member could never stop abstaining, and a quorum may need its vote.
+            if !matches!(disk.exists(&member_dir.join(FILE_NAME)), Ok(false)) {
+                log::warn!(
+                    "cannot read member/lost-entries, so this member votes although it may lack entries that it acknowledged"
+                );
+            }
+            return None;
+        };
+
         if is_enabled && directory.state == State::Continued && !directory.overrides.contains(&lost.token()) {
             return Some(lost);
         }

@@ -74,9 +74,10 @@ impl Origin {
     pub(super) fn store(origin: Option<Self>, disk: &dyn Disk, member_dir: &Path) -> io::Result<()> {
         let path = member_dir.join(FILE_NAME);
         match origin {
-            _ if origin == Self::load(disk, member_dir) => Ok(()),
+            Some(origin) if Self::load(disk, member_dir) == Some(origin) => Ok(()),
             Some(origin) => small_file::replace(disk, &path, format!("{FIRST_LINE}{origin}\n").as_bytes()),
-            None => disk.remove_file(&path).and_then(|()| disk.sync_dir(member_dir)),
+            None if disk.exists(&path)? => disk.remove_file(&path).and_then(|()| disk.sync_dir(member_dir)),
+            None => Ok(()),
         }
     }
 }
@@ -109,5 +110,23 @@ mod tests {
         assert!(!disk.exists(&path).unwrap());
         Origin::store(origin, &disk, dir).unwrap();
         assert_eq!(small_file::read_text(&disk, &path, MAX_BYTES).unwrap(), VERSION_1);
+    }
+
+    #[test]
+    fn a_failed_read_neither_deletes_the_origin_nor_keeps_an_outdated_one() {
+        let disk = env::sim::SimDisk::new();
+        let options = crate::bootstrap::Options::example();
+        let dir = options.member_dir();
+        disk.create_dir_all(&dir, 0o700).unwrap();
+        Origin::store(Some(Origin::EMPTY), &disk, &dir).unwrap();
+
+        let other = membership::Member::new(types::MemberId(2), Vec::new());
+        let unread = super::super::Directory { members: vec![other], origin: None, ..Default::default() };
+        unread.record_origin(&disk, &options);
+        assert_eq!(Origin::load(&disk, &dir), Some(Origin::EMPTY));
+
+        disk.fail_reads(&dir.join(FILE_NAME), 0..1);
+        Origin::store(None, &disk, &dir).unwrap();
+        assert!(!disk.exists(&dir.join(FILE_NAME)).unwrap());
     }
 }

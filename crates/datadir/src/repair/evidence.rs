@@ -94,19 +94,27 @@ impl Evidence {
         let log =
             OwnLog::read(disk, repair.options)?.filter(|log| !has_lost_entries && !log.is_behind(states));
         let last_commit = states.first().filter(|_| file == DatabaseFile::Present);
+        let applied = last_commit.and_then(|state| state.position().ok());
         let snap_files = wal::snap::list(disk, &repair.options.snap_dir())?;
+
+        let has_unused_restore = match old_wal::has_unused_restore(disk, repair.options) {
+            Ok(has_unused_restore) => has_unused_restore,
+            // A readable last commit shows a restore itself, and a missing database has none that a repair could undo.
+            Err(_) if applied.is_some() || file == DatabaseFile::Missing => false,
+            Err(error) => return Err(error.into()),
+        };
 
         Ok(Self {
             ids,
             file,
             database: newest_readable(states).map(Summary::read).transpose()?,
-            applied: last_commit.and_then(|state| state.position().ok()),
+            applied,
             wal: log.map(Box::new).map_or(WalState::Damaged, WalState::Readable),
             survey: wal::survey(disk, &wal_dir)?,
             has_lost_entries,
             newest_snap_file: snap_files.iter().map(|position| position.index).max().unwrap_or(0),
             offline_auth_revision: backend::offline::recorded_auth_revision(disk, &member_dir),
-            has_unused_restore: old_wal::has_unused_restore(disk, repair.options),
+            has_unused_restore,
             is_only_copy: !repair.is_overridden()
                 && !states.is_empty()
                 && outvoted::is_unpreserved(disk, &member_dir),

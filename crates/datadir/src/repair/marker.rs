@@ -41,17 +41,16 @@ impl Marker {
         disk.exists(&path).ok()?.then(|| read().unwrap_or(Self::LostEntries))
     }
 
-    /// Returns the quorum whose hash differs from the member's, even if the member has also lost entries since.
-    pub(super) fn outvoted_by(disk: &dyn Disk, member_dir: &Path) -> Option<Vec<MemberId>> {
-        let marker = match Self::load(disk, member_dir)? {
-            Self::LostEntries => {
-                Self::parse(&small_file::read_text(disk, &member_dir.join(EARLIER_NAME), MAX_BYTES)?)?
-            }
-            marker @ Self::WrongHash(_) => marker,
-        };
-        match marker {
-            Self::WrongHash(agreeing) => Some(agreeing),
-            Self::LostEntries => None,
+    /// Returns whether a quorum's hash differs from the member's, even if the member has also lost entries since.
+    pub(super) fn is_outvoted(disk: &dyn Disk, member_dir: &Path) -> io::Result<bool> {
+        if !disk.exists(&Self::path(member_dir))? {
+            return Ok(false);
+        }
+
+        match Self::load(disk, member_dir) {
+            Some(Self::WrongHash(_)) => Ok(true),
+            // Only a wrong hash is ever saved under the earlier name, so the file need not be readable.
+            Some(Self::LostEntries) | None => disk.exists(&member_dir.join(EARLIER_NAME)),
         }
     }
 
@@ -70,14 +69,15 @@ impl Marker {
 
     /// Ends [`Marker::LostEntries`]. A wrong hash stays recorded, because only a comparison can refute it.
     pub(super) fn clear_lost_entries(disk: &dyn Disk, member_dir: &Path) -> io::Result<()> {
-        match (Self::load(disk, member_dir), Self::outvoted_by(disk, member_dir)) {
-            (Some(Self::WrongHash(_)), _) => Ok(()),
-            (_, None) => Self::remove(disk, member_dir),
-            (_, Some(_)) => {
-                disk.rename(&member_dir.join(EARLIER_NAME), &Self::path(member_dir))?;
-                disk.sync_dir(member_dir)
-            }
+        if matches!(Self::load(disk, member_dir), Some(Self::WrongHash(_))) {
+            return Ok(());
         }
+        if !Self::is_outvoted(disk, member_dir)? {
+            return Self::remove(disk, member_dir);
+        }
+
+        disk.rename(&member_dir.join(EARLIER_NAME), &Self::path(member_dir))?;
+        disk.sync_dir(member_dir)
     }
 
     pub(super) fn remove(disk: &dyn Disk, member_dir: &Path) -> io::Result<()> {
@@ -132,5 +132,29 @@ mod tests {
         small_file::replace(&disk, &Marker::path(dir), VERSION_1.replacen(" 1\n", " 2\n", 1).as_bytes())
             .unwrap();
         assert_eq!(Marker::load(&disk, dir), Some(Marker::LostEntries));
+    }
+
+    #[test]
+    fn a_failed_read_does_not_end_a_quarantine() {
+        let disk = env::sim::SimDisk::new();
+        let dir = Path::new("member");
+        disk.create_dir_all(dir, 0o700).unwrap();
+        let wrong_hash = Marker::WrongHash(vec![MemberId(2)]);
+        wrong_hash.save(&disk, dir).unwrap();
+        Marker::LostEntries.save(&disk, dir).unwrap();
+        disk.fail_reads(&dir.join(EARLIER_NAME), 0..1);
+
+        assert!(crate::repair::outvoted::is_unpreserved(&disk, dir));
+        Marker::clear_lost_entries(&disk, dir).unwrap();
+        assert_eq!(Marker::load(&disk.crash(env::sim::Survival::Everything), dir), Some(wrong_hash));
+    }
+
+    #[test]
+    fn a_failed_lookup_does_not_pass_for_a_preserved_database() {
+        let dir = tempfile::tempdir().unwrap();
+        std::os::unix::fs::symlink("loop", dir.path().join("loop")).unwrap();
+
+        assert!(!crate::repair::outvoted::is_unpreserved(&env::real::RealDisk, dir.path()));
+        assert!(crate::repair::outvoted::is_unpreserved(&env::real::RealDisk, &dir.path().join("loop")));
     }
 }

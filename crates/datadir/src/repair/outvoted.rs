@@ -19,14 +19,16 @@ pub fn path(member_dir: &Path) -> PathBuf {
     member_dir.join("outvoted.db")
 }
 
-/// Returns whether the member is outvoted, and its database is still the only copy of its data.
+/// Returns whether the member is outvoted, and its database is still the only copy of its data. Either is assumed if the
+/// lookup fails.
 pub fn is_unpreserved(disk: &dyn Disk, member_dir: &Path) -> bool {
-    Marker::outvoted_by(disk, member_dir).is_some() && !disk.exists(&path(member_dir)).unwrap_or(false)
+    let is_outvoted = Marker::is_outvoted(disk, member_dir).unwrap_or(true);
+    is_outvoted && !disk.exists(&path(member_dir)).unwrap_or(false)
 }
 
 /// Records that `quorum` has other data, unless a quarantine is recorded already.
 pub fn record(disk: &dyn Disk, member_dir: &Path, quorum: Vec<MemberId>) -> Result<(), Refusal> {
-    if Marker::outvoted_by(disk, member_dir).is_some() {
+    if Marker::is_outvoted(disk, member_dir).map_err(failed("look for", &Marker::path(member_dir)))? {
         return Ok(());
     }
 

@@ -53,3 +53,41 @@ fn an_unreadable_raft_snapshot_is_ignored() {
     disk.fail_reads(&Path::new("d/member/snap").join(name), 0..1);
     assert_eq!(Member::start(&disk).unwrap().data(), data);
 }
+
+#[test]
+fn an_unreadable_record_of_an_offline_change_still_rules_out_a_replay() {
+    let disk = Member::with_marked_value().stop();
+    backend::offline::record_auth_revision(&disk, Path::new("d/member"), 5).unwrap();
+    disk.fail_reads(Path::new("d/member/offline-auth"), 0..1);
+    Member::start(&disk).expect("a sound member starts");
+
+    damage_marked_value(&disk, 0);
+    damage_marked_value(&disk, 1);
+    assert_refused(&disk, &NoSources);
+}
+
+#[test]
+fn an_unreadable_wal_of_a_restore_rules_out_a_repair_from_the_separate_wal() {
+    let options = Options { wal_dir: Some("w".into()), ..Options::example() };
+    let start = |disk: &SimDisk| start_from(disk, Integrity::default(), options.clone());
+
+    let mut restored = Member::start(&SimDisk::new()).unwrap();
+    restored.snapshot(LogPosition { index: 1, term: 1 });
+    let restored_wal = read(&restored.stop(), segment());
+
+    let disk = SimDisk::new();
+    let mut member = Member { disk: disk.clone(), parts: start(&disk).unwrap() };
+    let first = wal::read(&disk, Path::new("w"), LogPosition::default()).unwrap().entries;
+    first.iter().for_each(|entry| member.apply(entry));
+    member.put("mistake", b"");
+    let disk = member.stop();
+
+    disk.create_dir_all(Path::new("d/member/wal"), 0o700).unwrap();
+    env::small_file::replace(&disk, segment(), &restored_wal).unwrap();
+    disk.fail_reads(segment(), 0..1);
+    start(&disk).expect("a sound member starts");
+
+    disk.overwrite(db(), 0, &[0; 2 * PAGE as usize]);
+    assert!(start(&disk).is_err());
+    assert_eq!(repairs(&disk), 0);
+}
